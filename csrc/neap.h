@@ -164,6 +164,13 @@ struct neap_member_set {
   const char *const *names;     /**< Names; the address if a name is unknown. */
   const char *const *addresses; /**< Addresses. A member that restarts gets a new one. */
   unsigned count;
+  /** The IP addresses that the members advertise, as text without a port. An entry is NULL if it
+   * was not found within gms.name_timeout; later views have it once it is known. */
+  const char *const *ips;
+  /** The metadata with which the members joined, each followed by a NUL. It is "" for a member that
+   * gave none or runs JGroups. An entry can be NULL, like one of `ips`. */
+  const char *const *metadata;
+  const size_t *metadata_lens; /**< Their lengths in bytes, without the NUL; 0 for NULL. */
 };
 
 /** The membership of a group at one point in time; see neap_member_view(). No set is NULL. */
@@ -356,7 +363,11 @@ struct neap_join_options {
   const char *name;                /**< Name of the member, or NULL to generate one. */
   const struct neap_callbacks *on; /**< The callbacks, or NULL for none. */
   void *context;                   /**< Passed to every callback. */
-  void *reserved[16];              /**< Must be zero. */
+  /** Up to 512 bytes that all members find in their views, such as the port of a service; or NULL.
+   * The stack must contain gms. */
+  const void *metadata;
+  size_t metadata_len; /**< Length of `metadata`: 1 to 512, or 0 if that is NULL. */
+  void *reserved[14];  /**< Must be zero. */
 };
 
 /** Options of neap_send_with(). */

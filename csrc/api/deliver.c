@@ -70,19 +70,51 @@ static void deliver_waiting(struct neap_member *member)
 struct view_space {
   struct neap_member_set *sets;
   const char **pointers;
+  size_t *lens;
   char (*texts)[NEAP_ADDR_TEXT];
+  char *bytes; /* For metadata. */
 };
+
+/* Each entry of a set has a name, an address and an IP address as text, and metadata. */
+enum { TEXTS_PER_MEMBER = 3, POINTERS_PER_MEMBER = 4 };
+
+static size_t metadata_size(struct neap_peer *const *peers, uint32_t count)
+{
+  size_t size = 0;
+  for (uint32_t i = 0; i < count; i++) size += peers[i]->metadata_len + 1u;
+  return size;
+}
+
+static const char *copy_metadata(struct view_space *space, const struct neap_peer *peer)
+{
+  const char *metadata = neap_peer_metadata(peer);
+  if (!metadata) return NULL;
+  char *copy = memcpy(space->bytes, metadata, peer->metadata_len + 1u);
+  space->bytes += peer->metadata_len + 1u;
+  return copy;
+}
 
 static const struct neap_member_set *copy_members(
   struct view_space *space, struct neap_peer *const *peers, uint32_t count)
 {
   const char **names = space->pointers, **addresses = names + count;
-  space->pointers += 2 * count;
+  const char **ips = addresses + count, **metadata = ips + count;
+  size_t *lens = space->lens;
+  space->pointers += POINTERS_PER_MEMBER * count;
+  space->lens += count;
   for (uint32_t i = 0; i < count; i++) {
     names[i] = neap_peer_text(peers[i], *space->texts++);
     addresses[i] = neap_addr_text(&peers[i]->addr, *space->texts++);
+    ips[i] = neap_peer_ip(peers[i], *space->texts++);
+    metadata[i] = copy_metadata(space, peers[i]);
+    lens[i] = peers[i]->metadata_len;
   }
-  *space->sets = (struct neap_member_set){.names = names, .addresses = addresses, .count = count};
+  *space->sets = (struct neap_member_set){.names = names,
+    .addresses = addresses,
+    .count = count,
+    .ips = ips,
+    .metadata = metadata,
+    .metadata_lens = lens};
   return space->sets++;
 }
 
@@ -94,14 +126,21 @@ static struct neap_view_info *copy_view(const struct neap_view *view)
   size_t count = view->count + view->joined_count + view->left_count + view->reunited_count +
                  view->transitional_count;
   for (uint32_t i = 0; i < view->part_count; i++) count += view->parts[i].count;
-  struct neap_view_info *info = malloc(sizeof *info + set_count * sizeof(struct neap_member_set) +
-                                       view->part_count * sizeof(void *) +
-                                       2 * count * (sizeof(char *) + NEAP_ADDR_TEXT) + ID_SIZE);
+  size_t member_size =
+    POINTERS_PER_MEMBER * sizeof(char *) + sizeof(size_t) + TEXTS_PER_MEMBER * NEAP_ADDR_TEXT;
+  /* Every set but `left`, and the parts together, are subsets of the members. */
+  size_t bytes = NAMED_SETS * metadata_size(view->members, view->count) +
+                 metadata_size(view->left, view->left_count);
+  struct neap_view_info *info =
+    malloc(sizeof *info + set_count * sizeof(struct neap_member_set) +
+           view->part_count * sizeof(void *) + count * member_size + ID_SIZE + bytes);
   NEAP_ASSERT(info);
   struct view_space space = {.sets = (struct neap_member_set *)(info + 1)};
   const struct neap_member_set **parts = (const struct neap_member_set **)(space.sets + set_count);
   space.pointers = (const char **)(parts + view->part_count);
-  space.texts = (char(*)[NEAP_ADDR_TEXT])(space.pointers + 2 * count);
+  space.lens = (size_t *)(space.pointers + POINTERS_PER_MEMBER * count);
+  space.texts = (char(*)[NEAP_ADDR_TEXT])(space.lens + count);
+  space.bytes = (char *)(space.texts + TEXTS_PER_MEMBER * count) + ID_SIZE;
   *info = (struct neap_view_info){
     .number = view->number, .parts = parts, .part_count = view->part_count, .merged = view->merged};
   info->members = copy_members(&space, view->members, view->count);

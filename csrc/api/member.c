@@ -22,6 +22,14 @@ static int check_join(
   if (options->stack && options->stack_text)
     return neap_api_fail(
       NEAP_E_INVALID, "neap_join: 'stack' and 'stack_text' are mutually exclusive");
+  if (options->metadata_len && !options->metadata)
+    return neap_api_fail_null("neap_join", "metadata");
+  /* A forgotten length would otherwise discard the metadata silently. */
+  if (options->metadata &&
+      (!options->metadata_len || options->metadata_len > NEAP_METADATA_LEN_MAX))
+    return neap_api_fail(NEAP_E_INVALID,
+      "neap_join: 'metadata_len' must be 1 to %d if 'metadata' is not NULL, got %zu",
+      NEAP_METADATA_LEN_MAX, options->metadata_len);
   code = NEAP_API_CHECK_RESERVED(options, "neap_join");
   return code < 0 || !options->on ? code : NEAP_API_CHECK_RESERVED(options->on, "neap_join");
 }
@@ -42,6 +50,10 @@ static struct neap_channel *open_channel(
   set_field(L, "stack", options->stack);
   set_field(L, "stack_text", options->stack_text);
   set_field(L, "name", options->name);
+  if (options->metadata) {
+    lua_pushlstring(L, options->metadata, options->metadata_len);
+    lua_setfield(L, -2, "metadata");
+  }
   lua_newtable(L);
   for (int i = 0; options->overrides && options->overrides[i]; i++) {
     lua_pushstring(L, options->overrides[i]);

@@ -112,7 +112,7 @@ local function handled_in_c() end
 function embed.join(group, options)
   local channel, code, problem = Channel.open(world, group, { name = options.name,
     stack = options.stack or compile_stack(options.stack_text),
-    with = parse_overrides(options.overrides) })
+    with = parse_overrides(options.overrides), metadata = options.metadata })
   if not channel then return nil, tostring(problem or code) end
   local private = channel[PRIVATE]
   private.has_c_handle = true

@@ -316,3 +316,37 @@ CASE(closes_a_member_whose_lua_layer_fails_in_a_leave)
   CONTAINS(cho.reason, "boom");
   neap_close(bob.member);
 }
+
+CASE(gives_the_ip_addresses_and_metadata_of_members)
+{
+  char metadata[513] = "port\0binary";
+  struct neap_join_options options = {
+    .stack = "lan", .name = "bob", .on = &spy_callbacks, .context = &bob, .metadata_len = 1};
+  FAILS_NULL(neap_join_with(neap, group, &options), NEAP_E_INVALID, "metadata");
+  options.metadata = metadata;
+  options.metadata_len = 0;
+  FAILS_NULL(neap_join_with(neap, group, &options), NEAP_E_INVALID, "must be 1 to 512");
+  options.metadata_len = 513;
+  FAILS_NULL(neap_join_with(neap, group, &options), NEAP_E_INVALID, "must be 1 to 512");
+  options.metadata_len = 512;
+  options.stack = "bare";
+  FAILS_NULL(neap_join_with(neap, group, &options), NEAP_E_INVALID, "the gms layer");
+  options.stack = "lan";
+
+  join(&ann, "ann", "lan");
+  CHECK(bob.member = neap_join_with(neap, group, &options));
+  RUN_UNTIL(ann.view_size == 2 && bob.view_size == 2);
+  const struct neap_member_set *members = neap_member_view(bob.member)->members;
+  SAME_TEXT(members->ips[0], "127.0.0.1");
+  SAME_TEXT(members->ips[1], "127.0.0.1");
+  SAME_TEXT(members->metadata[0], "");
+  EQUAL(members->metadata_lens[0], 0);
+  EQUAL(members->metadata_lens[1], 512);
+  CHECK(!memcmp(neap_member_view(ann.member)->joined->metadata[0], metadata, 513));
+
+  EQUAL(neap_leave(bob.member), 0);
+  RUN_UNTIL(ann.view_size == 1 && !bob.member);
+  const struct neap_member_set *left = neap_member_view(ann.member)->left;
+  SAME_TEXT(left->ips[0], "127.0.0.1");
+  CHECK(!memcmp(left->metadata[0], metadata, 513));
+}
