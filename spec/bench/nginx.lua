@@ -29,7 +29,7 @@ function routes.send(count)
   local threads = {}
   for index = 1, 20 do
     threads[index] = ngx.thread.spawn(function()
-      for _ = 1, count / 20 do neap.assert(member:send(("%100d"):format(math.random(2 ^ 30)))) end
+      for _ = 1, count / 20 do neap.assert(member:send(("%99d."):format(math.random(2 ^ 30)))) end
     end)
   end
   for _, thread in ipairs(threads) do assert(ngx.thread.wait(thread)) end

@@ -287,7 +287,7 @@ function loop.step()
   if self.is_blocking or self.world.driving then
     errors.raise "step: cannot be called inside neap.run, or in a coroutine or handler of Neap"
   end
-  self.world:poll()
+  self.world:poll_for_host()
   if not advance_guests(self) then self.world:arm_for_host() end
   return loop.active ~= nil
 end

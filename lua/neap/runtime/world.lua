@@ -819,6 +819,13 @@ function World:arm()
   return not self.armed and "work" or state == C.NEAP_STEP_IDLE and "idle" or "waiting"
 end
 
+--- Repeats World:poll for about TIME_SLICE while there is work. A message and its ack take several
+--- iterations, and a round through the host's loop can be much slower than one of them.
+function World:poll_for_host()
+  local deadline = self:now() + TIME_SLICE
+  repeat self:poll() until self:arm() ~= "work" or self:now() >= deadline
+end
+
 --- Like World:arm, but the descriptor also becomes readable if there is work already.
 function World:arm_for_host()
   if self:arm() == "work" then C.neap_bind_loop_signal(self.pointer) end
