@@ -175,6 +175,7 @@ function Member:await(f)
   end)
   if is_running then
     state.pending[finished] = true
+    step_without_request() -- Saves a round through the thread pool.
     repeat until finished:wait(LONG_WAIT)
   end
   if not results then return nil, "closed", state.end_reason or "the member is leaving" end
