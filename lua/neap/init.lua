@@ -50,7 +50,8 @@ local function repl_setting(options)
   return is_requested
 end
 
---- Options of neap.run and neap.start.
+--- Options of neap.run and neap.start. `repl` and `signals` concern the process: once a run has
+--- turned one on, it applies to all runs until the last has ended.
 ---@class neap.RunOptions: NeapStrict
 ---@field repl? boolean|neap.DurationLike Accept connections from `neap repl --attach`. A duration
 ---  also sets how long one chunk of input may block the process (default "2s"). Off by default,

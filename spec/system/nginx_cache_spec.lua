@@ -114,8 +114,9 @@ describe("the cache example #real #slow #serial #once", function()
       :format(prefix, prefix)) })
     local server = nginx.spawn(net, "ann", paths,
       ("-p %s -g 'daemon off; user root;'"):format(prefix))
+    server.url = "http://localhost:8080"
     assert.equal(404, select(2, server:get "/tea"))
-    for _, value in ipairs { "green", "black" } do
+    for _, value in ipairs { "green", ("black"):rep(6000) } do
       assert.same({ "invalidated", 200 }, { server:get("/tea", "-X PUT -d " .. value) })
       for _ = 1, 4 do assert.equal(value, (server:get "/tea")) end
     end

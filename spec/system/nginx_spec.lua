@@ -200,6 +200,13 @@ describe("neap.nginx #real #slow #once", function()
     end)
   end
 
+  it("can start again when a run has failed", function()
+    local server = start { init = [[local nginx = require "neap.nginx"
+      nginx.start(error, { done = function() require "app" end })]] }
+    net:await(10, function() return net:run("ann", "ss -Hlun") ~= "" end, "no second start")
+    await_size(server, 1)
+  end)
+
   it("lets a worker be a raft learner, also after a reload", function()
     net:spawn("ann", ("env NEAP_INTERFACE=eth0 NEAP_DATA_DIR=%s/ann %s run %s"):format(net.dir,
       build.neap, build.write("voter.lua", [[local neap = require "neap"

@@ -69,23 +69,20 @@ end
 local function step_without_request()
   local request = exdata()
   exdata(NO_REQUEST)
-  local ok, is_active = errors.pcall(neap.step)
+  local ok, problem = errors.pcall(neap.step)
   exdata(request)
-  if not ok then neap.log.error(is_active) end
-  return is_active
+  if not ok then neap.log.error(problem) end
+  return loop.active ~= nil
 end
 
-local function stop_runs(problem)
-  for _, run in ipairs(loop.active and loop.active.world.runs or {}) do
-    run.failure = run.failure or problem and { value = problem }
-    run:stop(problem and "error" or "exit")
-  end
-end
+local function list_runs() return loop.active and loop.active.world.runs or {} end
 
 local function stop_at_exit()
   while true do
     ngx.sleep(TICK_MS / 1000)
-    if ngx.worker.exiting() and ffi.C.neap_ngx_no_timers_left() == ngx.OK then stop_runs() end
+    if ngx.worker.exiting() and ffi.C.neap_ngx_no_timers_left() == ngx.OK then
+      for _, run in ipairs(list_runs()) do run:stop "exit" end
+    end
   end
 end
 
@@ -101,8 +98,8 @@ end
 local function drive()
   local exit_watcher = ngx.thread.spawn(stop_at_exit)
   local problem = wait_for_work(0)
-  if problem then
-    stop_runs(("nginx.start: %s; nginx.conf needs `thread_pool %s threads=1;`")
+  for _, run in ipairs(problem and list_runs() or {}) do
+    run:fail(("nginx.start: %s; nginx.conf needs `thread_pool %s threads=1;`")
       :format(problem, THREAD_POOL))
   end
   while step_without_request() do wait_for_work(TICK_MS) end
@@ -223,7 +220,8 @@ local function check_worker()
     errors.raise("nginx.start: needs OpenResty's LuaJIT, lua-nginx-module 0.10.21 or later, and "
       .. "an nginx that was built with threads")
   end
-  if ngx.get_phase() == "init" then
+  -- Code without a request, such as the function `done`, also sees the phase "init".
+  if ngx.get_phase() == "init" and not is_driving then
     errors.raise "nginx.start: must be called in a worker, from init_worker_by_lua"
   end
 end

@@ -161,9 +161,12 @@ end
 -- Raises nothing, because luv exits the process after an error in a callback.
 local function report_end(self, run)
   local ok, problem = pcall(run.raise_error, run)
-  if ok then exit_if_signalled(self) elseif problem == nil then problem = "nil" end
-  if run.done then
-    ok, problem = errors.pcall(run.done, problem)
+  local done = run.done
+  run.done = nil -- See Run:close.
+  if ok then exit_if_signalled(self) end
+  if not ok and problem == nil then problem = "nil" end
+  if done then
+    ok, problem = errors.pcall(done, problem)
     if not ok then report_failure(self, problem) end
   elseif not ok then
     report_failure(self, problem, run.failure and run.failure.traceback)
@@ -243,10 +246,11 @@ function loop.run(main, options)
   exit_if_signalled(self)
 end
 
---- In a forked child, ends the runs that it has inherited, so that it can start its own.
+--- In a forked child, forgets the runs that it has inherited, so that it can start its own.
 function loop.drop_inherited()
   local self = loop.active
-  if self and not self.is_blocking and self.world:is_inherited() then advance_guests(self) end
+  if not self or self.is_blocking or not self.world:is_inherited() then return end
+  while not self.is_closed do close_run(self, self.world.runs[1]) end
 end
 
 --- Implements neap.start.

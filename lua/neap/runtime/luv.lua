@@ -61,16 +61,16 @@ end
 ---  `is_luv_idle()` tests whether the program has no active luv handle or request, and `is_idle` is
 ---  true if the world has nothing to wait for. A true result removes the world from luv's loop.
 ---@return function detach removes the world from luv's loop, unless that has been done
----@return function is_closed tests whether the handles have been closed, here or by the program
+---@return function is_closed tests whether that has been done, or the program has closed a handle
 function luv.attach(world, is_finished)
   local uv = package.loaded.luv
   world.wait_advice = "cannot be called directly in a luv callback or the main chunk; "
     .. "call it inside neap.spawn(function() ... end)"
   local poll = hide(uv, assert(uv.new_poll(core.loop_fd(world.handle))))
   local prepare, idle = hide(uv, uv.new_prepare()), hide(uv, uv.new_idle())
-  local is_checking = false
+  local is_checking, is_detached = false, false
 
-  local function is_closed() return poll:is_closing() end
+  local function is_closed() return is_detached or poll:is_closing() end
 
   local function is_luv_idle()
     poll:unref()
@@ -80,10 +80,13 @@ function luv.attach(world, is_finished)
   end
 
   -- Outside `check`, this only stops the handles. The loop may never run again, and luv crashes at
-  -- exit if a close is still pending.
+  -- exit if a close is still pending. A forked child shares luv's epoll set with its parent, so it
+  -- must not stop the poll handle.
   local function detach()
     if is_closed() then return end
-    for _, handle in ipairs { poll, prepare, idle } do
+    is_detached = true
+    poll:unref()
+    for _, handle in ipairs { prepare, idle, not world:is_inherited() and poll or nil } do
       if is_checking then handle:close() else handle:stop() end
     end
   end

@@ -131,7 +131,8 @@ end
 --- Skips the remaining hooks, and stops the application's coroutines. Idempotent.
 function Run:start_leaving()
   if self.cancelled then return end
-  self.cancelled, self.world.cancelled = true, is_last(self)
+  self.cancelled = true
+  self.world.cancelled = is_last(self)
   -- The rest of the time is for a leave's first wait for acks, and for its request.
   self.world.max_leave_extension = self.timeout / 2
   enter_phase(self, "leaving")
@@ -155,6 +156,13 @@ function Run:stop(reason)
   self:spawn(call_hooks, nil, self, reason or "stop")
 end
 
+--- Like Run:stop, because of an error. An earlier error takes precedence.
+---@param value any
+function Run:fail(value)
+  self.failure = self.failure or { value = value }
+  self:stop "error"
+end
+
 -- Makes every open channel leave, including any that a callback has opened during the shutdown.
 local function leave_channels(self)
   for _, channel in ipairs(list_channels(self)) do
@@ -168,8 +176,7 @@ end
 local function stop_if_ended(self, is_luv_idle, is_idle)
   local is_done = self.returned and not has_channels(self)
   if not (is_done or is_idle) or is_luv_idle and not is_luv_idle() then return end
-  if not is_done then self.failure = { value = DEADLOCK } end
-  self:stop(is_done and "done" or "error")
+  if is_done then self:stop "done" else self:fail(DEADLOCK) end
 end
 
 local function report_timeout(self, text)
@@ -245,6 +252,8 @@ function Run:close()
     if run == self then table.remove(world.runs, index) end
   end
   self.phase, self.cancelled = "closed", true
+  -- An entry of the weak table world.owners is never collected while its value refers to its key.
+  self.asked_to_leave, self.alarm, self.current_hook = nil, nil, nil
 end
 
 --- Raises the error of a closed run, if it has one.

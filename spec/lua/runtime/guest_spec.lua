@@ -173,6 +173,46 @@ describe("as a guest, Neap #real", function()
       "step: cannot be called inside", "start: cannot be called inside neap.run")
   end)
 
+  it("keeps nothing of runs that have ended", function()
+    prints("nil", [[
+      local channels = setmetatable({}, { __mode = "k" })
+      neap.start(function() join "bob" end)
+      for _ = 1, 3 do
+        local ann
+        neap.start(function()
+          ann = join "ann"
+          channels[ann] = true
+          neap.on_shutdown(function() return ann end)
+          neap.stop()
+        end, { done = function() return ann end })
+        settle()
+      end
+      jit.flush() -- Compiled code refers to functions.
+      for _ = 1, 6 do collectgarbage() end
+      print((next(channels)))]])
+  end)
+
+  it("leaves its parent's luv loop and runs alone in a forked child #once", function()
+    prints("child, parent alive, parent done nil", [[
+      local uv, parent = require "luv", nil
+      neap.start(function()
+        parent = join("parent", function(msg) print("parent", msg.body); neap.stop() end)
+        neap.await(type)
+      end, report "parent")
+      repeat uv.run "once" until parent
+      if ffi.C.fork() == 0 then
+        neap.start(function() print "child" end)
+        for _ = 1, 10 do neap.step() end
+        os.exit(0)
+      end
+      ffi.C.wait(nil)
+      neap.spawn(function() neap.sleep "10ms"; parent:send "alive" end)
+      local timer = uv.new_timer()
+      timer:start(10000, 0, os.exit)
+      timer:unref()
+      uv.run()]])
+  end)
+
   it("lets a forked child start members of its own #once", function()
     prints("true, parent alive", [[
       local parent
