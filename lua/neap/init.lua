@@ -137,7 +137,7 @@ public.class(RunHandle, "run")
 --- and neap.step. Several plug-ins may each call this function: they share the event loop, and an
 --- error or neap.stop ends only the run in which it occurs. A forked child gets its own loop.
 ---@api neap.start
----@param f function
+---@param f function The main function. The run fails if it raises or returns `nil, code, detail`.
 ---@param options? neap.RunOptions
 ---@return neap.Run run
 function neap.start(f, options)
@@ -148,7 +148,11 @@ function neap.start(f, options)
   if active and active.is_blocking or world and not world.runs[1] then
     errors.raise "start: cannot be called inside neap.run or a simulation"
   end
-  return setmetatable({ [RUN] = loop.start(f, options) }, RunHandle)
+  local function main()
+    local result, code, detail = f()
+    if result == nil and code then error(("%s: %s"):format(code, detail), 0) end
+  end
+  return setmetatable({ [RUN] = loop.start(main, options) }, RunHandle)
 end
 
 --- Returns a descriptor that is readable whenever neap.step has work, including timers. Watch it

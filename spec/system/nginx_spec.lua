@@ -17,7 +17,7 @@ member = nginx.start(function()
   %s
   return channel
 end, { repl = true })
-function routes.size() return member:await(function() return #channel:view().members end) end
+function routes.size() return member:await(function() return #member:view().members end) end
 %s
 return function()
   local results = { pcall(routes[ngx.var.uri:sub(2)]) }
@@ -199,6 +199,12 @@ describe("neap.nginx #real #slow #once", function()
       server:reload()
     end)
   end
+
+  it("refuses to start a member for each request without lua_code_cache", function()
+    local server = start { http = "lua_code_cache off;" }
+    assert.equal(500, select(2, server:get "/size"))
+    expect.has(server:log(), "needs lua_code_cache on")
+  end)
 
   it("can start again when a run has failed", function()
     local server = start { init = [[local nginx = require "neap.nginx"

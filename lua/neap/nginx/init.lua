@@ -11,6 +11,7 @@ local Options = require "neap.base.options"
 local World = require "neap.runtime.world"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
+local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local loop = require "neap.runtime.loop"
 local neap = require "neap"
@@ -182,13 +183,15 @@ function Member:await(f)
   error(results[2], 0)
 end
 
-local function forward(self, method, ...)
+local function method_of(channel, name)
+  if introspect.is_channel(channel) then return channel[name] end
+  errors.raise("%s: the function of nginx.start has returned no channel; use member:await", name)
+end
+
+local function forward(self, name, ...)
   local arguments = pack(...)
   return self:await(function(channel)
-    if type(channel) ~= "table" or not channel[method] then
-      errors.raise("%s: the function of nginx.start must return a channel", method)
-    end
-    return channel[method](channel, unpack(arguments, 1, arguments.n))
+    return method_of(channel, name)(channel, unpack(arguments, 1, arguments.n))
   end)
 end
 
@@ -210,6 +213,16 @@ function Member:call(to, name, args, options)
   return forward(self, "call", to, name, args, options)
 end
 
+--- Like channel:view, for the channel that the start function has returned. Unlike the other
+--- methods it never waits, so any phase may call it.
+---@api member:view
+---@return neap.View|nil view nil until the start function has returned, and once the run has ended
+function Member:view()
+  local state = self[STATE]
+  if not state.is_started or state.end_reason then return nil end
+  return method_of(state.value, "view")(state.value)
+end
+
 public.class(Member, "member")
 
 -- ---- Starting -----------------------------------------------------------------------------------
@@ -220,10 +233,10 @@ local function check_worker()
     errors.raise("nginx.start: needs OpenResty's LuaJIT, lua-nginx-module 0.10.21 or later, and "
       .. "an nginx that was built with threads")
   end
-  -- Code without a request, such as the function `done`, also sees the phase "init".
-  if ngx.get_phase() == "init" and not is_driving then
-    errors.raise "nginx.start: must be called in a worker, from init_worker_by_lua"
-  end
+  local phase = ngx.get_phase()
+  if is_driving or phase == "init_worker" or phase == "timer" then return end
+  errors.raise("nginx.start: must be called in a worker, from init_worker_by_lua, and needs "
+    .. "lua_code_cache on; this is the phase '%s'", phase)
 end
 
 local function on_end(state, problem)
@@ -241,8 +254,7 @@ end
 --- When nginx reloads or quits, the run stops with the reason "exit" after the worker's last
 --- request. In `f` and in handlers, a function of `ngx` that needs a request raises an error.
 ---@api nginx.start
----@param f function Joins, and returns what requests need, such as a channel or a map. The run
----  fails if it returns `nil, code, detail`.
+---@param f function The main function. It joins, and returns what requests need, such as a channel.
 ---@param options? neap.RunOptions except `signals`
 ---@return neap.NginxMember member
 function nginx.start(f, options)
@@ -261,7 +273,7 @@ function nginx.start(f, options)
   neap.fd() -- Tells neap.start that it has a host.
   state.run = neap.start(function()
     local value, code, detail = f()
-    if not value and code then neap.assert(value, code, detail) end
+    if value == nil and code then return nil, code, detail end
     state.value, state.is_started = value, true
     release_starters(state)
   end, options)

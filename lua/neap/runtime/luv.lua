@@ -65,7 +65,7 @@ end
 function luv.attach(world, is_finished)
   local uv = package.loaded.luv
   world.wait_advice = "cannot be called directly in a luv callback or the main chunk; "
-    .. "call it inside neap.spawn(function() ... end)"
+    .. "call it inside neap.spawn(function() ... end), or run:spawn after neap.start"
   local poll = hide(uv, assert(uv.new_poll(core.loop_fd(world.handle))))
   local prepare, idle = hide(uv, uv.new_prepare()), hide(uv, uv.new_idle())
   local is_checking, is_detached = false, false

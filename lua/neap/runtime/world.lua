@@ -540,17 +540,21 @@ end
 
 -- ---- Errors -------------------------------------------------------------------------------------
 
---- Logs an unhandled error and stores it for World:raise_errors.
+local function store_error(holder, text, time)
+  holder.unhandled_count = holder.unhandled_count + 1
+  if holder.unhandled_count == 1 then holder.first_error_time = time end
+  if #holder.unhandled < UNHANDLED_MAX then table.insert(holder.unhandled, text) end
+end
+
+--- Logs an unhandled error and stores it for World:raise_errors. If there are several runs, an
+--- error in code that belongs to none of them is only logged.
 ---@param text string
 ---@param channel? neap.Channel the channel whose callback or layer raised the error
 ---@param owner? Process|Run the owner of the code that raised it, if that is no longer running
 function World:report_error(text, channel, owner)
   if self.is_sim and core.guard_interrupted() then return end -- World:drive reports Ctrl-C itself.
   local run = not self.is_sim and (self.owners[channel] or owner or self.owner)
-  local holder = run or self
-  holder.unhandled_count = holder.unhandled_count + 1
-  if holder.unhandled_count == 1 then holder.first_error_time = self:now() end
-  if #holder.unhandled < UNHANDLED_MAX then table.insert(holder.unhandled, text) end
+  if run or not self.runs[2] then store_error(run or self.runs[1] or self, text, self:now()) end
   self.logger:write("error", "unhandled_error", errors.trimmed(text), channel)
   self.logger:flush()
 end

@@ -136,6 +136,11 @@ describe("as a guest, Neap #real", function()
     end
   end
 
+  it("fails a run whose main function returns a failure", function()
+    assert.equal("timeout: late\n",
+      (run "neap.start(function() return nil, 'timeout', 'late' end, { done = print }) finish()"))
+  end)
+
   it("gives the error of a handler to its own run", function()
     local text = run [[
       local ann = neap.start(function() join("ann", function() error("bad", 0) end):send "x" end,
@@ -155,6 +160,8 @@ describe("as a guest, Neap #real", function()
       local bob, cho = neap.start(function() join "bob" end, report "bob"), nil
       neap.spawn(function() cho = join "cho" end)
       neap.on_shutdown(function() print "hook" end)
+      neap.log.configure { level = "off" }
+      neap.spawn(error, "this error belongs to neither")
       settle()
       assert(select(2, pcall(neap.stop)):find "call the method stop")
       ann:stop()
