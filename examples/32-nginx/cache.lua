@@ -46,6 +46,7 @@ local cache = {}
 
 -- Returns the value of a key. load(key) reads it from the database, and may wait.
 function cache.get(key, load)
+  assert(type(key) == "string", "the key must be a string")
   if not is_usable then return load(key) end
   local value = entries:get(key)
   if value then return value end

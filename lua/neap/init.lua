@@ -142,7 +142,9 @@ public.class(RunHandle, "run")
 ---@return neap.Run run
 function neap.start(f, options)
   options = check_arguments("start", f, options, START_OPTIONS)
-  if package.loaded.ngx and not loop.has_host() then errors.raise("start: %s", NGINX_ADVICE) end
+  if package.loaded.ngx and not loop.has_nginx_timer then
+    errors.raise("start: %s", NGINX_ADVICE)
+  end
   loop.drop_inherited()
   local world, active = World.current(), loop.active
   if active and active.is_blocking or world and not world.runs[1] then

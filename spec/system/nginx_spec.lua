@@ -206,6 +206,19 @@ describe("neap.nginx #real #slow #once", function()
     expect.has(server:log(), "needs lua_code_cache on")
   end)
 
+  it("warns of NEAP_METRICS, whose port the workers cannot share", function()
+    local server = start { workers = 2,
+      main = "env NEAP_METRICS=9464; env XDG_RUNTIME_DIR; thread_pool neap threads=1;" }
+    await_size(server, 2)
+    expect.has(server:log(), "NEAP_METRICS has no effect in nginx")
+  end)
+
+  it("refuses neap.start once nothing would drive it", function()
+    local server = start { joined = "neap.stop()",
+      routes = "function routes.again() return member:await(type), neap.start(print) end" }
+    net:await(10, function() return server:get "/again":find "start: in nginx" end, "no refusal")
+  end)
+
   it("can start again when a run has failed", function()
     local server = start { init = [[local nginx = require "neap.nginx"
       nginx.start(error, { done = function() require "app" end })]] }

@@ -40,14 +40,10 @@ local LONG_WAIT = 60 -- A semaphore needs a time limit, in seconds.
 
 local WAIT_ADVICE = "cannot be called directly in a request; "
   .. "use the methods of the result of neap.nginx.start"
-local VOTER_REFUSAL = "an nginx worker cannot be a raft voter: at a reload, the old worker still "
-  .. "has the store open when the new one starts; run the voters in processes of their own, and "
-  .. "list only those in raft.voters (NEAP_VOTERS)"
 
 ---@class NeapNginx
 local nginx = {}
 
-local is_driving = false -- The timer has been started and has not ended.
 local has_checked_environment = false
 
 -- Unlike the other functions of ngx, these two crash the worker if the caller has no request.
@@ -104,7 +100,7 @@ local function drive()
       :format(problem, THREAD_POOL))
   end
   while step_without_request() do wait_for_work(TICK_MS) end
-  is_driving = false
+  loop.has_nginx_timer = false
   ngx.thread.kill(exit_watcher)
 end
 
@@ -234,7 +230,7 @@ local function check_worker()
       .. "an nginx that was built with threads")
   end
   local phase = ngx.get_phase()
-  if is_driving or phase == "init_worker" or phase == "timer" then return end
+  if loop.has_nginx_timer or phase == "init_worker" or phase == "timer" then return end
   errors.raise("nginx.start: must be called in a worker, from init_worker_by_lua, and needs "
     .. "lua_code_cache on; this is the phase '%s'", phase)
 end
@@ -270,15 +266,15 @@ function nginx.start(f, options)
   end
   if not has_checked_environment then warn_of_removed_variables() end
   has_checked_environment = true
-  neap.fd() -- Tells neap.start that it has a host.
+  if not loop.has_nginx_timer then neap.assert(ngx.timer.at(0, drive)) end
+  loop.has_nginx_timer = true
   state.run = neap.start(function()
     local value, code, detail = f()
     if value == nil and code then return nil, code, detail end
     state.value, state.is_started = value, true
     release_starters(state)
   end, options)
-  loop.active.world.wait_advice, loop.active.world.voter_refusal = WAIT_ADVICE, VOTER_REFUSAL
-  is_driving = is_driving or neap.assert(ngx.timer.at(0, drive))
+  loop.active.world.wait_advice = WAIT_ADVICE
   return setmetatable({ [STATE] = state }, Member)
 end
 

@@ -29,6 +29,9 @@ loop.active = nil
 --- Set by `neap run --repl`, to make a run accept REPL connections by default.
 loop.repl_by_default = false
 
+--- Set by neap.nginx while it calls loop.step.
+loop.has_nginx_timer = false
+
 --- Whether this process has had a run.
 loop.has_existed = false
 
@@ -46,9 +49,7 @@ local function log(self, level, event, text)
   self.world.logger:flush()
 end
 
---- Tests whether this process has called loop.fd.
----@return boolean
-function loop.has_host() return host ~= nil and host.pid == core.pid() end
+local function has_host() return host ~= nil and host.pid == core.pid() end
 
 local function add_to_host(self)
   core.epoll_watch(host.fd, core.loop_fd(self.world.handle), true)
@@ -268,14 +269,14 @@ function loop.start(main, options)
     end)
   end
   if package.loaded.luv then attach() else self.restore_require = luv.intercept_require(attach) end
-  if loop.has_host() then add_to_host(self) end
+  if has_host() then add_to_host(self) end
   return run
 end
 
 --- Implements neap.fd.
 ---@return integer fd
 function loop.fd()
-  if loop.has_host() then return host.fd end
+  if has_host() then return host.fd end
   loop.drop_inherited()
   -- Unlike a world's own descriptor, this one stays the same while runs come and go.
   host = { fd = core.epoll_create(), pid = core.pid() }

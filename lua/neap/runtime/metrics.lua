@@ -71,6 +71,10 @@ end
 function metrics.serve_if_requested(world)
   local endpoint = metrics.endpoint_flag or os.getenv "NEAP_METRICS" or ""
   if endpoint == "" and not metrics.endpoint_flag then return end
+  if package.loaded.ngx then
+    return world.logger:write("warning", "environment", "NEAP_METRICS has no effect in nginx, "
+      .. "whose workers cannot share the port; serve neap.metrics.text() from a location")
+  end
   local port, address = parse_endpoint(endpoint)
   local problem
   if port and port >= 1 and port <= MAX_PORT then

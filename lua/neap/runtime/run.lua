@@ -21,6 +21,7 @@
 -- descriptors are still its parent's.
 
 local errors = require "neap.base.errors"
+local keys = require "neap.base.keys"
 
 ---@class Run
 local Run = {}
@@ -238,6 +239,9 @@ local function close_own(self)
   for _, channel in ipairs(list_channels(self)) do channel:close() end
   for index = #world.stores, 1, -1 do
     if world.owners[world.stores[index]] == self then world.stores[index]:close() end
+  end
+  for _, waiter in ipairs(keys.copy(world.sleepers)) do
+    if world.cancellable[waiter.co] and world.owners[waiter.co] == self then waiter.wake() end
   end
   self.alarm.wake()
   world.max_leave_extension = 0

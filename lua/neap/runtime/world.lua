@@ -46,7 +46,6 @@ local store = require_lazily "neap.runtime.store"
 ---@field generated_names? integer the number of results of default_name
 ---@field wall_clock? fun(): number real worlds: the time of day
 ---@field wait_advice? string real worlds in another event loop: how its callbacks can wait
----@field voter_refusal? string real worlds: why a member cannot be a raft voter here
 ---@field stdin? table real worlds: buffered standard input (stdin.lua)
 ---@field is_sim? boolean
 ---@field sim? neap.Sim
@@ -256,6 +255,12 @@ function World:is_inherited()
   return self.pointer ~= nil and C.neap_bind_is_inherited(self.pointer)
 end
 
+--- Raises a usage error in such a world, for a call that would only queue work that is never done.
+function World:check_not_inherited()
+  if not self:is_inherited() then return end
+  errors.raise "a forked child cannot use the event loop of its parent process"
+end
+
 --- Returns the world's time, which stops advancing when the world is finished. On a real network,
 --- each call reads the clock.
 ---@return number time nanoseconds
@@ -362,6 +367,7 @@ end
 --- Like World:spawn, for a coroutine that is not resumed once its owner's `cancelled` is set.
 ---@return thread co
 function World:spawn_cancellable(f, on_failure, ...)
+  self:check_not_inherited()
   local co = self:spawn(f, on_failure, ...)
   self.cancellable[co] = true
   return co

@@ -190,6 +190,7 @@ describe("as a guest, Neap #real", function()
           ann = join "ann"
           channels[ann] = true
           neap.on_shutdown(function() return ann end)
+          neap.spawn(function() neap.sleep "1h"; return ann end)
           neap.stop()
         end, { done = function() return ann end })
         settle()
@@ -223,9 +224,14 @@ describe("as a guest, Neap #real", function()
   it("lets a forked child start members of its own #once", function()
     prints("true, parent alive", [[
       local parent
-      neap.start(function() parent = join "parent" end)
+      local run = neap.start(function() parent = join "parent" end)
       settle()
       if ffi.C.fork() == 0 then
+        for _, call in ipairs { { parent.send, parent, "x" },
+          { parent.send_batch, parent, { "x" } },
+          { parent.leave, parent, { wait = false } }, { run.spawn, run, print } } do
+          assert(select(2, pcall(unpack(call))):find "a forked child cannot use")
+        end
         neap.start(function()
           local child = join "child"
           print(child.address ~= parent.address)
