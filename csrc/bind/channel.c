@@ -117,12 +117,15 @@ NEAP_EXPORT void neap_bind_retain_view(struct neap_channel *channel, struct neap
 /* Returns a double, because LuaJIT's interpreter would allocate an int64_t for each message. */
 NEAP_EXPORT double neap_bind_send(struct neap_channel *channel, const struct neap_send *send)
 {
+  if (neap_bind_is_inherited(channel->world)) return NEAP_REFUSED;
   return (double)neap_channel_send(channel, send);
 }
 
 NEAP_EXPORT const char *neap_bind_refusal(
   struct neap_channel *channel, const struct neap_send *send)
 {
+  if (neap_bind_is_inherited(channel->world))
+    return "a forked child cannot use the event loop of its parent process";
   return channel->stack ? neap_channel_refusal(channel, send) : NULL;
 }
 

@@ -223,15 +223,18 @@ describe("as a guest, Neap #real", function()
 
   it("lets a forked child start members of its own #once", function()
     prints("true, parent alive", [[
-      local parent
+      local count, parent = 0, nil
       local run = neap.start(function() parent = join "parent" end)
       settle()
       if ffi.C.fork() == 0 then
-        for _, call in ipairs { { parent.send, parent, "x" },
-          { parent.send_batch, parent, { "x" } },
-          { parent.leave, parent, { wait = false } }, { run.spawn, run, print } } do
-          assert(select(2, pcall(unpack(call))):find "a forked child cannot use")
+        for _, problem in ipairs {
+          (select(3, parent:send "x")), (select(3, parent:send_batch { "x" })),
+          (select(2, pcall(parent.leave, parent, { wait = false }))),
+          (select(2, pcall(run.spawn, run, print))),
+        } do
+          count = count + (problem:find "a forked child cannot use" and 1 or 0)
         end
+        assert(count == 4)
         neap.start(function()
           local child = join "child"
           print(child.address ~= parent.address)
