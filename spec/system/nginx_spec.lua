@@ -117,6 +117,8 @@ describe("neap.nginx #real #slow #once", function()
             end
           end
         end
+        assert(ngx.now() > 0 and ngx.re.match("abc", "b+")[0] == "b")
+        ngx.log(ngx.INFO, "in Neap")
         assert(coroutine.wrap(function() coroutine.yield(true) end)())
         table.insert(received, select(2, pcall(ngx.sleep, 0.01)))
       end
