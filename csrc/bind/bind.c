@@ -56,7 +56,7 @@ struct neap_bind *neap_bind_enter(lua_State *L)
 void neap_bind_leave(struct neap_bind *bind)
 {
   bind->L = NULL;
-  if (bind->is_real && bind->world) bind->world->class->wake(bind->world);
+  if (bind->is_real && bind->world) neap_real_rearm(bind->world);
 }
 
 struct neap_channel *neap_bind_check_channel(struct neap_bind *bind)

@@ -192,8 +192,8 @@ NEAP_EXPORT struct neap_channel *neap_bind_next_delivery(
  * marked as running, and every later call fails. */
 struct neap_bind *neap_bind_enter(lua_State *L);
 /* Clears the Lua thread that neap_bind_enter() recorded. Lua layers must not run after this call,
- * and the caller may raise Lua errors again. Wakes a host's event loop, because the caller may have
- * started a timer. */
+ * and the caller may raise Lua errors again. Tells a host's event loop of the work or timers that
+ * the caller has added. */
 void neap_bind_leave(struct neap_bind *bind);
 
 /* Returns the world passed as Lua argument 1, or raises an error if it is closed. Use

@@ -311,6 +311,12 @@ void neap_real_signal(struct neap_world *world)
   arm_timerfd(real, 1); /* A time in the past. 0 would disarm the timerfd. */
 }
 
+void neap_real_rearm(struct neap_world *world)
+{
+  if (!((struct real *)world)->armed) return;
+  if (neap_real_arm(world, UINT64_MAX) == NEAP_STEP_WORK) neap_real_signal(world);
+}
+
 /* Only the loop's own thread can create work, so a wakeup is needed only if that thread is about
  * to block in another event loop. */
 static void real_wake(struct neap_world *world)

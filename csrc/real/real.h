@@ -76,6 +76,9 @@ int neap_real_arm(struct neap_world *world, uint64_t until);
 /* Makes neap_real_fd() readable, until a step has polled it. */
 void neap_real_signal(struct neap_world *world);
 
+/* If neap_real_arm() is in effect, extends it to the timers and work that have been added since. */
+void neap_real_rearm(struct neap_world *world);
+
 struct neap_real_counts {
   uint64_t rounds;  /* Loop iterations. */
   uint64_t blocked; /* Iterations that blocked in the kernel. */

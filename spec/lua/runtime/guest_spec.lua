@@ -73,6 +73,21 @@ describe("as a guest, Neap #real", function()
       print(count)]])
   end)
 
+  it("does not wake the host for a call that only reads", function()
+    prints("true", [[
+      local ann, steps = nil, 0
+      neap.start(function()
+        ann = neap.join("ann", { stack = "lan", with = { gms = { join_timeout = "50ms" } } })
+      end)
+      run_until(function() return ann end)
+      repeat
+        steps = steps + 1
+        neap.step()
+        ann.stable:held_back_by()
+      until steps == 1000 or not is_readable(0)
+      print(steps < 1000)]])
+  end)
+
   it("keeps its descriptor from one run to the next", function()
     prints("one, two, true", [[
       local fd = neap.fd()
