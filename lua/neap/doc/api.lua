@@ -128,11 +128,12 @@ function api.describe(name, width)
   local function is_exact(entry) return entry.name == name end
   local function is_same(entry) return entry.name:lower() == name:lower() end
   local function has_short_name(entry) return short_name(entry):lower() == short end
-  local function is_outside_layer(entry)
-    return has_short_name(entry) and not entry.name:find "^self:"
+  local function is_method(entry)
+    local has_own_name = entry.name:find "^self:" or entry.name:find "^member:"
+    return has_short_name(entry) and not has_own_name
   end
   return name:find "[.:]" and (describe_all(is_exact, width) or describe_all(is_same, width))
-    or name:find ":" and describe_all(is_outside_layer, width)
+    or name:find ":" and describe_all(is_method, width)
     or describe_all(has_short_name, width)
     or name:find "%." and describe_all(has_field, width) or nil
 end
