@@ -73,7 +73,7 @@ long-shrink: built-for-tests
 # For mutator.lua. Fills BUILD with a copy of the build ORIGINAL. If MUTATED is a C file, then
 # BUILD/mutant.c replaces it.
 MUTATED_OBJ = $(MUTATED:csrc/%.c=$(BUILD)/obj/%.o)
-mutant: $(BUILD)/neap
+mutant: $(BUILD)/neap $(SYMBOL_MAP)
 	@cp -a $(or $(ORIGINAL),$(error ORIGINAL is not set))/obj $(ORIGINAL)/lib $(BUILD)/
 ifneq ($(filter %.c,$(MUTATED)),)
 	@rm $(MUTATED_OBJ) $(BUILD)/lib/neap/core.so $(BUILD)/lib/libneap.*
