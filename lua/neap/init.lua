@@ -152,7 +152,8 @@ function neap.start(f, options)
   end
   local function main()
     local result, code, detail = f()
-    if result == nil and code then error(("%s: %s"):format(code, detail), 0) end
+    if result ~= nil or not code then return end
+    error(detail and ("%s: %s"):format(code, detail) or code, 0)
   end
   return setmetatable({ [RUN] = loop.start(main, options) }, RunHandle)
 end

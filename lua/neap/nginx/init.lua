@@ -120,9 +120,10 @@ end
 
 -- ---- Requests -----------------------------------------------------------------------------------
 
---- The result of nginx.start, through which requests use Neap. Its methods suspend the request, but
---- not the worker, so they raise an error in a phase that cannot wait, such as log_by_lua.
---- They first wait up to 5 s for the start function to return, and then fail with "not joined".
+--- The result of nginx.start, through which requests use Neap. `send`, `call` and `await` suspend
+--- the request, but not the worker, so they raise an error in a phase that cannot wait, such as
+--- log_by_lua. If the start function has not returned, they first wait for it, and fail with
+--- "not joined" after 5 s. An option `timeout` counts from the end of that wait.
 --- Once the run has ended, they fail with "closed".
 ---@class neap.NginxMember
 local Member = {}

@@ -28,7 +28,7 @@ local Run = {}
 Run.__index = Run
 
 local DEADLOCK = "neap.run: deadlock: the main function is waiting, but no timer or I/O is pending"
-local FORKED = "neap.run: a forked child cannot use the event loop of its parent process; "
+local FORKED = "a forked child cannot use the event loop of its parent process; "
   .. "fork before neap.run or neap.start"
 
 local hooks = {} -- `{ f, owner }` for each shutdown hook that has not been called, oldest first.

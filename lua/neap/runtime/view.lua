@@ -9,29 +9,17 @@ local quantity = require "neap.base.quantity"
 local View = public.seal({}, "view")
 local text = ffi.new "char[160]"
 
-local function names(peers, count)
-  local list = {}
-  for index = 1, count do list[index] = message.name(peers[index - 1]) end
-  return list
+-- Returns a function that lists property(peer) for an array of peers.
+local function lister(property)
+  return function(peers, count)
+    local list = {}
+    for index = 1, count do list[index] = property(peers[index - 1]) end
+    return list
+  end
 end
 
-local function addresses(peers, count)
-  local list = {}
-  for index = 1, count do list[index] = message.address(peers[index - 1]) end
-  return list
-end
-
-local function ips(peers, count)
-  local list = {}
-  for index = 1, count do list[index] = message.ip(peers[index - 1]) end
-  return list
-end
-
-local function metadata(peers, count)
-  local list = {}
-  for index = 1, count do list[index] = message.metadata(peers[index - 1]) end
-  return list
-end
+local names, addresses = lister(message.name), lister(message.address)
+local ips, metadata = lister(message.ip), lister(message.metadata)
 
 --- Members of a merged view that were together before the merge.
 ---@class neap.ViewPart
