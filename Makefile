@@ -156,6 +156,7 @@ LUA_FILES = $(shell cd lua && find neap -name '*.lua' -o -name '*.js' -o -name '
 PLUGIN_HEADERS = $(shell cd csrc && ls base/*.h schema/*.h core/*.h core/*.def config/*.h \
   schema/*.def reliable/*.h wire/*.h debug/*.h plugin/*.h)
 PC_FILES = neap.pc neap-plugin.pc
+KV = examples/services/kv
 
 # The files that are installed unchanged. Each list calls the function $(1) with a source directory,
 # the names of files in it, and the destination directory.
@@ -165,7 +166,7 @@ lua_files = $(call $(1),lua,$(LUA_FILES),$(LUADIR)) \
 other_files = $(call $(1),csrc,neap.h,$(INCLUDEDIR)) \
   && $(call $(1),csrc,$(PLUGIN_HEADERS),$(INCLUDEDIR)/neap) \
   && $(call $(1),lua/neap/cli,neap.1,$(MANDIR)/man1) \
-  && $(call $(1),examples/19-kv,$(notdir $(wildcard examples/19-kv/*)),$(DATADIR)/neap/kv)
+  && $(call $(1),$(KV),$(notdir $(wildcard $(KV)/*)),$(DATADIR)/neap/kv)
 copy_files = for f in $(2); do install -D -m 644 "$(1)/$$f" "$(DESTDIR)$(3)/$$f" || exit; done
 remove_files = for f in $(2); do rm -f "$(DESTDIR)$(3)/$$f" || exit; done
 

@@ -13,7 +13,7 @@
  *
  * Run `make install`, include `<neap.h>`, and build with
  * `cc app.c $(pkg-config --cflags --libs neap)`. If you installed with `PREFIX=/dir`, first set
- * `PKG_CONFIG_PATH=/dir/lib/pkgconfig`. `examples/06-embed.c` is a complete program.
+ * `PKG_CONFIG_PATH=/dir/lib/pkgconfig`. `examples/basics/embed.c` is a complete program.
  *
  * **Event loop.** Neap sends, receives and runs timers in neap_step(), the only function that waits
  * for the network. Call it regularly, or the other members will suspect this one and exclude it.

@@ -3,7 +3,7 @@
 --     neap keygen group.key
 --
 -- Every member needs a copy of the file. A simulation runs without one. Key rotation and the threat
--- model are described in examples/guides/07-security.md.
+-- model are described in examples/guides/12-security.md.
 
 return extend("state", {
   "The state stack with encryption; only key holders can join, read or send.",

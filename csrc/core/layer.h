@@ -10,7 +10,7 @@
  *   - It gets time, random numbers and I/O from the world, so that a seed reproduces a run.
  *
  * A plug-in may drop, clone, split and delay messages freely; the engine keeps the accounting right
- * (core/custody.h). In return there are five rules; examples/guides/13-layers.md explains them:
+ * (core/custody.h). In return there are five rules; examples/guides/18-layers.md explains them:
  *   1. Do not hold a reliable message, or clones in its place, for ever.
  *   2. Drop other layers' messages only above flush and sequencer, and never a fragment.
  *   3. Below flush and state_transfer, pass up only received multicasts, their clones, and messages

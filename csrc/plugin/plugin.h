@@ -8,7 +8,7 @@
  *
  *     cc -O2 -fPIC -shared $(pkg-config --cflags neap-plugin) -o crc.so crc.c
  *
- * A plug-in is written like a built-in layer; see core/layer.h and examples/11-plugin. It is a
+ * A plug-in is written like a built-in layer; see core/layer.h and examples/layers/plugin. It is a
  * shared object that exports the symbol `neap_plugin`, and is not linked against Neap. It can call
  * the functions that are marked NEAP_EXPORT in the headers below, which the dynamic linker resolves
  * when the loader (bind/plugin.c) opens it.

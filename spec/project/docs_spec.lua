@@ -55,7 +55,7 @@ describe("the documentation #once", function()
   it("lists every example", lists("examples/README.md", "examples", "^%d", "](%s"))
   it("lists every entry of lua/neap", lists("lua/README.md", "lua/neap", "^%l", "\n| `%s"))
   it("lists every shipped stack",
-    lists("examples/guides/03-stacks.md", "stacks", "%.lua$", "](../../stacks/%s)"))
+    lists("examples/guides/02-stacks.md", "stacks", "%.lua$", "](../../stacks/%s)"))
 
   it("lists only valid stacks", function()
     local text, code = build.run(build.neap .. " check stacks/*.lua")

@@ -1,5 +1,5 @@
--- Runs the programs in examples/ and checks their output. install_spec.lua covers 11-plugin,
--- system/kv_service_spec.lua covers 19-kv, and demo_spec.lua covers demo.lua. The guides,
+-- Runs the programs in examples/ and checks their output. install_spec.lua covers layers/plugin,
+-- system/kv_service_spec.lua covers services/kv, and demo_spec.lua covers demo.lua. The guides,
 -- which guides_spec.lua runs, cover 21 and 26.
 
 local build = require "support.build"
@@ -20,7 +20,7 @@ end
 
 describe("examples", function()
   it("01 exchanges a multicast and a unicast #real #slow", function()
-    local text = example "01-hello.lua"
+    local text = example "basics/hello.lua"
     assert_matches(text, "view ann|1: ann bob")
     assert_matches(text, "bob received from ann: hello")
     assert_matches(text, "ann received from bob: nice to meet you")
@@ -28,7 +28,7 @@ describe("examples", function()
 
   it("02 sends lines to the group #real #slow", function()
     local input = "hello\\n/zoe anyone\\n/ann psst\\n"
-    local text = example("02-chat.lua", "ann chat-" .. os.time(), input)
+    local text = example("basics/chat.lua", "ann chat-" .. os.time(), input)
     assert_matches(text, "%* members: ann")
     assert_matches(text, "%* cannot send: [^\n]*zoe")
     assert_matches(text, "ann: hello")
@@ -36,14 +36,14 @@ describe("examples", function()
   end)
 
   it("03 draws the retransmission of two lost messages", function()
-    local text = example "03-retransmission.lua"
+    local text = example "basics/retransmission.lua"
     assert_matches(text, "bob: dropped by a rule")
     assert_matches(text, "xmit_req")
     assert_matches(text, "cho received: message 1, message 2, message 3, message 4")
   end)
 
   it("04 drops messages in a Lua layer, and nakack recovers them", function()
-    local text = example "04-lua-layer.lua"
+    local text = example "layers/lua-layer.lua"
     assert_matches(text, "bare: +bob received 1 2 4 5 7 8 ")
     assert_matches(text, "below nakack: +bob received 1 2 3 4 5 6 7 8 9 ")
   end)
@@ -52,7 +52,7 @@ describe("examples", function()
     local dir, seen, count = build.temp_dir(), {}, 0
     for _ = 1, 2 do -- It is stopped when it has run a job.
       local text = build.run(([[dir=%s; : >$dir/out
-        NEAP_DATA_DIR=$dir/data timeout 60 %s run examples/31-scheduler.lua >$dir/out 2>&1 &
+        NEAP_DATA_DIR=$dir/data timeout 60 %s run examples/services/scheduler.lua >$dir/out 2>&1 &
         until grep -q "runs report" $dir/out || ! kill -0 $!; do sleep 0.05; done
         kill $!; wait; cat $dir/out]])
         :format(dir, build.neap))
@@ -66,20 +66,20 @@ describe("examples", function()
   end)
 
   it("22 delivers the question before the answer only with the causal layer", function()
-    local text = example "22-causal/main.lua"
+    local text = example "protocols/causal/main.lua"
     assert_matches(text, "with causal: cho received question, answer\n  no violations")
     assert_matches(text, "without: cho received answer, question\n  cho check_causal: ann's")
   end)
 
   it("05 switches from NAKs to acks and back without losing a message #slow", function()
-    assert_matches(example "05-reconfigure.lua",
+    assert_matches(example "tuning/reconfigure.lua",
       "6000 sent; bob received 6000, cho received 6000, in order and without duplicates")
   end)
 
   it("06 joins, sends and reconfigures through the C API #real #slow", function()
     if os.getenv "NEAP_SAN" then pending "the example is not linked with the sanitizers" end
-    local lib, program = build.lib, build.dir .. "/06-embed"
-    local text, code = build.run(("cc -Icsrc examples/06-embed.c -L%s -lneap "
+    local lib, program = build.lib, build.dir .. "/embed"
+    local text, code = build.run(("cc -Icsrc examples/basics/embed.c -L%s -lneap "
       .. "-Wl,-rpath,%s -o %s && timeout 20 %s ann"):format(lib, lib, program, program))
     assert(code == 0, text)
     assert_matches(text, "view ann|0: ann")
@@ -90,7 +90,7 @@ describe("examples", function()
   end)
 
   it("07 prints the ack times for each RSVP policy", function()
-    local text = example "07-rsvp.lua"
+    local text = example "basics/rsvp.lua"
     assert_matches(text, "\nreception +0 ms +2 ms +61 ms +2 ms +after 61 ms: true\n")
     assert_matches(text, "\ncompletion +0 ms +2 ms +61 ms +1%d ms +after 61 ms: true\n")
     assert_matches(text, "\ndelivery +0 ms +32 ms +61 ms +1%d ms +after 61 ms: true\n")
@@ -100,14 +100,14 @@ describe("examples", function()
   end)
 
   it("08 transfers the state and reports progress", function()
-    local text = example "08-state-transfer.lua"
+    local text = example "basics/state-transfer.lua"
     assert_matches(text, "%[#####     %]  50 %%")
     assert_matches(text, "done: true, 2160004 bytes")
     assert_matches(text, "final count: ann 1500, cho 1500")
   end)
 
   it("09 exposes only the faults that are injected above nakack", function()
-    local text = example "09-fault-injection.lua"
+    local text = example "debugging/fault-injection.lua"
     for _, row in ipairs { "drop     1 2 3 4 5 6 7 8   1 2 4 5 6 7 8",
       "dupl     1 2 3 4 5 6 7 8   1 2 3 3 4 5 6 7 8", "delay    1 2 3 4 5 6 7 8   1 2 4 5 6 7 8 3",
     } do
@@ -121,7 +121,7 @@ describe("examples", function()
   end)
 
   it("10 replicates a map, also to a member that joins later", function()
-    local text = example "10-map.lua"
+    local text = example "basics/map.lua"
     assert_matches(text, "changed at bob: rum 9 %-> nil")
     assert_matches(text, "replicas agree: true")
     assert_matches(text, "synchronous put: bob reads gin = 12")
@@ -142,21 +142,23 @@ describe("examples", function()
 
   it("14 writes a report of two mode changes under load #slow", function()
     local path = build.write("reconfigure.html", "")
-    local text, marks, run = run_with_report("14-report-reconfigure.lua", path)
+    local text, marks, run = run_with_report("debugging/report-reconfigure.lua", path)
     assert_matches(text, "3600 sent; bob received 3600, cho received 3600")
     assert.equal(2, marks.toggle)
     assert(#run.packets > 4000 and #run.checks.checkers == 3)
   end)
 
   it("15 writes a report of a coordinator crash #slow", function()
-    local text, marks, run = run_with_report("15-report-crash.lua", build.write("crash.html", ""))
+    local text, marks, run =
+      run_with_report("debugging/report-crash.lua", build.write("crash.html", ""))
     assert_matches(text, "before: ann bob cho dee\nafter:  bob cho dee")
     assert.equal(1, marks.kill)
     assert.equal("bob|4: bob cho dee", run.marks[#run.marks][4])
   end)
 
   it("18 writes a report of a partition and a merge", function()
-    local text, marks, run = run_with_report("18-report-merge.lua", build.write("merge.html", ""))
+    local text, marks, run =
+      run_with_report("debugging/report-merge.lua", build.write("merge.html", ""))
     assert_matches(text, "ann sees { ann bob } and has tea=3\n")
     assert_matches(text, "dee sees { cho dee } and has gin=12 rum=9 tea=4\n")
     assert_matches(text, "merge:\n" .. ("  %a+ sees %b{} and has gin=12 tea=4\n"):rep(2))
@@ -166,10 +168,10 @@ describe("examples", function()
 
   it("12 runs a group on a 40-line unicast protocol and checks it", function()
     local lines = 0
-    for _ in io.lines "examples/12-acked/acked.lua" do lines = lines + 1 end
+    for _ in io.lines "examples/layers/acked/acked.lua" do lines = lines + 1 end
     assert(lines <= 40, lines)
     local report = build.scratch .. "/acked.html"
-    local text = example("12-acked/main.lua", report)
+    local text = example("layers/acked/main.lua", report)
     assert_matches(text, "x%-+o +| +acked ack=true seq=2") -- An ack is lost.
     assert_matches(text, "15020.0 .* acked ack=false seq=2") -- The message is retransmitted.
     assert_matches(text, "4 of 4 delivered, in a view of 3") -- The duplicate is not delivered.
@@ -177,18 +179,18 @@ describe("examples", function()
     assert_matches(assert(fs.read_file(report)), "acked")
 
     -- Without duplicate detection in the layer, the checker must report a violation.
-    local broken = assert(fs.read_file "examples/12-acked/acked.lua")
+    local broken = assert(fs.read_file "examples/layers/acked/acked.lua")
       :gsub("if not p.seen%[header.seq%] then self:pass_up%(m%) end", "self:pass_up(m)")
     build.write("acked/acked.lua", broken)
     for _, name in ipairs { "check_once.lua", "main.lua" } do
-      build.write("acked/" .. name, assert(fs.read_file("examples/12-acked/" .. name)))
+      build.write("acked/" .. name, assert(fs.read_file("examples/layers/acked/" .. name)))
     end
     text = build.run(("%s run %s/acked/main.lua"):format(build.neap, build.scratch))
     assert_matches(text, "check_once: ann#2 was delivered twice")
   end)
 
   it("13 reaches all members with fanout 3 but not with fanout 1", function()
-    local text = example "13-gossip/main.lua"
+    local text = example "protocols/gossip/main.lua"
     assert_matches(text, "fanout 3: reached 12 of 12 members")
     assert_matches(text, "gossip origin=m01 seq=1 hops=4")
     assert_matches(text, "fanout 1: reached %d of 12 members")
@@ -196,15 +198,15 @@ describe("examples", function()
   end)
 
   it("16 logs each stall and the recovery", function()
-    local text = example "16-why.lua"
+    local text = example "debugging/why.lua"
     assert_matches(text, "4%.0 s  waiting for bob to acknowledge ann#%d+, sent 1%.0 s ago")
     assert_matches(text, 'Try: sim:resume "bob"')
-    assert_matches(text, "cho's callback for ann#%d+ .* it is suspended at .*16%-why%.lua:")
+    assert_matches(text, "cho's callback for ann#%d+ .* it is suspended at .*why%.lua:")
     assert_matches(text, "13%.0 s  ann has recovered")
   end)
 
   it("17 finds a bug with a random schedule and shrinks it", function()
-    local text = example "17-scenario.lua"
+    local text = example "debugging/scenario.lua"
     assert_matches(text, "'never' condition became true: bob skips a message")
     assert_matches(text, "101%.0 +bob +skipped=1")
     assert_matches(text, "shrunk to 5 of 60 steps, in %d+ runs")
@@ -214,7 +216,7 @@ describe("examples", function()
 
   it("23 suspects nobody across a broken link, and excludes a member that hangs", function()
     require("support.seeds").each(10, function(seed)
-      local text = example("23-swim/main.lua", seed)
+      local text = example("protocols/swim/main.lua", seed)
       assert_matches(text, "healthy: %d+ probes, 0 indirect, 0 failed; 8 members")
       assert_matches(text, "m3 cannot reach m4: %d+ probes, [1-9]%d* indirect, 0 failed; 8 members")
       assert_matches(text, "m8 hangs: %d+ probes, %d+ indirect, [1-9]%d* failed; 7 members")
@@ -222,21 +224,21 @@ describe("examples", function()
   end)
 
   it("24 delivers the same messages with a fraction of the traffic", function()
-    local text = example "24-compress/main.lua"
+    local text = example "layers/compress/main.lua"
     local plain = text:match "plain: 180 of 180 delivered intact, (%d+) bytes"
     local compressed = text:match "compressed: 180 of 180 delivered intact, (%d+) bytes"
     assert(plain and compressed and compressed * 4 < tonumber(plain), text)
   end)
 
   it("27 keeps a sender within its window", function()
-    local text = example "27-flow-control/main.lua"
+    local text = example "layers/flow-control/main.lua"
     assert_matches(text, "plain: bob processed 200 of 200, and ann was at most 200 ahead")
     assert_matches(text, "window: bob processed 200 of 200, and ann was at most 10 ahead")
   end)
 
   it("24 drops a message whose length is forged or whose data is corrupt", function()
     local neap = require "neap"
-    local compress = dofile "examples/24-compress/compress.lua"
+    local compress = dofile "examples/layers/compress/compress.lua"
     local m, sim = require("support.group").bare { log = 10,
       stack = neap.stack(function(s) return s.stack "t" { "S.", compress {}, s.udp {} } end) }
     local body = ("x"):rep(0x1000)
@@ -256,7 +258,7 @@ describe("examples", function()
   it("25 says which retransmission mode and STABLE interval the figures favour #once #slow",
     function()
       local output = build.write("compare.csv", ""):gsub("%.csv$", "")
-      local text = example("25-compare.lua", "0.01 3 " .. output)
+      local text = example("tuning/compare.lua", "0.01 3 " .. output)
       assert_matches(text, "Ack or nak for 3 members with 1 %% loss")
       assert_matches(text, "\nFewest packets: nak %d+s")
       assert_matches(text, "\nLeast memory: ack [^n]*\n")
@@ -266,7 +268,7 @@ describe("examples", function()
 
   it("28 has a policy that beats both fixed modes only under a changing load #once #slow",
     function()
-      local changing, steady = example("28-policy/main.lua"):match "^(.*)\nSteady load(.*)$"
+      local changing, steady = example("tuning/policy/main.lua"):match "^(.*)\nSteady load(.*)$"
       assert_matches(changing, "beats ack%.\n  The policy beats nak%.\n  The policy does not beat")
       assert_matches(steady, "does not beat nak%.")
       local changes = tonumber(changing:match "\n  policy +%d+ +%d+ kB +(%d+)\n")
@@ -275,7 +277,7 @@ describe("examples", function()
 
   it("20 applies transfers and refuses those that exceed a balance #real #slow", function()
     local input = "alice bruno 70\\nalice carla 70\\nalice zoe 1\\n"
-    local text = example("20-ledger/main.lua", "ann bank-" .. os.time(), input)
+    local text = example("services/ledger/main.lua", "ann bank-" .. os.time(), input)
     assert_matches(text, "alice bruno 70: done\n")
     assert_matches(text, "alice carla 70: insufficient funds\n")
     assert_matches(text, "alice zoe 1: invalid\n  length=3 hash=%x+ alice=30 bruno=170 carla=100 ")
@@ -291,6 +293,6 @@ describe("examples", function()
   end)
 
   it("26 lists the puzzles unless one is chosen", function()
-    assert_matches(example("26-puzzles.lua", "6"), "^1  ann sends large.*\n5  eve and fay")
+    assert_matches(example("debugging/puzzles.lua", "6"), "^1  ann sends large.*\n5  eve and fay")
   end)
 end)

@@ -24,29 +24,29 @@ local PAGES = {
   ["README.md"] = { lua_blocks = 2, commands = 3, sessions = 1, real = true },
   ["01-tutorial.md"] =
     { lua_blocks = 4, commands = 5, sessions = 3, reports = { "faulty.html", "custom.html" } },
-  ["02-applications.md"] = { lua_blocks = 9, real = true },
-  ["03-stacks.md"] = { lua_blocks = 6 },
-  ["04-services.md"] = { lua_blocks = 5, real = true },
-  ["05-networks.md"] = { lua_blocks = 5 },
-  ["06-discovery.md"] = { lua_blocks = 3 },
-  ["07-security.md"] = { lua_blocks = 1, sessions = 2, real = true },
-  ["08-jgroups.md"] = { lua_blocks = 1 },
-  ["09-troubleshooting.md"] = { lua_blocks = 1, commands = 6, sessions = 5 },
-  ["10-debugging.md"] = { lua_blocks = 2, sessions = 9 },
-  ["11-live-groups.md"] = { lua_blocks = 2, sessions = 3, real = true },
+  ["05-applications.md"] = { lua_blocks = 9, real = true },
+  ["02-stacks.md"] = { lua_blocks = 6 },
+  ["09-services.md"] = { lua_blocks = 5, real = true },
+  ["10-networks.md"] = { lua_blocks = 5 },
+  ["11-discovery.md"] = { lua_blocks = 3 },
+  ["12-security.md"] = { lua_blocks = 1, sessions = 2, real = true },
+  ["20-jgroups.md"] = { lua_blocks = 1 },
+  ["15-troubleshooting.md"] = { lua_blocks = 1, commands = 6, sessions = 5 },
+  ["16-debugging.md"] = { lua_blocks = 2, sessions = 9 },
+  ["17-live-groups.md"] = { lua_blocks = 2, sessions = 3, real = true },
   ["12-reports.md"] = { sessions = 3 },
-  ["13-layers.md"] = { lua_blocks = 6, sessions = 2 },
-  ["14-testing.md"] = { lua_blocks = 5, commands = 2 },
-  ["15-tuning.md"] = { lua_blocks = 6, sessions = 8, real = true, check = check_effects },
-  ["16-protocols.md"] = { lua_blocks = 2, commands = 4 },
-  ["17-consensus.md"] = { lua_blocks = 4, commands = 5, real = true },
-  ["18-operating-raft.md"] = { lua_blocks = 2, commands = 20, sessions = 1, real = true },
-  ["19-mechanisms.md"] = { sessions = 4 },
+  ["18-layers.md"] = { lua_blocks = 6, sessions = 2 },
+  ["19-testing.md"] = { lua_blocks = 5, commands = 2 },
+  ["03-tuning.md"] = { lua_blocks = 6, sessions = 8, real = true, check = check_effects },
+  ["04-first-protocol.md"] = { lua_blocks = 2, commands = 4 },
+  ["07-consensus.md"] = { lua_blocks = 4, commands = 5, real = true },
+  ["13-operating-raft.md"] = { lua_blocks = 2, commands = 20, sessions = 1, real = true },
+  ["21-mechanisms.md"] = { sessions = 4 },
   ["solutions.md"] = { sessions = 5 },
 }
 
-local IS_QUICK = { ["README.md"] = true, ["01-tutorial.md"] = true, ["03-stacks.md"] = true,
-  ["07-security.md"] = true, ["15-tuning.md"] = true, ["17-consensus.md"] = true }
+local IS_QUICK = { ["README.md"] = true, ["01-tutorial.md"] = true, ["02-stacks.md"] = true,
+  ["12-security.md"] = true, ["03-tuning.md"] = true, ["07-consensus.md"] = true }
 
 local paths = { "README.md" }
 for _, path in ipairs(fs.find("examples/guides", "%.md$")) do

@@ -5,7 +5,7 @@ local guide = require "support.guide"
 local namespace = require "support.namespace"
 local nginx = require "support.nginx"
 
-local PATH = "examples/guides/20-embedding.md"
+local PATH = "examples/guides/08-embedding.md"
 
 -- nginx runs its workers as another user. $P is the prefix of the installation.
 local SETUP = [[chmod 755 .

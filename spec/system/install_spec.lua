@@ -77,7 +77,7 @@ describe("make install #slow", function()
   end)
 
   it("runs a C program that was built with pkg-config #real #once", function()
-    output(root, ("cc -o embed '%s'/examples/06-embed.c $(PKG_CONFIG_PATH=%s/lib/pkgconfig "
+    output(root, ("cc -o embed '%s'/examples/basics/embed.c $(PKG_CONFIG_PATH=%s/lib/pkgconfig "
       .. "pkg-config --cflags --libs neap)"):format(pwd, prefix))
     assert_matches(output(root, "timeout 60 ./embed ann"), "ann: hello from C")
   end)
@@ -117,16 +117,17 @@ describe("make install #slow", function()
   end)
 
   it("builds and loads the example plug-ins", function()
-    local text, code = run(root, ("cp -r '%s'/examples/11-plugin . && cd 11-plugin && "
+    local text, code = run(root, ("cp -r '%s'/examples/layers/plugin . && cd plugin && "
       .. "LD_PRELOAD= PKG_CONFIG_PATH=%s/lib/pkgconfig make -s CFLAGS='-std=c11 -Wall -Wextra "
       .. "-Wshadow -Wconversion -Wno-unused-parameter -Werror -O1'"):format(pwd, prefix))
     assert(code == 0, text)
-    text, code = run("/", ("%s/bin/neap run %s/11-plugin/main.lua"):format(prefix, root))
+    text, code = run("/", ("%s/bin/neap run %s/plugin/main.lua"):format(prefix, root))
     assert(code == 0, text)
     assert_matches(text, "3000.0  o%-+>.*transit sent=3000000000, 6 B")
     assert_matches(text, "max +40ms  Highest latency measured%.")
 
-    text, code = run("/", ("%s/bin/neap run %s/11-plugin/template_test.lua"):format(prefix, root))
+    text, code = run("/",
+      ("%s/bin/neap run %s/plugin/template_test.lua"):format(prefix, root))
     assert(code == 0, text)
     assert_matches(text, "template: ok")
   end)

@@ -1,10 +1,10 @@
--- The HTTP server of examples/19-kv. Each case is a process that is both server and client.
+-- The HTTP server of examples/services/kv. Each case is a process that is both server and client.
 
 local build = require "support.build"
 
 local PRELUDE = [[
 local neap, uv = require "neap", require "luv"
-local http = dofile "examples/19-kv/http.lua"
+local http = dofile "examples/services/kv/http.lua"
 local server
 local await = neap.await
 

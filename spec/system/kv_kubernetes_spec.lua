@@ -1,5 +1,5 @@
--- Runs examples/19-kv as its Containerfile and kubernetes.yaml describe. This spec plays the parts
--- of the kubelet and of the cluster's DNS, and takes all values from those files.
+-- Runs examples/services/kv as its Containerfile and kubernetes.yaml describe. This spec plays the
+-- parts of the kubelet and of the cluster's DNS, and takes all values from those files.
 
 local build = require "support.build"
 local dkjson = require "dkjson"
@@ -15,14 +15,14 @@ if not has_lyaml then return pending "needs the Lua module lyaml #slow" end
 local PATIENCE = 60 -- Seconds to wait for a condition.
 
 local objects = {} -- By kind and name.
-local manifests = assert(fs.read_file "examples/19-kv/kubernetes.yaml")
+local manifests = assert(fs.read_file "examples/services/kv/kubernetes.yaml")
 for _, object in ipairs(lyaml.load(manifests, { all = true })) do
   objects[object.kind .. "/" .. object.metadata.name] = object.spec
 end
 local set = objects["StatefulSet/kv"]
 local template, peers = set.template.spec, objects["Service/" .. set.serviceName]
 local container = template.containers[1]
-local image = assert(fs.read_file "examples/19-kv/Containerfile")
+local image = assert(fs.read_file "examples/services/kv/Containerfile")
 
 local function named(list, name)
   for _, item in ipairs(list) do

@@ -1,5 +1,5 @@
--- Runs the example service examples/19-kv as its guide describes: installed, started by the command
--- of its systemd unit, and as an ordinary user on three hosts.
+-- Runs the example service examples/services/kv as its guide describes: installed, started by the
+-- command of its systemd unit, and as an ordinary user on three hosts.
 
 local build = require "support.build"
 local dkjson = require "dkjson"

@@ -1,8 +1,8 @@
--- Runs the example bank ledger, examples/20-ledger, on five hosts that lose 5% of their frames.
--- While all members submit transfers, the sequencer is killed and replaced again and again. There
--- are more kills than hosts, so every survivor has obtained its ledger by state transfer.
+-- Runs the example bank ledger, examples/services/ledger, on five hosts that lose 5% of their
+-- frames. While all members submit transfers, the sequencer is killed and replaced again and again.
+-- There are more kills than hosts, so every survivor has obtained its ledger by state transfer.
 
-local Ledger = dofile "examples/20-ledger/ledger.lua"
+local Ledger = dofile "examples/services/ledger/ledger.lua"
 local build = require "support.build"
 local fs = require "neap.base.fs"
 local netns = require "support.netns"

@@ -1,4 +1,4 @@
--- examples/32-nginx on three hosts with two workers each, under load from wrk.
+-- examples/services/nginx on three hosts with two workers each, under load from wrk.
 
 local build = require "support.build"
 local fs = require "neap.base.fs"
@@ -6,7 +6,7 @@ local netns = require "support.netns"
 local nginx = require "support.nginx"
 
 local HOSTS, WORKERS = { "ann", "bob", "cho" }, 2
-local CACHE = build.read "examples/32-nginx/cache.lua"
+local CACHE = build.read "examples/services/nginx/cache.lua"
 
 -- For wrk. The key of a host has its name, and is written only there.
 local READER = [[
@@ -110,7 +110,7 @@ describe("the cache example #real #slow #serial #once", function()
     local prefix = net.dir .. "/example"
     local paths = build.run(("echo \"LUA_PATH='$PWD/lua/?.lua;$PWD/lua/?/init.lua;;' "
       .. "LUA_CPATH='$(realpath %s)/?.so;;'\""):format(build.lib)):match "[^\n]*"
-    assert.same({ "", 0 }, { build.run(("cp -r examples/32-nginx %s && mkdir %s/items")
+    assert.same({ "", 0 }, { build.run(("cp -r examples/services/nginx %s && mkdir %s/items")
       :format(prefix, prefix)) })
     local server = nginx.spawn(net, "ann", paths,
       ("-p %s -g 'daemon off; user root;'"):format(prefix))

@@ -1,4 +1,4 @@
--- Runs examples/29-paxos as three processes with real disks.
+-- Runs examples/protocols/paxos as three processes with real disks.
 
 local build = require "support.build"
 local netns = require "support.netns"
@@ -12,7 +12,7 @@ describe("the Paxos example #real #slow", function()
         local members = {}
         for index, name in ipairs(names) do
           members[index] = net:spawn("host",
-            ("env NEAP_DATA_DIR=%s/%s %s run examples/29-paxos/member.lua %s %s")
+            ("env NEAP_DATA_DIR=%s/%s %s run examples/protocols/paxos/member.lua %s %s")
             :format(net.dir, name, build.neap, name, name .. round))
         end
         for _, member in ipairs(members) do

@@ -137,7 +137,7 @@ add_command("check", "Validate stacks, and list their guarantees.",
 
 local history = add_command("history", "Check that a history of operations is linearizable.", [[
 The exit status is 1 if it is not, 2 if it is invalid or no operation has succeeded, and 3 if a
-limit or a torn record leaves it undecided. The guide is examples/guides/14-testing.md.]])
+limit or a torn record leaves it undecided. The guide is examples/guides/19-testing.md.]])
 history:argument("file", "A part of the history, in JSON Lines."):args "+":target "files"
 history:option("--model", "register, lock, or a Lua file that returns a model."):default "register"
 history:option("--timeout", "Limit of processor time (default: 60s)."):argname "<time>"
@@ -202,7 +202,7 @@ raft:remove_voter and then raft:add_voter at the leader. To back up a running me
 
   (umask 077 && sqlite3 DIRECTORY/raft.db "VACUUM INTO 'BACKUP/raft.db'")
 
-The guide is examples/guides/18-operating-raft.md.]])
+The guide is examples/guides/13-operating-raft.md.]])
 recover:argument("directory", "The member's data directory, or one with a backup called raft.db.")
 recover:flag("--force", "Recover. Otherwise it only describes the log, and the exit status is 1.")
 

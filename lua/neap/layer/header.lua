@@ -26,7 +26,7 @@ local validators = require "neap.layer.validators"
 ---     headers = { { "promise", "ballot", "log" }, { "get", { "key", "str" } }, { "heartbeat" } }
 ---     headers = { { "request", id = 3001, { "key", "str" } }, { "vote", id = 13, class = 56 } }
 ---
---- examples/guides/13-layers.md lists the types. A `list` needs its item type, `of`, and
+--- examples/guides/18-layers.md lists the types. A `list` needs its item type, `of`, and
 --- a `map` needs `key` and `value`. `of` and `value` can also be a list of fields. A field with
 --- `when = { "kind", 1, 3 }` is sent only if the earlier field `kind` is 1 or 3. To use a built-in
 --- header, give its ids and no fields.

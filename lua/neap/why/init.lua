@@ -1,4 +1,4 @@
--- Diagnoses a group that makes no progress. See examples/guides/09-troubleshooting.md.
+-- Diagnoses a group that makes no progress. See examples/guides/15-troubleshooting.md.
 --
 -- Each query takes a snapshot of the world, determines from the layers' state which members are
 -- being waited for, and examines those members with member.lua. In a simulation every member and

@@ -288,7 +288,8 @@ local function add_difference(other, name, status)
     or ("the replicas differ at index %d"):format(status.outvoted_at))
   answer.cause = "diverged"
   if status.outvoted_at then answer:blame(name):add("%s is outvoted and refuses requests", name) end
-  answer:add 'apply and snapshot must be deterministic; see "Replicas that differ" in guide 18'
+  answer:add('apply and snapshot must be deterministic; '
+    .. 'see "Replicas that differ" in the raft guide')
   return answer:include(other)
 end
 

@@ -243,7 +243,7 @@ CASE(loads_a_plugin_that_uses_the_private_symbols)
 {
   char stack[512];
   await_exit(spawn("env -u LD_PRELOAD cc -shared -fPIC -Icsrc -o $HOME/transit.so "
-                   "examples/11-plugin/transit.c"));
+                   "examples/layers/plugin/transit.c"));
   snprintf(stack, sizeof stack,
     "return extend('lan', { before('udp', plugin '%s/transit.so' {}) })", getenv("HOME"));
   join(&ann, "ann", stack);

@@ -189,7 +189,7 @@ describe("the fault search #once", function()
   end)
 
   it("runs the examples", function()
-    for _, name in ipairs { "29-paxos", "30-two-phase-commit" } do
+    for _, name in ipairs { "protocols/paxos", "protocols/two-phase-commit" } do
       has(build.run(("$LIMIT %s run examples/%s/main.lua none 4"):format(build.neap, name)),
         "4 runs passed")
     end

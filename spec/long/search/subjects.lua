@@ -3,7 +3,7 @@
 
 local chain = require "long.search.chain"
 local lua_raft = require "long.search.lua_raft"
-local paxos = dofile "examples/29-paxos/paxos.lua"
+local paxos = dofile "examples/protocols/paxos/paxos.lua"
 
 local subjects = {}
 
@@ -61,7 +61,7 @@ subjects.paxos = {
 
 subjects.commit = {
   mistakes = { "abort_in_doubt", "decision_not_stored", "vote_not_stored" },
-  scenario = dofile "examples/30-two-phase-commit/test.lua",
+  scenario = dofile "examples/protocols/two-phase-commit/test.lua",
 }
 
 return subjects

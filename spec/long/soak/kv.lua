@@ -1,5 +1,5 @@
--- Soak test: the key-value store of examples/19-kv, on hosts in network namespaces, must give a
--- linearizable history under partitions, one-way cuts, SIGSTOP and SIGKILL. It needs root.
+-- Soak test: the key-value store of examples/services/kv, on hosts in network namespaces, must give
+-- a linearizable history under partitions, one-way cuts, SIGSTOP and SIGKILL. It needs root.
 --
 --     neap run spec/long/soak/kv.lua NODES SECONDS [SEED [HISTORY]]
 --
@@ -105,8 +105,8 @@ end
 
 -- Copies the example, with a log so short that the faults also meet snapshots.
 local function install()
-  net:run("client", ("cp -r examples/19-kv %s/kv"):format(net.dir))
-  assert(fs.write_file(net.dir .. "/kv/stack.lua", (build.read "examples/19-kv/stack.lua"
+  net:run("client", ("cp -r examples/services/kv %s/kv"):format(net.dir))
+  assert(fs.write_file(net.dir .. "/kv/stack.lua", (build.read "examples/services/kv/stack.lua"
     :gsub("\n}%)", '\n  raft { snapshot_bytes = "2kB" },%0'))))
 end
 

@@ -1,11 +1,11 @@
--- The causal broadcast of examples/22-causal, under loss and changes of membership.
+-- The causal broadcast of examples/protocols/causal, under loss and changes of membership.
 
 local scenario = require "neap.scenario"
 local seeds = require "support.seeds"
 
 local at = scenario.at
 
-local STACK = "examples/22-causal/stack.lua"
+local STACK = "examples/protocols/causal/stack.lua"
 local FAST = { fd_all = { timeout = "2s", interval = "400ms" },
   merge = { min_interval = "500ms", max_interval = "1s" } }
 
@@ -64,7 +64,7 @@ describe("the causal broadcast example", function()
   end)
 
   it("has a checker that catches a stack without the ordering", function()
-    local checker = dofile "examples/22-causal/check_causal.lua"
+    local checker = dofile "examples/protocols/causal/check_causal.lua"
     local spec = busy(function(s)
       return s.extend("lan", { s.before("rsvp", checker {}) })
     end, {})

@@ -151,7 +151,7 @@ describe("an address from the network", function()
   end)
 
   it("does not stop the SWIM example", function()
-    local swim = dofile "examples/23-swim/swim.lua"
+    local swim = dofile "examples/protocols/swim/swim.lua"
     local g = group.new { names = { "ann", "bob" },
       stack = neap.stack(function(s) return s.extend("lan", { s.replace("fd_all", swim {}) }) end) }
     finally(function() g.sim:close() end)

@@ -1,10 +1,10 @@
--- The flow control of examples/27-flow-control, which uses self:done and send limits.
+-- The flow control of examples/layers/flow-control, which uses self:done and send limits.
 
 local group = require "support.group"
 local neap = require "neap"
 local scenario = require "neap.scenario"
 
-local STACK = "examples/27-flow-control/stack.lua" -- With a window of 10.
+local STACK = "examples/layers/flow-control/stack.lua" -- With a window of 10.
 
 -- Returns a group in which cho's application is stuck until g.is_stuck is false, and ann has
 -- started to send 100 multicasts. g.sent counts them.
@@ -76,7 +76,7 @@ describe("the flow control example", function()
   end))
 
   it("follows the rules for layers #slow", function()
-    local window = dofile "examples/27-flow-control/window.lua"
+    local window = dofile "examples/layers/flow-control/window.lua"
     local result = scenario.conformance { window { size = 4 }, stacks = { "lan", "total" } }
     assert.is_true(#result.passed > 0)
   end)

@@ -89,7 +89,7 @@ describe("the report page #real #slow #serial", function()
   it("lists each view once in the timeline, even if two sides install theirs in turns", function()
     if missing then pending(missing) end
     local path = build.write("merge.html", "")
-    build.run(("%s run examples/18-report-merge.lua %s"):format(build.neap, path))
+    build.run(("%s run examples/debugging/report-merge.lua %s"):format(build.neap, path))
     page = page or chromium.start { width = 1280, height = 900 }
     page:visit(path)
     local timeline = page:value 'document.getElementById("marks").innerText'

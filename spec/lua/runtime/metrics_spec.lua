@@ -239,7 +239,7 @@ describe("neap.metrics.text", function()
   end)
 
   it("has every metric that the guide names", function()
-    local guide = require("neap.base.fs").read_file "examples/guides/04-services.md"
+    local guide = require("neap.base.fs").read_file "examples/guides/09-services.md"
     local _, types = prometheus.parse(neap.metrics.text(join "ann"))
     for name in guide:match("\n## Exporting metrics\n(.*)"):gmatch "neap_%l[%l_]+" do
       assert(types[name], name)

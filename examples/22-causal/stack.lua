@@ -1,4 +1,0 @@
--- For the REPL, which inserts the checker: neap repl examples/22-causal/stack.lua
----@diagnostic disable: undefined-global
-
-return extend("lan", { "The lan stack with causal order.", before("rsvp", causal {}) })
