@@ -24,7 +24,7 @@ LINK = $(CC) $(ALL_CFLAGS) $(LDFLAGS)
 SHARED = -shared -Wl,-Bsymbolic-functions,-z,nodelete
 LIBS = $(call pkg,--libs $(LIBRARIES)) -lresolv -pthread -ldl -lm $(LDLIBS)
 
-# The version that the metric neap_build_info reports.
+# The version, for the parts of the engine that do not include neap.h.
 LANGUAGE += -DNEAP_BUILD_VERSION=\"$(VERSION)\"
 
 # Prints "CC file" instead of the whole command, unless V=1. Prints nothing under `make -s`.
@@ -58,7 +58,8 @@ $(BUILD)/obj/%.o: csrc/%.c | check-libraries
 	@mkdir -p $(@D)
 	$(call brief,CC $<)$(COMPILE) -MMD -MP -c -o $@ $<
 
-$(BUILD)/obj/channel/metrics.o: csrc/neap.h # For NEAP_BUILD_VERSION.
+# These use NEAP_BUILD_VERSION.
+$(addprefix $(BUILD)/obj/,channel/metrics.o real/database.o wire/compat.o): csrc/neap.h
 
 # The declarations for LuaJIT's FFI, which are extracted from the sources of bind/ and their headers.
 $(CDEF).o: csrc/bind/cdef.lua $(BIND_SRC) | check-libraries

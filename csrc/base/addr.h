@@ -28,10 +28,10 @@ enum neap_addr_kind {
   NEAP_ADDR_IP = 16,
 };
 
-/* Version of the protocol extensions that this build supports; byte 4 of its member addresses.
- * Neap members of different generations cannot share a group. Generation 1 is Neap 0.1, which
- * answers neither link pings nor congestion probes. */
-enum { NEAP_GENERATION = 2 };
+/* The version of Neap's protocols, which users know as the protocol version; the low six bits of
+ * byte 4 of a member address. Members of different generations exchange only discovery messages,
+ * whose format must therefore never change. Generations 1 and 2 are Neap 0.1, and 3 is Neap 0.2. */
+enum { NEAP_GENERATION = 3 };
 
 struct neap_addr {
   uint8_t kind;   /* enum neap_addr_kind */

@@ -105,6 +105,12 @@ static inline bool neap_peer_is_jgroups(const struct neap_peer *peer)
   return peer->generation == 0;
 }
 
+/* Returns true for a Neap member with which this one cannot work; see NEAP_GENERATION. */
+static inline bool neap_peer_is_other_generation(const struct neap_peer *peer)
+{
+  return peer->generation != 0 && peer->generation != NEAP_GENERATION;
+}
+
 /* Returns the time of the latest progress in either direction. */
 static inline uint64_t neap_progress_at(struct neap_progress progress)
 {

@@ -30,6 +30,10 @@
 
 #define APPLICATION_ID "1315266928" /* "Neap" */
 
+/* SQLite's user_version. It covers the tables, the lock file, and the records that Neap itself
+ * keeps in a store, such as those of raft. Stores from before Neap 0.2 have 0. */
+#define FORMAT_VERSION "1"
+
 /* SQLite reads a whole row of `entries` to compare its key, so values that would overflow a page's
  * cell are in the table `large`. */
 enum { INLINE_MAX = 700 };
@@ -38,7 +42,7 @@ enum { INLINE_MAX = 700 };
 enum { BUSY_TIMEOUT_MS = 5000 };
 
 static const char SCHEMA[] =
-  "BEGIN; PRAGMA application_id = " APPLICATION_ID ";"
+  "BEGIN; PRAGMA application_id = " APPLICATION_ID "; PRAGMA user_version = " FORMAT_VERSION ";"
   "CREATE TABLE entries (key BLOB PRIMARY KEY, checksum INTEGER, value BLOB) WITHOUT ROWID;"
   "CREATE TABLE large (key BLOB UNIQUE, value BLOB);"
   "CREATE TABLE commits (count INTEGER); INSERT INTO commits VALUES (0); COMMIT";
@@ -352,18 +356,53 @@ static int query(struct database *db, const char *sql, int64_t *number, struct n
   return result ? sql_error(db, db->writer, err) : 0;
 }
 
+struct identity {
+  int64_t application, version, tables;
+};
+
+static int read_identity(struct database *db, struct identity *found, struct neap_error *err)
+{
+  int code = query(db, "PRAGMA application_id", &found->application, err);
+  if (!code) code = query(db, "PRAGMA user_version", &found->version, err);
+  if (!code) code = query(db, "SELECT count(*) FROM sqlite_master", &found->tables, err);
+  return code;
+}
+
+static int check_identity(struct database *db, const struct identity *found, struct neap_error *err)
+{
+  if (!found->application && !found->tables) return 0; /* The database is new. */
+  if (found->application != atoll(APPLICATION_ID))
+    return neap_error(err, NEAP_SYSTEM, "%s is the database of another program", db->path);
+  if (found->version == atoll(FORMAT_VERSION)) return 0;
+  return neap_error(err, NEAP_SYSTEM,
+    "%s has store format version %lld, but Neap " NEAP_BUILD_VERSION
+    " reads only version " FORMAT_VERSION "; use the Neap that wrote it",
+    db->path, (long long)found->version);
+}
+
+/* Refuses a database that is not ours to open before SQLite creates or changes any file. A file
+ * that cannot be read without recovery is left to verify_file(). */
+static int probe_file(struct database *db, struct neap_error *err)
+{
+  struct identity found;
+  struct neap_error ignored;
+  bool is_readable = !connect_read_only(db, &db->writer) && !read_identity(db, &found, &ignored);
+  sqlite3_db_config(db->writer, SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1, NULL);
+  sqlite3_close(db->writer);
+  db->writer = NULL;
+  return is_readable ? check_identity(db, &found, err) : 0;
+}
+
 /* Checks that the database is ours, whole and up to date, and sets it up if it is new. */
 static int verify_file(struct database *db, struct neap_error *err)
 {
-  int64_t id, tables, is_whole;
+  struct identity found;
+  int64_t is_whole;
   char count[32] = "";
-  if (query(db, "PRAGMA application_id", &id, err) ||
-      query(db, "SELECT count(*) FROM sqlite_master", &tables, err))
-    return NEAP_SYSTEM;
-  if ((id || tables) && id != atoll(APPLICATION_ID))
-    return neap_error(err, NEAP_SYSTEM, "%s is the database of another program", db->path);
+  if (read_identity(db, &found, err) || check_identity(db, &found, err)) return NEAP_SYSTEM;
+  bool is_new = !found.application;
   if (query(db, "SELECT min(quick_check = 'ok') FROM pragma_quick_check", &is_whole, err) ||
-      (id && query(db, "SELECT count FROM commits", &db->commits, err)))
+      (!is_new && query(db, "SELECT count FROM commits", &db->commits, err)))
     return NEAP_SYSTEM;
   if (!is_whole) return corrupt(db, "SQLite's quick_check has found damaged pages", err);
   if (db->lock_fd >= 0 && pread(db->lock_fd, count, sizeof count - 1, 0) < 0)
@@ -371,7 +410,8 @@ static int verify_file(struct database *db, struct neap_error *err)
   if (atoll(count) > db->commits)
     return corrupt(db, "it has lost durable writes; a file was damaged, removed or replaced", err);
   if (db->is_read_only) return 0;
-  if (query(db, SETTINGS, NULL, err) || (!id && query(db, SCHEMA, NULL, err))) return NEAP_SYSTEM;
+  if (query(db, SETTINGS, NULL, err) || (is_new && query(db, SCHEMA, NULL, err)))
+    return NEAP_SYSTEM;
   return db->commits ? 0 : sync_directories(db, err);
 }
 
@@ -416,6 +456,7 @@ int neap_database_open(const char *directory, const char *name, bool is_read_onl
   neap_link_insert_before(&databases, &db->link);
   int code = lock(db, directory, name, err);
   unlock_list();
+  if (!code) code = probe_file(db, err);
   if (!code) code = open_connection(db, &db->writer, err);
   if (!code) code = verify_file(db, err);
   if (!code) code = open_connection(db, &db->reader, err);

@@ -200,6 +200,15 @@ void neap_compat_observe_version(
       from, major, minor, transport->name, major, minor, micro);
 }
 
+void neap_compat_describe_generation(
+  const char *member, unsigned generation, char text[NEAP_EVENT_TEXT])
+{
+  snprintf(text, NEAP_EVENT_TEXT,
+    "%.47s runs an incompatible, %s version of Neap (protocol %u); this is " NEAP_BUILD_VERSION
+    " (protocol %u)",
+    member, generation < NEAP_GENERATION ? "older" : "newer", generation, NEAP_GENERATION);
+}
+
 bool neap_compat_has_seen(const struct neap_peer *peer, enum neap_role role)
 {
   for (unsigned i = 0; i < PROTOCOLS; i++)

@@ -1,4 +1,4 @@
-/* Compatibility of this stack with the stacks of JGroups members.
+/* Compatibility of this stack with the stacks of JGroups members, and with other Neap versions.
  *
  * A JGroups protocol handles only the headers that have its own id. Any other message reaches the
  * Java application unchecked, so a mismatch loses, duplicates or invents messages without an error.
@@ -46,6 +46,10 @@ void neap_compat_observe_addr(
  * will then not found a group. */
 void neap_compat_observe_version(
   struct neap_layer *transport, uint16_t version, const struct neap_addr *source);
+
+/* Explains that `member`, a Neap member of another `generation`, cannot work with this one. */
+void neap_compat_describe_generation(
+  const char *member, unsigned generation, char text[NEAP_EVENT_TEXT]);
 
 /* Returns true if the JGroups member `peer` has sent a header of a protocol with this role. */
 bool neap_compat_has_seen(const struct neap_peer *peer, enum neap_role role);

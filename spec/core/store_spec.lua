@@ -316,6 +316,20 @@ describe("a store on a real disk #real #once #slow", function()
     assert.is_true(before == build.read(path()))
   end)
 
+  for _, has_log in ipairs { false, true } do
+    local place = has_log and "log" or "file"
+    it(("is refused untouched if its %s has an unknown version #slow"):format(place), function()
+      build.run(writer(1))
+      shell(("sqlite3 %s %s 'PRAGMA user_version = 99' >/dev/null")
+        :format(has_log and "-cmd '.dbconfig no_ckpt_on_close on'" or "", path()))
+      local function files() return build.run(("cd %s/a/b && md5sum *"):format(directory)) end
+      local before = files()
+      assert.equal(has_log, before:find "-wal" ~= nil)
+      expect_refusal("system", " has store format version 99, but Neap " .. neap.version)
+      assert.equal(before, files())
+    end)
+  end
+
   it("is refused if it is a copy without the lock file", function()
     build.run(writer(1))
     assert(os.remove(path() .. "-lock"))

@@ -43,6 +43,7 @@ local PAGES = {
   ["13-operating-raft.md"] = { lua_blocks = 2, commands = 20, sessions = 1, real = true },
   ["21-mechanisms.md"] = { sessions = 4 },
   ["solutions.md"] = { sessions = 5 },
+  ["compatibility.md"] = {},
 }
 
 local IS_QUICK = { ["README.md"] = true, ["01-tutorial.md"] = true, ["02-stacks.md"] = true,

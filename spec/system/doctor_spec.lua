@@ -60,10 +60,10 @@ function Host:member(host, group, stack, name)
 end
 
 -- Makes bob multicast what JGroups members have sent.
-function Host:replay(capture)
+function Host:replay(capture, generation)
   return self:start("bob",
     ("spec/support/fixtures/replay_multicasts.lua spec/support/golden/%s.pcap 10.77.0.2 "
-    .. "239.8.8.8 45588"):format(capture), "ready")
+    .. "239.8.8.8 45588 %s"):format(capture, generation or ""), "ready")
 end
 
 function Host:firewall(hook, rule)
@@ -341,6 +341,12 @@ describe("neap doctor #real #slow", function()
         host:await_doctor("", "ok group 'chat' at 239.7.7.7:7600: Neap, wire version 5.5.6; "
           .. "stack lan or state fits; heard bob (10.77.0.2:"))
       host:await_doctor("", "stack total fits; heard cho (10.77.0.2:")
+    end))
+
+    it("a group of another version of Neap", on_hosts(function(host)
+      host:replay("udp-basic", 2)
+      expect(0, { "Fix: to join it, install the same version on all hosts" },
+        host:await_doctor("", "another version of Neap (protocol 2, not 3)"))
     end))
 
     it("a group with another wire version", on_hosts(function(host)

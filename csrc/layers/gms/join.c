@@ -167,11 +167,8 @@ bool gms_is_incompatible(
 {
   char name[NEAP_ADDR_TEXT], own_name[NEAP_ADDR_TEXT];
   const struct neap_peer *self = gms_self(g);
-  if (neap_peer_is_neap(peer) && peer->generation != NEAP_GENERATION) {
-    snprintf(reason, NEAP_EVENT_TEXT,
-      "incompatible Neap protocol versions: %.36s has version %u, %.36s has version %u",
-      neap_peer_text(peer, name), peer->generation, neap_peer_text(self, own_name),
-      NEAP_GENERATION);
+  if (neap_peer_is_other_generation(peer)) {
+    neap_compat_describe_generation(neap_peer_text(peer, name), peer->generation, reason);
     return true;
   }
   bool has_flush = neap_addr_has_flush(&self->addr);
@@ -185,11 +182,14 @@ bool gms_is_incompatible(
 }
 
 /* Fails the join and returns true if this member cannot share a group with `peer`. The joiner must
- * check too, because coordinators of JGroups and of generation 1 admit every member. */
-static bool fail_if_incompatible(struct gms *g, const struct neap_peer *peer)
+ * check too, because a JGroups coordinator admits every member. */
+static bool fail_if_incompatible(struct gms *g, struct neap_peer *peer)
 {
   char reason[NEAP_EVENT_TEXT];
   if (!gms_is_incompatible(g, peer, reason)) return false;
+  /* The request only makes the coordinator log the refusal too. */
+  if (neap_peer_is_other_generation(peer))
+    gms_send(g, gms_msg_new(g, peer, NEAP_OOB, NEAP_GMS_JOIN_REQ, &gms_self(g)->addr));
   fail_join(g, reason);
   return true;
 }

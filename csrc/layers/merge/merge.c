@@ -24,7 +24,7 @@
  *     links between them; otherwise failure detection would split them again.
  *   - If a member is lost within max_backoff of a merge with it, the next merge with it waits for
  *     max_interval, and twice as long on each repetition. This damps intermittent links.
- *   - Members of different generations do not merge, nor do members with and without flush.
+ *   - Members with and without flush do not merge.
  *
  * Invariants: the INFO timer is running if and only if this member has a view and is not leaving.
  * A stored view includes the peer that reported it, and has the id that the peer last announced. */
@@ -243,14 +243,6 @@ static void on_info(struct merge *mg, struct neap_msg *m, const struct neap_merg
     return;
   }
   if (hdr->name.len) neap_peer_set_name(m->from, (const char *)hdr->name.at, hdr->name.len);
-  if (neap_peer_is_neap(m->from) && m->from->generation != NEAP_GENERATION) {
-    if (!mg->warned.version)
-      neap_warn(&mg->layer, m->from,
-        "cannot merge with %.32s: it has Neap protocol version %u, not %u", m->from->name,
-        m->from->generation, NEAP_GENERATION);
-    mg->warned.version = true;
-    return;
-  }
   if (differs_in_flush(mg, m->from)) {
     if (!mg->warned.flush)
       neap_warn(&mg->layer, m->from, "cannot merge with %.32s: %s", m->from->name,

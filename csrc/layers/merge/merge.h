@@ -59,7 +59,7 @@ struct merge {
 
   /* Each kind of warning is raised once per view. */
   struct merge_warned {
-    bool version, flush, too_large, backoff, network;
+    bool flush, too_large, backoff, network;
   } warned;
 
   bool collecting; /* VIEW_REQs were sent, and check_timer ends the wait for responses. */

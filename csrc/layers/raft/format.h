@@ -1,6 +1,7 @@
 /* What raft keeps in its store, and sends in the bodies of its messages. None of it needs a layer.
  *
  * The store "raft" has three kinds of record. Numbers in keys are big-endian and have 8 bytes.
+ * A change of these needs a new FORMAT_VERSION in real/database.c.
  *
  *   "h"                 The hard state: struct raft_state.
  *   "l" INDEX           A row of the log: consecutive entries, of which the first has INDEX. The

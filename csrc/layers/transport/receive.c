@@ -2,7 +2,9 @@
  *
  * Packets are untrusted, and every drop is counted by reason. An invalid packet header drops the
  * whole packet; an invalid message drops the rest of the packet. Payloads and variable-length
- * fields point into the packet, so each message holds a reference to its slab. */
+ * fields point into the packet, so each message holds a reference to its slab.
+ *
+ * No layer but discovery receives a message from a Neap member of another generation. */
 
 #include "layers/transport/transport.h"
 
@@ -200,6 +202,33 @@ static void observe_unknown_header(struct neap_transport *t, const struct neap_d
     neap_compat_observe(&t->layer, from, arrival->stray_protocol, true);
 }
 
+static bool is_discovery(
+  const struct neap_transport *t, const struct neap_msg *m, const struct neap_decode_info *arrival)
+{
+  for (unsigned i = 0; i < arrival->order_count; i++) {
+    if (!(m->present >> arrival->order[i] & 1)) continue;
+    const struct neap_slot *slot = &t->layer.stack->registry.slots[arrival->order[i]];
+    if (neap_compat_role(neap_slot_header(slot, m)->protocol) == NEAP_ROLE_DISCOVERY) return true;
+  }
+  return false;
+}
+
+/* Warns about the sender of `m`, which has another generation, and drops the message unless it is
+ * for discovery. From that, a joiner learns that there is a group, and why it cannot join it. */
+static __attribute__((cold, noinline)) void on_other_generation(struct neap_transport *t,
+  struct neap_batch *batch, struct neap_msg *m, const struct neap_decode_info *arrival)
+{
+  char source[NEAP_ADDR_TEXT], text[NEAP_EVENT_TEXT];
+  if (is_new_mismatch(t)) {
+    neap_compat_describe_generation(neap_addr_text(t->source, source), m->from->generation, text);
+    neap_warn(&t->layer, NULL, "%s", text);
+  }
+  if (is_discovery(t, m, arrival))
+    accept_msg(t, batch, m);
+  else
+    drop(m, &t->metrics.bad[NEAP_FAULT_VERSION]);
+}
+
 static void warn_peer_limit(struct neap_transport *t)
 {
   char from[NEAP_ADDR_TEXT];
@@ -245,7 +274,9 @@ static bool read_next(
     if (!(p->bits & NEAP_PACKET_LIST)) p->src = arrival.src;
     neap_msg_set_to(m, neap_addr_none(&arrival.dest) ? NULL : t->layer.stack->self);
     observe_headers(t, m, &arrival);
-    if (neap_tp_ext_hdr_get(m, &t->layer))
+    if (neap_peer_is_other_generation(from))
+      on_other_generation(t, batch, m, &arrival);
+    else if (neap_tp_ext_hdr_get(m, &t->layer))
       on_control(t, m);
     else
       accept_msg(t, batch, m);
@@ -277,7 +308,7 @@ static bool read_all(
   p->fastpath = &t->rx_fastpath;
   neap_fastpath_begin_packet(&t->rx_fastpath);
   if (p->bits & NEAP_PACKET_LIST && !neap_addr_none(&p->src)) from = sender_of(t, &p->src);
-  if (from && from->self) from = NULL;
+  if (from && (from->self || neap_peer_is_other_generation(from))) from = NULL;
   struct neap_batch_origin list = {from, neap_addr_none(&p->dest) ? NULL : self, slab};
   bool is_valid = p->left > 0;
   while (is_valid && p->left > 0) {

@@ -3,6 +3,7 @@
 -- The packets are read from a capture, which sees them before the transport drops them. It is kept
 -- in memory, and each slice of time has a size limit, so a busy network is only sampled.
 
+local C = require "neap.base.cdef"
 local World = require "neap.runtime.world"
 local capture_reader = require "neap.wire.capture_reader"
 local core = require "neap.core"
@@ -22,6 +23,7 @@ int neap_doctor_close(int fd) asm("close");
 ---@field version? string the wire version, which the requests of mping do not have
 ---@field key_id? string the key with which the packets are sealed
 ---@field senders table[] each has `from`, and perhaps `name`, `is_neap` and `has_flush`
+---@field generation? integer that of a Neap member with which this version cannot work
 ---@field headers? table<integer, string> the names of the headers that were seen, by protocol id
 
 local traffic = {}
@@ -79,6 +81,7 @@ local function note_packet(groups, at, item)
   if address then
     local generation, has_flush = core.member_traits(address)
     sender.is_neap, sender.has_flush = generation > 0, has_flush
+    if sender.is_neap and generation ~= C.NEAP_GENERATION then group.generation = generation end
   end
   for _, message in ipairs(packet.messages) do note_message(group, sender, address, message) end
 end

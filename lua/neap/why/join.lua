@@ -17,7 +17,7 @@ local join = {}
 -- Transport counters that indicate a configuration mismatch.
 local MISMATCHES = {
   { counter = "bad_cluster", description = "from another group on the same port" },
-  { counter = "bad_version", description = "with a different wire version" },
+  { counter = "bad_version", description = "from another version of Neap or JGroups" },
   { counter = "bad_header", description = "with headers that its stack does not know" },
 }
 

@@ -294,10 +294,14 @@ local function add_difference(other, name, status)
 end
 
 local function add_foreign(answer, snapshot, channel)
-  local foreign = snapshot:number(channel, "raft", "foreign")
-  if foreign == 0 then return end
-  answer:add("%s has dropped %s for another cluster, storage or NEAP_VOTERS; see its warnings",
-    channel.name, text.count(foreign, "message"))
+  local function add(layer, counter, description)
+    local count = snapshot:number(channel, layer, counter)
+    if count == 0 then return end
+    answer:add("%s has dropped %s %s; see its warnings", channel.name, text.count(count, "message"),
+      description)
+  end
+  add("raft", "foreign", "for another cluster, storage or NEAP_VOTERS")
+  add(snapshot:transport(channel), "bad_version", "from another version of Neap")
 end
 
 local function add_progress(answer, snapshot, channel, status)

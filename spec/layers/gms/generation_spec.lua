@@ -1,5 +1,6 @@
 -- Neap members with different protocol versions (generations) must not share a group.
 
+local expect = require "support.expect"
 local neap = require "neap"
 local why = require "neap.why"
 
@@ -11,58 +12,87 @@ local function prefix_of(channel)
 end
 
 -- Carries the packets of two partitioned members across for `seconds`, translating addresses so
--- that `disguised` appears to have another generation.
-local function relay(sim, disguised, generation, seconds)
-  local real, seen = prefix_of(disguised), sim:now() - 1
-  local fake = "neap" .. string.char(generation) .. real:sub(6)
+-- that each channel in `disguises` appears to have that generation.
+local function relay(sim, disguises, seconds)
+  local translation, seen = {}, sim:now() - 1
+  for channel, generation in pairs(disguises) do
+    local real = prefix_of(channel)
+    local fake = "neap" .. string.char(generation) .. real:sub(6)
+    translation[real], translation[fake] = fake, real
+  end
   for _ = 1, seconds * 100 do
     sim:run "10ms"
     for _, packet in ipairs(sim:log()) do
-      if packet.sent > seen and packet.from ~= "relay" then
+      if packet.sent > seen and packet.from ~= "relay" and packet.from ~= packet.to then
         sim:inject { from = "relay", to = packet.from == "ann" and "bob" or "ann",
-          bytes = packet.bytes:gsub("neap....", { [real] = fake, [fake] = real }) }
+          bytes = packet.bytes:gsub("neap....", translation) }
       end
     end
     seen = sim:now()
   end
 end
 
-describe("a member of another protocol version", function()
-  local sim, ann, bob, reported
+local OWN = ("; this is %s (protocol 3)"):format(neap.version)
 
-  before_each(function()
-    sim, reported = neap.sim { latency = "1ms", log = 20 }, {}
+describe("a member of another protocol version", function()
+  local sim, ann, bob, warnings, received
+
+  local function start(stack)
+    sim, warnings, received = neap.sim { latency = "1ms", log = 20 }, { ann = {}, bob = {} }, {}
+    local function join(name)
+      return sim:join("g", { stack = stack, name = name, on = {
+        message = function(msg) if msg.from ~= name then table.insert(received, msg.body) end end,
+        warning = function(warning) table.insert(warnings[name], warning.text) end,
+      } })
+    end
     sim:partition({ "ann" }, { "bob" })
-    ann = sim:join("g", { stack = "lan", name = "ann" })
+    ann = join "ann"
     sim:run "2s"
-    bob = sim:join("g", { stack = "lan", name = "bob", on = {
-      warning = function(warning) table.insert(reported, warning.text) end,
-    } })
-  end)
+    bob = join "bob"
+  end
 
   after_each(function() sim:close() end)
 
-  local function expect_refusal(text)
-    assert.is_nil(bob:view())
-    assert.matches(text, tostring(why.not_joined(bob)):gsub("%s+", " "), 1, true)
-    assert.equal(1, ann.gms.views)
+  -- Each member has warned once about the other, which is `age` than itself.
+  local function expect_warnings(age_of_ann, age_of_bob)
+    for name, age in pairs { bob = age_of_ann, ann = age_of_bob } do
+      assert.equal(1, #warnings[name], name)
+      expect.has(warnings[name][1], ("runs an incompatible, %s version of Neap"):format(age), OWN)
+    end
   end
 
-  it("is refused by the coordinator", function()
-    relay(sim, bob, 1, 2)
-    expect_refusal "incompatible Neap protocol versions: bob has version 1, ann has version 2"
-  end)
-
-  it("is not asked for admission", function()
-    relay(sim, ann, 1, 2)
-    expect_refusal "incompatible Neap protocol versions: ann has version 1, bob has version 2"
-    assert.equal(0, ann.gms.join_requests)
+  it("cannot join, and both sides say why", function()
+    start "lan"
+    relay(sim, { [ann] = 2, [bob] = 4 }, 2)
+    assert.is_nil(bob:view())
+    expect.has((tostring(why.not_joined(bob)):gsub("%s+", " ")),
+      "ann runs an incompatible, older version of Neap (protocol 2)" .. OWN)
+    assert.same({ 1, 0 }, { ann.gms.views, ann.gms.join_requests })
+    expect_warnings("older", "newer")
   end)
 
   it("is not merged with", function()
+    start "lan"
     sim:run "2s"
-    relay(sim, ann, 3, 15)
-    assert.same({ "bob" }, bob:view().members)
-    assert.same({ "merge: cannot merge with ann: it has Neap protocol version 3, not 2" }, reported)
+    relay(sim, { [ann] = 4, [bob] = 2 }, 15)
+    assert.same({ { "ann" }, { "bob" } }, { ann:view().members, bob:view().members })
+    expect_warnings("newer", "older")
+  end)
+
+  for generation, count in pairs { [3] = 100, [4] = 0 } do
+    it(("delivers %d of 100 bundled messages without gms"):format(count), function()
+      start "bare"
+      for _ = 1, 100 do ann:send "x" end
+      relay(sim, { [ann] = generation }, 1)
+      assert.same({ count, 100 - count }, { #received, bob.udp.bad_version })
+    end)
+  end
+
+  it("has no say in raft", function()
+    start(neap.stack(function(s) return s.extend("raft", { s.raft { voters = "ann,bob" } }) end))
+    relay(sim, { [ann] = 4, [bob] = 2 }, 5)
+    assert.same({ 0, 0 }, { ann.raft:status().term, bob.raft:status().term })
+    expect_warnings("newer", "older")
+    expect.has((tostring(why(ann)):gsub("%s+", " ")), "from another version of Neap")
   end)
 end)

@@ -281,19 +281,19 @@ describe("merge", function()
     g:close()
   end)
 
-  it("warns of a full subgroup although it has warned of another protocol version", function()
+  it("warns of a full subgroup although it has warned of a different stack", function()
     local g = group.empty { with = { gms = { max_members = 1 } } }
     g.sim:partition({ "ann", "eve" }, { "bob" })
     g:form { "ann", "bob" }
     local warnings, eve = {}, foreign.new(g.sim, "eve", "chat")
     g.ann:on("warning", function(w) table.insert(warnings, w.text) end)
-    eve.address = "6e656170-0300-0000-0000-000000000001"
+    eve.address = "6e656170-8300-0000-0000-000000000001"
     eve:unreliable(nil,
       { foreign.header("merge", { type = 0, view = { creator = eve.address, number = 1 } }) })
     g:run("10ms").sim:heal()
     g:run "20s"
     assert.equal(2, #warnings)
-    assert.matches("protocol version 3", warnings[1])
+    assert.matches("it has the flush layer", warnings[1])
     assert.matches("would exceed gms.max_members", warnings[2])
     g:close()
   end)

@@ -8,7 +8,7 @@ local neap = require "neap"
 
 local HALF_RANGE = 2ULL ^ 63
 local NEAR_WRAP = 0ULL - 2
-local OUTSIDER = "6e656170-0200-0000-0000-000000000001"
+local OUTSIDER = "6e656170-0300-0000-0000-000000000001"
 
 describe("a member that receives forged packets", function()
   local sim, ann, bob, cho

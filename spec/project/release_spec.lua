@@ -1,0 +1,64 @@
+-- Holds this build to the promise of examples/guides/compatibility.md. If a fixture fails, undo the
+-- change, or increment the version and record new fixtures; see support/release.lua.
+
+local build = require "support.build"
+local dissect = require "neap.wire.dissect"
+local neap = require "neap"
+local release = require "support.release"
+
+describe("the version #once", function()
+  it("is the same in the header, the module, the command, the library and the rock", function()
+    local numbers = {}
+    for number in build.read("csrc/neap.h"):gmatch "#define NEAP_VERSION_%u+ (%d+)" do
+      table.insert(numbers, number)
+    end
+    local version = table.concat(numbers, ".")
+    assert.equal(version, neap.version)
+    assert.equal(version, build.run(build.neap .. " --version"):match "^neap (%S+)")
+    assert.equal("libneap.so." .. version,
+      build.run("realpath " .. build.lib .. "/libneap.so"):match "([^/]*)\n")
+    assert.equal(version, build.read("neap-" .. version .. "-1.rockspec"):match 'version = "(.-)%-')
+    assert.equal(version, build.read("CHANGELOG.md"):match "\n## (%S+)")
+  end)
+end)
+
+describe("the recorded packets of this protocol version #once", function()
+  local GROUP = { "view: ann bob, of ann", "state: the state", "ann: multicast (9)",
+    "ann: confirmed (9)", "ann: unicast (7)", "ann: fragments (3600)", "call: tea 1.5 true",
+    "ann: with acks (9)", "view: bob, ack" }
+  local EXPECTED = { state = GROUP, total = GROUP, map = { "3 7 nil" },
+    raft = { "tea: 16", "tea: 17", "tea: 18", "tea: 19", "tea: 20", "gin: 7" } }
+
+  for name in pairs(release.PROGRAMS) do
+    it("are decoded and encoded exactly: " .. name, function()
+      local packets = release.read_packets(name)
+      assert.is_true(#packets > 10)
+      for _, packet in ipairs(packets) do
+        local decoded = dissect.packet(packet.bytes)
+        assert.is_nil(decoded.fault)
+        assert.equal(packet.bytes, dissect.encode(decoded))
+      end
+    end)
+
+    it("are understood by a member of this build: " .. name, function()
+      assert.same(EXPECTED[name], release.replay(name, 2))
+    end)
+  end
+end)
+
+describe("the recorded store of this format version #once #real", function()
+  it("has its snapshot and log read by this build", function()
+    local directory = build.temp_dir()
+    finally(function() build.run("rm -r " .. directory) end)
+    local copy = ("cp %s/* %s"):format(release.store_path(directory), directory)
+    assert.same({ "", 0 }, { build.run(copy) })
+    local found
+    neap.run(function()
+      local replica, sum = release.open_replica(directory)
+      local map = replica:map "stock"
+      found = { map:get "tea", #map:get "large", replica:read(sum) }
+      replica:leave()
+    end)
+    assert.same({ { count = 3, "green" }, 1000, 1275 }, found)
+  end)
+end)

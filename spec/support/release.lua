@@ -1,0 +1,249 @@
+-- Produces the packets and the store that spec/project/release_spec.lua holds later versions to.
+--
+--     build/neap run spec/support/release.lua record
+--
+-- writes the fixtures of the current protocol version and store format, unless they exist. Those of
+-- a released version must never be recorded again.
+
+local Field = require "neap.wire.field"
+local core = require "neap.core"
+local dissect = require "neap.wire.dissect"
+local fs = require "neap.base.fs"
+local neap = require "neap"
+
+local release = {}
+
+local DIR = "spec/support/golden/"
+
+-- ---- Packets ----
+
+local function join(name, stack, note)
+  return neap.assert(neap.join("g", { name = name, stack = stack, metadata = "of " .. name, on = {
+    message = function(msg) note("%s: %s (%d)", msg.from, msg.body:sub(1, 9), #msg.body) end,
+    state_request = function() return "the state" end,
+    state = function(state) note("state: %s", state) end,
+  } }))
+end
+
+local function group_programs(stack)
+  return {
+    duration = "9s",
+    ann = function(note)
+      local ann = join("ann", stack, note)
+      neap.sleep "4s"
+      neap.assert(ann:send "multicast")
+      neap.assert(ann:send("confirmed", { rsvp = true }))
+      neap.assert(ann:send("unicast", { to = "bob", rsvp = true }))
+      neap.assert(ann:send(("fragments"):rep(400)))
+      neap.assert(ann:call("bob", "order", { item = "tea", 1.5, true }))
+      neap.assert(ann.stack:set({ nakack = { retransmission = "ack" } }, { all = true }))
+      neap.assert(ann:send("with acks", { rsvp = true }))
+      ann:leave()
+    end,
+    bob = function(note)
+      neap.sleep "3s"
+      local bob = join("bob", stack, note)
+      bob:serve("order", function(args)
+        note("call: %s %s %s", args.item, args[1], args[2])
+        return true
+      end)
+      note("view: %s, %s", table.concat(bob:view().members, " "), bob:view().metadata[1])
+      neap.assert(bob:get_state())
+      neap.sleep "5s"
+      note("view: %s, %s", table.concat(bob:view().members, " "), bob.nakack.retransmission)
+    end,
+  }
+end
+
+local function with_small_packets(base)
+  return neap.stack(function(s) return s.extend(base, { s.udp { max_packet = "1400B" } }) end)
+end
+
+local RAFT = neap.stack(function(s)
+  return s.extend("raft", { s.raft { voters = "ann", snapshot_bytes = "300B" } })
+end)
+
+--- The programs of two members for each recording. They call `note` with what they observe.
+release.PROGRAMS = {
+  state = group_programs(with_small_packets "state"),
+  total = group_programs(with_small_packets "total"),
+  -- bob is a learner, which gets a snapshot and then entries.
+  raft = {
+    duration = "2500ms",
+    ann = function()
+      local map = neap.assert(neap.replicate("g", { name = "ann", stack = RAFT })):map "stock"
+      for count = 1, 20 do neap.assert(map:put("tea", { count = count })) end
+      neap.sleep "1500ms"
+      neap.assert(map:put("gin", { count = 7 }))
+    end,
+    bob = function(note)
+      neap.sleep "1s"
+      local map = neap.assert(neap.replicate("g", { name = "bob", stack = RAFT })):map "stock"
+      map:watch(function(key, value) note("%s: %d", key, value.count) end)
+    end,
+  },
+  map = {
+    duration = "7s",
+    ann = function()
+      local map = neap.assert(neap.map("g", { name = "ann", stack = "state" }))
+      neap.assert(map:put("tea", "3"))
+      neap.sleep "4s"
+      neap.assert(map:put("gin", "7"))
+      neap.assert(map:put("rum", "9"))
+      neap.assert(map:remove "rum")
+    end,
+    bob = function(note)
+      neap.sleep "3s"
+      local map = neap.assert(neap.map("g", { name = "bob", stack = "state" }))
+      neap.sleep "3s"
+      note("%s %s %s", map:get "tea", map:get "gin", map:get "rum")
+    end,
+  },
+}
+
+local function ignore() end
+
+-- Calls `f` with the fields of each raft header of a decoded packet.
+local function each_raft_header(decoded, f)
+  for _, message in ipairs(decoded.messages) do
+    for _, header in ipairs(message.headers) do
+      if header.name == "raft" then f(header.fields) end
+    end
+  end
+end
+
+-- Returns bob's random address, as bytes, and its storage id, as far as its packets show them.
+local function find_ids(packets)
+  local address, storage
+  for _, packet in ipairs(packets) do
+    if packet.from == "bob" then
+      address = address or packet.bytes:match "........neap...." -- The low half comes first.
+      each_raft_header(dissect.packet(packet.bytes), function(raft) storage = raft.storage end)
+    end
+  end
+  return address, storage
+end
+
+local function replace(text, old, new)
+  local first, last = text:find(old, 1, true)
+  return first and text:sub(1, first - 1) .. new .. replace(text:sub(last + 1), old, new) or text
+end
+
+--- Returns the path of the recording `name` for the protocol version of this build.
+function release.packets_path(name)
+  local sim = neap.sim {}
+  local version = core.member_traits(sim:join("g", { name = "ann", stack = "bare" }).address)
+  sim:close()
+  return ("%sprotocol-%d/%s.txt"):format(DIR, version, name)
+end
+
+-- Returns a line for each packet: send time, sender and bytes.
+local function record_packets(programs)
+  local sim = neap.sim { seed = 1, latency = "1ms", log = 10000 }
+  sim:start("ann", programs.ann, ignore)
+  sim:start("bob", programs.bob, ignore)
+  sim:run(programs.duration)
+  local lines = {}
+  for _, packet in ipairs(sim:log()) do
+    if packet.from ~= packet.to then
+      table.insert(lines, ("%d %s %s"):format(packet.sent, packet.from, Field.hex(packet.bytes)))
+    end
+  end
+  sim:close()
+  return table.concat(lines, "\n") .. "\n"
+end
+
+--- Reads a recording.
+---@return { sent: number, from: string, bytes: string }[] packets
+function release.read_packets(name)
+  local path, packets = release.packets_path(name), {}
+  local text = assert(fs.read_file(path))
+  for sent, from, hex in text:gmatch "(%d+) (%a+) (%x+)" do
+    table.insert(packets, { sent = tonumber(sent), from = from, bytes = Field.bytes(hex) })
+  end
+  return packets
+end
+
+--- Runs bob's program against the recorded packets of ann.
+---@return string[] notes
+function release.replay(name, seed)
+  local packets = release.read_packets(name)
+  local sim, notes = neap.sim { seed = seed, latency = "1ms", log = 10000 }, {}
+  sim:interface "ann" -- The hosts get their IP addresses in this order.
+  sim:start("bob", release.PROGRAMS[name].bob, function(format, ...)
+    table.insert(notes, format:format(...))
+  end)
+  local function own_storage() return (select(2, find_ids(sim:log()))) end
+  local address, storage = find_ids(packets)
+  for _, packet in ipairs(packets) do
+    if packet.from == "ann" then
+      sim:run(("%dns"):format(math.max(0, packet.sent - sim:now())))
+      local bytes, decoded = packet.bytes, dissect.packet(packet.bytes)
+      each_raft_header(decoded, function(raft)
+        if raft.target ~= storage then return end
+        assert(sim:run_until(own_storage))
+        raft.target = own_storage()
+        bytes = dissect.encode(decoded)
+      end)
+      sim:inject { from = "ann", to = "bob", bytes = replace(bytes, address, find_ids(sim:log())) }
+    end
+  end
+  sim:run(release.PROGRAMS[name].duration)
+  sim:close()
+  return notes
+end
+
+-- ---- The store ----
+
+--- Starts a single voter on `directory`, with a state machine that sums its commands.
+---@return neap.Replica replica
+---@return fun(): number sum
+function release.open_replica(directory)
+  local sum = 0
+  local stack = neap.stack(function(s)
+    return s.extend("raft", { s.udp { group = "239.7.7.7:7692" },
+      s.raft { voters = "ann", directory = directory, snapshot_bytes = "1000B" } })
+  end)
+  local replica = neap.assert(neap.replicate("release", { name = "ann", stack = stack,
+    apply = function(amount) sum = sum + amount end,
+    snapshot = function() return sum end,
+    restore = function(state) sum = state end,
+  }))
+  return replica, function() return sum end
+end
+
+local function write_store(directory)
+  neap.run(function()
+    local replica = release.open_replica(directory)
+    local map = replica:map "stock"
+    neap.assert(map:put("large", ("x"):rep(1000)))
+    neap.assert(replica:lock("door"):acquire())
+    for amount = 1, 50 do neap.assert(replica:submit(amount)) end
+    neap.assert(map:put("tea", { count = 3, "green" }))
+    replica:leave()
+  end)
+end
+
+--- Returns the format version in the header of an SQLite file.
+function release.store_version(path)
+  return tonumber(Field.hex(assert(fs.read_file(path)):sub(61, 64)), 16)
+end
+
+--- Returns the directory of the store with the format of this build. `scratch` is a new directory.
+function release.store_path(scratch)
+  neap.run(function() neap.assert(neap.open_store("new", { directory = scratch })):close() end)
+  return ("%sstore-%d"):format(DIR, release.store_version(scratch .. "/new.db"))
+end
+
+if ... == "record" then
+  for name, programs in pairs(release.PROGRAMS) do
+    local path = release.packets_path(name)
+    assert(os.execute("mkdir -p " .. path:match "^.*/") == 0)
+    if not fs.read_file(path) then assert(fs.write_file(path, record_packets(programs))) end
+  end
+  local directory = release.store_path "build/new-store"
+  os.execute "rm -r build/new-store"
+  if not fs.read_file(directory .. "/raft.db") then write_store(directory) end
+end
+
+return release
