@@ -159,7 +159,15 @@ function Operation:fail() record_completion(self, "fail") end
 -- ---- Reading ------------------------------------------------------------------------------------
 
 --- Reads the files of one or more processes, and merges their events by time. Skips records
---- that a crash has torn; history:check lists them.
+--- that a crash has torn; history:check lists them. Each line is a JSON object:
+---
+---     {"time":1200,"type":"invoke","id":7,"client":"ann","op":"read","key":"x"}
+---     {"time":1850,"type":"ok","id":7,"result":3}
+---
+--- `time` is in nanoseconds of CLOCK_MONOTONIC, so all clients must run on one host, without a
+--- reboot. An "invoke" has the fields of a neap.Invocation, and must be flushed before its request
+--- is sent. A later "ok", "fail" or "unknown" with the same `id` (default: `client`) completes it;
+--- without one, the result is unknown. `null` is the same as no value.
 ---@api history.read
 ---@param paths string[]
 ---@return neap.History|nil history

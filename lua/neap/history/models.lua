@@ -1,7 +1,11 @@
 -- The built-in models for the linearizability check.
 
 --- The sequential specification of the object behind one key. States, arguments and results must
---- be plain data. The built-in models are "register" and "lock".
+--- be plain data. There are two built-in models:
+---
+--- - "register": `read` returns the value, at first nil. `write` stores `value` and returns
+---   nothing. `cas` stores `value` if the register holds `expect`, and returns true or false.
+--- - "lock": `acquire` returns true if the lock was free, and `release` if `client` held it.
 ---@class neap.Model: NeapStrict
 ---@field initial? any the state before the first operation
 ---@field apply function `apply(state, operation)` returns the new state and the result. It gets a

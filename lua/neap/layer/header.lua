@@ -26,10 +26,36 @@ local validators = require "neap.layer.validators"
 ---     headers = { { "promise", "ballot", "log" }, { "get", { "key", "str" } }, { "heartbeat" } }
 ---     headers = { { "request", id = 3001, { "key", "str" } }, { "vote", id = 13, class = 56 } }
 ---
---- examples/guides/18-layers.md lists the types. A `list` needs its item type, `of`, and
---- a `map` needs `key` and `value`. `of` and `value` can also be a list of fields. A field with
---- `when = { "kind", 1, 3 }` is sent only if the earlier field `kind` is 1 or 3. To use a built-in
---- header, give its ids and no fields.
+--- A pair of words, such as `{ "vote", "flag" }`, is a kind in a layer with `on` or
+--- `fixed_members`. Elsewhere, add a description to mark it as a field. The types are:
+---
+--- - `value`: a number, string or boolean, or a table of those, nested up to 32 deep.
+--- - `flag`: a boolean.
+--- - `u8`, `u16`, `u32`, `i8`, `i16`, `i32`, `i64`: an unsigned or signed integer of that width.
+--- - `cint`, `clong`: an unsigned integer of up to 32 or 64 bits; small values take less space.
+--- - `seq2`: two seqnos, `{ low, high }`.
+--- - `bytes`, `ascii`: a string of any bytes. `str`, `utf`: a string of UTF-8 text.
+--- - `addr`: a member's address, not its name. Test one that was received with self:rank.
+--- - `ip`, `ip_opt`: a string such as "127.0.0.1:7800".
+--- - `list`: values of the type `of`, as in `{ "seqnos", "list", of = "clong" }`.
+--- - `map`: a table from the type `key` to the type `value`.
+---
+--- `of`, `key` and `value` name a type from `flag` to `ip_opt`; a key cannot be a `seq2`. `of` and
+--- `value` can instead be a list of up to 16 fields, which makes each item a record. Integers from
+--- 2^53 are LuaJIT's 64-bit integers. The remaining types are those of the JGroups headers:
+---
+--- - `addrs`, `addrs32`: a list of addresses.
+--- - `view_id`, `view_id_opt`: `{ creator, number }`.
+--- - `view`, `view_opt`, `merge_view`: `{ creator, number, members }`, and `parts` after a merge.
+--- - `subviews`: a list of views, as in `parts`.
+--- - `delta_view`: `{ creator, number, old_creator, old_number, left, joined }`.
+--- - `digest`, `digest_opt`: a list of `{ address, delivered, received }`.
+--- - `seq2s`: a list of `{ delivered, received }`.
+--- - `seqnos`: a list of seqnos, with `first` and `bits` for the range of its bitmap.
+--- - `frames`: a list of `{ class, method, file, line }`.
+---
+--- A type that ends in `_opt` can be nil. A field with `when = { "kind", 1, 3 }` is sent only if
+--- the earlier field `kind` is 1 or 3. To use a built-in header, give its ids and no fields.
 ---@class neap.HeaderDeclaration
 ---@field id? integer The protocol id on the wire, from 2048 to 32767 for your own headers. By
 ---  default, the ids follow from the layer's name and all its headers, and change with them.

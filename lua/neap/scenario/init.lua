@@ -20,8 +20,8 @@
 ---@field seeds? integer|integer[] Number of seeds, or a list of them (default 20; for a search,
 ---  see `search.time`). The environment variable NEAP_SEED selects a single seed.
 ---@field workload? "broadcast"|"log"|"consensus"|"convergence"|"mutex"|"register" A ready-made
----  application with its checks, as described in the guide "Writing and testing a protocol". A
----  search draws its requests; a schedule has them as sends.
+---  application with its checks, as described in the guide "Testing in the simulator". A search
+---  draws its requests; a schedule has them as sends.
 ---@field expect_isolated? boolean do not fail because the members never hear each other
 ---@field net? neap.NetworkOptions Network settings, which apply once the group has formed. Their
 ---  faults end only if the run has waited under them for `within`. Cuts end when the steps and
