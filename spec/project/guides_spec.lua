@@ -35,7 +35,7 @@ local PAGES = {
   ["16-debugging.md"] = { commands = 13, sessions = 8, reports = { "hello.html", "join.html" } },
   ["17-live-groups.md"] = { lua_blocks = 1, sessions = 3, real = true },
   ["18-layers.md"] = { lua_blocks = 7, sessions = 3 },
-  ["19-testing.md"] = { lua_blocks = 7, commands = 5 },
+  ["19-testing.md"] = { lua_blocks = 7, commands = 7 },
   ["03-tuning.md"] = { lua_blocks = 6, sessions = 8, real = true, check = check_effects },
   ["04-first-protocol.md"] = { lua_blocks = 2, commands = 4 },
   ["07-consensus.md"] = { lua_blocks = 4, commands = 4, real = true },

@@ -36,7 +36,8 @@
 ---@field seeds integer[]
 ---@field measures table[] The `name`, `unit` and `doc` of each measure. The built-in ones are
 ---  latency_p50, latency_p90, latency_p99, latency_max, packets, bytes, retransmissions, control,
----  overhead, retained_peak, retained_mean, sent, delivered, undelivered, failed_sends and duration.
+---  overhead, retained_peak, retained_mean, sent, delivered, undelivered, failed_sends and
+---  duration.
 ---@field cells neap.ComparisonCell[] with the last axis varying fastest
 ---@field text function `result:text()` or `tostring(result)` returns a table of medians.
 ---  `result:text { "latency_max" }` selects the measures and adds their range over the seeds.
