@@ -133,7 +133,7 @@ function guide.run(path, check, hosts, setup)
         end
       else
         assert(not body:find "neap> ", "a REPL session must be in a console block:\n" .. body)
-        local name = body:match "^[#/*]+ (%w+%.%l+)[ */]*\n"
+        local name = body:match "^[#/*<!-]+ (%w+%.%l+)[ */>-]*\n"
         if name then assert(fs.write_file(run.dir .. "/" .. name, body .. "\n")) end
       end
     end
