@@ -2,7 +2,7 @@
  * for the whole group and leaves. Each step starts in the callback that ends the previous one.
  *
  *     make install PREFIX=$HOME/neap; export PKG_CONFIG_PATH=$HOME/neap/lib/pkgconfig
- *     cc basics/embed.c $(pkg-config --cflags --libs neap) -o embed && ./embed ann */
+ *     cc examples/basics/embed.c $(pkg-config --cflags --libs neap) -o embed && ./embed ann */
 
 #include <neap.h>
 

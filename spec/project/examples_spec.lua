@@ -1,6 +1,6 @@
 -- Runs the programs in examples/ and checks their output. install_spec.lua covers layers/plugin,
 -- system/kv_service_spec.lua covers services/kv, and demo_spec.lua covers demo.lua. The guides,
--- which guides_spec.lua runs, cover 21 and 26.
+-- which guides_spec.lua runs, cover tuning/change-layers.lua and debugging/puzzles.lua.
 
 local build = require "support.build"
 local dkjson = require "dkjson"
@@ -19,14 +19,14 @@ local function assert_matches(text, pattern)
 end
 
 describe("examples", function()
-  it("01 exchanges a multicast and a unicast #real #slow", function()
+  it("hello.lua exchanges a multicast and a unicast #real #slow", function()
     local text = example "basics/hello.lua"
     assert_matches(text, "view ann|1: ann bob")
     assert_matches(text, "bob received from ann: hello")
     assert_matches(text, "ann received from bob: nice to meet you")
   end)
 
-  it("02 sends lines to the group #real #slow", function()
+  it("chat.lua sends lines to the group #real #slow", function()
     local input = "hello\\n/zoe anyone\\n/ann psst\\n"
     local text = example("basics/chat.lua", "ann chat-" .. os.time(), input)
     assert_matches(text, "%* members: ann")
@@ -35,20 +35,20 @@ describe("examples", function()
     assert_matches(text, "ann %(to you%): psst")
   end)
 
-  it("03 draws the retransmission of two lost messages", function()
+  it("retransmission.lua draws the retransmission of two lost messages", function()
     local text = example "basics/retransmission.lua"
     assert_matches(text, "bob: dropped by a rule")
     assert_matches(text, "xmit_req")
     assert_matches(text, "cho received: message 1, message 2, message 3, message 4")
   end)
 
-  it("04 drops messages in a Lua layer, and nakack recovers them", function()
+  it("lua-layer.lua drops messages in a Lua layer, and nakack recovers them", function()
     local text = example "layers/lua-layer.lua"
     assert_matches(text, "bare: +bob received 1 2 4 5 7 8 ")
     assert_matches(text, "below nakack: +bob received 1 2 3 4 5 6 7 8 9 ")
   end)
 
-  it("31 runs each job once, also across a restart #real #slow", function()
+  it("scheduler.lua runs each job once, also across a restart #real #slow", function()
     local dir, seen, count = build.temp_dir(), {}, 0
     for _ = 1, 2 do -- It is stopped when it has run a job.
       local text = build.run(([[dir=%s; : >$dir/out
@@ -65,18 +65,13 @@ describe("examples", function()
     assert.is_true(count >= 3)
   end)
 
-  it("22 delivers the question before the answer only with the causal layer", function()
+  it("causal delivers the question before the answer only with the causal layer", function()
     local text = example "protocols/causal/main.lua"
     assert_matches(text, "with causal: cho received question, answer\n  no violations")
     assert_matches(text, "without: cho received answer, question\n  cho check_causal: ann's")
   end)
 
-  it("05 switches from NAKs to acks and back without losing a message #slow", function()
-    assert_matches(example "tuning/reconfigure.lua",
-      "6000 sent; bob received 6000, cho received 6000, in order and without duplicates")
-  end)
-
-  it("06 joins, sends and reconfigures through the C API #real #slow", function()
+  it("embed.c joins, sends and reconfigures through the C API #real #slow", function()
     if os.getenv "NEAP_SAN" then pending "the example is not linked with the sanitizers" end
     local lib, program = build.lib, build.dir .. "/embed"
     local text, code = build.run(("cc -Icsrc examples/basics/embed.c -L%s -lneap "
@@ -89,7 +84,7 @@ describe("examples", function()
     assert_matches(text, "closed: left")
   end)
 
-  it("07 prints the ack times for each RSVP policy", function()
+  it("rsvp.lua prints the ack times for each RSVP policy", function()
     local text = example "basics/rsvp.lua"
     assert_matches(text, "\nreception +0 ms +2 ms +61 ms +2 ms +after 61 ms: true\n")
     assert_matches(text, "\ncompletion +0 ms +2 ms +61 ms +1%d ms +after 61 ms: true\n")
@@ -99,14 +94,14 @@ describe("examples", function()
     assert_matches(text, "\n5min .* true, left cho\n")
   end)
 
-  it("08 transfers the state and reports progress", function()
+  it("state-transfer.lua transfers the state and reports progress", function()
     local text = example "basics/state-transfer.lua"
     assert_matches(text, "%[#####     %]  50 %%")
     assert_matches(text, "done: true, 2160004 bytes")
     assert_matches(text, "final count: ann 1500, cho 1500")
   end)
 
-  it("09 exposes only the faults that are injected above nakack", function()
+  it("fault-injection.lua exposes only the faults that are injected above nakack", function()
     local text = example "debugging/fault-injection.lua"
     for _, row in ipairs { "drop     1 2 3 4 5 6 7 8   1 2 4 5 6 7 8",
       "dupl     1 2 3 4 5 6 7 8   1 2 3 3 4 5 6 7 8", "delay    1 2 3 4 5 6 7 8   1 2 4 5 6 7 8 3",
@@ -120,53 +115,37 @@ describe("examples", function()
     for n = 1, 8 do assert_matches(shuffled, tostring(n)) end
   end)
 
-  it("10 replicates a map, also to a member that joins later", function()
+  it("map.lua replicates a map, also to a member that joins later", function()
     local text = example "basics/map.lua"
     assert_matches(text, "changed at bob: rum 9 %-> nil")
     assert_matches(text, "replicas agree: true")
     assert_matches(text, "synchronous put: bob reads gin = 12")
   end)
 
-  -- Runs an example that writes a report. Returns its output, the number of timeline marks of each
-  -- kind, and the data embedded in the report. spec/lua/report/page_spec.lua tests the rendering.
-  local function run_with_report(name, path)
-    local text = example(name, path)
-    local file = assert(io.open(path))
-    local run = assert(dkjson.decode(file:read "*a":match 'id="run">(.-)</script>', 1, dkjson.null))
-    file:close()
-    local kinds = {}
-    for _, mark in ipairs(run.marks) do kinds[mark[2]] = (kinds[mark[2]] or 0) + 1 end
-    assert.same({}, run.checks.violations)
-    return text, kinds, run
-  end
+  -- spec/lua/report/page_spec.lua tests the rendering.
+  it("report.lua records two mode changes, a partition, a merge and a crash #slow", function()
+    local path = build.write("report.html", "")
+    local text = example("debugging/report.lua", path)
+    assert_matches(text, "received: bob 1500, cho 1500, dee 1500\n")
+    assert_matches(text, "partition:\n" .. ("  %a+ sees ann bob\n"):rep(2)
+      .. ("  %a+ sees cho dee\n"):rep(2))
+    assert_matches(text, "merge:\n" .. ("  %a+ sees %a+ %a+ %a+ %a+\n"):rep(4))
+    assert_matches(text, "crash of %a+:\n" .. ("  %a+ sees %a+ %a+ %a+\n"):rep(3) .. "wrote")
 
-  it("14 writes a report of two mode changes under load #slow", function()
-    local path = build.write("reconfigure.html", "")
-    local text, marks, run = run_with_report("debugging/report-reconfigure.lua", path)
-    assert_matches(text, "3600 sent; bob received 3600, cho received 3600")
-    assert.equal(2, marks.toggle)
+    local run = assert(dkjson.decode(build.read(path):match 'id="run">(.-)</script>', 1,
+      dkjson.null))
+    local marks, texts = {}, {}
+    for index, mark in ipairs(run.marks) do
+      marks[mark[2]], texts[index] = (marks[mark[2]] or 0) + 1, mark[4]
+    end
+    assert.same({ 2, 1, 1, 1 }, { marks.toggle, marks.partition, marks.heal, marks.kill })
+    assert_matches(table.concat(texts, "\n"), "merged from { %a+ %a+ } { %a+ %a+ }\n")
+    assert.matches("^%a+|%d+: %a+ %a+ %a+$", texts[#texts])
+    assert.same({}, run.checks.violations)
     assert(#run.packets > 4000 and #run.checks.checkers == 3)
   end)
 
-  it("15 writes a report of a coordinator crash #slow", function()
-    local text, marks, run =
-      run_with_report("debugging/report-crash.lua", build.write("crash.html", ""))
-    assert_matches(text, "before: ann bob cho dee\nafter:  bob cho dee")
-    assert.equal(1, marks.kill)
-    assert.equal("bob|4: bob cho dee", run.marks[#run.marks][4])
-  end)
-
-  it("18 writes a report of a partition and a merge", function()
-    local text, marks, run =
-      run_with_report("debugging/report-merge.lua", build.write("merge.html", ""))
-    assert_matches(text, "ann sees { ann bob } and has tea=3\n")
-    assert_matches(text, "dee sees { cho dee } and has gin=12 rum=9 tea=4\n")
-    assert_matches(text, "merge:\n" .. ("  %a+ sees %b{} and has gin=12 tea=4\n"):rep(2))
-    assert.same({ 1, 1 }, { marks.partition, marks.heal })
-    assert_matches(run.marks[#run.marks][4], "merged from { %a+ %a+ } { %a+ %a+ }$")
-  end)
-
-  it("12 runs a group on a 40-line unicast protocol and checks it", function()
+  it("acked runs a group on a 40-line unicast protocol and checks it", function()
     local lines = 0
     for _ in io.lines "examples/layers/acked/acked.lua" do lines = lines + 1 end
     assert(lines <= 40, lines)
@@ -189,7 +168,7 @@ describe("examples", function()
     assert_matches(text, "check_once: ann#2 was delivered twice")
   end)
 
-  it("13 reaches all members with fanout 3 but not with fanout 1", function()
+  it("gossip reaches all members with fanout 3 but not with fanout 1", function()
     local text = example "protocols/gossip/main.lua"
     assert_matches(text, "fanout 3: reached 12 of 12 members")
     assert_matches(text, "gossip origin=m01 seq=1 hops=4")
@@ -197,7 +176,7 @@ describe("examples", function()
     assert_matches(text, "check_reach: multicast #2 reached only %d of 12 members")
   end)
 
-  it("16 logs each stall and the recovery", function()
+  it("why.lua logs each stall and the recovery", function()
     local text = example "debugging/why.lua"
     assert_matches(text, "4%.0 s  waiting for bob to acknowledge ann#%d+, sent 1%.0 s ago")
     assert_matches(text, 'Try: sim:resume "bob"')
@@ -205,7 +184,7 @@ describe("examples", function()
     assert_matches(text, "13%.0 s  ann has recovered")
   end)
 
-  it("17 finds a bug with a random schedule and shrinks it", function()
+  it("scenario.lua finds a bug with a random schedule and shrinks it", function()
     local text = example "debugging/scenario.lua"
     assert_matches(text, "'never' condition became true: bob skips a message")
     assert_matches(text, "101%.0 +bob +skipped=1")
@@ -214,7 +193,7 @@ describe("examples", function()
     os.remove(text:match "neap replay (%S+)")
   end)
 
-  it("23 suspects nobody across a broken link, and excludes a member that hangs", function()
+  it("swim suspects nobody across a broken link, and excludes a member that hangs", function()
     require("support.seeds").each(10, function(seed)
       local text = example("protocols/swim/main.lua", seed)
       assert_matches(text, "healthy: %d+ probes, 0 indirect, 0 failed; 8 members")
@@ -223,20 +202,20 @@ describe("examples", function()
     end)
   end)
 
-  it("24 delivers the same messages with a fraction of the traffic", function()
+  it("compress delivers the same messages with a fraction of the traffic", function()
     local text = example "layers/compress/main.lua"
     local plain = text:match "plain: 180 of 180 delivered intact, (%d+) bytes"
     local compressed = text:match "compressed: 180 of 180 delivered intact, (%d+) bytes"
     assert(plain and compressed and compressed * 4 < tonumber(plain), text)
   end)
 
-  it("27 keeps a sender within its window", function()
+  it("flow-control keeps a sender within its window", function()
     local text = example "layers/flow-control/main.lua"
     assert_matches(text, "plain: bob processed 200 of 200, and ann was at most 200 ahead")
     assert_matches(text, "window: bob processed 200 of 200, and ann was at most 10 ahead")
   end)
 
-  it("24 drops a message whose length is forged or whose data is corrupt", function()
+  it("compress drops a message whose length is forged or whose data is corrupt", function()
     local neap = require "neap"
     local compress = dofile "examples/layers/compress/compress.lua"
     local m, sim = require("support.group").bare { log = 10,
@@ -255,7 +234,7 @@ describe("examples", function()
     sim:close()
   end)
 
-  it("25 says which retransmission mode and STABLE interval the figures favour #once #slow",
+  it("compare.lua says which mode and STABLE interval the figures favour #once #slow",
     function()
       local output = build.write("compare.csv", ""):gsub("%.csv$", "")
       local text = example("tuning/compare.lua", "0.01 3 " .. output)
@@ -266,7 +245,7 @@ describe("examples", function()
       assert.equal(19, select(2, fs.read_file(output .. ".csv"):gsub("\n", "")))
     end)
 
-  it("28 has a policy that beats both fixed modes only under a changing load #once #slow",
+  it("policy beats both fixed modes only under a changing load #once #slow",
     function()
       local changing, steady = example("tuning/policy/main.lua"):match "^(.*)\nSteady load(.*)$"
       assert_matches(changing, "beats ack%.\n  The policy beats nak%.\n  The policy does not beat")
@@ -275,24 +254,7 @@ describe("examples", function()
       assert(changes >= 4 and changes <= 12, changing) -- It follows the load, and does not flap.
     end)
 
-  it("20 applies transfers and refuses those that exceed a balance #real #slow", function()
-    local input = "alice bruno 70\\nalice carla 70\\nalice zoe 1\\n"
-    local text = example("services/ledger/main.lua", "ann bank-" .. os.time(), input)
-    assert_matches(text, "alice bruno 70: done\n")
-    assert_matches(text, "alice carla 70: insufficient funds\n")
-    assert_matches(text, "alice zoe 1: invalid\n  length=3 hash=%x+ alice=30 bruno=170 carla=100 ")
-  end)
-
-  it("20 keeps the ledger of the larger side after a partition", function()
-    local text, code = build.run(build.neap .. " run spec/support/fixtures/ledger_merge.lua")
-    assert(code == 0, text)
-    assert_matches(text, "split\nann length=2 [^\n]* alice=0 bruno=130 carla=170 ")
-    local ledger = text:match "\nbob (length=2 [^\n]* alice=0 bruno=130 carla=100 dmitri=170 .-\n)"
-    assert(ledger, text)
-    assert.equal(("ann %sbob %scho %s"):format(ledger, ledger, ledger), text:match "merged\n(.*)")
-  end)
-
-  it("26 lists the puzzles unless one is chosen", function()
+  it("puzzles.lua lists the puzzles unless one is chosen", function()
     assert_matches(example("debugging/puzzles.lua", "6"), "^1  ann sends large.*\n5  eve and fay")
   end)
 end)

@@ -1,8 +1,8 @@
--- Runs the example bank ledger, examples/services/ledger, on five hosts that lose 5% of their
+-- Runs a state machine on the stack `total`, support/fixtures/ledger, on five hosts that lose 5% of
 -- frames. While all members submit transfers, the sequencer is killed and replaced again and again.
 -- There are more kills than hosts, so every survivor has obtained its ledger by state transfer.
 
-local Ledger = dofile "examples/services/ledger/ledger.lua"
+local Ledger = dofile "spec/support/fixtures/ledger/ledger.lua"
 local build = require "support.build"
 local fs = require "neap.base.fs"
 local netns = require "support.netns"
@@ -29,7 +29,7 @@ Bank.__index = Bank
 function Bank:start(host)
   local name = "m" .. #self.net.processes + 1
   local member = self.net:spawn(host,
-    ("env NEAP_INTERFACE=eth0 NEAP_LOG=info %s run spec/support/fixtures/ledger_member.lua %s %s")
+    ("env NEAP_INTERFACE=eth0 NEAP_LOG=info %s run spec/support/fixtures/ledger/member.lua %s %s")
     :format(build.neap, name, self.net.dir))
   member.name = name
   table.insert(self.members, member)
@@ -117,7 +117,18 @@ local function replay(history)
   return ledger, by_sender, by_outcome
 end
 
-describe("the example bank ledger #real #slow", function()
+describe("a ledger on total order, in the simulator", function()
+  it("is that of the larger side after a partition", function()
+    local text, code = build.run(build.neap .. " run spec/support/fixtures/ledger/merge.lua")
+    assert(code == 0, text)
+    assert.matches("split\nann length=2 [^\n]* alice=0 bruno=130 carla=170 ", text)
+    local ledger = text:match "\nbob (length=2 [^\n]* alice=0 bruno=130 carla=100 dmitri=170 .-\n)"
+    assert(ledger, text)
+    assert.equal(("ann %sbob %scho %s"):format(ledger, ledger, ledger), text:match "merged\n(.*)")
+  end)
+end)
+
+describe("a ledger on total order #real #slow", function()
   it("ends identical at all survivors under loss, joins and kills of the sequencer", function()
     if netns.unavailable() then pending(netns.unavailable()) return end
     netns.with(HOSTS, function(net)

@@ -1,5 +1,7 @@
 -- Compares policy.lua with fixed settings, under a load that changes and under a steady one.
 --
+--     neap run examples/tuning/policy/main.lua
+--
 -- The goal is the fewest packets within a memory budget. Under the changing load, the policy beats
 -- both fixed modes: ack needs almost twice the packets, and nak exceeds the budget. Under a light,
 -- steady load it gains nothing over nak. Nor does it beat nak with a suitable stable.max_bytes,

@@ -4,6 +4,7 @@
 local build = require "support.build"
 local chromium = require "support.chromium"
 local fs = require "neap.base.fs"
+local neap = require "neap"
 local observe = require "support.fixtures.observers"
 local sample = require "support.fixtures.sample_report"
 
@@ -88,10 +89,20 @@ describe("the report page #real #slow #serial", function()
 
   it("lists each view once in the timeline, even if two sides install theirs in turns", function()
     if missing then pending(missing) end
-    local path = build.write("merge.html", "")
-    build.run(("%s run examples/debugging/report-merge.lua %s"):format(build.neap, path))
-    page = page or chromium.start { width = 1280, height = 900 }
-    page:visit(path)
+    local sim = neap.sim { seed = 1, latency = "100ms", report = true }
+    local stack = neap.stack(function(s)
+      return s.extend("lan", { "Frequent heartbeats.", s.fd_all { interval = "50ms" } })
+    end)
+    for _, name in ipairs { "ann", "bob", "cho", "dee" } do
+      sim:join("group", { stack = stack, name = name })
+      sim:run "3s"
+    end
+    sim:partition({ "ann", "bob" }, { "cho", "dee" })
+    sim:run "15s"
+    open(sim)
+    local views = page:value [[JSON.parse(document.getElementById("run").textContent).marks
+      .filter((mark) => mark[1] === "view").map((mark) => mark[4]).join(" ")]]
+    assert.matches("ann|4 cho|4 ann|4", views)
     local timeline = page:value 'document.getElementById("marks").innerText'
     assert.equal(1, select(2, timeline:gsub("view ann|4", "")), timeline)
   end)
