@@ -15,12 +15,41 @@ end
 -- Returns a rule that `page` contains `format` for each entry of `dir` that matches `pattern`.
 local function lists(page, dir, pattern, format)
   return source.rule(function(report)
-    local text = source.read(page)
+    local text, count = source.read(page), 0
     for name in lfs.dir(dir) do
-      if name:find(pattern) and not text:find(format:format(name), 1, true) then
-        report("%s does not list %s", page, name)
+      if name:find(pattern) then
+        count = count + 1
+        if not text:find(format:format(name), 1, true) then
+          report("%s does not list %s", page, name)
+        end
       end
     end
+    if count == 0 then report("nothing in %s matches %s", dir, pattern) end
+  end)
+end
+
+-- Returns the set of the environment variables that the product and the shipped stacks read.
+local function variables_read()
+  local names = {}
+  for _, path in ipairs(source.files("csrc lua stacks", "%.[chlua]+$")) do
+    for name in source.read(path):gmatch "env[ ({]+[\"']([%u_]+)[\"']" do names[name] = true end
+  end
+  names.NAME = nil -- The placeholder in messages that recommend env().
+  for name in source.read "lua/neap/cli/neap.sh.in":gmatch "NEAP_[%u_]+" do names[name] = true end
+  return names
+end
+
+-- Returns a rule that the captures of `pattern` in a section of `page` name just those variables.
+local function lists_variables(page, section, pattern)
+  return source.rule(function(report)
+    local unlisted = variables_read()
+    for term in source.read(page):match(section):gmatch(pattern) do
+      for name in term:gmatch "%u[%u_]+" do
+        if not unlisted[name] then report("%s: %s is not read, or is listed twice", page, name) end
+        unlisted[name] = nil
+      end
+    end
+    for name in pairs(unlisted) do report("%s does not list %s", page, name) end
   end)
 end
 
@@ -51,11 +80,23 @@ describe("the documentation #once", function()
     end
   end))
 
-  it("lists every guide", lists("examples/guides/README.md", "examples/guides", "^%d", "](%s)"))
-  it("lists every example", lists("examples/README.md", "examples", "^%d", "](%s"))
+  it("lists every guide",
+    lists("examples/guides/README.md", "examples/guides", "^[%d%l].*%.md$", "](%s)"))
+  for topic in lfs.dir "examples" do
+    local dir = "examples/" .. topic
+    if topic:find "^%l" and topic ~= "guides" and lfs.attributes(dir, "mode") == "directory" then
+      it("lists every example in " .. dir,
+        lists("examples/README.md", dir, "^%w", "](" .. topic .. "/%s"))
+    end
+  end
   it("lists every entry of lua/neap", lists("lua/README.md", "lua/neap", "^%l", "\n| `%s"))
   it("lists every shipped stack",
     lists("examples/guides/02-stacks.md", "stacks", "%.lua$", "](../../stacks/%s)"))
+
+  it("lists every environment variable",
+    lists_variables("examples/guides/environment.md", ".*", "\n| (`[^|]*)"))
+  it("lists every environment variable in neap(1)",
+    lists_variables("lua/neap/cli/neap.1", "%.SH ENVIRONMENT(.-)%.SH", "%.TP\n%.B ([^\n]*)"))
 
   it("lists only valid stacks", function()
     local text, code = build.run(build.neap .. " check stacks/*.lua")

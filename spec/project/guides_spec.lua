@@ -49,10 +49,14 @@ local PAGES = {
 local IS_QUICK = { ["README.md"] = true, ["01-tutorial.md"] = true, ["02-stacks.md"] = true,
   ["12-security.md"] = true, ["03-tuning.md"] = true, ["07-consensus.md"] = true }
 
+local WITHOUT_CODE = { ["README.md"] = true, ["contributing.md"] = true, ["environment.md"] = true }
+
 local paths = { "README.md" }
 for _, path in ipairs(fs.find("examples/guides", "%.md$")) do
   -- system/embedding_spec.lua runs the guide that needs an installation and other programs.
-  if not path:find "README" and not path:find "embedding" then table.insert(paths, path) end
+  if not WITHOUT_CODE[path:match "[^/]*$"] and not path:find "embedding" then
+    table.insert(paths, path)
+  end
 end
 
 describe("the guides #once", function()

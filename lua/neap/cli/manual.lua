@@ -31,23 +31,31 @@ Every command accepts
 local ENVIRONMENT = {
   { "NEAP_CLUSTER_LABEL", "Separates installations of one program, by making each group NAME "
     .. "into NAME@LABEL." },
+  { "NEAP_COMMAND, NEAP_LIB", "Set by `neap` to its own path and its library directory." },
   { "NEAP_DATA_DIR", "The directory of a member's stores, such as the log of the stack raft. The "
     .. "default is neap-data/NAME." },
   { "NEAP_HOSTS", "The hosts at which a TCP stack looks for members, separated by commas." },
   { "NEAP_INTERFACE", "The network interface of the shipped stacks. The default is loopback." },
+  { "NEAP_JGROUPS_VERSION", "The version of the cluster that a jgroups stack joins." },
   { "NEAP_KEY_FILE", "The key file of an encrypted stack; see `neap keygen`." },
   { "NEAP_LAYERS", "Directories to search for layers, separated by colons." },
-  { "NEAP_LOG", "The log level: off, error, warning, info or debug." },
+  { "NEAP_LOG", "The log level: off, error, warning, info or debug. A second level, after a "
+    .. "comma, applies to simulations." },
   { "NEAP_LOG_FORMAT", "The log format: text or json." },
   { "NEAP_LUAJIT", "Extra options for LuaJIT, such as -joff." },
+  { "NEAP_MEMBERS", "The members of a protocol from `neap new protocol`, separated by commas." },
   { "NEAP_METRICS", "The default for `neap run --metrics`." },
   { "NEAP_PACKET_BUFFER", "1, or a size such as 64MiB, makes members record their recent packets "
     .. "for the REPL commands ladder, follow and report. 0 is the default." },
   { "NEAP_REPL", "1 has the effect of `neap run --repl`. 0 is the default." },
+  { "NEAP_ROOT", "The directory in which libneap finds neap/init.lua." },
   { "NEAP_SEED", "The only seed with which scenarios run, and the default seed of neap.sim." },
   { "NEAP_VOTERS", "The initial voters of the stack raft, separated by commas." },
+  { "NO_COLOR, TERM, XTERM_VERSION", "Control colours and line editing." },
+  { "TMPDIR", "The directory of temporary files." },
   { "XDG_RUNTIME_DIR", "Its subdirectory neap holds the sockets for `neap repl --attach`." },
-  { "XDG_STATE_HOME", "Its subdirectory neap holds the history of the REPL." },
+  { "XDG_STATE_HOME, HOME, PWD", "The REPL keeps a history for each working directory in "
+    .. "$XDG_STATE_HOME/neap, or else in $HOME/.local/state/neap." },
 }
 
 local TAIL = [[
