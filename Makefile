@@ -237,6 +237,12 @@ RUN_SPECS = $(call reject,SEED SEEDS,NEAP_SEEDS=COUNT) $(call reject,SPECS,ONLY)
 test: built-for-tests
 	@$(RUN_SPECS) quick
 
+## site: build the guides and references into a site with search, build/site/index.html
+site:
+	@$(DEPS) site
+	@PYTHONDONTWRITEBYTECODE=1 mkdocs build --config-file examples/guides/site/mkdocs.yml \
+	  --site-dir "$$(realpath -m $(BUILD))/site"
+
 ## clean: remove the build directory
 clean:
 	rm -rf $(BUILD)
@@ -329,5 +335,5 @@ help:
 -include $(wildcard $(sort $(OBJ:.o=.d) $(API_OBJ:.o=.d) $(BENCH_OBJ:.o=.d)))
 
 .PHONY: all bench bench-programs built built-for-tests built-with-sanitizers check-libraries clean \
-  deps doc format help install install-lua interop lint objects repl run test test-full \
+  deps doc format help install install-lua interop lint objects repl run site test test-full \
   uninstall FORCE

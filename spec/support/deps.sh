@@ -95,6 +95,8 @@ nginx      program:wrk -            wrk - = -
 hosts      program:nvim -           neovim = = =
 hosts      module:cqueues -         lua-cqueues @cqueues lua5.1-cqueues @cqueues
 hosts      program:python3 -        python3 = = python
+site       program:mkdocs -         mkdocs = = =
+site       program:pygmentize -     python3-pygments = py3-pygments python-pygments
 chromium   program:chromium -       chromium = = =
 clang      program:clang -          clang = = =
 iperf3     program:iperf3 -         iperf3 = = =
