@@ -23,7 +23,7 @@ describe("the site #real #slow #once", function()
   local dir, site, missing
   local pages = {} -- The HTML, by path.
 
-  setup(function()
+  lazy_setup(function()
     if select(2, build.run "sh spec/support/deps.sh --check site") ~= 0 then
       missing = "MkDocs is not installed (sh spec/support/deps.sh site)"
       return
@@ -35,7 +35,7 @@ describe("the site #real #slow #once", function()
     for _, path in ipairs(source.files(dir, "%.html$")) do pages[path] = source.read(path) end
   end)
 
-  teardown(function()
+  lazy_teardown(function()
     if dir then build.run("rm -r " .. dir) end
   end)
 

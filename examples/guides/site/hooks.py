@@ -24,6 +24,7 @@ IMAGES = {".png", ".svg"}
 LANGUAGES = {".c": "c", ".h": "c", ".def": "c", ".lua": "lua", ".sh": "sh", ".py": "python",
              ".yaml": "yaml", ".yml": "yaml", ".conf": "nginx", ".service": "ini"}
 LINK = re.compile(r"(?<=\]\()[\w./-]+(?=(?:#[\w-]*)?\))")
+REPL_INPUT = re.compile(r'<span class="go">(neap&gt; )(.*)</span>')  # Pygments takes it for output.
 LIST_ITEM = re.compile(r" *(?:[-*]|\d+\.) +")
 
 staging = tempfile.TemporaryDirectory()
@@ -172,14 +173,15 @@ def on_page_markdown(text, **_):
 
 
 def on_page_content(content, page, **_):
-    """Hides a source page from the search plug-in, whose handlers run before these."""
+    """Marks the REPL's prompts, and hides source pages from the search plug-in."""
     if page.file.src_uri not in source_pages:
-        return content
+        return REPL_INPUT.sub(r'<span class="gp">\1</span>\2', content)
     source_pages[page.file.src_uri] = content
     return ""
 
 
 def on_page_context(context, page, **_):
+    """Restores a source page. The search plug-in's handler has already run."""
     page.content = source_pages.get(page.file.src_uri, page.content)
     return context
 
