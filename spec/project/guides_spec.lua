@@ -42,14 +42,14 @@ local PAGES = {
   ["19-testing.md"] = { lua_blocks = 7, commands = 7 },
   ["20-jgroups.md"] = { commands = 2 },
   ["21-mechanisms.md"] = { sessions = 4 },
-  ["compatibility.md"] = {},
   ["solutions.md"] = { sessions = 5 },
 }
 
 local IS_QUICK = { ["README.md"] = true, ["01-tutorial.md"] = true, ["02-stacks.md"] = true,
   ["12-security.md"] = true, ["03-tuning.md"] = true, ["07-consensus.md"] = true }
 
-local WITHOUT_CODE = { ["README.md"] = true, ["contributing.md"] = true, ["environment.md"] = true }
+local WITHOUT_CODE = { ["README.md"] = true, ["compatibility.md"] = true,
+  ["contributing.md"] = true, ["environment.md"] = true }
 
 local paths = { "README.md" }
 for _, path in ipairs(fs.find("examples/guides", "%.md$")) do

@@ -39,7 +39,8 @@ function excerpt(text, word) {
   if (start < 0) return element("p", text.slice(0, EXCERPT_AFTER));
   const before = start > EXCERPT_BEFORE ? "…" + text.slice(start - EXCERPT_BEFORE, start)
     : text.slice(0, start);
-  const after = text.slice(end, end + EXCERPT_AFTER) + (text.length > end + EXCERPT_AFTER ? "…" : "");
+  const after = text.slice(end, end + EXCERPT_AFTER)
+    + (text.length > end + EXCERPT_AFTER ? "…" : "");
   return element("p", before, element("mark", text.slice(start, end)), after);
 }
 
@@ -49,7 +50,8 @@ async function search() {
   results.hidden = words.length === 0;
   const found = SECTIONS.map((section) => ({ ...section, score: score(section, words) }))
     .filter((section) => section.score > 0).sort((a, b) => b.score - a.score);
-  results.replaceChildren(element("h1", found.length === 1 ? "1 result" : `${found.length} results`));
+  const title = found.length === 1 ? "1 result" : `${found.length} results`;
+  results.replaceChildren(element("h1", title));
   for (const section of found.slice(0, MAX_RESULTS)) {
     const link = Object.assign(element("a", section.title), { href: new URL(section.url, root) });
     results.append(element("h3", link, " ", element("small", section.page)),
