@@ -306,7 +306,7 @@ $(BENCH_MEMBERS): $(BUILD)/bench/%: spec/bench/members/%.c $(wildcard spec/bench
 bench-programs: $(BUILD)/neap-bench $(BENCH_MEMBERS)
 
 # Builds without their hooks are the baselines for tracing and the packet buffer while they are off.
-## bench: run the benchmarks on an idle machine (ROWS="summary" selects some, QUICK=1 runs once)
+## bench: run the benchmarks on an idle machine (ROWS=results selects some, QUICK=1 runs once)
 bench: built-for-tests
 	@$(DEPS) valgrind network iperf3
 	+@$(SUBMAKE) bench-programs

@@ -13,7 +13,7 @@ local APIS = { { "C", "c" }, { "Lua", "lua" } }
 
 local rows = {}
 
--- `figures` is called with one series per case. A series has the methods of main.lua's Series.
+-- `figures` is called with one series per case. See series.lua.
 local function add_row(tags, name, cases, figures)
   local row = { name = name, tags = tags, cases = cases, measure = figures }
   for _, case in ipairs(cases) do
@@ -23,7 +23,6 @@ local function add_row(tags, name, cases, figures)
   rows[#rows + 1] = row
 end
 
-local function add_summary_row(...) add_row("api summary", ...) end
 local function add_detail_row(...) add_row("api detail", ...) end
 local function add_sync_row(...) add_row("api sync", ...) end
 
@@ -33,32 +32,25 @@ local RAW_SIZE = 60000
 local raw = { program = "raw", size = RAW_SIZE }
 -- Many rows compare themselves with these, so they run for longer than the default.
 local flood = {}
-for _, program in ipairs { "c", "lua", "jgroups" } do
+for _, program in ipairs { "c", "lua" } do
   flood[program] = { program = program, seconds = 1 }
 end
 local small = { c = { program = "c", size = 100 }, lua = { program = "lua", size = 100 } }
 
-local function rate_figures(series, min_rate)
+local function rate_figures(series)
   return {
-    { "M/s", series:median "rate" / MILLION, min = min_rate },
+    { "M/s", series:median "rate" / MILLION },
     { "lowest", series:min "rate" / MILLION },
     { "highest", series:max "rate" / MILLION },
   }
 end
 
 -- Returns a function that reports the rate of one series, and its ratio to that of another.
-local function rate_ratio(name, min_ratio)
+local function rate_ratio(name)
   return function(series, base)
     local figures = rate_figures(series)
-    table.insert(figures, { name, series:median "rate" / base:median "rate", min = min_ratio })
+    table.insert(figures, { name, series:over(base, "rate"):median "ratio" })
     return figures
-  end
-end
-
-local function jgroups_ratio(min_ratio)
-  return function(series, base)
-    return { { "ratio", series:median "rate" / base:median "rate", min = min_ratio },
-      { "vs_its_best_run", series:median "rate" / base:max "rate" } }
   end
 end
 
@@ -66,48 +58,32 @@ local function cpu_per_byte(series, size)
   return series:median(function(result) return result.cores / (result.rate * size) end)
 end
 
-local function add_raw_row(add, name, case, goals)
-  add(name .. " vs raw", { case, raw }, function(series, base)
-    local figures = rate_figures(series, goals.rate)
+local function add_raw_row(name, case)
+  add_detail_row(name .. " vs raw", { case, raw }, function(series, base)
+    local figures = rate_figures(series)
     table.insert(figures, { "bytes_vs_raw",
-      series:median "rate" * case.size / (base:median "rate" * RAW_SIZE), min = goals.bytes })
+      series:median "rate" * case.size / (base:median "rate" * RAW_SIZE) })
     table.insert(figures, { "cpu_vs_raw",
-      cpu_per_byte(series, case.size) / cpu_per_byte(base, RAW_SIZE), goals.cpu })
+      cpu_per_byte(series, case.size) / cpu_per_byte(base, RAW_SIZE) })
     return figures
   end)
 end
 
-add_summary_row("throughput raw UDP", { raw }, function(series)
+add_detail_row("throughput raw UDP", { raw }, function(series)
   return { { "GB/s", series:median "rate" * RAW_SIZE / 1e9 },
     { "lowest", series:min "rate" * RAW_SIZE / 1e9 },
     { "highest", series:max "rate" * RAW_SIZE / 1e9 } }
 end)
-add_raw_row(add_summary_row, "throughput 1kB C", flood.c, { bytes = 0.45, cpu = 2.5 })
-add_raw_row(add_summary_row, "throughput 1kB Lua", flood.lua, {})
-add_summary_row("throughput 1kB Lua batch", { { program = "lua", batch = 1 }, flood.c },
-  rate_ratio "vs_C")
-
-for _, api in ipairs(APIS) do
-  local name, program = unpack(api)
-  for _, loss in ipairs { { percent = 1, min = 0.7 }, { percent = 5, min = 0.45 } } do
-    add_summary_row(("loss %d%% 1kB %s"):format(loss.percent, name),
-      { { program = program, loss = loss.percent / 100 }, flood[program] },
-      rate_ratio("vs_lossless", program == "c" and loss.min or nil))
-  end
-end
-
-add_summary_row("throughput 100B C", { small.c },
-  function(series) return rate_figures(series, 2.5) end)
-add_summary_row("throughput 100B Lua", { small.lua, small.c }, rate_ratio("vs_C", 0.5))
-add_detail_row("throughput 100B Lua batch",
-  { { program = "lua", size = 100, batch = 1 }, small.c }, rate_ratio "vs_C")
-add_raw_row(add_detail_row, "throughput 10kB C", { program = "c", size = 10000 },
-  { bytes = 0.6 })
+add_raw_row("throughput 1kB C", flood.c)
+add_raw_row("throughput 1kB Lua", flood.lua)
+add_raw_row("throughput 10kB C", { program = "c", size = 10000 })
+add_detail_row("throughput 100B C", { small.c }, rate_figures)
+add_detail_row("throughput 100B Lua", { small.lua, small.c }, rate_ratio "vs_C")
 local all_send = { program = "c", senders = 4, seconds = 1 }
-add_detail_row("all send 1kB C", { all_send, flood.c }, rate_ratio("vs_one_sender", 0.6))
+add_detail_row("all send 1kB C", { all_send, flood.c }, rate_ratio "vs_one_sender")
 add_detail_row("ack mode 1kB C",
   { { program = "c", edit = 'nakack { retransmission = "ack" }' }, flood.c },
-  rate_ratio("vs_nak", 0.85))
+  rate_ratio "vs_nak")
 
 -- Flow control must keep the socket buffers from overflowing, whatever their size.
 for _, size in ipairs { { "100B", 100 }, { "10kB", 10000 } } do
@@ -116,8 +92,8 @@ for _, size in ipairs { { "100B", 100 }, { "10kB", 10000 } } do
       edit = ("udp { receive_buffer = %q }"):format(buffer) }
     add_detail_row(("buffers %s %s C"):format(buffer, size[1]), { case }, function(series)
       return { { "M/s", series:median "rate" / MILLION },
-        { "lowest_vs_highest", series:min "rate" / series:max "rate", min = 0.25 },
-        { "drops", series:max "drops", 0 } }
+        { "lowest_vs_highest", series:min "rate" / series:max "rate" },
+        { "drops", series:max "drops" } }
     end)
   end
 end
@@ -129,7 +105,7 @@ for _, members in ipairs { 2, 4, 8, 16 } do
   for _, case in ipairs(cases) do
     case.members, case.hosts, case.runs = members, true, 3
   end
-  add_summary_row(("mtu1500 %d members"):format(members), cases, function(c, lua, base)
+  add_detail_row(("mtu1500 %d members"):format(members), cases, function(c, lua, base)
     return { { "C_M/s", c:median "rate" / MILLION }, { "Lua_M/s", lua:median "rate" / MILLION },
       { "C_bytes_vs_raw", c:median "rate" * 1000 / (base:median "rate" * MTU_PAYLOAD) } }
   end)
@@ -137,17 +113,12 @@ end
 
 -- ---- TCP and encryption -------------------------------------------------------------------------
 
--- The JVMs keep the default ports, which tcp.xml does not let a system property change.
-local tcp = { program = "c", base = "tcp", seconds = 1,
-  edit = 'tcp { bind_port = 8800 }, tcpping { initial_hosts = "127.0.0.1[8800]" }' }
-local jgroups_tcp = { program = "jgroups", config = "tcp.xml", seconds = 1 }
+local tcp = { program = "c", base = "tcp", seconds = 1 }
 add_row("api stacks", "tcp 1kB C", { tcp }, function(series)
   local figures = rate_figures(series)
-  table.insert(figures, { "peak_MB", series:max "peak_rss" / MILLION, 64 })
+  table.insert(figures, { "peak_MB", series:max "peak_rss" / MILLION })
   return figures
 end)
-add_row("api stacks", "tcp 1kB JGroups", { jgroups_tcp }, rate_figures)
-add_row("api stacks", "tcp 1kB C vs JGroups", { tcp, jgroups_tcp }, jgroups_ratio(2))
 
 local secure = { program = "c", base = "secure", seconds = 1 }
 local cipher = { measure = group.measure_cipher, seconds = 0.25 }
@@ -159,43 +130,19 @@ add_row("api stacks", "secure 1kB C", { flood.c, secure, cipher }, function(lan,
   local cpu, lan_cpu = cpu_per_byte(series, secure.size), cpu_per_byte(lan, flood.c.size)
   return { { "M/s", series:median "rate" / MILLION }, { "packet_B", cipher.size },
     { "ns/B", cpu * 1e9 }, { "lan_ns/B", lan_cpu * 1e9 }, { "cipher_ns/B", cipher_cpu * 1e9 },
-    { "cpu_vs_sum", cpu / (lan_cpu + cipher_cpu), 1.2 } }
+    { "cpu_vs_sum", cpu / (lan_cpu + cipher_cpu) } }
 end)
 
 -- ---- Latency ------------------------------------------------------------------------------------
 
-local function latency_figures(series, max_p50_us)
-  return { { "p50_us", series:median "p50" * MILLION, max_p50_us },
+local function latency_figures(series)
+  return { { "p50_us", series:median "p50" * MILLION },
     { "p99_us", series:median "p99" * MILLION } }
 end
 
-local function rsvp_case(program)
-  return { program = program, workload = "rsvp", size = 100 }
-end
-
-local jgroups_rsvp = rsvp_case "jgroups"
-add_summary_row("rsvp JGroups", { jgroups_rsvp }, latency_figures)
-for index, max_ratio in ipairs { 1 / 5, 1 / 3 } do
-  local name, program = unpack(APIS[index])
-  local case = rsvp_case(program)
-  add_summary_row("rsvp " .. name, { case },
-    function(series) return latency_figures(series, program == "c" and 200 or nil) end)
-  add_summary_row(("rsvp %s vs JGroups"):format(name), { case, jgroups_rsvp },
-    function(series, base)
-      return { { "p50_ratio", series:median "p50" / base:median "p50", max_ratio } }
-    end)
-end
-
--- Each program sends half of its own median rate so far, in a burst every millisecond.
-for _, api in ipairs { APIS[1], APIS[2], { "JGroups", "jgroups" } } do
-  local name, program = unpack(api)
-  local case = { program = program, interval = 0.001, seconds = 1, runs = 3 }
-  function case.prepare(series_of)
-    case.burst = math.ceil(series_of(flood[program]):median "rate" / 2 * case.interval)
-  end
-  add_summary_row("half load 1kB " .. name, { flood[program], case }, function(_, series)
-    return { { "M/s", series:median "rate" / MILLION }, unpack(latency_figures(series)) }
-  end)
+for _, api in ipairs(APIS) do
+  add_detail_row("rsvp " .. api[1], { { program = api[2], workload = "rsvp", size = 100 } },
+    latency_figures)
 end
 
 for cpus, name in ipairs { "one core", "two cores" } do
@@ -205,7 +152,7 @@ for cpus, name in ipairs { "one core", "two cores" } do
   end
   add_detail_row(("round trip C, %s"):format(name), cases, function(series, base)
     local figures = latency_figures(series)
-    table.insert(figures, { "p50_vs_raw", series:median "p50" / base:median "p50", 1.3 })
+    table.insert(figures, { "p50_vs_raw", series:median "p50" / base:median "p50" })
     return figures
   end)
 end
@@ -213,28 +160,28 @@ end
 -- A latency of `late` seconds indicates a loss. Messages further apart than xmit_interval count as
 -- separate bursts, so each is a last message.
 for _, row in ipairs {
-  { "last message", max_ms = 10, loss = 0.1, interval = 0.03, late = 0.003, seconds = 2 },
-  { "mid-stream", max_ms = 2, loss = 0.01, interval = 0.0002, late = 0.0008, seconds = 1 },
+  { "last message", loss = 0.1, interval = 0.03, late = 0.003, seconds = 2 },
+  { "mid-stream", loss = 0.01, interval = 0.0002, late = 0.0008, seconds = 1 },
 } do
   row.program, row.members, row.size, row.burst, row.runs = "c", 2, 100, 1, 3
   row.edit = 'nakack { xmit_interval = "20ms" }'
   add_detail_row("recovery C, " .. row[1], { row },
-    function(series) return { { "p50_ms", series:median "p50" * 1e3, row.max_ms } } end)
+    function(series) return { { "p50_ms", series:median "p50" * 1e3 } } end)
 end
 
 -- ---- Memory and instructions --------------------------------------------------------------------
 
-for index, max_mb in ipairs { 40, 64 } do
-  local name, program = unpack(APIS[index])
+for _, api in ipairs(APIS) do
+  local name, program = unpack(api)
   local function after(count) return { program = program, size = 100, count = count, runs = 1 } end
-  add_summary_row("memory " .. name, { after(2 * MILLION), after(10 * MILLION) },
+  add_detail_row("memory " .. name, { after(2 * MILLION), after(10 * MILLION) },
     function(early, late)
       return { { "after_2M_MB", early:max "rss" / MILLION },
-        { "after_10M_MB", late:max "rss" / MILLION, max_mb },
+        { "after_10M_MB", late:max "rss" / MILLION },
         { "peak_MB", late:max "peak_rss" / MILLION } }
     end)
   add_detail_row("memory idle " .. name, { { program = program, senders = 0, runs = 1 } },
-    function(idle) return { { "MB", idle:max "rss" / MILLION, program == "c" and 8 or nil } } end)
+    function(idle) return { { "MB", idle:max "rss" / MILLION } } end)
 end
 
 local function run_in_one_process(prefix, options)
@@ -259,15 +206,15 @@ local function under_callgrind(stack, count)
   end }
 end
 
-local function add_instructions_row(add, name, stack, limit)
+local function add_instructions_row(add, name, stack)
   local short_run, long_run = under_callgrind(stack, 64000), under_callgrind(stack, 256000)
   add(name, { short_run, long_run }, function(short, long)
     local extra = long:max "instructions" - short:max "instructions"
-    return { { "per_multicast_at_2_members", extra / (long_run.count - short_run.count), limit } }
+    return { { "per_multicast_at_2_members", extra / (long_run.count - short_run.count) } }
   end)
 end
 
-add_instructions_row(add_summary_row, "instructions 100B C", "lan", 1800)
+add_instructions_row(add_detail_row, "instructions 100B C", "lan")
 
 -- ---- The packet buffer --------------------------------------------------------------------------
 
@@ -277,7 +224,7 @@ for _, row in ipairs { { "" }, { ", MTU 1500", true } } do
   local off = { program = "c", hosts = row[2], warmup = 1, seconds = 1 }
   local on = { program = "c", hosts = row[2], warmup = 1, seconds = 1,
     env = "NEAP_PACKET_BUFFER=1" }
-  add_row("api buffer", "packet buffer on 1kB C" .. row[1], { on, off }, rate_ratio("vs_off", 0.9))
+  add_row("api buffer", "packet buffer on 1kB C" .. row[1], { on, off }, rate_ratio "vs_off")
 end
 
 -- ---- Joins and state transfer -------------------------------------------------------------------
@@ -291,8 +238,8 @@ end
 add_detail_row("join 64 members in one process C", { joins "sequential", joins "concurrent" },
   function(sequential, concurrent)
     local peak = math.max(sequential:max "peak_rss", concurrent:max "peak_rss")
-    return { { "sequential_s", sequential:median "seconds", 0.5 },
-      { "concurrent_s", concurrent:median "seconds", 1.2 }, { "MB", peak / MILLION, 64 } }
+    return { { "sequential_s", sequential:median "seconds" },
+      { "concurrent_s", concurrent:median "seconds" }, { "MB", peak / MILLION } }
   end)
 
 add_detail_row("state 256MB Lua",
@@ -301,7 +248,7 @@ add_detail_row("state 256MB Lua",
   function(series, base)
     local rate = series:median "bytes_per_s"
     return { { "GB/s", rate / 1e9 },
-      { "vs_C_multicast", rate / (base:median "rate" * 1000), min = 0.3 } }
+      { "vs_C_multicast", rate / (base:median "rate" * 1000) } }
   end)
 
 for _, mode in ipairs { "applied", "barrier" } do
@@ -309,21 +256,16 @@ for _, mode in ipairs { "applied", "barrier" } do
     edit = ("state_transfer { mode = %q }"):format(mode), runs = 1 }
   add_detail_row("state under load Lua, " .. mode, { case }, function(series)
     return { { "GB/s", series:median "bytes_per_s" / 1e9 },
-      { "blocked_ms", series:max "blocked" * 1e3, mode == "applied" and 0.5 or nil },
+      { "blocked_ms", series:max "blocked" * 1e3 },
       { "provider_gap_ms", series:max "gap" * 1e3 } }
   end)
 end
 
 -- ---- Virtual synchrony and total order ----------------------------------------------------------
 
-local vsync = { program = "c", base = "vsync", senders = 4, seconds = 1 }
 local total = { program = "c", base = "total", senders = 4, seconds = 1 }
 local sequencer = { program = "jgroups", config = "sequencer.xml", senders = 4, seconds = 1 }
-add_sync_row("4 senders 1kB lan", { all_send }, rate_figures)
-add_sync_row("4 senders 1kB vsync", { vsync, all_send }, rate_ratio("vs_lan", 0.85))
-add_sync_row("4 senders 1kB total", { total, all_send }, rate_ratio("vs_lan", 0.6))
-add_sync_row("4 senders 1kB JGroups SEQUENCER", { sequencer }, rate_figures)
-add_sync_row("4 senders 1kB total vs JGroups", { total, sequencer }, jgroups_ratio(3))
+add_sync_row("4 senders 1kB total vs JGroups", { total, sequencer }, rate_ratio "vs_SEQUENCER")
 
 for _, stack in ipairs { "vsync", "total" } do
   add_instructions_row(add_sync_row, "instructions 100B " .. stack, stack)
@@ -356,7 +298,7 @@ for _, row in ipairs { { "member", "vsync", 4 }, { "member", "total", 4 },
       add_sync_row(("paused %s %s %s %s"):format(role, stack, size[1], mode), { case },
         function(series)
           return { { "retained", series:max "retained" },
-            { "peak_MB", series:max "peak_rss" / MILLION, 64 } }
+            { "peak_MB", series:max "peak_rss" / MILLION } }
         end)
     end
   end

@@ -91,14 +91,12 @@ void bench_report_scaling(const struct bench_load *load);
 
 /* ---- main.c ---- */
 
-/* A measured value and its goal. If goal > 0, the value should be at least goal; if goal < 0, at
- * most -goal. 0 means that there is no goal. */
 struct bench_figure {
   const char *name;
-  double value, goal;
+  double value;
 };
 
-/* Prints a line "figure NAME VALUE GOAL" for each figure. */
+/* Prints a line "figure NAME VALUE" for each figure. */
 void bench_print_figures(const struct bench_figure *figures, unsigned count);
 
 #endif

@@ -1,5 +1,6 @@
 -- The benchmarks must keep working when the stack or the APIs change. Timings are not checked.
 
+local Series = require "bench.series"
 local build = require "support.build"
 local group = require "bench.group"
 local json = require "dkjson"
@@ -22,8 +23,10 @@ describe("neap-bench #once #slow", function()
 
   it("sends view changes whose size does not depend on the size of the group", function()
     local text = build.run(build.dir .. "/neap-bench view-bytes")
-    local bytes, goal = text:match "figure 1_of_64 (%S+) %-(%S+)"
-    assert.is_true(tonumber(bytes) > 0 and tonumber(bytes) <= tonumber(goal), text)
+    local few = tonumber(text:match "figure 1_of_8 (%S+)")
+    local many = tonumber(text:match "figure 1_of_64 (%S+)")
+    assert.is_true(many > 0 and many <= few + 100, text)
+    assert.is_true(few < 1500, text)
   end)
 end)
 
@@ -117,6 +120,29 @@ describe("a benchmark group #once #slow", function()
   end
 end)
 
+describe("the published throughput #once", function()
+  local row = require("bench.results")[1]
+
+  local function rounds(...)
+    local series = Series.new()
+    for round, thousands in ipairs { ... } do series[round] = { rate = thousands * 1000 } end
+    return series
+  end
+
+  it("is divided by the fastest configuration of the same round", function()
+    local neap, slow = rounds(300, 200, 800), rounds(1, 1, 1)
+    local udp, tcp = rounds(100, 50, 400), rounds(90, 200, 9)
+    local lines = row.measure(neap, neap, neap, udp, slow, tcp, slow)
+    assert.same({ "200 (100–400)", "300 (200–800)" }, { unpack(lines[1], 2, 3) })
+    assert.same({ "`udp.xml`, `tcp.xml`", "2.00 (1.00–3.00)" }, { unpack(lines[2], 2, 3) })
+  end)
+
+  it("is not printed if a configuration has failed", function()
+    local fine, failed = rounds(1), Series.new { problem = "m2 exited" }
+    assert.has_error(function() row.measure(fine, fine, fine, fine, failed) end, "m2 exited")
+  end)
+end)
+
 describe("the benchmark of neap report #once #slow", function()
   it("measures time and memory", function()
     for _, figure in ipairs(require("bench.report")[1].measure(500)) do
@@ -130,16 +156,22 @@ describe("the benchmark driver #once #slow", function()
     return build.run(("QUICK=1 %s run spec/bench/main.lua %s"):format(build.neap, words))
   end
 
-  it("prints the selected rows with their targets, or why they were skipped", function()
-    local text, code = drive "--json rsvp C or round trips"
+  it("prints the selected rows, or why they were skipped", function()
+    local text, code = drive "--json rsvp C or consensus or round trips"
     assert.equal(0, code, text)
     local rows = {}
     for line in text:gmatch "%b{}" do table.insert(rows, (json.decode(line))) end
     assert.equal(3, #rows, text)
-    assert.is_true(rows[1].p50_us > 0)
-    assert.equal(200, rows[1].p50_us_goal)
-    assert.same({ row = "rsvp C vs JGroups", skipped = "QUICK is set" }, rows[2])
-    assert.equal(2, rows[3].join_goal)
+    assert.same({ row = "consensus", skipped = "QUICK is set" }, rows[1])
+    assert.is_true(rows[2].p50_us > 0)
+    assert.is_true(rows[3].join > 0)
+  end)
+
+  it("prints results as a Markdown table", function()
+    local text, code = drive "steady 1000 C"
+    assert.equal(0, code, text)
+    assert.matches("### Latency at a steady rate\n.*|%-%-%-|\n| 1000 | C | [%d.]+ %(", text)
+    assert.matches("Rounds: 1%.", text)
   end)
 
   it("measures every row of raft", function()

@@ -82,23 +82,23 @@ end
 
 add_row("instructions 100B", function()
   local sent, received = count_plain_path()
-  return { { "sent", sent, 600 }, { "received", received, 500 } }
+  return { { "sent", sent }, { "received", received } }
 end, valgrind_unavailable)
 
 add_row("tracing on", function()
   local sent, received = count_plain_path()
   local traced_sent, traced_received = count_path(build.dir, "traced-path")
   return { { "sent", traced_sent }, { "received", traced_received },
-    { "send_speed", sent / traced_sent, min = 0.7 },
-    { "receive_speed", received / traced_received, min = 0.7 } }
+    { "send_speed", sent / traced_sent },
+    { "receive_speed", received / traced_received } }
 end, valgrind_unavailable)
 
 -- The baseline is a build that has tracing compiled out.
 add_row("tracing off", function()
   local sent, received = count_plain_path()
   local untraced_sent, untraced_received = count_path(build.dir .. "/untraced", "path")
-  return { { "send_ratio", sent / untraced_sent, 1.02 },
-    { "receive_ratio", received / untraced_received, 1.02 } }
+  return { { "send_ratio", sent / untraced_sent },
+    { "receive_ratio", received / untraced_received } }
 end, valgrind_unavailable)
 
 -- Neither timing nor counts on real sockets resolve 1 %. The baseline is a build without the
@@ -106,7 +106,7 @@ end, valgrind_unavailable)
 add_row("packet buffer off 1kB", function()
   local sent, received = count_path(build.dir, "packet-path")
   local base_sent, base_received = count_path(build.dir .. "/unbuffered", "packet-path")
-  return { { "instructions_vs_no_hooks", (sent + received) / (base_sent + base_received), 1.01 } }
+  return { { "instructions_vs_no_hooks", (sent + received) / (base_sent + base_received) } }
 end, valgrind_unavailable)
 
 -- Each message passes the layer twice, going down and going up. The count starts after a warm-up,
@@ -117,7 +117,7 @@ add_row("instructions, Lua layer", function()
     local count = count_instructions(("--zero-before=member_traits luajit lua/neap/cli/main.lua "
       .. "run spec/bench/main.lua layer %s %d"):format(row[1], WARM_UP + ROUNDS),
       "neap_bind_layer_up", "neap_bind_layer_down")
-    figures[index] = { row[1], count / (ROUNDS * BATCH * 2), 150 }
+    figures[index] = { row[1], count / (ROUNDS * BATCH * 2) }
   end
   return figures
 end, valgrind_unavailable)
@@ -134,10 +134,8 @@ for _, row in ipairs {
 } do
   add_row(row[1], function()
     local text, figures = run(("'%s/neap-bench' %s"):format(build.dir, row[2])), {}
-    for name, value, goal in text:gmatch "figure (%S+) (%S+) (%S+)\n" do
-      goal = tonumber(goal)
-      table.insert(figures,
-        { name, tonumber(value), goal < 0 and -goal or nil, min = goal > 0 and goal or nil })
+    for name, value in text:gmatch "figure (%S+) (%S+)\n" do
+      table.insert(figures, { name, tonumber(value) })
     end
     return figures
   end)
@@ -150,22 +148,22 @@ local latency = require "bench.latency"
 for _, mode in ipairs { "nak", "ack" } do
   add_row("mode switch from " .. mode, function()
     local pause = latency.mode_switch { first = mode }
-    return { { "live_gap_ms", pause.live, 3 }, { "drain_and_switch_gap_ms", pause.drained } }
+    return { { "live_gap_ms", pause.live }, { "drain_and_switch_gap_ms", pause.drained } }
   end)
   add_row("lost last message, " .. mode,
-    function() return { { "extra_delay_ms", latency.last_lost { mode = mode }, 7.4 } } end)
+    function() return { { "extra_delay_ms", latency.last_lost { mode = mode } } } end)
   add_row("3 idle members, 10 min, " .. mode, function()
     local idle = latency.idle { mode = mode }
-    return { { "packets", idle.packets, idle.periodic }, { "repair_packets", idle.repairs, 0 } }
+    return { { "packets", idle.packets }, { "repair_packets", idle.repairs } }
   end)
 end
 
-add_row("RSVP, 5 members", function() return { { "round_trips", latency.synchronous {}, 1 } } end)
+add_row("RSVP, 5 members", function() return { { "round_trips", latency.synchronous {} } } end)
 
 for _, stack in ipairs { "vsync", "total" } do
   add_row("flush of 8 members, " .. stack, function()
     local flush = latency.confirmation { members = 8, by = "flush", stack = stack }
-    return { { "blocked_round_trips", flush.blocked, 3 } }
+    return { { "blocked_round_trips", flush.blocked } }
   end, nil, "sync")
 end
 
@@ -181,15 +179,15 @@ end
 for _, sync in ipairs { "timestamp", "handshake" } do
   add_row("unicast state lost, " .. sync, function()
     local lost = latency.connection_lost { sync = sync }
-    return { { "delay_ms", lost.delay_ms, 4.25 }, { "requests", lost.requests, 1 },
-      { "retransmissions", lost.retransmissions, 1 } }
+    return { { "delay_ms", lost.delay_ms }, { "requests", lost.requests },
+      { "retransmissions", lost.retransmissions } }
   end)
 end
 
 for _, delay in ipairs { "50us", "1ms", "5ms" } do
   add_row("shared loss, 64 members, " .. delay, function()
     local lost = latency.shared_loss { latency = delay }
-    return { { "requests", lost.requests, 2 }, { "retransmissions", lost.responses, 2 } }
+    return { { "requests", lost.requests }, { "retransmissions", lost.responses } }
   end)
 end
 

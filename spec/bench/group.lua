@@ -2,7 +2,7 @@
 --
 --     local result = group.measure { program = "c", size = 100, loss = 0.01 }
 --
--- A case holds the members' options (see README.md) and these fields:
+-- A case holds the members' options (see members/README.md) and these fields:
 --
 --     program   "c", "lua", "state", "raw" or "jgroups"
 --     base      the stack to extend (default "lan")
@@ -82,9 +82,8 @@ function Group:write_stack(case, rank)
     table.insert(edits, ('before("udp", discard { up = %g })'):format(case.loss))
   end
   if case.hosts and case.base == "tcp" then
-    -- Idle JVMs on the same hosts have the default port.
-    table.insert(edits, 'tcp { interface = "eth0", bind_port = 8800 }')
-    table.insert(edits, ('tcpping { initial_hosts = "%s[8800]" }'):format(self.net:address "m1"))
+    table.insert(edits, 'tcp { interface = "eth0" }')
+    table.insert(edits, ('tcpping { initial_hosts = "%s[7800]" }'):format(self.net:address "m1"))
   elseif case.hosts then
     table.insert(edits, 'udp { interface = "eth0" }')
   end
@@ -234,20 +233,32 @@ end
 --- Groups of JVMs by workload and configuration, which are idle between runs.
 group.kept = {}
 
+local function run_again(members, case)
+  for rank = 1, case.senders do members:tell(rank, format_options(case)) end
+  return members:collect(case)
+end
+
 local function measure_jgroups(case)
   local key = ("%s %s %s"):format(case.workload, case.config, case.hosts)
+  local warmup = with_defaults { program = "jgroups", workload = case.workload, size = case.size,
+    config = case.config, senders = case.senders, hosts = case.hosts, warmup = 0,
+    seconds = jgroups.WARMUP_SECONDS }
   local members = group.kept[key]
   if not members then
-    local warmup = with_defaults { program = "jgroups", workload = case.workload, size = case.size,
-      config = case.config, senders = case.senders, hosts = case.hosts, warmup = 0,
-      seconds = jgroups.WARMUP_SECONDS }
     members = group.new()
+    members.is_warm = { [format_options(warmup)] = true }
     group.kept[key] = members
     members:start(warmup, jgroups.command(case.hosts and network_of(case):address "m1"))
     members:collect(warmup)
   end
-  for rank = 1, case.senders do members:tell(rank, format_options(case)) end
-  return members:collect(case)
+  -- Another size or pace takes other branches, for which the JVMs compile their code again.
+  warmup.burst, warmup.interval = case.burst, case.interval
+  if not members.is_warm[format_options(warmup)] then
+    members.is_warm[format_options(warmup)] = true
+    warmup.seconds = jgroups.WARMUP_SECONDS / 5
+    run_again(members, warmup)
+  end
+  return run_again(members, case)
 end
 
 --- Runs a case once. Raises an error if a member fails or misses a message.

@@ -21,19 +21,22 @@ function jgroups.unavailable() return unavailable("Member", releases.VERSIONS[1]
 --- The same for jgroups-raft.
 function jgroups.raft_unavailable() return unavailable("Voter", releases.VERSIONS[2], RAFT) end
 
-local port = 45588
+-- FD_SOCK2 listens 100 above the port of the transport.
+local FIRST_PORT, PORTS_PER_GROUP = 10000, 200
+local port = FIRST_PORT
 
---- Returns the command for the members of a new group. Each group gets its own multicast port, so
+--- Returns the command for the members of a new group. Each group gets its own ports, so
 --- that an idle group does not receive the traffic of another.
 ---@param first_host? string the address of the first member, if each has a host of its own
 ---@param class? string
 function jgroups.command(first_host, class)
   class = class or "Member"
-  port = port + 1
+  port = port + PORTS_PER_GROUP
   return ("java -cp '%s' -Djava.net.preferIPv4Stack=true -Djgroups.bind_addr=%s "
-    .. "'-Djgroups.tcpping.initial_hosts=%s[7800]' -Djgroups.udp.mcast_port=%d %s %s")
+    .. "'-Djgroups.tcpping.initial_hosts=%s[%d]' -Dbench.tcp_port=%d "
+    .. "-Djgroups.udp.mcast_port=%d %s %s")
     :format(compiled[class][1], first_host and "match-interface:eth0" or "127.0.0.1",
-      first_host or "127.0.0.1", port, os.getenv "JAVA_OPTS" or "", class)
+      first_host or "127.0.0.1", port, port, port, os.getenv "JAVA_OPTS" or "", class)
 end
 
 return jgroups

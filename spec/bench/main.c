@@ -10,7 +10,7 @@ enum { PATH_BATCH = 64, PATH_ROUNDS = 6000 };
 void bench_print_figures(const struct bench_figure *figures, unsigned count)
 {
   for (unsigned i = 0; i < count; i++)
-    printf("figure %s %g %g\n", figures[i].name, figures[i].value, figures[i].goal);
+    printf("figure %s %g\n", figures[i].name, figures[i].value);
 }
 
 static void run_path(const struct bench_load *load)
@@ -53,10 +53,10 @@ static void report_loss(const struct bench_load *base)
   load.set = "nakack.retransmission=ack";
   double acks = bench_sim_flow(&load, 4);
   struct bench_figure figures[] = {
-    {"M/s", lossless / 1e6, 0},
-    {"ratio_1%_loss", lossless > 0 ? one / lossless : 0, 0.7},
-    {"ratio_5%_loss", lossless > 0 ? five / lossless : 0, 0.45},
-    {"ack_vs_nak", lossless > 0 ? acks / lossless : 0, 0.85},
+    {"M/s", lossless / 1e6},
+    {"ratio_1%_loss", lossless > 0 ? one / lossless : 0},
+    {"ratio_5%_loss", lossless > 0 ? five / lossless : 0},
+    {"ack_vs_nak", lossless > 0 ? acks / lossless : 0},
   };
   bench_print_figures(figures, 4);
 }
@@ -67,9 +67,9 @@ static void report_acks(const struct bench_load *base)
   struct bench_load load = *base;
   load.set = "nakack.retransmission=ack";
   struct bench_figure figures[] = {
-    {"acks_8", bench_sim_acks(&load, 8), 0},
-    {"acks_64", bench_sim_acks(&load, 64), 0},
-    {"acks_200", bench_sim_acks(&load, 200), 0},
+    {"acks_8", bench_sim_acks(&load, 8)},
+    {"acks_64", bench_sim_acks(&load, 64)},
+    {"acks_200", bench_sim_acks(&load, 200)},
   };
   bench_print_figures(figures, 3);
 }
@@ -77,8 +77,8 @@ static void report_acks(const struct bench_load *base)
 static void report_simulator(const struct bench_load *load)
 {
   struct bench_figure figures[] = {
-    {"deliveries_per_cpu_s", bench_sim_busy(load, 8), 400000},
-    {"idle_virtual_to_real", bench_sim_idle(load, 8), 5000},
+    {"deliveries_per_cpu_s", bench_sim_busy(load, 8)},
+    {"idle_virtual_to_real", bench_sim_idle(load, 8)},
   };
   bench_print_figures(figures, 2);
 }

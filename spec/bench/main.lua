@@ -2,49 +2,34 @@
 --
 --     neap run spec/bench/main.lua [--json] [--list] [WORD...] [or WORD...]...
 --
--- A row is a table { name, tags, measure, unavailable, cases }. measure() returns a list of figures
--- { name, value, max, min = min }, and unavailable(), if present, gives a reason to skip the row.
--- The cases of all selected rows run first, in turn and several times, so that a change in the
--- machine's speed affects them alike. measure() then gets one Series for each of the row's cases.
+-- A row is a table { name, tags, measure, unavailable, cases, batch }. measure() returns a list of
+-- figures { name, value }, or the lines of a table (see results.lua). unavailable(), if present,
+-- gives a reason to skip the row.
+--
+-- The cases of consecutive rows with the same `batch` run in rounds, once each per round, so that a
+-- change in the machine's speed affects them alike. measure() then gets one Series for each of the
+-- row's cases. JVMs stay warm until the end of their batch.
 
 package.path = "spec/?.lua;" .. package.path
 
+local Series = require "bench.series"
+local build = require "support.build"
 local engine = require "bench.engine"
 local group = require "bench.group"
+local jgroups = require "bench.jgroups"
 local json = require "neap.base.json"
 local namespace = require "support.namespace"
+local netns = require "support.netns"
 
 local RUNS = tonumber(os.getenv "RUNS") or os.getenv "QUICK" and 1 or 5
 
 -- ---- Interleaved runs ---------------------------------------------------------------------------
 
--- The results of a case's runs. `field` is the name of a value, or a function of a result.
-local Series = {}
-Series.__index = Series
-
-function Series:sorted(field)
-  if self.problem then error(self.problem, 0) end
-  local values = {}
-  for _, result in ipairs(self) do
-    table.insert(values, type(field) == "function" and field(result) or result[field])
-  end
-  if #values == 0 then error("no run measured " .. field, 0) end
-  table.sort(values)
-  return values
-end
-
-function Series:min(field) return self:sorted(field)[1] end
-function Series:max(field) return table.remove(self:sorted(field)) end
-
-function Series:median(field)
-  local values = self:sorted(field)
-  return (values[math.ceil(#values / 2)] + values[math.floor(#values / 2) + 1]) / 2
-end
-
 local all_series = {}
+local highest_steal = 0 -- In percent, of any round.
 
 local function series_of(case)
-  all_series[case] = all_series[case] or setmetatable({}, Series)
+  all_series[case] = all_series[case] or Series.new()
   return all_series[case]
 end
 
@@ -72,6 +57,7 @@ local function run_cases(rows)
     end
   end
   for round = 1, cases[1] and RUNS or 0 do
+    local start = netns.now()
     local stolen_before, total_before = read_steal_time()
     for _, case in ipairs(cases) do
       local series = series_of(case)
@@ -80,10 +66,21 @@ local function run_cases(rows)
       end
     end
     local stolen, total = read_steal_time()
-    io.stderr:write(("bench: round %d of %d, %.0f%% CPU steal time\n"):format(round, RUNS,
-      100 * (stolen - stolen_before) / math.max(total - total_before, 1)))
+    local steal = 100 * (stolen - stolen_before) / math.max(total - total_before, 1)
+    highest_steal = math.max(highest_steal, steal)
+    io.stderr:write(("bench: from '%s': round %d of %d, %.0f s, %.0f%% CPU steal time\n")
+      :format(rows[1].name, round, RUNS, netns.now() - start, steal))
   end
   group.close()
+end
+
+local function split_into_batches(rows)
+  local batches = {}
+  for index, row in ipairs(rows) do
+    if index == 1 or row.batch ~= rows[index - 1].batch then table.insert(batches, {}) end
+    table.insert(batches[#batches], row)
+  end
+  return batches
 end
 
 -- ---- Output -------------------------------------------------------------------------------------
@@ -91,17 +88,35 @@ end
 local function print_figures(as_json, name, figures)
   local record, text = { row = name }, ("%-40s"):format(name)
   for _, figure in ipairs(figures) do
-    local key, value, max = unpack(figure, 1, 3)
-    local goal = max or figure.min
-    record[key], record[key .. "_goal"] = value, goal
+    local key, value = unpack(figure, 1, 2)
+    record[key] = value
     text = text .. ("  %s %.4g"):format(key, value)
-    if goal then
-      local met = max and value <= max or not max and value >= goal
-      text = text
-        .. (" (at %s %.4g: %s)"):format(max and "most" or "least", goal, met and "met" or "missed")
-    end
   end
   print(as_json and json.encode(record) or text)
+end
+
+local function print_cells(cells) print("| " .. table.concat(cells, " | ") .. " |") end
+
+local open_section -- The section whose table was printed last.
+
+local function print_lines(as_json, row, lines)
+  if as_json then return print(json.encode { row = row.name, lines = lines }) end
+  if row.section ~= open_section then
+    open_section = row.section
+    print(("\n### %s\n\n%s\n"):format(row.section.title, row.section.caption))
+    print_cells(row.section.columns)
+    print(("|---"):rep(#row.section.columns) .. "|")
+  end
+  for _, cells in ipairs(lines) do print_cells(cells) end
+end
+
+-- Prints the machine and the settings from which the tables come.
+local function print_conditions()
+  local processor = build.read "/proc/cpuinfo":match "model name%s*: ([^\n]*)" or "unknown model"
+  local system = build.read "/etc/os-release":match 'PRETTY_NAME="(.-)"' or "Linux"
+  print(("\nMeasured on %s with %d CPUs (%s).\nRounds: %d. JVM warm-up: %g s. Highest CPU steal "
+    .. "time in a round: %.0f%%.\n"):format(system, tonumber((build.run "nproc")), processor, RUNS,
+    jgroups.WARMUP_SECONDS, highest_steal))
 end
 
 -- Prints why a row has no result. `outcome` is "skipped" or "failed".
@@ -119,7 +134,9 @@ local function print_row(as_json, row)
   local series = {}
   for index, case in ipairs(row.cases or {}) do series[index] = series_of(case) end
   local ok, figures = pcall(row.measure, unpack(series))
-  if ok then
+  if ok and row.section then
+    print_lines(as_json, row, figures)
+  elseif ok then
     print_figures(as_json, row.name, figures)
   else
     print_reason(as_json, row.name, "failed", figures)
@@ -147,8 +164,8 @@ local function main(args)
     flags[word] = word == "--json" or word == "--list"
     if not flags[word] then table.insert(words, word) end
   end
-  for _, list in ipairs { require "bench.comparison", require "bench.api", engine.rows,
-    require "bench.raft", require "bench.report", require "bench.nginx",
+  for _, list in ipairs { require "bench.results", require "bench.api", engine.rows,
+    require("bench.raft").rows, require "bench.report", require "bench.nginx",
     (require "bench.network") } do
     for _, row in ipairs(list) do
       if is_selected(row, words) then table.insert(rows, row) end
@@ -165,11 +182,15 @@ local function main(args)
   -- Maven needs the network, so availability is settled before leaving it.
   for _, row in ipairs(rows) do row.skipped = row.unavailable and row.unavailable() end
   namespace.enter()
-  run_cases(rows)
   local status = 0
-  for _, row in ipairs(rows) do
-    if not print_row(flags["--json"], row) then status = 1 end
+  for _, batch in ipairs(split_into_batches(rows)) do
+    run_cases(batch)
+    if open_section and not batch[1].section then print_conditions() end
+    for _, row in ipairs(batch) do
+      if not print_row(flags["--json"], row) then status = 1 end
+    end
   end
+  if open_section and rows[#rows].section then print_conditions() end
   return status
 end
 

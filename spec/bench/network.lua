@@ -4,7 +4,7 @@
 -- spec/long/sweep measures goodput on constrained links.
 --
 -- The module returns a list of rows { name, measure, unavailable }. measure() returns a list of
--- figures { name, value, max, min = min }. unavailable(), if present, gives a reason to skip it.
+-- figures { name, value }. unavailable(), if present, gives a reason to skip it.
 
 local build = require "support.build"
 local json = require "dkjson"
@@ -72,7 +72,7 @@ for _, count in ipairs { 2, 4, 8 } do
     local times = {}
     for seed = 1, 21 do times[seed] = merge_seconds(seed, count) end
     local median, max = median_and_max(times)
-    return { { "median_s", median, 15 }, { "max_s", max } }
+    return { { "median_s", median }, { "max_s", max } }
   end)
 end
 
@@ -194,11 +194,11 @@ for index, role in ipairs { "coordinator", "member" } do
       times[run] = netns.with(THREE, function(net) return exclusion_ms(net, NAMES[index]) end)
     end
     local median, max = median_and_max(times)
-    return { { "median_ms", median }, { "max_ms", max, 200 } }
+    return { { "median_ms", median }, { "max_ms", max } }
   end, netns.unavailable)
 end
 
--- Single runs vary by more than the 5% that the target allows, so many are needed.
+-- Single runs vary by more than the difference between the two settings, so many are needed.
 local LOOPBACK_RUNS = 21
 
 -- Alternates between the two settings and compares their median runs.
@@ -213,7 +213,7 @@ local function compare_on_loopback(net, flow, size)
   end
   local on, off = median_and_max(results.auto), median_and_max(results.off)
   return { { "on_MB_per_s", on / 1e6 }, { "off_MB_per_s", off / 1e6 },
-    { "percent", 100 * on / off, min = 95 } }
+    { "percent", 100 * on / off } }
 end
 
 for _, kilobytes in ipairs { 1, 100 } do

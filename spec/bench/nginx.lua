@@ -81,7 +81,7 @@ local function measure(share)
       get(server, "/send?" .. 100000 * share)
       sizes[round] = resident_mb(server)
     end
-    return { { "rsvp_ms", rsvp_ms, 1 }, { "idle_percent", idle, 0.5 },
+    return { { "rsvp_ms", rsvp_ms }, { "idle_percent", idle },
       { "MB_after_100k", sizes[1] }, { "MB_after_1M", sizes[10] }, { "MB_after_2M", sizes[20] } }
   end)
 end

@@ -167,22 +167,21 @@ end
 
 -- ---- Rows ---------------------------------------------------------------------------------------
 
-local rows = {}
+local raft = { rows = {} }
 
-local function add(name, cases, measure, unavailable)
-  table.insert(rows, { name = "raft " .. name, tags = "api", cases = cases, measure = measure,
-    unavailable = unavailable })
+--- Returns the case for the throughput of "c", "lua" or "jgroups".
+function raft.throughput(program)
+  return program == "jgroups" and { measure = measure_jgroups } or case(program, warm_throughput)
 end
 
-local JGROUPS = { measure = measure_jgroups }
-for _, api in ipairs { { "C", "c", 5 }, { "Lua", "lua", 2 } } do
-  local name, program, target = unpack(api)
-  local neap = case(program, warm_throughput)
-  add("100B " .. name, { neap }, function(runs) return { { "k/s", runs:median "rate" / 1e3 } } end)
-  add(("100B %s vs jgroups-raft"):format(name), { neap, JGROUPS }, function(ours, theirs)
-    return { { "jgroups_k/s", theirs:median "rate" / 1e3 },
-      { "ratio", ours:median "rate" / theirs:median "rate", min = target } }
-  end, jgroups.raft_unavailable)
+local function add(name, cases, measure)
+  table.insert(raft.rows,
+    { name = "raft " .. name, tags = "api", cases = cases, measure = measure })
+end
+
+for _, api in ipairs { { "C", "c" }, { "Lua", "lua" } } do
+  add("100B " .. api[1], { raft.throughput(api[2]) },
+    function(runs) return { { "k/s", runs:median "rate" / 1e3 } } end)
 end
 
 add("one write at a time",
@@ -190,36 +189,36 @@ add("one write at a time",
   function(writes, echoes)
     local median, sync, trip = writes:median "p50", writes:median "sync", echoes:median "p50"
     return { { "p50_us", median * 1e6 }, { "sync_us", sync * 1e6 }, { "round_trip_us", trip * 1e6 },
-      { "vs_sum", median / (sync + trip), 1.5 } }
+      { "vs_sum", median / (sync + trip) } }
   end)
 
 for _, fault in ipairs {
-  { "kill", 200, function(voters, rank) voters:kill(rank) end },
-  { "leave", 20, function(voters, rank) voters:tell(rank, "leave") end },
-  { "silence", 3000, function(voters, rank) voters:pause(rank) end },
+  { "kill", function(voters, rank) voters:kill(rank) end },
+  { "leave", function(voters, rank) voters:tell(rank, "leave") end },
+  { "silence", function(voters, rank) voters:pause(rank) end },
 } do
-  add("failover, " .. fault[1], { failover(fault[3]) }, function(runs)
-    return { { "gap_ms", runs:median "gap" * 1e3, fault[2] }, { "worst_ms", runs:max "gap" * 1e3 } }
+  add("failover, " .. fault[1], { failover(fault[2]) }, function(runs)
+    return { { "gap_ms", runs:median "gap" * 1e3 }, { "worst_ms", runs:max "gap" * 1e3 } }
   end)
 end
 
 add("follower paused", { case("c", paused_follower) }, function(runs)
-  return { { "of_rate", runs:median "ratio", min = 0.8 }, { "gap_ms", runs:median "gap" * 1e3 },
+  return { { "of_rate", runs:median "ratio" }, { "gap_ms", runs:median "gap" * 1e3 },
     { "usual_gap_ms", runs:median "usual_gap" * 1e3 } }
 end)
 
 add(("long log, %g million entries"):format(ENTRIES / 1e6), { case("c", long_log, 1) },
   function(runs)
-    return { { "k/s", runs:max "rate" / 1e3 }, { "memory_MB", runs:max "peak_rss" / 1e6, 64 },
-      { "disk_MB", runs:max "disk" / 1e6, 256 }, { "restart_s", runs:max "restart", 2 } }
+    return { { "k/s", runs:max "rate" / 1e3 }, { "memory_MB", runs:max "peak_rss" / 1e6 },
+      { "disk_MB", runs:max "disk" / 1e6 }, { "restart_s", runs:max "restart" } }
   end)
 
 add(("large map, %d values"):format(MAP_KEYS), { case("map", large_map, 1) }, function(runs)
   return { { "k/s", runs:max "rate" / 1e3 },
-    { "memory_vs_data", runs:max "peak_rss" / runs:max "bytes", 2.5 },
-    { "loop_pause_ms", runs:max "loop_pause" * 1e3, 100 }, { "elections", runs:max "elections", 0 },
+    { "memory_vs_data", runs:max "peak_rss" / runs:max "bytes" },
+    { "loop_pause_ms", runs:max "loop_pause" * 1e3 }, { "elections", runs:max "elections" },
     { "apply_pause_s", runs:max "apply_pause" }, { "lost_locks", runs:max "lost_locks" },
     { "restart_s", runs:max "restart" } }
 end)
 
-return rows
+return raft

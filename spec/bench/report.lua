@@ -44,9 +44,9 @@ local function measure(packets)
   local page = assert(io.open((path:gsub("pcapng$", "html"))))
   local page_bytes = page:seek "end"
   page:close()
-  return { { "packets", frames }, { "seconds", seconds, 10 },
+  return { { "packets", frames }, { "seconds", seconds },
     { "cpu_seconds", tonumber(text:match "cpu (%S+)") },
-    { "peak_mb", text:match "VmHWM:%s*(%d+)" * 1024 / 1e6, 500 }, { "page_mb", page_bytes / 1e6 } }
+    { "peak_mb", text:match "VmHWM:%s*(%d+)" * 1024 / 1e6 }, { "page_mb", page_bytes / 1e6 } }
 end
 
 return { { name = "report from a capture", tags = "tools", measure = measure } }

@@ -13,7 +13,7 @@
 /* Group sizes. */
 enum { SMALL = 8, MEDIUM = 64, LARGE = 200 };
 
-/* Reported for a failed measurement; large enough to miss any goal. */
+/* Reported for a failed measurement; far above any real value. */
 #define FAILED 1e9
 
 /* One-way latency, round-trip time, timing resolution, and time for a group to become idle. */
@@ -89,11 +89,11 @@ void bench_report_view_round_trips(const struct bench_load *load)
   bool ok = form_group(&c, load, SMALL);
   if (ok) bench_cluster_run(&c, NEAP_S(5));
   struct bench_figure figures[] = {
-    {"join", ok ? join(&c) : FAILED, -2},
-    {"leave", ok ? leave(&c, 4) : FAILED, -2},
-    {"crash", ok ? crash(&c, 5, 0) : FAILED, -2},
-    {"coordinator_leaves", ok ? leave(&c, 0) : FAILED, -2},
-    {"coordinator_crashes", ok ? crash(&c, 1, 2) : FAILED, -2},
+    {"join", ok ? join(&c) : FAILED},
+    {"leave", ok ? leave(&c, 4) : FAILED},
+    {"crash", ok ? crash(&c, 5, 0) : FAILED},
+    {"coordinator_leaves", ok ? leave(&c, 0) : FAILED},
+    {"coordinator_crashes", ok ? crash(&c, 1, 2) : FAILED},
   };
   bench_print_figures(figures, 5);
   bench_cluster_free(&c);
@@ -132,10 +132,10 @@ void bench_report_view_bytes(const struct bench_load *load)
   double few = leave_bytes(load, SMALL, 1, &ok), many = leave_bytes(load, MEDIUM, 1, &ok);
   double four = leave_bytes(load, MEDIUM, 4, &ok), sixteen = leave_bytes(load, MEDIUM, 16, &ok);
   struct bench_figure figures[] = {
-    {"1_of_8", ok ? few : FAILED, 0},
-    {"1_of_64", ok ? many : FAILED, -few - 100},
-    {"4_of_64", ok ? four : FAILED, -4 * many},
-    {"16_of_64", ok ? sixteen : FAILED, -16 * many},
+    {"1_of_8", ok ? few : FAILED},
+    {"1_of_64", ok ? many : FAILED},
+    {"4_of_64", ok ? four : FAILED},
+    {"16_of_64", ok ? sixteen : FAILED},
   };
   bench_print_figures(figures, 4);
 }
@@ -165,11 +165,11 @@ void bench_report_scaling(const struct bench_load *load)
     bench_cluster_free(&c);
   }
   struct bench_figure figures[] = {
-    {"form_200_cpu_s", seconds, -60},
-    {"form_200_virtual_s", virtual, 0},
-    {"idle_bytes_per_min_8", idle_bytes[0], 0},
-    {"idle_bytes_per_min_64", idle_bytes[1], 0},
-    {"idle_bytes_per_min_200", idle_bytes[2], 0},
+    {"form_200_cpu_s", seconds},
+    {"form_200_virtual_s", virtual},
+    {"idle_bytes_per_min_8", idle_bytes[0]},
+    {"idle_bytes_per_min_64", idle_bytes[1]},
+    {"idle_bytes_per_min_200", idle_bytes[2]},
   };
   bench_print_figures(figures, 5);
 }

@@ -1,6 +1,6 @@
 // A benchmark member that uses JGroups with a stock configuration. It runs until it is killed.
 //
-// ../README.md describes the options, the messages and the output. To keep the JVM warm, a sender
+// README.md describes the options, the messages and the output. To keep the JVM warm, a sender
 // starts another run for each line of options on its standard input.
 
 import java.io.BufferedReader;
@@ -14,6 +14,7 @@ import org.jgroups.BytesMessage;
 import org.jgroups.JChannel;
 import org.jgroups.Message;
 import org.jgroups.Receiver;
+import org.jgroups.protocols.BasicTCP;
 import org.jgroups.protocols.RSVP;
 import org.jgroups.protocols.pbcast.GMS;
 import org.jgroups.stack.ProtocolStack;
@@ -152,6 +153,9 @@ public class Member implements Receiver {
       rsvp.setProtocolStack(channel.getProtocolStack());
       rsvp.init();
     }
+    // Several groups run at the same time, and tcp.xml has no property for its port.
+    if (channel.getProtocolStack().getTransport() instanceof BasicTCP)
+      channel.getProtocolStack().getTransport().setBindPort(Integer.getInteger("bench.tcp_port"));
     channel.connect(options.get("group"));
     System.out.println("joined");
     while (channel.getView().size() < number("members")) Thread.sleep(5);

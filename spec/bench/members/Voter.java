@@ -1,6 +1,6 @@
 // A voter of the raft benchmarks that uses jgroups-raft. It runs until it is killed.
 //
-// ../README.md describes its commands and its output. It measures only the rate. It uses the
+// README.md describes its commands and its output. It measures only the rate. It uses the
 // raft.xml of the jar, but syncs its log, and takes snapshots as rarely as Neap does.
 
 import java.io.BufferedReader;

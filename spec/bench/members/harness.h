@@ -1,4 +1,4 @@
-/* Options, clocks and output that the C benchmark programs share. See ../README.md. */
+/* Options, clocks and output that the C benchmark programs share. See README.md. */
 
 #ifndef NEAP_BENCH_HARNESS_H
 #define NEAP_BENCH_HARNESS_H

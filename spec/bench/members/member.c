@@ -1,6 +1,6 @@
 /* A benchmark member that uses the public C API. It runs until it is killed.
  *
- * ../README.md describes the options, the messages and the output. */
+ * README.md describes the options, the messages and the output. */
 
 #include "harness.h"
 

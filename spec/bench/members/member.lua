@@ -1,6 +1,6 @@
 -- A benchmark member that uses the public Lua API. It runs until it is killed.
 --
--- ../README.md describes the options, the messages and the output. With `batch=1`, it uses
+-- README.md describes the options, the messages and the output. With `batch=1`, it uses
 -- send_batch, the "batch" handler and msg.data instead of send, "message" and msg.body.
 
 local ffi = require "ffi"

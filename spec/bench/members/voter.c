@@ -1,6 +1,6 @@
 /* A voter of the raft benchmarks that uses the public C API. It runs until it is killed.
  *
- * ../README.md describes its commands and its output. */
+ * README.md describes its commands and its output. */
 
 #include "harness.h"
 

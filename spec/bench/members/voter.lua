@@ -1,6 +1,6 @@
 -- A voter of the raft benchmarks that uses the public Lua API. It runs until it is killed.
 --
--- ../README.md describes its commands and its output. It measures only the rate.
+-- README.md describes its commands and its output. It measures only the rate.
 
 local neap = require "neap"
 
