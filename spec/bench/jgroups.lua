@@ -32,7 +32,8 @@ local port = FIRST_PORT
 function jgroups.command(first_host, class)
   class = class or "Member"
   port = port + PORTS_PER_GROUP
-  return ("java -cp '%s' -Djava.net.preferIPv4Stack=true -Djgroups.bind_addr=%s "
+  -- By default, each of up to 16 JVMs could take a quarter of the machine's memory.
+  return ("java -Xmx1g -cp '%s' -Djava.net.preferIPv4Stack=true -Djgroups.bind_addr=%s "
     .. "'-Djgroups.tcpping.initial_hosts=%s[%d]' -Dbench.tcp_port=%d "
     .. "-Djgroups.udp.mcast_port=%d %s %s")
     :format(compiled[class][1], first_host and "match-interface:eth0" or "127.0.0.1",
