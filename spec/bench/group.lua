@@ -248,7 +248,7 @@ local function measure_jgroups(case)
     members = group.new()
     members.is_warm = { [format_options(warmup)] = true }
     group.kept[key] = members
-    members:start(warmup, jgroups.command(case.hosts and network_of(case):address "m1"))
+    members:start(warmup, jgroups.command(case.hosts and network_of(case)))
     members:collect(warmup)
   end
   -- Another size or pace takes other branches, for which the JVMs compile their code again.

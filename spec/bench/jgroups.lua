@@ -23,21 +23,27 @@ function jgroups.raft_unavailable() return unavailable("Voter", releases.VERSION
 
 -- FD_SOCK2 listens 100 above the port of the transport.
 local FIRST_PORT, PORTS_PER_GROUP = 10000, 200
+local MEMBERS = 4
 local port = FIRST_PORT
 
 --- Returns the command for the members of a new group. Each group gets its own ports, so
 --- that an idle group does not receive the traffic of another.
----@param first_host? string the address of the first member, if each has a host of its own
+---@param net? table the network of hosts m1 to m4, if the members are not on loopback
 ---@param class? string
-function jgroups.command(first_host, class)
+function jgroups.command(net, class)
   class = class or "Member"
   port = port + PORTS_PER_GROUP
+  -- Members whose discovery times out can merge only if they know each other's addresses.
+  local hosts = {}
+  for rank = 1, MEMBERS do
+    hosts[rank] = net and ("%s[%d]"):format(net:address("m" .. rank), port)
+      or ("127.0.0.1[%d]"):format(port + rank - 1)
+  end
   -- By default, each of up to 16 JVMs could take a quarter of the machine's memory.
   return ("java -Xmx1g -cp '%s' -Djava.net.preferIPv4Stack=true -Djgroups.bind_addr=%s "
-    .. "'-Djgroups.tcpping.initial_hosts=%s[%d]' -Dbench.tcp_port=%d "
-    .. "-Djgroups.udp.mcast_port=%d %s %s")
-    :format(compiled[class][1], first_host and "match-interface:eth0" or "127.0.0.1",
-      first_host or "127.0.0.1", port, port, port, os.getenv "JAVA_OPTS" or "", class)
+    .. "'-Djgroups.tcpping.initial_hosts=%s' -Dbench.tcp_port=%d -Djgroups.udp.mcast_port=%d %s %s")
+    :format(compiled[class][1], net and "match-interface:eth0" or "127.0.0.1",
+      table.concat(hosts, ","), port, port, os.getenv "JAVA_OPTS" or "", class)
 end
 
 return jgroups
