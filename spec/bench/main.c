@@ -9,8 +9,7 @@ enum { PATH_BATCH = 64, PATH_ROUNDS = 6000 };
 
 void bench_print_figures(const struct bench_figure *figures, unsigned count)
 {
-  for (unsigned i = 0; i < count; i++)
-    printf("figure %s %g\n", figures[i].name, figures[i].value);
+  for (unsigned i = 0; i < count; i++) printf("figure %s %g\n", figures[i].name, figures[i].value);
 }
 
 static void run_path(const struct bench_load *load)
