@@ -10,7 +10,7 @@ local maps = {}
 
 local function join(name)
   sim:spawn(function()
-    maps[name] = assert(neap.map("prices", { stack = "state", name = name }))
+    maps[name] = assert(neap.eventual_map("prices", { stack = "state", name = name }))
   end)
   sim:run "5s"
 end

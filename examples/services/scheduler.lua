@@ -9,7 +9,7 @@ local NAME, PERIODS = arg[1] or "ann", { report = 2, backup = 10 } -- Seconds.
 
 neap.run(function()
   local replica = neap.assert(neap.replicate("scheduler", { name = NAME }))
-  local last_runs, election = replica:map "last runs", replica:election "scheduler"
+  local last_runs, election = replica:linearizable_map "last runs", replica:election "scheduler"
   while replica.channel:is_open() do
     for job, period in pairs(PERIODS) do
       local run, last = math.floor(os.time() / period), last_runs:get(job, { stale = true })

@@ -92,7 +92,8 @@ describe("dependencies between Lua modules #once", function()
       local is_reader = require("neap.base.keys").set(graph[module])["neap.runtime.private"]
       if is_reader and not module:find "^neap%.channel" then readers[#readers + 1] = module end
     end
-    assert.same({ "neap.blocks.map", "neap.blocks.map_sync", "neap.blocks.replica_log",
+    assert.same({ "neap.blocks.eventual_map", "neap.blocks.eventual_map_sync",
+      "neap.blocks.replica_log",
       "neap.embed", "neap.runtime.introspect", "neap.sim.replay", "neap.why.snapshot" }, readers)
   end)
 

@@ -1,7 +1,7 @@
 -- A simulated group of voters, each of which runs neap.replicate in its own process.
 --
 --     local g = replicas.new { seed = 3, program = function(replica, name) ... end }
---     g:call(function() return g.ann:map "m":put("key", 1) end)
+--     g:call(function() return g.ann:linearizable_map "m":put("key", 1) end)
 --
 -- It is a group of support/group.lua, in which g[name] is the member's current replica. Each has a
 -- counter as its state machine, which `g.counts[name]` shows. A command is a number to add.

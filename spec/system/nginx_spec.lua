@@ -238,8 +238,8 @@ describe("neap.nginx #real #slow #once", function()
         with = { raft = { voters = "ann", directory = ngx.config.prefix() .. name } } }))
       function routes.count()
         return member:await(function()
-          local count = (replica:map "m":get "count" or 0) + 1
-          return count, (replica:map "m":put("count", count))
+          local count = (replica:linearizable_map "m":get "count" or 0) + 1
+          return count, (replica:linearizable_map "m":put("count", count))
         end)
       end]] }
     await_size(server, 1)

@@ -31,16 +31,18 @@ local PROGRAM = [[
   end
   neap.run(function()
     local first = install("first", "ann,bob,cho")
-    neap.assert(first.ann:map "m":cas("owner", nil, "first"))
+    neap.assert(first.ann:linearizable_map "m":cas("owner", nil, "first"))
     local second = install("second", second_voters, second_label)
-    neap.assert(second.ann:map "m":cas("owner", nil, "second"))
+    neap.assert(second.ann:linearizable_map "m":cas("owner", nil, "second"))
     for _, replicas in ipairs { first, second } do
       for _, name in ipairs { "ann", "bob", "cho" } do
         await(function()
           for _, replica in pairs(replicas) do replica.channel.raft:transfer(name) end
           return replicas[name].channel.raft.role == "leader"
         end)
-        for _, replica in pairs(replicas) do neap.assert(replica:map "m":get "owner") end
+        for _, replica in pairs(replicas) do
+          neap.assert(replica:linearizable_map "m":get "owner")
+        end
       end
     end
     await(function() -- Once the namesakes are known, none gets the others' heartbeats.
@@ -48,7 +50,8 @@ local PROGRAM = [[
       neap.sleep "1s"
       return second.bob.channel.raft.foreign == before
     end)
-    print(("owners: %s %s"):format(first.bob:map "m":get "owner", second.bob:map "m":get "owner"))
+    print(("owners: %s %s"):format(first.bob:linearizable_map "m":get "owner",
+      second.bob:linearizable_map "m":get "owner"))
     os.exit(0)
   end)]]
 

@@ -108,7 +108,7 @@ neap.run(function()
       end)
     end,
   } }))
-  map = replica:map "keys"
+  map = replica:linearizable_map "keys"
   neap.log.info("serving", { address = ADDRESS, port = PORT })
   -- The nodes share one quota, so the one that has started last decides.
   repeat local ok, code = replica:set_quota(QUOTA, { timeout = 0 }) until ok or code == "closed"

@@ -90,7 +90,7 @@ end
 ---| "invalid" # A file or a reply cannot be read or is malformed.
 ---| "left" # The other member has left the view during the operation.
 ---| "memory" # There is not enough memory.
----| "mismatch" # shared_map:cas has found another value, and has changed nothing.
+---| "mismatch" # linearizable_map:cas has found another value, and has changed nothing.
 ---| "no answer" # The mode of a call did not wait for this member.
 ---| "not a member" # The other member is not in the view, or is not running in the simulation.
 ---| "not joined" # This member has no view, because it is joining or rejoining.

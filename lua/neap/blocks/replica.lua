@@ -1,12 +1,12 @@
 -- A replica of the state that a group keeps in the log of its raft layer.
 --
 -- The state has three parts, each a deterministic state machine: the application's own, the maps
--- (replica_map.lua) and the locks (replica_lock.lua). Every replica runs the last two from its
+-- (linearizable_map.lua) and the locks (replica_lock.lua). Every replica runs the last two from its
 -- first entry, so a member can begin to use a map or a lock at any time.
 
 local Locks = require "neap.blocks.replica_lock"
 local Log = require "neap.blocks.replica_log"
-local Maps = require "neap.blocks.replica_map"
+local Maps = require "neap.blocks.linearizable_map"
 local Options = require "neap.base.options"
 local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
@@ -102,13 +102,13 @@ local function reject_quota(operation, options)
 end
 
 --- Returns the map with this name, which is empty at first. Does not yield.
----@api replica:map
+---@api replica:linearizable_map
 ---@param name string
----@return neap.SharedMap map
-function Replica:map(name, ...)
-  reject_quota("map", ...)
-  public.check_count("replica:map", 2, self, name, ...)
-  return self.log.machines.map:open(argument.typed("map", "the name", name, "string"))
+---@return neap.LinearizableMap map
+function Replica:linearizable_map(name, ...)
+  reject_quota("linearizable_map", ...)
+  public.check_count("replica:linearizable_map", 2, self, name, ...)
+  return self.log.machines.map:open(argument.typed("linearizable_map", "the name", name, "string"))
 end
 
 --- Limits the total size of all maps, at all members and across restarts. Yields like

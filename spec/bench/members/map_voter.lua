@@ -47,7 +47,7 @@ end
 neap.run(function()
   local replica = neap.assert(neap.replicate(options.group, { stack = options.stack,
     name = "m" .. options.rank }))
-  local map, raft = replica:map "values", replica.channel.raft
+  local map, raft = replica:linearizable_map "values", replica.channel.raft
   neap.assert(map:size { timeout = "60s" })
   local function on_lost() lost_locks = lost_locks + 1 end
   neap.assert(replica:lock(replica.channel.address, { on_lost = on_lost }):acquire())

@@ -253,10 +253,10 @@ describe("metadata", function()
     player.sim:close()
   end)
 
-  it("is an option of neap.map, and is refused by neap.replicate", function()
+  it("is an option of neap.eventual_map, and is refused by neap.replicate", function()
     local sim, map, problem = neap.sim {}, nil, nil
     sim:start("ann", function()
-      map = neap.map("map", { stack = "state", metadata = "port=1" })
+      map = neap.eventual_map("map", { stack = "state", metadata = "port=1" })
       problem = select(2, pcall(neap.replicate, "log", { metadata = "port=1" }))
     end)
     sim:run "5s"

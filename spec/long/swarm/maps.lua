@@ -15,7 +15,7 @@ local PRIVATE_KEYS, SHARED_KEYS = 8, 4
 local function open(scenario, name)
   local with = scenario.plan.with_of[name]
   local stack = scenario.describe_stack(scenario.plan.map_stack)
-  local map, code, detail = neap.map("map", { stack = stack, name = name,
+  local map, code, detail = neap.eventual_map("map", { stack = stack, name = name,
     with = {
       udp = not with.tcpping and { group = "239.7.7.8:7601" } or nil,
       tcpping = with.tcpping and scenario.plan.map_with_of[name].tcpping,

@@ -135,7 +135,7 @@ function Run:submit(replica)
 end
 
 function Run:operate(replica)
-  local rng, map = self.rng, replica:map "map"
+  local rng, map = self.rng, replica:linearizable_map "map"
   local options = { timeout = ms(TIMEOUT_MS * rng:between(1, 8)) }
   local op, key = rng:pick { "read", "read", "write", "cas" }, rng:pick { "x", "y" }
   for _ = 1, op == "write" and rng:pick { 0, 0, 1, 6 } or 0 do

@@ -72,10 +72,11 @@ describe("diagnostics", function()
   it("reject a map's reserved and unknown handlers, while the others are called", function()
     local sim, called = neap.sim {}, {}
     sim:spawn(function()
-      fails("map: the 'message' handler is reserved", neap.map, "m",
+      fails("map: the 'message' handler is reserved", neap.eventual_map, "m",
         { stack = "state", on = { message = print } })
-      fails("did you mean 'view'", neap.map, "m", { stack = "state", on = { veiw = print } })
-      assert(neap.map("m", { stack = "state", on = {
+      fails("did you mean 'view'", neap.eventual_map, "m", { stack = "state",
+        on = { veiw = print } })
+      assert(neap.eventual_map("m", { stack = "state", on = {
         view = function() called.view = true end,
         decision = function() called.decision = true end,
       } }))

@@ -65,11 +65,12 @@ describe("every public function", function()
     end
     g.ann.public_stub:run()
     g.sim:start("cho", function()
-      objects.map, objects.store = neap.map("map", { stack = "state" }), neap.open_store "store"
+      objects.eventual_map = neap.eventual_map("map", { stack = "state" })
+      objects.store = neap.open_store "store"
     end)
     g:run "5s"
     voters = replicas.new { names = { "ann" }, program = function(replica)
-      objects.replica, objects.shared_map = replica, replica:map "map"
+      objects.replica, objects.linearizable_map = replica, replica:linearizable_map "map"
       objects.lock, objects.election = replica:lock "lock", replica:election "election"
     end }
     voters:run "1s"

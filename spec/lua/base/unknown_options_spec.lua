@@ -36,7 +36,7 @@ local CALLS = {
   ["neap.join"] = function() neap.join("g", with { name = "bob", stack = "lan" }) end,
   ["neap.layer"] = function() neap.layer "unused"(with { doc = "." }) end,
   ["neap.log.configure"] = function() neap.log.configure(with {}) end,
-  ["neap.map"] = function() neap.map("m", with { name = "bob" }) end,
+  ["neap.eventual_map"] = function() neap.eventual_map("m", with { name = "bob" }) end,
   ["neap.param"] = function() neap.param(with { "size", default = 1, doc = "." }) end,
   ["channel:flush_group"] = function() ann:flush_group(with {}) end,
   ["channel:flush_sent"] = function() ann:flush_sent(with {}) end,
@@ -54,9 +54,9 @@ local CALLS = {
   ["stack:set"] = function() ann.stack:set({ stable = { interval = "1s" } }, with {}) end,
   ["history:check"] = function() require("neap.history").new():check(with {}) end,
   ["history:invoke"] = function() require("neap.history").new():invoke(with {}) end,
-  ["map:leave"] = function() map:leave(with {}) end,
-  ["map:put"] = function() map:put("key", "value", with {}) end,
-  ["map:remove"] = function() map:remove("key", with {}) end,
+  ["eventual_map:leave"] = function() map:leave(with {}) end,
+  ["eventual_map:put"] = function() map:put("key", "value", with {}) end,
+  ["eventual_map:remove"] = function() map:remove("key", with {}) end,
   ["neap.replicate"] = function() neap.replicate("r", with {}) end,
   ["replica:submit"] = function() replica():submit("x", with {}) end,
   ["replica:read"] = function() replica():read(nothing, with {}) end,
@@ -66,12 +66,16 @@ local CALLS = {
   ["replica:election"] = function() replica():election("x", with {}) end,
   ["lock:acquire"] = function() replica():lock "x":acquire(with {}) end,
   ["lock:release"] = function() replica():lock "x":release(with {}) end,
-  ["shared_map:cas"] = function() replica():map "x":cas("key", 1, 2, with {}) end,
-  ["shared_map:get"] = function() replica():map "x":get("key", with {}) end,
-  ["shared_map:keys"] = function() replica():map "x":keys(with {}) end,
-  ["shared_map:put"] = function() replica():map "x":put("key", 1, with {}) end,
-  ["shared_map:remove"] = function() replica():map "x":remove("key", with {}) end,
-  ["shared_map:size"] = function() replica():map "x":size(with {}) end,
+  ["linearizable_map:cas"] = function()
+    replica():linearizable_map "x":cas("key", 1, 2, with {})
+  end,
+  ["linearizable_map:get"] = function() replica():linearizable_map "x":get("key", with {}) end,
+  ["linearizable_map:keys"] = function() replica():linearizable_map "x":keys(with {}) end,
+  ["linearizable_map:put"] = function() replica():linearizable_map "x":put("key", 1, with {}) end,
+  ["linearizable_map:remove"] = function()
+    replica():linearizable_map "x":remove("key", with {})
+  end,
+  ["linearizable_map:size"] = function() replica():linearizable_map "x":size(with {}) end,
   ["sim:capture"] = function() sim:capture(PATH, with {}) end,
   ["sim:cut"] = function() sim:cut(with { from = "ann", to = "cho" }) end,
   ["sim:delay"] = function() sim:delay(with { by = "1ms" }) end,
@@ -137,7 +141,7 @@ describe("an unknown option", function()
       sim = neap.sim { log = 10 }
       sim:spawn(function()
         ann = assert(neap.join("g", { name = "ann", stack = "lan" }))
-        map = assert(neap.map("m", { name = "cho", stack = "state" }))
+        map = assert(neap.eventual_map("m", { name = "cho", stack = "state" }))
         ok, problem = pcall(CALLS[name])
       end)
       sim:run "10s"

@@ -44,10 +44,12 @@ describe("a byte map", function()
   end)
 end)
 
-describe("neap.map", function()
+describe("neap.eventual_map", function()
   local function with_map(f)
     local g = group.empty {}
-    g:call(function() f(neap.assert(neap.map("map", { stack = "state", name = "ann" }))) end)
+    g:call(function()
+      f(neap.assert(neap.eventual_map("map", { stack = "state", name = "ann" })))
+    end)
   end
 
   it("does not iterate over keys that are added meanwhile", function()
@@ -77,7 +79,7 @@ end)
 describe("the maps of a replica", function()
   local function with_replica(f)
     local g = replicas.new { names = { "ann" } }
-    g:call(function() f(g.ann, g.ann:map "m") end)
+    g:call(function() f(g.ann, g.ann:linearizable_map "m") end)
     return g
   end
 
@@ -94,10 +96,10 @@ describe("the maps of a replica", function()
     with_replica(function(replica, map)
       local list = { "", "\0", "a", "a\0", "a0", "ab", "\255" }
       for _, key in ipairs(list) do map:put(key, false) end
-      replica:map "ma":put("b", 1)
+      replica:linearizable_map "ma":put("b", 1)
       assert.same(list, map:keys())
       assert.same({ #list, false }, { map:size(), map:get "ab" })
-      assert.same({}, replica:map "":keys())
+      assert.same({}, replica:linearizable_map "":keys())
     end)
   end)
 
@@ -106,7 +108,7 @@ describe("the maps of a replica", function()
       local writer = encoding.writer(function() end, function() end)
       with_replica(function(replica, map)
         for key in order:gmatch "." do map:put(key, { key }) end
-        local other = replica:map(order)
+        local other = replica:linearizable_map(order)
         other:watch(function() end)
         assert(other:put("key", 1) and other:remove "key")
         replica.log.machines.map:snapshot(writer)
@@ -157,7 +159,7 @@ describe("the maps of a replica", function()
     local g = replicas.new { raft = { snapshot_bytes = "1kB" } }
     local usage = g:call(function()
       g.ann:set_quota "2kB"
-      for n = 1, 50 do g.bob:map("m" .. n):put("key", ("x"):rep(100)) end
+      for n = 1, 50 do g.bob:linearizable_map("m" .. n):put("key", ("x"):rep(100)) end
       return g.bob:usage()
     end)
     assert.is_true(usage.bytes <= 2000 and g.cho.channel.raft.snapshots_taken > 0)
@@ -170,7 +172,7 @@ describe("the maps of a replica", function()
     with_replica(function(replica, map)
       for _, guess in ipairs {
         function() neap.replicate("other", { quota = "1MB" }) end,
-        function() replica:map("m", { quota = "1MB" }) end,
+        function() replica:linearizable_map("m", { quota = "1MB" }) end,
         function() replica.quota = "1MB" end,
         function() map.quota = "1MB" end,
         function() replica:set_quota() end,

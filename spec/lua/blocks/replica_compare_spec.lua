@@ -85,7 +85,7 @@ describe("an outvoted replica", function()
       local began = neap.now()
       assert.equal("refused", (select(2, replica:submit "x")))
       assert.is_true(neap.now() > began) -- Or a loop that retries would never yield.
-      assert.equal("refused", (select(2, replica:map "m":get "k")))
+      assert.equal("refused", (select(2, replica:linearizable_map "m":get "k")))
       assert.equal("refused", (select(2, lock:acquire())))
     end)
     assert.same({ "diverged", { a } }, { why(c[b]).cause, why(c[a]).responsible })

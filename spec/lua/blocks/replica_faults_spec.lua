@@ -33,7 +33,7 @@ local function record(invocation, f)
 end
 
 local function use_state(replica, run, read_count)
-  local map, client, seen = replica:map "m", replica.channel.name, nil
+  local map, client, seen = replica:linearizable_map "m", replica.channel.name, nil
   for step = 1, math.huge do
     run.writes = run.writes + 1
     local key, value = "k" .. math.floor(run.writes / 40), run.writes

@@ -19,14 +19,16 @@ end
 -- Writes enough to make the members that can be reached cut their logs.
 local function fill_log(g, name)
   g:call(function()
-    for n = 1, 50 do neap.assert(g[name]:map "filler":put("key", ("x"):rep(100) .. n)) end
+    for n = 1, 50 do
+      neap.assert(g[name]:linearizable_map "filler":put("key", ("x"):rep(100) .. n))
+    end
   end)
 end
 
 -- The leader keeps what it has sent for retransmission, whether or not it is still in its log.
 local function fill_streams(g)
   g:call(function()
-    for _ = 1, 400 do neap.assert(g.ann:map "other":put("key", ("x"):rep(100))) end
+    for _ = 1, 400 do neap.assert(g.ann:linearizable_map "other":put("key", ("x"):rep(100))) end
   end)
 end
 
@@ -50,12 +52,14 @@ describe("a replicated state machine", function()
   end)
 
   case("survives a power failure, from a snapshot", { raft = SMALL_LOG }, function(g)
-    g:call(function() return g.ann:submit(7) and g.ann:map "m":put("key", { 1, 2 }) end)
+    g:call(function()
+      return g.ann:submit(7) and g.ann:linearizable_map "m":put("key", { 1, 2 })
+    end)
     fill_log(g, "ann")
     assert.is_true(g.bob.channel.raft.snapshots_taken > 0)
     restart_all(g)
     assert.equal(8, (g:call(function() return g.bob:submit(1) end)))
-    assert.same({ 1, 2 }, (g:call(function() return g.cho:map "m":get "key" end)))
+    assert.same({ 1, 2 }, (g:call(function() return g.cho:linearizable_map "m":get "key" end)))
   end)
 
   case("says that an outcome is unknown, and which voters are missing", {}, function(g)
@@ -108,14 +112,14 @@ describe("a replicated state machine", function()
     end)
 
   case("refuses a write or a lock's name that no entry can hold", {}, function(g)
-    local text, map = ("x"):rep(2 ^ 20), g.ann:map "m"
+    local text, map = ("x"):rep(2 ^ 20), g.ann:linearizable_map "m"
     assert.equal("too big", (select(2, g:call(function() return g.ann:submit(text) end))))
     assert.equal("too big", (select(2, g:call(function() return map:put("key", text) end))))
     assert.error_matches(function() g.ann:lock(text) end, "lock: the name exceeds")
   end)
 
   case("blames its own member for a watch function that waits", {}, function(g)
-    local map = g.ann:map "m"
+    local map = g.ann:linearizable_map "m"
     map:watch(function() neap.sleep "2s" end)
     local _, _, detail = g:call(function() return map:put("key", 1, { timeout = "1s" }) end)
     assert.matches("entries that it has not applied", detail)
@@ -163,8 +167,8 @@ describe("a replicated state machine", function()
       ["reserved by neap.replicate"] = function() g.ann.channel:on("state", print) end,
       ["already has a replica"] = function() neap.replicate(g.ann.channel) end,
       ["command.f: cannot serialize"] = function() g.ann:submit { f = print } end,
-      ["key must be a string"] = function() g.ann:map "m":put(1, 1) end,
-      ["use remove"] = function() g.ann:map "m":put "key" end,
+      ["key must be a string"] = function() g.ann:linearizable_map "m":put(1, 1) end,
+      ["use remove"] = function() g.ann:linearizable_map "m":put "key" end,
       ["at least 100ms"] = function() g.ann:lock("l", { lease = "1ms" }) end,
       ["already held"] = function()
         local lock = g.ann:lock "l"
@@ -185,14 +189,15 @@ end)
 describe("a linearizable map", function()
   case("compares and sets, by content", {}, function(g)
     g:call(function()
-      local ann, bob = g.ann:map "m", g.bob:map "m"
+      local ann, bob = g.ann:linearizable_map "m", g.bob:linearizable_map "m"
       assert.is_true(ann:cas("key", nil, { a = 1, b = 2 }))
       assert.same({ nil, "mismatch", "'key' has another value", { a = 1, b = 2 } },
         { bob:cas("key", nil, 1) })
       bob:get "key".a = 5
       assert.is_true(bob:cas("key", { b = 2, a = 1 }, false))
       assert.is_false(ann:get "key")
-      assert.same({ { "key" }, 1, 0 }, { ann:keys(), ann:size(), g.ann:map "other":size() })
+      assert.same({ { "key" }, 1, 0 },
+        { ann:keys(), ann:size(), g.ann:linearizable_map "other":size() })
       assert.is_true(ann:cas("key", false, nil))
       assert.same({ nil, "mismatch", "'key' has another value" }, { bob:cas("key", false, 1) })
       assert.same({ 0 }, { bob:size(), bob:get "key" })
@@ -202,21 +207,28 @@ describe("a linearizable map", function()
   case("serves only stale reads without a majority", {}, function(g)
     local old = replicas.leader(g)
     local other = old == "ann" and "bob" or "ann"
-    g:call(function() return g[old]:map "m":put("key", "old") end)
+    g:call(function() return g[old]:linearizable_map "m":put("key", "old") end)
     g.sim:pause(old)
-    g:call(function() neap.assert(g[other]:map "m":put("key", "new")) end)
+    g:call(function() neap.assert(g[other]:linearizable_map "m":put("key", "new")) end)
     replicas.isolate(g, old)
     g.sim:resume(old)
-    assert.equal("old", g[old]:map "m":get("key", { stale = true }))
-    assert.equal("timeout", (select(2, g:call(function() return g[old]:map "m":get "key" end))))
+    assert.equal("old", g[old]:linearizable_map "m":get("key", { stale = true }))
+    local _, code = g:call(function() return g[old]:linearizable_map "m":get "key" end)
+    assert.equal("timeout", code)
   end)
 
   case("reports present keys, changes, and the effect of a snapshot", { raft = SMALL_LOG },
     function(g)
-      local map, seen = g.ann:map "m", {}
-      g:call(function() return map:put("a", 1), map:put("b", 1), g.cho:map "m":size() end)
-      g.cho:map "m":watch(function(...) table.insert(seen, ("%s=%s<%s"):format(...)) end)
-      g:call(function() return map:put("c", 1), map:put("c", 1), g.cho:map "m":size() end)
+      local map, seen = g.ann:linearizable_map "m", {}
+      g:call(function()
+        return map:put("a", 1), map:put("b", 1), g.cho:linearizable_map "m":size()
+      end)
+      g.cho:linearizable_map "m":watch(function(...)
+        table.insert(seen, ("%s=%s<%s"):format(...))
+      end)
+      g:call(function()
+        return map:put("c", 1), map:put("c", 1), g.cho:linearizable_map "m":size()
+      end)
       replicas.isolate(g, "cho")
       fill_streams(g)
       g:call(function() return map:remove "a", map:put("b", 2), map:put("b", 3) end)
@@ -224,12 +236,12 @@ describe("a linearizable map", function()
       g:run "5s"
       fill_log(g, "ann")
       g.sim:heal()
-      g:call(function() return g.cho:map "m":size() end)
+      g:call(function() return g.cho:linearizable_map "m":size() end)
       assert.equal("a=1<nil b=1<nil c=1<nil a=nil<1 b=3<1", table.concat(seen, " "))
     end)
 
   case("reports a watcher that waits for the log, and continues", {}, function(g)
-    local map = g.ann:map "m"
+    local map = g.ann:linearizable_map "m"
     map:watch(function() map:put("other", 1) end)
     assert.is_true((g:call(function() return map:put("key", 1) end)))
     expect.has(g.errors[1], "use neap.spawn")
@@ -238,7 +250,7 @@ describe("a linearizable map", function()
 
   it("reports a watcher that waits for the log while a snapshot is restored", function()
     local g = replicas.new { raft = SMALL_LOG }
-    local map = g.cho:map "filler"
+    local map = g.cho:linearizable_map "filler"
     replicas.isolate(g, "cho")
     fill_streams(g)
     fill_log(g, "ann")
@@ -251,7 +263,7 @@ describe("a linearizable map", function()
 
   it("keeps removed keys removed after a long partition", function()
     local g = replicas.new { raft = { heartbeat_interval = "250ms", snapshot_bytes = "100kB" } }
-    local map = g.ann:map "m"
+    local map = g.ann:linearizable_map "m"
     local function for_all_keys(f)
       local left = 3000
       for n = 1, left do
@@ -260,13 +272,13 @@ describe("a linearizable map", function()
       g:run_until(function() return left == 0 end)
     end
     for_all_keys(function(key) return map:put(key, "valid") end)
-    assert.equal(3000, (g:call(function() return g.cho:map "m":size() end)))
+    assert.equal(3000, (g:call(function() return g.cho:linearizable_map "m":size() end)))
     replicas.isolate(g, "cho")
     for_all_keys(function(key) return map:remove(key) end)
     g:run "15min"
     g.sim:heal()
     for _, name in ipairs(g.names) do
-      assert.equal(0, (g:call(function() return g[name]:map "m":size() end)))
+      assert.equal(0, (g:call(function() return g[name]:linearizable_map "m":size() end)))
     end
   end)
 end)
@@ -364,7 +376,7 @@ describe("a lock", function()
     g:call(function() return lock:acquire() end)
     g.sim:set { latency = "50ms" }
     replicas.isolate(g, holder)
-    local map, value = g[leader]:map "m", ("x"):rep(900000)
+    local map, value = g[leader]:linearizable_map "m", ("x"):rep(900000)
     for _ = 1, 5 do
       g.sim:spawn(function() while map:put("key", value, { timeout = 0 }) do end end)
     end
@@ -403,7 +415,9 @@ describe("a lock", function()
       g:run "3s":call(function() return locks[1]:acquire() and locks[2]:acquire() end)
       for _ = 1, 300 do
         g.sim:spawn(function()
-          if g[writer]:map "m":put("key", value, { timeout = 0 }) then count = count + 1 end
+          if g[writer]:linearizable_map "m":put("key", value, { timeout = 0 }) then
+            count = count + 1
+          end
         end)
       end
       g:run "20s"
@@ -419,7 +433,9 @@ describe("a lock", function()
     local lock, value = g[leader]:lock "a", ("x"):rep(10000)
     g:run "3s":call(function() return lock:acquire() end)
     for _ = 1, 300 do
-      g.sim:spawn(function() g[follower]:map "m":put("key", value, { timeout = 0 }) end)
+      g.sim:spawn(function()
+        g[follower]:linearizable_map "m":put("key", value, { timeout = 0 })
+      end)
     end
     assert.is_nil((g:call(function() return g[follower]:lock "a":acquire { timeout = "3s" } end)))
     assert(g:call(function() return lock:release() and lock:acquire { timeout = "5s" } end))

@@ -368,7 +368,7 @@ for _, stack in ipairs { "vsync", "total" } do
       local sim, maps = neap.sim { seed = 1, latency = "1ms" }, {}
       for index, name in ipairs { "ann", "bob", "cho" } do
         sim:spawn(function()
-          maps[index] = assert(neap.map("m", { stack = stack, name = name }))
+          maps[index] = assert(neap.eventual_map("m", { stack = stack, name = name }))
           assert(maps[index]:put(name, tostring(index)))
         end)
         sim:run "3s"

@@ -26,7 +26,7 @@ end
 
 local function all(timeout) return { all = true, timeout = timeout } end
 
--- Each is called with a neap.Map and a time limit.
+-- Each is called with a neap.EventualMap and a time limit.
 local GROUP_CALLS = {
   multicast = function(m, t) return m.channel:send("", { rsvp = true, timeout = t }) end,
   unicast = function(m, t) return m.channel:send("", { to = "cho", rsvp = true, timeout = t }) end,
@@ -53,9 +53,9 @@ local RAFT_CALLS = {
   submit = function(r, t) return r:submit(1, { timeout = t }) end,
   read = function(r, t) return r:read(os.time, { timeout = t }) end,
   barrier = function(r, t) return r.channel:read_barrier { timeout = t } end,
-  put = function(r, t) return r:map "m":put("k", 1, { timeout = t }) end,
-  cas = function(r, t) return r:map "m":cas("new", nil, 1, { timeout = t }) end,
-  keys = function(r, t) return r:map "m":keys { timeout = t } end,
+  put = function(r, t) return r:linearizable_map "m":put("k", 1, { timeout = t }) end,
+  cas = function(r, t) return r:linearizable_map "m":cas("new", nil, 1, { timeout = t }) end,
+  keys = function(r, t) return r:linearizable_map "m":keys { timeout = t } end,
   acquire = function(r, t) return r:lock "l":acquire { timeout = t } end,
 }
 
@@ -63,7 +63,8 @@ local function new_maps()
   local g = group.empty {}
   for _, name in ipairs { "ann", "bob", "cho" } do
     g[name] = g:call(function()
-      return neap.assert(neap.map("g", { stack = "vsync", name = name, on = { warning = nothing },
+      return neap.assert(neap.eventual_map("g", { stack = "vsync", name = name,
+        on = { warning = nothing },
         with = { fd_all = { timeout = "5min" }, flush = { timeout = "5min" } } }))
     end)
   end
@@ -139,7 +140,7 @@ describe("a timeout is a deadline", function()
 
     it(("at the replica %s behind 8 MB at 1 Mbit/s #slow"):format(name), function()
       local g = replicas.new {}
-      queue_8mb(g, g[name]:map "m")
+      queue_8mb(g, g[name]:linearizable_map "m")
       check_deadlines(g, RAFT_CALLS, g[name])
     end)
 

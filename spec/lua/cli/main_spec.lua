@@ -66,7 +66,8 @@ describe("neap help", function()
 
   it("finds a function by its name or by one of its options #slow", function()
     assert.matches("^stack:undo%b()\n  %u", (neap "help undo"))
-    assert.matches("^neap%.map%(group, .*\n  Parameters:\n.*\n  Returns:\n", (neap "help neap.map"))
+    assert.matches("^neap%.eventual_map%(group, .*\n  Parameters:\n.*\n  Returns:\n",
+      (neap "help neap.eventual_map"))
     assert.matches("\n  channel:send +loopback %(boolean%): ", (neap "help loopback"))
     assert.equal((neap "help channel:send"), (neap "help ann:send"))
     assert.matches("^neap.Message\n", (neap "help msg.data"))

@@ -34,7 +34,7 @@ local function public_tables()
   }
   local stack = neap.stack(function(s) return s.extend("lan", { s.before("udp", stub {}) }) end)
   local channel = sim:join("g", { stack = stack, name = "ann" })
-  sim:spawn(function() map = assert(neap.map("m", { stack = "state", name = "bob" })) end)
+  sim:spawn(function() map = assert(neap.eventual_map("m", { stack = "state", name = "bob" })) end)
   sim:run "3s"
   local tables = {
     ["neap."] = neap,
@@ -44,7 +44,7 @@ local function public_tables()
     ["handle:"] = require "neap.channel.handle",
     ["sim:"] = methods_of(sim, "run"),
     ["trace:"] = methods_of(sim:trace {}, "stop"),
-    ["map:"] = methods_of(map, "put"),
+    ["eventual_map:"] = methods_of(map, "put"),
     ["self:"] = methods_of(instance, "pass_up"),
     ["batch:"] = methods_of(batch, "each"),
   }

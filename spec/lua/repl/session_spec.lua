@@ -465,7 +465,7 @@ describe("a command", function()
       ["trace { time = '9000000000s' }"] = "duration 9000000000s is too large",
       ["run '9000000000s'"] = "duration 9000000000s is too large",
       ["why.message(ann, 1e300)"] = "why.message: seqno must be an integer",
-      ["neap.map()"] = "map: options must be a table",
+      ["neap.eventual_map()"] = "map: options must be a table",
       ["error(setmetatable({}, { __index = error, __tostring = error }))"] =
         "cannot be converted to a string",
       ["run_until(function() coroutine.yield() end)"] = "a filter or condition must not yield",

@@ -20,7 +20,7 @@ local PROGRAM = [[
     local status = ffi.new "int[1]"
     ffi.C.wait(status)
     print("status", status[0] / 256)
-    print("put", bob:map "m":put("key", 1, { timeout = "10s" }))
+    print("put", bob:linearizable_map "m":put("key", 1, { timeout = "10s" }))
     print("acquire", ann:lock "printer":acquire { timeout = "200ms" })
     print("repl", io.popen("find " .. arg[1] .. " -type s | wc -l"):read())
     neap.stop()

@@ -136,7 +136,7 @@ describe("a recording", function()
     local function run(log)
       local g = require("support.replicas").new { seed = 3, log = log }
       g:call(function()
-        for n = 1, 16 do g.bob:map "m":put("k", ("y"):rep(n % 2 * 6e4)) end
+        for n = 1, 16 do g.bob:linearizable_map "m":put("k", ("y"):rep(n % 2 * 6e4)) end
       end)
       return g.sim:hash()
     end

@@ -96,7 +96,9 @@ application.calls = {
   ["neap.log.error"] = log_record,
   ["neap.log.info"] = log_record,
   ["neap.log.warning"] = log_record,
-  ["neap.map"] = function(f) return "map", { name = "r" .. f.random:below(3), stack = "state" } end,
+  ["neap.eventual_map"] = function(f)
+    return "map", { name = "r" .. f.random:below(3), stack = "state" }
+  end,
   ["neap.metrics.text"] = channel,
   ["neap.now"] = nothing,
   ["neap.open_store"] = function() return "app" end,
@@ -167,14 +169,14 @@ application.calls = {
   end,
   ["stack:undo"] = stack,
 
-  ["map:each"] = map,
-  ["map:get"] = function(f) return map(f), "key" end,
-  ["map:leave"] = function(f) return map(f), { wait = maybe(f, false) } end,
-  ["map:put"] = function(f) return map(f), "key", "value", { timeout = "1s" } end,
-  ["map:refresh"] = function(f) return map(f), f.callback end,
-  ["map:remove"] = function(f) return map(f), "key", { timeout = "1s" } end,
-  ["map:size"] = map,
-  ["map:watch"] = function(f) return map(f), f.callback end,
+  ["eventual_map:each"] = map,
+  ["eventual_map:get"] = function(f) return map(f), "key" end,
+  ["eventual_map:leave"] = function(f) return map(f), { wait = maybe(f, false) } end,
+  ["eventual_map:put"] = function(f) return map(f), "key", "value", { timeout = "1s" } end,
+  ["eventual_map:refresh"] = function(f) return map(f), f.callback end,
+  ["eventual_map:remove"] = function(f) return map(f), "key", { timeout = "1s" } end,
+  ["eventual_map:size"] = map,
+  ["eventual_map:watch"] = function(f) return map(f), f.callback end,
 
   ["sim:capture"] = function(f) return f.sim, f.random:chance(0.7) and "cap", { bytes = "9kB" } end,
   ["sim:clear"] = sim_id,
@@ -279,8 +281,9 @@ application.calls = {
   ["why.suspected"] = function(f) return name(f), channel(f) end,
 }
 
-application.results = { ["neap.join"] = "channel", ["sim:join"] = "channel", ["neap.map"] = "map",
-  ["channel:send"] = "handle", ["sim:trace"] = "trace", ["map:each"] = "iterator",
+application.results = { ["neap.join"] = "channel", ["sim:join"] = "channel",
+  ["neap.eventual_map"] = "map",
+  ["channel:send"] = "handle", ["sim:trace"] = "trace", ["eventual_map:each"] = "iterator",
   ["sim:position"] = "position", ["neap.open_store"] = "store" }
 
 --- The functions to call on a real network too.
@@ -291,7 +294,8 @@ application.live = { "channel:follow", "channel:ladder", "channel:packet_buffer"
 --- or are slow.
 application.rarely = { ["sim:close"] = 0.05, ["channel:close"] = 0.3, ["channel:leave"] = 0.3,
   ["sim:restart"] = 0.2, ["sim:wipe"] = 0.1,
-  ["sim:kill"] = 0.3, ["sim:pause"] = 0.3, ["map:leave"] = 0.3, ["scenario.compare"] = 0.5 }
+  ["sim:kill"] = 0.3, ["sim:pause"] = 0.3, ["eventual_map:leave"] = 0.3,
+  ["scenario.compare"] = 0.5 }
 
 --- Where to find the functions that are not methods, by the first part of their name.
 application.modules = { neap = neap, why = why, scenario = scenario, replay = replay,

@@ -114,7 +114,7 @@ local function back_off(self, delay)
   return math.min(2 * delay, MAX_DELAY)
 end
 
---- Implements map:refresh, which documents the parameter and the results.
+--- Implements eventual_map:refresh, which documents the parameter and the results.
 function Loader:refresh(progress)
   local delay = MIN_DELAY
   for attempt = 1, MAX_REFUSALS do

@@ -1,5 +1,5 @@
--- Each case used to leave the replicas of a neap.map permanently different, although their members
--- shared a view.
+-- Each case used to leave the replicas of a neap.eventual_map permanently different, although their
+-- members shared a view.
 
 local neap = require "neap"
 local seeds = require "support.seeds"
@@ -9,7 +9,7 @@ local WITH = { fd_all = { timeout = "2s", interval = "500ms" } }
 local function join(sim, maps, name, options)
   options = options or {}
   options.stack, options.name, options.with = "state", name, WITH
-  sim:spawn(function() maps[name] = neap.map("prices", options) end)
+  sim:spawn(function() maps[name] = neap.eventual_map("prices", options) end)
 end
 
 local function new_group(seed, names)
@@ -21,7 +21,7 @@ local function new_group(seed, names)
   return sim, maps
 end
 
-describe("neap.map keeps its replicas equal", function()
+describe("neap.eventual_map keeps its replicas equal", function()
   it("when a delayed put arrives after its key and 2100 others were removed", function()
     local sim, maps = new_group(1, { "ann", "bob" })
     sim:cut { from = "bob", to = "ann" }

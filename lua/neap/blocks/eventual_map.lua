@@ -1,26 +1,27 @@
 -- A replicated map. Every member holds a full copy; a joiner fetches it by state transfer
--- (map_loader.lua).
+-- (eventual_map_loader.lua).
 --
---     local prices = neap.map("prices", { stack = "state", name = "ann" })
+--     local prices = neap.eventual_map("prices", { stack = "state", name = "ann" })
 --     prices:put("tea", "3")                    -- asynchronous
 --     prices:put("tea", "4", { rsvp = true })   -- waits for the members to apply it
 --
--- An update is a multicast. Updates commute and are idempotent (map_store.lua), so replicas that
--- have received the same updates are equal. After a crash or a partition they have not, and
--- map_sync.lua then copies the entries that differ. A replica is only ever combined with another,
--- never replaced, so a member cannot lose its entries to members that have none.
+-- An update is a multicast. Updates commute and are idempotent (eventual_map_store.lua), so
+-- replicas that have received the same updates are equal. After a crash or a partition they have
+-- not, and eventual_map_sync.lua then copies the entries that differ. A replica is only ever
+-- combined with another, never replaced, so a member cannot lose its entries to members that have
+-- none.
 
-local Loader = require "neap.blocks.map_loader"
+local Loader = require "neap.blocks.eventual_map_loader"
 local PRIVATE = require "neap.runtime.private"
-local Store = require "neap.blocks.map_store"
-local Sync = require "neap.blocks.map_sync"
+local Store = require "neap.blocks.eventual_map_store"
+local Sync = require "neap.blocks.eventual_map_sync"
 local World = require "neap.runtime.world"
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
 local public = require "neap.base.public"
 
---- A replicated map, created by neap.map.
----@class neap.Map
+--- A replicated map, created by neap.eventual_map.
+---@class neap.EventualMap
 ---@field channel neap.Channel The underlying channel.
 local Map = {}
 Map.__index = Map
@@ -43,7 +44,8 @@ local function notify(map, key, entry, previous_entry)
   end
 end
 
--- Reports errors from map:watch callbacks, which were saved so as not to interrupt an update.
+-- Reports errors from eventual_map:watch callbacks, which were saved so as not to interrupt an
+-- update.
 local function report_errors(replica)
   while replica.channel and #replica.problems > 0 do
     replica.channel[PRIVATE].dispatcher:report(table.remove(replica.problems, 1))
@@ -53,7 +55,9 @@ end
 -- ---- Public methods -----------------------------------------------------------------------------
 
 local function check_key(key)
-  if type(key) ~= "string" then errors.raise("map: key must be a string, got %s", type(key)) end
+  if type(key) ~= "string" then
+    errors.raise("eventual_map: key must be a string, got %s", type(key))
+  end
 end
 
 -- Multicasts an update. The local copy changes only when that message is delivered.
@@ -62,40 +66,41 @@ local function write(map, key, value, options)
   check_key(key)
   if type(options) == "table"
     and (options.to ~= nil or options.loopback == false or options.reliable == false) then
-    errors.raise("map: updates must reach every member; remove 'to', 'loopback' and 'reliable'")
+    errors.raise("eventual_map: updates must reach every member; remove 'to', "
+      .. "'loopback' and 'reliable'")
   end
   return replica.sync:write(key, value, options)
 end
 
 --- Sets a key at all members.
---- The update is asynchronous even at the writer, so an immediate map:get returns the old value.
---- With `rsvp = true`, yields until each member has acknowledged it or has left the view, so it can
---- succeed with no copy but the local one. To count the copies, add `wait = false`, and read the
---- handle's `acked` after handle:wait. A member that has no map acknowledges too.
----@api map:put
+--- The update is asynchronous even at the writer, so an immediate eventual_map:get returns the old
+--- value. With `rsvp = true`, yields until each member has acknowledged it or has left the view, so
+--- it can succeed with no copy but the local one. To count the copies, add `wait = false`, and read
+--- the handle's `acked` after handle:wait. A member that has no map acknowledges too.
+---@api eventual_map:put
 ---@param key string
 ---@param value string
 ---@param options? neap.SendOptions except `to`, `loopback` and `reliable`
 ---@return any ... the results of channel:send
 function Map:put(key, value, options)
   if type(value) ~= "string" then
-    errors.raise("map: value must be a string, got %s", type(value))
+    errors.raise("eventual_map: value must be a string, got %s", type(value))
   end
   return write(self, key, value, options)
 end
 
---- Removes a key at all members, asynchronously like map:put.
+--- Removes a key at all members, asynchronously like eventual_map:put.
 --- Members remember the removal, so that an older put that arrives late cannot restore the key.
 --- They remember every removal for ten minutes, and the last 1024 indefinitely. If a partition
 --- outlasts that, the merge can restore the key, and causes a warning.
----@api map:remove
+---@api eventual_map:remove
 ---@param key string
 ---@param options? neap.SendOptions except `to`, `loopback` and `reliable`
 ---@return any ... the results of channel:send
 function Map:remove(key, options) return write(self, key, nil, options) end
 
 --- Reads a key from the local copy.
----@api map:get
+---@api eventual_map:get
 ---@param key string
 ---@return string|nil value
 function Map:get(key)
@@ -104,17 +109,17 @@ function Map:get(key)
 end
 
 --- Returns the number of keys in the local copy.
----@api map:size
+---@api eventual_map:size
 ---@return integer count
 function Map:size() return self[REPLICA].store.size end
 
---- Iterates over the local copy in key order: `for key, value in map:each() do ... end`.
----@api map:each
+--- Iterates over the local copy in key order: `for key, value in eventual_map:each() do ... end`.
+---@api eventual_map:each
 ---@return function iterator
 function Map:each() return self[REPLICA].store:each() end
 
 --- Registers a function that is called whenever the local copy changes.
----@api map:watch
+---@api eventual_map:watch
 ---@param f function called as `f(key, value, previous, writer_address)`; `value` is nil for a
 ---  removal, and `previous` is nil for a new key
 function Map:watch(f)
@@ -126,7 +131,7 @@ end
 
 --- Fetches the contents of another member and combines them with the local copy. Yields until that
 --- is done. Replicas converge without this call, also after a crash or a partition.
----@api map:refresh
+---@api eventual_map:refresh
 ---@param progress? function as for channel:get_state
 ---@return true|nil ok
 ---@return neap.ErrorCode? code an error code of channel:get_state
@@ -137,7 +142,7 @@ function Map:refresh(progress) return self[REPLICA].loader:refresh(progress) end
 --- over entries that others lack, for example just after a merge. If the handover makes no progress
 --- for 8 s, leaves anyway, with a warning that names the member. Other unicasts from that member
 --- can extend this to a minute or two.
----@api map:leave
+---@api eventual_map:leave
 ---@param options? { wait?: boolean, [string]: "unknown option" }
 ---  as for channel:leave
 ---@return any ... the results of channel:leave
@@ -148,7 +153,7 @@ function Map:leave(options)
   return replica.channel:leave(options)
 end
 
-public.class(Map, "map", "use map:put(key, value)")
+public.class(Map, "eventual_map", "use eventual_map:put(key, value)")
 
 -- ---- Construction -------------------------------------------------------------------------------
 
@@ -159,7 +164,7 @@ end
 -- Combines the map's channel handlers with those of the application.
 local function handlers_of(map, given)
   if type(given) ~= "table" then
-    errors.raise("map: option 'on' must be a table of handlers, got %s", type(given))
+    errors.raise("eventual_map: option 'on' must be a table of handlers, got %s", type(given))
   end
   local replica, on = map[REPLICA], {}
   function on.message(msg)
@@ -174,8 +179,8 @@ local function handlers_of(map, given)
   end
   for _, event in ipairs(keys.sorted(given)) do
     if on[event] or event == "batch" or event == "state_request" then
-      errors.raise("map: the '%s' handler is reserved; use option 'watch' to observe changes",
-        event)
+      errors.raise("eventual_map: the '%s' handler is reserved; use option 'watch' to observe "
+        .. "changes", event)
     end
     on[event] = given[event]
   end
@@ -187,13 +192,13 @@ local function handlers_of(map, given)
   return on
 end
 
---- Options of neap.map, in addition to those of neap.join. The handlers "message", "batch", "state"
---- and "state_request" are reserved for the map.
----@class neap.MapOptions: neap.JoinOptions
----@field watch? function As for map:watch, but also called for the initial contents.
+--- Options of neap.eventual_map, in addition to those of neap.join. The handlers "message",
+--- "batch", "state" and "state_request" are reserved for the map.
+---@class neap.EventualMapOptions: neap.JoinOptions
+---@field watch? function As for eventual_map:watch, but also called for the initial contents.
 ---@field progress? function As for channel:get_state.
 
---- Implements neap.map, which documents the other parameters and the results.
+--- Implements neap.eventual_map, which documents the other parameters and the results.
 ---@param join function neap.join
 return function(join, group, options)
   local map = setmetatable({}, Map)
@@ -216,7 +221,7 @@ return function(join, group, options)
   }
   map[REPLICA] = replica
   if type(options) ~= "table" then
-    errors.raise("map: options must be a table, got %s", type(options))
+    errors.raise("eventual_map: options must be a table, got %s", type(options))
   end
   local given = keys.copy(options)
   if given.watch then map:watch(given.watch) end
@@ -231,7 +236,7 @@ return function(join, group, options)
   end
   if not keys.set(channel.stack:layers()).state_transfer then
     channel:close()
-    errors.raise("map: the stack must contain state_transfer; use stack = \"state\"")
+    errors.raise("eventual_map: the stack must contain state_transfer; use stack = \"state\"")
   end
   replica.channel, replica.sync.channel, replica.loader.channel = channel, channel, channel
   map.channel = channel

@@ -183,10 +183,10 @@ end
 
 -- ---- Public methods -----------------------------------------------------------------------------
 
---- A linearizable map, created by replica:map. Keys are strings. Values are booleans, numbers,
---- strings and tables of these. A key, its value and the expected value of a cas must not exceed
---- 1 MiB together.
----@class neap.SharedMap
+--- A linearizable map, created by replica:linearizable_map. Keys are strings. Values are booleans,
+--- numbers, strings and tables of these. A key, its value and the expected value of a cas must not
+--- exceed 1 MiB together.
+---@class neap.LinearizableMap
 local Map = {}
 Map.__index = Map
 
@@ -206,7 +206,7 @@ end
 
 --- Returns the value of a key. Yields until the local copy has every write that has completed at
 --- any member. Check `code`: the value is nil both for an absent key and after a failure.
----@api shared_map:get
+---@api linearizable_map:get
 ---@param key string
 ---@param options? neap.ReadOptions
 ---@return any value a copy
@@ -219,8 +219,8 @@ function Map:get(key, options)
   return decode(self.maps.entries:get(encode_key(self.prefix, key)))
 end
 
---- Returns the keys in ascending order. Yields like shared_map:get.
----@api shared_map:keys
+--- Returns the keys in ascending order. Yields like linearizable_map:get.
+---@api linearizable_map:keys
 ---@param options? neap.ReadOptions
 ---@return string[]|nil keys
 ---@return neap.ErrorCode? code as for replica:read
@@ -235,8 +235,8 @@ function Map:keys(options)
   return list
 end
 
---- Returns the number of keys. Yields like shared_map:get.
----@api shared_map:size
+--- Returns the number of keys. Yields like linearizable_map:get.
+---@api linearizable_map:size
 ---@param options? neap.ReadOptions
 ---@return integer|nil count
 ---@return neap.ErrorCode? code as for replica:read
@@ -248,7 +248,7 @@ function Map:size(options)
 end
 
 --- Sets a key. Yields until a majority has stored that, and this member has applied it.
----@api shared_map:put
+---@api linearizable_map:put
 ---@param key string
 ---@param value any not nil
 ---@param options? neap.WriteOptions
@@ -260,8 +260,8 @@ function Map:put(key, value, options)
   return write(self, "put", options, key, value)
 end
 
---- Removes a key, if it is present. Yields like shared_map:put.
----@api shared_map:remove
+--- Removes a key, if it is present. Yields like linearizable_map:put.
+---@api linearizable_map:remove
 ---@param key string
 ---@param options? neap.WriteOptions
 ---@return true|nil ok
@@ -269,14 +269,16 @@ end
 ---@return string? detail
 function Map:remove(key, options) return write(self, "remove", options, key, nil) end
 
---- Compares and sets: changes a key only if it has the expected value. Yields like shared_map:put.
----@api shared_map:cas
+--- Compares and sets: changes a key only if it has the expected value. Yields like
+--- linearizable_map:put.
+---@api linearizable_map:cas
 ---@param key string
 ---@param expected any nil if the key must be absent; tables are compared by content
 ---@param value any nil removes the key
 ---@param options? neap.WriteOptions
 ---@return true|nil ok
----@return neap.ErrorCode? code "mismatch" if the key has another value, or as for shared_map:put
+---@return neap.ErrorCode? code "mismatch" if the key has another value, or as for
+---  linearizable_map:put
 ---@return string? detail
 ---@return any current after a mismatch, the value of the key
 function Map:cas(key, expected, value, options)
@@ -289,7 +291,7 @@ end
 --- Calls a function for each key of the local copy, and then for each change, in the order of the
 --- log. A member that restarts or has fallen behind may report old changes, or only their sum.
 --- The function must not yield; use neap.spawn for that. Its errors go to the "error" handler.
----@api shared_map:watch
+---@api linearizable_map:watch
 ---@param f function called as `f(key, value, previous)`; `value` is nil for a removal, and
 ---  `previous` is nil for a new key
 function Map:watch(f)
@@ -302,13 +304,14 @@ function Map:watch(f)
   end
 end
 
-public.class(Map, "shared_map", "use shared_map:put(key, value), or replica:set_quota(size)")
+public.class(Map, "linearizable_map",
+  "use linearizable_map:put(key, value), or replica:set_quota(size)")
 
 function Map.__tostring(map)
   return ("map %s of %d keys"):format(map.name, (size_of(map.maps, map.name)))
 end
 
---- Returns the neap.SharedMap with this name.
+--- Returns the neap.LinearizableMap with this name.
 function Maps:open(name)
   return setmetatable({ log = self.log, maps = self, name = name, prefix = prefix_of(name) }, Map)
 end

@@ -1,4 +1,5 @@
--- Joiners of neap.map start an empty map exactly if no member of their view has the contents.
+-- Joiners of neap.eventual_map start an empty map exactly if no member of their view has the
+-- contents.
 
 local neap = require "neap"
 
@@ -11,7 +12,7 @@ local KEYS = 100
 function Group:join(name, options)
   options = options or {}
   self.sim:spawn(function()
-    local map, code = neap.map("prices", { stack = self.stack, name = name,
+    local map, code = neap.eventual_map("prices", { stack = self.stack, name = name,
       progress = options.progress, on = {
         view = function(view) self.views = math.max(self.views, tonumber(view.number)) end,
         warning = function(warning)

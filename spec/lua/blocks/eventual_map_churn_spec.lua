@@ -32,7 +32,7 @@ function Churn:join(name)
   -- A generator of its own keeps the writer's timing from changing the membership schedule.
   local rng = random.new(self:between(1, 1000000))
   self.sim:spawn(function()
-    local map, code, detail = neap.map("churn", { stack = "state", name = name,
+    local map, code, detail = neap.eventual_map("churn", { stack = "state", name = name,
       with = with(self.mode),
       on = { error = function(text) table.insert(self.problems, text) end } })
     if map then

@@ -1,4 +1,5 @@
--- neap.map across partitions and merges: replicas converge, at a cost that follows the difference.
+-- neap.eventual_map across partitions and merges: replicas converge, at a cost that follows the
+-- difference.
 
 local PRIVATE = require "neap.runtime.private"
 local neap = require "neap"
@@ -21,10 +22,11 @@ end
 function Group:join(name)
   self.joining[name] = true
   self.sim:spawn(function()
-    self.maps[name] = neap.map("prices", { stack = self.stack, name = name, with = WITH, on = {
+    local options = { stack = self.stack, name = name, with = WITH, on = {
       warning = function(warning) self.warning = warning.text:match "^map: .*" or self.warning end,
       view = function() if self.on_view then self.on_view(name) end end,
-    } })
+    } }
+    self.maps[name] = neap.eventual_map("prices", options)
     self.joining[name] = nil
   end)
 end
@@ -96,7 +98,7 @@ local function new(seed, count, mtu, stack)
   return g
 end
 
-describe("neap.map after a merge", function()
+describe("neap.eventual_map after a merge", function()
   it("has the later write to a key, however many writes the other side made", function()
     local g = new(1, 2)
     g:split({ "ann" }, { "bob" })
@@ -313,7 +315,7 @@ describe("neap.map after a merge", function()
   end
 end)
 
-describe("neap.map after a merge over a slow link", function()
+describe("neap.eventual_map after a merge over a slow link", function()
   local LARGE = ("x"):rep(1000000) -- Takes over 8 s to transmit.
   local g
 
@@ -465,7 +467,7 @@ local function disturb(g, rng)
   g.sim:run(pick(rng, { "3ms", "1s", "5s", "10s" }))
 end
 
-describe("neap.map under random partitions, crashes and joins #slow", function()
+describe("neap.eventual_map under random partitions, crashes and joins #slow", function()
   local function check(stack)
     seeds.each(10, function(seed)
       local g, rng = new(seed, 5, nil, stack), random.new(seed)
@@ -511,7 +513,7 @@ describe("neap.map under random partitions, crashes and joins #slow", function()
 end)
 
 for _, stack in ipairs { "vsync", "total" } do
-  describe("neap.map on the stack " .. stack, function()
+  describe("neap.eventual_map on the stack " .. stack, function()
     it("has the last update of a crashed writer everywhere, without an exchange", function()
       local g = new(1, 4, nil, stack)
       local received = 0

@@ -1,4 +1,5 @@
--- The replicated map, neap.map: replicas converge despite joins, concurrent writes and crashes.
+-- The replicated map, neap.eventual_map: replicas converge despite joins, concurrent writes and
+-- crashes.
 
 local neap = require "neap"
 local seeds = require "support.seeds"
@@ -14,7 +15,7 @@ local function join(sim, maps, name, with, options)
   sim:spawn(function()
     options = options or {}
     options.stack, options.name, options.with = "state", name, with
-    maps[name] = assert(neap.map("prices", options))
+    maps[name] = assert(neap.eventual_map("prices", options))
   end)
 end
 
@@ -27,7 +28,7 @@ local function pair(options)
   return sim, maps
 end
 
-describe("neap.map", function()
+describe("neap.eventual_map", function()
   it("replicates puts and removals to current members and later joiners", function()
     local sim, maps = pair()
     maps.ann:put("tea", "3")

@@ -14,8 +14,8 @@
 -- before. If the coordinator is mute, the next member of the view takes its role as well, and so
 -- on, until an older one does answer.
 --
--- A push descends the hash tree of map_store.lua where the replicas differ, so equal replicas
--- exchange one hash:
+-- A push descends the hash tree of eventual_map_store.lua where the replicas differ, so equal
+-- replicas exchange one hash:
 --
 --     request            items                     the reply ("ack") selects
 --     "sum" (checksum)   nodes and their hashes    the nodes whose hashes differ
@@ -33,7 +33,7 @@
 -- Source: anti-entropy (Demers et al. 1987) with hash trees, as in Dynamo (DeCandia et al. 2007).
 
 local PRIVATE = require "neap.runtime.private"
-local Store = require "neap.blocks.map_store"
+local Store = require "neap.blocks.eventual_map_store"
 local keys = require "neap.base.keys"
 
 local Sync = {}
