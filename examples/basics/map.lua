@@ -16,8 +16,8 @@ local function join(name)
 end
 
 local function show(name)
-  local entries = {}
-  for key, value in maps[name]:each() do entries[#entries + 1] = key .. " " .. value end
+  local map, entries = maps[name], {}
+  for index, key in ipairs(assert(map:keys())) do entries[index] = key .. " " .. map:get(key) end
   print(("%s has: %s"):format(name, table.concat(entries, ", ")))
 end
 

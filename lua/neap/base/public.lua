@@ -112,6 +112,16 @@ function public.seal(meta, name, remedy)
   return meta
 end
 
+--- Explains why a module or class lacks a function that users are likely to try. Calling it raises
+--- a usage error, and it is neither listed nor completed. A table can have one such name.
+---@param functions table
+---@param name string
+---@param reason string
+function public.refuse(functions, name, reason)
+  local function refuse() errors.raise("%s: %s", name, reason) end
+  setmetatable(functions, { __index = function(_, key) return key == name and refuse or nil end })
+end
+
 --- Tests whether a value is a table of data, with no metatable except one that only seals it.
 ---@param value any
 ---@return boolean

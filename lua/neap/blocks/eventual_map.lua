@@ -1,9 +1,9 @@
--- A replicated map. Every member holds a full copy; a joiner fetches it by state transfer
--- (eventual_map_loader.lua).
+-- An eventually consistent map. Every member holds a full copy; a joiner fetches it by state
+-- transfer (eventual_map_loader.lua).
 --
 --     local prices = neap.eventual_map("prices", { stack = "state", name = "ann" })
---     prices:put("tea", "3")                    -- asynchronous
---     prices:put("tea", "4", { rsvp = true })   -- waits for the members to apply it
+--     prices:put("tea", 3)                    -- asynchronous
+--     prices:put("tea", 4, { rsvp = true })   -- waits for the members to apply it
 --
 -- An update is a multicast. Updates commute and are idempotent (eventual_map_store.lua), so
 -- replicas that have received the same updates are equal. After a crash or a partition they have
@@ -12,15 +12,22 @@
 -- none.
 
 local Loader = require "neap.blocks.eventual_map_loader"
+local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
 local Store = require "neap.blocks.eventual_map_store"
 local Sync = require "neap.blocks.eventual_map_sync"
 local World = require "neap.runtime.world"
+local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
+local map_value = require "neap.blocks.map_value"
 local public = require "neap.base.public"
+local quantity = require "neap.base.quantity"
 
---- A replicated map, created by neap.eventual_map.
+--- A map whose copies become equal once the members can communicate, created by neap.eventual_map.
+--- It has the methods of a neap.LinearizableMap, except for `cas`, which cannot be safe without
+--- consensus. Keys are strings. Values are booleans, numbers, strings, 64-bit integers, durations,
+--- sizes and tables of these. They are copied, so changing a table does not change the map.
 ---@class neap.EventualMap
 ---@field channel neap.Channel The underlying channel.
 local Map = {}
@@ -31,62 +38,89 @@ local REPLICA = setmetatable({}, { __tostring = function() return "(private)" en
 
 -- ---- Watchers -----------------------------------------------------------------------------------
 
-local function notify(map, key, entry, previous_entry)
-  local replica = map[REPLICA]
-  if not replica.watchers[1] then return end
-  local value, before = Store.value_of(entry), Store.value_of(previous_entry)
-  if value == before then return end
-  for _, f in ipairs(replica.watchers) do
-    local ok, problem = errors.pcall(f, key, value, before, entry.writer)
-    if not ok and not errors.report_to_repl(f, problem) then
-      table.insert(replica.problems, problem)
-    end
+local function call_watcher(replica, f, key, value, previous)
+  local ok, problem = errors.pcall(f, key, map_value.decode(value), map_value.decode(previous))
+  if not ok and not errors.report_to_repl(f, problem) then
+    table.insert(replica.problems, problem)
   end
 end
 
--- Reports errors from eventual_map:watch callbacks, which were saved so as not to interrupt an
--- update.
+local function notify(replica, key, entry, before)
+  local watchers = replica.watchers
+  if not watchers[1] or Store.have_same_value(entry, before) then return end
+  for index = 1, #watchers do -- A watcher that is added meanwhile has seen the new value.
+    call_watcher(replica, watchers[index], key, entry.value, before and before.value)
+  end
+end
+
+-- Reports the errors of watchers, which were saved so as not to interrupt an update.
 local function report_errors(replica)
-  while replica.channel and #replica.problems > 0 do
+  while #replica.problems > 0 do
     replica.channel[PRIVATE].dispatcher:report(table.remove(replica.problems, 1))
   end
 end
 
 -- ---- Public methods -----------------------------------------------------------------------------
 
-local function check_key(key)
-  if type(key) ~= "string" then
-    errors.raise("eventual_map: key must be a string, got %s", type(key))
-  end
-end
+--- Options of the methods that write to a neap.EventualMap. `timeout` and `wait` require `rsvp`.
+---@class neap.EventualWriteOptions: NeapStrict
+---@field rsvp? boolean|"reception"|"completion"|"delivery" Yield until each member has acknowledged
+---  the write or has left the view, as in neap.SendOptions. The results are then those of
+---  channel:send, and the write can succeed with no copy but the local one. A member that has no
+---  map acknowledges too.
+---@field timeout? neap.DurationLike As in neap.SendOptions.
+---@field wait? boolean If false, return a neap.Handle, whose `acked` lists the acknowledgements.
+---@field block? boolean If false, return "would block" instead of waiting for capacity.
+
+--- Options of the methods that read from a neap.EventualMap, which never wait.
+---@class neap.EventualReadOptions: NeapStrict
+---@field timeout? neap.DurationLike A time limit, which is always met.
+---@field stale? true Every read is stale, so false is an error.
+
+local WRITE_OPTIONS = { rsvp = "any", timeout = "any", wait = "boolean", block = "boolean" }
+local READ_OPTIONS = { timeout = "any", stale = "boolean" }
 
 -- Multicasts an update. The local copy changes only when that message is delivered.
-local function write(map, key, value, options)
-  local replica = map[REPLICA]
-  check_key(key)
-  if type(options) == "table"
-    and (options.to ~= nil or options.loopback == false or options.reliable == false) then
-    errors.raise("eventual_map: updates must reach every member; remove 'to', "
-      .. "'loopback' and 'reliable'")
+local function write(map, operation, options, key, value)
+  map_value.check_key(operation, key)
+  if options ~= nil then
+    Options.check(operation, options, WRITE_OPTIONS)
+    if options.timeout ~= nil and not options.rsvp then
+      errors.raise("%s: option 'timeout' requires option 'rsvp', because an eventual map does not "
+        .. "wait for other members otherwise", operation)
+    end
   end
-  return replica.sync:write(key, value, options)
+  return map[REPLICA].sync:write(key, map_value.encode(operation, "value", value), options)
 end
 
---- Sets a key at all members.
---- The update is asynchronous even at the writer, so an immediate eventual_map:get returns the old
---- value. With `rsvp = true`, yields until each member has acknowledged it or has left the view, so
---- it can succeed with no copy but the local one. To count the copies, add `wait = false`, and read
---- the handle's `acked` after handle:wait. A member that has no map acknowledges too.
+-- Checks the options of a read. Returns the store, or nil, code and detail.
+local function store_for(map, operation, options)
+  if options ~= nil then
+    Options.check(operation, options, READ_OPTIONS)
+    if options.timeout ~= nil then quantity.ns(options.timeout) end
+    if options.stale == false then
+      errors.raise("%s: an eventual map reads only its local copy; for stale = false, use "
+        .. "replica:linearizable_map", operation)
+    end
+  end
+  local replica = map[REPLICA]
+  if not replica.channel:is_open() then return errors.failure "closed" end
+  return replica.store
+end
+
+--- Sets a key at all members. Of concurrent writes to a key, the latest wins.
+--- Without `rsvp`, it yields only for capacity, and is asynchronous even at the writer: an
+--- immediate eventual_map:get returns the old value.
 ---@api eventual_map:put
 ---@param key string
----@param value string
----@param options? neap.SendOptions except `to`, `loopback` and `reliable`
----@return any ... the results of channel:send
+---@param value any not nil
+---@param options? neap.EventualWriteOptions
+---@return true|neap.Handle|nil ok a handle if `wait` is false
+---@return neap.ErrorCode|neap.SendResult|nil code as for channel:send
+---@return string|neap.SendResult|nil detail
 function Map:put(key, value, options)
-  if type(value) ~= "string" then
-    errors.raise("eventual_map: value must be a string, got %s", type(value))
-  end
-  return write(self, key, value, options)
+  map_value.check_present(value)
+  return write(self, "put", options, key, value)
 end
 
 --- Removes a key at all members, asynchronously like eventual_map:put.
@@ -95,48 +129,66 @@ end
 --- outlasts that, the merge can restore the key, and causes a warning.
 ---@api eventual_map:remove
 ---@param key string
----@param options? neap.SendOptions except `to`, `loopback` and `reliable`
----@return any ... the results of channel:send
-function Map:remove(key, options) return write(self, key, nil, options) end
+---@param options? neap.EventualWriteOptions
+---@return true|neap.Handle|nil ok a handle if `wait` is false
+---@return neap.ErrorCode|neap.SendResult|nil code as for channel:send
+---@return string|neap.SendResult|nil detail
+function Map:remove(key, options) return write(self, "remove", options, key, nil) end
 
---- Reads a key from the local copy.
+--- Returns the value of a key in the local copy, which can miss any number of writes. Does not
+--- yield. Check `code`: the value is nil both for an absent key and after a failure.
 ---@api eventual_map:get
 ---@param key string
----@return string|nil value
-function Map:get(key)
-  check_key(key)
-  return Store.value_of(self[REPLICA].store:find(key))
-end
-
---- Returns the number of keys in the local copy.
----@api eventual_map:size
----@return integer count
-function Map:size() return self[REPLICA].store.size end
-
---- Iterates over the local copy in key order: `for key, value in eventual_map:each() do ... end`.
----@api eventual_map:each
----@return function iterator
-function Map:each() return self[REPLICA].store:each() end
-
---- Registers a function that is called whenever the local copy changes.
----@api eventual_map:watch
----@param f function called as `f(key, value, previous, writer_address)`; `value` is nil for a
----  removal, and `previous` is nil for a new key
-function Map:watch(f)
-  if type(f) ~= "function" then
-    errors.raise("watch: the argument must be a function, got %s", type(f))
-  end
-  table.insert(self[REPLICA].watchers, errors.with_repl_limit(f))
-end
-
---- Fetches the contents of another member and combines them with the local copy. Yields until that
---- is done. Replicas converge without this call, also after a crash or a partition.
----@api eventual_map:refresh
----@param progress? function as for channel:get_state
----@return true|nil ok
----@return neap.ErrorCode? code an error code of channel:get_state
+---@param options? neap.EventualReadOptions
+---@return any value a copy
+---@return neap.ErrorCode? code "closed"
 ---@return string? detail
-function Map:refresh(progress) return self[REPLICA].loader:refresh(progress) end
+function Map:get(key, options)
+  map_value.check_key("get", key)
+  local store, code, detail = store_for(self, "get", options)
+  if not store then return nil, code, detail end
+  local entry = store:find(key)
+  return map_value.decode(entry and entry.value)
+end
+
+--- Returns the keys of the local copy in ascending order. Does not yield.
+---@api eventual_map:keys
+---@param options? neap.EventualReadOptions
+---@return string[]|nil keys
+---@return neap.ErrorCode? code "closed"
+---@return string? detail
+function Map:keys(options)
+  local store, code, detail = store_for(self, "keys", options)
+  if not store then return nil, code, detail end
+  local list = {}
+  for key in store:each() do list[#list + 1] = key end
+  return list
+end
+
+--- Returns the number of keys in the local copy. Does not yield.
+---@api eventual_map:size
+---@param options? neap.EventualReadOptions
+---@return integer|nil count
+---@return neap.ErrorCode? code "closed"
+---@return string? detail
+function Map:size(options)
+  local store, code, detail = store_for(self, "size", options)
+  if not store then return nil, code, detail end
+  return store.size
+end
+
+--- Calls a function for each key of the local copy, and then for each change. Members may see
+--- concurrent changes in different orders, or only the one that wins.
+--- The function must not yield; use neap.spawn for that. Its errors go to the "error" handler.
+---@api eventual_map:watch
+---@param f neap.MapWatcher
+function Map:watch(f)
+  argument.typed("watch", "the argument", f, "function")
+  local replica = self[REPLICA]
+  table.insert(replica.watchers, errors.with_repl_limit(f))
+  for key, value in replica.store:each() do call_watcher(replica, f, key, value, nil) end
+  report_errors(replica)
+end
 
 --- Leaves the group gracefully. Unless `wait` is false, first yields while this member is handing
 --- over entries that others lack, for example just after a merge. If the handover makes no progress
@@ -153,12 +205,14 @@ function Map:leave(options)
   return replica.channel:leave(options)
 end
 
+public.refuse(Map, "cas", "an eventual map cannot do this safely, because two members could both "
+  .. "find the expected value and succeed; use replica:linearizable_map (see neap.replicate)")
 public.class(Map, "eventual_map", "use eventual_map:put(key, value)")
 
 -- ---- Construction -------------------------------------------------------------------------------
 
 function Map.__tostring(map)
-  return ("map of %d entries, %s"):format(map:size(), tostring(map[REPLICA].channel))
+  return ("map of %d keys, %s"):format(map[REPLICA].store.size, tostring(map[REPLICA].channel))
 end
 
 -- Combines the map's channel handlers with those of the application.
@@ -179,8 +233,8 @@ local function handlers_of(map, given)
   end
   for _, event in ipairs(keys.sorted(given)) do
     if on[event] or event == "batch" or event == "state_request" then
-      errors.raise("eventual_map: the '%s' handler is reserved; use option 'watch' to observe "
-        .. "changes", event)
+      errors.raise("eventual_map: the '%s' handler is reserved; use map:watch to observe changes",
+        event)
     end
     on[event] = given[event]
   end
@@ -195,7 +249,6 @@ end
 --- Options of neap.eventual_map, in addition to those of neap.join. The handlers "message",
 --- "batch", "state" and "state_request" are reserved for the map.
 ---@class neap.EventualMapOptions: neap.JoinOptions
----@field watch? function As for eventual_map:watch, but also called for the initial contents.
 ---@field progress? function As for channel:get_state.
 
 --- Implements neap.eventual_map, which documents the other parameters and the results.
@@ -204,16 +257,17 @@ return function(join, group, options)
   local map = setmetatable({}, Map)
   local world = World.current()
   local function warn(text, peer)
+    if not map.channel then return end
     map.channel[PRIVATE].dispatcher:warn { text = text, peer = peer }
   end
   local function on_skew(key, writer, seconds)
-    if not map.channel then return end
     local name = map[REPLICA].sync.members[writer]
     warn(("map: %s wrote %q with a timestamp %.0f s ahead of this host's clock; synchronize the "
       .. "clocks, or an earlier write may win"):format(name or writer, key:sub(1, 40), seconds),
       name)
   end
-  local store = Store.new(world, function(...) notify(map, ...) end, on_skew)
+  local store = Store.new(world, function(...) notify(map[REPLICA], ...) end, on_skew,
+    map_value.drop_counter(world, warn))
   local replica = {
     store = store, sync = Sync.new(world, store), loader = Loader.new(world, warn),
     watchers = {},
@@ -224,9 +278,8 @@ return function(join, group, options)
     errors.raise("eventual_map: options must be a table, got %s", type(options))
   end
   local given = keys.copy(options)
-  if given.watch then map:watch(given.watch) end
   local progress = given.progress
-  given.watch, given.progress = nil, nil
+  given.progress = nil
   given.on = handlers_of(map, options.on or {})
   local channel, code, detail = join(group, given)
   if not channel then return nil, code, detail end

@@ -44,7 +44,7 @@ local IS_TEMPORARY = { refused = true, left = true, reset = true, ["no answer"] 
 function Loader.new(world, warn)
   return setmetatable({
     world = world, warn = warn,
-    is_holder = false, fetches = 0, -- the number of running calls of channel:get_state
+    is_holder = false, is_fetching = false,
     -- The rest is about the current members. All tables have addresses as their keys.
     members_hash = nil, names = {},
     silent_since = 0, max_silence = MIN_SILENCE, -- when to request the state of a silent member
@@ -93,7 +93,7 @@ function Loader:on_message(body, from)
   if not status or not update_view(self) or not self.names[from] then return true end
   self.has_map_protocol[from] = true
   if kind == "who" then
-    send(self, from, "has", self.fetches > 0 and "busy" or self.is_holder and "holder" or "none")
+    send(self, from, "has", self.is_fetching and "busy" or self.is_holder and "holder" or "none")
   else
     local is_current = tonumber(members_hash, 16) == self.members_hash
     self.statuses[from] = (status ~= "none" or is_current) and status or nil
@@ -102,26 +102,11 @@ function Loader:on_message(body, from)
 end
 
 local function fetch(self, progress, from)
-  self.fetches = self.fetches + 1
+  self.is_fetching = true
   local ok, code, detail = self.channel:get_state { progress = progress, from = from }
-  self.fetches = self.fetches - 1
+  self.is_fetching = false
   if ok then return true end
   return nil, code, detail
-end
-
-local function back_off(self, delay)
-  self.world:wait(self.world:waiter(), delay)
-  return math.min(2 * delay, MAX_DELAY)
-end
-
---- Implements eventual_map:refresh, which documents the parameter and the results.
-function Loader:refresh(progress)
-  local delay = MIN_DELAY
-  for attempt = 1, MAX_REFUSALS do
-    local ok, code, detail = fetch(self, progress)
-    if code ~= "refused" or attempt == MAX_REFUSALS then return ok, code, detail end
-    delay = back_off(self, delay) -- The provider may be fetching the state itself.
-  end
 end
 
 -- Returns the members whose state is worth requesting, and one that this member must wait for
@@ -193,7 +178,8 @@ local function search(self, progress)
         self.names[awaited]), self.names[awaited])
     end
     poll(self, view)
-    delay = back_off(self, delay)
+    self.world:wait(self.world:waiter(), delay)
+    delay = math.min(2 * delay, MAX_DELAY)
   end
 end
 

@@ -6,10 +6,9 @@
 --     view                number of the view in which it was written
 --     written_at          when it was written, on the local clock; sent to others as an age
 --     value               nil in a tombstone, which keeps an older put from restoring the key
---     serial              in a stored entry: the number of keys that had been added before its key
 --
 -- Entries are kept in a ByteMap, as a HEAD, the writer and the value. Here and in messages, a value
--- ends with a tag (byte_map.lua), which is taken from its timestamp.
+-- is serialized (map_value.lua), and its tag is taken from its timestamp.
 --
 -- Timestamps come from a hybrid logical clock (Kulkarni et al. 2014) for each key, here a single
 -- number: the wall-clock or virtual time in microseconds, raised if necessary above the key's last
@@ -24,6 +23,7 @@ local ByteMap = require "neap.blocks.byte_map"
 local C = require "neap.base.cdef"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
+local map_value = require "neap.blocks.map_value"
 
 local Store = { ROOT = 1 }
 Store.__index = Store
@@ -41,18 +41,19 @@ local MAX_AHEAD = 2 ^ 52
 local MAX_SKEW = 5e6
 local MS = 1e6
 local TAG_BYTES = ByteMap.TAG_BYTES
-local HEAD = ffi.new "struct { double timestamp, view, written_at, serial, writer_len; }"
+local HEAD = ffi.new "struct { double timestamp, view, written_at, writer_len; }"
 local HEAD_BYTES = ffi.sizeof(HEAD)
 
 --- Creates an empty store.
 ---@param world table provides the time
 ---@param on_change function called as `f(key, entry, previous_entry)` after each accepted entry
 ---@param on_skew function called as `f(key, writer, seconds)` for a timestamp that is far ahead
+---@param on_malformed function called as `f(key)` for an entry whose value is malformed
 ---@return table store
-function Store.new(world, on_change, on_skew)
+function Store.new(world, on_change, on_skew, on_malformed)
   return setmetatable({
-    world = world, on_change = on_change, on_skew = on_skew,
-    entries = ByteMap.new(), keys_added = 0,
+    world = world, on_change = on_change, on_skew = on_skew, on_malformed = on_malformed,
+    entries = ByteMap.new(),
     size = 0, -- the number of entries that have a value
     clock = 0, -- the time of this member's last write, made strictly increasing
     pending = {}, -- by key: the timestamp of this member's last write, until that is applied
@@ -100,9 +101,9 @@ end
 
 -- ---- Entries ------------------------------------------------------------------------------------
 
-local function pack_entry(entry, serial)
+local function pack_entry(entry)
   HEAD.timestamp, HEAD.view, HEAD.written_at = entry.timestamp, entry.view, entry.written_at
-  HEAD.serial, HEAD.writer_len = serial, #entry.writer
+  HEAD.writer_len = #entry.writer
   return ffi.string(HEAD, HEAD_BYTES) .. entry.writer .. (entry.value or "")
 end
 
@@ -111,27 +112,28 @@ local function unpack_entry(bytes)
   ffi.copy(HEAD, bytes, HEAD_BYTES)
   local writer_end = HEAD_BYTES + HEAD.writer_len
   return { timestamp = HEAD.timestamp, view = HEAD.view, written_at = HEAD.written_at,
-    serial = HEAD.serial, writer = bytes:sub(HEAD_BYTES + 1, writer_end),
+    writer = bytes:sub(HEAD_BYTES + 1, writer_end),
     value = writer_end < #bytes and bytes:sub(writer_end + 1) or nil }
 end
 
 --- Returns a copy of the entry for `key`, or nil.
 function Store:find(key) return unpack_entry(self.entries:get(key)) end
 
---- Returns the value of an entry without its tag, or nil if there is no entry or no value.
-function Store.value_of(entry)
-  local value = entry and entry.value
-  ByteMap.advance_collector(value)
-  return value and value:sub(1, -TAG_BYTES - 1)
+--- Tests whether two entries have the same value, or both none. Either entry may be nil.
+function Store.have_same_value(a, b)
+  a, b = a and a.value, b and b.value
+  if not a or not b then return a == b end
+  return #a == #b and a:sub(1, -TAG_BYTES - 1) == b:sub(1, -TAG_BYTES - 1)
 end
 
---- Iterates in order over the keys that exist now, and the values that they have by their turn.
+--- Iterates in order over the keys that have a value, and their stored values.
 function Store:each()
-  local iterator, keys_added = self.entries:each "", self.keys_added
+  local iterator = self.entries:each ""
   return function()
     for key, bytes in iterator do
-      local entry = unpack_entry(bytes)
-      if entry.value and entry.serial < keys_added then return key, Store.value_of(entry) end
+      local value = unpack_entry(bytes).value
+      ByteMap.advance_collector(value)
+      if value then return key, value end
     end
   end
 end
@@ -154,7 +156,7 @@ function Store:new_entry(key, writer, view, value)
   self.clock = was_corrected and now or math.max(self.clock + 1, now)
   self.pending[key] = math.max(last + 1, self.clock)
   ByteMap.advance_collector(value)
-  value = value and value .. ByteMap.tag(self.pending[key])
+  value = value and value .. ByteMap.tag(self.pending[key]) or nil
   return { timestamp = self.pending[key], writer = writer, view = view,
     written_at = self.world:now(), value = value, previous_pending = pending }
 end
@@ -182,15 +184,18 @@ function Store:may_restore(key, entry)
   return entry.value and not self:find(key) and entry.written_at <= self.forgotten_until
 end
 
---- Stores an entry unless it is outdated. Yields if `on_change` does.
+--- Stores an entry unless it is outdated or its value is malformed. Yields if `on_change` does.
 ---@return boolean stored
 function Store:apply(key, entry)
+  if entry.value and not map_value.is_valid(entry.value) then
+    self.on_malformed(key)
+    return false
+  end
   local before = self:find(key)
   if (self.pending[key] or math.huge) <= entry.timestamp then self.pending[key] = nil end
   if not is_newer(entry, before) then return false end
   local previous = before and before.value
-  self.entries:set(key, pack_entry(entry, before and before.serial or self.keys_added))
-  if not before then self.keys_added = self.keys_added + 1 end
+  self.entries:set(key, pack_entry(entry))
   index_key(self, key, entry, before)
   self.tombstones[key] = not entry.value and entry or nil
   self.size = self.size + (entry.value and 1 or 0) - (previous and 1 or 0)
@@ -252,7 +257,7 @@ function Store:decode(text, at)
     if math.max(#view, #age) > MAX_DIGITS then return end
     local value_at, size = key_at + tonumber(key_size), tonumber(value_size)
     at = value_at + math.max(size, 0)
-    if at > #text + 1 or size >= 0 and size < TAG_BYTES then return end
+    if at > #text + 1 then return end
     return text:sub(key_at, value_at - 1), { timestamp = tonumber(timestamp), writer = writer,
       view = tonumber(view), written_at = now - tonumber(age) * MS,
       value = size >= 0 and text:sub(value_at, at - 1) or nil }

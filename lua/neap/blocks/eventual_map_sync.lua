@@ -77,7 +77,8 @@ local function finish_write(self, key, entry, ...)
   return ...
 end
 
---- Multicasts an update; `value` is nil for a removal. Returns the results of channel:send.
+--- Multicasts an update; `value` is serialized, or false for a removal.
+--- Returns the results of channel:send.
 function Sync:write(key, value, options)
   local entry = self.store:new_entry(key, self.channel.address, self.view_number, value)
   return finish_write(self, key, entry,

@@ -1,8 +1,8 @@
 -- The linearizable maps of a replica (replica.lua).
 --
 -- Every replica applies the commands of all maps, whether or not its application uses them. Values
--- are kept in their canonical serialized form, so cas compares tables by content, and a reader
--- cannot change the replica. In commands and results, false stands for an absent value.
+-- are kept serialized (map_value.lua), so cas compares tables by content. In commands and results,
+-- false stands for an absent value.
 --
 -- One ByteMap holds all maps. Its keys and values end with a tag, which is a hash of the rest:
 --
@@ -14,9 +14,11 @@ local C = require "neap.base.cdef"
 local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
+local map_value = require "neap.blocks.map_value"
 local public = require "neap.base.public"
-local serialize = require "neap.base.serialize"
 local time_slice = require "neap.base.time_slice"
+
+local decode = map_value.decode
 
 local TAG_BYTES = ByteMap.TAG_BYTES
 -- These decide which writes succeed, so all members must have the same.
@@ -43,12 +45,6 @@ local function decode_key(prefix, key)
   return key:sub(#prefix + 1, -TAG_BYTES - 1)
 end
 
-local function decode(bytes)
-  ByteMap.advance_collector(bytes)
-  if bytes then return (serialize.read(bytes)) end
-  return nil
-end
-
 -- ---- The state machine --------------------------------------------------------------------------
 
 local Maps = {}
@@ -59,6 +55,9 @@ function Maps.new(log)
     log = log, entries = ByteMap.new(TAG_BYTES), quota = DEFAULT_QUOTA,
     spare = nil, -- the entries that a snapshot is loaded into, and then those that they replace
     watchers = {}, -- lists of functions, by the name of their map
+    count_drop = map_value.drop_counter(log.world, function(text)
+      log.dispatcher:warn { text = text }
+    end),
   }, Maps)
 end
 
@@ -94,6 +93,10 @@ end
 -- Returns true, false and the current value if that is not `expected`, or nil, code and detail.
 function commands.write(self, name, key, value, expected)
   assert(#key >= TAG_BYTES)
+  if value and not map_value.is_valid(value) then
+    self.count_drop(decode_key(prefix_of(name), key))
+    return nil, "refused", "the value is malformed"
+  end
   local previous = self.entries:get(key)
   if expected ~= nil and previous ~= expected then return false, previous end
   local growth, size, size_key = cost(key, value) - cost(key, previous), nil, nil
@@ -183,22 +186,20 @@ end
 
 -- ---- Public methods -----------------------------------------------------------------------------
 
---- A linearizable map, created by replica:linearizable_map. Keys are strings. Values are booleans,
---- numbers, strings and tables of these. A key, its value and the expected value of a cas must not
---- exceed 1 MiB together.
+--- A map whose operations take effect in one order at all members, even in a partition, where only
+--- a majority can use it. It is created by replica:linearizable_map. Keys and values are as in a
+--- neap.EventualMap. A key, its value and the expected value of a cas must not exceed 1 MiB
+--- together.
 ---@class neap.LinearizableMap
 local Map = {}
 Map.__index = Map
 
 local function encode(operation, name, value)
-  if value == nil then return false end
-  -- The send limits the size.
-  local bytes, problem = serialize.write(value, name, math.huge, concat_with_tag)
-  return bytes or errors.raise("%s: %s", operation, problem)
+  return map_value.encode(operation, name, value, concat_with_tag)
 end
 
 local function write(map, operation, options, key, value, expected)
-  argument.typed(operation, "the key", key, "string")
+  map_value.check_key(operation, key)
   key = encode_key(map.prefix, key)
   return map.log:propose(operation, map.log.limit(operation, options),
     { "map", "write", map.name, key, encode(operation, "value", value), expected })
@@ -213,7 +214,7 @@ end
 ---@return neap.ErrorCode? code as for replica:read
 ---@return string? detail
 function Map:get(key, options)
-  argument.typed("get", "the key", key, "string")
+  map_value.check_key("get", key)
   local ok, code, detail = self.log:barrier("get", options)
   if not ok then return nil, code, detail end
   return decode(self.maps.entries:get(encode_key(self.prefix, key)))
@@ -256,7 +257,7 @@ end
 ---@return neap.ErrorCode? code "over quota" (see replica:set_quota), or as for replica:submit
 ---@return string? detail
 function Map:put(key, value, options)
-  if value == nil then errors.raise "put: the value must not be nil; use remove" end
+  map_value.check_present(value)
   return write(self, "put", options, key, value)
 end
 
@@ -292,8 +293,7 @@ end
 --- log. A member that restarts or has fallen behind may report old changes, or only their sum.
 --- The function must not yield; use neap.spawn for that. Its errors go to the "error" handler.
 ---@api linearizable_map:watch
----@param f function called as `f(key, value, previous)`; `value` is nil for a removal, and
----  `previous` is nil for a new key
+---@param f neap.MapWatcher
 function Map:watch(f)
   argument.typed("watch", "the argument", f, "function")
   local watchers = self.maps.watchers
@@ -304,6 +304,7 @@ function Map:watch(f)
   end
 end
 
+public.refuse(Map, "leave", "a linearizable map is part of its replica; call replica:leave()")
 public.class(Map, "linearizable_map",
   "use linearizable_map:put(key, value), or replica:set_quota(size)")
 

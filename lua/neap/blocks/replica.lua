@@ -172,6 +172,8 @@ end
 ---@return any ... the results of channel:leave
 function Replica:leave() return self.channel:leave() end
 
+public.refuse(Replica, "map", "use replica:linearizable_map, which is safe in a partition, or "
+  .. "neap.eventual_map, which accepts writes on each side of one")
 public.class(Replica, "replica",
   "change the state with replica:submit(command), and the quota with replica:set_quota(size)")
 

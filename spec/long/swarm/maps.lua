@@ -71,7 +71,8 @@ function maps.check(names, replicas)
   local expected = {}
   for _, name in ipairs(names) do
     if not replicas[name].finished then return name .. " is still joining or writing" end
-    for key, value in replicas[name].map:each() do expected[key] = expected[key] or value end
+    local map = replicas[name].map
+    for _, key in ipairs(map:keys() or {}) do expected[key] = expected[key] or map:get(key) end
   end
   for _, name in ipairs(names) do
     for key, value in pairs(replicas[name].written) do expected[key] = value end

@@ -10,7 +10,7 @@ local MINUTES = 30
 
 local function contents(map)
   local entries = {}
-  for key, value in map:each() do entries[#entries + 1] = key .. "=" .. value end
+  for index, key in ipairs(assert(map:keys())) do entries[index] = key .. "=" .. map:get(key) end
   return table.concat(entries, " ")
 end
 

@@ -86,14 +86,18 @@ describe("neap.eventual_map keeps its replicas equal", function()
     end)
   end)
 
-  it("when a watch callback raises while the state is installed", function()
+  it("when a watch callback raises during a merge", function()
     local sim, maps = new_group(1, { "ann" })
     local errors = 0
+    join(sim, maps, "bob", { on = { error = function() errors = errors + 1 end } })
+    sim:run "2s"
+    maps.bob:watch(function() error "not now" end)
+    sim:partition({ "ann" }, { "bob" })
+    sim:run "10s"
     maps.ann:put("rum", "9")
     maps.ann:put("tea", "3")
-    join(sim, maps, "bob", { watch = function() error "not now" end,
-      on = { error = function() errors = errors + 1 end } })
-    sim:run "2s"
+    sim:heal()
+    sim:run "30s"
     assert.equal(2, maps.bob:size())
     assert.equal(2, errors)
   end)
@@ -102,7 +106,7 @@ describe("neap.eventual_map keeps its replicas equal", function()
     local _, maps = new_group(1, { "ann", "bob" })
     for _, options in ipairs { { to = "bob" }, { loopback = false }, { reliable = false } } do
       assert.error_matches(function() maps.ann:put("tea", "3", options) end,
-        "must reach every member")
+        "put: unknown option '" .. next(options))
     end
   end)
 end)

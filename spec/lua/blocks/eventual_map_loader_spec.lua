@@ -91,7 +91,9 @@ for _, stack in ipairs { "state", "total" } do
       local g = new(stack)
       g:join "bob"
       g.sim:run "3s"
-      g.sim:spawn(function() g.maps.bob:refresh(function() neap.sleep "400ms" end) end)
+      g.sim:spawn(function()
+        g.maps.bob.channel:get_state { progress = function() neap.sleep "400ms" end }
+      end)
       g.sim:run "1s"
       g.maps.ann.channel:on("state_request", function() error "busy" end)
       g.maps.ann.channel:on("error", function() g.sim:kill "ann" end)

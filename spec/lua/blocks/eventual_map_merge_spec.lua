@@ -14,7 +14,7 @@ Group.__index = Group
 
 local function contents(map)
   local entries = {}
-  for key, value in map:each() do entries[key] = value end
+  for _, key in ipairs(assert(map:keys())) do entries[key] = map:get(key) end
   return entries
 end
 
@@ -115,8 +115,8 @@ describe("neap.eventual_map after a merge", function()
   it("stays writable after an entry with the highest valid timestamp", function()
     local g = new(1, 2)
     local highest = 2 ^ 52 + math.floor(tonumber(g.sim:now()) / 1e3)
-    g.maps.ann.channel:send(("put000000 %.0f forger 1 0 2 7\nk1x000000"):format(highest))
-    g.maps.ann.channel:send(("put000000 %.0f forger 1 0 2 7\nk2x000000"):format(2 ^ 53 - 1))
+    g.maps.ann.channel:send(("put000000 %.0f forger 1 0 2 10\nk1s1:x000000"):format(highest))
+    g.maps.ann.channel:send(("put000000 %.0f forger 1 0 2 10\nk2s1:x000000"):format(2 ^ 53 - 1))
     g:expect { k1 = "x" }
     g.maps.bob:put("k1", "new")
     g:expect { k1 = "new" }

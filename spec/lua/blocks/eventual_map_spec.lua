@@ -6,7 +6,7 @@ local seeds = require "support.seeds"
 
 local function contents(map)
   local entries = {}
-  for key, value in map:each() do entries[#entries + 1] = key .. "=" .. value end
+  for index, key in ipairs(assert(map:keys())) do entries[index] = key .. "=" .. map:get(key) end
   return table.concat(entries, " ")
 end
 
@@ -59,23 +59,6 @@ describe("neap.eventual_map", function()
     assert.equal("4", done)
   end)
 
-  it("passes the key, new value, old value and writer to watchers", function()
-    local sim, maps = pair()
-    local seen = {}
-    maps.bob:watch(function(key, value, previous, writer)
-      seen[#seen + 1] = ("%s %s->%s %s"):format(key, tostring(previous), tostring(value),
-        writer == maps.ann.channel.address and "ann" or "bob")
-    end)
-    maps.ann:put("tea", "3")
-    sim:run "50ms"
-    maps.ann:put("tea", "3")
-    maps.ann:put("tea", "4")
-    sim:run "50ms"
-    maps.bob:remove "tea"
-    sim:run "50ms"
-    assert.same({ "tea nil->3 ann", "tea 3->4 ann", "tea 4->nil bob" }, seen)
-  end)
-
   it("converges after concurrent writes to the same key", function()
     seeds.each(20, function(seed)
       local sim, maps = pair { seed = seed, latency = "5ms", jitter = "4ms" }
@@ -107,12 +90,5 @@ describe("neap.eventual_map", function()
       assert.equal("heard", maps.ann:get "half")
       assert.equal("heard", maps.bob:get "half")
     end)
-  end)
-
-  it("rejects keys, values and watchers of the wrong type", function()
-    local _, maps = pair()
-    assert.has_error(function() maps.ann:put(1, "x") end)
-    assert.has_error(function() maps.ann:put("x", 1) end)
-    assert.has_error(function() maps.ann:watch "x" end)
   end)
 end)

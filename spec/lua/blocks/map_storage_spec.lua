@@ -52,20 +52,6 @@ describe("neap.eventual_map", function()
     end)
   end
 
-  it("does not iterate over keys that are added meanwhile", function()
-    with_map(function(map)
-      local seen = ""
-      map:put("a", "")
-      map:put("b", "old", { rsvp = true })
-      for key, value in map:each() do
-        seen = seen .. key .. "=" .. value .. " "
-        map:put("b", "new")
-        map:put("c", "", { rsvp = true })
-      end
-      assert.equal("a= b=new ", seen)
-    end)
-  end)
-
   it("keeps values out of the Lua heap #slow", function()
     with_map(function(map)
       local before = heap_bytes()

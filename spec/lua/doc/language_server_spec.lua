@@ -24,7 +24,7 @@ ann.stable.interval = "5s"
 ann.stack:set({ stable = { interval = "5s" } }, { all = true, wait = false })
 ann.stack:sett {} -- unknown method
 neap.run(function()
-  local map = neap.assert(neap.eventual_map("m", { stack = "state", watch = print }))
+  local map = neap.assert(neap.eventual_map("m", { stack = "state" }))
   map:put("key", map.channel:ladder())
   map:putt("key", "value") -- Undefined field `putt`
   neap.slep "1s" -- Undefined field `slep`

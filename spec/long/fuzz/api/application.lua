@@ -169,12 +169,11 @@ application.calls = {
   end,
   ["stack:undo"] = stack,
 
-  ["eventual_map:each"] = map,
   ["eventual_map:get"] = function(f) return map(f), "key" end,
+  ["eventual_map:keys"] = map,
   ["eventual_map:leave"] = function(f) return map(f), { wait = maybe(f, false) } end,
-  ["eventual_map:put"] = function(f) return map(f), "key", "value", { timeout = "1s" } end,
-  ["eventual_map:refresh"] = function(f) return map(f), f.callback end,
-  ["eventual_map:remove"] = function(f) return map(f), "key", { timeout = "1s" } end,
+  ["eventual_map:put"] = function(f) return map(f), "key", "value", { rsvp = true } end,
+  ["eventual_map:remove"] = function(f) return map(f), "key", { rsvp = true, timeout = "1s" } end,
   ["eventual_map:size"] = map,
   ["eventual_map:watch"] = function(f) return map(f), f.callback end,
 
@@ -283,7 +282,7 @@ application.calls = {
 
 application.results = { ["neap.join"] = "channel", ["sim:join"] = "channel",
   ["neap.eventual_map"] = "map",
-  ["channel:send"] = "handle", ["sim:trace"] = "trace", ["eventual_map:each"] = "iterator",
+  ["channel:send"] = "handle", ["sim:trace"] = "trace",
   ["sim:position"] = "position", ["neap.open_store"] = "store" }
 
 --- The functions to call on a real network too.
