@@ -6,7 +6,6 @@
 local C = require "neap.base.cdef"
 local classes = require "neap.stack.classes"
 local format = require "neap.base.format"
-local infinispan = require "neap.import.infinispan"
 local keys = require "neap.base.keys"
 local protocols = require "neap.jgroups.protocols"
 local reference = require "neap.doc.reference"
@@ -215,7 +214,7 @@ local function check_version(config, elements, version, warnings)
         VERSIONS)
     end
   end
-  local schema = config and xml.attribute(config, "xsi:schemaLocation")
+  local schema = xml.attribute(config, "xsi:schemaLocation")
   major, minor = (schema and schema.text or ""):lower():match "jgroups%-(%d+)%.(%d+)[.%d]*%.xsd"
   if version or not major then return nil end
   local named = ("the file is for JGroups %s.%s"):format(major, minor)
@@ -238,24 +237,23 @@ local function find_subsystem(root)
   end
 end
 
--- Returns the protocols in a file of any known format, or nil and an error.
+-- Returns the protocols in a file, or nil and an error.
 local function read_protocols(path, version, warnings)
   local root, problem = xml.read(path)
   if not root then return nil, problem end
-  local subsystem, elements, config = find_subsystem(root), nil, root
+  local subsystem, elements = find_subsystem(root), nil
   if subsystem then
     problem = subsystem.at .. ": this is a WildFly subsystem, which cannot be imported: its "
       .. "addresses and defaults are defined elsewhere. Do not join the channel of WildFly's own "
       .. "services. For an application's channel, write its protocols as a JGroups <config> file"
   elseif root.name == "infinispan" then
-    table.insert(warnings, root.at .. ": warning: do not join the cluster of Infinispan nodes, "
-      .. "which a Neap member stalls. The stack is for plain JGroups channels that use the same "
-      .. "protocols; `neap decode` and `neap report` can examine Infinispan itself")
-    elements, problem, config = infinispan.protocols(root, path)
+    problem = root.at .. ": this is an Infinispan configuration, which cannot be imported. Do not "
+      .. "join the cluster of Infinispan nodes, which a Neap member stalls. For a plain JGroups "
+      .. "channel, import its <config> file"
   else
     elements, problem = xml.protocols(root, path)
   end
-  problem = problem or check_version(config, elements, version, warnings)
+  problem = problem or check_version(root, elements, version, warnings)
   return not problem and elements or nil, problem
 end
 

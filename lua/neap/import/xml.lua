@@ -17,8 +17,8 @@ local xml = {}
 
 local MAX_BYTES = 256 * 1024 -- The configurations in the JGroups jar have less than 4 kB.
 
---- The limit on the protocols of a configuration. Those in the JGroups jar have fewer than 20.
-xml.MAX_PROTOCOLS = 100
+-- The limit on the protocols of a configuration. Those in the JGroups jar have fewer than 20.
+local MAX_PROTOCOLS = 100
 
 local function read_file(path)
   local file, open_error = io.open(path, "rb")
@@ -153,16 +153,15 @@ end
 ---@return string? error
 function xml.protocols(root, path)
   if root.name:lower() ~= "config" then
-    return nil, ("%s: the root element must be <config> or <infinispan>, got <%s>")
-      :format(root.at, root.name)
+    return nil, ("%s: the root element must be <config>, got <%s>"):format(root.at, root.name)
   end
   local protocols = {}
   for index, child in ipairs(root.children) do
     local list, problem = { child }, nil
     if child.name == "include" then list, problem = read_include(child, path:match "^.*/" or "") end
     if not list then return nil, problem end
-    if math.max(index, #protocols + #list) > xml.MAX_PROTOCOLS then
-      return nil, ("%s: more than %d protocols or includes"):format(child.at, xml.MAX_PROTOCOLS)
+    if math.max(index, #protocols + #list) > MAX_PROTOCOLS then
+      return nil, ("%s: more than %d protocols or includes"):format(child.at, MAX_PROTOCOLS)
     end
     for _, protocol in ipairs(list) do protocols[#protocols + 1] = protocol end
   end

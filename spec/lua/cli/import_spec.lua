@@ -170,50 +170,10 @@ return stack "in" {
     end
   end)
 
-  describe("with an Infinispan file", function()
-    local function infinispan(selected, ...)
-      return ('<infinispan><jgroups>\n%s\n</jgroups><cache-container><transport stack="%s"/>'
-        .. "</cache-container></infinispan>"):format(table.concat({ ... }, "\n"), selected)
-    end
-
-    it("reads the stack of the transport, and warns against joining Infinispan", function()
-      local text = infinispan("${stack:b}", '<stack name="a"><TCP/></stack>',
-        '<stack name="b">' .. UDP .. "</stack>")
-      assert.equal("ping udp", select(2, parameters(text)))
-      has(select(2, import(text)), "in.xml:1: warning: do not join the cluster of Infinispan nodes")
-    end)
-
-    it("applies the edits of stacks that extend others", function()
-      build.write("import/default-jgroups-small.xml",
-        config('<TCP bind_port="7000" port_range="3"/><MPING/><FD_SOCK/>', RELIABLE))
-      local layers, order = parameters(infinispan("b", '<stack name="small" extends="small">',
-        '<TCP bind_port="7100"/><FD_SOCK stack.combine="REMOVE"/>',
-        '<TCPPING initial_hosts="a[1]" i:stack.combine="REPLACE" i:stack.position="MPING"/>',
-        '</stack><stack name="b" extends="small"><FRAG2 stack.combine="APPEND"/>',
-        '<MERGE3 stack.combine="INSERT_AFTER" stack.position="TCPPING"/>',
-        '<VERIFY_SUSPECT2 stack.combine="INSERT_BEFORE" stack.position="pbcast.NAKACK2"/>',
-        "</stack>"))
-      assert.equal(
-        "frag settings gms stable unicast nakack verify_suspect fd_all merge tcpping tcp", order)
-      assert_includes({ bind_port = "7100", port_range = "3" }, layers.tcp)
-    end)
-
-    it("reads a stack file", function()
-      build.write("import/own.xml", config(UDP))
-      assert.equal("ping udp",
-        select(2, parameters(infinispan("a", '<stack-file name="a" path="conf/own.xml"/>'))))
-    end)
-
-    it("says what is missing", function()
-      has(errors(infinispan("a", '<stack name="a" extends="tcp"/>')),
-        "in.xml:2: the stack 'tcp' is not defined here. If it is built into Infinispan, extract it "
-        .. "next to this file: unzip -j infinispan-core-*.jar '*/default-jgroups-tcp.xml'")
-      has(errors(infinispan("a", '<stack name="a" extends="b"/>', '<stack name="b" extends="a"/>')),
-        "extends itself")
-      has(errors(infinispan("a", '<stack name="a"><PING stack.combine="REMOVE"/></stack>')),
-        "in.xml:2: PING: the base stack has no PING")
-      has(errors "<infinispan/>", "in.xml:1: no stack is selected")
-    end)
+  it("says that an Infinispan file cannot be imported, and warns against joining", function()
+    local text = '<infinispan><jgroups><stack name="a">' .. UDP .. "</stack></jgroups></infinispan>"
+    assert.matches("^in.xml:1: this is an Infinispan configuration[^\n]*Do not join[^\n]*\n$",
+      errors(text))
   end)
 
   it("warns about an unknown attribute, and names it in the stack", function()
@@ -260,7 +220,7 @@ in.xml:11: com.example.AUDIT is not supported
     has(errors "<config><UDP/>", "in.xml:1: malformed XML: no element found")
     has(errors "", "in.xml:1: malformed XML: no element found")
     has(errors(config "<UDP/><!-- <!-- -->"), "in.xml:2: malformed XML: the comment is not closed")
-    has(errors "<a/>", "in.xml:1: the root element must be <config> or <infinispan>, got <a>")
+    has(errors "<a/>", "in.xml:1: the root element must be <config>, got <a>")
     has(errors "<config/>", "in.xml:1: the configuration has no protocols")
   end)
 
