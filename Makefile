@@ -274,7 +274,7 @@ format:
 
 ## doc: regenerate the API and layer references
 doc: built
-	@$(BUILD)/neap doc
+	@$(BUILD)/neap run spec/support/doc/main.lua
 
 ## interop: run the specs against JGroups (SHORT=1; SPECS, CONFIGS, ROLES, VERSIONS select some)
 interop: built-for-tests

@@ -104,7 +104,7 @@ describe("the documentation #once", function()
   end)
 
   it("has up-to-date generated pages", function()
-    local text, code = build.run(build.neap .. " doc --check")
+    local text, code = build.run(build.neap .. " run spec/support/doc/main.lua --check")
     assert(code == 0, text)
   end)
 end)

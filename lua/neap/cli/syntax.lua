@@ -237,9 +237,6 @@ Every header field can be used in a display filter:
 For Wireshark, copy the file to the personal Lua plugin directory (Help > About > Folders).]])
 add_declaration_options(dissector)
 
-add_command("doc", "Regenerate the reference pages in the source tree.")
-  :flag("--check", "Write nothing; fail if a page is out of date.")
-
 add_command("help", "Describe a command, layer, attribute, guarantee, stack or function.")
   :argument("topic", "For example nakack, stable.interval or send."):args "?"
 

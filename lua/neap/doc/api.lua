@@ -1,4 +1,4 @@
--- The public Lua API, as help text and as the Markdown reference (lua/API.md).
+-- The public Lua API, as help text.
 --
 -- The entries are parsed from the documentation comments of the installed modules on first use,
 -- so help always describes the code that is running. See annotations.lua for the syntax.
@@ -10,24 +10,6 @@ local fs = require "neap.base.fs"
 local keys = require "neap.base.keys"
 
 local api = {}
-
--- The sections of lua/API.md. Each has a title and the prefixes of the functions that it contains,
--- such as "sim" for sim:run.
-local SECTIONS = {
-  { title = "The neap module", "neap" },
-  { title = "Inside another program", "run", "nginx", "member" },
-  { title = "Channels", "channel", "handle" },
-  { title = "Inspecting and reconfiguring a stack", "stack" },
-  { title = "Replicated maps", "eventual_map" },
-  { title = "Consensus", "replica", "linearizable_map", "lock", "election" },
-  { title = "Stack files", "stackfile" },
-  { title = "Writing a layer", "layer", "self", "batch", "timer", "receipts", "byte_counter" },
-  { title = "Stores", "store" },
-  { title = "Simulation", "sim", "trace" },
-  { title = "Scenarios and replay", "scenario", "replay", "player" },
-  { title = "Histories and linearizability", "history", "operation" },
-  { title = "Diagnostics", "why", "remote" },
-}
 
 local entries, types -- Cache of the parsed documentation: a list of doc.Entry, and types by name.
 
@@ -49,7 +31,10 @@ end
 
 local function short_name(entry) return entry.name:match "[%w_]*$" end
 
-local function signature(entry)
+--- Returns the heading of an entry, such as "sim:run([duration])".
+---@param entry doc.Entry
+---@return string
+function api.signature(entry)
   if entry.kind == "type" then return entry.name end
   local names = {}
   for index, param in ipairs(entry.params) do
@@ -57,8 +42,6 @@ local function signature(entry)
   end
   return ("%s(%s)"):format(entry.name:gsub("^stackfile%.", ""), table.concat(names, ", "))
 end
-
--- ---- Help text ----------------------------------------------------------------------------------
 
 -- Joins the lines of each paragraph so that it can be wrapped again. Examples, list items and
 -- table rows keep their own lines.
@@ -81,7 +64,7 @@ local function item_text(item)
 end
 
 local function entry_text(entry, width)
-  local lines = { signature(entry) .. (entry.base and ": " .. entry.base or "") }
+  local lines = { api.signature(entry) .. (entry.base and ": " .. entry.base or "") }
   local function add_item(item, indent)
     lines[#lines + 1] = format.wrap(indent .. item_text(item), width, indent .. "    ")
   end
@@ -159,70 +142,6 @@ function api.names()
     if entry.kind == "function" then names[short_name(entry)] = true end
   end
   return keys.sorted(names)
-end
-
--- ---- Markdown -----------------------------------------------------------------------------------
-
--- Returns the anchor that GitHub generates for a heading.
-local function anchor(heading)
-  return "#" .. heading:lower():gsub("[^%w_ -]", ""):gsub(" ", "-")
-end
-
-local function type_markdown(type)
-  local target = types[type:match "neap%.%w+"]
-  return target and ("[`%s`](%s)"):format(type, anchor(target.name)) or "`" .. type .. "`"
-end
-
-local function add_entry(out, entry)
-  local function add_items(heading, items)
-    local lines = {}
-    for index, item in ipairs(items) do
-      lines[index] = "- " .. item_text { name = item.name:gsub(".+", "`%0`"), text = item.text,
-        type = type_markdown(item.type) .. (item.optional and ", optional" or "") }
-    end
-    if lines[1] then out[#out + 1] = heading .. "\n\n" .. table.concat(lines, "\n") end
-  end
-  out[#out + 1] = ("### `%s`\n\n%s"):format(signature(entry), entry.text)
-  if entry.base then out[#out + 1] = "Based on " .. type_markdown(entry.base) .. "." end
-  add_items("Parameters:", entry.params)
-  add_items("Returns:", entry.returns)
-  add_items("Fields:", entry.fields)
-end
-
---- Generates the body of lua/API.md.
----@return string
-function api.markdown()
-  local by_prefix, contents, out = {}, {}, {}
-  for _, entry in ipairs(api.entries()) do
-    if entry.kind == "function" then
-      local prefix = entry.name:match "^[%w_]+"
-      by_prefix[prefix] = by_prefix[prefix] or {}
-      table.insert(by_prefix[prefix], entry)
-    end
-  end
-  local function add_heading(title)
-    contents[#contents + 1] = ("- [%s](%s)"):format(title, anchor(title))
-    out[#out + 1] = "## " .. title
-  end
-  local function add_functions(prefixes)
-    for _, prefix in ipairs(prefixes) do
-      local functions = by_prefix[prefix] or {}
-      table.sort(functions, function(a, b) return a.name < b.name end)
-      for _, entry in ipairs(functions) do add_entry(out, entry) end
-      by_prefix[prefix] = nil
-    end
-  end
-  for _, section in ipairs(SECTIONS) do
-    add_heading(section.title)
-    add_functions(section)
-  end
-  if next(by_prefix) then
-    add_heading "Other functions"
-    add_functions(keys.sorted(by_prefix))
-  end
-  add_heading "Types"
-  for _, name in ipairs(keys.sorted(types)) do add_entry(out, types[name]) end
-  return table.concat(contents, "\n") .. "\n\n" .. table.concat(out, "\n\n")
 end
 
 return api

@@ -163,7 +163,7 @@ describe("input that turns out to have no effect #slow", function()
       end)]])
     local stacks = { NEAP_DATA_DIR = "raft", NEAP_VOTERS = "raft", NEAP_KEY_FILE = "secure",
       NEAP_HOSTS = "tcp" }
-    for name in require("neap.cli.manual").roff():gmatch "\n%.B (NEAP_[%u_]+)" do
+    for name in require("support.doc.manual").roff():gmatch "\n%.B (NEAP_[%u_]+)" do
       -- As in PATH, the directories of NEAP_LAYERS need not exist. LuaJIT checks its own options.
       if name ~= "NEAP_LAYERS" and name ~= "NEAP_LUAJIT" then
         local value = name == "NEAP_VOTERS" and "ann,ann" or "/dev/null/["

@@ -1,7 +1,7 @@
 -- Parsing of documentation comments in Lua and C.
 
 local annotations = require "neap.doc.annotations"
-local c_api = require "neap.doc.c_api"
+local c_api = require "support.doc.c_api"
 
 describe("Lua annotations", function()
   it("yield a function's description, parameters and results", function()

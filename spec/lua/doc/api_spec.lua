@@ -4,10 +4,11 @@
 -- the tag @api, unless the comment above its definition marks it as internal with @package.
 
 local api = require "neap.doc.api"
-local c_api = require "neap.doc.c_api"
+local c_api = require "support.doc.c_api"
 local format = require "neap.base.format"
 local fs = require "neap.base.fs"
 local keys = require "neap.base.keys"
+local lua_api = require "support.doc.lua_api"
 local neap = require "neap"
 
 -- Returns the table that holds an object's methods, given the name of one of them. If __index is
@@ -132,7 +133,7 @@ describe("the API documentation #once", function()
 
   it("defines every public type that it refers to", function()
     local missing = {}
-    for name in api.markdown():gmatch "neap%.%u%w+" do
+    for name in lua_api.markdown():gmatch "neap%.%u%w+" do
       if not documented[name] then missing[name] = true end
     end
     assert_none("no @class or @alias", keys.sorted(missing))
