@@ -63,8 +63,9 @@ end
 ---@field shutdown_timeout? neap.DurationLike Time limit for the shutdown hooks, and then again
 ---  for leaving the groups (default "5s"; 0 for none). If it expires, the remaining hooks are
 ---  skipped or the channels are closed, and neap.run raises an error.
----@field done? function Only for neap.start: called at the end, with the error that neap.run would
----  raise, or nil. Without it, the error is logged; only `neap run` then exits, with status 1.
+---@field done? fun(problem: any) Only for neap.start: called at the end, with the error that
+---  neap.run would raise, or nil. Without it, the error is logged; only `neap run` then exits, with
+---  status 1.
 
 local NGINX_ADVICE = "in nginx, call require(\"neap.nginx\").start from init_worker_by_lua instead"
 
@@ -89,7 +90,7 @@ end
 --- every case, the shutdown hooks are called and open channels leave. Calls cannot be nested.
 --- A forked child may exit without affecting its parent's members, but cannot use them.
 ---@api neap.run
----@param f function
+---@param f fun()
 ---@param options? neap.RunOptions
 ---@return true ok
 function neap.run(f, options)
@@ -111,7 +112,7 @@ local RUN = {} -- The key of its Run.
 
 --- Like neap.spawn, for a coroutine of this run. Use it in a callback of the host.
 ---@api run:spawn
----@param f function
+---@param f fun(...: any)
 ---@param ... any arguments for `f`
 ---@return true|nil ok
 ---@return neap.ErrorCode? code "closed" if the run is leaving its groups or has ended
@@ -137,7 +138,8 @@ public.class(RunHandle, "run")
 --- and neap.step. Several plug-ins may each call this function: they share the event loop, and an
 --- error or neap.stop ends only the run in which it occurs. A forked child gets its own loop.
 ---@api neap.start
----@param f function The main function. The run fails if it raises or returns `nil, code, detail`.
+---@param f (fun(): ...) The main function. The run fails if it raises or returns `nil, code,
+---  detail`.
 ---@param options? neap.RunOptions
 ---@return neap.Run run
 function neap.start(f, options)

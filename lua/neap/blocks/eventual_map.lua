@@ -249,7 +249,7 @@ end
 --- Options of neap.eventual_map, in addition to those of neap.join. The handlers "message",
 --- "batch", "state" and "state_request" are reserved for the map.
 ---@class neap.EventualMapOptions: neap.JoinOptions
----@field progress? function As for channel:get_state.
+---@field progress? fun(done: integer, total: integer) As for channel:get_state.
 
 --- Implements neap.eventual_map, which documents the other parameters and the results.
 ---@param join function neap.join

@@ -82,7 +82,7 @@ end
 --- Yields until this member has applied every command that has completed at any member, and then
 --- calls a function that reads the state. This writes nothing to the log.
 ---@api replica:read
----@param f function must not change the state
+---@param f (fun(): ...) must not change the state
 ---@param options? neap.ReadOptions
 ---@return any result the results of `f`, or nil after a failure
 ---@return neap.ErrorCode? code "timeout", "closed", or "would block" if thousands of reads are
@@ -184,7 +184,7 @@ function Replica.__tostring(replica) return "replica at " .. tostring(replica.ch
 --- Options of neap.replicate, in addition to those of neap.join. Give all three functions or none.
 --- The handlers "message", "batch", "state" and "state_request" are reserved.
 ---@class neap.ReplicateOptions: neap.JoinOptions
----@field stack? string|table Must contain the raft layer (default "raft").
+---@field stack? string|neap.StackDescription Must contain the raft layer (default "raft").
 ---@field apply? fun(command: any, index: integer): any Changes the state, and returns the result of
 ---  replica:submit. It runs at every member, and again after a restart, so it must depend only on
 ---  the state and its arguments, have no other effects, and not yield. If it raises an error, the

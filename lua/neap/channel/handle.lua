@@ -7,8 +7,8 @@ local quantity = require "neap.base.quantity"
 --- An operation in progress: a synchronous send or a group-wide change, made with `wait = false`.
 ---@class neap.Handle
 ---@field missing? string[] For a send: names of the targets that have not acknowledged yet.
----@field acked? table For a send: the time each acknowledgement took, by member name. A member
----  whose name means a newer incarnation is listed by address.
+---@field acked? table<string, neap.Duration> For a send: the time each acknowledgement took, by
+---  member name. A member whose name means a newer incarnation is listed by address.
 local Handle = {}
 Handle.__index = Handle
 

@@ -233,8 +233,9 @@ end
 --- change and commits it if all agree. Members that join later adopt the group's settings. Other
 --- parameters are not touched, and at each member the latest change of a parameter is in force.
 ---@api stack:set
----@param values table New values, by layer name and parameter name. At the REPL, also a list of
----  layers as in a stack file: `{ stable { interval = "5s" } }`.
+---@param values neap.Parameters|table<integer, neap.StackLayer> New values, by layer name and
+---  parameter name. At the REPL, also a list of layers as in a stack file: `{ stable { interval =
+---  "5s" } }`.
 ---@param options? neap.SetOptions
 ---@return true|neap.Handle|nil ok a handle if `wait` is false
 ---@return neap.JournalEntry|neap.ErrorCode entry Or an error code: "refused" (also if a member is
@@ -264,8 +265,9 @@ end
 --- not yield. A layer with a header needs `all = true` and a stack with `flush`. It must go above
 --- `flush`, unless it is a failure detector.
 ---@api stack:insert
----@param layer string|table A name, a table with a name and parameters, or a layer defined with
----  neap.layer, as in `my_layer { limit = 3 }`. The parameter `as` gives it another name.
+---@param layer string|neap.StackLayer|{ [1]: string, [string]: any } A name, a table with a name
+---  and parameters, or a layer defined with neap.layer, as in `my_layer { limit = 3 }`. The
+---  parameter `as` gives it another name.
 ---@param options neap.EditOptions
 ---@return true|neap.Handle|nil ok a handle if `wait` is false
 ---@return neap.JournalEntry|neap.ErrorCode entry Or an error code: "refused" if the resulting stack
@@ -292,7 +294,8 @@ end
 --- parameters. The rules and results are those of stack:insert.
 ---@api stack:replace
 ---@param name string The existing layer.
----@param layer string|table The new layer, as for stack:insert.
+---@param layer string|neap.StackLayer|{ [1]: string, [string]: any } The new layer, as for
+---  stack:insert.
 ---@param options? neap.EditOptions
 ---@return true|neap.Handle|nil ok a handle if `wait` is false
 ---@return neap.JournalEntry|neap.ErrorCode entry
@@ -340,7 +343,7 @@ end
 ---
 ---     print(ann.stack:diff "tuned.lua")
 ---@api stack:diff
----@param source string|function|neap.StackDescription As for neap.stack.
+---@param source neap.StackSource As for neap.stack.
 ---@param options? neap.SetOptions Without `wait`.
 ---@return neap.StackDiff|nil diff
 ---@return neap.ErrorCode? code An error code of stack:apply.
@@ -360,7 +363,7 @@ end
 --- file runs in this process, with the variables that each member has read.
 --- Layers change at this member or at all, by the rules of stack:insert.
 ---@api stack:apply
----@param source string|function|neap.StackDescription As for neap.stack.
+---@param source neap.StackSource As for neap.stack.
 ---@param options? neap.SetOptions
 ---@return true|neap.Handle|nil ok a handle if `wait` is false
 ---@return neap.JournalEntry|neap.ErrorCode|nil entry nil if nothing differs. Or an error code of
@@ -422,8 +425,8 @@ function methods:effect(n) return effect.of(channel_of(self, "effect"), n) end
 
 --- Returns the seqno up to which the application has processed each member's multicasts.
 ---@api stack:applied
----@return table|nil seqnos by member name, such as `{ ann = 10, bob = 2 }`; by address if a name is
----  unknown or means a newer incarnation
+---@return table<string, integer>|nil seqnos by member name, such as `{ ann = 10, bob = 2 }`; by
+---  address if a name is unknown or means a newer incarnation
 ---@return neap.ErrorCode? code "closed", or "refused" if no layer provides digests
 ---@return string? detail
 function methods:applied()
@@ -448,7 +451,8 @@ end
 
 --- Returns a snapshot of all gauges and counters.
 ---@api stack:metrics
----@return table metrics by layer name and attribute name, as in `metrics.nakack.sent`
+---@return table<string, table<string, any>> metrics by layer name and attribute name, as in
+---  `metrics.nakack.sent`
 function methods:metrics()
   local all, channel = {}, channel_of(self, "metrics")
   for _, name in ipairs(self:layers()) do

@@ -32,13 +32,27 @@ local NO_HANDLER_DELAY = 1e9 -- A snapshot waits this long (ns) for a handler wi
 local HANDLER_FIELDS = { begin = "function", chunk = "function", commit = "function",
   abort = "function" }
 
+--- The stream to which a "state_request" handler writes the state.
+---@class neap.StateWriter
+---@field write fun(self: neap.StateWriter, chunk: string): ... Sends a chunk, and yields for flow
+---  control.
+---@field size fun(self: neap.StateWriter, bytes: integer) Announces the total size.
+
+--- A "state" handler that receives the state in chunks. All of its functions may yield.
+---@class neap.StateReceiver
+---@field begin? fun(from: string) Called first, with the provider's name.
+---@field chunk? fun(text: string, done: integer, total: integer)
+---@field commit? fun() Called after the last chunk.
+---@field abort? fun(reason: string) Called instead of `commit` if the transfer fails or restarts.
+
 --- Options of channel:get_state.
 ---@class neap.StateOptions: NeapStrict
 ---@field from? string Name or address of the provider. Default: the first other member of the view.
 ---@field timeout? neap.DurationLike Time limit for the whole transfer, including the handlers. A
 ---  `commit` that has been called by then still installs the state. By default, or with 0, only the
 ---  time without progress at the provider is limited, by state_transfer.stall_timeout.
----@field progress? function `f(done, total)` after each chunk, in bytes; `total` is 0 if unknown.
+---@field progress? fun(done: integer, total: integer) Called after each chunk, in bytes; `total` is
+---  0 if unknown.
 local OPTIONS = { from = "any", timeout = "any", progress = "function" }
 
 --- Creates the state transfer endpoint of a channel.

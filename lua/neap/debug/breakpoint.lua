@@ -140,8 +140,8 @@ local Sim = {}
 ---@field above? number|string with `counter`: stop only when the value rises above this limit
 ---@field below? number|string with `counter`: stop only when the value falls below this limit
 ---@field violation? boolean stop when a checker reports a violation
----@field where? function Additional predicate. It receives the trace event, whose `messages` lists
----  the batch. It may read attributes but must not change anything.
+---@field where? neap.TracePredicate Additional predicate. It receives the trace event, whose
+---  `messages` lists the batch. It may read attributes but must not change anything.
 ---@field times? integer stop at most this many times (default: no limit)
 
 --- Sets a breakpoint.
@@ -151,8 +151,8 @@ local Sim = {}
 ---
 ---     sim:stop_when { member = "bob", layer = "nakack", direction = "up", seqno = 5 }
 ---@api sim:stop_when
----@param options neap.BreakpointOptions|neap.TraceFilter|function a function `f` is short for
----  `{ where = f }`, which stops when the predicate `f` returns true
+---@param options neap.BreakpointOptions|neap.TraceFilter|neap.TracePredicate a function `f` is
+---  short for `{ where = f }`, which stops when the predicate `f` returns true
 ---@return integer id for sim:stop_clear
 ---@return string? warning if the member has not joined yet
 function Sim:stop_when(options)
@@ -179,7 +179,8 @@ end
 
 --- Lists the breakpoints.
 ---@api sim:stops
----@return table[] breakpoints each with `id`, `when` (the condition as text) and `hits`
+---@return { id: integer, when: string, hits: integer }[] breakpoints `when` is the condition as
+---  text
 function Sim:stops()
   local list = {}
   for index, stop in ipairs(self.breakpoints or {}) do
@@ -369,7 +370,7 @@ end
 
 --- Runs until a predicate is true. It is evaluated at the start and after every step.
 ---@api sim:run_until
----@param f function
+---@param f (fun(): any)
 ---@param limit? neap.DurationLike maximum virtual time to run (default "1h"; 0 for no limit)
 ---@return true|nil ok
 ---@return neap.ErrorCode? code "timeout", or "stopped" at a breakpoint
@@ -461,11 +462,21 @@ local function format_held(list, names)
   return table.concat(lines, "\n")
 end
 
+--- A copy of a message that is held at a breakpoint. Header fields are also available by header
+--- name, as in `sim:held()[1].nakack.seqno`.
+---@class neap.HeldMessage
+---@field from? string
+---@field to? string
+---@field body? string
+---@field oob boolean
+---@field internal boolean
+---@field headers table<string, any>[]
+---@field [string] table<string, any>
+
 --- Returns copies of the messages that a layer was about to process when a breakpoint was hit.
---- Each has `from`, `to`, `body`, `oob`, `internal` and the list `headers`. Header fields are also
---- available by header name, as in `sim:held()[1].nakack.seqno`.
 ---@api sim:held
----@return table[]|nil messages nil if the simulation is not stopped at a batch of messages
+---@return neap.HeldMessage[]|nil messages nil if the simulation is not stopped at a batch of
+---  messages
 function Sim:held()
   local list = core.held(self.handle)
   if not list then return nil end
@@ -551,10 +562,24 @@ end
 ---
 ---     local t = sim:trace { member = "bob", layer = "nakack", seqno = "5..9" }
 ---@api sim:trace
----@param options? neap.TraceOptions|neap.TraceFilter|function a function is used as `where`
+---@param options? neap.TraceOptions|neap.TraceFilter|neap.TracePredicate a function is used as
+---  `where`
 ---@return neap.Trace trace
 ---@return string? warning if the member has not joined yet
 function Sim:trace(options) return trace.new(self.world, options) end
+
+--- Selects a message to follow, as in `{ from = "ann", seqno = 5 }`.
+---@class neap.MessageQuery: NeapStrict
+---@field from string|neap.Channel
+---@field to? string|neap.Channel for a unicast
+---@field seqno? integer
+---@field body? string in place of `seqno`: selects the last message with this body
+
+--- One step in the life of a message.
+---@class neap.TimelineEntry
+---@field time number nanoseconds
+---@field member string
+---@field text string
 
 --- Returns the timeline of one message across all members.
 --- It covers fragmentation, loss, retransmission, delivery, acks and stability. The simulation
@@ -562,9 +587,8 @@ function Sim:trace(options) return trace.new(self.world, options) end
 --- layers that hold or recover the message. If the sender has restarted, a seqno selects the latest
 --- message that has it.
 ---@api sim:follow
----@param message table|neap.Message `{ from = "ann", seqno = 5 }`, with `to` for a unicast. `body`
----  in place of `seqno` selects the last message with that body.
----@return table[] timeline entries with `time`, `member` and `text`; `tostring` gives one line each
+---@param message neap.MessageQuery|neap.Message
+---@return neap.TimelineEntry[] timeline `tostring` gives one line for each entry
 function Sim:follow(message) return follow.message(self, message) end
 
 --- Draws the packet log as a ladder diagram, with one lane per member and one line per packet.

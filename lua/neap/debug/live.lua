@@ -49,6 +49,13 @@ local SWITCH_ON = "packet_buffer(true) at a REPL, channel:packet_buffer(true, { 
 ---  default, a member has 2 s for each answer, and 10 s for all its packets.
 local FETCH_OPTIONS = { "history", "ago", "timeout" }
 
+--- Options of channel:ladder: those of neap.LadderOptions and neap.FetchOptions.
+---@class neap.LiveLadderOptions: neap.LadderOptions, neap.FetchOptions
+
+--- Options of channel:report, in addition to those of neap.FetchOptions.
+---@class neap.LiveReportOptions: neap.FetchOptions
+---@field title? string
+
 -- ---- Asking the members -------------------------------------------------------------------------
 
 local function check_channel(what, channel)
@@ -401,8 +408,10 @@ end
 ---@api channel:packet_buffer
 ---@param setting? boolean|neap.SizeLike true (16 MiB, or the size it has), false, or a size from
 ---  128 KiB to 256 MiB. A change of size empties the buffer. nil changes nothing.
----@param options? table `all = true` for all members of the view, or `member`, the name of one
----@return table[] members each has `name` and `buffer`: its size, "off", or why it is unknown
+---@param options? { all?: boolean, member?: string, [string]: "unknown option" } `all = true` for
+---  all members of the view, or `member`, the name of one
+---@return { name: string, buffer: neap.Size|string }[] members `buffer` is the size, "off", or why
+---  it is unknown
 function live.packet_buffer(channel, setting, options)
   local world = check_channel("packet_buffer", channel)
   options = Options.check("packet_buffer", options, { all = "boolean", member = "string" })
@@ -433,16 +442,16 @@ end
 --- members. Below it are the links that have lost packets, and the members whose buffer is off or
 --- that did not answer. Yields. Raises an error if no member has its buffer on.
 ---@api channel:ladder
----@param options? table the fields of neap.LadderOptions and neap.FetchOptions
+---@param options? neap.LiveLadderOptions
 ---@return string diagram
 function live.ladder(channel, options) return run_tool("ladder", draw_ladder, channel, options) end
 
 --- Like sim:follow, for a live group. Yields and raises errors like channel:ladder. A `body` is
 --- compared by its length and its first 48 bytes.
 ---@api channel:follow
----@param query table|neap.Message as for sim:follow
+---@param query neap.MessageQuery|neap.Message
 ---@param options? neap.FetchOptions
----@return table[] timeline
+---@return neap.TimelineEntry[] timeline
 function live.follow(channel, query, options)
   return run_tool("follow", follow_message, channel, query, options)
 end
@@ -456,7 +465,7 @@ function live.html(channel, options) return run_tool("report", render_report, ch
 --- buffer is on. Yields.
 ---@api channel:report
 ---@param path string
----@param options? table `title`, and the fields of neap.FetchOptions
+---@param options? neap.LiveReportOptions
 ---@return true|nil ok
 ---@return neap.ErrorCode? code "system" if the file cannot be written
 ---@return string? detail
@@ -468,10 +477,10 @@ function live.report(channel, path, options)
 end
 
 ---@class (partial) neap.Channel
----@field packet_buffer fun(self: neap.Channel, setting?: any, options?: table): any
----@field ladder fun(self: neap.Channel, options?: table): string
----@field follow fun(self: neap.Channel, query: table, options?: neap.FetchOptions): table[]
----@field report fun(self: neap.Channel, path: string, options?: table): true?, string?, string?
+---@field packet_buffer fun(self: neap.Channel, setting?: any, options?: table<string, any>): any
+---@field ladder fun(self: neap.Channel, options?: neap.LiveLadderOptions): string
+---@field follow fun(self, query: neap.MessageQuery|neap.Message, options?: neap.FetchOptions): any
+---@field report fun(self: neap.Channel, path: string, options?: neap.LiveReportOptions): ...
 
 public.methods(live, "channel")
 

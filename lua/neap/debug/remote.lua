@@ -279,7 +279,7 @@ end
 ---@param name string the member to inspect
 ---@param options? { timeout?: neap.DurationLike, [string]: "unknown option" }
 ---  `timeout`: deadline for all uses of the proxy, from now (default "2s"; 0 for none)
----@return table proxy
+---@return table<string, any> proxy
 function remote.member(channel, name, options)
   introspect.check_channel("remote.member", channel)
   if type(name) ~= "string" then

@@ -28,13 +28,17 @@
 ---@field packet? string|true select packets: "sent", "arrived" or "lost"; true for any
 ---@field dropped? true select messages that a layer has just dropped
 
+--- A function that returns true for the events that it selects.
+---@alias neap.TracePredicate fun(event: neap.TraceEvent): any
+
 --- Options of a trace. They go in the same table as the fields of neap.TraceFilter.
 ---@class neap.TraceOptions
 ---@field count? integer number of events to print; later ones are only counted (default 100)
 ---@field time? neap.DurationLike time after which the trace ends (default "10s"; 0 for never)
----@field where? function additional predicate on the event; an error in it ends the trace
----@field print? function Called as `print(text, event)` instead of writing to standard output.
----  `event` is nil for status lines.
+---@field where? neap.TracePredicate additional predicate on the event; an error in it ends the
+---  trace
+---@field print? fun(text: string, event?: neap.TraceEvent) Called instead of writing to standard
+---  output. `event` is nil for status lines.
 ---@field internal? boolean include the requests and replies of remote inspection
 
 --- One traced occurrence: messages entering or leaving a layer, an event, a timer, a packet or a

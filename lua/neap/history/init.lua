@@ -28,7 +28,7 @@ local History = {}
 History.__index = History
 
 --- An operation of a history. It also has the fields of its neap.Invocation.
----@class neap.Operation
+---@class neap.Operation: neap.Invocation
 ---@field status string "ok", "fail", or "unknown" until one of these is recorded
 ---@field result? any
 ---@field invoked number time in nanoseconds

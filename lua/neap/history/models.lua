@@ -8,14 +8,17 @@
 --- - "lock": `acquire` returns true if the lock was free, and `release` if `client` held it.
 ---@class neap.Model: NeapStrict
 ---@field initial? any the state before the first operation
----@field apply function `apply(state, operation)` returns the new state and the result. It gets a
----  copy of the state, and may use the operation's `op`, `value`, `expect` and `client`.
----@field validate? function `validate(operation)` returns a message if the model does not know the
----  operation. It is called for each one, even if it has failed, and the check raises the message.
----@field is_read_only? function Speeds up the check. `is_read_only(operation)` returns true if the
----  operation changes no state in which it gives its `result`.
----@field classify? function Speeds up the check. `classify(operations)` returns a function that
----  maps operations with unknown results to equal values if they are interchangeable.
+---@field apply (fun(state: any, operation: neap.Operation): any, any) Returns the new state and the
+---  result. It gets a copy of the state, and may use the operation's `op`, `value`, `expect` and
+---  `client`.
+---@field validate? fun(operation: neap.Operation): string? Returns a message if the model does not
+---  know the operation. It is called for each one, even if it has failed, and the check raises the
+---  message.
+---@field is_read_only? fun(operation: neap.Operation): boolean? Speeds up the check. Returns true
+---  if the operation changes no state in which it gives its `result`.
+---@field classify? fun(operations: neap.Operation[]): (fun(operation: neap.Operation): any) Speeds
+---  up the check. Returns a function that maps operations with unknown results to equal values if
+---  they are interchangeable.
 
 local keys = require "neap.base.keys"
 local suggest = require "neap.base.suggest"

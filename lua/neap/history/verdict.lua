@@ -3,15 +3,23 @@
 -- A history is linearizable if and only if that of each object is (Herlihy and Wing, 1990), and the
 -- cost of the search grows much faster than its input.
 
+--- An operation that a neap.Verdict blames.
+---@class neap.VerdictOperation
+---@field client any
+---@field invoked number time in nanoseconds
+---@field completed? number nil if its result is unknown
+---@field text string
+---@field call string the text without the result
+---@field note? string
+
 --- The result of history:check.
 ---@class neap.Verdict
 ---@field status string "linearizable", "not linearizable", or "undecided" if a limit was reached
 ---  or a torn record may explain the violation
 ---@field text string the status and its explanation
 ---@field key? any the key that is not linearizable or undecided
----@field operations? table[] The few operations that cannot be ordered, by time of invocation. Each
----  has `client`, `invoked`, `completed` (nil if its result is unknown), `text`, `call` (the text
----  without the result) and `note`.
+---@field operations? neap.VerdictOperation[] The few operations that cannot be ordered, by time of
+---  invocation.
 ---@field at? number the time at which the first impossible result was returned
 
 local Recorder = require "neap.runtime.recorder"

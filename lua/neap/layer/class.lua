@@ -18,6 +18,15 @@ local members = require "neap.layer.members"
 local quantity = require "neap.base.quantity"
 local suggest = require "neap.base.suggest"
 
+--- The values of the fields of a header or an event, by name.
+---@alias neap.Fields table<string, any>
+
+--- What a layer keeps for one member: the result of its `peer` callback.
+---@alias neap.PeerState table<any, any>
+
+--- Handles a message with one of a layer's headers. `from` is the sender's name.
+---@alias neap.HeaderHandler fun(self:neap.Layer, from:string, fields:neap.Fields, m:neap.Message)
+
 --- The argument of neap.layer. Only `doc` is required.
 ---
 --- A definition may also contain the callbacks `open`, `close`, `down`, `up`, `each_down`,
@@ -35,11 +44,12 @@ local suggest = require "neap.base.suggest"
 ---@field conflicts? string Guarantees that must not hold below this layer.
 ---@field provides? string Guarantees that hold above this layer.
 ---@field breaks? string Guarantees that no longer hold above this layer.
----@field headers? neap.HeaderDeclaration|table[] One header, or a list of up to 255.
----@field attrs? table[] Up to 32 results of neap.param, neap.gauge and neap.counter.
----@field on? table<string,fun(self:neap.Layer,from:string,fields:table,m:neap.Message)> A handler
----  for each header, by its name. `from` is the sender's name. Only messages without any of the
----  layer's headers go to `up` or `each_up`. Needs a discovery layer below.
+---@field headers? neap.HeaderDeclaration|neap.HeaderDeclaration[] One header, or a list of up to
+---  255.
+---@field attrs? neap.Attribute[] Up to 32 results of neap.param, neap.gauge and neap.counter.
+---@field on? table<string, neap.HeaderHandler> A handler for each header, by its name. Only
+---  messages without any of the layer's headers go to `up` or `each_up`. Needs a discovery layer
+---  below.
 ---@field fixed_members? boolean Adds the parameter `members`, a list of names, and sets
 ---  `self.members` (sorted), `self.name` and `self.majority`. The layer's messages from other
 ---  senders are dropped with a warning. Needs a discovery layer below.
@@ -59,11 +69,11 @@ local suggest = require "neap.base.suggest"
 ---@field close? fun(self: neap.Layer)
 ---@field down? fun(self: neap.Layer, batch: neap.Batch)
 ---@field up? fun(self: neap.Layer, batch: neap.Batch)
----@field each_down? fun(self: neap.Layer, m: neap.Message, state: table)
----@field each_up? fun(self: neap.Layer, m: neap.Message, state: table)
+---@field each_down? fun(self: neap.Layer, m: neap.Message, state: neap.PeerState)
+---@field each_up? fun(self: neap.Layer, m: neap.Message, state: neap.PeerState)
 ---@field event? fun(self: neap.Layer, e: neap.LayerEvent, up: boolean): string?
----@field peer? fun(self: neap.Layer, name: string): table
----@field peer_gone? fun(self: neap.Layer, state: table)
+---@field peer? fun(self: neap.Layer, name: string): neap.PeerState
+---@field peer_gone? fun(self: neap.Layer, state: neap.PeerState)
 ---@field end_turn? fun(self: neap.Layer)
 ---@field validate? fun(self: neap.Layer, name: string, value: number|string): string?
 ---@field changed? fun(self: neap.Layer, name: string)
@@ -79,7 +89,7 @@ local suggest = require "neap.base.suggest"
 --- An operation that scripts and the REPL can call as `channel.LAYER:NAME(...)`.
 ---@class neap.OperationDeclaration: NeapStrict
 ---@field doc string What the operation does.
----@field run function Called as `run(self, ...)`; its results are returned to the caller.
+---@field run (fun(self: neap.Layer, ...: any): ...) Its results are returned to the caller.
 ---@field readonly? boolean True if it has no side effects, so that a read-only REPL may call it.
 
 --- Called when the stack opens or the layer is inserted. The parameters are set and the layers
@@ -116,13 +126,13 @@ local suggest = require "neap.base.suggest"
 ---@api layer.each_down
 ---@param self neap.Layer
 ---@param m neap.Message
----@param state? table The layer's state for the destination; nil for a multicast.
+---@param state? neap.PeerState The layer's state for the destination; nil for a multicast.
 
 --- An alternative to `up` that is called once per message.
 ---@api layer.each_up
 ---@param self neap.Layer
 ---@param m neap.Message
----@param state table The layer's state for the sender.
+---@param state neap.PeerState The layer's state for the sender.
 
 --- Handles an event that reaches the layer.
 ---@api layer.event
@@ -136,12 +146,12 @@ local suggest = require "neap.base.suggest"
 ---@api layer.peer
 ---@param self neap.Layer
 ---@param name string The member's name.
----@return table state
+---@return neap.PeerState state
 
 --- Called when the state of a member that has left is discarded.
 ---@api layer.peer_gone
 ---@param self neap.Layer
----@param state table
+---@param state neap.PeerState
 
 --- Called when no layer has messages or events left to process. Flush buffered output here.
 ---@api layer.end_turn

@@ -73,6 +73,11 @@ local function new_attr(kind, t)
   return attr
 end
 
+--- A parameter, gauge or counter for the `attrs` of a layer.
+---@class neap.Attribute
+---@field name string
+---@field kind "param"|"gauge"|"counter"
+
 --- The declaration of a parameter.
 ---@class neap.ParamOptions: NeapStrict
 ---@field [1] string The parameter's name.
@@ -96,22 +101,35 @@ end
 ---     neap.param { "timeout", unit = "ns", default = "2s", live = "now", doc = "Ack timeout." }
 ---@api neap.param
 ---@param declaration neap.ParamOptions
----@return table attribute
+---@return neap.Attribute attribute
 function layer.param(declaration) return new_attr("param", declaration) end
+
+--- The declaration of a counter.
+---@class neap.CounterOptions: NeapStrict
+---@field [1] string The counter's name.
+---@field doc string What it counts.
+---@field unit? string As for a parameter.
+
+--- The declaration of a gauge.
+---@class neap.GaugeOptions: NeapStrict
+---@field [1] string The gauge's name.
+---@field doc string What it measures.
+---@field unit? string As for a parameter.
+---@field choices? string Its possible values, separated by spaces.
 
 --- Declares a metric that can go up and down, such as a queue length, in a layer's `attrs`.
 --- The layer maintains it as `self.NAME`, a non-negative integer that starts at 0. With `choices`,
 --- such as "follower leader", it is one of these words, and starts as the first.
 ---@api neap.gauge
----@param declaration table `{ "name", doc = "..." }`, and optionally `unit` or `choices`
----@return table attribute
+---@param declaration neap.GaugeOptions
+---@return neap.Attribute attribute
 function layer.gauge(declaration) return new_attr("gauge", declaration) end
 
 --- Declares a metric that only increases, in a layer's `attrs`.
 --- The layer maintains it as `self.NAME`, an integer that starts at 0.
 ---@api neap.counter
----@param declaration table `{ "name", doc = "...", unit = "messages" }`; `unit` is optional.
----@return table attribute
+---@param declaration neap.CounterOptions
+---@return neap.Attribute attribute
 function layer.counter(declaration) return new_attr("counter", declaration) end
 
 -- ---- Instances ----
@@ -508,8 +526,8 @@ end
 ---@api neap.layer
 ---@param name string A letter followed by letters, digits or underscores. It must not be the name
 ---  of a built-in layer.
----@return fun(definition:neap.LayerDefinition) define Returns the layer's constructor, which is
----  used in a stack like a built-in layer: `third {}`.
+---@return (fun(definition: neap.LayerDefinition): neap.LayerConstructor) define Returns the
+---  layer's constructor, which is used in a stack like a built-in layer: `third {}`.
 function layer.define(name)
   if type(name) ~= "string" or not name:match "^[%a][%w_]*$" then
     errors.raise("neap.layer: the name must be an identifier that starts with a letter, got '%s'",

@@ -628,7 +628,7 @@ end
 --- variable-length fields exceed 60,000 bytes in total.
 ---@api self:put
 ---@param m neap.Message
----@param fields table Values by field name. Omitted fields are 0, false or null.
+---@param fields neap.Fields Values by field name. Omitted fields are 0, false or null.
 ---@param name? string The header's name. Default: the layer's first header.
 ---@return neap.Message m The same message.
 function Layer:put(box, fields, name)
@@ -648,7 +648,7 @@ end
 ---@api self:get
 ---@param m neap.Message
 ---@param name? string The header's name. Default: the layer's first header.
----@return table|nil header A copy of the fields, or nil if the header is absent.
+---@return neap.Fields|nil header A copy of the fields, or nil if the header is absent.
 function Layer:get(box, name)
   local instance = instance_of(self)
   local hdr, layer = instance.header[name or 1], instance.c.layer
@@ -694,7 +694,7 @@ end
 ---@api self:send
 ---@param to string A member's name. Without `fixed_members`, it can also be an address.
 ---@param kind string The name of one of the layer's headers.
----@param fields? table As for self:put. Later changes do not affect the message.
+---@param fields? neap.Fields As for self:put. Later changes do not affect the message.
 ---@param options? neap.LayerMessageOptions All except `to`, `from` and `loopback`.
 function Layer:send(to, kind, fields, options)
   local instance = instance_of(self)
@@ -716,7 +716,7 @@ end
 --- unicast. Otherwise the message is a multicast.
 ---@api self:broadcast
 ---@param kind string
----@param fields? table
+---@param fields? neap.Fields
 ---@param options? neap.LayerMessageOptions
 function Layer:broadcast(kind, fields, options)
   local instance = instance_of(self)
@@ -742,7 +742,8 @@ end
 ---@api self:peer_state
 ---@param member string|neap.Message
 ---@param create? boolean If false, do not create the state of a member that has none yet.
----@return table|nil state nil if the member is unknown, or has no state and `create` is false.
+---@return neap.PeerState|nil state nil if the member is unknown, or has no state and `create` is
+---  false.
 function Layer:peer_state(member, create)
   local instance = instance_of(self)
   local peer = find_peer(instance, member, true)
@@ -760,7 +761,7 @@ end
 ---
 ---     for state, name in self:peers() do print(name, state.count) end
 ---@api self:peers
----@return function iterator
+---@return (fun(): neap.PeerState, string) iterator
 function Layer:peers()
   local instance, slot = instance_of(self), -1
   return function()
@@ -776,7 +777,7 @@ end
 --- removed. Raises an error if the layer already has 100,000 running timers.
 ---@api self:after
 ---@param delay neap.DurationLike For example "50ms".
----@param f function
+---@param f fun(self: neap.Layer)
 ---@param options? { background?: boolean, [string]: "unknown option" }
 ---  `{ background = true }` for periodic work such as heartbeats, which sim:settle does not wait
 ---  for.
@@ -789,7 +790,7 @@ end
 ---
 ---     open = function(self) self.resend_timer = self:timer(resend) end
 ---@api self:timer
----@param f function
+---@param f fun(self: neap.Layer)
 ---@param options? { background?: boolean, [string]: "unknown option" }
 ---  As for self:after.
 ---@return neap.LayerTimer timer
@@ -807,7 +808,7 @@ end
 --- for example because it is open already.
 ---@api self:open_store
 ---@param name string Up to 63 letters, digits, "_" and "-".
----@param options? { failed?: function, directory?: string, [string]: "unknown option" }
+---@param options? { failed?: fun(self: neap.Layer, text: string), directory?: string }
 ---  `failed(self, text)` is called once if a write or sync fails. By default, that is an error of
 ---  the layer, which stops the stack. `directory` defaults to `$NEAP_DATA_DIR`, or else to
 ---  `neap-data/MEMBER`.
@@ -874,14 +875,14 @@ end
 ---     self:event_up("suspect", { peer = name, reason = "no heartbeat" })
 ---@api self:event_up
 ---@param kind string An event from csrc/core/EVENTS.md, or one that a layer has declared.
----@param fields? table The event's fields. A query also needs `query = true`; it comes back to this
----  layer's `event` callback with `answered` set, normally before time advances.
+---@param fields? neap.Fields The event's fields. A query also needs `query = true`; it comes back
+---  to this layer's `event` callback with `answered` set, normally before time advances.
 function Layer:event_up(kind, fields) send_event(self, kind, fields, true) end
 
 --- Sends an event to the layers below. Otherwise the same as self:event_up.
 ---@api self:event_down
 ---@param kind string
----@param fields? table
+---@param fields? neap.Fields
 function Layer:event_down(kind, fields) send_event(self, kind, fields, false) end
 
 --- Puts a query that only reads to the layers below, and returns the answer at once. It overtakes
@@ -892,14 +893,14 @@ function Layer:event_down(kind, fields) send_event(self, kind, fields, false) en
 ---     local transport = self:ask_down "get_physical_addr"
 ---@api self:ask_down
 ---@param kind string A query from csrc/core/EVENTS.md, or one that a layer has declared.
----@param fields? table The query's fields.
+---@param fields? neap.Fields The query's fields.
 ---@return neap.LayerEvent? answer The query with its results; nil if no layer answers.
 function Layer:ask_down(kind, fields) return ask(self, kind, fields, false) end
 
 --- Puts a query to the layers above. Otherwise the same as self:ask_down.
 ---@api self:ask_up
 ---@param kind string
----@param fields? table
+---@param fields? neap.Fields
 ---@return neap.LayerEvent? answer
 function Layer:ask_up(kind, fields) return ask(self, kind, fields, true) end
 
@@ -1305,7 +1306,7 @@ end
 --- outlives members that leave or crash, and is kept across a reload. Like self:others, it is for
 --- checkers; a protocol must communicate through messages instead.
 ---@api self:shared
----@return table shared
+---@return table<any, any> shared
 function Layer:shared()
   local instance = instance_of(self)
   local world, name = World.of(instance.c.layer.stack.world), instance.class.name
@@ -1319,7 +1320,8 @@ end
 ---
 ---     for other, name in self:others() do print(name, other.delivered) end
 ---@api self:others
----@return function iterator Returns the other instance's `self` and the name of its member.
+---@return (fun(): neap.Layer, string) iterator Returns the other instance's `self` and the name of
+---  its member.
 function Layer:others()
   local instance, list = instance_of(self), {}
   for _, other in ipairs(running.of_class(instance.class.name)) do

@@ -150,7 +150,7 @@ end
 ---
 ---     local value = member:await(function(map) return map:get "tea" end)
 ---@api member:await
----@param f function called with the result of the start function
+---@param f (fun(started: any): ...) called with the result of the start function
 ---@return any ... the results of `f`, or `nil, code, detail`
 function Member:await(f)
   if type(f) ~= "function" then errors.raise("await: expected a function, got %s", type(f)) end
@@ -251,7 +251,8 @@ end
 --- When nginx reloads or quits, the run stops with the reason "exit" after the worker's last
 --- request. In `f` and in handlers, a function of `ngx` that needs a request raises an error.
 ---@api nginx.start
----@param f function The main function. It joins, and returns what requests need, such as a channel.
+---@param f (fun(): ...) The main function. It joins, and returns what requests need, such as a
+---  channel.
 ---@param options? neap.RunOptions except `signals`
 ---@return neap.NginxMember member
 function nginx.start(f, options)

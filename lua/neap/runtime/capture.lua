@@ -12,6 +12,12 @@ local quantity = require "neap.base.quantity"
 local DEFAULT_BYTES = 64 * 1024 * 1024
 local BYTES_MIN, BYTES_MAX = 1024, 2 ^ 40
 
+--- What a capture has written.
+---@class neap.CaptureResult
+---@field frames integer
+---@field bytes integer
+---@field dropped integer frames that are missing from the file
+
 --- Options of a packet capture.
 ---@class neap.CaptureOptions: NeapStrict
 ---@field bytes? neap.SizeLike Maximum file size (default 64 MiB). Later packets count as

@@ -28,9 +28,9 @@ end
 ---@field format? string|false "text" or "json". The default is NEAP_LOG_FORMAT, or else "text".
 ---@field rate_limit? integer|false Maximum records in 10 seconds with the same event, level and
 ---  member; 0 for no limit. Default: 100.
----@field sink? function|false Called as `sink(line, record)` instead of writing to standard error.
----  `line` has no newline, and `record` is a table with the keys of the JSON format. It must not
----  yield. If it raises an error, the line goes to standard error, as do records that it logs.
+---@field sink? fun(line: string, record: table<string, any>)|false Called instead of writing to
+---  standard error. `line` has no newline, and `record` has the keys of the JSON format. It must
+---  not yield. If it raises an error, the line goes to standard error, as do records that it logs.
 
 --- Changes the log settings of the process, including its simulations. May be called at any time.
 ---@api neap.log.configure

@@ -22,7 +22,7 @@ metrics.endpoint_flag = nil
 --- An HTTP endpoint for metrics. It stays open even if this object is garbage collected.
 ---@class neap.MetricsServer
 ---@field port integer The port on which it listens.
----@field close function `server:close()` closes the listener and all connections. Idempotent.
+---@field close fun(self: neap.MetricsServer) Closes the listener and all connections. Idempotent.
 
 local function open(world, address, port)
   local pointer, port_or_code, detail = core.metrics_serve(world.handle, address, port)

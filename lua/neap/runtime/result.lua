@@ -22,7 +22,8 @@ local result = {}
 --- `tostring` formats it with one record per line. The per-member records of nakack, unicast,
 --- fd_all and flow control also have `member_address`, which is printed only if a name repeats.
 ---@class neap.Result
----@field get function `list:get(member)` returns the first record with that name or address, or nil
+---@field get (fun(self: neap.Result, member: string): table<string, any>?) returns the first record
+---  with that name or address
 ---@field truncated? boolean true if elements were omitted because the result was too large
 
 -- Limits on the nesting depth and number of values when a result is formatted; the rest is shown as

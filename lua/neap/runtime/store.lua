@@ -121,7 +121,7 @@ end
 ---@api store:each
 ---@param from? string
 ---@param to? string
----@return function iterator
+---@return (fun(): string, string) iterator
 function Store:each(from, to)
   pointer(self, "each")
   return function(_, previous)
@@ -135,7 +135,7 @@ end
 --- For an application, it yields until then. For a layer, it returns at once and calls `f(self)`
 --- later, in the order of the syncs, unless the store fails or is closed before.
 ---@api store:sync
----@param f? function only for a layer
+---@param f? fun(self: neap.Layer) only for a layer
 ---@return true|nil ok for an application
 ---@return neap.ErrorCode? code "system" if the disk has failed, or "closed"
 ---@return string? detail

@@ -11,22 +11,24 @@
 --- is a setting: "LAYER.PARAMETER", "net.SETTING", "workload.OPTION", "stack" or "members". An axis
 --- may have any name if each value is a label with settings: `{ "reliable", stack = "lan" }`.
 ---@class neap.CompareOptions
----@field grid table[] the axes; every combination of their values is a cell, up to 1000
+---@field grid { [1]: string, [2]: any[] }[] the axes; every combination of their values is a cell,
+---  up to 1000
 ---@field workload? neap.Workload messages to send; required unless there is a `schedule`
----@field schedule? table|function As for a scenario. A function also receives the cell's settings,
----  by axis name.
+---@field schedule? neap.Step[]|(fun(random: neap.Random, settings: table<string, any>):
+---  neap.Step[]) As for a scenario. A function also receives the cell's settings, by axis name.
 ---@field members? integer|string[] a number n stands for the names m1 to mn
 ---@field seeds? integer|integer[] number of seeds, or a list of them, for every cell (default 5)
 ---@field drain? neap.DurationLike How long to wait for missing deliveries after the schedule,
 ---  before the network heals (default "10s").
 ---@field checkers? boolean as for a scenario, but off by default, because some checkers add headers
----@field measures? table Your own measures, by name. Each is a counter such as "nakack.acks_sent",
----  which is summed over the members and the measured period, or a function `f(members, sim)` that
----  is called at the end of that period and returns a number, duration, size or nil.
+---@field measures? table<string, string|(fun(members: neap.Members, sim: neap.Sim): any)> Your own
+---  measures, by name. Each is a counter such as "nakack.acks_sent", which is summed over the
+---  members and the measured period, or a function that is called at the end of that period and
+---  returns a number, duration, size or nil.
 ---@field csv? string path of a CSV file to write
 ---@field html? string path of an HTML page to write
----@field progress? boolean|function False hides the progress bar on standard error. A function
----  replaces it, and is called as `f(done, total)` before the first run and after each run.
+---@field progress? boolean|fun(done: integer, total: integer) False hides the progress bar on
+---  standard error. A function replaces it, and is called before the first run and after each run.
 
 --- The result of scenario.compare: plain data, with three methods that format it.
 --- Times are in nanoseconds and sizes in bytes.
@@ -34,23 +36,24 @@
 ---@field title string
 ---@field axes string[] the names of the axes
 ---@field seeds integer[]
----@field measures table[] The `name`, `unit` and `doc` of each measure. The built-in ones are
+---@field measures { name: string, unit?: string, doc: string }[] The built-in ones are
 ---  latency_p50, latency_p90, latency_p99, latency_max, packets, bytes, retransmissions, control,
 ---  overhead, retained_peak, retained_mean, sent, delivered, undelivered, failed_sends and
 ---  duration.
 ---@field cells neap.ComparisonCell[] with the last axis varying fastest
----@field text function `result:text()` or `tostring(result)` returns a table of medians.
----  `result:text { "latency_max" }` selects the measures and adds their range over the seeds.
----@field csv function `result:csv()` returns CSV with one row per run
----@field html function `result:html()` returns a self-contained page with plots
+---@field text fun(self: neap.Comparison, measures?: string[]): string Returns a table of medians,
+---  as `tostring` does. A list such as `{ "latency_max" }` selects the measures and adds their
+---  range over the seeds.
+---@field csv fun(self: neap.Comparison): string returns CSV with one row per run
+---@field html fun(self: neap.Comparison): string returns a self-contained page with plots
 
 --- The results for one combination of settings. `median`, `min` and `max` cover the runs that did
 --- not fail, and lack a measure for which no such run has a value.
 ---@class neap.ComparisonCell
----@field settings table the cell's value on each axis, by axis name
+---@field settings table<string, any> the cell's value on each axis, by axis name
 ---@field label string the settings as text
----@field runs table[] For each seed: `seed`, the `values` by measure name, and `failure`, a
----  description, if the run failed.
+---@field runs { seed: integer, values: table<string, number>, failure?: string }[] For each seed,
+---  the values by measure name, and a description if the run failed.
 ---@field median table<string, number> by measure name
 ---@field min table<string, number>
 ---@field max table<string, number>

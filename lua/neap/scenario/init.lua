@@ -4,19 +4,25 @@
 -- case that fails is minimized (shrink.lua, same_failure.lua). It is then run once more to
 -- describe the failure (diagnosis.lua).
 
+--- The channels of a scenario, by member name. Each channel's `received` lists the bodies delivered
+--- to it. Shrinking may remove members.
+---@alias neap.Members table<string, neap.Channel>
+
+--- A condition of a scenario. It may return a second value for the failure, such as a text with the
+--- values involved.
+---@alias neap.Condition fun(members: neap.Members, sim: neap.Sim): any, any
+
 --- The definition of a scenario. Its first element is a title, which is required.
 --- `always`, `never` and `eventually` each take a condition, or a table of conditions whose string
---- keys name them. A condition is called as `f(members, sim)`. `members` maps names to channels,
---- and each channel's `received` lists the bodies delivered to it. Shrinking may remove members.
---- A condition may return a second value, such as a text with the values involved, for the failure.
+--- keys name them.
 ---@class neap.ScenarioOptions: NeapStrict
 ---@field members? string[] Members that join before the schedule starts. The default is ann, bob
 ---  and cho; a search adds dee and eve in some of its runs. A stack that lists fixed members
 ---  gets those.
 ---@field stack? any as for neap.join (default "lan")
----@field stacks? table different stacks for individual members, by name
----@field with? table|function parameter overrides for all members, as for neap.join, or a function
----  that builds them from the list of the members' names
+---@field stacks? table<string, neap.StackSource> different stacks for individual members, by name
+---@field with? neap.Parameters|(fun(names: string[]): neap.Parameters) parameter overrides for all
+---  members, as for neap.join, or a function that builds them from the list of the members' names
 ---@field seeds? integer|integer[] Number of seeds, or a list of them (default 20; for a search,
 ---  see `search.time`). The environment variable NEAP_SEED selects a single seed.
 ---@field workload? "broadcast"|"log"|"consensus"|"convergence"|"mutex"|"register" A ready-made
@@ -26,28 +32,34 @@
 ---@field net? neap.NetworkOptions Network settings, which apply once the group has formed. Their
 ---  faults end only if the run has waited under them for `within`. Cuts end when the steps and
 ---  programs have returned. Fault rules and link overrides remain.
----@field schedule? table|function A list of steps (see scenario.at), or a function that builds one
----  from a neap.Random. Without it, the scenario searches for faults; for a run without any, use
----  `schedule = {}`.
+---@field schedule? neap.Step[]|(fun(random: neap.Random): neap.Step[]) A list of steps (see
+---  scenario.at), or a function that builds one. Without it, the scenario searches for faults; for
+---  a run without any, use `schedule = {}`.
 ---@field search? neap.SearchOptions the limits of the search, which then also adds to a `schedule`
----@field always? function|table conditions that must be true after every simulation step
----@field never? function|table conditions that must be false after every simulation step
----@field eventually? function|table conditions that must all be true at once after the schedule
----@field sometimes? function|table conditions that must each be true after some step of some run;
----  not required if NEAP_SEED selects a single run
+---@field always? neap.Condition|table<string|integer, neap.Condition> conditions that must be true
+---  after every simulation step
+---@field never? neap.Condition|table<string|integer, neap.Condition> conditions that must be false
+---  after every simulation step
+---@field eventually? neap.Condition|table<string|integer, neap.Condition> conditions that must all
+---  be true at once after the schedule
+---@field sometimes? neap.Condition|table<string|integer, neap.Condition> conditions that must each
+---  be true after some step of some run; not required if NEAP_SEED selects a single run
 ---@field within? neap.DurationLike time allowed for `eventually` (default "30s", or 20 periods
 ---  of a search if that is longer)
 ---@field holds_for? neap.DurationLike time to keep checking `always` and `never` after that
 ---  (default "1s")
----@field on? function called as `on(name, members)`; returns the handlers for that member
----@field program? function|table Runs as `program(channel)` in each member's process, as for
----  sim:start, when the schedule starts and after each restart. A table has one by name.
+---@field on? fun(name: string, members: neap.Members): neap.Handlers? returns the handlers for a
+---  member
+---@field program? fun(channel: neap.Channel)|table<string, fun(channel: neap.Channel)> Runs in each
+---  member's process, as for sim:start, when the schedule starts and after each restart. A table
+---  has one by name.
 ---@field checkers? boolean insert the checkers of the stack's guarantees (default true)
 ---@field check_delivery? boolean Fail if a reliable message does not reach a member that stayed in
 ---  the group with its sender, within the time `within` (default: the value of `checkers`, or
 ---  false with a `workload`).
----@field watch? table The state to show for a failure: entries "LAYER.FIELD", "LAYER" and
----  `NAME = function(channel)` (default: `received`, and the attributes and fields of your layers).
+---@field watch? table<string|integer, string|(fun(channel: neap.Channel): any)> The state to show
+---  for a failure: entries "LAYER.FIELD", "LAYER" and `NAME = function(channel)` (default:
+---  `received`, and the attributes and fields of your layers).
 ---@field history? neap.CheckOptions how to check the operations recorded with scenario.invoke
 ---  (default: against a register for each key). It is an error if none succeeds in any run.
 ---@field direct? boolean as for neap.sim
@@ -68,7 +80,8 @@
 ---@field verdict? neap.Verdict if `kind` is "history"
 ---@field seed integer
 ---@field at number virtual time of the failure before shrinking, in nanoseconds
----@field case table the minimized `members`, `net` and `steps`
+---@field case { members: string[], net: neap.NetworkOptions, steps: neap.Step[] } the minimized
+---  case
 ---@field recording string path of a temporary file with the minimized run, for `neap replay`
 ---@field report? string path of the HTML report
 ---@field diagnosis string one screen with the cause, minimized schedule, timeline and paths
@@ -333,7 +346,8 @@ end
 ---     scenario.conformance { my_layer {}, stacks = { "lan", "total" } }
 ---@api scenario.conformance
 ---@param options neap.ConformanceOptions
----@return table result `passed` lists the positions tested, and `rejected` the others with reasons
+---@return { passed: string[], rejected: string[] } result the positions tested, and the others with
+---  reasons
 function scenario.conformance(options)
   return (watchdog.enable(conformance.run, options, scenario.try))
 end

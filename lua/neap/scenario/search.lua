@@ -33,12 +33,12 @@
 ---@field period? neap.DurationLike The time scale of the protocol. The default is the longest
 ---  duration parameter of the layers (of the failure detectors, for a whole stack), or "1s". If it
 ---  is over 100 times the shortest, nine runs in ten use a period between the two.
----@field vary? table Lists of values by "LAYER.PARAMETER", of which each run takes one. By default,
----  an integer parameter that the stack does not set is at its positive minimum in half the runs.
----  Of a whole stack, only the top layer is varied.
----@field workload? function|false Called as `workload(random, member, n)` for the nth step of the
----  application, which it returns. The default sends the requests of the scenario's `workload`, or
----  else multicasts "m1", "m2" and so on, unless the scenario has a `program`.
+---@field vary? table<string, any[]> Lists of values by "LAYER.PARAMETER", of which each run takes
+---  one. By default, an integer parameter that the stack does not set is at its positive minimum in
+---  half the runs. Of a whole stack, only the top layer is varied.
+---@field workload? (fun(random: neap.Random, member: string, n: integer): neap.Step?)|false Returns
+---  the nth step of the application. The default sends the requests of the scenario's `workload`,
+---  or else multicasts "m1", "m2" and so on, unless the scenario has a `program`.
 ---@field budget? integer A run fails as a storm if it has this many simulation steps plus messages
 ---  within a simulated second, or in ever shorter times (default 200000).
 ---@field time? neap.DurationLike Real time after which no further run starts. Without `seeds`, the

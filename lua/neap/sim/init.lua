@@ -439,13 +439,19 @@ function Sim:cut(options)
   return true, self:warn_unknown { from, to }
 end
 
+--- A name at the simulated name server.
+---@class neap.DnsOptions: NeapStrict
+---@field name string
+---@field records? string[] Member names and IP addresses. Those with a port, such as "ann:7800",
+---  are SRV records.
+---@field delay? neap.DurationLike The time until a query is answered (default 0).
+---@field answer? boolean If false, a query is never answered.
+
 --- Defines or replaces a name at the simulated name server. Without a definition, a member's name
 --- resolves to its host, and "localhost" and the loopback addresses resolve to every host.
 --- Raises an error for a malformed record.
 ---@api sim:dns
----@param options table `name` is required. `records` lists member names and IP addresses; those
----  with a port, such as "ann:7800", are SRV records. `delay` is the time until a query is
----  answered (default 0). With `answer = false`, it never is.
+---@param options neap.DnsOptions
 ---@return true ok
 function Sim:dns(options)
   options = Options.check("dns", options,
@@ -510,14 +516,22 @@ function Sim:heal()
   return true
 end
 
+--- A forged packet: either `bytes`, or `body` and a table of header fields for each layer. In
+--- those, member names stand for addresses, and `type` may be the name of a message type or of one
+--- of the headers of a user-defined layer.
+---@class neap.InjectOptions
+---@field from string|neap.Channel
+---@field to? string|neap.Channel A member (default: multicast).
+---@field bytes? string
+---@field body? string
+---@field [string] neap.Fields
+
 --- Sends a forged packet: either one message of a member, built from header fields, or raw bytes
 --- from a host that need not be a member. Raises an error on failure. The packet is not encrypted.
 ---
 ---     sim:inject { from = "ann", to = "bob", body = "x", causal = { clock = { ann = 5 } } }
 ---@api sim:inject
----@param options table `from` (a name), `to` (a member; default: multicast), and either `bytes` or
----  `body` and a table of header fields for each layer. Member names stand for addresses. `type`
----  may be the name of a message type, or of one of the headers of a user-defined layer.
+---@param options neap.InjectOptions
 ---@return string address the physical source address of the datagram
 function Sim:inject(options)
   local given = type(options) == "table" and Options.check("inject", options, ANY_NAMES) or {}
@@ -591,7 +605,7 @@ end
 --- It belongs to no member, so pauses and crashes do not affect it. If it calls neap.join, it
 --- belongs to that member, until it joins under another name or pauses or kills a member.
 ---@api sim:spawn
----@param f function
+---@param f fun(...: any)
 ---@param ... any arguments for `f`
 function Sim:spawn(f, ...)
   if type(f) ~= "function" then errors.raise("spawn: expected a function, got %s", type(f)) end
@@ -625,12 +639,21 @@ end
 ---  in nanoseconds
 function Sim:violation_records() return core.sim_violations(self.handle) end
 
+--- The numbers of packets of a simulated network.
+---@class neap.PacketCounts
+---@field sent integer
+---@field arrived integer
+---@field duplicated integer
+---@field reordered integer
+---@field delayed integer
+---@field fragmented integer
+---@field lost table<string, integer> by cause: "random loss", "link cut", "dropped by a rule",
+---  "link queue full", "dropped by a policer", "socket buffer full", "port unreachable",
+---  "larger than a datagram" and "too large for the path"
+
 --- Returns the packet counters of the network.
 ---@api sim:counts
----@return table counts `sent`, `arrived`, `duplicated`, `reordered`, `delayed`, `fragmented`, and
----  `lost`, which maps each cause of loss to a count: "random loss", "link cut",
----  "dropped by a rule", "link queue full", "dropped by a policer", "socket buffer full",
----  "port unreachable", "larger than a datagram" and "too large for the path"
+---@return neap.PacketCounts counts
 function Sim:counts()
   return core.sim_counts(self.handle)
 end
@@ -648,9 +671,9 @@ end
 ---@field bytes string the datagram
 ---@field plaintext string the same, but decrypted if the encrypt layer has sealed a packet in it
 ---@field text string one-line description
----@field summaries table[] one per message, each with a description in `text`
----@field messages table[] decoded on access. Each has `src`, `dest`, `body`, the list `headers`,
----  and the fields of each header by its name, as in `packet.messages[1].nakack.seqno`.
+---@field summaries { text: string }[] a description of each message
+---@field messages table<string, any>[] decoded on access. Each has `src`, `dest`, `body`, the list
+---  `headers`, and the fields of each header by its name, as in `packet.messages[1].nakack.seqno`.
 ---@field multicast boolean
 ---@field background boolean true for periodic traffic such as heartbeats
 ---@field duplicate boolean true for an extra copy made by the network or by a rule
@@ -730,7 +753,7 @@ end
 ---@api sim:capture
 ---@param path string|false file to write, or false to stop
 ---@param options? neap.CaptureOptions
----@return true|table|nil result true when starting, `{ frames, bytes, dropped }` when stopping
+---@return true|neap.CaptureResult|nil result true when starting
 ---@return neap.ErrorCode? code "system" if the file cannot be written
 ---@return string? detail
 function Sim:capture(path, options) return capture(self.world, path, options) end

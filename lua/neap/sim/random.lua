@@ -9,10 +9,11 @@ local MODULUS, MULTIPLIER = 2147483647, 48271
 
 --- The generator that is passed to a scenario's `schedule` function.
 ---@class neap.Random
----@field below function `random:below(n)` returns an integer from 0 to n - 1
----@field between function `random:between(low, high)` returns an integer in that inclusive range
----@field chance function `random:chance(p)` returns true with probability p
----@field pick function `random:pick(list)` returns an element of the list
+---@field below fun(self: neap.Random, n: integer): integer returns an integer from 0 to n - 1
+---@field between fun(self: neap.Random, low: integer, high: integer): integer returns an integer in
+---  that inclusive range
+---@field chance fun(self: neap.Random, p: number): boolean returns true with probability p
+---@field pick fun(self: neap.Random, list: any[]): any returns an element of the list
 local Random = {}
 Random.__index = Random
 

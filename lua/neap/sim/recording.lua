@@ -69,12 +69,16 @@ local function parse_entry(line, location)
   return entry
 end
 
+--- One line of a recording. Its other fields depend on its kind, and are private.
+---@class neap.RecordingEntry
+---@field [1] string its kind
+
 --- Parses a recording. Raises an error if it is malformed or has an unsupported version.
 --- A last line that was truncated by a crash is ignored.
 ---@api replay.parse
 ---@param text string
 ---@param path? string file name for error messages
----@return table[] entries for replay.open
+---@return neap.RecordingEntry[] entries for replay.open
 function recording.parse(text, path)
   local entries, number = {}, 0
   argument.typed("replay.parse", "the recording", text, "string")
@@ -99,7 +103,7 @@ end
 --- Reads and parses a recording. Raises an error if the file is unreadable or malformed.
 ---@api replay.read
 ---@param path string
----@return table[] entries for replay.open
+---@return neap.RecordingEntry[] entries for replay.open
 function recording.read(path)
   local text, problem = fs.read_file(argument.typed("replay.read", "the path", path, "string"))
   if not text then errors.raise("cannot read the recording: %s", problem) end

@@ -49,8 +49,8 @@ local OPTIONS = { handlers = "table", log = "any", report = "boolean|list", reco
 ---@field same? boolean at the end of a complete recording, whether the hash and time match it
 ---@field hash? string at the end of a complete recording, the hash of the replay
 ---@field recorded_hash? string at the end of a complete recording, the hash that it contains
----@field raised? table `text` and `time` of the error that the recorded run raised
----@field failure? table `text` and `time` of the failure, if a scenario wrote the recording
+---@field raised? { text: string, time: number } the error that the recorded run raised
+---@field failure? { text: string, time: number } the failure, if a scenario wrote the recording
 ---@field notes string[] warnings, for example that a layer's source has changed
 local Player = {}
 Player.__index = Player
@@ -474,7 +474,8 @@ end
 
 --- Options of replay.open.
 ---@class neap.ReplayOptions: NeapStrict
----@field handlers? table event handlers by member name, for example `{ ann = { message = f } }`
+---@field handlers? table<string, neap.Handlers> event handlers by member name, for example `{ ann =
+---  { message = f } }`
 ---@field log? integer as for neap.sim
 ---@field report? boolean|string[] as for neap.sim
 ---@field record? string|true record the replay and any input that follows it, as for neap.sim
@@ -491,7 +492,7 @@ end
 ---     local player = replay.open(replay.read "bug.run")
 ---     assert(player:play() == "end" and player.same)
 ---@api replay.open
----@param entries table[] result of replay.read or replay.parse
+---@param entries neap.RecordingEntry[] result of replay.read or replay.parse
 ---@param options? neap.ReplayOptions
 ---@return neap.Player player
 function replay.open(entries, options)

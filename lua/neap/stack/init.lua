@@ -31,14 +31,31 @@ local stack = {}
 
 local LOCATION_MARK = native.LOCATION_MARK
 
+--- A layer in a stack file, such as the result of `discard { up = 0.1 }`.
+---@class neap.StackLayer
+---@field name string
+---@field at string The "file:line" that defined it.
+---@field settings { name: string, value: any, at: string }[]
+
+--- Makes a layer for a stack from the values of its parameters.
+---@alias neap.LayerConstructor fun(params?: table<string, any>): neap.StackLayer
+
+--- A change to the list of layers, for `extend`. Its fields are private.
+---@class neap.StackEdit
+
+--- An item of the list that `stack` or `extend` takes. A nested list holds further items.
+---@alias neap.StackItem string|neap.StackLayer|neap.StackEdit|false|any[]
+
+--- A stack, or where to find it; see neap.stack.
+---@alias neap.StackSource string|neap.StackDescription|(fun(globals: table<string, any>): any)
+
 --- The layers and settings of a stack, as returned by a stack file or neap.stack. One description
 --- can be used as the `stack` option of any number of joins.
 ---@class neap.StackDescription
 ---@field name string
 ---@field file string The file that defined the stack.
 ---@field summary string A one-sentence description.
----@field layers table[] From top to bottom, each `{ name, class, at, settings }`. A setting is
----  `{ name, value, at }`, where `at` is the "file:line" that defined it.
+---@field layers neap.StackLayer[] From top to bottom.
 local Description = {}
 
 -- A description also says where it comes from: `source` is the name, path or function that was
@@ -394,8 +411,8 @@ end
 --- `tcpping` that tries the hosts in `NEAP_HOSTS`, or else this host, and ten further ports of
 --- each. Any other discovery layer stays. The stack must have one.
 ---@api stackfile.over_tcp
----@param params table Parameters of `tcp`.
----@return table edit
+---@param params table<string, any> Parameters of `tcp`.
+---@return neap.StackEdit edit
 local function apply_over_tcp(layers, edit, problems)
   local index, udp = find_class(layers, "udp")
   if not index then
@@ -433,8 +450,9 @@ end
 --- Inserts `encrypt` directly above the transport. Use it in the list given to `extend`, as in
 --- `extend("total", { over_tcp {}, encrypted {} })`.
 ---@api stackfile.encrypted
----@param params table Parameters of `encrypt`. The default of `key_file` is `NEAP_KEY_FILE`.
----@return table edit
+---@param params table<string, any> Parameters of `encrypt`. The default of `key_file` is
+---  `NEAP_KEY_FILE`.
+---@return neap.StackEdit edit
 local function apply_encrypted(layers, edit, problems)
   if find_class(layers, "encrypt") then
     return report(problems, edit.at, "encrypted: the stack already has an encrypt layer")
@@ -513,25 +531,25 @@ function TRIAL_GLOBALS.require(name) return package.loaded[name] or host.check_l
 --- Inserts layers directly above another one. Use it in the list given to `extend`.
 ---@api stackfile.before
 ---@param name string The existing layer.
----@param ... table The new layers from top to bottom, such as `discard { up = 0.1 }`.
----@return table edit
+---@param ... neap.StackLayer The new layers from top to bottom, such as `discard { up = 0.1 }`.
+---@return neap.StackEdit edit
 
 --- Inserts layers directly below another one. Use it in the list given to `extend`.
 ---@api stackfile.after
 ---@param name string The existing layer.
----@param ... table The new layers from top to bottom.
----@return table edit
+---@param ... neap.StackLayer The new layers from top to bottom.
+---@return neap.StackEdit edit
 
 --- Replaces a layer and discards its settings. Use it in the list given to `extend`.
 ---@api stackfile.replace
 ---@param name? string The existing layer. Default: the name of the only new layer.
----@param ... table The new layers from top to bottom.
----@return table edit
+---@param ... neap.StackLayer The new layers from top to bottom.
+---@return neap.StackEdit edit
 
 --- Removes layers. Use it in the list given to `extend`.
 ---@api stackfile.remove
 ---@param ... string The names of the layers.
----@return table edit
+---@return neap.StackEdit edit
 local function new_removal(names, at, problems)
   for index = 1, math.max(#names, 1) do
     if type(names[index]) ~= "string" then
@@ -594,7 +612,7 @@ end
 --- parameter and where it was set.
 ---@api stackfile.stack
 ---@param name string
----@return function define Takes the list and returns a neap.StackDescription.
+---@return (fun(list: neap.StackItem[]): neap.StackDescription) define
 local function new_stack(name, list, at, file, problems)
   local description = setmetatable({ name = name, file = file, at = at, layers = {} }, Description)
   if type(list) ~= "table" or is_layer(list) then
@@ -625,11 +643,12 @@ end
 ---       before("udp", discard { up = 0.1 }),
 ---     })
 ---@api stackfile.extend
----@param base string|function|neap.StackDescription As for neap.stack. A relative path is tried
----  first in the directory of the stack file, then in the working directory.
----@param changes table Applied in order. A string at the start replaces the summary, a layer sets
----  parameters of the existing layer of that name, and `before`, `after`, `replace`, `remove`,
----  `over_tcp` and `encrypted` edit the list. Lists may be nested; `nil` and `false` are skipped.
+---@param base neap.StackSource As for neap.stack. A relative path is tried first in the directory
+---  of the stack file, then in the working directory.
+---@param changes neap.StackItem[] Applied in order. A string at the start replaces the summary, a
+---  layer sets parameters of the existing layer of that name, and `before`, `after`, `replace`,
+---  `remove`, `over_tcp` and `encrypted` edit the list. Lists may be nested; `nil` and `false` are
+---  skipped.
 ---@return neap.StackDescription description
 local function extend(base, list, at, file, problems)
   local original = stack.load(base, problems, at)
@@ -825,7 +844,7 @@ local function environment(file, problems, locate, unhooked, stack_dir, is_inter
   ---     cc -fPIC -shared $(pkg-config --cflags neap-plugin) -o third.so third.c
   ---@api stackfile.plugin
   ---@param path string Absolute, or relative to the stack file's directory.
-  ---@return function constructor Used like a built-in layer: `third {}`.
+  ---@return neap.LayerConstructor constructor Used like a built-in layer: `third {}`.
   function globals.plugin(path)
     local where = locate()
     if type(path) ~= "string" then
@@ -1237,9 +1256,9 @@ end
 ---       return s.extend("lan", { s.before("udp", s.discard { up = 0.1 }) })
 ---     end)
 ---@api neap.stack
----@param source string|function|neap.StackDescription A name is looked up among Neap's own stacks,
----  then in `./stacks`. A string that contains "/" or ends in ".lua" is a path. A function runs
----  with the globals of a stack file, and also receives them as its argument.
+---@param source neap.StackSource A name is looked up among Neap's own stacks, then in `./stacks`. A
+---  string that contains "/" or ends in ".lua" is a path. A function runs with the globals of a
+---  stack file, and also receives them as its argument.
 ---@return neap.StackDescription description
 function stack.describe(source)
   local problems = {}

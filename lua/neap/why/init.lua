@@ -149,8 +149,8 @@ end
 ---     local why = require "neap.why"
 ---     print(why(ann))
 ---@api why
----@param subject? table a channel, the handle of a send with `wait = false`, or nil for all
----  channels of this process or simulation
+---@param subject? neap.Channel|neap.Handle a channel, the handle of a send with `wait = false`, or
+---  nil for all channels of this process or simulation
 ---@param channel? neap.Channel any one of those channels; required if `subject` is nil
 ---@return neap.Answer answer
 local function explain(_, subject, channel, ...)

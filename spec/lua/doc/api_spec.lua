@@ -139,6 +139,27 @@ describe("the API documentation #once", function()
     assert_none("no @class or @alias", keys.sorted(missing))
   end)
 
+  it("gives every callback a signature, and every table a shape", function()
+    local function is_bare(type)
+      local words = type:gsub('%b""', ""):gsub("[%w_]+%??:", ""):gsub("table<", "<")
+      return words:find "%f[%w_.]table%f[^%w_]" or words:find "%f[%w_.]function%f[^%w_]"
+    end
+    assert(is_bare "string|function" and is_bare "fun(rows: table[])")
+    assert(not is_bare 'fun(table: table<string, "function">)')
+    local bare = {}
+    for _, entry in ipairs(api.entries()) do
+      if is_bare(entry.base or "") then table.insert(bare, entry.name) end
+      for _, items in ipairs { entry.params, entry.returns, entry.fields } do
+        for _, item in ipairs(items) do
+          if is_bare(item.type) then
+            table.insert(bare, ("%s(%s)"):format(entry.name, item.name))
+          end
+        end
+      end
+    end
+    assert_none("a bare `function` or `table`", bare)
+  end)
+
   it("covers every function of neap.h", function()
     local header, missing, count = assert(fs.read_file "csrc/neap.h"), {}, 0
     local page = c_api.markdown(header)
