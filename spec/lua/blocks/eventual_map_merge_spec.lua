@@ -36,6 +36,13 @@ function Group:kill(name)
   self.maps[name] = nil
 end
 
+-- Starts a leave, after which the member's map can no longer be read.
+function Group:leave(name)
+  local map = self.maps[name]
+  self.maps[name] = nil
+  self.sim:spawn(function() map:leave() end)
+end
+
 function Group:live()
   local list = {}
   for _, name in ipairs(NAMES) do list[#list + 1] = self.maps[name] end
@@ -221,8 +228,9 @@ describe("neap.eventual_map after a merge", function()
       assert.equal(0, g.maps.bob:size() + g.maps.cho:size())
       g.sim:resume "ann"
       g:merge()
-      g.sim:spawn(function() g.maps.ann:leave() end)
-      g:expect(contents(g.maps.ann))
+      local final = contents(g.maps.ann)
+      g:leave "ann"
+      g:expect(final)
       assert.equal(2000, g.maps.cho:size())
       g.sim:close()
     end)
@@ -561,7 +569,7 @@ for _, stack in ipairs { "vsync", "total" } do
       g:fill("ann", 1000, "new")
       g:merge()
       local final = contents(g.maps.ann)
-      g.sim:spawn(function() g.maps.ann:leave() end)
+      g:leave "ann"
       g:expect(final)
       assert.equal(1000, g.maps.eve:size())
       assert.is_nil(g.warning)
