@@ -179,7 +179,7 @@ end
 ---@field before? number Length of the period before the change, in nanoseconds.
 ---@field after? number The same for the period after it; nil during the first 100 ms.
 ---@field notes string[] Why values are missing, and which other changes are included.
----@field [string|integer] { label: string, unit: string, before?: number, after?: number }
+---@field [string|integer] { name:string, label:string, unit:string, before?:number, after?:number }
 
 --- Implements stack:effect.
 function effect.of(channel, n)

@@ -5,7 +5,7 @@
 
 --- An operation that a neap.Verdict blames.
 ---@class neap.VerdictOperation
----@field client any
+---@field client string
 ---@field invoked number time in nanoseconds
 ---@field completed? number nil if its result is unknown
 ---@field text string

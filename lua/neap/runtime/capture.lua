@@ -16,7 +16,7 @@ local BYTES_MIN, BYTES_MAX = 1024, 2 ^ 40
 ---@class neap.CaptureResult
 ---@field frames integer
 ---@field bytes integer
----@field dropped integer frames that are missing from the file
+---@field dropped integer packets omitted because of a size limit or a write error
 
 --- Options of a packet capture.
 ---@class neap.CaptureOptions: NeapStrict
