@@ -150,7 +150,8 @@ describe("every public function", function()
   -- What an options table must contain for its other entries to be examined.
   local REQUIRED = {
     ["neap.counter"] = { "name" }, ["neap.gauge"] = { "name" }, ["neap.param"] = { "name" },
-    scenario = { "title" }, ["scenario.try"] = { "title" }, ["scenario.compare"] = { "title" },
+    scenario = { "title" }, ["scenario.try"] = { "title" },
+    ["scenario.compare"] = { "title", grid = { { "net.loss", { 0 } } } },
     ["sim:inject"] = { from = "ann", body = "x" }, ["scenario.conformance"] = { {} },
   }
 
@@ -168,7 +169,10 @@ describe("every public function", function()
     return param.type:find "Options" or param.name == "options" or param.name == "declaration"
   end
 
-  local function is_list(item) return item.type:find "%[%]" and not item.type:find "^fun" end
+  -- The lists in the signature of a callback do not count.
+  local function is_list(item)
+    return item.type:gsub("%b()", ""):find "%[%]" and not item.type:find "^fun"
+  end
 
   it("rejects a surplus argument", function()
     each_function(200, function(entry, expect_error)
