@@ -2,6 +2,7 @@
 -- detects errors. long/soak/logs_spec.lua tests the oracle with merges.
 
 local Oracle = require "long.swarm.oracle"
+local keys = require "neap.base.keys"
 local maps = require "long.swarm.maps"
 local partitions = require "long.swarm.partitions"
 local swarm = require "long.swarm.swarm"
@@ -252,7 +253,7 @@ end)
 describe("the check of the maps", function()
   local function replica(entries, written)
     return { finished = true, written = written or {}, map = {
-      each = function() return pairs(entries) end,
+      keys = function() return keys.sorted(entries) end,
       get = function(_, key) return entries[key] end,
       channel = { view = function() return { members = { "ann", "bob" } } end },
     } }
