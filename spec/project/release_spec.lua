@@ -55,7 +55,7 @@ describe("the recorded store of this format version #once #real", function()
     local found
     neap.run(function()
       local replica, sum = release.open_replica(directory)
-      local map = replica:map "stock"
+      local map = replica:linearizable_map "stock"
       found = { map:get "tea", #map:get "large", replica:read(sum) }
       replica:leave()
     end)

@@ -71,21 +71,23 @@ release.PROGRAMS = {
   raft = {
     duration = "2500ms",
     ann = function()
-      local map = neap.assert(neap.replicate("g", { name = "ann", stack = RAFT })):map "stock"
+      local replica = neap.assert(neap.replicate("g", { name = "ann", stack = RAFT }))
+      local map = replica:linearizable_map "stock"
       for count = 1, 20 do neap.assert(map:put("tea", { count = count })) end
       neap.sleep "1500ms"
       neap.assert(map:put("gin", { count = 7 }))
     end,
     bob = function(note)
       neap.sleep "1s"
-      local map = neap.assert(neap.replicate("g", { name = "bob", stack = RAFT })):map "stock"
+      local replica = neap.assert(neap.replicate("g", { name = "bob", stack = RAFT }))
+      local map = replica:linearizable_map "stock"
       map:watch(function(key, value) note("%s: %d", key, value.count) end)
     end,
   },
   map = {
     duration = "7s",
     ann = function()
-      local map = neap.assert(neap.map("g", { name = "ann", stack = "state" }))
+      local map = neap.assert(neap.eventual_map("g", { name = "ann", stack = "state" }))
       neap.assert(map:put("tea", "3"))
       neap.sleep "4s"
       neap.assert(map:put("gin", "7"))
@@ -94,7 +96,7 @@ release.PROGRAMS = {
     end,
     bob = function(note)
       neap.sleep "3s"
-      local map = neap.assert(neap.map("g", { name = "bob", stack = "state" }))
+      local map = neap.assert(neap.eventual_map("g", { name = "bob", stack = "state" }))
       neap.sleep "3s"
       note("%s %s %s", map:get "tea", map:get "gin", map:get "rum")
     end,
@@ -215,7 +217,7 @@ end
 local function write_store(directory)
   neap.run(function()
     local replica = release.open_replica(directory)
-    local map = replica:map "stock"
+    local map = replica:linearizable_map "stock"
     neap.assert(map:put("large", ("x"):rep(1000)))
     neap.assert(replica:lock("door"):acquire())
     for amount = 1, 50 do neap.assert(replica:submit(amount)) end
