@@ -1,5 +1,5 @@
 -- The demonstration behind `make run`: three processes form a group over UDP multicast, exchange
--- messages despite loss, switch their retransmission protocol, and survive a crash.
+-- messages despite loss, change three settings and measure the effects, and survive a crash.
 --
 --     neap run examples/demo.lua
 --
@@ -11,6 +11,7 @@ local neap = require "neap"
 local NAMES = { "ann", "bob", "cho" }
 local BURST = 3000 -- Multicasts per burst.
 local LOSS = 0.1
+local COMMIT_EVERY, COMMIT_MS = 300, 20 -- A commit is a synchronous send that is slow to process.
 local TIMEOUT_S = 30
 
 local pid = require("neap.core").pid()
@@ -44,12 +45,25 @@ local function wait_for(description, condition)
 end
 
 -- Multicasts numbered 100-byte messages, at most 10,000 per second.
-local function send_burst()
-  for _ = 1, BURST do
+local function send_data(count)
+  for _ = 1, count do
     sent = sent + 1
     assert(channel:send(("data %-95d"):format(sent)))
     if sent % 10 == 0 then neap.sleep "1ms" end
   end
+end
+
+-- Sends a burst with commits in it. Returns the median duration of a commit, in milliseconds.
+local function send_load()
+  local durations = {}
+  for index = 1, BURST / COMMIT_EVERY do
+    send_data(COMMIT_EVERY)
+    local start = neap.now()
+    assert(channel:send("commit", { rsvp = true }))
+    durations[index] = (neap.now() - start) / 1e6
+  end
+  table.sort(durations)
+  return durations[math.ceil(#durations / 2)]
 end
 
 -- Sends this member's counters to ann once `expected` messages have been delivered.
@@ -68,9 +82,9 @@ local function on_message(message)
     if numbers[1] ~= (last_number[from] or 0) + 1 then misordered = misordered + 1 end
     last_number[from], delivered = numbers[1], delivered + 1
   elseif kind == "burst" then
-    neap.spawn(send_burst)
-  elseif kind == "drop" then
-    channel.discard.up = LOSS
+    neap.spawn(function() send_data(BURST) end)
+  elseif kind == "commit" and from ~= me then
+    neap.sleep(COMMIT_MS .. "ms")
   elseif kind == "query" then
     neap.spawn(function() send_report(numbers[1]) end)
   elseif kind == "report" then
@@ -99,6 +113,11 @@ local function verify(expected)
   end
 end
 
+-- Changes a parameter at all members.
+local function set(layer, name, value)
+  neap.assert(channel.stack:set({ [layer] = { [name] = value } }, { all = true }))
+end
+
 local function join()
   channel = assert(neap.join(group, {
     stack = "lossy", name = me, on = { message = on_message },
@@ -122,7 +141,7 @@ end
 local function show_multicast()
   printf("\n2. Reliable multicast: each member sends %d messages; %d%% of traffic is dropped on "
     .. "purpose.", BURST, LOSS * 100)
-  command "drop"
+  set("discard", "up", LOSS)
   command "burst"
   verify(#NAMES * BURST)
   for _, name in ipairs(NAMES) do
@@ -131,34 +150,52 @@ local function show_multicast()
       report.delivered, #NAMES * BURST, report.delivered - report.recovered, report.recovered)
   end
   printf "   Every message arrived exactly once and in its sender's order."
+  set("discard", "up", 0)
 end
 
-local function show_synchronous_send()
-  printf "\n3. Synchronous send: ann waits until every member has processed a message."
-  local pending = assert(channel:send("commit", { rsvp = true, wait = false }))
-  assert(pending:wait())
-  printf("   Acknowledged by bob after %.1f ms and by cho after %.1f ms.",
-    pending.acked.bob.ns / 1e6, pending.acked.cho.ns / 1e6)
+local function print_change(change, meaning) printf("   %-41s%s", change, meaning) end
+
+local function print_measure(label, format, before, after)
+  printf("     %-30s%8s -> %s", label, format:format(before), format:format(after))
 end
 
-local function show_reconfiguration()
-  printf("\n4. Live reconfiguration: ann sends %d more messages and changes protocol halfway.",
-    2 * BURST)
-  local before = delivered
-  send_burst()
-  neap.spawn(send_burst)
-  assert(channel.stack:set { nakack = { retransmission = "ack" } })
-  verify(before + 2 * BURST)
-  printf "   Switched from nak (receivers report gaps) to ack (receivers confirm what they have)."
-  local effect = assert(channel.stack:effect())
-  printf("   Before -> after: %.2f -> %.2f acks per message, %.0f -> %.0f kB retained by ann.",
-    effect.acks_received.before, effect.acks_received.after, effect.retained.before / 1e3,
+local function print_retained(effect)
+  print_measure("kept for retransmission", "%.0f kB", effect.retained.before / 1e3,
     effect.retained.after / 1e3)
-  printf("   Every member delivered %d of %d, in order.", delivered - before, 2 * BURST)
+end
+
+-- stack:effect compares the load before the latest change with the load after it.
+local function show_tuning()
+  printf "\n3. Tuning: ann keeps sending, changes the running group, and measures each change."
+
+  send_load()
+  set("nakack", "retransmission", "ack")
+  send_load()
+  local effect = neap.assert(channel.stack:effect())
+  print_change("nakack.retransmission: nak -> ack", "Receivers ack, and do not only report gaps.")
+  print_measure("acks per 1000 messages", "%.0f", effect.acks_received.before * 1000,
+    effect.acks_received.after * 1000)
+  print_retained(effect)
+  neap.assert(channel.stack:undo())
+
+  send_load()
+  set("stable", "interval", "20ms")
+  local on_delivery = send_load()
+  print_change("stable.interval: 20s -> 20ms", "Back in nak mode, STABLE frees messages sooner.")
+  print_retained(neap.assert(channel.stack:effect()))
+
+  set("rsvp", "ack_on", "reception")
+  local on_reception = send_load()
+  print_change("rsvp.ack_on: delivery -> reception",
+    ("Receivers ack before their %d ms of processing."):format(COMMIT_MS))
+  print_measure("synchronous send, median", "%.1f ms", on_delivery, on_reception)
+
+  verify((#NAMES - 1) * BURST + sent)
+  printf("   Every member delivered all %d messages, in order.", sent - BURST)
 end
 
 local function show_crash()
-  printf "\n5. Crash: cho is killed with SIGKILL, and ann makes another synchronous send."
+  printf "\n4. Crash: cho is killed with SIGKILL, and ann makes a synchronous send."
   local start = neap.now()
   os.execute("kill -9 " .. reports.cho.pid)
   local _, result = assert(channel:send("ping", { rsvp = true, timeout = TIMEOUT_S .. "s" }))
@@ -171,8 +208,7 @@ neap.run(function()
   if me == "ann" then
     show_join()
     show_multicast()
-    show_synchronous_send()
-    show_reconfiguration()
+    show_tuning()
     show_crash()
     channel:send("quit", { rsvp = true })
     printf "\nNext: `make repl` opens an interactive group, and examples/guides has a tutorial."

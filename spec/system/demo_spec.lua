@@ -16,14 +16,14 @@ describe("the demo #real #once", function()
   end)
   lazy_teardown(namespace.leave)
 
-  it("prints five labelled steps within 100 columns", function()
+  it("prints four labelled steps on one screen", function()
     local steps = {}
     for line in output:gmatch "[^\n]+" do
       assert(#line <= 100, line)
       steps[#steps + 1] = line:match "^%d%. [^:]+"
     end
-    assert.same({ "1. Join", "2. Reliable multicast", "3. Synchronous send",
-      "4. Live reconfiguration", "5. Crash" }, steps)
+    assert.same({ "1. Join", "2. Reliable multicast", "3. Tuning", "4. Crash" }, steps)
+    assert(select(2, output:gsub("\n", "")) <= 25, output)
   end)
 
   it("runs three separate processes", function()
@@ -40,14 +40,31 @@ describe("the demo #real #once", function()
       -- About a tenth of the 6000 messages from the other two members are dropped.
       assert(tonumber(retransmitted) > 300, output)
     end
-    expect.has(output, "Every member delivered 6000 of 6000")
+    expect.has(output, "Every member delivered all 15000 messages")
   end)
 
-  it("shows what the switch to ack mode has changed", function()
-    local acks_before, acks_after, retained_before, retained_after =
-      output:match "after: ([%d.]+) %-> ([%d.]+) acks per message, (%d+) %-> (%d+) kB retained"
-    assert(acks_before and acks_after, output)
-    assert(tonumber(retained_after) < tonumber(retained_before), output)
+  -- Returns the two figures of a measure that is printed below a change.
+  local function measure(change, label)
+    local start = assert(output:find(change, 1, true), output)
+    local before, after = output:match(label .. " +([%d.]+)[ %a]*%-> ([%d.]+)", start)
+    return assert(tonumber(before), output), tonumber(after)
+  end
+
+  it("shows that ack mode costs acks and retains less", function()
+    local before, after = measure("nak -> ack", "acks per 1000 messages")
+    assert(after > before, output)
+    before, after = measure("nak -> ack", "kept for retransmission")
+    assert(after < before / 2, output)
+  end)
+
+  it("shows that a shorter STABLE interval retains less", function()
+    local before, after = measure("20s -> 20ms", "kept for retransmission")
+    assert(after < before * 0.75, output)
+  end)
+
+  it("shows that acks on reception do not wait for the processing", function()
+    local before, after = measure("delivery -> reception", "synchronous send, median")
+    assert(before > 15 and after < before - 10, output)
   end)
 
   it("continues without the crashed member", function()
