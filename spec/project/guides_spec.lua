@@ -1,5 +1,6 @@
 -- Runs the code and transcripts of the README and the user guides; see support/guide.lua.
 
+local build = require "support.build"
 local fs = require "neap.base.fs"
 local guide = require "support.guide"
 
@@ -13,20 +14,32 @@ local function check_effects(run)
   end
   assert(ratio("nak %-> ack", "acks per message sent") > 1, run.output)
   assert(ratio("nak %-> ack", "retained bytes") < 0.5, run.output)
-  assert(ratio("20s %-> 200ms", "retained bytes") < 0.75, run.output)
+  assert(ratio("20s %-> 500ms", "retained bytes") < 0.75, run.output)
   assert(ratio("delivery %-> reception", "RSVP latency") < 1, run.output)
+end
+
+-- Checks that the README's test passes with the fix that its text gives.
+local function check_fix(run)
+  local fix = assert(fs.read_file "README.md"):match "`(durable = %b{})`"
+  local path = run.dir .. "/arbiter.lua"
+  local fixed = fs.read_file(path):gsub("fixed_members = true,", "%0 " .. fix .. ",")
+  assert(fs.write_file(path, fixed))
+  local output, status = build.run(("cd %s && build/neap run test.lua"):format(run.dir))
+  assert(status == 0 and output:find "30 runs passed", output)
 end
 
 -- The minimum numbers of Lua examples, shell commands and REPL transcripts expected in each page.
 -- Without them, a change of markup could skip the examples unnoticed. `reports` are the HTML files
 -- that a page says are written.
 local PAGES = {
-  ["README.md"] = { lua_blocks = 2, commands = 3, sessions = 1, real = true },
+  ["README.md"] =
+    { lua_blocks = 3, commands = 2, sessions = 1, reports = { "bug.html" }, check = check_fix },
   ["01-tutorial.md"] =
-    { lua_blocks = 4, commands = 5, sessions = 3, reports = { "faulty.html", "custom.html" } },
-  ["02-stacks.md"] = { lua_blocks = 6 },
-  ["03-tuning.md"] = { lua_blocks = 6, sessions = 8, real = true, check = check_effects },
-  ["04-first-protocol.md"] = { lua_blocks = 2, commands = 4 },
+    { lua_blocks = 1, commands = 5, sessions = 2, real = true, reports = { "loss.html" } },
+  ["02-stacks.md"] = { lua_blocks = 8, commands = 9, real = true },
+  ["03-tuning.md"] = { lua_blocks = 3, sessions = 5, real = true, check = check_effects },
+  ["04-first-protocol.md"] =
+    { lua_blocks = 4, commands = 7, sessions = 1, real = true, reports = { "bug.html" } },
   ["05-applications.md"] = { lua_blocks = 6, commands = 6, real = true },
   ["06-replication.md"] = { lua_blocks = 8, commands = 6 },
   ["07-consensus.md"] = { lua_blocks = 4, commands = 4, real = true },
@@ -35,6 +48,7 @@ local PAGES = {
   ["11-discovery.md"] = { lua_blocks = 2, commands = 2 },
   ["12-security.md"] = { lua_blocks = 1, sessions = 2, real = true },
   ["13-operating-raft.md"] = { lua_blocks = 2, commands = 20, sessions = 1, real = true },
+  ["14-reconfiguring.md"] = { lua_blocks = 3, commands = 7, sessions = 1, real = true },
   ["15-troubleshooting.md"] = { lua_blocks = 1, sessions = 4 },
   ["16-debugging.md"] = { commands = 13, sessions = 8, reports = { "hello.html", "join.html" } },
   ["17-live-groups.md"] = { lua_blocks = 1, sessions = 3, real = true },

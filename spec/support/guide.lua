@@ -67,6 +67,12 @@ local function start_background(run, command)
   return output
 end
 
+-- Removes the progress lines of a fault search. They depend on the speed of the machine, and a
+-- terminal erases them.
+local function without_progress(output)
+  return (output:gsub("%f[^\n%z]%l+ing: %d+/%d+ runs[^\n]*\n", ""))
+end
+
 local function run_command(run, command)
   local output, status
   command.line = command.line:gsub("^kill .*", function(line)
@@ -78,6 +84,7 @@ local function run_command(run, command)
   else
     assert(fs.write_file(run.dir .. "/input", command.input))
     output, status = shell(run, ("$LIMIT sh -c %s <input"):format(build.quote(command.line)))
+    output = without_progress(output)
   end
   if run.hosts then
     output, command.expected = run.hosts.normalize(output), run.hosts.normalize(command.expected)
