@@ -14,7 +14,7 @@ local function check_effects(run)
   end
   assert(ratio("nak %-> ack", "acks per message sent") > 1, run.output)
   assert(ratio("nak %-> ack", "retained bytes") < 0.5, run.output)
-  assert(ratio("20s %-> 500ms", "retained bytes") < 0.75, run.output)
+  assert(ratio("20s %-> 200ms", "retained bytes") < 0.75, run.output)
   assert(ratio("delivery %-> reception", "RSVP latency") < 1, run.output)
 end
 
@@ -25,7 +25,7 @@ local function check_fix(run)
   local fixed = fs.read_file(path):gsub("fixed_members = true,", "%0 " .. fix .. ",")
   assert(fs.write_file(path, fixed))
   local output, status = build.run(("cd %s && build/neap run test.lua"):format(run.dir))
-  assert(status == 0 and output:find "30 runs passed", output)
+  assert(status == 0 and output:find "20 runs passed", output)
 end
 
 -- The minimum numbers of Lua examples, shell commands and REPL transcripts expected in each page.
