@@ -38,8 +38,8 @@ end
 ---@field doc string What holds above a layer that provides the guarantee.
 ---@field checker? neap.LayerConstructor|string The layer that verifies it: a result of neap.layer,
 ---  or a name, which is looked up as in a stack file, starting next to the file that defines the
----  guarantee. Scenarios and the simulated REPL insert it directly above the topmost provider. If it
----  has an operation `check_complete`, a scenario calls that at the end, when no message is in
+---  guarantee. Scenarios and the simulated REPL insert it directly above the topmost provider. If
+---  it has an operation `check_complete`, a scenario calls that at the end, when no message is in
 ---  flight.
 
 --- Defines a guarantee, which layers in Lua and C can then provide, require, break or conflict
