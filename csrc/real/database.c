@@ -387,7 +387,7 @@ static int probe_file(struct database *db, struct neap_error *err)
   struct identity found;
   struct neap_error ignored;
   bool is_readable = !connect_read_only(db, &db->writer) && !read_identity(db, &found, &ignored);
-  sqlite3_db_config(db->writer, SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1, NULL);
+  if (db->writer) sqlite3_db_config(db->writer, SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1, NULL);
   sqlite3_close(db->writer);
   db->writer = NULL;
   return is_readable ? check_identity(db, &found, err) : 0;

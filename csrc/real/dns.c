@@ -1,4 +1,4 @@
-/* Name resolution with the C library, so that a name resolves whenever `getent` resolves it.
+/* Name resolution with the C library: like `getent`, or DNS alone for SRV or a given server.
  *
  * A query consists of lookups, each of which is a job (job.c). The first tries the search domains
  * as resolv.conf prescribes. An SRV answer adds a lookup for each target.

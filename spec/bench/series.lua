@@ -12,7 +12,7 @@ function Series:sorted(field)
   for _, result in ipairs(self) do
     table.insert(values, type(field) == "function" and field(result) or result[field])
   end
-  if #values == 0 then error("no run measured " .. field, 0) end
+  if #values == 0 then error("no run measured " .. tostring(field), 0) end
   table.sort(values)
   return values
 end

@@ -1,5 +1,6 @@
 -- Three hosts without multicast that find each other through DNS, and encrypt their traffic.
 
+local C = require "neap.base.cdef"
 local build = require "support.build"
 local deployment = require "support.deployment"
 local dnsmasq = require "support.dnsmasq"
@@ -85,7 +86,7 @@ local function assert_no_plaintext(capture)
   assert.is_true(#bytes > 500000)
   assert.truthy(bytes:find("\7members\4test", 1, true)) -- DNS is not encrypted.
   assert.is_nil(bytes:find("classified", 1, true)) -- The group's name and the payloads.
-  assert.is_nil(bytes:find("neap\3", 1, true)) -- The start of a member address.
+  assert.is_nil(bytes:find("neap" .. string.char(C.NEAP_GENERATION), 1, true)) -- A member address.
 end
 
 local function dropped_replays(members)

@@ -182,13 +182,13 @@ bool gms_is_incompatible(
 }
 
 /* Fails the join and returns true if this member cannot share a group with `peer`. The joiner must
- * check too, because a JGroups coordinator admits every member. */
+ * check too, because coordinators of JGroups and of generation 1 admit every member. */
 static bool fail_if_incompatible(struct gms *g, struct neap_peer *peer)
 {
   char reason[NEAP_EVENT_TEXT];
   if (!gms_is_incompatible(g, peer, reason)) return false;
-  /* The request only makes the coordinator log the refusal too. */
-  if (neap_peer_is_other_generation(peer))
+  /* The request makes the coordinator log the refusal too. One of generation 1 would grant it. */
+  if (neap_peer_is_other_generation(peer) && peer->generation != 1)
     gms_send(g, gms_msg_new(g, peer, NEAP_OOB, NEAP_GMS_JOIN_REQ, &gms_self(g)->addr));
   fail_join(g, reason);
   return true;

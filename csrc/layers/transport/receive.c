@@ -240,6 +240,14 @@ static void warn_peer_limit(struct neap_transport *t)
   neap_stack_ready(t->layer.stack);
 }
 
+/* Returns why a message could not be decoded. That of another generation need not be malformed. */
+static enum neap_fault decoding_fault(
+  const struct neap_packet *p, const struct neap_decode_info *arrival)
+{
+  unsigned generation = neap_addr_generation(&arrival->src);
+  return generation && generation != NEAP_GENERATION ? NEAP_FAULT_VERSION : p->r.fault;
+}
+
 /* Decodes the packet's next message into `m`, then adds `m` to `batch` or frees it. Returns false
  * if the message is invalid, in which case the caller must drop the rest of the packet. */
 static bool read_next(
@@ -247,7 +255,7 @@ static bool read_next(
 {
   struct neap_decode_info arrival;
   bool decoded = neap_packet_next(p, m, &arrival);
-  enum neap_fault fault = decoded ? validate_msg(t, p, m, &arrival) : p->r.fault;
+  enum neap_fault fault = decoded ? validate_msg(t, p, m, &arrival) : decoding_fault(p, &arrival);
   if (!decoded || fault) {
     /* Decoding may have cached the headers of this invalid message. Clear the cache, because the
      * fast path accepts messages with matching headers without validating them. */

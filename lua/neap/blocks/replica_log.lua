@@ -282,7 +282,7 @@ local function check_verdict(self)
   if not is_new then return end
   if self.outvoted then self:spawn(self.machines.lock.close, self.machines.lock) end
   local text = ("replicate: %s%s; check that apply and snapshot are deterministic, and see "
-    .. '"Replicas that differ" in the raft guide'):format(
+    .. '"Replicas that differ" in the guide "Operating a raft cluster"'):format(
     self.difference or "the replicas differ",
     self.outvoted and "; " .. self.outvoted or "")
   if self.dispatcher.handlers.error then -- Otherwise it is logged as an unhandled error.

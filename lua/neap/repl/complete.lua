@@ -46,6 +46,18 @@ function complete.globals(session)
   return list
 end
 
+--- Lists the names that can start an expression: the globals, and the layers of the members.
+---@param session ReplSession
+---@return string[] names
+function complete.globals_and_layers(session)
+  local list = {}
+  for _, name in ipairs(session.names()) do
+    for _, layer in ipairs(session.members[name].stack:layers()) do table.insert(list, layer) end
+  end
+  for _, name in ipairs(complete.globals(session)) do table.insert(list, name) end
+  return list
+end
+
 --- Lists members, session globals, methods and layers, as candidates for spelling suggestions.
 ---@param session ReplSession
 ---@return string[] names

@@ -156,7 +156,7 @@ local function environment(self)
       errors.raise("'%s' is not defined at the REPL; change layers with MEMBER.stack:insert, "
         .. ":remove or :replace, or edit a stack file and apply it", key)
     end
-    local hint = suggest.nearest(tostring(key), complete.globals(self))
+    local hint = suggest.nearest(tostring(key), complete.globals_and_layers(self))
     if hint ~= "" or not assigned[key] and is_passed(self.input or "", tostring(key)) then
       errors.raise("'%s' is not defined%s", tostring(key), expired_local_hint(self, key)
         or hint ~= "" and hint or "; a string needs quotes, and members() lists the members")

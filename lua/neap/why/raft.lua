@@ -289,7 +289,7 @@ local function add_difference(other, name, status)
   answer.cause = "diverged"
   if status.outvoted_at then answer:blame(name):add("%s is outvoted and refuses requests", name) end
   answer:add('apply and snapshot must be deterministic; '
-    .. 'see "Replicas that differ" in the raft guide')
+    .. 'see "Replicas that differ" in the guide "Operating a raft cluster"')
   return answer:include(other)
 end
 

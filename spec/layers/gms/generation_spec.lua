@@ -71,6 +71,25 @@ describe("a member of another protocol version", function()
     expect_warnings("older", "newer")
   end)
 
+  for generation, count in pairs { [1] = 0, [2] = 1 } do
+    it(("of generation %d gets %d join requests"):format(generation, count), function()
+      start "lan"
+      local rule = sim:drop { from = "bob", layer = "gms", type = "join_req" }
+      relay(sim, { [ann] = generation }, 2)
+      assert.same({ nil, count }, { bob:view(), sim:hits(rule) })
+    end)
+  end
+
+  it("is not taken for the sender of malformed packets", function()
+    start "bare"
+    bob:send "cut short"
+    sim:run "10ms"
+    local bytes = sim:log()[#sim:log()].bytes:sub(1, -2)
+    sim:inject { from = "relay", to = "ann", bytes = bytes:gsub("neap.", "neap\4") }
+    sim:run "10ms"
+    assert.equal(1, ann.udp.bad_version)
+  end)
+
   it("is not merged with", function()
     start "lan"
     sim:run "2s"

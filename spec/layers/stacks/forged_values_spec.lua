@@ -8,7 +8,8 @@ local neap = require "neap"
 
 local HALF_RANGE = 2ULL ^ 63
 local NEAR_WRAP = 0ULL - 2
-local OUTSIDER = "6e656170-0300-0000-0000-000000000001"
+local OUTSIDER = ("6e656170-%02x00-0000-0000-000000000001")
+  :format(require("neap.base.cdef").NEAP_GENERATION)
 
 describe("a member that receives forged packets", function()
   local sim, ann, bob, cho

@@ -1,5 +1,5 @@
--- Each case used to leave the replicas of a neap.eventual_map permanently different, although their
--- members shared a view.
+-- The replicas of a neap.eventual_map become equal once their members share a view, whatever has
+-- happened before.
 
 local neap = require "neap"
 local seeds = require "support.seeds"

@@ -51,6 +51,8 @@ describe("an assignment at a simulated REPL", function()
       ["stable.interval = 5s"] = "with quotes",
       ['stable.intervall = "5s"'] = "did you mean 'interval'",
       ["set { rsvp = { ack_on = reception } }"] = "needs quotes",
+      ["undo(1)"] = "only the latest change can be undone",
+      ["stabel.interval = '1s'"] = "did you mean 'stable'?",
       ["undo(quentin)"] = "'quentin' is not defined",
       ['stable { interval = "5s" }; run "1s"'] = "pass stable { ... } to set",
       ["set {}"] = "empty table",

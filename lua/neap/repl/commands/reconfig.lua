@@ -54,6 +54,9 @@ local function last_changed(session)
 end
 
 local function undo(session, member)
+  if type(member) == "number" then
+    errors.raise "undo: only the latest change can be undone; repeat undo(), or assign a value"
+  end
   member = member and session.member(member) or last_changed(session)
   if not member then
     return nil, "refused", "there is no configuration change to undo"
