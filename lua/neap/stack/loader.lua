@@ -123,6 +123,10 @@ end
 ---@return function unhooked `unhooked(f, ...)` is `f(...)` without the hook, which is slow
 function loader.monitor(chunk, body)
   local info, line, running, steps = debug.getinfo(chunk, "S"), 0, false, 0
+  -- A hook for every line would double the cost of a join. A shipped stack needs none, because its
+  -- only `return` is its last statement.
+  local is_shipped = info.what == "main" and loader.is_internal(info.source)
+  if is_shipped then line = info.lastlinedefined end
   local hook, mask, count = debug.gethook()
   local function restore_hook()
     if type(hook) == "function" then return debug.sethook(hook, mask, count) end
@@ -142,7 +146,7 @@ function loader.monitor(chunk, body)
     error(LIMIT_ERROR:format(info.short_src, line), 0)
   end
   local function install_hook()
-    debug.sethook(on_hook, "l", steps < MAX_STEPS and STEP_INSTRUCTIONS or 1)
+    debug.sethook(on_hook, is_shipped and "" or "l", steps < MAX_STEPS and STEP_INSTRUCTIONS or 1)
   end
   local function locate()
     if not running then return (errors.where()) end
