@@ -68,6 +68,13 @@ describe("the process pool #once #slow", function()
       problems)
   end)
 
+  it("removes the temporary files of a job", function()
+    local path
+    pool.run({ { name = "litter", command = "mktemp" } },
+      { slots = 1, on_exit = function(_, result) path = result.output:match "^/%S+" end })
+    assert.is_nil(io.open(assert(path)))
+  end)
+
   it("ends the processes that a job leaves behind", function()
     local lock = build.write("pool.lock", "")
     pool.run({ { name = "parent", command = ("exec 9>%s; flock 9; sleep 100 &"):format(lock) } },

@@ -3,8 +3,8 @@
 --     pool.run({ { name = "list", command = "ls", max_cpu_seconds = 10 } }, {
 --       slots = 2, on_exit = function(job, result) print(result.status, result.output) end })
 --
--- Each job has its own scratch directory (see build.lua) and its own process group, which is killed
--- when the job or the caller ends.
+-- Each job has its own scratch directory (see build.lua), TMPDIR and process group. The directories
+-- are removed and the processes are killed when the job ends or the caller is interrupted.
 
 local build = require "support.build"
 local uv = require "luv"
@@ -13,6 +13,7 @@ local TICK_MS = 1000
 local TICKS_PER_REPORT = 10
 local MAX_NAMES_REPORTED = 3
 local DEADLOCK_SECONDS = 3600 -- The default limit of wall time, which no load should reach.
+local KEEP_MINUTES = 120 -- For the scratch directories of failed jobs; longer than any job runs.
 local STATUS_TIMEOUT = 124 -- See timeout(1).
 local STATUS_SIGNAL = 128 -- A shell adds the number of the signal.
 
@@ -69,12 +70,14 @@ end
 local function start(job)
   local scratch = assert(uv.fs_mkdtemp(build.dir .. "/job-" .. ("X"):rep(6)))
   assert(uv.fs_chmod(scratch, tonumber("755", 8))) -- Some specs run programs as another user.
+  local temp = build.temp_dir()
+  assert(uv.fs_chmod(temp, tonumber("1777", 8)))
   local log, times_path = job.log or scratch .. "/.output", scratch .. "/.times"
   local times = assert(uv.fs_open(times_path, "w", tonumber("644", 8)))
-  local process, started = { scratch = scratch }, uv.hrtime()
+  local process, started = { scratch = scratch, temp = temp }, uv.hrtime()
   local args = { "--pdeathsig", "TERM", "env", "NEAP_SCRATCH=" .. scratch:match "[^/]*$",
-    "sh", "-c", WRAPPER, "sh", job.command, log, tostring(job.max_cpu_seconds or ""),
-    tostring(job.max_seconds or DEADLOCK_SECONDS) }
+    "TMPDIR=" .. temp, "sh", "-c", WRAPPER, "sh", job.command, log,
+    tostring(job.max_cpu_seconds or ""), tostring(job.max_seconds or DEADLOCK_SECONDS) }
   local function on_exit(code, signal)
     local status = signal == 0 and code or STATUS_SIGNAL + signal
     process.handle:close()
@@ -91,6 +94,10 @@ local function start(job)
   return process
 end
 
+local function remove_files(process)
+  build.run(("rm -rf %s %s"):format(build.quote(process.scratch), process.temp))
+end
+
 local function report_progress(seconds, finished, total, running)
   local names = {}
   for i = 1, math.min(#running, MAX_NAMES_REPORTED) do names[i] = running[i].name end
@@ -105,7 +112,7 @@ end
 ---     can_start(job, running)   optional: returns whether a job may start beside the list of
 ---                               running jobs. A job that may not is offered again every second.
 ---     on_exit(job, result)      called as each job ends. It may append to `jobs`.
----     keep_failed               optional: keeps the scratch directory of a job that fails
+---     keep_failed               optional: keeps the files of a job that fails
 ---@param jobs pool.Job[]
 ---@param options table
 function pool.run(jobs, options)
@@ -113,7 +120,10 @@ function pool.run(jobs, options)
   local running, processes, finished = {}, {}, 0
   local timer, ticks, started = uv.new_timer(), 0, os.time()
   local interrupt = uv.new_signal() -- LuaJIT's own handler would print a traceback.
-  interrupt:start("sigint", function() os.exit(STATUS_SIGNAL + uv.constants.SIGINT) end)
+  interrupt:start("sigint", function()
+    for _, job in ipairs(running) do remove_files(processes[job]) end
+    os.exit(STATUS_SIGNAL + uv.constants.SIGINT)
+  end)
   uv.update_time()
   timer:start(TICK_MS, TICK_MS, function()
     ticks = ticks + 1
@@ -121,6 +131,8 @@ function pool.run(jobs, options)
     report_progress(os.time() - started, finished, #jobs, running)
   end)
   io.stdout:setvbuf "line"
+  build.run(("find %s -maxdepth 1 -name 'job-*' -mmin +%d -exec rm -rf {} +")
+    :format(build.quote(build.dir), KEEP_MINUTES))
   while finished < #jobs do
     for _, job in ipairs(jobs) do
       if #running >= options.slots then break end
@@ -135,8 +147,10 @@ function pool.run(jobs, options)
       if process.result then
         finished = finished + 1
         options.on_exit(table.remove(running, i), process.result)
-        if not (options.keep_failed and process.result.problem) then
-          build.run("rm -rf " .. build.quote(process.scratch))
+        if options.keep_failed and process.result.problem then
+          uv.fs_rmdir(process.temp) -- Only if it is empty.
+        else
+          remove_files(process)
         end
       end
     end
