@@ -185,7 +185,7 @@ describe("a Neap coordinator", function()
     assert.matches("^ufc: fay does not answer credit requests; .* no UFC", warnings[2])
   end)
 
-  it("reads only the headers that the decoder's fast path has filled in #once", function()
+  it("reads only the headers that the decoder's fast path has filled in #once #slow", function()
     local script = build.write("fast_path.lua", [[
       package.path = "spec/?.lua;" .. package.path
       local g = require("support.group").new { names = { "ann" }, stack = "jgroups_udp" }

@@ -228,7 +228,7 @@ describe("a version that cannot be joined", function()
     end
   end)
 
-  it("fails the join if it connects over TCP", function()
+  it("fails the join if it connects over TCP #slow", function()
     local g = group.new { names = {} }
     local fay = tcp_peer.new(g.sim, "fay")
     g:join("ann", { stack = "jgroups_tcp" })

@@ -113,7 +113,7 @@ for _, world in ipairs {
       end)
     end)
 
-    it("agrees with a model across syncs and reopening", function()
+    it("agrees with a model across syncs and reopening #slow", function()
       run(function() compare_with_model(1) end)
     end)
 

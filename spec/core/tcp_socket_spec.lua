@@ -114,7 +114,7 @@ describe("a real socket #real", function()
     end)
   end)
 
-  it("waits without spinning until it has a descriptor for a new connection", function()
+  it("waits without spinning until it has a descriptor for a new connection #slow", function()
     ipv4(function(p)
       assert(p.bob:listen(p.address))
       assert(p.ann:connect(p.address))

@@ -45,7 +45,7 @@ describe("C dependencies #once", function()
     end
   end))
 
-  it("follow the directory order in linked symbols", source.rule(function(report)
+  it("follow the directory order in linked symbols #slow", source.rule(function(report)
     local objects, defined_in, uses = {}, {}, {}
     for _, path in ipairs(source.files("csrc", "%.c$")) do
       if path ~= "csrc/api/root.c" then -- It is compiled when libneap is linked.
@@ -71,7 +71,7 @@ describe("C dependencies #once", function()
     end
   end))
 
-  it("let a plug-in link with the inline functions of plugin.h", source.rule(function(report)
+  it("let a plug-in link with the inline functions of plugin.h #slow", source.rule(function(report)
     -- Only inline functions that are meant for the engine call these.
     local usable = { neap_logger_report_suppressed = true, neap_time_slice_check = true }
     for name in build.run(("nm -DP --defined-only %s/lib/neap/core.so"):format(build.dir))

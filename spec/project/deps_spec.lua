@@ -59,17 +59,17 @@ describe("deps.sh #once", function()
     assert.equal("libluajit2-5.1-dev", choose_luajit(DEBIAN_12))
   end)
 
-  it("completes the LuaJIT that is installed", function()
+  it("completes the LuaJIT that is installed #slow", function()
     assert.equal("libluajit-5.1-dev", choose_luajit(DEBIAN_12, "luajit"))
     assert.equal("libluajit2-5.1-dev", choose_luajit("ID=ubuntu", "luajit2"))
   end)
 
-  it("takes luajit if that is fixed, or if there is no luajit2", function()
+  it("takes luajit if that is fixed, or if there is no luajit2 #slow", function()
     assert.equal("libluajit-5.1-dev", choose_luajit "ID=ubuntu")
     assert.equal("libluajit-5.1-dev", choose_luajit(DEBIAN_13))
   end)
 
-  it("needs the XML parser and string.buffer for the specs only", function()
+  it("needs the XML parser and string.buffer for the specs only #slow", function()
     local no_parser, old = { luajit = lacking "lxp" }, { luajit = answering("buffer", "false") }
     assert.same({ text = "", code = 0 }, run("build", DEBIAN_13, no_parser))
     assert.same({ text = "", code = 0 }, run("build", DEBIAN_13, old))
@@ -115,7 +115,7 @@ describe("deps.sh #once", function()
     { "Arch", "ID=arch", "pacman -S --needed lua51-argparse luajit\n" },
     { "an unknown system", "", "Debian packages: lua-argparse libluajit-5.1-dev\n" },
   } do
-    it("prints the packages of " .. case[1] .. " without sudo", function()
+    it("prints the packages of " .. case[1] .. " without sudo #slow", function()
       assert_refused(case[3], run("build", case[2],
         { id = "echo 1000", luajit = lacking "argparse", ["pkg-config"] = lacking "luajit" }))
     end)

@@ -62,7 +62,7 @@ describe("neap.ErrorCode", function()
     end
   end))
 
-  it("is the type of every public code, which a detail follows", source.rule(function(report)
+  it("is the type of every public code, which a detail follows #slow", source.rule(function(report)
     for _, entry in ipairs(api.entries()) do
       for index, result in ipairs(entry.returns) do
         local is_valid = result.type:find "neap%.ErrorCode" and index == 2 and entry.returns[3]

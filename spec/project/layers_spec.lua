@@ -82,7 +82,7 @@ describe("every layer #once", function()
     end
   end))
 
-  it("is used by a spec", source.rule(function(report)
+  it("is used by a spec #slow", source.rule(function(report)
     local words = {}
     for _, path in ipairs(source.files("spec", "_spec%.lua$")) do
       for word in source.read(path):gmatch "[%w_]+" do words[word] = true end

@@ -27,7 +27,7 @@ describe("the spec runner #once", function()
     assert.equal(0, status)
   end)
 
-  it("selects by path or name, and fails if that selects nothing", function()
+  it("selects by path or name, and fails if that selects nothing #slow", function()
     local specs = { latency = GOOD, stack = GOOD, other = GOOD }
     expect.has(run(specs, "quick --only=STACK"), "\n2 passed, 0 failed, 1 skipped")
     expect.has(run(specs, "quick --only='late ack'"), "\n3 passed, 0 failed, 0 skipped")
@@ -36,7 +36,7 @@ describe("the spec runner #once", function()
     assert.equal(1, status)
   end)
 
-  it("fails a file that fails, crashes, exits early or does not load", function()
+  it("fails a file that fails, crashes, exits early or does not load #slow", function()
     local text, status = run({
       good = GOOD,
       fails = 'it("x", function() error "no" end)',

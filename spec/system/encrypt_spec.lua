@@ -60,7 +60,7 @@ describe("encrypt on a real network #real", function()
     assert.equal("", run "")
   end)
 
-  it("seals with the key of the file, and draws a new session at each start (E3)", function()
+  it("seals with the key of the file, and draws a new session at each start (E3) #slow", function()
     local sessions = {}
     for n = 1, 2 do
       local capture, found = build.write("encrypt/capture", ""), false
@@ -78,7 +78,7 @@ describe("encrypt on a real network #real", function()
   local tcp = build.write("encrypt/tcp_secure.lua",
     'return extend("tcp", { before("tcp", encrypt {}) })')
   for transport, stack in pairs { udp = "secure", tcp = tcp } do
-    it("carries the traffic of three processes over " .. transport, function()
+    it("carries the traffic of three processes over " .. transport .. " #slow", function()
       local members, key_file = {}, sealing.write(nil, key)
       for index, name in ipairs { "ann", "bob", "cho" } do
         members[index] = { name = name, members = 3, multicasts = 2000, unicasts = 200, size = 1000,

@@ -46,7 +46,7 @@ describe("the HTTP server of the example service #real", function()
     assert.matches("Length: 4\r\n\r\nHTTP/1.1 200 OK\r\n.*\r\n\r\nbody\n$", text)
   end)
 
-  it("delivers a refusal to a client that is still sending", function()
+  it("delivers a refusal to a client that is still sending #slow", function()
     assert.matches("^HTTP/1.1 413 ", run [[
       print(exchange("PUT / HTTP/1.1\r\nContent-Length: 20000000\r\n\r\n" .. ("x"):rep(2e7)))
       server:drain()]])

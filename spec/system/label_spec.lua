@@ -18,7 +18,7 @@ describe("NEAP_CLUSTER_LABEL #real", function()
       :format(label, build.neap, script, group)))
   end
 
-  it("is added to the name of a group once, unless it is empty", function()
+  it("is added to the name of a group once, unless it is empty #slow", function()
     expect.has(join("eu-1", "shop"), "<shop@eu-1>")
     expect.has(join("eu-1", "shop@eu-1"), "<shop@eu-1>")
     expect.has(join("eu-1", "shop@other"), "<shop@other@eu-1>")

@@ -91,14 +91,14 @@ describe("members in separate processes #real", function()
     assert(results.ann.attr["udp.effective_receive_buffer"] > 0)
   end)
 
-  it("deliver all messages among three members with 10% loss", function()
+  it("deliver all messages among three members with 10% loss #slow", function()
     local results = processes.run(group_of({ "ann", "bob", "cho" },
       { multicasts = 1000, unicasts = 100, stack = "lossy", show = "discard" }))
     assert_complete(results, { "ann", "bob", "cho" }, 1000, 100)
     assert(results.bob.attr["discard.dropped_up"] > 20)
   end)
 
-  it("work without offload, with small buffers and with 1472-byte packets", function()
+  it("work without offload, with small buffers and with 1472-byte packets #slow", function()
     local results = processes.run(group_of({ "ann", "bob" }, { multicasts = 20000, size = 1000,
       ["udp.offload"] = "off", ["udp.receive_buffer"] = "104KiB",
       ["udp.max_packet"] = "1472B" }))

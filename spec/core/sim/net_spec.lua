@@ -97,7 +97,7 @@ describe("the simulated network", function()
     assert(sim:counts().reordered > 60)
   end)
 
-  it("drops and duplicates at the configured rates, independently per link", function()
+  it("drops and duplicates at the configured rates, independently per link #slow", function()
     local sim, chans, received =
       new_group({ seed = 9, loss = 0.1, duplicate = 0.05 }, "ann", "bob", "cho")
     for n = 1, 4000 do
@@ -357,7 +357,7 @@ describe("loss in bursts", function()
     return 1 - #received.bob / 20000, (20000 - #received.bob) / bursts
   end
 
-  it("has the configured mean length, and keeps the share of lost packets", function()
+  it("has the configured mean length, and keeps the share of lost packets #slow", function()
     local share, length = measure(8, "1ms")
     assert.near(0.2, share, 0.04)
     assert.near(8, length, 1.4)
@@ -397,12 +397,12 @@ describe("a TCP connection with a window", function()
     return seconds
   end
 
-  it("carries one window per latency, instead of 64 KiB", function()
+  it("carries one window per latency, instead of 64 KiB #slow", function()
     assert.near(0.55, transfer({ latency = "50ms", tcp_window = "200kB" }, { "ann" }), 0.1)
     assert(transfer({ latency = "50ms" }, { "ann" }) > 1.5)
   end)
 
-  it("shares a bottleneck with other connections", function()
+  it("shares a bottleneck with other connections #slow", function()
     local path = { latency = "10ms", capacity = "2MB", bottleneck = 1, tcp_window = "100kB" }
     assert.near(1, transfer(path, { "ann" }), 0.1)
     assert.near(2, transfer(path, { "ann", "bob" }), 0.2)

@@ -82,7 +82,7 @@ describe("sim:settle", function()
     assert(sim:now() < 10e9)
   end)
 
-  it("names the responsible layer when it times out", function()
+  it("names the responsible layer when it times out #slow", function()
     local sim = pair { seed = 2 }
     sim:spawn(function()
       while true do neap.sleep "1s" end
@@ -125,7 +125,7 @@ describe("the run hash", function()
     assert.are_not.equal(run("luajit", 1), run("luajit", 2))
   end)
 
-  it("is the same whether packets are logged or not (JGRP-2619)", function()
+  it("is the same whether packets are logged or not (JGRP-2619) #slow", function()
     for seed = 1, 20 do
       local function hash(log)
         local sim = pair { seed = seed, loss = 0.1, log = log }
@@ -136,7 +136,7 @@ describe("the run hash", function()
     end
   end)
 
-  it("is the same whether or not batches bypass inactive layers", function()
+  it("is the same whether or not batches bypass inactive layers #slow", function()
     for seed = 1, 20 do
       local function outcome(direct, jitter)
         local sim = pair { seed = seed, loss = 0.1, jitter = jitter, direct = direct, log = 1000 }

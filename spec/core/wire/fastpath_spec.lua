@@ -58,7 +58,7 @@ describe("the codec fast path", function()
     assert.equal(48, read)
   end)
 
-  it("preserves messages that differ from the pattern in any field", function()
+  it("preserves messages that differ from the pattern in any field #slow", function()
     for seed = 1, 200 do
       local rng, messages = random.new(seed), {}
       for n = 1, 12 do
@@ -111,7 +111,7 @@ describe("the codec fast path", function()
     assert.same({ 48, 48 }, { read, written })
   end)
 
-  it("preserves messages whose extension headers differ from the pattern", function()
+  it("preserves messages whose extension headers differ from the pattern #slow", function()
     for seed = 1, 200 do
       local rng, messages = random.new(seed), {}
       for n = 1, 12 do

@@ -233,7 +233,7 @@ describe("the packet codec", function()
     end)
   end
 
-  it("reports a fault for truncated packets", function()
+  it("reports a fault for truncated packets #slow", function()
     local wire = Field.wire()
     for n, packet in ipairs(all_packets()) do
       local bytes, step = packet.bytes, n % 8 == 0 and 1 or 13
@@ -244,7 +244,7 @@ describe("the packet codec", function()
     end
   end)
 
-  it("survives mutated packets and reports each kind of fault", function()
+  it("survives mutated packets and reports each kind of fault #slow", function()
     local wire, reasons = Field.wire(), {}
     local packets = all_packets()
     for seed = 1, 20 do

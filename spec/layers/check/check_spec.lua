@@ -183,7 +183,7 @@ describe("checker layers", function()
     assert.matches("ann sent %d+ unicasts, but #%d+ was never delivered", g.sim:violations()[1])
   end)
 
-  it("detect a modified payload", function()
+  it("detect a modified payload #slow", function()
     assert.matches("payload of 4 bytes from ann was delivered with 1 bytes",
       violations_of(stack_with("shortens", "frag"), "less"))
     assert.matches("payload of 5 bytes from ann has a wrong checksum",
@@ -271,7 +271,7 @@ describe("checker layers", function()
     return table.concat(g.sim:violations(), "\n")
   end
 
-  it("detect a purge of messages that a hold protects", function()
+  it("detect a purge of messages that a hold protects #slow", function()
     for _, mode in ipairs { "nak", "ack" } do assert.equal("", run_with_hold(CHECKED, mode)) end
     assert.matches(
       "check_stable: %a+'s multicasts are purged up to #%d+, "

@@ -78,7 +78,8 @@ describe("check_state", function()
     assert(m.cho.stack.check_state.delivered > 2)
   end)
 
-  it("detects wrong replayed flags and delivery of a multicast included in the state", function()
+  it("detects wrong replayed flags and delivery of a multicast included in the state #slow",
+    function()
     assert.matches("bob's multicast #1 was delivered although the state includes it",
       violations_of "remembers")
     assert.matches("bob's multicast #2 may be in the state but is not flagged as replayed",

@@ -94,7 +94,8 @@ describe("the checkers of a stack with virtual synchrony", function()
   end)
 
   for _, name in ipairs { "vsync", "total" } do
-    it("report nothing under loss, slow callbacks and a crash on " .. name, group.seeds(function()
+    it("report nothing under loss, slow callbacks and a crash on " .. name .. " #slow",
+      group.seeds(function()
       local g = group.new { stack = checkers.add_to(name), loss = 0.1, jitter = "2ms",
         names = { "ann", "bob", "cho", "dee" },
         message = function(_, _, msg) if #msg.body % 5 == 0 then neap.sleep "5ms" end end }
@@ -154,7 +155,7 @@ describe("the checkers of a stack with virtual synchrony", function()
     assert.same({}, g.sim:violations())
   end)
 
-  it("can be replaced at one member while it delivers", group.seeds(function()
+  it("can be replaced at one member while it delivers #slow", group.seeds(function()
     local g = group.new { stack = checkers.add_to "total" }
     send(g, "ann", "1", "bob", "2", "ann", "3")
     for _, checker in ipairs { "check_sync", "check_total" } do
@@ -202,7 +203,7 @@ describe("check_sync", function()
     return violations(g, "check_sync")
   end
 
-  it("detects a gap, a duplicate and reordering within a stream", group.seeds(function()
+  it("detects a gap, a duplicate and reordering within a stream #slow", group.seeds(function()
     assert.matches("cho .*ann's multicast #2 of view ann|2 was delivered after a gap, expected #1",
       run("sync_loses", nil, nil, "ann", "lost", "ann", "2"))
     assert.matches("cho .*ann's multicast #1 of view ann|2 is a duplicate or out of order",
@@ -226,7 +227,7 @@ describe("check_sync", function()
       run("sync_postpones", nil, nil, "ann", "late"))
   end))
 
-  it("detects faults between itself and the application", group.seeds(function()
+  it("detects faults between itself and the application #slow", group.seeds(function()
     assert.matches("cho .*is a duplicate or out of order",
       run("sync_swaps", nil, "check_total", "ann", "swap 1", "ann", "swap 2"))
     local stack = stack_with("vsync", "sync_swaps", nil, "check_total")
@@ -255,7 +256,7 @@ describe("check_sync", function()
       violations(g, "check_sync"))
   end))
 
-  it("keeps checking a stream that is longer than its log #once", function()
+  it("keeps checking a stream that is longer than its log #once #slow", function()
     local g = group.new { stack = stack_with("vsync", "sync_loses"), message = function() end,
       with = { nakack = { retransmission = "ack" } } }
     for index = 1, 17000 do
@@ -273,7 +274,8 @@ describe("check_total", function()
   local CONFLICT = [[check_total: %a+'s multicast "swap %d" %(seqno %d+%) was delivered after ]]
     .. [[%a+'s multicast "swap %d" %(seqno %d+%), but before it at]]
 
-  it("detects different orders, also between itself and the application", group.seeds(function()
+  it("detects different orders, also between itself and the application #slow",
+    group.seeds(function()
     for _, above in ipairs { "state_transfer", "check_total" } do
       local g = group.new { stack = stack_with("total", "sync_swaps", nil, above) }
       send(g, "ann", "swap 1", "bob", "swap 2")
@@ -292,7 +294,7 @@ describe("check_total", function()
     assert.matches(CONFLICT, violations(g, "check_total"))
   end))
 
-  it("follows the insertion and removal of a sequencer", group.seeds(function()
+  it("follows the insertion and removal of a sequencer #slow", group.seeds(function()
     local g = group.new { stack = stack_with("vsync", "sync_swaps") }
     local stack = g.bob.stack
     assert(g:call(function() return stack:insert("sequencer", { above = "flush", all = true }) end))

@@ -147,7 +147,7 @@ describe("file_ping", function()
     end
   end)
 
-  it("finds the newest file among many stale ones", function()
+  it("finds the newest file among many stale ones #slow", function()
     local g = new_group()
     for n = 1, 300 do
       local lines = {}

@@ -275,7 +275,7 @@ for _, transport in ipairs { "tcp", "udp" } do
       end)
     end
 
-    it("replaces the only listed host as the leader after a long time", function()
+    it("replaces the only listed host as the leader after a long time #slow", function()
       create("m1,m2,m3", "m1", { count = 3 })
       sim:run "10s"
       local leader = await_leader()
@@ -287,7 +287,7 @@ for _, transport in ipairs { "tcp", "udp" } do
       await_leader()
     end)
 
-    it("makes learners seldom ask for names while a voter waits for a majority", function()
+    it("makes learners seldom ask for names while a voter waits for a majority #slow", function()
       create("m1,m2,m3", "m1,m2,m3", { count = 8 })
       await_leader()
       sim:run "5s"
@@ -316,7 +316,8 @@ for _, transport in ipairs { "tcp", "udp" } do
     end
 
     for seed, pause in ipairs { "1s", "10min" } do
-      it("finds voters that restart after " .. pause .. " while the only seed is down", function()
+      it("finds voters that restart after " .. pause .. " while the only seed is down #slow",
+        function()
         create("m2,m3,m4", "m1", { count = 5, seed = seed, encrypted = seed == 2 })
         await_leader()
         sim:run "10s"

@@ -144,7 +144,8 @@ describe("key rotation by restarts", function()
   end))
 
   for _, network in ipairs { "udp", "tcp" } do
-    it("follows a rotation that has reset key_id, over " .. network, group.seeds(function()
+    it("follows a rotation that has reset key_id, over " .. network .. " #slow",
+      group.seeds(function()
       local g = new_group(network)
       g.write(OLD, NEW)
       for _, name in ipairs(NAMES) do assert(g[name].encrypt:reload()) end

@@ -197,7 +197,7 @@ describe("encrypt", function()
     expect.has(tostring(why(other)), "forged, damaged or for another group with key 00000000")
   end)
 
-  it("merges members that have never met about as fast as without encryption", function()
+  it("merges members that have never met about as fast as without encryption #slow", function()
     local function total_time(stack)
       local sum = 0
       for seed = 1, 6 do
@@ -218,7 +218,7 @@ describe("encrypt", function()
     assert.is_true(total_time "secure" < total_time "state" + 6 * 500)
   end)
 
-  it("does not make a joiner repeat its request for each member", function()
+  it("does not make a joiner repeat its request for each member #slow", function()
     local names = {}
     for index = 1, 16 do names[index] = "m" .. index end
     local g = group.new { names = names, stack = "secure", jitter = "1ms" }
@@ -344,7 +344,7 @@ describe("fd_sock with encrypt", function()
     return g, tcp_peer.new(g.sim, "eve")
   end
 
-  it("lets no outsider evict a connection or cause a suspicion", function()
+  it("lets no outsider evict a connection or cause a suspicion #slow", function()
     local g, eve = new_group()
     local connect = codec.encode_bare { type = "empty", flags = 0,
       src = g.ann.address, headers = {

@@ -25,7 +25,7 @@ describe("payloads of any size under encryption", function()
   end
 
   for _, network in ipairs { "udp", "tcp" } do
-    it("arrive unchanged over " .. network, function()
+    it("arrive unchanged over " .. network .. " #slow", function()
       check(sealing.checked_stack(network), SIZES)
     end)
   end

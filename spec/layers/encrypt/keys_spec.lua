@@ -33,7 +33,7 @@ describe("neap keygen #once", function()
     assert.not_equal(first, second)
   end)
 
-  it("leaves a file alone that is not a key file, is full or is public", function()
+  it("leaves a file alone that is not a key file, is full or is public #slow", function()
     local function refuses(path, message)
       local before = fs.read_file(path)
       local text, status = keygen(path)

@@ -72,7 +72,7 @@ describe("an encrypt session", function()
       { s:accepts(7, true), s:accepts(8, true), s:accepts(101, true) })
   end)
 
-  it("accepts each counter once within a window of 8192 (E2)", function()
+  it("accepts each counter once within a window of 8192 (E2) #slow", function()
     s:confirm(1)
     assert.is_true(s:accepts(20000))
     assert.same({ false, true, false },
@@ -139,7 +139,8 @@ describe("an encrypt session", function()
     assert.equal("eve", s:send { counter = 501 }.to)
   end)
 
-  it("is not evicted by a capture of thousands of sessions, which costs bounded memory", function()
+  it("is not evicted by a capture of thousands of sessions, which costs bounded memory #slow",
+    function()
     s:confirm(1)
     assert.is_true(s:accepts(10))
     for session = 2, 3000 do s:send { session = session, counter = 1 } end
@@ -150,7 +151,8 @@ describe("an encrypt session", function()
     assert.same({ false, true }, { s:accepts(10), s:accepts(11) })
   end)
 
-  it("is evicted when it has been silent longest, and then needs a new challenge (E2)", function()
+  it("is evicted when it has been silent longest, and then needs a new challenge (E2) #slow",
+    function()
     for session = 1, 2048 do s:confirm(session) end
     assert.is_true(s:accepts(10, false, 1))
     s:confirm(2049)

@@ -78,7 +78,7 @@ describe("a live member", function()
   end))
 
   for _, stack in ipairs { "lan", "tcp" } do
-    it("stays at 30% loss on " .. stack, keeps_view(stack, 2, function(g)
+    it("stays at 30% loss on " .. stack .. " #slow", keeps_view(stack, 2, function(g)
       g.sim:set { loss = 0.3 }
       g:run "30min"
     end))
@@ -112,7 +112,7 @@ describe("a live member", function()
   end
 
   for _, capacity in ipairs { "4kB", "10kB" } do
-    it(("stays while a flood fills a link of %s/s on tcp"):format(capacity),
+    it(("stays while a flood fills a link of %s/s on tcp #slow"):format(capacity),
       keeps_view("tcp", 3, function(g)
         g.sim:set { from = "ann", to = "cho", capacity = capacity }
         g.sim:spawn(function() for _ = 1, 20 do g.ann:send(("x"):rep(60000)) end end)

@@ -56,7 +56,7 @@ describe("fd_sock", function()
     end))
   end
 
-  it("detects a crash at any moment after a join", with_group(THREE, function(g)
+  it("detects a crash at any moment after a join #slow", with_group(THREE, function(g)
     for delay = 0, 12 do
       g:join "dee"
       repeat g:run "500us" until #g.ann:view().members == 4
@@ -284,7 +284,7 @@ describe("fd_sock", function()
       end))
   end
 
-  it("joins although its ports are taken, and uses one later", with_group({}, function(g)
+  it("joins although its ports are taken, and uses one later #slow", with_group({}, function(g)
     local other = raw_sockets(g, "ann")
     for port = 17900, 17903 do assert(other:listen("10.0.0.1:" .. port)) end
     g:form(THREE):run("2min"):agree(THREE)

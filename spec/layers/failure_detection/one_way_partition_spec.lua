@@ -18,7 +18,7 @@ describe("a lasting one-way partition", function()
     assert.equal(group.sequence(40), g:received "cho")
   end)
 
-  it("causes warnings at both ends and loses no message if it goes unreported", function()
+  it("causes warnings at both ends and loses no message if it goes unreported #slow", function()
     local g, log = group.new { with = { nakack = { window_messages = 16 } } }, {}
     for _, name in ipairs(g.names) do
       g[name]:on("warning", function(warning) table.insert(log, name .. " " .. warning.text) end)

@@ -268,7 +268,7 @@ describe("a large group #once", function()
     g:close()
   end)
 
-  it("excludes its 18 oldest members within 12 s when their hosts die", function()
+  it("excludes its 18 oldest members within 12 s when their hosts die #slow", function()
     local g, names = large_group(40)
     for _ = 1, 18 do g:kill(table.remove(names, 1)) end
     g:wait(names, 12e9)

@@ -43,7 +43,7 @@ describe("a flush behind a transfer", function()
     { "the sequencer's large multicast", stack = "total", senders = { "ann" } },
     { "three senders that share a link", stack = "total", senders = THREE, bottleneck = 1 },
   } do
-    it("admits a joiner after " .. case[1], function()
+    it("admits a joiner after " .. case[1] .. " #slow", function()
       form(THREE, case.stack)
       g.sim:set { capacity = SLOW.capacity, queue = SLOW.queue, bottleneck = case.bottleneck }
       for _, name in ipairs(case.senders) do assert(g[name]:send(LARGE)) end
@@ -54,7 +54,8 @@ describe("a flush behind a transfer", function()
   end
 
   for _, stack in ipairs { "vsync", "total" } do
-    it("keeps a joiner that alone waits behind the coordinator's backlog, on " .. stack, function()
+    it("keeps a joiner that alone waits behind the coordinator's backlog, on " .. stack .. " #slow",
+      function()
       form({ "ann", "bob" }, stack)
       g.sim:set(SLOW)
       assert(g.ann:send(LARGE:rep(3)))
@@ -78,7 +79,7 @@ describe("a flush behind a transfer", function()
     end)
   end
 
-  it("does not time out at a member that provides or fetches a state", function()
+  it("does not time out at a member that provides or fetches a state #slow", function()
     form(THREE, "total")
     g.sim:set(SLOW)
     g.ann:on("state_request", function(out)
@@ -97,7 +98,7 @@ describe("a flush behind a transfer", function()
     assert.same({ ann = true, bob = true }, flushed)
   end)
 
-  it("waits for a member that is still receiving a third member's data", function()
+  it("waits for a member that is still receiving a third member's data #slow", function()
     form(THREE, TOTAL_OVER_TCP, { flush = { timeout = "3s" } })
     g.sim:set { from = "bob", to = "cho", capacity = SLOW.capacity }
     assert(g.bob:send(LARGE:rep(7)))
@@ -110,7 +111,8 @@ describe("a flush behind a transfer", function()
   end)
 
   for _, window in ipairs { { window_bytes = "20kB" }, { window_messages = 8 } } do
-    it(("waits for a multicast that exceeds %s and has a gap"):format((next(window))), function()
+    it(("waits for a multicast that exceeds %s and has a gap #slow"):format((next(window))),
+      function()
       form(THREE, TOTAL_OVER_TCP,
         { flush = WITH.flush, nakack = window, frag = { frag_size = "8kB" } })
       g.sim:set { from = "ann", to = "cho", capacity = SLOW.capacity }
@@ -127,7 +129,7 @@ describe("a flush behind a transfer", function()
 
   for _, case in ipairs { { "ann", "bob" }, { "bob", "ann" }, { "ann", "bob", to = "bob" },
     { "bob", "ann", to = "ann" }, { "bob" } } do
-    it(("waits for %s's %s in TCP's buffers towards %s"):format(case[1],
+    it(("waits for %s's %s in TCP's buffers towards %s #slow"):format(case[1],
       case.to and "unicasts" or "multicasts", case[2] or "all"), function()
       form(THREE, TOTAL_OVER_TCP)
       g.sim:set { tcp_window = "4MB" }
@@ -140,7 +142,7 @@ describe("a flush behind a transfer", function()
   end
 
   for _, to in ipairs { false, "ann" } do
-    it(("excludes a member that keeps sending %s over TCP and does not report"):format(
+    it(("excludes a member that keeps sending %s over TCP and does not report #slow"):format(
       to and "unicasts" or "multicasts"), function()
       form(THREE, TOTAL_OVER_TCP)
       g.sim:spawn(function()
@@ -234,7 +236,7 @@ describe("a flush behind a transfer", function()
       assert.is_true(g.ann.unicast.xmit_rsps_sent < 200, g.ann.unicast.xmit_rsps_sent)
     end)
 
-    it("does not let a small last fragment overtake the others", function()
+    it("does not let a small last fragment overtake the others #slow", function()
       for size = 50000, 51200, 200 do -- The range covers the size of a fragment.
         if size > 50000 then g:close() end
         start_forwarding(THREE, LARGE:sub(1, size))
@@ -243,7 +245,7 @@ describe("a flush behind a transfer", function()
       end
     end)
 
-    it("does not forward it again when a join restarts the flush", function()
+    it("does not forward it again when a join restarts the flush #slow", function()
       start_forwarding(THREE)
       g:run("1s"):join "dan"
       assert_forwarded_once { "ann", "cho", "dan" }
@@ -270,7 +272,7 @@ describe("a flush behind a transfer", function()
     end)
   end)
 
-  it("excludes a member that keeps multicasting and does not report", function()
+  it("excludes a member that keeps multicasting and does not report #slow", function()
     for _, stack in ipairs { "vsync", "total" } do
       form(THREE, stack)
       g.sim:spawn(function() repeat neap.sleep "100ms" until not g.bob:send "x" end)

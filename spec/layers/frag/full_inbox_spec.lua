@@ -10,7 +10,8 @@ describe("a full inbox", function()
   for _, case in ipairs { { "nakack" }, { "unicast", options = { to = "bob" } } } do
     local layer = case[1]
 
-    it("does not request the whole backlog from " .. layer .. " each time it has space", function()
+    it("does not request the whole backlog from " .. layer .. " each time it has space #slow",
+      function()
       local received = 0
       local g = group.new { names = { "ann", "bob" }, message = function(_, name)
         if name ~= "bob" then return end

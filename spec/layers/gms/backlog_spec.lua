@@ -81,7 +81,7 @@ describe("gms with a backlog", function()
     end
   end
 
-  it("tcp: excludes no member behind a shared queue of several seconds", function()
+  it("tcp: excludes no member behind a shared queue of several seconds #slow", function()
     g = group.empty { stack = "tcp", mtu = "1472B" }:form(FOUR):run "2s"
     local id = g.ann:view().id
     fill_shared_link(4)
@@ -90,7 +90,7 @@ describe("gms with a backlog", function()
   end)
 
   for stack, limit in pairs { tcp = 30e9, secure_tcp = 50e9 } do
-    it(stack .. ": merges with a joiner whose round trip exceeds connect_timeout", function()
+    it(stack .. ": merges with a joiner whose round trip exceeds connect_timeout #slow", function()
       g = group.empty { stack = stack, mtu = "1472B" }:form(THREE):run "2s"
       fill_shared_link(2)
       g:run("20s"):join("dan"):wait(FOUR, limit)
@@ -125,7 +125,7 @@ describe("gms with a backlog", function()
   for _, case in ipairs { { "tcp", "4kB", "5s" }, { "secure_tcp", "5kB", "5s" },
     { "tcp", "12kB", "0s" }, { "secure_tcp", "16kB", "0s" } } do
     local stack, capacity, age = unpack(case)
-    it(("%s: excludes no member at %s/s from %s on"):format(stack, capacity, age), function()
+    it(("%s: excludes no member at %s/s from %s on #slow"):format(stack, capacity, age), function()
       g = group.empty { stack = stack, mtu = "1472B",
         with = { tcpping = { initial_hosts = "ann" } } }
       local id = g:run("2min"):form(FOUR):run(age).ann:view().id
@@ -188,7 +188,8 @@ describe("gms with a backlog", function()
     end)
   end
 
-  it("keeps a slow joiner in the view while a long backlog could fill its deep queue", function()
+  it("keeps a slow joiner in the view while a long backlog could fill its deep queue #slow",
+    function()
     g = group.empty { stack = "lan", mtu = "1472B", checking = false, capacity = "625kB",
       queue = "128kB" }:form { "ann", "bob" }
     for _, from in ipairs { "ann", "bob" } do
@@ -200,7 +201,7 @@ describe("gms with a backlog", function()
     g:agree(THREE)
   end)
 
-  it("accepts bursts again from a sender that was busy during a join", function()
+  it("accepts bursts again from a sender that was busy during a join #slow", function()
     g = group.empty { stack = "lan", mtu = "1472B", checking = false, capacity = "40MB",
       queue = "128kB" }:form { "ann", "bob" }
     local body, count = ("x"):rep(10000), 0
@@ -243,7 +244,7 @@ describe("gms with a backlog", function()
     assert.same({ 0, 0 }, { g.ann.gms.hold_timeouts, g.ann.gms.holds })
   end)
 
-  it("keeps a joiner while its view waits in TCP's buffers towards another member", function()
+  it("keeps a joiner while its view waits in TCP's buffers towards another member #slow", function()
     form "tcp"
     g.sim:set { tcp_window = "4MB" }
     for _, name in ipairs { "cho", "dan" } do

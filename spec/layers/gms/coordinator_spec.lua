@@ -103,7 +103,7 @@ describe("gms hold on a join digest", function()
     g:close()
   end)
 
-  it("retains every message above the digest for the joiner", function()
+  it("retains every message above the digest for the joiner #slow", function()
     group.each_seed(6, function(seed)
       local loss = seed % 3 * 0.05
       local g = group.empty {
@@ -157,7 +157,7 @@ describe("gms recovers from a coordinator crash", function()
       { "cho", "dee", "eve" }, 120)
   end)
 
-  it("at any step of a leave", function()
+  it("at any step of a leave #slow", function()
     crash_at_each_step(function(g) g:leave "bob" end, { "cho" }, 30)
   end)
 
@@ -165,7 +165,7 @@ describe("gms recovers from a coordinator crash", function()
     crash_at_each_step(function(g) g:leave "ann" end, { "bob", "cho" }, 7)
   end)
 
-  it("at any step of an exclusion", function()
+  it("at any step of an exclusion #slow", function()
     crash_at_each_step(function(g) g:gms("ann"):suspect "bob" end, { "bob", "cho" }, 30)
   end)
 end)

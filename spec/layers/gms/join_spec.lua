@@ -166,7 +166,7 @@ describe("gms join", function()
     end)
   end)
 
-  it("resolves physical addresses before delivering the view", function()
+  it("resolves physical addresses before delivering the view #slow", function()
     local missing, checked = 0, 0
     seeds.all(20, function(seed)
       local g = group.empty { seed = seed, jitter = "5ms", loss = 0.2 }

@@ -57,7 +57,7 @@ describe("gms view change in a group of eight", function()
     end
   end)
 
-  it("completes within two round trips of a suspicion", function()
+  it("completes within two round trips of a suspicion #slow", function()
     for _, name in ipairs { "m1", "m5", "m8" } do
       local g, suspected = group_of(8), false
       g[name == "m1" and "m2" or "m1"]:on("decision", function(decision)

@@ -160,7 +160,7 @@ describe("gms leave", function()
     g:close()
   end)
 
-  it("waits for a join in progress when the coordinator leaves", function()
+  it("waits for a join in progress when the coordinator leaves #slow", function()
     for step = 0, 60 do
       local g = group.empty():form { "ann", "bob", "cho" }
       -- Delay the view that admits dee on its way to bob. ann, the coordinator, must finish that

@@ -115,7 +115,7 @@ describe("gms merge with JGroups", function()
       assert.equal("1 2 3 41 44 46", g:received "bob")
     end)
 
-    it("is skipped even if it shows only much later", function()
+    it("is skipped even if it shows only much later #slow", function()
       local g, multicast = merge "ack"
       multicast(41)
       g.sim:run "2min"
@@ -126,7 +126,8 @@ describe("gms merge with JGroups", function()
       assert.equal("1 2 3 41 43", g:received "bob")
     end)
 
-    it("is not skipped in nak mode, in which JGroups does not purge during a merge", function()
+    it("is not skipped in nak mode, in which JGroups does not purge during a merge #slow",
+      function()
       local g, multicast = merge "nak"
       multicast(42)
       g.sim:run "1min"
@@ -197,7 +198,7 @@ describe("gms merge with JGroups", function()
     return fay.inbox[MERGE_REQ], view
   end
 
-  it("ignores a view number that leaves no room for later views", function()
+  it("ignores a view number that leaves no room for later views #slow", function()
     local g, fay, send = start()
     local request, view = exclude_and_merge(g, fay)
     view.members, view.number = request.payload, 0x7fffffffffffffffLL

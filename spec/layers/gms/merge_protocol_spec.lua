@@ -41,7 +41,7 @@ describe("gms merge", function()
     merging.finish(g)
   end))
 
-  it("unites many single members in one view change", function()
+  it("unites many single members in one view change #slow", function()
     local options, sides = {}, {}
     for i = 1, 16 do options[i], sides[i] = "m" .. i, { "m" .. i } end
     local g = merging.group(options)
@@ -99,7 +99,7 @@ describe("gms merge", function()
     sim:close()
   end)
 
-  it("repeats lost messages", function()
+  it("repeats lost messages #slow", function()
     for _, kind in ipairs { "merge_req", "merge_rsp", "install_merge", "lineage" } do
       local g = split_group(1)
       local rule = g.sim:drop { layer = "gms", type = kind, times = 4 }
@@ -123,7 +123,7 @@ describe("gms merge", function()
     merging.finish(g)
   end))
 
-  it("leaves out a silent member and merges it later", seeded(function(seed)
+  it("leaves out a silent member and merges it later #slow", seeded(function(seed)
     local g = split_group(seed)
     local rule = g.sim:drop { layer = "gms", type = "merge_rsp", from = "eve" }
     local leader, stall = merging.stall(g)
@@ -150,7 +150,7 @@ describe("gms merge", function()
     merging.finish(g, survivors)
   end))
 
-  it("limits the multicasts until it has ended or is cancelled", function()
+  it("limits the multicasts until it has ended or is cancelled #slow", function()
     for _, action in ipairs { "complete", "cancel" } do
       local g = split_group(1)
       local leader, rule = merging.stall(g)
@@ -215,7 +215,7 @@ describe("gms merge", function()
     g:close()
   end))
 
-  it("does not delay a leave or the exclusion of a crashed member", seeded(function(seed)
+  it("does not delay a leave or the exclusion of a crashed member #slow", seeded(function(seed)
     for _, action in ipairs { "leave", "kill" } do
       local g = split_group(seed)
       local _, rule = merging.stall(g)
@@ -237,7 +237,7 @@ describe("gms merge", function()
     g:close()
   end))
 
-  it("respects max_members, and each coordinator says so once", seeded(function(seed)
+  it("respects max_members, and each coordinator says so once #slow", seeded(function(seed)
     local g = split_group(seed)
     local leader, rule = merging.stall(g)
     for _, name in ipairs(g.names) do g:gms(name).max_members = 4 end

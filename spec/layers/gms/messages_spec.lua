@@ -128,7 +128,7 @@ describe("gms", function()
     g:close()
   end)
 
-  it("drops and counts truncated messages", function()
+  it("drops and counts truncated messages #slow", function()
     local cut = neap.layer "cut" {
       doc = "Removes the last byte of every third incoming message.",
       each_up = function(self, box, peer)

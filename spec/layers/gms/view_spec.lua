@@ -263,7 +263,7 @@ describe("gms, competing coordinators", function()
   end)
 
   for _, stack in ipairs { "lan", "tcp" } do
-    it(("converge when the successor has joined another group (%s)"):format(stack), function()
+    it(("converge when the successor has joined another group (%s) #slow"):format(stack), function()
       -- The answers to dee's requests for a view come often enough to prevent a suspicion.
       local fd_all = { timeout = "30s" }
       local g = group.empty { stack = stack, with = { fd_all = fd_all } }:form { "ann" }

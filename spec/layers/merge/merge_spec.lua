@@ -118,7 +118,7 @@ describe("merge", function()
     end
   end)
 
-  it("settles the contest of leaders that reach one subgroup, but not each other", function()
+  it("settles the contest of leaders that reach one subgroup, but not each other #slow", function()
     group.each_seed(20, function(seed)
       local g = group.empty { seed = seed, stack = "lan", latency = "300ms", jitter = "20ms",
         checking = false }
@@ -208,7 +208,7 @@ describe("merge", function()
     g:close()
   end)
 
-  it("delays repeated merges by under two minutes by default, with a warning", function()
+  it("delays repeated merges by under two minutes by default, with a warning #slow", function()
     local names, warnings = { "ann", "bob" }, {}
     local g = group.empty { stack = "lan" }:form(names)
     g.ann:on("warning", function(w) table.insert(warnings, w.text) end)
@@ -225,7 +225,7 @@ describe("merge", function()
     g:close()
   end)
 
-  it("doubles the wait after each merge that does not last, up to max_backoff", function()
+  it("doubles the wait after each merge that does not last, up to max_backoff #slow", function()
     local names = { "ann", "bob", "cho" }
     local g = group.empty { with = { merge = { max_backoff = "1min" } } }
     local function flap(backoff)

@@ -66,7 +66,7 @@ local function set(g, name, interval)
 end
 
 describe("multicasts across a merge", function()
-  it("are skipped between the parts and repaired within them", group.modes(function()
+  it("are skipped between the parts and repaired within them #slow", group.modes(function()
     local g = new_group()
     split(g, { "ann", "bob" }, { "cho" })
     local loss = g.sim:drop { to = "ann", body = "1" }
@@ -108,7 +108,7 @@ describe("multicasts across a merge", function()
     await(g, function() return #g.bodies.bob == 40 end)
   end))
 
-  it("wait for a callback that runs throughout the partition", group.modes(function()
+  it("wait for a callback that runs throughout the partition #slow", group.modes(function()
     local release
     local g = new_group { names = { "ann", "bob" }, message = function(g, name, msg)
       while name == "bob" and msg.body == "1" and not release do neap.sleep "100ms" end
@@ -172,7 +172,7 @@ describe("unicasts across a merge", function()
     end))
   end
 
-  it("are not repeated after the receiver's connection has expired", group.modes(function()
+  it("are not repeated after the receiver's connection has expired #slow", group.modes(function()
     local gap
     local g = overlapping("bob", function(g)
       g.sim:cut { from = "bob", to = "ann" }
@@ -192,7 +192,7 @@ describe("unicasts across a merge", function()
     assert.equal("1 2 3", g:received "bob")
   end))
 
-  it("arrive after the sender has forgotten its connection ids", group.modes(function()
+  it("arrive after the sender has forgotten its connection ids #slow", group.modes(function()
     local g = overlapping("ann", function(g)
       for n = 1, 9 do g.ann:send(tostring(n), { to = "bob" }) end
       g.sim:settle()
@@ -359,7 +359,7 @@ describe("a state transfer across a merge", function()
     assert.equal(2, g.ann.state_transfer.stale) -- The request and its cancellation.
   end))
 
-  it("restarts if the provider had removed the requester", group.modes(function()
+  it("restarts if the provider had removed the requester #slow", group.modes(function()
     local g, state = new_group { names = { "ann", "bob" }, stack = "state", timeout = "1h" }, nil
     local requests = 0
     g.ann:on("state_request", function()

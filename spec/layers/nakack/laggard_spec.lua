@@ -80,7 +80,7 @@ describe("a receiver that holds back a sender", function()
 
   for _, stack in ipairs { "lan", "tcp" } do
     for _, names in ipairs { { "bob", "cho" }, { "ann", "bob", "cho" } } do
-      it(("is named on %s among %d members if it hangs"):format(stack, #names), function()
+      it(("is named on %s among %d members if it hangs #slow"):format(stack, #names), function()
         local g = new_group(stack, "nak", names)
         g.sim:set { capacity = "2MB" }
         flood(g, "bob"):run("1s").sim:pause "cho"
@@ -110,7 +110,7 @@ describe("a receiver that holds back a sender", function()
     end)
     after_each(function() g:close() end)
 
-    it("stays named while the measured loss varies", function()
+    it("stays named while the measured loss varies #slow", function()
       local count = 0
       for _ = 1, 200 do
         count = count + (g:run("500ms").bob.nakack.held_back_by == "cho" and 1 or 0)
@@ -129,7 +129,7 @@ describe("a receiver that holds back a sender", function()
   end)
 
   for _, setting in ipairs { { loss = 1 }, { black_hole = "400B" } } do
-    it("is named if TCP gets nothing through: " .. next(setting), function()
+    it("is named if TCP gets nothing through: " .. next(setting) .. " #slow", function()
       local g = group.new { stack = "tcp", mtu = "1472B", checking = false,
         message = function() end }
       g.sim:set { capacity = "2MB" }
@@ -269,7 +269,8 @@ describe("a receiver that holds back a sender", function()
   end)
 
   for _, loss in ipairs { 0, 0.15 } do
-    it(("is named in a large group if its link is very slow and loses %g"):format(loss), function()
+    it(("is named in a large group if its link is very slow and loses %g #slow"):format(loss),
+      function()
       local names = {}
       for index = 1, 24 do names[index] = "m" .. string.char(96 + index) end
       local g = new_group("lan", "nak", names)
@@ -293,7 +294,8 @@ describe("a receiver that holds back a sender", function()
     g:close()
   end)
 
-  it("is forgotten when it has caught up or left, and is not warned about again soon", function()
+  it("is forgotten when it has caught up or left, and is not warned about again soon #slow",
+    function()
     local g = new_group("lan", "nak")
     set_links(g, "cho", "capacity", "125kB")
     flood(g, "bob"):run("8s").stopped = true

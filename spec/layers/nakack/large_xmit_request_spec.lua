@@ -49,5 +49,5 @@ describe("a receiver with many gaps", function()
     end)
   end
 
-  it("recovers half of 20000 messages", function() run_scenario(1, "nak", 20000) end)
+  it("recovers half of 20000 messages #slow", function() run_scenario(1, "nak", 20000) end)
 end)

@@ -231,7 +231,8 @@ describe("nakack gap repair", function()
       end)
   end
 
-  it("does not multicast the NAKs of all members that have lost different messages", function()
+  it("does not multicast the NAKs of all members that have lost different messages #slow",
+    function()
     local names = { "ann" }
     for i = 2, 32 do names[i] = "m" .. i end
     local g = new { names = names }
@@ -249,7 +250,7 @@ describe("nakack gap repair", function()
     for _, name in ipairs(names) do assert.equal(40 * #senders, #g.bodies[name]) end
   end)
 
-  it("still suppresses NAKs of several packets if all have lost the same messages", function()
+  it("still suppresses NAKs of several packets if all have lost the same messages #slow", function()
     local names = { "ann" }
     for i = 2, 32 do names[i] = "m" .. i end
     local g = new { names = names, with = { nakack = { max_xmit_req_size = 64 } } }

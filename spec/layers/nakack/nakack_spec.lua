@@ -142,7 +142,7 @@ describe("nakack", function()
     assert.equal(0, nakack(g, "bob").dropped_non_member)
   end)
 
-  it("delivers each stream without gaps to a member that joins under load", function()
+  it("delivers each stream without gaps to a member that joins under load #slow", function()
     for _, mode in ipairs(MODES) do
       group.each_seed(20, function(seed)
         local g = new {
@@ -175,7 +175,8 @@ describe("nakack", function()
     end
   end)
 
-  it("queues a limited number of messages before the first view and recovers the rest", function()
+  it("queues a limited number of messages before the first view and recovers the rest #slow",
+    function()
     local max_queued, dropped = 0, 0
     seeds.all(20, function(seed)
       local with = { nakack = { become_server_queue_size = seed % 2 == 0 and 50 or 2 } }

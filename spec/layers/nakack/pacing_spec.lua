@@ -52,7 +52,7 @@ describe("nakack pacing", function()
     end)
   end
 
-  it("does not limit the repairs for a distant member to the window of a near one", function()
+  it("does not limit the repairs for a distant member to the window of a near one #slow", function()
     local g = group.new { mtu = "1472B", latency = "100us", checking = false }
     g.sim:set { from = "ann", to = "bob", latency = "150ms" }
     g.sim:set { from = "bob", to = "ann", latency = "150ms" }
@@ -171,7 +171,7 @@ describe("a paced nakack sender", function()
     end)
   end)
 
-  it("solicits acks when its messages are empty or tiny", function()
+  it("solicits acks when its messages are empty or tiny #slow", function()
     assert_delivers(LARGE_WINDOW, repeated("", 20000))
     assert_delivers(LARGE_WINDOW, repeated("xx", 30000))
   end)

@@ -314,7 +314,7 @@ describe("repair by parity", function()
     end)
   end)
 
-  it("drops the waiting parity when a JGroups member joins", function()
+  it("drops the waiting parity when a JGroups member joins #slow", function()
     group.each_seed(2, function(seed)
       local g = form(5, { seed = seed })
       flood(g, 2000)

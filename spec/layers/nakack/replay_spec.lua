@@ -64,7 +64,7 @@ end
 
 describe("nakack replay", function()
   for _, mode in ipairs { "applied", "barrier" } do
-    it("delivers each message once if the transfer times out, mode " .. mode, function()
+    it("delivers each message once if the transfer times out, mode " .. mode .. " #slow", function()
       seeds.each(20, function(seed)
         local sim = neap.sim { seed = seed, latency = "1ms" }
         local members, received = join_members(sim, { frag = { frag_size = "1kB" },
@@ -91,7 +91,7 @@ describe("nakack replay", function()
       end)
     end)
 
-    it("applies fragmented and in-progress messages exactly once, mode " .. mode,
+    it("applies fragmented and in-progress messages exactly once, mode " .. mode .. " #slow",
       function()
         local redelivered = 0
         seeds.each(20, function(seed)
@@ -254,7 +254,7 @@ describe("nakack replay", function()
   end)
 
   for _, ending in ipairs { "leaves", "crashes" } do
-    it(("applies once what a member sends that joins and %s during the read"):format(ending),
+    it(("applies once what a member sends that joins and %s during the read #slow"):format(ending),
       function()
         for _, mode in ipairs { "applied", "barrier" } do
           local c = counters.new { write_delay = "2s", with = { state_transfer = { mode = mode } } }

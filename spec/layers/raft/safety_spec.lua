@@ -49,7 +49,7 @@ describe("a raft voter", function()
     assert.equal(1, c:converge())
   end))
 
-  it("ignores the appends of an earlier term", test({}, function(c, old, a, b)
+  it("ignores the appends of an earlier term #slow", test({}, function(c, old, a, b)
     assert(c:write(old, "x=1"))
     c:run "500ms" -- In an idle stream, the next message waits for no earlier one.
     c.sim:delay { from = old, layer = "raft", type = "append", by = "4s" }

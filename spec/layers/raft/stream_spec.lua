@@ -72,8 +72,8 @@ describe("a raft stream", function()
 
   for _, tcp in ipairs { false, true } do
     local voters = { "ann", "bob", "cho", "dan", "eve" }
-    it("causes no election on a slow link that all share, over " .. (tcp and "TCP" or "UDP"),
-      test({ empty = true, tcp = tcp, voters = voters }, function(c)
+    it("causes no election on a slow link that all share, over " .. (tcp and "TCP" or "UDP")
+      .. " #slow", test({ empty = true, tcp = tcp, voters = voters }, function(c)
         c.sim:set { mtu = "1472B", tcp_window = "256kB" }
         for _, name in ipairs(voters) do c:start(name) end
         local leader = c:leader()
@@ -102,7 +102,7 @@ describe("a raft stream", function()
     assert.is_true(c[leader].raft:status().last_index < 910)
   end))
 
-  it("#once leaves space for the leader's own proposals", function()
+  it("#once leaves space for the leader's own proposals #slow", function()
     local c = raft.new { voters = { "ann", "bob", "cho", "dan", "eve" } }
     local leader = c:leader()
     for _, name in ipairs(c.names) do assert(c:write(name, ("."):rep(10000))) end

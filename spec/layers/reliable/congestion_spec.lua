@@ -63,7 +63,7 @@ for _, layer in ipairs { "nakack", "unicast" } do
   describe(layer .. " congestion control", function()
     after_each(function() sim:close() end)
 
-    it("notices that a queue overflows although the network duplicates packets", function()
+    it("notices that a queue overflows although the network duplicates packets #slow", function()
       form { mbits = 10, rtt_ms = 20, queue = "32kB" }
       sim:set { duplicate = 0.3 }
       flood("ann", to)
@@ -119,7 +119,7 @@ for _, layer in ipairs { "nakack", "unicast" } do
       at_least(0.8, (goodput(1)))
     end)
 
-    it("fills a path that holds more than the receiver's socket buffer", function()
+    it("fills a path that holds more than the receiver's socket buffer #slow", function()
       form({ mbits = 50, rtt_ms = 100, queue = "1MB" },
         { with = { udp = { receive_buffer = "200kB" } } })
       flood("ann", to)
@@ -127,7 +127,7 @@ for _, layer in ipairs { "nakack", "unicast" } do
       at_least(0.8, (goodput(1)))
     end)
 
-    it("causes no suspicion on a saturated link", function()
+    it("causes no suspicion on a saturated link #slow", function()
       form({ mbits = 10, rtt_ms = 50, queue = "16kB" },
         { with = { fd_all = { interval = "200ms", timeout = "1s" } } })
       flood("ann", to)
@@ -136,7 +136,7 @@ for _, layer in ipairs { "nakack", "unicast" } do
       for _, channel in pairs(members) do assert.equal(0, channel.fd_all.suspected) end
     end)
 
-    it("tolerates 3 % random loss, until its tolerance is set to 0", function()
+    it("tolerates 3 % random loss, until its tolerance is set to 0 #slow", function()
       form { mbits = 20, rtt_ms = 20, queue = "4MB", loss = 0.03 }
       local warnings = collect_loss_warnings()
       flood("ann", to)
@@ -192,7 +192,7 @@ for _, layer in ipairs { "nakack", "unicast" } do
 
     for _, case in ipairs { { mbits = 10, cost = 1.5, goodput = 0.7 },
       { mbits = 0.1, cost = 5, goodput = 0.3 } } do
-      it(("does not flood a policer of %g Mbit/s"):format(case.mbits), function()
+      it(("does not flood a policer of %g Mbit/s #slow"):format(case.mbits), function()
         form({ mbits = case.mbits, rtt_ms = 20 }, { names = { "ann", "cho" } })
         sim:set { policer = "32kB" }
         flood("ann", to)
@@ -201,7 +201,7 @@ for _, layer in ipairs { "nakack", "unicast" } do
       end)
     end
 
-    it("gives no advice on loss that a visible queue explains", function()
+    it("gives no advice on loss that a visible queue explains #slow", function()
       form(SLOW, { with = { [layer] = { loss_tolerance = 0 } } })
       local warnings = collect_loss_warnings()
       flood("ann", to)
@@ -209,7 +209,7 @@ for _, layer in ipairs { "nakack", "unicast" } do
       assert.same({}, warnings)
     end)
 
-    it("paces the fragments of one large message, until it is switched off", function()
+    it("paces the fragments of one large message, until it is switched off #slow", function()
       -- A repair by multicast can duplicate one by unicast, which is not the subject here.
       form(SLOW,
         { with = { stable = { interval = "200ms" }, nakack = { use_mcast_xmit = false } } })
@@ -251,7 +251,7 @@ for _, layer in ipairs { "nakack", "unicast" } do
       at_least(window, members.ann[layer].congestion_window.bytes)
     end)
 
-    it("does not collapse when four senders share 256 kbit/s", function()
+    it("does not collapse when four senders share 256 kbit/s #slow", function()
       local names = { "ann", "bob", "dee", "eve", "cho" }
       form({ mbits = 0.256, rtt_ms = 50, queue = "16kB" }, { names = names })
       for i = 1, 4 do
@@ -265,14 +265,14 @@ for _, layer in ipairs { "nakack", "unicast" } do
       end
     end)
 
-    it("limits the delay in a deep queue", function()
+    it("limits the delay in a deep queue #slow", function()
       form { mbits = 1, rtt_ms = 20, queue = "8MB" }
       flood("ann", to)
       at_least(0.9, (goodput(60)))
       at_most(1.2e9, members.ann[layer].rtt.ns)
     end)
 
-    it("does not let a standing queue grow for ever", function()
+    it("does not let a standing queue grow for ever #slow", function()
       form { mbits = 0.1, rtt_ms = 20, queue = "8MB" }
       flood("ann", to)
       flood("bob", to)
@@ -353,7 +353,7 @@ for _, layer in ipairs { "nakack", "unicast" } do
       at_most(1.3 * 10 * rate, bytes_sent() - before)
     end)
 
-    it("lets a leaving member send its backlog, as long as it shrinks", function()
+    it("lets a leaving member send its backlog, as long as it shrinks #slow", function()
       form(SLOW)
       assert(members.ann:send(("x"):rep(4e6), { to = to }))
       members.ann:leave { wait = false }
@@ -393,7 +393,7 @@ end
 describe("congestion control", function()
   after_each(function() sim:close() end)
 
-  it("does not hold a view back for a dead member that nobody suspects yet", function()
+  it("does not hold a view back for a dead member that nobody suspects yet #slow", function()
     form(SLOW, { names = { "ann", "bob", "cho", "dee" } })
     flood "ann"
     sim:run "5s"
@@ -403,7 +403,7 @@ describe("congestion control", function()
     assert(sim:run_until(function() return #members.cho:view().members == 3 end, "1s"))
   end)
 
-  it("keeps multicasting to the others while a dead member is not suspected yet", function()
+  it("keeps multicasting to the others while a dead member is not suspected yet #slow", function()
     form(SLOW)
     flood "ann"
     sim:run "5s"
@@ -452,7 +452,7 @@ describe("congestion control", function()
     assert(reports <= 20, reports)
   end)
 
-  it("repairs an overflow once for all the receivers behind the queue", function()
+  it("repairs an overflow once for all the receivers behind the queue #slow", function()
     form({ mbits = 100, rtt_ms = 20, queue = "16kB" }, { names = { "ann", "bob", "cho", "dee" } })
     flood "ann"
     sim:run "2s"
@@ -496,7 +496,7 @@ describe("congestion control", function()
     assert.equal(retransmissions_after(3), retransmissions_after(10))
   end)
 
-  it("completes a state transfer at 24 kbit/s", function()
+  it("completes a state transfer at 24 kbit/s #slow", function()
     local bytes = 0
     seeds.all(6, function(seed)
       if seed > 1 then sim:close() end
@@ -524,7 +524,7 @@ describe("congestion control", function()
     at_most(2.8e6, bytes_sent())
   end)
 
-  it("shares a link between multicasts, unicasts and a state transfer", function()
+  it("shares a link between multicasts, unicasts and a state transfer #slow", function()
     form(SLOW, { stack = "state" })
     members.ann:on("state_request", function(out) out:write(("x"):rep(2e6)) end)
     members.cho:on("state", function() end)
@@ -562,7 +562,8 @@ describe("congestion control", function()
     end
   end)
 
-  it("accepts bursts above the capacity from a sender that has once filled the link", function()
+  it("accepts bursts above the capacity from a sender that has once filled the link #slow",
+    function()
     form { mbits = 40, rtt_ms = 50, queue = "64kB" }
     local body, options = ("x"):rep(1000), { block = false }
     for _ = 1, 200 do
@@ -652,7 +653,7 @@ describe("congestion control", function()
       end)
   end
 
-  it("does not request the multicasts that wait at their senders during a merge", function()
+  it("does not request the multicasts that wait at their senders during a merge #slow", function()
     local names = form_on_one_link(6)
     sim:partition(names, { "dee" })
     sim:join("g", { stack = "lan", name = "dee", on = { message = function() end } })

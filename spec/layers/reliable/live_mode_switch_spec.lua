@@ -127,7 +127,7 @@ local function under_load(set)
 end
 
 describe("a group-wide change of the retransmission mode", function()
-  it("reaches all streams despite a coordinator crash and a paused member", function()
+  it("reaches all streams despite a coordinator crash and a paused member #slow", function()
     group.each_seed(20, run_scenario)
   end)
 

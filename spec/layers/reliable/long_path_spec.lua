@@ -18,7 +18,7 @@ describe("on a long path", function()
     local to = layer == "unicast" and "cho" or nil
     local change = { [layer] = { retransmission = to and "nak" or "ack" } }
 
-    it(layer .. " confirms a mode switch that waits behind a large message", function()
+    it(layer .. " confirms a mode switch that waits behind a large message #slow", function()
       local g = new()
       assert(g.ann:send(LARGE, { to = to }))
       g:run "1s"

@@ -68,7 +68,7 @@ for _, layer in ipairs(LAYERS) do
 
   for _, mode in ipairs { "nak", "ack" } do
     describe(("%s in %s mode"):format(layer.name, mode), function()
-      it("delivers a backlog within 20 round trips after repeated outages", function()
+      it("delivers a backlog within 20 round trips after repeated outages #slow", function()
         for _, case in ipairs { { 60, "700ms", "4s" }, { 250, "1500ms", "5s" } } do
           local one_way, first, second = unpack(case)
           local g = new(mode)
@@ -101,7 +101,7 @@ for _, layer in ipairs(LAYERS) do
         end
       end)
 
-      it("learns to wait for data that control packets overtake", function()
+      it("learns to wait for data that control packets overtake #slow", function()
         for _, case in ipairs { { "15ms", "1ms" }, { "90ms", "400us" }, { "300ms", "20ms" } } do
           local lateness, interval = unpack(case)
           local g = new(mode)
@@ -133,7 +133,7 @@ for _, layer in ipairs(LAYERS) do
         g:close()
       end)
 
-      it("waits for reordered data only before the first repair of a message", function()
+      it("waits for reordered data only before the first repair of a message #slow", function()
         local g = new(mode, { latency = "50ms", mtu = "1472B" })
         g.sim:set { from = "ann", to = "bob", reorder = 0.1 }
         stream(g, 3000, "1ms")
@@ -186,7 +186,7 @@ for _, layer in ipairs(LAYERS) do
         end
       end)
 
-      it("repeats a lost repair once, however often the NAK arrives", function()
+      it("repeats a lost repair once, however often the NAK arrives #slow", function()
         for _, latency in ipairs { "100us", "3ms", "150ms" } do
           for lost_repairs = 0, 2 do
             local g = new(mode)
@@ -265,7 +265,8 @@ for _, layer in ipairs(LAYERS) do
   end
 
   describe(layer.name .. " in nak mode", function()
-    it("causes at most one packet per 20 messages, and one confirmation afterwards", function()
+    it("causes at most one packet per 20 messages, and one confirmation afterwards #slow",
+      function()
       for _, latency in ipairs { "200us", "40ms" } do
         for _, rate in ipairs { 5, 50, 200, 1000 } do
           local g = new("nak", { names = { "ann", "bob", "cho" }, latency = latency })

@@ -45,7 +45,7 @@ describe("flush_sent", function()
       end)
     end
 
-    it("waits for " .. kind .. " that are queued behind a large one", function()
+    it("waits for " .. kind .. " that are queued behind a large one #slow", function()
       form "lan"
       slow_down()
       g.sim:spawn(function() for _ = 1, 3 do assert(g.ann:send(LARGE, { to = to })) end end)

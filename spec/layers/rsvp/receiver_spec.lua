@@ -7,7 +7,7 @@ local SLOW_FD = { timeout = "1000s" } -- fd_all settings under which no member i
 local MODES = { "nak", "ack" }
 
 describe("an rsvp receiver", function()
-  it("acks within one round trip, plus the callback time for delivery", function()
+  it("acks within one round trip, plus the callback time for delivery #slow", function()
     for _, mode in ipairs(MODES) do
       for _, ack_on in ipairs { "reception", "completion", "delivery" } do
         local g = group.new { names = { "ann", "bob", "cho", "dee", "eve" },

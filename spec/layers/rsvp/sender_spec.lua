@@ -127,7 +127,7 @@ describe("rsvp requests", function()
     end)
   end)
 
-  it("block further synchronous sends at max_pending", function()
+  it("block further synchronous sends at max_pending #slow", function()
     for _, mode in ipairs { "nak", "ack" } do
       local g = group.new { with = { fd_all = SLOW_FD, nakack = { retransmission = mode },
         rsvp = { max_pending = 100, timeout = "1000s" } } }

@@ -155,7 +155,7 @@ describe("a group-wide change of layers", function()
     for _, name in ipairs(g.names) do assert.equal(600, count_unicasts(g, name)) end
   end))
 
-  it("gives the messages sent after inserting sequencer one order", group.seeds(function()
+  it("gives the messages sent after inserting sequencer one order #slow", group.seeds(function()
     local g = new_group { jitter = "3ms" }
     settings_group.traffic(g, 200, "1ms")
     g.sim:run "20ms"
@@ -297,7 +297,8 @@ describe("a group-wide change of layers", function()
   end)
 
   for _, ack_on in ipairs { "reception", "completion", "delivery" } do
-    it("keeps no rsvp record of a dropped unicast that asks for an ack on " .. ack_on, function()
+    it("keeps no rsvp record of a dropped unicast that asks for an ack on " .. ack_on .. " #slow",
+      function()
       for _, oob in ipairs { false, true } do
         local g = new_group {}
         local function await_members(count)
@@ -364,7 +365,7 @@ describe("a group-wide change of layers", function()
     return unpack(result)
   end
 
-  it("does not disturb a state transfer", function()
+  it("does not disturb a state transfer #slow", function()
     seeds.each(12, function(seed)
       assert(during_state_transfer(seed, "insert", wrap {}, ABOVE_FLUSH))
     end)
@@ -379,7 +380,7 @@ describe("a group-wide change of layers", function()
     end)
   end)
 
-  it("changes failure detectors and fault injectors", function()
+  it("changes failure detectors and fault injectors #slow", function()
     local g = new_group {}
     assert(change(g, "bob", "insert", { "discard", up = 0.125 },
       { above = "udp", all = true }))
@@ -424,7 +425,7 @@ describe("a group-wide change of layers", function()
       end)
   end
 
-  it("can be undone", function()
+  it("can be undone #slow", function()
     local g = new_group {}
     assert(change(g, "bob", "insert", wrap { key = 1 }, ABOVE_FLUSH))
     assert(change(g, "bob", "replace", "wrap", "sequencer", ALL))
@@ -456,7 +457,7 @@ describe("a group-wide change of layers", function()
     assert.equal("rsvp", common_layers(g))
   end)
 
-  it("is replayed from a recording", function()
+  it("is replayed from a recording #slow", function()
     local sim = neap.sim { seed = 1, record = true, loss = 0.05 }
     local ann = sim:join("chat", { stack = "vsync", name = "ann" })
     sim:join("chat", { stack = "vsync", name = "bob" })
@@ -559,7 +560,7 @@ describe("a group-wide change of layers is refused", function()
 end)
 
 describe("concurrent changes", function()
-  it("are applied one after the other, unless they conflict", group.seeds(function()
+  it("are applied one after the other, unless they conflict #slow", group.seeds(function()
     local g, results = new_group { names = FOUR, loss = 0.05 }, {}
     settings_group.traffic(g, 100, "2ms")
     local function start(name, method, ...)
@@ -679,7 +680,7 @@ describe("a member that hangs during a change of layers", function()
 end)
 
 describe("a joiner", function()
-  it("gets the group's layers before its first view, under load", group.seeds(function()
+  it("gets the group's layers before its first view, under load #slow", group.seeds(function()
     local g = new_group { loss = 0.05 }
     assert(change(g, "bob", "insert", wrap { key = 5 }, ABOVE_FLUSH))
     assert(change(g, "bob", "insert", "sequencer", { below = "rsvp", all = true }))
@@ -834,7 +835,7 @@ describe("a merge", function()
     return common_layers(g)
   end
 
-  it("spreads the change of the first part", group.seeds(function()
+  it("spreads the change of the first part #slow", group.seeds(function()
     local g = split { loss = 0.02, first = "dee" }
     assert(change(g, "dee", "insert", wrap { key = 1 }, ABOVE_FLUSH))
     for _, interval in ipairs { "7s", "8s" } do
@@ -893,7 +894,7 @@ describe("a merge", function()
     assert.matches("state_transfer conflicts.*remove sequencer$", errors[1].text)
   end)
 
-  it("chooses one of two changes with the same epoch", group.seeds(function()
+  it("chooses one of two changes with the same epoch #slow", group.seeds(function()
     local g = split {}
     assert(change(g, "ann", "insert", wrap { key = 1 }, ABOVE_FLUSH))
     assert(change(g, "dee", "insert", wrap { key = 2 }, { above = "rsvp", all = true }))

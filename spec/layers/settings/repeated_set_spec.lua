@@ -19,7 +19,7 @@ describe("a parameter that is set more often than a timer expires", function()
   end
 
   for parameter, value in pairs { max_backoff = "60s", max_interval = "10s" } do
-    it("does not stop the announcements of merge: " .. parameter, function()
+    it("does not stop the announcements of merge: " .. parameter .. " #slow", function()
       g = group.new {}
       assert.is_near(5, growth("merge", "infos_sent", parameter, value), 2)
     end)

@@ -53,7 +53,8 @@ describe("settings", function()
   end)
 
   for _, stack in ipairs { "lan", "tcp" } do
-    it("applies a change once and promptly behind large unicasts on " .. stack, function()
+    it("applies a change once and promptly behind large unicasts on " .. stack .. " #slow",
+      function()
       local g = group.new { stack = stack, mtu = "1472B", checking = false }
       g.sim:set { capacity = "125kB", queue = "32kB" }
       for _, pair in ipairs { { "ann", "bob" }, { "bob", "ann" }, { "cho", "ann" } } do

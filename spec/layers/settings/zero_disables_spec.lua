@@ -97,7 +97,7 @@ end
 
 describe("setting a parameter to 0", function()
   for _, mode in ipairs { "nak", "ack" } do
-    it("disables its timer while messages flow, in " .. mode .. " mode", function()
+    it("disables its timer while messages flow, in " .. mode .. " mode #slow", function()
       group.each_seed(20, function(seed)
         local g = new_group(seed, mode)
         start_sender(g, 15)

@@ -104,7 +104,7 @@ describe("stable", function()
     end)
   end)
 
-  it("ends a suspension after its duration or 200 s", group.modes(function()
+  it("ends a suspension after its duration or 200 s #slow", group.modes(function()
     for mode, duration in pairs { timed = "3s", untimed = "" } do
       local warnings = {}
       local g = group.new { with = quiet() }

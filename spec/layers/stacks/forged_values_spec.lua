@@ -241,7 +241,7 @@ describe("a member that receives forged packets", function()
     assert.equal(1, ann.unicast.resets)
   end)
 
-  it("bounds the number of pending RSVP acks #once", function()
+  it("bounds the number of pending RSVP acks #once #slow", function()
     local NEAP_ACK_ON_COMPLETION, NEAP_ACK_ON_DELIVERY, OOB = 1, 2, 1
     local function request(ack_on)
       return { header(39, 76, { type = 1, id = 1 }),

@@ -80,7 +80,7 @@ for _, mode in ipairs { "nak", "ack" } do
       fay:stop()
     end)
 
-    it("receives no extension header when Neap-only features are used", function()
+    it("receives no extension header when Neap-only features are used #slow", function()
       local g, fay = mixed_group(mode)
       -- Unicast NAK mode and the handshake apply only between Neap members.
       g.ann.stack.unicast.retransmission = "nak"
@@ -113,7 +113,7 @@ for _, mode in ipairs { "nak", "ack" } do
       fay:stop()
     end)
 
-    it("recovers a lost multicast, even the last one", group.seeds(function()
+    it("recovers a lost multicast, even the last one #slow", group.seeds(function()
       for _, lost in ipairs { "2", "3" } do
         local g, fay = mixed_group(mode)
         local before = g.ann.nakack.xmit_rsps_sent
@@ -127,7 +127,7 @@ for _, mode in ipairs { "nak", "ack" } do
       end
     end))
 
-    it("gets no extension header in reply to a valid or invalid NAK", group.seeds(function()
+    it("gets no extension header in reply to a valid or invalid NAK #slow", group.seeds(function()
       local g, fay = mixed_group(mode, { with = { stable = { interval = "1s" } } })
       local highest = fay.streams[g.ann.address]
       g:call(function()
@@ -144,7 +144,7 @@ for _, mode in ipairs { "nak", "ack" } do
       fay:stop()
     end))
 
-    it("stays in the view while other members join, crash and leave", function()
+    it("stays in the view while other members join, crash and leave #slow", function()
       local g, fay = mixed_group(mode, { with = { fd_all = { timeout = "4s", interval = "1s" } } })
       -- While cho joins, fay (the JGroups member) must not report Neap-only headers in multicasts.
       -- cho may send such headers until its first view tells it about fay.

@@ -44,7 +44,7 @@ describe("with a JGroups member", function()
     assert.equal(14, #fay.received)
   end)
 
-  it("a long gap is repaired quickly although the member answers NAKs late", function()
+  it("a long gap is repaired quickly although the member answers NAKs late #slow", function()
     local g, fay = mixed_group()
     function fay.on_nak(seqnos)
       g.sim:spawn(function()
@@ -61,7 +61,7 @@ describe("with a JGroups member", function()
     assert.same({ 5000, 0 }, { #g.bodies.ann, g.ann.nakack.duplicates })
   end)
 
-  it("requests do not dwindle after their answers have arrived in order", function()
+  it("requests do not dwindle after their answers have arrived in order #slow", function()
     local g, fay = mixed_group()
     local sizes = {}
     function fay.on_nak(seqnos)
@@ -82,7 +82,8 @@ describe("with a JGroups member", function()
   end)
 
   for _, sender in ipairs { "ann", "bob" } do
-    it("a flood of 1-byte multicasts from " .. sender .. " makes it vote", group.seeds(function()
+    it("a flood of 1-byte multicasts from " .. sender .. " makes it vote #slow",
+      group.seeds(function()
       local g, fay = mixed_group({ nakack = { window_messages = 50 } }, { "ann", "bob" })
       fay.max_bytes = 100000
       flood(g, sender, 300, "x")

@@ -155,7 +155,7 @@ describe("a layer that loses, reorders or holds multicasts", function()
   end
 
   for _, name in ipairs { "delay", "discard", "drop", "dupl", "fifo", "shuffle" } do
-    it(name .. " is rejected between sequencer and flush", function()
+    it(name .. " is rejected between sequencer and flush #slow", function()
       assert.matches(name .. " breaks.* 'sync' %(required by [^)]*sequencer",
         problems(with(name, "flush")))
     end)
@@ -166,7 +166,7 @@ describe("a layer that loses, reorders or holds multicasts", function()
       assert.equal(name == "delay", provides(stack, "total")) -- A delay keeps the order by default.
     end)
 
-    it(name .. " directly below flush is rejected or harmless", function()
+    it(name .. " directly below flush is rejected or harmless #slow", function()
       local names = with(name, "frag")
       if name == "delay" or name == "fifo" then
         seeds.each(5, function(seed) exercise(names, seed) end)

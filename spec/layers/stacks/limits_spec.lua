@@ -185,7 +185,7 @@ describe("a warning reports", function()
     assert.matches("join of dan is cancelled: bob did not ack the view", table.concat(warnings))
   end)
 
-  it("merges that keep failing, with the reason and less and less often", function()
+  it("merges that keep failing, with the reason and less and less often #slow", function()
     local g = group.new { names = { "ann", "bob" }, with = { gms = { merge_timeout = "50ms" } } }
     g.sim:partition({ "ann" }, { "bob" })
     await_view(g, 1)

@@ -82,7 +82,7 @@ describe("the buffer limit of a state transfer", function()
   end
 
   for _, stack in ipairs { "state", "vsync" } do
-    it("is processed before the requester provides a state, on " .. stack, function()
+    it("is processed before the requester provides a state, on " .. stack .. " #slow", function()
       local g = new(stack, stack == "vsync" and "flush" or "applied", "ack")
       write(g, "bob", 200, 1000)
       g.delay, g.may_finish = "400ms", true -- In total, longer than every timeout.

@@ -178,7 +178,7 @@ describe("state transfer in mode flush", function()
     finish(c, c:get "dee")
   end)
 
-  it("continues through a merge with other members", function()
+  it("continues through a merge with other members #slow", function()
     counters.each_seed(5, function(seed)
       local c = new { seed = seed, write_delay = "8s" }
       c.sim:partition({ "ann", "bob", "dee" }, { "cho" })
@@ -197,7 +197,7 @@ describe("state transfer in mode flush", function()
     end)
   end)
 
-  it("starts again after a merge if only the provider has noticed the partition", function()
+  it("starts again after a merge if only the provider has noticed the partition #slow", function()
     local c = new { write_delay = "2s" }
     local result = c:get "dee"
     await_reading(c, "dee")
@@ -275,7 +275,7 @@ describe("state transfer in mode flush", function()
       end)
   end
 
-  it("starts again instead of deferring views without limit", function()
+  it("starts again instead of deferring views without limit #slow", function()
     local c = new { write_delay = "5s" }
     local result, most = c:get "dee", 0
     await_reading(c, "dee")

@@ -90,7 +90,7 @@ describe("a Neap requester with a JGroups provider", function()
     assert.same({}, fay.unknown)
   end)
 
-  it("sends the state in chunks, within the window, and reports progress", function()
+  it("sends the state in chunks, within the window, and reports progress #slow", function()
     local g = mixed_group { state_transfer = { chunk_size = "100B", window_bytes = "1000B" } }
     local state, chunks, progress = ("0123456789"):rep(125), {}, {}
     g.ann:on("state", { chunk = function(chunk)

@@ -22,7 +22,7 @@ for _, mode in ipairs { "applied", "barrier" } do
         state_transfer = { mode = mode, max_buffered_bytes = "1kB" } } }
     end
 
-    it("outlasts all timeouts while it makes progress or waits for its turn", function()
+    it("outlasts all timeouts while it makes progress or waits for its turn #slow", function()
       local g = new()
       serve_slowly(g.ann, "10s")
       local first, second = state_group.get(g, "bob"), state_group.get(g, "cho")
@@ -36,7 +36,7 @@ for _, mode in ipairs { "applied", "barrier" } do
       assert.equal(0, g.bob.state_transfer.restarts + g.cho.state_transfer.restarts)
     end)
 
-    it("outlasts hold_timeout while multicasts are being refetched", function()
+    it("outlasts hold_timeout while multicasts are being refetched #slow", function()
       local c = counters.new { names = { "ann", "bob", "cho" }, delivery_delay = { ann = "10ms" },
         with = { state_transfer = { mode = mode, hold_timeout = "1s" },
           udp = { max_packet = "1400B" } } }
@@ -262,7 +262,7 @@ describe("a state transfer behind other data", function()
     local stack, mode = unpack(case)
     for _, link in ipairs { { "ann", "cho" }, { "cho", "ann" } } do
       for _, is_midway in ipairs { false, true } do
-        it(("waits for the unicasts of %s %s, in mode %s"):format(link[1],
+        it(("waits for the unicasts of %s %s, in mode %s #slow"):format(link[1],
           is_midway and "midway" or "at the start", mode), function()
           local g = new(stack, mode)
           serve_slowly(g.ann, "10ms")
@@ -310,14 +310,16 @@ describe("a state transfer behind other data", function()
       return g, state_group.get(g, "cho")
     end
 
-    it("waits for the multicasts in a virtually synchronous state, in mode " .. mode, function()
+    it("waits for the multicasts in a virtually synchronous state, in mode " .. mode .. " #slow",
+      function()
       local g, result = fetch_ahead_of_network()
       g:run "8s"
       assert.is_nil(g.received_state)
       expect_one_request(g, result)
     end)
 
-    it("installs no state with a multicast that a crash has lost, in mode " .. mode, function()
+    it("installs no state with a multicast that a crash has lost, in mode " .. mode .. " #slow",
+      function()
       local g, result = fetch_ahead_of_network()
       g:run "5s":kill "ann"
       g:wait_idle { "bob", "cho" }
@@ -325,7 +327,8 @@ describe("a state transfer behind other data", function()
       assert.same({ "bob", {} }, { result.code.from, g.bodies.bob })
     end)
 
-    it("does the same if that multicast's callback is still running, in mode " .. mode, function()
+    it("does the same if that multicast's callback is still running, in mode " .. mode .. " #slow",
+      function()
       local g, result = fetch_ahead_of_network()
       g.ann:on("message", function()
         g.bodies.ann[1] = true
@@ -425,7 +428,7 @@ describe("the window of a state transfer", function()
   for _, case in ipairs { { latency = "50ms", loss = 0, limit = "2s" },
     { latency = "50ms", loss = 0.05, limit = "4s" },
     { latency = "300ms", loss = 0.1, limit = "30s" } } do
-    it(("fills a long path: %s, loss %g"):format(case.latency, case.loss), function()
+    it(("fills a long path: %s, loss %g #slow"):format(case.latency, case.loss), function()
       local g, is_done = start { latency = case.latency, loss = case.loss }
       if case.loss > 0.08 then g.ann.unicast.loss_tolerance = 0.2 end
       assert(g.sim:run_until(is_done, case.limit))

@@ -49,7 +49,7 @@ local function each_case(f)
 end
 
 describe("a state transfer whose provider crashes", function()
-  it("fetches the complete state from another member", function()
+  it("fetches the complete state from another member #slow", function()
     each_case(function(seed, fraction, restart)
       local c, result, excluded = run_scenario(seed, fraction, restart)
       assert(result.ok, result.code)

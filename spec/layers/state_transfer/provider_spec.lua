@@ -88,7 +88,7 @@ describe("state provider", function()
   end)
 
   for _, failure in ipairs { "dies", "leaves", "restarts" } do
-    it(("that %s does not leave the requester with a mixed state"):format(failure), function()
+    it(("that %s does not leave the requester with a mixed state #slow"):format(failure), function()
       counters.each_seed(20, function(seed)
         local c = counters.new { seed = seed, names = ALL, filler = 100000, write_delay = "20ms",
           with = { state_transfer = { mode = seed % 2 == 0 and "applied" or "barrier" },

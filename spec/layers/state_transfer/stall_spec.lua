@@ -38,7 +38,7 @@ describe("a state transfer without a timeout", function()
   end))
 
   for _, case in ipairs { { "stuck", "10min", "refused" }, { "slow", "5s", true } } do
-    it("completes when queued behind a requester that is " .. case[1], function()
+    it("completes when queued behind a requester that is " .. case[1] .. " #slow", function()
       local g = state_group.new {}
       local first = state_group.get(g, "bob",
         { from = "ann", progress = function() neap.sleep(case[2]) end })

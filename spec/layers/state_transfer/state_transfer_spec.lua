@@ -41,7 +41,7 @@ describe("state_transfer", function()
       end)
     end)
 
-    it("rewinds a requester that is ahead of the provider, mode " .. mode, function()
+    it("rewinds a requester that is ahead of the provider, mode " .. mode .. " #slow", function()
       local refetched = 0
       counters.each_seed(20, function(seed)
         local c = counters.new { seed = seed, names = ALL, delivery_delay = { ann = "5ms" },
@@ -58,7 +58,7 @@ describe("state_transfer", function()
       assert(refetched > 0)
     end)
 
-    it("serves concurrent requests one at a time, mode " .. mode, function()
+    it("serves concurrent requests one at a time, mode " .. mode .. " #slow", function()
       counters.each_seed(20, function(seed)
         local c = counters.new { seed = seed, names = { "ann", "bob", "cho", "dee" },
           filler = 50000, write_delay = "5ms", with = { state_transfer = { mode = mode } } }
@@ -205,7 +205,7 @@ describe("state_transfer", function()
     g:close()
   end)
 
-  it("slows the provider down to the pace of the requester's application", function()
+  it("slows the provider down to the pace of the requester's application #slow", function()
     local c = counters.new { names = ALL, filler = 5000000 }
     local chunks = 0
     c.members.cho:on("state", { chunk = function()
@@ -222,7 +222,7 @@ describe("state_transfer", function()
 end)
 
 describe("buffering during a state transfer", function()
-  it("blocks senders above max_buffered_bytes and loses no message", function()
+  it("blocks senders above max_buffered_bytes and loses no message #slow", function()
     counters.each_seed(6, function(seed)
       local c = counters.new { seed = seed, names = ALL, filler = 400000, write_delay = "100ms",
         with = { state_transfer = { max_buffered_bytes = "2kB" },
@@ -486,7 +486,8 @@ describe("state request", function()
       end
     end)
 
-    it("includes them if the sender dies during a long callback, mode " .. mode, function()
+    it("includes them if the sender dies during a long callback, mode " .. mode .. " #slow",
+      function()
       for delay = 0, 1000, 200 do -- From the request to the crash, in ms.
         local c = counters.new { seed = delay + 1, names = ALL, delivery_delay = { ann = "400ms" },
           with = { state_transfer = { mode = mode } } }

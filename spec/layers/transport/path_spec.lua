@@ -48,7 +48,7 @@ describe("a path that starts to drop large packets", function()
     end))
   end
 
-  it("is detected if it drops only multicasts", group.modes(function()
+  it("is detected if it drops only multicasts #slow", group.modes(function()
     local g, warnings = new_group { mtu = "1472B" }
     g.sim:set { from = "ann", to = "bob", multicast_black_hole = "1372B" }
     send_sync(g, "bob") -- Large unicasts must not count as evidence for multicasts.
@@ -196,7 +196,7 @@ describe("a path check", function()
     ["random loss"] = { mtu = "1472B", loss = 0.4 },
     ["a full queue"] = { mtu = "1472B", capacity = "100KB", queue = "4KB" },
   } do
-    it("is not misled by " .. name .. " or by outages", group.seeds(function()
+    it("is not misled by " .. name .. " or by outages #slow", group.seeds(function()
       local g, warnings = new_group(options)
       g.sim:spawn(function() for _ = 1, 20 do g.ann:send(BODY) end end)
       for _ = 1, 10 do

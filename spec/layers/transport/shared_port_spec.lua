@@ -46,7 +46,7 @@ describe("groups that share a port", function()
   setup(namespace.enter)
   teardown(namespace.leave)
 
-  it("drop and count each other's packets if only their names differ", function()
+  it("drop and count each other's packets if only their names differ #slow", function()
     group.each_seed(20, function(seed)
       local sim = neap.sim { seed = seed, latency = "1ms", jitter = "1ms" }
       local one = join_group(sim, "one", "239.1.1.1:7600")
@@ -64,7 +64,7 @@ describe("groups that share a port", function()
     end)
   end)
 
-  it("receive nothing from each other if only their multicast addresses differ", function()
+  it("receive nothing from each other if only their multicast addresses differ #slow", function()
     group.each_seed(20, function(seed)
       local sim = neap.sim { seed = seed, latency = "1ms", jitter = "1ms" }
       local first = join_group(sim, "one", "239.1.1.1:7600")

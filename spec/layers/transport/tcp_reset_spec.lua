@@ -37,7 +37,8 @@ describe("a reset of the connections of a busy sender", function()
   end)
 
   for _, to in ipairs { false, "bob" } do
-    it("is repaired ahead of the backlog of " .. (to and "unicasts" or "multicasts"), function()
+    it("is repaired ahead of the backlog of " .. (to and "unicasts" or "multicasts") .. " #slow",
+      function()
       for _, size in ipairs { 1000, 30000 } do
         local g = flood({ size = size }, { to = to or nil })
         g.sim:reset { from = "ann", to = "bob" }
@@ -49,7 +50,7 @@ describe("a reset of the connections of a busy sender", function()
     end)
   end
 
-  it("is repaired in full packets", function()
+  it("is repaired in full packets #slow", function()
     local g = flood { size = 100 }
     local packets = g.ann.tcp.packets_sent
     g.sim:reset { from = "ann", to = "bob" }
@@ -59,7 +60,7 @@ describe("a reset of the connections of a busy sender", function()
     g:close()
   end)
 
-  it("is noticed although a proxy keeps draining the backlog", function()
+  it("is noticed although a proxy keeps draining the backlog #slow", function()
     for _, size in ipairs { 1000, 30000, 1000000 } do
       local g = flood { size = size, middlebox = "proxy" }
       g.sim:spawn(function()

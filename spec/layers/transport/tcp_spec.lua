@@ -91,7 +91,7 @@ describe("tcp", function()
       end))
   end
 
-  it("loses and repeats nothing when connections reset at any byte (N1)",
+  it("loses and repeats nothing when connections reset at any byte (N1) #slow",
     with_group(THREE, { seeds = 20 }, function(g)
       g.sim:set { capacity = "5MB" }
       flood(g, "ann", 150, 20000)
@@ -136,7 +136,7 @@ describe("tcp", function()
       end))
   end
 
-  it("bounds the queue of a member that stops reading, and delays no other (N2)",
+  it("bounds the queue of a member that stops reading, and delays no other (N2) #slow",
     with_group(THREE, { seeds = 2, with = { tcp = { send_queue = "1MB" },
       mfc = { max_credits = "8MB" } } }, function(g)
       local ann = g.ann
@@ -202,7 +202,7 @@ describe("tcp", function()
       assert.same({}, g.warnings)
     end))
 
-  it("reaps idle connections of non-members only",
+  it("reaps idle connections of non-members only #slow",
     with_group(TWO, { with = { tcp = { idle_timeout = "1s" } } }, function(g)
       local guest = tcp_peer.new(g.sim, "eve"):connect(ANN, greeting(NOBODY) .. multicast "hi")
       g:run "900ms"
@@ -221,7 +221,7 @@ describe("tcp", function()
         g:wait(THREE, 60e9)
       end))
 
-    it("delivers everything at 15 % loss: " .. kind,
+    it("delivers everything at 15 % loss: " .. kind .. " #slow",
       with_group(THREE, { stack = stack }, function(g)
         g.sim:set { loss = 0.15 }
         flood(g, "bob", 1000, 1000)
@@ -541,7 +541,7 @@ describe("tcp on a link of 1 Mbit/s", function()
     for _, to in ipairs { "bob", false } do
       local with = { nakack = { retransmission = mode }, unicast = { retransmission = mode } }
       it(("does not delay %s in %s mode behind unicasts in the other direction")
-        :format(to and "unicasts" or "multicasts", mode), function()
+        :format(to and "unicasts" or "multicasts", mode) .. " #slow", function()
         local g = group.new { names = TWO, stack = "tcp", with = with, latency = "5ms",
           checking = false }
         local received, payload = 0, body(1, 50000)
@@ -579,7 +579,7 @@ describe("tcp with 100 silent hosts as seeds", function()
     return g
   end
 
-  it("finds the live one in its first round, with a bounded number of connects", function()
+  it("finds the live one in its first round, with a bounded number of connects #slow", function()
     local g, most = new_group("1ms", 100):join "bob", 0
     for _ = 1, 2000 do most = math.max(most, tcp(g:run "10ms", "bob").open_connections) end
     assert.equal("ann|1 {ann bob}", g:view "bob")

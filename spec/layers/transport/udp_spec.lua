@@ -129,7 +129,7 @@ describe("udp bundler", function()
     assert.same({}, m.bodies.bob)
   end)
 
-  it("produces packets on the fast path that the generic decoder accepts", function()
+  it("produces packets on the fast path that the generic decoder accepts #slow", function()
     for seed = 1, 5 do
       local m, sim = group.together { names = { "ann", "bob", "cho" }, seed = seed, log = 4000 }
       local bodies = {}

@@ -109,7 +109,7 @@ describe("a unicast connection", function()
     assert.equal("late", g:received "bob")
   end)
 
-  it("backs off further with a large last message to a non-member", function()
+  it("backs off further with a large last message to a non-member #slow", function()
     local function count_tail_xmits(size)
       local g = group.synchronous({ "ann", "bob", "cho" }, { mtu = "65507B",
         with = { flush = { timeout = "100s" } } })

@@ -175,7 +175,7 @@ describe("a unicast mode change", function()
     assert.equal("ack", (mode_of(g, "ann", "cho")))
   end)
 
-  it("is refused when a receiver has 1024 unacked mode changes", function()
+  it("is refused when a receiver has 1024 unacked mode changes #slow", function()
     local g = new_group "ack"
     g.sim:pause "bob"
     for i = 1, 1024 do

@@ -173,7 +173,7 @@ describe("unicast", function()
     assert_drained(g)
   end)
 
-  it("drops messages far ahead of a small receive window and recovers them later", function()
+  it("drops messages far ahead of a small receive window and recovers them later #slow", function()
     local dropped = 0
     seeds.all(20, function(seed)
       local g = pair { seed = seed, loss = 0.1,
@@ -218,7 +218,8 @@ describe("unicast", function()
     assert.equal(0, g.ann.stack.unicast.unacked)
   end)
 
-  it("drops messages while the application's queue is full and recovers them later", function()
+  it("drops messages while the application's queue is full and recovers them later #slow",
+    function()
     local g = pair { with = {
       unicast = { window_bytes = "32MB" }, ufc = { max_credits = "100MB" },
     } }

@@ -93,7 +93,7 @@ describe("scenario.conformance #once", function()
     return neap.layer(name)(definition) {}
   end
 
-  it("lists the positions that pass and those that are rejected", function()
+  it("lists the positions that pass and those that are rejected #slow", function()
     local result = scenario.conformance { layer("high", { requires = "frag" }), stacks = { "lan" } }
     assert.same({ "high above rsvp in lan", "high above frag in lan" }, result.passed)
     assert.equal(13, #result.rejected)
@@ -144,7 +144,7 @@ describe("scenario.conformance #once", function()
     }, "state")
   end)
 
-  it("names a layer whose periodic timer is not marked as background", function()
+  it("names a layer whose periodic timer is not marked as background #slow", function()
     local function tick(self) self:after("1s", tick) end
     local ok, problem = pcall(scenario.conformance,
       { layer("ticking", { open = tick }), stacks = { "bare" } })

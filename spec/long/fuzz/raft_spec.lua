@@ -61,7 +61,7 @@ local function new_mutator(seed, rarity)
 end
 
 describe("a raft cluster under fuzzing", function()
-  it("#once sends every type of message", function()
+  it("#once sends every type of message #slow", function()
     local mutator = new_mutator(1, 1)
     run(1, false, function(packet) mutator:mutate(packet.bytes) end):close()
     local seen = table.concat(keys.sorted(mutator.counts), " ") .. " "
@@ -78,7 +78,7 @@ describe("a raft cluster under fuzzing", function()
     end)
   end)
 
-  it("keeps all guarantees with encrypt, when packets are forged or replayed", function()
+  it("keeps all guarantees with encrypt, when packets are forged or replayed #slow", function()
     seeds.each(2, function(seed)
       local mutator, generator = new_mutator(seed, 1)
       local c = run(seed, true, function(packet)

@@ -67,7 +67,7 @@ describe("the fault search #once", function()
     end)
   end
 
-  it("records steps that repeat the run exactly", function()
+  it("records steps that repeat the run exactly #slow", function()
     local spec, plan = prepare(subjects.raft.scenario "none",
       { faults = "loss jitter cut pause restart crash drop delay drift", max_faults = 8 })
     for seed = 1, 6 do
@@ -139,7 +139,7 @@ describe("the fault search #once", function()
     assert.is_true(counts.clear > 15 and counts.drop > 5 and counts.repartition > 5)
   end)
 
-  it("tests a built-in layer", function()
+  it("tests a built-in layer #slow", function()
     assert.is_nil(try { "lan", stack = "lan", seeds = 2, members = { "ann", "bob", "cho" },
       search = { layers = { "nakack" }, period = "50ms", faults = "drop delay reorder" } })
   end)
@@ -155,7 +155,7 @@ describe("the fault search #once", function()
     has(failure.text, "steps; if that is normal, raise search.budget")
   end)
 
-  it("reports a storm that starts before the schedule", function()
+  it("reports a storm that starts before the schedule #slow", function()
     local function shout(self) self:pass_down(self:new { body = "echo" }) end
     local echo = neap.layer "echo_at_once" { doc = "Starts to echo when it opens.", each_up = shout,
       open = function(self) self:after("1ms", shout) end }
@@ -164,7 +164,7 @@ describe("the fault search #once", function()
     assert.equal("storm", failure.kind)
   end)
 
-  it("passes only if some run has a result in its history", function()
+  it("passes only if some run has a result in its history #slow", function()
     local function search_with(program)
       return select(2, pcall(try, { "idle", stack = "bare", seeds = 2, history = {},
         program = program, search = { jobs = 2, max_faults = 1, workload = true } }))
@@ -188,7 +188,7 @@ describe("the fault search #once", function()
     end
   end)
 
-  it("runs the examples", function()
+  it("runs the examples #slow", function()
     for _, name in ipairs { "protocols/paxos", "protocols/two-phase-commit" } do
       has(build.run(("$LIMIT %s run examples/%s/main.lua none 4"):format(build.neap, name)),
         "4 runs passed")

@@ -7,7 +7,7 @@ local swarm = require "long.swarm.swarm"
 
 describe("the swarm on vsync and total", function()
   for seed = 1, 30 do
-    local tag = seed > 10 and " #slow" or ""
+    local tag = seed > 3 and " #slow" or ""
     it(("upholds all guarantees with seed %d%s"):format(seed, tag), function()
       local failure, plan = swarm.try(seed, false, flush.plan)
       assert(not failure,

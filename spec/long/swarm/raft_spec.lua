@@ -12,7 +12,7 @@ local function run(seed)
 end
 
 describe("the swarm on raft", function()
-  it("upholds the guarantees that check_raft and the clients verify", function()
+  it("upholds the guarantees that check_raft and the clients verify #slow", function()
     seeds.each(20, run)
   end)
 

@@ -25,7 +25,7 @@ local function conditions()
 end
 
 describe("the FFI declarations", function()
-  it("match the field offsets, struct sizes and constants of the C compiler", function()
+  it("match the field offsets, struct sizes and constants of the C compiler #slow", function()
     local list = conditions()
     assert.is_true(#list > 800)
     local headers = build.run(("grep -o 'csrc/[a-z_/]*\\.h' %s/obj/bind/declarations.d | sort -u")

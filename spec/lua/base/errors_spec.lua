@@ -92,7 +92,7 @@ describe("diagnostics", function()
     fails("ann is closed", function() return ann.nakack.sent end)
   end)
 
-  it("report a breakpoint once, even on a line with several statements", function()
+  it("report a breakpoint once, even on a line with several statements #slow", function()
     local stop = 'stop.when { layer = "app", body = "x" }; ann:send "x"'
     for _, separator in ipairs { "; ", "\n" } do
       local text = output_of("repl <", stop .. separator .. 'run "1s"\nnow()\n')
@@ -138,7 +138,7 @@ describe("diagnostics", function()
     has(output_of("check", 'return extend("lan", { before("udp", unbuilt {}) })'), "unbuilt.so")
   end)
 
-  it("suggest neap run to reproduce a scenario outside the source tree", function()
+  it("suggest neap run to reproduce a scenario outside the source tree #slow", function()
     local path = build.write("own.lua", [[
       require "busted.runner" ()
       it("slips", function()
@@ -157,7 +157,7 @@ describe("diagnostics", function()
     has(run_in ".", "0 successes / 0 failures / 1 error")
   end)
 
-  it("of the layer template do not count a unicast as a lost multicast", function()
+  it("of the layer template do not count a unicast as a lost multicast #slow", function()
     local command = build.run("readlink -f " .. build.neap):match "^[^\n]+"
     local lib = build.run("readlink -f " .. build.lib):match "^[^\n]+"
     local directory = build.scratch .. "/first"
@@ -168,7 +168,7 @@ describe("diagnostics", function()
     ]]), "lost: 0\n")
   end)
 
-  it("include help for terms that are not names in the API", function()
+  it("include help for terms that are not names in the API #slow", function()
     has(output_of "help toggle", "retransmission")
     has(output_of "help plugin", "pkg-config")
     has(output_of "help synchronous", "rsvp = true")

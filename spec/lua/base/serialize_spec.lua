@@ -42,7 +42,7 @@ describe("serialize", function()
     assert(round_trip(quantity.time(50e6)) == "50ms" and round_trip(quantity.size(4e6)) == "4MB")
   end)
 
-  it("round-trips random tables with a canonical encoding", function()
+  it("round-trips random tables with a canonical encoding #slow", function()
     local r = random.new(7)
     for _ = 1, 500 do
       local value = random_value(r, 4)

@@ -93,7 +93,7 @@ describe("stack:apply", function()
     assert.equal(before, running(g.ann))
   end)
 
-  it("does the same at all members, and at a joiner", function()
+  it("does the same at all members, and at a joiner #slow", function()
     local g = group.synchronous(NAMES)
     local before = running(g.ann)
     local file = write("new.lua", "vsync", MIXED .. 'before("flush", sequencer {})')
@@ -292,7 +292,7 @@ describe("stack:apply", function()
     assert.same({ "5s", 1 }, { tostring(g.bob.stable.interval), g.bob.settings.epoch })
   end)
 
-  it("leaves the group with one of the files that members apply at the same time", function()
+  it("leaves the group with one of the files that members apply at the same time #slow", function()
     local g, files, handles = group.new {}, {}, {}
     for index, layer in ipairs { "rsvp", "settings", "verify_suspect" } do
       files[index] = write(layer .. ".lua", "lan", layer .. ' { timeout = "3s" }')
@@ -309,8 +309,8 @@ describe("stack:apply", function()
 
   for _, name in ipairs { "ann", "cho" } do
     for _, is_larger in ipairs { true, false } do
-      it(("is %s as a whole by a merge with %s"):format(is_larger and "kept" or "reverted", name),
-        function()
+      it(("is %s as a whole by a merge with %s #slow")
+        :format(is_larger and "kept" or "reverted", name), function()
           local g = group.synchronous(NAMES)
           local before, other = running(g.ann), name == "ann" and "cho" or "ann"
           g.sim:partition({ name }, { "bob", other })
@@ -378,7 +378,7 @@ describe("stack:apply", function()
     assert.equal("20s 1s 20s", each(g, "stable", "interval"))
   end)
 
-  it("changes nothing if any part fails", function()
+  it("changes nothing if any part fails #slow", function()
     local picky = neap.layer "picky" { doc = "Needs total order.", requires = "total" }
     local g = group.synchronous(NAMES)
     g.cho.fd_all.interval = "1s"
@@ -415,7 +415,7 @@ describe("stack:apply", function()
     assert_refused("extra.up", handle:wait())
   end)
 
-  it("is replayed from a recording as one step", function()
+  it("is replayed from a recording as one step #slow", function()
     local sim = neap.sim { seed = 1, record = dir .. "/apply.run" }
     local ann = sim:join("g", { stack = "vsync", name = "ann" })
     sim:join("g", { stack = "vsync", name = "bob" })
@@ -497,7 +497,7 @@ return extend("lan", {
     assert.same({ "saved.lua" }, fs.list(dir))
   end)
 
-  it("refers to the original and to Lua layers relative to the new file", function()
+  it("refers to the original and to Lua layers relative to the new file #slow", function()
     fs.make_directory(dir .. "/a/out")
     fs.write_file(dir .. "/a/idle.lua", 'return require("neap").layer "idle" { doc = "Idle." }')
     local g = alone(write("a/old.lua", "lan", "before('rsvp', idle {})"))

@@ -168,7 +168,7 @@ for _, stack in ipairs { "vsync", "total" } do
       assert.matches("the next view waits for this member", warning)
     end)
 
-    it("delivers each multicast in the view in which it was accepted", group.seeds(function()
+    it("delivers each multicast in the view in which it was accepted #slow", group.seeds(function()
       local count = 0
       local g = new_group { loss = 0.05, message = function(g, name, msg)
         assert.equal(msg.body, g[name]:view().id)
@@ -383,7 +383,7 @@ for _, stack in ipairs { "vsync", "total" } do
       sim:close()
     end)
 
-    it("is replayed from a recording", function()
+    it("is replayed from a recording #slow", function()
       local path = os.tmpname()
       finally(function() os.remove(path) end)
       local sim, members = neap.sim { seed = 1, latency = "1ms", record = path }, {}

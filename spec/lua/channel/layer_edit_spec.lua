@@ -466,7 +466,7 @@ describe("changing layers during a state transfer", function()
     return result
   end
 
-  it("causes no false violation if they are checkers", function()
+  it("causes no false violation if they are checkers #slow", function()
     seeds.each(6, function(seed)
       local round = 0
       local result = transfer(seed, seed % 2 == 0 and "barrier" or "applied", function(members)
@@ -521,7 +521,7 @@ describe("a layer that all members change", function()
     assert.equal(table.concat(numbers(1, 70), " "), (g:log("cho"):gsub(" ?%b{}", "")))
   end)
 
-  it("is refused when messages have no space left for its header", function()
+  it("is refused when messages have no space left for its header #slow", function()
     local inserted, detail = 0, nil
     while not detail do
       local layer = stamp(2200 + inserted, { "a", "i64", "A" }, { "b", "i64", "B" })

@@ -157,8 +157,8 @@ describe("channel:leave while members join", function()
   end)
 
   for _, has_dead_receiver in ipairs { false, true } do
-    it("waits a second round trip, but no third" .. (has_dead_receiver and ", after a crash" or ""),
-      function()
+    it("waits a second round trip, but no third" .. (has_dead_receiver and ", after a crash" or "")
+      .. " #slow", function()
         local g = group.new { names = { "ann", "bob", "cho", "dee" }, checking = false }
         g.sim:set { from = "cho", to = "bob", latency = "600ms" }
         g.bob:send "x"

@@ -413,7 +413,7 @@ describe("calls on a shipped stack", function()
     end)
   end
 
-  it("keep the replies that flow control holds back", function()
+  it("keep the replies that flow control holds back #slow", function()
     local g, lengths = group.new { stack = "lan" }, {}
     g.bob:serve(nil, function() return ("x"):rep(2000000) end)
     for index = 1, 8 do
@@ -426,7 +426,7 @@ describe("calls on a shipped stack", function()
   end)
 
   for _, size in ipairs { 1000, 300000 } do
-    it(("take turns with a stream of %d-byte unicasts to the caller"):format(size), function()
+    it(("take turns with a stream of %d-byte unicasts to the caller #slow"):format(size), function()
       local g = group.new { stack = "lan", mtu = "1472B", checking = false,
         message = function() end }
       local body, sent, answered = ("x"):rep(size), 0, 0
@@ -448,7 +448,7 @@ describe("calls on a shipped stack", function()
   end
 
   for _, stack in ipairs { "lan", "tcp" } do
-    it(("get replies and inspection through a full gate (%s)"):format(stack), function()
+    it(("get replies and inspection through a full gate (%s) #slow"):format(stack), function()
       local g = group.new { stack = stack, message = function() neap.sleep "1h" end }
       g.bob:serve(nil, echo)
       for _, size in ipairs { 60000, 1000, 1 } do

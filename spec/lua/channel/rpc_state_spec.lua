@@ -111,7 +111,7 @@ describe("the plain sends of a service that a transfer awaits", function()
     end)
 
     for stack, mode in ("total flush state applied"):gmatch "(%a+) (%a+)" do
-      it(("do not wait for a full window at %s (%s)"):format(name, stack), function()
+      it(("do not wait for a full window at %s (%s) #slow"):format(name, stack), function()
         local g, sent, received, last = replicas(stack, mode), 0, 0, math.huge
         g.bob:on("message", function(msg)
           if received == 0 then neap.sleep "3s" end

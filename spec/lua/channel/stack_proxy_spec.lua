@@ -263,7 +263,7 @@ describe("stack:set", function()
     sim:close()
   end)
 
-  it("with all = true succeeds or returns 'closed' if the requester leaves", function()
+  it("with all = true succeeds or returns 'closed' if the requester leaves #slow", function()
     local committed = 0
     for step = 1, 40 do
       local g = settings_group.group {}
@@ -306,7 +306,7 @@ describe("stack:undo", function()
     assert.equal(2, m.ann.nakack.mode_changes)
   end)
 
-  it("is recorded in the journal, which keeps the last 256 changes", function()
+  it("is recorded in the journal, which keeps the last 256 changes #slow", function()
     m.ann.stable.interval = "5s"
     m.ann.stack:undo()
     local journal = m.ann.stack:journal()

@@ -131,7 +131,7 @@ end
 describe("a timeout is a deadline", function()
   for _, name in ipairs { "ann", "bob" } do
     for title, obstruct in pairs(OBSTACLES) do
-      it(("at %s %s"):format(name, title), function()
+      it(("at %s %s #slow"):format(name, title), function()
         local g = new_maps()
         obstruct(g, g[name])
         check_deadlines(g, GROUP_CALLS, g[name])

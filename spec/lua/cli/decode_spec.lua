@@ -214,7 +214,7 @@ describe("neap decode", function()
     end
   end)
 
-  it("prints JSON that agrees with the golden data", function()
+  it("prints JSON that agrees with the golden data #slow", function()
     for _, name in ipairs { "tcp-state", "udp-types", "udp-merge" } do
       local _, text = run(golden.text(name .. ".pcap"), "--json")
       local records, n = golden.records(name .. ".jsonl"), 0
@@ -277,7 +277,7 @@ describe("hostile captures #once", function()
       { #decoded, decoded[2].len, decoded[3].packet.messages[1].body })
   end)
 
-  it("have many IP fragments of one datagram", function()
+  it("have many IP fragments of one datagram #slow", function()
     local datagram, packets = frames.udp(1, 2, packet "whole"), {}
     for n = 1, 15000 do
       packets[n] = frames.ip4(17, "12345678", { offset = 800 + n % 4000 * 8, more = true })

@@ -19,7 +19,7 @@ local function repl(input)
 end
 
 describe("help", function()
-  it("ignores case and Java packages", function()
+  it("ignores case and Java packages #slow", function()
     for _, topic in ipairs { "stable", "rsvp.ack_on", "lan", "channel:send", "add_seed" } do
       assert.equal(text(topic), text(topic:upper()))
     end
@@ -62,7 +62,7 @@ describe("help", function()
     end
   end)
 
-  it("takes these names at the REPL, also without quotes", function()
+  it("takes these names at the REPL, also without quotes #slow", function()
     local output = repl "help(1389)\n?JGRP-1742\nhelp jgrp1875\nhelp(JGRP-1904)\nhelp 'SETTLE'"
     has(output, "JGRP-1389 - ", "JGRP-1742 - ", "JGRP-1875 - ", "JGRP-1904 - ", "settle()")
   end)

@@ -26,7 +26,7 @@ describe("neap help", function()
     has(text, "nak (nak | ack)")
   end)
 
-  it("lists about 30 common parameters, and those of a layer before its others", function()
+  it("lists about 30 common parameters, and those of a layer before its others #slow", function()
     local common = neap "help parameters"
     local _, count = common:gsub("\n  [%w_]+%.[%w_]+ ", "")
     assert(count >= 25 and count <= 35, count)
@@ -46,17 +46,17 @@ describe("neap help", function()
     has(neap "help nakack.first_seqno", "nakack.first_seqno - ")
   end)
 
-  it("describes an attribute, an operation and a guarantee", function()
+  it("describes an attribute, an operation and a guarantee #slow", function()
     has(neap "help stable.interval", "Default: 20s")
     has(neap "help nakack.trigger_xmit", "nakack.trigger_xmit() - ")
     has(neap "help view", "Provided by: gms")
   end)
 
-  it("describes an event", function()
+  it("describes an event #slow", function()
     has(neap "help add_seed", "event add_seed - Gives the transport", "lifetime")
   end)
 
-  it("describes an attribute of several layers, a stack and a command", function()
+  it("describes an attribute of several layers, a stack and a command #slow", function()
     local text = neap "help gap_delay"
     has(text, "nakack.gap_delay - ")
     has(text, "unicast.gap_delay - ")
@@ -73,7 +73,7 @@ describe("neap help", function()
     assert.matches("^neap.Message\n", (neap "help msg.data"))
   end)
 
-  it("shows every meaning of a name", function()
+  it("shows every meaning of a name #slow", function()
     local text = neap "help state"
     has(text, "state - a joining member can fetch the application state\n"
       .. "Provided by: state_transfer\n")
@@ -91,7 +91,7 @@ describe("neap help", function()
       "Breaks: mcast_fifo ucast_fifo total sync (if declare_breaks = true)\n")
   end)
 
-  it("suggests the nearest topic for an unknown one", function()
+  it("suggests the nearest topic for an unknown one #slow", function()
     local text, code = neap "help nakcak"
     assert.equal(1, code)
     has(text, "did you mean 'nakack'")
@@ -100,7 +100,7 @@ describe("neap help", function()
 end)
 
 describe("neap check", function()
-  it("accepts the shipped stacks and lists their guarantees", function()
+  it("accepts the shipped stacks and lists their guarantees #slow", function()
     local text, code = neap "check lan lossy teaching"
     assert.equal(0, code)
     has(text, "lan: valid")
@@ -113,7 +113,7 @@ describe("neap check", function()
     has(teaching, "layers incompatible with JGroups: fifo")
   end)
 
-  it("says if no JGroups stack fits", function()
+  it("says if no JGroups stack fits #slow", function()
     local path = build.write("acks.lua",
       'return extend("lan", { "With acks.", nakack { retransmission = "ack" } })')
     has(neap("check " .. path), "incompatible with JGroups: JGroups has no STABLE with NAKACK4")
@@ -151,7 +151,7 @@ return stack "missing" {
     has(text, "nakack")
   end)
 
-  it("reports a missing file and a syntax error", function()
+  it("reports a missing file and a syntax error #slow", function()
     local path = build.scratch .. "/no-such-file.lua"
     local text, code = neap("check " .. path)
     assert.equal(1, code)
@@ -163,7 +163,7 @@ return stack "missing" {
 end)
 
 describe("neap show", function()
-  it("names the stack and the one it extends", function()
+  it("names the stack and the one it extends #slow", function()
     has(neap "show lossy", "lossy (from lan) - The lan stack, with")
     has(neap "show lan", "lan - Reliable")
   end)
@@ -190,7 +190,7 @@ describe("neap run", function()
     assert(not text:find("cli/run.lua", 1, true), text)
   end)
 
-  it("leaves options after the script's name to the script", function()
+  it("leaves options after the script's name to the script #slow", function()
     local path = build.write("options.lua", "print(...); require('neap').sim {}")
     assert.equal("--repl\t-h\t--\tx\n", (neap("run -- " .. path .. " --repl -h -- x")))
     assert.equal("-h\t--\t--repl\n", (neap("run " .. path .. " -h -- --repl")))
@@ -202,7 +202,8 @@ describe("neap run", function()
     assert(code == 0, text)
   end)
 
-  it("seeds math.random differently in each process, and from the seed in a simulation", function()
+  it("seeds math.random differently in each process, and from the seed in a simulation #slow",
+    function()
     local path = build.write("random.lua",
       "print(math.random()); require('neap').sim {}; print(math.random())")
     local real, simulated = neap("run " .. path):match "(.-)\n(.*)"
@@ -211,7 +212,7 @@ describe("neap run", function()
     assert.equal(simulated, other_simulated)
   end)
 
-  it("takes the seed of a simulation from NEAP_SEED, unless it has its own", function()
+  it("takes the seed of a simulation from NEAP_SEED, unless it has its own #slow", function()
     local path = build.write("seeds.lua",
       "local neap = require 'neap'; print(neap.sim {}.seed, neap.sim { seed = 2 }.seed)")
     local command = (" %s run %s"):format(build.neap, path)
@@ -255,7 +256,7 @@ describe("neap new layer #slow", function()
 end)
 
 describe("neap", function()
-  it("exits with status 2 for invalid arguments", function()
+  it("exits with status 2 for invalid arguments #slow", function()
     for arguments, expected in pairs { -- any order: the cases are independent
       ["decode /tmp"] = "neap decode: /tmp: Is a directory",
       ["new layer before"] = "neap new: invalid layer name 'before': it is reserved in stack files",
@@ -282,7 +283,7 @@ describe("neap", function()
 end)
 
 describe("neap repl", function()
-  it("prints results and errors of piped input without a prompt", function()
+  it("prints results and errors of piped input without a prompt #slow", function()
     local text, code = neap("repl --nodes ann,bob", "1 + 1\n'a', nil, 3\nann.name\n")
     assert.equal(0, code)
     has(text, "2\n\"a\"\tnil\t3\nann\n")
@@ -301,7 +302,7 @@ describe("neap repl", function()
     has(text, "{ left = {} }")
   end)
 
-  it("joins a live group and leaves it at the end of input #real", function()
+  it("joins a live group and leaves it at the end of input #real #slow", function()
     local group = "prompt-" .. os.time()
     local text, code = neap("repl --live --name ann --group " .. group,
       'ann:send("x", { rsvp = true })\nladder()\nmembers()\n')
@@ -315,7 +316,7 @@ describe("neap repl", function()
     has(text, "ann\n")
   end)
 
-  it("suggests corrections for misspelled names", function()
+  it("suggests corrections for misspelled names #slow", function()
     local text = neap("repl --nodes ann", "ann.stable.intervl\nanm\nann:sned 'x'\nhelp 'drp'\n"
       .. "ladder { membr = ann }\nann.nakack.sent = 1\n")
     has(text, "did you mean 'interval'")
@@ -327,7 +328,7 @@ describe("neap repl", function()
     assert(not text:find("prompt:1:", 1, true) and not text:find("?: ", 1, true), text)
   end)
 
-  it("explains failed commands and omits trailing nil results", function()
+  it("explains failed commands and omits trailing nil results #slow", function()
     local text = neap("repl --nodes ann,bob", "kill 'bo'\njoin()\nann.stack:und()\nann.drop\n"
       .. "drop { layer = 'nakack', times = 1 }\nann.stack:undo()\nann.unicast:ack()\n"
       .. "ann:send('x', { rsvp = true, timeout = '1s' })\npending()\n")
@@ -369,7 +370,7 @@ return extend("lan", { "Has an invalid rule.", before("udp", drop { when = "layr
     assert(not text:find("function: ", 1, true) and not text:find("\nann\n", 1, true), text)
   end)
 
-  it("shows the effects of fault rules in the ladder, and lists pending packets", function()
+  it("shows the effects of fault rules in the ladder, and lists pending packets #slow", function()
     local text = neap("repl", [[
 delay { from = "ann", to = "bob", layer = "nakack", by = "30ms" }
 drop { from = "ann", to = "cho", layer = "nakack", type = "msg", times = 1 }

@@ -88,7 +88,7 @@ describe("a hostile working directory #once", function()
     assert.is_nil(ran())
   end)
 
-  it("still supplies what a named script or stack asks for", function()
+  it("still supplies what a named script or stack asks for #slow", function()
     write("app/main.lua", 'print(require "beside", require "here", require "listed")')
     for path, value in pairs { ["app/beside"] = 1, beside = 0, here = 2, ["lib/listed"] = 3 } do
       write(path .. ".lua", "return " .. value)
@@ -99,7 +99,7 @@ describe("a hostile working directory #once", function()
     succeeds "check own"
   end)
 
-  it("does not redirect a default output file", function()
+  it("does not redirect a default output file #slow", function()
     write("victim", "unchanged")
     write("a.pcap", fs.read_file "spec/support/golden/udp-basic.pcap")
     assert(lfs.link("victim", dir .. "/a.html", true))
@@ -159,7 +159,7 @@ sim:close()
       end)
   end
 
-  it("loads no plug-in and no checker", function()
+  it("loads no plug-in and no checker #slow", function()
     add_entry '{ "layer", "extra", file = "./extra.so" }'
     assert_refused("the plug-in ./extra.so", "--trust")
     add_entry '{ "guarantee", "view", doc = "x", checker = "extra" }'
@@ -183,7 +183,7 @@ sim:close()
     assert_refused "no layer called"
   end)
 
-  it("of a failed scenario replays with the printed command", function()
+  it("of a failed scenario replays with the printed command #slow", function()
     write("mine.lua", layer_source "mine")
     for layer, option in pairs { mine = " --trust", fifo_lua = "" } do
       write("fails.lua", ([[

@@ -254,7 +254,7 @@ local function run_faulty(seed, advance)
 end
 
 describe("a simulation that was halted", function()
-  it("produces the same run as an uninterrupted one", function()
+  it("produces the same run as an uninterrupted one #slow", function()
     for seed = 1, 5 do
       local expected = run_faulty(seed, uninterrupted)
       assert.equal(expected, run_faulty(seed, by_steps), "steps, seed " .. seed)
@@ -290,7 +290,7 @@ describe("a simulation that was halted", function()
     assert.equal(first.hash, second.hash)
   end)
 
-  it("has a position that run_to reaches in another run", function()
+  it("has a position that run_to reaches in another run #slow", function()
     local positions, states = {}, {}
     local function visit(sim, time)
       local goal = sim:now() + time

@@ -36,7 +36,7 @@ describe("control traffic", function()
     end
   end)
 
-  it("is labelled by purpose, without hashes and unused fields", function()
+  it("is labelled by purpose, without hashes and unused fields #slow", function()
     local text = draw(false)
     assert.matches("nakack highest seqno=%d+, %d%d B   %[congestion probe", text)
     assert.matches("nakack ack [^\n]*%[congestion report", text)
@@ -44,7 +44,7 @@ describe("control traffic", function()
     assert.matches("gms epochs, unicast data", text)
   end)
 
-  it("has a kind in a report", function()
+  it("has a kind in a report #slow", function()
     local kind_of = {}
     for _, entry in ipairs(g.sim:log()) do
       for _, message in ipairs(dissect.packet(entry.bytes).messages) do

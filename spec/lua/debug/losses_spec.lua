@@ -107,13 +107,13 @@ describe("the losses in a merged packet log", function()
   local function sometimes(random) return random() < 0.1 end
 
   for _, case in ipairs { { 30, "" }, { 1000, " #slow #once" } } do
-    it(("are true in %d runs with partial records%s"):format(unpack(case)), function()
+    it(("are true in %d runs with partial records%s #slow"):format(unpack(case)), function()
       run_seeds(case[1], never, true)
       assert.is_true(run_seeds(case[1], sometimes, true) > 0.1)
     end)
   end
 
-  it("are nearly complete if the records are", function()
+  it("are nearly complete if the records are #slow", function()
     assert.is_true(run_seeds(20, sometimes) > 0.85)
   end)
 

@@ -168,7 +168,7 @@ describe("packet_log.merge", function()
     assert.near(-2 * HOUR, run.vantages[3].ahead, 0.1 * MS)
   end)
 
-  it("describes packets as the simulator does", function()
+  it("describes packets as the simulator does #slow", function()
     local truth = observe.run { loss = 0.1 }
     local log, expected = packet_log.merge(observe.members(truth)), {}
     for _, entry in ipairs(truth) do expected[entry.bytes] = entry end
@@ -188,7 +188,7 @@ describe("packet_log.merge", function()
     assert.equal(0, count(log, "lost"))
   end)
 
-  it("reports no loss at a member that is not observed", function()
+  it("reports no loss at a member that is not observed #slow", function()
     local truth = observe.run { loss = 0.1 }
     local observers = observe.members(truth, CLOCKS["offsets of hours"])
     observers[3] = nil
@@ -215,7 +215,7 @@ describe("packet_log.merge", function()
     assert(reasons["cho: receiver no longer observed"])
   end)
 
-  it("finds the host of each capture that has no directions", function()
+  it("finds the host of each capture that has no directions #slow", function()
     for _, names in ipairs { { "ann", "bob" }, { "ann", "bob", "cho" } } do
       local truth = observe.run({ loss = 0.1 }, names)
       local observers = observe.members(truth, CLOCKS["offsets of hours"])

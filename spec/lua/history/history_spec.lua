@@ -101,12 +101,12 @@ describe("the linearizability checker #once", function()
       clients = 6, unknown = 25, delay = 50, corrupt = corrupt, values = values })
   end
 
-  it("accepts thousands of operations with hundreds of unknown results", function()
+  it("accepts thousands of operations with hundreds of unknown results #slow", function()
     assert(long():check())
     assert(long(nil, 5):check())
   end)
 
-  it("names a few operations for one stale read among thousands", function()
+  it("names a few operations for one stale read among thousands #slow", function()
     local first, stale
     local _, text, verdict = long(function(operation, result, count)
       if operation.op ~= "read" or stale then return result end
@@ -166,7 +166,7 @@ describe("history files #once", function()
     has(text, 'impossible: in state "v"')
   end)
 
-  it("may end in a partial line, but have no other invalid one", function()
+  it("may end in a partial line, but have no other invalid one #slow", function()
     has(check(READ:format(6), WRITE .. DONE:sub(1, 20)), "1 with unknown results")
     has(check(WRITE .. "{oops\n"), ":2: invalid JSON at column 2")
     has(check(DONE), ":1: 'a' has no open operation")

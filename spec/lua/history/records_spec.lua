@@ -100,7 +100,7 @@ describe("a torn record #once", function()
   local VALUE = '{"a":[-1.5e+3,true,null,{}],"b":"{\\"\\u00e9"}'
   local INVOKE = record(20, "invoke", '"op":"write","value":' .. VALUE)
 
-  it("is listed and gives no false verdict, wherever it is cut", function()
+  it("is listed and gives no false verdict, wherever it is cut #slow", function()
     for length = 1, #INVOKE - 2 do
       local torn = INVOKE:sub(1, length)
       assert.equal("not linearizable", check(write(1, 1) .. read(2, 2) .. torn), torn)

@@ -179,7 +179,7 @@ describe("a Lua layer", function()
   end
 
   for _, method in ipairs { "mark", "clone" } do
-    it("forwards more than a send window, and delivers it with " .. method, function()
+    it("forwards more than a send window, and delivers it with " .. method .. " #slow", function()
       local forward = relay(function(self, m, options) return self[method](self, m, options) end)
       local m, sim = start { rsvp = forward }
       local senders, count = {}, 0

@@ -35,12 +35,12 @@ local function busy(stack, steps)
 end
 
 describe("the causal broadcast example", function()
-  it("keeps causal order while members join, leave and crash", function()
+  it("keeps causal order while members join, leave and crash #slow", function()
     scenario(busy(STACK, { at "50ms" { "join", "eve" }, at "150ms" { "leave", "ann" },
       at "200ms" { "kill", "bob" } }))
   end)
 
-  it("keeps causal order across a partition and a merge", function()
+  it("keeps causal order across a partition and a merge #slow", function()
     scenario(busy(STACK, { at "100ms" { "partition", { "ann", "bob" }, { "cho", "dee" } },
       at "5s" { "heal" } }))
   end)
@@ -63,7 +63,7 @@ describe("the causal broadcast example", function()
     assert.same({ "ann|0" }, views)
   end)
 
-  it("has a checker that catches a stack without the ordering", function()
+  it("has a checker that catches a stack without the ordering #slow", function()
     local checker = dofile "examples/protocols/causal/check_causal.lua"
     local spec = busy(function(s)
       return s.extend("lan", { s.before("rsvp", checker {}) })

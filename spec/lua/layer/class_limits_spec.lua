@@ -52,7 +52,7 @@ describe("more headers than a layer may have", function()
     expect.fails("1 to 255", neap.layer "many", { doc = "Has many headers.", headers = headers })
   end)
 
-  it("are rejected in a plug-in", function()
+  it("are rejected in a plug-in #slow", function()
     local source = build.write("class_limits/seven.c", [[
       #define NEAP_LAYER
       #include <neap.h>

@@ -259,7 +259,7 @@ describe("an event registered by a plug-in #once", function()
     return (build.run(("NEAP_LAYERS=%s %s run %s"):format(directory, build.neap, script)))
   end
 
-  it("is shared with a Lua layer that declares the same fields", function()
+  it("is shared with a Lua layer that declares the same fields #slow", function()
     expect.has(run_script "u32", "ann answered 42")
   end)
 

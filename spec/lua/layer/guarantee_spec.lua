@@ -48,7 +48,7 @@ local spreads = neap.layer "spreads" {
 }
 
 describe("a user-defined guarantee", function()
-  it("is validated and described like a built-in one", function()
+  it("is validated and described like a built-in one #slow", function()
     local needs = neap.layer "needs_everywhere" { doc = "Needs it.", requires = "everywhere" }
     assert.matches("requires 'everywhere' %(all members deliver the same number",
       stacks.problems(on_lan(needs {}))[1])
@@ -192,9 +192,10 @@ describe("a user's layer that claims a built-in guarantee", function()
       eventually = function(members) return #members.bob.received == 40 end }
   end
 
-  it("is not accused if it provides total order", function() assert.is_nil(total(true)) end)
+  it("is not accused if it provides total order #slow", function() assert.is_nil(total(true)) end)
 
-  it("is caught if it does not", function() assert.matches("check_total", total(false).subject) end)
+  it("is caught if it does not #slow",
+    function() assert.matches("check_total", total(false).subject) end)
 
   it("is checked for FIFO order on a stack without views", function()
     local claims = neap.layer "claims_fifo" { doc = "Does nothing.", provides = "mcast_fifo" }

@@ -394,7 +394,7 @@ describe("a Lua layer", function()
     assert.same({ last }, gone)
   end)
 
-  it("has its parameters listed in help according to their visibility", function()
+  it("has its parameters listed in help according to their visibility #slow", function()
     local shown = layer { attrs = {
       param { "rare", doc = "Advanced." },
       param { "seed", visibility = "hidden", doc = "Hidden." },

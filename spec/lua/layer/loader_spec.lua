@@ -19,7 +19,7 @@ local function lua_layer(name)
 end
 
 describe("a Lua layer file", function()
-  it("is found in the stack file's directory and in NEAP_LAYERS", function()
+  it("is found in the stack file's directory and in NEAP_LAYERS #slow", function()
     build.write(SUBDIR .. "besides.lua", lua_layer "besides")
     build.write(SUBDIR .. "far/distant.lua", lua_layer "distant")
     local lines = "return stack 'x' {\n  'S.',\n  besides {},\n  distant {},\n  udp {},\n}\n"
@@ -177,7 +177,7 @@ describe("a plug-in", function()
     sim:close()
   end)
 
-  it("can be loaded by a relative or absolute path", function()
+  it("can be loaded by a relative or absolute path #slow", function()
     local text, code = check("named", "local it = plugin 'counting.so'\nassert(it and plugin(env("
       .. "'NONE', 'counting.so')))\nreturn stack 'x' {\n 'S.', it { as = 'it' }, udp {} }")
     assert(code == 0, text)

@@ -89,7 +89,7 @@ describe("a Lua layer", function()
     end
   end)
 
-  it("forwards all messages in the batch and per-message benchmarks", function()
+  it("forwards all messages in the batch and per-message benchmarks #slow", function()
     for _, style in ipairs { "batch", "each" } do
       local command = ("%s run spec/bench/main.lua layer %s 3"):format(build.neap, style)
       local text, code = build.run(command)

@@ -63,7 +63,7 @@ describe("a plug-in", function()
     sim:close()
   end)
 
-  it("is named in the log if it closes without freeing its messages", function()
+  it("is named in the log if it closes without freeing its messages #slow", function()
     local source = build.write("leaking/leaking.c", [[
 #define NEAP_LAYER
 #include <neap.h>
@@ -90,7 +90,7 @@ NEAP_PLUGIN(class);
     assert.truthy(text:find "1 messages were neither passed on nor freed.*leaking", text)
   end)
 
-  it("is refused if the item type of a list is invalid", function()
+  it("is refused if the item type of a list is invalid #slow", function()
     fails("invalid .of", group.bare, { stack = stack_with("mistyped", "addr=u8") })
   end)
 end)

@@ -103,7 +103,7 @@ describe("the timers of a Lua layer", function()
     sim:close()
   end)
 
-  it("are limited, and raise errors at the caller's line", function()
+  it("are limited, and raise errors at the caller's line #slow", function()
     local layer
     local sim = start(function(self) layer = self end)
     local function nothing() end

@@ -8,7 +8,7 @@ local function repl(arguments, input)
 end
 
 describe("the checkers of the simulated REPL", function()
-  it("stop the simulation at a violation, unless they are turned off", function()
+  it("stop the simulation at a violation, unless they are turned off #slow", function()
     local input = 'for n = 1, 20 do ann:send("m" .. n) end\nrun "1s"\n'
     local stack = build.write("swallow_stack.lua", [[
 local swallow = require("neap").layer "swallow" { doc = "Loses m3.",
@@ -23,7 +23,7 @@ return extend("lan", { before("nakack", swallow {}) })]])
     assert.matches("the voters are ann, bob and cho", repl("raft", 'run "3s"\nwhy()\n'))
   end)
 
-  it("print a violation that occurs while the group forms", function()
+  it("print a violation that occurs while the group forms #slow", function()
     local stack = build.write("early_stack.lua", [[
 local early = require("neap").layer "early" { doc = "Objects to views.",
   event = function(self, e) if e.kind == "view" then self:violation "a view" end end }
@@ -56,7 +56,7 @@ ladder()
       'return extend("bare", { udp { offload = false } })'), "sim:now()\nstack(ann)\n"))
   end)
 
-  it("do not prevent the removal of a layer", function()
+  it("do not prevent the removal of a layer #slow", function()
     local input = 'ann.stack:remove("state_transfer", { all = true })\nrun "1s"\nstack(bob)\n'
     assert.equal(repl("vsync --no-checkers", input), repl("vsync", input))
   end)

@@ -126,7 +126,7 @@ describe("a fault rule at a live REPL", function()
     assert.equal(layers(g.ann), layers(g.cho))
   end)
 
-  it("leaves a later layer of the same name alone", function()
+  it("leaves a later layer of the same name alone #slow", function()
     for _, overflows_journal in ipairs { false, true } do
       local g, eval = start("lan", "ann")
       eval "duplicate { body = 'x' }; ann.stack:remove 'dupl'"
@@ -137,7 +137,7 @@ describe("a fault rule at a live REPL", function()
     end
   end)
 
-  it("outlasts the journal's record of it", function()
+  it("outlasts the journal's record of it #slow", function()
     local g, eval = start("lan", "ann")
     local before = layers(g.ann)
     eval "duplicate { body = 'x' }"

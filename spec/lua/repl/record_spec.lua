@@ -163,7 +163,7 @@ describe("neap replay", function()
 
   after_each(remove_files)
 
-  it("reports whether the hash matches the recording", function()
+  it("reports whether the hash matches the recording #slow", function()
     local text, code = printed(function() return cli.main { "replay", path } end)
     assert.equal(0, code)
     assert.truthy(text:find "ends at [%d.]+s with the same hash, %x+$", text)
@@ -182,7 +182,7 @@ describe("neap replay", function()
     assert.truthy(text:find "the recording is incomplete", text)
   end)
 
-  it("opens a REPL at a given time or breakpoint", function()
+  it("opens a REPL at a given time or breakpoint #slow", function()
     local neap, stops = require "neap", {}
     local before = neap.repl
     finally(function() neap.repl = before end)

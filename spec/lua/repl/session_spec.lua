@@ -117,7 +117,7 @@ describe("completion", function()
     t:close()
   end)
 
-  it("takes less than 50 ms with 200 members", function()
+  it("takes less than 50 ms with 200 members #slow", function()
     local names = {}
     for index = 1, 200 do names[index] = ("m%03d"):format(index) end
     local t = repl_session.new(names, { stack = "bare" })
@@ -164,7 +164,7 @@ describe("help texts #slow", function()
 end)
 
 describe("a chunk", function()
-  it("cannot exit the process, consume its input or break the REPL", function()
+  it("cannot exit the process, consume its input or break the REPL #slow", function()
     local t = repl_session.new { "ann", "bob" }
     for _, line in ipairs(fuzz.awkward) do
       t:eval(line)
@@ -192,7 +192,7 @@ describe("a chunk", function()
     t:close()
   end)
 
-  it("is aborted inside a looping layer without affecting other stacks", function()
+  it("is aborted inside a looping layer without affecting other stacks #slow", function()
     build.write("layers/endless.lua", [=[
 return require("neap").layer "endless" {
   doc = "Loops forever on a 4-byte message.",

@@ -9,7 +9,7 @@ local function run_repl(lines, options)
 end
 
 describe("the REPL", function()
-  it("shows the detection and repair of a lost message in NAK and ACK mode", function()
+  it("shows the detection and repair of a lost message in NAK and ACK mode #slow", function()
     local text = run_repl {
       'drop { from = "ann", to = "cho", layer = "nakack", seqno = 5, times = 1 }',
       'for i = 1, 5 do ann:send("x" .. i) end',
@@ -48,7 +48,7 @@ describe("the REPL", function()
       "<-------|-------o        nakack ack seqno=12")
   end)
 
-  it("stops at breakpoints, steps and edits held messages", function()
+  it("stops at breakpoints, steps and edits held messages #slow", function()
     local text = run_repl {
       "stop()",
       'stop.when { member = "bob", layer = "nakack", direction = "up", header = "nakack" }',

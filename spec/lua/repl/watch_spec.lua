@@ -30,7 +30,7 @@ describe("watch in a simulation", function()
     assert.matches("received=%d+%(%+50/s%)", (t:eval "watch('bob.nakack:windows()', '100ms')"))
   end)
 
-  it("shows the metrics of a layer, with rates for counters only", function()
+  it("shows the metrics of a layer, with rates for counters only #slow", function()
     for _, subject in ipairs { "'ann.nakack'", "ann.nakack", "[[on('ann', 'nakack')]]" } do
       local text = t:eval(("watch(%s, { count = 2 })"):format(subject))
       assert.matches("\n  sent +%d+ +%+50/s\n", text)

@@ -82,7 +82,7 @@ describe("neap report", function()
     assert.same({ "capture" }, { run.source, run.checks, run.seed, run.hash })
   end)
 
-  it("gives a member one lane over TCP, and counts its multicasts once", function()
+  it("gives a member one lane over TCP, and counts its multicasts once #slow", function()
     local udp = run_report "spec/support/golden/udp-basic.pcap"
     local tcp = run_report "spec/support/golden/tcp-basic.pcap"
     assert.same({ "B", "A", "C" }, tcp.lanes)
@@ -93,7 +93,7 @@ describe("neap report", function()
     end
   end)
 
-  it("shows the losses and arrivals in captures of several hosts", function()
+  it("shows the losses and arrivals in captures of several hosts #slow", function()
     local truth, paths = observe.run { loss = 0.1 }, {}
     local clocks = { bob = function(time) return time + 3600e9 end }
     for index, observer in ipairs(observe.members(truth, clocks)) do
@@ -106,7 +106,7 @@ describe("neap report", function()
     assert.near(3600e9, run.observers[2].ahead, 1e5)
   end)
 
-  it("counts a packet once if it was captured on two interfaces", function()
+  it("counts a packet once if it was captured on two interfaces #slow", function()
     local records, doubled = observe.members((observe.run {}))[1].records, {}
     for _, record in ipairs(records) do
       doubled[#doubled + 1] = record
@@ -118,7 +118,7 @@ describe("neap report", function()
     assert.same({ "ann" }, run.observers[1].members)
   end)
 
-  it("shows the busiest of several groups, or the one that is asked for", function()
+  it("shows the busiest of several groups, or the one that is asked for #slow", function()
     local path = capture_sim("lan", { "orders", "stock" })
     local run, text = run_report(path)
     assert.same({ "orders1", "orders2", "orders3" }, run.lanes)
@@ -135,7 +135,7 @@ describe("neap report", function()
     assert.matches("^(%d+) of %1 packets are encrypted", run.warnings[1])
   end)
 
-  it("gives a member one lane over encrypted TCP", function()
+  it("gives a member one lane over encrypted TCP #slow", function()
     local stack = build.write("tcp_secure.lua",
       'return extend("tcp", { before("tcp", encrypt {}) })')
     local path = capture_sim(stack, { "orders" })
@@ -171,7 +171,7 @@ describe("neap report", function()
     assert.same({ "7801>7800", "7800>7801", "7802>7800", "7800>7802" }, links)
   end)
 
-  it("warns of the frames that the capturing program has dropped", function()
+  it("warns of the frames that the capturing program has dropped #slow", function()
     local section = frames.pcapng(101, { frames.ip4(17, frames.udp(1, 2, multicast(1, "x"))) })
     assert.same({}, run_report(build.write("whole.pcapng", section .. frames.dropped(0))).warnings)
     local path = build.write("dropped.pcapng",
@@ -223,7 +223,7 @@ describe("neap report", function()
     assert(fs.read_file(path) == bytes)
   end)
 
-  it("limits the diagram, but not the totals", function()
+  it("limits the diagram, but not the totals #slow", function()
     local run = run_report(DROPS .. " --events 10 --until 5.6s")
     assert(#run.packets <= 10 and run.omitted > 0 and run.ends_early)
     assert.equal("msg 12, msg 12", sample.label_of(run, run.packets[#run.packets]))
@@ -262,7 +262,7 @@ describe("neap report", function()
     end
   end)
 
-  it("fails clearly without group traffic, or without a capture", function()
+  it("fails clearly without group traffic, or without a capture #slow", function()
     local dns = { time = 0, from = "10.0.0.1:53", to = "10.0.0.2:53", bytes = "not a packet" }
     for arguments, message in pairs {
       [build.write("dns.pcap", observe.pcap { dns })] = "no Neap or JGroups packets in 1 frame",
@@ -362,7 +362,7 @@ describe("neap decode --ladder", function()
       build.run(("%s decode --ladder %s"):format(build.neap, path)), 1, true)
   end)
 
-  it("draws a capture, with question marks for arrivals that it does not show", function()
+  it("draws a capture, with question marks for arrivals that it does not show #slow", function()
     local text, status = build.run(("%s decode --ladder %s"):format(build.neap, DROPS))
     assert.equal(0, status, text)
     assert.matches("?-------o       |        nakack xmit_req, missing 5..6 9", text, 1, true)

@@ -25,7 +25,7 @@ describe("the report collector", function()
     assert.equal(plain:now(), collected:now())
   end)
 
-  it("stores no samples while the simulation is idle", function()
+  it("stores no samples while the simulation is idle #slow", function()
     local sim, members = group(options { report = true })
     members.ann.nakack.resend_last_seqno_max_times = 2 -- Without acks, the send window grows.
     for _ = 1, 40 do
@@ -50,7 +50,7 @@ describe("the report collector", function()
     assert.equal(40, sent)
   end)
 
-  it("keeps fewer than 1024 samples and preserves peaks when downsampling", function()
+  it("keeps fewer than 1024 samples and preserves peaks when downsampling #slow", function()
     local sim, members = group(options { report = true })
     local collector, window = sim.world.collector, nil
     for number, metric in ipairs(collector.metrics) do
@@ -242,7 +242,7 @@ describe("the report", function()
     assert(#data.checks.checkers >= 5 and #data.checks.violations == 0)
   end)
 
-  it("says for each guarantee of the stacks whether it was checked", function()
+  it("says for each guarantee of the stacks whether it was checked #slow", function()
     local function statuses(...)
       local sim, by_name = neap.sim(options { report = true }), {}
       for _, stack in ipairs { ... } do sim:join("group", { stack = stack }) end

@@ -82,11 +82,11 @@ describe("a finalizer of the application #once", function()
     ]]))
   end
 
-  it("cannot replace the message of a send", function()
+  it("cannot replace the message of a send #slow", function()
     check_nested_sends 'interrupt(function() assert(ann:send "order") end)'
   end)
 
-  it("cannot replace the messages of a batch", function()
+  it("cannot replace the messages of a batch #slow", function()
     check_nested_sends [[
       expected.first = true
       interrupt(function() assert(ann:send_batch { "first", "order" }) end)

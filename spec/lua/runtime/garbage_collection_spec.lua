@@ -51,7 +51,7 @@ describe("garbage collection", function()
     assert.equal(200, #m.bodies.bob)
   end)
 
-  it("closes an unreachable world and everything it owns", function()
+  it("closes an unreachable world and everything it owns #slow", function()
     -- Each world has open channels, a sleeping callback, a blocked send and a Lua layer that holds
     -- messages. On closing, the world asserts that everything was returned to its pools.
     local hoard = neap.layer "hoard" {

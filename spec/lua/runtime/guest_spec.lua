@@ -100,7 +100,7 @@ describe("as a guest, Neap #real", function()
   end)
 
   for name, drive in pairs { ["neap.step"] = "finish()", luv = "require('luv').run()" } do
-    it("neither exits nor catches signals under " .. name, function()
+    it("neither exits nor catches signals under " .. name .. " #slow", function()
       local text, status = run([[
         local function dispositions()
           return io.open("/proc/self/status"):read("*a"):match "SigIgn.-SigCgt:%s*%x+"

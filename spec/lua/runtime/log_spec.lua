@@ -300,7 +300,7 @@ describe("the log", function()
       end
     end)
 
-    it("stays valid JSON of bounded size for any bytes", function()
+    it("stays valid JSON of bounded size for any bytes #slow", function()
       neap.log.configure { format = "json", rate_limit = 0 }
       for byte = 0, 255 do
         local text, fields = (string.char(byte) .. "é"):rep(byte * 20), {}
@@ -434,7 +434,7 @@ describe("the log on standard error #real #once", function()
     return (run(environment, source or LEVELS):gsub("%S+Z ", ""):gsub(" app:", ""))
   end
 
-  it("has a default level, which the environment and then the program override", function()
+  it("has a default level, which the environment and then the program override #slow", function()
     assert.equal("info real\nwarning real\n", output "")
     assert.equal("warning real\nerror simulated\n", output "NEAP_LOG=warning")
     assert.equal("debug real\ninfo real\nwarning real\n", output "NEAP_LOG=debug,off")
@@ -485,7 +485,7 @@ END]])
     neap.log.configure { rate_limit = 0 }
   ]]
 
-  it("counts the lines that a full pipe does not accept", function()
+  it("counts the lines that a full pipe does not accept #slow", function()
     local text, code = run("", PIPE .. [[
       for _ = 1, 5000 do neap.log.info(("x"):rep(500)) end
       local _, written = read():gsub("x\n", "")

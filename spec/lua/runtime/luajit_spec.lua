@@ -112,13 +112,13 @@ describe("the advice to install another LuaJIT #once", function()
     return fs.read_file(log)
   end
 
-  it("is logged once, and only on a faulty build", function()
+  it("is logged once, and only on a faulty build #slow", function()
     local text = log_with ""
     assert.equal(luajit.is_faulty and 1 or 0, count_advice(text), text)
     if luajit.is_faulty then expect.has(text, "warning luajit: ") end
   end)
 
-  it("is not logged if the JIT is off", function()
+  it("is not logged if the JIT is off #slow", function()
     assert.equal("", log_with "-joff")
   end)
 

@@ -138,7 +138,7 @@ describe("neap.metrics.text", function()
     assert.equal(2, sample(ann, "delay_up_seconds", ',layer="slow"'))
   end)
 
-  it("escapes label values and help texts", function()
+  it("escapes label values and help texts #slow", function()
     local layer = neap.layer "odd" { doc = "Test.", attrs = {
       neap.param { "note", default = 'a"\\\n', doc = 'Line "one"\nand \\ two \255.' },
     } }

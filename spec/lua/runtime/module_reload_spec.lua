@@ -48,7 +48,7 @@ local function run_scenario(neap)
 end
 
 describe("reloading the modules", function()
-  it("gives the same run after every reload", function()
+  it("gives the same run after every reload #slow", function()
     local received, hash = run_scenario(reload())
     assert.equal("x", received)
     for _ = 1, 20 do
@@ -71,7 +71,7 @@ describe("reloading the modules", function()
     assert.equal("x", received)
   end)
 
-  it("works in a process without busted's FFI patches, which exits cleanly", function()
+  it("works in a process without busted's FFI patches, which exits cleanly #slow", function()
     local text, code = build.script("h40.lua", [[
       for round = 1, 5 do
         for name in pairs(package.loaded) do

@@ -18,7 +18,7 @@ end
 local function has_any(members) return members.bob.received[1] ~= nil end
 
 describe("a scenario #once", function()
-  it("fails if the group does not form, unless it expects that", function()
+  it("fails if the group does not form, unless it expects that #slow", function()
     local options = { stack = "lossy", with = { discard = { up = 1 } } }
     local failure = try(options)
     assert.equal("formation", failure.kind)

@@ -69,7 +69,7 @@ describe("the measurements of a comparison", function()
     assert.same({ 0, 0, false }, pick(idle, "packets bytes latency_p50"))
   end)
 
-  it("agree with a capture of a lossy run with fragments and unicasts", function()
+  it("agree with a capture of a lossy run with fragments and unicasts #slow", function()
     local path = build.write("compare.pcapng", "")
     local steps = { at "0ms" (function(_, sim) sim:capture(path) end) }
     for n = 1, 20 do
@@ -233,7 +233,7 @@ describe("a comparison", function()
     assert(result.cells[1].median.size < result.cells[2].median.size)
   end)
 
-  it("lists failed runs and leaves them out of the medians", function()
+  it("lists failed runs and leaves them out of the medians #slow", function()
     local result = compare { seeds = 3, grid = { { "fault", { { "none" }, { "some, \"odd\"" } } } },
       schedule = function(_, settings)
         return { function(_, sim) assert(settings.fault == "none" or sim.seed == 2, "boom") end }
@@ -309,7 +309,7 @@ describe("a comparison", function()
     assert((memory[24] - memory[8]) / 16 < 4, memory[24] - memory[8])
   end)
 
-  it("writes its files, and shows progress as plain lines or as a bar #once", function()
+  it("writes its files, and shows progress as plain lines or as a bar #once #slow", function()
     local csv, html = build.write("compare.csv", ""), build.write("compare.html", "")
     local command = ("%s run %s"):format(build.neap, build.write("compare_main.lua", ([[
       require("neap.scenario").compare { "t", workload = { duration = "50ms" }, seeds = 12,

@@ -28,20 +28,20 @@ end
 describe("the delivery check of a scenario", function()
   local STEPS = { { "send", "ann", "a" }, at "1ms" { "send", "ann", "stop" } }
 
-  it("catches a layer that stops delivering, and shrinks the case", function()
+  it("catches a layer that stops delivering, and shrinks the case #slow", function()
     local failure = assert(try { stack = stalling, schedule = STEPS, within = "2s" })
     assert.same({ "delivery", 1, 2 }, { failure.kind, #failure.case.steps, #failure.case.members })
     assert.matches("bob has not received ann's multicast 'stop'", failure.text, 1, true)
   end)
 
-  it("covers unicasts, batch handlers and messages from before a view change", function()
+  it("covers unicasts, batch handlers and messages from before a view change #slow", function()
     local failure = assert(try { stack = stalling, shrink = 0, within = "2s",
       on = function() return { batch = function() end } end,
       schedule = { { "send", "ann", "stop", { to = "bob" } }, at "5ms" { "leave", "cho" } } })
     assert.equal("a reliable unicast was not delivered", failure.summary)
   end)
 
-  it("covers a member that could install a state, but has not", function()
+  it("covers a member that could install a state, but has not #slow", function()
     local failure = assert(try { shrink = 0, within = "2s", schedule = STEPS,
       stack = function(s) return s.extend("state", { s.before("state_transfer", stalls {}) }) end,
       on = function() return { message = function() end, state = function() end } end })
@@ -65,7 +65,7 @@ describe("the delivery check of a scenario", function()
       function(members) members.bob:on("message", function() end) end, STEPS[2] } })
   end)
 
-  it("accepts the standard stacks under crashes, joins and partitions", function()
+  it("accepts the standard stacks under crashes, joins and partitions #slow", function()
     for _, stack in ipairs { "lan", "total" } do
       local failure = try { stack = stack, seeds = seeds.count(20),
         members = { "ann", "bob", "cho", "dee" }, net = { loss = 0.1, jitter = "2ms" }, shrink = 0,

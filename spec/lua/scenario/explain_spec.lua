@@ -72,7 +72,7 @@ describe("a failed scenario #once", function()
     has(timeline(failure), ' 102.0 ann * ann ends read -> "a -> b"\n')
   end)
 
-  it("names the scenario and the condition in its report", function()
+  it("names the scenario and the condition in its report #slow", function()
     local page = fs.read_file(fail { report = build.write("explain.html", "") }.report)
     has(page, "<title>one leader</title>")
     has(page, "became true: two leaders")
@@ -126,7 +126,7 @@ describe("a failed scenario #once", function()
     end)
   end
 
-  it("can be replayed backwards by steps and by time", function()
+  it("can be replayed backwards by steps and by time #slow", function()
     local failure = scenario.try { "bob hears nothing", members = { "ann", "bob" }, seeds = 1,
       shrink = 0, report = false, schedule = { scenario.at "1s" { "send", "ann", "x" } },
       never = function(members) return members.bob.received[1] end }

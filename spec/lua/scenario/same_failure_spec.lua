@@ -49,7 +49,7 @@ describe("shrinking a scenario", function()
       failure.text)
   end)
 
-  it("keeps the sends that a condition expects, and removes irrelevant faults", function()
+  it("keeps the sends that a condition expects, and removes irrelevant faults #slow", function()
     local failure = fails { stack = "bare", members = { "ann", "bob", "cho" },
       schedule = { { "pause", "bob" }, { "send", "ann", "1" }, at "5ms" { "resume", "bob" },
         at "10ms" { "cut", { from = "ann", to = "bob" } }, at "20ms" { "send", "ann", "2" },
@@ -72,7 +72,7 @@ describe("shrinking a scenario", function()
     assert.equal("1 2", actions(failure))
   end)
 
-  it("shrinks a violation although an eventually condition counts the messages", function()
+  it("shrinks a violation although an eventually condition counts the messages #slow", function()
     local steps = {}
     for n = 1, 20 do steps[n] = at(n .. "ms") { "send", "ann", tostring(n) } end
     local failure = fails { schedule = steps,

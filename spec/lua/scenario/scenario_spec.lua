@@ -113,7 +113,7 @@ describe("a scenario", function()
     player.sim:close()
   end)
 
-  it("repeats the arguments of a script in the command that reproduces a failure", function()
+  it("repeats the arguments of a script in the command that reproduces a failure #slow", function()
     local path = build.write("failing_scenario.lua", [[
       local failure = require "neap.scenario".try { "t", report = false, shrink = 0,
         never = function() return true end }
@@ -124,7 +124,7 @@ describe("a scenario", function()
       build.run("env -u NEAP_SEED build/" .. command):match "to reproduce: ([^\n]*)")
   end)
 
-  it("supports per-member stacks and adds checkers to them", function()
+  it("supports per-member stacks and adds checkers to them #slow", function()
     local failed = fails {
       "bob is deaf", seeds = 1, members = { "ann", "bob", "cho" }, report = false,
       stacks = { bob = lossy },
@@ -142,7 +142,7 @@ describe("a scenario", function()
     assert.equal("checker", failed.kind)
   end)
 
-  it("evaluates always and never after every step", function()
+  it("evaluates always and never after every step #slow", function()
     local failed = fails {
       "bob receives at most one", seeds = 1, members = { "ann", "bob" }, report = false,
       schedule = { { "send", "ann", "1" }, at "1s" { "send", "ann", "2" } },
@@ -161,7 +161,7 @@ describe("a scenario", function()
     assert.equal("cut", failed.subject)
   end)
 
-  it("fails when a checker reports a violation", function()
+  it("fails when a checker reports a violation #slow", function()
     local failed = fails {
       "in order", members = { "ann", "bob" }, seeds = 1, report = false,
       stack = function(s)
@@ -174,7 +174,7 @@ describe("a scenario", function()
     assert.matches("^[^\n]*checker violation: [^\n]*after a gap", failed.text)
   end)
 
-  it("fails when a step, condition or callback raises an error", function()
+  it("fails when a step, condition or callback raises an error #slow", function()
     local base = { "works", seeds = 1, members = { "ann", "bob" }, report = false }
     local function with(changes)
       for key, value in pairs(base) do changes[key] = value end

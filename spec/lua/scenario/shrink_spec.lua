@@ -154,7 +154,7 @@ describe("a stack with checkers", function()
       #checkers.add_to(checkers.add_to "lan").layers)
   end)
 
-  it("checks FIFO order below state transfer", function()
+  it("checks FIFO order below state transfer #slow", function()
     for _, stack in ipairs { "state", "vsync", "total", "tcp", "secure", "secure_tcp" } do
       local names = ""
       for _, layer in ipairs(checkers.add_to(stack).layers) do

@@ -197,7 +197,7 @@ describe("a search", function()
     has(output, "found: bad: seed 5: 'always' condition became false: wrong")
   end)
 
-  it("lists what never occurred, with any number of processes", function()
+  it("lists what never occurred, with any number of processes #slow", function()
     local stack = stack_of {
       headers = { { "data", id = 3500 }, { "nak", id = 3501 } },
       attrs = { neap.gauge { "mode", choices = "idle busy stuck", doc = "The mode." } },
@@ -215,13 +215,13 @@ describe("a search", function()
     assert.same(one, two)
   end)
 
-  it("fails unless some run reaches each `sometimes` condition", function()
+  it("fails unless some run reaches each `sometimes` condition #slow", function()
     local sometimes = { third = function(_, sim) return sim.seed == 3 end }
     assert.same({ third = 1 }, select(2, try { sometimes = sometimes }).sometimes)
     assert.equal("sometimes", try { sometimes = sometimes, seeds = 2, schedule = {} }.kind)
   end)
 
-  it("fails if it has tested nothing", function()
+  it("fails if it has tested nothing #slow", function()
     local function nothing() end
     local mute = stack_of { each_down = nothing }
     has(try { stack = mute, never = nothing }.text, "no top layer received")

@@ -77,7 +77,7 @@ describe("why puts the cause first", function()
       return g
     end
 
-    it("if synchronous sends wait for " .. fault[1], function()
+    it("if synchronous sends wait for " .. fault[1] .. " #slow", function()
       local g, handle = start(), nil
       for _ = 1, 3 do handle = g.ann:send("x", { rsvp = true, wait = false, timeout = "60s" }) end
       g.sim:run "2s"

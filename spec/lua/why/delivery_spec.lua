@@ -56,7 +56,7 @@ describe("why() with undelivered messages", function()
       end)
   end
 
-  it("does not report steady traffic as stuck", group.modes(function()
+  it("does not report steady traffic as stuck #slow", group.modes(function()
     local g = group.new { latency = "20ms", loss = 0.02 }
     local seen = false
     for n = 1, 150 do

@@ -85,7 +85,7 @@ describe("why, on a slow link,", function()
     end)
   end
 
-  it("does not blame the bandwidth if TCP stalls on large segments", function()
+  it("does not blame the bandwidth if TCP stalls on large segments #slow", function()
     for _, limit in ipairs { "400B", "1172B" } do
       local run = start(function(m) while m.ann:send(("x"):rep(2000)) do end end, "tcp", "1ms")
       run.sim:set { capacity = "2MB" }
@@ -116,7 +116,8 @@ describe("why, with the other members in other processes,", function()
   end
 
   for _, stack in ipairs { "state", "tcp" } do
-    it("does not call a large synchronous send stuck while it moves on " .. stack, function()
+    it("does not call a large synchronous send stuck while it moves on " .. stack .. " #slow",
+      function()
       for _, to in ipairs { false, "bob" } do
         local handle
         local run = start(function(m)
@@ -130,7 +131,8 @@ describe("why, with the other members in other processes,", function()
       end
     end)
 
-    it("does not call a small synchronous send stuck behind a backlog on " .. stack, function()
+    it("does not call a small synchronous send stuck behind a backlog on " .. stack .. " #slow",
+      function()
       for _, to in ipairs { false, "bob" } do
         local handle
         local run = start(function(m)
@@ -148,7 +150,7 @@ describe("why, with the other members in other processes,", function()
       end
     end)
 
-    it("does not let later traffic hide a missing ack on " .. stack, function()
+    it("does not let later traffic hide a missing ack on " .. stack .. " #slow", function()
       for _, to in ipairs { false, "bob" } do
         local handle
         local run = start(function(m)
@@ -222,7 +224,7 @@ describe("why, after a host dies during a stream in nak mode,", function()
     end
   end)
 
-  it("counts only the time since then, and does not blame its bandwidth", function()
+  it("counts only the time since then, and does not blame its bandwidth #slow", function()
     run.sim:spawn(function() assert(run.members.ann:send(BODY:rep(8))) end)
     run.sim:run "3s"
     local answer = tostring(why(nil, run.members.ann))

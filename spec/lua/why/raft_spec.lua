@@ -81,7 +81,7 @@ describe("why, on the raft stack #once", function()
     ["the latency is too high"] = function(sim) sim:set { latency = "1500ms" } end,
   }
   for cause, inject in pairs(ENDLESS_ELECTIONS) do
-    it("reports elections that never end because " .. cause, function()
+    it("reports elections that never end because " .. cause .. " #slow", function()
       local sim, leader, follower = new_cluster { seed = #cause }
       inject(sim)
       assert(leader.raft:transfer())
@@ -108,7 +108,7 @@ describe("why, on the raft stack #once", function()
       end
     end)
 
-    it("blames only the leader if the link to it is cut, with seed " .. seed, function()
+    it("blames only the leader if the link to it is cut, with seed " .. seed .. " #slow", function()
       local sim, leader, follower, other = new_cluster { seed = seed }
       local dan = join(sim, "dan")
       sim:run "1s"
@@ -182,7 +182,7 @@ describe("why, on the raft stack #once", function()
     expect.has(why(handle).summary, "a majority of the voters, with no progress for 3")
   end)
 
-  it("sees the progress of proposals that cross a slow link", function()
+  it("sees the progress of proposals that cross a slow link #slow", function()
     local sim, leader, follower = new_cluster { mtu = "1472B" }
     sim:set { capacity = "50kB", latency = "100ms" }
     for _, sender in ipairs { leader, follower } do assert(sender:send(("x"):rep(300000))) end

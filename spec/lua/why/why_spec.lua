@@ -553,7 +553,7 @@ describe("why with a Lua layer", function()
 end)
 
 describe("why", function()
-  it("does not change the hash of a run", function()
+  it("does not change the hash of a run #slow", function()
     local function run(querying)
       local g = group.new {}
       g.sim:pause "bob"

@@ -71,7 +71,7 @@ end
 describe("the Wireshark dissector", function()
   local reader = load_reader()
 
-  it("decodes the golden captures like the C decoder", function()
+  it("decodes the golden captures like the C decoder #slow", function()
     for _, name in ipairs(golden.captures) do
       for _, item in ipairs(items_of(name)) do
         if item.packet then
@@ -84,7 +84,7 @@ describe("the Wireshark dissector", function()
     end
   end)
 
-  it("stops at the same message and with the same error on corrupted packets", function()
+  it("stops at the same message and with the same error on corrupted packets #slow", function()
     local faults = {}
     for _, name in ipairs { "udp-types", "udp-basic", "udp-merge", "udp-nak4" } do
       local items = items_of(name)
@@ -106,7 +106,7 @@ describe("the Wireshark dissector", function()
     end
   end)
 
-  it("decodes a flush like the C decoder, also if its packets are corrupted", function()
+  it("decodes a flush like the C decoder, also if its packets are corrupted #slow", function()
     local rng, faults = random.new(1), 0
     for _, intact in ipairs(flush_traffic.packets()) do
       assert.same(plain(dissect.packet(intact)), plain(reader.packet(intact)))

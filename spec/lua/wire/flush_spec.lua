@@ -74,7 +74,7 @@ describe("the messages of flush and sequencer", function()
     sim:close()
   end)
 
-  it("are classified and shown in a report", function()
+  it("are classified and shown in a report #slow", function()
     local actual = {}
     for name, message in pairs(messages_by_type()) do actual[name] = kinds.classify(message) end
     assert.same({ report = "control", ready = "control", request = "control", order = "control",

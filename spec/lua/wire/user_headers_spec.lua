@@ -59,7 +59,7 @@ describe("a user-defined header", function()
       has(command("decode --json %q", capture), '"fields":{"bytes":"0108","id":3457}')
     end)
 
-    it("is decoded with --layer or --stack", function()
+    it("is decoded with --layer or --stack #slow", function()
       local text = command("decode --layer %q %q", layer_file, capture)
       has(text, "stamp data n=7 origin=ann note=hi seen=[ann:2/3] | stamp mark n=8 | nakack msg")
       assert.is_nil(text:find "unknown")
@@ -70,7 +70,7 @@ describe("a user-defined header", function()
         dkjson.decode(line).packet.messages[1].headers[1].fields.seen)
     end)
 
-    it("is in a report, which warns if it is not declared", function()
+    it("is in a report, which warns if it is not declared #slow", function()
       local page = build.write("user_headers/capture.html", "")
       has(command("report --out %q %q", page, capture), "No matching declaration for header id")
       assert.is_nil(command("report --layer %q --out %q %q", layer_file, page, capture):find "3456")
@@ -92,7 +92,7 @@ describe("a user-defined header", function()
       assert.equal(2, select(2, command "dissector --stack missing.lua"))
     end)
 
-    it("is decoded with the C plug-in that declares it", function()
+    it("is decoded with the C plug-in that declares it #slow", function()
       local plugin = build.scratch .. "/user_headers/marker.so"
       local source = build.write("user_headers/marker.c", [[
         #define NEAP_LAYER
