@@ -6,12 +6,9 @@
 local build = require "support.build"
 
 local function reload()
-  for _, name in ipairs {
-    "neap", "neap.core", "neap.base.cdef", "neap.base.quantity", "neap.runtime.message",
-    "neap.channel", "neap.layer", "neap.layer.class", "neap.stack.classes", "neap.stack",
-    "neap.sim", "neap.runtime.world", "neap.channel.stack_proxy",
-    "neap.channel.send", "neap.channel.pending_send", "neap.runtime.view",
-  } do package.loaded[name] = nil end
+  for name in pairs(package.loaded) do
+    if name:match "^neap" then package.loaded[name] = nil end
+  end
   return require "neap"
 end
 
