@@ -148,7 +148,7 @@ describe("a full disk", function()
   it("is reported when a capture starts or stops, and when a recording fails", function()
     local script = build.write("full.lua", [[
       local sim = require("neap").sim { record = "/dev/full" }
-      local ann, path = sim:join("chat", { stack = "lan" }), os.tmpname()
+      local ann, path = sim:join("chat", { stack = "lan" }), arg[0] .. ".pcap"
       print(sim:capture "/dev/full")
       for _, ending in ipairs { sim.capture, sim.close } do
         sim:capture(path)
@@ -156,8 +156,7 @@ describe("a full disk", function()
         ann:send(("x"):rep(9000))
         sim:run "1s"
         print(ending(sim, false))
-      end
-      os.remove(path)]])
+      end]])
     local output = build.run(("(trap '' XFSZ; ulimit -f 1; %s run %s 2>&1) | cat")
       :format(build.neap, script))
     assert.matches("recording stopped: cannot write /dev/full", output)

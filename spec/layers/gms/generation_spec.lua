@@ -1,5 +1,6 @@
 -- Neap members with different protocol versions (generations) must not share a group.
 
+local dissect = require "neap.wire.dissect"
 local expect = require "support.expect"
 local neap = require "neap"
 local why = require "neap.why"
@@ -38,7 +39,7 @@ describe("a member of another protocol version", function()
   local sim, ann, bob, warnings, received
 
   local function start(stack)
-    sim, warnings, received = neap.sim { latency = "1ms", log = 20 }, { ann = {}, bob = {} }, {}
+    sim, warnings, received = neap.sim { latency = "1ms", log = 100 }, { ann = {}, bob = {} }, {}
     local function join(name)
       return sim:join("g", { stack = stack, name = name, on = {
         message = function(msg) if msg.from ~= name then table.insert(received, msg.body) end end,
@@ -74,9 +75,14 @@ describe("a member of another protocol version", function()
   for generation, count in pairs { [1] = 0, [2] = 1 } do
     it(("of generation %d gets %d join requests"):format(generation, count), function()
       start "lan"
-      local rule = sim:drop { from = "bob", layer = "gms", type = "join_req" }
       relay(sim, { [ann] = generation }, 2)
-      assert.same({ nil, count }, { bob:view(), sim:hits(rule) })
+      local requests = 0
+      for _, packet in ipairs(sim:log()) do
+        for _, header in ipairs(dissect.packet(packet.bytes).messages[1].headers) do
+          if packet.from == "bob" and header.name == "gms" then requests = requests + 1 end
+        end
+      end
+      assert.same({ nil, count }, { bob:view(), requests })
     end)
   end
 

@@ -9,8 +9,7 @@ local FIVE = { "ann", "bob", "cho", "dan", "eve" }
 describe("a raft proposal", function()
   for _, options in ipairs { {}, { tcp = true, encrypted = true } } do
     it("arrives everywhere" .. (options.tcp and ", over encrypted TCP" or "") .. " #slow",
-      test(options,
-      function(c, _, follower)
+      test(options, function(c, _, follower)
         local large = "x=large" .. ("."):rep(2 ^ 20 - 7)
         local _, first = assert(c:write(follower, ""))
         local _, second = assert(c:write(follower, large))

@@ -105,7 +105,7 @@ describe("the REPL at a terminal #real", function()
     assert.equal("2\n", t:eval "count")
   end)
 
-  it("interrupts loops and simulations on Ctrl-C, even inside pcall #slow", function()
+  it("interrupts loops and simulations on Ctrl-C, even inside pcall", function()
     for _, line in ipairs { "while true do end",
       "while true do pcall(function() while true do end end) end",
       "loadstring 'while true do end' ()", "coroutine.wrap(function() while true do end end)()",
@@ -134,7 +134,7 @@ describe("the REPL at a terminal #real", function()
     lacks(text, "session.lua")
   end)
 
-  it("prints grouped help within 80 columns #slow", function()
+  it("prints grouped help within 80 columns", function()
     for _, line in ipairs { "help()", "help 'nakack'", "help(bob.nakack)", "bob.nakack",
       "help 'stable.interval'", "help 'view'", "?commands", "?nakack.all" } do
       local text = t:eval(line)
@@ -152,7 +152,7 @@ describe("the REPL at a terminal #real", function()
     has(t:eval "help(why.blocked)", "explain why sends block")
   end)
 
-  it("prints incoming messages unless muted #slow", function()
+  it("prints incoming messages unless muted", function()
     t:eval "ann:send 'hello'"
     has(t:eval "run '20ms'", "bob < ann: hello\n")
     t:eval "mute()"
@@ -161,7 +161,7 @@ describe("the REPL at a terminal #real", function()
     t:eval "mute(false)"
   end)
 
-  it("undoes local and group-wide changes #slow", function()
+  it("undoes local and group-wide changes", function()
     has(t:eval "bob.stable.interval = '5s'",
       " bob: stable.interval 20s -> 5s (reschedules its timer immediately)\n")
     has(t:eval "undo()", "bob, undo: stable.interval 5s -> 20s")
@@ -174,7 +174,7 @@ describe("the REPL at a terminal #real", function()
     has(t:eval "undo()", "there is no configuration change to undo")
   end)
 
-  it("uses colours unless NO_COLOR is set #slow", function()
+  it("uses colours unless NO_COLOR is set", function()
     has(t.seen, "\27[31m'anm' is not defined")
     local plain = start_repl("--nodes ann", home, { NO_COLOR = 1 })
     has(plain:eval "anm", "did you mean")
