@@ -359,7 +359,7 @@ describe("a state transfer", function()
       assert.equal(1, replay(above, nil, false))
     end)
 
-    it("marks the other protocol messages above " .. above, function()
+    it("marks the other protocol messages above " .. above .. " #slow", function()
       assert.equal(1, replay(above, "body", true))
       expect.fails("layer mine", replay, above, "body", false)
       expect.fails("without testing whether it is replayed", replay, above, "body", false)

@@ -98,7 +98,7 @@ describe("fault rules", function()
     assert.equal(0, sim:hits(other))
   end)
 
-  it("fire with the given probability without affecting random loss", function()
+  it("fire with the given probability without affecting random loss #slow", function()
     local function run(probability)
       local sim, chans, received = new_group { seed = 5, loss = 0.1 }
       local id

@@ -413,7 +413,7 @@ describe("a TCP connection with a window", function()
     assert.near(1, transfer(path, { "ann" }), 0.1)
   end)
 
-  it("spends capacity on a random loss, but no timeout", function()
+  it("spends capacity on a random loss, but no timeout #slow", function()
     local path = { capacity = "2MB", tcp_window = "100kB", mtu = "1472B", loss = 0.2 }
     assert.near(1 / 0.8, transfer(path, { "ann" }), 0.1)
   end)

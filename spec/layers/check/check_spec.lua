@@ -156,7 +156,7 @@ describe("checker layers", function()
     end)
   end)
 
-  it("detect a lost message", function()
+  it("detect a lost message #slow", function()
     local stack = stack_with("loses", "check_stable")
     assert.matches("ann's multicast #%d+ was delivered after a gap, expected #%d+",
       violations_of(stack, "lost"))

@@ -121,7 +121,8 @@ describe("the checkers of a stack with virtual synchrony", function()
     end))
   end
 
-  it("accept different endings of a view on the two sides of a partition", group.seeds(function()
+  it("accept different endings of a view on the two sides of a partition #slow",
+    group.seeds(function()
     local g = group.new { stack = checkers.add_to "total" }
     g.sim:drop { layer = "sequencer", type = "order", from = "ann" }
     send(g, "cho", "c", "bob", "b")
@@ -169,7 +170,7 @@ describe("the checkers of a stack with virtual synchrony", function()
     assert.same({}, g.sim:violations())
   end))
 
-  it("accept an ack for a multicast that waits for its turn, but not its loss", function()
+  it("accept an ack for a multicast that waits for its turn, but not its loss #slow", function()
     local g = group.new { stack = stack_with("total", "sync_loses", nil, "rsvp") }
     local function send_acked(body)
       assert(g:call(function() return g.bob:send(body, { rsvp = "completion" }) end))
@@ -212,7 +213,7 @@ describe("check_sync", function()
       run("sync_swaps", nil, nil, "ann", "swap 1", "ann", "swap 2"))
   end))
 
-  it("detects that members deliver different multicasts in a view", group.seeds(function()
+  it("detects that members deliver different multicasts in a view #slow", group.seeds(function()
     assert.matches("delivered %d multicasts from ann between the views ann|2 and ann|3, but",
       run("sync_loses", nil, nil, "ann", "1", "ann", "lost"))
   end))
@@ -241,7 +242,7 @@ describe("check_sync", function()
       violations(g, "check_sync"))
   end))
 
-  it("detects a wrong transitional set", group.seeds(function()
+  it("detects a wrong transitional set #slow", group.seeds(function()
     local text = run("sync_miscounts", { at = "ann bob cho" }, nil, "ann", "now")
     assert.matches("view ann|3 is wrong about whether .* they come from the same view", text)
     assert.matches("comes to view ann|3 from another view .* there was no partition", text)

@@ -122,7 +122,7 @@ describe("file_ping", function()
     g:close()
   end)
 
-  it("uses the complete records of a truncated file, without a warning", function()
+  it("uses the complete records of a truncated file, without a warning #slow", function()
     local first = ("A \t%s \t10.9.9.1:7800 \tT\r\n"):format(UUID)
     local second = "B \t2 \t10.9.9.2:7800 \t"
     for length = 0, #second do

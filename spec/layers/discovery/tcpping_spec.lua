@@ -71,7 +71,7 @@ describe("tcpping", function()
     g:close()
   end)
 
-  it("splits the addresses of a large group into responses that fit a packet", function()
+  it("splits the addresses of a large group into responses that fit a packet #slow", function()
     local g, names = new_group("10.0.0.1", { latency = "1ms" }), {}
     for n = 1, 25 do names[n] = ("m"):rep(50) .. n end
     g.sim:set { mtu = "1400B" }
@@ -391,7 +391,7 @@ for _, transport in ipairs { "tcp", "udp" } do
       await_leader()
     end)
 
-    it("admits a learner whose list of voters lacks the leader", function()
+    it("admits a learner whose list of voters lacks the leader #slow", function()
       create("m1,m2", "m1", { count = 3 })
       local leader = await_leader()
       sim:run "1s"
@@ -403,7 +403,7 @@ for _, transport in ipairs { "tcp", "udp" } do
       assert.equal("m3", await_leader())
     end)
 
-    it("finds the only listed host if that is a learner and returns late", function()
+    it("finds the only listed host if that is a learner and returns late #slow", function()
       create("m1,m2", "m3", { count = 3 })
       await_leader()
       sim:kill "m3"

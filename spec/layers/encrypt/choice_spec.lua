@@ -102,7 +102,8 @@ describe("key rotation by restarts", function()
     assert.is_true(g.ann.encrypt.sealed - sealed < 150)
   end))
 
-  it("admits a joiner while a hung member with another key is in the view", group.seeds(function()
+  it("admits a joiner while a hung member with another key is in the view #slow",
+    group.seeds(function()
     local g = new_group("udp", { fd_all = { timeout = "30s" } })
     g.write(NEW, OLD)
     for _, name in ipairs(NAMES) do g.restart(name, "leave") end

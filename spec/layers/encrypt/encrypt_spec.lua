@@ -39,7 +39,7 @@ for _, network in ipairs(sealing.NETWORKS) do
   end
 
   describe("encrypt over " .. network, function()
-    it("delivers everything under loss, duplication and reordering", group.seeds(function()
+    it("delivers everything under loss, duplication and reordering #slow", group.seeds(function()
       local g = new_group { loss = 0.1, duplicate = 0.2, reorder = 0.2 }
       send_numbers(g, 50)
       g:quiesce()
@@ -261,7 +261,7 @@ describe("encrypt", function()
     end))
   end
 
-  it("sends the largest message that a stack without frag accepts", function()
+  it("sends the largest message that a stack without frag accepts #slow", function()
     local stack = function(s) return s.extend("bare", { s.before("udp", s.encrypt {}) }) end
     local sim, received = neap.sim { latency = "1ms" }, nil
     local ann = sim:join("chat", { name = "ann", stack = stack })
@@ -372,7 +372,7 @@ describe("fd_sock with encrypt", function()
     assert.same({ 1, 3 }, { g.cho.fd_sock.connected, g.dee.encrypt.sessions })
   end)
 
-  it("does not let a refusal, which can be forged, confirm a suspicion", function()
+  it("does not let a refusal, which can be forged, confirm a suspicion #slow", function()
     local g = new_group()
     local requests = g.ann.verify_suspect.requests_sent
     g.sim:kill "bob"

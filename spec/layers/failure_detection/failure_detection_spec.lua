@@ -102,8 +102,8 @@ describe("a live member", function()
     end))
 
     for _, to in ipairs { false, "ann" } do
-      it(("stays while its %s fills the link on %s"):format(to and "unicast" or "multicast", stack),
-        keeps_view(stack, 3, function(g)
+      it(("stays while its %s fills the link on %s #slow")
+        :format(to and "unicast" or "multicast", stack), keeps_view(stack, 3, function(g)
           g.sim:set { capacity = "125kB" }
           g.sim:spawn(function() g.bob:send(("x"):rep(4e6), { to = to or nil }) end)
           g:run "30s"

@@ -297,7 +297,7 @@ describe("fd_sock", function()
     g:wait({ "bob", "cho" }, FAST)
   end))
 
-  it("skips a candidate port that belongs to another member", with_group({}, function(g)
+  it("skips a candidate port that belongs to another member #slow", with_group({}, function(g)
     g.with.udp.bind_addr = "10.9.9.9"
     assert(raw_sockets(g, "other"):listen "10.9.9.9:17900")
     g:form(THREE):run "5s" -- Each member listens on the first candidate port of the next.

@@ -58,7 +58,7 @@ describe("delay", function()
     assert.equal("1 2 1 2", table.concat(m.bodies.bob, " "))
   end)
 
-  it("randomizes delays and reorders messages only if ordered is false", function()
+  it("randomizes delays and reorders messages only if ordered is false #slow", function()
     for _, ordered in ipairs { true, false } do
       local reordered = 0
       seeds.all(20, function(seed)

@@ -34,7 +34,7 @@ end
 
 describe("a sender blocked by an unresponsive member", function()
   for _, mode in ipairs { "nak", "ack" } do
-    it("resumes when that member is excluded, in " .. mode .. " mode", function()
+    it("resumes when that member is excluded, in " .. mode .. " mode #slow", function()
       group.each_seed(20, function(seed)
         local g, latest = blocked_group(seed, mode)
         assert.same({ nil, "would block" },

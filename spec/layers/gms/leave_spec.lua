@@ -178,7 +178,7 @@ describe("gms leave", function()
     end
   end)
 
-  it("removes a member that closes its channel while joining", function()
+  it("removes a member that closes its channel while joining #slow", function()
     -- Vary the time of the close around the JOIN_REQ (sent at 6 ms) and its response (at 8 ms).
     for after = 1, 19 do
       local g = group.empty():form { "ann", "bob" }

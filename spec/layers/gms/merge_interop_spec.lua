@@ -221,7 +221,7 @@ describe("gms merge with JGroups", function()
     assert.equal(view.number + 1, tonumber(g.bob:view().number))
   end)
 
-  it("leads the merge with an excluded member that has kept its view", function()
+  it("leads the merge with an excluded member that has kept its view #slow", function()
     local g, fay, send = start()
     local request, view = exclude_and_merge(g, fay)
     assert_as_recorded(request)

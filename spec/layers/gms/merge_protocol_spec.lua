@@ -137,7 +137,7 @@ describe("gms merge", function()
     merging.finish(g)
   end))
 
-  it("is refused by members that are busy with another merge", seeded(function(seed)
+  it("is refused by members that are busy with another merge #slow", seeded(function(seed)
     local g = split_group(seed)
     local leader, rule = merging.stall(g)
     g:kill(leader).sim:clear(rule)
@@ -227,7 +227,7 @@ describe("gms merge", function()
     end
   end))
 
-  it("includes a joiner whose join response was lost (JGRP-3033)", seeded(function(seed)
+  it("includes a joiner whose join response was lost (JGRP-3033) #slow", seeded(function(seed)
     local g = split_group(seed)
     local rule = g.sim:drop { layer = "gms", type = "join_rsp" }
     g.sim:heal()

@@ -24,7 +24,7 @@ describe("a merge leader that fails during the merge", function()
     end)
   end)
 
-  it("abandons its merge after a pause, and is merged in afterwards", function()
+  it("abandons its merge after a pause, and is merged in afterwards #slow", function()
     seeds.each(20, function(seed)
       local g, leader, elapsed = interrupt_merge(seed, "pause")
       g:run(("%dms"):format((30e9 - elapsed) / 1e6))

@@ -221,7 +221,7 @@ describe("unicasts across a merge", function()
 end)
 
 describe("requests that a merge skips", function()
-  it("end as split", group.modes(function()
+  it("end as split #slow", group.modes(function()
     local g, results = overlapping "bob", nil
     local send = g.ann:send("x", { rsvp = true, wait = false, timeout = 0 })
     g.sim:spawn(function() results = select(4, g.ann:call(nil, "any", {}, { timeout = 0 })) end)
@@ -261,7 +261,7 @@ describe("group settings across a merge", function()
     assert.not_matches("stable.interval", g.warnings.cho)
   end))
 
-  it("can change if the coordinator is the last to install the merge view", function()
+  it("can change if the coordinator is the last to install the merge view #slow", function()
     for _, coordinator in ipairs { "ann", "bob" } do -- One of them is not the merge leader.
       local g = new_group { names = { "ann", "bob" } }
       g[coordinator].gms.merge_priority = 1
@@ -277,7 +277,7 @@ describe("group settings across a merge", function()
   for lost, expected in pairs {
     prepare = "nothing was changed", commit = "may have been committed",
   } do
-    it(("report '%s' to a requester that is cut off"):format(expected), group.seeds(function()
+    it(("report '%s' to a requester that is cut off #slow"):format(expected), group.seeds(function()
       local g, result = new_group(), nil
       g.sim:drop { to = "cho", layer = "settings", type = lost }
       g.sim:spawn(function() result = { set(g, "cho", "5s") } end)
@@ -339,7 +339,7 @@ describe("a state transfer across a merge", function()
     assert.matches("callbacks did not return in time", detail)
   end))
 
-  it("ignores a request from before the merge that arrives after it", group.modes(function()
+  it("ignores a request from before the merge that arrives after it #slow", group.modes(function()
     local g, requests = new_group { names = { "ann", "bob" }, stack = "state", timeout = "1h" }, 0
     g.ann:on("state_request", function()
       requests = requests + 1

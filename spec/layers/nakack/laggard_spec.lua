@@ -217,7 +217,7 @@ describe("a receiver that holds back a sender", function()
     g:close()
   end)
 
-  it("is not a joiner that waits for the backlog like the others", function()
+  it("is not a joiner that waits for the backlog like the others #slow", function()
     local g = group.new { stack = "lan", mtu = "1472B", checking = false, message = function() end }
     g.sim:set { capacity = "60kB", queue = "32kB" }
     flood(g, "bob"):run "2s":join "dan"
@@ -225,7 +225,7 @@ describe("a receiver that holds back a sender", function()
     g:close()
   end)
 
-  it("is named if its link is slow and all round trips are long", function()
+  it("is named if its link is slow and all round trips are long #slow", function()
     local g = new_group("lan", "nak")
     g.sim:set { latency = "100ms", capacity = "1250kB", queue = "250kB" }
     set_links(g, "cho", "capacity", "125kB")
@@ -261,7 +261,7 @@ describe("a receiver that holds back a sender", function()
     end
   end
 
-  it("is named among receivers that are slow too, but much less so", function()
+  it("is named among receivers that are slow too, but much less so #slow", function()
     local g = new_group("lan", "nak")
     for _, name in ipairs(g.names) do set_delay(g, name, name == "cho" and "40ms" or "4ms") end
     assert.equal("cho", flood(g, "bob"):run("10s").bob.nakack.held_back_by)
@@ -286,7 +286,7 @@ describe("a receiver that holds back a sender", function()
     end)
   end
 
-  it("can be the sender's own application", function()
+  it("can be the sender's own application #slow", function()
     local g = new_group("lan", "nak")
     g.bob.nakack.window_bytes = "1MB"
     set_delay(g, "bob", "20ms")

@@ -41,7 +41,8 @@ describe("nakack pacing", function()
       assert.equal(0, nakack(g, "ann").retained_bytes.bytes)
     end)
 
-    it(("makes progress when acks and announcements are lost, in %s mode"):format(mode), function()
+    it(("makes progress when acks and announcements are lost, in %s mode #slow"):format(mode),
+      function()
       group.each_seed(20, function(seed)
         local g = new { seed = seed, loss = 0.2, with = with() }
         start_sender(g, 200)
@@ -66,7 +67,7 @@ describe("nakack pacing", function()
     g:close()
   end)
 
-  it("repeats no repair that waits in a TCP send queue", function()
+  it("repeats no repair that waits in a TCP send queue #slow", function()
     local g = group.new { stack = "tcp", checking = false }
     for _, name in ipairs { "ann", "cho", "dan" } do
       g.sim:set { from = "bob", to = name, capacity = "125kB", tcp_window = "256kB" }

@@ -274,7 +274,7 @@ describe("nakack replay", function()
       end)
   end
 
-  it("restarts the transfer if the messages to replay were purged", function()
+  it("restarts the transfer if the messages to replay were purged #slow", function()
     local c = counters.new { names = ALL, delivery_delay = { ann = "3ms" },
       with = { state_transfer = { hold_timeout = "50ms" }, stable = { interval = "20ms" },
         nakack = { retransmission = "ack" } } }

@@ -70,7 +70,7 @@ describe("a raft proposal", function()
     assert(c:write(follower, ("."):rep(300000), "4s"))
   end))
 
-  it("does not wait long for another member's backlog", test({ empty = true }, function(c)
+  it("does not wait long for another member's backlog #slow", test({ empty = true }, function(c)
     c.sim:set { mtu = "1472B", latency = "50ms", capacity = "125kB", queue = "64kB" }
     local leader, follower = c:start "ann":start "bob":start "cho":leader()
     assert(c:write(follower, "x=0"))

@@ -157,13 +157,13 @@ describe("a mode change under full load", function()
     end)
   end)
 
-  it("preserves reliable FIFO delivery when the whole group switches", function()
+  it("preserves reliable FIFO delivery when the whole group switches #slow", function()
     under_load(function(g, mode, n)
       assert(g[g.names[n % 3 + 1]].stack:set(mode_settings(mode), { all = true }))
     end)
   end)
 
-  it("preserves reliable FIFO delivery when it is undone", function()
+  it("preserves reliable FIFO delivery when it is undone #slow", function()
     under_load(function(g, _, n)
       if n % 2 == 1 then
         assert(g.bob.stack:set({ nakack = { retransmission = "ack" } }, { all = true }))

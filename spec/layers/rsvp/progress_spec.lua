@@ -36,7 +36,7 @@ describe("flush_sent", function()
     end)
 
     for _, stack in ipairs { "lan", "tcp" } do
-      it(("waits for %s on a slow link (%s)"):format(kind, stack), function()
+      it(("waits for %s on a slow link (%s) #slow"):format(kind, stack), function()
         form(stack)
         slow_down()
         assert(g.ann:send(LARGE, { to = to }))
@@ -114,7 +114,8 @@ describe("flush_sent", function()
   end)
 
   for _, resend in ipairs { "auto", "off" } do
-    it("starts once a long stall ends, in spite of a flood, with resend = " .. resend, function()
+    it("starts once a long stall ends, in spite of a flood, with resend = " .. resend .. " #slow",
+      function()
       g = group.new { latency = "20ms",
         with = { rsvp = { max_pending = 4, resend = resend }, nakack = { window_messages = 64 } } }
       g.sim:pause "cho"

@@ -229,7 +229,7 @@ describe("rsvp beacons", function()
     assert.same({}, handle.missing)
   end))
 
-  it("let every send complete while policies and modes change under loss", function()
+  it("let every send complete while policies and modes change under loss #slow", function()
     group.each_seed(20, function(seed)
       local g = group.new { seed = seed, stack = "spec/support/fixtures/checked.lua", loss = 0.2,
         duplicate = 0.1, jitter = "3ms",

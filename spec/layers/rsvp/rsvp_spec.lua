@@ -82,7 +82,7 @@ describe("rsvp", function()
   end)
 
   for _, mode in ipairs { "nak", "ack" } do
-    it("waits for the repair of earlier losses in " .. mode .. " mode", function()
+    it("waits for the repair of earlier losses in " .. mode .. " mode #slow", function()
       for _, ack_on in ipairs { "reception", "completion", "delivery" } do
         local g = group.new { with = {
           nakack = { retransmission = mode }, rsvp = { resend_interval = "200ms", timeout = "5s" },
@@ -195,7 +195,7 @@ describe("rsvp", function()
     assert.same({}, handle.missing)
   end))
 
-  it("sends beacons at a rate set by the mode and the resend policy", group.seeds(function()
+  it("sends beacons at a rate set by the mode and the resend policy #slow", group.seeds(function()
     local function beacons(mode, rsvp)
       local g = group.new { with = { nakack = { retransmission = mode }, rsvp = rsvp,
         fd_all = { timeout = "1000s" } } }

@@ -43,7 +43,7 @@ describe("rsvp requests", function()
     g.sim:close()
   end)
 
-  it("wait for a suspected member unless release_on_suspect is set", group.modes(function()
+  it("wait for a suspected member unless release_on_suspect is set #slow", group.modes(function()
     for _, release in ipairs { false, true } do
       local g = group.new { with = { fd_all = { timeout = "2s", interval = "500ms" },
         verify_suspect = { timeout = "100ms" }, rsvp = { release_on_suspect = release } } }
@@ -109,7 +109,7 @@ describe("rsvp requests", function()
     assert.equal("split", code)
   end)
 
-  it("complete when they are sent while members are joining", function()
+  it("complete when they are sent while members are joining #slow", function()
     group.each_seed(20, function(seed)
       local g = group.new { seed = seed, names = { "ann" }, latency = "100us" }
       local handles = {}

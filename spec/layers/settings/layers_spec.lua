@@ -328,7 +328,7 @@ describe("a group-wide change of layers", function()
     end)
   end
 
-  it("completes synchronous sends that span it", group.seeds(function()
+  it("completes synchronous sends that span it #slow", group.seeds(function()
     local g, done = new_group { loss = 0.05 }, 0
     for _, to in ipairs { false, "ann" } do
       g.sim:spawn(function()
@@ -371,7 +371,7 @@ describe("a group-wide change of layers", function()
     end)
   end)
 
-  it("ends a state transfer whose layer it removes", function()
+  it("ends a state transfer whose layer it removes #slow", function()
     seeds.each(12, function(seed)
       local ok, _, reason = during_state_transfer(seed, "remove", "state_transfer", ALL)
       -- A closed barrier delays the change itself until the transfer has ended.
@@ -721,7 +721,7 @@ describe("a joiner", function()
     assert.same({ PLAIN, 5 }, { common_layers(g), #settings_group.alive(g) })
   end)
 
-  it("that rejoins keeps the layers, and follows the changes that it has missed", function()
+  it("that rejoins keeps the layers, and follows the changes that it has missed #slow", function()
     local kick = neap.layer "kick" { doc = "Makes the member rejoin.",
       ops = { now = { doc = "Rejoins.", run = function(self) self:event_up "rejoin" end } } }
     local g = new_group {}
@@ -769,7 +769,7 @@ describe("a joiner", function()
       "this member has state_transfer, rsvp, sequencer; the group has state_transfer, rsvp")
   end)
 
-  it("fails if it lacks such a layer, also after unrelated changes", function()
+  it("fails if it lacks such a layer, also after unrelated changes #slow", function()
     local g = new_group { stack = TOTAL }
     assert(change(g, "bob", "insert", wrap {}, ABOVE_FLUSH))
     assert_join_fails(g, VSYNC, "the layers above flush differ")
@@ -964,7 +964,7 @@ describe("the group settings of a layer", function()
     assert.same({ 2, 0 }, { g.dee.wrap.level, g.dee.settings.apply_failures })
   end)
 
-  it("end when it is replaced or removed", function()
+  it("end when it is replaced or removed #slow", function()
     local g = new_group {}
     assert(change(g, "bob", "insert", wrap {}, ABOVE_FLUSH))
     assert(change(g, "bob", "set", { wrap = { level = 2 }, stable = { interval = "7s" } }, ALL))

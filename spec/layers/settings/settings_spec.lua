@@ -429,7 +429,7 @@ describe("settings refuses a change", function()
     assert.truthy(reason:find("settings {}", 1, true), reason)
   end)
 
-  it("that exceeds the size of a table or max_queued", function()
+  it("that exceeds the size of a table or max_queued #slow", function()
     local g = settings_group.group { with = { settings = { max_queued = 1 } } }
     local long = {}
     for index = 1, 6 do

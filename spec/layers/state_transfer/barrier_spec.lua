@@ -203,7 +203,8 @@ describe("barrier", function()
   end)
 
   for _, mode in ipairs { "ack", "nak" } do
-    it("keeps up its backpressure beyond nakack.hold_timeout, in " .. mode .. " mode", function()
+    it("keeps up its backpressure beyond nakack.hold_timeout, in " .. mode .. " mode #slow",
+      function()
       local g = members { with = { barrier = { max_buffered_bytes = "1kB", max_close_time = 0 },
         nakack = { retransmission = mode } } }
       g.bob.barrier:close()

@@ -133,7 +133,8 @@ describe("state transfer in mode flush", function()
     assert.same({}, c.sim:violations())
   end)
 
-  it("tells a layer above about the end of a view only after its deferred multicasts", function()
+  it("tells a layer above about the end of a view only after its deferred multicasts #slow",
+    function()
     local log = {}
     neap.layer "logs_end" { doc = "Logs multicasts and the end of each view.", attrs = {},
       each_up = function(self, m)
@@ -158,7 +159,7 @@ describe("state transfer in mode flush", function()
     assert.equal("one end two", table.concat(log, " "))
   end)
 
-  it("resumes the provider once the state is read, before it is sent", function()
+  it("resumes the provider once the state is read, before it is sent #slow", function()
     local c = new { with = { state_transfer = { window_bytes = "2kB", chunk_size = "1kB" } } }
     c:start_sender("bob", 100, "5ms")
     local result = c:get "dee"
@@ -305,7 +306,8 @@ end)
 
 describe("state transfer over the flush layer", function()
   for _, mode in ipairs { "applied", "barrier" } do
-    it("includes the forwarded multicasts of a crashed sender, mode " .. mode, function()
+    it("includes the forwarded multicasts of a crashed sender, mode " .. mode .. " #slow",
+      function()
       local c = new { delivery_delay = { ann = "100ms" },
         with = { state_transfer = { mode = mode } } }
       c.sim:cut { from = "cho", to = "ann" }

@@ -258,7 +258,8 @@ describe("a Neap provider with a JGroups requester", function()
     assert.equal(0, holds(g))
   end)
 
-  it("announces acked multicasts that the state lacks, as the requester forgets them", function()
+  it("announces acked multicasts that the state lacks, as the requester forgets them #slow",
+    function()
     local g = mixed_group({ unicast = { protocol = "UNICAST3" } }, "jgroups_udp_new")
     g.ann:on("state_request", function()
       g.ann:send "m1"
@@ -289,7 +290,7 @@ describe("a Neap provider with a JGroups requester", function()
     assert.equal(0, holds(g))
   end)
 
-  it("answers with an exception if it cannot provide the state", function()
+  it("answers with an exception if it cannot provide the state #slow", function()
     local g = mixed_group { frag = { max_message = "1000B" } }
     assert_exception(request(g), "the provider ann has no state_request handler")
     g.ann:on("error", function() end)

@@ -436,7 +436,7 @@ describe("the window of a state transfer", function()
     end)
   end
 
-  it("keeps its size for the running transfer if it is set below that of a chunk", function()
+  it("keeps its size for the running transfer if it is set below that of a chunk #slow", function()
     local g, is_done = start { latency = "10ms" }
     g:run("50ms").ann.state_transfer.window_bytes = "1kB"
     assert(g.sim:run_until(is_done, "5s"))

@@ -42,7 +42,7 @@ describe("state requester", function()
     end)
   end)
 
-  it("fetches the coordinator's view after installing the state", function()
+  it("fetches the coordinator's view after installing the state #slow", function()
     counters.each_seed(20, function(seed)
       local c = new(seed, 2000000)
       local result = c:get("cho", { from = "bob", timeout = "1min" })

@@ -161,7 +161,7 @@ describe("state_transfer", function()
     assert.is_nil(c.received.ann)
   end)
 
-  it("transfers a large state within the window and reports progress", function()
+  it("transfers a large state within the window and reports progress #slow", function()
     local c = counters.new { names = ALL, filler = 3000000, write_delay = "1ms",
       with = { state_transfer = { window_bytes = "256kB" } } }
     local steps, max_in_flight, last = 0, 0, 0
@@ -299,7 +299,7 @@ describe("state request", function()
     c:check(ALL)
   end)
 
-  it("goes to the next member after a refusal, and fails if all refuse", function()
+  it("goes to the next member after a refusal, and fails if all refuse #slow", function()
     for _, mode in ipairs { "applied", "barrier" } do
       counters.each_seed(20, function(seed)
         local c = counters.new { seed = seed, names = { "ann", "bob", "cho", "dee" },
@@ -503,7 +503,8 @@ describe("state request", function()
       end
     end)
 
-    it("includes them if it is queued behind that sender's request, mode " .. mode, function()
+    it("includes them if it is queued behind that sender's request, mode " .. mode .. " #slow",
+      function()
       counters.each_seed(4, function(seed)
         local c = counters.new { seed = seed, names = ALL, latency = "5ms", filler = 100000,
           write_delay = "100ms", delivery_delay = { ann = "20ms" },

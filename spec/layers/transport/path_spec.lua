@@ -129,7 +129,7 @@ describe("a path that starts to drop large packets", function()
     assert.equal(1372, packet_size(g.ann))
   end)
 
-  it("keeps its limit until it carries large packets again", function()
+  it("keeps its limit until it carries large packets again #slow", function()
     local g, warnings = new_group { mtu = "8972B", black_hole = "1472B" }
     send_sync(g)
     g.sim:run "15min"

@@ -481,7 +481,7 @@ for _, middlebox in ipairs { "firewall", "proxy" } do
       end))
 
     for _, timeout in ipairs { "25s", "1min" } do
-      it("detects a crash at once although idle connections last only " .. timeout,
+      it("detects a crash at once although idle connections last only " .. timeout .. " #slow",
         with_group(THREE, { seeds = 1 }, function(g)
           g.sim:set { middlebox = middlebox, middlebox_timeout = timeout }
           local connects = g:total("fd_sock", "connects")
@@ -604,7 +604,7 @@ describe("tcp with 100 silent hosts as seeds", function()
 end)
 
 describe("a tcp connection that is identified by a relayed packet", function()
-  it("gets no output if it names another member than the sender",
+  it("gets no output if it names another member than the sender #slow",
     with_group(THREE, { stack = SEALED, seeds = 2, with = { tcpping = { port_range = 0,
       initial_hosts = "10.0.0.1,10.0.0.4" } } }, function(g)
       local eve, cho = tcp_peer.new(g.sim, "eve"), "10.0.0.3:7800"

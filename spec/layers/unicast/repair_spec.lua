@@ -46,7 +46,7 @@ describe("unicast", function()
       end)
     end)
 
-    it("never retransmits on a lossless network in " .. mode .. " mode", function()
+    it("never retransmits on a lossless network in " .. mode .. " mode #slow", function()
       local g = new_group(mode, { names = { "ann", "bob", "cho" } })
       for i = 1, 300 do
         for _, from in ipairs(g.names) do

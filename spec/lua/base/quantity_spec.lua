@@ -37,7 +37,7 @@ describe("a computed duration", function()
   end)
 
   for _, given in ipairs { 1000 / 3 .. "ms", neap.duration(1000 / 3, "ms") } do
-    it("is accepted as a " .. type(given) .. " wherever a duration is", function()
+    it("is accepted as a " .. type(given) .. " wherever a duration is #slow", function()
       local NS, fired = 333333333, nil
       local stub = neap.layer "duration_stub" { doc = "Starts a timer.",
         attrs = { neap.param { "pause", unit = "ns", default = given, live = "now", doc = "." } },

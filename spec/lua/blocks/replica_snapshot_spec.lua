@@ -54,7 +54,7 @@ describe("the encoding of a snapshot", function()
     assert.not_equal(result.first, result.other)
   end)
 
-  it("keeps a list that is too deep for recursion", function()
+  it("keeps a list that is too deep for recursion #slow", function()
     local list, length = nil, 0
     for _ = 1, 30000 do list = { list } end
     list = copy(list)

@@ -115,7 +115,8 @@ describe("stack:apply", function()
     assert.same({ "discard", "fifo", "udp" }, g.ann.stack:layers())
   end)
 
-  it("reaches values that differ only at other members, or only in the group's settings", function()
+  it("reaches values that differ only at other members, or only in the group's settings #slow",
+    function()
     local g, file = group.new {}, write("new.lua", "lan", 'stable { interval = "5s" }')
     assert(call(g, "ann", "set", { rsvp = { timeout = "3s" } }, ALL))
     for _, name in ipairs(NAMES) do g[name].rsvp.timeout = "10s" end

@@ -36,7 +36,7 @@ describe("send_batch", function()
     assert.same({ "c", "d" }, m.bodies.cho)
   end)
 
-  it("yields until a batch that exceeds the send window has been accepted", function()
+  it("yields until a batch that exceeds the send window has been accepted #slow", function()
     local bodies, result = numbered(400, 60000), nil
     sim:spawn(function() result = m.ann:send_batch(bodies) end)
     sim:run "30s"

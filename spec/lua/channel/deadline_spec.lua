@@ -51,7 +51,7 @@ describe("on a slow link,", function()
     assert.equal(0, g.ann.rsvp.pending)
   end)
 
-  it("flush_group fails at its deadline, and otherwise outlasts its default", function()
+  it("flush_group fails at its deadline, and otherwise outlasts its default #slow", function()
     form "vsync"
     g.sim:set { capacity = "25kB", queue = "8kB" }
     send_large(1)

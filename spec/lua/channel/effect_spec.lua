@@ -127,7 +127,7 @@ describe("stack:effect", function()
     assert.is_true(blocked() > 2.4, blocked())
   end)
 
-  it("says why it has no values", function()
+  it("says why it has no values #slow", function()
     g = group.new { names = { "ann", "bob" } }
     local stack = g.ann.stack
     assert.same({ nil, "refused", "nothing has been changed at ann" }, { stack:effect() })

@@ -430,7 +430,8 @@ describe("a send that a callback has queued", function()
   end
 
   for _, option in ipairs { "oob", "reliable" } do
-    it(("is sent without its option %s if the stack gains total order"):format(option), function()
+    it(("is sent without its option %s if the stack gains total order #slow"):format(option),
+      function()
       local g = new_group { [option] = option == "oob" }
       insert_sequencer(g)
       assert.same({ "x", {} }, { g:received "cho", g.warnings })

@@ -7,7 +7,7 @@ local function raise_error() error "the disk is full" end
 
 describe("get_state", function()
   for _, part in ipairs { "begin", "chunk", "commit", "function" } do
-    it(("fails and resumes delivery if the %s handler raises"):format(part), function()
+    it(("fails and resumes delivery if the %s handler raises #slow"):format(part), function()
       for _, mode in ipairs { "applied", "barrier" } do
         local g, aborts = state_group.new { with = { state_transfer = { mode = mode } } }, 0
         g.bob:on("state", part == "function" and raise_error
@@ -96,7 +96,7 @@ describe("get_state", function()
 
   -- A small state arrives completely, whatever the handlers do.
   for _, slow in ipairs { "begin", "chunk", "commit" } do
-    it(("times out while the %s handler is suspended"):format(slow), function()
+    it(("times out while the %s handler is suspended #slow"):format(slow), function()
       for _, stack in ipairs { "state", "vsync" } do
         local g, calls, handlers = state_group.new { stack = stack }, {}, {}
         for _, part in ipairs { "begin", "chunk", "commit", "abort" } do

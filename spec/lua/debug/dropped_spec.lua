@@ -82,7 +82,7 @@ describe("a message dropped by a layer", function()
       tostring(sim:follow { from = "ann", body = "between" }))
   end)
 
-  it("is counted and marked every time a report is written", function()
+  it("is counted and marked every time a report is written #slow", function()
     sim:run "100ms"
     for _ = 1, 2 do
       local run, html = sample.page_data(sim)

@@ -159,7 +159,7 @@ describe("history files #once", function()
   local READ = '{"time":%d,"type":"invoke","client":"a","op":"read"}\n'
     .. '{"time":9,"type":"ok","client":"a","result":null}\n'
 
-  it("are merged by time, and operations that touch are concurrent", function()
+  it("are merged by time, and operations that touch are concurrent #slow", function()
     assert.equal(0, select(2, check(READ:format(5), WRITE .. DONE)))
     local text, status = check(READ:format(6), WRITE .. DONE)
     assert.equal(1, status)

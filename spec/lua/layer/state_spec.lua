@@ -121,7 +121,7 @@ describe("the state of a Lua layer", function()
   end)
 
   for _, base in ipairs { "lan", "total" } do
-    it("is named by follow while it holds a message on the stack " .. base, function()
+    it("is named by follow while it holds a message on the stack " .. base .. " #slow", function()
       start(false, base)
       has(t:eval "follow { from = 'ann', body = 'hold' }", "bob  not passed on by layer keeper")
       bob.keeper:release()

@@ -57,7 +57,7 @@ describe("the flow control example", function()
     g:close()
   end)
 
-  it("waits for a member that has joined or merged", group.seeds(function()
+  it("waits for a member that has joined or merged #slow", group.seeds(function()
     local g = stuck_group()
     g.is_stuck = false
     g:run("1s"):join("dee", { stack = STACK, with = { fd_all = { timeout = "20s" } } }):run "2s"

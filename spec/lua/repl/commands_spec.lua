@@ -28,7 +28,7 @@ describe("why", function()
 end)
 
 describe("an interrupt", function()
-  it("in a callback is reported once, even after truncated output", function()
+  it("in a callback is reported once, even after truncated output #slow", function()
     local t = repl_session.new { "ann" }
     t.session.limit = 0.3 -- The time limit aborts a chunk in the same way as Ctrl-C.
     t:eval "ann:on('message', function() print(('\\n'):rep(1e4)) while true do end end)"

@@ -65,7 +65,7 @@ describe("a fault rule at a live REPL", function()
     assert.equal("c a b", g:received "bob")
   end)
 
-  it("does not disturb joins or group-wide changes", function()
+  it("does not disturb joins or group-wide changes #slow", function()
     local g, eval = start("vsync", "ann")
     local before = layers(g.ann)
     eval "delay { by = '2ms' }"

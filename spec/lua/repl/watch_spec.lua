@@ -40,7 +40,7 @@ describe("watch in a simulation", function()
     assert(not t:eval("watch 'ann.nakack.current_seqno'"):find "/s")
   end)
 
-  it("ends after ten frames without a terminal, or at a breakpoint", function()
+  it("ends after ten frames without a terminal, or at a breakpoint #slow", function()
     assert.equal(10, count(t:eval "watch(why)", "every 1s: why%(%)"))
     local text = t:eval "stop.when { member = 'bob', layer = 'nakack' }; watch 'n'"
     assert.equal(1, count(text, "every 1s"))

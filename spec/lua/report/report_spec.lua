@@ -73,7 +73,7 @@ describe("the report collector", function()
     assert.equal(50000, peak)
   end)
 
-  it("samples custom attributes and reports unknown ones", function()
+  it("samples custom attributes and reports unknown ones #slow", function()
     local sim, members = group(options { report = { "nakack.sent", "nakack.buffered",
       "udp.dropped_no_address", "nakack.bufered", "nope.x" } })
     for _ = 1, 20 do
@@ -220,7 +220,7 @@ describe("the report", function()
     assert.equal(1, position)
   end)
 
-  it("uses only the packet log if there is no collector", function()
+  it("uses only the packet log if there is no collector #slow", function()
     local bare = run_sample { log = 500 }
     local data = page_data(bare)
     assert(not data.collected and #data.packets > 20 and #data.marks == 0)

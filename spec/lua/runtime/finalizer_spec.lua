@@ -43,7 +43,7 @@ describe("a finalizer, after Neap's loops were compiled for other tables, #once"
     ]])
   end)
 
-  it("can send with options", function()
+  it("can send with options #slow", function()
     assert.equal("true\n", run [[
       compile_loops()
       in_finalizer(function() print(ann:send("x", { oob = true })) end)
@@ -120,7 +120,7 @@ describe("a finalizer of the application #once", function()
     assert.truthy(text:find "\nstill open\n$", text)
   end)
 
-  it("finds a channel closed whose simulation was collected before", function()
+  it("finds a channel closed whose simulation was collected before #slow", function()
     assert.equal("nil\tclosed\nfalse\n", run [[
       local function create_garbage()
         local proxy = newproxy(true)
@@ -176,7 +176,7 @@ describe("a simulation that the script does not close #once", function()
     return (build.run(("$LIMIT %s %s"):format(build.neap, command:format(path))))
   end
 
-  it("is closed when neap run ends", function()
+  it("is closed when neap run ends #slow", function()
     assert.equal("close\nclose\n", run_unclosed("run %s", ""))
   end)
 
@@ -206,7 +206,7 @@ describe("a simulation that the script does not close #once", function()
     assert.equal("", (run_unclosed("run %s", SINK .. ending):gsub("[^\n]* close: [^\n]*\n", "")))
   end
 
-  it("calls no code of the application when it is collected", function()
+  it("calls no code of the application when it is collected #slow", function()
     check_silent "sim = nil for _ = 1, 4 do collectgarbage() end os.exit(0)"
   end)
 

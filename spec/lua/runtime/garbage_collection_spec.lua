@@ -35,7 +35,7 @@ describe("garbage collection", function()
     assert.equal(3, #m.ann:view().members)
   end)
 
-  it("does not disturb traffic when it runs every 10 ms", function()
+  it("does not disturb traffic when it runs every 10 ms #slow", function()
     local m, sim = group.together { names = { "ann", "bob", "cho" }, seed = 2, loss = 0.05 }
     sim:spawn(function()
       for i = 1, 200 do

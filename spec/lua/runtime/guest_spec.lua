@@ -73,7 +73,7 @@ describe("as a guest, Neap #real", function()
       print(count)]])
   end)
 
-  it("does not wake the host for a call that only reads", function()
+  it("does not wake the host for a call that only reads #slow", function()
     prints("true", [[
       local ann, steps = nil, 0
       neap.start(function()
@@ -123,7 +123,7 @@ describe("as a guest, Neap #real", function()
       ["neap.stop in a handler"] = { "ann:on('message', function() neap.stop() end); ann:send 'x'",
         "stop", "nil" },
     } do
-      it(("ends only one of several runs after %s, under %s"):format(ending, name), function()
+      it(("ends only one of several runs after %s, under %s #slow"):format(ending, name), function()
         prints(("ann hook %s, ann done %s, false true, bob alive, bob hook, bob done nil")
           :format(case[2], case[3]), ([[
           local ann, bob, has_ended, ticks = nil, nil, false, 0

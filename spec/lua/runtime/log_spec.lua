@@ -459,7 +459,7 @@ describe("the log on standard error #real #once", function()
       end)]]))
   end)
 
-  it("is printed once, by the REPL, while that is open", function()
+  it("is printed once, by the REPL, while that is open #slow", function()
     local text = run("", 'neap.run(function() neap.repl() neap.log.info "after" end)',
       [[2>/dev/null <<'END'
 require("neap").log.info "during"
@@ -468,7 +468,7 @@ END]])
     assert.is_nil(text:find "after")
   end)
 
-  it("rejects an invalid environment", function()
+  it("rejects an invalid environment #slow", function()
     assert.same({ "neap run: NEAP_LOG must be off, error, warning, info or debug, optionally "
       .. "followed by a comma and the level for simulations, got 'all'\n", 2 },
       { run("NEAP_LOG=all", "") })

@@ -150,7 +150,7 @@ describe("neap.metrics.text", function()
     prometheus.lint(text, pending)
   end)
 
-  it("keeps the names of a Lua layer, except for invalid characters", function()
+  it("keeps the names of a Lua layer, except for invalid characters #slow", function()
     local function gauge(name, unit) return neap.gauge { name, unit = unit, doc = "Test." } end
     local layer = neap.layer "counter" { doc = "Test.",
       attrs = {

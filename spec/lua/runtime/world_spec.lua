@@ -157,7 +157,7 @@ describe("the scheduler in a simulation", function()
     end)
   end)
 
-  it("blocks and wakes a sender on a stack without flow control", function()
+  it("blocks and wakes a sender on a stack without flow control #slow", function()
     local bob = sim:join("bare", { stack = "bare", name = "bob", on = { message = ignore } })
     local body = ("x"):rep(60000)
     sim:run "1ms"

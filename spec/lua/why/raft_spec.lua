@@ -98,7 +98,7 @@ describe("why, on the raft stack #once", function()
   end
 
   for seed = 1, 3 do
-    it("does not call an ordinary election stuck, with seed " .. seed, function()
+    it("does not call an ordinary election stuck, with seed " .. seed .. " #slow", function()
       local sim, leader, follower = new_cluster { seed = seed, latency = seed * 10 .. "ms" }
       sim:kill(leader)
       for _ = 1, 100 do
@@ -123,7 +123,7 @@ describe("why, on the raft stack #once", function()
     end)
   end
 
-  it("mentions recovery only after a long time without a majority", function()
+  it("mentions recovery only after a long time without a majority #slow", function()
     local sim, leader, follower, other = new_cluster()
     sim:kill(leader)
     sim:kill(other)

@@ -376,7 +376,7 @@ describe("why, with the other members in other processes,", function()
     assert.not_matches("fetching the state", diagnosis(g.bob))
   end)
 
-  it("names the state transfer that delays a synchronous send", function()
+  it("names the state transfer that delays a synchronous send #slow", function()
     local g = group.new { stack = "state" }
     g.ann:on("state_request", function() return ("x"):rep(3e6) end)
     local dee = g.sim:join("chat", { stack = "state", name = "dee",

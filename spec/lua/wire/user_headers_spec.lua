@@ -85,7 +85,7 @@ describe("a user-defined header", function()
       has(text, "unknown id=3457 bytes=0108")
     end)
 
-    it("cannot be loaded from a file that defines no layer", function()
+    it("cannot be loaded from a file that defines no layer #slow", function()
       local text, status = command("decode --layer %q %q", build.write("no.lua", ""), capture)
       assert.equal(2, status)
       has(text, 'no.lua must return neap.layer "NAME"')
