@@ -155,6 +155,7 @@ struct neap_peer *neap_peer_find_named(struct neap_stack *stack, const char *nam
   for (uint32_t s = 0; s < stack->peers->used && name[0]; s++) {
     struct entry *entry = stack->peers->slots[s];
     if (!entry || entry->peer.is_placeholder || strcmp(entry->peer.name, name)) continue;
+    if (neap_peer_is_other_generation(&entry->peer)) continue;
     found = found ? choose_incarnation(stack, found, entry) : entry;
   }
   return found ? &found->peer : NULL;

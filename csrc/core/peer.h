@@ -76,6 +76,7 @@ struct neap_peer {
    * caused a warning, and the id of one that rules out a common group, or 0. */
   uint64_t protocols_seen, protocols_reported;
   uint16_t mismatch;
+  bool generation_reported; /* A warning has said that it has another generation. */
   uint16_t metadata_len;
   char *metadata; /* Owned; NULL if there is none or it is unknown. See neap_peer_metadata(). */
   /* The last known one, or zeroed; for views. The transport sends to the address in its cache. */

@@ -209,6 +209,18 @@ void neap_compat_describe_generation(
     member, generation < NEAP_GENERATION ? "older" : "newer", generation, NEAP_GENERATION);
 }
 
+void neap_compat_observe_generation(
+  struct neap_layer *layer, struct neap_peer *peer, const struct neap_addr *source)
+{
+  char from[NEAP_ADDR_TEXT], text[NEAP_EVENT_TEXT];
+  if (!neap_peer_is_other_generation(peer) || peer->generation_reported) return;
+  if (!neap_may_warn(&layer->stack->compat.generation_limit, neap_now(layer))) return;
+  peer->generation_reported = true;
+  neap_compat_describe_generation(neap_addr_text(source, from), peer->generation, text);
+  neap_warn(layer, NULL, "%s", text);
+  neap_stack_ready(layer->stack);
+}
+
 bool neap_compat_has_seen(const struct neap_peer *peer, enum neap_role role)
 {
   for (unsigned i = 0; i < PROTOCOLS; i++)

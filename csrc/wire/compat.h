@@ -51,6 +51,11 @@ void neap_compat_observe_version(
 void neap_compat_describe_generation(
   const char *member, unsigned generation, char text[NEAP_EVENT_TEXT]);
 
+/* Records a message from `peer` at the physical address `source`. Warns if it has another
+ * generation: once per peer, and at a limited rate. */
+void neap_compat_observe_generation(
+  struct neap_layer *layer, struct neap_peer *peer, const struct neap_addr *source);
+
 /* Returns true if the JGroups member `peer` has sent a header of a protocol with this role. */
 bool neap_compat_has_seen(const struct neap_peer *peer, enum neap_role role);
 

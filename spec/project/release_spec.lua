@@ -23,7 +23,8 @@ describe("the version #once", function()
 end)
 
 describe("the recorded packets of this protocol version #once", function()
-  local GROUP = { "view: ann bob, of ann", "state: the state", "ann: multicast (9)",
+  local GROUP = { "view: ann bob, of ann", "state: the state", "price: 3",
+    "price: sold out gin", "ann: multicast (9)",
     "ann: confirmed (9)", "ann: unicast (7)", "ann: fragments (3600)", "call: tea 1.5 true",
     "ann: with acks (9)", "view: bob, ack" }
   local EXPECTED = { state = GROUP, total = GROUP, map = { "3 7 nil" },
@@ -44,6 +45,30 @@ describe("the recorded packets of this protocol version #once", function()
       assert.same(EXPECTED[name], release.replay(name, 2))
     end)
   end
+
+  -- Returns the set of the payloads of the application, of calls and of the map.
+  local function payloads(packets)
+    local CARRIERS = { tp = true, nakack = true, unicast = true, rsvp = true, rpc = true }
+    local set = {}
+    for _, packet in ipairs(packets) do
+      for _, message in ipairs(dissect.packet(packet.bytes).messages) do
+        local is_payload = #(message.body or "") > 0
+        for _, header in ipairs(message.headers) do
+          is_payload = is_payload and CARRIERS[header.name:gsub("_ext$", "")]
+        end
+        if is_payload then set[message.body] = true end
+      end
+    end
+    return set
+  end
+
+  for _, name in ipairs { "state", "map" } do
+    it("have the payloads that this build sends: " .. name, function()
+      local recorded = payloads(release.read_packets(name))
+      assert.is_not_nil(next(recorded))
+      assert.same(recorded, payloads(release.run(name)))
+    end)
+  end
 end)
 
 describe("the recorded store of this format version #once #real", function()
@@ -54,11 +79,14 @@ describe("the recorded store of this format version #once #real", function()
     assert.same({ "", 0 }, { build.run(copy) })
     local found
     neap.run(function()
-      local replica, sum = release.open_replica(directory)
+      local replica, list = release.open_replica(directory)
       local map = replica:linearizable_map "stock"
-      found = { map:get "tea", #map:get "large", replica:read(sum) }
+      found = { snapshot = map:get "snapshot", log = map:get "log", large = #map:get "large",
+        list = replica:read(list), quota = replica:usage().quota,
+        holders = { (replica:lock("snapshot"):holder()), (replica:lock("log"):holder()) } }
       replica:leave()
     end)
-    assert.same({ { count = 3, "green" }, 1000, 1275 }, found)
+    assert.same({ snapshot = { count = 2 }, log = { count = 2 }, large = 2000, quota = 2e6,
+      list = { release.COMMAND, release.COMMAND }, holders = { "ann", "ann" } }, found)
   end)
 end)

@@ -30,6 +30,10 @@ local function group_programs(stack)
     duration = "9s",
     ann = function(note)
       local ann = join("ann", stack, note)
+      ann:serve("price", function(item)
+        if item == "tea" then return { 3 } end
+        return nil, "sold out", item
+      end)
       neap.sleep "4s"
       neap.assert(ann:send "multicast")
       neap.assert(ann:send("confirmed", { rsvp = true }))
@@ -49,6 +53,8 @@ local function group_programs(stack)
       end)
       note("view: %s, %s", table.concat(bob:view().members, " "), bob:view().metadata[1])
       neap.assert(bob:get_state())
+      note("price: %d", neap.assert(bob:call("ann", "price", "tea"))[1])
+      note("price: %s %s", select(2, bob:call("ann", "price", "gin")))
       neap.sleep "5s"
       note("view: %s, %s", table.concat(bob:view().members, " "), bob.nakack.retransmission)
     end,
@@ -62,6 +68,15 @@ end
 local RAFT = neap.stack(function(s)
   return s.extend("raft", { s.raft { voters = "ann", snapshot_bytes = "300B" } })
 end)
+
+local MAP = neap.stack(function(s)
+  return s.extend("state", { s.fd_all { timeout = "1s", interval = "400ms" },
+    s.verify_suspect { timeout = "500ms" },
+    s.merge { min_interval = "500ms", max_interval = "1s" } })
+end)
+
+-- The map's messages contain the time.
+local function sleep_until(seconds) neap.sleep(("%dns"):format(seconds * 1e9 - neap.now())) end
 
 --- The programs of two members for each recording. They call `note` with what they observe.
 release.PROGRAMS = {
@@ -85,20 +100,29 @@ release.PROGRAMS = {
     end,
   },
   map = {
-    duration = "7s",
+    duration = "4s",
+    faults = function(sim) -- The replicas then have to compare and copy entries.
+      sim:run "6500ms"
+      sim:partition({ "ann" }, { "bob" })
+      sim:run "4s"
+      sim:heal()
+    end,
     ann = function()
-      local map = neap.assert(neap.eventual_map("g", { name = "ann", stack = "state" }))
-      neap.assert(map:put("tea", "3"))
-      neap.sleep "4s"
-      neap.assert(map:put("gin", "7"))
+      local map = neap.assert(neap.eventual_map("g", { name = "ann", stack = MAP }))
+      sleep_until(2)
+      neap.assert(map:put("tea", 3))
+      sleep_until(5)
+      neap.assert(map:put("gin", { 7 }))
       neap.assert(map:put("rum", "9"))
       neap.assert(map:remove "rum")
+      sleep_until(10)
+      neap.assert(map:put("ale", true))
     end,
     bob = function(note)
       neap.sleep "3s"
-      local map = neap.assert(neap.eventual_map("g", { name = "bob", stack = "state" }))
+      local map = neap.assert(neap.eventual_map("g", { name = "bob", stack = MAP }))
       neap.sleep "3s"
-      note("%s %s %s", map:get "tea", map:get "gin", map:get "rum")
+      note("%s %s %s", map:get "tea", map:get("gin")[1], map:get "rum")
     end,
   },
 }
@@ -139,20 +163,29 @@ function release.packets_path(name)
   return ("%sprotocol-%d/%s.txt"):format(DIR, version, name)
 end
 
--- Returns a line for each packet: send time, sender and bytes.
-local function record_packets(programs)
+--- Runs both programs of a recording.
+---@return neap.LoggedPacket[] packets those that have arrived at the other member
+function release.run(name)
+  local programs, packets = release.PROGRAMS[name], {}
   local sim = neap.sim { seed = 1, latency = "1ms", log = 10000 }
   sim:start("ann", programs.ann, ignore)
   sim:start("bob", programs.bob, ignore)
+  if programs.faults then programs.faults(sim) end
   sim:run(programs.duration)
-  local lines = {}
   for _, packet in ipairs(sim:log()) do
-    if packet.from ~= packet.to then
-      table.insert(lines, ("%d %s %s"):format(packet.sent, packet.from, Field.hex(packet.bytes)))
-    end
+    if packet.from ~= packet.to and not packet.lost then table.insert(packets, packet) end
   end
   sim:close()
-  return table.concat(lines, "\n") .. "\n"
+  return packets
+end
+
+-- Returns a line for each packet: send time, sender and bytes.
+local function format_packets(packets)
+  local lines = {}
+  for index, packet in ipairs(packets) do
+    lines[index] = ("%d %s %s\n"):format(packet.sent, packet.from, Field.hex(packet.bytes))
+  end
+  return table.concat(lines)
 end
 
 --- Reads a recording.
@@ -197,32 +230,43 @@ end
 
 -- ---- The store ----
 
---- Starts a single voter on `directory`, with a state machine that sums its commands.
+--- Starts a single voter on `directory`, with a state machine that appends its commands to a list.
 ---@return neap.Replica replica
----@return fun(): number sum
+---@return fun(): table list
 function release.open_replica(directory)
-  local sum = 0
+  local list = {}
   local stack = neap.stack(function(s)
     return s.extend("raft", { s.udp { group = "239.7.7.7:7692" },
-      s.raft { voters = "ann", directory = directory, snapshot_bytes = "1000B" } })
+      s.raft { voters = "ann", directory = directory, snapshot_bytes = "2kB" } })
   end)
   local replica = neap.assert(neap.replicate("release", { name = "ann", stack = stack,
-    apply = function(amount) sum = sum + amount end,
-    snapshot = function() return sum end,
-    restore = function(state) sum = state end,
+    apply = function(command) table.insert(list, command) end,
+    snapshot = function() return { list = list, same = list } end,
+    restore = function(state) list = state.same end,
   }))
-  return replica, function() return sum end
+  return replica, function() return list end
 end
 
+release.COMMAND = { 1, 2.5, "three", false, true, { nested = {} }, 7LL }
+
+-- Makes each kind of change twice: once for the snapshot, and once for the log after it.
 local function write_store(directory)
   neap.run(function()
     local replica = release.open_replica(directory)
     local map = replica:linearizable_map "stock"
-    neap.assert(map:put("large", ("x"):rep(1000)))
-    neap.assert(replica:lock("door"):acquire())
-    for amount = 1, 50 do neap.assert(replica:submit(amount)) end
-    neap.assert(map:put("tea", { count = 3, "green" }))
-    replica:leave()
+    for round, name in ipairs { "snapshot", "log" } do
+      neap.assert(replica:submit(release.COMMAND))
+      neap.assert(map:put(name, { count = 1 }))
+      neap.assert(map:cas(name, { count = 1 }, { count = 2 }))
+      assert(not map:cas(name, "another", "wrong"))
+      neap.assert(replica:lock(name, { lease = "1h" }):acquire())
+      neap.assert(replica:set_quota(round .. "MB"))
+      if round == 1 then
+        neap.assert(map:put("large", ("x"):rep(2000)))
+        repeat neap.sleep "10ms" until replica.channel.raft:status().snapshot_index > 0
+      end
+    end
+    replica.channel:close() -- Leaving would release the locks.
   end)
 end
 
@@ -238,10 +282,10 @@ function release.store_path(scratch)
 end
 
 if ... == "record" then
-  for name, programs in pairs(release.PROGRAMS) do
+  for name in pairs(release.PROGRAMS) do
     local path = release.packets_path(name)
     assert(os.execute("mkdir -p " .. path:match "^.*/") == 0)
-    if not fs.read_file(path) then assert(fs.write_file(path, record_packets(programs))) end
+    if not fs.read_file(path) then assert(fs.write_file(path, format_packets(release.run(name)))) end
   end
   local directory = release.store_path "build/new-store"
   os.execute "rm -r build/new-store"

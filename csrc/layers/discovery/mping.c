@@ -12,6 +12,7 @@
 #include "layers/discovery/discovery.h"
 
 #include "core/sealer.h"
+#include "wire/compat.h"
 #include "wire/label.h"
 #include "wire/packet.h"
 
@@ -121,6 +122,7 @@ static void read_datagram(
   } else {
     struct neap_peer *from = neap_peer_intern(stack, &info.src);
     if (from && !from->self) {
+      neap_compat_observe_generation(&d->layer, from, source);
       neap_msg_set_from(m, from);
       discovery_read_message(d, m, hdr);
     }

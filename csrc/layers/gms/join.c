@@ -196,11 +196,13 @@ static bool fail_if_incompatible(struct gms *g, struct neap_peer *peer)
 
 /* ---- Choosing a coordinator ---- */
 
-/* Returns true if a joiner should choose coordinator `a` over `b`: the larger view wins, then the
- * lower address. Always true if `b` is NULL. */
+/* Returns true if a joiner should choose coordinator `a` over `b`: this member's generation wins,
+ * then the larger view, then the lower address. Always true if `b` is NULL. */
 static bool is_preferred(const struct neap_member_info *a, const struct neap_member_info *b)
 {
   if (!b) return true;
+  bool is_b_unusable = neap_peer_is_other_generation(b->peer);
+  if (neap_peer_is_other_generation(a->peer) != is_b_unusable) return is_b_unusable;
   if (a->view_size != b->view_size) return a->view_size > b->view_size;
   return neap_addr_compare(&a->peer->addr, &b->peer->addr) < 0;
 }

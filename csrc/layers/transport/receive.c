@@ -218,11 +218,7 @@ static bool is_discovery(
 static __attribute__((cold, noinline)) void on_other_generation(struct neap_transport *t,
   struct neap_batch *batch, struct neap_msg *m, const struct neap_decode_info *arrival)
 {
-  char source[NEAP_ADDR_TEXT], text[NEAP_EVENT_TEXT];
-  if (is_new_mismatch(t)) {
-    neap_compat_describe_generation(neap_addr_text(t->source, source), m->from->generation, text);
-    neap_warn(&t->layer, NULL, "%s", text);
-  }
+  neap_compat_observe_generation(&t->layer, m->from, t->source);
   if (is_discovery(t, m, arrival))
     accept_msg(t, batch, m);
   else

@@ -182,12 +182,17 @@ end
 --- The function must not yield; use neap.spawn for that. Its errors go to the "error" handler.
 ---@api eventual_map:watch
 ---@param f neap.MapWatcher
+---@return true|nil ok
+---@return neap.ErrorCode? code "closed"
+---@return string? detail
 function Map:watch(f)
   argument.typed("watch", "the argument", f, "function")
   local replica = self[REPLICA]
+  if not replica.channel:is_open() then return errors.failure "closed" end
   table.insert(replica.watchers, errors.with_repl_limit(f))
   for key, value in replica.store:each() do call_watcher(replica, f, key, value, nil) end
   report_errors(replica)
+  return true
 end
 
 --- Leaves the group gracefully. Unless `wait` is false, first yields while this member is handing

@@ -294,14 +294,19 @@ end
 --- The function must not yield; use neap.spawn for that. Its errors go to the "error" handler.
 ---@api linearizable_map:watch
 ---@param f neap.MapWatcher
+---@return true|nil ok
+---@return neap.ErrorCode? code "closed"
+---@return string? detail
 function Map:watch(f)
   argument.typed("watch", "the argument", f, "function")
+  if not self.log.channel:is_open() then return self.log:refuse(true) end
   local watchers = self.maps.watchers
   watchers[self.name] = watchers[self.name] or {}
   table.insert(watchers[self.name], errors.with_repl_limit(f))
   for key, value in self.maps.entries:each(self.prefix) do
     self.log:call(f, decode_key(self.prefix, key), decode(value), nil)
   end
+  return true
 end
 
 public.refuse(Map, "leave", "a linearizable map is part of its replica; call replica:leave()")

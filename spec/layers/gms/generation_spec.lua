@@ -12,7 +12,9 @@ local function prefix_of(channel)
   end))
 end
 
--- Carries the packets of two partitioned members across for `seconds`, translating addresses so
+local OTHER = { ann = "bob", bob = "ann" }
+
+-- Carries the packets between ann and bob across a partition for `seconds`, translating addresses so
 -- that each channel in `disguises` appears to have that generation.
 local function relay(sim, disguises, seconds)
   local translation, seen = {}, sim:now() - 1
@@ -24,8 +26,8 @@ local function relay(sim, disguises, seconds)
   for _ = 1, seconds * 100 do
     sim:run "10ms"
     for _, packet in ipairs(sim:log()) do
-      if packet.sent > seen and packet.from ~= "relay" and packet.from ~= packet.to then
-        sim:inject { from = "relay", to = packet.from == "ann" and "bob" or "ann",
+      if packet.sent > seen and OTHER[packet.from] == packet.to then
+        sim:inject { from = "relay", to = packet.to,
           bytes = packet.bytes:gsub("neap....", translation) }
       end
     end
@@ -94,6 +96,36 @@ describe("a member of another protocol version", function()
     sim:inject { from = "relay", to = "ann", bytes = bytes:gsub("neap.", "neap\4") }
     sim:run "10ms"
     assert.equal(1, ann.udp.bad_version)
+  end)
+
+  it("is passed over for a smaller group of the joiner's version", function()
+    sim = neap.sim { latency = "1ms", log = 100 }
+    sim:partition({ "ann", "dee" }, { "bob", "cho" })
+    local members = {}
+    for _, name in ipairs { "ann", "dee", "cho", "bob" } do
+      sim:run "2s"
+      members[name] = sim:join("g", { stack = "lan", name = name })
+    end
+    sim:delay { from = "cho", to = "bob", by = "15ms" } -- The relay takes 10 ms.
+    relay(sim, { [members.ann] = 2 }, 2)
+    assert.same({ "cho", "bob" }, members.bob:view().members)
+  end)
+
+  it("is not the member that its name stands for", function()
+    local direct = neap.layer "direct" { doc = "Sends to ann.", fixed_members = true,
+      headers = { { "data", "body" } }, on = { data = function() end },
+      each_down = function(self, m) self:send("ann", "data", { body = m.body }) end }
+    for generation, is_sent in pairs { [3] = true, [2] = false } do
+      start(neap.stack(function(s)
+        return s.stack "t" { "S.", direct { members = "ann,bob" }, s.ping {}, s.udp {} }
+      end))
+      bob:send "for ann"
+      relay(sim, { [ann] = generation }, 2)
+      local found = false
+      for _, packet in ipairs(sim:log()) do found = found or packet.bytes:find "for ann" ~= nil end
+      assert.equal(is_sent, found)
+      sim:close()
+    end
   end)
 
   it("is not merged with", function()

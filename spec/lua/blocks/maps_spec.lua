@@ -56,7 +56,7 @@ local function results(...) return { n = select("#", ...), ... } end
 -- Returns a list that gets the arguments of each call of a new watcher.
 local function watch(map)
   local calls = {}
-  assert.same({ n = 0 }, results(map:watch(function(...) table.insert(calls, results(...)) end)))
+  assert.is_true(map:watch(function(...) table.insert(calls, results(...)) end))
   return calls
 end
 
@@ -177,6 +177,7 @@ for _, kind in ipairs { EVENTUAL, LINEARIZABLE } do
       assert.same({ closed, closed, closed, closed, closed }, { results(ann:get "k"),
         results(ann:keys()), results(ann:size()), results(ann:put("k", 2)),
         results(ann:remove "k") })
+      assert.same(closed, results(ann:watch(error)))
     end)
 
     case("drops and counts malformed values", function(ann, bob, t)
