@@ -285,7 +285,9 @@ if ... == "record" then
   for name in pairs(release.PROGRAMS) do
     local path = release.packets_path(name)
     assert(os.execute("mkdir -p " .. path:match "^.*/") == 0)
-    if not fs.read_file(path) then assert(fs.write_file(path, format_packets(release.run(name)))) end
+    if not fs.read_file(path) then
+      assert(fs.write_file(path, format_packets(release.run(name))))
+    end
   end
   local directory = release.store_path "build/new-store"
   os.execute "rm -r build/new-store"

@@ -14,8 +14,8 @@ end
 
 local OTHER = { ann = "bob", bob = "ann" }
 
--- Carries the packets between ann and bob across a partition for `seconds`, translating addresses so
--- that each channel in `disguises` appears to have that generation.
+-- Carries the packets between ann and bob across a partition for `seconds`, translating addresses
+-- so that each channel in `disguises` appears to have that generation.
 local function relay(sim, disguises, seconds)
   local translation, seen = {}, sim:now() - 1
   for channel, generation in pairs(disguises) do
