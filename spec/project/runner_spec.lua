@@ -31,6 +31,7 @@ describe("the spec runner #once", function()
     local specs = { latency = GOOD, stack = GOOD, other = GOOD }
     expect.has(run(specs, "quick --only=STACK"), "\n2 passed, 0 failed, 1 skipped")
     expect.has(run(specs, "quick --only='late ack'"), "\n3 passed, 0 failed, 0 skipped")
+    expect.has(run(specs, "quick --only='spec/stack quick'"), "either paths or the name of a case")
     local text, status = run(specs, "slow --only='is quick'")
     expect.has(text, "No path or name of a spec matches")
     assert.equal(1, status)

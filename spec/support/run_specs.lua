@@ -100,6 +100,9 @@ local function match_paths(text)
 end
 
 local only_paths = options.only and match_paths(options.only)
+if options.only and not only_paths and (" " .. options.only):find " spec/" then
+  parser:error "give either paths or the name of a case, not both"
+end
 local only_name = options.only and not only_paths and to_pattern(options.only)
 local isolate = namespace.command_prefix()
 

@@ -129,6 +129,10 @@ end
 
 -- Shrinks the case of a failure, and describes it. `show` is as for progress.lua.
 local function minimize(spec, case, failure, limit, show)
+  if failure.is_in_workload then -- The case has only the steps that the function has returned.
+    failure.seed, failure.case, failure.note = case.seed, case, "the error is in search.workload"
+    return diagnosis.add_brief(spec, failure)
+  end
   local fails, reason = nil, "'shrink' is 0"
   local deadline, ending = core.monotonic_clock() + REDUCE_NS, nil
   case.is_reduction = failure.kind ~= "step"

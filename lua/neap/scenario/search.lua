@@ -329,7 +329,12 @@ end
 -- Returns the function that draws the steps of the application, or nil.
 local function read_workload(spec, given)
   if type(given) == "function" then
-    return function(random, member, n) return given(random, member, n) end
+    return function(random, member, n, run)
+      run.is_in_workload = true
+      local step = given(random, member, n)
+      run.is_in_workload = nil
+      return step
+    end
   end
   if given == false or given == nil and spec.program and not spec.workload then return nil end
   return function(random, member, n, run)

@@ -221,6 +221,10 @@ describe("a search", function()
     assert.equal("sometimes", try { sometimes = sometimes, seeds = 2, schedule = {} }.kind)
   end)
 
+  it("says that a condition has returned nothing", function()
+    has(try { always = function() end }.text, "the condition returned nil")
+  end)
+
   it("fails if it has tested nothing #slow", function()
     local function nothing() end
     local mute = stack_of { each_down = nothing }

@@ -173,4 +173,11 @@ describe("the workload #once", function()
     has(select(2, pcall(scenario.try, { "x", workload = "lock" })), "log, mutex, register")
     has(select(2, pcall(scenario.try, { "x", search = { workload = "log" } })), "beside 'search'")
   end)
+
+  it("of the user is blamed for its error, which a replay cannot repeat", function()
+    local failure = scenario.try { "x", stack = "bare", seeds = 1,
+      search = { workload = function() error "out of ideas" end } }
+    has(failure.text, "out of ideas", "the error is in search.workload")
+    assert.is_nil(failure.text:find "did not repeat")
+  end)
 end)
