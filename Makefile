@@ -59,7 +59,7 @@ $(BUILD)/obj/%.o: csrc/%.c | check-libraries
 	$(call brief,CC $<)$(COMPILE) -MMD -MP -c -o $@ $<
 
 # These use NEAP_BUILD_VERSION.
-$(addprefix $(BUILD)/obj/,channel/metrics.o real/database.o wire/compat.o): csrc/neap.h
+$(addprefix $(BUILD)/obj/,channel/metrics.o wire/compat.o): csrc/neap.h
 
 # The declarations for LuaJIT's FFI, which are extracted from the sources of bind/ and their headers.
 $(CDEF).o: csrc/bind/cdef.lua $(BIND_SRC) | check-libraries

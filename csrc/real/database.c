@@ -375,8 +375,8 @@ static int check_identity(struct database *db, const struct identity *found, str
     return neap_error(err, NEAP_SYSTEM, "%s is the database of another program", db->path);
   if (found->version == atoll(FORMAT_VERSION)) return 0;
   return neap_error(err, NEAP_SYSTEM,
-    "%s has store format version %lld, but Neap " NEAP_BUILD_VERSION
-    " reads only version " FORMAT_VERSION "; use the Neap that wrote it",
+    "%s has store format version %lld, but this version of Neap reads only " FORMAT_VERSION
+    "; use the one that wrote it",
     db->path, (long long)found->version);
 }
 

@@ -325,7 +325,8 @@ describe("a store on a real disk #real #once #slow", function()
       local function files() return build.run(("cd %s/a/b && md5sum *"):format(directory)) end
       local before = files()
       assert.equal(has_log, before:find "-wal" ~= nil)
-      expect_refusal("system", " has store format version 99, but Neap " .. neap.version)
+      expect_refusal("system",
+        " has store format version 99, but this version of Neap reads only 1")
       assert.equal(before, files())
     end)
   end
