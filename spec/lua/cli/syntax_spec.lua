@@ -162,10 +162,13 @@ describe("input that turns out to have no effect #slow", function()
         neap.assert(neap.join("variables", { stack = arg[1], name = "ann" })):close()
       end)]])
     local stacks = { NEAP_DATA_DIR = "raft", NEAP_VOTERS = "raft", NEAP_KEY_FILE = "secure",
-      NEAP_HOSTS = "tcp" }
+      NEAP_HOSTS = "tcp", NEAP_JGROUPS_VERSION = "jgroups_udp" }
+    -- As in PATH, the directories of NEAP_LAYERS need not exist. LuaJIT checks its own options.
+    -- The command sets NEAP_COMMAND, and only libneap and a template read the last two.
+    local is_exempt = { NEAP_LAYERS = true, NEAP_LUAJIT = true, NEAP_COMMAND = true,
+      NEAP_ROOT = true, NEAP_MEMBERS = true }
     for name in require("support.doc.manual").roff():gmatch "\n%.B (NEAP_[%u_]+)" do
-      -- As in PATH, the directories of NEAP_LAYERS need not exist. LuaJIT checks its own options.
-      if name ~= "NEAP_LAYERS" and name ~= "NEAP_LUAJIT" then
+      if not is_exempt[name] then
         local value = name == "NEAP_VOTERS" and "ann,ann" or "/dev/null/["
         fails(("NEAP_VOTERS=ann NEAP_DATA_DIR=%s/syntax %s='%s'"):format(build.scratch, name,
           value), ("run %s %s"):format(script, stacks[name] or "lan"), value:match "[^,]*")

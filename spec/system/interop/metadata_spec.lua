@@ -19,7 +19,8 @@ interop.each("metadata", function(setting)
     end
     assert.same(cluster.n1:view().ips, cluster.n2:view().ips)
     for _, warning in ipairs(cluster.j1:events "warning") do
-      assert.matches("JGRP000015", warning.text) -- Only about the size of socket buffers.
+      -- A JVM gives these at its start, about the size of socket buffers and about udp-new.xml.
+      assert(warning.text:find "JGRP000015" or warning.text:find "in preview state", warning.text)
     end
     cluster:assert_no_strays()
   end)
