@@ -89,6 +89,22 @@ describe("forked messages", function()
   end
 end)
 
+describe("a JGroups coordinator with a Neap member of another version", function()
+  it("is not joined, and is told so", function()
+    local g = group.new { names = {} }
+    local fay = foreign.new(g.sim, "fay", "chat")
+    g:join("ann", { stack = "jgroups_udp" })
+    g.sim:run "10ms"
+    fay:answer_discovery(true)
+    g.sim:run "100ms"
+    fay:admit(g.ann.address, { fay.address, "6e656170-0200-0000-0000-000000000001", g.ann.address })
+    g.sim:run "100ms"
+    fay:read()
+    has(failure_of(g.ann), "000000000001 runs an incompatible, older version of Neap")
+    assert.truthy(fay.inbox[LEAVE_REQ])
+  end)
+end)
+
 describe("a member with an ExtendedUUID", function()
   local EVE = "e1e1e1e1-e1e1-e1e1-e1e1-e1e1e1e1e1e1"
   local REASON = "has an address of the JGroups type ExtendedUUID; Neap can share a group only"
