@@ -187,8 +187,8 @@ static bool fail_if_incompatible(struct gms *g, struct neap_peer *peer)
 {
   char reason[NEAP_EVENT_TEXT];
   if (!gms_is_incompatible(g, peer, reason)) return false;
-  /* The request makes the coordinator log the refusal too. One of generation 1 would grant it. */
-  if (neap_peer_is_other_generation(peer) && peer->generation != 1)
+  /* Generation 2 logs the refusal only on a request, and generation 1 would grant one. */
+  if (peer->generation == 2)
     gms_send(g, gms_msg_new(g, peer, NEAP_OOB, NEAP_GMS_JOIN_REQ, &gms_self(g)->addr));
   fail_join(g, reason);
   return true;
@@ -196,26 +196,25 @@ static bool fail_if_incompatible(struct gms *g, struct neap_peer *peer)
 
 /* ---- Choosing a coordinator ---- */
 
-/* Returns true if a joiner should choose coordinator `a` over `b`: this member's generation wins,
- * then the larger view, then the lower address. Always true if `b` is NULL. */
+/* Returns true if a joiner should choose coordinator `a` over `b`: the larger view wins, then the
+ * lower address. Always true if `b` is NULL. */
 static bool is_preferred(const struct neap_member_info *a, const struct neap_member_info *b)
 {
   if (!b) return true;
-  bool is_b_unusable = neap_peer_is_other_generation(b->peer);
-  if (neap_peer_is_other_generation(a->peer) != is_b_unusable) return is_b_unusable;
   if (a->view_size != b->view_size) return a->view_size > b->view_size;
   return neap_addr_compare(&a->peer->addr, &b->peer->addr) < 0;
 }
 
 /* Returns the coordinator with the largest view among the discovery responses, or NULL if no
- * coordinator responded. Returns the coordinator `avoid` only if there is no other. */
+ * coordinator responded. Returns the coordinator `avoid` only if there is no other. Ignores other
+ * generations. */
 static const struct neap_member_info *choose_coordinator(
   const struct neap_member_list *found, const struct neap_peer *avoid)
 {
   const struct neap_member_info *best = NULL, *fallback = NULL;
   for (uint32_t i = 0; i < found->count; i++) {
     const struct neap_member_info *entry = &found->entries[i];
-    if (!entry->is_coordinator) continue;
+    if (!entry->is_coordinator || neap_peer_is_other_generation(entry->peer)) continue;
     if (entry->peer == avoid)
       fallback = entry;
     else if (is_preferred(entry, best))
@@ -276,6 +275,7 @@ void gms_on_members_found(struct gms *g, const struct neap_members_found_event *
   const struct neap_member_info *coordinator = choose_coordinator(found, g->join.target);
   const char *founding_error = g->layer.stack->compat.founding_error;
   bool group_exists = false, is_lowest = true;
+  struct neap_peer *incompatible = NULL; /* A member of a group of another generation. */
   if (coordinator) {
     if (!fail_if_incompatible(g, coordinator->peer)) send_join_req(g, coordinator->peer);
     return;
@@ -287,11 +287,15 @@ void gms_on_members_found(struct gms *g, const struct neap_members_found_event *
       fail_join(g, founding_error);
       return;
     }
-    if (entry->has_joined)
+    if (entry->has_joined && neap_peer_is_other_generation(entry->peer)) {
+      if (!incompatible || entry->is_coordinator) incompatible = entry->peer;
+    } else if (entry->has_joined) {
       group_exists = true;
-    else if (neap_addr_compare(&entry->peer->addr, &gms_self(g)->addr) < 0)
+    } else if (neap_addr_compare(&entry->peer->addr, &gms_self(g)->addr) < 0) {
       is_lowest = false;
+    }
   }
+  if (incompatible && !group_exists && fail_if_incompatible(g, incompatible)) return;
   /* An outage can hide a group that has answered before. */
   bool is_hidden = !found->count && g->join.target && g->params.max_join_attempts;
   if (!group_exists && !is_hidden && is_lowest) {

@@ -57,6 +57,15 @@ describe("mping", function()
     g:close()
   end)
 
+  it("warns about a request from another version of Neap", function()
+    local g = discovery.group("mping", {}, { latency = "1ms", log = 100 }):form { "ann" }
+    local request = g.sim:log()[1].bytes:gsub("neap.", "neap\4")
+    g.sim:inject { from = "eve", to = "ann", bytes = request }
+    g:run "10ms"
+    assert.matches("^mping: .* runs an incompatible, newer version of Neap", g.warnings[1])
+    g:close()
+  end)
+
   it("rejects a group that is no multicast address, and warns about its IP version", function()
     local invalid = discovery.group("mping", { group = "10.0.0.1:7555" })
     assert.error_matches(function() invalid:join "ann" end, "a multicast address and port")

@@ -74,7 +74,7 @@ describe("a member of another protocol version", function()
     expect_warnings("older", "newer")
   end)
 
-  for generation, count in pairs { [1] = 0, [2] = 1 } do
+  for generation, count in pairs { [1] = 0, [2] = 1, [4] = 0 } do
     it(("of generation %d gets %d join requests"):format(generation, count), function()
       start "lan"
       relay(sim, { [ann] = generation }, 2)
@@ -98,17 +98,45 @@ describe("a member of another protocol version", function()
     assert.equal(1, ann.udp.bad_version)
   end)
 
-  it("is passed over for a smaller group of the joiner's version", function()
-    sim = neap.sim { latency = "1ms", log = 100 }
-    sim:partition({ "ann", "dee" }, { "bob", "cho" })
-    local members = {}
-    for _, name in ipairs { "ann", "dee", "cho", "bob" } do
-      sim:run "2s"
-      members[name] = sim:join("g", { stack = "lan", name = name })
+  describe("is passed over for a group of the joiner's version", function()
+    -- The last name starts to join. The coordinator ann is on the other side of the relay.
+    local function start_groups(own)
+      sim = neap.sim { latency = "1ms", log = 100 }
+      sim:partition({ "ann", "dee" }, own)
+      local members = {}
+      for _, name in ipairs { "ann", "dee", unpack(own) } do
+        sim:run "2s"
+        members[name] = sim:join("g", { stack = "lan", name = name })
+      end
+      return members
     end
-    sim:delay { from = "cho", to = "bob", by = "15ms" } -- The relay takes 10 ms.
-    relay(sim, { [members.ann] = 2 }, 2)
-    assert.same({ "cho", "bob" }, members.bob:view().members)
+
+    for _, delay in ipairs { "15ms", "100ms" } do -- The relay takes 10 ms.
+      it("that is smaller and answers after " .. delay, function()
+        local members = start_groups { "cho", "bob" }
+        sim:delay { from = "cho", to = "bob", by = delay }
+        relay(sim, { [members.ann] = 2 }, 2)
+        assert.same({ "cho", "bob" }, members.bob:view().members)
+      end)
+    end
+
+    it("that has not received the first join request", function()
+      local members = start_groups { "cho", "bob" }
+      sim:delay { from = "cho", to = "bob", by = "15ms" } -- Both coordinators answer in time.
+      local rule = sim:drop { from = "bob", to = "cho", layer = "gms" }
+      relay(sim, { [members.ann] = 2 }, 3)
+      assert.is_nil(members.bob:view())
+      sim:clear(rule)
+      relay(sim, { [members.ann] = 2 }, 3)
+      assert.same({ "cho", "bob" }, members.bob:view().members)
+    end)
+
+    it("whose coordinator has just failed", function()
+      local members = start_groups { "cho", "eve", "bob" }
+      sim:partition({ "ann", "dee" }, { "cho" }, { "eve", "bob" })
+      relay(sim, { [members.ann] = 2 }, 15)
+      assert.same({ "eve", "bob" }, members.bob:view().members)
+    end)
   end)
 
   it("is not the member that its name stands for", function()
