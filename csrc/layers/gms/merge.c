@@ -609,6 +609,22 @@ static bool can_install(
   return neap_digest_find(digest, gms_self(g))->delivered >= g->merge.candidates[0].entry.delivered;
 }
 
+/* Leaves the group and returns true if `view` has a Neap member of an older generation, which only
+ * a JGroups merge leader permits. The two would wait for each other's acks. The newer member gives
+ * way, because the older one may not check. */
+static bool leave_mixed_view(struct gms *g, const struct neap_view *view)
+{
+  char reason[NEAP_EVENT_TEXT];
+  for (uint32_t i = 0; i < view->count; i++) {
+    const struct neap_peer *peer = view->members[i];
+    if (!neap_peer_is_neap(peer) || peer->generation >= NEAP_GENERATION) continue;
+    gms_is_incompatible(g, peer, reason);
+    gms_leave_with_failure(g, reason);
+    return true;
+  }
+  return false;
+}
+
 /* Installs the merge view in `m` if this member is waiting for it. Returns false if `m` does not
  * contain a valid merge view. */
 bool gms_on_merge_view(struct gms *g, struct neap_msg *m)
@@ -622,7 +638,7 @@ bool gms_on_merge_view(struct gms *g, struct neap_msg *m)
   if (!view) return false;
   struct neap_digest *digest = gms_read_digest(g, &payload, view);
   const struct neap_gms_ext_hdr *ext = neap_gms_ext_hdr_get(m, &g->layer);
-  if (can_install(g, m, view, digest)) {
+  if (can_install(g, m, view, digest) && !leave_mixed_view(g, view)) {
     if (ext && ext->type == NEAP_GMS_MERGE && gms_read_epochs(ext, digest))
       g->founding = gms_founding_of(g, ext);
     gms_install_merge_view(g, view, digest, body);

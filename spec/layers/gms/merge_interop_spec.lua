@@ -4,6 +4,8 @@ local codec = require "support.codec"
 local foreign = require "support.fixtures.jgroups_member"
 local golden = require "support.golden"
 local group = require "support.group"
+local has = require("support.expect").has
+local why = require "neap.why"
 
 local VIEW, MERGE_REQ, MERGE_RSP, INSTALL_MERGE, VIEW_ACK, GET_DIGEST, DIGEST_RSP =
   5, 6, 7, 8, 10, 13, 14
@@ -84,6 +86,31 @@ describe("gms merge with JGroups", function()
     end
     assert.same({}, fay.unknown)
   end)
+
+  for generation, stays in pairs { [2] = false, [4] = true } do
+    local verb = stays and "stays in" or "leaves"
+    it(("%s a merge view with a Neap member of generation %d"):format(verb, generation), function()
+      local g, fay, send = start()
+      local ann, bob = g.ann.address, g.bob.address
+      local other = ("6e656170-%02x00-0000-0000-000000000001"):format(generation)
+      fay:start()
+      send(g.ann, { type = MERGE_REQ, merge = 1 }, "addrs", { ann, bob })
+      local response = fay.inbox[MERGE_RSP].payload
+      send(g.ann, { type = INSTALL_MERGE, merge = 1 }, "view_digest", {
+        bits = 7, pairs = { entry(0), entry(0), response.pairs[1], response.pairs[2] },
+        merge_view = { creator = fay.address, number = 9,
+          members = { fay.address, other, ann, bob },
+          parts = { response.view,
+            { creator = fay.address, number = 8, members = { fay.address, other } } } },
+      })
+      assert.equal(stays, g.ann:is_open())
+      if stays then
+        assert.equal(4, #g.ann:view().members)
+      else
+        has((tostring(why(g.ann)):gsub("%s+", " ")), "runs an incompatible, older version of Neap")
+      end
+    end)
+  end
 
   describe("after a merge, a gap that the JGroups member does not repair", function()
     -- Merges with fay at seqno 40. Returns the group, and a function by which fay multicasts.
