@@ -106,12 +106,21 @@ end
 local STACK_EDITS = keys.set { "extend", "before", "after", "insert", "remove", "replace",
   "encrypted", "over_tcp" }
 
+-- Tests whether `text` sets the variable `name`, which it may test first, as in seen = seen or {}.
+local function is_assigned(text, name)
+  return text:gsub("%b{}", "{}"):find("%f[%w_.]" .. name .. "%s*=[^=]") ~= nil
+end
+
+-- Tests whether `text` uses `name` as it would use a layer: name.field, name:method or name { }.
+local function is_indexed(text, name)
+  if not keys.is_name(name) or is_assigned(text, name) then return false end
+  return text:find("%f[%w_.]" .. name .. "%s*[.:{]") ~= nil
+end
+
 -- Tests whether `name` is a whole argument or table field in `text`, as in view(zed) or
 -- { to = zed }, where nil would silently select a default. Lua's own functions show the nil.
 local function is_passed(text, name)
-  if not keys.is_name(name) then return false end
-  -- The input may test the variable before it sets it, as in seen = seen or {}.
-  if text:gsub("%b{}", "{}"):find("%f[%w_.]" .. name .. "%s*=[^=]") then return false end
+  if not keys.is_name(name) or is_assigned(text, name) then return false end
   for callee, arguments in text:gmatch "([%w_]+)%s*(%b())" do
     if not rawget(_G, callee) and arguments:find("[(,]%s*" .. name .. "%s*[,)]") then
       return true
@@ -156,9 +165,11 @@ local function environment(self)
       errors.raise("'%s' is not defined at the REPL; change layers with MEMBER.stack:insert, "
         .. ":remove or :replace, or edit a stack file and apply it", key)
     end
-    local hint = suggest.nearest(tostring(key), complete.globals_and_layers(self))
-    if hint ~= "" or not assigned[key] and is_passed(self.input or "", tostring(key)) then
-      errors.raise("'%s' is not defined%s", tostring(key), expired_local_hint(self, key)
+    local name, input = tostring(key), self.input or ""
+    local list_names = is_indexed(input, name) and complete.globals_and_layers or complete.globals
+    local hint = suggest.nearest(name, list_names(self))
+    if hint ~= "" or not assigned[key] and is_passed(input, name) then
+      errors.raise("'%s' is not defined%s", name, expired_local_hint(self, key)
         or hint ~= "" and hint or "; a string needs quotes, and members() lists the members")
     end
     return nil

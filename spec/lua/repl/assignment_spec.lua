@@ -39,6 +39,20 @@ describe("an assignment at a simulated REPL", function()
     assert.equal("0 0 0", values("nakack", "mode_pending"))
   end)
 
+  it("can initialize a variable whose name resembles a layer", function()
+    t = repl_session.new()
+    for _, input in ipairs {
+      "uni = (uni or 0) + 1",
+      "if not flag then flag = true end",
+      "stab = stab or {}; stab.x = 1",
+      "nak = nil",
+      "return nak == nil",
+    } do
+      local output = t:eval(input)
+      assert.is_false(t:failed(), output)
+    end
+  end)
+
   it("gives the remedy for a spelling that cannot work", function()
     t = repl_session.new()
     for input, remedy in pairs {
