@@ -330,10 +330,8 @@ end
 local function read_workload(spec, given)
   if type(given) == "function" then
     return function(random, member, n, run)
-      run.is_in_workload = true
-      local step = given(random, member, n)
-      run.is_in_workload = nil
-      return step
+      run.is_in_workload = true -- Until add_request has validated the step.
+      return given(random, member, n)
     end
   end
   if given == false or given == nil and spec.program and not spec.workload then return nil end
@@ -403,7 +401,9 @@ function Explorer:add_request()
     or random:pick(run.case.members)
   self.sends = self.sends + 1
   local step = self.plan.workload(random, member, self.sends, run)
-  if step then self:add(schedule.read { step }[1]) end
+  step = step and schedule.read { step }[1]
+  run.is_in_workload = nil
+  if step then self:add(step) end
   local gap = random:chance(self.mix.race_share) and self.period / 100 or 2 * self.mix.send_gap
   self.next_send = self.next_send + MIN_GAP_NS + math.floor(uniform(random) * gap)
 end

@@ -180,4 +180,11 @@ describe("the workload #once", function()
     has(failure.text, "out of ideas", "the error is in search.workload")
     assert.is_nil(failure.text:find "did not repeat")
   end)
+
+  it("of the user is blamed for a malformed step", function()
+    local failure = scenario.try { "x", stack = "bare", seeds = 1,
+      search = { workload = function(_, member) return { "snd", member } end } }
+    has(failure.text, "snd", "the error is in search.workload")
+    assert.is_nil(failure.text:find "did not repeat")
+  end)
 end)
