@@ -223,6 +223,20 @@ static const struct neap_member_info *choose_coordinator(
   return best ? best : fallback;
 }
 
+/* Returns a member of a group of another generation, preferably its coordinator. Returns NULL if
+ * there is none, or if a group of this generation exists too. A JGroups member may be in either. */
+static struct neap_peer *find_incompatible_group(const struct neap_member_list *found)
+{
+  struct neap_peer *member = NULL;
+  for (uint32_t i = 0; i < found->count; i++) {
+    const struct neap_member_info *entry = &found->entries[i];
+    if (!entry->has_joined || neap_peer_is_jgroups(entry->peer)) continue;
+    if (!neap_peer_is_other_generation(entry->peer)) return NULL;
+    if (!member || entry->is_coordinator) member = entry->peer;
+  }
+  return member;
+}
+
 /* Gives up this address, and schedules the rest of the join under a new one. Either coordinator may
  * have it in its view; if the leave request is lost, failure detection removes it. */
 static void change_coordinator(struct gms *g, struct neap_peer *next)
@@ -275,7 +289,6 @@ void gms_on_members_found(struct gms *g, const struct neap_members_found_event *
   const struct neap_member_info *coordinator = choose_coordinator(found, g->join.target);
   const char *founding_error = g->layer.stack->compat.founding_error;
   bool group_exists = false, is_lowest = true;
-  struct neap_peer *incompatible = NULL; /* A member of a group of another generation. */
   if (coordinator) {
     if (!fail_if_incompatible(g, coordinator->peer)) send_join_req(g, coordinator->peer);
     return;
@@ -287,15 +300,13 @@ void gms_on_members_found(struct gms *g, const struct neap_members_found_event *
       fail_join(g, founding_error);
       return;
     }
-    if (entry->has_joined && neap_peer_is_other_generation(entry->peer)) {
-      if (!incompatible || entry->is_coordinator) incompatible = entry->peer;
-    } else if (entry->has_joined) {
+    if (entry->has_joined)
       group_exists = true;
-    } else if (neap_addr_compare(&entry->peer->addr, &gms_self(g)->addr) < 0) {
+    else if (neap_addr_compare(&entry->peer->addr, &gms_self(g)->addr) < 0)
       is_lowest = false;
-    }
   }
-  if (incompatible && !group_exists && fail_if_incompatible(g, incompatible)) return;
+  struct neap_peer *incompatible = find_incompatible_group(found);
+  if (incompatible && fail_if_incompatible(g, incompatible)) return;
   /* An outage can hide a group that has answered before. */
   bool is_hidden = !found->count && g->join.target && g->params.max_join_attempts;
   if (!group_exists && !is_hidden && is_lowest) {

@@ -2,6 +2,7 @@
 
 local dissect = require "neap.wire.dissect"
 local expect = require "support.expect"
+local foreign = require "support.fixtures.jgroups_member"
 local neap = require "neap"
 local why = require "neap.why"
 
@@ -72,6 +73,17 @@ describe("a member of another protocol version", function()
       "ann runs an incompatible, older version of Neap (protocol 2)" .. OWN)
     assert.same({ 1, 0 }, { ann.gms.views, ann.gms.join_requests })
     expect_warnings("older", "newer")
+  end)
+
+  it("cannot join a group that also has a JGroups member", function()
+    start "lan"
+    local fay = foreign.new(sim, "fay", "g")
+    for _ = 1, 10 do
+      fay:answer_discovery(false)
+      relay(sim, { [ann] = 2 }, 0.2)
+    end
+    assert.is_false(bob:is_open())
+    expect.has((tostring(why.not_joined(bob)):gsub("%s+", " ")), "ann runs an incompatible")
   end)
 
   for generation, count in pairs { [1] = 0, [2] = 1, [4] = 0 } do
