@@ -80,6 +80,75 @@ describe("neap.nginx #real #slow #once", function()
     assert.equal("", server:log())
   end)
 
+  -- Each way of waiting holds the request of ?user=NAME until a request for /release?user=NAME.
+  local HOLD = [[
+    local held, handled, waiting = {}, {}, 0
+    local function hold(user)
+      neap.await(function(resume) held[user] = resume end)
+      handled[user] = user
+      return user
+    end
+    channel:serve("hold", hold)
+    channel:on("message", function(msg) hold(msg.body) end)
+    local function hold_next() return hold(table.remove(received)) end
+    local waits = {
+      call = function(user) return member:call(channel.name, "hold", user) end,
+      send = function(user) return member:send(user, { rsvp = true }) and handled[user] end,
+      await = function(user)
+        table.insert(received, user)
+        return member:await(hold_next)
+      end,
+      closure = function(user)
+        local result
+        member:await(function()
+          hold(user)
+          result = user
+        end)
+        return result
+      end,
+    }
+    function routes.wait()
+      if ngx.var.arg_limit then
+        ngx.thread.spawn(function()
+          ngx.sleep(tonumber(ngx.var.arg_limit))
+          ngx.exit(504)
+        end)
+      end
+      waiting = waiting + 1
+      return (waits[ngx.var.arg_how](ngx.var.arg_user))
+    end
+    function routes.waiting() return waiting end
+    function routes.release()
+      local resume = held[ngx.var.arg_user]
+      if resume then resume() end
+      return resume ~= nil
+    end]]
+
+  for _, how in ipairs { "call", "send", "await", "closure" } do
+    for ending, query in pairs { ["is aborted"] = "", ["calls ngx.exit"] = "&limit=0.1" } do
+      it(("keeps a request that %s during %s from affecting the next"):format(ending, how),
+        function()
+          -- Only the user's own closure needs the directive.
+          local server = start { joined = HOLD,
+            http = "lua_check_client_abort on;"
+              .. (how == "closure" and "lua_thread_cache_max_entries 0;" or "") }
+          local function await_body(path, text)
+            net:await(10, function() return server:get(path) == text end, "no result of " .. path)
+          end
+          await_size(server, 1)
+          local path = "/wait?how=" .. how
+          local _, status = server:get(path .. "&user=alice" .. query, "-m 0.5")
+          assert.equal(query == "" and 0 or 504, status)
+          local bob = net:spawn("ann", ("curl -s '%s%s&user=bob'"):format(server.url, path))
+          await_body("/waiting", "2")
+          await_body("/release?user=alice", "true")
+          await_body("/release?user=bob", "true")
+          net:await(10, function() return not bob:is_running() end, "no response")
+          assert.same({ "bob\n", "" }, { bob:output(), server:log() })
+        end)
+    end
+  end
+
   it("says what to do instead of what cannot work", function()
     local server = start { routes = [[
       function routes.direct() return channel:send("x", { rsvp = true }) end

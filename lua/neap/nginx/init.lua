@@ -4,6 +4,10 @@
 -- neap.step and a wait for neap.fd in a thread pool. A request hands its work to a coroutine of
 -- Neap and waits on a semaphore, so a request that is aborted leaves nothing half done.
 --
+-- nginx reuses the Lua thread of a request that has ended, without closing its upvalues. A closure
+-- over the locals of a waiting request would then use those of the next request. Code that runs in
+-- a request therefore creates no closures.
+--
 -- A worker that was told to quit exits once it has no timer left. A light thread keeps one running,
 -- and stops the runs when it is the only one: the worker stays a member while it serves requests.
 
@@ -145,34 +149,30 @@ local function release_starters(state)
   if waiting > 0 then state.started:post(waiting) end
 end
 
---- Calls a function in a coroutine of Neap, where it may wait, and returns its results. An error is
---- raised again in the request. The function has no access to the request.
----
----     local value = member:await(function(map) return map:get "tea" end)
----@api member:await
----@param f (fun(started: any): ...) called with the result of the start function
----@return any ... the results of `f`, or `nil, code, detail`
-function Member:await(f)
-  if type(f) ~= "function" then errors.raise("await: expected a function, got %s", type(f)) end
-  local state = self[STATE]
+local function run_job(job, ...)
+  job.results = pack(pcall(job.f, job.state.value, ...))
+  job.state.pending[job.finished] = nil
+  job.finished:post()
+end
+
+-- Calls f(result of the start function, ...) in a coroutine of Neap, and suspends the request.
+local function await(state, f, ...)
   if World.current() then
     errors.raise "await: this is a coroutine of Neap already; use the channel directly"
   end
-  local finished, results = new_semaphore(), nil
+  local finished = new_semaphore()
   check_can_wait(finished)
   if not (state.is_started or state.end_reason or state.started:wait(START_TIMEOUT)) then
     return nil, "not joined", "the function of nginx.start has not returned yet"
   end
-  local is_running = state.run:spawn(function()
-    results = pack(pcall(f, state.value))
-    state.pending[finished] = nil
-    finished:post()
-  end)
+  local job = { state = state, f = f, finished = finished }
+  local is_running = state.run:spawn(run_job, job, ...)
   if is_running then
     state.pending[finished] = true
     step_without_request() -- Saves a round through the thread pool.
     repeat until finished:wait(LONG_WAIT)
   end
+  local results = job.results
   if not results then return nil, "closed", state.end_reason or "the member is leaving" end
   if results[1] then return unpack(results, 2, results.n) end
   local unlocated = type(results[2]) == "string" and results[2]:match "^%?: (.*)"
@@ -180,24 +180,35 @@ function Member:await(f)
   error(results[2], 0)
 end
 
+--- Calls a function in a coroutine of Neap, where it may wait, and returns its results. An error is
+--- raised again in the request. The function has no access to the request.
+--- It goes on if the request ends. nginx.conf needs `lua_thread_cache_max_entries 0;`, or the local
+--- variables that it uses can then turn into those of another request.
+---
+---     local value = member:await(function(map) return map:get "tea" end)
+---@api member:await
+---@param f (fun(started: any): ...) called with the result of the start function
+---@return any ... the results of `f`, or `nil, code, detail`
+function Member:await(f)
+  if type(f) ~= "function" then errors.raise("await: expected a function, got %s", type(f)) end
+  return await(self[STATE], f)
+end
+
 local function method_of(channel, name)
   if introspect.is_channel(channel) then return channel[name] end
   errors.raise("%s: the function of nginx.start has returned no channel; use member:await", name)
 end
 
-local function forward(self, name, ...)
-  local arguments = pack(...)
-  return self:await(function(channel)
-    return method_of(channel, name)(channel, unpack(arguments, 1, arguments.n))
-  end)
-end
+local function call_method(channel, name, ...) return method_of(channel, name)(channel, ...) end
 
 --- Like channel:send, for the channel that the start function has returned.
 ---@api member:send
 ---@param body string|number|nil
 ---@param options? neap.SendOptions
 ---@return any ... the results of channel:send
-function Member:send(body, options) return forward(self, "send", body, options) end
+function Member:send(body, options)
+  return await(self[STATE], call_method, "send", body, options)
+end
 
 --- Like channel:call, for the channel that the start function has returned.
 ---@api member:call
@@ -207,7 +218,7 @@ function Member:send(body, options) return forward(self, "send", body, options) 
 ---@param options? neap.CallOptions
 ---@return any ... the results of channel:call
 function Member:call(to, name, args, options)
-  return forward(self, "call", to, name, args, options)
+  return await(self[STATE], call_method, "call", to, name, args, options)
 end
 
 --- Like channel:view, for the channel that the start function has returned. Unlike the other
@@ -247,7 +258,7 @@ local function log_failure(problem)
 end
 
 --- Like neap.start, in a worker of nginx. Call it from init_worker_by_lua; nginx.conf needs
---- `thread_pool neap threads=1;`. The module is `neap.nginx`.
+--- `thread_pool neap threads=1;` and `lua_thread_cache_max_entries 0;`. The module is `neap.nginx`.
 --- When nginx reloads or quits, the run stops with the reason "exit" after the worker's last
 --- request. In `f` and in handlers, a function of `ngx` that needs a request raises an error.
 ---@api nginx.start
