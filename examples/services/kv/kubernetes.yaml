@@ -75,7 +75,7 @@ spec:
               valueFrom:
                 fieldRef: { fieldPath: metadata.namespace }
             - { name: KV_PEERS, value: kv-peers } # The pod's first search domain completes it.
-            - { name: KV_QUOTA, value: 300MB } # At most 30 % of the memory limit.
+            - { name: KV_QUOTA, value: 128MB } # At most 30 % of the memory limit.
             - { name: NEAP_VOTERS, value: "kv-0,kv-1,kv-2" }
             - { name: NEAP_DATA_DIR, value: /srv/kv }
             - { name: NEAP_KEY_FILE, value: /mnt/group.key }
