@@ -287,8 +287,7 @@ static int propose(struct settings *s, const struct request *r, struct neap_text
   const char *settings = settings_of(r);
   /* The empty line between the two parts belongs to neither. */
   snprintf(edits, sizeof edits, "%.*s", (int)(settings - r->text) - (*settings != 0), r->text);
-  if (settings_merge(&s->current, settings, &s->round.table) &&
-      (!*settings || s->round.table.len <= s->max_payload))
+  if (settings_merge(s, &s->current, settings, &s->round.table))
     return r->is_edit ? settings_propose_edit(s, edits, reason) : 0;
   neap_text_add(
     reason, "the names and values of the group settings would exceed %u bytes", s->max_payload);

@@ -54,8 +54,9 @@ int settings_propose_edit(struct settings *s, const char *edits, struct neap_tex
   int code = neap_layout_edit(s->layer.stack, edits, layout, reason);
   if (code < 0) return code;
   settings_drop_ended(table->text, layout);
+  bool fits = settings_make_room(s, table->text, 1 + strlen(layout->text));
   table->len = (uint32_t)strlen(table->text);
-  if (table->len + 1 + strlen(layout->text) <= s->max_payload) return 0;
+  if (fits) return 0;
   neap_text_add(reason, "the group settings and layers would exceed the packet size");
   return NEAP_TOO_BIG;
 }

@@ -51,7 +51,7 @@ static bool reject_locally(struct settings *s, const struct neap_settings_reques
   } else if (jgroups_member) {
     code = NEAP_REFUSED;
     neap_text_add(&reason, SETTINGS_NOT_NEAP_FORMAT, neap_peer_text(jgroups_member, name));
-  } else if (event->msg->len > s->max_payload || event->msg->len >= SETTINGS_TEXT_SIZE) {
+  } else if (event->msg->len > s->max_payload) {
     code = NEAP_TOO_BIG;
     neap_text_add(&reason, "the group change request does not fit in one packet");
   } else if (s->pending == SETTINGS_MAX_PENDING) {

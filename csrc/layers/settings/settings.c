@@ -366,7 +366,7 @@ static int settings_open(struct neap_layer *layer, struct neap_error *err)
   struct settings *s = (struct settings *)layer;
   neap_link_init(&s->queue);
   neap_timer_init(layer, &s->timer, on_timer);
-  s->max_payload = (uint32_t)neap_min(layer->stack->max_body, SETTINGS_TEXT_SIZE);
+  s->max_payload = (uint32_t)neap_min(layer->stack->max_body, SETTINGS_TEXT_SIZE - 1);
   return 0;
 }
 

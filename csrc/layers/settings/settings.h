@@ -128,7 +128,7 @@ struct settings {
 
   struct table current;
   struct local_request requests[SETTINGS_MAX_PENDING];
-  uint32_t max_payload; /* Longest text that fits in one packet. */
+  uint32_t max_payload; /* Longest text that fits in one packet and in a table. */
   /* Number of the last two-phase commit for which COMMIT or ABORT arrived in this view. A delayed
    * PREPARE with this number or a lower one is ignored. */
   uint64_t finished_round;
@@ -207,7 +207,9 @@ struct neap_peer *settings_find_jgroups_member(const struct settings *s);
 /* ---- table.c ---- */
 
 int settings_compare(const struct table *a, const struct table *b);
-bool settings_merge(const struct table *table, const char *change, struct table *into);
+bool settings_make_room(const struct settings *s, char *text, size_t reserved);
+bool settings_merge(
+  const struct settings *s, const struct table *table, const char *change, struct table *into);
 bool settings_is_valid(const char *text);
 bool settings_is_table(const char *text);
 uint32_t settings_count(const char *text);

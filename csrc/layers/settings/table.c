@@ -9,8 +9,9 @@
  * be absent; the origin is then a group change.
  *
  * An entry with "@" applies only to the members of that name, and takes precedence there. It ends
- * when the parameter is next set for all. An entry from a stack file leaves a member the value that
- * it has from its environment or its join options, unless the entry is for that very incarnation.
+ * when the parameter is next set for all, or when the table is full and the view lacks the name. An
+ * entry from a stack file leaves a member the value that it has from its environment or its join
+ * options, unless the entry is for that very incarnation.
  *
  * A change request has the same format but need not be sorted. In a request, a name without "="
  * removes the entry from the table, and the epoch 0 stands for that of the change.
@@ -210,12 +211,41 @@ int settings_compare(const struct table *a, const struct table *b)
   return a->epoch ? neap_addr_compare(&a->creator, &b->creator) : 0;
 }
 
+/* Returns true if `entry` is for a named member that is not in the view. */
+static bool is_departed(const struct settings *s, struct entry entry)
+{
+  if (!names_member(entry)) return false;
+  uint32_t prefix = parameter_of(entry).len + 1;
+  struct neap_slice name = {entry.name.at + prefix, entry.name.len - prefix};
+  for (uint32_t i = 0; i < s->layer.view->count; i++)
+    if (!compare_slices(name, neap_text_slice(s->layer.view->members[i]->name))) return false;
+  return true;
+}
+
+/* Removes entries of departed members from `text`, oldest first, until it fits in one packet with
+ * `reserved` other bytes. Returns false if that is impossible. */
+bool settings_make_room(const struct settings *s, char *text, size_t reserved)
+{
+  while (strlen(text) + reserved > s->max_payload) {
+    struct entry entry, oldest = {.epoch = UINT64_MAX};
+    for (const char *at = text; next_entry(&at, &entry);)
+      if (entry.epoch < oldest.epoch && is_departed(s, entry)) oldest = entry;
+    if (!oldest.line.at) return false;
+    char *line = text + ((const char *)oldest.line.at - text);
+    const char *rest = line + oldest.line.len + 1;
+    memmove(line, rest, strlen(rest) + 1);
+  }
+  return true;
+}
+
 /* Applies the name=value lines of `change` to the settings in `table`, and writes the resulting
  * text and length to `into`, whose other fields must be set.
- * Returns false if the result does not fit. */
-bool settings_merge(const struct table *table, const char *change, struct table *into)
+ * Returns false if the result does not fit in one packet. */
+bool settings_merge(
+  const struct settings *s, const struct table *table, const char *change, struct table *into)
 {
-  struct neap_text text = neap_text_of(into->text, sizeof into->text);
+  char merged[2 * SETTINGS_TEXT_SIZE];
+  struct neap_text text = neap_text_of(merged, sizeof merged);
   struct neap_slice last = {(const uint8_t *)"", 0};
   struct entry old, new;
   for (;;) {
@@ -230,8 +260,10 @@ bool settings_merge(const struct table *table, const char *change, struct table 
       !use_new && !into->undo && find_entry(change, parameter_of(entry), &new) && !new.is_removal;
     if (!entry.is_removal && !is_superseded) append_entry(&text, entry);
   }
-  into->len = (uint32_t)text.len;
-  return !text.truncated;
+  if (text.truncated || !settings_make_room(s, merged, 0)) return false;
+  into->len = (uint32_t)strlen(merged);
+  memcpy(into->text, merged, into->len + 1);
+  return true;
 }
 
 /* Removes from `text` the entries of the layers that `layout` removes or replaces. */

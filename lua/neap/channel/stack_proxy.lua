@@ -213,7 +213,8 @@ end
 ---@class neap.SetOptions: NeapStrict
 ---@field all? boolean Apply the change at every member of the view, or at none.
 ---@field members? string[] Like `all`, but change only the members of these names. Their values are
----  group settings: they outlast a restart, until the parameter is next set for all.
+---  group settings: they outlast a restart, until the parameter is next set for all. When the
+---  group settings are full, the oldest values of departed members make room.
 ---@field timeout? neap.DurationLike With `all`: time limit from the call; 0 for none. By default,
 ---  each of the two phases may take settings.timeout, and longer while a flush makes progress.
 ---@field wait? boolean With `all`: if false, return a neap.Handle at once instead of yielding.

@@ -114,6 +114,17 @@ local function edited_since(channel, entry)
   return newer and ("%s has since %s"):format(newer.by, found.text)
 end
 
+-- Removes the plan that restores the oldest value of a departed member. Returns nil if none does.
+local function drop_departed(channel, plans)
+  local members, oldest, min_epoch = keys.set(introspect.newest_view(channel).members), nil, nil
+  for index, item in ipairs(plans) do
+    local epoch = item.member and not members[item.member] and item.assignment.origin
+      and item.assignment.epoch
+    if epoch and (not oldest or epoch < min_epoch) then oldest, min_epoch = index, epoch end
+  end
+  return oldest and table.remove(plans, oldest)
+end
+
 --- Reverts a journal entry. The results are those of stack:undo.
 ---@param channel neap.Channel
 ---@param entry neap.JournalEntry
@@ -138,9 +149,13 @@ function undo.revert(channel, entry)
     problems[1] = "the stack no longer has the layers that the change concerned"
   end
   if #problems > 0 then return nil, "refused", table.concat(problems, "\n") end
-  return reconfig.apply_step(channel, plans,
-    { all = entry.all or nil, undo = true, undoes = entry.set,
-      below_epoch = entry.all and epoch + 1 or nil })
+  local options = { all = entry.all or nil, undo = true, undoes = entry.set,
+    below_epoch = entry.all and epoch + 1 or nil }
+  while true do
+    local ok, result, detail = reconfig.apply_step(channel, plans, options)
+    if ok then return ok, result end
+    if result ~= "too big" or not drop_departed(channel, plans) then return nil, result, detail end
+  end
 end
 
 --- Returns the journal entry that stack:undo reverts, or nil and the reason why there is none.
