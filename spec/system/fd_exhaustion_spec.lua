@@ -3,10 +3,13 @@
 -- Existing members must keep working without spinning. A new join must fail with the system's
 -- error, leak no descriptor, and succeed once descriptors are available again.
 
+local World = require "neap.runtime.world"
+local core = require "neap.core"
+local frames = require "neap.repl.frames"
 local namespace = require "support.namespace"
 local neap = require "neap"
 
-local PORT = 20000 + require("neap.core").pid() % 20000
+local PORT = 20000 + core.pid() % 20000
 
 -- Load the stack file now, while files can still be opened.
 local LAN = neap.stack(function(s) return s.extend("lan", { "The lan stack, preloaded." }) end)
@@ -81,6 +84,27 @@ describe("out of file descriptors #real #slow", function()
       release(files)
       assert.matches("too many open files", detail)
     end)
+  end)
+
+  it("the REPL server waits without spinning, and then serves the client", function()
+    local cpu, was_early, is_answered
+    neap.run(function()
+      local fd = assert(core.unix_connect(World.current().repl_server.path))
+      frames.writer(fd):write("hello", "read")
+      local files = exhaust()
+      local start = os.clock()
+      neap.sleep "500ms"
+      cpu, was_early = os.clock() - start, core.unix_wait(fd, 0)
+      release(files)
+      local deadline = neap.now() + 5e9
+      repeat
+        neap.sleep "10ms"
+        is_answered = core.unix_wait(fd, 0)
+      until is_answered or neap.now() > deadline
+      core.unix_close(fd)
+    end, { repl = true })
+    assert.same({ false, true }, { was_early, is_answered })
+    assert(cpu < 0.05, cpu)
   end)
 
   it("existing members keep working, and a join succeeds once descriptors are free", function()

@@ -32,8 +32,8 @@ neap.run(function()
 ]]
 
 local function run(source)
-  local text, code = build.run(("NEAP_LOG=error timeout -s KILL 60 %s run %s"):format(build.neap,
-    build.write("kv_http/case.lua", PRELUDE .. source .. "\nend)")))
+  local text, code = build.run(("ulimit -n 1024; NEAP_LOG=error timeout -s KILL 60 %s run %s")
+    :format(build.neap, build.write("kv_http/case.lua", PRELUDE .. source .. "\nend)")))
   assert(code == 0, text)
   return text
 end
@@ -44,6 +44,21 @@ describe("the HTTP server of the example service #real", function()
       print(exchange "HEAD / HTTP/1.1\r\n\r\nGET / HTTP/1.0\r\n\r\n")
       server:drain()]]
     assert.matches("Length: 4\r\n\r\nHTTP/1.1 200 OK\r\n.*\r\n\r\nbody\n$", text)
+  end)
+
+  it("does not spin without descriptors, and serves again afterwards #slow", function()
+    assert.matches("^idle\nhandled GET\nHTTP/1.1 200 ", run [[
+      local client, files = uv.new_tcp(), {}
+      client:connect("127.0.0.1", server.listener:getsockname().port, function() end)
+      repeat local file = io.open "/dev/null"; files[#files + 1] = file until not file
+      local start = os.clock()
+      neap.sleep "500ms"
+      local cpu = os.clock() - start
+      while #files > 0 do table.remove(files):close() end
+      client:close()
+      print(cpu < 0.05 and "idle" or cpu)
+      print(exchange "GET / HTTP/1.0\r\n\r\n")
+      server:drain()]])
   end)
 
   it("delivers a refusal to a client that is still sending #slow", function()

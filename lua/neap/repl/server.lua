@@ -26,6 +26,7 @@ Server.__index = Server
 
 local DEFAULT_TIME_LIMIT = 2 -- Seconds that a client's code may block the event loop.
 local CLIENTS_MAX = 8
+local ACCEPT_BACKOFF = 100e6 -- Nanoseconds until a failed accept is tried again. A guess.
 local PRINT_FRAME_BYTES = 1000000 -- Output bytes per frame; must be below the limit in frames.lua.
 local QUEUE_MAX_BYTES = 32e6 -- Per client. A guess: more than anyone reads in a pager.
 local QUEUE_FULL = ("the process discarded output while %d MB were unread; print less at a time")
@@ -250,11 +251,24 @@ function Server:on_warning(channel, text)
   broadcast(self, show.warning, channel, text)
 end
 
+-- Stops watching the listener for a while. Without a free descriptor, a connection stays queued and
+-- the listener stays readable.
+local function back_off(server)
+  local world = server.world
+  core.unix_unwatch(server.watch)
+  server.watch = nil
+  world:spawn(function()
+    world:wait(world:waiter(), ACCEPT_BACKOFF)
+    if world.repl_server == server then server.watch = core.unix_watch(world.handle, server.fd) end
+  end)
+end
+
 -- Accepts a pending connection. A connection over the limit is accepted and closed, because it
 -- would wake the event loop continuously if it stayed in the backlog.
 local function accept(server)
-  local fd = core.unix_wait(server.fd, 0) and core.unix_accept(server.fd)
-  if not fd then return end
+  if not server.watch or not core.unix_wait(server.fd, 0) then return end
+  local fd = core.unix_accept(server.fd)
+  if not fd then return back_off(server) end
   local watch = #server.clients < CLIENTS_MAX and core.unix_watch(server.world.handle, fd)
   if not watch then return core.unix_close(fd) end
   table.insert(server.clients, { fd = fd, bytes = "", watch = watch, writer = frames.writer(fd) })
@@ -277,7 +291,7 @@ function Server:close()
     protect(serve_client, self, self.clients[index], false) -- Sends a `done` that is due.
     disconnect(self.clients[index])
   end
-  core.unix_unwatch(self.watch)
+  if self.watch then core.unix_unwatch(self.watch) end
   core.unix_close(self.fd, self.path)
   self.world.repl_server = nil
   self.world:remove_observer(self)
