@@ -78,7 +78,7 @@ struct neap_sealer {
     struct neap_buffer *answer);
   /* Returns true if a handshake may still be delaying another member's answer. */
   bool (*has_handshake)(struct neap_sealer *sealer);
-  /* Returns a key's position in the key file, from 1; 0 for "auto"; INT_MAX if it is not there. */
+  /* Returns a key's position in the key file, from 1, or 0 if `key_id` names no loaded key. */
   int (*key_position)(struct neap_sealer *sealer, const char *key_id);
   /* A packet that came before its session's confirmation may be accepted at a second attempt. */
   bool recovers_packets;

@@ -6,7 +6,6 @@
 #include "config/reconfig.h"
 #include "core/guarantee.h"
 
-#include <limits.h>
 #include <stdio.h>
 
 /* The time between warnings with the same reason doubles from the first value to the second. */
@@ -237,9 +236,10 @@ static enum neap_unseal_result unseal(struct neap_sealer *sealer, enum neap_expe
 static int key_position(struct neap_sealer *sealer, const char *key_id)
 {
   const struct encrypt *e = NEAP_CONTAINER_OF(sealer, struct encrypt, sealer);
-  if (!strcmp(key_id, "auto")) return 0;
-  const struct encrypt_key *key = encrypt_select_key(e->keyring, key_id);
-  return key ? (int)(key - e->keyring->keys) + 1 : INT_MAX;
+  uint32_t id;
+  if (!encrypt_parse_id(key_id, strlen(key_id), &id)) return 0;
+  const struct encrypt_key *key = encrypt_keyring_find(e->keyring, id);
+  return key ? (int)(key - e->keyring->keys) + 1 : 0;
 }
 
 /* ---- Operations ---- */

@@ -448,7 +448,8 @@ static void on_all_statuses(struct settings *s)
 
 /* Compares the coordinator's group settings with `table`, which the member `from` reported in a
  * STATUS message. If the member's version is newer, the coordinator adopts and distributes it. If
- * the member's version is older, the coordinator replies with its own. */
+ * the member's version is older, the coordinator replies with its own. After a merge, no member
+ * gets a table before its own key has been considered, so none returns to an older key. */
 void settings_on_status(struct settings *s, struct neap_peer *from,
   const struct neap_settings_ext_hdr *hdr, const struct table *table)
 {
@@ -463,10 +464,12 @@ void settings_on_status(struct settings *s, struct neap_peer *from,
   s->missing_statuses--;
   s->statuses_received++;
   int order = settings_compare(table, &s->current);
-  if (order > 0) {
-    settings_adopt(s, table);
+  struct table winner = order > 0 ? *table : s->current;
+  bool is_new = s->merging && settings_keep_newest_key(s, &winner, order > 0 ? &s->current : table);
+  if (order > 0 || is_new) {
+    settings_adopt(s, &winner);
     for (uint32_t i = 0; i < s->layer.view->count; i++)
-      if (member_at(s, i)->has_status && s->layer.view->members[i] != from)
+      if (member_at(s, i)->has_status && (is_new || s->layer.view->members[i] != from))
         send_table_to_rank(s, i);
   } else if (order < 0) {
     send_table(s, from, false);

@@ -166,7 +166,10 @@ static void adopt_first_part(struct settings *s, const struct neap_view *view)
     first.epoch = newest.epoch + 1;
     first.creator = neap_layout_merge_id(view);
   }
-  if (settings_compare(&first, &s->current) > 0) settings_adopt(s, &first);
+  if (settings_compare(&first, &s->current) <= 0) return;
+  /* Members with different keys get different versions here, which their statuses reconcile. */
+  settings_keep_newest_key(s, &first, &s->current);
+  settings_adopt(s, &first);
 }
 
 /* Handles the end of a flush. */

@@ -63,20 +63,6 @@ static bool reject_locally(struct settings *s, const struct neap_settings_reques
   return code < 0;
 }
 
-/* Sends a REQUEST to the coordinator. Without a request id, its result is ignored. */
-void settings_send_request(
-  struct settings *s, struct neap_settings_ext_hdr hdr, struct neap_slice text)
-{
-  struct neap_peer *coordinator = s->layer.view->members[0];
-  hdr.type = NEAP_SETTINGS_REQUEST;
-  /* A serial from the clock keeps increasing if this layer is replaced. */
-  hdr.serial = s->serial = neap_max(s->serial + 1, neap_now(&s->layer));
-  if (coordinator->self)
-    settings_on_request(s, coordinator, &hdr, text);
-  else
-    settings_send(s, coordinator, &hdr, text);
-}
-
 /* Sends the application's request to change group settings to the coordinator. A settings_done
  * event reports the outcome, even if the request is rejected immediately. */
 void settings_submit(struct settings *s, struct neap_settings_request_event *event)
@@ -86,7 +72,11 @@ void settings_submit(struct settings *s, struct neap_settings_request_event *eve
   /* The coordinator ends earlier, so that its report arrives in time. A tenth is a guess. */
   uint64_t report_time = coordinator->self ? 0 : neap_min(event->timeout / 10, GRACE_PERIOD);
   struct neap_slice text = {event->msg->body, event->msg->len};
-  struct neap_settings_ext_hdr hdr = {.epoch = event->below_epoch,
+  /* A serial from the clock keeps increasing if this layer is replaced. */
+  s->serial = neap_max(s->serial + 1, neap_now(&s->layer));
+  struct neap_settings_ext_hdr hdr = {.type = NEAP_SETTINGS_REQUEST,
+    .serial = s->serial,
+    .epoch = event->below_epoch,
     .request_id = event->request_id,
     .bits = (event->is_undo ? NEAP_SETTINGS_UNDO : 0) | (event->is_edit ? NEAP_SETTINGS_LAYERS : 0),
     .time = event->timeout - report_time};
@@ -100,7 +90,10 @@ void settings_submit(struct settings *s, struct neap_settings_request_event *eve
     .stall_limit = event->timeout ? 0 : limit,
     .deadline = neap_now(&s->layer) + limit};
   s->pending++;
-  settings_send_request(s, hdr, text);
+  if (coordinator->self)
+    settings_on_request(s, coordinator, &hdr, text);
+  else
+    settings_send(s, coordinator, &hdr, text);
 }
 
 /* Appends the names of the members that the running flush waits for, one per line. */

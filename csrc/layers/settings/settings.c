@@ -21,7 +21,8 @@
  *
  * The same exchange follows a merge. The winning table replaces the others as a whole, and a member
  * whose values change names them in a warning. If the group has ever changed its layers, the first
- * part's table wins, in the flush that chooses its layers (layers.c).
+ * part's table wins, in the flush that chooses its layers (layers.c). The exception is the key
+ * that seals packets: all members get the newest that any part has selected (table.c).
  *
  * A member can still override a group setting locally. The override lasts until the group next
  * changes that parameter (config/origin.h).

@@ -216,6 +216,8 @@ uint32_t settings_count(const char *text);
 void settings_describe(const char *text, struct neap_result *result);
 void settings_make_plan(const struct settings *s, const char *text, struct plan *plan);
 void settings_adopt(struct settings *s, const struct table *table);
+bool settings_keep_newest_key(
+  const struct settings *s, struct table *winner, const struct table *loser);
 void settings_reapply(struct settings *s);
 void settings_drop_ended(char text[SETTINGS_TEXT_SIZE], const struct neap_layout *layout);
 
@@ -237,8 +239,6 @@ void settings_on_layout_applied(struct settings *s, const struct neap_layout_app
 
 /* ---- member.c ---- */
 
-void settings_send_request(
-  struct settings *s, struct neap_settings_ext_hdr hdr, struct neap_slice text);
 void settings_submit(struct settings *s, struct neap_settings_request_event *event);
 void settings_complete(struct settings *s, const struct outcome *outcome);
 void settings_resolve_orphans(struct settings *s);

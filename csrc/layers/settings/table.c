@@ -486,27 +486,6 @@ static void journal_entries(struct settings *s, const struct table *table)
     if (!find_entry(table->text, old.name, &new)) journal_entry(s, table, &old, NULL);
 }
 
-/* Takes the replacement of an explicit key out of `plan`, unless the other key is newer. If it is
- * older, writes a request for this member's key. Epochs of different parts prove no order, so they
- * count only if the order of the key file agrees. "auto" is older than any key. */
-static void keep_key(struct settings *s, struct plan *plan, char request[VALUE_SIZE])
-{
-  struct neap_sealer *sealer = s->layer.stack->sealer;
-  for (struct neap_change *c = plan->changes; c < plan->changes + plan->count; c++) {
-    struct neap_assignment own = neap_assignment_get(c->layer, c->attr, NEAP_SCOPE_GROUP);
-    if (!(c->layer->class->traits & NEAP_SEALS) || !own.origin) continue;
-    int ours = sealer->key_position(sealer, own.value.text);
-    int theirs = sealer->key_position(sealer, c->value.text);
-    if (!ours || theirs == ours || (theirs > ours && c->assignment.epoch > own.epoch)) continue;
-    if (!c->member && (!theirs || (theirs < ours && c->assignment.epoch < own.epoch)))
-      snprintf(request, VALUE_SIZE, "%s.%s=%s\n", c->layer->name, c->attr->name, own.value.text);
-    neap_warn(&s->layer, NULL,
-      "a merge brought %s.%s = %s, but this member keeps %s; if members differ, set it for all",
-      c->layer->name, c->attr->name, c->value.text, own.value.text);
-    *c = plan->changes[--plan->count];
-  }
-}
-
 /* Warns about each parameter that gets a different value from another part's settings. */
 static void warn_replaced(struct settings *s, const struct plan *plan)
 {
@@ -553,8 +532,6 @@ void settings_adopt(struct settings *s, const struct table *table)
   settings_clear_prepared(s);
   struct local_request *request = settings_find_request(s, table);
   if (request && !request->is_edit) request->epoch = table->epoch;
-  char key_request[VALUE_SIZE] = "";
-  if (s->merging) keep_key(s, &plan, key_request);
   if (s->merging) warn_replaced(s, &plan);
   if (plan.count) apply_plan(s, &plan, table, is_requested_here(s, table));
   if (is_requested_here(s, table)) journal_entries(s, table);
@@ -566,6 +543,56 @@ void settings_adopt(struct settings *s, const struct table *table)
   neap_event_up(
     &s->layer, &NEAP_EVENT(settings_changed, .epoch = table->epoch, .creator = table->creator,
                  .msg = neap_msg_new_bytes(s->layer.stack, table->text, table->len)));
-  if (*key_request)
-    settings_send_request(s, (struct neap_settings_ext_hdr){0}, neap_text_slice(key_request));
+}
+
+/* ---- The key after a merge ---- */
+
+/* Returns the position in the key file of the key that `entry` gives to a member, or else 0. */
+static int key_position(const struct settings *s, struct entry entry)
+{
+  char id[VALUE_SIZE];
+  struct neap_sealer *sealer = s->layer.stack->sealer;
+  struct neap_change change = {0};
+  if (is_departed(s, entry) || !find_attr(s, parameter_of(entry), &change, NULL)) return 0;
+  if (!(change.layer->class->traits & NEAP_SEALS)) return 0;
+  return sealer->key_position(sealer, copy_slice(entry.value, id));
+}
+
+/* Returns true if `text` gives all members the value of `wanted`. */
+static bool is_set_for_all(const char *text, struct entry wanted)
+{
+  struct entry entry;
+  for (const char *at = text; next_entry(&at, &entry);)
+    if (!compare_slices(parameter_of(entry), parameter_of(wanted)) &&
+        compare_slices(entry.value, wanted.value))
+      return false;
+  return find_entry(text, parameter_of(wanted), &entry);
+}
+
+/* Keeps a merge from undoing a switch of keys. Of the keys that the two tables select, the last in
+ * this member's key file is the newest. Unless `winner` selects it for all members, replaces
+ * `winner` by a new version that does, and returns true. */
+bool settings_keep_newest_key(
+  const struct settings *s, struct table *winner, const struct table *loser)
+{
+  char both[2 * SETTINGS_TEXT_SIZE], change[VALUE_SIZE];
+  struct entry entry, newest = {0};
+  int max_position = 0;
+  snprintf(both, sizeof both, "%s%s", winner->text, loser->text);
+  for (const char *at = both; next_entry(&at, &entry);) {
+    int position = key_position(s, entry);
+    if (position <= max_position) continue;
+    max_position = position;
+    newest = entry;
+  }
+  if (!max_position || is_set_for_all(winner->text, newest)) return false;
+  snprintf(change, sizeof change, "%.*s=%.*s\n", (int)parameter_of(newest).len,
+    (const char *)newest.name.at, (int)newest.value.len, (const char *)newest.value.at);
+  const struct neap_addr *self = &neap_self(&s->layer)->addr;
+  struct table result = {.epoch = winner->epoch + 1, .creator = *self, .requester = *self};
+  /* If the winner has no room for the key, the settings of the other part have to win with it. */
+  if (!settings_merge(s, winner, change, &result) && !settings_merge(s, loser, change, &result))
+    return false;
+  *winner = result;
+  return true;
 }

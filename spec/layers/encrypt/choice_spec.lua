@@ -218,11 +218,10 @@ describe("an explicit key_id", function()
     ["the previous key"] = { before = OLD.id },
     ["the previous key and older settings"] = { before = OLD.id, changes = 0 },
     ["a later auto"] = { before = OLD.id, other = "auto" },
-    ["a conflicting key"] = { other = OLD.id, is_conflict = true },
+    ["a conflicting key"] = { other = OLD.id },
   } do
     it("survives a merge with a part that has " .. name, group.seeds(function()
       local g = with_both_keys "udp"
-      local warnings = sealing.warnings(g.ann)
       if case.before then set_all(g, "ann", { encrypt = { key_id = case.before } }) end
       g.sim:partition({ "ann", "bob" }, { "cho" })
       set_all(g:run "20s", "ann", { encrypt = { key_id = NEW.id } })
@@ -230,12 +229,7 @@ describe("an explicit key_id", function()
       if case.other then set_all(g, "cho", { encrypt = { key_id = case.other } }) end
       g.sim:heal()
       g:wait(NAMES, 30e9)
-      assert.equal(NEW.id, g:run("1s").ann.encrypt.key_in_use)
-      if case.is_conflict then
-        assert.matches("this member keeps " .. NEW.id, table.concat(warnings))
-        set_all(g, "ann", { encrypt = { key_id = NEW.id } })
-      end
-      g.assert_sealed_with(NEW)
+      g:run("1s").assert_sealed_with(NEW)
       assert.equal(NEW.id, g:join("dan"):run("5s").dan.encrypt.key_in_use)
     end))
   end
