@@ -48,7 +48,10 @@ enum { NEAP_OP_MAX_ARGUMENT = 4096 };
 
 /* An operation that scripts and the REPL can call by name. `argument` is "" if none was given.
  * `run` returns 0 and may append a value to `result`, or it returns a negative error code and may
- * write a message to result->error. */
+ * write a message to result->error.
+ *
+ * If the operation NAME only starts its work, a read-only one called NAME_outcome can take the same
+ * argument, and return NEAP_WOULD_BLOCK until the result is known. Lua coroutines wait for that. */
 struct neap_op {
   const char *name, *doc;
   int (*run)(struct neap_layer *layer, const char *argument, struct neap_result *result);

@@ -20,20 +20,20 @@ local PROGRAM = [[
     for name in voters:gmatch "%a+" do
       local raft = { voters = voters, directory = directory .. "/" .. owner .. name,
         heartbeat_interval = "300ms", election_timeout = "2s" } -- Heartbeats then go by name.
-      local replica = neap.assert(neap.replicate("shop",
+      replicas[name] = neap.assert(neap.replicate("shop",
         { name = name, stack = stack, with = { raft = raft } }))
-      if owner == "second" and not label and name == "ann" then
-        await(function() return replica.channel.raft:status().seen end)
-      end
-      replicas[name] = replica
     end
     return replicas
   end
   neap.run(function()
     local first = install("first", "ann,bob,cho")
     neap.assert(first.ann:linearizable_map "m":cas("owner", nil, "first"))
+    if not second_label then -- Members that hear the first cluster name them found no other.
+      for _, replica in pairs(first) do replica.channel:leave() end
+    end
     local second = install("second", second_voters, second_label)
     neap.assert(second.ann:linearizable_map "m":cas("owner", nil, "second"))
+    if not second_label then first = install("first", "ann,bob,cho") end
     for _, replicas in ipairs { first, second } do
       for _, name in ipairs { "ann", "bob", "cho" } do
         await(function()

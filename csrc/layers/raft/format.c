@@ -8,7 +8,7 @@
 
 #include <stdlib.h>
 
-enum { FORMAT_VERSION = 2, MAX_STATE_BYTES = 2 * NEAP_NAME_MAX + RAFT_MAX_VOTERS_BYTES + 88 };
+enum { FORMAT_VERSION = 2, MAX_STATE_BYTES = 2 * NEAP_NAME_MAX + RAFT_MAX_VOTERS_BYTES + 96 };
 
 static uint32_t key_length(enum raft_key_kind kind)
 {
@@ -194,6 +194,7 @@ void raft_read_state(struct neap_reader *in, struct raft_state *state)
     &state->snapshot_size, &state->retired};
   for (size_t i = 0; i < sizeof numbers / sizeof *numbers; i++) *numbers[i] = neap_read_u64(in);
   raft_read_hashes(in, &state->hashes);
+  state->named_by = !state->cluster && neap_reader_remaining(in) ? neap_read_u64(in) : 0;
   if (neap_reader_remaining(in) || !state->storage || state->term >= RAFT_NUMBER_LIMIT ||
       state->snapshot_index >= RAFT_NUMBER_LIMIT || state->base_index > state->snapshot_index)
     neap_fault(in, NEAP_FAULT_VALUE);
@@ -212,6 +213,7 @@ void raft_put_state(struct neap_store *store, const struct raft_state *state)
     state->retired};
   for (size_t i = 0; i < sizeof numbers / sizeof *numbers; i++) neap_write_u64(&out, numbers[i]);
   raft_write_hashes(&out, &state->hashes);
+  if (state->named_by) neap_write_u64(&out, state->named_by);
   NEAP_ASSERT(!out.full);
   struct raft_key key = raft_key(RAFT_KEY_STATE, 0, 0);
   neap_store_put(

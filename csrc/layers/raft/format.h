@@ -3,7 +3,7 @@
  * The store "raft" has three kinds of record. Numbers in keys are big-endian and have 8 bytes.
  * A change of these needs a new FORMAT_VERSION in real/database.c.
  *
- *   "h"                 The hard state: struct raft_state.
+ *   "h"                 The hard state: struct raft_state. It ends before `named_by` if that is 0.
  *   "l" INDEX           A row of the log: consecutive entries, of which the first has INDEX. The
  *                       rows have no gaps. The first may begin with entries up to state.base_index,
  *                       which no longer count.
@@ -93,6 +93,7 @@ struct raft_state {
   uint64_t base_index, base_term; /* The entry before the first of the log. */
   uint64_t snapshot_index, snapshot_term, snapshot_size; /* All 0 if there is no snapshot. */
   struct raft_hashes hashes;
+  uint64_t named_by; /* While `cluster` is 0: one that has had a voter of this name, or 0. */
 };
 
 struct raft_key {

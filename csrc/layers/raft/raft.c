@@ -126,15 +126,23 @@ static const struct neap_op raft_ops[] = {
     "`unready` says why this member is not ready, and `problem` what is wrong with a member. "
     "It is `retired` if it has lost entries that it had acknowledged, and `withheld` if it needs "
     "a snapshot from a leader whose state differs. `snapshot_error` says why the latest snapshot "
-    "has failed. `seen` describes a cluster that answers a member which has none. "
+    "has failed. `seen` describes a cluster that answers a member which has none, and "
+    "`named_by` is one that has named it as a voter, so that it founds no other. "
     "`excess_loss` is set while loss above `loss_tolerance` makes data for a member wait.",
     raft_op_status},
   {"add_voter",
     "At the leader, starts to make the learner with this name a voter. The field `changing` of "
     "`status` is true until that is committed.",
     raft_op_add_voter, .takes_argument = true},
-  {"remove_voter", "At the leader, starts to make the voter with this name a learner.",
+  {"remove_voter",
+    "At the leader, starts to make the voter with this name a learner, once a majority of the "
+    "other voters has answered after this call. A coroutine waits for those answers, and is "
+    "refused if a voter that is needed stays silent. Other callers use `remove_voter_outcome`.",
     raft_op_remove_voter, .takes_argument = true},
+  {"remove_voter_outcome",
+    "Succeeds if the member with this name is no longer a voter. Fails with \"would block\" while "
+    "`remove_voter` waits for answers, and otherwise with its refusal.",
+    raft_op_remove_voter_outcome, .takes_argument = true},
   {"transfer", "At the leader, starts to pass its role to the voter with this name, or to any.",
     raft_op_transfer, .takes_argument = true},
   {"set_hash",
@@ -510,6 +518,7 @@ static void raft_end_turn(struct neap_layer *layer)
   raft_stream_advance(r);
   if (raft_is_stopped(r)) return;
   raft_election_advance(r);
+  raft_removal_advance(r);
   announce_leader(r);
   raft_machine_advance(r);
   raft_snapshot_advance(r);
@@ -642,7 +651,7 @@ const struct neap_class neap_raft = {
   .attrs = raft_attrs,
   .constraints = raft_constraints,
   .ops = raft_ops,
-  .readonly = "status",
+  .readonly = "status remove_voter_outcome",
   .open = raft_open,
   .down = raft_down,
   .up = raft_up,

@@ -5,6 +5,8 @@
  * all have accepted the same set, or another member has joined. A voter that has joined never
  * accepts a set again, so voters that have lost their disks cannot found a second cluster while one
  * of the list has not. Nor do they if another member answers their HELLO within FOUNDING_TICKS.
+ * A member that a cluster has named as a voter founds no other, whatever its own list is. It stores
+ * that fact, because the cluster may be silent later.
  *
  * Joining. A cluster answers the HELLO of any other member with CLUSTER, which says whether it has
  * ever had the voters that the member lists. Only then does the member follow its leader.
@@ -12,6 +14,8 @@
  * Changes. The leader adds or removes one voter at a time, so that the majorities of consecutive
  * configurations overlap (4.1). It first commits an entry of its own term, which rules out a
  * competing change by an earlier leader (Ongaro, "bug in single-server membership changes", 2015).
+ * A removal takes effect when it is appended, and stops the cluster if the remaining voters have no
+ * majority. The leader therefore first waits until such a majority has answered a new round.
  */
 
 #include "base/text.h"
@@ -223,6 +227,15 @@ static void warn_of_missing_founders(struct raft *r)
       format_names(&missing, names));
 }
 
+static void warn_of_naming_cluster(struct raft *r)
+{
+  neap_warn(&r->layer, NULL,
+    "founding no cluster, because cluster %016" PRIx64 " has named '%s' as a voter; to join it, "
+    "start its voters and list them in NEAP_VOTERS (raft.voters); a separate cluster needs a new "
+    "directory and its own NEAP_CLUSTER_LABEL",
+    r->state.named_by, r->state.name);
+}
+
 static void warn_of_seen_cluster(struct raft *r)
 {
   char actual[NAMES_TEXT], listed[NAMES_TEXT];
@@ -266,9 +279,13 @@ void raft_voters_tick(struct raft *r)
   if (r->seen.cluster && raft_now(r) - r->seen.since > r->election_timeout &&
       neap_may_warn(&r->seen_warnings, raft_now(r)))
     warn_of_seen_cluster(r);
-  if (!r->seen.knows_list && is_listed &&
-      raft_now(r) - r->self->heard_at > LEARNER_TIMEOUTS * r->election_timeout)
-    warn_of_missing_founders(r);
+  if (r->seen.knows_list || !is_listed) return;
+  uint64_t waited = raft_now(r) - r->self->heard_at;
+  if (!r->state.named_by) {
+    if (waited > LEARNER_TIMEOUTS * r->election_timeout) warn_of_missing_founders(r);
+  } else if (waited > r->election_timeout && neap_may_warn(&r->voter_warnings, raft_now(r))) {
+    warn_of_naming_cluster(r);
+  }
 }
 
 /* ---- Founding ---- */
@@ -282,6 +299,7 @@ static void join_cluster(struct raft *r, uint64_t cluster)
 {
   NEAP_ASSERT(!r->state.cluster && !r->log.last);
   r->layer.stack->names.scope = r->state.cluster = cluster;
+  r->state.named_by = 0;
   r->state.term = 1;
   raft_log_promise(r);
   if (cluster != accepted_set(r)) return;
@@ -339,6 +357,17 @@ static uint32_t rank_cluster(const struct raft *r, const struct raft_seen *seen)
   return shared;
 }
 
+/* Stops founding for good, because `cluster` has a voter with this member's name. */
+static void give_up_founding(struct raft *r, uint64_t cluster)
+{
+  r->state.named_by = cluster;
+  raft_log_promise(r);
+  if (!accepted_set(r)) return;
+  /* The other founders may still complete the accepted set, and must not get this member's vote. */
+  raft_log_new_identity(r);
+  r->self->storage = r->state.storage;
+}
+
 /* Handles CLUSTER. Of several clusters, this member remembers the most likely one. */
 void raft_founding_on_cluster(struct raft *r, const struct neap_peer *from,
   const struct neap_raft_hdr *hdr, struct neap_slice body)
@@ -352,6 +381,8 @@ void raft_founding_on_cluster(struct raft *r, const struct neap_peer *from,
     r->metrics.malformed++;
     return;
   }
+  if (!r->state.named_by && raft_voters_find(&seen.voters, r->state.name))
+    give_up_founding(r, hdr->cluster);
   uint32_t rank = rank_cluster(r, &seen), previous_rank = rank_cluster(r, &r->seen);
   if (rank < previous_rank) return;
   if (rank == previous_rank && r->seen.cluster) seen.since = r->seen.since;
@@ -363,7 +394,7 @@ void raft_founding_on_cluster(struct raft *r, const struct neap_peer *from,
 void raft_founding_advance(struct raft *r)
 {
   const struct raft_voter *self = raft_voters_find(&r->listed, r->state.name);
-  if (r->state.cluster || !self) return;
+  if (r->state.cluster || r->state.named_by || !self) return;
   bool may_exist = r->seen.knows_list || r->founding_ticks < FOUNDING_TICKS;
   if (may_exist && !accepted_set(r)) return;
   struct raft_voters founders = r->listed;
@@ -394,6 +425,11 @@ __attribute__((format(printf, 2, 3))) static int refuse(
   return NEAP_REFUSED;
 }
 
+static bool is_changing(const struct raft *r)
+{
+  return r->commit < r->voters_index || r->leading.successor || r->removal.round;
+}
+
 /* Returns 0 if this member may change the voters or the leader now. */
 static int check_can_change(struct raft *r, struct neap_result *result)
 {
@@ -402,7 +438,7 @@ static int check_can_change(struct raft *r, struct neap_result *result)
     return refuse(result, "only the leader, %s, can do this", r->leader->name);
   if (r->commit < r->leading.first_index)
     return refuse(result, "the leader has not committed an entry yet; try again");
-  if (r->commit < r->voters_index || r->leading.successor || !r->self->is_voter)
+  if (is_changing(r) || !r->self->is_voter)
     return refuse(result, "another change is in progress; try again");
   neap_stack_ready(r->layer.stack);
   return 0;
@@ -447,19 +483,17 @@ int raft_op_add_voter(struct neap_layer *layer, const char *name, struct neap_re
   return 0;
 }
 
-int raft_op_remove_voter(struct neap_layer *layer, const char *name, struct neap_result *result)
+/* Returns 0 if the other voters can do without `name`, as far as their answers so far show. */
+static int check_can_remove(const struct raft *r, const char *name, struct neap_result *result)
 {
-  struct raft *r = (struct raft *)layer;
-  struct raft_voters voters = {0};
+  uint32_t remaining = r->voters.count - 1;
   const struct raft_member *useless = NULL, *differing = NULL;
   uint32_t useful_count = 0, agreeing_count = 0;
-  if (check_can_change(r, result)) return NEAP_REFUSED;
   const struct raft_voter *voter = raft_voters_find(&r->voters, name);
   if (!voter) return refuse(result, "'%s' is not a voter", name);
   const struct raft_member *removed = find_member(r, name, voter->storage);
   raft_each_member (r, member) {
     if (!member->is_voter || member == removed) continue;
-    raft_voters_add(&voters, member->name, member->storage);
     if (!raft_member_is_useful(r, member)) {
       useless = member;
       continue;
@@ -470,8 +504,8 @@ int raft_op_remove_voter(struct neap_layer *layer, const char *name, struct neap
     else
       agreeing_count++;
   }
-  if (!voters.count) return refuse(result, "'%s' is the only voter; add another first", name);
-  if (useful_count <= voters.count / 2)
+  if (!remaining) return refuse(result, "'%s' is the only voter; add another first", name);
+  if (useful_count <= remaining / 2)
     return refuse(result,
       "without '%s', no majority of the voters would be useful; first repair or remove '%s', "
       "which %s",
@@ -479,13 +513,63 @@ int raft_op_remove_voter(struct neap_layer *layer, const char *name, struct neap
   /* The right state must keep a majority. If the removed voter does not contribute to that anyway,
    * half is enough, which still keeps any other state from becoming the majority's. */
   bool contributes = raft_member_is_useful(r, removed) && !removed->progress.has_minority_state;
-  if (agreeing_count < (contributes ? voters.count / 2 + 1 : (voters.count + 1) / 2))
+  if (agreeing_count < (contributes ? remaining / 2 + 1 : (remaining + 1) / 2))
     return refuse(result,
       "without '%s', no majority of the voters would have the right state; first add a voter, or "
       "remove '%s', which %s",
       name, differing->name, describe_unfit(r, differing));
-  append_voters(r, &voters);
   return 0;
+}
+
+int raft_op_remove_voter(struct neap_layer *layer, const char *name, struct neap_result *result)
+{
+  struct raft *r = (struct raft *)layer;
+  if (check_can_change(r, result) || check_can_remove(r, name, result)) return NEAP_REFUSED;
+  strcpy(r->removal.name, name);
+  r->removal.refusal[0] = 0;
+  r->removal.round = r->leading.broadcast_round = ++r->leading.round;
+  return 0;
+}
+
+/* Appends the requested removal once a majority of the remaining voters has answered. The wait
+ * needs no timer: a voter that does not answer ceases to be useful after election_timeout. */
+void raft_removal_advance(struct raft *r)
+{
+  if (!r->removal.round) return;
+  struct neap_result result = {0};
+  int code = check_can_remove(r, r->removal.name, &result);
+  if (!code && (r->role != RAFT_LEADER || r->leading.successor))
+    code = refuse(&result, "the leader is changing; try again");
+  if (code) {
+    r->removal.round = 0;
+    strcpy(r->removal.refusal, result.error);
+    neap_warn(&r->layer, NULL, "not removing the voter '%s': %s", r->removal.name, result.error);
+    return;
+  }
+  struct raft_voters voters = {0};
+  uint32_t answers = 0;
+  raft_each_member (r, member) {
+    if (!member->is_voter || !strcmp(member->name, r->removal.name)) continue;
+    raft_voters_add(&voters, member->name, member->storage);
+    bool has_answered = member == r->self || member->progress.acked_round >= r->removal.round;
+    if (has_answered && raft_member_is_useful(r, member)) answers++;
+  }
+  if (answers <= voters.count / 2) return;
+  r->removal.round = 0;
+  append_voters(r, &voters);
+}
+
+int raft_op_remove_voter_outcome(
+  struct neap_layer *layer, const char *name, struct neap_result *result)
+{
+  struct raft *r = (struct raft *)layer;
+  bool is_latest = !strcmp(name, r->removal.name);
+  if (is_latest && r->removal.round) {
+    snprintf(result->error, sizeof result->error, "the other voters have not answered yet");
+    return NEAP_WOULD_BLOCK;
+  }
+  if (is_latest && r->removal.refusal[0]) return refuse(result, "%s", r->removal.refusal);
+  return raft_voters_find(&r->voters, name) ? refuse(result, "'%s' is still a voter", name) : 0;
 }
 
 int raft_op_transfer(struct neap_layer *layer, const char *name, struct neap_result *result)
@@ -589,6 +673,7 @@ int raft_op_status(struct neap_layer *layer, const char *argument, struct neap_r
   if (r->leader) neap_result_string(result, "leader", r->leader->name);
   add_id(result, "cluster", r->state.cluster);
   add_id(result, "storage", r->state.storage);
+  add_id(result, "named_by", r->state.named_by);
   if (r->seen.cluster && !r->state.cluster) {
     char names[NAMES_TEXT];
     neap_result_record(result, "seen");
@@ -609,7 +694,7 @@ int raft_op_status(struct neap_layer *layer, const char *argument, struct neap_r
     neap_result_duration(result, "leaderless_for", raft_now(r) - r->led_at);
   if (r->health.own != RAFT_HEALTHY)
     neap_result_string(result, "unready", raft_health_texts[r->health.own]);
-  neap_result_bool(result, "changing", r->commit < r->voters_index || r->leading.successor);
+  neap_result_bool(result, "changing", is_changing(r));
   if (r->snapshot.error[0]) neap_result_string(result, "snapshot_error", r->snapshot.error);
   if (r->compare.difference.count)
     neap_result_string(result, "difference", r->compare.difference.text);

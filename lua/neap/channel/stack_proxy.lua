@@ -91,6 +91,7 @@ end
 local LayerProxy, StackProxy = {}, {}
 -- Unique table keys, which cannot clash with a layer's attribute names.
 local CHANNEL, LAYER_NAME = {}, {}
+local OUTCOME_INTERVAL_NS = 1e6 -- About a round trip in a LAN.
 
 -- Raises a usage error if an operation was called with a dot instead of a colon.
 local function check_self(value, name)
@@ -178,18 +179,36 @@ function Stack.state_names(proxy)
   return layer_state.names(lua_layer.instance(live_layer(proxy[CHANNEL], proxy[LAYER_NAME])))
 end
 
---- Runs an operation of a C layer.
+-- Waits until the operation `name` no longer fails with "would block", and returns its results.
+local function await_outcome(private, layer, name, argument)
+  local world = private.world
+  while not private.closed do
+    local code, items = core.op(world.handle, private.id, layer, name, argument)
+    if code ~= C.NEAP_WOULD_BLOCK then return result.decode(code, items) end
+    world:wait(world:waiter(), OUTCOME_INTERVAL_NS)
+  end
+  return errors.failure(C.NEAP_CLOSED)
+end
+
+--- Runs an operation of a C layer. A caller that can yield waits for its outcome, if the layer has
+--- an operation NAME_outcome; see struct neap_op.
 ---@param argument? any converted to a string; a table becomes `name=value` pairs
 ---@return any result a scalar or a neap.Result; true if there is no value; nil on failure
 ---@return neap.ErrorCode? code
 ---@return string? detail
 function Stack.run_operation(channel, layer, name, argument)
   local private = channel[PRIVATE]
-  live_layer(channel, layer) -- Raises if the channel has closed since the operation was looked up.
+  -- Raises if the channel has closed since the operation was looked up.
+  local class = live_layer(channel, layer).class
   if type(argument) == "table" then argument = format.arguments(argument) end
   record_operation(private, layer, name, argument)
-  return result.decode(core.op(private.world.handle, private.id, layer, name,
-    argument ~= nil and tostring(argument) or ""))
+  argument = argument ~= nil and tostring(argument) or ""
+  local code, items = core.op(private.world.handle, private.id, layer, name, argument)
+  local outcome = name .. "_outcome"
+  if code < 0 or not (private.world:can_wait() and find_operation(class, outcome)) then
+    return result.decode(code, items)
+  end
+  return await_outcome(private, layer, outcome, argument)
 end
 
 -- ---- Stack proxy --------------------------------------------------------------------------------

@@ -86,7 +86,12 @@ local function without_cluster(status, name, missing)
   end
   local answer = Answer.problem("%s is not a listed voter, and no leader has admitted it", name)
   for _, other in ipairs(status.members) do
-    if other.self then
+    if other.self and status.named_by then
+      answer = Answer.problem("%s founds no cluster, because cluster %s has named it as a voter",
+        name, status.named_by)
+        :add "to join that cluster, start its voters and list them in NEAP_VOTERS"
+        :add "a separate cluster needs a new directory and its own NEAP_CLUSTER_LABEL"
+    elseif other.self then
       answer = Answer.problem("%s waits for %s to found the cluster", name,
         missing[1] and names_of(missing) or "the listed voters")
         :add "founding needs all listed voters, with the same NEAP_VOTERS"

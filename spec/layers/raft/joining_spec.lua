@@ -76,6 +76,47 @@ describe("a raft member with empty storage", function()
       assert.same({ "learner", false }, { c.ann.raft.role, c.ann.raft.ready })
     end))
 
+  for _, list in ipairs { "", "cho", "cho,dan" } do
+    it(("founds nothing with the list '%s' once a cluster has named it as a voter"):format(list),
+      test({}, function(c)
+        assert(c:write("ann", "x=1"))
+        c.sim:wipe "cho"
+        start(start(c, "cho", list), "dan", "cho,dan"):run "5s"
+        expect.has(tostring(why(c.cho)), "has named it as a voter", "NEAP_VOTERS=ann,bob,cho")
+        assert.is_true(c:has_warned "has named 'cho' as a voter")
+        c:split { "cho", "dan" }
+        assert.equal("founding", c:run "12s".cho.raft.role)
+        c.sim:kill "cho"
+        start(c, "cho", list):run "3s"
+        assert.same({ "founding", "founding" }, { c.cho.raft.role, c.dan.raft.role })
+        expect.has(tostring(why(c.cho)), c.ann.raft:status().cluster, "NEAP_CLUSTER_LABEL")
+        c.sim:heal()
+        c.sim:kill "cho"
+        assert.equal(1, c:start "cho":run "1ms":converge { "ann", "cho" })
+        assert.is_nil(c.cho.raft:status().named_by)
+      end))
+  end
+
+  it("founds nothing with another voter that has lost its disk", test({}, function(c, _, a, b)
+    for _, name in ipairs { a, b } do c.sim:wipe(name) end
+    for _, name in ipairs { a, b } do start(c, name, a .. "," .. b) end
+    assert.same({ "founding", "founding" }, { c:run "5s"[a].raft.role, c[b].raft.role })
+  end))
+
+  it("withdraws from a set of founders if a cluster names it", test({}, function(c)
+    c.is_unchecked = true
+    c.sim:wipe "cho"
+    start(start(c, "cho", "cho,dan"), "dan", "cho,dan"):split { "cho", "dan" }
+    -- cho learns dan's storage id and accepts the set, but does not hear that dan has accepted it.
+    local rule = c:drop("hello", { from = "cho", to = "dan" })
+    c:run "1s".sim:clear(rule)
+    rule = c.sim:drop { layer = "raft", from = "dan", to = "cho" }
+    assert.is_string(c:run "1s".dan.raft:status().cluster)
+    c.sim:heal()
+    c:run "3s".sim:clear(rule)
+    assert.is_nil(c:run "5s":find_leader { "cho", "dan" })
+  end))
+
   it("is told of the cluster that resembles its list, not of a stray one", test({}, function(c)
     c.is_unchecked = true
     start(c, "eve", "eve"):run "1s"

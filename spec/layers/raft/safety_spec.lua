@@ -114,9 +114,13 @@ describe("an uncommitted suffix of a raft log", function()
   end))
 
   it("takes its change of voters with it", test({}, function(c, old, a, b)
-    c:split { old }
+    c.sim:set { latency = "10ms" }
     assert.is_true(c[old].raft:remove_voter(a))
-    assert.is_nil(c:voters(old):find(a))
+    c:run "15ms" -- The answers that the removal needs are on their way.
+    local rule = c:drop("append", { from = old })
+    assert.is_nil(c:run "10ms":voters(old):find(a))
+    c:split { old }
+    c.sim:clear(rule)
     c:leader { a, b }
     c.sim:heal()
     c:converge()

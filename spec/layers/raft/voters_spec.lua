@@ -124,6 +124,67 @@ describe("the voters of raft", function()
     change(c, leader, "remove_voter", a)
   end))
 
+  local function remove(c, leader, name)
+    return c:call(function() return c[leader].raft:remove_voter(name) end)
+  end
+
+  for _, delay in ipairs { "0ms", "1ms", "800ms" } do
+    it("do not count on one that crashed " .. delay .. " before a removal",
+      test({}, function(c, leader, a, b)
+        c.sim:kill(a)
+        local ok, code, detail = remove(c:run(delay), leader, b)
+        assert.same({ nil, "refused", "ann bob cho" }, { ok, code, c:voters(leader) })
+        assert.matches(a .. "', which is not responding", detail)
+        assert(c:write(b, "x=1", "100ms"))
+        assert.is_true(remove(c, leader, a))
+      end))
+  end
+
+  it("need a fresh majority of five, but not all",
+    test({ voters = { "ann", "bob", "cho", "dan", "eve" } }, function(c, leader, a, b, d)
+      c.sim:kill(a)
+      c.sim:pause(b)
+      assert.equal("refused", (select(2, remove(c, leader, d))))
+      c.sim:resume(b)
+      assert.is_true(remove(c:run "200ms", leader, d))
+    end))
+
+  for _, latency_ms in ipairs { 1, 300 } do
+    it(("are removed after one round trip of %d ms"):format(2 * latency_ms),
+      test({}, function(c, leader, a)
+        c.sim:set { latency = latency_ms .. "ms" }
+        local began = c:run "2s".sim:now()
+        assert.is_true(remove(c, leader, a))
+        assert.is_true(c.sim:now() - began <= (2 * latency_ms + 4) * 1e6)
+        assert.is_nil(c:voters(leader):find(a))
+      end))
+  end
+
+  it("report a removal to a caller that cannot wait", test({}, function(c, leader, a, b)
+    local layer = c[leader].raft
+    c.sim:kill(a)
+    assert.is_true(layer:remove_voter(b) and layer:status().changing)
+    assert.equal("would block", (select(2, layer:remove_voter_outcome(b))))
+    assert.matches("another change", refusal(c, leader, "remove_voter", a))
+    assert.matches(a, refusal(c:run "1100ms", leader, "remove_voter_outcome", b))
+    assert.is_true(c:has_warned("not removing the voter '" .. b))
+    change(c, leader, "remove_voter", a)
+    assert.is_true(layer:remove_voter_outcome(a))
+  end))
+
+  it("stay if the leader is cut off or stops during a removal", test({}, function(c, old, a, b)
+    c:split { old }
+    assert.matches(b .. "', which is not responding", (select(3, remove(c, old, a))))
+    assert.equal("ann bob cho", c:voters(old))
+    local leader = c:leader { a, b }
+    c.sim:heal()
+    c:run "1s".sim:pause(old)
+    local results = c:spawn(function() return c[leader].raft:remove_voter(leader) end)
+    c:run "10ms".sim:kill(leader)
+    c:run "10ms"
+    assert.same({ true, nil, "closed" }, { results.done, results[1], results[2] })
+  end))
+
   it("exclude one with a new disk until it is replaced", test({}, function(c, leader, wiped, other)
     assert(c:write(leader, "x=1"))
     c.sim:wipe(wiped)
