@@ -63,6 +63,7 @@
 #include "base/minmax.h"
 #include "schema/protocols.h"
 #include "core/layer.h"
+#include "wire/compat.h"
 
 #include <stdio.h>
 
@@ -90,6 +91,9 @@ enum {
   MAX_TESTED_LINKS = 3,
   REPORTS_PER_TIMEOUT = 8,
 };
+
+/* Values of the `protocol` parameter, and variants of the heartbeat header. */
+enum { FD_ALL3, FD_ALL, FD_ALL2 };
 
 NEAP_HEADER_ACCESSORS(neap_heartbeat_hdr, 0);
 NEAP_HEADER_ACCESSORS(neap_link_hdr, 1);
@@ -133,7 +137,7 @@ struct fd_all {
   struct neap_layer layer;
 
   /* Parameters and metrics, described in fd_all_attrs. */
-  uint64_t timeout, interval;
+  uint64_t protocol, timeout, interval;
   uint64_t heartbeats_sent, heartbeats_received, heartbeats_suppressed;
   uint64_t suspects, suspected, unsuspected, local_pauses, non_members_seen;
   uint64_t pings_sent, bad_links, malformed;
@@ -162,6 +166,10 @@ struct fd_all {
 
 #define AT(member) offsetof(struct fd_all, member)
 static const struct neap_attr fd_all_attrs[] = {
+  {NEAP_PARAM, "protocol", AT(protocol), "", FD_ALL3, FD_ALL3, FD_ALL2, .type = NEAP_CHOICE,
+    .choices = "FD_ALL3 FD_ALL FD_ALL2",
+    .doc = "The JGroups protocol whose header id the heartbeats have. It must be the one in the "
+           "stack of the JGroups members, if there are any. Neap members receive all three."},
   {NEAP_PARAM, "timeout", AT(timeout), "ns", NEAP_S(8), NEAP_MS(1), NEAP_S(86400),
     .live = NEAP_TIMER, .visibility = NEAP_COMMON,
     .doc = "Time without traffic from a member after which it is suspected. Extended by a factor "
@@ -293,7 +301,7 @@ static void send_heartbeat(struct fd_all *f, struct neap_peer *to)
     m->marks |= NEAP_EXPEDITED;
   else
     f->heartbeat_at = neap_now(&f->layer);
-  neap_heartbeat_hdr_put(m, &f->layer);
+  neap_heartbeat_hdr_put_variant(m, &f->layer, (uint8_t)f->protocol);
   neap_pass_down_msg(&f->layer, m);
 }
 
@@ -485,7 +493,7 @@ static void send_link_message(struct fd_all *f, struct neap_peer *to, struct nea
     neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
     hdr.members = neap_msg_split_body(m, 0);
   }
-  neap_heartbeat_hdr_put(m, &f->layer);
+  neap_heartbeat_hdr_put_variant(m, &f->layer, (uint8_t)f->protocol);
   *neap_link_hdr_put(m, &f->layer) = hdr;
   neap_pass_down_msg(&f->layer, m);
 }
@@ -909,6 +917,7 @@ static void update_strides(struct fd_all *f, const struct neap_view *view)
 static int fd_all_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct fd_all *f = (struct fd_all *)layer;
+  neap_compat_set_protocol(layer, neap_fd_all_headers[f->protocol].protocol);
   neap_timer_init_background(layer, &f->tick, tick);
   neap_timer_init_background(layer, &f->link_timer, on_link_timer);
   const struct neap_view *view = layer->view; /* Set if the layer is inserted at run time. */

@@ -39,6 +39,7 @@
 
 #include "schema/protocols.h"
 #include "core/layer.h"
+#include "wire/compat.h"
 
 #include <stdio.h>
 
@@ -66,6 +67,9 @@ enum { DOUBT_RECONNECT_TIMEOUTS = 3 };
 /* A failure detector's detection time is at least this many heartbeat intervals; see fd_all.c. */
 enum { MIN_HEARTBEATS_PER_DETECTION = 12 };
 
+/* Values of the `protocol` parameter, and variants of the header. */
+enum { VERIFY_SUSPECT2, VERIFY_SUSPECT };
+
 NEAP_HEADER_ACCESSORS(neap_verify_hdr, 0);
 
 /* The causes of a verification; see the file comment. */
@@ -92,7 +96,7 @@ struct verify_suspect {
   struct neap_layer layer;
 
   /* Parameters and metrics, described in verify_suspect_attrs. */
-  uint64_t timeout;
+  uint64_t protocol, timeout;
   uint64_t pending_verifications, requests_sent, responses_sent;
   uint64_t confirmed, confirmed_port_closed, unsuspected, local_pauses;
 
@@ -104,6 +108,10 @@ struct verify_suspect {
 
 #define AT(member) offsetof(struct verify_suspect, member)
 static const struct neap_attr verify_suspect_attrs[] = {
+  {NEAP_PARAM, "protocol", AT(protocol), "", VERIFY_SUSPECT2, VERIFY_SUSPECT2, VERIFY_SUSPECT,
+    .type = NEAP_CHOICE, .choices = "VERIFY_SUSPECT2 VERIFY_SUSPECT",
+    .doc = "The JGroups protocol whose header ids requests and responses have. It must be the one "
+           "in the stack of the JGroups members, if there are any. Neap members receive both."},
   {NEAP_PARAM, "timeout", AT(timeout), "ns", NEAP_S(1), NEAP_MS(1), NEAP_S(3600), .live = NEAP_TICK,
     .visibility = NEAP_COMMON,
     .doc = "Minimum time that a suspected member has to respond. Suspects share one timer, so "
@@ -132,7 +140,7 @@ static void send_message(struct verify_suspect *v, struct neap_peer *to, int16_t
 {
   struct neap_msg *m = neap_msg_new_internal(&v->layer, to, 0);
   m->marks |= NEAP_EXPEDITED;
-  *neap_verify_hdr_put(m, &v->layer) =
+  *neap_verify_hdr_put_variant(m, &v->layer, (uint8_t)v->protocol) =
     (struct neap_verify_hdr){.type = type, .from = neap_self(&v->layer)->addr};
   neap_pass_down_msg(&v->layer, m);
 }
@@ -266,6 +274,7 @@ static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
 static int verify_suspect_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct verify_suspect *v = (struct verify_suspect *)layer;
+  neap_compat_set_protocol(layer, neap_verify_suspect_headers[v->protocol].protocol);
   neap_timer_init(layer, &v->timer, on_timer);
   return 0;
 }

@@ -53,6 +53,8 @@ static const char *const merge[] = {"info", "view_req", "view_rsp", NULL};
 static const char *const merge_ext[] = {"ack", "links", NULL};
 static const char *const fd_all_ext[] = {"link_ping", "reply", "report", "vouch", "tcp_ping", NULL};
 static const char *const fd_sock[] = {"suspect", "unsuspect", "connect", "connect_rsp", NULL};
+static const char *const fd_sock_old[] = {
+  "suspect", "unsuspect", "who_has_sock", "i_have_sock", "get_cache", "get_cache_rsp", NULL};
 static const char *const state[] = {"state_req", "state_rsp", "state_ex", NULL};
 static const char *const state_ext[] = {"request", "digest", "chunk", "end", "refuse", "stored",
   "chunk_ack", "cancel", "queued", "renew", "stalled", NULL};
@@ -98,6 +100,7 @@ const struct neap_type_name_table neap_type_name_tables[] = {
   {NEAP_EXT_MERGE, 1, merge_ext},
   {NEAP_EXT_FD_ALL, 1, fd_all_ext},
   {NEAP_P_FD_SOCK, 1, fd_sock},
+  {NEAP_P_FD_SOCK_OLD, 10, fd_sock_old},
   {NEAP_P_STATE_TRANSFER, 1, state},
   {NEAP_EXT_STATE, 1, state_ext},
   {NEAP_EXT_SETTINGS, 1, settings},

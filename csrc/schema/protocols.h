@@ -57,7 +57,9 @@ enum neap_protocol {
 enum neap_role {
   NEAP_ROLE_OTHER,
   NEAP_ROLE_DISCOVERY,
-  NEAP_ROLE_DETECTION,
+  NEAP_ROLE_FD_SOCK,
+  NEAP_ROLE_FD_ALL,
+  NEAP_ROLE_VERIFY,
   NEAP_ROLE_NAKACK,
   NEAP_ROLE_UNICAST,
   NEAP_ROLE_STABLE,
@@ -434,6 +436,14 @@ NEAP_HEADER(neap_verify_hdr, NEAP_VERIFY_HDR)
   FIELD(str, cluster, "cluster name")                                                              \
   FIELD(addr, server, "member to connect to, or member that accepted the connection")
 NEAP_HEADER(neap_fd_sock_hdr, NEAP_FD_SOCK_HDR)
+
+/* JGroups FD_SOCK, the predecessor of FD_SOCK2. Neap only skips its messages. */
+#define NEAP_FD_SOCK_OLD_HDR(FIELD, WHEN)                                                          \
+  FIELD(i8, type, "10 suspect, 11 unsuspect, 12 and 13 one address, 14 and 15 all addresses")      \
+  FIELD(addr, member, "member whose TCP address is requested or announced")                        \
+  FIELD(ip_opt, physical_addr, "TCP address at which that member listens")                         \
+  FIELD(addrs32, members, "members that are suspected or no longer suspected")
+NEAP_HEADER(neap_fd_sock_old_hdr, NEAP_FD_SOCK_OLD_HDR)
 
 /* JGroups MERGE3: discovery of subgroups after a partition. */
 #define NEAP_MERGE_HDR(FIELD, WHEN)                                                                \

@@ -28,13 +28,15 @@ static const struct protocol protocols[] = {
   {NEAP_P_JDBC_PING, "JDBC_PING2", NEAP_ROLE_DISCOVERY, true, NULL},
   {NEAP_P_TCPGOSSIP, "TCPGOSSIP", NEAP_ROLE_DISCOVERY, true, NULL},
   {NEAP_P_MERGE, "MERGE3", NEAP_ROLE_OTHER, false, "the layer merge"},
-  {NEAP_P_FD_SOCK, "FD_SOCK2", NEAP_ROLE_DETECTION, false, "the layer fd_sock"},
-  {NEAP_P_FD_SOCK_OLD, "FD_SOCK", NEAP_ROLE_DETECTION, false, NULL},
-  {NEAP_P_FD_ALL, "FD_ALL3", NEAP_ROLE_DETECTION, false, "the layer fd_all"},
-  {NEAP_P_FD_ALL_1, "FD_ALL", NEAP_ROLE_DETECTION, false, NULL},
-  {NEAP_P_FD_ALL_2, "FD_ALL2", NEAP_ROLE_DETECTION, false, NULL},
-  {NEAP_P_VERIFY, "VERIFY_SUSPECT2", NEAP_ROLE_DETECTION, false, "the layer verify_suspect"},
-  {NEAP_P_VERIFY_OLD, "VERIFY_SUSPECT", NEAP_ROLE_DETECTION, false, NULL},
+  {NEAP_P_FD_SOCK, "FD_SOCK2", NEAP_ROLE_FD_SOCK, false, "the layer fd_sock"},
+  {NEAP_P_FD_SOCK_OLD, "FD_SOCK", NEAP_ROLE_FD_SOCK, false, "a stack without the layer fd_sock"},
+  {NEAP_P_FD_ALL, "FD_ALL3", NEAP_ROLE_FD_ALL, false, "fd_all.protocol = \"FD_ALL3\""},
+  {NEAP_P_FD_ALL_1, "FD_ALL", NEAP_ROLE_FD_ALL, false, "fd_all.protocol = \"FD_ALL\""},
+  {NEAP_P_FD_ALL_2, "FD_ALL2", NEAP_ROLE_FD_ALL, false, "fd_all.protocol = \"FD_ALL2\""},
+  {NEAP_P_VERIFY, "VERIFY_SUSPECT2", NEAP_ROLE_VERIFY, false,
+    "verify_suspect.protocol = \"VERIFY_SUSPECT2\""},
+  {NEAP_P_VERIFY_OLD, "VERIFY_SUSPECT", NEAP_ROLE_VERIFY, false,
+    "verify_suspect.protocol = \"VERIFY_SUSPECT\""},
   {NEAP_P_NAKACK2, "NAKACK2", NEAP_ROLE_NAKACK, true,
     "nakack.protocol = \"NAKACK2\", as in the stack jgroups_udp"},
   {NEAP_P_NAKACK3, "NAKACK3", NEAP_ROLE_NAKACK, true, "nakack.protocol = \"NAKACK3\""},
@@ -125,6 +127,8 @@ static void warn_mismatch(
   uint64_t bit = (uint64_t)1 << (p - protocols);
   char text[NEAP_EVENT_TEXT];
   if (peer->protocols_reported & bit) return;
+  /* FD_SOCK tolerates a member that ignores it, but passes the messages of FD_SOCK2 upwards. */
+  if (p->id == NEAP_P_FD_SOCK_OLD && !is_sent(stack, find_protocol(NEAP_P_FD_SOCK))) return;
   if (!neap_in_view(stack->view, peer)) {
     if (!p->is_essential) return;
     if (!neap_may_warn(&stack->compat.warning_limit, neap_now(transport))) return;

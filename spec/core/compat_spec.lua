@@ -108,6 +108,57 @@ describe("a Neap joiner", function()
   end)
 end)
 
+describe("the failure detectors of a JGroups member", function()
+  local FD_ALL = { FD_ALL = { 20, 62 }, FD_ALL2 = { 21, 62 }, FD_ALL3 = { 70, 62 } }
+  local VERIFY_SUSPECT, VERIFY_SUSPECT2, FD_SOCK = { 11, 54 }, { 72, 94 }, { 2, 51 }
+  local ARE_YOU_DEAD, WHO_HAS_SOCK = 1, 12
+
+  -- Lets fay join ann with the given heartbeats, and then use VERIFY_SUSPECT and FD_SOCK.
+  local function run(stack, heartbeat)
+    local g = group.new { names = { "ann" }, stack = stack }
+    local fay, warnings = foreign.new(g.sim, "fay", "chat"), record_warnings(g.ann)
+    fay.heartbeat = heartbeat
+    fay:join(g.ann.address)
+    for _ = 1, 3 do
+      g.sim:run "4s"
+      fay:unreliable(nil,
+        { header(FD_SOCK, { type = WHO_HAS_SOCK, member = g.ann.address, members = {} }) })
+      fay:unreliable(g.ann.address,
+        { header(VERIFY_SUSPECT, { type = ARE_YOU_DEAD, from = fay.address }) })
+    end
+    g.sim:run "100ms"
+    assert.same({ "ann", "fay" }, g.ann:view().members)
+    assert.same({ 3, 0 }, { g.ann.udp.stray_fd_sock, g.ann.udp.bad_header })
+    assert.same({}, g.bodies.ann)
+    return warnings, fay.protocols
+  end
+
+  for _, name in ipairs { "FD_ALL", "FD_ALL2" } do
+    it("can be " .. name .. ", VERIFY_SUSPECT and FD_SOCK, without a warning", function()
+      local warnings, sent = run(neap.stack(function(s)
+        return s.extend("jgroups_udp", { "Old detectors.", s.remove "fd_sock",
+          s.fd_all { protocol = name, timeout = "5s" },
+          s.verify_suspect { protocol = "VERIFY_SUSPECT" } })
+      end), FD_ALL[name])
+      assert.same({}, warnings)
+      assert.same({ true, true }, { sent[FD_ALL[name][1]], sent[VERIFY_SUSPECT[1]] })
+      assert.same({}, { sent[FD_ALL.FD_ALL3[1]], sent[VERIFY_SUSPECT2[1]] })
+    end)
+  end
+
+  it("cause one warning each if this stack has others", function()
+    local text = table.concat((run("jgroups_udp", FD_ALL.FD_ALL2)), "\n") .. "\n"
+    for _, warning in ipairs {
+      'FD_ALL2, but ann uses FD_ALL3 and needs fd_all.protocol = "FD_ALL2"',
+      "FD_SOCK, but ann uses FD_SOCK2 and needs a stack without the layer fd_sock",
+      "VERIFY_SUSPECT, but ann uses VERIFY_SUSPECT2 and needs "
+        .. 'verify_suspect.protocol = "VERIFY_SUSPECT"',
+    } do
+      assert.equal(1, select(2, text:gsub("fay uses " .. warning .. "\n", "")), text)
+    end
+  end)
+end)
+
 describe("a flood of invented senders", function()
   it("causes one warning when the peer table is full", function()
     local g = group.new { names = { "ann" } }

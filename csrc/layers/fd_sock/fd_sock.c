@@ -2,6 +2,8 @@
 
 #include "layers/fd_sock/fd_sock.h"
 
+#include "wire/compat.h"
+
 #include <stdio.h>
 
 /* Delay before reconnecting to a member that closed the connection or was wrongly suspected. It
@@ -396,6 +398,7 @@ static const struct neap_op fd_sock_ops[] = {
 static int fd_sock_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct fd_sock *f = (struct fd_sock *)layer;
+  neap_compat_set_protocol(layer, NEAP_P_FD_SOCK);
   neap_timer_init_background(layer, &f->listen_timer, fd_sock_listen);
   neap_timer_init_background(layer, &f->ring_timer, on_ring_timer);
   neap_timer_init_background(layer, &f->suspect_timer, on_suspect_timer);

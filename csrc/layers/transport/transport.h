@@ -381,7 +381,9 @@ NEAP_HEADER_ACCESSORS(neap_tp_ext_hdr, 1);
       .doc = "Number of round-trip time pings received from other programs. Neap does not "        \
              "answer them."},                                                                      \
     NEAP_TRANSPORT_STRAY("discovery", NEAP_ROLE_DISCOVERY, "another discovery protocol"),          \
-    NEAP_TRANSPORT_STRAY("detection", NEAP_ROLE_DETECTION, "another failure detector"),            \
+    NEAP_TRANSPORT_STRAY("fd_sock", NEAP_ROLE_FD_SOCK, "FD_SOCK or FD_SOCK2"),                     \
+    NEAP_TRANSPORT_STRAY("fd_all", NEAP_ROLE_FD_ALL, "FD_ALL, FD_ALL2 or FD_ALL3"),                \
+    NEAP_TRANSPORT_STRAY("verify_suspect", NEAP_ROLE_VERIFY, "VERIFY_SUSPECT or VERIFY_SUSPECT2"), \
     NEAP_TRANSPORT_STRAY("nakack", NEAP_ROLE_NAKACK, "NAKACK2, NAKACK3 or NAKACK4"),               \
     NEAP_TRANSPORT_STRAY("unicast", NEAP_ROLE_UNICAST, "UNICAST3 or UNICAST4"),                    \
     NEAP_TRANSPORT_STRAY("stable", NEAP_ROLE_STABLE, "STABLE"),                                    \

@@ -57,6 +57,7 @@ local HEADER_KINDS = {
   path = { segment = "data", [true] = "heartbeat" },
   fd_all = { [true] = "heartbeat" },
   fd_sock = { [true] = "heartbeat" },
+  fd_sock_old = { [true] = "heartbeat" },
   verify_suspect = { [true] = "heartbeat" },
 }
 
