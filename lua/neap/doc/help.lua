@@ -328,11 +328,12 @@ local function describe_topic(topic, width, names_only, other_topics)
   local prefix, part = topic:sub(-#name):match "^([%w_]+)[.:]([%w_.-]+)$"
   local owner = prefix and find_layer(prefix)
   if owner then return describe_part(owner, name:sub(-#part), width) end
-  -- A protocol such as pbcast.STATE is not the guarantee or the stack of that name.
-  local is_java_class = #name < #topic and not reference.layer(name)
+  -- A protocol such as pbcast.STATE is not the guarantee or the stack of that name, and FD_SOCK is
+  -- not the layer.
+  local protocol, layer = jgroups.protocol(name)
+  local is_java_class = #name < #topic and (not reference.layer(name) or protocol and not layer)
   local text = not is_java_class and describe_name(topic, name, width)
   if text or names_only then return text or nil end
-  local protocol, layer = jgroups.protocol(name)
   if layer then return protocol .. "\n" .. summarize_layer(reference.layer(layer), width) end
   local texts = { protocol }
   texts[#texts + 1] = select(2, describe_jgroups_attribute(name))

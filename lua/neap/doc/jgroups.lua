@@ -69,7 +69,7 @@ function jgroups.protocols_of(layer)
   return names
 end
 
--- Returns the layer that is most like an unsupported protocol, such as FD_ALL2 or SYM_ENCRYPT.
+-- Returns the layer that is most like an unsupported protocol, such as MFC_NB or SYM_ENCRYPT.
 local function closest_layer(name)
   local alternative = protocols.ALTERNATIVES[find_key(protocols.ALTERNATIVES, name)]
   if alternative then return protocols.SUPPORTED[alternative].layer end

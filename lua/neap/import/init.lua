@@ -12,6 +12,7 @@ local reference = require "neap.doc.reference"
 local stack = require "neap.stack"
 local suggest = require "neap.base.suggest"
 local value = require "neap.jgroups.value"
+local wire_format = require "neap.wire.format"
 local xml = require "neap.import.xml"
 
 local import = {}
@@ -20,8 +21,7 @@ local WIDTH = 100
 
 local function wire_version(major, minor, micro) return (major * 32 + minor) * 64 + micro end
 
-local OLDEST = ("%d.%d.%d"):format(C.NEAP_OLDEST_VERSION / wire_version(1, 0, 0),
-  C.NEAP_OLDEST_VERSION / wire_version(0, 1, 0) % 32, C.NEAP_OLDEST_VERSION % 64)
+local OLDEST = wire_format.version(C.NEAP_OLDEST_VERSION)
 local VERSIONS = ("Neap can join only JGroups 5, from %s on"):format(OLDEST)
 
 local function default_of(layer_name, parameter)
@@ -172,7 +172,8 @@ end
 local function find_detection_problem(layers)
   local by_name = {}
   for _, converter in ipairs(layers) do by_name[converter.layer] = converter end
-  if not by_name.gms or by_name.fd_all or by_name.verify_suspect then return nil end
+  local has_detection = by_name.fd_all or by_name.fd_sock and by_name.verify_suspect
+  if has_detection or not by_name.gms then return nil end
   return ("%s: %s needs failure detection below it: FD_ALL3, or FD_SOCK2 with VERIFY_SUSPECT2")
     :format(by_name.gms.element.at, by_name.gms.name)
 end
@@ -283,17 +284,21 @@ end
 
 local function stack_source(path, version, converters, layers)
   local file = path:match("[^/]*$"):gsub("%c", "?")
-  local skipped, ignored, unknown = {}, {}, {}
+  local skipped, lacking, ignored, unknown = {}, {}, {}, {}
   for _, converter in ipairs(converters) do
     local function add(list, names)
       if names[1] then table.insert(list, converter.name .. ": " .. table.concat(names, ", ")) end
     end
-    if not converter.layer then table.insert(skipped, converter.name) end
+    if not converter.layer then
+      local has_effect = protocols.SUPPORTED[converter.name].warning ~= nil
+      table.insert(has_effect and lacking or skipped, converter.name)
+    end
     add(ignored, converter.ignored)
     add(unknown, converter.unknown)
   end
   local lines = { ("-- Imported from %s by `neap import`."):format(file) }
   add_comment(lines, "Protocols that act only inside a JVM, and are left out:", skipped)
+  add_comment(lines, "Protocols that Neap lacks, and can join the cluster without:", lacking)
   add_comment(lines, "Settings that affect only a JVM or its own tuning, and are left out:",
     ignored)
   add_comment(lines, "Unknown attributes, which are left out but may matter:", unknown)

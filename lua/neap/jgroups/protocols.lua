@@ -7,7 +7,7 @@ local netif = require "neap.base.netif"
 local value = require "neap.jgroups.value"
 
 ---@class import.Protocol
----@field layer? string the Neap layer; nil if the protocol sends nothing and can be left out
+---@field layer? string the Neap layer; nil if the protocol can be left out
 ---@field warning? string what a member loses without the protocol
 ---@field protocol? string the value of the layer's parameter `protocol`
 ---@field params? table[] Each is `{ attribute, type, default, as = parameter }`. The parameter has
@@ -205,6 +205,8 @@ local RSVP = {
   ignored = "throw_exception_on_timeout",
 }
 
+local HEARTBEAT_PARAMS = { { "timeout", "time", "40s" }, { "interval", "time", "8s" } }
+
 --- The accepted protocols, by their name within org.jgroups.protocols.
 ---@type table<string, import.Protocol>
 protocols.SUPPORTED = {
@@ -219,8 +221,15 @@ protocols.SUPPORTED = {
       { "connect_timeout", "time" } },
     only_with = { min_port = "1024", max_port = "65536", external_port = "0" },
     ignored = "bind_addr client_bind_port external_addr linger suspect_msg_interval" },
-  FD_ALL3 = { layer = "fd_all",
-    params = { { "timeout", "time", "40s" }, { "interval", "time", "8s" } } },
+  FD_SOCK = { warning = "Neap members take no part in it, so only heartbeats reveal the crash of a "
+    .. "Neap member or of the next member in the view, and any crash to a Neap coordinator" },
+  FD_ALL = { layer = "fd_all", protocol = "FD_ALL", params = HEARTBEAT_PARAMS,
+    ignored = "timeout_check_interval use_time_service" },
+  FD_ALL2 = { layer = "fd_all", protocol = "FD_ALL2", params = HEARTBEAT_PARAMS },
+  FD_ALL3 = { layer = "fd_all", params = HEARTBEAT_PARAMS },
+  VERIFY_SUSPECT = { layer = "verify_suspect", protocol = "VERIFY_SUSPECT",
+    params = { { "timeout", "time", "2s" } },
+    ignored = "bind_addr num_msgs use_icmp use_mcast_rsps" },
   VERIFY_SUSPECT2 = { layer = "verify_suspect", params = { { "timeout", "time" } },
     ignored = "num_msgs use_mcast_rsps" },
   BARRIER = { layer = "barrier",
@@ -282,8 +291,7 @@ end
 --- For some unsupported protocols, the one that the whole cluster could use instead. Even the
 --- closest relatives, such as MFC_NB and MFC, have different protocol ids and ignore each other.
 protocols.ALTERNATIVES = {
-  FD_ALL = "FD_ALL3", FD_ALL2 = "FD_ALL3", FD_SOCK = "FD_SOCK2", FRAG = "FRAG2", MFC_NB = "MFC",
-  UFC_NB = "UFC", VERIFY_SUSPECT = "VERIFY_SUSPECT2",
+  FRAG = "FRAG2", MFC_NB = "MFC", UFC_NB = "UFC",
   ["pbcast.STATE"] = "pbcast.STATE_TRANSFER", ["pbcast.STATE_SOCK"] = "pbcast.STATE_TRANSFER",
   ["kubernetes.KUBE_PING"] = "dns.DNS_PING",
 }

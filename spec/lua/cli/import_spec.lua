@@ -162,6 +162,28 @@ return stack "in" {
       .. "messages of fork channels\n", 0 }, { messages, code })
   end)
 
+  it("selects the older failure detectors, with the defaults of JGroups", function()
+    for _, name in ipairs { "FD_ALL", "FD_ALL2" } do
+      local layers = parameters(config(UDP,
+        (RELIABLE:gsub("<FD_ALL3/>", "<" .. name .. "/><VERIFY_SUSPECT/>"))))
+      assert_includes({ protocol = name, timeout = "40s", interval = "8s" }, layers.fd_all)
+      assert_includes({ protocol = "VERIFY_SUSPECT", timeout = "2s" }, layers.verify_suspect)
+    end
+  end)
+
+  it("leaves out FD_SOCK, and says what is lost", function()
+    local source, messages, code = import(config(UDP, '<FD_SOCK start_port="9000"/>', RELIABLE))
+    has(source, "Neap lacks, and can join the cluster without:\n--   FD_SOCK\n")
+    assert.is_nil(source:find "fd_sock")
+    assert.matches("^in.xml:3: warning: FD_SOCK: [^\n]* only heartbeats reveal[^\n]*\n$", messages)
+    assert.equal(0, code)
+  end)
+
+  it("refuses a file whose only failure detector is FD_SOCK", function()
+    has(errors(config(UDP, (RELIABLE:gsub("<FD_ALL3/>", "<FD_SOCK/><VERIFY_SUSPECT/>")))),
+      "in.xml:3: pbcast.GMS needs failure detection below it: FD_ALL3")
+  end)
+
   it("says that a WildFly subsystem cannot be imported", function()
     local subsystem = '<subsystem><stack><transport type="UDP"/></stack></subsystem>'
     for _, text in ipairs { subsystem, config("<extension-module/>", subsystem),

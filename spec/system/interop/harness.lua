@@ -35,6 +35,11 @@ local interop = { now = netns.now }
 -- The Neap stack for each XML file of JGroups.
 local STACKS = { udp = "jgroups_udp", ["udp-new"] = "jgroups_udp_new", tcp = "jgroups_tcp" }
 local CONFIGS = { "udp", "udp-new", "tcp" }
+-- "udp-old" is udp.xml with these protocols instead, and runs only in the blocks that name it.
+-- Its Neap stack is imported. The long verification leaves time to resume a paused member.
+local ALL_CONFIGS = { "udp", "udp-new", "tcp", "udp-old" }
+local OLD_DETECTORS = { FD_SOCK2 = "<FD_SOCK/>", FD_ALL3 = '<FD_ALL timeout="10s" interval="2s"/>',
+  VERIFY_SUSPECT2 = '<VERIFY_SUSPECT timeout="4s"/>' }
 local ROLES = { "joiner", "coordinator" }
 local HOSTS = { "j1", "j2", "j3", "n1", "n2" }
 
@@ -81,7 +86,7 @@ function interop.each(title, options, body)
   if not body then options, body = {}, options end
   local versions = options.versions or { jgroups.VERSIONS[1] }
   for _, version in ipairs(selected(versions, "NEAP_VERSIONS", jgroups.VERSIONS)) do
-    for _, config in ipairs(selected(options.configs or CONFIGS, "NEAP_CONFIGS", CONFIGS)) do
+    for _, config in ipairs(selected(options.configs or CONFIGS, "NEAP_CONFIGS", ALL_CONFIGS)) do
       for _, role in ipairs(selected(options.roles or ROLES, "NEAP_ROLES", ROLES)) do
         local setting = { config = config, role = role, version = version, xml = config .. ".xml",
           stack = STACKS[config], title = title:gsub(" #%a+", "") }
@@ -282,6 +287,19 @@ function Member:get(layer, name) return self:call("get", { layer = layer, name =
 local Cluster = {}
 Cluster.__index = Cluster
 
+-- Writes the XML file of "udp-old" and its stack to the cluster's directory. Returns their paths.
+local function derive_old_config(cluster)
+  local dir, version = cluster.net.dir, cluster.setting.version
+  local xml, stack = dir .. "/udp-old.xml", dir .. "/udp-old.lua"
+  local original = build.read(jgroups.xml_path(version, "udp.xml"))
+  write_file(xml, (original:gsub("<([%w_]+)[^>]*>", OLD_DETECTORS)))
+  write_file(dir .. "/udp-default.xml", build.read(jgroups.xml_path(version, "udp-default.xml")))
+  local text, code =
+    build.run(("%s import --jgroups %s %s >%s"):format(build.neap, version, xml, stack))
+  assert(code == 0, text)
+  return xml, stack
+end
+
 --- Creates the hosts, without starting a member. The caller closes the cluster.
 ---@param options? table defaults for the options of Cluster:start
 function interop.cluster(setting, options)
@@ -294,6 +312,7 @@ function interop.cluster(setting, options)
     hosts[index] = cluster.net:address(host) .. "[7800]"
   end
   cluster.initial_hosts = table.concat(hosts, ",")
+  if setting.config == "udp-old" then cluster.xml, cluster.stack = derive_old_config(cluster) end
   return cluster
 end
 
@@ -307,9 +326,9 @@ function interop.with(setting, options, f)
 end
 
 local function java_command(cluster, name, options, prefix)
-  local config = cluster.setting.xml -- JGroups finds it in its jar.
+  local config = cluster.xml or cluster.setting.xml -- JGroups finds the latter in its jar.
   if options.xml then
-    local original = build.read(interop.xml_path(cluster.setting))
+    local original = build.read(cluster.xml or interop.xml_path(cluster.setting))
     local derived = options.xml(original)
     assert(derived ~= original, "the option xml has changed nothing")
     config = write_file(prefix .. ".xml", derived)
@@ -320,7 +339,7 @@ local function java_command(cluster, name, options, prefix)
 end
 
 local function neap_command(cluster, name, options, prefix)
-  local config = options.stack or cluster.setting.stack
+  local config = options.stack or cluster.stack or cluster.setting.stack
   if options.edits then
     config = write_file(prefix .. ".lua",
       ('return extend(%q, { "A derived stack.", %s })'):format(config, options.edits))

@@ -298,6 +298,7 @@ public class InteropMember implements Receiver {
     Protocol barrier = stack.findProtocol("BARRIER");
     if (barrier != null) stack.insertProtocolInStack(splitter, barrier, Position.BELOW);
     Protocol verifier = stack.findProtocol("VERIFY_SUSPECT2");
+    if (verifier == null) verifier = stack.findProtocol("VERIFY_SUSPECT");
     if (verifier != null) {
       stack.insertProtocolInStack(new SuspicionTap("suspect"), verifier, Position.BELOW);
       stack.insertProtocolInStack(new SuspicionTap("failed"), verifier, Position.ABOVE);
