@@ -157,12 +157,14 @@ function decode.main(args)
   end)
   if not counts then return 2, read_error end
   local status, hint = counts.broken > 0 and 1 or 0, user_headers.hint(unknown)
-  local warning = counts.damage and ("warning: %s: %s"):format(args.file, counts.damage)
-  if args.json then
-    return status, hint and warning and hint .. "\n" .. warning or hint or warning
+  local notes = { args.json and hint or nil }
+  local function warn(text)
+    if text then table.insert(notes, ("warning: %s: %s"):format(args.file, text)) end
   end
-  io.write(hint and hint .. "\n" or "", format_totals(counts), "\n")
-  return status, warning
+  warn(counts.damage)
+  warn(capture_reader.explain_versions(counts.unsupported))
+  if not args.json then io.write(hint and hint .. "\n" or "", format_totals(counts), "\n") end
+  return status, notes[1] and table.concat(notes, "\n")
 end
 
 return decode

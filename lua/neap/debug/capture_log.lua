@@ -123,7 +123,7 @@ end
 
 -- Tests whether an item is a packet between transports.
 local function is_transport_packet(item)
-  if item.transport == "fd_sock2" then return false end
+  if item.transport == "fd_sock2" or item.fault == "version" then return false end
   return item.packet ~= nil or item.sealed ~= nil and item.sealed.kind ~= "bare"
 end
 
@@ -154,6 +154,7 @@ local function read_file(state, path)
   end)
   if not counts then return nil, problem end
   add_warnings(state, path, counts)
+  for _, version in ipairs(keys.sorted(counts.unsupported)) do state.unsupported[version] = true end
   file.has_gaps = counts.dropped ~= nil or counts.lost > 0 or has_cut_frames(counts)
   state.frames, state.start = state.frames + counts.frames, state.start or counts.start
   for _, record in ipairs(records) do
@@ -169,17 +170,22 @@ local function choose_group(state, wanted, paths)
     if state.sizes[a] ~= state.sizes[b] then return state.sizes[a] > state.sizes[b] end
     return a < b
   end)
+  local unsupported = capture_reader.explain_versions(state.unsupported)
   if not groups[1] then
-    return nil, ("%s: no Neap or JGroups packets in %s%s"):format(table.concat(paths, ", "),
-      count_of(state.frames, "frame"), state.warnings[1] and "\n" .. state.warnings[1] or "")
+    local reason = unsupported
+      or "no Neap or JGroups packets in " .. count_of(state.frames, "frame")
+    return nil, ("%s: %s%s"):format(table.concat(paths, ", "), reason,
+      state.warnings[1] and "\n" .. state.warnings[1] or "")
   end
+  if unsupported then table.insert(state.warnings, unsupported .. ".") end
   for index = 1, math.min(#groups, MAX_GROUPS_LISTED) do
     listed[index] = ("'%s' (%s)"):format(printable(groups[index]),
       count_of(state.sizes[groups[index]], "packet"))
   end
   local list = table.concat(listed, ", ") .. (#groups > #listed and ", ..." or "")
   if wanted and not state.sizes[wanted] then
-    return nil, ("no packets of the group '%s'; found %s"):format(wanted, list)
+    return nil, ("no packets of the group '%s'; found %s%s"):format(wanted, list,
+      unsupported and "\n" .. unsupported or "")
   elseif not wanted and groups[2] then
     table.insert(state.warnings, ("Only the first of these groups is shown: %s. Choose another "
       .. "with --group."):format(list))
@@ -194,7 +200,8 @@ end
 ---@return debug.MergedLog? merged
 ---@return { group: string, warnings: string[] }|string details or an error message
 function capture_log.read(paths, options)
-  local state = { sessions = {}, group_at = {}, sizes = {}, warnings = {}, frames = 0 }
+  local state = { sessions = {}, group_at = {}, sizes = {}, warnings = {}, frames = 0,
+    unsupported = {} }
   local files, inputs = {}, {}
   for index, path in ipairs(paths) do
     local file, problem = read_file(state, path)

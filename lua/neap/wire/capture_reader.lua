@@ -11,14 +11,19 @@
 -- Connections that start with neither a greeting nor a sealed frame are skipped. If the capture
 -- missed the start of a connection or a part of it, decoding resumes at the next segment that looks
 -- like a frame.
+--
+-- The packets and greetings of unsupported JGroups versions are recognized, but not decoded. They
+-- have the fault "version".
 
 local C = require "neap.base.cdef"
 local Field = require "neap.wire.field"
 local dissect = require "neap.wire.dissect"
 local inet = require "neap.wire.inet"
+local keys = require "neap.base.keys"
 local offload = require "neap.wire.offload"
 local pcap = require "neap.wire.pcap"
 local sealed = require "neap.wire.sealed"
+local wire_format = require "neap.wire.format"
 
 ---@class wire.Item one packet, or one unit of a TCP flow; several can share a captured frame
 ---@field kind "packet"|"message"|"sealed"|"greeting"|"close"|"broken"
@@ -47,6 +52,8 @@ local FRAME_MAX = 16 * 1024 * 1024
 -- Highest possible first byte of a TCP frame that holds a bare message: one without a packet
 -- header, as sent by FD_SOCK2. A packet starts with the JGroups version, which is a larger value.
 local BARE_FIRST_BYTE_MAX = C.NEAP_LEAD_DEST + C.NEAP_LEAD_SRC
+local PACKET_FLAGS_MAX = 7 -- JGroups 3 has a third flag.
+local JGROUPS_3, JGROUPS_6, JGROUPS_8 = 3 * 2048, 6 * 2048, 8 * 2048
 
 local function u16(text, at)
   return text:byte(at) * 256 + text:byte(at + 1)
@@ -56,7 +63,35 @@ local function u32(text, at)
   return u16(text, at) * 65536 + u16(text, at + 2)
 end
 
--- Tests whether TCP data could start with a JGroups 5 handshake, close marker or frame.
+-- Tests the version of a packet. A Neap member can be set to a future version, so that is
+-- unsupported only if the packet cannot be decoded. Far later ones are unrelated traffic.
+local function has_unsupported_version(bytes)
+  local version = u16(bytes, 1)
+  if version < JGROUPS_6 then return version >= JGROUPS_3 and version < C.NEAP_OLDEST_VERSION end
+  return version < JGROUPS_8 and dissect.packet(bytes, nil, nil, true).fault ~= nil
+end
+
+-- Returns the cluster name in a packet of any version since JGroups 3, or nil. It is in the header
+-- of a list, or else in a transport header: two ids that vary, a length, and that much text.
+local function find_cluster(bytes)
+  local list = bytes:byte(3) % 2 == C.NEAP_PACKET_LIST and dissect.packet(bytes, nil, nil, true)
+  if list and list.src and (list.cluster or ""):find "^%C+$" then return list.cluster end
+  for len, text in bytes:gmatch "%z%Z%z%Z%z(%Z)(%C+)" do
+    if #text >= len:byte() then return text:sub(1, len:byte()) end
+  end
+end
+
+-- Returns a wire.Item if `bytes` start with a packet of an unsupported version. The start of any
+-- other traffic also reads as some version, so the packet must name its cluster.
+local function unsupported_packet(bytes)
+  if #bytes < 3 or bytes:byte(3) > PACKET_FLAGS_MAX then return nil end
+  local cluster = has_unsupported_version(bytes) and find_cluster(bytes)
+  if not cluster then return nil end
+  return { kind = "packet", fault = "version",
+    packet = { version = u16(bytes, 1), cluster = cluster, messages = {} } }
+end
+
+-- Tests whether TCP data could start with a JGroups handshake, close marker or frame.
 local function looks_like_frame(bytes)
   local start = bytes:sub(1, 4)
   if #bytes < 7 then return start == COOKIE or start == CLOSE end
@@ -64,12 +99,16 @@ local function looks_like_frame(bytes)
   local len = u32(bytes, 1)
   if len < 3 or len > FRAME_MAX then return false end
   return bytes:byte(5) <= BARE_FIRST_BYTE_MAX or math.floor(bytes:byte(5) / 8) == 5
-    or sealed.kind(bytes:sub(5, 6)) ~= nil
+    or sealed.kind(bytes:sub(5, 6)) ~= nil or unsupported_packet(bytes:sub(5)) ~= nil
 end
 
 local function decode_greeting(bytes)
+  local version = u16(bytes, 5)
+  if version < C.NEAP_OLDEST_VERSION then
+    return { kind = "broken", version = version, fault = "version" }
+  end
   local address, reason = Field.read("ip", bytes:sub(9))
-  return { kind = address and "greeting" or "broken", version = u16(bytes, 5), peer = address,
+  return { kind = address and "greeting" or "broken", version = version, peer = address,
     fault = not address and reason or nil }
 end
 
@@ -85,6 +124,14 @@ local function packet(bytes)
   return { kind = "packet", packet = decoded, fault = decoded.fault }
 end
 
+-- Returns the length of the greeting that follows the first `used` bytes of `buffer`.
+local function greeting_length(buffer, used)
+  -- Early versions of JGroups 3 lack the address length. The size of the IP address comes first.
+  local ip_size = buffer:byte(used + 7)
+  if ip_size == 4 or ip_size == 16 then return 9 + ip_size end
+  return 8 + u16(buffer, used + 7)
+end
+
 -- Returns the length of the greeting, frame or close marker that follows the first `used` bytes of
 -- a TCP flow's buffer. If its header is incomplete, returns the length of that. Returns nil if
 -- the length is invalid.
@@ -92,7 +139,7 @@ local function item_length(buffer, used)
   if #buffer < used + 4 then return 4 end
   local start = buffer:sub(used + 1, used + 4)
   if start == CLOSE then return 4 end
-  if start == COOKIE then return #buffer < used + 8 and 8 or 8 + u16(buffer, used + 7) end
+  if start == COOKIE then return #buffer < used + 8 and 8 or greeting_length(buffer, used) end
   local len = u32(start, 1)
   return len <= FRAME_MAX and 4 + len or nil
 end
@@ -106,7 +153,7 @@ local function decode_item(flow, bytes)
   if sealed.kind(body) ~= "handshake" then -- Both kinds of connection carry these.
     flow.kind = (is_bare or sealed.kind(body) == "bare") and "fd_sock2" or "tcp"
   end
-  local item = is_bare and decode_bare(body) or packet(body)
+  local item = is_bare and decode_bare(body) or unsupported_packet(body) or packet(body)
   item.len = len
   return item
 end
@@ -132,7 +179,8 @@ local function update_state(flow, greeted, counts)
 end
 
 local function new_decoder(on_item)
-  local counts = { frames = 0, packets = 0, broken = 0, foreign = 0, lost = 0, cut = 0 }
+  local counts = { frames = 0, packets = 0, broken = 0, foreign = 0, lost = 0, cut = 0,
+    unsupported = {} }
   local greeted = {}
 
   local function item(found, flow, frame, bytes)
@@ -142,6 +190,9 @@ local function new_decoder(on_item)
     found.from, found.to, found.bytes = flow.from, flow.to, bytes
     found.transport = found.transport or flow.kind or "tcp"
     if found.fault then counts.broken = counts.broken + 1 end
+    if found.fault == "version" then
+      counts.unsupported[found.version or found.packet.version] = true
+    end
     counts.packets = counts.packets + 1
     on_item(found)
   end
@@ -150,9 +201,10 @@ local function new_decoder(on_item)
     if cut or frame.cut then counts.cut = counts.cut + 1 end
     local request = #bytes > 0 and bytes:byte() <= BARE_FIRST_BYTE_MAX
       and dissect.bare(bytes, "bytes")
-    if request then
-      item({ kind = "message", message = request, transport = "udp", len = #bytes }, flow, frame,
-        bytes)
+    local whole = request and { kind = "message", message = request } or unsupported_packet(bytes)
+    if whole then
+      whole.transport, whole.len = "udp", #bytes
+      item(whole, flow, frame, bytes)
       return
     end
     for _, part in ipairs(offload.split(bytes, dissect.packet)) do
@@ -215,7 +267,8 @@ end
 ---@param on_item fun(item: wire.Item) called for each item in order
 ---@return table? counts `frames`, `packets` (all items), `broken` (items with a fault), `foreign`
 ---  (skipped TCP flows), `lost` (missing TCP bytes) and `cut` (truncated datagrams). Also
----  `start`, the time of the first frame, and `damage` and `dropped` as for pcap.frames.
+---  `start`, the time of the first frame, `unsupported`, the set of the versions that could not be
+---  decoded, and `damage` and `dropped` as for pcap.frames.
 ---@return string? error if `source` is not a capture file or cannot be read
 function capture_reader.read(source, on_item)
   local decoder = new_decoder(on_item)
@@ -239,6 +292,18 @@ function capture_reader.read_file(path, on_item)
   file:close()
   if not counts then return nil, ("%s: %s"):format(path, problem) end
   return counts
+end
+
+--- Explains why the packets of some versions were not decoded.
+---@param unsupported table<integer, true> as in the counts of capture_reader.read
+---@return string? text nil if the set is empty
+function capture_reader.explain_versions(unsupported)
+  local names = {}
+  for index, version in ipairs(keys.sorted(unsupported)) do
+    names[index] = wire_format.version(version)
+  end
+  return names[1] and ("cannot decode the packets of JGroups %s: Neap supports only JGroups 5, "
+    .. "from %s on"):format(table.concat(names, ", "), wire_format.version(C.NEAP_OLDEST_VERSION))
 end
 
 return capture_reader
