@@ -9,9 +9,10 @@
 local module_path = {}
 
 -- The modules that Neap, LuaJIT or busted load, even if they are not installed, and their
--- submodules.
-local DEPENDENCIES = { argparse = true, busted = true, jit = true, luacov = true, luv = true,
-  lxp = true, moonscript = true, neap = true, string = true, table = true, terra = true }
+-- submodules. untrusted_spec.lua checks this list against the sources.
+local DEPENDENCIES = { argparse = true, bit = true, busted = true, ffi = true, jit = true,
+  luacov = true, luv = true, lxp = true, moonscript = true, neap = true, ngx = true, string = true,
+  table = true, terra = true, thread = true }
 
 local user_paths = {} -- The replacements for package.path and package.cpath, by those names.
 

@@ -5,6 +5,7 @@ local build = require "support.build"
 local fs = require "neap.base.fs"
 local has = require("support.expect").has
 local lfs = require "lfs"
+local source = require "project.source"
 
 local ROOT = lfs.currentdir()
 local NEAP = build.neap:find "^/" and build.neap or ROOT .. "/" .. build.neap
@@ -69,6 +70,25 @@ describe("a hostile working directory #once", function()
     write("app.lua", 'require("neap").start(function() end) require "luv"')
     has(neap("run app.lua", "LUA_CPATH=./?.so"), "module 'luv' not found")
     has(neap("import in.xml", "LUA_CPATH=./?.so"), "cannot load the Lua module lxp")
+    assert.is_nil(ran())
+  end)
+
+  it("supplies no module that the sources require, even if it is not installed", function()
+    local names = {}
+    for _, path in ipairs(source.files("lua stacks", "%.lua$")) do
+      local code = source.read(path):gsub("%-%-[^\n]*", ""):gsub("require_lazily", "require")
+      for name in code:gmatch "%f[%w]require[ ,(]+[\"']([%w_.]+)[\"']" do
+        names[name:match "^[^.]*" .. ".absent"] = true
+      end
+    end
+    assert.is_true(names["thread.absent"] and names["argparse.absent"])
+    local lines = {}
+    for name in pairs(names) do
+      plant(name:gsub("%.", "/") .. ".lua")
+      table.insert(lines, ("pcall(require, %q)"):format(name))
+    end
+    write("app.lua", table.concat(lines, "\n"))
+    succeeds "run app.lua"
     assert.is_nil(ran())
   end)
 
