@@ -154,8 +154,9 @@ function classes.plugin(path)
       (": directory %s not found"):format(dir or name))
   end
   host.check_load(path)
-  loaded[path] = loaded[path] or load_plugin(path)
-  return loaded[path]
+  local real_path = fs.real_path(path) or path -- stack:save writes another spelling of the path.
+  loaded[real_path] = loaded[real_path] or load_plugin(path)
+  return loaded[real_path]
 end
 
 -- ---- Lua files ----
