@@ -795,7 +795,8 @@ NEAP_API int neap_reload_keys(struct neap_member *member);
 /** Reads a parameter or a metric of a layer as text.
  * @param member    The member to read from.
  * @param attribute Layer and attribute, such as "stable.interval" or "udp.packets_received".
- * @param value     Receives the NUL-terminated value, as it is written in a stack file.
+ * @param value     Receives the NUL-terminated value, as it is written in a stack file, or
+ *   `<secret>` for a secret parameter.
  * @param size      Size of `value` in bytes.
  * @return 0, `NEAP_E_TOO_BIG` if the value does not fit, `NEAP_E_INVALID` if there is no such layer
  *   or attribute, or `NEAP_E_CLOSED`. */
@@ -807,7 +808,8 @@ NEAP_API int neap_get(struct neap_member *member, const char *attribute, char *v
  * @param attribute Layer and attribute, as for neap_get().
  * @param value     Receives the value. Times are in seconds, sizes in bytes, and booleans 0 or 1.
  *   A keyword such as "auto" is NaN.
- * @return 0, `NEAP_E_INVALID` if the attribute is unknown or not a number, or `NEAP_E_CLOSED`. */
+ * @return 0, `NEAP_E_INVALID` if the attribute is unknown, secret or not a number, or
+ *   `NEAP_E_CLOSED`. */
 NEAP_API int neap_get_number(struct neap_member *member, const char *attribute, double *value);
 
 /** Calls a function for each counter and gauge of a member and its layers.

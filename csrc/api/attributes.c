@@ -229,6 +229,7 @@ int neap_get(struct neap_member *member, const char *attribute, char *value, siz
   const char *text = attr->type == NEAP_TEXT && current.text
                        ? current.text
                        : neap_attr_text(attr, &current, buffer, sizeof buffer);
+  if (attr->secret) text = neap_attr_mask();
   size_t needed = strlen(text) + 1;
   if (needed > size)
     return neap_api_fail(NEAP_E_TOO_BIG, "neap_get: the value of %s needs %zu bytes, got %zu",
@@ -243,6 +244,8 @@ int neap_get_number(struct neap_member *member, const char *attribute, double *v
   struct neap_value current;
   const struct neap_attr *attr = read_attribute(member, attribute, &current, __func__);
   if (!attr) return neap_last_status();
+  if (attr->secret)
+    return neap_api_fail(NEAP_E_INVALID, "neap_get_number: %s is secret", attribute);
   if (attr->type == NEAP_TEXT || attr->type == NEAP_CHOICE)
     return neap_api_fail(NEAP_E_INVALID, "neap_get_number: %s is not a number", attribute);
   *value = neap_metrics_number(attr, &current);

@@ -73,8 +73,8 @@ double neap_metrics_number(const struct neap_attr *attr, const struct neap_value
 static void visit_attr(const struct visitor *visitor, const struct neap_layer *layer,
   const struct neap_attr *attr, struct neap_value value, const struct neap_histogram *histogram)
 {
-  bool is_bounded = attr->kind == NEAP_PARAM || has_unit(attr, "member");
-  if (attr->type == NEAP_TEXT && (!is_bounded || attr->is_path)) return;
+  bool is_member_name = attr->kind != NEAP_PARAM && has_unit(attr, "member");
+  if (attr->secret || (attr->type == NEAP_TEXT && !is_member_name)) return;
   char name[NAME_SIZE], choice[CHOICE_SIZE];
   format_name(layer ? layer->class->name : "channel", attr, name);
   struct neap_sample sample = {.name = name,

@@ -8,11 +8,11 @@
  *     histogram              ..._seconds_bucket with the label `le`, ..._sum and ..._count
  *     boolean                0 or 1
  *     choice                 one sample per alternative, with the label `value`; the current is 1
- *     text parameter         ..._info with the label `value`; always 1
+ *     a member's name        ..._info with the label `value`; always 1
  *     keyword, like "auto"   NaN
  *
- * Text gauges are left out, because each new value would start a new time series. Those with the
- * unit "member" have few values, and appear like a text parameter.
+ * Secrets and free text are left out, because the metrics are served without authentication, and
+ * each new text would start a time series. Only text gauges with the unit "member" appear.
  *
  * Reading metrics runs no layer and changes nothing, so it does not affect a simulation. */
 

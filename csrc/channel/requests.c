@@ -223,6 +223,11 @@ int64_t neap_channel_set_group(struct neap_channel *channel, const struct neap_s
   struct neap_stack *stack = channel->stack;
   char lines[MAX_SETTINGS_TEXT];
   struct neap_text text = neap_text_of(lines, sizeof lines);
+  for (const struct neap_change *c = set->changes; c < set->changes + set->count; c++) {
+    if (!c->attr->secret) continue;
+    snprintf(reason, size, "%s.%s is secret; set it at each member", c->layer->name, c->attr->name);
+    return NEAP_REFUSED;
+  }
   int code = check_can_request(channel, reason, size);
   /* Only these values are certain to be in force here. Otherwise the members' votes decide. */
   if (!code && set->count && !set->undo && set->changes[0].assignment.origin == NEAP_ORIGIN_GROUP)

@@ -39,7 +39,7 @@ static struct operand read_operand(const struct neap_layer_config *layers, unsig
   if (operand.is_unknown) return operand;
 
   const char *text = operand.layer->value(operand.layer->context, operand.name);
-  snprintf(operand.text, sizeof operand.text, "%s", text);
+  snprintf(operand.text, sizeof operand.text, "%s", attr->secret ? neap_attr_mask() : text);
   struct neap_value value;
   char unused[VALUE_TEXT];
   bool is_keyword = !isdigit((unsigned char)text[0]);

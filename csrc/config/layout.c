@@ -248,8 +248,13 @@ static int format_setting(const struct neap_class *class, const struct neap_sett
 {
   char buffer[REASON_SIZE];
   const char *text = setting->text;
+  const struct neap_attr *attr = neap_attr_find(class, setting->attr);
+  if (attr->secret) {
+    neap_text_add(reason, "%s.%s is secret, so the layer cannot be sent to others with it",
+      class->name, attr->name);
+    return NEAP_REFUSED;
+  }
   if (setting->is_number) {
-    const struct neap_attr *attr = neap_attr_find(class, setting->attr);
     struct neap_value value;
     if (neap_attr_number(attr, setting->number, &value, buffer, sizeof buffer) < 0)
       return report_refusal(reason, buffer);

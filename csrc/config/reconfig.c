@@ -125,11 +125,12 @@ static void log_change(const struct neap_layer *layer, const struct neap_journal
 {
   char text[3 * TEXT_SIZE];
   if (!strcmp(entry->from, entry->to)) return;
-  snprintf(text, sizeof text, "%s.%s changed from %s to %s", entry->layer, entry->attr, entry->from,
-    entry->to);
+  const char *from = entry->secret ? neap_attr_mask() : entry->from;
+  const char *to = entry->secret ? neap_attr_mask() : entry->to;
+  snprintf(text, sizeof text, "%s.%s changed from %s to %s", entry->layer, entry->attr, from, to);
   neap_layer_log(layer, &(struct neap_record){NEAP_LEVEL_INFO, "setting", text,
                           .fields = {{"by", entry->by}, {"scope", entry->epoch ? "group" : "local"},
-                            {"parameter", entry->attr}, {"old", entry->from}, {"new", entry->to}}});
+                            {"parameter", entry->attr}, {"old", from}, {"new", to}}});
 }
 
 /* Returns `value` as a text, which may be in `buffer`. */
@@ -162,6 +163,7 @@ static void journal_set(struct neap_stack *stack, const struct neap_set *set)
       .was_in_force = neap_assignment_resolve(change->layer, change->attr, NULL),
       .live = change->attr->live,
       .mine = !set->by || set->mine,
+      .secret = change->attr->secret,
       .undo = set->undo,
     };
     entry.replaced.value.text = format_value(change->attr, &entry.replaced.value, replaced);

@@ -94,6 +94,7 @@ struct neap_journal_entry {
   struct neap_stack_edit *edit, *inverse;
   uint8_t live; /* enum neap_live: when the change takes effect. */
   bool mine;    /* The local member requested the change. */
+  bool secret;  /* The values are only for an undo, and must not be shown. */
   /* The entry is about a line of the group settings instead of this member's value. Only the
    * requester has these, which it needs for an undo. */
   bool is_group_setting;

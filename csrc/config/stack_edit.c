@@ -443,7 +443,9 @@ static void format_layer(const struct neap_layer_spec *layer, char *buffer, size
   for (uint32_t s = 0; s < layer->setting_count; s++) {
     const struct neap_setting *setting = &layer->settings[s];
     neap_text_add(&text, "%s %s = ", s || layer->as ? "," : "", setting->attr);
-    if (setting->is_number)
+    if (neap_attr_find(layer->class, setting->attr)->secret)
+      neap_text_add(&text, "%s", neap_attr_mask());
+    else if (setting->is_number)
       neap_text_add(&text, "%.14g", setting->number);
     else
       neap_text_add(&text, "\"%s\"", setting->text);

@@ -257,7 +257,7 @@ static int check_text(const struct neap_attr *attr, const char *text, char *reas
   return NEAP_CONFIG;
 }
 
-int neap_attr_parse(const struct neap_attr *attr, const char *text, struct neap_value *value,
+static int parse_value(const struct neap_attr *attr, const char *text, struct neap_value *value,
   char *reason, size_t size)
 {
   *value = (struct neap_value){.type = attr->type};
@@ -278,7 +278,7 @@ int neap_attr_parse(const struct neap_attr *attr, const char *text, struct neap_
   return NEAP_CONFIG;
 }
 
-int neap_attr_number(
+static int convert_number(
   const struct neap_attr *attr, double number, struct neap_value *value, char *reason, size_t size)
 {
   *value = (struct neap_value){.type = attr->type};
@@ -300,6 +300,34 @@ int neap_attr_number(
     return neap_attr_parse(attr, text, value, reason, size);
   value->number = (uint64_t)number;
   return check_range(attr, value->number, reason, size);
+}
+
+const char *neap_attr_mask(void)
+{
+  return "<secret>";
+}
+
+/* Replaces the `reason` for an invalid secret, because it quotes the value. Returns `code`. */
+static int mask_reason(const struct neap_attr *attr, int code, char *reason, size_t size)
+{
+  if (code < 0 && attr->secret) snprintf(reason, size, "the secret value is invalid");
+  return code;
+}
+
+int neap_attr_parse(const struct neap_attr *attr, const char *text, struct neap_value *value,
+  char *reason, size_t size)
+{
+  if (attr->secret && !strcmp(text, neap_attr_mask())) {
+    snprintf(reason, size, "%s only hides a secret; give the real value", text);
+    return NEAP_CONFIG;
+  }
+  return mask_reason(attr, parse_value(attr, text, value, reason, size), reason, size);
+}
+
+int neap_attr_number(
+  const struct neap_attr *attr, double number, struct neap_value *value, char *reason, size_t size)
+{
+  return mask_reason(attr, convert_number(attr, number, value, reason, size), reason, size);
 }
 
 const char *neap_attr_text(

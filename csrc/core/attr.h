@@ -70,11 +70,14 @@ struct neap_attr {
    * minimum to avoid a busy loop. */
   bool or_zero;
   bool required; /* NEAP_TEXT: a stack must set the parameter to a text that is not empty. */
-  bool is_path;  /* NEAP_TEXT: a path on this host. It is left out of the metrics. */
+  bool is_path;  /* NEAP_TEXT: a path on this host, which stack:save leaves out. */
   /* NEAP_GAUGE in "ns": the field is a struct neap_histogram (base/histogram.h). The value is its
    * moving average, and the Prometheus text has the whole histogram. */
   bool is_histogram;
   bool is_list; /* NEAP_TEXT: items separated by commas. A stack file may give them as a table. */
+  /* NEAP_PARAM: the value stays in this process. It is shown as neap_attr_mask(), is neither saved
+   * nor sent, and cannot be changed for the group. */
+  bool secret;
 };
 
 /* The value of an attribute. `type` selects the field that is valid. */
@@ -112,7 +115,10 @@ NEAP_EXPORT int neap_attr_parse(const struct neap_attr *attr, const char *text,
 NEAP_EXPORT int neap_attr_number(
   const struct neap_attr *attr, double number, struct neap_value *value, char *reason, size_t size);
 
-/* Formats `value` in the syntax that neap_attr_parse() accepts. Returns `text`. */
+/* Returns the text that is shown in place of a secret. No secret can be set to it. */
+NEAP_EXPORT const char *neap_attr_mask(void);
+
+/* Formats `value`, even a secret, in the syntax that neap_attr_parse() accepts. Returns `text`. */
 NEAP_EXPORT const char *neap_attr_text(
   const struct neap_attr *attr, const struct neap_value *value, char *text, size_t size);
 

@@ -36,7 +36,7 @@
 #include "core/world.h"
 
 /* Version of the plug-in interface. Increment it on every incompatible change. */
-enum { NEAP_ABI = 23 };
+enum { NEAP_ABI = 24 };
 
 /* Maximum number of headers per layer. Variants (the same fields under different wire ids) count
  * once. */

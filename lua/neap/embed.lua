@@ -259,8 +259,12 @@ function embed.apply_all(id, source, finish)
   local channel = world.channels[id]
   local request = assert(channel.stack:apply(source, { all = true, wait = false }))
   world:spawn(function()
-    local code, detail = edit_failure(request:wait())
-    if introspect.has_stack(channel) then finish(code, detail) end
+    local ok, result, detail = request:wait()
+    if not introspect.has_stack(channel) then return end
+    if ok and detail then
+      channel[PRIVATE].dispatcher:warn { text = "apply: " .. tostring(detail) }
+    end
+    finish(edit_failure(ok, result, detail))
   end)
 end
 

@@ -347,7 +347,10 @@ static bool read_assignment(
   a->origin = (uint8_t)entry->origin;
   a->source = store_text(plan, entry->source);
   const char *text = store_text(plan, entry->value);
-  if (neap_attr_parse(change->attr, text, &a->value, reason, sizeof reason) == 0) return true;
+  if (change->attr->secret)
+    snprintf(reason, sizeof reason, "the group cannot set a secret");
+  else if (neap_attr_parse(change->attr, text, &a->value, reason, sizeof reason) == 0)
+    return true;
   neap_text_add(&plan->problems, "%s%s.%s: %s", plan->problems.len ? "\n" : "", change->layer->name,
     change->attr->name, reason);
   return false;

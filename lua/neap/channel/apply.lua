@@ -1,9 +1,10 @@
 -- Compares running stacks with a stack file, and makes them match it: stack:diff and stack:apply.
 --
 -- The aim is what a restart of each member with that file would give. The file is code, so it runs
--- only here. Other members report their configurations, inputs (stack/host.lua) and join options as
--- data, over the inspection service, and the file is evaluated with those of each. Whatever differs
--- in value or origin becomes one step (reconfig.lua), which every member validates like any other
+-- only here, and with this process's variables. Other members report their configurations and join
+-- options as data, over the inspection service. A change for the group leaves secrets and values
+-- from the environment alone, because only the member itself knows them. Whatever else differs in
+-- value or origin becomes one step (reconfig.lua), which every member validates like any other
 -- change. The coordinator rejects it if another group-wide change came first, because the result
 -- would match neither; the comparison is then repeated.
 
@@ -12,6 +13,7 @@ local attribute = require "neap.runtime.attribute"
 local config = require "neap.stack.config"
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
+local host = require "neap.stack.host"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local layer_edit = require "neap.channel.layer_edit"
@@ -20,6 +22,7 @@ local origin = require "neap.runtime.origin"
 local reconfig = require "neap.channel.reconfig"
 local rpc = require "neap.channel.rpc"
 local sources = require "neap.channel.sources"
+local stacks = require "neap.stack"
 
 local apply = {}
 
@@ -30,7 +33,7 @@ local RESTART = "needs a restart"
 
 -- Returns the reports of the members that `options` selects, each with its member's `name`.
 -- Yields unless that is only this member. On failure, returns nil, a code and a detail.
-local function survey(channel, variables, options)
+local function survey(channel, options)
   local names, code, detail = reconfig.targets(channel, options)
   if not names then return nil, code, detail end
   local world, replies = channel[PRIVATE].world, {}
@@ -39,7 +42,7 @@ local function survey(channel, variables, options)
     reconfig.wait(channel, (world:spawn_each(names, function(name)
       if name == channel.name then return end
       replies[name] = { pcall(channel.call, channel, name, rpc.INSPECT_SERVICE,
-        { "config", variables }, { timeout = timeout }) }
+        { "config" }, { timeout = timeout }) }
     end)))
   end
   local remaining
@@ -49,7 +52,7 @@ local function survey(channel, variables, options)
   for _, name in ipairs(remaining) do
     local _, report, failure, reason = unpack(replies[name] or {}, 1, 4)
     if name == channel.name then report = sources.report(channel) end
-    if sources.is_report(report) then
+    if name == channel.name or sources.is_report(report) then
       report.name = name
       table.insert(members, report)
     elseif failure == "timeout" then
@@ -63,19 +66,6 @@ local function survey(channel, variables, options)
   return nil, "timeout", errors.detail { missing = missing, committed = false }
 end
 
--- Sets `wanted` of another member to the configuration of `source` there, or returns why not.
-local function evaluate_for(member, description)
-  local ok, wanted, evaluated = pcall(sources.evaluate, member, description, true)
-  if not ok then return format.printable_lines(errors.text(wanted)) end
-  for _, key in ipairs(keys.sorted(evaluated.inputs)) do
-    if member.inputs[key] == nil then
-      return ("the file reads %s, which is new or secret there; apply the file at each member")
-        :format(key)
-    end
-  end
-  member.wanted = wanted
-end
-
 -- ---- Comparing ----------------------------------------------------------------------------------
 
 --- The result of stack:diff. `tostring` formats it, one change per line. Its array part has the
@@ -84,6 +74,8 @@ end
 --- `origins` says where the old and the new value come from.
 ---@class neap.StackDiff
 ---@field refusal? string Why stack:apply would refuse it. The members' votes can find more reasons.
+---@field left_alone neap.StackDiff The parameters that a change for the group skips, each with
+---  `layer`, `name` and `members`. They need a stack:apply at each member.
 local Diff = {}
 
 function Diff.__tostring(diff)
@@ -92,7 +84,20 @@ function Diff.__tostring(diff)
     lines[index] = ("%s%s (%s)%s"):format(diff.is_group_wide and table.concat(line.members, ", ")
       .. ": " or "", line.text, line.effect, line.origins and " [" .. line.origins .. "]" or "")
   end
-  return lines[1] and table.concat(lines, "\n") or "no changes"
+  lines[1] = lines[1] or "no changes"
+  if diff.left_alone and diff.left_alone[1] then table.insert(lines, tostring(diff.left_alone)) end
+  return table.concat(lines, "\n")
+end
+
+-- Adds a line that concerns `member` to a diff, or only the member if the diff has an equal line.
+local function add_line(diff, line, member)
+  for _, other in ipairs(diff) do
+    if other.text == line.text and other.origins == line.origins then
+      return table.insert(other.members, member.name)
+    end
+  end
+  line.members = { member.name }
+  table.insert(diff, line)
 end
 
 local function quote(text) return text == "" and '""' or format.printable(text, 200) end
@@ -151,15 +156,35 @@ local function check_edits(channel, step, members, file, options)
   return everywhere, "applies at the next flush"
 end
 
+-- Returns why a change for the group must leave the parameter of a cell alone, or nil.
+local function find_own_reason(cell, is_dependent)
+  if cell.wanted.secret then return "it is secret" end
+  local is_from_host = is_dependent or cell.in_file.code or cell.in_file.origin == "environment"
+  return (is_from_host or cell.now.origin == "environment") and "it comes from the environment"
+end
+
+-- Tests whether a cell concerns only an unset variable of a shipped stack, which is not worth a
+-- line. Each of them reads NEAP_INTERFACE.
+local function is_unused_variable(cell, is_dependent)
+  return not is_dependent and not cell.wanted.secret and cell.in_file.origin == "file"
+    and cell.now.origin ~= "environment" and config.is_equal(cell.now, cell.wanted)
+end
+
 -- A "row" is about one parameter of a layer that stays: `key`, `layer`, `parameter`, and for each
 -- member a cell with its assignments `now`, `wanted` and `in_file` (without the join options).
-local function add_cells(rows, member, layer, new)
+local function add_cells(rows, left_alone, file, member, layer, new)
   for _, parameter in ipairs(config.parameters(new.described.class.class)) do
     local key = layer.name .. "." .. parameter.name
     local cell = { member = member, now = config.value(layer, parameter),
       wanted = config.value(new, parameter), in_file = config.value(new.in_file, parameter) }
+    local reason = file.is_dependent and find_own_reason(cell, file.is_dependent[key])
     -- Resetting the key in use would undo a rotation.
-    if not (parameter.is_key and cell.wanted.origin == "default") then
+    local is_rotated = parameter.is_key and cell.wanted.origin == "default"
+    if reason and not is_unused_variable(cell, file.is_dependent[key]) then
+      add_line(left_alone, { layer = layer.name, name = parameter.name,
+        text = key .. " is left alone", effect = reason .. "; apply the file at each member" },
+        member)
+    elseif not reason and not is_rotated then
       if not rows[key] then
         rows[key] = { key = key, layer = layer.name, parameter = parameter }
         table.insert(rows, rows[key])
@@ -171,14 +196,14 @@ end
 
 -- A file that only spells out a default changes nothing, and must not fill the group settings.
 local function is_same(old, new)
-  return old.text == new.text
+  return config.is_equal(old, new)
     and (old.origin == new.origin or old.origin == "default" and new.origin == "file")
 end
 
 local function is_settled(cell)
   -- A layer that the group has inserted does not know whether its values are from a file.
   local is_inserted = not cell.now.initial and origin.is_change(cell.now.origin)
-  return is_same(cell.now, cell.wanted) or is_inserted and cell.now.text == cell.wanted.text
+  return is_same(cell.now, cell.wanted) or is_inserted and config.is_equal(cell.now, cell.wanted)
 end
 
 local function initial_of(cell) return cell.now.initial or cell.now end
@@ -187,15 +212,10 @@ local INITIAL = { origin = "initial", text = "" }
 
 -- Returns the group setting for all members, which also reaches those that join with an older file.
 local function common_assignment(row)
-  local common, is_needed = nil, false
   for _, cell in ipairs(row) do
-    if cell.in_file.origin ~= "environment" then
-      if common and not is_same(common, cell.in_file) then return INITIAL end
-      common = cell.in_file
-    end
-    is_needed = is_needed or not is_same(initial_of(cell), cell.wanted)
+    if not is_same(initial_of(cell), cell.wanted) then return cell.in_file end
   end
-  return is_needed and common or INITIAL
+  return INITIAL
 end
 
 -- Returns the group setting for one member. If it has or replaces a value of the member's own, it
@@ -232,15 +252,26 @@ local function settings_for_all(row, settings)
   return is_needed and wanted or nil
 end
 
+-- Tests whether a member has applied a value from its environment to a row's parameter. A setting
+-- for all members spares only the values that they joined with, so it would replace this one.
+local function has_applied_variable(row, members)
+  for _, member in ipairs(members) do
+    local layer = config.find(member.layers, row.layer)
+    local value = layer and config.value(layer, row.parameter)
+    if value and value.is_local and value.origin == "environment" then return true end
+  end
+  return false
+end
+
 -- Calls add(assignment, member) for each change that a live parameter needs.
-local function plan_row(row, settings, options, add)
-  if options.all and not options.members then
+local function plan_row(row, members, settings, options, add)
+  if options.all and not options.members and not has_applied_variable(row, members) then
     local wanted = settings_for_all(row, settings) or {}
     for _, name in ipairs(keys.sorted(wanted)) do add(wanted[name], name:match "@(.*)") end
     return
   end
   for _, cell in ipairs(row) do
-    if not is_settled(cell) and options.members then
+    if not is_settled(cell) and options.all then
       add(named_assignment(cell), cell.member.name)
     elseif not is_settled(cell) then
       add(cell.wanted)
@@ -249,34 +280,30 @@ local function plan_row(row, settings, options, add)
 end
 
 -- Returns the diff of `members` with their wanted configurations, the rows, and the local edits.
-local function compare(channel, members)
-  local diff, by_text, rows, own_edits = setmetatable({}, Diff), {}, {}, {}
-  local function list(line, member)
-    local id = line.text .. (line.origins or "")
-    if not by_text[id] then by_text[id], diff[#diff + 1], line.members = line, line, {} end
-    table.insert(by_text[id].members, member.name)
-  end
+local function compare(channel, members, file, options)
+  local diff, rows, own_edits = setmetatable({ is_group_wide = options.all }, Diff), {}, {}
+  diff.left_alone = setmetatable({ is_group_wide = true }, Diff)
   for _, member in ipairs(members) do
     local edits, kept = config.edits(member.layers, member.wanted)
-    for _, edit in ipairs(edits) do list(edit_line(edit), member) end
+    for _, edit in ipairs(edits) do add_line(diff, edit_line(edit), member) end
     if member.name == channel.name then own_edits = edits end
     for _, layer in ipairs(member.layers) do
-      if kept[layer] then add_cells(rows, member, layer, kept[layer]) end
+      if kept[layer] then add_cells(rows, diff.left_alone, file, member, layer, kept[layer]) end
     end
   end
   for _, row in ipairs(rows) do
     for _, cell in ipairs(row) do
-      if cell.now.text ~= cell.wanted.text then
-        list(parameter_line(channel, row, cell.now, cell.wanted), cell.member)
+      if not config.is_equal(cell.now, cell.wanted) then
+        add_line(diff, parameter_line(channel, row, cell.now, cell.wanted), cell.member)
       end
     end
   end
   return diff, rows, own_edits
 end
 
--- Returns the diff of `members`, and the step that removes it. `file` is this member's aim.
+-- Returns the diff of `members`, and the step that removes it.
 local function plan_step(channel, members, file, options)
-  local diff, rows, edits = compare(channel, members)
+  local diff, rows, edits = compare(channel, members, file, options)
   local step, problems, has_edits = { edits = {} }, {}, false
   for _, line in ipairs(diff) do
     local function refuse(text, ...)
@@ -294,7 +321,7 @@ local function plan_step(channel, members, file, options)
   local settings = reconfig.group_settings(channel)
   for _, row in ipairs(rows) do
     if row.parameter.live ~= "no" and introspect.layer(channel, row.layer) then
-      plan_row(row, settings, options, function(assignment, member)
+      plan_row(row, members, settings, options, function(assignment, member)
         local item, problem =
           reconfig.plan(channel, row.layer, row.parameter.name, assignment, member)
         table.insert(item and step or problems, item or problem)
@@ -307,7 +334,7 @@ local function plan_step(channel, members, file, options)
   end
   local problem, effect = nil, "must be applied at each member"
   if edits[1] then
-    problem, effect = check_edits(channel, step, members, file, options)
+    problem, effect = check_edits(channel, step, members, file.layers, options)
   elseif has_edits and options.members then
     problem = "layers cannot be changed at named members"
   end
@@ -315,21 +342,33 @@ local function plan_step(channel, members, file, options)
     if line.op then line.effect, line.restart = effect, effect == RESTART end
   end
   problems[#problems + 1] = problem and ("%s: %s"):format(channel.name, problem)
-  diff.is_group_wide, diff.refusal = options.all, problems[1] and table.concat(problems, "\n")
+  diff.refusal = problems[1] and table.concat(problems, "\n")
   return diff, step
 end
 
--- Returns the diff and the step for the results of sources.evaluate at this member, or nil, a code
--- and a detail. Yields unless `options` selects only this member.
-local function examine(channel, file, description, options)
-  local members, code, detail = survey(channel, keys.sorted(description.inputs), options)
+-- Returns the diff and the step for a result of `evaluate`, or nil, a code and a detail. Yields
+-- unless `options` selects only this member.
+local function examine(channel, file, options)
+  local members, code, detail = survey(channel, options)
   if not members then return nil, code, detail end
+  local variable = options.all and keys.sorted(file.variables)[1]
   for _, member in ipairs(members) do
-    member.wanted = file
-    local problem = member.name ~= channel.name and evaluate_for(member, description)
-    if problem then return nil, "refused", ("%s: %s"):format(member.name, problem) end
+    member.wanted = member.name == channel.name and file.layers
+      or sources.configure(member, file.description)
+    if variable and config.edits(member.layers, member.wanted)[1] then
+      return nil, "refused", ("%s: its layers differ from the file's, which may depend on %s; "
+        .. "apply the file at each member"):format(member.name, variable)
+    end
   end
   return plan_step(channel, members, file, options)
+end
+
+-- Runs a stack file. Returns its `description` and `variables`, the `layers` that this member aims
+-- at and, in a change for the group, `is_dependent` from host.find_dependent.
+local function evaluate(channel, source, options)
+  local layers, description = sources.evaluate(channel, source)
+  return { layers = layers, description = description, variables = description.variables or {},
+    is_dependent = options.all and host.find_dependent(description, stacks.describe) }
 end
 
 -- ---- Diff and apply -----------------------------------------------------------------------------
@@ -347,18 +386,17 @@ function apply.diff(channel, source, options)
   options = check_options(channel, "diff", options)
   if options.wait == false then errors.raise "diff: option 'wait' is not supported" end
   if not introspect.has_stack(channel) then return errors.failure "closed" end
-  local file, description = sources.evaluate(sources.report(channel), source)
-  local diff, code, detail = examine(channel, file, description, options)
+  local diff, code, detail = examine(channel, evaluate(channel, source, options), options)
   if not diff then return nil, code, detail end
   return diff
 end
 
 local function settings_epoch(channel) return (select(2, reconfig.group_settings(channel))) end
 
-local function apply_file(channel, file, description, options, attempt)
+local function apply_file(channel, file, options, attempt)
   local epoch = settings_epoch(channel)
   options.below_epoch = options.all and epoch + 1 or nil
-  local diff, step, detail = examine(channel, file, description, options)
+  local diff, step, detail = examine(channel, file, options)
   if not diff then return nil, step, detail end
   if diff.refusal then return nil, "refused", diff.refusal end
   local ok, result = true, nil
@@ -366,25 +404,27 @@ local function apply_file(channel, file, description, options, attempt)
     ok, result, detail = reconfig.apply_step(channel, step, options)
   end
   if result == "reset" and settings_epoch(channel) > epoch and attempt < MAX_ATTEMPTS then
-    return apply_file(channel, file, description, options, attempt + 1)
+    return apply_file(channel, file, options, attempt + 1)
   end
   if not ok then return nil, result, detail end
   if not options.members or keys.set(options.members)[channel.name] then
-    sources.remember(channel, description)
+    sources.remember(channel, file.description)
   end
-  if result then result.diff = diff end -- The entry has only this member's changes.
-  return true, result
+  local left_alone = diff.left_alone[1] and diff.left_alone
+  if result then -- The entry has only this member's changes.
+    result.diff, result.remark = diff, left_alone and tostring(left_alone)
+  end
+  return true, result, left_alone
 end
 
 --- Implements stack:apply, which documents the parameters and results.
 function apply.apply(channel, source, options)
   options = check_options(channel, "apply", options)
   if not introspect.has_stack(channel) then return errors.failure "closed" end
-  local file, description = sources.evaluate(sources.report(channel), source)
-  if options.wait ~= false then return apply_file(channel, file, description, options, 1) end
+  local file = evaluate(channel, source, options)
+  if options.wait ~= false then return apply_file(channel, file, options, 1) end
   options.wait = nil
-  return reconfig.start(channel,
-    function() return apply_file(channel, file, description, options, 1) end)
+  return reconfig.start(channel, function() return apply_file(channel, file, options, 1) end)
 end
 
 --- Applies the file that a channel joined with again, at this member. Raises no error.

@@ -71,7 +71,7 @@ end
 ---@return table|nil plan
 ---@return string? problem
 function reconfig.plan(channel, layer_name, name, assignment, member)
-  local given = assignment.text
+  local given = assignment.secret or assignment.text
   local layer = attribute.layer(channel, layer_name)
   local attr = attribute.find(layer, name)
   if attr == nil then
@@ -234,8 +234,9 @@ local function record_step(private, plans, options)
   if #plans == 0 then return end
   for index, item in ipairs(plans) do
     local new = item.assignment
-    items[index] = { item.layer, item.name, Recorder.plain(new.text), member = item.member,
-      origin = new.origin, source = new.source, epoch = new.epoch, incarnation = new.incarnation }
+    items[index] = { item.layer, item.name, Recorder.plain(new.secret or new.text),
+      member = item.member, origin = new.origin, source = new.source, epoch = new.epoch,
+      incarnation = new.incarnation }
   end
   private.world:input { "change", private.label, items, all = options.all, undo = options.undo,
     timeout = timeout, below_epoch = options.below_epoch }
@@ -355,24 +356,28 @@ local function entry_of(world, item)
   }, Entry)
 end
 
+-- Gives a line of the journal the `fields` that an undo needs. They can hold secrets, so they are
+-- not among the keys of the line, which a program or the REPL may print.
+local function with_undo_fields(line, fields) return setmetatable(line, { __index = fields }) end
+
 local function parameter_line(channel, item)
   local layer, name = ffi.string(item.layer), ffi.string(item.attr)
-  local line = { layer = layer, name = name, from_text = ffi.string(item.from),
-    to_text = ffi.string(item.to), live = ffi.string(C.neap_live_text(item.live)),
-    member = item.member[0] ~= 0 and ffi.string(item.member) or nil, is_removal = item.is_removal,
-    replaced = origin.assignment(item.replaced),
-    was_in_force = origin.assignment(item.was_in_force) }
+  local from, to, mask = ffi.string(item.from), ffi.string(item.to), item.secret and attribute.MASK
+  local line = { layer = layer, name = name, from_text = mask or from, to_text = mask or to,
+    live = ffi.string(C.neap_live_text(item.live)), is_removal = item.is_removal,
+    member = item.member[0] ~= 0 and ffi.string(item.member) or nil }
   line.from = attribute.from_text(channel, layer, name, line.from_text)
   line.to = attribute.from_text(channel, layer, name, line.to_text)
   if item.is_group_setting then
     line.text = ("%s.%s %s at %s"):format(layer, name,
       line.is_removal and "restored" or "= " .. line.to_text, line.member)
-  elseif line.from_text == line.to_text then
+  elseif from == to then
     line.text = ("%s.%s stays %s"):format(layer, name, format_value(line.to))
       .. (item.mine and item.epoch ~= 0 and " at " .. channel.name or "")
   end
   line.effect = attribute.effect(line.name, line.live)
-  return line
+  return with_undo_fields(line, { assigned = to, replaced = origin.assignment(item.replaced),
+    was_in_force = origin.assignment(item.was_in_force) })
 end
 
 local EDIT_OPS = { [C.NEAP_EDIT_INSERT] = "insert", [C.NEAP_EDIT_REMOVE] = "remove",
@@ -398,9 +403,8 @@ local function read_inverse(c)
 end
 
 local function edit_line(item)
-  return { layer = ffi.string(item.layer), op = EDIT_OPS[tonumber(item.edit.op)],
-    text = ffi.string(item.to),
-    inverse = read_inverse(item.inverse) }
+  return with_undo_fields({ layer = ffi.string(item.layer), op = EDIT_OPS[tonumber(item.edit.op)],
+    text = ffi.string(item.to) }, { inverse = read_inverse(item.inverse) })
 end
 
 -- Adds the lines for other members to an entry that concerns only named members.

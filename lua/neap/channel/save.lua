@@ -6,14 +6,12 @@
 -- written. Without a file to extend, all layers are listed. The result is loaded and validated
 -- before it gets its name.
 
-local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
 local classes = require "neap.stack.classes"
 local config = require "neap.stack.config"
 local errors = require "neap.base.errors"
 local fs = require "neap.base.fs"
-local host = require "neap.stack.host"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local loader = require "neap.stack.loader"
@@ -56,8 +54,10 @@ local function find_code(out, layer, name, value)
   for _, description in ipairs(sources.loaded(out.channel)) do
     local loaded = config.find(config.of_description(description), layer.name)
     local same = loaded and loaded.values[name]
-    if same and same.code and same.text == value.text and same.origin == value.origin then
-      return same.code
+    if same and same.code and config.is_equal(same, value) and same.origin == value.origin then
+      if not value.secret then return same.code end
+      -- The default in the call is a secret too.
+      return value.origin == "environment" and ("env(%q)"):format(value.source) or nil
     end
   end
 end
@@ -69,8 +69,7 @@ local OMITTED_ORIGINS = { environment = "it comes from the environment",
 local function value_code(out, layer, parameter, value)
   local code = find_code(out, layer, parameter.name, value)
   local reason = OMITTED_ORIGINS[value.origin] or parameter.is_host and "it belongs to this host"
-    or parameter.is_key and "it selects a key"
-    or parameter.attr.type == C.NEAP_TEXT and host.is_secret(parameter.name) and "it is a secret"
+    or parameter.is_key and "it selects a key" or value.secret and "it is a secret"
   if code or not reason then return code or config.literal(value.text, parameter.attr) end
   note(out, "%s.%s is left out: %s", layer.name, parameter.name, reason)
 end
@@ -115,9 +114,9 @@ local function changed_values(out, layer, loaded, on_disk)
     -- Another member may have applied a version of the base that has been edited again since.
     local is_outdated = out.is_edited and (value.origin == "default" or is_from(value, out.base))
     local is_new = is_change
-      or value.text ~= config.value(loaded, parameter).text and not is_outdated
+      or not config.is_equal(value, config.value(loaded, parameter)) and not is_outdated
     local reads_host = base.code or base.origin == "environment"
-    if is_new and (value.text ~= base.text or reads_host and is_change) then
+    if is_new and (not config.is_equal(value, base) or reads_host and is_change) then
       codes[name] = value_code(out, layer, parameter, value)
     elseif on_disk == NO_VALUES then
       codes[name] = find_code(out, layer, name, value)
@@ -241,7 +240,7 @@ end
 -- Returns alternative texts for the file at `path`, best first, and true if they keep its own text.
 local function compose(out, bases, path)
   for _, base in ipairs(bases) do
-    local is_valid, on_disk = pcall(sources.evaluate, out.member, base.path)
+    local is_valid, on_disk = pcall(sources.evaluate, out.channel, base.path)
     local is_target = fs.real_path(base.path) == path
     if is_valid then
       out.base, out.text = base.path, is_target and base.text
@@ -274,12 +273,12 @@ local function compose(out, bases, path)
 end
 
 -- Writes the first valid one of `texts` to `path`. Returns it, or nil, a code and a detail.
-local function write_valid(member, path, texts)
+local function write_valid(channel, path, texts)
   local is_valid, problem
   for _, text in ipairs(texts) do
     is_valid = true
     local ok, err = fs.replace_file(path, text, function(temporary)
-      is_valid, problem = pcall(sources.evaluate, member, temporary)
+      is_valid, problem = pcall(sources.evaluate, channel, temporary)
       return not is_valid and "invalid" or nil
     end)
     if ok then return text end
@@ -317,11 +316,11 @@ function save.write(channel, path, options)
     end
   end
   local texts, is_base = compose(out, bases, target)
-  local text, code, detail = write_valid(out.member, target, texts)
+  local text, code, detail = write_valid(channel, target, texts)
   if not text then return nil, code, detail end
   local private = channel[PRIVATE]
   if is_base or target == fs.real_path(sources.loaded(channel)[1].path or "") then
-    sources.remember(channel, (select(2, sources.evaluate(out.member, target))))
+    sources.remember(channel, (select(2, sources.evaluate(channel, target))))
   end
   private.saved = private.saved or {}
   private.saved[target] = text

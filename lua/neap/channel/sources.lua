@@ -1,5 +1,5 @@
 -- The sources of a member's settings: the stack files that it has loaded, their inputs, and its
--- join options. With a report of these, any process can tell what a restart would give the member.
+-- join options. Other members can ask for a report, which has neither inputs nor secrets.
 
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
@@ -49,10 +49,8 @@ end
 
 --- Describes a member for a comparison with a stack file.
 ---@param channel neap.Channel
----@return table member `layers` (a configuration), `with` (the join option), `incarnation` and
----  `inputs`
+---@return table member `layers` (a configuration), `with` (the join option) and `incarnation`
 function sources.report(channel)
-  sources.loaded(channel)
   local private, with = channel[PRIVATE], {}
   for _, layer in ipairs(config.of_description(private.description)) do
     for name, value in keys.each(layer.values) do -- any order: copies
@@ -62,36 +60,23 @@ function sources.report(channel)
       end
     end
   end
-  return { layers = config.of_channel(channel), with = with, inputs = keys.copy(private.inputs),
+  return { layers = config.of_channel(channel), with = with,
     incarnation = tonumber(private.pointer.origins.incarnation) }
 end
 
-local function is_parameter_value(layers, text)
-  for _, layer in ipairs(layers) do
-    for _, value in keys.each(layer.values) do -- any order: any one decides
-      if (value.initial or value).text:find(text, 1, true) then return true end
-    end
+local function remove_secrets(values)
+  for name, value in keys.each(values) do -- any order: independent
+    if value.secret then values[name] = nil end
   end
-  return false
 end
 
---- Like sources.report, for another member. A secret input is withheld, unless a parameter shows it
---- anyway. Of a variable that no stack has read here, the report only reveals that it is unset.
+--- Like sources.report, for another member.
 ---@param channel neap.Channel
----@param variables any the names of the inputs of the other member's file; untrusted
 ---@return table member
-function sources.answer(channel, variables)
+function sources.answer(channel)
   local report = sources.report(channel)
-  for _, name in ipairs(type(variables) == "table" and variables or {}) do
-    if report.inputs[name] == nil and type(name) == "string" and not name:find "%(" then
-      local value = os.getenv(name) -- Simulated members all have this process's variables.
-      if not value or channel[PRIVATE].world.is_sim then report.inputs[name] = value or false end
-    end
-  end
-  for name, input in keys.each(report.inputs) do -- any order: independent
-    local is_secret = input and host.is_secret(name) and name ~= "NEAP_KEY_FILE"
-    if is_secret and not is_parameter_value(report.layers, input) then report.inputs[name] = nil end
-  end
+  for _, layer in ipairs(report.layers) do remove_secrets(layer.values) end
+  for _, values in keys.each(report.with) do remove_secrets(values) end -- any order: independent
   return report
 end
 
@@ -105,7 +90,8 @@ end
 
 local function is_assignment(value)
   return type(value) == "table" and type(value.text) == "string" and type(value.origin) == "string"
-    and type(value.source or "") == "string" and (not value.initial or is_assignment(value.initial))
+    and type(value.source or "") == "string" and value.secret == nil
+    and (not value.initial or is_assignment(value.initial))
 end
 
 local function is_values(values) return is_map_of(is_assignment, values) end
@@ -115,32 +101,44 @@ local function is_layer(layer)
     and type(layer.class) == "string" and is_values(layer.values)
 end
 
-local function is_input(input) return input == false or type(input) == "string" end
-
---- Tests whether another member's reply has the form of a result of sources.report.
+--- Tests whether another member's reply has the form of a result of sources.answer.
 function sources.is_report(reply)
   return type(reply) == "table" and is_map_of(is_layer, reply.layers) and #reply.layers > 0
     and #reply.layers <= C.NEAP_LAYERS_MAX and #reply.layers == #keys.sorted(reply.layers)
-    and is_map_of(is_values, reply.with) and is_map_of(is_input, reply.inputs)
-    and type(reply.incarnation) == "number"
+    and is_map_of(is_values, reply.with) and type(reply.incarnation) == "number"
 end
 
---- Evaluates and validates a stack as a member would if it restarted. Raises an error if the stack
---- is invalid there.
+--- Returns the configuration of a stack with a member's join options. Each layer also has
+--- `in_file`, which is the layer without them.
 ---@param member table from sources.report
----@param source string|function|neap.StackDescription
----@param is_remote? boolean the member is another one, so its inputs are untrusted
+---@param description neap.StackDescription
 ---@return table[] configuration
----@return neap.StackDescription description without the member's join options
-function sources.evaluate(member, source, is_remote)
-  local description = host.substitute(function(key) return member.inputs[key] end,
-    is_remote or false, stacks.describe, source)
-  local layers, with = config.of_description(description), {}
+function sources.configure(member, description)
+  local layers = config.of_description(description)
   for _, layer in ipairs(layers) do
     layer.in_file = { values = keys.copy(layer.values) }
     for name, value in keys.each(member.with[layer.name] or {}) do -- any order: copies
+      layer.values[name] = value
+    end
+  end
+  return layers
+end
+
+--- Evaluates and validates a stack as a member of this process would if it restarted. Raises an
+--- error if the stack is invalid.
+---@param channel neap.Channel
+---@param source string|function|neap.StackDescription
+---@return table[] configuration as from sources.configure
+---@return neap.StackDescription description without the member's join options
+function sources.evaluate(channel, source)
+  sources.loaded(channel)
+  local description = host.substitute(channel[PRIVATE].inputs, stacks.describe, source)
+  local member = sources.report(channel)
+  local layers, with = sources.configure(member, description), {}
+  for _, layer in ipairs(layers) do
+    for name, value in keys.each(member.with[layer.name] or {}) do -- any order: copies
       with[layer.name] = with[layer.name] or {}
-      with[layer.name][name], layer.values[name] = value.text, value
+      with[layer.name][name] = value.secret or value.text
     end
   end
   for _, described in ipairs(stacks.prepare(description, with).description.layers) do

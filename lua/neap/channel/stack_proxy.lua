@@ -252,6 +252,7 @@ end
 --- A group-wide change needs the settings layer. The coordinator has every member validate the
 --- change and commits it if all agree. Members that join later adopt the group's settings. Other
 --- parameters are not touched, and at each member the latest change of a parameter is in force.
+--- A secret parameter can be changed only by the member itself.
 ---@api stack:set
 ---@param values neap.Parameters|table<integer, neap.StackLayer> New values, by layer name and
 ---  parameter name. At the REPL, also a list of layers as in a stack file: `{ stable { interval =
@@ -379,16 +380,21 @@ end
 ---     neap.assert(ann.stack:apply("tuned.lua", { all = true }))
 ---
 --- Each member gets the settings that a restart with the file would give it: run-time changes are
---- reset, and its environment and join option `with` still count. Only `encrypt.key_id` stays. The
---- file runs in this process, with the variables that each member has read.
+--- reset, and its environment and join option `with` still count. Only `encrypt.key_id` stays.
 --- Layers change at this member or at all, by the rules of stack:insert.
+---
+--- With `all` or `members`, the file runs with this process's variables only. The change leaves
+--- alone secrets, parameters that the file takes from `env` or `find_address`, and those that a
+--- member has from its environment; these need an apply at each member. It is refused if the file
+--- calls `env` and its layers differ from a member's.
 ---@api stack:apply
 ---@param source neap.StackSource As for neap.stack.
 ---@param options? neap.SetOptions
 ---@return true|neap.Handle|nil ok a handle if `wait` is false
 ---@return neap.JournalEntry|neap.ErrorCode|nil entry nil if nothing differs. Or an error code of
 ---  stack:set.
----@return any detail For "refused", the members and settings that prevent the change.
+---@return any detail For "refused", the members and settings that prevent the change. On success,
+---  the `left_alone` of the neap.StackDiff, unless that is empty.
 function methods:apply(source, options)
   return apply.apply(channel_of(self, "apply"), source, options)
 end
@@ -399,9 +405,9 @@ end
 
 --- Writes the running configuration as a stack file that extends the one that the member joined
 --- with. It leaves out injected faults, values from the environment or the join option `with`, this
---- host's addresses, ports and paths, the key in use, and texts with names such as `password`. The
---- file appears atomically. Saving over a file that the member has loaded changes its
---- literal values in place, and appends the rest.
+--- host's addresses, ports and paths, the key in use, and secret parameters. The file appears
+--- atomically. Saving over a file that the member has loaded changes its literal values in place,
+--- and appends the rest.
 ---@api stack:save
 ---@param path string
 ---@param options? neap.SaveOptions

@@ -84,8 +84,9 @@ local function invert_parameter(channel, entry, line, settings)
   end)
   -- An undo has brought the layer back, with the changed value as its initial one.
   for _, own in ipairs(is_reinserted and not line.member and entry or {}) do
+    local now = C.neap_attr_get(layer, attr)
     if own.layer == line.layer and own.name == line.name
-      and own.to_text == attribute.text(attr, C.neap_attr_get(layer, attr))
+      and own.assigned == (attribute.secret(attr, now) or attribute.text(attr, now))
       and not (entry.all and origin.is_own(own.was_in_force.origin)) then
       own.was_in_force.epoch = nil
       return reconfig.plan(channel, line.layer, line.name, own.was_in_force)

@@ -3,6 +3,7 @@
 -- They are read from the same declarations that the engine uses, for C and Lua layers alike.
 
 local C = require "neap.base.cdef"
+local attribute = require "neap.runtime.attribute"
 local classes = require "neap.stack.classes"
 local ffi = require "ffi"
 local guarantees = require "neap.runtime.guarantees"
@@ -51,6 +52,7 @@ local function number_text(decl, number)
 end
 
 local function default_of(decl)
+  if decl.secret then return attribute.MASK end
   if decl.type == C.NEAP_TEXT then return str(decl.text) or "" end
   if decl.type == C.NEAP_BOOL then return decl.value ~= 0 and "on" or "off" end
   if decl.type == C.NEAP_REAL then return tostring(tonumber(decl.value) / 1e6) end
@@ -216,12 +218,14 @@ end
 --- Returns the value that a stack definition gives to a layer's parameter. The last setting wins.
 ---@param layer table an element of `layers` in a stack description
 ---@param name string
----@return string? value nil if the parameter is not set
+---@return string? value nil if the parameter is not set; masked if it is secret
 ---@return string? location "file:line" of the setting
 function reference.setting(layer, name)
+  local attr = C.neap_attr_find(layer.class.class, name)
+  local mask = attr ~= nil and attr.secret and attribute.MASK
   for index = #layer.settings, 1, -1 do
     local setting = layer.settings[index]
-    if setting.name == name then return tostring(setting.value), setting.at end
+    if setting.name == name then return mask or tostring(setting.value), setting.at end
   end
 end
 

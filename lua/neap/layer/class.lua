@@ -263,6 +263,7 @@ local function fill_attr(layer, def, index, c, methods)
   if def.choices then c.choices = def.choices end
   if def.words then c.words = def.words end
   c.or_zero, c.is_list = def.or_zero == true, def.is_list == true
+  c.secret = def.secret == true
   if def.type == C.NEAP_CHOICE then
     c.value = def.kind == "param" and default_choice_index(layer, def) or 0
   elseif def.type == C.NEAP_TEXT then

@@ -59,7 +59,7 @@ local METRIC_OPTIONS = { "string", doc = "any", unit = "any" }
 local GAUGE_OPTIONS = { "string", doc = "any", unit = "any", choices = "string" }
 local PARAM_OPTIONS = { "string", doc = "any", unit = "any", default = "any", min = "any",
   max = "any", or_zero = "boolean", real = "boolean", choices = "any", words = "any", live = "any",
-  visibility = "any" }
+  visibility = "any", secret = "boolean" }
 
 local function new_attr(kind, t)
   if type(t) ~= "table" or type(t[1]) ~= "string" then
@@ -95,6 +95,8 @@ end
 ---  default, the parameter cannot be changed at run time.
 ---@field visibility? "common"|"advanced"|"hidden" Help lists "common" parameters first, and omits
 ---  "hidden" ones, which are for tests. Default: "advanced".
+---@field secret? boolean Only the layer can read the value. It is shown as `<secret>`, is neither
+---  sent nor saved, and cannot be changed for the group. A recording of a simulation keeps it.
 
 --- Declares a parameter in a layer's `attrs`. The layer reads its value as `self.NAME`.
 ---
@@ -142,7 +144,7 @@ layer.instance, layer.instances = running.find, running.of_class
 local function load_param(instance, name)
   local pointer = ffi.cast("struct neap_layer *", instance.c)
   local attr = C.neap_attr_find(pointer.class, name)
-  instance.object[name] = attribute.read(pointer, attr)
+  instance.object[name] = attribute.reveal(pointer, attr)
 end
 
 -- Copies the gauges and counters from `self` to the C struct, where the rest of Neap reads them.

@@ -97,11 +97,12 @@ local function outcome(session, member, ok, entry, detail)
   end
   if entry == "not joined" then detail = member.name .. " has not joined yet; see why()" end
   if not ok then return nil, entry, detail end
-  if not entry then return ok == true and "no changes" or ok end
+  local left_alone = detail and "\n" .. tostring(detail) or ""
+  if not entry then return ok == true and "no changes" .. left_alone or ok end
   local reach = describe_reach(session, member, entry)
   local lines = list_exceptions(session, member, entry)
   if not (entry.undo and lines[1]) then table.insert(lines, reach) end
-  return rawset(entry, "remark", table.concat(lines, "\n"))
+  return rawset(entry, "remark", table.concat(lines, "\n") .. left_alone)
 end
 
 -- Calls a stack method at each of `members`, or at none. The next undo() reverts all.

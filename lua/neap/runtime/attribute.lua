@@ -1,4 +1,7 @@
 -- Converts the attributes of running layers between C and Lua values.
+--
+-- attribute.read and attribute.text give a mask in place of a secret, so a tool cannot show one by
+-- accident. Code that needs the real value calls attribute.reveal or attribute.secret.
 
 local C = require "neap.base.cdef"
 local errors = require "neap.base.errors"
@@ -11,6 +14,9 @@ local attribute = {}
 --- The key under which channel.stack stores its layer lookup function: stack[attribute.LAYER](name)
 --- returns the layer's proxy object or nil. The key is a table, so no layer name can clash with it.
 attribute.LAYER = {}
+
+--- The text that is shown in place of a secret.
+attribute.MASK = ffi.string(C.neap_attr_mask())
 
 --- Phrases that tell the user when a change to a parameter takes effect. The key is the `live`
 --- field of the parameter's declaration.
@@ -55,6 +61,13 @@ local function convert_reading()
   return quantity.exact(reading.number), text
 end
 
+local text_buffer = ffi.new "char[256]"
+
+local function format_value(attr, value)
+  if attr.type == C.NEAP_TEXT then return value.text ~= nil and ffi.string(value.text) or "" end
+  return ffi.string(C.neap_attr_text(attr, value, text_buffer, ffi.sizeof(text_buffer)))
+end
+
 --- Looks up an attribute of a layer by name.
 ---@param layer ffi.cdata* a struct neap_layer
 ---@param name any
@@ -65,13 +78,13 @@ function attribute.find(layer, name)
   return attr ~= nil and attr or nil
 end
 
---- Reads an attribute.
+--- Reads an attribute, even a secret.
 ---@param layer ffi.cdata* struct neap_layer
 ---@param attr ffi.cdata* struct neap_attr
 ---@return any value a duration, size, number, boolean or string
-function attribute.read(layer, attr)
+function attribute.reveal(layer, attr)
   if attr.type == C.NEAP_TEXT and attr.kind == C.NEAP_PARAM then -- It may exceed the buffer.
-    return attribute.text(attr, C.neap_attr_get(layer, attr))
+    return format_value(attr, C.neap_attr_get(layer, attr))
   end
   local has_unit = attr.unit ~= nil and attr.unit[0] ~= 0
   if attr.type == C.NEAP_NUMBER and attr.words == nil and not has_unit then
@@ -82,31 +95,36 @@ function attribute.read(layer, attr)
   return (convert_reading())
 end
 
---- Like attribute.read, but returns a number: 0 or 1 for a boolean, and the index of a choice.
+--- Like attribute.reveal, but returns attribute.MASK for a secret.
+function attribute.read(layer, attr)
+  if attr.secret then return attribute.MASK end
+  return (attribute.reveal(layer, attr))
+end
+
+--- Like attribute.reveal, but returns a number: 0 or 1 for a boolean, and the index of a choice.
 ---@return number
 function attribute.number(layer, attr) return (C.neap_bind_attr_number(layer, attr)) end
 
-local text_buffer = ffi.new "char[256]"
-
---- Formats a parameter value so that equal values have equal texts.
+--- Formats a parameter value so that equal values have equal texts. A secret is masked.
 ---@param attr ffi.cdata* struct neap_attr
 ---@param value ffi.cdata* struct neap_value
 ---@return string text
 function attribute.text(attr, value)
-  if attr.type == C.NEAP_TEXT then return value.text ~= nil and ffi.string(value.text) or "" end
-  return ffi.string(C.neap_attr_text(attr, value, text_buffer, ffi.sizeof(text_buffer)))
+  return attr.secret and attribute.MASK or format_value(attr, value)
 end
 
---- Reads an attribute by name. The attribute must exist.
----@param channel neap.Channel
----@param layer_name string
----@param name string
----@return any value a duration, size, number, boolean or string
----@return string text the same value, formatted for display
-function attribute.read_text(channel, layer_name, name)
-  local layer = attribute.layer(channel, layer_name)
-  C.neap_bind_attr_read(layer, C.neap_attr_find(layer.class, name), reading)
-  return convert_reading()
+--- Returns the text that attribute.text masks, or nil if the parameter is not secret.
+---@param attr ffi.cdata* struct neap_attr
+---@param value ffi.cdata* struct neap_value
+---@return string|nil text
+function attribute.secret(attr, value) return attr.secret and format_value(attr, value) or nil end
+
+--- Quotes an invalid value for an error message.
+---@param attr ffi.cdata* struct neap_attr; may be NULL
+---@param text string
+---@return string quoted
+function attribute.quote(attr, text)
+  return attr ~= nil and attr.secret and attribute.MASK or ("%q"):format(text)
 end
 
 --- Parses and validates a parameter value, by the same rules as in a stack file.
@@ -122,9 +140,10 @@ function attribute.parse(attr, given, into)
     code = C.neap_attr_number(attr, given, into, error_text, ffi.sizeof(error_text))
   elseif type(given) == "string" then
     if given:find "%${" then
-      return ("%q is not expanded; use env(\"NAME\", default) in a stack file"):format(given)
+      return attribute.quote(attr, given)
+        .. " is not expanded; use env(\"NAME\", default) in a stack file"
     elseif given:find "%z" then
-      return ("%q must not contain a zero byte"):format(given)
+      return attribute.quote(attr, given) .. " must not contain a zero byte"
     end
     code = C.neap_attr_parse(attr, given, into, error_text, ffi.sizeof(error_text))
   else

@@ -2,14 +2,17 @@
 -- and a text that fits a screen. Whatever the text leaves out is in the report.
 
 local Recorder = require "neap.runtime.recorder"
+local attribute = require "neap.runtime.attribute"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local explain = require "neap.scenario.explain"
 local format = require "neap.base.format"
 local fs = require "neap.base.fs"
 local introspect = require "neap.runtime.introspect"
+local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
 local runner = require "neap.scenario.runner"
+local stacks = require "neap.stack"
 local watchdog = require "neap.scenario.watchdog"
 
 local diagnosis = {}
@@ -90,15 +93,26 @@ local function fit(sections, has_report)
   return table.concat(output, "\n")
 end
 
+-- Returns a copy of the parameter overrides of a case, in which secrets are masked.
+local function shown_overrides(spec, case)
+  local with = Recorder.plain(runner.overrides(spec, case.members, case.varied))
+  for _, layer in ipairs(stacks.describe(spec.stack).layers) do
+    for _, name in ipairs(keys.sorted(with[layer.name] or {})) do
+      if attribute.find(layer.class, name).secret then with[layer.name][name] = attribute.MASK end
+    end
+  end
+  return with
+end
+
 -- Returns the options of a scenario that runs only this case, as Lua source. The steps count as
 -- generated, because some may be refused, especially once the fault has been fixed.
 local function case_source(spec, case, steps)
-  local with = next(case.varied or {}) and runner.overrides(spec, case.members, case.varied)
+  local with = next(case.varied or {}) and shown_overrides(spec, case)
   return ("seeds = { %d }, members = %s, net = %s, within = %q,\n"
     .. "%sschedule = function() return {\n%s\n} end,"):format(
     case.seed, Recorder.text(case.members), Recorder.text(Recorder.plain(case.net)),
     tostring(quantity.time(case.within)),
-    with and ("with = %s,\n"):format(Recorder.text(Recorder.plain(with))) or "", steps or "")
+    with and ("with = %s,\n"):format(Recorder.text(with)) or "", steps or "")
 end
 
 --- Returns one line with the title of the scenario, the seed if there is one, and the cause.

@@ -221,8 +221,9 @@ local function read_parameters(layers)
   local list, parsed = {}, ffi.new "struct neap_value"
   for _, layer in ipairs(layers) do
     for _, attr in ipairs(reference.attributes(layer.class.class)) do
-      if attr.kind == "param" and attr.type == "number" and attr.visibility ~= "hidden" then
-        local declared = C.neap_attr_find(layer.class.class, attr.name)
+      local declared = C.neap_attr_find(layer.class.class, attr.name)
+      local may_vary = attr.visibility ~= "hidden" and not declared.secret
+      if attr.kind == "param" and attr.type == "number" and may_vary then
         local parameter = { id = layer.name .. "." .. attr.name, is_duration = attr.unit == "ns",
           value = tonumber(declared.value), min = tonumber(declared.min) }
         for _, setting in ipairs(layer.settings) do

@@ -19,11 +19,22 @@ local ADDRESSES = keys.set { "bind_addr", "bind_port", "external_addr", "externa
 
 local value = ffi.new "struct neap_value"
 
+local function new_assignment(kind, attr, c)
+  return { origin = kind, text = attribute.text(attr, c), secret = attribute.secret(attr, c) }
+end
+
+--- Tests whether two assignments have the same value.
+---@param a Assignment
+---@param b Assignment
+---@return boolean
+function config.is_equal(a, b) return a.text == b.text and a.secret == b.secret end
+
 --- Lists the parameters of a layer class.
 ---@param class ffi.cdata* struct neap_class
----@return table[] parameters each with `name`, `attr` (the declaration), `default` (as text),
----  `live` (a key of attribute.TAKES_EFFECT), `is_host`: it is an address or path on one host, and
----  `is_key`: it selects the key in use, which a rotation changes and a stack file should not pin
+---@return table[] parameters each with `name`, `attr` (the declaration), `default` (an
+---  Assignment), `live` (a key of attribute.TAKES_EFFECT), `is_host`: it is an address or path on
+---  one host, and `is_key`: it selects the key in use, which a rotation changes and a stack file
+---  should not pin
 function config.parameters(class)
   local list, index = {}, 0
   while class.attrs ~= nil and class.attrs[index].kind ~= 0 do
@@ -31,7 +42,8 @@ function config.parameters(class)
     if attr.kind == C.NEAP_PARAM then
       local name = ffi.string(attr.name)
       value.number, value.real, value.text = attr.value, tonumber(attr.value) / 1e6, attr.text
-      list[#list + 1] = { name = name, attr = attr, default = attribute.text(attr, value),
+      list[#list + 1] = { name = name, attr = attr,
+        default = new_assignment("default", attr, value),
         live = ffi.string(C.neap_live_text(attr.live)), is_host = attr.is_path or ADDRESSES[name],
         is_key = name == "key_id" and ffi.string(class.name) == "encrypt" }
     end
@@ -44,9 +56,7 @@ end
 ---@param layer table
 ---@param parameter table from config.parameters
 ---@return Assignment
-function config.value(layer, parameter)
-  return layer.values[parameter.name] or { origin = "default", text = parameter.default }
-end
+function config.value(layer, parameter) return layer.values[parameter.name] or parameter.default end
 
 --- Returns the element of a configuration for a running layer. An assignment that was made after
 --- the layer opened also has `initial`, the one from then, and `is_local` unless the group made it.
@@ -62,9 +72,9 @@ function config.of_layer(layer)
     local attr = parameter.attr
     local c = C.neap_assignment_resolve(layer, attr, nil)
     local assignment = origin.assignment(c, attr)
-    local text = attribute.text(attr, C.neap_attr_get(layer, attr))
+    local actual = new_assignment("member change", attr, C.neap_attr_get(layer, attr))
     -- A layer can change its own parameter, for example in an operation.
-    if text ~= assignment.text then assignment = { origin = "member change", text = text } end
+    if not config.is_equal(actual, assignment) then assignment = actual end
     assignment.origin = classify(assignment.origin)
     if c.scope ~= C.NEAP_SCOPE_INITIAL or not assignment.epoch then
       assignment.initial =
@@ -102,9 +112,11 @@ function config.of_description(description)
     for _, setting in ipairs(layer.settings) do
       local attr, given = C.neap_attr_find(layer.class.class, setting.name), setting.value
       if attr ~= nil and not attribute.parse(attr, given, value) then
-        values[setting.name] = { origin = setting.origin or "file", code = setting.code,
-          text = attr.type == C.NEAP_TEXT and tostring(given) or attribute.text(attr, value),
-          source = native.source_of(setting) }
+        local text = tostring(given) -- The string that was parsed may have been a temporary one.
+        value.text = text
+        local assignment = new_assignment(setting.origin or "file", attr, value)
+        assignment.code, assignment.source = setting.code, native.source_of(setting)
+        values[setting.name] = assignment
       end
     end
     if not (description.hidden or {})[layer.name] then

@@ -1,7 +1,7 @@
 -- What a stack file reads from its host: environment variables and the results of find_address.
 --
 -- These are the file's "inputs", by the variable's name or the call's text; false means unset. A
--- description keeps them, so that another file can later be evaluated as it would be on that host.
+-- member keeps them, so that a file that it applies later reads the same. They are never sent.
 --
 -- A setting's origin is recorded when its file is loaded. It is "environment" if the value is an
 -- input. A file can also compute with an input, which is a plain string. Such a file is evaluated
@@ -15,30 +15,17 @@ local host = {}
 local reads -- Those of the stack that is being evaluated, in order.
 local substitute -- See host.substitute.
 
-local is_trial_run = false -- See host.attribute_computed.
 local loaded_files = {}
 
---- True while a stack is evaluated with inputs that are not this host's. That must have no effect:
---- it prints nothing, defines no layer and runs no new code.
+--- True while a stack is evaluated with altered inputs, to find what depends on them. That must
+--- have no effect: it prints nothing, defines no layer and runs no new code.
 host.is_trial = false
-
---- Tests whether the name of a variable or parameter says that its value is a secret.
----@param name string
----@return boolean
-function host.is_secret(name)
-  for _, word in ipairs { "password", "passwd", "secret", "token", "key", "credentials?" } do
-    if name:lower():find("%f[%a]" .. word .. "%f[%A]") then return true end
-  end
-  return false
-end
 
 --- Must be called before a stack runs the file or module `name`. In a trial, raises an error unless
 --- that has run before.
 ---@param name string
 function host.check_load(name)
-  if host.is_trial and not loaded_files[name] then
-    errors.raise("its variables would load %q; apply the file at each member", name)
-  end
+  if host.is_trial and not loaded_files[name] then errors.raise("a trial cannot load %q", name) end
   loaded_files[name] = true
 end
 
@@ -56,15 +43,15 @@ function host.record()
   end
 end
 
---- Calls f(...), while stack files get their inputs from `lookup`. Returns its first result.
----@param lookup fun(key:string):string|false|nil gives nil to use this host's value
----@param is_trial boolean
+--- Calls f(...), while stack files read `inputs`, and from this host only what those lack. Returns
+--- the first result.
+---@param inputs table
 ---@param f function
-function host.substitute(lookup, is_trial, f, ...)
-  local outer, was_trial = substitute, host.is_trial
-  substitute, host.is_trial = lookup, is_trial
+function host.substitute(inputs, f, ...)
+  local outer = substitute
+  substitute = inputs
   local ok, result = pcall(f, ...)
-  substitute, host.is_trial = outer, was_trial
+  substitute = outer
   if not ok then error(result, 0) end
   return result
 end
@@ -74,7 +61,7 @@ end
 ---@return boolean
 function host.would_differ(inputs)
   for _, key in ipairs(substitute and keys.sorted(inputs) or {}) do
-    local input = substitute(key)
+    local input = substitute[key]
     if input ~= nil and input ~= inputs[key] then return true end
   end
   return false
@@ -85,7 +72,7 @@ end
 ---  stack file), `argument` (the one that may be another input), and `at` ("file:line")
 ---@return any value
 function host.read(read)
-  local input = substitute and substitute(read.key)
+  local input = substitute and substitute[read.key]
   if input == nil then input = read.input or false end
   read.input, read.value = input, input or read.default
   if not reads then return read.value end
@@ -138,16 +125,22 @@ local function values_of(description)
   return values
 end
 
+-- Returns the stack that `evaluate` gives if one input of `description` is another, or nil if the
+-- file rejects that.
+local function run_trial(description, key, input, evaluate)
+  local inputs = keys.copy(description.inputs)
+  inputs[key], host.is_trial = input, true
+  local ok, other = pcall(host.substitute, inputs, evaluate, description)
+  host.is_trial = false
+  return ok and other or nil
+end
+
 -- Returns the values of the stack without one input or, if it needs one, with another. If the file
 -- rejects that, only what it inherits is known not to depend on the input.
 local function values_without(description, read, evaluate)
-  local inputs = keys.copy(description.inputs)
   local is_optional = read.default ~= nil and tostring(read.default) ~= read.input
-  inputs[read.key] = not is_optional and "1" .. read.input
-  is_trial_run = true
-  local ok, other = pcall(host.substitute, function(key) return inputs[key] end, true, evaluate)
-  is_trial_run = false
-  return values_of(ok and other or description.base)
+  local input = not is_optional and "1" .. read.input
+  return values_of(run_trial(description, read.key, input, evaluate) or description.base)
 end
 
 --- Sets `origin` and `source` in the settings that a stack file has computed from its inputs.
@@ -155,7 +148,7 @@ end
 ---@param own_reads table[] from host.record
 ---@param evaluate fun():neap.StackDescription? runs that file again
 function host.attribute_computed(description, own_reads, evaluate)
-  for _, read in ipairs(is_trial_run and {} or own_reads) do
+  for _, read in ipairs(host.is_trial and {} or own_reads) do
     local others = read.input and not read.is_used and values_without(description, read, evaluate)
     for _, layer in ipairs(others and description.layers or {}) do
       for index, setting in ipairs(layer.settings) do
@@ -166,6 +159,31 @@ function host.attribute_computed(description, own_reads, evaluate)
       end
     end
   end
+end
+
+-- A variable is tried unset, and with two values, because one may equal its present value.
+local TRIAL_INPUTS = { false, "1", "2" }
+
+--- Finds the parameters whose values change with the `variables` of a stack. Unlike the origins,
+--- this covers variables that are unset here, and parameters that the file then leaves out.
+---@param description neap.StackDescription
+---@param evaluate fun(description:neap.StackDescription):neap.StackDescription runs its file again
+---@return table<string, boolean> is_dependent by "layer.name"
+function host.find_dependent(description, evaluate)
+  local values, is_dependent = values_of(description), {}
+  local function compare(a, b)
+    for key, value in keys.each(a) do -- any order: independent
+      if b[key] ~= value then is_dependent[key] = true end
+    end
+  end
+  for _, name in ipairs(keys.sorted(description.variables or {})) do
+    for _, input in ipairs(TRIAL_INPUTS) do
+      local others = values_of(run_trial(description, name, input, evaluate) or description)
+      compare(values, others)
+      compare(others, values)
+    end
+  end
+  return is_dependent
 end
 
 return host

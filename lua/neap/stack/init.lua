@@ -61,10 +61,14 @@ local Description = {}
 -- A description also says where it comes from: `source` is the name, path or function that was
 -- evaluated, and `base` is the description that it extends or overrides. `directory` is that of the
 -- application's stack file. `last_change` is `{ at, layers, previous }`, with the layers as they
--- were before that change. `inputs` are what it has read from the host (host.lua). The description
--- of a file has its absolute `path` and its `text`. A field that may be nil must be listed here.
+-- were before that change. `inputs` are what it has read from the host (host.lua), and `variables`
+-- is the set of those that the user's own files have passed to `env`. The description of a file has
+-- its absolute `path` and its `text`. A field that may be nil must be listed here.
 local OPTIONAL_FIELDS = keys.set { "summary", "source", "base", "directory", "last_change",
-  "hidden", "unchecked", "is_override", "inputs", "path", "text" }
+  "hidden", "unchecked", "is_override", "inputs", "variables", "path", "text" }
+
+-- The fields of descriptions and layers can hold secrets, so printing one shows only names.
+function Description.__tostring(description) return "stack " .. description.name end
 
 function Description.__newindex(description, key, value)
   if not OPTIONAL_FIELDS[key] then
@@ -102,8 +106,8 @@ end
 
 -- ---- Unused values ----
 
--- While a stack file runs: its `file`, and `{ value, what, at }` for each layer, edit and stack
--- that it has built.
+-- While a stack file runs: its `file`, its `variables`, and `{ value, what, at }` for each layer,
+-- edit and stack that it has built.
 local built
 local used = setmetatable({}, { __mode = "k" })
 
@@ -161,6 +165,8 @@ function stack.reject_assignment(layer, key)
 end
 
 local Layer, Edit = { __newindex = stack.reject_assignment }, {}
+
+function Layer.__tostring(layer) return "layer " .. layer.name end
 
 function Layer.__call(entry)
   errors.raise("%s: too many arguments; is a comma or a pair of parentheses missing?",
@@ -361,7 +367,7 @@ local function copy(description)
     name = description.name, file = description.file, at = description.at,
     summary = description.summary, layers = {}, base = description,
     directory = description.directory, last_change = description.last_change,
-    inputs = description.inputs,
+    inputs = description.inputs, variables = description.variables,
   }, Description)
   for index, layer in ipairs(description.layers) do new.layers[index] = copy_layer(layer) end
   return new
@@ -688,6 +694,7 @@ local function env(name, default, at, problems)
     report(problems, at, "env: the variable name must be a string, got %s", type(name))
     return default
   end
+  if built then built.variables[name] = true end
   local value = host.getenv(name, default, at)
   if value == nil then report(problems, at, "the environment variable %s is not set", name) end
   return value
@@ -924,7 +931,7 @@ local function evaluate(chunk, file, problems)
   local is_internal = loader.is_internal(info.source)
   globals = environment(file, problems, locate, unhooked, stack_dir, is_internal)
   local previous_count = #problems
-  local outer_records, records = built, { file = info.short_src }
+  local outer_records, records = built, { file = info.short_src, variables = {} }
   built = records
   setfenv(chunk, globals)
   local finish_inputs = host.record()
@@ -945,7 +952,10 @@ local function evaluate(chunk, file, problems)
     return nil
   end
   use_stack(result)
-  result.inputs = inputs
+  result.inputs, result.variables = inputs, keys.copy(result.variables or {})
+  for name in keys.each(is_internal and {} or records.variables) do -- any order: copies
+    result.variables[name] = true
+  end
   if #problems == previous_count then check_used(records, problems) end
   if not is_intact(result) and #problems > 0 then return nil end
   if not is_internal then result.directory = stack_dir end

@@ -6,6 +6,8 @@
 -- index into a list of real locations. For example, if an error message from C contains "\1:7", the
 -- caller replaces that with the seventh location.
 
+local C = require "neap.base.cdef"
+local attribute = require "neap.runtime.attribute"
 local ffi = require "ffi"
 local origin = require "neap.runtime.origin"
 local quantity = require "neap.base.quantity"
@@ -23,13 +25,14 @@ native.LOCATION_MARK = LOCATION_MARK
 
 -- Fills in the struct neap_setting `c`. Returns the value stored, or nil if it is invalid.
 local function fill_setting(c, setting, layer, report)
-  local value = setting.value
+  local value, attr = setting.value, C.neap_attr_find(layer.class.class, setting.name)
   if type(value) == "string" and value:find "%${" then
-    report(setting.at, "%s.%s: %q is not expanded; use env(\"NAME\", default)",
-      layer.name, setting.name, value)
+    report(setting.at, "%s.%s: %s is not expanded; use env(\"NAME\", default)",
+      layer.name, setting.name, attribute.quote(attr, value))
     return nil
   elseif type(value) == "string" and value:find "%z" then
-    report(setting.at, "%s.%s: %q contains a NUL byte", layer.name, setting.name, value)
+    report(setting.at, "%s.%s: %s contains a NUL byte", layer.name, setting.name,
+      attribute.quote(attr, value))
     return nil
   elseif type(value) == "boolean" then
     value = value and "on" or "off"

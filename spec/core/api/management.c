@@ -12,6 +12,20 @@
 
 static struct spy ann, bob;
 
+CASE(masks_secret_parameters)
+{
+  char text[16], *json;
+  double value;
+  CHECK(ann.member = neap_join(neap, group, "spec/core/api/vault_stack.lua", "ann", NULL, NULL));
+  EQUAL(neap_set(ann.member, "lua_vault.password", "hunter2"), 0);
+  EQUAL(neap_get(ann.member, "lua_vault.password", text, sizeof text), 0);
+  SAME_TEXT(text, "<secret>");
+  FAILS(neap_get_number(ann.member, "lua_vault.pin", &value), NEAP_E_INVALID, "is secret");
+  EQUAL(neap_run_operation(ann.member, "lua_vault.has", "hunter2", &json), 0);
+  SAME_TEXT(json, "true");
+  free(json);
+}
+
 CASE(reads_and_changes_parameters)
 {
   char text[16];

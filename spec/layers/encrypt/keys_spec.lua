@@ -68,7 +68,7 @@ describe("a key file", function()
     local text
     sim:spawn(function() text = neap.metrics.text() end)
     sim:run "1ms"
-    expect.has(text, "neap_encrypt_key_id_info")
+    expect.has(text, "neap_encrypt_")
     assert.is_nil(text:find(path, 1, true))
   end)
 

@@ -35,7 +35,7 @@ local function running(channel)
     local described, texts = config.of_layer(layer), {}
     for _, parameter in ipairs(config.parameters(layer.class)) do
       local text = config.value(described, parameter).text
-      if text ~= parameter.default then texts[parameter.name] = text end
+      if text ~= parameter.default.text then texts[parameter.name] = text end
     end
     layers[index] = config.format_layer(described, texts)
   end
@@ -184,7 +184,10 @@ describe("stack:apply", function()
     ffi.C.setenv("APPLY_SPEC", "1", 1)
     g:form { "bob" }
     ffi.C.unsetenv "APPLY_SPEC"
-    assert.equal("no changes", tostring(call(g, "ann", "diff", dir .. "/old.lua", ALL)))
+    for _, name in ipairs { "ann", "bob" } do
+      local diff = call(g, name, "diff", dir .. "/old.lua", ALL)
+      assert.matches("^no changes\nann, bob: mfc.max_credits is left alone", tostring(diff))
+    end
   end)
 
   it("returns a member to its value from `with`, whatever the file says", function()
@@ -194,20 +197,51 @@ describe("stack:apply", function()
     assert.equal("1s 6s", each(g, "rsvp", "timeout"))
   end)
 
-  it("evaluates an edited formula for each member, but not for its successor", function()
-    local FORMULA = 'rsvp { timeout = env("APPLY_SPEC", "1") * %d .. "s" }'
-    local g = group.empty { stack = write("app.lua", "lan", FORMULA:format(2)) }:form { "ann" }
-    ffi.C.setenv("APPLY_SPEC", "4", 1)
-    g:form { "bob" }
-    ffi.C.setenv("APPLY_SPEC", "5", 1)
-    assert(call(g, "ann", "apply", write("app.lua", "lan", FORMULA:format(3)), ALL))
-    g.names = { "ann", "bob" }
-    assert.equal("3s 12s", each(g, "rsvp", "timeout"))
-    g:call(function() return g.bob:leave() end)
-    g:join("bob"):run "3s"
-    local shown = g.bob.stack:show().rsvp.timeout
-    assert.same({ "15s", "environment", "APPLY_SPEC", 1 },
-      { tostring(shown.value), shown.origin, shown.source, g.bob.settings.epoch })
+  for title, code in pairs {
+    ["a variable"] = 'rsvp { timeout = env("APPLY_SPEC", "3") .. "s" }',
+    ["a variable that is unset here"] = 'rsvp { timeout = env("APPLY_UNSET", "3s") }',
+    ["a formula of an unset variable"] = 'rsvp { timeout = env("APPLY_UNSET", 1) * 3 .. "s" }',
+    ["a variable that another parameter takes too"] =
+      '(function() local n = env "APPLY_SPEC" '
+        .. 'return { gms { max_join_attempts = n }, rsvp { timeout = n .. "s" } } end)()',
+  } do
+    it(("leaves alone and lists a parameter that the file takes from %s"):format(title), function()
+      local g = group.new { names = { "ann", "bob" } }
+      ffi.C.setenv("APPLY_SPEC", "4", 1)
+      local file = write("new.lua", "lan", code .. ', stable { interval = "5s" }')
+      local _, entry, left_alone = assert(call(g, "ann", "apply", file, ALL))
+      assert.same({ "10s 10s", "5s 5s" },
+        { each(g, "rsvp", "timeout"), each(g, "stable", "interval") })
+      assert.same({ "rsvp", "timeout", { "ann", "bob" } },
+        { left_alone[1].layer, left_alone[1].name, left_alone[1].members })
+      assert.matches("ann, bob: rsvp.timeout is left alone", tostring(entry), 1, true)
+      assert(g.bob.stack:apply(file))
+      assert.not_equal("10s", tostring(g.bob.rsvp.timeout))
+    end)
+  end
+
+  it("leaves a member a value that it has from its environment, joined with or applied", function()
+    local own = write("own.lua", "lan", 'rsvp { timeout = env "APPLY_SPEC" }')
+    ffi.C.setenv("APPLY_SPEC", "4s", 1)
+    local g = alone("lan"):join("bob", { stack = own }):run "2s"
+    g:form { "cho" }.names = NAMES
+    for _, expected in ipairs { "6s 4s 6s", "7s 4s 4s" } do
+      local file = write("new.lua", "lan", ("rsvp { timeout = %q }"):format(expected:sub(1, 2)))
+      local _, _, left_alone = assert(call(g, "ann", "apply", file, ALL))
+      assert.equal(expected, each(g, "rsvp", "timeout"))
+      assert.matches("^bob.*: rsvp.timeout is left alone", tostring(left_alone))
+      assert(g.cho.stack:apply(own))
+    end
+  end)
+
+  it("refuses to change layers if the file, or one that it extends, reads a variable", function()
+    local g = group.synchronous { "ann", "bob" }
+    write("base.lua", "vsync", 'env("APPLY_SPEC", "") == "" and before("flush", sequencer {})')
+    for _, file in ipairs { dir .. "/base.lua", write("new.lua", "./base.lua", "") } do
+      for _, method in ipairs { "diff", "apply" } do
+        assert_refused("may depend on APPLY_SPEC", call(g, "ann", method, file, ALL))
+      end
+    end
   end)
 
   it("tells a joiner's values that are computed from a variable from its literals", function()
@@ -219,19 +253,21 @@ describe("stack:apply", function()
     assert(call(g, "ann", "apply", dir .. "/new.lua", ALL))
     ffi.C.setenv("APPLY_SPEC", "1", 1)
     g:form { "bob" }.names = { "ann", "bob" }
-    assert.same({ "9s 2s", "12s 12s" },
+    assert.same({ "8s 2s", "12s 12s" },
       { each(g, "stable", "interval"), each(g, "rsvp", "timeout") })
   end)
 
-  it("runs no file that another member's variable selects, and asks for no secret", function()
-    local g = group.new { names = { "ann", "bob" } }
-    local sources = require "neap.channel.sources"
-    sources.remember(g.bob, { inputs = { APPLY_SPEC = write("evil.lua", "lan", "error 'ran'"),
-      APPLY_TOKEN = "hunter2" } })
-    assert(fs.write_file(dir .. "/new.lua", 'return extend(env("APPLY_SPEC", "lan"), {})'))
-    assert_refused("its variables would load", call(g, "ann", "diff", dir .. "/new.lua", ALL))
-    assert_refused("APPLY_TOKEN, which is new or secret", call(g, "ann", "diff",
-      write("new.lua", "lan", 'env("APPLY_TOKEN", false) and stable { interval = "5s" }'), ALL))
+  it("neither reports a member's variables nor uses those that another one claims", function()
+    ffi.C.setenv("APPLY_SPEC", "private", 1)
+    local file = write("old.lua", "lan", 'env "APPLY_SPEC" == "bob\'s" and error "ran"')
+    local g = group.new { names = { "ann", "bob" }, stack = file }
+    local report = g:call(function()
+      return g.ann:call("bob", "neap.look", { "config", { "APPLY_SPEC" } })
+    end)
+    assert.not_matches("private", require("neap.base.json").encode(report))
+    report.inputs = { APPLY_SPEC = "bob's" }
+    g.bob:serve("neap.look", function() return report end)
+    assert.equal(0, #assert(call(g, "ann", "diff", file, ALL)))
   end)
 
   it("changes nothing if only a member's vote finds a problem", function()
@@ -392,7 +428,7 @@ describe("stack:apply", function()
     assert_refused("udp is the transport", apply("over_tcp {}", ALL))
     assert_refused("use all = true", apply 'before("flush", sequencer {})')
     assert_refused("at named members", apply('remove "barrier"', { members = { "bob" } }))
-    assert_refused("delay.up comes from the environment",
+    assert_refused("may depend on APPLY_SPEC",
       apply('before("udp", delay { up = env("APPLY_SPEC", "1ms") })', ALL))
     local _, problem = pcall(g.ann.stack.apply, g.ann.stack,
       write("bad.lua", "lan", "gms { x = 1 }"))

@@ -111,9 +111,12 @@ function steps.apply(run, member)
     local values = {}
     for _, target in ipairs(members) do
       local old, new = expected(run, target, p), after_restart(run, target, p)
-      values[target.name] = new
-      if old[1] ~= new[1] then differences = differences + 1 end
-      if old[1] ~= new[1] or old[2] ~= new[2] then change[p] = values end
+      local is_own = (run.file[p] or {}).reads_env or old[2] == "environment"
+      if change.is_local or not is_own then
+        values[target.name] = new
+        if old[1] ~= new[1] then differences = differences + 1 end
+        if old[1] ~= new[1] or old[2] ~= new[2] then change[p] = values end
+      end
     end
   end
   for _, line in ipairs((neap.assert(call(run, member, "diff", run.path, options)))) do
@@ -121,7 +124,8 @@ function steps.apply(run, member)
   end
   assert.equal(0, differences)
   local _, entry = neap.assert(call(run, member, "apply", run.path, options))
-  assert.same({ true }, { call(run, member, "apply", run.path, options) })
+  local ok, second_entry = call(run, member, "apply", run.path, options)
+  assert.same({ true }, { ok, second_entry })
   if keys.set(members)[member] then member.loaded = fs.read_file(run.path) end
   for _, p in ipairs(PARAMETERS) do assert(entry or not change[p], "apply did nothing") end
   if entry then table.insert(run.changes, change) end

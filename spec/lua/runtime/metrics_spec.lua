@@ -77,7 +77,6 @@ describe("neap.metrics.text", function()
     assert.equal(0, sample(ann, "frag_partial_bytes"))
     assert.equal(0.4, sample(ann, "mfc_min_threshold"))
     assert.equal(1, sample(ann, "gms_use_delta_views"))
-    assert.equal(1, sample(ann, "udp_version_info", ',value="5.5.6"'))
     local text = neap.metrics.text(ann)
     assert.matches('\nneap_fd_all_interval_seconds{group="g",member="ann"} NaN\n', text, 1, true)
     assert.matches("# HELP neap_gms_members Number of members in the current view.\n"
@@ -85,6 +84,7 @@ describe("neap.metrics.text", function()
     assert.matches("# TYPE neap_nakack_sent_total counter\n", text, 1, true)
     assert.matches('\nneap_build_info{version="%d+%.[%d.]+"} 1\n', text)
     assert.not_matches("neap_gms_view_info", text)
+    assert.not_matches("neap_udp_version", text)
   end)
 
   it("follows parameter changes", function()
@@ -140,13 +140,13 @@ describe("neap.metrics.text", function()
 
   it("escapes label values and help texts #slow", function()
     local layer = neap.layer "odd" { doc = "Test.", attrs = {
-      neap.param { "note", default = 'a"\\\n', doc = 'Line "one"\nand \\ two \255.' },
+      neap.param { "note", default = 1, doc = 'Line "one"\nand \\ two \255.' },
     } }
     local ann = join("é\237\160\128\192\128\226\130", stack_with(layer, {}), 'g"\\\n')
     local text = neap.metrics.text(ann)
-    assert.matches([[# HELP neap_odd_note_info Line "one"\nand \\ two %FF.]], text, 1, true)
+    assert.matches([[# HELP neap_odd_note Line "one"\nand \\ two %FF.]], text, 1, true)
     assert.equal(1, prometheus.parse(text)[
-      [[neap_odd_note_info{group="g\"\\\n",member="é%ED%A0%80%C0%80%E2%82",value="a\"\\\n"}]]])
+      [[neap_odd_note{group="g\"\\\n",member="é%ED%A0%80%C0%80%E2%82"}]]])
     prometheus.lint(text, pending)
   end)
 
@@ -175,15 +175,13 @@ describe("neap.metrics.text", function()
     local CHECKED_STACKS = { check_fifo = "lan", check_sealed = "secure", check_raft = "raft" }
     local DISCOVERY = { tcpping = { initial_hosts = "localhost" }, mping = {},
       dns_ping = { dns_query = "members.test" }, file_ping = { location = "/members" } }
-    local PATHS = { key_file = true, location = true, directory = true } -- These have no metric.
     local expected, index = 0, 0
     while C.neap_bind_class(index) ~= nil do
       local class, at = C.neap_bind_class(index), 0
       while class.attrs ~= nil and class.attrs[at].name ~= nil do
         local attr = class.attrs[at]
-        local is_setting = attr.kind == C.NEAP_PARAM and not PATHS[ffi.string(attr.name)]
         local is_member = attr.unit ~= nil and ffi.string(attr.unit) == "member"
-        if attr.type ~= C.NEAP_TEXT or is_setting or is_member then expected = expected + 1 end
+        if attr.type ~= C.NEAP_TEXT or is_member then expected = expected + 1 end
         at = at + 1
       end
       local name = ffi.string(class.name)

@@ -37,8 +37,10 @@ local function stack(member)
     local layer, changed = attribute.layer(member, name), {}
     local running = config.of_layer(layer)
     for _, parameter in ipairs(config.parameters(layer.class)) do
-      local text = config.value(running, parameter).text
-      if text ~= parameter.default then table.insert(changed, parameter.name .. "=" .. text) end
+      local value = config.value(running, parameter)
+      if not config.is_equal(value, parameter.default) then
+        table.insert(changed, parameter.name .. "=" .. value.text)
+      end
     end
     table.sort(changed)
     rows[index] = { name, table.concat(changed, " ") }
