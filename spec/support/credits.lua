@@ -8,6 +8,21 @@ local neap = require "neap"
 
 local credits = { body = ("x"):rep(10000) }
 local BODY = credits.body
+local LOST_BODY = ("?"):rep(#BODY)
+
+neap.layer "losing_credits" {
+  doc = "Makes LOST_BODY unreliable after it has cost credits, so that they are lost with it.",
+  down = function(self, batch)
+    for m in batch:each() do
+      if m.body == LOST_BODY then self:mark(m, { reliable = false }) end
+      self:pass_down(m)
+    end
+  end,
+}
+
+local LOSING = neap.stack(function(s)
+  return s.extend("lan", { s.after("mfc", s.losing_credits {}) })
+end)
 
 --- Creates a group whose retransmission windows are so large that only credits limit a sender.
 local function members(layer, options)
@@ -170,9 +185,9 @@ function credits.cases(layer)
   end)
 
   case("recovers lost credits after max_block_time", function()
-    local g = members(layer, { with = { [layer] = { max_block_time = "2s" } } })
+    local g = members(layer, { stack = LOSING, with = { [layer] = { max_block_time = "2s" } } })
     g.sim:cut { from = "ann", to = "bob" }
-    for _ = 1, 10 do g.ann:send(BODY, { to = to, reliable = false, block = false }) end
+    for _ = 1, 10 do g.ann:send(LOST_BODY, { to = to, block = false }) end
     g.sim:run "5ms"
     g.sim:heal()
     local at

@@ -509,14 +509,21 @@ static bool costs_credits(const struct neap_msg *m)
   return m->len && !(m->flags & NEAP_NO_FC) && !(m->marks & NEAP_REPLAYED);
 }
 
+/* Returns the credits that the outgoing message `m` costs. Exempts it if it is unreliable. */
+static uint64_t assign_cost(struct neap_msg *m)
+{
+  if (m->flags & NEAP_NO_RELIABILITY) m->flags |= NEAP_NO_FC;
+  return costs_credits(m) ? m->len : 0;
+}
+
 /* Spends credits for a batch of multicasts. The stack has already counted m->charge bytes against
  * the application's send limit for each message. That normally equals the cost in credits, so the
  * limit is updated only if the two differ. */
 static void spend_mcast(struct neap_flow *f, const struct neap_batch *batch)
 {
   uint64_t charged = 0, spent = 0, mismatch = 0;
-  for (const struct neap_msg *m = batch->first; m; m = m->next) {
-    uint64_t cost = costs_credits(m) ? m->len : 0;
+  for (struct neap_msg *m = batch->first; m; m = m->next) {
+    uint64_t cost = assign_cost(m);
     charged += m->charge;
     spent += cost;
     mismatch |= cost ^ m->charge;
@@ -528,10 +535,10 @@ static void spend_mcast(struct neap_flow *f, const struct neap_batch *batch)
 
 static void spend_ucast(struct neap_flow *f, const struct neap_batch *batch)
 {
-  for (const struct neap_msg *m = batch->first; m; m = m->next) {
+  for (struct neap_msg *m = batch->first; m; m = m->next) {
     if (m->to->self) continue;
     struct flow_peer *c = peer_state(f, m->to);
-    uint64_t cost = costs_credits(m) ? m->len : 0;
+    uint64_t cost = assign_cost(m);
     c->stream->charged += m->charge;
     c->stream->spent += cost;
     if (expire_overdraft(f, c->stream) || cost != m->charge) update_gate(f, c);

@@ -4,6 +4,9 @@
  * Empty messages, NO_FC messages and messages to the local member are free. The layer never holds
  * a message back: it sets a limit at the send gate, which blocks the application.
  *
+ * A lost message would never return its credits, so the sender sets NO_FC on unreliable messages.
+ * The receiver goes by that flag alone, as JGroups does, so that both count the same bytes.
+ *
  * The receiver counts the bytes that its application has processed (see core/receipt.h). It returns
  * them in a REPLENISH message when they reach max_credits - min_credits, or an eighth of
  * max_credits (half for a JGroups sender) if that is less. All positions are cumulative byte
