@@ -60,8 +60,11 @@ struct neap_inbox {
    * overtake an earlier event such as a view. */
   uint32_t deliverable;
   uint32_t deferred; /* Number of further messages whose entries are in channel->deferred. */
-  uint64_t bytes;    /* This inbox's share of the channel's rx_bytes. */
-  uint64_t exempt;   /* The part of `bytes` that does not count against the channel's limit. */
+  /* Number of messages at the front of the list that were already there at `marked_at`. */
+  uint32_t marked;
+  uint64_t marked_at;
+  uint64_t bytes;  /* This inbox's share of the channel's rx_bytes, without rx_unreliable. */
+  uint64_t exempt; /* The part of `bytes` that does not count against the channel's limit. */
   /* Highest seqno of a reliable multicast that the application has taken; 0 if none. */
   uint64_t highest_taken;
   uint64_t highest_replied;  /* Highest id of the sender's calls that has got a reply; 0 if none. */
@@ -149,15 +152,16 @@ struct neap_channel {
   struct neap_delivery *spare; /* An unused delivery queue entry kept for reuse, or NULL. */
   struct neap_inbox **inboxes; /* Indexed by peer slot; NULL where there is no inbox. */
   uint32_t inboxes_capacity;
-  bool has_interrupted; /* An inbox may have `is_interrupted` set. */
-  bool suspended;       /* Delivery to the application is paused until a resume_delivery event. */
-  uint64_t rx_bytes;    /* Bytes in all inboxes, including a fixed overhead per message. */
-  uint64_t rx_exempt;   /* The sum of the inboxes' exempt bytes. */
+  bool has_interrupted;   /* An inbox may have `is_interrupted` set. */
+  bool suspended;         /* Delivery to the application is paused until a resume_delivery event. */
+  uint64_t rx_bytes;      /* Bytes in all inboxes, including a fixed overhead per message. */
+  uint64_t rx_exempt;     /* The sum of the inboxes' exempt bytes. */
+  uint64_t rx_unreliable; /* The part of rx_bytes in messages that were sent as unreliable. */
   /* Limit on rx_bytes. Above it, new messages are dropped; reliable ones are retransmitted later.
-   * For those, exempt bytes do not count. */
+   * For those, rx_exempt and rx_unreliable do not count. */
   uint64_t rx_limit;
   uint64_t rx_capacity; /* The limit for reliable messages, which virtual synchrony raises. */
-  uint64_t rx_dropped;  /* Unreliable messages dropped because the receive queues were full. */
+  uint64_t rx_dropped;  /* Unreliable messages dropped because the application was slow. */
 
   bool in_flush;                   /* A block event has arrived, but not its unblock. */
   uint32_t blocking_views;         /* Entries with `blocks_multicasts` that have not been taken. */
@@ -362,7 +366,8 @@ NEAP_EXPORT struct neap_inbox *neap_channel_next_inbox(
 struct neap_msg *neap_inbox_take(struct neap_channel *channel, struct neap_inbox *inbox);
 
 /* Like neap_inbox_take, but also returns NULL if the world's time slice has expired. The caller
- * must then let the world take a step, after which neap_channel_next returns the inbox again. */
+ * must then let the world take a step, after which neap_channel_next returns the inbox again.
+ * It drops the unreliable messages that have delayed reliable ones for too long. */
 struct neap_msg *neap_inbox_take_in_slice(struct neap_channel *channel, struct neap_inbox *inbox);
 
 /* Applies an event from the top layer to the channel: for example, a view is installed and a failed

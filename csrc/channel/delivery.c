@@ -1,8 +1,11 @@
 /* The delivery queue and the per-sender inboxes of a channel; channel.h describes the scheme.
  *
- * Invariants: rx_bytes and rx_exempt are the sums over the inboxes, and the channel is in the
- * world's busy list whenever its queue is not empty, an inbox is interrupted or a deferred entry is
- * due. */
+ * Nothing slows the sender of unreliable messages, so they must not slow reliable ones in turn.
+ * They take no space from those, and are dropped if they delay them for long.
+ *
+ * Invariants: rx_bytes - rx_unreliable and rx_exempt are the sums over the inboxes, and the channel
+ * is in the world's busy list whenever its queue is not empty, an inbox is interrupted or a
+ * deferred entry is due. */
 
 #include "channel/delivery.h"
 
@@ -26,6 +29,10 @@ enum { MSG_OVERHEAD = 256 };
 enum {
   MAX_EXEMPT = 2 * (NEAP_MAX_AUTO_WINDOW_BYTES + NEAP_MAX_AUTO_WINDOW_MESSAGES * MSG_OVERHEAD)
 };
+
+/* How long the application may spend on a backlog of unreliable messages while a reliable one
+ * waits. A guess: enough for a burst, and well below the timeouts of calls and RSVP sends. */
+#define MAX_UNRELIABLE_DELAY NEAP_S(1)
 
 /* Further requests for inspection wait in their inboxes, whose size is limited. */
 enum { MAX_QUEUED_INSPECTIONS = 256 };
@@ -246,10 +253,17 @@ struct neap_inbox *neap_delivery_inbox(struct neap_channel *channel, struct neap
   return channel->inboxes[peer->slot];
 }
 
+/* True if `m` was sent as unreliable, and no layer has made it reliable. */
+static inline bool is_unreliable(const struct neap_msg *m)
+{
+  return m->flags & NEAP_NO_RELIABILITY && !neap_msg_is_reliable(m);
+}
+
 /* The stack must be open, which it is while an inbox has messages. */
 static inline void update_space(struct neap_channel *channel)
 {
-  uint64_t counted = channel->rx_bytes - neap_min(channel->rx_exempt, MAX_EXEMPT);
+  uint64_t counted =
+    channel->rx_bytes - channel->rx_unreliable - neap_min(channel->rx_exempt, MAX_EXEMPT);
   channel->stack->rx_space = channel->rx_capacity - neap_min(counted, channel->rx_capacity);
 }
 
@@ -346,7 +360,12 @@ void neap_delivery_add_batch(struct neap_stack_owner *owner, struct neap_batch *
       inbox->first = m;
     inbox->last = m;
     inbox->count++;
-    inbox->bytes += m->len + MSG_OVERHEAD;
+    if (is_unreliable(m)) {
+      channel->rx_unreliable += m->len + MSG_OVERHEAD;
+      neap_byte_counter_detach(m); /* A JGroups sender may have spent credits on it. */
+    } else {
+      inbox->bytes += m->len + MSG_OVERHEAD;
+    }
     channel->rx_bytes += m->len + MSG_OVERHEAD;
     count++;
   }
@@ -362,7 +381,11 @@ static inline struct neap_msg *unlink_message(
   if (!m->next) inbox->last = NULL;
   m->next = NULL;
   inbox->count--;
-  inbox->bytes -= m->len + MSG_OVERHEAD;
+  if (inbox->marked) inbox->marked--;
+  if (is_unreliable(m))
+    channel->rx_unreliable -= m->len + MSG_OVERHEAD;
+  else
+    inbox->bytes -= m->len + MSG_OVERHEAD;
   channel->rx_bytes -= m->len + MSG_OVERHEAD;
   if (inbox->exempt) update_exemption(channel, inbox, inbox->exempt);
   if (!m->to && neap_msg_is_reliable(m))
@@ -379,6 +402,25 @@ static inline struct neap_msg *take_deliverable(
   return unlink_message(channel, inbox);
 }
 
+/* If a reliable message waits in any inbox, drops the unreliable messages at the front of `inbox`
+ * that the application has not reached within MAX_UNRELIABLE_DELAY. */
+static void drop_overdue(struct neap_channel *channel, struct neap_inbox *inbox)
+{
+  uint64_t now = channel->world->now;
+  if (!inbox->marked) {
+    inbox->marked = inbox->count;
+    inbox->marked_at = now;
+  }
+  bool has_reliable = channel->rx_bytes > channel->rx_unreliable;
+  if (!has_reliable || now - inbox->marked_at < MAX_UNRELIABLE_DELAY) return;
+  while (inbox->marked && inbox->deliverable && is_unreliable(inbox->first)) {
+    if (neap_msg_is_call(inbox->first)) break; /* The caller may have peeked at the request. */
+    channel->rx_dropped++;
+    neap_msg_free(take_deliverable(channel, inbox));
+  }
+  if (is_deferred_due(channel)) mark_busy(channel);
+}
+
 struct neap_msg *neap_inbox_take(struct neap_channel *channel, struct neap_inbox *inbox)
 {
   if (!inbox->deliverable || channel->suspended) return NULL;
@@ -387,7 +429,9 @@ struct neap_msg *neap_inbox_take(struct neap_channel *channel, struct neap_inbox
 
 struct neap_msg *neap_inbox_take_in_slice(struct neap_channel *channel, struct neap_inbox *inbox)
 {
-  if (!inbox->deliverable || channel->suspended) return NULL;
+  if (channel->suspended) return NULL;
+  if (channel->rx_unreliable && inbox->deliverable) drop_overdue(channel, inbox);
+  if (!inbox->deliverable) return NULL;
   if (neap_time_slice_admit(&channel->world->time_slice)) return take_deliverable(channel, inbox);
   inbox->is_interrupted = channel->has_interrupted = true;
   mark_busy(channel);
@@ -478,7 +522,8 @@ void neap_delivery_check(const struct neap_stack_owner *owner)
     NEAP_ASSERT(inbox->exempt <= inbox->bytes);
   }
   NEAP_ASSERT(exempt == channel->rx_exempt);
-  NEAP_ASSERT(bytes == channel->rx_bytes && deliverable == channel->deliverable);
+  NEAP_ASSERT(bytes + channel->rx_unreliable == channel->rx_bytes);
+  NEAP_ASSERT(deliverable == channel->deliverable);
   NEAP_ASSERT(!channel->deferred == !channel->deferred_last);
   NEAP_ASSERT(!is_deferred_due(channel) || !neap_list_empty(&channel->busy));
   NEAP_ASSERT(channel->is_blocked || !channel->has_blocked_sender);

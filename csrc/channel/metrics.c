@@ -123,7 +123,7 @@ static void visit_channel(const struct visitor *visitor, const struct neap_chann
     {NEAP_GAUGE, "undelivered_limit_bytes", channel->rx_capacity,
       "Size of the undelivered messages above which further ones are dropped. Without virtual "
       "synchrony or raft, a Neap member's reliable messages beyond 3MB do not count, up to 934MB "
-      "in all."},
+      "in all. Unreliable messages do not count against reliable ones."},
     {NEAP_COUNTER, "dropped_messages", channel->rx_dropped,
       "Number of unreliable messages dropped because the application was not keeping up."},
     {NEAP_COUNTER, "stray_messages", stack ? stack->strays : 0,
