@@ -23,6 +23,7 @@
  * has left the view, its partial multicasts are discarded after the fragments that are still on
  * their way up. Its partial unicasts are kept until their connection expires, because it continues
  * if the sender returns. Fragments marked as replayed are reassembled apart from the originals.
+ * An unreliable message is also discarded when its fragments have stopped arriving.
  *
  * Reassembly does not depend on the order of arrival. FIFO order is required only to detect that a
  * message from a Neap member will never be completed, because its next message has started.
@@ -65,6 +66,10 @@ enum { MEMBER_BYTES_MAX = 4 * MESSAGE_MAX, MEMBER_PARTIALS_MAX = 32768 };
 /* Time to keep a non-member's fragments that belong to no connection. As for IPv6 (RFC 8200). */
 #define NONMEMBER_TIMEOUT NEAP_S(60)
 
+/* Time without a new fragment after which an unreliable message counts as lost. A guess: fragments
+ * are sent back to back, so only a stalled TCP connection separates them by seconds. */
+#define UNRELIABLE_TIMEOUT NEAP_S(10)
+
 /* Flags that classify a message being reassembled (partial.kind). Two messages from one sender can
  * be assumed to arrive in order only if their flags are equal. KIND_REPLAYED marks a multicast that
  * is delivered a second time (NEAP_REPLAYED). */
@@ -82,6 +87,7 @@ struct partial {
   /* `id` is the message id that all fragments carry. `bytes` is the payload size received so
    * far. */
   uint64_t id, bytes;
+  uint64_t advanced_at;     /* Time of the latest fragment. */
   uint32_t count, received; /* Fragments expected and received. */
   /* Number of fragments whose arrival a `stored` event has reported. */
   uint32_t stored;
@@ -134,7 +140,7 @@ struct frag {
   uint64_t next_id;
   struct neap_link in_use; /* Owned list of all partial messages, oldest first. */
   uint64_t entries;        /* Length of in_use. */
-  /* Enforces NONMEMBER_TIMEOUT. */
+  /* Enforces NONMEMBER_TIMEOUT and UNRELIABLE_TIMEOUT. */
   struct neap_timer expiry_timer;
 };
 
@@ -187,8 +193,8 @@ static const struct neap_attr frag_attrs[] = {
     .doc = "Number of duplicate fragments dropped."},
   {NEAP_COUNTER, "abandoned", AT(abandoned), "messages",
     .doc = "Number of partially reassembled messages discarded because the sender left or "
-           "started a newer message, a limit was reached, or the first fragments were sent "
-           "before this member joined."},
+           "started a newer message, a limit was reached, an unreliable fragment was lost, or the "
+           "first fragments were sent before this member joined."},
   {NEAP_COUNTER, "malformed", AT(malformed), "fragments",
     .doc = "Number of invalid or inconsistent fragments dropped."},
   {NEAP_END},
@@ -295,16 +301,25 @@ static bool is_exempt(const struct frag *f, const struct partial *t)
          p->bytes <= MEMBER_BYTES_MAX && p->entries <= MEMBER_PARTIALS_MAX;
 }
 
-/* Discards the oldest messages that are not exempt, while a limit is exceeded. */
-static void enforce_limits(struct frag *f)
+/* Discards the oldest messages that are not exempt and have all the KIND_* bits in `kind`, while a
+ * limit is exceeded. */
+static void evict_oldest(struct frag *f, unsigned kind)
 {
   for (struct neap_link *l = f->in_use.next, *next; l != &f->in_use; l = next) {
     struct partial *t = NEAP_CONTAINER_OF(l, struct partial, link);
     bool too_many = f->entries > f->max_partials;
     if (!too_many && f->partial_bytes <= f->max_partial_bytes) return;
     next = l->next;
+    if ((t->kind & kind) != kind) continue;
     if (!is_exempt(f, t)) evict(f, t, too_many ? "max_partials" : "max_partial_bytes");
   }
+}
+
+/* Unreliable messages go first, so that they never displace a reliable one. */
+static void enforce_limits(struct frag *f)
+{
+  evict_oldest(f, KIND_UNRELIABLE);
+  evict_oldest(f, 0);
 }
 
 static uint8_t kind_of(const struct neap_msg *m)
@@ -449,10 +464,24 @@ static void on_replay_end(struct frag *f)
     }
 }
 
+static void expire_unreliable(struct frag *f)
+{
+  for (struct neap_link *l = f->in_use.next, *next; l != &f->in_use; l = next) {
+    struct partial *t = NEAP_CONTAINER_OF(l, struct partial, link);
+    next = l->next;
+    if (!(t->kind & KIND_UNRELIABLE)) continue;
+    if (neap_now(&f->layer) - t->advanced_at >= UNRELIABLE_TIMEOUT)
+      abandon(f, t);
+    else
+      neap_timer_reduce(&f->layer, &f->expiry_timer, UNRELIABLE_TIMEOUT);
+  }
+}
+
 static void on_expiry_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct frag *f = (struct frag *)layer;
   struct peer *p;
+  expire_unreliable(f);
   neap_each_peer (layer, p) {
     if (!p->nonmember_since) continue;
     uint64_t age = neap_now(layer) - p->nonmember_since;
@@ -693,6 +722,8 @@ static struct neap_msg *on_fragment(struct frag *f, struct neap_msg *m)
     return NULL;
   }
   if (t->received == 1) abandon_older(f, t, m);
+  t->advanced_at = neap_now(&f->layer);
+  if (t->kind & KIND_UNRELIABLE) neap_timer_reduce(&f->layer, &f->expiry_timer, UNRELIABLE_TIMEOUT);
   /* No seqno of the message is applied until it is whole. */
   if (m->receipts) m->receipts->advanced_at = neap_now(&f->layer);
   bool from_jgroups = neap_peer_is_jgroups(m->from), is_mcast = !m->to;

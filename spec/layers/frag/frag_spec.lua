@@ -327,6 +327,16 @@ describe("frag", function()
       .. "increase max_partial_bytes" }, warnings)
   end)
 
+  it("discards unreliable messages before a former member's reliable one", function()
+    local g = group.new { with = { frag = { frag_size = "1KB", max_partials = 2 } } }
+    g.sim:drop { to = "bob", layer = "frag", index = 1 }
+    g.ann:send(body_of(9000, 1), { to = "bob" })
+    g:run("100ms"):kill("ann"):run "20s"
+    for i = 1, 3 do g.cho:send(body_of(3000, i), { to = "bob", oob = true, reliable = false }) end
+    g:run "100ms"
+    assert.same({ 2, 3000 }, { g.bob.stack.frag.partials, g.bob.stack.frag.partial_bytes.bytes })
+  end)
+
   it("drops a duplicate fragment", function()
     local g = group.new { with = { frag = { frag_size = "1KB" } } }
     g.sim:delay { from = "ann", to = "bob", layer = "frag", index = 4, by = "9ms" }
