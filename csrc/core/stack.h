@@ -209,10 +209,12 @@ struct neap_transport_info {
   /* Current size limit of a packet, and the largest body that fits such a packet together with the
    * headers of the built-in layers. Both change with the path MTU. */
   uint32_t packet_size, packet_body;
-  uint64_t heard_at;            /* When another member's packet last arrived. */
-  uint64_t answer_due_at;       /* When the hosts that a joiner has reached should have answered. */
-  bool over_tcp;                /* The transport uses TCP, which has its own congestion control. */
-  const uint64_t *queued_bytes; /* With TCP, the total size of its send queues; borrowed. */
+  uint64_t heard_at;      /* When another member's packet last arrived. */
+  uint64_t answer_due_at; /* When the hosts that a joiner has reached should have answered. */
+  bool over_tcp;          /* The transport uses TCP, which has its own congestion control. */
+  /* With TCP, the total size of its send queues, without the application's unreliable messages.
+   * Borrowed. */
+  const uint64_t *queued_bytes;
   bool fan_out;      /* The transport has no IP multicast, and sends to each member in turn. */
   bool is_tentative; /* The local address cannot be used yet; see struct neap_port. */
 };

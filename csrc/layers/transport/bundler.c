@@ -3,8 +3,8 @@
  * A packet is sent when the next message does not fit, after a message flagged DONT_BUNDLE, and
  * when the stack has no more work queued. Each open packet occupies one of a fixed number of
  * bundles, so a packet is also sent when another destination needs its bundle. A message marked
- * NEAP_OWN_PACKET shares its packet with no other, and over TCP, an expedited one only with others
- * of its kind.
+ * NEAP_OWN_PACKET shares its packet with no other, and over TCP, an expedited or unreliable one
+ * only with others of its kind.
  *
  *   slab   | earlier packet | version bits dest src cluster | count | message | message | free |
  *                           ^begin                  count_at^       ^first              ^w.at
@@ -96,6 +96,7 @@ static void packet_open(struct neap_transport *t, struct neap_bundle *b, bool fr
   b->count = 0;
   b->marks = 0;
   b->background = true;
+  b->is_unreliable = false;
   t->bundler.open |= (uint32_t)1 << (b - t->bundler.bundles);
 }
 
@@ -196,11 +197,13 @@ static void transmit(struct neap_transport *t, struct neap_bundle *b)
     neap_packet_end_list(b->count_at, b->count);
   uint32_t len = (uint32_t)(b->w.at - begin), size = len + neap_transport_overhead(t);
   if (size > NEAP_PACKET_MIN) neap_transport_path_sent(t, to, size, b);
+  unsigned marks = b->marks & (NEAP_TO_SEEDS | NEAP_EXPEDITED);
+  if (b->background) marks |= NEAP_BACKGROUND;
+  if (b->is_unreliable) marks |= NEAP_UNRELIABLE_PACKET;
   if (should_segment(t, b->to, size))
     neap_transport_send_segments(t, to, (struct neap_slice){begin, len}, b->background);
   else
-    neap_transport_send(t, b->to ? &b->physical_addr : NULL, b->slab, begin, len,
-      (b->marks & (NEAP_TO_SEEDS | NEAP_EXPEDITED)) | (b->background ? NEAP_BACKGROUND : 0));
+    neap_transport_send(t, b->to ? &b->physical_addr : NULL, b->slab, begin, len, marks);
 }
 
 static void packet_send(struct neap_transport *t, struct neap_bundle *b)
@@ -251,11 +254,19 @@ static struct neap_bundle *bundle_for(struct neap_transport *t, const struct nea
   return &t->bundler.bundles[p->bundle];
 }
 
+/* True if `m` belongs in a packet with NEAP_UNRELIABLE_PACKET. */
+static inline bool needs_unreliable_lane(const struct neap_transport *t, const struct neap_msg *m)
+{
+  return m->flags & NEAP_NO_RELIABILITY && !(m->marks & NEAP_INTERNAL) &&
+         t->layer.stack->transport.over_tcp;
+}
+
 static inline void count_message(
   struct neap_transport *t, struct neap_bundle *b, const struct neap_msg *m)
 {
   b->count++;
   b->marks |= m->marks;
+  b->is_unreliable = needs_unreliable_lane(t, m);
   b->background &= (m->marks & NEAP_BACKGROUND) != 0;
   t->metrics.messages_sent++;
 }
@@ -322,6 +333,7 @@ static void send_msg(struct neap_transport *t, struct neap_msg *m)
    * messages must not overtake a send queue. */
   bool alone = m->marks & NEAP_OWN_PACKET || (t->fan_out && m->marks & NEAP_TO_SEEDS);
   bool changes_lane = (m->marks ^ b->marks) & NEAP_EXPEDITED && t->layer.stack->transport.over_tcp;
+  changes_lane |= needs_unreliable_lane(t, m) != b->is_unreliable;
   if ((alone || changes_lane) && b->slab) packet_send(t, b);
   if (!b->slab) packet_open(t, b, false);
   if (!encode_fast(t, b, m) && !encode(t, b, m)) {
@@ -350,7 +362,7 @@ static void send_batch_fast(struct neap_transport *t, struct neap_batch *batch)
   struct neap_bundle *b = &t->bundler.bundles[0];
   const struct neap_msg *first = batch->first;
   if (!first || !b->slab || first->to || first->from != t->layer.stack->self || t->loopback) return;
-  if (b->marks & NEAP_EXPEDITED) return;
+  if (b->marks & NEAP_EXPEDITED || needs_unreliable_lane(t, first) != b->is_unreliable) return;
   uint32_t count = neap_fastpath_write_batch(&t->tx_fastpath, &b->w, first, &b->background);
   b->count += count;
   t->metrics.messages_sent += count;

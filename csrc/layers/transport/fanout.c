@@ -231,6 +231,7 @@ static void send_bytes(struct neap_transport *t, const struct recipients *to,
   const struct neap_buffer *bytes, bool skips_members)
 {
   enum neap_lane lane = to->is_multicast ? NEAP_LANE_MULTICAST : NEAP_LANE_UNICAST;
+  if (to->marks & NEAP_UNRELIABLE_PACKET) lane = NEAP_LANE_UNRELIABLE;
   if (to->marks & NEAP_EXPEDITED) lane = NEAP_LANE_EXPEDITED;
   for (uint32_t i = 0; i < to->count; i++) {
     const struct neap_addr *addr = to->addrs ? &to->addrs[i] : NULL;
@@ -282,8 +283,8 @@ static void send_search(struct neap_transport *t, struct neap_buffer packet, uns
 }
 
 /* Sends the packet of `len` bytes at `at`, inside the borrowed buffer `slab`, or multicasts it if
- * `to` is NULL. `marks` may have NEAP_BACKGROUND, NEAP_TO_SEEDS and NEAP_EXPEDITED. A search must
- * be a single message. */
+ * `to` is NULL. `marks` may have NEAP_BACKGROUND, NEAP_TO_SEEDS, NEAP_EXPEDITED and
+ * NEAP_UNRELIABLE_PACKET. A search must be a single message. */
 void neap_transport_send(struct neap_transport *t, const struct neap_addr *to,
   struct neap_slab *slab, const uint8_t *at, uint32_t len, unsigned marks)
 {

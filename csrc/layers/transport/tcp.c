@@ -32,7 +32,8 @@ static const struct neap_attr tcp_attrs[] = {
   {NEAP_PARAM, "send_queue", AT(send_queue), "bytes", 8000000, 256000, 1u << 30,
     .doc = "Maximum size of the packets that wait for one connection. Further packets are "
            "dropped, except for heartbeats. Send window limits that are set to `auto` are derived "
-           "from it, so that they keep the queue from filling up."},
+           "from it, so that they keep the queue from filling up. The application's unreliable "
+           "messages do not count against other packets, so the queue can reach twice this size."},
   {NEAP_PARAM, "max_frame", AT(max_frame), "bytes", 4000000, TCP_UNTRUSTED_FRAME, 1u << 30,
     .live = NEAP_NOW,
     .doc =
@@ -161,7 +162,7 @@ static int tcp_open(struct neap_layer *layer, struct neap_error *err)
   t->fan_out = true;
   t->auto_packet = t->max_datagram = NEAP_PACKET_MAX;
   layer->stack->transport.over_tcp = true;
-  layer->stack->transport.queued_bytes = &tcp->queued_bytes;
+  layer->stack->transport.queued_bytes = &tcp->reliable_bytes;
   /* Multicasts and unicasts share a queue, and each have a window of their own. */
   layer->stack->transport.rx_buffer = tcp->send_queue / 2;
   neap_link_init(&tcp->routes);

@@ -9,8 +9,10 @@
  * full queue drops whole frames. A connection that ends takes its buffered bytes with it, so the
  * layers above must still retransmit. The end of a connection raises no suspicion.
  *
- * In a long queue, multicasts and unicasts take turns, so that neither waits behind megabytes of
- * the other. This is start-time fair queueing (Goyal et al., 1996). Expedited packets go first.
+ * In a long queue, multicasts, unicasts and the application's unreliable messages take turns, so
+ * that none waits behind megabytes of another. This is start-time fair queueing (Goyal et al.,
+ * 1996). Expedited packets go first. No window limits the unreliable messages, so they do not count
+ * against the space for the others.
  *
  * A route writes to its "active" connection. It may also have a "spare" one, which it only reads.
  *
@@ -120,7 +122,7 @@ struct tcp_frame {
   struct neap_slice packet;
   uint64_t start; /* Virtual start time, in bytes. The queue is sorted by it. */
   uint8_t prefix[NEAP_FRAME_PREFIX];
-  bool background;
+  bool background, is_unreliable;
 };
 
 struct tcp_route {
@@ -137,10 +139,11 @@ struct tcp_route {
   uint32_t written; /* Bytes of the first frame, with its prefix, that have been written. */
   uint64_t lane_end[NEAP_LANE_EXPEDITED]; /* Virtual end time of each lane's last frame. */
   uint64_t queued_bytes, dropped;
-  uint64_t used_at;       /* Time of the last packet in either direction. */
-  uint64_t blocked_since; /* Time of the last write; valid while `active` is blocked. */
-  uint32_t failures;      /* Consecutive connections that ended without having worked. */
-  uint64_t retry_at;      /* Earliest time for the next connect. */
+  uint64_t unreliable_bytes; /* The part of queued_bytes in NEAP_LANE_UNRELIABLE. */
+  uint64_t used_at;          /* Time of the last packet in either direction. */
+  uint64_t blocked_since;    /* Time of the last write; valid while `active` is blocked. */
+  uint32_t failures;         /* Consecutive connections that ended without having worked. */
+  uint64_t retry_at;         /* Earliest time for the next connect. */
   struct neap_timer retry_timer;
   struct neap_timer stall_timer; /* Runs while a SYN or data is on its way, or if is_stalled. */
   uint64_t rtt;                  /* TCP's estimate when that timer last expired, or 0. */
@@ -155,6 +158,7 @@ struct tcp_route {
 
 struct tcp {
   struct neap_transport t;
+  uint64_t reliable_bytes; /* The part of queued_bytes outside NEAP_LANE_UNRELIABLE. */
 
   /* Parameters and metrics, described in tcp_attrs. */
   uint64_t connect_timeout, stall_timeout, idle_timeout, send_queue, max_frame;

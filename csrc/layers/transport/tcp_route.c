@@ -112,6 +112,10 @@ static void free_frame(struct tcp *tcp, struct tcp_route *r, const struct tcp_fr
 {
   r->queued_bytes -= frame->packet.len + FRAME_COST;
   tcp->queued_bytes -= frame->packet.len + FRAME_COST;
+  if (frame->is_unreliable)
+    r->unreliable_bytes -= frame->packet.len + FRAME_COST;
+  else
+    tcp->reliable_bytes -= frame->packet.len + FRAME_COST;
   neap_slab_free(neap_world_of(&tcp->t.layer), frame->slab);
   if (r->first < r->end) return;
   r->first = r->end = 0;
@@ -227,6 +231,8 @@ void tcp_send_packet(struct neap_transport *t, const struct neap_addr *to, struc
   struct tcp *tcp = (struct tcp *)t;
   struct tcp_route *r = route_to(tcp, to);
   uint64_t limit = tcp->send_queue + (background ? QUEUE_RESERVE : 0);
+  bool is_unreliable = lane == NEAP_LANE_UNRELIABLE;
+  if (r && !is_unreliable) limit += r->unreliable_bytes;
   if (!r || r->queued_bytes + len + FRAME_COST > limit) {
     tcp->send_dropped++;
     if (r) r->dropped++;
@@ -234,7 +240,8 @@ void tcp_send_packet(struct neap_transport *t, const struct neap_addr *to, struc
   }
   uint64_t start = schedule_frame(r, lane, len);
   struct tcp_frame *frame = insert_frame(r, start);
-  *frame = (struct tcp_frame){.packet = {at, len}, .start = start, .background = background};
+  *frame = (struct tcp_frame){
+    .packet = {at, len}, .start = start, .background = background, .is_unreliable = is_unreliable};
   neap_write_u32(
     &(struct neap_writer){frame->prefix, frame->prefix + NEAP_FRAME_PREFIX, false}, len);
   if (is_writable(r) || len >= COPY_THRESHOLD) {
@@ -245,6 +252,10 @@ void tcp_send_packet(struct neap_transport *t, const struct neap_addr *to, struc
   }
   r->queued_bytes += len + FRAME_COST;
   tcp->queued_bytes += len + FRAME_COST;
+  if (is_unreliable)
+    r->unreliable_bytes += len + FRAME_COST;
+  else
+    tcp->reliable_bytes += len + FRAME_COST;
   r->used_at = neap_now(&t->layer);
   mark_dirty(tcp, r);
   if (is_writable(r) && r->queued_bytes >= neap_min(FLUSH_BYTES, tcp->send_queue / 4))

@@ -22,9 +22,18 @@
 #include "wire/packet.h"
 #include "core/view.h"
 
-/* The classes of packets in a TCP send queue. Multicasts stay in order, and so do unicasts, but the
- * two take turns. Expedited packets overtake both; see NEAP_EXPEDITED. */
-enum neap_lane { NEAP_LANE_MULTICAST, NEAP_LANE_UNICAST, NEAP_LANE_EXPEDITED };
+/* The classes of packets in a TCP send queue. Each class stays in order, and they take turns.
+ * Expedited packets overtake the others; see NEAP_EXPEDITED. */
+enum neap_lane {
+  NEAP_LANE_MULTICAST,
+  NEAP_LANE_UNICAST,
+  NEAP_LANE_UNRELIABLE,
+  NEAP_LANE_EXPEDITED
+};
+
+/* A mark for packets, beyond those of messages: all the packet's messages are unreliable ones of
+ * the application. It is set only over TCP. */
+enum { NEAP_UNRELIABLE_PACKET = UINT16_MAX + 1 };
 
 enum {
   /* Lowest packet size limit, in bytes. It leaves space for a packet header with the longest
@@ -66,8 +75,9 @@ struct neap_bundle {
   uint8_t *begin;
   uint8_t *count_at, *first; /* Positions of the message count and of the first message. */
   uint32_t count;            /* Messages in the packet. */
-  uint16_t marks;  /* Union of the marks of the messages, except those encoded as a batch. */
-  bool background; /* The packet has only periodic traffic, such as heartbeats. */
+  uint16_t marks;     /* Union of the marks of the messages, except those encoded as a batch. */
+  bool background;    /* The packet has only periodic traffic, such as heartbeats. */
+  bool is_unreliable; /* See NEAP_UNRELIABLE_PACKET. */
 };
 
 /* The kinds of packet, which can take different routes to the same peer. */
