@@ -97,7 +97,8 @@ static const struct neap_attr flush_attrs[] = {
   {NEAP_COUNTER, "dropped_out_of_order", AT(dropped_out_of_order), "messages",
     .doc = "Number of multicasts dropped because they were duplicates or followed a gap."},
   {NEAP_COUNTER, "dropped_unreliable", AT(dropped_unreliable), "messages",
-    .doc = "Number of unreliable messages dropped because too many were waiting for a view."},
+    .doc = "Number of unreliable messages dropped because too many were waiting for a view, "
+           "or because the sender of a multicast was not in the installed view."},
   {NEAP_COUNTER, "dropped_other_layers", AT(dropped_other_layers), "messages",
     .doc = "Number of unicasts and unreliable multicasts dropped because their sender had another "
            "version of the layers. A reliable one is dropped only if it crossed a partition."},

@@ -290,15 +290,18 @@ bool flush_layers_will_drop(const struct flush *f, const struct neap_msg *m)
          !(f->pending && version == version_of(&f->pending->layout));
 }
 
-/* Appends a unicast or an unreliable multicast to `out`, or drops it if other layers sent it. Takes
- * ownership of `m`. */
+/* Appends a unicast or an unreliable multicast to `out`, or drops it if other layers sent it. Also
+ * drops a multicast whose sender is only in a proposed view. Takes ownership of `m`. */
 void flush_layers_pass_up(struct flush *f, struct neap_msg *m, struct neap_batch *out)
 {
-  if (version_of_msg(f, m) == f->version) {
+  if (version_of_msg(f, m) != f->version) {
+    f->dropped_other_layers++;
+  } else if (!m->to && !neap_in_view(f->installed, m->from)) {
+    f->dropped_unreliable++;
+  } else {
     neap_batch_push(out, m);
     return;
   }
-  f->dropped_other_layers++;
   neap_drop_msg(&f->layer, m);
 }
 
