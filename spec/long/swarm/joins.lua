@@ -141,6 +141,7 @@ function joins.plan(seed)
   local rng, stack, has = Rng.new(seed + 6e6), STACKS[seed % #STACKS + 1], {}
   for _, feature in ipairs(FEATURES) do has[feature[1]] = rng:chance(feature[2]) or nil end
   has.rsvp, has.unicasts, has.states = true, true, stack.modes and has.states
+  has.unreliable = Rng.new(seed + 7e6):chance(0.5) or nil
   if stack.name == "total" then has.oob = nil end
   local plan = { seed = seed, rng = rng, has = has, kinds = keys.sorted(has), run = run,
     on_view = on_view, class = stack.class or Scenario, stack = describe_stack(stack),

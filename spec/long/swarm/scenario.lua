@@ -8,6 +8,7 @@ local CallOracle = require "long.swarm.call_oracle"
 local Confirmations = require "long.swarm.confirmations"
 local Oracle = require "long.swarm.oracle"
 local Rng = require "long.swarm.rng"
+local Unreliable = require "long.swarm.unreliable"
 local calls = require "long.swarm.calls"
 local keys = require "neap.base.keys"
 local maps = require "long.swarm.maps"
@@ -46,6 +47,7 @@ function Scenario.new(plan, sim)
     coverage = {}, -- How often each kind of event has happened.
   }, Scenario)
   self.confirmations, self.call_oracle = Confirmations.new(self), CallOracle.new(self.oracle)
+  self.unreliable = Unreliable.new(self)
   return self
 end
 
@@ -258,13 +260,19 @@ function Scenario:on_message(name, message)
   if has.callback_errors and rng:chance(0.02) then error(DELIBERATE_ERROR) end
 end
 
+--- Passes a delivered message to the workload that has sent it.
+function Scenario:dispatch(name, message)
+  if Unreliable.owns(message) then return self.unreliable:on_message(name, message) end
+  return self:on_message(name, message)
+end
+
 --- The batch callback of member `name`. It raises an error only after the last message.
 function Scenario:on_batch(name, messages)
   local channel, failure = self.channels[name], nil
   self:count "batches delivered"
   for _, message in ipairs(messages) do
     if self.channels[name] ~= channel then break end
-    local ok, problem = pcall(self.on_message, self, name, message)
+    local ok, problem = pcall(self.dispatch, self, name, message)
     if not ok then failure = failure or problem end
   end
   if failure then error(failure, 0) end
@@ -545,7 +553,7 @@ function Scenario:join(name)
   if self.plan.has.operations and self.api_rng:chance(0.25) then
     channel:on("batch", function(messages) self:on_batch(name, messages) end)
   else
-    channel:on("message", function(message) self:on_message(name, message) end)
+    channel:on("message", function(message) self:dispatch(name, message) end)
   end
   calls.serve(self, channel)
   -- An inbox this small overflows, so that dropped messages must be retransmitted.
@@ -554,6 +562,7 @@ function Scenario:join(name)
   self.gone[name], self.finished[name], self.addresses[name] = nil, nil, nil
   local function is_running() return self:is_alive(name) and self.channels[name] == channel end
   if self.plan.map_stack then self.sim:spawn(maps.run, self, name, is_running) end
+  if self.plan.has.unreliable then self.unreliable:start(name, is_running) end
   self.sim:spawn(function()
     while not channel:view() do
       if not channel:is_open() then return end

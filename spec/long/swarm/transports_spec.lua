@@ -18,10 +18,10 @@ for _, stacks in ipairs { "tcp", "secure" } do
   end)
 end
 
--- Runs a seed that has a particular course of events only without the further operations.
+-- Runs a seed that has a particular course of events only with the basic workload.
 local function try_pinned(seed, planner)
   local plan = planner(seed)
-  plan.has.operations = false
+  plan.has.operations, plan.has.unreliable = false, false
   return (swarm.try(seed, false, function() return plan end))
 end
 
