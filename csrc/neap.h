@@ -332,7 +332,7 @@ struct neap_callbacks {
 /** Flags for neap_send(). */
 enum neap_send_flags {
   NEAP_SEND_OOB = 1,         /**< Out of band: may be delivered before earlier messages. */
-  NEAP_SEND_UNRELIABLE = 2,  /**< Do not retransmit the message if it is lost. */
+  NEAP_SEND_UNRELIABLE = 2,  /**< No retransmission or flow control; may be lost. */
   NEAP_SEND_NO_LOOPBACK = 4, /**< Do not deliver a multicast to its sender. */
   NEAP_SEND_RSVP = 8,        /**< Request an ack from each receiver; `done` reports the outcome. */
 };

@@ -390,7 +390,8 @@ local function find_destination(instance, to) return to and find_peer(instance, 
 ---@field bundle? boolean False sends the message in a packet of its own, so that it is not lost
 ---  together with others. It also sets the JGroups flag DONT_BUNDLE.
 ---@field flow? boolean False exempts the message from flow control.
----@field reliable? boolean False sends the message without a seqno or retransmission.
+---@field reliable? boolean False sends the message without a seqno or retransmission. Set it
+---  above mfc and ufc, or a lost message keeps its credits until max_block_time has passed.
 ---@field order? boolean False sets the JGroups flag NO_TOTAL_ORDER.
 ---@field relay? boolean False sets the JGroups flag NO_RELAY.
 ---@field rsvp? boolean Marks the message as a synchronous send.

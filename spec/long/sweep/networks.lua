@@ -42,6 +42,7 @@ networks.FIXED = {
     "shared,members=3,mbit=30,rtt=4,queue=200,jitter=5,loss=1,outage=0.2",
     "shared,members=3,mbit=30,rtt=4,queue=200,jitter=5,loss=2,burst=4",
     "shared,members=3,mbit=30,rtt=4,queue=200,jitter=5,loss=5,outage=5",
+    "mbit=20,rtt=6,queue=200,jitter=40,loss=1", -- The jitter makes the loss count as congestion.
     "shared,senders=6,mbit=2,rtt=10,queue=32",
     "shared,senders=16,mbit=10,rtt=10,queue=64" },
   { kind = "policed",
