@@ -59,14 +59,23 @@ int neap_addr_compare(const struct neap_addr *a, const struct neap_addr *b)
 
 enum { HAS_FLUSH = 0x80, HAS_METADATA = 0x40 }; /* In the generation byte. */
 
-struct neap_addr neap_addr_new(struct neap_random *random, bool has_flush, bool has_metadata)
+struct neap_addr neap_addr_new(
+  struct neap_random *random, uint32_t stack_hash, bool has_flush, bool has_metadata)
 {
   struct neap_addr a = {.kind = NEAP_ADDR_UUID};
   uint64_t bits[2] = {neap_random_next(random), neap_random_next(random)};
   for (unsigned i = 0; i < 16; i++) a.bytes[i] = (uint8_t)(bits[i / 8] >> (8 * (i % 8)));
   memcpy(a.bytes, "neap", 4);
   a.bytes[4] = NEAP_GENERATION | (has_flush ? HAS_FLUSH : 0) | (has_metadata ? HAS_METADATA : 0);
+  struct neap_writer w = {a.bytes + NEAP_ADDR_STACK_HASH_AT, a.bytes + sizeof a.bytes, false};
+  neap_write_u32(&w, stack_hash);
   return a;
+}
+
+uint32_t neap_addr_stack_hash(const struct neap_addr *a)
+{
+  struct neap_reader r = neap_reader_of(a->bytes + NEAP_ADDR_STACK_HASH_AT, sizeof(uint32_t));
+  return neap_read_u32(&r);
 }
 
 unsigned neap_addr_generation(const struct neap_addr *a)

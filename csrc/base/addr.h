@@ -2,10 +2,11 @@
  *
  * A member address is a UUID, stored in the order in which it is printed. Neap members recognize
  * each other by its layout: the four bytes "neap", one byte for the generation (the version of the
- * protocol extensions that the member supports), and eleven random bytes. The top bit of the
- * generation byte is set if the member's stack has the flush layer. Every packet thus tells whether
- * its sender can be admitted, without a header that a JGroups member could not parse. The next bit
- * is set if the member has metadata, so that no message is needed to learn that it has none.
+ * protocol extensions that the member supports), seven random bytes, and a u32 hash of the member's
+ * layers (core/signature.h). Every packet thus tells whether its sender can be admitted, without a
+ * header that a JGroups member could not parse. The top bit of the generation byte is set if the
+ * member's stack has the flush layer. The next bit is set if the member has metadata, so that no
+ * message is needed to learn that it has none.
  *
  * A physical address is an IP address and a port.
  *
@@ -30,8 +31,12 @@ enum neap_addr_kind {
 
 /* The version of Neap's protocols, which users know as the protocol version; the low six bits of
  * byte 4 of a member address. Members of different generations exchange only discovery messages,
- * whose format must therefore never change. Generations 1 and 2 are Neap 0.1, and 3 is Neap 0.2. */
-enum { NEAP_GENERATION = 3 };
+ * whose format must therefore never change. Generations 1 and 2 are Neap 0.1, 3 is Neap 0.2, and
+ * 4 is Neap 0.3. */
+enum { NEAP_GENERATION = 4 };
+
+/* The offset of the hash of the layers in a Neap member's address. Random bytes precede it. */
+enum { NEAP_ADDR_STACK_HASH_AT = 12 };
 
 struct neap_addr {
   uint8_t kind;   /* enum neap_addr_kind */
@@ -93,8 +98,12 @@ static inline bool neap_addr_is_loopback(const struct neap_addr *a)
 NEAP_EXPORT int neap_addr_compare(const struct neap_addr *a, const struct neap_addr *b);
 
 /* Returns a new random member address that identifies its owner as a Neap member with protocol
- * extension version NEAP_GENERATION, and records whether it has the flush layer and metadata. */
-struct neap_addr neap_addr_new(struct neap_random *random, bool has_flush, bool has_metadata);
+ * extension version NEAP_GENERATION, and records the other arguments. */
+struct neap_addr neap_addr_new(
+  struct neap_random *random, uint32_t stack_hash, bool has_flush, bool has_metadata);
+
+/* Returns the hash of the layers in the address of a Neap member of this generation. */
+uint32_t neap_addr_stack_hash(const struct neap_addr *a);
 
 /* Returns true if `a` is the address of a Neap member that has joined with metadata. */
 bool neap_addr_has_metadata(const struct neap_addr *a);

@@ -8,6 +8,7 @@
 #include "debug/capture.h"
 #include "core/byte_map.h" /* For the FFI declarations. */
 #include "core/guarantee.h"
+#include "core/signature.h"
 
 #include "config/reconfig.h"
 #include "config/spec.h"
@@ -249,6 +250,28 @@ static int spec_guarantees(lua_State *L)
   return 1;
 }
 
+static void get_signature(const struct neap_stack_spec *spec, struct neap_signature *signature)
+{
+  signature->count = 0;
+  for (const struct neap_layer_spec *l = spec->layers; l < spec->layers + spec->count; l++)
+    neap_signature_add(signature, l->class->name, neap_signature_hash_class(l->class));
+}
+
+/* core.stack_difference(a, a_name, b, b_name) -> text or nil
+ * Explains how the signatures of two specifications differ. */
+static int spec_difference(lua_State *L)
+{
+  struct neap_signature a, b;
+  char buffer[NEAP_EVENT_TEXT];
+  struct neap_text text = neap_text_of(buffer, sizeof buffer);
+  get_signature(lua_topointer(L, 1), &a);
+  get_signature(lua_topointer(L, 3), &b);
+  if (!neap_signature_differs(&a, luaL_checkstring(L, 2), &b, luaL_checkstring(L, 4), &text))
+    return 0;
+  lua_pushstring(L, buffer);
+  return 1;
+}
+
 /* ---- Worlds ---- */
 
 /* Implements neap_world.find_class. The Lua function returns a cdata pointer to the class, the hash
@@ -446,6 +469,7 @@ const luaL_Reg neap_bind_world_functions[] = {
   {"ask", layer_ask},
   {"check", spec_check},
   {"guarantees", spec_guarantees},
+  {"stack_difference", spec_difference},
   {"set_layer_factory", set_layer_factory},
   {"sim", world_sim},
   {"real", world_real},

@@ -10,6 +10,7 @@
 #include "config/reconfig.h"
 #include "core/guarantee.h"
 #include "core/layer.h"
+#include "core/signature.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -32,6 +33,7 @@ enum mark { MARK_SHARED = '*', MARK_POSITION = '.', MARK_ADDED = '+', MARK_REMOV
 struct line {
   enum mark mark;
   const char *name, *class, *hash;
+  uint32_t header_hash; /* For MARK_SHARED. */
   uint64_t epoch;
   const struct neap_setting *settings;
   uint32_t setting_count;
@@ -63,7 +65,8 @@ struct migration {
 struct neap_addr neap_layout_merge_id(const struct neap_view *view)
 {
   struct neap_addr id = view->creator;
-  for (unsigned i = 0; i < 4; i++) id.bytes[15 - i] ^= (uint8_t)((view->number + 1) >> 8 * i);
+  uint8_t *last_random = &id.bytes[NEAP_ADDR_STACK_HASH_AT - 1];
+  for (int i = 0; i < 4; i++) last_random[-i] ^= (uint8_t)((view->number + 1) >> 8 * i);
   return id;
 }
 
@@ -137,10 +140,12 @@ static void list_layers(const struct neap_stack *stack, struct lines *lines)
   lines->count = stack->count;
   for (uint32_t i = 0; i < stack->count; i++) {
     const struct neap_layer *layer = stack->layers[i];
-    bool shared = (int)i < flush && layer->hdr_mask;
+    uint32_t header_hash = neap_signature_hash_class(layer->class);
+    bool shared = (int)i < flush && header_hash;
     lines->at[i] = (struct line){.mark = shared ? MARK_SHARED : MARK_POSITION,
       .name = layer->name,
       .class = layer->class->name,
+      .header_hash = header_hash,
       .is_local = !find_original(stack, layer->name)};
   }
 }
@@ -169,7 +174,11 @@ static bool parse_line(struct parsed *p, char *at, struct line *line)
   if (strlen(mark) != 1 || !is_name(line->name)) return false;
   if (line->mark == MARK_POSITION || line->mark == MARK_REMOVED) return !at;
   if (!is_name(line->class = next_field(&at, '\t'))) return false;
-  if (line->mark != MARK_ADDED) return line->mark == MARK_SHARED && !at;
+  if (line->mark == MARK_SHARED && at) {
+    line->header_hash = (uint32_t)strtoul(next_field(&at, '\t'), NULL, 16);
+    return !at;
+  }
+  if (line->mark != MARK_ADDED) return false;
   line->hash = next_field(&at, '\t');
   if (!at) return false;
   line->epoch = strtoull(next_field(&at, '\t'), NULL, 10);
@@ -207,6 +216,7 @@ static void format_line(struct neap_text *text, const struct line *line)
   neap_text_add(text, "%c\t%s", (char)line->mark, line->name);
   if (line->mark == MARK_SHARED || line->mark == MARK_ADDED)
     neap_text_add(text, "\t%s", line->class);
+  if (line->mark == MARK_SHARED) neap_text_add(text, "\t%x", line->header_hash);
   if (line->mark == MARK_ADDED)
     neap_text_add(text, "\t%s\t%llu", line->hash, (unsigned long long)line->epoch);
   for (uint32_t i = 0; i < line->setting_count; i++)
@@ -468,27 +478,24 @@ static int resolve(struct neap_stack *stack, const struct line *line, struct nea
   return NEAP_REFUSED;
 }
 
-/* Appends the classes of the layers that all members must have from their stack files. */
+/* Lists the layers that all members must have from their stack files. */
 static void list_shared(
-  const struct migration *m, const struct lines *lines, struct neap_text *text)
+  const struct migration *m, const struct lines *lines, struct neap_signature *signature)
 {
+  signature->count = 0;
   for (const struct line *line = lines->at; line < lines->at + lines->count; line++)
     if (line->mark == MARK_SHARED && !find_change(&m->to, line->name))
-      neap_text_add(text, "%s%s", text->len ? ", " : "", line->class);
-  if (!text->len) neap_text_add(text, "none");
+      neap_signature_add(signature, line->class, line->header_hash);
 }
 
-static int compare_shared(const struct migration *m, struct neap_text *reason)
+static int compare_shared(
+  const struct neap_stack *stack, const struct migration *m, struct neap_text *reason)
 {
-  char mine[NEAP_LAYOUT_SIZE], theirs[NEAP_LAYOUT_SIZE];
-  struct neap_text mine_out = neap_text_of(mine, sizeof mine);
-  struct neap_text theirs_out = neap_text_of(theirs, sizeof theirs);
-  list_shared(m, &m->layers, &mine_out);
-  list_shared(m, &m->to.lines, &theirs_out);
-  if (!strcmp(mine, theirs)) return 0;
-  neap_text_add(
-    reason, "the layers above flush differ: this member has %s; the group has %s", mine, theirs);
-  return NEAP_REFUSED;
+  struct neap_signature own, group;
+  list_shared(m, &m->layers, &own);
+  list_shared(m, &m->to.lines, &group);
+  bool differs = neap_signature_differs(&own, stack->self->name, &group, "the group", reason);
+  return differs ? NEAP_REFUSED : 0;
 }
 
 static int plan_migration(struct neap_stack *stack, const struct neap_layout *layout,
@@ -522,7 +529,7 @@ static int plan_migration(struct neap_stack *stack, const struct neap_layout *la
   }
   for (unsigned i = m->layers.count; i--;)
     if (m->layers.at[i].mark == MARK_REMOVED) plan_removal(m, (int)i);
-  return compare_shared(m, reason);
+  return compare_shared(stack, m, reason);
 }
 
 /* Fills `set` with changes that remove the group assignments of the layers that stay. Returns their

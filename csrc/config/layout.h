@@ -6,7 +6,8 @@
  *
  * The text has one line per layer, from top to bottom. Fields are separated by tabs:
  *
- *     * NAME CLASS                             From the stack file, above flush and with a header.
+ *     * NAME CLASS HASH                        From the stack file, above flush and part of the
+ *                                              signature (core/signature.h), in which it has HASH.
  *                                              All members must have the same such layers.
  *     . NAME                                   Any other layer from a stack file or a local change.
  *                                              It only marks a position, and members may lack it.

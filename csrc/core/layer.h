@@ -71,8 +71,8 @@ enum neap_bypass {
   NEAP_BYPASS_DOWN_UCAST = 8,
 };
 
-/* Properties that matter when a layer is inserted or removed at run time; see
- * config/stack_edit.h. */
+/* Properties that matter when stacks are compared, or when a layer is inserted or removed at run
+ * time (config/stack_edit.h). */
 enum neap_trait {
   /* The layer is a failure detector. It needs no agreement with other members about the point at
    * which it starts or stops, so it can be changed below the layer that provides "sync". */
@@ -82,6 +82,10 @@ enum neap_trait {
   NEAP_SEALS = 2,
   /* The layer injects faults. Run-time changes to it count as debugging, and are never saved. */
   NEAP_INJECTS_FAULTS = 4,
+  /* Other members of the group may lack the layer, although it has headers (core/signature.h). They
+   * skip its headers and discard the messages that it creates. The layer must therefore leave
+   * bodies unchanged, and work with members that never add its headers or answer it. */
+  NEAP_OPTIONAL = 8,
 };
 
 /* Requires that the parameter `lower` does not exceed the parameter `upper`.

@@ -114,6 +114,7 @@ struct neap_msg *neap_msg_new_internal(
   struct neap_msg *m = neap_msg_new(layer->stack);
   m->marks |= NEAP_INTERNAL;
   if (layer->stack->world->background) m->marks |= NEAP_BACKGROUND;
+  if (layer->custodian && layer->class->traits & NEAP_OPTIONAL) flags |= NEAP_FROM_OPTIONAL;
   m->flags = (uint16_t)flags;
   neap_msg_set_to(m, to);
   return m;

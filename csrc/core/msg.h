@@ -47,6 +47,9 @@ enum neap_flag {
   /* Not a flag of JGroups. The message belongs to remote inspection (lua/neap/debug/remote.lua),
    * which traces and packet buffers omit. */
   NEAP_INSPECTION = 16384,
+  /* Not a flag of JGroups. A Lua layer or plug-in with the trait NEAP_OPTIONAL has created the
+   * message. A member without that layer does not deliver it to the application. */
+  NEAP_FROM_OPTIONAL = 32768,
 };
 
 /* Local flags, which are not part of the flags field on the wire. */

@@ -124,6 +124,9 @@ struct neap_peer *neap_peer_intern(struct neap_stack *stack, const struct neap_a
   entry->peer.stack = stack;
   entry->peer.slot = slot;
   entry->peer.generation = (uint8_t)neap_addr_generation(addr);
+  if (stack->self && entry->peer.generation == NEAP_GENERATION)
+    entry->peer.has_other_stack =
+      neap_addr_stack_hash(addr) != neap_addr_stack_hash(&stack->self->addr);
   NEAP_ARRAY_RESERVE(peers->slots, peers->capacity, slot + 1);
   peers->slots[slot] = entry;
   if (slot == peers->used) peers->used++;
@@ -155,7 +158,7 @@ struct neap_peer *neap_peer_find_named(struct neap_stack *stack, const char *nam
   for (uint32_t s = 0; s < stack->peers->used && name[0]; s++) {
     struct entry *entry = stack->peers->slots[s];
     if (!entry || entry->peer.is_placeholder || strcmp(entry->peer.name, name)) continue;
-    if (neap_peer_is_other_generation(&entry->peer)) continue;
+    if (neap_peer_is_incompatible(&entry->peer)) continue;
     found = found ? choose_incarnation(stack, found, entry) : entry;
   }
   return found ? &found->peer : NULL;
@@ -258,6 +261,12 @@ void neap_peer_set_departure(struct neap_peer *peer, const char *reason)
   peer->departure = reason && *reason ? strdup(reason) : NULL;
 }
 
+void neap_peer_set_stack_difference(struct neap_peer *peer, const char *text)
+{
+  free(peer->stack_difference);
+  peer->stack_difference = strdup(text);
+}
+
 /* ---- Per-peer layer state ---- */
 
 void *neap_peer_state_create(struct neap_layer *layer, struct neap_peer *peer)
@@ -356,6 +365,7 @@ static void peer_free(struct neap_stack *stack, struct entry *entry)
   }
   if (stack->owner) stack->owner->ops->peer_freed(stack->owner, &entry->peer);
   free(entry->peer.departure);
+  free(entry->peer.stack_difference);
   free(entry->peer.metadata);
   free(entry);
   index_build(peers, peers->index_size);
@@ -415,6 +425,7 @@ void neap_peers_free(struct neap_stack *stack)
   for (uint32_t s = 0; s < peers->used; s++) {
     if (!peers->slots[s]) continue;
     free(peers->slots[s]->peer.departure);
+    free(peers->slots[s]->peer.stack_difference);
     free(peers->slots[s]->peer.metadata);
     free(peers->slots[s]);
   }

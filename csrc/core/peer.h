@@ -72,11 +72,15 @@ struct neap_peer {
   uint64_t base_rtt, base_reply_time, reply_time;
   /* When a stall of `tcp` on the way to the peer last ended, or 0. Not authenticated. */
   uint64_t resumed_at;
+  /* When the peer's transport last answered a ping of fd_all because it lacks that layer, or 0. */
+  uint64_t transport_replied_at;
   /* For a JGroups member, see wire/compat.h: the sets of protocols that it was seen to use and that
    * caused a warning, and the id of one that rules out a common group, or 0. */
   uint64_t protocols_seen, protocols_reported;
   uint16_t mismatch;
-  bool generation_reported; /* A warning has said that it has another generation. */
+  bool has_other_stack;          /* It has this generation, but its address shows other layers. */
+  bool incompatibility_reported; /* A warning has said that it has another generation or stack. */
+  char *stack_difference;        /* Owned; explains how its layers differ. NULL if unknown. */
   uint16_t metadata_len;
   char *metadata; /* Owned; NULL if there is none or it is unknown. See neap_peer_metadata(). */
   /* The last known one, or zeroed; for views. The transport sends to the address in its cache. */
@@ -106,11 +110,20 @@ static inline bool neap_peer_is_jgroups(const struct neap_peer *peer)
   return peer->generation == 0;
 }
 
-/* Returns true for a Neap member with which this one cannot work; see NEAP_GENERATION. */
+/* Returns true for a Neap member with another protocol version; see NEAP_GENERATION. */
 static inline bool neap_peer_is_other_generation(const struct neap_peer *peer)
 {
   return peer->generation != 0 && peer->generation != NEAP_GENERATION;
 }
+
+/* Returns true for a Neap member with which this one exchanges only discovery messages. */
+static inline bool neap_peer_is_incompatible(const struct neap_peer *peer)
+{
+  return peer->has_other_stack || neap_peer_is_other_generation(peer);
+}
+
+/* Sets peer->stack_difference to a copy of `text`. */
+void neap_peer_set_stack_difference(struct neap_peer *peer, const char *text);
 
 /* Returns the time of the latest progress in either direction. */
 static inline uint64_t neap_progress_at(struct neap_progress progress)

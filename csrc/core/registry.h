@@ -128,9 +128,6 @@ static inline uint8_t *neap_slot_variant(const struct neap_slot *slot, const str
   return (uint8_t *)m + slot->at - NEAP_SLOT_PREFIX;
 }
 
-/* The fingerprint of a header with a known protocol id but an unknown class. Its fields are 0. */
-enum { NEAP_OTHER_HEADERS = 1 };
-
 /* Returns the address of the fingerprint, in the slot's prefix; see neap_header.has_fingerprint. */
 static inline uint32_t *neap_slot_fingerprint(
   const struct neap_slot *slot, const struct neap_msg *m)

@@ -182,7 +182,7 @@ struct neap_sweep {
   bool background, foreground;
 };
 
-/* What a stack knows about the stacks of JGroups members; see wire/compat.h. */
+/* What a stack knows about the stacks of other members; see wire/compat.h. */
 struct neap_compat {
   uint16_t sent[NEAP_ROLES];               /* Protocol ids from neap_compat_set_protocol(), or 0. */
   struct neap_rate_limit warning_limit;    /* For senders outside the view. */
@@ -191,6 +191,11 @@ struct neap_compat {
    * version, discovery protocol or address type does not fit. Empty if none was. */
   char founding_error[NEAP_EVENT_TEXT];
   uint64_t founding_error_at; /* When such a member was last heard. */
+  /* The stack_difference of the last Neap member with other layers that was heard, and when that
+   * was. Empty if there was none. It outlasts the peer. */
+  char stack_difference[NEAP_EVENT_TEXT];
+  uint64_t stack_difference_at;
+  struct neap_rate_limit stack_limit; /* For warnings about such members. */
 };
 
 /* A stack's supply of the objects that it allocates for each message or event. */

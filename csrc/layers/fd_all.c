@@ -36,6 +36,7 @@
  *                 longer in a larger group; see MAX_TESTED_LINKS. It continues until it has a
  *                 multicast and a unicast, and speeds up after SLOW_PINGS. Over TCP, any message
  *                 counts as both, and so does a part of one that arrives slowly.
+ *                 For a member that lacks this layer, the transport replies, and that counts too.
  *   TCP_PING      Replaces PING over TCP. It has the sender's view number, and a member also
  *                 answers a non-member with a newer view, which it may be about to receive.
  *   REPORT        Lists the sender's silent links: those whose slow pings all failed. It goes to
@@ -545,6 +546,10 @@ static uint64_t examine_link(struct fd_all *f, struct fd_peer *p, uint64_t fast_
     record_unicast(f, p);
     record_alive(f, p, alive_at);
   }
+  if (p->peer->transport_replied_at > neap_max(p->last_multicast, p->joined_at)) {
+    p->last_heard = p->last_multicast = p->last_unicast = p->peer->transport_replied_at;
+    record_alive(f, p, p->last_heard);
+  }
   uint64_t deadline = neap_min(multicast_deadline(f, p), unicast_deadline(f, p));
   if (now < deadline) {
     p->unanswered_pings = p->silent_for = p->ping_allowed_at = 0;
@@ -1001,7 +1006,7 @@ const struct neap_class neap_fd_all = {
   .size = sizeof(struct fd_all),
   .peer_size = sizeof(struct fd_peer),
   .peer_gone = fd_all_peer_gone,
-  .traits = NEAP_DETECTS_FAILURES,
+  .traits = NEAP_DETECTS_FAILURES | NEAP_OPTIONAL,
   .headers = neap_fd_all_headers,
   .attrs = fd_all_attrs,
   .constraints = fd_all_constraints,

@@ -37,7 +37,7 @@ static const char *const uni[] = {"data", "ack", "send_first", "xmit_req", "clos
 static const char *const uni_ext[] = {"mode", "stable", "empty", "none", "sync", "sync_ok",
   "sync_ack", "epoch", "probe", "report", "echo", "checkpoint", "highest", NULL};
 static const char *const tp_ext[] = {"query", "report", "padding", "segment", "refusal",
-  "unreachable", "leaving", "notice", "missed", NULL};
+  "unreachable", "leaving", "notice", "missed", "signature_req", "signature", "alive", NULL};
 static const char *const ping[] = {"request", "response", NULL};
 static const char *const rsvp[] = {"request", "beacon", "response", NULL};
 static const char *const fc[] = {"replenish", "request", NULL};
@@ -63,7 +63,7 @@ static const char *const stream[] = {
 static const char *const settings[] = {
   "status", "request", "prepare", "vote", "commit", "done", "abort", "table", "result", NULL};
 static const char *const flush[] = {"report", "ready", "request", "fetch", "forward", "stable",
-  "quiesced", "draining", "reported", "unreported", NULL};
+  "quiesced", "draining", "reported", "unreported", "refused", NULL};
 static const char *const sequencer[] = {"order", "no_loopback", NULL};
 static const char *const jgroups_sequencer[] = {"forward", "flush", "bcast", "wrapped_bcast", NULL};
 static const char *const raft[] = {"hello", "prevote", "prevote_ok", "vote", "vote_ok", "append",

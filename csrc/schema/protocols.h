@@ -123,7 +123,7 @@ NEAP_HEADER(neap_tp_hdr, NEAP_TP_HDR)
 #define NEAP_TP_EXT_HDR(FIELD, WHEN)                                                               \
   FIELD(u8, type,                                                                                  \
     "1 path query, 2 path report, 3 padding, 4 segment, 5 refusal, 6 unreachable, 7 leaving, "     \
-    "8 size notice, 9 size missed")                                                                \
+    "8 size notice, 9 size missed, 10 signature request, 11 signature, 12 alive")                  \
   WHEN(u8, index, type, NEAP_TP_NUMBERED, "round of the check, or index of the segment")           \
   WHEN(u16, size, type, NEAP_IN(2) | NEAP_IN(4) | NEAP_IN(8),                                      \
     "largest unicast received, or size of a whole packet")                                         \
@@ -147,6 +147,9 @@ enum {
   NEAP_TP_LEAVING = 7,
   NEAP_TP_NOTICE = 8,
   NEAP_TP_MISSED = 9,
+  NEAP_TP_SIGNATURE_REQ = 10,
+  NEAP_TP_SIGNATURE = 11,
+  NEAP_TP_ALIVE = 12,
 };
 
 /* Discovery request or response. The payload is a list of NEAP_PING_RECORD. */
@@ -600,6 +603,7 @@ enum neap_flush_type {
   NEAP_FLUSH_DRAINING,   /* The sender is still receiving data that its READY must wait for. */
   NEAP_FLUSH_REPORTED,   /* The sender's REPORT is queued behind its data, or has been sent. */
   NEAP_FLUSH_UNREPORTED, /* Over TCP, answers a REPORTED if the sender has no REPORT to send yet. */
+  NEAP_FLUSH_REFUSED, /* The sender leaves because it cannot run the layers; the body says why. */
 };
 
 /* The messages of the flush protocol. layers/flush/report.c describes the body of REPORT. The body

@@ -204,8 +204,7 @@ void neap_compat_observe_version(
       from, major, minor, transport->name, major, minor, micro);
 }
 
-void neap_compat_describe_generation(
-  const char *member, unsigned generation, char text[NEAP_EVENT_TEXT])
+static void describe_generation(const char *member, unsigned generation, char text[NEAP_EVENT_TEXT])
 {
   snprintf(text, NEAP_EVENT_TEXT,
     "%.47s runs an incompatible, %s version of Neap (protocol %u); this is " NEAP_BUILD_VERSION
@@ -217,12 +216,27 @@ void neap_compat_observe_generation(
   struct neap_layer *layer, struct neap_peer *peer, const struct neap_addr *source)
 {
   char from[NEAP_ADDR_TEXT], text[NEAP_EVENT_TEXT];
-  if (!neap_peer_is_other_generation(peer) || peer->generation_reported) return;
+  if (!neap_peer_is_other_generation(peer) || peer->incompatibility_reported) return;
   if (!neap_may_warn(&layer->stack->compat.generation_limit, neap_now(layer))) return;
-  peer->generation_reported = true;
-  neap_compat_describe_generation(neap_addr_text(source, from), peer->generation, text);
+  peer->incompatibility_reported = true;
+  describe_generation(neap_addr_text(source, from), peer->generation, text);
   neap_warn(layer, NULL, "%s", text);
   neap_stack_ready(layer->stack);
+}
+
+void neap_compat_report_stack(struct neap_layer *layer, struct neap_peer *peer)
+{
+  struct neap_compat *compat = &layer->stack->compat;
+  char name[NEAP_ADDR_TEXT];
+  snprintf(compat->stack_difference, NEAP_EVENT_TEXT, "%s", peer->stack_difference);
+  compat->stack_difference_at = neap_now(layer);
+  /* A refused joiner is heard for only a second, so the usual interval would miss most of them. */
+  if (peer->incompatibility_reported ||
+      !neap_rate_limit_allow(&compat->stack_limit, neap_now(layer), NEAP_MS(500)))
+    return;
+  peer->incompatibility_reported = true;
+  neap_warn(layer, peer, "cannot share a group with %s: %s", neap_peer_text(peer, name),
+    peer->stack_difference);
 }
 
 bool neap_compat_has_seen(const struct neap_peer *peer, enum neap_role role)
@@ -244,10 +258,35 @@ static const char *find_stable_problem(const struct neap_stack *stack)
            : "JGroups needs STABLE with NAKACK2 or NAKACK3; add the layer stable";
 }
 
-bool neap_compat_is_incompatible(const struct neap_peer *peer, char reason[NEAP_EVENT_TEXT])
+static void describe_incompatible(const struct neap_peer *peer, char reason[NEAP_EVENT_TEXT])
 {
   char name[NEAP_ADDR_TEXT];
+  neap_peer_text(peer, name);
+  if (neap_peer_is_other_generation(peer))
+    describe_generation(name, peer->generation, reason);
+  else if (peer->stack_difference)
+    snprintf(reason, NEAP_EVENT_TEXT, "%s", peer->stack_difference);
+  else
+    snprintf(reason, NEAP_EVENT_TEXT,
+      "incompatible stacks: %.64s has other layers; compare the two stacks with `neap check`",
+      name);
+}
+
+bool neap_compat_is_incompatible(const struct neap_peer *peer, char reason[NEAP_EVENT_TEXT])
+{
+  char name[NEAP_ADDR_TEXT], own_name[NEAP_ADDR_TEXT];
+  const struct neap_peer *self = peer->stack->self;
+  if (neap_peer_is_incompatible(peer)) {
+    describe_incompatible(peer, reason);
+    return true;
+  }
   if (neap_peer_is_neap(peer)) return false;
+  if (neap_addr_has_flush(&self->addr)) {
+    snprintf(reason, NEAP_EVENT_TEXT,
+      "incompatible stacks: %.36s has the flush layer, but %.36s is a JGroups member",
+      neap_peer_text(self, own_name), neap_peer_text(peer, name));
+    return true;
+  }
   if (peer->mismatch) {
     describe_mismatch(peer, find_protocol(peer->mismatch), reason);
     return true;

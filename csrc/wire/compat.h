@@ -1,4 +1,5 @@
 /* Compatibility of this stack with the stacks of JGroups members, and with other Neap versions.
+ * core/signature.h compares the stacks of Neap members; this module only reports a difference.
  *
  * A JGroups protocol handles only the headers that have its own id. Any other message reaches the
  * Java application unchecked, so a mismatch loses, duplicates or invents messages without an error.
@@ -47,20 +48,20 @@ void neap_compat_observe_addr(
 void neap_compat_observe_version(
   struct neap_layer *transport, uint16_t version, const struct neap_addr *source);
 
-/* Explains that `member`, a Neap member of another `generation`, cannot work with this one. */
-void neap_compat_describe_generation(
-  const char *member, unsigned generation, char text[NEAP_EVENT_TEXT]);
-
 /* Records a message from `peer` at the physical address `source`. Warns if it has another
  * generation: once per peer, and at a limited rate. */
 void neap_compat_observe_generation(
   struct neap_layer *layer, struct neap_peer *peer, const struct neap_addr *source);
 
+/* Reports peer->stack_difference, which must be set: to `why`, and in a warning, which is given once
+ * per peer and at a limited rate. */
+void neap_compat_report_stack(struct neap_layer *layer, struct neap_peer *peer);
+
 /* Returns true if the JGroups member `peer` has sent a header of a protocol with this role. */
 bool neap_compat_has_seen(const struct neap_peer *peer, enum neap_role role);
 
-/* Returns true and fills in `reason` if `peer` is a JGroups member that cannot share a group with
- * this member, as far as its messages have shown. */
+/* Returns true and fills in `reason` if `peer` cannot share a group with this member. For a
+ * JGroups member, that is known only as far as its messages have shown. */
 bool neap_compat_is_incompatible(const struct neap_peer *peer, char reason[NEAP_EVENT_TEXT]);
 
 /* Writes a record with the list `protocols`, which a JGroups member needs in order to consume this

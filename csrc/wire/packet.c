@@ -48,6 +48,13 @@ void neap_packet_open_bare(struct neap_packet *p, const struct neap_registry *re
   p->dest.kind = p->src.kind = NEAP_ADDR_NONE;
 }
 
+/* A checker only adds its header to the messages of others, which make sense without it. */
+static bool is_checker(uint16_t protocol)
+{
+  return protocol == NEAP_EXT_CHECK_FIFO || protocol == NEAP_EXT_CHECK_FRAG ||
+         protocol == NEAP_EXT_CHECK_RSVP;
+}
+
 /* Skips a header that no layer of this stack has registered. If it belongs to a known protocol, the
  * message is meant for a layer that this stack lacks, and is marked NEAP_STRAY.
  *
@@ -60,33 +67,20 @@ static void skip_unregistered_header(struct neap_reader *r, uint16_t protocol, u
 {
   const struct neap_header *known = neap_known_header(protocol, class);
   neap_skip_header(r, protocol, class);
-  if (!known) {
+  info->missing_protocol = protocol;
+  info->missing_class = class;
+  if (!known || is_checker(protocol)) {
     if (!neap_header_is_extension(protocol, class)) info->stray_protocol = protocol;
     info->skipped++;
+    if (m->flags & NEAP_FROM_OPTIONAL && !(m->marks & NEAP_STRAY)) {
+      m->marks |= NEAP_STRAY;
+      m->stray_slot = NEAP_STRAY_AT_TOP;
+    }
   } else if (m->stray_slot != NEAP_STRAY_AT_TOP) {
     info->stray_protocol = protocol;
     m->marks |= NEAP_STRAY;
     m->stray_slot = protocol == NEAP_P_FORK ? NEAP_STRAY_AT_TOP : UINT8_MAX;
     if (protocol == NEAP_P_FORK) m->present = info->order_count = 0;
-  }
-}
-
-/* If an unknown header is from another version of a layer in the receiving stack, gives `m` an
- * empty header of that layer, which will drop it. The layers below must still see the message. */
-static void mark_other_version(
-  const struct neap_registry *registry, uint16_t protocol, struct neap_msg *m)
-{
-  if (!m->stack) return;
-  for (unsigned number = 0; number < registry->count; number++) {
-    const struct neap_slot *slot = &registry->slots[number];
-    for (uint8_t v = 0; v < slot->count; v++) {
-      if (!slot->variants[v].has_fingerprint || slot->variants[v].protocol != protocol) continue;
-      m->present |= (uint64_t)1 << number;
-      *neap_slot_variant(slot, m) = v;
-      *neap_slot_fingerprint(slot, m) = NEAP_OTHER_HEADERS;
-      memset(neap_slot_at(slot, m), 0, slot->size);
-      break;
-    }
   }
 }
 
@@ -99,7 +93,6 @@ static void read_header(struct neap_reader *r, const struct neap_registry *regis
   if (r->fault) return;
   if (!neap_registry_find(registry, protocol, class, &number, &variant)) {
     skip_unregistered_header(r, protocol, class, m, info);
-    mark_other_version(registry, protocol, m);
     return;
   }
   const struct neap_slot *slot = &registry->slots[number];
@@ -129,7 +122,6 @@ static void read_header(struct neap_reader *r, const struct neap_registry *regis
     body.len -= (uint32_t)sizeof(uint32_t);
     struct neap_reader trailer = neap_reader_of(body.at + body.len, sizeof(uint32_t));
     *neap_slot_fingerprint(slot, m) = neap_read_u32(&trailer);
-    if (*neap_slot_fingerprint(slot, m) == NEAP_OTHER_HEADERS) return;
   }
   struct neap_reader body_reader = neap_reader_of(body.at, body.len);
   neap_fields_read(&body_reader, fields, count, hdr);
@@ -208,7 +200,7 @@ bool neap_packet_next(struct neap_packet *p, struct neap_msg *m, struct neap_dec
   p->left--;
   info->dest = p->dest;
   info->src = p->src;
-  info->stray_protocol = info->skipped = 0;
+  info->stray_protocol = info->missing_protocol = info->skipped = 0;
   if (p->fastpath && neap_fastpath_read(p->fastpath, &p->r, m, info->order, &info->order_count)) {
     p->own_source = false;
     return true;
@@ -269,7 +261,6 @@ static void write_header(
   }
   uint8_t *len_at = neap_writer_reserve(w, 2);
   const uint8_t *start = w->at;
-  if (header->has_fingerprint && *neap_slot_fingerprint(slot, m) == NEAP_OTHER_HEADERS) count = 0;
   neap_fields_write(w, fields, count, hdr);
   if (header->has_fingerprint) neap_write_u32(w, *neap_slot_fingerprint(slot, m));
   if (w->full) return;

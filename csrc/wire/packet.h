@@ -73,6 +73,8 @@ struct neap_decode_info {
   /* If the message has a header of a known protocol that is not in this stack, that protocol's id;
    * otherwise 0. After NEAP_FAULT_HEADER, the id of the protocol whose header is unknown. */
   uint16_t stray_protocol;
+  /* The ids of the last header that no layer of this stack has, known or not; 0 if there is none. */
+  uint16_t missing_protocol, missing_class;
   uint16_t skipped; /* Number of unknown extension headers that were skipped. */
   /* Position of the message's header count in the packet. Only valid if `skipped` is not 0. */
   const uint8_t *headers;
@@ -88,7 +90,8 @@ struct neap_decode_info {
  *
  * If a header belongs to a known protocol that is not in the registry, the message is marked
  * NEAP_STRAY, and neap_stray_limit() gives the position of the last layer that may see it.
- * Unknown extension headers are skipped without marking the message. */
+ * Unknown extension headers and those of checkers are skipped without marking the message, unless
+ * it has the flag NEAP_FROM_OPTIONAL. */
 bool neap_packet_next(struct neap_packet *p, struct neap_msg *m, struct neap_decode_info *info);
 
 /* Decodes up to `max` messages of a message list whose headers match the pattern cached in

@@ -18,7 +18,7 @@ describe("the version #once", function()
     assert.equal("libneap.so." .. version,
       build.run("realpath " .. build.lib .. "/libneap.so"):match "([^/]*)\n")
     assert.equal(version, build.read("neap-" .. version .. "-1.rockspec"):match 'version = "(.-)%-')
-    assert.equal(version, build.read("CHANGELOG.md"):match "\n## (%S+)")
+    assert.equal(version, build.read("CHANGELOG.md"):match "\n## (%d%S+)")
   end)
 end)
 

@@ -281,6 +281,7 @@ const struct neap_class neap_check_fifo = {
   .size = sizeof(struct check_fifo),
   .peer_size = sizeof(struct peer),
   .headers = neap_check_fifo_headers,
+  .traits = NEAP_OPTIONAL,
   .attrs = check_fifo_attrs,
   .ops = check_fifo_ops,
   .open = check_fifo_open,

@@ -90,6 +90,7 @@ const struct neap_class neap_check_frag = {
   .breaks = "jgroups5",
   .size = sizeof(struct check_frag),
   .headers = neap_check_frag_headers,
+  .traits = NEAP_OPTIONAL,
   .attrs = check_frag_attrs,
   .open = check_frag_open,
   .down = check_frag_down,

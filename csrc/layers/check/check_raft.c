@@ -5,7 +5,8 @@
  *   - An index has the same entry at all members, for ever, and no member skips an entry unless it
  *     installs a snapshot. A confirmed entry that is lost therefore shows at the next delivery.
  *   - The proposals of one process are delivered at most once, and in order. They are recognized by
- *     their proposer's name and their body, so this is checked only in a simulation.
+ *     their proposer's name and their body, so this is checked only in a simulation, and only for
+ *     proposers that have this layer.
  *   - A synchronous send succeeds with the index of its own entry. A withdrawn one is never
  *     delivered.
  *   - A read barrier includes all entries that any member had delivered when it began.
@@ -36,6 +37,7 @@ struct entry {
 /* The proposals of one process. */
 struct proposer {
   struct proposer *next;
+  char name[NEAP_NAME_MAX];
   uint64_t *hashes; /* Owned; 0 for a withdrawn one. */
   uint32_t count, capacity;
   uint32_t settled; /* This many have been delivered, or overtaken by a later one. */
@@ -114,6 +116,13 @@ static bool settle_proposal(struct group *group, uint64_t hash)
   return best;
 }
 
+static bool has_checker(const struct group *group, const struct neap_peer *member)
+{
+  for (const struct proposer *p = group->proposers; p; p = p->next)
+    if (!strcmp(p->name, member->name)) return true;
+  return false;
+}
+
 static void on_delivery(struct check_raft *c, const struct neap_msg *m)
 {
   struct group *group = c->group;
@@ -136,7 +145,7 @@ static void on_delivery(struct check_raft *c, const struct neap_msg *m)
   }
   NEAP_ARRAY_RESERVE(group->entries, group->capacity, group->count + 1);
   group->entries[group->count++] = (struct entry){m->seqno, hash};
-  if (!group->is_unordered && !settle_proposal(group, hash))
+  if (!group->is_unordered && has_checker(group, m->from) && !settle_proposal(group, hash))
     neap_checker_violation(&c->layer,
       "entry %" PRIu64 " repeats a proposal of %s, follows a later one, was withdrawn, "
       "or was never proposed",
@@ -227,6 +236,7 @@ static int check_raft_open(struct neap_layer *layer, struct neap_error *err)
   c->proposer = calloc(1, sizeof *c->proposer);
   NEAP_ASSERT(c->group && c->proposer);
   strcpy(c->group->name, layer->stack->cluster);
+  strcpy(c->proposer->name, neap_self(layer)->name);
   c->proposer->next = c->group->proposers;
   c->group->proposers = c->proposer;
   c->group->is_unordered |= !layer->stack->host || layer->inserted;

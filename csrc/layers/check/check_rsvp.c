@@ -397,6 +397,7 @@ const struct neap_class neap_check_rsvp = {
   .breaks = "jgroups5",
   .size = sizeof(struct check_rsvp),
   .headers = neap_check_rsvp_headers,
+  .traits = NEAP_OPTIONAL,
   .attrs = check_rsvp_attrs,
   .open = check_rsvp_open,
   .down = check_rsvp_down,

@@ -376,6 +376,11 @@ static void on_view(struct check_sync *c, struct neap_view *view)
 static int check_sync_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct check_sync *c = (struct check_sync *)layer;
+  /* The checker would take that layer's own multicasts for those of the application. */
+  int total = neap_find_provider(layer->stack->layers, layer->position, "total");
+  if (total >= 0)
+    return neap_error(
+      err, NEAP_REFUSED, "%s: must be above %s", layer->name, layer->stack->layers[total]->name);
   c->shared = neap_checker_shared(layer, sizeof *c->shared, shared_release);
   c->previous = neap_view_ref(layer->view);
   c->may_have_merged = true;

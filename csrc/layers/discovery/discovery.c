@@ -495,8 +495,8 @@ static void on_response(
   const struct neap_ping_ext_hdr *ext = first_hand ? neap_ping_ext_hdr_get(m, &d->layer) : NULL;
   if (first_hand || entry->round != d->round.number) mark_found(d, entry, record);
   if (ext) entry->view_size = ext->members;
-  /* A coordinator of another generation is of no use, so the round waits for a better one. */
-  if (record->bits & PING_COORDINATOR && !neap_peer_is_other_generation(entry->peer))
+  /* An incompatible coordinator is of no use, so the round waits for a better one. */
+  if (record->bits & PING_COORDINATOR && !neap_peer_is_incompatible(entry->peer))
     on_coordinator_found(d);
 }
 

@@ -402,7 +402,7 @@ static void on_control(
   bool is_unicast_type = hdr->type == NEAP_FLUSH_REQUEST || hdr->type == NEAP_FLUSH_FETCH ||
                          hdr->type == NEAP_FLUSH_FORWARD || hdr->type == NEAP_FLUSH_QUIESCED ||
                          hdr->type == NEAP_FLUSH_UNREPORTED;
-  if (hdr->type < NEAP_FLUSH_REPORT || hdr->type > NEAP_FLUSH_UNREPORTED ||
+  if (hdr->type < NEAP_FLUSH_REPORT || hdr->type > NEAP_FLUSH_REFUSED ||
       is_unicast_type == !m->to) {
     f->malformed++;
   } else if (m->marks & NEAP_REPLAYED || !neap_in_view(f->layer.view, m->from)) {
@@ -412,6 +412,8 @@ static void on_control(
     return;
   } else if (hdr->type == NEAP_FLUSH_FETCH) {
     on_fetch(f, m->from, *hdr);
+  } else if (hdr->type == NEAP_FLUSH_REFUSED) {
+    flush_layers_on_refused(f, m);
   } else if (hdr->type == NEAP_FLUSH_STABLE) {
     struct flush_stream *s = flush_refers_to(hdr, f->installed) ? stream_of(f, m->from) : NULL;
     if (s) flush_stream_purge(f, s, hdr->count);

@@ -229,6 +229,7 @@ bool flush_layers_prepare(struct flush *f);
 void flush_layers_send_quiesced(struct flush *f);
 bool flush_layers_await(const struct flush *f, const struct neap_peer *member);
 void flush_layers_install(struct flush *f);
+void flush_layers_on_refused(struct flush *f, const struct neap_msg *m);
 void flush_layers_unblock(struct flush *f);
 bool flush_layers_will_drop(const struct flush *f, const struct neap_msg *m);
 void flush_layers_pass_up(struct flush *f, struct neap_msg *m, struct neap_batch *out);

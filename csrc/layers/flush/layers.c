@@ -4,8 +4,9 @@
  * belongs to the next view: every member applies it after the old view's last multicast has passed
  * the upper layers, and before the view goes up. The same rule serves a commit, a join and a merge.
  * If no layer has ever been changed, the layers of that part's first member count. A member that
- * cannot run the layout leaves the group, if possible before it sends READY. The first part has
- * voted for its layout, so neither a joiner nor another part can force it out.
+ * cannot run the layout multicasts REFUSED with the reason and leaves the group, if possible before
+ * it sends READY. The first part has voted for its layout, so neither a joiner nor another part can
+ * force it out.
  *
  * Every message is received by the same version of the stack that sent it:
  *
@@ -28,6 +29,7 @@
 
 #include "core/cork.h"
 #include "layers/flush/flush.h"
+#include "wire/compat.h"
 
 enum { HAS_VIEW = 1, IS_UNDO = 2 }; /* The flags of the annotation. */
 
@@ -45,12 +47,12 @@ static struct neap_layouts *layouts_of(const struct flush *f)
   return f->layer.stack->owner->layouts;
 }
 
-/* Returns a short id for a layout, which is 0 only for an unchanged stack. The end of an address is
- * random. */
+/* Returns a short id for a layout, which is 0 only for an unchanged stack. It starts from the last
+ * four random bytes of the creator's address. */
 static uint32_t version_of(const struct neap_layout *layout)
 {
   if (!layout->epoch) return 0;
-  struct neap_reader r = neap_reader_of(layout->creator.bytes + 12, 4);
+  struct neap_reader r = neap_reader_of(layout->creator.bytes + NEAP_ADDR_STACK_HASH_AT - 4, 4);
   return (neap_read_u32(&r) + (uint32_t)layout->epoch) | 1u << 31;
 }
 
@@ -139,6 +141,25 @@ static bool choose_layout(struct flush_transition *t)
 
 /* ---- Leaving ---- */
 
+static void send_refused(struct flush *f, const char *reason)
+{
+  struct neap_flush_control_hdr hdr = {.type = NEAP_FLUSH_REFUSED};
+  struct neap_msg *m = flush_control_new(f, NULL, f->layer.view, hdr);
+  neap_msg_init_body(m, reason, (uint32_t)strnlen(reason, NEAP_EVENT_TEXT));
+  m->marks |= NEAP_NO_LOOPBACK;
+  neap_pass_down_msg(&f->layer, m);
+}
+
+/* Reports why the sender of `m` leaves. */
+void flush_layers_on_refused(struct flush *f, const struct neap_msg *m)
+{
+  char reason[NEAP_EVENT_TEXT];
+  struct neap_text text = neap_text_of(reason, sizeof reason);
+  neap_text_add_printable(&text, m->body, m->len);
+  neap_peer_set_stack_difference(m->from, reason);
+  neap_compat_report_stack(&f->layer, m->from);
+}
+
 static void leave(struct flush *f, const char *reason)
 {
   static const char prefix[] = "cannot run the group's stack";
@@ -156,6 +177,7 @@ static void leave(struct flush *f, const char *reason)
   else
     neap_text_add(&text, "%s; the log record layers_refused has the reason", prefix);
   if (f->installed) neap_warn(&f->layer, NULL, "leaving: %s", f->failure);
+  send_refused(f, reason);
   flush_transition_free(f->next);
   f->next = NULL;
   f->phase = FLUSH_LEAVING;

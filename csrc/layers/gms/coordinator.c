@@ -29,6 +29,7 @@
 
 #include "base/minmax.h"
 #include "layers/gms/gms.h"
+#include "wire/compat.h"
 
 /* The size of the buffer for encoding a message. Even a join response for NEAP_MEMBERS_MAX members
  * is smaller than 60 kB. */
@@ -353,7 +354,7 @@ void gms_on_join_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hd
   char reason[NEAP_EVENT_TEXT];
   if (neap_in_view(gms_view(g), m->from)) {
     p->needs_join_rsp = true;
-  } else if (gms_is_incompatible(g, m->from, reason)) {
+  } else if (neap_compat_is_incompatible(m->from, reason)) {
     gms_log_decision(g, m->from, "refused", reason);
     reject_join(g, m->from, reason);
     return;

@@ -403,8 +403,6 @@ void gms_log_routine_decision(
 
 void gms_connect(struct gms *g);
 void gms_restart_join(struct gms *g, const char *cause);
-bool gms_is_incompatible(
-  const struct gms *g, const struct neap_peer *peer, char reason[NEAP_EVENT_TEXT]);
 void gms_on_members_found(struct gms *g, const struct neap_members_found_event *event);
 void gms_on_join_rsp(struct gms *g, struct neap_msg *m);
 void gms_on_join_timer(struct neap_layer *layer, struct neap_timer *timer);

@@ -12,7 +12,8 @@
  * coordinator from a broken link to it, so attempts that find only the other members start to count
  * when failure detection has had time to replace the coordinator.
  *
- * The join fails if the messages of a JGroups member show that its stack is incompatible.
+ * The join fails if the only group has another generation or other layers (core/signature.h), or if
+ * the messages of a JGroups member show that its stack is incompatible.
  *
  * An address asks only one coordinator; a joiner that turns to another takes a new address. The
  * first may have admitted it in a view that only some members have installed. They would expect it
@@ -160,33 +161,12 @@ void gms_on_join_timer(struct neap_layer *layer, struct neap_timer *timer)
     retry_join(g, 0, true);
 }
 
-/* Returns true, and fills in `reason`, if `peer` is a Neap member of another generation, or if
- * only one of the two members has the flush layer. */
-bool gms_is_incompatible(
-  const struct gms *g, const struct neap_peer *peer, char reason[NEAP_EVENT_TEXT])
-{
-  char name[NEAP_ADDR_TEXT], own_name[NEAP_ADDR_TEXT];
-  const struct neap_peer *self = gms_self(g);
-  if (neap_peer_is_other_generation(peer)) {
-    neap_compat_describe_generation(neap_peer_text(peer, name), peer->generation, reason);
-    return true;
-  }
-  bool has_flush = neap_addr_has_flush(&self->addr);
-  if (neap_addr_has_flush(&peer->addr) == has_flush)
-    return neap_compat_is_incompatible(peer, reason);
-  snprintf(reason, NEAP_EVENT_TEXT, "incompatible stacks: %.36s has the flush layer, but %.36s %s",
-    neap_peer_text(has_flush ? self : peer, name),
-    neap_peer_text(has_flush ? peer : self, own_name),
-    neap_peer_is_neap(peer) ? "does not" : "is a JGroups member");
-  return true;
-}
-
 /* Fails the join and returns true if this member cannot share a group with `peer`. The joiner must
  * check too, because coordinators of JGroups and of generation 1 admit every member. */
 static bool fail_if_incompatible(struct gms *g, struct neap_peer *peer)
 {
   char reason[NEAP_EVENT_TEXT];
-  if (!gms_is_incompatible(g, peer, reason)) return false;
+  if (!neap_compat_is_incompatible(peer, reason)) return false;
   /* Generation 2 logs the refusal only on a request, and generation 1 would grant one. */
   if (peer->generation == 2)
     gms_send(g, gms_msg_new(g, peer, NEAP_OOB, NEAP_GMS_JOIN_REQ, &gms_self(g)->addr));
@@ -206,15 +186,15 @@ static bool is_preferred(const struct neap_member_info *a, const struct neap_mem
 }
 
 /* Returns the coordinator with the largest view among the discovery responses, or NULL if no
- * coordinator responded. Returns the coordinator `avoid` only if there is no other. Ignores other
- * generations. */
+ * coordinator responded. Returns the coordinator `avoid` only if there is no other. Ignores Neap
+ * members of another generation or with other layers. */
 static const struct neap_member_info *choose_coordinator(
   const struct neap_member_list *found, const struct neap_peer *avoid)
 {
   const struct neap_member_info *best = NULL, *fallback = NULL;
   for (uint32_t i = 0; i < found->count; i++) {
     const struct neap_member_info *entry = &found->entries[i];
-    if (!entry->is_coordinator || neap_peer_is_other_generation(entry->peer)) continue;
+    if (!entry->is_coordinator || neap_peer_is_incompatible(entry->peer)) continue;
     if (entry->peer == avoid)
       fallback = entry;
     else if (is_preferred(entry, best))
@@ -223,15 +203,16 @@ static const struct neap_member_info *choose_coordinator(
   return best ? best : fallback;
 }
 
-/* Returns a member of a group of another generation, preferably its coordinator. Returns NULL if
- * there is none, or if a group of this generation exists too. A JGroups member may be in either. */
+/* Returns a member of a group with another generation or other layers, preferably its coordinator.
+ * Returns NULL if there is none, or if a compatible group exists too. A JGroups member may be in
+ * either. */
 static struct neap_peer *find_incompatible_group(const struct neap_member_list *found)
 {
   struct neap_peer *member = NULL;
   for (uint32_t i = 0; i < found->count; i++) {
     const struct neap_member_info *entry = &found->entries[i];
     if (!entry->has_joined || neap_peer_is_jgroups(entry->peer)) continue;
-    if (!neap_peer_is_other_generation(entry->peer)) return NULL;
+    if (!neap_peer_is_incompatible(entry->peer)) return NULL;
     if (!member || entry->is_coordinator) member = entry->peer;
   }
   return member;

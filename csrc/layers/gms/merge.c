@@ -40,6 +40,7 @@
 #include <stdlib.h>
 
 #include "base/array.h"
+#include "wire/compat.h"
 
 /* Unanswered messages are sent this many times per merge_timeout. With 30% packet loss, all round
  * trips to a member fail about once in ten million merges. */
@@ -355,7 +356,7 @@ static void on_merge_req(struct gms *g, struct neap_msg *m, const struct neap_gm
     g->merge.requester = neap_peer_ref(m->from);
     g->merge.role = GMS_MERGE_RESPONDER;
     g->merge.responded = false;
-  } else if (!gms_is_incompatible(g, m->from, reason) && accept_merge(g, hdr)) {
+  } else if (!neap_compat_is_incompatible(m->from, reason) && accept_merge(g, hdr)) {
     gms_begin_merge(g, GMS_MERGE_RESPONDER, id_of(hdr), m->from);
   } else {
     send_rejection(g, m->from, id_of(hdr));
@@ -571,7 +572,7 @@ void gms_install_merge_view(
   g->last_merge.digest = neap_digest_ref(digest);
   g->last_merge.id = g->merge.id;
   g->last_merge.number = g->first_view_number = view->number;
-  /* The random half of the creator's address makes this a hash of the view id. gms_install_view()
+  /* The random bytes of the creator's address make this a hash of the view id. gms_install_view()
    * resets it to 0 if the view has a JGroups member. */
   g->lineage = view->creator.words[1] + view->number;
   g->merge.failure[0] = '\0';
@@ -609,16 +610,21 @@ static bool can_install(
   return neap_digest_find(digest, gms_self(g))->delivered >= g->merge.candidates[0].entry.delivered;
 }
 
-/* Leaves the group and returns true if `view` has a Neap member of an older generation, which only
- * a JGroups merge leader permits. The two would wait for each other's acks. The newer member gives
- * way, because the older one may not check. */
+/* Leaves the group and returns true if this member must give way to an incompatible Neap member of
+ * `view`, which only a JGroups merge leader permits. The two would wait for each other's acks. Of
+ * two generations, the newer gives way, because the older may not check. Of two stacks, that of the
+ * first Neap member in the view stays. */
 static bool leave_mixed_view(struct gms *g, const struct neap_view *view)
 {
   char reason[NEAP_EVENT_TEXT];
+  bool is_first = true;
   for (uint32_t i = 0; i < view->count; i++) {
     const struct neap_peer *peer = view->members[i];
-    if (!neap_peer_is_neap(peer) || peer->generation >= NEAP_GENERATION) continue;
-    gms_is_incompatible(g, peer, reason);
+    if (!neap_peer_is_neap(peer) || peer->generation > NEAP_GENERATION) continue;
+    bool gives_way = peer->generation < NEAP_GENERATION || (is_first && peer->has_other_stack);
+    is_first = false;
+    if (!gives_way) continue;
+    neap_compat_is_incompatible(peer, reason);
     gms_leave_with_failure(g, reason);
     return true;
   }

@@ -24,7 +24,8 @@
  *     links between them; otherwise failure detection would split them again.
  *   - If a member is lost within max_backoff of a merge with it, the next merge with it waits for
  *     max_interval, and twice as long on each repetition. This damps intermittent links.
- *   - Members with and without flush do not merge.
+ *   - A member with flush does not merge with JGroups members. The messages of Neap members with
+ *     other layers never reach this layer.
  *
  * Invariants: the INFO timer is running if and only if this member has a view and is not leaving.
  * A stored view includes the peer that reported it, and has the id that the peer last announced. */
@@ -218,10 +219,10 @@ static void on_info_timer(struct neap_layer *layer, struct neap_timer *timer)
   expire_peers(mg);
 }
 
-/* True if only one of this member and `peer` has the flush layer. */
+/* True if this member has the flush layer, and `peer` cannot have it. */
 static bool differs_in_flush(const struct merge *mg, const struct neap_peer *peer)
 {
-  return neap_addr_has_flush(&peer->addr) != neap_addr_has_flush(&neap_self(&mg->layer)->addr);
+  return neap_peer_is_jgroups(peer) && neap_addr_has_flush(&neap_self(&mg->layer)->addr);
 }
 
 /* True if `peer` is a member that reported view `number` just before it installed the current view.
@@ -245,9 +246,8 @@ static void on_info(struct merge *mg, struct neap_msg *m, const struct neap_merg
   if (hdr->name.len) neap_peer_set_name(m->from, (const char *)hdr->name.at, hdr->name.len);
   if (differs_in_flush(mg, m->from)) {
     if (!mg->warned.flush)
-      neap_warn(&mg->layer, m->from, "cannot merge with %.32s: %s", m->from->name,
-        neap_addr_has_flush(&m->from->addr) ? "it has the flush layer, and this member does not"
-                                            : "it lacks the flush layer, which this member has");
+      neap_warn(&mg->layer, m->from,
+        "cannot merge with %.32s: it lacks the flush layer, which this member has", m->from->name);
     mg->warned.flush = true;
     return;
   }

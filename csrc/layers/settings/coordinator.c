@@ -316,22 +316,6 @@ static void start_round(struct settings *s, struct request *r)
   advance_round(s);
 }
 
-/* Refuses the settings change `r` and returns true if a member seems to lack the settings layer.
- * That is assumed if the member has never reported its settings (STATUS) although the view is older
- * than the `timeout` parameter. */
-static bool refuse_if_layer_missing(struct settings *s, struct request *r)
-{
-  char text[SETTINGS_REASON_SIZE], name[NEAP_ADDR_TEXT];
-  struct neap_text reason = neap_text_of(text, sizeof text);
-  if (neap_now(&s->layer) < s->view_installed_at + s->timeout) return false;
-  for (uint32_t i = 0; i < s->layer.view->count; i++)
-    if (!member_at(s, i)->has_layer)
-      neap_text_add(&reason, "%s%s: its stack has no %s layer", reason.len ? "\n" : "",
-        neap_peer_text(s->layer.view->members[i], name), s->layer.name);
-  if (reason.len) fail_request(s, r, NEAP_REFUSED, text);
-  return reason.len > 0;
-}
-
 /* Starts the two-phase commit for the first valid change request in the queue, and fails the
  * invalid ones before it. Starts nothing while another change is in progress, or until every member
  * has reported its settings in this view. */
@@ -345,7 +329,7 @@ void settings_process_queue(struct settings *s)
       snprintf(text, sizeof text, SETTINGS_NOT_NEAP_FORMAT, neap_peer_text(jgroups_member, name));
       fail_request(s, r, NEAP_REFUSED, text);
     } else if (s->missing_statuses) {
-      if (!refuse_if_layer_missing(s, r)) return;
+      return;
     } else if (r->is_edit ? settings_layers_may_change(s)
                           : neap_layout_pending(settings_layouts(s))) {
       return;
@@ -454,7 +438,6 @@ void settings_on_status(struct settings *s, struct neap_peer *from,
   const struct neap_settings_ext_hdr *hdr, const struct table *table)
 {
   struct peer *p = neap_peer_state(&s->layer, from);
-  p->has_layer = true;
   if (p->has_status || s->awaits_first_part) {
     s->stale++;
     return;
@@ -527,7 +510,6 @@ void settings_coordinator_on_view(struct settings *s)
     else if (!neap_in_view(view, r->requester) && !(s->round.active && r == first_request(s)))
       free_request(s, r);
   }
-  s->view_installed_at = neap_now(&s->layer);
   s->missing_statuses = s->is_coordinator ? view->count : 0;
   for (uint32_t i = 0; s->is_coordinator && i < view->count; i++)
     member_at(s, i)->has_status = member_at(s, i)->has_orphans = false;

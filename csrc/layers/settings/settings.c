@@ -48,9 +48,7 @@
 static const struct neap_attr settings_attrs[] = {
   {NEAP_PARAM, "timeout", AT(timeout), "ns", NEAP_S(5), NEAP_MS(1), NEAP_S(3600), .live = NEAP_NOW,
     .doc = "Default time that the coordinator waits for all members in each phase of a change "
-           "of group-wide settings. It is also the time that a new member has to report its "
-           "settings to the coordinator. Without that report, the coordinator assumes that the "
-           "member has no `settings` layer and refuses changes."},
+           "of group-wide settings."},
   {NEAP_PARAM, "max_queued", AT(max_queued), "changes", 16, 1, SETTINGS_MAX_QUEUED,
     .live = NEAP_NOW,
     .doc = "Maximum number of changes of group-wide settings queued at the coordinator, "
@@ -312,7 +310,6 @@ static void dispatch(struct settings *s, struct neap_msg *m)
 static void update_timer(struct settings *s)
 {
   uint64_t due = UINT64_MAX, now = neap_now(&s->layer);
-  uint64_t status_deadline = s->view_installed_at + s->timeout;
   if (s->round.active) due = s->round.deadline;
   if (s->round.active && s->round.resend_at) due = neap_min(due, s->round.resend_at);
   if (s->prepared.deadline) due = neap_min(due, s->prepared.deadline);
@@ -322,7 +319,6 @@ static void update_timer(struct settings *s)
      * replaces the request's own deadline. */
     if (s->round.active && at == s->queue.next) continue;
     due = neap_min(due, r->deadline);
-    if (s->missing_statuses && status_deadline > now) due = neap_min(due, status_deadline);
   }
   for (unsigned i = 0; i < SETTINGS_MAX_PENDING; i++)
     if (s->requests[i].request_id) due = neap_min(due, s->requests[i].deadline);

@@ -105,9 +105,6 @@ struct outcome {
 
 /* The coordinator's state for each member. */
 struct peer {
-  /* The member has reported its settings (STATUS) at least once, in any view. This proves that its
-   * stack includes the settings layer. */
-  bool has_layer;
   bool has_status; /* The member has reported its settings (STATUS) in this view. */
   /* The member requested a settings change from an earlier coordinator and got no answer. This
    * coordinator must send it the newest settings, which show whether the change was committed. */
@@ -163,7 +160,6 @@ struct settings {
   /* Number of members that have not reported their settings to this coordinator in the current
    * view. No change starts until it is 0, because one of them may have a newer version. */
   uint32_t missing_statuses;
-  uint64_t view_installed_at;
 
   /* The coordinator's two-phase commit for the first request in the queue. */
   struct {

@@ -476,8 +476,7 @@ static void on_provider_stalled(struct requester *r)
   else if (r->provider_is_behind)
     snprintf(reason, sizeof reason, "%.36s still lacks multicasts that this member has", provider);
   else if (neap_peer_is_neap(r->provider))
-    snprintf(reason, sizeof reason, "%.36s ignored the state request; is state_transfer missing?",
-      provider);
+    snprintf(reason, sizeof reason, "%.36s has not answered the state request", provider);
   else /* A JGroups provider sends nothing until its whole state is ready. */
     snprintf(reason, sizeof reason,
       "%.36s sent no state within stall_timeout; it is slow or lacks STATE_TRANSFER", provider);

@@ -141,8 +141,7 @@ bool neap_transport_follow_port(struct neap_transport *t, const struct neap_port
   return true;
 }
 
-/* Adds physical_address, local_address, multicast and, if it is set, observed_address to the record
- * of a `status` operation. */
+/* Adds the fields that all transports have to the record of a `status` operation. */
 void neap_transport_address_status(const struct neap_transport *t, struct neap_result *result)
 {
   char text[NEAP_ADDR_TEXT];
@@ -151,6 +150,12 @@ void neap_transport_address_status(const struct neap_transport *t, struct neap_r
   neap_result_bool(result, "multicast", !t->fan_out);
   if (t->observed_addr.kind == NEAP_ADDR_IP && (!t->layer.view || t->layer.view->count == 1))
     neap_result_string(result, "observed_address", neap_addr_text(&t->observed_addr, text));
+  const struct neap_compat *compat = &t->layer.stack->compat;
+  if (*compat->stack_difference) {
+    neap_result_string(result, "other_stack", compat->stack_difference);
+    neap_result_duration(
+      result, "other_stack_age", neap_now(&t->layer) - compat->stack_difference_at);
+  }
   if (!t->metrics.bad[NEAP_FAULT_CLUSTER]) return;
   neap_result_list(result, "other_clusters");
   for (size_t i = 0; i < sizeof t->other_clusters / sizeof *t->other_clusters; i++)

@@ -4,7 +4,8 @@
  * whole packet; an invalid message drops the rest of the packet. Payloads and variable-length
  * fields point into the packet, so each message holds a reference to its slab.
  *
- * No layer but discovery receives a message from a Neap member of another generation. */
+ * No layer but discovery receives a message from a Neap member of another generation, or from one
+ * with other layers (mismatch.c). */
 
 #include "layers/transport/transport.h"
 
@@ -171,9 +172,19 @@ static void on_control(struct neap_transport *t, struct neap_msg *m)
   /* t->reassembled is set while that packet is decoded, so segments cannot nest. */
   if (p && hdr->type == NEAP_TP_SEGMENT && !t->reassembled)
     t->reassembled = neap_transport_add_segment(t, hdr, (struct neap_slice){m->body, m->len});
-  if (hdr->type < NEAP_TP_QUERY || hdr->type > NEAP_TP_MISSED)
+  if (hdr->type == NEAP_TP_ALIVE) m->from->transport_replied_at = neap_now(&t->layer);
+  if (hdr->type < NEAP_TP_QUERY || hdr->type > NEAP_TP_ALIVE)
     neap_transport_count_bad(t, NEAP_FAULT_VALUE);
   neap_msg_free(m);
+}
+
+/* Answers a ping of fd_all, which this stack lacks. The sender would otherwise find that the link
+ * has failed, and exclude one of its ends. */
+static void answer_link_ping(struct neap_transport *t, struct neap_peer *from)
+{
+  const struct neap_addr_entry *p = neap_transport_resolve(t, from);
+  struct neap_tp_ext_hdr hdr = {.type = NEAP_TP_ALIVE};
+  if (p) neap_transport_send_control(t, p, &hdr, (struct neap_slice){0}, true);
 }
 
 /* Counts a stray message, and compares the protocols of a JGroups sender with this stack's. */
@@ -213,14 +224,19 @@ static bool is_discovery(
   return false;
 }
 
-/* Warns about the sender of `m`, which has another generation, and drops the message unless it is
- * for discovery. From that, a joiner learns that there is a group, and why it cannot join it. */
-static __attribute__((cold, noinline)) void on_other_generation(struct neap_transport *t,
+/* Warns about the sender of `m`, which has another generation or stack, and drops the message unless
+ * it is for discovery. From that, a joiner learns that there is a group that it cannot join. */
+static __attribute__((cold, noinline)) void on_incompatible(struct neap_transport *t,
   struct neap_batch *batch, struct neap_msg *m, const struct neap_decode_info *arrival)
 {
-  neap_compat_observe_generation(&t->layer, m->from, t->source);
+  if (m->from->has_other_stack)
+    neap_transport_on_other_stack(t, m, arrival);
+  else
+    neap_compat_observe_generation(&t->layer, m->from, t->source);
   if (is_discovery(t, m, arrival))
     accept_msg(t, batch, m);
+  else if (m->from->has_other_stack)
+    drop(m, &t->metrics.dropped_other_stack);
   else
     drop(m, &t->metrics.bad[NEAP_FAULT_VERSION]);
 }
@@ -278,8 +294,9 @@ static bool read_next(
     if (!(p->bits & NEAP_PACKET_LIST)) p->src = arrival.src;
     neap_msg_set_to(m, neap_addr_none(&arrival.dest) ? NULL : t->layer.stack->self);
     observe_headers(t, m, &arrival);
-    if (neap_peer_is_other_generation(from))
-      on_other_generation(t, batch, m, &arrival);
+    if (arrival.stray_protocol == NEAP_EXT_FD_ALL) answer_link_ping(t, from);
+    if (neap_peer_is_incompatible(from))
+      on_incompatible(t, batch, m, &arrival);
     else if (neap_tp_ext_hdr_get(m, &t->layer))
       on_control(t, m);
     else
@@ -312,7 +329,7 @@ static bool read_all(
   p->fastpath = &t->rx_fastpath;
   neap_fastpath_begin_packet(&t->rx_fastpath);
   if (p->bits & NEAP_PACKET_LIST && !neap_addr_none(&p->src)) from = sender_of(t, &p->src);
-  if (from && (from->self || neap_peer_is_other_generation(from))) from = NULL;
+  if (from && (from->self || neap_peer_is_incompatible(from))) from = NULL;
   struct neap_batch_origin list = {from, neap_addr_none(&p->dest) ? NULL : self, slab};
   bool is_valid = p->left > 0;
   while (is_valid && p->left > 0) {
@@ -354,7 +371,7 @@ static bool open_packet(
 }
 
 /* Returns true if `packet` contains the start of a transport header with this cluster's name. That
- * part is the same in all versions of JGroups since 3. */
+ * part is the same in all versions of JGroups since 4. */
 static bool has_transport_header(const struct neap_transport *t, struct neap_slice packet)
 {
   uint8_t start[2 * sizeof(uint16_t) + NEAP_NAME_MAX];

@@ -239,7 +239,8 @@ static int op_status(struct neap_layer *layer, const char *argument, struct neap
 static const struct neap_op tcp_ops[] = {
   {"status",
     "Returns physical_address (advertised), local_address (bound), multicast (false) and, while "
-    "the network interface is unusable, the reason as outage. other_clusters is as for udp.",
+    "the network interface is unusable, the reason as outage. other_clusters, other_stack and "
+    "other_stack_age are as for udp.",
     op_status},
   {"list_addresses",
     "Lists the address cache: member, physical_address and non_member (not in the view).",

@@ -8,6 +8,7 @@
  *   path.c         detects paths that drop large packets or multicasts
  *   segment.c      splits and reassembles packets that are too large for such a path
  *   receive.c      validates and decodes incoming packets; opens and closes the shared state
+ *   mismatch.c     finds out how the layers of an incompatible member differ
  *   first_contact.c  holds packets during the handshakes of encryption
  *
  * A transport layer has a struct neap_transport as its first member and supplies send_packet. */
@@ -179,6 +180,7 @@ struct neap_addr_entry {
    * of lookups. */
   uint64_t last_lookup;
   uint64_t next_relay; /* Earliest time at which another refusal is relayed. */
+  struct neap_rate_limit signature_requests; /* See mismatch.c. */
   struct neap_transport_path path;
 };
 
@@ -187,7 +189,7 @@ struct neap_transport_metrics {
   uint64_t local_port, effective_max_packet, cached_addresses;
   uint64_t messages_sent, messages_received, looped_back, single_message_packets, oversize,
     dropped_too_big, dropped_no_address, address_lookups, dropped_own, dropped_peer_limit,
-    rtt_pings_ignored, path_checks, segmented;
+    dropped_other_stack, rtt_pings_ignored, path_checks, segmented;
   uint64_t bad[NEAP_FAULTS];
   uint64_t strays[NEAP_ROLES];
 };
@@ -278,6 +280,7 @@ struct neap_transport {
   struct neap_slab *reassembled; /* Owned, or NULL. A packet whose last segment just arrived. */
   struct neap_segments segments[NEAP_SEGMENT_SLOTS];
   struct neap_mismatch mismatches[NEAP_MISMATCHES];
+  struct neap_rate_limit header_warnings; /* About headers for which the stack has no layer. */
   struct neap_slice cluster;
   struct neap_bundler bundler;
   struct neap_first_contact contact;
@@ -387,6 +390,10 @@ NEAP_HEADER_ACCESSORS(neap_tp_ext_hdr, 1);
     {NEAP_COUNTER, "dropped_peer_limit", NEAP_TRANSPORT_AT(metrics.dropped_peer_limit), "packets", \
       .doc = "Number of packets from unknown senders dropped because this member already "         \
              "tracks the maximum number of senders outside the view."},                            \
+    {NEAP_COUNTER, "dropped_other_stack", NEAP_TRANSPORT_AT(metrics.dropped_other_stack),          \
+      "messages",                                                                                  \
+      .doc = "Number of messages dropped because their sender is a Neap member with "              \
+             "incompatible layers."},                                                              \
     {NEAP_COUNTER, "rtt_pings_ignored", NEAP_TRANSPORT_AT(metrics.rtt_pings_ignored), "messages",  \
       .doc = "Number of round-trip time pings received from other programs. Neap does not "        \
              "answer them."},                                                                      \
@@ -535,6 +542,11 @@ struct neap_addr_entry *neap_transport_resolve(struct neap_transport *t, struct 
 void neap_transport_refresh(struct neap_transport *t, struct neap_addr_entry *p);
 int neap_transport_list_addresses(
   struct neap_layer *layer, const char *argument, struct neap_result *result);
+
+/* ---- mismatch.c ---- */
+
+void neap_transport_on_other_stack(
+  struct neap_transport *t, const struct neap_msg *m, const struct neap_decode_info *arrival);
 
 /* ---- first_contact.c ---- */
 

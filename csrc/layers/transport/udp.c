@@ -325,7 +325,8 @@ static const struct neap_op udp_ops[] = {
     "multicast_blocked (no multicast has ever arrived) and, while the network interface is "
     "unusable, the reason as outage. A lone member that others cannot reach also has "
     "observed_address, the source address of its packets. other_clusters names up to four other "
-    "clusters whose packets have arrived.",
+    "clusters whose packets have arrived. other_stack says how the layers of the last incompatible "
+    "member differ, and other_stack_age when it was last heard.",
     op_status},
   {"list_addresses",
     "Lists the address cache: member, physical_address and non_member (not in the view). A "

@@ -260,7 +260,7 @@ end
 ---@param options? neap.SetOptions
 ---@return true|neap.Handle|nil ok a handle if `wait` is false
 ---@return neap.JournalEntry|neap.ErrorCode entry Or an error code: "refused" (also if a member is
----  not Neap or has no settings layer), "timeout", "reset" (the view changed and nothing was
+---  not Neap, or without a settings layer), "timeout", "reset" (the view changed and nothing was
 ---  applied here; try again), "too big", "would block", "not joined" or "closed".
 ---@return any detail For "refused", one line per refusing member. For "timeout", `missing` lists
 ---  the members that did not answer, and `committed` is true if the change took effect anyway.

@@ -1,12 +1,66 @@
--- neap check: validates stacks without opening a socket, and lists the guarantees they provide.
+-- neap check: validates stacks without opening a socket, says what they lack, and compares two.
 
 local core = require "neap.core"
 local errors = require "neap.base.errors"
+local guarantees = require "neap.runtime.guarantees"
+local keys = require "neap.base.keys"
 local neap = require "neap"
 local reference = require "neap.doc.reference"
 local stack = require "neap.stack"
 
 local check = {}
+
+-- What a stack can lack, and the consequence. The first element names a guarantee, or with `of`,
+-- the built-in layer for one part of that guarantee. The other fields are:
+--
+--   besides  The layer that provides only the other part.
+--   given    The entry applies only to a stack with this guarantee.
+--   always   The entry also applies to a stack with consensus, which replaces most other layers.
+local LACKS = {
+  { "mcast_reliable", "multicasts can be lost" },
+  { "mcast_fifo", "multicasts can be duplicated or reordered" },
+  { "ucast_reliable", "unicasts can be lost" },
+  { "ucast_fifo", "unicasts can be duplicated or reordered" },
+  { "frag", "a message must fit in one packet" },
+  { "mfc", "multicasts can overrun a slow receiver", of = "flow", besides = "ufc" },
+  { "ufc", "unicasts can overrun a slow receiver", of = "flow", besides = "mfc" },
+  { "rsvp", "a sender cannot wait for its receivers" },
+  { "view", "members are not told who joins or leaves", always = true },
+  { "verification", "a false suspicion excludes a member", given = "suspicion" },
+  { "merge", "partitions never heal", given = "view" },
+  { "settings", "parameters cannot be changed for the whole group", given = "view" },
+  { "state", "a new member cannot fetch the application state", given = "view" },
+  { "sync", "after a crash, survivors may have delivered different multicasts", given = "view" },
+  { "total", "members may deliver concurrent multicasts in different orders", given = "view" },
+  { "consensus", "in a partition, every side continues on its own", given = "view" },
+  { "sealed", "anyone who can reach the port can read and forge messages", always = true },
+}
+
+-- Returns the set of guarantees that a result of stack.prepare gives the application.
+local function provided_by(prepared)
+  return keys.set(core.guarantees(prepared.spec, prepared)) -- `spec` points into `prepared`.
+end
+
+-- Returns the class names of the layers that declare a guarantee.
+local function providers(description, guarantee)
+  local names = {}
+  for _, layer in ipairs(description.layers) do
+    if guarantees.of(layer.class, "provides")[guarantee] then
+      names[#names + 1] = layer.class.name
+    end
+  end
+  return names
+end
+
+local function is_lacking(lack, description, provided)
+  if provided.consensus and not lack.always then return false end
+  if lack.given and not provided[lack.given] then return false end
+  if not lack.of then return not provided[lack[1]] end
+  for _, name in ipairs(providers(description, lack.of)) do
+    if name ~= lack.besides then return false end
+  end
+  return true
+end
 
 -- Prints what JGroups members need in order to share a group with the stack. The layers decide
 -- that when they open, so this opens them in a simulation.
@@ -26,8 +80,12 @@ end
 
 local function print_summary(name, description)
   io.write(("%s: valid: %s\n"):format(name, description.summary or ""))
-  local prepared = stack.prepare(name) -- Passed along, because its `spec` points into it.
-  io.write("  provides: ", table.concat(core.guarantees(prepared.spec, prepared), " "), "\n")
+  local provided = provided_by(stack.prepare(name))
+  for _, lack in ipairs(LACKS) do
+    if is_lacking(lack, description, provided) then
+      io.write(("  no %s: %s\n"):format(lack[1], lack[2]))
+    end
+  end
   local incompatible = {}
   for _, layer in ipairs(description.layers) do
     if reference.has_guarantee(reference.layer(layer.class.name).breaks, "jgroups5") then
@@ -65,7 +123,44 @@ local function check_rules(name, description, problems)
   sim:close()
 end
 
---- Runs `neap check`, which validates each stack and prints its errors or its guarantees.
+local function default_group()
+  for _, attr in ipairs(reference.layer("udp").attrs) do
+    if attr.name == "group" then return attr.default end
+  end
+end
+
+-- Returns the settings that decide whether the packets of two members reach each other.
+local function describe_network(prepared)
+  local layers, provided = prepared.description.layers, provided_by(prepared)
+  local text = layers[#layers].class.name
+  if provided.open_multicast then
+    text = ("%s multicast to %s"):format(text,
+      reference.setting(layers[#layers], "group") or default_group())
+  end
+  return provided.sealed and "encrypted " .. text or text
+end
+
+local function print_comparison(a_name, b_name)
+  local a, b = stack.prepare(a_name), stack.prepare(b_name)
+  local obstacles = { (core.stack_difference(a.spec, a_name, b.spec, b_name)) }
+  local a_network, b_network = describe_network(a), describe_network(b)
+  if a_network ~= b_network then
+    table.insert(obstacles, ("%s uses %s, and %s uses %s"):format(a_name, a_network, b_name,
+      b_network))
+  end
+  io.write(("%s and %s %s share a group\n"):format(a_name, b_name,
+    obstacles[1] and "cannot" or "can"))
+  for _, obstacle in ipairs(obstacles) do io.write("  ", obstacle, "\n") end
+  local a_discovery = providers(a.description, "discovery")[1]
+  local b_discovery = providers(b.description, "discovery")[1]
+  if not obstacles[1] and a_discovery and b_discovery and a_discovery ~= b_discovery then
+    io.write(("  %s and %s do not find each other, so the members meet only in a merge\n")
+      :format(a_discovery, b_discovery))
+  end
+end
+
+--- Runs `neap check`, which validates each stack and prints its errors or what it lacks. For two
+--- valid stacks, it also prints whether they can share a group.
 ---@param args table the arguments declared in syntax.lua
 ---@return integer status 1 if any stack is invalid
 ---@return string? error
@@ -82,6 +177,7 @@ function check.main(args)
     for _, problem in ipairs(problems) do io.stderr:write(problem, "\n") end
     if #problems == 0 then print_summary(name, description) else status = 1 end
   end
+  if status == 0 and #args.stacks == 2 then print_comparison(unpack(args.stacks)) end
   return status
 end
 

@@ -131,8 +131,9 @@ replay:flag("--now", "Use the current source of Lua layers instead of the record
 replay:flag("--trust", "Run the Lua layers and plug-ins in the recording. They can do anything "
   .. "that you can. Without this option, a recording that contains code is refused.")
 
-add_command("check", "Validate stacks, and list their guarantees.",
-  "A stack file is a Lua program, and this command runs it.")
+add_command("check", "Validate stacks, and say what they lack.", [[
+Given two stacks, it also says whether they can share a group. The exit status is 1 only if a stack
+is invalid. A stack file is a Lua program, and this command runs it.]])
   :argument("stack", "A stack name or file."):args "+":target "stacks"
 
 local history = add_command("history", "Check that a history of operations is linearizable.", [[

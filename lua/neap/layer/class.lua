@@ -46,6 +46,9 @@ local suggest = require "neap.base.suggest"
 ---@field breaks? string Guarantees that no longer hold above this layer.
 ---@field headers? neap.HeaderDeclaration|neap.HeaderDeclaration[] One header, or a list of up to
 ---  255.
+---@field optional? boolean Lets members that lack this layer share a group with those that have it,
+---  which its headers would otherwise prevent. Such members skip the headers, and discard the
+---  messages that the layer creates. The layer must therefore leave bodies unchanged.
 ---@field attrs? neap.Attribute[] Up to 32 results of neap.param, neap.gauge and neap.counter.
 ---@field on? table<string, neap.HeaderHandler> A handler for each header, by its name. Only
 ---  messages without any of the layer's headers go to `up` or `each_up`. Needs a discovery layer
@@ -186,7 +189,7 @@ local FIELDS = {
   "doc", "requires", "requires_above", "provides", "breaks", "peer", "peer_gone", "headers",
   "attrs", "ops", "events", "open", "down", "up", "each_down", "each_up", "event",
   "end_turn", "validate", "changed", "close", "check", "bypass", "constraints", "conflicts",
-  "removing", "on", "fixed_members", "durable",
+  "removing", "on", "fixed_members", "durable", "optional",
 }
 local STRING_FIELDS = { doc = true, requires = true, requires_above = true, provides = true,
   conflicts = true, breaks = true, bypass = true }
@@ -332,7 +335,7 @@ local function check_fields(layer, definition)
     for _, field in ipairs(FIELDS) do known = known or field == key end
     if STRING_FIELDS[key] then expected = "string" end
     if TABLE_FIELDS[key] then expected = "table" end
-    if key == "fixed_members" then expected = "boolean" end
+    if key == "fixed_members" or key == "optional" then expected = "boolean" end
     if not known then
       errors.raise("%s: unknown field '%s' in the layer definition%s", layer, tostring(key),
         suggest.choices(tostring(key), FIELDS))
@@ -426,6 +429,7 @@ return function(name, definition, methods)
   c.requires, c.requires_above = class.requires, definition.requires_above or ""
   c.conflicts = definition.conflicts or ""
   c.provides, c.bypass = definition.provides or "", parse_bypass(name, definition.bypass)
+  c.traits = definition.optional and C.NEAP_OPTIONAL or 0
   c.size = ffi.sizeof "struct neap_bind_layer"
   -- Per-member state is kept in Lua, but C calls peer_gone only if it allocated some state too.
   c.peer_size = 8

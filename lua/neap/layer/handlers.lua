@@ -3,7 +3,6 @@
 -- The handlers run inside the iterator of an upward batch, which returns only the other messages.
 -- All messages are thus processed in their order, whether the layer has `up`, `each_up` or neither.
 
-local C = require "neap.base.cdef"
 local errors = require "neap.base.errors"
 local header = require "neap.layer.header"
 local keys = require "neap.base.keys"
@@ -72,7 +71,7 @@ function handlers.next_unhandled(instance)
     if instance.ranks and not instance.ranks[m.from] then
       reject(instance, m, "which is not in 'members'")
     elseif fingerprint and fingerprint ~= 0 and fingerprint ~= instance.fingerprint then
-      local part = instance.ranks and fingerprint ~= C.NEAP_OTHER_HEADERS and "members" or "headers"
+      local part = instance.ranks and "members" or "headers"
       reject(instance, m, ("whose '%s' differ; use the same at every member"):format(part))
     elseif on then
       on[hdr.name](instance.object, m.from, read_fields(hdr, layer, m.m), m)

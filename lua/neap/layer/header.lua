@@ -369,11 +369,11 @@ local function parse_header(layer, definition, needs_kinds)
   return { name = name, id = id, class = class, fields = fields, signature = signature }
 end
 
---- Returns a polynomial hash of a string, which is never one of the reserved fingerprints.
+--- Returns a polynomial hash of a string, which is never 0, the fingerprint that fits all.
 function header.hash(text)
   local hash = 0
   for index = 1, #text do hash = (hash + text:byte(index)) * 48271 % (2 ^ 31 - 1) end
-  return hash + C.NEAP_OTHER_HEADERS + 1
+  return hash + 1
 end
 
 -- Returns an id with room for all kinds after it. The stack's validation reports a collision.

@@ -130,6 +130,15 @@ local function check_outsider(findings, snapshot, channel)
     "%s drops the packets of a member with its group name: %s", channel.name, status.outsider)
 end
 
+-- Reports a Neap member of the same group name whose layers do not fit the channel's.
+local function check_other_stack(findings, snapshot, channel)
+  local status = snapshot:transport_status(channel)
+  if not status.other_stack or status.other_stack_age.ns >= RECENT_REJECTION_NS then return end
+  add_fault(findings, "incompatible member",
+    "give all members the same layers; `neap check A B` compares two stacks",
+    "%s refuses a member with its group name: %s", channel.name, status.other_stack)
+end
+
 -- Reports the faults that the channel's transport has found on the path to the named member, or on
 -- all paths if that is the channel itself.
 local function check_paths(findings, snapshot, channel, name)
@@ -502,6 +511,7 @@ function member.local_findings(snapshot, channel, findings)
   check_interface(findings, snapshot, channel)
   check_encryption(findings, snapshot, channel)
   check_outsider(findings, snapshot, channel)
+  check_other_stack(findings, snapshot, channel)
   check_callbacks(findings, snapshot, channel)
   check_handler(findings, snapshot, channel)
   check_layers(findings, snapshot, channel)

@@ -59,7 +59,7 @@ describe("mping", function()
 
   it("warns about a request from another version of Neap", function()
     local g = discovery.group("mping", {}, { latency = "1ms", log = 100 }):form { "ann" }
-    local request = g.sim:log()[1].bytes:gsub("neap.", "neap\4")
+    local request = g.sim:log()[1].bytes:gsub("neap.", "neap\5")
     g.sim:inject { from = "eve", to = "ann", bytes = request }
     g:run "10ms"
     assert.matches("^mping: .* runs an incompatible, newer version of Neap", g.warnings[1])

@@ -23,8 +23,8 @@ describe("members with and without flush", function()
   after_each(function() g.sim:close() end)
 
   for _, case in ipairs {
-    { "vsync", "state", "ann has the flush layer, but bob does not" },
-    { "lan", "total", "bob has the flush layer, but ann does not" },
+    { "vsync", "state", "bob lacks flush" },
+    { "lan", "total", "ann lacks state_transfer, sequencer, flush" },
   } do
     it(("a %s group refuses a joiner with the stack %s"):format(case[1], case[2]), function()
       g = group.new { names = { "ann" }, stack = case[1] }
@@ -76,10 +76,10 @@ describe("members with and without flush", function()
     g.sim:heal()
     g.sim:run "2min"
     assert.same({ { "ann" }, { "bob" } }, { g.ann:view().members, bob:view().members })
-    assert.same({ "merge: cannot merge with bob: it lacks the flush layer, which this member has" },
+    assert.same({ "udp: cannot share a group with bob: incompatible stacks: bob lacks flush" },
       at_ann)
     assert.same(
-      { "merge: cannot merge with ann: it has the flush layer, and this member does not" }, at_bob)
+      { "udp: cannot share a group with ann: incompatible stacks: bob lacks flush" }, at_bob)
   end)
 
   it("a JGroups merge leader gets no view, and its request is rejected", function()

@@ -36,7 +36,7 @@ local function relay(sim, disguises, seconds)
   end
 end
 
-local OWN = ("; this is %s (protocol 3)"):format(neap.version)
+local OWN = ("; this is %s (protocol 4)"):format(neap.version)
 
 describe("a member of another protocol version", function()
   local sim, ann, bob, warnings, received
@@ -67,7 +67,7 @@ describe("a member of another protocol version", function()
 
   it("cannot join, and both sides say why", function()
     start "lan"
-    relay(sim, { [ann] = 2, [bob] = 4 }, 2)
+    relay(sim, { [ann] = 2, [bob] = 5 }, 2)
     assert.is_nil(bob:view())
     expect.has((tostring(why.not_joined(bob)):gsub("%s+", " ")),
       "ann runs an incompatible, older version of Neap (protocol 2)" .. OWN)
@@ -86,7 +86,7 @@ describe("a member of another protocol version", function()
     expect.has((tostring(why.not_joined(bob)):gsub("%s+", " ")), "ann runs an incompatible")
   end)
 
-  for generation, count in pairs { [1] = 0, [2] = 1, [4] = 0 } do
+  for generation, count in pairs { [1] = 0, [2] = 1, [5] = 0 } do
     it(("of generation %d gets %d join requests"):format(generation, count), function()
       start "lan"
       relay(sim, { [ann] = generation }, 2)
@@ -105,7 +105,7 @@ describe("a member of another protocol version", function()
     bob:send "cut short"
     sim:run "10ms"
     local bytes = sim:log()[#sim:log()].bytes:sub(1, -2)
-    sim:inject { from = "relay", to = "ann", bytes = bytes:gsub("neap.", "neap\4") }
+    sim:inject { from = "relay", to = "ann", bytes = bytes:gsub("neap.", "neap\5") }
     sim:run "10ms"
     assert.equal(1, ann.udp.bad_version)
   end)
@@ -155,7 +155,7 @@ describe("a member of another protocol version", function()
     local direct = neap.layer "direct" { doc = "Sends to ann.", fixed_members = true,
       headers = { { "data", "body" } }, on = { data = function() end },
       each_down = function(self, m) self:send("ann", "data", { body = m.body }) end }
-    for generation, is_sent in pairs { [3] = true, [2] = false } do
+    for generation, is_sent in pairs { [4] = true, [3] = false } do
       start(neap.stack(function(s)
         return s.stack "t" { "S.", direct { members = "ann,bob" }, s.ping {}, s.udp {} }
       end))
@@ -171,12 +171,12 @@ describe("a member of another protocol version", function()
   it("is not merged with", function()
     start "lan"
     sim:run "2s"
-    relay(sim, { [ann] = 4, [bob] = 2 }, 15)
+    relay(sim, { [ann] = 5, [bob] = 2 }, 15)
     assert.same({ { "ann" }, { "bob" } }, { ann:view().members, bob:view().members })
     expect_warnings("newer", "older")
   end)
 
-  for generation, count in pairs { [3] = 100, [4] = 0 } do
+  for generation, count in pairs { [4] = 100, [5] = 0 } do
     it(("delivers %d of 100 bundled messages without gms"):format(count), function()
       start "bare"
       for _ = 1, 100 do ann:send "x" end
@@ -187,7 +187,7 @@ describe("a member of another protocol version", function()
 
   it("has no say in raft", function()
     start(neap.stack(function(s) return s.extend("raft", { s.raft { voters = "ann,bob" } }) end))
-    relay(sim, { [ann] = 4, [bob] = 2 }, 5)
+    relay(sim, { [ann] = 5, [bob] = 2 }, 5)
     assert.same({ 0, 0 }, { ann.raft:status().term, bob.raft:status().term })
     expect_warnings("newer", "older")
     expect.has((tostring(why(ann)):gsub("%s+", " ")), "from another version of Neap")

@@ -87,7 +87,7 @@ describe("gms merge with JGroups", function()
     assert.same({}, fay.unknown)
   end)
 
-  for generation, stays in pairs { [2] = false, [4] = true } do
+  for generation, stays in pairs { [2] = false, [5] = true } do
     local verb = stays and "stays in" or "leaves"
     it(("%s a merge view with a Neap member of generation %d"):format(verb, generation), function()
       local g, fay, send = start()

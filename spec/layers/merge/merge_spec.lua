@@ -282,18 +282,17 @@ describe("merge", function()
   end)
 
   it("warns of a full subgroup although it has warned of a different stack", function()
-    local g = group.empty { with = { gms = { max_members = 1 } } }
+    local g = group.empty { stack = "vsync", with = { gms = { max_members = 1 } } }
     g.sim:partition({ "ann", "eve" }, { "bob" })
     g:form { "ann", "bob" }
     local warnings, eve = {}, foreign.new(g.sim, "eve", "chat")
     g.ann:on("warning", function(w) table.insert(warnings, w.text) end)
-    eve.address = "6e656170-8300-0000-0000-000000000001"
     eve:unreliable(nil,
       { foreign.header("merge", { type = 0, view = { creator = eve.address, number = 1 } }) })
     g:run("10ms").sim:heal()
     g:run "20s"
     assert.equal(2, #warnings)
-    assert.matches("it has the flush layer", warnings[1])
+    assert.matches("it lacks the flush layer", warnings[1])
     assert.matches("would exceed gms.max_members", warnings[2])
     g:close()
   end)

@@ -765,14 +765,13 @@ describe("a joiner", function()
   end
 
   it("fails if it has a layer with a header that the group lacks", function()
-    assert_join_fails(new_group {}, TOTAL,
-      "this member has state_transfer, rsvp, sequencer; the group has state_transfer, rsvp")
+    assert_join_fails(new_group {}, TOTAL, "incompatible stacks: the group lacks sequencer")
   end)
 
   it("fails if it lacks such a layer, also after unrelated changes #slow", function()
     local g = new_group { stack = TOTAL }
     assert(change(g, "bob", "insert", wrap {}, ABOVE_FLUSH))
-    assert_join_fails(g, VSYNC, "the layers above flush differ")
+    assert_join_fails(g, VSYNC, "incompatible stacks: dee lacks sequencer")
   end)
 
   it("fails if it has not loaded one of the group's layers", function()

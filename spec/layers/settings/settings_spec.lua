@@ -411,24 +411,6 @@ describe("settings refuses a change", function()
       { ok, code, reason })
   end)
 
-  it("while a member has no settings layer", function()
-    local g = settings_group.group {}
-    g:join("dee", { stack = neap.stack(function(s)
-      return s.extend(settings_group.stack, {
-        "No settings layer.", s.remove "check_settings", s.remove "settings",
-      })
-    end) })
-    -- Run for longer than settings.timeout, within which dee should have reported its settings.
-    g.sim:run "8s"
-    local before = g.sim:now()
-    local ok, code, reason = set_all(g, "bob", ACK)
-    assert.same({ nil, "refused", "dee: its stack has no settings layer" }, { ok, code, reason })
-    assert(g.sim:now() - before < 0.2e9)
-    ok, code, reason = g:call(function() return g.dee.stack:set(ACK, { all = true }) end)
-    assert.same({ nil, "refused" }, { ok, code })
-    assert.truthy(reason:find("settings {}", 1, true), reason)
-  end)
-
   it("that exceeds the size of a table or max_queued #slow", function()
     local g = settings_group.group { with = { settings = { max_queued = 1 } } }
     local long = {}
@@ -470,15 +452,17 @@ end)
 describe("settings at a joiner", function()
   it("warns about entries that it cannot apply and applies the rest", function()
     local g = settings_group.group {}
-    set_all(g, "ann", { mfc = { max_credits = "1MB" }, stable = { interval = "5s" } })
+    set_all(g, "ann", { fd_sock = { connect_timeout = "6s" },
+      stable = { interval = "5s" } })
     g:join("dee", { stack = neap.stack(function(s)
-      return s.extend(settings_group.stack, { "Without flow control.", s.remove "mfc" })
+      return s.extend(settings_group.stack, { "Without fd_sock.", s.remove "fd_sock" })
     end) })
     local warnings = {}
     g.dee:on("warning", function(warning) table.insert(warnings, warning.text) end)
     g.sim:run "3s"
     assert.same({
-      "settings: cannot apply a group setting at this member: the stack has no layer called 'mfc'",
+      "settings: cannot apply a group setting at this member: the stack has no layer called "
+        .. "'fd_sock'",
     }, warnings)
     assert.equal(1, g.dee.settings.apply_failures)
     assert.equal("5s", tostring(g.dee.stable.interval))

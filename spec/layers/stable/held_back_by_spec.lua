@@ -105,7 +105,7 @@ describe("stable held_back_by", function()
     local g = group.new { stack = "state", with = { barrier = { max_buffered_bytes = "1kB" } } }
     local coord = coordinator(g)
     g.sim:drop { to = coord.name, layer = "gms", type = "view_ack" }
-    g:join "dee"
+    g:join("dee", { stack = "state" })
     g.sim:run "500ms"
     coord.barrier:close()
     g.dee:send(("x"):rep(2000))

@@ -8,11 +8,9 @@ local neap = require "neap"
 
 local HALF_RANGE = 2ULL ^ 63
 local NEAR_WRAP = 0ULL - 2
-local OUTSIDER = ("6e656170-%02x00-0000-0000-000000000001")
-  :format(require("neap.base.cdef").NEAP_GENERATION)
 
 describe("a member that receives forged packets", function()
-  local sim, ann, bob, cho
+  local sim, ann, bob, cho, outsider
 
   local function start(checking, with, stack)
     sim = neap.sim { latency = "5ms", log = 50, checking = checking }
@@ -23,6 +21,8 @@ describe("a member that receives forged packets", function()
       sim:run "3s"
     end
     ann, bob, cho = unpack(members)
+    -- Only the random part of the address differs, so it shows the same version and layers.
+    outsider = ann.address:gsub("^(%x+%-%x%x)..%-....%-....", "%100-0000-0001")
   end
 
   after_each(function() sim:close() end)
@@ -169,7 +169,7 @@ describe("a member that receives forged packets", function()
 
   it("does not open a unicast connection close to the wraparound", function()
     start()
-    inject(encode(OUTSIDER, { unicast_data(NEAR_WRAP, true) }))
+    inject(encode(outsider, { unicast_data(NEAR_WRAP, true) }))
     sim:run "10ms"
     assert.equal(1, ann.unicast.malformed)
   end)
@@ -178,7 +178,7 @@ describe("a member that receives forged packets", function()
     start()
     for _, high in ipairs { 0, 100 } do
       local empty_window = { type = 3, conn = 1, base = 1, epoch = 1, mode = 1, high = high }
-      inject(encode(OUTSIDER, { header(1025, 1025, empty_window) }))
+      inject(encode(outsider, { header(1025, 1025, empty_window) }))
     end
     sim:run "10ms"
     assert.equal(1, ann.unicast.window_skips)
@@ -221,8 +221,8 @@ describe("a member that receives forged packets", function()
 
   it("drops unicasts that are 2^21 ahead of an unapplied message #once #slow", function()
     start(false)
-    inject(encode(OUTSIDER, { FRAGMENT, unicast_data(1, true) }))
-    flood(OUTSIDER, { DISCARDED, unicast_data(SEQNO) }, 2, 2 ^ 21)
+    inject(encode(outsider, { FRAGMENT, unicast_data(1, true) }))
+    flood(outsider, { DISCARDED, unicast_data(SEQNO) }, 2, 2 ^ 21)
     assert.equal(2, ann.unicast.dropped_out_of_window)
   end)
 
@@ -236,8 +236,8 @@ describe("a member that receives forged packets", function()
   it("resets a connection whose window is full of unacknowledged replies #once #slow", function()
     start(false)
     local get_view = header(12, 55, { type = 16 })
-    inject(encode(OUTSIDER, { get_view, unicast_data(1, true) }))
-    flood(OUTSIDER, { get_view, unicast_data(SEQNO) }, 2, 2 ^ 19)
+    inject(encode(outsider, { get_view, unicast_data(1, true) }))
+    flood(outsider, { get_view, unicast_data(SEQNO) }, 2, 2 ^ 19)
     assert.equal(1, ann.unicast.resets)
   end)
 

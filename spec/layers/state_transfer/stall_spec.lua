@@ -52,16 +52,17 @@ describe("a state transfer without a timeout", function()
     end)
   end
 
-  it("fails with a warning for each provider if none has a state_transfer layer", function()
-    local g, peers = group.new {}, {}
-    g:join("dee", { stack = "state" })
+  it("fails with a warning for each provider if none gets the request", function()
+    local g, peers = group.new { stack = "state" }, {}
+    g:join("dee", { stack = group.stack_with({ "drop" }, "state_transfer", "state") })
     g.sim:run "2s"
+    g.dee.drop.when = "layer=state_transfer"
     state_group.serve(g, "dee")
     g.dee:on("warning", function(warning) table.insert(peers, warning.peer) end)
     local result = state_group.get(g, "dee")
     g.sim:run "4min"
     assert.same({ "ann", "bob", "cho" }, peers)
     assert.equal("timeout", result.code)
-    assert.matches("^cho ignored the state request", result.detail)
+    assert.matches("^cho has not answered the state request", result.detail)
   end)
 end)

@@ -100,17 +100,32 @@ describe("neap help", function()
 end)
 
 describe("neap check", function()
-  it("accepts the shipped stacks and lists their guarantees #slow", function()
+  it("accepts the shipped stacks and says what they lack #slow", function()
     local text, code = neap "check lan lossy teaching"
     assert.equal(0, code)
     has(text, "lan: valid")
-    has(text, "mcast_fifo")
     local lan, teaching = text:match "lan: valid[^\n]*\n(.-)\nlossy.-(teaching: valid.*)$"
-    has(lan, "jgroups5")
+    has(lan, "no state: a new member cannot fetch")
+    assert.is_nil(lan:find "no merge")
     has(lan, "JGroups members need: PING MERGE3 FD_SOCK2 FD_ALL3 VERIFY_SUSPECT2 NAKACK2 UNICAST3 "
       .. "STABLE GMS MFC UFC FRAG2 RSVP")
-    assert.is_nil(teaching:match "provides:[^\n]*jgroups5")
+    has(teaching, "no mcast_reliable: multicasts can be lost")
     has(teaching, "layers incompatible with JGroups: fifo")
+  end)
+
+  it("says whether two stacks can share a group #slow", function()
+    local function compare(base, edit)
+      return (neap(("check %s %s"):format(base, build.write("other.lua",
+        ('return extend(%q, { "Edited.", %s })'):format(base, edit)))))
+    end
+    has(compare("lan", 'remove "merge"'), "no merge: partitions never heal",
+      "cannot share a group", "other.lua lacks merge")
+    has(compare("lan", 'remove "mfc"'), "no mfc: multicasts can overrun", "lacks mfc")
+    has(compare("total", 'remove "sequencer"'), "cannot share a group", "lacks sequencer")
+    has(compare("lan", 'remove "fd_sock", stable { interval = "1s" }'), "can share a group")
+    has(compare("lan", 'udp { group = "239.1.1.1:7600" }'), "cannot share", "239.1.1.1")
+    has(neap "check state secure", "cannot share a group", "secure uses encrypted udp")
+    has(neap "check state tcp", "cannot share a group", "tcp uses tcp")
   end)
 
   it("says if no JGroups stack fits #slow", function()

@@ -164,7 +164,8 @@ describe("diff", function()
   it("detects differences in layers and wire versions", function()
     local g = group.new { names = { "ann" } }
     g.sim:join("chat", { stack = neap.stack(function(s)
-      return s.extend("lan", { "Without frag.", s.remove "frag", s.udp { version = "5.5.7" } })
+      return s.extend("lan", { "With barrier.", s.before("frag", s.barrier {}),
+        s.udp { version = "5.5.7" } })
     end), name = "dee" })
     g.sim:run "3s"
     g.dee = require("neap.why.snapshot").of(g.sim.world):member("dee", "chat")

@@ -24,6 +24,7 @@ describe("a Lua layer", function()
       local stir = neap.layer("stir" .. seed) {
         doc = "Applies a random action to each message.",
         requires = "multicast",
+        optional = true,
         headers = { id = 2700 + seed, { "turned", "flag", "never set" } },
         up = function(self, batch)
           for m in batch:each() do

@@ -129,11 +129,11 @@ describe("a protocol layer", function()
   end
 
   for _, on in ipairs { false, { note = note } } do
-    it("drops only the messages with other headers" .. (on and ", with `on`" or ""), function()
+    it("that is optional ignores other headers" .. (on and ", with `on`" or ""), function()
       local channel
       for _, name in ipairs { "ann", "bob" } do
         local fields = name == "ann" and { { "v", "view" }, { "a", "addr" }, "n" } or {}
-        local layer = define { fixed_members = false, on = on,
+        local layer = define { fixed_members = false, on = on, optional = true,
           headers = { { "note", unpack(fields) } } }
         channel = join(name, function(s) return s.extend("lan", { s.before("frag", layer {}) }) end)
         sim:run "3s"
@@ -145,7 +145,7 @@ describe("a protocol layer", function()
       end)
       channel:send("later", { to = "ann" })
       assert.equal("ann:later", run "1s")
-      has(table.concat(problems), "'headers' differ; use the same at every member (2 so far)")
+      assert.same({}, problems)
     end)
   end
 
