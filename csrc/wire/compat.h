@@ -53,7 +53,7 @@ void neap_compat_observe_version(
 void neap_compat_observe_generation(
   struct neap_layer *layer, struct neap_peer *peer, const struct neap_addr *source);
 
-/* Reports peer->stack_difference, which must be set: to `why`, and in a warning, which is given once
+/* Reports peer->stack_difference, which must be set, to `why`. Also warns about it, once
  * per peer and at a limited rate. */
 void neap_compat_report_stack(struct neap_layer *layer, struct neap_peer *peer);
 

@@ -73,7 +73,7 @@ struct neap_decode_info {
   /* If the message has a header of a known protocol that is not in this stack, that protocol's id;
    * otherwise 0. After NEAP_FAULT_HEADER, the id of the protocol whose header is unknown. */
   uint16_t stray_protocol;
-  /* The ids of the last header that no layer of this stack has, known or not; 0 if there is none. */
+  /* The ids of the last header that no layer of this stack has, known or not; otherwise 0. */
   uint16_t missing_protocol, missing_class;
   uint16_t skipped; /* Number of unknown extension headers that were skipped. */
   /* Position of the message's header count in the packet. Only valid if `skipped` is not 0. */

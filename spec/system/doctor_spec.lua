@@ -346,7 +346,7 @@ describe("neap doctor #real #slow", function()
     it("a group of another version of Neap", on_hosts(function(host)
       host:replay("udp-basic", 2)
       expect(0, { "Fix: to join it, install the same version on all hosts" },
-        host:await_doctor("", "another version of Neap (protocol 2, not 3)"))
+        host:await_doctor("", "another version of Neap (protocol 2, not 4)"))
     end))
 
     it("a group with another wire version", on_hosts(function(host)

@@ -224,8 +224,8 @@ static bool is_discovery(
   return false;
 }
 
-/* Warns about the sender of `m`, which has another generation or stack, and drops the message unless
- * it is for discovery. From that, a joiner learns that there is a group that it cannot join. */
+/* Warns about the sender of `m`, which has another generation or stack, and drops the message
+ * unless it is for discovery. From that, a joiner learns of a group that it cannot join. */
 static __attribute__((cold, noinline)) void on_incompatible(struct neap_transport *t,
   struct neap_batch *batch, struct neap_msg *m, const struct neap_decode_info *arrival)
 {

@@ -370,10 +370,11 @@ local function parse_header(layer, definition, needs_kinds)
 end
 
 --- Returns a polynomial hash of a string, which is never 0, the fingerprint that fits all.
+--- Header ids are derived from it, so it must not change.
 function header.hash(text)
   local hash = 0
   for index = 1, #text do hash = (hash + text:byte(index)) * 48271 % (2 ^ 31 - 1) end
-  return hash + 1
+  return hash + 2
 end
 
 -- Returns an id with room for all kinds after it. The stack's validation reports a collision.

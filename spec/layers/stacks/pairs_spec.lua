@@ -25,7 +25,7 @@ describe("a stack and one of its variants #slow #once", function()
           end
         end
       end
-      print(("# %s: %d runs refused, %d shared a group"):format(base, counts.refused, counts.shared))
+      print(("# %s: %d runs refused, %d shared"):format(base, counts.refused, counts.shared))
       assert.same({}, failures)
       assert.is_true(counts.refused > 0 and counts.shared > 0)
     end)
