@@ -452,8 +452,7 @@ end)
 describe("settings at a joiner", function()
   it("warns about entries that it cannot apply and applies the rest", function()
     local g = settings_group.group {}
-    set_all(g, "ann", { fd_sock = { connect_timeout = "6s" },
-      stable = { interval = "5s" } })
+    set_all(g, "ann", { fd_sock = { connect_timeout = "6s" }, stable = { interval = "5s" } })
     g:join("dee", { stack = neap.stack(function(s)
       return s.extend(settings_group.stack, { "Without fd_sock.", s.remove "fd_sock" })
     end) })
@@ -468,8 +467,8 @@ describe("settings at a joiner", function()
     assert.equal("5s", tostring(g.dee.stable.interval))
     assert.is_true(set_all(g, "bob", { stable = { interval = "6s" } }))
     assert.equal(1, #warnings)
-    local ok, code, reason = set_all(g, "bob", { mfc = { max_credits = "2MB" } })
-    assert.same({ nil, "refused", "dee: the stack has no layer called 'mfc'" },
+    local ok, code, reason = set_all(g, "bob", { fd_sock = { connect_timeout = "7s" } })
+    assert.same({ nil, "refused", "dee: the stack has no layer called 'fd_sock'" },
       { ok, code, reason })
   end)
 end)

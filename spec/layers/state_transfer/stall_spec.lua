@@ -54,9 +54,9 @@ describe("a state transfer without a timeout", function()
 
   it("fails with a warning for each provider if none gets the request", function()
     local g, peers = group.new { stack = "state" }, {}
-    g:join("dee", { stack = group.stack_with({ "drop" }, "state_transfer", "state") })
+    g:join("dee", { stack = "state" })
     g.sim:run "2s"
-    g.dee.drop.when = "layer=state_transfer"
+    g.sim:drop { from = "dee", layer = "state_transfer" }
     state_group.serve(g, "dee")
     g.dee:on("warning", function(warning) table.insert(peers, warning.peer) end)
     local result = state_group.get(g, "dee")

@@ -175,7 +175,7 @@ describe("diff", function()
       text[row.name] = row
     end
     assert.equal("5.5.7", text["udp.version"].dee)
-    assert.same({ "rsvp frag ufc ...", "rsvp ufc ..." },
+    assert.same({ "rsvp frag ...", "rsvp barrier frag ..." },
       { text["(layers)"].ann, text["(layers)"].dee })
   end)
 
