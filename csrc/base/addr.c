@@ -57,16 +57,15 @@ int neap_addr_compare(const struct neap_addr *a, const struct neap_addr *b)
   return order ? (order < 0 ? -1 : 1) : compare_unsigned(a->raw.len, b->raw.len);
 }
 
-enum { HAS_FLUSH = 0x80, HAS_METADATA = 0x40 }; /* In the generation byte. */
+enum { GENERATION_BITS = 0x3f, HAS_METADATA = 0x40 }; /* In the generation byte. */
 
-struct neap_addr neap_addr_new(
-  struct neap_random *random, uint32_t stack_hash, bool has_flush, bool has_metadata)
+struct neap_addr neap_addr_new(struct neap_random *random, uint32_t stack_hash, bool has_metadata)
 {
   struct neap_addr a = {.kind = NEAP_ADDR_UUID};
   uint64_t bits[2] = {neap_random_next(random), neap_random_next(random)};
   for (unsigned i = 0; i < 16; i++) a.bytes[i] = (uint8_t)(bits[i / 8] >> (8 * (i % 8)));
   memcpy(a.bytes, "neap", 4);
-  a.bytes[4] = NEAP_GENERATION | (has_flush ? HAS_FLUSH : 0) | (has_metadata ? HAS_METADATA : 0);
+  a.bytes[4] = NEAP_GENERATION | (has_metadata ? HAS_METADATA : 0);
   struct neap_writer w = {a.bytes + NEAP_ADDR_STACK_HASH_AT, a.bytes + sizeof a.bytes, false};
   neap_write_u32(&w, stack_hash);
   return a;
@@ -81,12 +80,7 @@ uint32_t neap_addr_stack_hash(const struct neap_addr *a)
 unsigned neap_addr_generation(const struct neap_addr *a)
 {
   if (a->kind != NEAP_ADDR_UUID || memcmp(a->bytes, "neap", 4)) return 0;
-  return a->bytes[4] & ~(unsigned)(HAS_FLUSH | HAS_METADATA);
-}
-
-bool neap_addr_has_flush(const struct neap_addr *a)
-{
-  return neap_addr_generation(a) && a->bytes[4] & HAS_FLUSH;
+  return a->bytes[4] & GENERATION_BITS;
 }
 
 bool neap_addr_has_metadata(const struct neap_addr *a)

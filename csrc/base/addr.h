@@ -4,9 +4,8 @@
  * each other by its layout: the four bytes "neap", one byte for the generation (the version of the
  * protocol extensions that the member supports), seven random bytes, and a u32 hash of the member's
  * layers (core/signature.h). Every packet thus tells whether its sender can be admitted, without a
- * header that a JGroups member could not parse. The top bit of the generation byte is set if the
- * member's stack has the flush layer. The next bit is set if the member has metadata, so that no
- * message is needed to learn that it has none.
+ * header that a JGroups member could not parse. One bit of the generation byte is set if the
+ * member has metadata, so that no message is needed to learn that it has none.
  *
  * A physical address is an IP address and a port.
  *
@@ -99,17 +98,13 @@ NEAP_EXPORT int neap_addr_compare(const struct neap_addr *a, const struct neap_a
 
 /* Returns a new random member address that identifies its owner as a Neap member with protocol
  * extension version NEAP_GENERATION, and records the other arguments. */
-struct neap_addr neap_addr_new(
-  struct neap_random *random, uint32_t stack_hash, bool has_flush, bool has_metadata);
+struct neap_addr neap_addr_new(struct neap_random *random, uint32_t stack_hash, bool has_metadata);
 
 /* Returns the hash of the layers in the address of a Neap member of this generation. */
 uint32_t neap_addr_stack_hash(const struct neap_addr *a);
 
 /* Returns true if `a` is the address of a Neap member that has joined with metadata. */
 bool neap_addr_has_metadata(const struct neap_addr *a);
-
-/* Returns true if `a` is the address of a Neap member whose stack has the flush layer. */
-bool neap_addr_has_flush(const struct neap_addr *a);
 
 /* Returns the protocol extension version (generation) embedded in a Neap member's address, or 0 for
  * any other address. */

@@ -115,14 +115,14 @@ static int cdef(lua_State *L)
   return 1;
 }
 
-/* core.member_traits(address) -> generation, has_flush
+/* core.member_traits(address) -> generation, stack_hash
  * Reads them from a member's address, given as text. The generation of a JGroups member is 0. */
 static int member_traits(lua_State *L)
 {
   struct neap_addr addr = {0};
   neap_addr_parse(luaL_checkstring(L, 1), &addr);
   lua_pushinteger(L, neap_addr_generation(&addr));
-  lua_pushboolean(L, neap_addr_has_flush(&addr));
+  lua_pushnumber(L, neap_addr_stack_hash(&addr));
   return 2;
 }
 

@@ -257,6 +257,13 @@ static void get_signature(const struct neap_stack_spec *spec, struct neap_signat
     neap_signature_add(signature, l->class->name, neap_signature_hash_class(l->class));
 }
 
+/* core.stack_hash(spec) -> the hash in the address of a member with this specification */
+static int spec_hash(lua_State *L)
+{
+  lua_pushnumber(L, neap_signature_hash_fixed(lua_topointer(L, 1)));
+  return 1;
+}
+
 /* core.stack_difference(a, a_name, b, b_name) -> text or nil
  * Explains how the signatures of two specifications differ. */
 static int spec_difference(lua_State *L)
@@ -469,6 +476,7 @@ const luaL_Reg neap_bind_world_functions[] = {
   {"ask", layer_ask},
   {"check", spec_check},
   {"guarantees", spec_guarantees},
+  {"stack_hash", spec_hash},
   {"stack_difference", spec_difference},
   {"set_layer_factory", set_layer_factory},
   {"sim", world_sim},

@@ -60,9 +60,9 @@ struct neap_inbox {
    * overtake an earlier event such as a view. */
   uint32_t deliverable;
   uint32_t deferred; /* Number of further messages whose entries are in channel->deferred. */
-  /* Number of messages at the front of the list that were already there at `marked_at`. */
-  uint32_t marked;
-  uint64_t marked_at;
+  /* Number of messages at the front of the list that were already there at `backlog_since`. */
+  uint32_t backlog;
+  uint64_t backlog_since;
   uint64_t bytes;  /* This inbox's share of the channel's rx_bytes, without rx_unreliable. */
   uint64_t exempt; /* The part of `bytes` that does not count against the channel's limit. */
   /* Highest seqno of a reliable multicast that the application has taken; 0 if none. */

@@ -381,7 +381,7 @@ static inline struct neap_msg *unlink_message(
   if (!m->next) inbox->last = NULL;
   m->next = NULL;
   inbox->count--;
-  if (inbox->marked) inbox->marked--;
+  if (inbox->backlog) inbox->backlog--;
   if (is_unreliable(m))
     channel->rx_unreliable -= m->len + MSG_OVERHEAD;
   else
@@ -402,18 +402,26 @@ static inline struct neap_msg *take_deliverable(
   return unlink_message(channel, inbox);
 }
 
-/* If a reliable message waits in any inbox, drops the unreliable messages at the front of `inbox`
- * that the application has not reached within MAX_UNRELIABLE_DELAY. */
+/* Returns true if a reliable message may be waiting for the messages in `inbox`. One of another
+ * sender does only if delivery is ordered, or if the callbacks use up their time slices. */
+static bool delays_reliable(const struct neap_channel *channel, const struct neap_inbox *inbox)
+{
+  if (inbox->bytes) return true;
+  bool delays_others = channel->deferred || channel->has_interrupted || channel->queue;
+  return delays_others && channel->rx_bytes > channel->rx_unreliable;
+}
+
+/* Drops the unreliable messages at the front of `inbox` that the application has not reached within
+ * MAX_UNRELIABLE_DELAY, if they delay a reliable one. */
 static void drop_overdue(struct neap_channel *channel, struct neap_inbox *inbox)
 {
   uint64_t now = channel->world->now;
-  if (!inbox->marked) {
-    inbox->marked = inbox->count;
-    inbox->marked_at = now;
+  if (!inbox->backlog) {
+    inbox->backlog = inbox->count;
+    inbox->backlog_since = now;
   }
-  bool has_reliable = channel->rx_bytes > channel->rx_unreliable;
-  if (!has_reliable || now - inbox->marked_at < MAX_UNRELIABLE_DELAY) return;
-  while (inbox->marked && inbox->deliverable && is_unreliable(inbox->first)) {
+  if (now - inbox->backlog_since < MAX_UNRELIABLE_DELAY || !delays_reliable(channel, inbox)) return;
+  while (inbox->backlog && inbox->deliverable && is_unreliable(inbox->first)) {
     if (neap_msg_is_call(inbox->first)) break; /* The caller may have peeked at the request. */
     channel->rx_dropped++;
     neap_msg_free(take_deliverable(channel, inbox));

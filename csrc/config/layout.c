@@ -260,7 +260,7 @@ static int format_setting(const struct neap_class *class, const struct neap_sett
   const char *text = setting->text;
   const struct neap_attr *attr = neap_attr_find(class, setting->attr);
   if (attr->secret) {
-    neap_text_add(reason, "%s.%s is secret, so the layer cannot be sent to others with it",
+    neap_text_add(reason, "%s.%s is secret; add the layer without it, and set it at each member",
       class->name, attr->name);
     return NEAP_REFUSED;
   }

@@ -237,8 +237,9 @@ static void check_scope(struct plan *plan, uint32_t at)
   if (!provider || plan->fates[sync] == ADDED)
     refuse(plan,
       "%s has a wire header, so all members must change it together (all = true). That needs "
-      "the flush layer, which this stack lacks",
-      layer->name);
+      "the flush layer, which this stack lacks%s",
+      layer->name,
+      layer->class->traits & NEAP_OPTIONAL ? "; restart one member at a time instead" : "");
   else if (is_too_low && plan->fates[at] == ADDED && plan->fates[at + 1] != REPLACED)
     refuse(plan, "%s needs %s below it: a layer with a wire header can only be inserted above %s",
       layer->name, provider, provider);

@@ -17,12 +17,26 @@ static uint32_t hash_number(uint32_t hash, uint32_t number)
   return neap_fnv32(hash, bytes, sizeof bytes);
 }
 
+static uint32_t hash_fields(uint32_t hash, const struct neap_header *header)
+{
+  unsigned count;
+  const struct neap_field *fields = neap_header_fields(header, &count);
+  for (const struct neap_field *field = fields; field < fields + count; field++) {
+    hash = hash_number(hash_number(hash, field->type), field->when_mask);
+    if (field->of) hash = neap_fnv32(hash, field->of, strlen(field->of));
+  }
+  return hash;
+}
+
 uint32_t neap_signature_hash_class(const struct neap_class *class)
 {
   if (!class->headers || !class->headers->name || class->traits & NEAP_OPTIONAL) return 0;
   uint32_t hash = NEAP_FNV32_BASIS;
-  for (const struct neap_header *header = class->headers; header->name; header++)
+  for (const struct neap_header *header = class->headers; header->name; header++) {
     hash = hash_number(hash, (uint32_t)header->protocol << 16 | header->class);
+    /* The protocol version determines the fields of the other headers. */
+    if (header->protocol >= NEAP_USER_HEADERS) hash = hash_fields(hash, header);
+  }
   return hash ? hash : 1;
 }
 
@@ -34,11 +48,11 @@ void neap_signature_add(struct neap_signature *signature, const char *name, uint
   snprintf(entry->name, sizeof entry->name, "%s", name);
 }
 
-uint32_t neap_signature_hash_fixed(const struct neap_stack *stack)
+uint32_t neap_signature_hash_fixed(const struct neap_stack_spec *spec)
 {
   uint32_t hash = NEAP_FNV32_BASIS;
-  for (uint32_t i = stack->count; i--;) {
-    const struct neap_class *class = stack->layers[i]->class;
+  for (uint32_t i = spec->count; i--;) {
+    const struct neap_class *class = spec->layers[i].class;
     uint32_t class_hash = neap_signature_hash_class(class);
     if (class_hash) hash = hash_number(hash, class_hash);
     if (class->headers == neap_flush_headers) break;

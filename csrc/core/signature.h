@@ -26,7 +26,7 @@ struct neap_signature {
   } entries[NEAP_LAYERS_MAX];
 };
 
-/* Returns a hash of the ids of a layer's headers, or 0 if signatures leave the layer out. */
+/* Returns a hash of a layer's headers, or 0 if signatures leave the layer out. */
 uint32_t neap_signature_hash_class(const struct neap_class *class);
 
 /* Appends a layer, unless `hash` is 0 or the signature is full. */
@@ -34,7 +34,7 @@ void neap_signature_add(struct neap_signature *signature, const char *name, uint
 
 /* Returns the hash for a member's address. It covers the flush layer and those below it, or all
  * layers of a stack without flush. */
-uint32_t neap_signature_hash_fixed(const struct neap_stack *stack);
+uint32_t neap_signature_hash_fixed(const struct neap_stack_spec *spec);
 
 /* Returns true if two signatures differ, and then appends an explanation to `text`, such as
  * "incompatible stacks: bob lacks frag". The names say whose signatures they are. */

@@ -153,10 +153,9 @@ struct neap_stack *neap_stack_open(struct neap_world *world, const struct neap_s
   neap_registry_init_stack(&stack->registry);
   neap_peers_open(stack);
   create_layers(stack, spec);
-  bool has_sync = neap_find_provider(stack->layers, stack->count, "sync") >= 0;
   bool has_metadata = owner && owner->metadata.len;
   struct neap_addr address =
-    neap_addr_new(&stack->random, neap_signature_hash_fixed(stack), has_sync, has_metadata);
+    neap_addr_new(&stack->random, neap_signature_hash_fixed(spec), has_metadata);
   stack->self = neap_peer_ref(neap_peer_intern(stack, &address));
   stack->self->self = true;
   neap_peer_set_name(stack->self, name, (uint32_t)strlen(name));

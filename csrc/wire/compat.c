@@ -4,6 +4,7 @@
 
 #include <stdio.h>
 
+#include "core/guarantee.h"
 #include "core/layer.h"
 #include "schema/protocols.h"
 #include "wire/packet.h"
@@ -127,7 +128,8 @@ static void warn_mismatch(
   uint64_t bit = (uint64_t)1 << (p - protocols);
   char text[NEAP_EVENT_TEXT];
   if (peer->protocols_reported & bit) return;
-  /* FD_SOCK tolerates a member that ignores it, but passes the messages of FD_SOCK2 upwards. */
+  /* A member with FD_SOCK delivers the messages of FD_SOCK2 to its application. It is not harmed by
+   * a stack that has neither. */
   if (p->id == NEAP_P_FD_SOCK_OLD && !is_sent(stack, find_protocol(NEAP_P_FD_SOCK))) return;
   if (!neap_in_view(stack->view, peer)) {
     if (!p->is_essential) return;
@@ -230,8 +232,10 @@ void neap_compat_report_stack(struct neap_layer *layer, struct neap_peer *peer)
   char name[NEAP_ADDR_TEXT];
   snprintf(compat->stack_difference, NEAP_EVENT_TEXT, "%s", peer->stack_difference);
   compat->stack_difference_at = neap_now(layer);
-  /* A refused joiner is heard for only a second, so the usual interval would miss most of them. */
-  if (peer->incompatibility_reported ||
+  if (peer->incompatibility_reported) return;
+  /* A refused joiner is heard for only a second, so the usual interval would miss most of them. A
+   * member of the view gives its reason only once. */
+  if (!neap_in_view(layer->view, peer) &&
       !neap_rate_limit_allow(&compat->stack_limit, neap_now(layer), NEAP_MS(500)))
     return;
   peer->incompatibility_reported = true;
@@ -258,33 +262,26 @@ static const char *find_stable_problem(const struct neap_stack *stack)
            : "JGroups needs STABLE with NAKACK2 or NAKACK3; add the layer stable";
 }
 
-static void describe_incompatible(const struct neap_peer *peer, char reason[NEAP_EVENT_TEXT])
-{
-  char name[NEAP_ADDR_TEXT];
-  neap_peer_text(peer, name);
-  if (neap_peer_is_other_generation(peer))
-    describe_generation(name, peer->generation, reason);
-  else if (peer->stack_difference)
-    snprintf(reason, NEAP_EVENT_TEXT, "%s", peer->stack_difference);
-  else
-    snprintf(reason, NEAP_EVENT_TEXT,
-      "incompatible stacks: %.64s has other layers; compare the two stacks with `neap check`",
-      name);
-}
-
 bool neap_compat_is_incompatible(const struct neap_peer *peer, char reason[NEAP_EVENT_TEXT])
 {
-  char name[NEAP_ADDR_TEXT], own_name[NEAP_ADDR_TEXT];
-  const struct neap_peer *self = peer->stack->self;
-  if (neap_peer_is_incompatible(peer)) {
-    describe_incompatible(peer, reason);
+  char name[NEAP_ADDR_TEXT];
+  const struct neap_stack *stack = peer->stack;
+  neap_peer_text(peer, name);
+  if (neap_peer_is_other_generation(peer)) {
+    describe_generation(name, peer->generation, reason);
+    return true;
+  }
+  if (peer->has_other_stack) {
+    snprintf(reason, NEAP_EVENT_TEXT, "%s",
+      peer->stack_difference ? peer->stack_difference
+                             : "incompatible stacks; `neap check A B` names the layers");
     return true;
   }
   if (neap_peer_is_neap(peer)) return false;
-  if (neap_addr_has_flush(&self->addr)) {
+  if (neap_find_provider(stack->layers, stack->count, "sync") >= 0) {
     snprintf(reason, NEAP_EVENT_TEXT,
       "incompatible stacks: %.36s has the flush layer, but %.36s is a JGroups member",
-      neap_peer_text(self, own_name), neap_peer_text(peer, name));
+      stack->self->name, name);
     return true;
   }
   if (peer->mismatch) {

@@ -53,8 +53,8 @@ void neap_compat_observe_version(
 void neap_compat_observe_generation(
   struct neap_layer *layer, struct neap_peer *peer, const struct neap_addr *source);
 
-/* Reports peer->stack_difference, which must be set, to `why`. Also warns about it, once
- * per peer and at a limited rate. */
+/* Copies peer->stack_difference, which must be set, to the transport's status. Also warns about it,
+ * once per peer and at a limited rate. */
 void neap_compat_report_stack(struct neap_layer *layer, struct neap_peer *peer);
 
 /* Returns true if the JGroups member `peer` has sent a header of a protocol with this role. */

@@ -48,7 +48,7 @@ void neap_packet_open_bare(struct neap_packet *p, const struct neap_registry *re
   p->dest.kind = p->src.kind = NEAP_ADDR_NONE;
 }
 
-/* A checker only adds its header to the messages of others, which make sense without it. */
+/* A checker adds a header but sends no messages, so a stack without it can skip the header. */
 static bool is_checker(uint16_t protocol)
 {
   return protocol == NEAP_EXT_CHECK_FIFO || protocol == NEAP_EXT_CHECK_FRAG ||

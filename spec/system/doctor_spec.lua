@@ -339,7 +339,7 @@ describe("neap doctor #real #slow", function()
       host:member("bob", "ledger", total, "dan") -- The sequencer's own multicasts show no order.
       expect(0, { "ok multicast 239.7.7.7:7600 works, and packets arrive from 10.77.0.2" },
         host:await_doctor("", "ok group 'chat' at 239.7.7.7:7600: Neap, wire version 5.5.6; "
-          .. "stack lan or state fits; heard bob (10.77.0.2:"))
+          .. "stack lan fits; heard bob (10.77.0.2:"))
       host:await_doctor("", "stack total fits; heard cho (10.77.0.2:")
     end))
 

@@ -509,11 +509,9 @@ static bool costs_credits(const struct neap_msg *m)
   return m->len && !(m->flags & NEAP_NO_FC) && !(m->marks & NEAP_REPLAYED);
 }
 
-/* Returns the credits that the outgoing message `m` costs. Exempts it if it is unreliable. */
-static uint64_t assign_cost(struct neap_msg *m)
+static void exempt_if_unreliable(struct neap_msg *m)
 {
   if (m->flags & NEAP_NO_RELIABILITY) m->flags |= NEAP_NO_FC;
-  return costs_credits(m) ? m->len : 0;
 }
 
 /* Spends credits for a batch of multicasts. The stack has already counted m->charge bytes against
@@ -523,7 +521,8 @@ static void spend_mcast(struct neap_flow *f, const struct neap_batch *batch)
 {
   uint64_t charged = 0, spent = 0, mismatch = 0;
   for (struct neap_msg *m = batch->first; m; m = m->next) {
-    uint64_t cost = assign_cost(m);
+    exempt_if_unreliable(m);
+    uint64_t cost = costs_credits(m) ? m->len : 0;
     charged += m->charge;
     spent += cost;
     mismatch |= cost ^ m->charge;
@@ -538,7 +537,8 @@ static void spend_ucast(struct neap_flow *f, const struct neap_batch *batch)
   for (struct neap_msg *m = batch->first; m; m = m->next) {
     if (m->to->self) continue;
     struct flow_peer *c = peer_state(f, m->to);
-    uint64_t cost = assign_cost(m);
+    exempt_if_unreliable(m);
+    uint64_t cost = costs_credits(m) ? m->len : 0;
     c->stream->charged += m->charge;
     c->stream->spent += cost;
     if (expire_overdraft(f, c->stream) || cost != m->charge) update_gate(f, c);

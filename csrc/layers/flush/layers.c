@@ -312,8 +312,9 @@ bool flush_layers_will_drop(const struct flush *f, const struct neap_msg *m)
          !(f->pending && version == version_of(&f->pending->layout));
 }
 
-/* Appends a unicast or an unreliable multicast to `out`, or drops it if other layers sent it. Also
- * drops a multicast whose sender is only in a proposed view. Takes ownership of `m`. */
+/* Appends a unicast or an unreliable multicast to `out`, or drops it if its sender had another
+ * version of the layers. Also drops a multicast whose sender is only in a proposed view. Takes
+ * ownership of `m`. */
 void flush_layers_pass_up(struct flush *f, struct neap_msg *m, struct neap_batch *out)
 {
   if (version_of_msg(f, m) != f->version) {

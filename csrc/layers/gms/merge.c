@@ -611,18 +611,18 @@ static bool can_install(
 }
 
 /* Leaves the group and returns true if this member must give way to an incompatible Neap member of
- * `view`, which only a JGroups merge leader permits. The two would wait for each other's acks. Of
- * two generations, the newer gives way, because the older may not check. Of two stacks, that of the
- * first Neap member in the view stays. */
+ * `view`, which only a JGroups merge leader permits. The two would wait for each other's acks. If
+ * generations differ, the newer member leaves, because the older one may not check. If stacks
+ * differ, the members leave whose stack is not that of the view's first Neap member. */
 static bool leave_mixed_view(struct gms *g, const struct neap_view *view)
 {
   char reason[NEAP_EVENT_TEXT];
-  bool is_first = true;
+  bool is_first_neap = true;
   for (uint32_t i = 0; i < view->count; i++) {
     const struct neap_peer *peer = view->members[i];
     if (!neap_peer_is_neap(peer) || peer->generation > NEAP_GENERATION) continue;
-    bool gives_way = peer->generation < NEAP_GENERATION || (is_first && peer->has_other_stack);
-    is_first = false;
+    bool gives_way = peer->generation < NEAP_GENERATION || (is_first_neap && peer->has_other_stack);
+    is_first_neap = false;
     if (!gives_way) continue;
     neap_compat_is_incompatible(peer, reason);
     gms_leave_with_failure(g, reason);

@@ -33,6 +33,7 @@
 #include "layers/merge/merge.h"
 
 #include "base/minmax.h"
+#include "core/guarantee.h"
 #include "schema/protocols.h"
 #include "wire/payload.h"
 
@@ -222,7 +223,8 @@ static void on_info_timer(struct neap_layer *layer, struct neap_timer *timer)
 /* True if this member has the flush layer, and `peer` cannot have it. */
 static bool differs_in_flush(const struct merge *mg, const struct neap_peer *peer)
 {
-  return neap_peer_is_jgroups(peer) && neap_addr_has_flush(&neap_self(&mg->layer)->addr);
+  const struct neap_stack *stack = mg->layer.stack;
+  return neap_peer_is_jgroups(peer) && neap_find_provider(stack->layers, stack->count, "sync") >= 0;
 }
 
 /* True if `peer` is a member that reported view `number` just before it installed the current view.

@@ -1,7 +1,7 @@
 /* What raft keeps in its store, and sends in the bodies of its messages. None of it needs a layer.
  *
  * The store "raft" has three kinds of record. Numbers in keys are big-endian and have 8 bytes.
- * A change of these needs a new FORMAT_VERSION in real/database.c.
+ * A change that makes existing stores unreadable needs a new FORMAT_VERSION in real/database.c.
  *
  *   "h"                 The hard state: struct raft_state. It ends before `named_by` if that is 0.
  *   "l" INDEX           A row of the log: consecutive entries, of which the first has INDEX. The
@@ -93,7 +93,8 @@ struct raft_state {
   uint64_t base_index, base_term; /* The entry before the first of the log. */
   uint64_t snapshot_index, snapshot_term, snapshot_size; /* All 0 if there is no snapshot. */
   struct raft_hashes hashes;
-  uint64_t named_by; /* While `cluster` is 0: one that has had a voter of this name, or 0. */
+  /* Until this member joins a cluster: a cluster that has named it as a voter, or 0. */
+  uint64_t named_by;
 };
 
 struct raft_key {

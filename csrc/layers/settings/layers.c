@@ -167,7 +167,7 @@ static void adopt_first_part(struct settings *s, const struct neap_view *view)
     first.creator = neap_layout_merge_id(view);
   }
   if (settings_compare(&first, &s->current) <= 0) return;
-  /* Members with different keys get different versions here, which their statuses reconcile. */
+  /* Members can now have different tables. The coordinator picks one when it has their STATUS. */
   settings_keep_newest_key(s, &first, &s->current);
   settings_adopt(s, &first);
 }

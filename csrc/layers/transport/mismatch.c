@@ -19,9 +19,9 @@
 #include "core/signature.h"
 #include "wire/compat.h"
 
-/* Minimum time between requests to one member. A refused joiner runs discovery for about a second,
- * which leaves several attempts. */
-#define REQUEST_INTERVAL NEAP_MS(100)
+/* Minimum time between signatures for one member. A refused joiner runs discovery for about a
+ * second, which leaves several attempts. */
+#define SEND_INTERVAL NEAP_MS(100)
 
 static void get_own_signature(const struct neap_stack *stack, struct neap_signature *signature)
 {
@@ -46,10 +46,13 @@ static void read_name(struct neap_reader *r, char name[NEAP_NAME_MAX])
   neap_text_add_printable(&text, bytes.at, bytes.len);
 }
 
-/* Replies to the source of the current packet, because a stack need not have discovery. */
+/* Sends the local signature at a limited rate. It goes to the source of the current packet, because
+ * a stack need not have discovery. */
 static void send_signature(struct neap_transport *t, struct neap_peer *to, uint8_t type)
 {
   struct neap_stack *stack = t->layer.stack;
+  struct neap_addr_entry *p = neap_peer_state(&t->layer, to);
+  if (!neap_rate_limit_allow(&p->signature_limit, neap_now(&t->layer), SEND_INTERVAL)) return;
   struct neap_signature own;
   uint8_t bytes[2 * sizeof own];
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
@@ -98,9 +101,8 @@ static void warn_missing_header(
   const struct neap_header *known =
     neap_known_header(arrival->missing_protocol, arrival->missing_class);
   neap_warn(&t->layer, from,
-    "dropping messages from %s: no layer of this stack has the header %s (id %u)",
-    neap_peer_text(from, name), known ? known->name : "of a user's layer",
-    arrival->missing_protocol);
+    "dropping messages from %s, whose layers differ: this stack has no layer for header %u (%s)",
+    neap_peer_text(from, name), arrival->missing_protocol, known ? known->name : "user-defined");
 }
 
 /* Handles a message (borrowed) from a member with another signature. */
@@ -115,10 +117,8 @@ void neap_transport_on_other_stack(
     else if (hdr->type == NEAP_TP_SIGNATURE_REQ)
       send_signature(t, from, NEAP_TP_SIGNATURE);
   } else if (!from->stack_difference) {
-    struct neap_addr_entry *p = neap_peer_state(&t->layer, from);
-    if (neap_rate_limit_allow(&p->signature_requests, neap_now(&t->layer), REQUEST_INTERVAL))
-      send_signature(t, from, NEAP_TP_SIGNATURE_REQ);
+    send_signature(t, from, NEAP_TP_SIGNATURE_REQ);
+    warn_missing_header(t, from, arrival);
   }
-  warn_missing_header(t, from, arrival);
   if (from->stack_difference) neap_compat_report_stack(&t->layer, from);
 }

@@ -182,6 +182,7 @@ static void on_control(struct neap_transport *t, struct neap_msg *m)
  * has failed, and exclude one of its ends. */
 static void answer_link_ping(struct neap_transport *t, struct neap_peer *from)
 {
+  if (!neap_in_view(t->layer.view, from)) return;
   const struct neap_addr_entry *p = neap_transport_resolve(t, from);
   struct neap_tp_ext_hdr hdr = {.type = NEAP_TP_ALIVE};
   if (p) neap_transport_send_control(t, p, &hdr, (struct neap_slice){0}, true);

@@ -179,8 +179,8 @@ struct neap_addr_entry {
   /* Time at which the discovery layer was last asked for this address, or 0. Used to limit the rate
    * of lookups. */
   uint64_t last_lookup;
-  uint64_t next_relay; /* Earliest time at which another refusal is relayed. */
-  struct neap_rate_limit signature_requests; /* See mismatch.c. */
+  uint64_t next_relay;                    /* Earliest time at which another refusal is relayed. */
+  struct neap_rate_limit signature_limit; /* See mismatch.c. */
   struct neap_transport_path path;
 };
 

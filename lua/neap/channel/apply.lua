@@ -157,8 +157,8 @@ local function check_edits(channel, step, members, file, options)
 end
 
 -- Returns why a change for the group must leave the parameter of a cell alone, or nil.
-local function find_own_reason(cell, is_dependent)
-  if cell.wanted.secret then return "it is secret" end
+local function find_skip_reason(cell, is_dependent)
+  if cell.wanted.secret_text then return "it is secret" end
   local is_from_host = is_dependent or cell.in_file.code or cell.in_file.origin == "environment"
   return (is_from_host or cell.now.origin == "environment") and "it comes from the environment"
 end
@@ -166,7 +166,7 @@ end
 -- Tests whether a cell concerns only an unset variable of a shipped stack, which is not worth a
 -- line. Each of them reads NEAP_INTERFACE.
 local function is_unused_variable(cell, is_dependent)
-  return not is_dependent and not cell.wanted.secret and cell.in_file.origin == "file"
+  return not is_dependent and not cell.wanted.secret_text and cell.in_file.origin == "file"
     and cell.now.origin ~= "environment" and config.is_equal(cell.now, cell.wanted)
 end
 
@@ -177,14 +177,14 @@ local function add_cells(rows, left_alone, file, member, layer, new)
     local key = layer.name .. "." .. parameter.name
     local cell = { member = member, now = config.value(layer, parameter),
       wanted = config.value(new, parameter), in_file = config.value(new.in_file, parameter) }
-    local reason = file.is_dependent and find_own_reason(cell, file.is_dependent[key])
+    local reason = file.is_dependent and find_skip_reason(cell, file.is_dependent[key])
     -- Resetting the key in use would undo a rotation.
-    local is_rotated = parameter.is_key and cell.wanted.origin == "default"
+    local keeps_current_key = parameter.is_key and cell.wanted.origin == "default"
     if reason and not is_unused_variable(cell, file.is_dependent[key]) then
       add_line(left_alone, { layer = layer.name, name = parameter.name,
         text = key .. " is left alone", effect = reason .. "; apply the file at each member" },
         member)
-    elseif not reason and not is_rotated then
+    elseif not reason and not keeps_current_key then
       if not rows[key] then
         rows[key] = { key = key, layer = layer.name, parameter = parameter }
         table.insert(rows, rows[key])
@@ -355,9 +355,10 @@ local function examine(channel, file, options)
   for _, member in ipairs(members) do
     member.wanted = member.name == channel.name and file.layers
       or sources.configure(member, file.description)
-    if variable and config.edits(member.layers, member.wanted)[1] then
-      return nil, "refused", ("%s: its layers differ from the file's, which may depend on %s; "
-        .. "apply the file at each member"):format(member.name, variable)
+    local edit = variable and config.edits(member.layers, member.wanted)[1]
+    if edit then
+      return nil, "refused", ("%s: its layers differ from the file's (%s), and the file reads %s; "
+        .. "apply the file at each member"):format(member.name, edit_line(edit).layer, variable)
     end
   end
   return plan_step(channel, members, file, options)

@@ -71,7 +71,7 @@ end
 ---@return table|nil plan
 ---@return string? problem
 function reconfig.plan(channel, layer_name, name, assignment, member)
-  local given = assignment.secret or assignment.text
+  local given = assignment.secret_text or assignment.text
   local layer = attribute.layer(channel, layer_name)
   local attr = attribute.find(layer, name)
   if attr == nil then
@@ -234,7 +234,7 @@ local function record_step(private, plans, options)
   if #plans == 0 then return end
   for index, item in ipairs(plans) do
     local new = item.assignment
-    items[index] = { item.layer, item.name, Recorder.plain(new.secret or new.text),
+    items[index] = { item.layer, item.name, Recorder.plain(new.secret_text or new.text),
       member = item.member, origin = new.origin, source = new.source, epoch = new.epoch,
       incarnation = new.incarnation }
   end

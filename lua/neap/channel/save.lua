@@ -55,7 +55,7 @@ local function find_code(out, layer, name, value)
     local loaded = config.find(config.of_description(description), layer.name)
     local same = loaded and loaded.values[name]
     if same and same.code and config.is_equal(same, value) and same.origin == value.origin then
-      if not value.secret then return same.code end
+      if not value.secret_text then return same.code end
       -- The default in the call is a secret too.
       return value.origin == "environment" and ("env(%q)"):format(value.source) or nil
     end
@@ -69,7 +69,7 @@ local OMITTED_ORIGINS = { environment = "it comes from the environment",
 local function value_code(out, layer, parameter, value)
   local code = find_code(out, layer, parameter.name, value)
   local reason = OMITTED_ORIGINS[value.origin] or parameter.is_host and "it belongs to this host"
-    or parameter.is_key and "it selects a key" or value.secret and "it is a secret"
+    or parameter.is_key and "it selects a key" or value.secret_text and "it is a secret"
   if code or not reason then return code or config.literal(value.text, parameter.attr) end
   note(out, "%s.%s is left out: %s", layer.name, parameter.name, reason)
 end

@@ -66,7 +66,7 @@ end
 
 local function remove_secrets(values)
   for name, value in keys.each(values) do -- any order: independent
-    if value.secret then values[name] = nil end
+    if value.secret_text then values[name] = nil end
   end
 end
 
@@ -90,7 +90,7 @@ end
 
 local function is_assignment(value)
   return type(value) == "table" and type(value.text) == "string" and type(value.origin) == "string"
-    and type(value.source or "") == "string" and value.secret == nil
+    and type(value.source or "") == "string" and value.secret_text == nil
     and (not value.initial or is_assignment(value.initial))
 end
 
@@ -138,7 +138,7 @@ function sources.evaluate(channel, source)
   for _, layer in ipairs(layers) do
     for name, value in keys.each(member.with[layer.name] or {}) do -- any order: copies
       with[layer.name] = with[layer.name] or {}
-      with[layer.name][name] = value.secret or value.text
+      with[layer.name][name] = value.secret_text or value.text
     end
   end
   for _, described in ipairs(stacks.prepare(description, with).description.layers) do

@@ -86,7 +86,7 @@ local function invert_parameter(channel, entry, line, settings)
   for _, own in ipairs(is_reinserted and not line.member and entry or {}) do
     local now = C.neap_attr_get(layer, attr)
     if own.layer == line.layer and own.name == line.name
-      and own.assigned == (attribute.secret(attr, now) or attribute.text(attr, now))
+      and own.assigned == (attribute.secret_text(attr, now) or attribute.text(attr, now))
       and not (entry.all and origin.is_own(own.was_in_force.origin)) then
       own.was_in_force.epoch = nil
       return reconfig.plan(channel, line.layer, line.name, own.was_in_force)

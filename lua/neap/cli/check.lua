@@ -148,15 +148,14 @@ local function print_comparison(a_name, b_name)
     table.insert(obstacles, ("%s uses %s, and %s uses %s"):format(a_name, a_network, b_name,
       b_network))
   end
+  local a_discovery = providers(a.description, "discovery")[1]
+  local b_discovery = providers(b.description, "discovery")[1]
+  if a_network == b_network and a_discovery ~= b_discovery and not provided_by(a).merge then
+    table.insert(obstacles, "they have different discovery layers, and no merge")
+  end
   io.write(("%s and %s %s share a group\n"):format(a_name, b_name,
     obstacles[1] and "cannot" or "can"))
   for _, obstacle in ipairs(obstacles) do io.write("  ", obstacle, "\n") end
-  local a_discovery = providers(a.description, "discovery")[1]
-  local b_discovery = providers(b.description, "discovery")[1]
-  if not obstacles[1] and a_discovery and b_discovery and a_discovery ~= b_discovery then
-    io.write(("  %s and %s do not find each other, so the members meet only in a merge\n")
-      :format(a_discovery, b_discovery))
-  end
 end
 
 --- Runs `neap check`, which validates each stack and prints its errors or what it lacks. For two

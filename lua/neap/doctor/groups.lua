@@ -1,6 +1,7 @@
 -- Checks multicast, and describes the groups that are heard.
 
 local C = require "neap.base.cdef"
+local core = require "neap.core"
 local dissect = require "neap.wire.dissect"
 local keys = require "neap.base.keys"
 local list_of = require("neap.why.text").names
@@ -13,6 +14,7 @@ local traffic = require "neap.doctor.traffic"
 
 local groups = {}
 
+local NEAP_STACKS = { "lan", "state", "vsync", "total", "raft", "bare" }
 local JGROUPS_STACKS = { "jgroups_udp", "jgroups_udp_new" }
 local LOOPBACK_TIMEOUT = 1e9 -- The local copy of a multicast never crosses the network.
 
@@ -50,10 +52,23 @@ local function missing_protocols(description, group)
   return missing
 end
 
+-- An address does not show the layers above flush, so it does not tell vsync from total.
+local function fitting_neap_stacks(group)
+  local fitting = {}
+  for _, name in ipairs(NEAP_STACKS) do
+    local is_valid, prepared = pcall(stack.prepare, name)
+    if is_valid and core.stack_hash(prepared.spec) == group.senders[1].stack_hash
+      and not (name == "vsync" and group.headers[C.NEAP_EXT_SEQUENCER]) then
+      table.insert(fitting, name)
+    end
+  end
+  if not fitting[1] then return "no shipped stack fits" end
+  return ("stack %s fits"):format(table.concat(fitting, " or "))
+end
+
 local function fitting_stacks(group, has_jgroups)
   if not has_jgroups and group.at ~= address_of(JGROUPS_STACKS[1]) then
-    if not group.senders[1].has_flush then return "stack lan or state fits" end
-    return group.headers[C.NEAP_EXT_SEQUENCER] and "stack total fits" or "stack vsync or total fits"
+    return fitting_neap_stacks(group)
   end
   local fitting, closest, fewest = {}, nil, nil
   for _, name in ipairs(JGROUPS_STACKS) do

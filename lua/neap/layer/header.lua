@@ -369,8 +369,8 @@ local function parse_header(layer, definition, needs_kinds)
   return { name = name, id = id, class = class, fields = fields, signature = signature }
 end
 
---- Returns a polynomial hash of a string, which is never 0, the fingerprint that fits all.
---- Header ids are derived from it, so it must not change.
+--- Returns a polynomial hash of a string, which is never 0, because that means "no fingerprint".
+--- Header ids are derived from it, so the formula must not change.
 function header.hash(text)
   local hash = 0
   for index = 1, #text do hash = (hash + text:byte(index)) * 48271 % (2 ^ 31 - 1) end

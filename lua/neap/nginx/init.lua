@@ -182,8 +182,8 @@ end
 
 --- Calls a function in a coroutine of Neap, where it may wait, and returns its results. An error is
 --- raised again in the request. The function has no access to the request.
---- It goes on if the request ends. nginx.conf needs `lua_thread_cache_max_entries 0;`, or the local
---- variables that it uses can then turn into those of another request.
+--- It keeps running if the request ends. nginx.conf needs `lua_thread_cache_max_entries 0;`, or the
+--- local variables that it uses can then turn into those of another request.
 ---
 ---     local value = member:await(function(map) return map:get "tea" end)
 ---@api member:await

@@ -1,5 +1,6 @@
 -- Formats help for the REPL: wraps it to 80 columns and adds sample input for attributes.
 
+local attribute = require "neap.runtime.attribute"
 local format = require "neap.base.format"
 local help = require "neap.doc.help"
 local reference = require "neap.doc.reference"
@@ -59,6 +60,7 @@ function guide.example(layer, attr)
   local path = ("ann.%s.%s"):format(layer.name, attr.name)
   if attr.kind ~= "param" or attr.live == "no" then return path end
   local default = attr.default
+  if default == attribute.MASK then return path .. ' = "..."' end
   if attr.type == "bool" then default = default == "on" and "true" or "false"
   elseif not (tonumber(default) and attr.unit ~= "ns" and attr.unit ~= "bytes") then
     default = ("%q"):format(default)

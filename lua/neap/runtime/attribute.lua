@@ -1,7 +1,7 @@
 -- Converts the attributes of running layers between C and Lua values.
 --
 -- attribute.read and attribute.text give a mask in place of a secret, so a tool cannot show one by
--- accident. Code that needs the real value calls attribute.reveal or attribute.secret.
+-- accident. Code that needs the real value calls attribute.reveal or attribute.secret_text.
 
 local C = require "neap.base.cdef"
 local errors = require "neap.base.errors"
@@ -117,7 +117,9 @@ end
 ---@param attr ffi.cdata* struct neap_attr
 ---@param value ffi.cdata* struct neap_value
 ---@return string|nil text
-function attribute.secret(attr, value) return attr.secret and format_value(attr, value) or nil end
+function attribute.secret_text(attr, value)
+  return attr.secret and format_value(attr, value) or nil
+end
 
 --- Quotes an invalid value for an error message.
 ---@param attr ffi.cdata* struct neap_attr; may be NULL

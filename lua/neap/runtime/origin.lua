@@ -30,7 +30,7 @@ end
 ---@class Assignment
 ---@field origin? string nil if there is no assignment
 ---@field text? string the value, or attribute.MASK
----@field secret? string the value that `text` masks
+---@field secret_text? string the value that `text` masks
 ---@field source? string the "file:line" or the variable
 ---@field epoch? integer
 ---@field incarnation? number
@@ -43,7 +43,7 @@ function origin.assignment(c, attr)
   local name, source = NAMES[c.origin], c.source ~= nil and ffi.string(c.source) or ""
   if not name then return {} end
   return { origin = name, text = attr and attribute.text(attr, c.value) or ffi.string(c.value.text),
-    secret = attr and attribute.secret(attr, c.value),
+    secret_text = attr and attribute.secret_text(attr, c.value),
     source = source ~= "" and not origin.is_change(name) and source or nil,
     epoch = tonumber(c.epoch), incarnation = c.incarnation ~= 0 and tonumber(c.incarnation) or nil }
 end

@@ -20,14 +20,15 @@ local ADDRESSES = keys.set { "bind_addr", "bind_port", "external_addr", "externa
 local value = ffi.new "struct neap_value"
 
 local function new_assignment(kind, attr, c)
-  return { origin = kind, text = attribute.text(attr, c), secret = attribute.secret(attr, c) }
+  return { origin = kind, text = attribute.text(attr, c),
+    secret_text = attribute.secret_text(attr, c) }
 end
 
 --- Tests whether two assignments have the same value.
 ---@param a Assignment
 ---@param b Assignment
 ---@return boolean
-function config.is_equal(a, b) return a.text == b.text and a.secret == b.secret end
+function config.is_equal(a, b) return a.text == b.text and a.secret_text == b.secret_text end
 
 --- Lists the parameters of a layer class.
 ---@param class ffi.cdata* struct neap_class

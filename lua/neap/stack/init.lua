@@ -67,8 +67,8 @@ local Description = {}
 local OPTIONAL_FIELDS = keys.set { "summary", "source", "base", "directory", "last_change",
   "hidden", "unchecked", "is_override", "inputs", "variables", "path", "text" }
 
--- The fields of descriptions and layers can hold secrets, so printing one shows only names.
-function Description.__tostring(description) return "stack " .. description.name end
+-- The fields of descriptions and layers can hold secrets, so printing one does not show them.
+function Description.__tostring(description) return "stack description" end
 
 function Description.__newindex(description, key, value)
   if not OPTIONAL_FIELDS[key] then

@@ -136,7 +136,8 @@ local function check_other_stack(findings, snapshot, channel)
   if not status.other_stack or status.other_stack_age.ns >= RECENT_REJECTION_NS then return end
   add_fault(findings, "incompatible member",
     "give all members the same layers; `neap check A B` compares two stacks",
-    "%s refuses a member with its group name: %s", channel.name, status.other_stack)
+    "%s refused a member %s ago: %s", channel.name, text.elapsed(status.other_stack_age),
+    status.other_stack)
 end
 
 -- Reports the faults that the channel's transport has found on the path to the named member, or on

@@ -4,7 +4,7 @@
 
 static struct neap_addr random_addr(struct neap_random *r)
 {
-  struct neap_addr a = neap_addr_new(r, 0, neap_random_next(r) & 1, neap_random_next(r) & 1);
+  struct neap_addr a = neap_addr_new(r, 0, neap_random_next(r) & 1);
   if (neap_random_bool(r, 0.5)) return a;
   a.kind = NEAP_ADDR_IP;
   a.size = neap_random_bool(r, 0.5) ? 4 : 16;

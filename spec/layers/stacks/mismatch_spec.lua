@@ -65,7 +65,31 @@ describe("members with different layers", function()
       assert_refused(old, with_stamp(base, "rsvp", { headers = { { "stamp", { "n", "u8" } } } }),
         "have different headers for stamp")
     end)
+
+    it("refuse other fields under the same header id on " .. base, function()
+      local function version(type)
+        return with_stamp(base, "rsvp", { headers = { { "stamp", id = 3001, { "n", type } } } })
+      end
+      assert_refused(version "u8", version "u32", "have different headers for stamp")
+    end)
   end
+
+  it("name each of several joiners that the flush refuses at once", function()
+    g = group.new { names = { "ann" }, stack = "total" }
+    for _, name in ipairs { "bob", "cho" } do
+      g.sim:spawn(function() neap.join("chat", { stack = "vsync", name = name }) end)
+    end
+    g:run "30s"
+    has(table.concat(g.warnings, "\n"), "bob lacks sequencer", "cho lacks sequencer")
+  end)
+
+  it("answer repeated requests for the signature at a limited rate", function()
+    g = group.bare { names = { "ann" }, log = 10 }
+    g:join("bob", { stack = with_stamp("bare", "udp") }):send("bob", 1, 1):run "1s"
+    local request, sent = g.sim:log()[#g.sim:log() - 1].bytes, g.bob.udp.packets_sent
+    for _ = 1, 50 do g.sim:inject { from = "ann", to = "bob", bytes = request } end
+    assert.equal(sent + 1, g:run("1s").bob.udp.packets_sent)
+  end)
 
   it("refuse the same layers in another order", function()
     assert_refused(with_stamp("lan", "rsvp"), with_stamp("lan", "frag"), " has it below")
@@ -106,10 +130,8 @@ describe("members with different layers", function()
     g:join("bob", { stack = edited("bare", function(s) return s.before("udp", s.fifo {}) end) })
     g.sim:drop { from = "ann", to = "bob" }
     for _ = 1, 15 do g:send("bob", 1, 10):run "1s" end
-    local text = ("udp: dropping messages from %s: no layer of this stack has the header fifo")
-      :format(g.bob.address)
     assert.equal(2, #g.warnings)
-    has(g.warnings[1], text)
+    has(g.warnings[1], "udp: dropping messages from " .. g.bob.address, "(fifo)")
   end)
 
   it("do not deliver the messages of a subgroup whose layers above flush differ", function()

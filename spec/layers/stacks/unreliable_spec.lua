@@ -109,6 +109,19 @@ describe("a slow receiver of unreliable messages", function()
     assert.equal(50, g.counts.bob.unreliable)
   end)
 
+  it("gets all of a burst while the callback for another sender is busy", function()
+    local count = 0
+    local g = group.new { message = function(_, name, msg)
+      if name ~= "bob" then return end
+      if not msg.reliable then count = count + 1 end
+      neap.sleep(msg.reliable and "5s" or "100ms")
+    end }
+    g:send("cho", 1, 3)
+    stream(g, "ann", 50, "1ms", "x", { reliable = false })
+    g:run "6s"
+    assert.equal(50, count)
+  end)
+
   for _, case in ipairs { { "lan", "ann" }, { "vsync", "cho" }, { "total", "cho", "bob" } } do
     local stack, sender, to = unpack(case)
     it(("does not delay the reliable messages of %s for long on %s"):format(sender, stack),

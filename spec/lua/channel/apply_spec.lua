@@ -239,7 +239,7 @@ describe("stack:apply", function()
     write("base.lua", "vsync", 'env("APPLY_SPEC", "") == "" and before("flush", sequencer {})')
     for _, file in ipairs { dir .. "/base.lua", write("new.lua", "./base.lua", "") } do
       for _, method in ipairs { "diff", "apply" } do
-        assert_refused("may depend on APPLY_SPEC", call(g, "ann", method, file, ALL))
+        assert_refused("the file reads APPLY_SPEC", call(g, "ann", method, file, ALL))
       end
     end
   end)
@@ -428,7 +428,7 @@ describe("stack:apply", function()
     assert_refused("udp is the transport", apply("over_tcp {}", ALL))
     assert_refused("use all = true", apply 'before("flush", sequencer {})')
     assert_refused("at named members", apply('remove "barrier"', { members = { "bob" } }))
-    assert_refused("may depend on APPLY_SPEC",
+    assert_refused("the file reads APPLY_SPEC",
       apply('before("udp", delay { up = env("APPLY_SPEC", "1ms") })', ALL))
     local _, problem = pcall(g.ann.stack.apply, g.ann.stack,
       write("bad.lua", "lan", "gms { x = 1 }"))
