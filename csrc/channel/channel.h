@@ -60,11 +60,8 @@ struct neap_inbox {
    * overtake an earlier event such as a view. */
   uint32_t deliverable;
   uint32_t deferred; /* Number of further messages whose entries are in channel->deferred. */
-  /* Number of messages at the front of the list that were already there at `backlog_since`. */
-  uint32_t backlog;
-  uint64_t backlog_since;
-  uint64_t bytes;  /* This inbox's share of the channel's rx_bytes, without rx_unreliable. */
-  uint64_t exempt; /* The part of `bytes` that does not count against the channel's limit. */
+  uint64_t bytes;    /* This inbox's share of the channel's rx_bytes, without rx_unreliable. */
+  uint64_t exempt;   /* The part of `bytes` that does not count against the channel's limit. */
   /* Highest seqno of a reliable multicast that the application has taken; 0 if none. */
   uint64_t highest_taken;
   uint64_t highest_replied;  /* Highest id of the sender's calls that has got a reply; 0 if none. */
@@ -164,6 +161,7 @@ struct neap_channel {
   uint64_t rx_dropped;  /* Unreliable messages dropped because the application was slow. */
 
   bool in_flush;                   /* A block event has arrived, but not its unblock. */
+  uint32_t waiting_events;         /* Entries with an event that have not been taken. */
   uint32_t blocking_views;         /* Entries with `blocks_multicasts` that have not been taken. */
   bool is_blocked;                 /* in_flush || blocking_views; multicasts would block. */
   bool has_blocked_sender;         /* A multicast was refused because of `is_blocked`. */

@@ -30,9 +30,9 @@ enum {
   MAX_EXEMPT = 2 * (NEAP_MAX_AUTO_WINDOW_BYTES + NEAP_MAX_AUTO_WINDOW_MESSAGES * MSG_OVERHEAD)
 };
 
-/* How long the application may spend on a backlog of unreliable messages while a reliable one
- * waits. A guess: enough for a burst, and well below the timeouts of calls and RSVP sends. */
-#define MAX_UNRELIABLE_DELAY NEAP_S(1)
+/* The age from which an unreliable message is dropped if it delays a reliable one or an event. A
+ * guess: enough for a burst, and well below the timeouts of calls and RSVP sends. */
+enum { MAX_UNRELIABLE_DELAY_MS = 1000 };
 
 /* Further requests for inspection wait in their inboxes, whose size is limited. */
 enum { MAX_QUEUED_INSPECTIONS = 256 };
@@ -126,6 +126,7 @@ void neap_delivery_add_event(struct neap_channel *channel, const struct neap_eve
   entry->is_ordered = channel->stack_is_ordered && must_keep_order(entry);
   entry->blocks_multicasts = channel->in_flush && event->kind == NEAP_EVENT_VIEW;
   channel->blocking_views += entry->blocks_multicasts;
+  channel->waiting_events++;
   neap_channel_log_event(channel, event);
 }
 
@@ -197,6 +198,7 @@ static void hand_over(
 {
   *result = *entry;
   recycle_entry(channel, entry);
+  if (result->event) channel->waiting_events--;
   if (must_keep_order(result)) channel->last_was_ordered = result->is_ordered;
   if (result->inbox) {
     result->inbox->deliverable += result->count;
@@ -251,6 +253,11 @@ struct neap_inbox *neap_delivery_inbox(struct neap_channel *channel, struct neap
     channel->inboxes[peer->slot]->peer = peer;
   }
   return channel->inboxes[peer->slot];
+}
+
+static inline uint32_t now_ms(const struct neap_channel *channel)
+{
+  return (uint32_t)(channel->world->now / NEAP_MS(1));
 }
 
 /* True if `m` was sent as unreliable, and no layer has made it reliable. */
@@ -362,6 +369,7 @@ void neap_delivery_add_batch(struct neap_stack_owner *owner, struct neap_batch *
     inbox->count++;
     if (is_unreliable(m)) {
       channel->rx_unreliable += m->len + MSG_OVERHEAD;
+      m->queued_at_ms = now_ms(channel);
       neap_byte_counter_detach(m); /* A JGroups sender may have spent credits on it. */
     } else {
       inbox->bytes += m->len + MSG_OVERHEAD;
@@ -381,7 +389,6 @@ static inline struct neap_msg *unlink_message(
   if (!m->next) inbox->last = NULL;
   m->next = NULL;
   inbox->count--;
-  if (inbox->backlog) inbox->backlog--;
   if (is_unreliable(m))
     channel->rx_unreliable -= m->len + MSG_OVERHEAD;
   else
@@ -402,26 +409,21 @@ static inline struct neap_msg *take_deliverable(
   return unlink_message(channel, inbox);
 }
 
-/* Returns true if a reliable message may be waiting for the messages in `inbox`. One of another
- * sender does only if delivery is ordered, or if the callbacks use up their time slices. */
-static bool delays_reliable(const struct neap_channel *channel, const struct neap_inbox *inbox)
+/* Returns true if a reliable message or an event may be waiting for the messages in `inbox`. Other
+ * inboxes and events wait only if delivery is ordered, or if callbacks use up their time slices. */
+static bool delays_others(const struct neap_channel *channel, const struct neap_inbox *inbox)
 {
   if (inbox->bytes) return true;
-  bool delays_others = channel->deferred || channel->has_interrupted || channel->queue;
-  return delays_others && channel->rx_bytes > channel->rx_unreliable;
+  if (!channel->deferred && !channel->queue && !channel->has_interrupted) return false;
+  return channel->waiting_events || channel->rx_bytes > channel->rx_unreliable;
 }
 
 /* Drops the unreliable messages at the front of `inbox` that the application has not reached within
- * MAX_UNRELIABLE_DELAY, if they delay a reliable one. */
+ * MAX_UNRELIABLE_DELAY_MS. */
 static void drop_overdue(struct neap_channel *channel, struct neap_inbox *inbox)
 {
-  uint64_t now = channel->world->now;
-  if (!inbox->backlog) {
-    inbox->backlog = inbox->count;
-    inbox->backlog_since = now;
-  }
-  if (now - inbox->backlog_since < MAX_UNRELIABLE_DELAY || !delays_reliable(channel, inbox)) return;
-  while (inbox->backlog && inbox->deliverable && is_unreliable(inbox->first)) {
+  while (inbox->deliverable && is_unreliable(inbox->first) &&
+         now_ms(channel) - inbox->first->queued_at_ms >= MAX_UNRELIABLE_DELAY_MS) {
     if (neap_msg_is_call(inbox->first)) break; /* The caller may have peeked at the request. */
     channel->rx_dropped++;
     neap_msg_free(take_deliverable(channel, inbox));
@@ -438,7 +440,7 @@ struct neap_msg *neap_inbox_take(struct neap_channel *channel, struct neap_inbox
 struct neap_msg *neap_inbox_take_in_slice(struct neap_channel *channel, struct neap_inbox *inbox)
 {
   if (channel->suspended) return NULL;
-  if (channel->rx_unreliable && inbox->deliverable) drop_overdue(channel, inbox);
+  if (channel->rx_unreliable && delays_others(channel, inbox)) drop_overdue(channel, inbox);
   if (!inbox->deliverable) return NULL;
   if (neap_time_slice_admit(&channel->world->time_slice)) return take_deliverable(channel, inbox);
   inbox->is_interrupted = channel->has_interrupted = true;
@@ -475,8 +477,9 @@ void neap_delivery_release(struct neap_delivery *entry)
   if (entry->inspection) neap_msg_free(entry->inspection);
 }
 
-static void discard_entry(struct neap_delivery *entry)
+static void discard_entry(struct neap_channel *channel, struct neap_delivery *entry)
 {
+  if (entry->event) channel->waiting_events--;
   neap_delivery_release(entry);
   free(entry);
 }
@@ -484,14 +487,15 @@ static void discard_entry(struct neap_delivery *entry)
 static void discard_entries(struct neap_channel *channel)
 {
   bool after_ordered = channel->last_was_ordered || channel->deferred;
-  while (channel->deferred) discard_entry(pop_entry(&channel->deferred, &channel->deferred_last));
+  while (channel->deferred)
+    discard_entry(channel, pop_entry(&channel->deferred, &channel->deferred_last));
   channel->queue_last = NULL;
   for (struct neap_delivery **link = &channel->queue; *link;) {
     struct neap_delivery *entry = *link;
     after_ordered |= entry->is_ordered;
     if (entry->inbox || entry->inspection || (after_ordered && must_keep_order(entry))) {
       *link = entry->next;
-      discard_entry(entry);
+      discard_entry(channel, entry);
     } else {
       entry->blocks_multicasts = false;
       channel->queue_last = entry;
@@ -536,4 +540,5 @@ void neap_delivery_check(const struct neap_stack_owner *owner)
   NEAP_ASSERT(!is_deferred_due(channel) || !neap_list_empty(&channel->busy));
   NEAP_ASSERT(channel->is_blocked || !channel->has_blocked_sender);
   NEAP_ASSERT(!channel->queue == !channel->queue_last);
+  NEAP_ASSERT(!channel->waiting_events || channel->queue || channel->deferred);
 }

@@ -35,7 +35,7 @@ enum neap_flag {
   NEAP_DONT_BUNDLE = 2,     /* Send without waiting for more messages. */
   NEAP_NO_FC = 4,           /* Exempt from flow control. */
   NEAP_NO_RELIABILITY = 16, /* Has no seqno and is not retransmitted. */
-  NEAP_NO_TOTAL_ORDER = 32, /* Exempt from total ordering in JGroups. */
+  NEAP_NO_TOTAL_ORDER = 32, /* Exempt from total ordering. */
   NEAP_NO_RELAY = 64,       /* Not relayed to other sites by JGroups. */
   NEAP_RSVP = 128,          /* Receivers acknowledge the message. */
   NEAP_RSVP_NB = 256,       /* Like NEAP_RSVP, but the sender does not wait. */
@@ -158,7 +158,8 @@ struct neap_msg {
    * owner would misinterpret the message, so it is dropped before it reaches them. For a
    * forked message, it is NEAP_STRAY_AT_TOP. */
   uint8_t stray_slot;
-  uint64_t hdrs[]; /* Header slots, laid out by core/registry.h. */
+  uint32_t queued_at_ms; /* For an unreliable message in an inbox: when it arrived, modulo 2^32. */
+  uint64_t hdrs[];       /* Header slots, laid out by core/registry.h. */
 };
 
 /* A list of messages. A zeroed struct is an empty batch.

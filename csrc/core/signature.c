@@ -22,6 +22,7 @@ static uint32_t hash_fields(uint32_t hash, const struct neap_header *header)
   unsigned count;
   const struct neap_field *fields = neap_header_fields(header, &count);
   for (const struct neap_field *field = fields; field < fields + count; field++) {
+    hash = neap_fnv32(hash, field->name, strlen(field->name));
     hash = hash_number(hash_number(hash, field->type), field->when_mask);
     if (field->of) hash = neap_fnv32(hash, field->of, strlen(field->of));
   }

@@ -37,6 +37,7 @@ enum {
   RUN_SIZE = 4, /* Encoded size of a run. */
   /* The runs of one ORDER message, chosen so that it fits in an Ethernet frame. */
   MAX_RUNS = 256,
+  UNORDERED = NEAP_NO_RELIABILITY | NEAP_NO_TOTAL_ORDER, /* Either flag exempts a multicast. */
 };
 
 NEAP_HEADER_ACCESSORS(neap_sequencer_ext_hdr, 0);
@@ -137,7 +138,7 @@ static uint32_t move_plain(
   struct neap_msg *last = NULL;
   uint32_t count = 0, bytes = 0;
   for (struct neap_msg *m = batch->first; m && count < max; last = m, m = m->next) {
-    if (m->present & q->layer.hdr_mask || m->flags & NEAP_NO_RELIABILITY) break;
+    if (m->present & q->layer.hdr_mask || m->flags & UNORDERED) break;
     count++;
     bytes += m->len;
   }
@@ -258,9 +259,9 @@ static void sequencer_up(struct neap_layer *layer, struct neap_batch *batch)
   }
   while ((m = neap_batch_pop(batch))) {
     const struct neap_sequencer_ext_hdr *hdr = neap_sequencer_ext_hdr_get(m, layer);
-    if (m->flags & NEAP_NO_RELIABILITY && !hdr) {
+    if (m->flags & UNORDERED && !hdr) {
       neap_pass_up_msg(layer, m);
-    } else if (rank < 0 || m->flags & NEAP_NO_RELIABILITY ||
+    } else if (rank < 0 || m->flags & UNORDERED ||
                (is_order(q, m) && (hdr->type != NEAP_SEQUENCER_ORDER || !is_valid_order(q, m)))) {
       q->malformed++;
       neap_drop_msg(layer, m);
@@ -284,7 +285,7 @@ static void sequencer_down(struct neap_layer *layer, struct neap_batch *batch)
   for (struct neap_msg *m = batch->first; m; m = m->next) {
     if (m->to) continue;
     neap_sequencer_ext_hdr_remove(m, layer); /* The message may be a clone of a received one. */
-    if (!(m->marks & NEAP_NO_LOOPBACK) || m->flags & NEAP_NO_RELIABILITY) continue;
+    if (!(m->marks & NEAP_NO_LOOPBACK) || m->flags & UNORDERED) continue;
     m->marks &= (uint16_t)~NEAP_NO_LOOPBACK;
     *neap_sequencer_ext_hdr_put(m, layer) =
       (struct neap_sequencer_ext_hdr){.type = NEAP_SEQUENCER_NO_LOOPBACK};

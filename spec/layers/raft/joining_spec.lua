@@ -97,6 +97,21 @@ describe("a raft member with empty storage", function()
       end))
   end
 
+  it("waits for the answer of a member that it has heard", test({}, function(c)
+    c.sim:wipe "cho"
+    local rule = c:drop("cluster", { to = "cho" })
+    assert.equal("founding", start(c, "cho", ""):run "2s".cho.raft.role)
+    c.sim:clear(rule)
+    assert.is_string(c:run "1s".cho.raft:status().named_by)
+  end))
+
+  it("founds in the end if a member that it has heard does not answer",
+    test({ empty = true }, function(c)
+      c.sim:drop { layer = "raft" }
+      start(start(c, "ann", "ann"), "bob", "ann"):run "15s"
+      assert.equal("leader", c.ann.raft.role)
+    end))
+
   it("founds nothing with another voter that has lost its disk", test({}, function(c, _, a, b)
     for _, name in ipairs { a, b } do c.sim:wipe(name) end
     for _, name in ipairs { a, b } do start(c, name, a .. "," .. b) end

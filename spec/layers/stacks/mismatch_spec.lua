@@ -170,6 +170,16 @@ describe("a member may lack", function()
     assert.same({}, g.warnings)
   end)
 
+  it("an optional layer whose multicasts do not pass the sequencer", function()
+    local stack = with_stamp("total", "flush", { optional = true, on = { stamp = function() end },
+      ops = { greet = { doc = "Greets.", run = function(self) self:broadcast("stamp", {}) end } } })
+    g = group.new { names = { "ann", "cho" }, stack = "total" }
+    g:join("bob", { stack = stack }):run "2s"
+    g.bob.stamp:greet()
+    for n = 1, 4 do g:send(n % 2 == 0 and "ann" or "bob", n, n):run "100ms" end
+    for _, name in ipairs(g.names) do assert.equal("1 2 3 4", g:received(name)) end
+  end)
+
   it("a checker with a header", function()
     g = group.new { names = { "ann" } }
     g:join("bob", { stack = edited("lan", function(s)

@@ -137,6 +137,17 @@ describe("a slow receiver of unreliable messages", function()
       end)
   end
 
+  it("does not delay a view for long", function()
+    local g = new_group("vsync", nil, "100ms")
+    for _, name in ipairs { "ann", "cho" } do
+      stream(g, name, 300, "10ms", "x", { reliable = false })
+    end
+    g:run("4s"):join("dee", { stack = "vsync" }):wait({ "ann", "bob", "cho", "dee" }, 3e9)
+    local sends = stream(g, "bob", 1, "1ms", "y")
+    g:run "2s"
+    assert.equal(1, sends.sent)
+  end)
+
   it("on a slow TCP link slows no other traffic #slow", function()
     local g = new_group("tcp", { tcp = { send_queue = "1MB" } })
     g.sim:set { from = "ann", to = "bob", capacity = "250kB" }
