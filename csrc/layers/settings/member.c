@@ -135,6 +135,21 @@ void settings_complete(struct settings *s, const struct outcome *outcome)
   neap_event_up(&s->layer, &event);
 }
 
+/* Handles RESULT. A success says nothing about the members that the coordinator has removed. If it
+ * has overtaken the view that removes them, it therefore waits for that view. */
+void settings_on_result(
+  struct settings *s, const struct neap_settings_ext_hdr *hdr, struct neap_slice text)
+{
+  bool is_early = !hdr->code && hdr->view > s->layer.view->number;
+  for (struct local_request *r = s->requests; r < s->requests + SETTINGS_MAX_PENDING; r++) {
+    if (!is_early || !r->request_id || r->request_id != hdr->request_id) continue;
+    r->succeeded_in_view = hdr->view;
+    r->epoch = hdr->epoch;
+    return;
+  }
+  settings_complete(s, &(struct outcome){hdr->request_id, hdr->code, hdr->epoch, text, !hdr->code});
+}
+
 /* Returns this member's pending request that produced or proposes `table`, or NULL. */
 struct local_request *settings_find_request(struct settings *s, const struct table *table)
 {
@@ -281,6 +296,9 @@ void settings_send_status(struct settings *s)
 void settings_member_on_view(struct settings *s)
 {
   const struct neap_addr *coordinator = &s->layer.view->members[0]->addr;
+  for (const struct local_request *r = s->requests; r < s->requests + SETTINGS_MAX_PENDING; r++)
+    if (r->succeeded_in_view && r->succeeded_in_view <= s->layer.view->number)
+      settings_complete(s, &(struct outcome){r->request_id, 0, r->epoch, .all_applied = true});
   settings_clear_prepared(s);
   s->finished_round = 0;
   if (s->layer.view->merged) {

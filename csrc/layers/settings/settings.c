@@ -290,8 +290,7 @@ static void dispatch(struct settings *s, struct neap_msg *m)
   else if (hdr->type == NEAP_SETTINGS_ABORT && s->is_coordinator)
     settings_on_withdrawal(s, m->from, hdr->request_id);
   else if (hdr->type == NEAP_SETTINGS_RESULT)
-    settings_complete(
-      s, &(struct outcome){hdr->request_id, hdr->code, hdr->epoch, body, !hdr->code});
+    settings_on_result(s, hdr, body);
   else if (hdr->type == NEAP_SETTINGS_VOTE)
     settings_on_vote(s, m->from, hdr, body);
   else if (hdr->type == NEAP_SETTINGS_DONE)

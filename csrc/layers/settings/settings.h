@@ -86,6 +86,7 @@ struct local_request {
   bool is_edit; /* The request changes the layers. */
   bool voted; /* This member has voted for the change. Without that vote it cannot be committed. */
   uint64_t epoch; /* The version that the change produced, once adopted here; otherwise 0. */
+  uint64_t succeeded_in_view; /* The view that an early RESULT waits for, or 0. */
   uint64_t deadline;
   uint64_t stall_limit; /* The default timeout, or 0 if the caller has set the deadline. */
 };
@@ -237,6 +238,8 @@ void settings_on_layout_applied(struct settings *s, const struct neap_layout_app
 
 void settings_submit(struct settings *s, struct neap_settings_request_event *event);
 void settings_complete(struct settings *s, const struct outcome *outcome);
+void settings_on_result(
+  struct settings *s, const struct neap_settings_ext_hdr *hdr, struct neap_slice text);
 void settings_resolve_orphans(struct settings *s);
 void settings_resolve_orphan(struct settings *s, const struct local_request *request);
 struct local_request *settings_find_request(struct settings *s, const struct table *table);

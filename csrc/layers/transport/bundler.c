@@ -3,8 +3,8 @@
  * A packet is sent when the next message does not fit, after a message flagged DONT_BUNDLE, and
  * when the stack has no more work queued. Each open packet occupies one of a fixed number of
  * bundles, so a packet is also sent when another destination needs its bundle. A message marked
- * NEAP_OWN_PACKET shares its packet with no other, and over TCP, an expedited or unreliable one
- * only with others of its kind.
+ * NEAP_OWN_PACKET shares its packet with no other, and over TCP, an expedited one only with others
+ * of its kind. Without IP multicast, so does an unreliable one.
  *
  *   slab   | earlier packet | version bits dest src cluster | count | message | message | free |
  *                           ^begin                  count_at^       ^first              ^w.at
@@ -257,8 +257,7 @@ static struct neap_bundle *bundle_for(struct neap_transport *t, const struct nea
 /* True if `m` belongs in a packet with NEAP_UNRELIABLE_PACKET. */
 static inline bool needs_unreliable_lane(const struct neap_transport *t, const struct neap_msg *m)
 {
-  return m->flags & NEAP_NO_RELIABILITY && !(m->marks & NEAP_INTERNAL) &&
-         t->layer.stack->transport.over_tcp;
+  return m->flags & NEAP_NO_RELIABILITY && !(m->marks & NEAP_INTERNAL) && t->fan_out;
 }
 
 static inline void count_message(

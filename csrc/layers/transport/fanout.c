@@ -182,15 +182,28 @@ static void add_destination(struct neap_transport *t, uint32_t *count, const str
   t->destinations[(*count)++] = *addr;
 }
 
+static bool has_destination(
+  const struct neap_transport *t, uint32_t count, const struct neap_addr *addr)
+{
+  for (uint32_t i = 0; i < count; i++)
+    if (neap_addr_equal(&t->destinations[i], addr)) return true;
+  return false;
+}
+
 /* Fills t->destinations with the members of the view and returns their number. A member whose
- * address is unknown is skipped and looked up. */
-static uint32_t collect_members(struct neap_transport *t)
+ * address is unknown is skipped and looked up.
+ *
+ * A new member can have the address of a crashed one that is still in the view. No layer removes
+ * duplicates of unreliable messages, so only their packets are worth the search for that. */
+static uint32_t collect_members(struct neap_transport *t, unsigned marks)
 {
   uint32_t count = 0;
   for (uint32_t i = 0; i < t->fan_out_view->count; i++) {
     struct neap_peer *member = t->fan_out_view->members[i];
     const struct neap_addr_entry *p = member->self ? NULL : neap_transport_resolve(t, member);
-    if (p) add_destination(t, &count, &p->physical_addr);
+    if (!p) continue;
+    if (marks & NEAP_UNRELIABLE_PACKET && has_destination(t, count, &p->physical_addr)) continue;
+    add_destination(t, &count, &p->physical_addr);
   }
   return count;
 }
@@ -301,7 +314,7 @@ void neap_transport_send(struct neap_transport *t, const struct neap_addr *to,
       return;
     }
     if (!t->fan_out_view) collect_search(t);
-    recipients.count = t->fan_out_view ? collect_members(t) : collect_addresses(t, true);
+    recipients.count = t->fan_out_view ? collect_members(t, marks) : collect_addresses(t, true);
     recipients.addrs = t->destinations;
   }
   send_to(t, &recipients, packet);

@@ -33,7 +33,7 @@ enum neap_lane {
 };
 
 /* A mark for packets, beyond those of messages: all the packet's messages are unreliable ones of
- * the application. It is set only over TCP. */
+ * the application. It is set only without IP multicast. */
 enum { NEAP_UNRELIABLE_PACKET = UINT16_MAX + 1 };
 
 enum {

@@ -176,6 +176,20 @@ describe("settings", function()
     end)
   end)
 
+  it("reports success only with the view that lacks a member which has missed it", function()
+    local g, members = settings_group.group {}, nil
+    g.sim:drop { to = "cho", layer = "settings", type = "commit" }
+    local rule = g.sim:drop { to = "bob", layer = "gms", type = "view" }
+    g.sim:spawn(function()
+      neap.assert(g.bob.stack:set(ACK, { all = true, timeout = "30s" }))
+      members = table.concat(g.bob:view().members, " ")
+    end)
+    g:run("100ms").sim:kill "cho"
+    g:run("2s").sim:clear(rule)
+    g:run "5s"
+    assert.equal("ann bob", members)
+  end)
+
   it("serializes concurrent changes", function()
     each_seed(20, function(seed)
       local g = settings_group.group { seed = seed, loss = seed % 3 / 10 }

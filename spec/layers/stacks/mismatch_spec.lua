@@ -171,13 +171,17 @@ describe("a member may lack", function()
   end)
 
   it("an optional layer whose multicasts do not pass the sequencer", function()
-    local stack = with_stamp("total", "flush", { optional = true, on = { stamp = function() end },
-      ops = { greet = { doc = "Greets.", run = function(self) self:broadcast("stamp", {}) end } } })
+    local layer = neap.layer "greeter" { doc = "Greets.", optional = true,
+      headers = { { "hello" } }, on = { hello = function() end },
+      ops = { greet = { doc = "Greets.", run = function(self) self:broadcast("hello", {}) end } } }
+    local stack = edited("total", function(s) return s.after("sequencer", layer {}) end)
     g = group.new { names = { "ann", "cho" }, stack = "total" }
     g:join("bob", { stack = stack }):run "2s"
-    g.bob.stamp:greet()
+    g.bob.greeter:greet()
     for n = 1, 4 do g:send(n % 2 == 0 and "ann" or "bob", n, n):run "100ms" end
-    for _, name in ipairs(g.names) do assert.equal("1 2 3 4", g:received(name)) end
+    for _, name in ipairs { "ann", "bob", "cho" } do
+      assert.equal("1 2 3 4", g:received(name))
+    end
   end)
 
   it("a checker with a header", function()

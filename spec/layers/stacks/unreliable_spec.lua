@@ -86,6 +86,16 @@ describe("lost unreliable messages", function()
   end)
 end)
 
+describe("an unreliable multicast over TCP", function()
+  it("arrives once at a member that has the address of a crashed one", function()
+    local g = new_group "tcp"
+    g:kill("cho"):join("cho", { stack = "tcp" }):run "300ms"
+    assert.equal(4, #g.ann:view().members)
+    stream(g, "ann", 1, "1ms", "x", { reliable = false })
+    assert.equal("x", g:run("100ms"):received "cho")
+  end)
+end)
+
 describe("a slow receiver of unreliable messages", function()
   it("keeps space for reliable ones, and counts what it drops", function()
     local g = new_group("lan", SMALL_CREDITS, "1min")
