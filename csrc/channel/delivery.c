@@ -410,7 +410,7 @@ static inline struct neap_msg *take_deliverable(
 }
 
 /* Returns true if a reliable message or an event may be waiting for the messages in `inbox`. Other
- * inboxes and events wait only if delivery is ordered, or if callbacks use up their time slices. */
+ * entries stay queued only with ordered delivery, or after a time slice has run out. */
 static bool delays_others(const struct neap_channel *channel, const struct neap_inbox *inbox)
 {
   if (inbox->bytes) return true;

@@ -6,7 +6,6 @@
 #include "core/msg.h"
 
 #include "core/custody.h"
-#include "core/guarantee.h"
 #include "core/layer.h"
 #include "core/msg_pool.h"
 
@@ -109,25 +108,13 @@ struct neap_msg *neap_msg_new_received(
   return m;
 }
 
-/* Returns the flags for a message that an optional layer creates. At a member without that layer,
- * the message also passes the layers above its position. Total order and flow control count
- * messages without adding a header, so they must be told that the sender has not counted it. */
-static unsigned optional_flags(const struct neap_layer *layer)
-{
-  unsigned flags = NEAP_FROM_OPTIONAL;
-  struct neap_layer *const *layers = layer->stack->layers;
-  if (neap_find_provider(layers, layer->position, "total") >= 0) flags |= NEAP_NO_TOTAL_ORDER;
-  if (neap_find_provider(layers, layer->position, "flow") >= 0) flags |= NEAP_NO_FC;
-  return flags;
-}
-
 struct neap_msg *neap_msg_new_internal(
   struct neap_layer *layer, struct neap_peer *to, unsigned flags)
 {
   struct neap_msg *m = neap_msg_new(layer->stack);
   m->marks |= NEAP_INTERNAL;
   if (layer->stack->world->background) m->marks |= NEAP_BACKGROUND;
-  if (layer->custodian && layer->class->traits & NEAP_OPTIONAL) flags |= optional_flags(layer);
+  if (layer->custodian && layer->class->traits & NEAP_OPTIONAL) flags |= NEAP_FROM_OPTIONAL;
   m->flags = (uint16_t)flags;
   neap_msg_set_to(m, to);
   return m;

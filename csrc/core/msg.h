@@ -35,7 +35,7 @@ enum neap_flag {
   NEAP_DONT_BUNDLE = 2,     /* Send without waiting for more messages. */
   NEAP_NO_FC = 4,           /* Exempt from flow control. */
   NEAP_NO_RELIABILITY = 16, /* Has no seqno and is not retransmitted. */
-  NEAP_NO_TOTAL_ORDER = 32, /* Exempt from total ordering. */
+  NEAP_NO_TOTAL_ORDER = 32, /* Exempt from total ordering in JGroups. */
   NEAP_NO_RELAY = 64,       /* Not relayed to other sites by JGroups. */
   NEAP_RSVP = 128,          /* Receivers acknowledge the message. */
   NEAP_RSVP_NB = 256,       /* Like NEAP_RSVP, but the sender does not wait. */
@@ -48,7 +48,8 @@ enum neap_flag {
    * which traces and packet buffers omit. */
   NEAP_INSPECTION = 16384,
   /* Not a flag of JGroups. A Lua layer or plug-in with the trait NEAP_OPTIONAL has created the
-   * message. A member without that layer does not deliver it to the application. */
+   * message. A member without that layer does not deliver it to the application. The layers that
+   * it passes thus differ between members, so flow control and total order do not count it. */
   NEAP_FROM_OPTIONAL = 32768,
 };
 

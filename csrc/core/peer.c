@@ -174,6 +174,17 @@ bool neap_peers_heard_jgroups(const struct neap_stack *stack)
   return stack->world->now < stack->peers->jgroups_until;
 }
 
+bool neap_peers_heard_stranger(const struct neap_layer *layer)
+{
+  const struct neap_peers *peers = layer->stack->peers;
+  for (uint32_t s = 0; s < peers->used; s++) {
+    const struct neap_peer *peer = peers->slots[s] ? &peers->slots[s]->peer : NULL;
+    if (!peer || !peer->heard_at || peer->self || !neap_peer_is_neap(peer)) continue;
+    if (!neap_peer_is_incompatible(peer) && !neap_peer_state_find(layer, peer)) return true;
+  }
+  return false;
+}
+
 void neap_peer_unref(struct neap_peer *peer)
 {
   if (!peer) return;

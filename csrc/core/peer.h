@@ -185,6 +185,9 @@ void neap_peers_note_jgroups(struct neap_stack *stack);
  * also need such a multicast, and could never get past it. */
 bool neap_peers_heard_jgroups(const struct neap_stack *stack);
 
+/* Returns true if a compatible Neap member has been heard, for which `layer` has no state. */
+bool neap_peers_heard_stranger(const struct neap_layer *layer);
+
 /* Adds a reference and returns `peer`, which may be NULL. */
 static inline struct neap_peer *neap_peer_ref(struct neap_peer *peer)
 {

@@ -35,8 +35,8 @@ uint32_t neap_signature_hash_class(const struct neap_class *class)
   uint32_t hash = NEAP_FNV32_BASIS;
   for (const struct neap_header *header = class->headers; header->name; header++) {
     hash = hash_number(hash, (uint32_t)header->protocol << 16 | header->class);
-    /* The protocol version determines the fields of the other headers. */
-    if (header->protocol >= NEAP_USER_HEADERS) hash = hash_fields(hash, header);
+    /* The protocol version determines the fields of the built-in headers. */
+    if (!neap_known_header(header->protocol, header->class)) hash = hash_fields(hash, header);
   }
   return hash ? hash : 1;
 }

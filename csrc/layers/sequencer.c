@@ -20,6 +20,7 @@
  * this is called agreed delivery, as opposed to safe delivery.
  *
  * Waiting multicasts count against their senders' windows and credits, which bounds the queues.
+ * Unreliable multicasts and those of optional layers are exempt, and are passed up at once.
  *
  * Invariant: the next multicast in the order is never left in a queue.
  *
@@ -37,7 +38,7 @@ enum {
   RUN_SIZE = 4, /* Encoded size of a run. */
   /* The runs of one ORDER message, chosen so that it fits in an Ethernet frame. */
   MAX_RUNS = 256,
-  UNORDERED = NEAP_NO_RELIABILITY | NEAP_NO_TOTAL_ORDER, /* Either flag exempts a multicast. */
+  EXEMPT_FLAGS = NEAP_NO_RELIABILITY | NEAP_FROM_OPTIONAL,
 };
 
 NEAP_HEADER_ACCESSORS(neap_sequencer_ext_hdr, 0);
@@ -131,14 +132,14 @@ static void assign_order(struct sequencer *q, int rank)
 /* ---- Delivery ---- */
 
 /* Moves up to `max` messages from the front of `batch` to `to` in one step. Stops at one that is
- * unreliable or has this layer's header. Returns their number. */
+ * exempt or has this layer's header. Returns their number. */
 static uint32_t move_plain(
   struct sequencer *q, struct neap_batch *batch, uint32_t max, struct neap_batch *to)
 {
   struct neap_msg *last = NULL;
   uint32_t count = 0, bytes = 0;
   for (struct neap_msg *m = batch->first; m && count < max; last = m, m = m->next) {
-    if (m->present & q->layer.hdr_mask || m->flags & UNORDERED) break;
+    if (m->present & q->layer.hdr_mask || m->flags & EXEMPT_FLAGS) break;
     count++;
     bytes += m->len;
   }
@@ -259,9 +260,9 @@ static void sequencer_up(struct neap_layer *layer, struct neap_batch *batch)
   }
   while ((m = neap_batch_pop(batch))) {
     const struct neap_sequencer_ext_hdr *hdr = neap_sequencer_ext_hdr_get(m, layer);
-    if (m->flags & UNORDERED && !hdr) {
+    if (m->flags & EXEMPT_FLAGS && !hdr) {
       neap_pass_up_msg(layer, m);
-    } else if (rank < 0 || m->flags & UNORDERED ||
+    } else if (rank < 0 || m->flags & EXEMPT_FLAGS ||
                (is_order(q, m) && (hdr->type != NEAP_SEQUENCER_ORDER || !is_valid_order(q, m)))) {
       q->malformed++;
       neap_drop_msg(layer, m);
@@ -285,7 +286,7 @@ static void sequencer_down(struct neap_layer *layer, struct neap_batch *batch)
   for (struct neap_msg *m = batch->first; m; m = m->next) {
     if (m->to) continue;
     neap_sequencer_ext_hdr_remove(m, layer); /* The message may be a clone of a received one. */
-    if (!(m->marks & NEAP_NO_LOOPBACK) || m->flags & UNORDERED) continue;
+    if (!(m->marks & NEAP_NO_LOOPBACK) || m->flags & EXEMPT_FLAGS) continue;
     m->marks &= (uint16_t)~NEAP_NO_LOOPBACK;
     *neap_sequencer_ext_hdr_put(m, layer) =
       (struct neap_sequencer_ext_hdr){.type = NEAP_SEQUENCER_NO_LOOPBACK};

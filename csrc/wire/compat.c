@@ -234,7 +234,7 @@ void neap_compat_report_stack(struct neap_layer *layer, struct neap_peer *peer)
   compat->stack_difference_at = neap_now(layer);
   if (peer->incompatibility_reported) return;
   /* A refused joiner is heard for only a second, so the usual interval would miss most of them. A
-   * member of the view gives its reason only once. */
+   * member of the view reports the difference only once, so its warning is not rate limited. */
   if (!neap_in_view(layer->view, peer) &&
       !neap_rate_limit_allow(&compat->stack_limit, neap_now(layer), NEAP_MS(500)))
     return;
@@ -272,13 +272,14 @@ bool neap_compat_is_incompatible(const struct neap_peer *peer, char reason[NEAP_
     return true;
   }
   if (peer->has_other_stack) {
-    snprintf(reason, NEAP_EVENT_TEXT, "%s",
-      peer->stack_difference ? peer->stack_difference
-                             : "incompatible stacks; `neap check A B` names the layers");
+    if (peer->stack_difference)
+      snprintf(reason, NEAP_EVENT_TEXT, "%s", peer->stack_difference);
+    else
+      snprintf(reason, NEAP_EVENT_TEXT, "incompatible stacks: %.64s has other layers", name);
     return true;
   }
   if (neap_peer_is_neap(peer)) return false;
-  if (neap_find_provider(stack->layers, stack->count, "sync") >= 0) {
+  if (neap_stack_provides(stack, "sync")) {
     snprintf(reason, NEAP_EVENT_TEXT,
       "incompatible stacks: %.36s has the flush layer, but %.36s is a JGroups member",
       stack->self->name, name);

@@ -40,7 +40,8 @@ neap.layer "pair_stamp" {
   each_down = function(self, m)
     self.count = (self.count or 0) + 1
     if not m.internal and self.count % 8 == 0 then
-      self:pass_down(self:put(self:new { body = "hello", reliable = self.count % 16 == 0 }, {}, "hello"))
+      local hello = self:new { body = "hello", reliable = self.count % 16 == 0 }
+      self:pass_down(self:put(hello, {}, "hello"))
     end
     self:pass_down(self:put(m, {}, "stamp"))
   end,

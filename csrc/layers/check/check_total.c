@@ -249,7 +249,7 @@ static void check_total_up(struct neap_layer *layer, struct neap_batch *batch)
   observe_layers(layer);
   bool is_active = c->is_total && layer->view && layer->view->number >= c->total_since;
   for (struct neap_msg *m = batch->first; is_active && m; m = m->next) {
-    if (m->to || !m->seqno || m->flags & (NEAP_NO_RELIABILITY | NEAP_OOB) ||
+    if (m->to || !m->seqno || m->flags & (NEAP_NO_RELIABILITY | NEAP_OOB | NEAP_FROM_OPTIONAL) ||
         m->marks & NEAP_INTERNAL)
       continue;
     save_excerpt(c, m);

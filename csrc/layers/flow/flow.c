@@ -506,7 +506,7 @@ int neap_flow_open(struct neap_layer *layer, struct neap_error *err)
  * again after a state transfer (NEAP_REPLAYED), because its first delivery was counted. */
 static bool costs_credits(const struct neap_msg *m)
 {
-  return m->len && !(m->flags & NEAP_NO_FC) && !(m->marks & NEAP_REPLAYED);
+  return m->len && !(m->flags & (NEAP_NO_FC | NEAP_FROM_OPTIONAL)) && !(m->marks & NEAP_REPLAYED);
 }
 
 static void exempt_if_unreliable(struct neap_msg *m)

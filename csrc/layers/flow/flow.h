@@ -1,8 +1,9 @@
 /* Credit-based flow control, shared by mfc (multicasts) and ufc (unicasts).
  *
  * A sender starts with max_credits bytes of credit at each receiver and spends them on payloads.
- * Empty messages, NO_FC messages and messages to the local member are free. The layer never holds
- * a message back: it sets a limit at the send gate, which blocks the application.
+ * Empty messages, NO_FC messages, those of optional layers and those to the local member are free.
+ * The layer never holds a message back: it sets a limit at the send gate, which blocks the
+ * application.
  *
  * A lost message would never return its credits, so the sender sets NO_FC on unreliable messages.
  * The receiver goes by that flag alone, as JGroups does, so that both count the same bytes.

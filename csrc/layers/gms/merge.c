@@ -613,7 +613,7 @@ static bool can_install(
 /* Leaves the group and returns true if this member must give way to an incompatible Neap member of
  * `view`, which only a JGroups merge leader permits. The two would wait for each other's acks. If
  * generations differ, the newer member leaves, because the older one may not check. If stacks
- * differ, the members leave whose stack is not that of the view's first Neap member. */
+ * differ, members leave if their stack differs from that of the view's first Neap member. */
 static bool leave_mixed_view(struct gms *g, const struct neap_view *view)
 {
   char reason[NEAP_EVENT_TEXT];

@@ -223,8 +223,7 @@ static void on_info_timer(struct neap_layer *layer, struct neap_timer *timer)
 /* True if this member has the flush layer, and `peer` cannot have it. */
 static bool differs_in_flush(const struct merge *mg, const struct neap_peer *peer)
 {
-  const struct neap_stack *stack = mg->layer.stack;
-  return neap_peer_is_jgroups(peer) && neap_find_provider(stack->layers, stack->count, "sync") >= 0;
+  return neap_peer_is_jgroups(peer) && neap_stack_provides(mg->layer.stack, "sync");
 }
 
 /* True if `peer` is a member that reported view `number` just before it installed the current view.

@@ -648,6 +648,7 @@ const struct neap_class neap_raft = {
   .breaks = "jgroups5",
   .size = sizeof(struct raft),
   .headers = neap_raft_headers,
+  .peer_size = 1,
   .attrs = raft_attrs,
   .constraints = raft_constraints,
   .ops = raft_ops,

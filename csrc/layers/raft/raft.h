@@ -269,7 +269,6 @@ struct raft {
     bool knows_list;            /* It has had the voters in `listed`. */
   } seen;                       /* While founding: a cluster that has lately answered, or zeros. */
   uint32_t founding_ticks;      /* Since the first HELLO has left. */
-  bool has_heard_founder;       /* Another member without a cluster has sent HELLO. */
 
   enum raft_role role;
   uint64_t campaign_began_at, prevote_time; /* The latter is at least a round trip. */

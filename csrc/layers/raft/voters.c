@@ -5,7 +5,7 @@
  * all have accepted the same set, or another member has joined. A voter that has joined never
  * accepts a set again, so voters that have lost their disks cannot found a second cluster while one
  * of the list has not. Nor do they if another member answers their HELLO within FOUNDING_TICKS.
- * Those ticks do not count while a member has shown itself but its answer is still missing.
+ * Those ticks do not count while another member has been heard, but has not answered HELLO.
  * A member that a cluster has named as a voter founds no other, whatever its own list is. It stores
  * that fact, because the cluster may be silent later.
  *
@@ -254,15 +254,17 @@ static void warn_of_seen_cluster(struct raft *r)
       r->seen.cluster, actual, format_names(&r->listed, listed));
 }
 
-/* Returns true if the transport has reached another member, but no message has yet shown whether
- * there is a cluster. Loss and handshakes delay that message. The wait is limited, because the
- * member may have failed. */
-static bool is_answer_due(const struct raft *r)
+/* Returns true if the transport has reached a member that has not yet shown whether it belongs to a
+ * cluster. Loss and handshakes delay that. The wait is limited, because the member may have failed.
+ * This layer has state only for the peers that have said that they have no cluster. */
+static bool is_awaiting_answer(const struct raft *r)
 {
-  const struct neap_transport_info *transport = &r->layer.stack->transport;
-  if (r->seen.cluster || r->has_heard_founder) return false;
-  if (raft_now(r) - r->self->heard_at > LEARNER_TIMEOUTS * r->election_timeout) return false;
-  return transport->heard_at || transport->is_tentative || raft_now(r) < transport->answer_due_at;
+  struct neap_stack *stack = r->layer.stack;
+  uint64_t waited = raft_now(r) - r->self->heard_at;
+  if (r->seen.cluster || waited > ELECTION_TIMEOUTS * r->election_timeout) return false;
+  if (stack->transport.is_tentative || raft_now(r) < stack->transport.answer_due_at) return true;
+  if (stack->sealer && stack->sealer->has_handshake(stack->sealer)) return true;
+  return neap_peers_heard_stranger(&r->layer);
 }
 
 /* Forgets silent learners, sooner if the table is full, and gives the warnings that are due. */
@@ -284,7 +286,7 @@ void raft_voters_tick(struct raft *r)
   if (r->state.cluster) return;
   bool is_listed = raft_voters_find(&r->listed, r->state.name);
   if (is_listed && r->founding_ticks < FOUNDING_TICKS && raft_is_state_durable(r)) {
-    if (!is_answer_due(r)) r->founding_ticks++;
+    if (!is_awaiting_answer(r)) r->founding_ticks++;
     r->hello_limit = (struct neap_rate_limit){0};
   }
   /* A leader, or the answer of a more likely cluster, normally follows soon. */
@@ -324,7 +326,7 @@ static void on_founder_hello(
 {
   char names[NAMES_TEXT];
   const struct raft_voter *listed = raft_voters_find(&r->listed, from->name);
-  r->has_heard_founder = true;
+  neap_peer_state(&r->layer, from); /* See is_awaiting_answer(). */
   if (!listed) return;
   if (hdr->listed != raft_names_hash(&r->listed)) {
     r->metrics.foreign++;

@@ -108,14 +108,19 @@ static void name_awaited(const struct settings *s, struct neap_text *names)
   neap_event_release(&query);
 }
 
+static struct local_request *find_by_id(struct settings *s, uint32_t request_id)
+{
+  for (unsigned i = 0; request_id && i < SETTINGS_MAX_PENDING; i++)
+    if (s->requests[i].request_id == request_id) return &s->requests[i];
+  return NULL;
+}
+
 /* Ends a settings change that this member requested, and reports `outcome` in a settings_done
  * event. If the request id is unknown, only increments the `stale` counter. */
 void settings_complete(struct settings *s, const struct outcome *outcome)
 {
-  struct local_request *request = s->requests;
-  while (request < s->requests + SETTINGS_MAX_PENDING && request->request_id != outcome->request_id)
-    request++;
-  if (!outcome->request_id || request == s->requests + SETTINGS_MAX_PENDING) {
+  struct local_request *request = find_by_id(s, outcome->request_id);
+  if (!request) {
     s->stale++;
     return;
   }
@@ -135,16 +140,15 @@ void settings_complete(struct settings *s, const struct outcome *outcome)
   neap_event_up(&s->layer, &event);
 }
 
-/* Handles RESULT. A success says nothing about the members that the coordinator has removed. If it
- * has overtaken the view that removes them, it therefore waits for that view. */
+/* Handles RESULT. The coordinator reports success after it has removed the members that missed the
+ * change. RESULT can overtake that view, and the request then waits for it. */
 void settings_on_result(
   struct settings *s, const struct neap_settings_ext_hdr *hdr, struct neap_slice text)
 {
-  bool is_early = !hdr->code && hdr->view > s->layer.view->number;
-  for (struct local_request *r = s->requests; r < s->requests + SETTINGS_MAX_PENDING; r++) {
-    if (!is_early || !r->request_id || r->request_id != hdr->request_id) continue;
-    r->succeeded_in_view = hdr->view;
-    r->epoch = hdr->epoch;
+  struct local_request *request = find_by_id(s, hdr->request_id);
+  if (request && !hdr->code && hdr->view > s->layer.view->number) {
+    request->awaited_view = hdr->view;
+    request->epoch = hdr->epoch;
     return;
   }
   settings_complete(s, &(struct outcome){hdr->request_id, hdr->code, hdr->epoch, text, !hdr->code});
@@ -153,11 +157,8 @@ void settings_on_result(
 /* Returns this member's pending request that produced or proposes `table`, or NULL. */
 struct local_request *settings_find_request(struct settings *s, const struct table *table)
 {
-  if (!table->request_id || !neap_addr_equal(&table->requester, &neap_self(&s->layer)->addr))
-    return NULL;
-  for (unsigned i = 0; i < SETTINGS_MAX_PENDING; i++)
-    if (s->requests[i].request_id == table->request_id) return &s->requests[i];
-  return NULL;
+  bool is_own = neap_addr_equal(&table->requester, &neap_self(&s->layer)->addr);
+  return is_own ? find_by_id(s, table->request_id) : NULL;
 }
 
 /* Like settings_resolve_orphans(), for one request of any kind. */
@@ -296,9 +297,6 @@ void settings_send_status(struct settings *s)
 void settings_member_on_view(struct settings *s)
 {
   const struct neap_addr *coordinator = &s->layer.view->members[0]->addr;
-  for (const struct local_request *r = s->requests; r < s->requests + SETTINGS_MAX_PENDING; r++)
-    if (r->succeeded_in_view && r->succeeded_in_view <= s->layer.view->number)
-      settings_complete(s, &(struct outcome){r->request_id, 0, r->epoch, .all_applied = true});
   settings_clear_prepared(s);
   s->finished_round = 0;
   if (s->layer.view->merged) {
@@ -307,9 +305,11 @@ void settings_member_on_view(struct settings *s)
   }
   bool reunited = neap_is_reunited(s->layer.view, s->layer.view->members[0]);
   for (unsigned i = 0; i < SETTINGS_MAX_PENDING; i++) {
-    struct local_request *request = &s->requests[i];
-    if (request->request_id)
-      request->orphaned |= reunited || !neap_addr_equal(&request->coordinator, coordinator);
+    struct local_request *r = &s->requests[i];
+    if (!r->request_id) continue;
+    r->orphaned |= reunited || !neap_addr_equal(&r->coordinator, coordinator);
+    if (!r->orphaned && r->awaited_view && r->awaited_view <= s->layer.view->number)
+      settings_complete(s, &(struct outcome){r->request_id, 0, r->epoch, .all_applied = true});
   }
   settings_send_status(s);
 }

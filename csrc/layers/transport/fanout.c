@@ -193,8 +193,8 @@ static bool has_destination(
 /* Fills t->destinations with the members of the view and returns their number. A member whose
  * address is unknown is skipped and looked up.
  *
- * A new member can have the address of a crashed one that is still in the view. No layer removes
- * duplicates of unreliable messages, so only their packets are worth the search for that. */
+ * A new member can have the address of a crashed one that is still in the view. Duplicates of
+ * reliable messages are discarded later, so the quadratic search runs only for unreliable ones. */
 static uint32_t collect_members(struct neap_transport *t, unsigned marks)
 {
   uint32_t count = 0;

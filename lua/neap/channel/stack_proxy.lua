@@ -230,7 +230,7 @@ end
 
 --- Options of stack:set, stack:apply and stack:diff.
 ---@class neap.SetOptions: NeapStrict
----@field all? boolean Apply the change at every member of the view, or at none.
+---@field all? boolean Apply the change at every member that stays in the view, or at none.
 ---@field members? string[] Like `all`, but change only the members of these names. Their values are
 ---  group settings: they outlast a restart, until the parameter is next set for all. When the
 ---  group settings are full, the oldest values of departed members make room.

@@ -150,7 +150,8 @@ local function print_comparison(a_name, b_name)
   end
   local a_discovery = providers(a.description, "discovery")[1]
   local b_discovery = providers(b.description, "discovery")[1]
-  if a_network == b_network and a_discovery ~= b_discovery and not provided_by(a).merge then
+  local is_different = a_discovery and b_discovery and a_discovery ~= b_discovery
+  if is_different and a_network == b_network and not provided_by(a).merge then
     table.insert(obstacles, "they have different discovery layers, and no merge")
   end
   io.write(("%s and %s %s share a group\n"):format(a_name, b_name,

@@ -14,7 +14,7 @@ local traffic = require "neap.doctor.traffic"
 
 local groups = {}
 
-local NEAP_STACKS = { "lan", "state", "vsync", "total", "raft", "bare" }
+local NEAP_STACKS = { "lan", "state", "vsync", "total", "raft", "bare", "teaching", "jgroups_udp" }
 local JGROUPS_STACKS = { "jgroups_udp", "jgroups_udp_new" }
 local LOOPBACK_TIMEOUT = 1e9 -- The local copy of a multicast never crosses the network.
 

@@ -222,7 +222,7 @@ protocols.SUPPORTED = {
     only_with = { min_port = "1024", max_port = "65536", external_port = "0" },
     ignored = "bind_addr client_bind_port external_addr linger suspect_msg_interval" },
   FD_SOCK = { warning = "Neap does not implement it. Only heartbeats then detect the crash of a "
-    .. "Neap member, the crash of the member after one in the view, and any crash while a Neap "
+    .. "Neap member or of the member that follows it in the view, and any crash while a Neap "
     .. "member is the coordinator" },
   FD_ALL = { layer = "fd_all", protocol = "FD_ALL", params = HEARTBEAT_PARAMS,
     ignored = "timeout_check_interval use_time_service" },

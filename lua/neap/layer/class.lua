@@ -48,7 +48,8 @@ local suggest = require "neap.base.suggest"
 ---  255.
 ---@field optional? boolean Lets members that lack this layer share a group with those that have it,
 ---  which its headers would otherwise prevent. Such members skip the headers, and discard the
----  messages that the layer creates. The layer must therefore leave bodies unchanged.
+---  messages that the layer creates. The layer must therefore leave bodies unchanged. Its own
+---  messages are exempt from flow control and total order.
 ---@field attrs? neap.Attribute[] Up to 32 results of neap.param, neap.gauge and neap.counter.
 ---@field on? table<string, neap.HeaderHandler> A handler for each header, by its name. Only
 ---  messages without any of the layer's headers go to `up` or `each_up`. Needs a discovery layer

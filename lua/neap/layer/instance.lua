@@ -392,7 +392,7 @@ local function find_destination(instance, to) return to and find_peer(instance, 
 ---@field flow? boolean False exempts the message from flow control.
 ---@field reliable? boolean False sends the message without a seqno or retransmission. Set it
 ---  above mfc and ufc, or a lost message keeps its credits until max_block_time has passed.
----@field order? boolean False exempts the message from the order of sequencer.
+---@field order? boolean False sets the JGroups flag NO_TOTAL_ORDER.
 ---@field relay? boolean False sets the JGroups flag NO_RELAY.
 ---@field rsvp? boolean Marks the message as a synchronous send.
 ---@field barrier? boolean False lets the message pass a closed barrier.

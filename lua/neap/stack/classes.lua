@@ -14,10 +14,13 @@ local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local fs = require "neap.base.fs"
 local readable = require("neap.stack.loader").readable
-local scan = require "neap.stack.scan"
 local host = require "neap.stack.host"
+local require_lazily = require "neap.base.lazy"
 local suggest = require "neap.base.suggest"
 local user_headers = require "neap.wire.user_headers"
+
+---@module "neap.stack.scan"
+local scan = require_lazily "neap.stack.scan"
 
 local classes = {}
 local by_name, names = {}, {}

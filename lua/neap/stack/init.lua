@@ -21,11 +21,12 @@ local keys = require "neap.base.keys"
 local loader = require "neap.stack.loader"
 local native = require "neap.stack.native"
 local require_lazily = require "neap.base.lazy"
-local scan = require "neap.stack.scan"
 local suggest = require "neap.base.suggest"
 
 ---@module "neap.base.netif"
 local netif = require_lazily "neap.base.netif"
+---@module "neap.stack.scan"
+local scan = require_lazily "neap.stack.scan"
 
 local stack = {}
 
@@ -68,7 +69,7 @@ local OPTIONAL_FIELDS = keys.set { "summary", "source", "base", "directory", "la
   "hidden", "unchecked", "is_override", "inputs", "variables", "path", "text" }
 
 -- The fields of descriptions and layers can hold secrets, so printing one does not show them.
-function Description.__tostring(description) return "stack description" end
+function Description.__tostring() return "stack description" end
 
 function Description.__newindex(description, key, value)
   if not OPTIONAL_FIELDS[key] then

@@ -105,10 +105,17 @@ describe("a raft member with empty storage", function()
     assert.is_string(c:run "1s".cho.raft:status().named_by)
   end))
 
+  it("waits for that answer together with another founder", test({}, function(c, _, a, b)
+    for _, name in ipairs { a, b } do c.sim:wipe(name) end
+    c:drop "cluster"
+    for _, name in ipairs { a, b } do start(c, name, a .. "," .. b) end
+    assert.same({ "founding", "founding" }, { c:run "2s"[a].raft.role, c[b].raft.role })
+  end))
+
   it("founds in the end if a member that it has heard does not answer",
     test({ empty = true }, function(c)
       c.sim:drop { layer = "raft" }
-      start(start(c, "ann", "ann"), "bob", "ann"):run "15s"
+      start(start(c, "ann", "ann"), "bob", "ann"):run "4s"
       assert.equal("leader", c.ann.raft.role)
     end))
 

@@ -170,17 +170,20 @@ describe("a member may lack", function()
     assert.same({}, g.warnings)
   end)
 
-  it("an optional layer whose multicasts do not pass the sequencer", function()
+  it("an optional layer, or have it on the other side of the sequencer", function()
     local layer = neap.layer "greeter" { doc = "Greets.", optional = true,
       headers = { { "hello" } }, on = { hello = function() end },
       ops = { greet = { doc = "Greets.", run = function(self) self:broadcast("hello", {}) end } } }
-    local stack = edited("total", function(s) return s.after("sequencer", layer {}) end)
-    g = group.new { names = { "ann", "cho" }, stack = "total" }
-    g:join("bob", { stack = stack }):run "2s"
+    g = group.new { names = { "ann" }, stack = "total" }
+    for _, case in ipairs { { "bob", "after" }, { "cho", "before" } } do
+      local stack = edited("total", function(s) return s[case[2]]("sequencer", layer {}) end)
+      g:join(case[1], { stack = stack }):run "2s"
+    end
     g.bob.greeter:greet()
-    for n = 1, 4 do g:send(n % 2 == 0 and "ann" or "bob", n, n):run "100ms" end
+    g.cho.greeter:greet()
+    for n, name in ipairs { "bob", "cho", "ann", "bob", "cho" } do g:send(name, n, n):run "10ms" end
     for _, name in ipairs { "ann", "bob", "cho" } do
-      assert.equal("1 2 3 4", g:received(name))
+      assert.equal(group.sequence(5), g:received(name))
     end
   end)
 

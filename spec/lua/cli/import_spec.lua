@@ -175,7 +175,7 @@ return stack "in" {
     local source, messages, code = import(config(UDP, '<FD_SOCK start_port="9000"/>', RELIABLE))
     has(source, "Neap lacks, and can join the cluster without:\n--   FD_SOCK\n")
     assert.is_nil(source:find "fd_sock")
-    assert.matches("^in.xml:3: warning: FD_SOCK: [^\n]* Only heartbeats then detect[^\n]*\n$", messages)
+    assert.matches("^in.xml:3: warning: FD_SOCK: [^\n]* Only heartbeats[^\n]*\n$", messages)
     assert.equal(0, code)
   end)
 
