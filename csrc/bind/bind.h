@@ -50,6 +50,7 @@ struct neap_in_flight {
   struct neap_channel *channel;
   struct neap_batch batch;
   uint64_t taken_at; /* World time at which the latest message was added to `batch`. */
+  double removed;    /* Messages that takes have removed from the inbox, including dropped ones. */
 };
 
 /* The binding's state for a channel, stored in neap_channel.host. */

@@ -64,7 +64,10 @@ static struct neap_inbox *inbox_at(struct neap_channel *channel, int slot)
 NEAP_EXPORT struct neap_msg *neap_bind_in_flight_take(struct neap_in_flight *in_flight, int slot)
 {
   struct neap_inbox *inbox = inbox_at(in_flight->channel, slot);
-  struct neap_msg *m = inbox ? neap_inbox_take_in_slice(in_flight->channel, inbox) : NULL;
+  if (!inbox) return NULL;
+  uint32_t deliverable = inbox->deliverable;
+  struct neap_msg *m = neap_inbox_take_in_slice(in_flight->channel, inbox);
+  in_flight->removed += deliverable - inbox->deliverable;
   if (!m) return NULL;
   neap_batch_push(&in_flight->batch, m);
   in_flight->taken_at = in_flight->channel->world->now;

@@ -158,6 +158,17 @@ describe("a slow receiver of unreliable messages", function()
     assert.equal(1, sends.sent)
   end)
 
+  it("gets the state although it drops messages that the transfer waits for", function()
+    local g = new_group("state", nil, "400ms")
+    g.ann:on("state_request", function() return "state" end)
+    g.bob:on("state", function() end)
+    stream(g, "cho", 10, "1ms", "x", { reliable = false })
+    g:run("50ms").cho:send("y", { to = "bob" })
+    g:run "50ms"
+    assert.is_true(g:call(function() return (g.bob:get_state { timeout = "5s" }) end) ~= nil)
+    assert.is_true(metric(g.bob, "dropped_messages_total") > 0)
+  end)
+
   it("on a slow TCP link slows no other traffic #slow", function()
     local g = new_group("tcp", { tcp = { send_queue = "1MB" } })
     g.sim:set { from = "ann", to = "bob", capacity = "250kB" }
