@@ -256,12 +256,13 @@ static void warn_of_seen_cluster(struct raft *r)
 
 /* Returns true if the transport has reached a member that has not yet shown whether it belongs to a
  * cluster. Loss and handshakes delay that. The wait is limited, because the member may have failed.
- * This layer has state only for the peers that have said that they have no cluster. */
+ * One cluster's answer does not end it, because a second cluster may share the network. This layer
+ * has state only for the peers that have said that they have no cluster. */
 static bool is_awaiting_answer(const struct raft *r)
 {
   struct neap_stack *stack = r->layer.stack;
   uint64_t waited = raft_now(r) - r->self->heard_at;
-  if (r->seen.cluster || waited > ELECTION_TIMEOUTS * r->election_timeout) return false;
+  if (waited > ELECTION_TIMEOUTS * r->election_timeout) return false;
   if (stack->transport.is_tentative || raft_now(r) < stack->transport.answer_due_at) return true;
   if (stack->sealer && stack->sealer->has_handshake(stack->sealer)) return true;
   return neap_peers_heard_stranger(&r->layer);

@@ -105,6 +105,14 @@ describe("a raft member with empty storage", function()
     assert.is_string(c:run "1s".cho.raft:status().named_by)
   end))
 
+  it("waits for that answer although another cluster has answered", test({}, function(c)
+    c.is_unchecked = true
+    start(c, "eve", "eve"):run "5s"
+    c.sim:wipe "cho"
+    for _, name in ipairs { "ann", "bob" } do c:drop("cluster", { from = name, to = "cho" }) end
+    assert.equal("founding", start(c, "cho", ""):run "2s".cho.raft.role)
+  end))
+
   it("waits for that answer together with another founder", test({}, function(c, _, a, b)
     for _, name in ipairs { a, b } do c.sim:wipe(name) end
     c:drop "cluster"
@@ -141,10 +149,11 @@ describe("a raft member with empty storage", function()
 
   it("is told of the cluster that resembles its list, not of a stray one", test({}, function(c)
     c.is_unchecked = true
-    start(c, "eve", "eve"):run "1s"
+    start(c, "eve", "eve"):run "5s"
+    assert.equal("leader", c.eve.raft.role)
     start(c, "dan", "ann,bob,cho,dan")
     for _ = 1, 20 do expect.has(tostring(why(c:run "150ms".dan)), "NEAP_VOTERS=ann,bob,cho") end
-    assert.equal(1, count_warnings(c, "to ann,bob,cho instead"))
+    assert.equal(1, count_warnings(c, "to ann,bob,cho instead of ann,bob,cho,dan"))
     assert.equal(0, count_warnings(c, "to eve instead"))
   end))
 
