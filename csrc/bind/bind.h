@@ -50,7 +50,7 @@ struct neap_in_flight {
   struct neap_channel *channel;
   struct neap_batch batch;
   uint64_t taken_at; /* World time at which the latest message was added to `batch`. */
-  double removed;    /* Messages that takes have removed from the inbox, including dropped ones. */
+  double removed;    /* Messages taken or dropped from the inbox; a double, for Lua. */
 };
 
 /* The binding's state for a channel, stored in neap_channel.host. */

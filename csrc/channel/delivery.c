@@ -339,11 +339,11 @@ void neap_delivery_add_batch(struct neap_stack_owner *owner, struct neap_batch *
   struct neap_msg *m;
   if (NEAP_BUFFERED(channel->stack)) channel->world->observer->delivered(batch);
   while ((m = neap_batch_pop(batch))) {
-    if (m->marks & (NEAP_INTERNAL | NEAP_REPLAYED | NEAP_IN_DOUBT)) {
-      if (m->marks & NEAP_INTERNAL) { /* A protocol message that no layer consumed. */
-        neap_msg_free(m);
-        continue;
-      }
+    if (m->marks & NEAP_INTERNAL || m->flags & NEAP_FROM_OPTIONAL) {
+      neap_msg_free(m); /* A protocol message that no layer consumed. */
+      continue;
+    }
+    if (m->marks & (NEAP_REPLAYED | NEAP_IN_DOUBT)) {
       inbox = neap_delivery_inbox(channel, m->from);
       if (m->marks & NEAP_REPLAYED)
         inbox->highest_repeated = neap_max(inbox->highest_repeated, m->seqno);
@@ -410,7 +410,7 @@ static inline struct neap_msg *take_deliverable(
 }
 
 /* Returns true if a reliable message or an event may be waiting for the messages in `inbox`. Other
- * entries stay queued only with ordered delivery, or after a time slice has run out. */
+ * senders and events wait for them only with ordered delivery, or after an expired time slice. */
 static bool delays_others(const struct neap_channel *channel, const struct neap_inbox *inbox)
 {
   if (inbox->bytes) return true;

@@ -48,8 +48,9 @@ enum neap_flag {
    * which traces and packet buffers omit. */
   NEAP_INSPECTION = 16384,
   /* Not a flag of JGroups. A Lua layer or plug-in with the trait NEAP_OPTIONAL has created the
-   * message. A member without that layer does not deliver it to the application. The layers that
-   * it passes thus differ between members, so flow control and total order do not count it. */
+   * message. It never reaches an application. Other members may lack that layer or have it at
+   * another position, so the message passes different layers there. Flow control and total order
+   * therefore do not count it. */
   NEAP_FROM_OPTIONAL = 32768,
 };
 

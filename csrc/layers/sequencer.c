@@ -20,7 +20,9 @@
  * this is called agreed delivery, as opposed to safe delivery.
  *
  * Waiting multicasts count against their senders' windows and credits, which bounds the queues.
- * Unreliable multicasts and those of optional layers are exempt, and are passed up at once.
+ *
+ * Two kinds of multicast are exempt from the order, and no run counts them. An unreliable one is
+ * passed up at once. One of an optional layer waits only for its sender's earlier multicasts.
  *
  * Invariant: the next multicast in the order is never left in a queue.
  *
@@ -153,14 +155,19 @@ static bool is_order(const struct sequencer *q, const struct neap_msg *m)
   return hdr && hdr->type != NEAP_SEQUENCER_NO_LOOPBACK;
 }
 
-/* Passes up the next multicasts of a sender, up to `max` or to an ORDER. Returns their number. */
+/* Passes up the next multicasts of a sender, up to `max` or to an ORDER. Returns their number.
+ * Exempt ones count toward neither. */
 static uint32_t deliver(struct sequencer *q, struct sender *s, uint32_t max)
 {
   struct neap_batch out = {0};
   uint32_t count = 0;
   for (;;) {
-    uint32_t moved = move_plain(q, &s->queue, max - count, &out);
-    count += moved;
+    count += move_plain(q, &s->queue, max - count, &out);
+    if (s->queue.first && s->queue.first->flags & EXEMPT_FLAGS) {
+      neap_batch_push(&out, neap_batch_pop(&s->queue));
+      q->waiting--;
+      continue;
+    }
     if (count >= max || !s->queue.first || is_order(q, s->queue.first)) break;
     struct neap_msg *m = neap_batch_pop(&s->queue);
     count++;
@@ -170,7 +177,7 @@ static uint32_t deliver(struct sequencer *q, struct sender *s, uint32_t max)
       neap_batch_push(&out, m);
   }
   q->waiting -= count;
-  if (count) neap_pass_up(&q->layer, &out);
+  if (out.first) neap_pass_up(&q->layer, &out);
   return count;
 }
 
@@ -244,6 +251,17 @@ static bool is_valid_order(const struct sequencer *q, const struct neap_msg *m)
   return true;
 }
 
+/* Takes ownership of `m`. `rank` is that of its sender, or negative. */
+static void receive_exempt(struct sequencer *q, int rank, struct neap_msg *m)
+{
+  if (m->flags & NEAP_NO_RELIABILITY || rank < 0 || !q->senders[rank].queue.first) {
+    neap_pass_up_msg(&q->layer, m);
+    return;
+  }
+  neap_batch_push(&q->senders[rank].queue, m);
+  q->waiting++;
+}
+
 static void sequencer_up(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct sequencer *q = (struct sequencer *)layer;
@@ -261,7 +279,7 @@ static void sequencer_up(struct neap_layer *layer, struct neap_batch *batch)
   while ((m = neap_batch_pop(batch))) {
     const struct neap_sequencer_ext_hdr *hdr = neap_sequencer_ext_hdr_get(m, layer);
     if (m->flags & EXEMPT_FLAGS && !hdr) {
-      neap_pass_up_msg(layer, m);
+      receive_exempt(q, rank, m);
     } else if (rank < 0 || m->flags & EXEMPT_FLAGS ||
                (is_order(q, m) && (hdr->type != NEAP_SEQUENCER_ORDER || !is_valid_order(q, m)))) {
       q->malformed++;

@@ -85,7 +85,7 @@ struct local_request {
   bool orphaned;
   bool is_edit; /* The request changes the layers. */
   bool voted; /* This member has voted for the change. Without that vote it cannot be committed. */
-  uint64_t epoch;        /* The version that the change produced, once adopted here; otherwise 0. */
+  uint64_t epoch;        /* The version that the change produced, once known; otherwise 0. */
   uint64_t awaited_view; /* The view that an early RESULT waits for, or 0. */
   uint64_t deadline;
   uint64_t stall_limit; /* The default timeout, or 0 if the caller has set the deadline. */

@@ -4,7 +4,8 @@
  * when the stack has no more work queued. Each open packet occupies one of a fixed number of
  * bundles, so a packet is also sent when another destination needs its bundle. A message marked
  * NEAP_OWN_PACKET shares its packet with no other, and over TCP, an expedited one only with others
- * of its kind. Without IP multicast, so does an unreliable one.
+ * of its kind. Without IP multicast, the application's unreliable messages also have packets of
+ * their own.
  *
  *   slab   | earlier packet | version bits dest src cluster | count | message | message | free |
  *                           ^begin                  count_at^       ^first              ^w.at

@@ -194,7 +194,8 @@ static bool has_destination(
  * address is unknown is skipped and looked up.
  *
  * A new member can have the address of a crashed one that is still in the view. Duplicates of
- * reliable messages are discarded later, so the quadratic search runs only for unreliable ones. */
+ * reliable messages are discarded later, so the quadratic search runs only for the application's
+ * unreliable ones. Layers must tolerate duplicates of theirs, as on UDP. */
 static uint32_t collect_members(struct neap_transport *t, unsigned marks)
 {
   uint32_t count = 0;

@@ -92,7 +92,7 @@ static bool store_difference(struct neap_transport *t, const struct neap_msg *m)
   return true;
 }
 
-/* Names a header of the message. This is all that is known until the signature arrives. */
+/* Warns of a header that this stack lacks. Nothing more is known until the signature arrives. */
 static void warn_missing_header(
   struct neap_transport *t, struct neap_peer *from, const struct neap_decode_info *arrival)
 {

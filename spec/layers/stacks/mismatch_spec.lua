@@ -187,6 +187,45 @@ describe("a member may lack", function()
     end
   end)
 
+  it("an optional layer, whose multicasts stay behind the sender's earlier ones", function()
+    local seen = {}
+    local function note(self, word) seen[self] = (seen[self] or "") .. word .. " " end
+    local layer = neap.layer "marker" { doc = "Marks.", optional = true, headers = { { "mark" } },
+      on = { mark = function(self) note(self, "mark") end },
+      each_up = function(self, m)
+        if not m.to and m.body == "data" then note(self, "data") end
+        self:pass_up(m)
+      end,
+      ops = { mark = { doc = "Marks.", run = function(self) self:broadcast("mark", {}) end } } }
+    local stack = edited("total", function(s) return s.before("sequencer", layer {}) end)
+    g = group.new { names = { "ann", "bob", "cho" }, stack = stack }
+    g:join("dee", { stack = "total" }):run "2s"
+    local rule = g.sim:drop { from = "ann", layer = "sequencer" }
+    for _ = 1, 2 do
+      assert(g.bob:send "data")
+      g:run("1ms").bob.marker:mark()
+      g:run "1ms"
+    end
+    g.sim:clear(rule)
+    g:run "2s"
+    local orders = {}
+    for _, order in pairs(seen) do table.insert(orders, order) end
+    local expected = "data mark data mark "
+    assert.same({ expected, expected, expected }, orders)
+    assert.equal(0, g.dee.sequencer.waiting)
+  end)
+
+  it("an optional layer, whose messages reach no application even without a header", function()
+    local layer = neap.layer "greeter" { doc = "Greets.", optional = true,
+      ops = { greet = { doc = "Greets.", run = function(self)
+        self:pass_down(self:new { body = "0" })
+      end } } }
+    local stack = edited("total", function(s) return s.before("sequencer", layer {}) end)
+    g = group.new { names = { "ann", "bob" }, stack = stack }
+    g.bob.greeter:greet()
+    assert.equal("1", g:run("1ms"):send("bob", 1, 1):run("1s"):received "ann")
+  end)
+
   it("a checker with a header", function()
     g = group.new { names = { "ann" } }
     g:join("bob", { stack = edited("lan", function(s)
