@@ -38,6 +38,8 @@ local function run(seed, is_encrypted, forge)
   for _, name in ipairs(NAMES) do c:start(name) end
   c.sim:set { latency = "6ms" }
   for _, name in ipairs(NAMES) do c.sim:set { from = "forger", to = name, latency = "1us" } end
+  -- Copies that always arrive first divert the challenges of encrypt, so no handshake would finish.
+  if is_encrypted then c:run_until("a leader", function() return c:find_leader() end) end
   for step = 1, 130 do
     if SCRIPT[step] then SCRIPT[step](c) end
     c:run "5ms"
