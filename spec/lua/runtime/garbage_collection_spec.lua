@@ -28,6 +28,8 @@ describe("garbage collection", function()
       cho:on("message", function() delivered = delivered + 1 end)
     end
     sim:run "5s"
+    jit.flush() -- A trace may hold a closure of the simulation as a constant.
+    collect()
     collect()
     m.ann:send "x"
     sim:run "1s"
@@ -81,6 +83,8 @@ describe("garbage collection", function()
       abandon_world(seed)
       collect()
     end
+    jit.flush() -- A trace may hold a closure of the simulation as a constant.
+    collect()
     collect()
     assert.is_nil(next(weak))
   end)
