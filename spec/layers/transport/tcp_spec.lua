@@ -17,6 +17,14 @@ local TRANSPORT_ONLY = neap.stack(function(s) return s.stack "only" { "Only tcp.
 local NO_FD_SOCK = neap.stack(function(s) return s.extend("tcp", { s.remove "fd_sock" }) end)
 local SEALED = neap.stack(function(s) return s.extend("tcp", { s.before("tcp", s.encrypt {}) }) end)
 
+-- Sends protocol messages, which neither windows nor credits hold back.
+local filler = neap.layer "filler" { doc = "Fills queues.", headers = { { "filler" } },
+  on = { filler = function() end },
+  ops = { fill = { doc = "Sends a body to bob.", run = function(self, text)
+    self:send("bob", "filler", {}, { body = text, reliable = false })
+  end } } }
+local FILLING = neap.stack(function(s) return s.extend("tcp", { s.before("rsvp", filler {}) }) end)
+
 -- Returns a test body that calls f(g) for several seeds, after `names` have joined.
 local function with_group(names, options, f)
   return function()
@@ -137,7 +145,7 @@ describe("tcp", function()
   end
 
   it("bounds the queue of a member that stops reading, and delays no other (N2) #slow",
-    with_group(THREE, { seeds = 2, with = { tcp = { send_queue = "1MB" },
+    with_group(THREE, { seeds = 2, stack = FILLING, with = { tcp = { send_queue = "1MB" },
       mfc = { max_credits = "8MB" } } }, function(g)
       local ann = g.ann
       g.sim:pause "bob"
@@ -151,14 +159,16 @@ describe("tcp", function()
       assert.is_true(stuck.dropped > 700 and stuck.queued_bytes <= 1e6 + 4000)
       expect.has(tostring(why.suspected("bob", ann)), "the connection from ann to bob is backed up")
 
-      -- Fill the last bytes with small packets. Heartbeats must still get in.
-      for _ = 1, 100 do
-        ann:send("x", { reliable = false })
+      -- Other packets have a limit of their own. Reach it too, and fill the last bytes with small
+      -- packets. Heartbeats must still get in.
+      for n = 1, 400 do
+        ann.stack.filler:fill(("x"):rep(n <= 300 and 4000 or 1))
         g:run "1ms"
       end
-      stuck = route(g, "ann", BOB)
+      local full = route(g, "ann", BOB)
+      assert.is_true(full.dropped > stuck.dropped and full.queued_bytes <= 2e6 + 4000)
       g:run "20s"
-      assert.is_true(route(g, "ann", BOB).queued_bytes > math.max(stuck.queued_bytes, 1e6))
+      assert.is_true(route(g, "ann", BOB).queued_bytes > math.max(full.queued_bytes, 2e6))
       g.sim:resume "bob"
       g:run("5s"):agree(THREE)
       assert.equal(0, number(tcp(g, "ann").queued_bytes))
