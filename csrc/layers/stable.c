@@ -16,11 +16,6 @@
  * A sender whose window is filling up cannot wait for periodic votes. It sends WANTED to the
  * coordinator, which starts a new round and requests the votes with COLLECT.
  *
- * A JGroups member cannot be asked. It votes about once a minute, or after a number of multicast
- * bytes that a full window of small messages never reaches, and it does not repeat a lost vote.
- * The blocked sender therefore multicasts filler, which counts towards that number and which GMS
- * then discards, until a round has freed space.
- *
  * All of these messages are unreliable. WANTED, COLLECT and votes triggered by `max_bytes` are
  * repeated with backoff. A member that votes twice in a round may have missed the last STABILITY
  * and is sent it again. A view change discards the round in progress.
@@ -28,8 +23,8 @@
  * Invariants: a stable seqno is never higher than any vote of its round. A vote never exceeds
  * what nakack's holds allow to be purged.
  *
- * Source: STABLE of JGroups. WANTED and COLLECT are Neap extensions; a JGroups coordinator
- * is sent a vote instead of WANTED. */
+ * Source: STABLE of JGroups. WANTED and COLLECT are Neap extensions. To make JGroups members vote,
+ * a blocked sender multicasts filler instead. */
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -101,6 +96,9 @@ struct stable {
   /* The current view: an owned reference, or NULL before the first view. The per-member arrays in
    * this struct are owned, and are indexed by a member's position in this view (its rank). */
   struct neap_view *view;
+  /* What all members of the view can do; set by on_view(). See "JGroups members" below. */
+  bool can_vote_on_request;  /* COLLECT makes them vote, even for a second time in a round. */
+  bool can_vote_during_hold; /* A hold only caps their votes, and need not suspend the rounds. */
   /* The digest being processed, with one entry per sender. It is either decoded from an incoming
    * message, or built locally as this member's stability vote. */
   struct progress *input;
@@ -248,11 +246,11 @@ static bool is_coordinator(const struct stable *s)
 }
 
 /* Returns true if this member currently takes no part in stability rounds. That is the case when
- * the application has suspended them. In a view with a JGroups member, it is also the case
- * while a join or state transfer needs multicasts to be retained. */
+ * the application has suspended them. Unless all members can vote during a hold, it is also the
+ * case while a join or state transfer needs multicasts to be retained. */
 static bool is_suspended(const struct stable *s)
 {
-  return s->suspended || (s->has_holds && s->view && !neap_view_all_neap(s->view));
+  return s->suspended || (s->has_holds && s->view && !s->can_vote_during_hold);
 }
 
 /* Replaces the view and allocates zeroed per-member arrays for it; NULL only frees them. Only the
@@ -278,6 +276,34 @@ static void set_view(struct stable *s, struct neap_view *view)
   s->slowest = s->voted_at + view->count;
   s->result_slowest = s->slowest + view->count;
   s->stalled_since = s->result_slowest + view->count;
+}
+
+/* ---- JGroups members ----
+ *
+ * A JGroups member has suspensions but no holds, and cannot be asked to vote. It votes about once a
+ * minute, or after a number of multicast bytes that a full window of small messages never reaches,
+ * and it does not repeat a lost vote. A blocked sender therefore multicasts filler, which counts
+ * towards that number and which GMS then discards, until a round has freed space. */
+
+/* Returns true if `peer` understands WANTED and COLLECT. If it is NULL, the question is about all
+ * receivers of a multicast, including those outside the view. */
+static bool can_read_request(const struct stable *s, const struct neap_peer *peer)
+{
+  if (peer) return neap_peer_is_neap(peer);
+  return s->can_vote_on_request && !neap_peers_heard_jgroups(s->layer.stack);
+}
+
+/* Multicasts filler for as long as the send window waits for votes that cannot be requested. */
+static void on_filler_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct stable *s = (struct stable *)layer;
+  if (!s->view || s->can_vote_on_request || is_suspended(s)) return;
+  uint64_t halvings = (s->filler_bytes - s->filler_start) / FILLER_PER_HALVING;
+  s->filler_bytes += FILLER_BURST;
+  neap_event_up(layer, &NEAP_EVENT(send_filler, .bytes = FILLER_BURST));
+  uint64_t copies = layer->stack->transport.fan_out ? member_count(s) - 1 : 1;
+  uint64_t interval = NEAP_S(1) * FILLER_BURST * copies / s->filler_rate;
+  neap_timer_start(layer, timer, interval << neap_min(halvings, MAX_FILLER_HALVINGS));
 }
 
 /* ---- Encoding and decoding ---- */
@@ -586,18 +612,17 @@ static void on_digest(struct stable *s, const struct neap_event *event)
 static void collect_votes(struct stable *s)
 {
   bool is_retry = s->collecting;
-  /* Fresh votes free more, but a JGroups member would not repeat its vote. */
-  if (!is_retry && neap_view_all_neap(s->view)) reset_round(s);
+  /* Fresh votes allow more to be purged, so discard the earlier ones if they can be replaced. */
+  if (!is_retry && s->can_vote_on_request) reset_round(s);
   s->collecting = true;
   s->missing_votes = member_count(s) - 1 - s->votes;
   if (last_to_vote(s)) {
     start_vote(s);
-  } else if (!is_retry && neap_view_all_neap(s->view) &&
-             !neap_peers_heard_jgroups(s->layer.stack)) {
+  } else if (!is_retry && can_read_request(s, NULL)) {
     send_request(s, NULL, NEAP_STABLE_COLLECT);
   } else {
     for (uint32_t i = 1; i < member_count(s); i++)
-      if (!s->voted[i] && neap_peer_is_neap(s->view->members[i]))
+      if (!s->voted[i] && can_read_request(s, s->view->members[i]))
         send_request(s, s->view->members[i], NEAP_STABLE_COLLECT);
   }
 }
@@ -609,23 +634,10 @@ static void on_request_timer(struct neap_layer *layer, struct neap_timer *timer)
   schedule_request_retry(s);
   if (is_coordinator(s))
     collect_votes(s);
-  else if (neap_peer_is_neap(s->view->members[0]))
+  else if (can_read_request(s, s->view->members[0]))
     send_request(s, s->view->members[0], NEAP_STABLE_WANTED);
-  else
+  else /* The coordinator cannot be asked for a round, but a vote may complete one. */
     schedule_vote(s, &s->reply_timer);
-}
-
-/* Multicasts filler for as long as the send window waits for the votes of JGroups members. */
-static void on_filler_timer(struct neap_layer *layer, struct neap_timer *timer)
-{
-  struct stable *s = (struct stable *)layer;
-  if (!s->view || neap_view_all_neap(s->view) || is_suspended(s)) return;
-  uint64_t halvings = (s->filler_bytes - s->filler_start) / FILLER_PER_HALVING;
-  s->filler_bytes += FILLER_BURST;
-  neap_event_up(layer, &NEAP_EVENT(send_filler, .bytes = FILLER_BURST));
-  uint64_t copies = layer->stack->transport.fan_out ? member_count(s) - 1 : 1;
-  uint64_t interval = NEAP_S(1) * FILLER_BURST * copies / s->filler_rate;
-  neap_timer_start(layer, timer, interval << neap_min(halvings, MAX_FILLER_HALVINGS));
 }
 
 /* Requests a stability round as soon as possible. REQUEST_ROUND asks for one round, and
@@ -640,7 +652,7 @@ static void request_round(struct stable *s, enum request request)
     neap_timer_start(&s->layer, &s->request_timer, rate_limited_delay(s, 0));
   }
   if (request > s->request) s->request = request;
-  if (request == REQUEST_SPACE && s->view && !neap_view_all_neap(s->view) && !s->filler_timer.armed)
+  if (request == REQUEST_SPACE && s->view && !s->can_vote_on_request && !s->filler_timer.armed)
     neap_timer_start(&s->layer, &s->filler_timer, FILLER_DELAY);
 }
 
@@ -897,6 +909,7 @@ static void on_message(struct stable *s, const struct neap_msg *m)
 static void on_view(struct stable *s, struct neap_view *view)
 {
   set_view(s, view);
+  s->can_vote_on_request = s->can_vote_during_hold = neap_view_all_neap(view);
   s->has_result = false;
   reset_round(s);
   for (uint32_t i = 0; s->voted && i < view->count; i++) s->voted_at[i] = neap_now(&s->layer) + 1;
@@ -907,8 +920,7 @@ static void on_view(struct stable *s, struct neap_view *view)
   if (was_repeating) schedule_vote(s, &s->vote_timer);
   if (s->request != REQUEST_NONE)
     neap_timer_reduce(&s->layer, &s->request_timer, rate_limited_delay(s, 0));
-  /* In a view with a JGroups member, a join or state transfer blocks stability votes. That member
-   * may have left now, so send any postponed vote. */
+  /* The members of the new view may be able to vote during a hold, so send any postponed vote. */
   resume_voting(s);
 }
 

@@ -1994,7 +1994,7 @@ return {
     { name = "stable-drops-jgroups-votes",
       specs = { "layers/stacks/jgroups_peers_spec" },
       doc = "A requested round discards the votes of JGroups members.",
-      from = "if (!is_retry && neap_view_all_neap(s->view)) reset_round(s);",
+      from = "if (!is_retry && s->can_vote_on_request) reset_round(s);",
       to = "if (!is_retry) reset_round(s);" },
     { name = "stable-request-to-jgroups",
       specs = { "layers/stacks/jgroups_interop_spec" },
