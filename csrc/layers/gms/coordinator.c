@@ -294,7 +294,7 @@ void gms_on_view_ack(struct gms *g, struct neap_msg *m)
   const struct neap_gms_ext_hdr *ext = neap_gms_ext_hdr_get(m, &g->layer);
   if (!gms_view(g) || !neap_in_view(gms_view(g), m->from)) return;
   struct gms_peer *p = gms_peer_state(g, m->from);
-  /* A JGroups ack has no view number; assume that it refers to the current view. */
+  /* If the member cannot number its acks, assume that this one refers to the current view. */
   uint64_t number = ext && ext->type == NEAP_GMS_INSTALLED ? ext->number : gms_view(g)->number;
   g->metrics.acks_received++;
   if (number > gms_view(g)->number) {
@@ -358,7 +358,8 @@ void gms_on_join_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hd
     gms_log_decision(g, m->from, "refused", reason);
     reject_join(g, m->from, reason);
     return;
-  } else if (neap_peer_is_neap(m->from) && !p->joining && gms_notify_former_member(g, m->from)) {
+  } else if (gms_can(&m->from->addr, GMS_CHANGE_ADDRESS) && !p->joining &&
+             gms_notify_former_member(g, m->from)) {
     /* The joiner is a former member. It has just been told to rejoin under a new address. */
     return;
   } else if (!p->joining &&
@@ -410,13 +411,6 @@ static uint32_t default_members(struct gms *g, bool with_joiners, struct neap_pe
   return count;
 }
 
-static bool all_neap(struct neap_peer *const *members, uint32_t count)
-{
-  for (uint32_t i = 0; i < count; i++)
-    if (neap_peer_is_jgroups(members[i])) return false;
-  return true;
-}
-
 /* Returns the position in the next view that the application's membership policy gave to `peer`.
  * Returns UINT32_MAX, which sorts last, if the policy gave it none. */
 static uint32_t policy_rank_of(const struct gms *g, const struct neap_peer *peer)
@@ -431,10 +425,9 @@ static uint32_t next_members(struct gms *g, bool with_joiners, struct neap_peer 
 {
   uint32_t count = default_members(g, with_joiners, members);
   if (!g->policy.decided) return count;
-  /* If the view has a JGroups member, the coordinator stays first, whatever order the membership
-   * policy chose. This member retains multicasts for joiners until it gets all view acks. JGroups
-   * members would send later acks only to the new coordinator, so that wait might never end. */
-  uint32_t first = all_neap(members, count) ? 0 : 1;
+  /* This member retains multicasts for joiners until it gets all view acks. If a member would ack
+   * only to a new coordinator, that wait might never end, so this member then stays first. */
+  uint32_t first = gms_all_can(members, count, GMS_ACK_OLD_COORDINATOR) ? 0 : 1;
   for (uint32_t i = first + 1; i < count; i++) {
     struct neap_peer *peer = members[i];
     uint32_t at = i;
@@ -576,17 +569,17 @@ static void send_join_rsp(
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
   neap_write_join_accepted(&w, gms_view(g), digest);
   uint32_t len = (uint32_t)(w.at - bytes);
-  if (neap_peer_is_neap(to)) gms_write_epochs(&w, digest);
+  bool has_extension = gms_can(&to->addr, GMS_READ_EXTENSION);
+  if (has_extension) gms_write_epochs(&w, digest);
   uint32_t epochs_len = (uint32_t)(w.at - bytes) - len;
-  if (neap_peer_is_neap(to)) gms_write_names(&w, gms_view(g)->members, gms_view(g)->count);
+  if (has_extension) gms_write_names(&w, gms_view(g)->members, gms_view(g)->count);
   NEAP_ASSERT(!w.full);
   uint32_t names_len = (uint32_t)(w.at - bytes) - len - epochs_len;
   struct neap_msg *m = gms_msg_new(g, to, flags, NEAP_GMS_JOIN_RSP, NULL);
   neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
   m->len = len;
-  /* For a Neap joiner, add the extension header. Its fields point into m's buffer, after the
-   * payload, so they live as long as m. */
-  if (neap_peer_is_neap(to))
+  /* The header's fields point into m's buffer, after the payload, so they live as long as m. */
+  if (has_extension)
     *neap_gms_ext_hdr_put(m, &g->layer) = (struct neap_gms_ext_hdr){
       .type = NEAP_GMS_EPOCHS,
       .epochs = {m->body + len, epochs_len},
@@ -623,7 +616,7 @@ static void multicast_view(struct gms *g, const struct neap_view *previous)
   m->marks |= NEAP_NO_LOOPBACK;
   neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
   if (!previous) gms_put_lineage(g, m);
-  if (!neap_peers_heard_jgroups(g->layer.stack) && neap_view_all_neap(view)) {
+  if (gms_can_multicast_extension(g)) {
     gms_announce_details(g, NULL, view->joined, view->joined_count);
     gms_put_names(g, m);
   }
@@ -638,7 +631,7 @@ static void answer_joiners(struct gms *g, const struct neap_digest *digest)
   for (uint32_t i = 0; i < view->count; i++) {
     struct gms_peer *p = neap_peer_state_find(&g->layer, view->members[i]);
     if (!p || !p->joining) continue;
-    if (neap_peer_is_neap(p->peer)) gms_announce_details(g, p->peer, view->members, view->count);
+    gms_announce_details(g, p->peer, view->members, view->count);
     send_join_rsp(g, p->peer, 0, ordered);
     p->joined_in = view->number;
     g->metrics.joins++;

@@ -28,7 +28,7 @@ bool gms_has_details(const struct neap_peer *peer)
 
 /* ---- Sending ---- */
 
-/* Adds what is known of `peer` to `m`, which only Neap members may receive. */
+/* Adds what is known of `peer` to `m`, whose receivers must be able to read extensions. */
 void gms_put_details(struct gms *g, struct neap_msg *m, const struct neap_peer *peer)
 {
   struct neap_gms_ext_hdr hdr = {
@@ -46,11 +46,12 @@ static void send_details(
   gms_send(g, m);
 }
 
-/* Reliably sends the details of those `peers` that have metadata. `to` is a Neap member, or NULL
- * for a multicast. */
+/* Reliably sends the details of those `peers` that have metadata. `to` is NULL for a multicast.
+ * Sends nothing to a member that cannot read extensions. */
 void gms_announce_details(
   struct gms *g, struct neap_peer *to, struct neap_peer *const *peers, uint32_t count)
 {
+  if (to && !gms_can(&to->addr, GMS_READ_EXTENSION)) return;
   for (uint32_t i = 0; i < count; i++)
     if (peers[i]->metadata && peers[i] != to) send_details(g, to, 0, peers[i]);
 }
@@ -68,7 +69,7 @@ static struct neap_view_part part_of(const struct neap_view *view, const struct 
 
 static bool can_ask(const struct gms *g, const struct neap_peer *peer)
 {
-  return !peer->self && neap_peer_is_neap(peer) && neap_in_view(gms_view(g), peer);
+  return !peer->self && gms_can(&peer->addr, GMS_READ_EXTENSION) && neap_in_view(gms_view(g), peer);
 }
 
 /* Returns the member to ask about `peer` next, or NULL. Every other request goes to the peer
@@ -109,7 +110,7 @@ void gms_request_details(struct gms *g, const struct neap_view *view, bool only_
 void gms_on_details_req(struct gms *g, struct neap_msg *m, const struct neap_gms_ext_hdr *hdr)
 {
   const struct neap_peer *peer = neap_peer_find(g->layer.stack, &hdr->member);
-  if (peer && m->to && neap_peer_is_neap(m->from))
+  if (peer && m->to && gms_can(&m->from->addr, GMS_READ_EXTENSION))
     send_details(g, m->from, NEAP_OOB | NEAP_NO_RELIABILITY, peer);
 }
 

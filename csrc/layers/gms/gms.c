@@ -274,11 +274,10 @@ void gms_send(struct gms *g, struct neap_msg *m)
 void gms_stop(struct gms *g)
 {
   struct neap_timer *timers[] = {&g->join.timer, &g->last_merge.timer, &g->leave.timer,
-    &g->view_poll.timer, &g->deferred.timer, &g->deferred.retry_timer, &g->digest_poll.timer};
+    &g->view_poll.timer, &g->deferred.timer, &g->deferred.retry_timer, &g->workarounds.poll_timer};
   for (size_t i = 0; i < sizeof timers / sizeof *timers; i++) neap_timer_stop(timers[i]);
   gms_clear_exclusion(g);
-  if (g->join.response) neap_msg_free(g->join.response);
-  g->join.response = NULL;
+  gms_release_join_rsp(g, false);
   gms_stop_coordinator(g);
 }
 
@@ -553,7 +552,7 @@ static int gms_open(struct neap_layer *layer, struct neap_error *err)
   neap_timer_init(layer, &g->last_merge.timer, gms_on_confirm_timer);
   neap_timer_init(layer, &g->leave.timer, gms_on_leave_timer);
   neap_timer_init_background(layer, &g->view_poll.timer, gms_on_view_poll_timer);
-  neap_timer_init_background(layer, &g->digest_poll.timer, gms_on_digest_poll_timer);
+  neap_timer_init_background(layer, &g->workarounds.poll_timer, gms_on_digest_poll_timer);
   neap_timer_init(layer, &g->exclusion.timer, gms_on_exclusion_timer);
   neap_timer_init(layer, &g->deferred.timer, gms_on_name_timer);
   neap_timer_init_background(layer, &g->deferred.retry_timer, gms_on_retry_timer);
@@ -772,7 +771,7 @@ static void check_member(const struct gms *g)
   uint64_t joiners = 0;
   NEAP_ASSERT(view && neap_in_view(view, gms_self(g)) && view->number <= g->max_view_number);
   NEAP_ASSERT(view->count == g->metrics.members);
-  NEAP_ASSERT(!g->lineage || neap_view_all_neap(view));
+  NEAP_ASSERT(!g->lineage || gms_all_can(view->members, view->count, GMS_TRACK_LINEAGE));
   NEAP_ASSERT(g->is_coordinator == (view->members[0] == gms_self(g)));
   neap_each_peer (&g->layer, p) {
     if (!p->peer) continue;

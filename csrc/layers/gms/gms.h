@@ -11,7 +11,7 @@
  *   links.c        removing one end of each bad link
  *   names.c        passing on names; delaying a view until those of its new members are known
  *   details.c      spreading the physical addresses and metadata of members
- *   jgroups.c      workarounds for JGroups members
+ *   jgroups.c      the capabilities of JGroups members, and workarounds for them
  *
  * Pointer arguments, including messages, are borrowed unless a function says otherwise. Times and
  * durations are in nanoseconds. */
@@ -64,6 +64,24 @@ enum gms_merge_role {
   GMS_MERGE_LEADER,
   GMS_MERGE_RESPONDER,   /* Answers MERGE_REQ; as a delegate, also for the members that it lists. */
   GMS_MERGE_PARTICIPANT, /* Answers the GET_DIGEST of a delegate. */
+};
+
+/* What a member can do; see gms_can(). Each comment ends with what JGroups does instead. */
+enum gms_capability {
+  GMS_READ_EXTENSION,      /* It parses neap_gms_ext_hdr. JGroups logs an error. */
+  GMS_NUMBER_ACKS,         /* Its view acks carry the view number. Those of JGroups are empty. */
+  GMS_ACK_OLD_COORDINATOR, /* It also acks to the previous coordinator. JGroups acks only once. */
+  GMS_TAKE_EARLY_VIEW,     /* It expects views ahead of a backlog. JGroups sends them in order. */
+  GMS_CHANGE_ADDRESS,      /* It rejoins under a new address. JGroups retries with the same one. */
+  GMS_SHOW_STACK,    /* Discovery shows if its stack is compatible. JGroups has no signature. */
+  GMS_TRACK_LINEAGE, /* It sends its lineage, and confirms merges with it. JGroups has none. */
+  GMS_REPORT_AGE,    /* Its merge response has the age of its group. JGroups keeps no age. */
+  /* Merge responses from or to it have the whole view. JGroups omits members without a seqno. */
+  GMS_REPORT_WHOLE_VIEW,
+  /* It repeats merge messages, and answers repeated ones. JGroups sends each once, reliably. */
+  GMS_REPEAT_MERGE_MESSAGES,
+  /* The views of the merges that it leads keep their merge id. JGroups forwards them without it. */
+  GMS_KEEP_MERGE_ID,
 };
 
 struct gms_merge_id {
@@ -195,9 +213,6 @@ struct gms_join {
   struct neap_peer *target;
   struct neap_peer *asked; /* Owned, or NULL. The one coordinator that this address has asked. */
   bool is_withdrawn;       /* That request is withdrawn, and a new address is about to be taken. */
-  /* Owned, or NULL. A JOIN_RSP that waits for its JGroups sender's multicast of the view. */
-  struct neap_msg *response;
-  bool has_waited;         /* A response has done so. */
   struct neap_timer timer; /* Ends the retry delay or the wait for JOIN_RSP. */
 };
 
@@ -308,10 +323,12 @@ struct gms_deferred {
   struct neap_timer retry_timer; /* Runs while details are missing from a delivered view. */
 };
 
-/* The polling of JGroups members for their highest seqno. */
-struct gms_digest_poll {
-  uint32_t next; /* Modulo the size of the view, the rank at which to look for a JGroups member. */
-  struct neap_timer timer;
+/* The state of the workarounds for JGroups members. */
+struct gms_workarounds {
+  struct neap_msg *postponed_rsp; /* Owned, or NULL; see gms_postpone_join_rsp(). */
+  bool has_postponed;             /* A JOIN_RSP has been postponed. That happens only once. */
+  uint32_t next_poll_rank; /* Modulo the size of the view, where to look for a member to poll. */
+  struct neap_timer poll_timer;
 };
 
 struct gms {
@@ -352,7 +369,7 @@ struct gms {
   struct gms_view_poll view_poll;     /* view.c */
   struct gms_exclusion exclusion;     /* view.c */
   struct gms_deferred deferred;       /* names.c */
-  struct gms_digest_poll digest_poll; /* jgroups.c */
+  struct gms_workarounds workarounds; /* jgroups.c */
   uint32_t next_details_rank; /* details.c; modulo the size of the view, where requests resume. */
 
   uint64_t holds_taken; /* Number of holds for joins and merges so far; makes their ids unique. */
@@ -533,6 +550,14 @@ void gms_on_details(struct gms *g, struct neap_msg *m, const struct neap_gms_ext
 
 /* ---- jgroups.c ---- */
 
+bool gms_can(const struct neap_addr *member, enum gms_capability capability);
+bool gms_all_can(struct neap_peer *const *members, uint32_t count, enum gms_capability capability);
+bool gms_can_multicast_extension(const struct gms *g);
+bool gms_postpone_join_rsp(struct gms *g, struct neap_msg *m);
+void gms_release_join_rsp(struct gms *g, bool should_handle);
+void gms_choose_delegate(struct gms *g, struct gms_candidate *c);
+void gms_rank_unranked_parts(const struct gms *g, struct neap_view *view);
+bool gms_leave_mixed_view(struct gms *g, const struct neap_view *view);
 void gms_send_filler(struct gms *g, uint64_t total);
 void gms_on_skipped(struct gms *g, struct neap_peer *sender);
 void gms_send_own_digest(struct gms *g, struct neap_peer *to, uint64_t seqno);

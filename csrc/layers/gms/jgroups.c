@@ -1,11 +1,4 @@
-/* Workarounds for JGroups members: polling them for their highest sent seqno, sending filler,
- * moving a joiner past purged multicasts, and refusing views with unsupported addresses.
- *
- * NAKACK2 announces its last multicast only once. If that announcement is lost with the message,
- * as happens when a socket buffer overflows, only a stability round reveals the loss, which takes
- * minutes. A JGroups member does answer GET_DIGEST at any time, with its own entry. Without a merge
- * id, the request has no other effect. The members are asked in turn, so the cost does not grow
- * with the group. */
+/* The capabilities of JGroups members, and the workarounds for sharing a group with them. */
 
 #include "base/minmax.h"
 #include "layers/gms/gms.h"
@@ -15,15 +8,126 @@
  * gap. */
 #define POLL_INTERVAL NEAP_S(1)
 
+/* Time for which a JOIN_RSP waits for the multicast that a JGroups coordinator has sent just before
+ * it, and that may be queued at another socket. The value is a guess. */
+#define VIEW_MULTICAST_WAIT NEAP_MS(50)
+
+/* ---- Capabilities ---- */
+
+/* Returns true if `member` has `capability`. Neap members have all, and JGroups members none. */
+bool gms_can(const struct neap_addr *member, enum gms_capability capability)
+{
+  return neap_addr_generation(member) != 0;
+}
+
+/* Returns true if all `members` have `capability`. */
+bool gms_all_can(struct neap_peer *const *members, uint32_t count, enum gms_capability capability)
+{
+  for (uint32_t i = 0; i < count; i++)
+    if (!gms_can(&members[i]->addr, capability)) return false;
+  return true;
+}
+
+/* Returns true if all receivers of a multicast, in the view or outside it, can read extensions. */
+bool gms_can_multicast_extension(const struct gms *g)
+{
+  return neap_view_all_neap(gms_view(g)) && !neap_peers_heard_jgroups(g->layer.stack);
+}
+
+/* ---- Joining ---- */
+
+/* Postpones the response `m` of a JGroups coordinator if no message has shown its NAKACK protocol
+ * yet, and returns true. If the view multicast is lost, a mismatch causes a warning later. */
+bool gms_postpone_join_rsp(struct gms *g, struct neap_msg *m)
+{
+  if (g->state != GMS_JOINING || g->workarounds.has_postponed || neap_peer_is_neap(m->from) ||
+      neap_compat_has_seen(m->from, NEAP_ROLE_NAKACK))
+    return false;
+  m->refs++;
+  g->workarounds.postponed_rsp = m;
+  g->workarounds.has_postponed = true;
+  neap_timer_start(&g->layer, &g->join.timer, VIEW_MULTICAST_WAIT);
+  return true;
+}
+
+/* Frees the postponed JOIN_RSP, if any. With `should_handle`, acts on it first. */
+void gms_release_join_rsp(struct gms *g, bool should_handle)
+{
+  struct neap_msg *m = g->workarounds.postponed_rsp;
+  if (!m) return;
+  g->workarounds.postponed_rsp = NULL;
+  if (should_handle) gms_on_join_rsp(g, m);
+  neap_msg_free(m);
+}
+
+/* ---- Merging ---- */
+
+/* Chooses the delegate of the leader's new candidate `c`. JGroups members multicast the merge view
+ * when they get it from the leader, so one of them acts for all that have the same view. */
+void gms_choose_delegate(struct gms *g, struct gms_candidate *c)
+{
+  if (neap_peer_is_neap(c->peer)) return;
+  for (const struct gms_candidate *other = g->merge.candidates + 1; other < c; other++)
+    if (neap_peer_is_jgroups(other->peer) && !other->asked &&
+        neap_view_same_id(other->view, c->view))
+      c->delegate = other->delegate;
+}
+
+/* Ranks the parts of the merge view if its leader runs JGroups, whose member order does not rank
+ * them. Sorts them by descending size, and then by the address of their first member. */
+void gms_rank_unranked_parts(const struct gms *g, struct neap_view *view)
+{
+  if (neap_addr_generation(&g->merge.id.leader)) return;
+  for (uint32_t i = 1; i < view->part_count; i++) {
+    struct neap_view_part part = view->parts[i], *at = &view->parts[i];
+    for (; at > view->parts && at[-1].count <= part.count; at--) {
+      if (at[-1].count == part.count &&
+          neap_addr_compare(&at[-1].members[0]->addr, &part.members[0]->addr) < 0)
+        break;
+      *at = at[-1];
+    }
+    *at = part;
+  }
+}
+
+/* Leaves the group and returns true if this member must give way to an incompatible Neap member of
+ * `view`, which only a JGroups merge leader permits. The two would wait for each other's acks. If
+ * generations differ, the newer member leaves, because the older one may not check. If stacks
+ * differ, members leave if their stack differs from that of the view's first Neap member. */
+bool gms_leave_mixed_view(struct gms *g, const struct neap_view *view)
+{
+  char reason[NEAP_EVENT_TEXT];
+  bool is_first_neap = true;
+  for (uint32_t i = 0; i < view->count; i++) {
+    const struct neap_peer *peer = view->members[i];
+    if (!neap_peer_is_neap(peer) || peer->generation > NEAP_GENERATION) continue;
+    bool gives_way = peer->generation < NEAP_GENERATION || (is_first_neap && peer->has_other_stack);
+    is_first_neap = false;
+    if (!gives_way) continue;
+    neap_compat_is_incompatible(peer, reason);
+    gms_leave_with_failure(g, reason);
+    return true;
+  }
+  return false;
+}
+
+/* ---- Repairing multicasts ----
+ *
+ * NAKACK2 announces its last multicast only once. If that announcement is lost with the message,
+ * as happens when a socket buffer overflows, only a stability round reveals the loss, which takes
+ * minutes. A JGroups member does answer GET_DIGEST at any time, with its own entry. Without a merge
+ * id, the request has no other effect. The members are asked in turn, so the cost does not grow
+ * with the group. */
+
 /* Starts or stops polling JGroups members for their highest seqno, as the new view requires. */
 void gms_update_digest_poll(struct gms *g)
 {
   /* NAKACK4 repeats its announcement until it is acked. */
   if (neap_view_all_neap(gms_view(g)) ||
       g->layer.stack->compat.sent[NEAP_ROLE_NAKACK] == NEAP_P_NAKACK4)
-    neap_timer_stop(&g->digest_poll.timer);
-  else if (!g->digest_poll.timer.armed)
-    neap_timer_start(&g->layer, &g->digest_poll.timer, POLL_INTERVAL);
+    neap_timer_stop(&g->workarounds.poll_timer);
+  else if (!g->workarounds.poll_timer.armed)
+    neap_timer_start(&g->layer, &g->workarounds.poll_timer, POLL_INTERVAL);
 }
 
 /* Asks the next JGroups member for its digest. */
@@ -34,7 +138,7 @@ void gms_on_digest_poll_timer(struct neap_layer *layer, struct neap_timer *timer
   neap_timer_start(layer, timer, POLL_INTERVAL);
   if (g->state != GMS_MEMBER || g->merge.role != GMS_MERGE_NONE) return;
   for (uint32_t i = 0; i < view->count; i++) {
-    struct neap_peer *peer = view->members[g->digest_poll.next++ % view->count];
+    struct neap_peer *peer = view->members[g->workarounds.next_poll_rank++ % view->count];
     if (neap_peer_is_neap(peer)) continue;
     gms_send(g, gms_msg_new(g, peer, NEAP_OOB | NEAP_NO_RELIABILITY, NEAP_GMS_GET_DIGEST, NULL));
     return;
@@ -102,6 +206,8 @@ void gms_send_own_digest(struct gms *g, struct neap_peer *to, uint64_t seqno)
   neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
   gms_send(g, m);
 }
+
+/* ---- Unsupported addresses ---- */
 
 /* Returns true and fills in `reason` if the encoded list `members` has an unsupported address. */
 bool gms_has_unsupported_member(struct neap_slice members, char reason[NEAP_EVENT_TEXT])

@@ -28,10 +28,6 @@
 #include "base/minmax.h"
 #include "wire/compat.h"
 
-/* Time for which a JOIN_RSP waits for the multicast that a JGroups coordinator has sent just before
- * it, and that may be queued at another socket. The value is a guess. */
-#define VIEW_MULTICAST_WAIT NEAP_MS(50)
-
 /* Delay before discovery is repeated if no member that responded can accept a join. It only
  * prevents a busy loop. The value is JGroups' all_clients_retry_timeout. */
 #define DISCOVERY_RETRY_DELAY NEAP_MS(100)
@@ -147,12 +143,7 @@ static void retry_join(struct gms *g, uint64_t delay, bool group_exists)
 void gms_on_join_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct gms *g = (struct gms *)layer;
-  struct neap_msg *response = g->join.response;
-  g->join.response = NULL;
-  if (response) {
-    gms_on_join_rsp(g, response);
-    neap_msg_free(response);
-  }
+  gms_release_join_rsp(g, true);
   if (g->join.is_withdrawn)
     gms_restart_join(g, "lost the coordinator");
   else if (g->state == GMS_BACKOFF)
@@ -204,14 +195,14 @@ static const struct neap_member_info *choose_coordinator(
 }
 
 /* Returns a member of a group with another generation or other layers, preferably its coordinator.
- * Returns NULL if there is none, or if a compatible group exists too. A JGroups member may be in
- * either. */
+ * Returns NULL if there is none, or if a compatible group exists too. A member that cannot show
+ * its stack may be in either. */
 static struct neap_peer *find_incompatible_group(const struct neap_member_list *found)
 {
   struct neap_peer *member = NULL;
   for (uint32_t i = 0; i < found->count; i++) {
     const struct neap_member_info *entry = &found->entries[i];
-    if (!entry->has_joined || neap_peer_is_jgroups(entry->peer)) continue;
+    if (!entry->has_joined || !gms_can(&entry->peer->addr, GMS_SHOW_STACK)) continue;
     if (!neap_peer_is_incompatible(entry->peer)) return NULL;
     if (!member || entry->is_coordinator) member = entry->peer;
   }
@@ -243,7 +234,8 @@ static void send_join_req(struct gms *g, struct neap_peer *coordinator)
   /* JGroups sends JOIN_REQ as a bytes message with a null payload, not as an empty message. */
   m->type = NEAP_TYPE_BYTES;
   m->marks |= NEAP_NULL_BODY;
-  if (gms_self(g)->metadata && neap_peer_is_neap(coordinator)) gms_put_details(g, m, gms_self(g));
+  if (gms_self(g)->metadata && gms_can(&coordinator->addr, GMS_READ_EXTENSION))
+    gms_put_details(g, m, gms_self(g));
   set_target(g, coordinator);
   g->state = GMS_JOINING;
   g->join.missing_since = 0;
@@ -276,8 +268,8 @@ void gms_on_members_found(struct gms *g, const struct neap_members_found_event *
   }
   for (uint32_t i = 0; i < found->count; i++) {
     const struct neap_member_info *entry = &found->entries[i];
-    /* The coordinator of this JGroups member may be the one whose packets Neap drops. */
-    if (entry->has_joined && neap_peer_is_jgroups(entry->peer) && *founding_error) {
+    /* A member with an unknown stack may have a coordinator whose packets Neap drops. */
+    if (entry->has_joined && !gms_can(&entry->peer->addr, GMS_SHOW_STACK) && *founding_error) {
       fail_join(g, founding_error);
       return;
     }
@@ -355,8 +347,7 @@ static void complete_join(
   if (!creator) creator = m->from;
   if (g->state != GMS_LEAVING) g->state = GMS_MEMBER;
   neap_timer_stop(&g->join.timer);
-  if (g->join.response) neap_msg_free(g->join.response); /* A second response has overtaken it. */
-  g->join.response = NULL;
+  gms_release_join_rsp(g, false); /* This response may have overtaken a postponed one. */
   gms_install_view(g, view, digest);
   neap_digest_unref(digest);
   gms_send_ack(g, creator);
@@ -369,20 +360,6 @@ static void decline_join(struct gms *g, struct neap_msg *m)
 {
   g->metrics.dropped_non_member++;
   gms_send_leave_req(g, m->from, gms_self(g));
-}
-
-/* Postpones the response `m` of a JGroups coordinator if no message has shown its NAKACK protocol
- * yet, and returns true. If the view multicast is lost, a mismatch causes a warning later. */
-static bool postpone_response(struct gms *g, struct neap_msg *m)
-{
-  if (g->state != GMS_JOINING || g->join.has_waited || neap_peer_is_neap(m->from) ||
-      neap_compat_has_seen(m->from, NEAP_ROLE_NAKACK))
-    return false;
-  m->refs++;
-  g->join.response = m;
-  g->join.has_waited = true;
-  neap_timer_start(&g->layer, &g->join.timer, VIEW_MULTICAST_WAIT);
-  return true;
 }
 
 /* Completes this member's join: installs the view and digest from the JOIN_RSP `m`, and acks the
@@ -423,7 +400,7 @@ void gms_on_join_rsp(struct gms *g, struct neap_msg *m)
     neap_view_unref(view);
     return;
   }
-  if (postpone_response(g, m)) {
+  if (gms_postpone_join_rsp(g, m)) {
     neap_view_unref(view);
     return;
   }

@@ -76,11 +76,11 @@ static bool is_current(const struct gms *g, const struct neap_gms_hdr *hdr)
 struct neap_msg *gms_merge_msg_new(
   struct gms *g, struct neap_peer *to, int type, struct gms_merge_id id)
 {
-  /* Messages to a JGroups member, and those between a delegate and its subgroup, are sent once and
-   * must be reliable. The merge timer repeats the others. */
+  /* The merge timer repeats messages, except between a delegate and its subgroup, or if the
+   * receiver does not expect that. A message that is sent only once must be reliable. */
   bool is_within_subgroup =
     type == NEAP_GMS_GET_DIGEST || type == NEAP_GMS_DIGEST_RSP || type == NEAP_GMS_VIEW;
-  bool is_reliable = neap_peer_is_jgroups(to) || is_within_subgroup;
+  bool is_reliable = !gms_can(&to->addr, GMS_REPEAT_MERGE_MESSAGES) || is_within_subgroup;
   struct neap_msg *m = neap_msg_new_internal(
     &g->layer, to, NEAP_OOB | NEAP_NO_FC | (is_reliable ? 0 : NEAP_NO_RELIABILITY));
   *neap_gms_hdr_put(m, &g->layer) = (struct neap_gms_hdr){.type = (int8_t)type,
@@ -91,8 +91,8 @@ struct neap_msg *gms_merge_msg_new(
   return m;
 }
 
-/* Sends `m` with the payload that `w` has written to `bytes`. A Neap member also gets the epochs
- * of `digest` and the values that rank the parts. */
+/* Sends `m` with the payload that `w` has written to `bytes`. A member that can read extensions
+ * also gets the epochs of `digest` and the values that rank the parts. */
 static void send_with_extension(struct gms *g, struct neap_msg *m, const uint8_t *bytes,
   struct neap_writer *w, const struct neap_digest *digest)
 {
@@ -101,7 +101,7 @@ static void send_with_extension(struct gms *g, struct neap_msg *m, const uint8_t
   NEAP_ASSERT(!w->full);
   neap_msg_init_body(m, bytes, (uint32_t)(w->at - bytes));
   struct neap_slice epochs = neap_msg_split_body(m, len);
-  if (neap_peer_is_neap(m->to))
+  if (gms_can(&m->to->addr, GMS_READ_EXTENSION))
     *neap_gms_ext_hdr_put(m, &g->layer) = (struct neap_gms_ext_hdr){.type = NEAP_GMS_MERGE,
       .epochs = epochs,
       .lineage = g->lineage,
@@ -149,10 +149,9 @@ static void send_response(struct gms *g)
     type = NEAP_GMS_DIGEST_RSP;
     neap_write_u16(&w, NEAP_VD_DIGEST | NEAP_VD_MEMBERS);
     neap_write_digest(&w, digest);
-  } else if (neap_peer_is_neap(to)) {
+  } else if (gms_can(&to->addr, GMS_REPORT_WHOLE_VIEW)) {
     neap_write_view_digest(&w, view, digest);
   } else {
-    /* A JGroups leader expects the view to list only the members that the response speaks for. */
     neap_write_u16(&w, NEAP_VD_VIEW | NEAP_VD_DIGEST);
     neap_write_view_id(&w, &view->creator, view->number);
     neap_write_peers(&w, members, digest->count);
@@ -296,7 +295,7 @@ void gms_on_merge_timer(struct neap_layer *layer, struct neap_timer *timer)
   advance_merge(g);
   if (g->merge.role == GMS_MERGE_LEADER) gms_send_merge_reqs(g, true);
   if (g->merge.role == GMS_MERGE_RESPONDER && g->merge.responded &&
-      neap_peer_is_neap(g->merge.requester))
+      gms_can(&g->merge.requester->addr, GMS_REPEAT_MERGE_MESSAGES))
     send_response(g);
 }
 
@@ -338,8 +337,8 @@ static bool accept_merge(struct gms *g, const struct neap_gms_hdr *hdr)
   if (neap_addr_equal(&hdr->initiator, &gms_self(g)->addr)) return false;
   if (neap_addr_equal(&hdr->initiator, &g->merge.id.leader)) {
     /* The view of the current merge may still be on its way. Abandoning it could repeat for ever on
-     * a slow path. A Neap leader reports the outcome when this member repeats its response. */
-    if (!neap_addr_generation(&hdr->initiator))
+     * a slow path. A leader that answers repeated responses will report the outcome. */
+    if (!gms_can(&hdr->initiator, GMS_REPEAT_MERGE_MESSAGES))
       gms_cancel_merge(g, "the leader started another merge");
   }
   return !g->merge.role;
@@ -424,8 +423,8 @@ static void count_confirmation(struct gms *g, struct gms_peer *p)
 /* Records which merge view the sender of `m` has installed, and replies if it asks for that. */
 void gms_on_lineage(struct gms *g, struct neap_msg *m, const struct neap_gms_ext_hdr *ext)
 {
-  if (g->state != GMS_MEMBER || neap_peer_is_jgroups(m->from) || m->from->self) return;
-  if (!g->merge.role && !neap_in_view(gms_view(g), m->from)) return;
+  if (g->state != GMS_MEMBER || !gms_can(&m->from->addr, GMS_TRACK_LINEAGE)) return;
+  if (m->from->self || (!g->merge.role && !neap_in_view(gms_view(g), m->from))) return;
   struct gms_peer *p = gms_peer_state(g, m->from);
   p->lineage = ext->lineage;
   count_confirmation(g, p);
@@ -458,21 +457,6 @@ void gms_on_confirm_timer(struct neap_layer *layer, struct neap_timer *timer)
 }
 
 /* ---- Installing the merge view ---- */
-
-/* Sorts the parts by descending size, and then by the address of their first member. */
-static void sort_parts_by_size(struct neap_view *view)
-{
-  for (uint32_t i = 1; i < view->part_count; i++) {
-    struct neap_view_part part = view->parts[i], *at = &view->parts[i];
-    for (; at > view->parts && at[-1].count <= part.count; at--) {
-      if (at[-1].count == part.count &&
-          neap_addr_compare(&at[-1].members[0]->addr, &part.members[0]->addr) < 0)
-        break;
-      *at = at[-1];
-    }
-    *at = part;
-  }
-}
 
 /* Sets first_of[i], which must be 0, to the rank of the first member in the part of member i. Two
  * members share a part if the same subviews list them. The subviews of a Neap leader are already
@@ -562,8 +546,7 @@ void gms_install_merge_view(
   neap_view_digest_read(body, &payload);
   neap_merge_view_parts_read(payload.merge_view, &encoded);
   read_parts(g, view, &encoded);
-  /* The member order of a JGroups merge view does not rank the parts. */
-  if (!neap_addr_generation(&g->merge.id.leader)) sort_parts_by_size(view);
+  gms_rank_unranked_parts(g, view);
 
   NEAP_ARRAY_RESERVE(g->last_merge.payload, g->last_merge.capacity, body.len);
   memcpy(g->last_merge.payload, body.at, body.len);
@@ -573,7 +556,7 @@ void gms_install_merge_view(
   g->last_merge.id = g->merge.id;
   g->last_merge.number = g->first_view_number = view->number;
   /* The random bytes of the creator's address make this a hash of the view id. gms_install_view()
-   * resets it to 0 if the view has a JGroups member. */
+   * resets it to 0 if a member cannot track lineages. */
   g->lineage = view->creator.words[1] + view->number;
   g->merge.failure[0] = '\0';
   g->merge.cancelled_in_a_row = 0;
@@ -597,9 +580,8 @@ static bool can_install(
 {
   const struct neap_gms_hdr *hdr = neap_gms_hdr_get(m, &g->layer);
   if (!g->merge.role || !g->merge.responded || view->number <= gms_view(g)->number) return false;
-  /* JGroups forwards a merge view without the merge id. */
   bool is_forwarded = !(hdr->bits & NEAP_GMS_HAS_MERGE_ID) && neap_in_view(gms_view(g), m->from) &&
-                      !neap_addr_generation(&g->merge.id.leader);
+                      !gms_can(&g->merge.id.leader, GMS_KEEP_MERGE_ID);
   if (!is_forwarded && !is_current(g, hdr)) return false;
   if (!digest || !neap_in_view(view, gms_self(g))) return false;
   /* The view must fit into the buffer of gms_send_merge_view(). */
@@ -608,27 +590,6 @@ static bool can_install(
     if (!neap_digest_find(digest, view->members[i])) return false;
   /* Multicasts below the reported seqno may have been purged. */
   return neap_digest_find(digest, gms_self(g))->delivered >= g->merge.candidates[0].entry.delivered;
-}
-
-/* Leaves the group and returns true if this member must give way to an incompatible Neap member of
- * `view`, which only a JGroups merge leader permits. The two would wait for each other's acks. If
- * generations differ, the newer member leaves, because the older one may not check. If stacks
- * differ, members leave if their stack differs from that of the view's first Neap member. */
-static bool leave_mixed_view(struct gms *g, const struct neap_view *view)
-{
-  char reason[NEAP_EVENT_TEXT];
-  bool is_first_neap = true;
-  for (uint32_t i = 0; i < view->count; i++) {
-    const struct neap_peer *peer = view->members[i];
-    if (!neap_peer_is_neap(peer) || peer->generation > NEAP_GENERATION) continue;
-    bool gives_way = peer->generation < NEAP_GENERATION || (is_first_neap && peer->has_other_stack);
-    is_first_neap = false;
-    if (!gives_way) continue;
-    neap_compat_is_incompatible(peer, reason);
-    gms_leave_with_failure(g, reason);
-    return true;
-  }
-  return false;
 }
 
 /* Installs the merge view in `m` if this member is waiting for it. Returns false if `m` does not
@@ -644,13 +605,15 @@ bool gms_on_merge_view(struct gms *g, struct neap_msg *m)
   if (!view) return false;
   struct neap_digest *digest = gms_read_digest(g, &payload, view);
   const struct neap_gms_ext_hdr *ext = neap_gms_ext_hdr_get(m, &g->layer);
-  if (can_install(g, m, view, digest) && !leave_mixed_view(g, view)) {
+  if (can_install(g, m, view, digest) && !gms_leave_mixed_view(g, view)) {
     if (ext && ext->type == NEAP_GMS_MERGE && gms_read_epochs(ext, digest))
       g->founding = gms_founding_of(g, ext);
     gms_install_merge_view(g, view, digest, body);
   }
   if (neap_view_same_id(gms_view(g), view)) {
-    if (neap_peer_is_jgroups(m->from) && neap_gms_hdr_get(m, &g->layer)->type == NEAP_GMS_VIEW)
+    /* A delegate that does not confirm merges by lineage waits for an ordinary ack. */
+    if (!gms_can(&m->from->addr, GMS_TRACK_LINEAGE) &&
+        neap_gms_hdr_get(m, &g->layer)->type == NEAP_GMS_VIEW)
       gms_send_ack(g, m->from);
   } else if (neap_in_view(view, gms_self(g))) {
     g->metrics.views_refused++;

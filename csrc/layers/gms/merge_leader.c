@@ -15,9 +15,9 @@
  *   3. the greater number of members;
  *   4. the lower address of the first member.
  *
- * Ages travel as durations, so clocks need not be synchronized. They are ignored if a JGroups
- * member takes part, because it reports none. The merge view lists the parts in rank order, so the
- * coordinator of the best part keeps its role. */
+ * Ages travel as durations, so clocks need not be synchronized. They are ignored if a member
+ * cannot report one. The merge view lists the parts in rank order, so the coordinator of the best
+ * part keeps its role. */
 
 #include "layers/gms/gms.h"
 
@@ -41,15 +41,11 @@ enum { MAX_DELAY_QUARTERS = 3 };
 
 /* ---- Requests and responses ---- */
 
-/* Adds `peer` as a candidate that presumably has `view`. JGroups members multicast the merge view
- * when they get it from the leader, so one of them acts for all that have the same view. */
+/* Adds `peer` as a candidate that presumably has `view`. */
 static void add_candidate(struct gms *g, struct neap_peer *peer, struct neap_view *view)
 {
   struct gms_candidate *c = neap_in_view(view, peer) ? gms_add_candidate(g, peer, view) : NULL;
-  if (!c || neap_peer_is_neap(peer)) return;
-  for (const struct gms_candidate *other = g->merge.candidates + 1; other < c; other++)
-    if (neap_peer_is_jgroups(other->peer) && !other->asked && neap_view_same_id(other->view, view))
-      c->delegate = other->delegate;
+  if (c) gms_choose_delegate(g, c);
 }
 
 static void send_merge_req(struct gms *g, struct neap_peer *to)
@@ -67,12 +63,13 @@ static void send_merge_req(struct gms *g, struct neap_peer *to)
   gms_send(g, m);
 }
 
-/* Sends MERGE_REQ to new candidates and, with `repeat`, to Neap members that have not answered. */
+/* Sends MERGE_REQ to new candidates and, with `repeat`, again to those that have not answered. */
 void gms_send_merge_reqs(struct gms *g, bool repeat)
 {
   for (uint32_t i = 1; i < g->merge.count; i++) {
     struct gms_candidate *c = &g->merge.candidates[i];
-    bool is_due = !c->asked || (repeat && !c->answered && neap_peer_is_neap(c->peer));
+    bool is_due =
+      !c->asked || (repeat && !c->answered && gms_can(&c->peer->addr, GMS_REPEAT_MERGE_MESSAGES));
     if (is_due && c->delegate == c->peer) send_merge_req(g, c->peer);
     c->asked = true;
   }
@@ -115,8 +112,8 @@ static void record_response(
     if (!entry) continue;
     c->answered = true;
     c->entry = *entry;
-    /* A JGroups response omits the members that were not requested, so prefer the reported view. */
-    if (neap_peer_is_neap(m->from) || !neap_view_same_id(c->view, view)) {
+    /* If the response can omit members, keep the complete view that the merge layer reported. */
+    if (gms_can(&m->from->addr, GMS_REPORT_WHOLE_VIEW) || !neap_view_same_id(c->view, view)) {
       neap_view_unref(c->view);
       c->view = neap_view_ref(view);
     }
@@ -247,18 +244,18 @@ static uint32_t find_parts(struct gms *g, struct part *parts)
 {
   struct gms_candidate *c = g->merge.candidates;
   uint32_t count = 1;
-  bool all_neap = true;
+  bool has_all_ages = true;
   for (uint32_t i = 0; i < g->merge.count; i++) {
     c[i].part = c[i].answered ? i : UINT32_MAX;
-    if (c[i].answered && neap_peer_is_jgroups(c[i].peer)) all_neap = false;
+    if (c[i].answered && !gms_can(&c[i].peer->addr, GMS_REPORT_AGE)) has_all_ages = false;
   }
   combine_parts(g, true);
   combine_parts(g, false);
   parts[0] = describe_part(g, 0);
   for (uint32_t i = 1; i < g->merge.count; i++)
     if (c[i].part == i) parts[count++] = describe_part(g, i);
-  /* A JGroups member reports no age, so all parts then count as equally old. */
-  for (uint32_t i = 0; i < count && !all_neap; i++) parts[i].founding = g->founding;
+  /* If a member cannot report the age of its group, all parts count as equally old. */
+  for (uint32_t i = 0; i < count && !has_all_ages; i++) parts[i].founding = g->founding;
   return count;
 }
 

@@ -55,7 +55,7 @@ void gms_write_names(struct neap_writer *w, struct neap_peer *const *peers, uint
 }
 
 /* Adds the names of the current view's joiners, which are its last members, to the VIEW message
- * `m`. Only Neap members can parse the header. */
+ * `m`. Its receivers must be able to read extensions. */
 void gms_put_names(struct gms *g, struct neap_msg *m)
 {
   const struct neap_view *view = gms_view(g);

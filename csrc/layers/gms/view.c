@@ -69,14 +69,14 @@ void gms_send_ack(struct gms *g, struct neap_peer *to)
 {
   if (to->self) return;
   struct neap_msg *m = gms_msg_new(g, to, NEAP_OOB | NEAP_NO_FC, NEAP_GMS_VIEW_ACK, NULL);
-  if (neap_peer_is_neap(to))
+  if (gms_can(&to->addr, GMS_NUMBER_ACKS))
     *neap_gms_ext_hdr_put(m, &g->layer) =
       (struct neap_gms_ext_hdr){.type = NEAP_GMS_INSTALLED, .number = gms_view(g)->number};
   gms_send(g, m);
 }
 
 /* Adds this member's lineage, if it has one, to the VIEW message `m`. It takes the place of the
- * merge id, because a JGroups member outside the view could not parse a Neap header. */
+ * merge id, because a receiver outside the view may be unable to read extensions. */
 void gms_put_lineage(struct gms *g, struct neap_msg *m)
 {
   if (!g->lineage) return;
@@ -95,7 +95,7 @@ static void send_full_view(struct gms *g, struct neap_peer *to, unsigned flags)
   struct neap_msg *m = gms_msg_new(g, to, NEAP_OOB | NEAP_NO_FC | flags, NEAP_GMS_VIEW, NULL);
   gms_put_lineage(g, m);
   neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
-  if (neap_peer_is_neap(to)) gms_put_names(g, m);
+  if (gms_can(&to->addr, GMS_READ_EXTENSION)) gms_put_names(g, m);
   gms_send(g, m);
 }
 
@@ -112,7 +112,8 @@ void gms_send_view(struct gms *g, struct neap_peer *to)
  * merge view needs none, because it is not multicast. */
 void gms_expedite_view(struct gms *g, struct neap_peer *to)
 {
-  if (neap_peer_is_neap(to) && !gms_view(g)->merged) send_full_view(g, to, NEAP_NO_RELIABILITY);
+  if (gms_can(&to->addr, GMS_TAKE_EARLY_VIEW) && !gms_view(g)->merged)
+    send_full_view(g, to, NEAP_NO_RELIABILITY);
 }
 
 /* Resends the view or view ack that a reset of the unicast connection to `to` may have discarded.
@@ -123,9 +124,8 @@ void gms_on_connection_reset(struct gms *g, struct neap_peer *to)
   if (g->state != GMS_MEMBER || !neap_in_view(view, to)) return;
   bool is_creator = created_by(view, gms_self(g));
   bool needs_ack = !is_creator || neap_addr_equal(&to->addr, &g->last_remote_creator);
-  /* Repeat the view ack only to a Neap member (nonzero generation). A JGroups coordinator could
-   * mistake it for the ack of a later view. */
-  if (needs_ack && neap_peer_is_neap(to)) gms_send_ack(g, to);
+  /* Without a view number, a repeated ack could be mistaken for the ack of a later view. */
+  if (needs_ack && gms_can(&to->addr, GMS_NUMBER_ACKS)) gms_send_ack(g, to);
   if (is_creator && gms_peer_state(g, to)->acked < view->number) gms_send_view(g, to);
 }
 
@@ -161,13 +161,12 @@ void gms_on_get_view(struct gms *g, struct neap_msg *m)
 
 /* ---- Exclusion ---- */
 
-/* Tells `peer` that the members of `view` have gone on without it. Sends nothing to a JGroups
- * member, which would not understand the message. */
+/* Tells `peer` that the members of `view` have gone on without it, if it can read the notice. */
 void gms_send_excluded(struct gms *g, struct neap_peer *peer, const struct neap_view *view)
 {
   uint8_t bytes[NEAP_SLAB_BYTES / 2];
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
-  if (neap_peer_is_jgroups(peer)) return;
+  if (!gms_can(&peer->addr, GMS_READ_EXTENSION)) return;
   neap_write_peers(&w, view->members, view->count);
   NEAP_ASSERT(!w.full);
   struct neap_msg *m = neap_msg_new_internal(&g->layer, peer, NEAP_OOB | NEAP_NO_RELIABILITY);
@@ -293,7 +292,7 @@ static bool has_own_lineage(struct gms *g, struct neap_msg *m, const struct neap
   const struct neap_gms_hdr *hdr = neap_gms_hdr_get(m, &g->layer);
   bool has_lineage = hdr->bits & NEAP_GMS_HAS_MERGE_ID && hdr->initiator.kind == NEAP_ADDR_UUID;
   uint64_t lineage = has_lineage ? hdr->initiator.words[1] : 0;
-  return lineage == g->lineage || !neap_view_all_neap(view);
+  return lineage == g->lineage || !gms_all_can(view->members, view->count, GMS_TRACK_LINEAGE);
 }
 
 /* Asks the sender of `view` to remove the members that this member has already removed, which
@@ -304,8 +303,8 @@ static bool object_to_former_members(
   bool found = false;
   for (uint32_t i = 0; i < view->joined_count; i++) {
     const struct neap_peer *peer = view->joined[i];
-    /* A JGroups member repeats a failed join under the same address. */
-    if (neap_peer_is_jgroups(peer) || !is_former_member(g, peer)) continue;
+    /* A former member that cannot change its address may be repeating a failed join. */
+    if (!gms_can(&peer->addr, GMS_CHANGE_ADDRESS) || !is_former_member(g, peer)) continue;
     /* A retransmission of this request could arrive after a merge has made it obsolete. */
     gms_send(
       g, gms_msg_new(g, from, NEAP_OOB | NEAP_NO_RELIABILITY, NEAP_GMS_LEAVE_REQ, &peer->addr));
@@ -563,7 +562,7 @@ void gms_install_view(struct gms *g, struct neap_view *view, struct neap_digest 
     gms_clear_exclusion(g);
   else
     gms_cancel_merge(g, "the view changed");
-  if (!neap_view_all_neap(view)) g->lineage = 0;
+  if (!gms_all_can(view->members, view->count, GMS_TRACK_LINEAGE)) g->lineage = 0;
   g->layer.view = view;
   g->layer.stack->collect_due = true;
   gms_prune_links(g);

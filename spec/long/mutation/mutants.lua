@@ -1215,9 +1215,8 @@ return {
     { name = "gms-header-to-jgroups",
       specs = { "layers/stacks/jgroups_interop_spec" },
       doc = "Neap's gms header is sent to JGroups members.",
-      from = [[if (neap_peer_is_neap(to)) *neap_gms_ext_hdr_put(m, &g->layer) = (struct
-        neap_gms_ext_hdr){]],
-      to = "if (to) *neap_gms_ext_hdr_put(m, &g->layer) = (struct neap_gms_ext_hdr){" },
+      from = "bool has_extension = gms_can(&to->addr, GMS_READ_EXTENSION);",
+      to = "bool has_extension = true;" },
     { name = "gms-join-digest-too-low",
       specs = { "layers/gms/messages_spec", "layers/gms/coordinator_leaves_spec" },
       doc = "The digest for a joiner is one seqno too low.",
@@ -1249,11 +1248,6 @@ return {
       from = "if (!g->join.asked) g->join.asked = neap_peer_ref(coordinator);",
       to = "neap_peer_ref(coordinator); neap_peer_unref(g->join.asked); "
         .. "g->join.asked = coordinator;" },
-    { name = "gms-joins-before-nakack-seen",
-      specs = { "core/compat_spec" },
-      doc = "A joiner does not wait to see the NAKACK protocol.",
-      from = "NEAP_MS(50)",
-      to = "0" },
     { name = "gms-age-not-inherited",
       specs = { "layers/gms/merge_protocol_spec" },
       doc = "A joiner does not inherit the age of its group.",
@@ -1275,6 +1269,13 @@ return {
       from = "read_join_extension(g, m, view, digest);",
       to = [[read_join_extension(g, m, view, digest); for (uint32_t i = 0; i < digest->count; i++)
         digest->entries[i].delivered++;]] },
+  },
+  ["csrc/layers/gms/jgroups.c"] = {
+    { name = "gms-joins-before-nakack-seen",
+      specs = { "core/compat_spec" },
+      doc = "A joiner does not wait to see the NAKACK protocol.",
+      from = "NEAP_MS(50)",
+      to = "0" },
   },
   ["csrc/layers/gms/leave.c"] = {
     { name = "gms-leave-not-forwarded",
@@ -1335,7 +1336,7 @@ return {
     { name = "gms-request-drops-merge-view",
       specs = { "layers/merge/reunion_spec" },
       doc = "A new merge request discards a merge view that is on its way.",
-      from = "if (!neap_addr_generation(&hdr->initiator))",
+      from = "if (!gms_can(&hdr->initiator, GMS_REPEAT_MERGE_MESSAGES))",
       to = "" },
     { name = "gms-keeps-unmerged-member",
       specs = { "layers/gms/merge_protocol_spec" },
