@@ -24,26 +24,39 @@
  * state was freed in between. Otherwise the peer would drop new messages, such as those that merge
  * a partition, as duplicates.
  *
- * Resynchronization. A receiver buffers messages of an unknown connection ("early" messages) and
- * requests the start of the send window every sync_min_interval until the sender responds. Neap
- * senders support both methods:
+ * Resynchronization (JGRP-1875). A receiver that has lost its state gets messages of an unknown
+ * connection, and must ask the sender where to start. If the answer is 101 and a delayed ack for
+ * 560 then arrives, the sender must not purge 101 to 560: the receiver would request them for ever.
+ * Nor may each message cause a request, and each request a copy of the whole window. The receiver
+ * therefore asks once per sync_min_interval, and the sender answers with one message. Acks and
+ * requests have timestamps from one counter, so the sender can reject an ack that precedes a
+ * request. With the receiver's parameter `sync` set to handshake, the id changes too.
  *
- *     sync = timestamp                       sync = handshake (JGRP-1875)
+ *     sync = timestamp (default)             sync = handshake (between Neap members)
  *     --> SEND_FIRST_SEQNO(timestamp)        --> SYNC(nonce, timestamp, known id, applied)
  *     <-- lowest unacked DATA (first),       <-- SYNC_OK(nonce, new id, base, low, high),
  *         EMPTY or NONE                          or NONE
  *                                            --> SYNC_ACK(nonce)
  *
- * A delayed ack from before the receiver lost its state must not purge messages that the receiver
- * now expects. The sender rejects it because its timestamp precedes the request or its id is old.
+ * 1. neap_unicast_on_data() (receiver.c) passes the message to neap_unicast_buffer_early().
+ * 2. After gap_delay, on_sync_timer() calls request_sync(), and repeats that until it is answered.
+ * 3. The sender runs neap_unicast_on_send_first() and neap_unicast_send_window_start() (sender.c).
+ *    In a handshake it runs neap_unicast_on_sync(), which calls advance_conn_id() once per nonce.
+ * 4. neap_unicast_on_data(), neap_unicast_on_empty() or neap_unicast_on_sync_ok() opens the window
+ *    with neap_unicast_on_window_start(), and drain_early() adds the buffered messages.
+ * 5. neap_unicast_on_tail_timer() (sender.c) repeats SYNC_OK for up to sync_min_interval, until
+ *    neap_unicast_on_sync_ack() or an ack with the new id confirms it.
+ * 6. neap_unicast_on_ack() (sender.c) counts the delayed ack as `stale`, by its id or timestamp.
  *
  * A handshake gives the connection a new id but keeps its messages. SYNC_OK carries the original id
  * as `base`. A receiver that knows any id from `base` onwards is still on the same connection, so
- * it keeps its position and buffer. The `applied` seqno in its SYNC then counts as an ack. */
+ * it keeps its position and buffer. The `applied` seqno in its SYNC then counts as an ack.
+ *
+ * A HIGHEST of an unknown connection and the operation sync_now also cause a request. A receiver
+ * can recover without one, too: the sender tells it where to start if it NAKs a purged message, and
+ * in each announcement until the first ack of a connection. */
 
 #include "layers/unicast/unicast.h"
-
-#include "base/minmax.h"
 
 /* Interval between attempts to close a connection that still has unprocessed messages. This is a
  * fallback: the close is also retried whenever the application has processed a message. */
@@ -53,8 +66,8 @@ enum {
   /* Maximum number of non-members whose connection state is retained. The peer table holds at most
    * NEAP_NONMEMBERS_MAX non-members, and half of those entries are left free for joiners. */
   DEPARTED_MAX = NEAP_NONMEMBERS_MAX / 2,
-  /* Maximum number of times to ask a non-member or JGroups member for its connection's first seqno.
-   * Such a peer may never respond, so its buffered messages are then dropped. A guess. */
+  /* Maximum number of times to ask for the first seqno if the peer may never respond: it is not a
+   * member, or cannot report an empty window. Its buffered messages are then dropped. A guess. */
   MAX_SYNC_ATTEMPTS = 5,
   /* Messages per peer that are buffered until their connection is open. Further ones are dropped
    * and retransmitted later, so the value only saves traffic. A guess. */
@@ -87,6 +100,7 @@ struct peer *neap_unicast_peer(struct unicast *u, struct neap_peer *peer)
   struct peer *p = neap_peer_state(layer, peer);
   if (p->peer) return p;
   p->peer = peer;
+  p->can = neap_unicast_abilities(peer);
   p->variant = (uint8_t)u->params.protocol;
   p->mode = (uint8_t)u->params.retransmission;
   p->is_member = neap_in_view(layer->view, peer);
@@ -564,8 +578,7 @@ static void send_sync(struct unicast *u, struct peer *p)
     applied = in->tombstone.applied;
   }
   while (!in->nonce) in->nonce = (uint32_t)neap_layer_random(&u->layer, UINT32_MAX);
-  struct neap_msg *m = neap_msg_new_internal(&u->layer, p->peer, NEAP_OOB | NEAP_NO_FC);
-  *neap_uni_ext_hdr_put(m, &u->layer) = (struct neap_uni_ext_hdr){.type = NEAP_UNI_SYNC,
+  struct neap_uni_ext_hdr ext = {.type = NEAP_UNI_SYNC,
     .conn = conn,
     .base = conn,
     .epoch = in->epoch,
@@ -574,7 +587,7 @@ static void send_sync(struct unicast *u, struct peer *p)
     .nonce = in->nonce,
     .low = applied};
   u->metrics.syncs_sent++;
-  neap_pass_down_msg(&u->layer, m);
+  neap_pass_down_msg(&u->layer, neap_unicast_new_ext(p, ext));
 }
 
 static void request_sync(struct unicast *u, struct peer *p)
@@ -583,7 +596,7 @@ static void request_sync(struct unicast *u, struct peer *p)
   in->sync_attempts++;
   in->stamp = ++u->stamp;
   in->last_sync_at = neap_now(&u->layer);
-  if (u->params.sync == NEAP_UNI_HANDSHAKE && neap_peer_is_neap(p->peer)) {
+  if (u->params.sync == NEAP_UNI_HANDSHAKE && p->can.handshake) {
     send_sync(u, p);
   } else {
     struct neap_uni_hdr hdr = {.type = NEAP_UNI_SEND_FIRST_SEQNO, .stamp = in->stamp};
@@ -599,7 +612,7 @@ static void on_sync_timer(struct neap_layer *layer, struct neap_timer *timer)
   struct peer *p = NEAP_CONTAINER_OF(timer, struct peer, in.sync_timer);
   struct recv_conn *in = &p->in;
   if (!in->early.first && !in->syncing) return;
-  if (in->sync_attempts >= MAX_SYNC_ATTEMPTS && (neap_peer_is_jgroups(p->peer) || !p->is_member)) {
+  if (in->sync_attempts >= MAX_SYNC_ATTEMPTS && (!p->can.exchange_status || !p->is_member)) {
     u->metrics.dropped_early += in->early.count;
     cancel_sync(u, p);
     return;
@@ -749,15 +762,14 @@ void neap_unicast_on_send_first(struct unicast *u, struct peer *p, uint32_t stam
 
 static void send_sync_ack(struct unicast *u, struct peer *p, uint32_t nonce)
 {
-  struct neap_msg *m = neap_msg_new_internal(&u->layer, p->peer, NEAP_OOB | NEAP_NO_FC);
-  *neap_uni_ext_hdr_put(m, &u->layer) = (struct neap_uni_ext_hdr){.type = NEAP_UNI_SYNC_ACK,
+  struct neap_uni_ext_hdr ext = {.type = NEAP_UNI_SYNC_ACK,
     .conn = (int16_t)p->in.conn,
     .base = (int16_t)p->in.base,
     .epoch = p->in.epoch,
     .mode = p->in.mode,
     .stamp = ++u->stamp,
     .nonce = nonce};
-  neap_pass_down_msg(&u->layer, m);
+  neap_pass_down_msg(&u->layer, neap_unicast_new_ext(p, ext));
 }
 
 void neap_unicast_on_sync_ok(

@@ -19,8 +19,6 @@
 
 #include "layers/unicast/unicast.h"
 
-#include "base/minmax.h"
-
 /* The receiver acks without delay once the unacked messages fill 1/8 of the window (ack mode) or
  * 1/4 of it (nak mode). This is well before the sender would block. */
 enum { ACK_MODE_DIVISOR = 8, NAK_MODE_DIVISOR = 4 };
@@ -104,10 +102,9 @@ void neap_unicast_store(
 {
   struct recv_conn *in = &p->in;
   struct neap_msg *entry = m;
-  /* A retransmission from a JGroups member looks like the original. */
-  bool is_repair = neap_peer_is_neap(p->peer)
-                     ? m->flags & NEAP_REPAIR
-                     : !neap_seqno_after(seqno, in->gaps.highest_requested);
+  /* If the peer does not flag its retransmissions, any requested message is taken for one. */
+  bool is_repair = p->can.track_repairs ? m->flags & NEAP_REPAIR
+                                        : !neap_seqno_after(seqno, in->gaps.highest_requested);
   m->flags &= (uint16_t)~NEAP_REPAIR;
   /* A switch between ack and nak mode must take effect in seqno order and is never passed up. Clear
    * any flags that would cause early delivery or an RSVP ack. */
@@ -295,7 +292,7 @@ void neap_unicast_on_probe(struct unicast *u, struct peer *p, const struct neap_
   const struct neap_uni_ext_hdr *ext = neap_uni_ext_hdr_get(m, &u->layer);
   struct recv_conn *in = &p->in;
   struct neap_probe probe;
-  if (neap_peer_is_jgroups(p->peer) || !neap_probe_read(&probe, m)) {
+  if (!p->can.probe || !neap_probe_read(&probe, m)) {
     u->metrics.malformed++;
     return;
   }

@@ -20,8 +20,6 @@
 
 #include "layers/unicast/unicast.h"
 
-#include "base/minmax.h"
-
 /* The time within which a reply is expected until the RTT is measured; generous for a LAN. */
 #define INITIAL_REPLY_TIMEOUT NEAP_MS(4)
 /* The smallest margin between the expected arrival of an ack and the announcement. A guess. */
@@ -31,12 +29,6 @@
 enum { NON_MEMBER_TAIL_BYTES = 4000 };
 
 /* ---- Limiting the application's sends ---- */
-
-/* Returns window_messages without the growth on a long path. */
-static uint64_t base_messages(const struct unicast *u)
-{
-  return u->params.window.messages ? u->params.window.messages : NEAP_AUTO_WINDOW_MESSAGES;
-}
 
 void neap_unicast_update_gate(struct unicast *u, struct peer *p)
 {
@@ -49,7 +41,7 @@ void neap_unicast_update_gate(struct unicast *u, struct peer *p)
 
 void neap_unicast_update_limits(struct unicast *u, struct peer *p)
 {
-  bool is_paced = takes_announcements(p) && !p->peer->self;
+  bool is_paced = p->is_member && p->can.probe && !p->peer->self;
   uint64_t max_window = neap_window_auto(&u->layer);
   if (u->params.window.bytes) /* The user has chosen how much the receiver must take. */
     max_window = 2 * neap_pacer_size(u->params.window.bytes, base_messages(u));
@@ -248,18 +240,8 @@ static void update_gate(struct neap_pacer *pacer)
     (struct unicast *)pacer->layer, NEAP_CONTAINER_OF(pacer, struct peer, pacer));
 }
 
-/* UNICAST4 has a fixed capacity, in which each fragment takes a place. JGroups 5.5 drops a message
- * beyond it. In 5.4 the receiving thread blocks, and so never repairs a gap (JGRP-2906). */
-static uint64_t receive_window(const struct neap_pacer *pacer)
-{
-  const struct unicast *u = (const struct unicast *)pacer->layer;
-  const struct peer *p = NEAP_CONTAINER_OF(pacer, struct peer, pacer);
-  if (!neap_peer_is_jgroups(p->peer) || p->variant != NEAP_UNI_VARIANT_4) return UINT64_MAX;
-  return base_messages(u) - neap_min(p->out.window.stored, base_messages(u));
-}
-
 const struct neap_pacer_ops neap_unicast_pacer_ops = {
-  transmit, new_probe, update_gate, receive_window, .is_multicast = false};
+  transmit, new_probe, update_gate, neap_unicast_free_capacity, .is_multicast = false};
 
 void neap_unicast_on_report(struct unicast *u, struct peer *p, const struct neap_msg *m)
 {
@@ -338,7 +320,7 @@ static void resend(
   struct neap_msg *m = neap_msg_clone(neap_window_get(&out->window, seqno));
   struct neap_uni_hdr hdr = *neap_uni_hdr_get(m, &u->layer);
   m->marks |= NEAP_RETRANSMITTED;
-  if (neap_peer_is_neap(p->peer)) m->flags |= NEAP_REPAIR;
+  if (p->can.track_repairs) m->flags |= NEAP_REPAIR;
   hdr.conn = (int16_t)out->conn;
   /* The `first` flag says that all lower seqnos are acked. That stays true, so never clear it. */
   hdr.first |= first;
@@ -428,8 +410,8 @@ static struct neap_announce_plan announce_plan(const struct unicast *u, const st
   if (is_copy || p->rtt.smoothed <= plan.delay)
     plan.delay = neap_max(plan.delay, plan.min_interval);
   if (is_copy && !p->is_member) plan.max_interval *= 1 + tail_size(out) / NON_MEMBER_TAIL_BYTES;
-  /* JGroups acks sparse messages only once per xmit_interval. The margin is a guess. */
-  if (neap_peer_is_jgroups(p->peer)) plan.delay = plan.max_interval = xmit_interval * 5 / 4;
+  /* An ack that is sent once per xmit_interval is not overdue earlier. The margin is a guess. */
+  if (!p->can.ack_promptly) plan.delay = plan.max_interval = xmit_interval * 5 / 4;
   plan.first_delay = plan.delay;
   return plan;
 }
@@ -530,11 +512,11 @@ void neap_unicast_send_window_start(struct unicast *u, struct peer *p, uint32_t 
     u->metrics.xmit_rsps_sent++;
     neap_pacer_count(&p->pacer, &batch);
     neap_pass_down(&u->layer, &batch);
-  } else if (neap_peer_is_neap(p->peer)) {
+  } else if (p->can.exchange_status) {
     neap_unicast_send_status(u, p, out->open ? NEAP_UNI_EMPTY : NEAP_UNI_NONE, stamp, 0);
   } else {
-    /* JGroups has no message that reports an empty send window. Instead, set the `first` flag on
-     * the next data message, so that the peer starts its receive window there. */
+    /* The peer cannot be told that the send window is empty. Instead, set the `first` flag on the
+     * next data message, so that the peer starts its receive window there. */
     out->mark_next_first = true;
   }
 }
@@ -577,7 +559,7 @@ void neap_unicast_on_nak(struct unicast *u, struct peer *p, const struct neap_ms
     return;
   }
   const struct neap_uni_ext_hdr *echo = neap_uni_ext_hdr_get(m, &u->layer);
-  bool has_echo = echo && echo->type == NEAP_UNI_ECHO && neap_peer_is_neap(p->peer);
+  bool has_echo = echo && echo->type == NEAP_UNI_ECHO && p->can.track_repairs;
   struct neap_nak nak = {.from = p->peer, .checkpoint.repairs = p->pacer.repairs_sent};
   if (has_echo)
     nak.checkpoint = (struct neap_checkpoint){.time = echo->time, .repairs = echo->repairs};

@@ -6,6 +6,7 @@
 #ifndef NEAP_LAYERS_UNICAST_H
 #define NEAP_LAYERS_UNICAST_H
 
+#include "base/minmax.h"
 #include "base/seqno.h"
 #include "core/layer.h"
 #include "reliable/announcer.h"
@@ -95,7 +96,7 @@ struct send_conn {
   bool open;
   bool was_opened; /* A connection has existed, so `conn` is valid. */
   /* True if the next message must carry the `first` flag, which makes the peer start its receive
-   * window there. Set when a JGroups peer asks where to start while the send window is empty. */
+   * window there. Takes the place of EMPTY for a peer without can.exchange_status. */
   bool mark_next_first;
   /* True once the peer has acked something under the current connection id. Until then the peer may
    * lack the first message, so the tail timer also tells it where the connection starts. */
@@ -194,8 +195,20 @@ struct recv_conn {
   struct neap_timer sync_timer;
 };
 
+/* What a peer can do. JGroups can do none of this: it knows no extension header or NEAP_REPAIR
+ * flag, and it acks sparse messages from a timer, once per xmit_interval. */
+struct abilities {
+  bool switch_mode;     /* Follow MODE into nak mode, and ack with STABLE there. */
+  bool handshake;       /* Resynchronize with SYNC, SYNC_OK and SYNC_ACK. */
+  bool exchange_status; /* Describe a send window with HIGHEST, EMPTY, NONE and EPOCH. */
+  bool probe;           /* Send and answer the probes that congestion control needs. */
+  bool track_repairs;   /* Flag retransmissions with NEAP_REPAIR, and use ECHO and CHECKPOINT. */
+  bool ack_promptly;    /* In ack mode, ack every message within ack_delay. */
+};
+
 struct peer {
   struct neap_peer *peer; /* Borrowed; NULL until this state is initialized. */
+  struct abilities can;
   /* The header format (UNICAST3 or UNICAST4) of messages to the peer: the one that the peer last
    * used, or else the `protocol` parameter. An incompatible joiner can thus read its rejection. */
   uint8_t variant;
@@ -298,6 +311,12 @@ static inline void arm_timer(struct neap_layer *layer, struct neap_timer *timer,
   neap_timer_reduce(layer, timer, delay);
 }
 
+/* Returns window_messages without the growth on a long path. */
+static inline uint64_t base_messages(const struct unicast *u)
+{
+  return u->params.window.messages ? u->params.window.messages : NEAP_AUTO_WINDOW_MESSAGES;
+}
+
 /* Returns the limits on the unacked payload bytes and messages in either direction. Without a
  * pacer, only these protect the receiver's socket buffer, which is assumed to equal ours. */
 static inline struct neap_gate_position send_window(const struct unicast *u, const struct peer *p)
@@ -310,7 +329,7 @@ static inline struct neap_gate_position send_window(const struct unicast *u, con
 /* True if the peer learns of a lost last message from an announcement instead of from a copy. */
 static inline bool takes_announcements(const struct peer *p)
 {
-  return p->is_member && neap_peer_is_neap(p->peer);
+  return p->is_member && p->can.exchange_status;
 }
 
 /* True if the connection is open and has unacked messages. */
@@ -515,10 +534,17 @@ void neap_unicast_on_applied(struct unicast *u, struct peer *p);
 /* Timer callback that sends a delayed ack. */
 neap_timer_fn neap_unicast_on_ack_timer;
 
+/* ---- jgroups.c ---- */
+
+/* Returns what `peer` can do. This follows from its address, so it never changes. */
+struct abilities neap_unicast_abilities(const struct neap_peer *peer);
+/* Returns how many more messages the peer of `pacer` has room for, or UINT64_MAX if unlimited. */
+uint64_t neap_unicast_free_capacity(const struct neap_pacer *pacer);
+
 /* ---- unicast.c ---- */
 
 /* Returns the mode (ack or nak) for sending to `p`. This is the configured mode, except that ack
- * mode is always used for the local member and for JGroups members. */
+ * mode is always used for the local member and for a peer that cannot switch modes. */
 enum neap_uni_mode neap_unicast_send_mode(const struct peer *p);
 /* Adds the header that a Neap receiver needs in order to open the connection at message `m`. The
  * header carries the connection's original id, its mode (ack or nak) and its number of mode changes
