@@ -34,6 +34,13 @@
 /* Time for a JGroups provider to catch up before it is asked again. A guess. */
 #define JGROUPS_RETRY_DELAY NEAP_MS(200)
 
+/* Returns what `peer` can do in a transfer. */
+struct state_abilities state_peer_can(const struct neap_peer *peer)
+{
+  static const struct state_abilities none, all = {true, true, true, true, true, true};
+  return neap_peer_is_jgroups(peer) ? none : all;
+}
+
 static struct neap_msg *new_message(
   struct state_transfer *s, struct neap_peer *to, unsigned flags, struct neap_state_hdr hdr)
 {
@@ -113,28 +120,28 @@ uint64_t state_jgroups_max_state(const struct provider *p)
   return neap_min(p->layer->stack->max_body, (uint64_t)UINT32_MAX / 4);
 }
 
-/* Appends bytes to p->collected, which is replaced if it is full. */
+/* Appends bytes to p->jgroups.collected, which is replaced if it is full. */
 static void collect(struct provider *p, const void *bytes, uint32_t len)
 {
   struct neap_world *world = neap_world_of(p->layer);
-  struct neap_slab *old = p->collected;
+  struct neap_slab *old = p->jgroups.collected;
   uint32_t used = old ? old->used : 0;
   if (!old || old->size - used < len) {
-    p->collected = neap_slab_new(world, 2 * used + len);
+    p->jgroups.collected = neap_slab_new(world, 2 * used + len);
     if (old) {
-      memcpy(p->collected->at, old->at, used);
+      memcpy(p->jgroups.collected->at, old->at, used);
       neap_slab_free(world, old);
     }
   }
-  if (len) memcpy(p->collected->at + used, bytes, len);
-  p->collected->used = used + len;
+  if (len) memcpy(p->jgroups.collected->at + used, bytes, len);
+  p->jgroups.collected->used = used + len;
 }
 
-/* Frees p->collected, if any. */
+/* Frees p->jgroups.collected, if any. */
 void state_jgroups_free_collected(struct provider *p)
 {
-  if (p->collected) neap_slab_free(neap_world_of(p->layer), p->collected);
-  p->collected = NULL;
+  if (p->jgroups.collected) neap_slab_free(neap_world_of(p->layer), p->jgroups.collected);
+  p->jgroups.collected = NULL;
 }
 
 /* Sends the collected state and its digest. The layer gets a msg_consumed event with the provide_id
@@ -147,7 +154,7 @@ static void send_response(struct provider *p, uint32_t state_len)
   NEAP_ASSERT(!w.full);
   collect(p, digest, (uint32_t)(w.at - digest));
   struct neap_msg *m = neap_msg_new_internal(p->layer, p->current.peer, NEAP_NO_FC);
-  neap_msg_set_slice(m, p->collected, p->collected->at, p->collected->used);
+  neap_msg_set_slice(m, p->jgroups.collected, p->jgroups.collected->at, p->jgroups.collected->used);
   *neap_state_hdr_put(m, p->layer) = (struct neap_state_hdr){
     .type = NEAP_STATE_JGROUPS_RSP, .digest = neap_msg_split_body(m, state_len)};
   state_jgroups_free_collected(p);
@@ -160,7 +167,7 @@ static void send_response(struct provider *p, uint32_t state_len)
 /* Adds `chunk` to the response, or sends the response if `chunk` is NULL. */
 void state_jgroups_write(struct provider *p, const struct neap_msg *chunk)
 {
-  uint32_t state_len = p->collected ? p->collected->used : 0;
+  uint32_t state_len = p->jgroups.collected ? p->jgroups.collected->used : 0;
   if (!chunk) {
     send_response(p, state_len);
   } else if ((uint64_t)state_len + chunk->len > state_jgroups_max_state(p)) {
@@ -176,15 +183,15 @@ void state_jgroups_write(struct provider *p, const struct neap_msg *chunk)
 /* Keeps the hold of the current transfer for at least jgroups_hold_time after that transfer. */
 static void prolong_hold(struct provider *p)
 {
-  uint64_t *slot = &p->lingering_holds[p->lingering_holds[0] ? 1 : 0];
+  uint64_t *slot = &p->jgroups.lingering_holds[p->jgroups.lingering_holds[0] ? 1 : 0];
   /* The hold in the second slot has an older digest, so it covers this transfer's multicasts too.
    * Its jgroups_hold_time starts only when the first slot's has ended. */
   if (*slot) return;
   *slot = p->hold_id;
   p->hold_id = 0;
   neap_timer_stop(&p->hold_timer.timer);
-  if (!p->linger_timer.armed)
-    neap_timer_start(p->layer, &p->linger_timer, p->shared->params.jgroups_hold_time);
+  if (!p->jgroups.linger_timer.armed)
+    neap_timer_start(p->layer, &p->jgroups.linger_timer, p->shared->params.jgroups_hold_time);
 }
 
 /* Ends the transfer `provide_id`, whose response to a JGroups member has been acked. */
@@ -195,14 +202,15 @@ void state_jgroups_on_response_acked(struct provider *p, uint64_t provide_id)
   state_provide_finish(p);
 }
 
-/* Releases the older of p->lingering_holds. */
+/* Releases the older of p->jgroups.lingering_holds. */
 void state_jgroups_on_linger_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct provider *p = ((struct state_transfer *)layer)->provider;
-  neap_event_down(layer, &NEAP_EVENT(release, .hold_id = p->lingering_holds[0]));
-  p->lingering_holds[0] = p->lingering_holds[1];
-  p->lingering_holds[1] = 0;
-  if (p->lingering_holds[0]) neap_timer_start(layer, timer, p->shared->params.jgroups_hold_time);
+  neap_event_down(layer, &NEAP_EVENT(release, .hold_id = p->jgroups.lingering_holds[0]));
+  p->jgroups.lingering_holds[0] = p->jgroups.lingering_holds[1];
+  p->jgroups.lingering_holds[1] = 0;
+  if (p->jgroups.lingering_holds[0])
+    neap_timer_start(layer, timer, p->shared->params.jgroups_hold_time);
 }
 
 /* ---- Fetching from a JGroups provider ---- */
@@ -228,7 +236,7 @@ void state_jgroups_start_fetch(struct requester *r)
 void state_jgroups_on_own_digest(struct requester *r, const struct neap_get_digest_event *answer)
 {
   if (r->step != FETCH_REQUESTED || answer->query_id != r->number) return;
-  r->held_digest = neap_digest_ref(answer->digest);
+  r->jgroups.held_digest = neap_digest_ref(answer->digest);
   send_request(r->shared, r->provider);
 }
 
@@ -270,15 +278,15 @@ static void on_response(struct requester *r, const struct neap_msg *m)
     return;
   }
   /* After a view change, prepare_rewind() restarts the transfer instead. */
-  if (r->layer->view->number == r->provider_view && is_behind(r->held_digest, digest)) {
+  if (r->layer->view->number == r->provider_view && is_behind(r->jgroups.held_digest, digest)) {
     neap_digest_unref(digest);
-    r->provider_is_behind = true;
-    neap_timer_start(r->layer, &r->retry_timer, JGROUPS_RETRY_DELAY);
+    r->jgroups.provider_is_behind = true;
+    neap_timer_start(r->layer, &r->jgroups.retry_timer, JGROUPS_RETRY_DELAY);
     return;
   }
-  neap_timer_stop(&r->retry_timer);
-  r->provider_is_behind = false;
-  r->response = neap_msg_clone(m); /* Freeing the original acks it. */
+  neap_timer_stop(&r->jgroups.retry_timer);
+  r->jgroups.provider_is_behind = false;
+  r->jgroups.response = neap_msg_clone(m); /* Freeing the original acks it. */
   state_fetch_continue(r, digest);
 }
 
@@ -286,7 +294,7 @@ static void on_response(struct requester *r, const struct neap_msg *m)
 static void on_answer(struct requester *r, const struct neap_msg *m, int type)
 {
   char reason[NEAP_EVENT_TEXT];
-  if (r->step != FETCH_REQUESTED || m->from != r->provider || !r->held_digest) {
+  if (r->step != FETCH_REQUESTED || m->from != r->provider || !r->jgroups.held_digest) {
     r->shared->metrics.stale++;
   } else if (type == NEAP_STATE_JGROUPS_RSP) {
     on_response(r, m);
@@ -294,6 +302,26 @@ static void on_answer(struct requester *r, const struct neap_msg *m, int type)
     read_exception(m, reason, sizeof reason);
     state_fetch_fail_over(r, NEAP_REFUSED, reason);
   }
+}
+
+/* Passes the next chunks of a JGroups provider's state to the application, within the window.
+ * Returns true if that has completed the state. */
+bool state_jgroups_deliver_response(struct requester *r)
+{
+  const struct neap_msg *state = r->jgroups.response;
+  if (!state) return false;
+  while (r->bytes_delivered < state->len) {
+    if (r->bytes_delivered - r->bytes_consumed >= state_initial_window(r->shared)) return false;
+    struct neap_msg *m = neap_msg_new(r->layer->stack);
+    uint32_t len =
+      (uint32_t)neap_min(r->shared->params.chunk_size, state->len - r->bytes_delivered);
+    neap_msg_set_slice(m, state->slab, state->body + r->bytes_delivered, len);
+    state_fetch_deliver_chunk(r, m, state->len);
+  }
+  neap_msg_free(r->jgroups.response);
+  r->jgroups.response = NULL;
+  r->end_received = true;
+  return true;
 }
 
 static void raise_to_buffered(struct neap_digest *digest, const struct neap_batch *buffered)
@@ -306,20 +334,31 @@ static void raise_to_buffered(struct neap_digest *digest, const struct neap_batc
   }
 }
 
-/* Returns an estimate of the end digest, owned by the caller. It covers the multicasts that the
- * provider had received at the start, and those in the requester's `buffer`. */
-struct neap_digest *state_jgroups_end_digest(
-  const struct neap_digest *start_digest, const struct neap_queue *buffer)
+/* Sets r->end_digest if the provider runs JGroups, which sends none. The estimate covers the
+ * multicasts that the provider had received at the start, and those in the requester's buffer. */
+void state_jgroups_estimate_end_digest(struct requester *r)
 {
-  struct neap_digest *digest = neap_digest_new(start_digest->count);
-  for (uint32_t i = 0; i < start_digest->count; i++) {
-    struct neap_digest_entry entry = start_digest->entries[i];
+  if (!neap_peer_is_jgroups(r->provider)) return;
+  r->end_digest = neap_digest_new(r->start_digest->count);
+  for (uint32_t i = 0; i < r->start_digest->count; i++) {
+    struct neap_digest_entry entry = r->start_digest->entries[i];
     entry.delivered = entry.received;
-    neap_digest_add(digest, entry);
+    neap_digest_add(r->end_digest, entry);
   }
-  for (const struct neap_queue_item *item = buffer->first; item; item = item->next)
-    raise_to_buffered(digest, &item->batch);
-  return digest;
+  for (const struct neap_queue_item *item = r->buffer.first; item; item = item->next)
+    raise_to_buffered(r->end_digest, &item->batch);
+}
+
+/* Releases what this file holds for the attempt that is ending, if anything. */
+void state_jgroups_end_fetch(struct requester *r)
+{
+  if (!r->caught_up) state_jgroups_release_own_hold(r);
+  neap_timer_stop(&r->jgroups.retry_timer);
+  neap_digest_unref(r->jgroups.held_digest);
+  r->jgroups.held_digest = NULL;
+  if (r->jgroups.response) neap_msg_free(r->jgroups.response);
+  r->jgroups.response = NULL;
+  r->jgroups.provider_is_behind = false;
 }
 
 /* ---- Dispatch ---- */

@@ -82,12 +82,13 @@ struct provider {
   uint64_t drain_deadline;       /* When that step fails, unless the number falls. */
   struct neap_timer drain_timer; /* Runs in PROVIDE_DRAINING. */
 
-  /* With a JGroups requester */
-  struct neap_slab *collected; /* Owned; the state written so far, or NULL. */
-  /* Ids of the holds that outlast their transfers, or 0. linger_timer releases the first and
-   * replaces it by the second. The second also covers later transfers, whose digests are higher. */
-  uint64_t lingering_holds[2];
-  struct neap_timer linger_timer;
+  struct {                       /* With a JGroups requester; see jgroups.c. */
+    struct neap_slab *collected; /* Owned; the state written so far, or NULL. */
+    /* Ids of the holds that outlast their transfers, or 0. linger_timer releases the first and
+   * replaces it by the second, which also covers later transfers, whose digests are higher. */
+    uint64_t lingering_holds[2];
+    struct neap_timer linger_timer;
+  } jgroups;
 };
 
 void state_provide_open(struct provider *p, struct state_transfer *shared);

@@ -19,7 +19,8 @@
  * abortable, since an abort releases those multicasts.
  *
  * Before INSTALLING, the transfer is rolled back and restarted if the provider leaves, if its
- * digest expires or belongs to an older view, or if a member leaves before the replay is complete.
+ * digest expires or belongs to an older view, if a member leaves before the replay is complete, or
+ * if the unicast connection is reset or expires, because chunks are not numbered.
  * A provider that refuses, stalls or sends a malformed digest is skipped while there is another
  * candidate. The transfer fails when none is left, unless the last one refused only temporarily.
  * The application can cancel at any step.
@@ -76,7 +77,7 @@ static bool in_state(struct requester *r, struct neap_msg *m)
 {
   struct state_peer *p = neap_peer_state_find(r->layer, m->from);
   if (!p || !p->filtering) return false;
-  uint64_t seqno = p->from_jgroups ? neap_msg_last_seqno(m) : m->seqno;
+  uint64_t seqno = p->start_may_split ? neap_msg_last_seqno(m) : m->seqno;
   if (!neap_seqno_after(seqno, p->start_seqno)) {
     r->shared->metrics.skipped++;
     if (m->present & NEAP_CALL_HEADERS && !(m->marks & NEAP_REPLAYED))
@@ -190,7 +191,7 @@ static void record_digests(struct requester *r)
   neap_each_peer (r->layer, p) {
     state_stop_filtering(r, p);
     p->start_seqno = p->end_seqno = 0;
-    p->from_jgroups = false;
+    p->start_may_split = false;
   }
   for (uint32_t i = 0; i < r->end_digest->count; i++)
     start_filtering(r, r->end_digest->entries[i].peer)->end_seqno =
@@ -199,7 +200,7 @@ static void record_digests(struct requester *r)
   for (uint32_t i = 0; i < start_digest->count; i++) {
     p = start_filtering(r, start_digest->entries[i].peer);
     p->start_seqno = start_digest->entries[i].delivered;
-    p->from_jgroups = neap_peer_is_jgroups(r->provider);
+    p->start_may_split = !state_peer_can(r->provider).align_digest;
   }
 }
 
@@ -256,14 +257,8 @@ static bool awaits_own_service(const struct requester *r)
 static void reset_fetch(struct requester *r)
 {
   set_waiting_for(r, "", 0);
-  if (!r->caught_up) state_jgroups_release_own_hold(r);
+  state_jgroups_end_fetch(r);
   neap_timer_stop(&r->drain_timer);
-  neap_timer_stop(&r->retry_timer);
-  neap_digest_unref(r->held_digest);
-  r->held_digest = NULL;
-  if (r->response) neap_msg_free(r->response);
-  r->response = NULL;
-  r->provider_is_behind = false;
   if (r->step == FETCH_FLUSHING) state_annotate(r->shared, NULL, 0);
   r->step = FETCH_IDLE;
   r->begin_sent = r->app_ready = r->rewound = r->caught_up = r->extended = r->end_received = false;
@@ -372,7 +367,8 @@ static void send_request(struct requester *r)
     return;
   }
   struct state_peer *p = neap_peer_state(r->layer, r->provider);
-  r->mode = neap_peer_is_neap(r->provider) ? (uint8_t)r->shared->params.mode : STATE_APPLIED;
+  bool can_use_extension = state_peer_can(r->provider).use_extension; /* It carries the mode. */
+  r->mode = can_use_extension ? (uint8_t)r->shared->params.mode : STATE_APPLIED;
   p->last_request_sent = ++r->number;
   record_progress(r);
   if (r->shared->pause.in_flush && r->mode != STATE_FLUSH) {
@@ -387,7 +383,7 @@ static void send_request(struct requester *r)
     return;
   }
   r->step = FETCH_REQUESTED;
-  if (neap_peer_is_jgroups(r->provider)) {
+  if (!can_use_extension) {
     state_jgroups_start_fetch(r);
     return;
   }
@@ -437,9 +433,9 @@ static void record_progress(struct requester *r)
 /* Returns the time for which neither the transfer nor anything ahead of it has advanced. */
 static uint64_t idle_time(const struct requester *r)
 {
-  /* A JGroups member sends no STALLED, so its other unicasts could prolong the wait for ever. */
+  /* If the provider cannot send STALLED, its other unicasts could prolong the wait for ever. */
   bool may_be_delayed =
-    !r->provider_has_stalled && !r->end_received && neap_peer_is_neap(r->provider);
+    !r->provider_has_stalled && !r->end_received && state_peer_can(r->provider).report_stall;
   uint64_t delayed_at = may_be_delayed ? state_delayed_at(r->shared, r->provider) : 0;
   return neap_now(r->layer) - neap_max(r->progress_at, delayed_at);
 }
@@ -473,11 +469,11 @@ static void on_provider_stalled(struct requester *r)
       provider);
   else if (r->step != FETCH_REQUESTED)
     snprintf(reason, sizeof reason, "the state transfer from %.36s has stalled", provider);
-  else if (r->provider_is_behind)
+  else if (r->jgroups.provider_is_behind)
     snprintf(reason, sizeof reason, "%.36s still lacks multicasts that this member has", provider);
-  else if (neap_peer_is_neap(r->provider))
+  else if (state_peer_can(r->provider).stream)
     snprintf(reason, sizeof reason, "%.36s has not answered the state request", provider);
-  else /* A JGroups provider sends nothing until its whole state is ready. */
+  else /* The provider sends nothing until its whole state is ready. */
     snprintf(reason, sizeof reason,
       "%.36s sent no state within stall_timeout; it is slow or lacks STATE_TRANSFER", provider);
   neap_warn(r->layer, r->provider, "%s", reason);
@@ -601,7 +597,7 @@ static void rewind_streams(struct requester *r)
 {
   r->step = FETCH_REWIND;
   r->replaying = true;
-  struct neap_digest *from = r->held_digest ? r->held_digest : r->start_digest;
+  struct neap_digest *from = r->jgroups.held_digest ? r->jgroups.held_digest : r->start_digest;
   neap_event_down(r->layer, &NEAP_EVENT(replay, .replay_id = r->number, .action = NEAP_REPLAY_START,
                               .digest = neap_digest_ref(from)));
 }
@@ -740,31 +736,13 @@ static void find_own_request(struct requester *r)
 
 /* ---- Chunks and installation ---- */
 
-/* Passes a chunk of state to the application. Takes ownership of m. */
-static void deliver_chunk(struct requester *r, struct neap_msg *m)
+/* Passes a chunk of a state of `total_bytes` to the application. Takes ownership of m. */
+void state_fetch_deliver_chunk(struct requester *r, struct neap_msg *m, uint64_t total_bytes)
 {
-  uint64_t total = r->response ? r->response->len : neap_state_ext_hdr_get(m, r->layer)->total;
   r->shared->metrics.bytes_received += m->len;
   r->bytes_delivered += m->len;
   state_notify(r->shared,
-    NEAP_EVENT(state_chunk, .request_id = r->request_id, .total_bytes = total, .msg = m));
-}
-
-/* Passes the next chunks of a JGroups provider's state to the application, within the window. */
-static void deliver_response(struct requester *r)
-{
-  const struct neap_msg *state = r->response;
-  while (r->bytes_delivered < state->len) {
-    if (r->bytes_delivered - r->bytes_consumed >= state_initial_window(r->shared)) return;
-    struct neap_msg *m = neap_msg_new(r->layer->stack);
-    uint32_t len =
-      (uint32_t)neap_min(r->shared->params.chunk_size, state->len - r->bytes_delivered);
-    neap_msg_set_slice(m, state->slab, state->body + r->bytes_delivered, len);
-    deliver_chunk(r, m);
-  }
-  neap_msg_free(r->response);
-  r->response = NULL;
-  r->end_received = true;
+    NEAP_EVENT(state_chunk, .request_id = r->request_id, .total_bytes = total_bytes, .msg = m));
 }
 
 /* Tells the application to install the fetched state. Does nothing until three conditions hold: all
@@ -784,8 +762,7 @@ static void install_if_complete(struct requester *r)
                   .digest = neap_digest_ref(r->end_digest)));
     return;
   }
-  if (neap_peer_is_jgroups(r->provider))
-    r->end_digest = state_jgroups_end_digest(r->start_digest, &r->buffer);
+  state_jgroups_estimate_end_digest(r);
   r->step = FETCH_INSTALLING;
   state_notify(r->shared,
     NEAP_EVENT(state_end, .request_id = r->request_id, .digest = neap_digest_ref(r->end_digest)));
@@ -882,8 +859,9 @@ void state_fetch_on_consumed(struct requester *r, const struct neap_state_consum
     struct neap_msg *m;
     r->app_ready = true;
     record_progress(r);
-    while ((m = neap_batch_pop(&r->early_chunks))) deliver_chunk(r, m);
-    if (r->response) deliver_response(r);
+    while ((m = neap_batch_pop(&r->early_chunks)))
+      state_fetch_deliver_chunk(r, m, neap_state_ext_hdr_get(m, r->layer)->total);
+    state_jgroups_deliver_response(r);
     install_if_complete(r);
     return;
   }
@@ -893,9 +871,7 @@ void state_fetch_on_consumed(struct requester *r, const struct neap_state_consum
   state_send(r->shared, r->provider,
     (struct neap_state_ext_hdr){
       .type = NEAP_STATE_CHUNK_ACK, .number = r->number, .bytes = r->bytes_consumed});
-  if (!r->response) return;
-  deliver_response(r);
-  install_if_complete(r);
+  if (state_jgroups_deliver_response(r)) install_if_complete(r);
 }
 
 /* Completes the transfer after the application has installed the fetched state. Delivers the
@@ -945,7 +921,7 @@ void state_fetch_on_msg(
   if (is_current) record_progress(r);
   if (reading && hdr->type == NEAP_STATE_CHUNK) {
     if (r->app_ready)
-      deliver_chunk(r, m);
+      state_fetch_deliver_chunk(r, m, hdr->total);
     else
       neap_batch_push(&r->early_chunks, m);
     return;
@@ -1048,15 +1024,15 @@ void state_fetch_open(struct requester *r, struct state_transfer *shared)
   r->shared = shared;
   r->layer = &shared->layer;
   neap_timer_init_background(r->layer, &r->progress_timer, on_progress_timer);
-  neap_timer_init(r->layer, &r->retry_timer, state_jgroups_on_retry_timer);
+  neap_timer_init(r->layer, &r->jgroups.retry_timer, state_jgroups_on_retry_timer);
   neap_timer_init(r->layer, &r->drain_timer, on_drain_timer);
 }
 
 /* Frees what the requester owns. */
 void state_fetch_close(struct requester *r)
 {
-  if (r->response) neap_msg_free(r->response);
-  neap_digest_unref(r->held_digest);
+  if (r->jgroups.response) neap_msg_free(r->jgroups.response);
+  neap_digest_unref(r->jgroups.held_digest);
   neap_batch_free(&r->early_chunks);
   neap_queue_clear(&r->buffer);
   neap_digest_unref(r->start_digest);
@@ -1078,5 +1054,6 @@ void state_fetch_check(const struct requester *r)
   NEAP_ASSERT(!r->provider == !is_fetching(r));
   NEAP_ASSERT(r->progress_timer.armed == is_fetching(r));
   NEAP_ASSERT(!r->start_digest == (r->step <= FETCH_REQUESTED || r->mode == STATE_FLUSH));
-  NEAP_ASSERT(!r->retry_timer.armed || (r->held_digest && r->step == FETCH_REQUESTED));
+  NEAP_ASSERT(
+    !r->jgroups.retry_timer.armed || (r->jgroups.held_digest && r->step == FETCH_REQUESTED));
 }

@@ -84,13 +84,14 @@ struct requester {
   char waiting_for[NEAP_EVENT_TEXT]; /* The reason of state_waiting at either member. */
   char own_service[NEAP_EVENT_TEXT]; /* That of the last one at this member. */
 
-  /* With a JGroups provider */
-  /* This member's digest when it made the request. It holds the later multicasts until they have
+  struct { /* With a JGroups provider; see jgroups.c. */
+    /* This member's digest when it made the request. It holds the later multicasts until they have
    * been replayed. Owned; NULL until nakack has supplied it. */
-  struct neap_digest *held_digest;
-  struct neap_msg *response;     /* Owned; the state, until all of it has been passed up. */
-  bool provider_is_behind;       /* The provider has sent a state that is older than held_digest. */
-  struct neap_timer retry_timer; /* Repeats the request after such a state. */
+    struct neap_digest *held_digest;
+    struct neap_msg *response;     /* Owned; the state, until all of it has been passed up. */
+    bool provider_is_behind;       /* The provider has sent a state older than held_digest. */
+    struct neap_timer retry_timer; /* Repeats the request after such a state. */
+  } jgroups;
 
   /* Multicasts buffered during a transfer */
   /* The multicasts that wait until the transfer ends. Those that nakack delivered a second time,
@@ -123,6 +124,7 @@ void state_fetch_on_installed(struct requester *r, uint32_t request_id);
 void state_fetch_on_msg(
   struct requester *r, struct neap_msg *m, const struct neap_state_ext_hdr *hdr);
 void state_fetch_continue(struct requester *r, struct neap_digest *start_digest);
+void state_fetch_deliver_chunk(struct requester *r, struct neap_msg *m, uint64_t total_bytes);
 void state_fetch_fail_over(struct requester *r, int code, const char *reason);
 
 /* Called at the state requester on a view change. Continues the transfer if it was waiting for this

@@ -1,9 +1,14 @@
 /* state_transfer: copies the application state from one member (the provider) to another (the
  * requester) while the group keeps sending.
  *
- * The requester must learn which multicasts the state already includes, so the provider sends two
- * digests. The start digest D lists the multicasts that it had applied when it began to read its
- * state. The end digest E lists those that had reached a callback when it finished.
+ * The problem (JGRP-1742): the requester must learn which multicasts the state includes. A digest
+ * of those passed up also counts one whose callback is still running, so the requester would skip
+ * an update that the state lacks. BARRIER avoids that by stopping delivery until all callbacks have
+ * returned, but then one blocked callback fails the transfer.
+ *
+ * The cure: the provider keeps delivering, and sends two digests. The start digest D lists the
+ * multicasts that it had applied (their callbacks had returned) when it began to read its state.
+ * The end digest E lists those that had reached a callback when it finished.
  *
  *   requester                 provider
  *     |------- REQUEST --------->|  stops advancing its acks and stability votes (a hold)
@@ -21,9 +26,20 @@
  * (D, E] with the replayed flag, and delivers later ones normally. E equals D if the application
  * reads its state without yielding and no message callback is running.
  *
- * The requester chooses the mode. In applied mode the provider keeps delivering. In barrier mode
- * the provider closes the `barrier` layer while it takes D, and the requester closes it to
- * unicasts until the state is installed.
+ * 1. requester.c: state_fetch_start() calls send_request().
+ * 2. provider.c: state_provide_add_request() queues the request. After catch_up(),
+ *    reach_point_applied() takes the hold, which keeps the senders from purging multicasts.
+ * 3. When the application starts to read, start_digest() (channel/state.c) gets D from nakack.
+ *    provider.c: record_point() moves the hold to D, and start_sending() sends D.
+ * 4. requester.c: on_start_digest() leads to rewind_streams(), which has nakack replay what follows
+ *    D. state_deliver() buffers the multicasts, and on_replay_caught_up() sends STORED.
+ * 5. provider.c: send_chunk() sends the state, record_end_digest() builds E, send_end() sends it.
+ * 6. requester.c: install_if_complete() has the application install the state. Then
+ *    state_fetch_on_installed() releases the buffer, and in_state() compares it with D and E.
+ *
+ * The requester's parameter `mode` selects this method (applied, the default), or one that keeps
+ * the state consistent by pausing. In mode barrier, the provider closes the `barrier` layer while
+ * it takes D, and the requester closes it to unicasts until the state is installed.
  *
  * Mode flush needs virtual synchrony, and uses no digests, holds or replays. The requester puts its
  * request into a flush as an annotation, so both members find it in the same view W. Both pass W up
@@ -38,8 +54,8 @@
  * it has itself received the multicasts up to E. If their sender and the provider then crash, it
  * can forward them, so that the other members deliver what its state includes.
  *
- * No timeout limits the duration of a transfer, only the time without progress. A requester that is
- * still refetching multicasts sends RENEW to keep the hold, and a provider sends QUEUED to the
+ * hold_timeout, drain_timeout and stall_timeout limit only the time without progress. A requester
+ * that is still refetching sends RENEW to keep the hold, and a provider sends QUEUED to the
  * requesters that wait for their turn, or for it to catch up. A flush can hold back unicasts and
  * has its own timeout, so a member that is in one keeps waiting, and sends RENEW or QUEUED too.
  * The payload of QUEUED, if any, names a service for which the provider is waiting.
@@ -48,17 +64,13 @@
  * (core/peer.h) counts too. They must not hide a stuck application, however. A member that is
  * itself the cause of a stall therefore sends STALLED, after which they no longer count.
  *
- * Chunks are not numbered, so a transfer must complete within one unicast connection. It restarts
- * if the connection is reset or expires.
- *
  * Invariant: D is never lower than an ack or a stability vote that the provider has sent. It covers
  * no multicast that is missing from the state, except up to missed_seqno. The requester processes
  * those before the state, so it never discards, and thereby acks, one that the state lacks.
  *
- * Source: STATE_TRANSFER in JGroups, and JGRP-1742. Unlike that protocol, this one buffers messages
- * instead of dropping them, takes the digest of applied messages, uses a hold instead of suspending
- * STABLE, and sends the state in chunks. With a JGroups member it uses that member's wire format,
- * which gives weaker guarantees; see jgroups.c. */
+ * Source: STATE_TRANSFER in JGroups. Unlike that protocol, this one buffers messages instead of
+ * dropping them, uses a hold instead of suspending STABLE, and sends the state in chunks. With a
+ * JGroups member it uses that member's wire format, which gives weaker guarantees (jgroups.c). */
 
 #include "layers/state_transfer/provider.h"
 #include "layers/state_transfer/requester.h"
@@ -206,11 +218,10 @@ struct neap_msg *state_msg_new(
   return m;
 }
 
-/* Sends a message that consists of the header `hdr`. Does nothing if `to` runs JGroups, whose
- * protocol has no such messages. */
+/* Sends a message that consists of the header `hdr`, if `to` can read it. */
 void state_send(struct state_transfer *s, struct neap_peer *to, struct neap_state_ext_hdr hdr)
 {
-  if (neap_peer_is_neap(to)) neap_pass_down_msg(&s->layer, state_msg_new(s, to, hdr));
+  if (state_peer_can(to).use_extension) neap_pass_down_msg(&s->layer, state_msg_new(s, to, hdr));
 }
 
 /* Returns true if `peer` was not separated from this member by the last view change. Requires
@@ -340,7 +351,7 @@ static int state_transfer_open(struct neap_layer *layer, struct neap_error *err)
 static void on_protocol_msg(struct state_transfer *s, struct neap_msg *m)
 {
   const struct neap_state_ext_hdr hdr = *neap_state_ext_hdr_get(m, &s->layer);
-  if (!s->layer.view || !m->to || neap_peer_is_jgroups(m->from)) {
+  if (!s->layer.view || !m->to || !state_peer_can(m->from).use_extension) {
     s->metrics.malformed++;
     neap_msg_free(m);
     return;
@@ -395,13 +406,12 @@ static void state_transfer_up(struct neap_layer *layer, struct neap_batch *batch
     return;
   }
   while ((m = neap_batch_pop(batch))) {
-    bool is_jgroups = neap_state_hdr_get(m, layer);
-    if (!is_jgroups && !neap_state_ext_hdr_get(m, layer)) {
+    if (!neap_state_hdr_get(m, layer) && !neap_state_ext_hdr_get(m, layer)) {
       neap_batch_push(&out, m);
       continue;
     }
     if (out.first) on_app_msgs(s, &out);
-    if (is_jgroups)
+    if (neap_state_hdr_get(m, layer))
       state_jgroups_on_msg(s, m);
     else
       on_protocol_msg(s, m);
@@ -608,7 +618,7 @@ static int op_status(struct neap_layer *layer, const char *argument, struct neap
   }
   if (r->provider && neap_peer_is_jgroups(r->provider))
     neap_result_bool(result, "from_jgroups", true);
-  if (r->provider_is_behind) neap_result_bool(result, "provider_is_behind", true);
+  if (r->jgroups.provider_is_behind) neap_result_bool(result, "provider_is_behind", true);
   if (*r->waiting_for) neap_result_string(result, "waiting_for", r->waiting_for);
   if (p->current.peer) neap_result_peer(result, "requester", p->current.peer);
   if (r->step == FETCH_BLOCKED || r->step == FETCH_FLUSHING)

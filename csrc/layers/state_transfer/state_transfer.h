@@ -32,6 +32,17 @@ enum { STATE_DIGEST_BYTES_MAX = NEAP_SLAB_BYTES };
 /* Interval between checks in DRAINING. A guess; it only adds to the duration of the transfer. */
 #define DRAIN_POLL_INTERVAL NEAP_MS(10)
 
+/* What the other member of a transfer can do. JGroups can do none of this, because its protocol
+ * consists of one request and one response; see jgroups.c. */
+struct state_abilities {
+  bool use_extension; /* Exchange the messages that state_transfer.c describes. */
+  bool align_digest;  /* As a provider, never put its digest between the fragments of a message. */
+  bool report_stall;  /* Send STALLED when its application is stuck. */
+  bool stream;        /* Transfer the digest first, and then the state in acked chunks. */
+  bool confirm;       /* As a requester, send STORED. Otherwise a unicast ack ends the transfer. */
+  bool restart;       /* As a requester, ask again after a merge or a temporary refusal. */
+};
+
 /* Per-member state. */
 struct state_peer {
   /* True if this peer refused to provide its state during the current get_state call. Other members
@@ -52,8 +63,7 @@ struct state_peer {
   /* The local state may lack this peer's multicasts up to here, whatever a digest says: they
    * preceded a join or a merge, of this member or of a provider whose state it has requested. */
   uint64_t missed_seqno;
-  /* start_seqno comes from a JGroups provider, so it can lie between two fragments of a message. */
-  bool from_jgroups;
+  bool start_may_split; /* start_seqno can lie between two fragments of a message. */
 };
 
 /* The parameters and metrics are described in state_transfer_attrs. */
@@ -146,6 +156,7 @@ struct neap_digest *state_read_digest(struct state_transfer *s, const struct nea
 
 /* ---- jgroups.c ---- */
 
+struct state_abilities state_peer_can(const struct neap_peer *peer);
 void state_jgroups_on_msg(struct state_transfer *s, struct neap_msg *m);
 
 void state_jgroups_send_exception(
@@ -161,8 +172,9 @@ void state_jgroups_start_fetch(struct requester *r);
 void state_jgroups_on_own_digest(struct requester *r, const struct neap_get_digest_event *answer);
 neap_timer_fn state_jgroups_on_retry_timer;
 void state_jgroups_release_own_hold(struct requester *r);
-struct neap_digest *state_jgroups_end_digest(
-  const struct neap_digest *start_digest, const struct neap_queue *buffer);
+bool state_jgroups_deliver_response(struct requester *r);
+void state_jgroups_estimate_end_digest(struct requester *r);
+void state_jgroups_end_fetch(struct requester *r);
 
 /* ---- buffer.c ---- */
 
