@@ -10,10 +10,7 @@
 /* This many acks cost no more than the further announcements that they make unnecessary. */
 enum { SMALL_GROUP_RECEIVERS = 4 };
 
-/* Who acks when. Unasked, a receiver acks within ack_delay in ack mode, and hardly ever in nak
- * mode. In both, it answers an announcement that wants an ack.
- *
- * Doubling stalls for long when loss is heavy. If acks are needed, the interval therefore grows by
+/* Doubling stalls for long when loss is heavy. If acks are needed, the interval therefore grows by
  * only a third. Multicasts, which all members answer, do so only if sends are about to block. */
 static const struct rule {
   enum { DELAY, XMIT_INTERVAL } interval; /* It starts long if no ack will end the series. */
@@ -23,7 +20,7 @@ static const struct rule {
   /* clang-format off */
   /* mode, or who waits        interval     ucast mcast  ack wanted */
   [NEAP_ANNOUNCE_MAX_TIMES] = {XMIT_INTERVAL,   0,    0, NEVER},
-  [NEAP_ANNOUNCE_NAKACK2]   = {XMIT_INTERVAL, 100,  100, NEVER},
+  [NEAP_ANNOUNCE_NO_ACKS]   = {XMIT_INTERVAL, 100,  100, NEVER},
   [NEAP_ANNOUNCE_NAK_MODE]  = {DELAY,         100,  100, WHEN_IDLE},
   [NEAP_ANNOUNCE_FIRST_ACK] = {DELAY,          33,  100, IN_TURN},
   [NEAP_ANNOUNCE_COPY]      = {DELAY,         100,  100, ALWAYS},

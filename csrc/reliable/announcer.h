@@ -1,30 +1,51 @@
-/* Announcements of the highest seqno, for nakack and unicast (JGRP-1904).
+/* Repair of a lost last message, for nakack and unicast (JGRP-1904).
  *
- * A receiver cannot notice the loss of the last message, so an idle sender announces that seqno.
- * As with LastSeqnoResender in JGroups, a timer sends and counts the announcements, and a new
- * message postpones them and resets the count. Here they also back off exponentially, and can ask
- * for an ack, which ends the series:
+ * A receiver requests a message when a later one reveals the gap. No later one follows the last, so
+ * an idle sender announces its highest seqno. It repeats that with exponential backoff, because the
+ * announcement can be lost too. A new message restarts the series, and acks from all end it:
  *
- *     MSG 7   HIGHEST 7   HIGHEST 7           HIGHEST 7, ack wanted   ACK 7
- *       |-delay-|-2 * delay-|-----4 * delay-----|-----------------------|
+ *     sender     MSG 7 (lost)   HIGHEST 7       7 again   HIGHEST 7 ... HIGHEST 7, ack wanted
+ *     receiver                            NAK 7                                             ACK 7
  *
- * The layer says why it announces. The table in announcer.c gives the backoff for each reason, and
- * says when acks are requested. Times are in nanoseconds. */
+ * In nakack, these functions act in turn. sender.c and receiver.c are in layers/nakack:
+ *
+ *  1. sender.c    announce_after_send() starts the timer, given a nakack_announce_reason().
+ *  2. sender.c    nakack_on_announce_timer() calls neap_announcer_on_timer() for the backoff, and
+ *                 announce() to multicast HIGHEST.
+ *  3. receiver.c  on_announcement() passes the seqno to neap_gaps_learn(), and schedules any ack.
+ *  4. repair.c    send_naks() requests the gap that has thus become known.
+ *  5. sender.c    nakack_on_nak() retransmits the message.
+ *  6. sender.c    nakack_on_ack() records who has it. Once all do, no reason to announce remains.
+ *
+ * Settings of nakack: the first announcement follows after announce_delay, and the interval grows
+ * to xmit_interval. resend_last_seqno = false turns the mechanism off. resend_last_seqno_max_times
+ * selects a fixed number, one per xmit_interval, as in JGroups' LastSeqnoResender.
+ * resend_last_seqno_bytes adds announcements by volume. unicast has the same steps from
+ * neap_unicast_on_tail_timer() on, and starts after tail_delay.
+ *
+ * An announcement is also how a sender asks for acks. A sender that needs them announces even if
+ * the mechanism is off; the enum below has each reason, and says when it asks. Three other things
+ * reveal the loss as well: a stability round (on_stability_high() in receiver.c), a probe of the
+ * pacer, which is an announcement with a body, and any later message, such as a beacon of rsvp.
+ *
+ * Times are in nanoseconds. */
 
 #ifndef NEAP_RELIABLE_ANNOUNCER_H
 #define NEAP_RELIABLE_ANNOUNCER_H
 
 #include "core/layer.h"
 
-/* In order of urgency. From FIRST_ACK on, the sender needs acks for all that it has sent. */
+/* Why the layer announces, in order of urgency. Each selects a row of the table in announcer.c. */
 enum neap_announce_reason {
   NEAP_ANNOUNCE_NONE,
-  NEAP_ANNOUNCE_MAX_TIMES, /* Nak mode, for resend_last_seqno_max_times announcements. */
-  NEAP_ANNOUNCE_NAKACK2,   /* Nak mode with a JGroups receiver, until a stability round. */
-  NEAP_ANNOUNCE_NAK_MODE,  /* Nak mode, while a receiver may lack the last message. */
-  NEAP_ANNOUNCE_FIRST_ACK, /* Nak mode, while a new receiver has never acked. */
-  NEAP_ANNOUNCE_COPY,      /* The layer repeats an unacked message in place of its seqno. */
-  NEAP_ANNOUNCE_ACK_MODE,  /* Ack mode, while an ack is missing. */
+  /* In nak mode, only to reveal a loss. The sender rarely asks for acks, as all would answer. */
+  NEAP_ANNOUNCE_MAX_TIMES, /* For resend_last_seqno_max_times announcements. Never asks. */
+  NEAP_ANNOUNCE_NO_ACKS,   /* A receiver cannot ack, so a stability round ends the series. */
+  NEAP_ANNOUNCE_NAK_MODE,  /* The usual case. Asks once the sender was idle for xmit_interval. */
+  /* The sender needs acks for all that it has sent, and asks each time unless noted. */
+  NEAP_ANNOUNCE_FIRST_ACK, /* A new receiver has never acked. A large group asks less often. */
+  NEAP_ANNOUNCE_COPY,      /* unicast repeats an unacked message in place of its seqno. */
+  NEAP_ANNOUNCE_ACK_MODE,  /* An ack should have come unasked. Asks once it is overdue. */
   NEAP_ANNOUNCE_CALLER,    /* A layer above or a mode switch waits for acks. */
   NEAP_ANNOUNCE_WINDOW,    /* The send window is half full, so sends may soon wait for acks. */
 };

@@ -54,8 +54,8 @@ static uint64_t highest_passed_up(const struct nakack *n, const struct stream *s
 static void redeliver(
   struct stream *replay, struct neap_msg *m, uint64_t seqno, struct neap_batch *out)
 {
-  /* Only layers send this type at a Neap member. It has no payload that a state could lack. */
-  if (m->type == NEAP_TYPE_EMPTY && neap_peer_is_neap(m->from)) {
+  /* An empty message from a layer has no payload that a state could lack. */
+  if (m->type == NEAP_TYPE_EMPTY && replay->can.reserve_empty_type) {
     neap_receipt_release(replay->receipts, seqno);
     neap_msg_free(m);
     return;
@@ -237,9 +237,9 @@ static void install_entry(struct nakack *n, const struct neap_digest_entry *entr
   if (!s->is_open) nakack_resume_stream(n, s, entry->peer, entry->delivered);
   adopt_mode(n, s, entry->epoch, entry->mode);
   s->unrecoverable = false;
-  /* The digest can include multicasts that still wait in a Neap sender's pacer, and NAKs for those
-   * would only congest the link. Such a sender announces its seqnos itself. */
-  uint64_t received = neap_peer_is_neap(s->peer) ? 0 : entry->received;
+  /* The digest can include multicasts that still wait in the sender's pacer, and NAKs for those
+   * would only congest the link. They are needed only if no announcement may follow. */
+  uint64_t received = s->can.repeat_announcements ? 0 : entry->received;
   nakack_learn_seqno(s, neap_max(received, s->win.hd), false);
 }
 
@@ -262,9 +262,7 @@ void nakack_set_digest(struct nakack *n, const struct neap_digest *digest)
  * a merge view that this member missed. Only the purged messages are skipped then, with a warning.
  * Nothing is skipped for a sender that has excluded this member since: a view must show that gap.
  *
- * A JGroups sender holds nothing. With NAKACK4, it purges what its subgroup acks until it installs
- * the merge view, so reunited members cannot get some of the messages that follow the digest. These
- * are skipped too, with a warning, until the stream has shown that the sender retains its messages.
+ * A JGroups sender holds nothing; see nakack_await_jgroups_repair().
  *
  * Invariant: a stream never moves backwards, even if it was closed in between. While views overlap,
  * a member can deliver messages beyond the digest and then remove their sender before the merge. */

@@ -1,13 +1,59 @@
-/* What nakack does only because a member runs JGroups. Nothing here has an effect in a group of
- * Neap members.
+/* What nakack does only because a member runs JGroups.
  *
- * JGroups lacks Neap's extension header. Its members neither announce their mode nor advertise a
- * receive window, and they do not report that they have purged a message. NAKACK2 sends no acks,
- * and NAKACK4 acks even the multicasts that a joiner still needs. */
+ * Where the algorithm merely omits a step for such a member, it tests a capability, which this file
+ * derives (struct nakack_capabilities). Where it needs further steps, they are here. Most make up
+ * for two facts: JGroups does not report that it has purged a message, and NAKACK4 acks even the
+ * multicasts that a joiner still needs. */
 
 #include "layers/nakack/nakack.h"
 
 #include <stdlib.h>
+#include <string.h>
+
+static neap_timer_fn on_merge_timer, on_late_start_timer;
+
+static struct stream_workarounds *need_workarounds(struct nakack *n, struct stream *s)
+{
+  if (s->workarounds) return s->workarounds;
+  s->workarounds = calloc(1, sizeof *s->workarounds);
+  NEAP_ASSERT(s->workarounds);
+  s->workarounds->stream = s;
+  neap_timer_init_background(&n->layer, &s->workarounds->merge.timer, on_merge_timer);
+  neap_timer_init_background(&n->layer, &s->workarounds->late.timer, on_late_start_timer);
+  return s->workarounds;
+}
+
+void nakack_free_workarounds(struct stream *s)
+{
+  if (!s->workarounds) return;
+  neap_timer_stop(&s->workarounds->merge.timer);
+  neap_timer_stop(&s->workarounds->late.timer);
+  free(s->workarounds);
+}
+
+/* ---- Capabilities ---- */
+
+/* A Neap member has every capability, and a JGroups member has none. */
+struct nakack_capabilities nakack_capabilities_of(const struct neap_peer *peer)
+{
+  struct nakack_capabilities can;
+  memset(&can, neap_peer_is_neap(peer), sizeof can);
+  return can;
+}
+
+/* Sets n->all_can for the new `view`. */
+void nakack_update_capabilities(struct nakack *n, const struct neap_view *view)
+{
+  n->workarounds.all_neap = neap_view_all_neap(view);
+  memset(&n->all_can, n->workarounds.all_neap, sizeof n->all_can);
+}
+
+/* Returns true if an announcement with a header of this `variant` asks for an ack even without the
+ * RSVP flag. That is the rule of NAKACK4, which all members follow while one runs JGroups. */
+bool nakack_header_solicits_ack(const struct nakack *n, uint8_t variant)
+{
+  return !n->workarounds.all_neap && variant == NEAP_NAK_VARIANT_4;
+}
 
 /* ---- Sending ---- */
 
@@ -15,6 +61,7 @@
  * runs JGroups. A joiner can need multicasts from the time when all members ran Neap. */
 bool nakack_adapt_repair(const struct nakack *n, struct neap_msg *m, const struct neap_peer *to)
 {
+  if (n->workarounds.all_neap) return false;
   uint64_t extensions = 0;
   bool has_upper_header = false;
   for (uint64_t mask = m->present; mask; mask &= mask - 1) {
@@ -32,33 +79,33 @@ bool nakack_adapt_repair(const struct nakack *n, struct neap_msg *m, const struc
   return extensions != 0;
 }
 
-/* Returns true if the view has JGroups members that confirm multicasts only in stability rounds. */
-bool nakack_needs_jgroups_votes(const struct nakack *n)
+/* Returns true if the view has JGroups members that confirm multicasts only in stability rounds.
+ * Such a round is expensive (see the stable layer), and counts only each member's first vote. */
+bool nakack_are_rounds_costly(const struct nakack *n)
 {
-  return !n->all_neap && nakack_variant(n, n->sender.mode) != NEAP_NAK_VARIANT_4;
+  return !n->workarounds.all_neap && nakack_variant(n, n->sender.mode) != NEAP_NAK_VARIANT_4;
 }
 
-/* Requests a stability round if the send window blocks a send and only such a round with JGroups
- * members can free it.
- *
- * A round with JGroups members is expensive (see stable.c), and counts only the first vote of each
- * member. It is therefore requested only once the window is full, when it can free all of it. */
+/* If rounds are costly, requests one only once the send window blocks a send. The round can then
+ * free the whole window. */
 void nakack_request_jgroups_votes(struct nakack *n)
 {
-  if (n->layer.view && nakack_needs_jgroups_votes(n) && neap_gate_is_blocker(&n->layer, NULL))
+  if (n->layer.view && nakack_are_rounds_costly(n) && neap_gate_is_blocker(&n->layer, NULL))
     nakack_request_stability(n);
 }
 
-/* Returns the highest seqno that all JGroups members have room for in ack mode, or UINT64_MAX.
+/* Tells the pacer how many more multicasts all JGroups members have room for in ack mode.
  *
  * NAKACK4 has a fixed capacity, in which each fragment takes a place. JGroups 5.5 drops a multicast
  * beyond it. In 5.4 the receiving thread blocks, and so never repairs a gap (JGRP-2906). */
-uint64_t nakack_jgroups_window_end(const struct nakack *n)
+uint64_t nakack_jgroups_window(const struct neap_pacer *pacer)
 {
+  const struct nakack *n = (const struct nakack *)pacer->layer;
+  if (n->workarounds.all_neap || n->sender.mode != NAKACK_ACK) return UINT64_MAX;
   const struct neap_view *view = n->layer.view;
   /* sender.window may still have the size that it had before a JGroups member joined. */
-  uint64_t limit = UINT64_MAX,
-           capacity = neap_pacer_send_window(&n->pacer, n->params.window).messages;
+  uint64_t capacity = neap_pacer_send_window(pacer, n->params.window).messages;
+  uint64_t limit = UINT64_MAX;
   for (uint32_t i = 0; view && i < view->count; i++) {
     if (!neap_peer_is_jgroups(view->members[i])) continue;
     const struct stream *s = neap_peer_state_find(&n->layer, view->members[i]);
@@ -66,31 +113,31 @@ uint64_t nakack_jgroups_window_end(const struct nakack *n)
     uint64_t start = neap_max(s->remote.highest_acked, n->own->win.low);
     limit = neap_min(limit, start + capacity);
   }
-  return limit;
+  return limit - neap_min(limit, nakack_highest_transmitted(n));
 }
 
 /* Covers the time from a JGroups coordinator's join digest to the arrival of its view. A guess. */
 #define PURGE_DELAY NEAP_MS(500)
 
-/* A JGroups coordinator with NAKACK4 continues to ack after it has taken the digest for a joiner,
+/* Returns how much of the acked multicasts up to `to` may be purged now; a timer purges the rest.
+ * A JGroups coordinator with NAKACK4 continues to ack after it has taken the digest for a joiner,
  * which needs the multicasts after that digest. They are therefore kept for a while. */
 uint64_t nakack_delay_purge(struct nakack *n, uint64_t to)
 {
-  struct nakack_delayed_purge *delayed = &n->sender.delayed_purge;
-  if (neap_peer_is_neap(n->layer.view->members[0]) || n->sender.mode != NAKACK_ACK ||
-      to <= delayed->due)
-    return to;
-  if (!delayed->timer.armed) {
-    delayed->waiting = to;
-    neap_timer_start(&n->layer, &delayed->timer, PURGE_DELAY);
+  struct nakack_workarounds *w = &n->workarounds;
+  if (neap_peer_is_neap(n->layer.view->members[0]) || n->sender.mode != NAKACK_ACK) return to;
+  if (!neap_seqno_after(to, n->own->win.low) || to <= w->purge_due) return to;
+  if (!w->purge_timer.armed) {
+    w->purge_next = to;
+    neap_timer_start(&n->layer, &w->purge_timer, PURGE_DELAY);
   }
-  return neap_max(delayed->due, n->own->win.low);
+  return neap_max(w->purge_due, n->own->win.low);
 }
 
 void nakack_on_purge_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct nakack *n = (struct nakack *)layer;
-  n->sender.delayed_purge.due = n->sender.delayed_purge.waiting;
+  n->workarounds.purge_due = n->workarounds.purge_next;
   nakack_purge(n);
 }
 
@@ -110,43 +157,35 @@ void nakack_infer_jgroups_mode(struct nakack *n, struct stream *s, const struct 
  * skipped after this time without progress, which is the default merge timeout of JGroups. */
 #define JGROUPS_REPAIR_TIMEOUT NEAP_S(5)
 
-static neap_timer_fn on_merge_timer, on_late_start_timer;
-
 /* Returns the last seqno of the first gap known when the timer started, or else win.hd. */
 static uint64_t end_of_first_gap(const struct stream *s)
 {
-  uint64_t last = s->win.hd;
-  for (; last < s->merge_repair->known && !neap_window_get(&s->win, last + 1); last++)
-    if (last >= s->win.high) return s->merge_repair->known;
+  uint64_t last = s->win.hd, known = s->workarounds->merge.known;
+  for (; last < known && !neap_window_get(&s->win, last + 1); last++)
+    if (last >= s->win.high) return known;
   return last;
 }
 
-/* Starts the timeout for the messages from before a merge, if a JGroups sender may owe any. */
+/* Starts the timeout for the messages from before a merge, if the sender may owe any. */
 static void start_merge_timer(struct nakack *n, struct stream *s)
 {
-  if (neap_peer_is_neap(s->peer) || (s->win.hd >= s->merge_seqno && s->merge_purge == PURGE_NONE))
-    return;
-  if (!s->merge_repair) {
-    s->merge_repair = calloc(1, sizeof *s->merge_repair);
-    NEAP_ASSERT(s->merge_repair);
-    s->merge_repair->stream = s;
-    neap_timer_init_background(&n->layer, &s->merge_repair->timer, on_merge_timer);
-  }
-  s->merge_repair->progress = s->win.hd;
-  s->merge_repair->known = s->gaps.highest_known;
-  neap_timer_start(&n->layer, &s->merge_repair->timer, JGROUPS_REPAIR_TIMEOUT);
+  struct merge_repair *merge = &s->workarounds->merge;
+  if (s->win.hd >= s->merge_seqno && merge->purge == PURGE_NONE) return;
+  merge->progress = s->win.hd;
+  merge->known = s->gaps.highest_known;
+  neap_timer_start(&n->layer, &merge->timer, JGROUPS_REPAIR_TIMEOUT);
 }
 
 static void on_merge_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct nakack *n = (struct nakack *)layer;
-  struct stream *s = NEAP_CONTAINER_OF(timer, struct merge_repair, timer)->stream;
-  bool has_advanced = s->win.hd != s->merge_repair->progress;
+  struct stream *s = NEAP_CONTAINER_OF(timer, struct stream_workarounds, merge.timer)->stream;
+  bool has_advanced = s->win.hd != s->workarounds->merge.progress;
   /* Progress in the first period proves nothing: the sender may not have installed the view. */
-  if (s->merge_purge == PURGE_IN_PROGRESS)
-    s->merge_purge = PURGE_POSSIBLE;
+  if (s->workarounds->merge.purge == PURGE_IN_PROGRESS)
+    s->workarounds->merge.purge = PURGE_POSSIBLE;
   else if (has_advanced && !neap_gaps_exist(&s->gaps))
-    s->merge_purge = PURGE_NONE;
+    s->workarounds->merge.purge = PURGE_NONE;
   if (!has_advanced && !neap_gaps_are_suspended(&s->gaps)) {
     uint64_t last = s->win.hd < s->merge_seqno ? s->merge_seqno : end_of_first_gap(s);
     if (last > s->win.hd) nakack_skip_with_warning(n, s, last, "the groups merged");
@@ -154,12 +193,17 @@ static void on_merge_timer(struct neap_layer *layer, struct neap_timer *timer)
   start_merge_timer(n, s);
 }
 
+/* Called after a merge digest. If a JGroups sender owes messages from before the merge, starts a
+ * timer, whose callback skips those that it fails to resend. NAKACK4 also purges what its subgroup
+ * acks until it installs the merge view. Reunited members therefore skip messages after the digest
+ * too, until the stream has shown that the sender retains them. */
 void nakack_await_jgroups_repair(struct nakack *n, struct stream *s, bool is_reunited)
 {
+  if (neap_peer_is_neap(s->peer)) return;
+  struct merge_repair *merge = &need_workarounds(n, s)->merge;
   /* With NAKACK2 nothing is purged, because JGroups suspends stability rounds during a merge. */
-  if (is_reunited && neap_peer_is_jgroups(s->peer) &&
-      nakack_variant(n, n->sender.mode) == NEAP_NAK_VARIANT_4)
-    s->merge_purge = PURGE_IN_PROGRESS;
+  if (is_reunited && nakack_variant(n, n->sender.mode) == NEAP_NAK_VARIANT_4)
+    merge->purge = PURGE_IN_PROGRESS;
   start_merge_timer(n, s);
 }
 
@@ -202,16 +246,16 @@ static void request_retained(struct nakack *n, struct stream *s)
   uint64_t last = s->gaps.highest_known;
   request_missing(n, s, &s->win, last - neap_min(last, n->sender.window.messages), last - 1);
   request_missing(n, s, &(struct neap_window){.hd = last - 1, .high = last - 1}, last, last);
-  s->late_start->requested_end = last;
+  s->workarounds->late.requested_end = last;
 }
 
 static void start_late_start_timer(struct nakack *n, struct stream *s)
 {
-  s->late_start->progress = s->win.hd;
-  s->late_start->requested = neap_min(s->gaps.highest_requested, s->gaps.highest_known);
-  s->late_start->requested_end = 0;
-  s->late_start->lowest_arrived = UINT64_MAX;
-  neap_timer_start(&n->layer, &s->late_start->timer, LATE_START_PERIOD);
+  s->workarounds->late.progress = s->win.hd;
+  s->workarounds->late.requested = neap_min(s->gaps.highest_requested, s->gaps.highest_known);
+  s->workarounds->late.requested_end = 0;
+  s->workarounds->late.lowest_arrived = UINT64_MAX;
+  neap_timer_start(&n->layer, &s->workarounds->late.timer, LATE_START_PERIOD);
 }
 
 /* Lets all streams skip purged multicasts if the join `digest` comes from a NAKACK4 coordinator. */
@@ -223,13 +267,7 @@ void nakack_allow_late_start(struct nakack *n, const struct neap_digest *digest)
   for (uint32_t i = 0; i < digest->count; i++) {
     struct stream *s = neap_peer_state_find(&n->layer, digest->entries[i].peer);
     if (s == n->own) continue;
-    if (!s->late_start) {
-      s->late_start = calloc(1, sizeof *s->late_start);
-      NEAP_ASSERT(s->late_start);
-      s->late_start->stream = s;
-      neap_timer_init_background(&n->layer, &s->late_start->timer, on_late_start_timer);
-    }
-    s->late_start->joined_at = neap_now(&n->layer);
+    need_workarounds(n, s)->late.joined_at = neap_now(&n->layer);
     start_late_start_timer(n, s);
   }
 }
@@ -252,17 +290,34 @@ static uint64_t end_of_gap(const struct stream *s, uint64_t seqno)
 
 /* Continues the stream after its last missing multicast up to `low`, which the sender has purged.
  * The few that have arrived before that one are given up too, so that there is only one gap. */
-void nakack_start_late(struct nakack *n, struct stream *s, uint64_t low)
+static void start_late(struct nakack *n, struct stream *s, uint64_t low)
 {
   uint64_t last = last_missing(s, low);
   if (last > s->win.hd) nakack_skip_with_warning(n, s, last, "it learned of this member's join");
 }
 
+/* Notes the arrival of the multicast `seqno` in a stream that has workarounds. */
+void nakack_late_start_on_data(struct stream *s, uint64_t seqno)
+{
+  struct late_start *late = &s->workarounds->late;
+  if (seqno > s->win.hd) late->lowest_arrived = neap_min(late->lowest_arrived, seqno);
+}
+
+/* Returns true if the stream may still start late, and so has handled the notice that its sender
+ * has purged up to `low`. If this member is `excluded`, the sender lacks the view of the join and
+ * is still purging, so the NAKs continue. */
+bool nakack_late_start_on_purged(struct nakack *n, struct stream *s, uint64_t low, bool excluded)
+{
+  if (!s->workarounds || !s->workarounds->late.timer.armed) return false;
+  if (!excluded) start_late(n, s, low);
+  return true;
+}
+
 static void on_late_start_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct nakack *n = (struct nakack *)layer;
-  const struct late_start *late = NEAP_CONTAINER_OF(timer, struct late_start, timer);
-  struct stream *s = late->stream;
+  struct stream *s = NEAP_CONTAINER_OF(timer, struct stream_workarounds, late.timer)->stream;
+  const struct late_start *late = &s->workarounds->late;
   uint64_t now = neap_now(layer);
   bool has_advanced = s->win.hd != late->progress;
   if (has_advanced && s->win.hd >= late->requested && now - late->joined_at >= VIEW_SPREAD_TIME)
@@ -270,7 +325,7 @@ static void on_late_start_timer(struct neap_layer *layer, struct neap_timer *tim
   bool is_stuck =
     !has_advanced && neap_peer_is_jgroups(s->peer) && !neap_gaps_are_suspended(&s->gaps);
   if (is_stuck && late->requested > s->win.hd && late->lowest_arrived <= late->requested_end) {
-    nakack_start_late(n, s, neap_min(end_of_gap(s, late->requested), late->lowest_arrived - 1));
+    start_late(n, s, neap_min(end_of_gap(s, late->requested), late->lowest_arrived - 1));
     is_stuck = false;
   }
   start_late_start_timer(n, s);
@@ -304,11 +359,11 @@ void nakack_advance_jgroups_joiner(struct nakack *n, struct neap_peer *peer)
   struct stream *s = neap_peer_state_find(&n->layer, peer);
   char name[NEAP_ADDR_TEXT];
   if (!is_behind_purge(n, s)) return;
-  if (!s->remote.warned_late_start)
+  if (!need_workarounds(n, s)->warned_late_start)
     neap_warn(&n->layer, peer,
       "%.32s skips multicasts up to %llu, which this member purged before it learned of the join",
       neap_peer_text(peer, name), (unsigned long long)n->own->win.low);
-  s->remote.warned_late_start = true;
+  s->workarounds->warned_late_start = true;
   n->metrics.purge_notices_sent++;
   neap_event_up(&n->layer, &NEAP_EVENT(purged, .view = neap_view_ref(n->layer.view),
                              .seqno = n->own->win.low, .requester = neap_peer_ref(peer)));

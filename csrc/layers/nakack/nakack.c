@@ -3,7 +3,7 @@
  * The multicasts of one member form a stream. The sender gives each message the next seqno and
  * retains it in its send window. A receiver delivers each stream in seqno order, drops duplicates,
  * and requests missing messages with a NAK. Losing the last message leaves no visible gap, so an
- * idle sender announces its highest seqno.
+ * idle sender announces its highest seqno (reliable/announcer.h).
  *
  *     sender                      receiver
  *       |---- MSG 1 --------------->|    delivers 1
@@ -23,9 +23,6 @@
  *     mode   window is purged by                 announcements are repeated
  *     nak    rounds of the `stable` layer        until all members have the last message
  *     ack    acks from each receiver             until all members have applied it
- *
- * In nak mode, receivers are silent while nothing is lost. The sender asks for one ack when it has
- * been idle for xmit_interval, or earlier if something waits for it (reliable/announcer.c).
  *
  * Invariants: a member acks only messages that it has applied, or that are queued for it during a
  * state transfer. A sender purges only messages that every member of its view has confirmed. A
@@ -313,6 +310,7 @@ void nakack_stream_open(struct nakack *n, struct stream *s, struct neap_peer *pe
   NEAP_ASSERT(!s->is_open);
   if (at < n->params.first_seqno - 1) at = n->params.first_seqno - 1;
   s->peer = peer;
+  s->can = nakack_capabilities_of(peer);
   s->is_open = true;
   s->stability_high = s->ack.last_seqno = s->highest_published = at;
   s->remote.highest_acked = n->params.first_seqno - 1;
@@ -333,10 +331,7 @@ void nakack_stream_close(struct nakack *n, struct stream *s)
   neap_gaps_reset(&s->gaps);
   nakack_parity_free(s);
   neap_timer_stop(&s->ack.timer);
-  if (s->merge_repair) neap_timer_stop(&s->merge_repair->timer);
-  if (s->late_start) neap_timer_stop(&s->late_start->timer);
-  free(s->merge_repair);
-  free(s->late_start);
+  nakack_free_workarounds(s);
   if (s == n->laggard.candidate) nakack_laggard_reset(n, NULL);
   free(s->ack.report);
   neap_window_deinit(&s->win);
@@ -369,11 +364,10 @@ void nakack_update_mode_change(struct nakack *n)
 }
 
 /* Tells the group that this member has switched between ack and nak mode, if it has not done so
- * yet. The message is postponed while the view has a JGroups member, which would not understand
- * it. */
+ * yet. The message is postponed until all members can read it. */
 static void send_pending_mode(struct nakack *n)
 {
-  if (!n->sender.is_mode_unsent || !n->layer.view || !n->all_neap) return;
+  if (!n->sender.is_mode_unsent || !n->layer.view || !n->all_can.use_extension) return;
   struct neap_msg *m = neap_msg_new_internal(&n->layer, NULL, 0);
   *neap_nak_ext_hdr_put(m, &n->layer) = (struct neap_nak_ext_hdr){
     .type = NEAP_NAK_MODE, .epoch = n->sender.epoch, .mode = n->sender.mode};
@@ -460,7 +454,7 @@ static bool add_member(struct nakack *n, struct neap_peer *peer)
 static void on_view(struct nakack *n, const struct neap_view *view)
 {
   bool joined = false;
-  n->all_neap = neap_view_all_neap(view);
+  nakack_update_capabilities(n, view);
   close_departed_streams(n, view);
   for (uint32_t i = 0; i < view->count; i++)
     if (add_member(n, view->members[i])) joined = true;
@@ -635,7 +629,7 @@ static int nakack_open(struct neap_layer *layer, struct neap_error *err)
   neap_pacer_init(&n->pacer, layer, &nakack_pacer_ops, &n->params.congestion);
   neap_timer_init(layer, &n->announcer.timer, nakack_on_announce_timer);
   neap_timer_init(layer, &n->receiver.stability_timer, nakack_on_stability_timer);
-  neap_timer_init(layer, &n->sender.delayed_purge.timer, nakack_on_purge_timer);
+  neap_timer_init(layer, &n->workarounds.purge_timer, nakack_on_purge_timer);
   neap_timer_init(layer, &n->receiver.early_timer, nakack_on_early_timer);
   neap_mode_switch_init(&n->mode_switch, layer, mode_pending_at);
   neap_timer_init_background(layer, &n->hold_timer, nakack_on_hold_timer);
@@ -725,7 +719,8 @@ static enum neap_verdict nakack_event(struct neap_layer *layer, struct neap_even
 static const char *mode_refusal(const struct nakack *n, struct neap_peer *peer, uint64_t mode)
 {
   const struct stream *s = neap_peer_state_find(&n->layer, peer);
-  if (neap_peer_is_jgroups(peer)) return "is not a Neap member and does not support mode changes";
+  if (!nakack_capabilities_of(peer).use_extension)
+    return "is not a Neap member and does not support mode changes";
   if (mode != NAKACK_NAK || !s || !s->remote.lacks_stable) return NULL;
   if (neap_pending_value(&n->layer, AT(params.force), n->params.force)) return NULL;
   return "takes no part in stability rounds, which nak mode needs (see `force`)";

@@ -7,7 +7,7 @@
  *     digest.c     digests, replay during a state transfer
  *     holds.c      requests not to purge the messages that follow a digest
  *     laggard.c    naming the receiver that holds back the sender
- *     jgroups.c    workarounds for members that run JGroups
+ *     jgroups.c    the capabilities of each member, and workarounds for those that run JGroups
  *
  * The timing of NAKs and the choice of retransmissions are in reliable/repair.h.
  *
@@ -72,6 +72,24 @@ NEAP_HEADER_ACCESSORS(neap_nak_ext_hdr, NAKACK_EXT_HDR);
 
 /* ---- Per-member state ---- */
 
+/* What a member can do. A Neap member can do all of this; each comment ends with what JGroups does
+ * instead. The algorithm tests these fields, and only jgroups.c knows what a member runs. */
+struct nakack_capabilities {
+  /* Read and send NAKACK_EXT_HDR, which carries modes, receive windows, the highest received seqno,
+   * checkpoints, parity and purge notices. JGroups cannot parse that header. */
+  bool use_extension;
+  bool use_probes;       /* Send and answer the pacer's probes. JGroups has no pacer. */
+  bool mark_repairs;     /* Flag a multicast repair as NEAP_REPAIR. JGroups has no such flag. */
+  bool ack_in_nak_mode;  /* Ack on request in nak mode. NAKACK2 never acks. */
+  bool ack_within_delay; /* Ack unasked within ack_delay in ack mode. NAKACK4 has no such limit. */
+  /* Keep acked multicasts while installing a state. JGroups forgets those that follow the state. */
+  bool keep_acked;
+  /* Announce the last multicast until all have it. JGroups stops after a fixed number of times. */
+  bool repeat_announcements;
+  bool report_cancelled_merge; /* Tell all members of it. JGroups tells only some. */
+  bool reserve_empty_type;     /* Leave NEAP_TYPE_EMPTY to layers. JGroups applications send it. */
+};
+
 /* State of the acks that this member sends for the multicasts of one sender. */
 struct ack_state {
   uint64_t last_seqno; /* Seqno in the last ack sent. */
@@ -92,12 +110,11 @@ struct remote_receiver {
   /* The member is in the current view, so sent multicasts are retained until it confirms them. */
   bool in_view;
   /* The member has confirmed a seqno since it joined, in an ack or through a stability round. Until
-   * a Neap member has done so, this sender keeps asking for acks. */
+   * then, this sender keeps asking for acks if all members can answer. */
   bool has_acked;
   /* The member has reported that it takes no part in stability rounds. Nak mode relies on those
    * rounds to free sent messages, so a switch to nak mode is normally refused. */
   bool lacks_stable;
-  bool warned_late_start;    /* It has been reported to lack purged multicasts. */
   uint32_t epoch;            /* The latest of this member's mode changes that it has seen. */
   uint64_t highest_acked;    /* Highest seqno confirmed by an ack or a stability round. */
   uint64_t acked_at;         /* When highest_acked last advanced, or began to lag. */
@@ -108,24 +125,27 @@ struct remote_receiver {
   uint64_t capacity;         /* Advertised receive window in bytes; 0 if unknown. */
 };
 
-/* A stream whose sender may have purged multicasts before it learned that this member had joined;
- * see jgroups.c. */
-struct late_start {
-  struct stream *stream;   /* Borrowed. */
-  struct neap_timer timer; /* Runs for as long as that is possible. */
-  uint64_t joined_at;
-  uint64_t progress;       /* win.hd when the timer was started. */
-  uint64_t requested;      /* The highest seqno that had been requested by then. */
-  uint64_t requested_end;  /* The last seqno of request_retained() then, or 0. */
-  uint64_t lowest_arrived; /* The lowest seqno after win.hd that has arrived since. */
-};
-
-/* The wait for a JGroups sender's messages from before a merge; see jgroups.c. */
-struct merge_repair {
-  struct stream *stream;   /* Borrowed. */
-  struct neap_timer timer; /* Skips those messages. */
-  uint64_t progress;       /* win.hd when the timer was started. */
-  uint64_t known;          /* gaps.highest_known at that time. */
+/* The state of jgroups.c for one stream. Few streams need it, so it is allocated on demand. */
+struct stream_workarounds {
+  struct stream *stream; /* Borrowed. */
+  /* The wait for a JGroups sender's messages from before a merge. */
+  struct merge_repair {
+    struct neap_timer timer; /* Skips those messages. */
+    uint64_t progress;       /* win.hd when the timer was started. */
+    uint64_t known;          /* gaps.highest_known at that time. */
+    /* A reunited sender may also have purged messages that follow merge_seqno. */
+    enum { PURGE_NONE, PURGE_IN_PROGRESS, PURGE_POSSIBLE } purge;
+  } merge;
+  /* The sender may have purged multicasts before it learned that this member had joined. */
+  struct late_start {
+    struct neap_timer timer; /* Runs for as long as that is possible. */
+    uint64_t joined_at;
+    uint64_t progress;       /* win.hd when the timer was started. */
+    uint64_t requested;      /* The highest seqno that had been requested by then. */
+    uint64_t requested_end;  /* The last seqno of request_retained() then, or 0. */
+    uint64_t lowest_arrived; /* The lowest seqno after win.hd that has arrived since. */
+  } late;
+  bool warned_late_start; /* The peer has been reported to lack purged multicasts. */
 };
 
 /* A stream is the sequence of multicasts from one member, with the state needed to deliver them
@@ -137,8 +157,9 @@ struct stream {
   /* The sender has purged a message that this member still lacks. NAKs would be useless, so none
    * are sent until the next view or digest. */
   bool unrecoverable;
-  uint8_t mode;   /* A remote sender's mode: NAKACK_NAK or NAKACK_ACK. */
-  uint32_t epoch; /* Of `mode`; see reliable/mode_switch.h. */
+  struct nakack_capabilities can; /* Of `peer`. */
+  uint8_t mode;                   /* A remote sender's mode: NAKACK_NAK or NAKACK_ACK. */
+  uint32_t epoch;                 /* Of `mode`; see reliable/mode_switch.h. */
   struct neap_window win;
   uint64_t highest_skipped; /* Highest seqno that has arrived although the window was past it. */
   /* Owned. Tracks which of the delivered messages the application has finished processing. */
@@ -166,10 +187,7 @@ struct stream {
 
   /* The sender's entry in the latest merge digest. Purged messages up to it may be skipped. */
   uint64_t merge_seqno;
-  struct merge_repair *merge_repair; /* Owned, or NULL. */
-  /* A reunited JGroups sender may also have purged messages that follow merge_seqno. */
-  enum { PURGE_NONE, PURGE_IN_PROGRESS, PURGE_POSSIBLE } merge_purge;
-  struct late_start *late_start; /* Owned, or NULL. */
+  struct stream_workarounds *workarounds; /* Owned; NULL until jgroups.c needs it. */
 
   struct ack_state ack;
   struct remote_receiver remote;
@@ -225,7 +243,7 @@ struct nakack_sender {
   uint8_t mode;        /* NAKACK_NAK or NAKACK_ACK. */
   uint32_t epoch;      /* Numbers the switches; see reliable/mode_switch.h. */
   uint64_t mode_seqno; /* Of the latest MODE message; 0 once all members have confirmed it. */
-  bool is_mode_unsent; /* MODE waits for a view without JGroups members. */
+  bool is_mode_unsent; /* MODE waits for a view in which all members can read it. */
   uint64_t sent;       /* Number of seqnos assigned so far. */
   uint64_t retained, retained_bytes; /* Messages and bytes in the send window. */
   struct neap_gate_position window;  /* The limits of the send window, with `auto` resolved. */
@@ -234,12 +252,6 @@ struct nakack_sender {
   /* All other members have confirmed this member's multicasts up to this seqno. UINT64_MAX if there
    * is no other member. */
   uint64_t min_acked;
-  /* Under a JGroups coordinator, acked multicasts up to `due` may be purged. Those up to `waiting`
-   * follow when the timer expires. */
-  struct nakack_delayed_purge {
-    uint64_t due, waiting;
-    struct neap_timer timer;
-  } delayed_purge;
   /* The recent traffic, from which parity.c decides whether to use parity. */
   struct nakack_parity_sample {
     uint64_t started_at, sent, seqno;  /* With the bytes multicast and the seqno by then. */
@@ -250,7 +262,7 @@ struct nakack_sender {
   const char *parity_obstacle; /* Static; the reason in nakack_parity_warn(), or NULL. */
   uint64_t lone_drained_at;    /* When the bucket of limit_lone_rate() will be empty. */
   bool overflowed;             /* The window overflowed, and the stack is about to close. */
-  uint32_t unacked_joiners;    /* Neap members that have not acked since they joined. */
+  uint32_t unacked_joiners;    /* Members that have not acked since they joined. */
 };
 
 /* What only multicasts need for their announcements; see sender.c. */
@@ -289,6 +301,14 @@ struct nakack_laggard {
   struct neap_timer timer;
 };
 
+/* The state of jgroups.c for the whole layer. */
+struct nakack_workarounds {
+  bool all_neap; /* There is a view, and it has no JGroups member. */
+  /* Acked multicasts up to purge_due may be purged, and up to purge_next once the timer expires. */
+  uint64_t purge_due, purge_next;
+  struct neap_timer purge_timer;
+};
+
 struct nakack {
   struct neap_layer layer;
   struct nakack_params params;
@@ -297,8 +317,8 @@ struct nakack {
   /* The send window and other state of this member's own multicasts; borrowed from the peer
    * table. */
   struct stream *own;
-  /* The view has no JGroups member, so Neap's protocol extensions can be used. */
-  bool all_neap;
+  /* What every member of the view can do; nothing before the first view. */
+  struct nakack_capabilities all_can;
   bool is_leaving;     /* This member has asked to leave the group. */
   bool awaiting_state; /* A state transfer to this member is in progress. */
   /* During a state transfer, delivered multicasts that the new state lacks are passed up again.
@@ -322,6 +342,7 @@ struct nakack {
   struct neap_timer hold_timer; /* Ends the holds that expire. */
   struct nakack_merge merge;
   struct neap_archive departed; /* How far the stream of each former member got. */
+  struct nakack_workarounds workarounds;
 };
 
 /* Returns the JGroups header format for the messages of a stream in the given `mode`. */
@@ -490,26 +511,25 @@ void nakack_report_replay(struct nakack *n, enum neap_replay_phase phase);
 
 /* ---- jgroups.c ---- */
 
-bool nakack_adapt_repair(const struct nakack *n, struct neap_msg *m, const struct neap_peer *to);
-bool nakack_needs_jgroups_votes(const struct nakack *n);
-void nakack_request_jgroups_votes(struct nakack *n);
-uint64_t nakack_jgroups_window_end(const struct nakack *n);
+struct nakack_capabilities nakack_capabilities_of(const struct neap_peer *peer);
+void nakack_update_capabilities(struct nakack *n, const struct neap_view *view);
+bool nakack_header_solicits_ack(const struct nakack *n, uint8_t variant);
+bool nakack_are_rounds_costly(const struct nakack *n);
 
-/* Returns how much of the acked multicasts up to `to` may be purged now. The timer callback purges
- * the rest. */
+/* The workarounds. None has an effect in a group of Neap members. */
+bool nakack_adapt_repair(const struct nakack *n, struct neap_msg *m, const struct neap_peer *to);
+void nakack_request_jgroups_votes(struct nakack *n);
+uint64_t nakack_jgroups_window(const struct neap_pacer *pacer);
 uint64_t nakack_delay_purge(struct nakack *n, uint64_t to);
 neap_timer_fn nakack_on_purge_timer;
-
+void nakack_infer_jgroups_mode(struct nakack *n, struct stream *s, const struct neap_msg *m);
+void nakack_await_jgroups_repair(struct nakack *n, struct stream *s, bool is_reunited);
 void nakack_allow_late_start(struct nakack *n, const struct neap_digest *digest);
-void nakack_start_late(struct nakack *n, struct stream *s, uint64_t low);
+void nakack_late_start_on_data(struct stream *s, uint64_t seqno);
+bool nakack_late_start_on_purged(struct nakack *n, struct stream *s, uint64_t low, bool excluded);
 void nakack_announce_to_jgroups_joiner(struct nakack *n, struct stream *s);
 void nakack_advance_jgroups_joiner(struct nakack *n, struct neap_peer *peer);
-
-void nakack_infer_jgroups_mode(struct nakack *n, struct stream *s, const struct neap_msg *m);
-
-/* Called after a merge digest. If a JGroups sender owes messages from before the merge, starts a
- * timer, whose callback skips those that it fails to resend. */
-void nakack_await_jgroups_repair(struct nakack *n, struct stream *s, bool is_reunited);
+void nakack_free_workarounds(struct stream *s);
 
 /* ---- laggard.c ---- */
 

@@ -32,18 +32,12 @@ enum { TYPE_PLACEHOLDER = 0 };
 /* With use_mcast_xmit_req = "auto", NAKs are multicast in views of at least this size. */
 enum { LARGE_GROUP = 32 };
 
-static struct stream *stream_of(struct nakack *n, const struct neap_peer *peer)
-{
-  return neap_peer_state_find(&n->layer, peer);
-}
-
 static bool has_header(const struct nakack *n, const struct neap_msg *m, unsigned header)
 {
   return m->present >> n->layer.slots[header] & 1;
 }
 
-/* Returns true if the window entry at `seqno` is a placeholder. An OOB message is passed up on
- * arrival, and leaves a placeholder so that it is neither requested nor delivered again. */
+/* Returns true if the window entry at `seqno` has TYPE_PLACEHOLDER. */
 bool nakack_is_placeholder(const struct nakack *n, const struct neap_window *w, uint64_t seqno)
 {
   const struct neap_msg *m = neap_window_get(w, seqno);
@@ -143,11 +137,11 @@ void nakack_update_naks(struct nakack *n)
 {
   const struct neap_view *view = n->layer.view;
   struct stream *s;
-  bool is_large = view && view->count >= LARGE_GROUP && n->all_neap;
+  bool is_large = view && view->count >= LARGE_GROUP && n->all_can.use_extension;
   n->repair.multicasts_naks = n->params.use_mcast_xmit_req == NAKACK_MCAST_NAK_AUTO
                                 ? is_large && !n->layer.stack->transport.fan_out
                                 : view && n->params.use_mcast_xmit_req == NAKACK_MCAST_NAK_ON;
-  n->repair.omits_echo = n->repair.multicasts_naks && !n->all_neap;
+  n->repair.omits_echo = n->repair.multicasts_naks && !n->all_can.use_extension;
   neap_each_peer (&n->layer, s) {
     if (s->is_open) neap_gaps_update(&s->gaps);
     if (s->replay) neap_gaps_update(&s->replay->gaps);
@@ -175,11 +169,7 @@ static void on_purged(struct nakack *n, struct stream *s, uint64_t low, bool exc
   if (s->replay && neap_gaps_exist(&s->replay->gaps) && mark_unrecoverable(s->replay, low))
     nakack_report_replay(n, NEAP_REPLAY_FAILED);
   if (!excluded) nakack_skip_purged(n, s, low);
-  if (s->late_start && s->late_start->timer.armed) {
-    /* A sender that lacks the view of this member's join is still purging, so ask it again. */
-    if (!excluded) nakack_start_late(n, s, low);
-    return;
-  }
+  if (nakack_late_start_on_purged(n, s, low, excluded)) return;
   if (!mark_unrecoverable(s, low)) return;
   if (n->awaiting_state) return; /* The awaited state may cover the purged messages. */
   if (excluded && n->is_leaving) return;
@@ -423,14 +413,14 @@ static void on_announcement(
   n->metrics.announcements_received++;
   if (!m->len) nakack_count_announcement(n);
   neap_repair_resume(&n->repair);
-  if (!m->len || !neap_peer_is_neap(s->peer))
+  if (!m->len || !s->can.use_probes)
     nakack_learn_seqno(s, seqno, true);
   else if (neap_probe_read(&probe, m))
     neap_gaps_on_probe(&s->gaps, &probe, clamp_seqno(s, seqno));
   else
     n->metrics.malformed++;
-  bool is_nakack4 = neap_nak_hdr_variant(m, &n->layer) == NEAP_NAK_VARIANT_4;
-  if (!(m->flags & NEAP_RSVP) && !(is_nakack4 && !n->all_neap && !m->len)) return;
+  bool is_implied = !m->len && nakack_header_solicits_ack(n, neap_nak_hdr_variant(m, &n->layer));
+  if (!(m->flags & NEAP_RSVP) && !is_implied) return;
   if (neap_seqno_after(seqno, nakack_ackable(s)))
     s->ack.due_seqno = neap_max(s->ack.due_seqno, clamp_seqno(s, seqno));
   nakack_schedule_solicited_ack(n, s);
@@ -458,7 +448,7 @@ static void on_control(
  * for delivery are appended to `out`. Takes ownership of `m`. */
 static void dispatch(struct nakack *n, struct neap_msg *m, struct neap_batch *out)
 {
-  struct stream *s = stream_of(n, m->from);
+  struct stream *s = neap_peer_state_find(&n->layer, m->from);
   const struct neap_nak_hdr *hdr = neap_nak_hdr_get(m, &n->layer);
 
   if (!hdr && has_header(n, m, NAKACK_EXT_HDR)) {
@@ -481,12 +471,12 @@ static void dispatch(struct nakack *n, struct neap_msg *m, struct neap_batch *ou
       nakack_set_type(n, m, NEAP_NAK_MSG);
       n->metrics.xmit_rsps_received++;
     }
-    /* In a view with a JGroups member, a multicast retransmission looks like the original. */
-    is_xmit |= m->flags & NEAP_REPAIR ||
-               (!n->all_neap && !neap_seqno_after(hdr->seqno, s->gaps.highest_requested));
+    is_xmit |= m->flags & NEAP_REPAIR;
+    /* Unless repairs are marked, any message that has been requested counts as one. */
+    if (!n->all_can.mark_repairs && !neap_seqno_after(hdr->seqno, s->gaps.highest_requested))
+      is_xmit = true;
     m->flags &= (uint16_t)~NEAP_REPAIR;
-    if (s->late_start && hdr->seqno < s->late_start->lowest_arrived && hdr->seqno > s->win.hd)
-      s->late_start->lowest_arrived = hdr->seqno;
+    if (s->workarounds) nakack_late_start_on_data(s, hdr->seqno);
     on_data(n, s, m, is_xmit, out);
   }
 }
@@ -585,11 +575,11 @@ static bool try_fast_path(
 void nakack_receive(struct nakack *n, struct neap_batch *batch)
 {
   struct neap_msg *m = batch->first;
-  struct stream *s = m ? stream_of(n, m->from) : NULL;
+  struct stream *s = m ? neap_peer_state_find(&n->layer, m->from) : NULL;
   struct neap_batch out = {0};
   bool is_remote = s && s->is_open && s != n->own;
 
-  if (is_remote && n->layer.view && !m->to && !neap_peer_is_neap(m->from))
+  if (is_remote && n->layer.view && !m->to && !s->can.use_extension)
     nakack_infer_jgroups_mode(n, s, m);
   for (;;) {
     if (is_remote && n->layer.view && try_fast_path(n, s, batch, &out)) continue;
@@ -634,10 +624,9 @@ static uint8_t local_votes(struct nakack *n)
   return n->receiver.votes;
 }
 
-/* Adds the receive window, the highest received seqno and the epoch to an ack for a Neap member. */
+/* Adds the receive window, the highest received seqno and the epoch to the ack `m`. */
 static void add_window_header(struct nakack *n, const struct stream *s, struct neap_msg *m)
 {
-  if (neap_peer_is_jgroups(s->peer)) return;
   *neap_nak_ext_hdr_put(m, &n->layer) = (struct neap_nak_ext_hdr){
     .type = NEAP_NAK_WINDOW,
     .epoch = s->epoch,
@@ -654,7 +643,7 @@ static void send_ack(struct nakack *n, struct stream *s)
   m->marks |= NEAP_EXPEDITED;
   *neap_nak_hdr_put_variant(m, &n->layer, NEAP_NAK_VARIANT_4) =
     (struct neap_nak_hdr){.type = NEAP_NAK_ACK, .seqno = ackable};
-  add_window_header(n, s, m);
+  if (s->can.use_extension) add_window_header(n, s, m);
   if (s->ack.has_report) {
     s->ack.has_report = false;
     s->ack.report->time += neap_now(&n->layer) - s->ack.probed_at;
@@ -716,11 +705,11 @@ void nakack_on_progress(struct nakack *n, struct stream *s)
 
 /* Returns how long a stream must stand still before a stability round counts as evidence of loss.
  * Over TCP, the round overtakes seconds of queued data, of which a slow link delivers a frame only
- * now and then. A Neap sender's announcements follow that data, and reveal any loss. */
+ * now and then. Repeated announcements follow that data, and reveal any loss. */
 static uint64_t stability_delay(const struct nakack *n)
 {
   enum { TCP_INTERVALS = 16 }; /* By default, as long as failure detection waits for a frame. */
-  bool may_be_queued = n->layer.stack->transport.over_tcp && n->all_neap;
+  bool may_be_queued = n->layer.stack->transport.over_tcp && n->all_can.repeat_announcements;
   return (may_be_queued ? TCP_INTERVALS : 1) * n->repair.xmit_interval + NEAP_MS(1);
 }
 
@@ -748,12 +737,10 @@ void nakack_on_stability_timer(struct neap_layer *layer, struct neap_timer *time
   }
 }
 
-/* Records that `peer` has sent its multicasts up to `seqno`. Those that do not arrive within
- * stability_delay() are requested. */
-static void on_highest_sent(struct nakack *n, const struct neap_peer *peer, uint64_t seqno)
+/* Records that, according to a stability round, the sender of `s` has sent its multicasts up to
+ * `seqno`. Those that do not arrive within stability_delay() are requested. */
+static void on_stability_high(struct nakack *n, struct stream *s, uint64_t seqno)
 {
-  struct stream *s = stream_of(n, peer);
-  if (!s || !s->is_open || s == n->own) return;
   if (!neap_seqno_after(s->stability_high, s->win.hd)) restart_stability_wait(n, s);
   if (neap_seqno_after(seqno, s->stability_high)) s->stability_high = seqno;
   if (neap_seqno_after(s->stability_high, s->win.hd) && !n->receiver.stability_timer.armed)
@@ -774,6 +761,6 @@ void nakack_on_stable(struct nakack *n, const struct neap_digest *digest)
       continue;
     }
     nakack_parity_purge(n, s); /* Nothing else does so for an idle sender. */
-    on_highest_sent(n, entry->peer, entry->received);
+    on_stability_high(n, s, entry->received);
   }
 }
