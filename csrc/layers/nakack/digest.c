@@ -382,13 +382,6 @@ void nakack_skip_with_warning(struct nakack *n, struct stream *s, uint64_t low, 
   skip_to(n, s, low);
 }
 
-/* Skips the missing messages up to `low`, with a warning, if all were sent before a merge. */
-void nakack_skip_purged(struct nakack *n, struct stream *s, uint64_t low)
-{
-  if (low > s->win.hd && low <= s->merge_seqno)
-    nakack_skip_with_warning(n, s, low, "the groups merged");
-}
-
 /* Opens or advances the streams of the members that the merge view `view` reunites. */
 void nakack_merge_digest(
   struct nakack *n, const struct neap_digest *digest, const struct neap_view *view)

@@ -54,12 +54,16 @@ uint64_t nakack_hold_limit(const struct nakack *n, const struct stream *s)
   return limit;
 }
 
-/* Lowers the processed seqnos of a digest from nakack_get_digest() to that limit. */
-void nakack_lower_to_holds(const struct nakack *n, struct neap_digest *digest)
+/* Lowers the processed seqnos of a stability vote from nakack_get_digest() to that limit. Also
+ * removes the multicasts that wait in the pacer, which other members would take for lost. */
+void nakack_lower_vote(const struct nakack *n, struct neap_digest *digest)
 {
   for (struct neap_digest_entry *e = digest->entries; e < digest->entries + digest->count; e++) {
     const struct stream *s = neap_peer_state_find(&n->layer, e->peer);
     e->delivered = neap_min(e->delivered, s->hold_limit);
+    if (s != n->own) continue;
+    e->delivered = neap_min(e->delivered, nakack_highest_transmitted(n));
+    e->received = neap_min(e->received, nakack_highest_transmitted(n));
   }
 }
 

@@ -645,11 +645,6 @@ static void nakack_down(struct neap_layer *layer, struct neap_batch *batch)
     nakack_send((struct nakack *)layer, batch);
 }
 
-static void nakack_up(struct neap_layer *layer, struct neap_batch *batch)
-{
-  nakack_receive((struct nakack *)layer, batch);
-}
-
 static enum neap_verdict nakack_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct nakack *n = (struct nakack *)layer;
@@ -668,10 +663,7 @@ static enum neap_verdict nakack_event(struct neap_layer *layer, struct neap_even
     return NEAP_PASS;
   case NEAP_EVENT_GET_DIGEST:
     event->get_digest.digest = nakack_get_digest(n, event->get_digest.peer);
-    if (event->get_digest.within_holds) {
-      nakack_lower_to_holds(n, event->get_digest.digest);
-      nakack_lower_to_transmitted(n, event->get_digest.digest);
-    }
+    if (event->get_digest.within_holds) nakack_lower_vote(n, event->get_digest.digest);
     event->get_digest.can_provide_state = nakack_can_provide_state(n);
     return NEAP_ANSWER;
   case NEAP_EVENT_SET_DIGEST:
@@ -879,7 +871,7 @@ const struct neap_class neap_nakack = {
   .readonly = "windows departed",
   .open = nakack_open,
   .down = nakack_down,
-  .up = nakack_up,
+  .up = nakack_receive,
   .bypass = NEAP_BYPASS_UP_UCAST | NEAP_BYPASS_DOWN_UCAST,
   .event = nakack_event,
   .validate = nakack_validate,

@@ -402,7 +402,6 @@ extern const struct neap_pacer_ops nakack_pacer_ops;
 
 void nakack_send(struct nakack *n, struct neap_batch *batch);
 void nakack_send_internal(struct nakack *n, struct neap_msg *m);
-void nakack_lower_to_transmitted(const struct nakack *n, struct neap_digest *digest);
 void nakack_purge(struct nakack *n);
 void nakack_update_gate(struct neap_pacer *pacer);
 void nakack_update_limits(struct nakack *n);
@@ -427,7 +426,7 @@ extern const struct neap_repair_ops nakack_repair_ops;
 
 void nakack_learn_seqno(struct stream *s, uint64_t seqno, bool is_idle);
 void nakack_update_naks(struct nakack *n);
-void nakack_receive(struct nakack *n, struct neap_batch *batch);
+void nakack_receive(struct neap_layer *layer, struct neap_batch *batch);
 void nakack_receive_early(struct nakack *n);
 void nakack_on_early_timer(struct neap_layer *layer, struct neap_timer *timer);
 void nakack_deliver_after_skip(struct nakack *n, struct stream *s);
@@ -498,7 +497,6 @@ int nakack_list_departed(
   struct neap_layer *layer, const char *argument, struct neap_result *result);
 void nakack_offer_start(struct nakack *n, const struct stream *s);
 void nakack_on_start(struct nakack *n, struct stream *s, const struct neap_nak_ext_hdr *ext);
-void nakack_skip_purged(struct nakack *n, struct stream *s, uint64_t low);
 void nakack_skip_with_warning(struct nakack *n, struct stream *s, uint64_t low, const char *when);
 bool nakack_can_provide_state(const struct nakack *n);
 bool nakack_replay_accept(
@@ -550,7 +548,7 @@ void nakack_hold_for_merge(
   struct nakack *n, const struct neap_layer *origin, uint64_t id, struct neap_digest *digest);
 void nakack_release(struct nakack *n, const struct neap_layer *origin, uint64_t id);
 uint64_t nakack_hold_limit(const struct nakack *n, const struct stream *s);
-void nakack_lower_to_holds(const struct nakack *n, struct neap_digest *digest);
+void nakack_lower_vote(const struct nakack *n, struct neap_digest *digest);
 void nakack_describe_holds(const struct nakack *n, struct neap_get_send_status_event *status);
 neap_timer_fn nakack_on_hold_timer;
 void nakack_free_holds(struct nakack *n);

@@ -32,11 +32,6 @@ enum { TYPE_PLACEHOLDER = 0 };
 /* With use_mcast_xmit_req = "auto", NAKs are multicast in views of at least this size. */
 enum { LARGE_GROUP = 32 };
 
-static bool has_header(const struct nakack *n, const struct neap_msg *m, unsigned header)
-{
-  return m->present >> n->layer.slots[header] & 1;
-}
-
 /* Returns true if the window entry at `seqno` has TYPE_PLACEHOLDER. */
 bool nakack_is_placeholder(const struct nakack *n, const struct neap_window *w, uint64_t seqno)
 {
@@ -168,7 +163,9 @@ static void on_purged(struct nakack *n, struct stream *s, uint64_t low, bool exc
    * has purged some of them, the transfer has to restart. */
   if (s->replay && neap_gaps_exist(&s->replay->gaps) && mark_unrecoverable(s->replay, low))
     nakack_report_replay(n, NEAP_REPLAY_FAILED);
-  if (!excluded) nakack_skip_purged(n, s, low);
+  /* Messages from before a merge may be skipped; see digest.c. */
+  if (!excluded && low > s->win.hd && low <= s->merge_seqno)
+    nakack_skip_with_warning(n, s, low, "the groups merged");
   if (nakack_late_start_on_purged(n, s, low, excluded)) return;
   if (!mark_unrecoverable(s, low)) return;
   if (n->awaiting_state) return; /* The awaited state may cover the purged messages. */
@@ -209,7 +206,7 @@ static void deliver(struct nakack *n, struct stream *s, struct neap_msg *m, stru
     neap_msg_free(m);
     return;
   }
-  if (has_header(n, m, NAKACK_EXT_HDR)) {
+  if (neap_nak_ext_hdr_get(m, &n->layer)) {
     nakack_on_mode(n, s, m, seqno);
     return;
   }
@@ -326,7 +323,7 @@ static void on_data(
   } else {
     n->metrics.received++;
     if (m->len) s->peer->mcast_progress.received_at = neap_now(&n->layer);
-    if (neap_oob(m) && !has_header(n, m, NAKACK_EXT_HDR)) {
+    if (neap_oob(m) && !neap_nak_ext_hdr_get(m, &n->layer)) {
       deliver_oob(n, s, m, seqno, out);
     } else {
       buffer_message(n, s, m, seqno);
@@ -451,7 +448,7 @@ static void dispatch(struct nakack *n, struct neap_msg *m, struct neap_batch *ou
   struct stream *s = neap_peer_state_find(&n->layer, m->from);
   const struct neap_nak_hdr *hdr = neap_nak_hdr_get(m, &n->layer);
 
-  if (!hdr && has_header(n, m, NAKACK_EXT_HDR)) {
+  if (!hdr && neap_nak_ext_hdr_get(m, &n->layer)) {
     neap_pass_up(&n->layer, out); /* The notice can release messages that follow these. */
     on_notice(n, s, m, out);
   } else if (!hdr) {
@@ -572,8 +569,9 @@ static bool try_fast_path(
 /* Receives a batch of messages from one sender. Passes multicasts up in seqno order, buffers those
  * that follow a gap and drops duplicates. NAKs, acks and other control messages are consumed. Takes
  * ownership of the messages. */
-void nakack_receive(struct nakack *n, struct neap_batch *batch)
+void nakack_receive(struct neap_layer *layer, struct neap_batch *batch)
 {
+  struct nakack *n = (struct nakack *)layer;
   struct neap_msg *m = batch->first;
   struct stream *s = m ? neap_peer_state_find(&n->layer, m->from) : NULL;
   struct neap_batch out = {0};
@@ -624,18 +622,6 @@ static uint8_t local_votes(struct nakack *n)
   return n->receiver.votes;
 }
 
-/* Adds the receive window, the highest received seqno and the epoch to the ack `m`. */
-static void add_window_header(struct nakack *n, const struct stream *s, struct neap_msg *m)
-{
-  *neap_nak_ext_hdr_put(m, &n->layer) = (struct neap_nak_ext_hdr){
-    .type = NEAP_NAK_WINDOW,
-    .epoch = s->epoch,
-    .bytes = n->receiver.capacity,
-    .received = s->win.high,
-    .votes = local_votes(n),
-  };
-}
-
 static void send_ack(struct nakack *n, struct stream *s)
 {
   uint64_t ackable = nakack_ackable(s);
@@ -643,7 +629,12 @@ static void send_ack(struct nakack *n, struct stream *s)
   m->marks |= NEAP_EXPEDITED;
   *neap_nak_hdr_put_variant(m, &n->layer, NEAP_NAK_VARIANT_4) =
     (struct neap_nak_hdr){.type = NEAP_NAK_ACK, .seqno = ackable};
-  if (s->can.use_extension) add_window_header(n, s, m);
+  if (s->can.use_extension)
+    *neap_nak_ext_hdr_put(m, &n->layer) = (struct neap_nak_ext_hdr){.type = NEAP_NAK_WINDOW,
+      .epoch = s->epoch,
+      .bytes = n->receiver.capacity,
+      .received = s->win.high,
+      .votes = local_votes(n)};
   if (s->ack.has_report) {
     s->ack.has_report = false;
     s->ack.report->time += neap_now(&n->layer) - s->ack.probed_at;
