@@ -17,7 +17,8 @@
 /* Returns true if `member` has `capability`. Neap members have all, and JGroups members none. */
 bool gms_can(const struct neap_addr *member, enum gms_capability capability)
 {
-  return neap_addr_generation(member) != 0;
+  uint32_t capabilities = neap_addr_generation(member) ? UINT32_MAX : 0; /* One bit for each. */
+  return capabilities >> capability & 1;
 }
 
 /* Returns true if all `members` have `capability`. */

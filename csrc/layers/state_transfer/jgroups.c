@@ -35,9 +35,15 @@
 #define JGROUPS_RETRY_DELAY NEAP_MS(200)
 
 /* Returns what `peer` can do in a transfer. */
-struct state_abilities state_peer_can(const struct neap_peer *peer)
+struct state_capabilities state_peer_can(const struct neap_peer *peer)
 {
-  static const struct state_abilities none, all = {true, true, true, true, true, true};
+  static const struct state_capabilities none;
+  static const struct state_capabilities all = {.use_extension = true,
+    .align_digest = true,
+    .report_stall = true,
+    .stream = true,
+    .confirm = true,
+    .restart = true};
   return neap_peer_is_jgroups(peer) ? none : all;
 }
 

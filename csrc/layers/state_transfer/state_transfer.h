@@ -34,7 +34,7 @@ enum { STATE_DIGEST_BYTES_MAX = NEAP_SLAB_BYTES };
 
 /* What the other member of a transfer can do. JGroups can do none of this, because its protocol
  * consists of one request and one response; see jgroups.c. */
-struct state_abilities {
+struct state_capabilities {
   bool use_extension; /* Exchange the messages that state_transfer.c describes. */
   bool align_digest;  /* As a provider, never put its digest between the fragments of a message. */
   bool report_stall;  /* Send STALLED when its application is stuck. */
@@ -156,7 +156,7 @@ struct neap_digest *state_read_digest(struct state_transfer *s, const struct nea
 
 /* ---- jgroups.c ---- */
 
-struct state_abilities state_peer_can(const struct neap_peer *peer);
+struct state_capabilities state_peer_can(const struct neap_peer *peer);
 void state_jgroups_on_msg(struct state_transfer *s, struct neap_msg *m);
 
 void state_jgroups_send_exception(

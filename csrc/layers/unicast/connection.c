@@ -100,7 +100,7 @@ struct peer *neap_unicast_peer(struct unicast *u, struct neap_peer *peer)
   struct peer *p = neap_peer_state(layer, peer);
   if (p->peer) return p;
   p->peer = peer;
-  p->can = neap_unicast_abilities(peer);
+  p->can = neap_unicast_capabilities(peer);
   p->variant = (uint8_t)u->params.protocol;
   p->mode = (uint8_t)u->params.retransmission;
   p->is_member = neap_in_view(layer->view, peer);

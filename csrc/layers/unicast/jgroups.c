@@ -2,9 +2,15 @@
 
 #include "layers/unicast/unicast.h"
 
-struct abilities neap_unicast_abilities(const struct neap_peer *peer)
+struct capabilities neap_unicast_capabilities(const struct neap_peer *peer)
 {
-  static const struct abilities none, all = {true, true, true, true, true, true};
+  static const struct capabilities none;
+  static const struct capabilities all = {.switch_mode = true,
+    .handshake = true,
+    .exchange_status = true,
+    .probe = true,
+    .track_repairs = true,
+    .ack_promptly = true};
   return neap_peer_is_jgroups(peer) ? none : all;
 }
 

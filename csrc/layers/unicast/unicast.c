@@ -38,7 +38,7 @@
  * Source: JGroups UNICAST3, whose wire format is used. Differences: acks cover applied rather than
  * received messages, timeouts follow the RTT, SEND_FIRST_SEQNO is repeated by a timer, and
  * connection ids are compared with wraparound. Nak mode, announcements and the sync handshake need
- * an extension header and are never used with JGroups members; see struct abilities. */
+ * an extension header and are never used with JGroups members; see struct capabilities. */
 
 #include <inttypes.h>
 #include <stdio.h>

@@ -197,7 +197,7 @@ struct recv_conn {
 
 /* What a peer can do. JGroups can do none of this: it knows no extension header or NEAP_REPAIR
  * flag, and it acks sparse messages from a timer, once per xmit_interval. */
-struct abilities {
+struct capabilities {
   bool switch_mode;     /* Follow MODE into nak mode, and ack with STABLE there. */
   bool handshake;       /* Resynchronize with SYNC, SYNC_OK and SYNC_ACK. */
   bool exchange_status; /* Describe a send window with HIGHEST, EMPTY, NONE and EPOCH. */
@@ -208,7 +208,7 @@ struct abilities {
 
 struct peer {
   struct neap_peer *peer; /* Borrowed; NULL until this state is initialized. */
-  struct abilities can;
+  struct capabilities can;
   /* The header format (UNICAST3 or UNICAST4) of messages to the peer: the one that the peer last
    * used, or else the `protocol` parameter. An incompatible joiner can thus read its rejection. */
   uint8_t variant;
@@ -537,7 +537,7 @@ neap_timer_fn neap_unicast_on_ack_timer;
 /* ---- jgroups.c ---- */
 
 /* Returns what `peer` can do. This follows from its address, so it never changes. */
-struct abilities neap_unicast_abilities(const struct neap_peer *peer);
+struct capabilities neap_unicast_capabilities(const struct neap_peer *peer);
 /* Returns how many more messages the peer of `pacer` has room for, or UINT64_MAX if unlimited. */
 uint64_t neap_unicast_free_capacity(const struct neap_pacer *pacer);
 
