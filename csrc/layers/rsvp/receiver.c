@@ -28,9 +28,6 @@
  *
  * A merge skips messages of a reunited sender, which may not have installed the merge view yet.
  * Acks therefore carry the number of that view, and do not confirm a request from an earlier one.
- * Without the extension header this is impossible, so such a sender's beacons are not acked. Nor
- * are any if a JGroups coordinator has admitted this member, because it answers a repeated join
- * request with a later digest.
  *
  * Invariant: a peer's state is kept alive (neap_peer_hold) exactly while it has records. A
  * PROCESSING record thus survives if its sender leaves the view and returns. */
@@ -262,8 +259,7 @@ void neap_rsvp_on_beacon(struct rsvp *r, const struct neap_msg *m)
   if (m->from->self || !parse_request(r, m, NEAP_RSVP_BEACON, &info)) return;
   struct peer *p = neap_peer_state_find(&r->layer, m->from);
   if (find_record(p, info.id, info.number, PROCESSING)) return;
-  bool may_have_skipped = (p && p->reunited_in) || (r->joined_jgroups && !m->to);
-  if (may_have_skipped && !info.has_ext) return;
+  if (!info.has_ext && !neap_rsvp_can_ack_plain_beacon(r, m)) return;
   struct ack_record *record = find_record(p, info.id, info.number, ACKED_EARLY | OOB_DELIVERED);
   if (record) free_record(r, p, record);
   r->beacons_acked++;
@@ -277,8 +273,6 @@ void neap_rsvp_receiver_on_view(struct rsvp *r)
 {
   const struct neap_view *view = r->layer.view;
   struct peer *p;
-  if (!r->has_view) r->joined_jgroups = neap_peer_is_jgroups(view->members[0]);
-  r->has_view = true;
   for (uint32_t i = 0; i < view->reunited_count; i++) {
     p = neap_peer_state(&r->layer, view->reunited[i]);
     p->reunited_in = view->number;

@@ -1,37 +1,57 @@
-/* Synchronous sends: a send completes when all of its targets have acked it.
+/* Synchronous sends (RSVP): a send completes when its targets have acked it.
  *
- * The targets are the destination of a unicast, or the members of the view in which a multicast is
- * sent. The sender stops waiting for a target that leaves the view, and reports it together with
- * those that left between the application's view and that one. `ack_on` selects when to ack:
- *
- *     reception    the message is in the receive window
- *     completion   so are all earlier messages of the same multicast stream or unicast connection
- *     delivery     the application has processed the message and, unless it is out of band (OOB),
- *                  all earlier regular messages
+ * An ordinary send returns once its message is queued, so the sender does not learn when the others
+ * have it. If it is the last message and is lost, no gap reveals the loss either. A flush of the
+ * group would settle both, but stops all senders. JGRP-1389 lets a single message ask for acks:
  *
  *     sender             receiver
+ *       |--- REQUEST 7 -x  |  lost, and no message follows it
+ *       |--- BEACON 7 ---->|  reveals the gap, so the layer below asks for a retransmission
  *       |--- REQUEST 7 --->|  stored and passed up; the callback returns
- *       |   x- RESPONSE 7 -|  lost in a connection reset
- *       |--- BEACON 7 ---->|
  *       |<-- RESPONSE 7 ---|
  *
- * Retransmission is left to the reliability layers below. While acks are missing, the sender emits
- * beacons: follow-up messages that turn a lost request into a visible gap and prompt receivers to
- * ack again. This layer cannot see messages that are buffered behind a gap, so the reliability
- * layers report them with `stored` events.
+ * The targets are the destination of a unicast, or the members of the view in which a multicast is
+ * sent. Each has one outcome: waiting, acked, left or split (cut off). The result also reports the
+ * members that left between the application's view and that one. The functions act in this order:
  *
- * The `flush_sent` event starts a request that consists only of a beacon. It completes
- * when the targets have received everything sent before it; gms can use this to install views.
+ *  1. neap_rsvp_create_request() in sender.c starts the timeout when the channel announces a send.
+ *  2. neap_rsvp_send() in sender.c chooses the targets and adds the headers to the message.
+ *  3. A function in receiver.c calls send_ack(), at the point that `ack_on` selects:
  *
- * A caller's timeout is a deadline. The default counts from the latest progress of the request and
- * of the messages ahead of it; later messages do not prolong it.
+ *         reception    neap_rsvp_on_stored(): the message is in the receive window
+ *         completion   neap_rsvp_on_stored(): so are all earlier messages of the same multicast
+ *                      stream or unicast connection
+ *         delivery     neap_rsvp_on_consumed(): the application has processed the message and,
+ *                      unless it is out of band (OOB), all earlier regular messages
  *
- * Invariants: request.waiting equals the number of targets in state WAITING, and the timer is
- * running while any request in flight has a scheduled poll or beacon.
+ *     This layer cannot see a message behind a gap, so nakack and unicast send `stored` events.
+ *  4. While acks are missing, send_beacon() in sender.c sends an empty message (see `resend` and
+ *     `resend_interval`). neap_rsvp_on_beacon() in receiver.c acks again, in case an ack was lost
+ *     in a connection reset. Retransmission is left to the reliability layers below.
+ *  5. In sender.c, neap_rsvp_record_ack() and neap_rsvp_on_view() set the outcomes of the targets.
+ *     So does neap_rsvp_release_target(), with `release_on_suspect`.
+ *  6. decide_result() in sender.c decides from the outcomes whether the request is complete, and
+ *     finish_request() reports the result in an `rsvp_done` event.
+ *
+ * Otherwise on_timeout() in sender.c fails the request. A caller's timeout is a deadline. The
+ * parameter `timeout` counts from the latest progress of the request and of the messages ahead of
+ * it; later messages do not prolong it. A unicast also fails if its connection is reset.
+ *
+ * The `flush_sent` event starts a request that consists only of a beacon (neap_rsvp_flush() in
+ * sender.c). It completes when the targets have received everything sent before it. With
+ * gms.view_ack = "rsvp", start_rsvp() in gms/coordinator.c confirms each view in this way.
+ *
+ * Beacons are not the only cure for a lost last message. nakack's announcements
+ * (resend_last_seqno), its congestion probes and the rounds of stable reveal a lost multicast too,
+ * and in ack mode nakack and unicast retransmit without being asked.
+ *
+ * Invariants: a request in flight has a waiting target, and the timer is running while any request
+ * in flight has a scheduled poll or beacon.
  *
  * Source: JGroups RSVP and JGRP-1389. Differences: receivers ack beacons, a timeout of 0 means no
  * limit, and unicasts are awaited like multicasts. Between Neap members, an extension header
- * carries the ack condition and a request number that, unlike the 16-bit id, is never reused. */
+ * carries the ack condition and a request number that, unlike the 16-bit id, is never reused.
+ * jgroups.c has what differs with JGroups members. */
 
 #include "layers/rsvp/rsvp.h"
 
@@ -210,6 +230,7 @@ static enum neap_verdict on_event_up(struct rsvp *r, struct neap_event *event)
   case NEAP_EVENT_VIEW:
     forward_first(&r->layer, event);
     neap_rsvp_on_view(r);
+    neap_rsvp_jgroups_on_view(r);
     neap_rsvp_receiver_on_view(r);
     return NEAP_STOP;
   case NEAP_EVENT_BLOCK:
@@ -217,7 +238,7 @@ static enum neap_verdict on_event_up(struct rsvp *r, struct neap_event *event)
     r->in_flush = event->kind == NEAP_EVENT_BLOCK;
     return NEAP_PASS;
   case NEAP_EVENT_SUSPECT:
-    if (r->release_on_suspect) neap_rsvp_release_target(r, event->suspect.peer, LEFT);
+    if (r->release_on_suspect) neap_rsvp_release_target(r, event->suspect.peer);
     return NEAP_PASS;
   default:
     return NEAP_PASS;
@@ -277,8 +298,8 @@ static void rsvp_check(const struct neap_layer *layer)
   for (struct neap_link *at = r->requests.next; at != &r->requests; at = at->next) {
     const struct request *req = NEAP_CONTAINER_OF(at, struct request, link);
     uint32_t waiting = 0;
-    for (uint32_t i = 0; i < req->count; i++) waiting += req->targets[i].state == WAITING;
-    NEAP_ASSERT(waiting == req->waiting && (waiting || !req->in_flight));
+    for (uint32_t i = 0; i < req->count; i++) waiting += req->targets[i].outcome == WAITING;
+    NEAP_ASSERT(waiting || !req->in_flight);
     NEAP_ASSERT(
       req->finished || !(req->poll_at || req->beacon_at) || !req->in_flight || r->timer.armed);
     NEAP_ASSERT(req->limit.timer.armed == (req->limit.timeout && !req->finished));

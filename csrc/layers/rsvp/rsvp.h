@@ -29,15 +29,20 @@ enum {
 
 /* ---- Sender state ---- */
 
-/* Whether a receiver's ack is still awaited, and if not, why. LEFT means that the receiver left the
- * view or was suspected. SPLIT means that a merge view omits the receiver or reunites it with this
- * member, in which case the receiver may have skipped the message. */
-enum target_state { WAITING, ACKED, LEFT, SPLIT };
+/* What has become of a request at one target. It changes at most once, from WAITING. */
+enum outcome {
+  WAITING,
+  ACKED,
+  LEFT, /* Before its ack, the target left the view, or was suspected (release_on_suspect). */
+  /* Before its ack, a merge view omitted the target, or reunited it with this member. In the second
+   * case the target may have skipped the message. */
+  SPLIT,
+};
 
 /* A member that is expected to ack a request. */
 struct target {
   struct neap_peer *peer; /* Owned reference. */
-  uint8_t state;          /* enum target_state */
+  enum outcome outcome;
   uint64_t acked_in; /* The member has acked in this view, which has yet to arrive here; or 0. */
   struct neap_transit transit;
 };
@@ -76,12 +81,11 @@ struct request {
   /* Id assigned by the channel. The event that reports the result carries it, so that the channel
    * can find the waiting caller. */
   uint32_t request_id;
-  /* Number of members that must ack, and number of members whose ack is still awaited. */
-  uint32_t count, waiting;
+  uint32_t count; /* Number of targets. */
   uint16_t id;    /* Id in the JGroups RSVP header; reusable once this struct is freed. */
   uint8_t ack_on; /* enum neap_ack_on */
-  /* True if any receiver runs JGroups. Neap's extension header is then omitted, so acks are matched
-   * by the 16-bit `id` alone. */
+  /* True if a receiver cannot read the extension header. The request then has none, so its acks are
+   * matched by the 16-bit `id` alone. */
   bool id_only;
   bool in_flight;    /* The request has been sent. */
   bool is_flush;     /* It is the application's flush_sent. */
@@ -158,8 +162,10 @@ struct rsvp {
   bool in_flush;                      /* Incoming multicasts are being held below this layer. */
   uint32_t last_confirmed; /* The request_id of the request that an ack has last completed. */
   bool has_warned_of_piece;
-  bool has_view;
-  bool joined_jgroups; /* The coordinator of the first view was a JGroups member. */
+  struct {
+    bool has_view;
+    bool has_admitted_us; /* The coordinator of the first view was a JGroups member. */
+  } jgroups;              /* Private to jgroups.c. */
   uint64_t next_number;
   uint16_t next_id;
   struct neap_link requests;
@@ -194,14 +200,13 @@ bool neap_rsvp_awaits(struct rsvp *r, uint16_t id, const struct neap_peer *peer)
 uint8_t neap_rsvp_ack_on(const struct rsvp *r, uint16_t id);
 /* Stops waiting for acks from members that the layer's current view omits or reunites. */
 void neap_rsvp_on_view(struct rsvp *r);
-/* Stops waiting for acks from `peer`, and finishes the requests that waited for no other member.
- * `state` (enum target_state) is reported as the reason for the missing ack. */
-void neap_rsvp_release_target(struct rsvp *r, const struct neap_peer *peer, unsigned state);
+/* Stops waiting for acks from `peer`, and reports it as having left. */
+void neap_rsvp_release_target(struct rsvp *r, const struct neap_peer *peer);
 /* Called when the unicast connection to `peer` was reset and its unacked messages were discarded.
  * Fails the synchronous unicasts to the peer. Also tells the peer that acks from this member may
  * have been lost, so that the peer asks for them again. */
 void neap_rsvp_on_reset(struct rsvp *r, struct neap_peer *peer);
-/* Asks `peer`, if it is a Neap member, to request the acks that it is missing again. */
+/* Asks `peer` to request the acks that it is missing again, if it can read such a notice. */
 void neap_rsvp_report_ack_loss(struct rsvp *r, struct neap_peer *peer);
 /* Called when `peer` reports that its acks may have been lost. For each synchronous send that still
  * waits for `peer`, schedules an immediate reminder to ack, unless reminders are disabled. */
@@ -249,5 +254,19 @@ void neap_rsvp_on_beacon(struct rsvp *r, const struct neap_msg *m);
 void neap_rsvp_receiver_on_view(struct rsvp *r);
 /* Frees all ack records of peer `p` without sending the acks. */
 void neap_rsvp_free_records(struct rsvp *r, struct peer *p);
+
+/* ---- jgroups.c: what the members can do ---- */
+
+/* Returns true if `peer` can read the extension header, which JGroups does not know. */
+bool neap_rsvp_can_read_extension(const struct neap_peer *peer);
+/* The same for all receivers of the message of `req`. A multicast also reaches non-members. */
+bool neap_rsvp_receivers_can_read_extension(const struct rsvp *r, const struct request *req);
+/* Returns true if all awaited targets of `req` ack a beacon. JGroups acks only the request. */
+bool neap_rsvp_targets_can_ack_beacons(const struct request *req);
+/* Returns true if this member can ack the beacon `m`, which has no extension header. It cannot if
+ * it may have skipped the request. */
+bool neap_rsvp_can_ack_plain_beacon(const struct rsvp *r, const struct neap_msg *m);
+/* Notes who has admitted this member. Call it for each view. */
+void neap_rsvp_jgroups_on_view(struct rsvp *r);
 
 #endif

@@ -3,9 +3,9 @@
  *     created --message sent--> in flight --all targets acked or left--> finished
  *                                   +-------timeout or connection reset-----^
  *
- * If any target is a JGroups member, the request has no extension header. All targets then apply
- * their own ack_on setting, and acks are matched by id alone. Such a request lingers after it has
- * finished, until all targets have acked or left, so that a late ack cannot match a newer request.
+ * If a receiver cannot read the extension header, acks are matched by id alone. Such a request
+ * lingers after it has finished, until all targets have acked or left, so that a late ack cannot
+ * match a newer request.
  *
  * The `resend` attribute selects what is sent while acks are missing:
  *
@@ -17,7 +17,7 @@
  *     off       Nothing.
  *
  * A beacon is never OOB, so it reaches the receiver's rsvp layer after the request, and its payload
- * can be discarded. JGroups members do not ack beacons.
+ * can be discarded.
  *
  * Beacons count against the send limits, and are skipped if a send would block. The first beacon of
  * flush_sent is its only message, so it is sent anyway. Up to max_pending are sent in this way
@@ -91,6 +91,13 @@ void neap_rsvp_update_gate(struct rsvp *r)
 
 /* ---- Finishing requests ---- */
 
+static uint32_t count_targets(const struct request *req, enum outcome outcome)
+{
+  uint32_t count = 0;
+  for (uint32_t i = 0; i < req->count; i++) count += req->targets[i].outcome == outcome;
+  return count;
+}
+
 static void drop_payload(struct request *req)
 {
   if (req->payload) neap_msg_free(req->payload);
@@ -118,19 +125,19 @@ static void request_free(struct rsvp *r, struct request *req)
   free(req);
 }
 
-/* Returns a new list of the receivers that did not ack, with the reason for each. If any receiver
- * runs JGroups, the list also includes the remote receivers that did ack, because they used their
- * own ack_on setting instead of the sender's. */
+/* Returns a new list of the targets that did not ack, with the reason for each. If the request had
+ * no extension header, the list also includes the remote targets that did ack, because they used
+ * their own ack_on setting instead of the sender's. */
 static struct neap_member_list *list_exceptions(const struct request *req)
 {
   struct neap_member_list *members = neap_member_list_new(req->count);
   for (uint32_t i = 0; i < req->count; i++) {
     const struct target *t = &req->targets[i];
-    bool ignored_ack_on = t->state == ACKED && req->id_only && !t->peer->self;
-    if (t->state == ACKED && !ignored_ack_on) continue;
+    bool ignored_ack_on = t->outcome == ACKED && req->id_only && !t->peer->self;
+    if (t->outcome == ACKED && !ignored_ack_on) continue;
     neap_member_list_add(members, (struct neap_member_info){.peer = t->peer,
-                                    .left = t->state == LEFT,
-                                    .split = t->state == SPLIT,
+                                    .left = t->outcome == LEFT,
+                                    .split = t->outcome == SPLIT,
                                     .ignored_ack_on = ignored_ack_on});
   }
   return members;
@@ -155,7 +162,7 @@ static void finish_request(struct rsvp *r, struct request *req, int code)
   req->beacon_at = 0;
   neap_timer_stop(&req->limit.timer);
   drop_payload(req);
-  if (!req->id_only || !req->waiting) request_free(r, req);
+  if (!req->id_only || !count_targets(req, WAITING)) request_free(r, req);
   neap_rsvp_update_gate(r);
 }
 
@@ -165,34 +172,51 @@ static struct uncharged_beacons *uncharged_of(struct rsvp *r, const struct reque
   return &((struct peer *)neap_peer_state(&r->layer, req->to))->uncharged;
 }
 
-/* Stops waiting for the ack of receiver `t`. `state` (enum target_state) gives the reason, such as
- * ACKED or LEFT. If no other ack is outstanding, finishes and frees the request. */
-static void resolve_target(struct rsvp *r, struct request *req, struct target *t, unsigned state)
+enum { INCOMPLETE = 1 }; /* Neither 0 nor an error code. */
+
+/* Decides whether a request is complete, from the outcomes of its targets. Returns its result code,
+ * or INCOMPLETE. */
+static int decide_result(const struct request *req)
 {
-  t->state = (uint8_t)state;
-  req->waiting--;
-  if (state == ACKED && !req->finished && !req->from_below) {
+  if (!req->in_flight || count_targets(req, WAITING)) return INCOMPLETE;
+  if (!req->to) return 0; /* A multicast succeeds even if some targets have left. */
+  if (count_targets(req, LEFT)) return NEAP_LEFT;
+  return count_targets(req, SPLIT) ? NEAP_SPLIT : 0;
+}
+
+/* Acts on the outcomes of a request's targets. Returns false if the request is still pending.
+ * Otherwise `req` may have been freed. */
+static bool finish_if_complete(struct rsvp *r, struct request *req)
+{
+  if (!req->finished) {
+    int code = decide_result(req);
+    if (code == INCOMPLETE) return false;
+    finish_request(r, req, code);
+  } else if (!count_targets(req, WAITING)) { /* No late ack can arrive, so the id is free. */
+    request_free(r, req);
+    neap_rsvp_update_gate(r);
+  }
+  return true;
+}
+
+/* Records and reports the ack of target `t`. The caller then calls finish_if_complete(). */
+static void accept_ack(struct rsvp *r, struct request *req, struct target *t)
+{
+  t->outcome = ACKED;
+  if (!req->finished && !req->from_below) {
     neap_event_up(&r->layer,
       &NEAP_EVENT(rsvp_ack, .request_id = req->request_id, .peer = neap_peer_ref(t->peer),
         .elapsed = neap_now(&r->layer) - req->started_at));
   }
-  if (req->waiting) return;
-  if (state == ACKED) uncharged_of(r, req)->count = 0;
-  if (state == ACKED) r->last_confirmed = req->request_id;
-  if (req->finished) {
-    request_free(r, req);
-    neap_rsvp_update_gate(r);
-  } else if (!req->to || state == ACKED) {
-    finish_request(r, req, 0); /* A multicast succeeds even if some receivers have left. */
-  } else {
-    finish_request(r, req, state == LEFT ? NEAP_LEFT : NEAP_SPLIT);
-  }
+  if (count_targets(req, WAITING)) return;
+  uncharged_of(r, req)->count = 0;
+  r->last_confirmed = req->request_id;
 }
 
 static struct target *find_waiting_target(const struct request *req, const struct neap_peer *peer)
 {
   for (uint32_t i = 0; i < req->count; i++)
-    if (req->targets[i].peer == peer && req->targets[i].state == WAITING) return &req->targets[i];
+    if (req->targets[i].peer == peer && req->targets[i].outcome == WAITING) return &req->targets[i];
   return NULL;
 }
 
@@ -220,25 +244,32 @@ void neap_rsvp_record_ack(
   struct target *t = req && req->in_flight ? find_waiting_target(req, peer) : NULL;
   bool is_for_piece = t && ext && req->piece_number && ext->number == req->piece_number;
   bool matches = is_for_piece || (t && (ext ? ext->number == req->number : req->id_only));
-  if (is_for_piece && !peer->self && !req->finished)
+  if (is_for_piece && !peer->self && !req->finished) {
     send_first_beacon(r, req);
-  else if (!matches || t->acked_in)
+    return;
+  }
+  if (!matches || t->acked_in) {
     r->stale++; /* A duplicate ack, or an ack for a finished request. */
-  else if (ext && ext->reunited_in > req->view_number)
-    resolve_target(r, req, t, SPLIT);
+    return;
+  }
+  if (ext && ext->reunited_in > req->view_number)
+    t->outcome = SPLIT;
   else if (is_ahead(r, req, peer, ext))
     t->acked_in = ext->view;
   else
-    resolve_target(r, req, t, ACKED);
+    accept_ack(r, req, t);
+  finish_if_complete(r, req);
 }
 
-void neap_rsvp_release_target(struct rsvp *r, const struct neap_peer *peer, unsigned state)
+void neap_rsvp_release_target(struct rsvp *r, const struct neap_peer *peer)
 {
   for (struct neap_link *at = r->requests.next, *next; at != &r->requests; at = next) {
     struct request *req = request_of(at);
     next = at->next;
     struct target *t = req->in_flight ? find_waiting_target(req, peer) : NULL;
-    if (t) resolve_target(r, req, t, state);
+    if (!t) continue;
+    t->outcome = LEFT;
+    finish_if_complete(r, req);
   }
 }
 
@@ -260,7 +291,8 @@ void neap_rsvp_on_reset(struct rsvp *r, struct neap_peer *peer)
 
 void neap_rsvp_report_ack_loss(struct rsvp *r, struct neap_peer *peer)
 {
-  if (peer->self || neap_peer_is_jgroups(peer) || !neap_in_view(r->layer.view, peer)) return;
+  if (peer->self || !neap_rsvp_can_read_extension(peer) || !neap_in_view(r->layer.view, peer))
+    return;
   struct neap_msg *m = neap_msg_new_internal(&r->layer, peer, NEAP_OOB);
   *neap_rsvp_ext_hdr_put(m, &r->layer) = (struct neap_rsvp_ext_hdr){.number = 0};
   neap_pass_down_msg(&r->layer, m);
@@ -313,13 +345,9 @@ static struct request *request_new(struct rsvp *r, const struct neap_rsvp_reques
   return req;
 }
 
-static void add_target(struct request *req, struct neap_peer *peer, enum target_state state)
+static void add_target(struct request *req, struct neap_peer *peer, enum outcome outcome)
 {
-  req->targets[req->count++] =
-    (struct target){.peer = neap_peer_ref(peer), .state = (uint8_t)state};
-  if (state != WAITING) return;
-  req->waiting++;
-  req->id_only |= neap_peer_is_jgroups(peer);
+  req->targets[req->count++] = (struct target){.peer = neap_peer_ref(peer), .outcome = outcome};
 }
 
 /* Returns true if a member of the view `earlier` has since been separated from this member. */
@@ -352,15 +380,15 @@ static void set_targets(const struct rsvp *r, struct request *req, const struct 
     if (!neap_in_view(view, earlier->members[i])) add_target(req, earlier->members[i], LEFT);
 }
 
-/* Starts waiting for acks. A request that needs none is finished and freed immediately. */
-static void start_request(struct rsvp *r, struct request *req)
+/* Starts waiting for acks. Returns false if the request is complete without any; `req` may then
+ * have been freed. */
+static bool start_request(struct rsvp *r, struct request *req)
 {
   req->in_flight = true;
   r->sent++;
-  if (!req->waiting)
-    finish_request(r, req, req->to && req->count ? NEAP_LEFT : 0);
-  else
-    start_timers(r, req);
+  if (finish_if_complete(r, req)) return false;
+  start_timers(r, req);
+  return true;
 }
 
 static void refuse_request(struct rsvp *r, struct request *req)
@@ -421,23 +449,20 @@ void neap_rsvp_send(struct rsvp *r, struct neap_msg *m)
     return;
   }
   if (r->resend == RESEND_PAYLOAD) req->payload = neap_msg_clone(m);
-  req->id_only |= !m->to && neap_peers_heard_jgroups(r->layer.stack);
+  req->id_only = !neap_rsvp_receivers_can_read_extension(r, req);
   put_headers(r, m, req, NEAP_RSVP_REQUEST);
   start_request(r, req);
 }
 
 /* Asks the receivers of `req` to confirm that all earlier messages have arrived. It does so by
  * sending a beacon, an empty message that asks for an ack. The request fails with NEAP_REFUSED if
- * no id is free, or if a receiver runs JGroups, which does not ack beacons. */
+ * no id is free, or if a target cannot ack beacons. */
 static void start_beacon_request(struct rsvp *r, struct request *req)
 {
-  bool has_targets = req->waiting;
-  if (req->id_only || !allocate_id(r, req)) {
+  if (!neap_rsvp_targets_can_ack_beacons(req) || !allocate_id(r, req))
     refuse_request(r, req);
-    return;
-  }
-  start_request(r, req);
-  if (has_targets) send_first_beacon(r, req);
+  else if (start_request(r, req))
+    send_first_beacon(r, req);
 }
 
 /* Sets req->poll_at, halfway through the timeout, and returns the time until then. A short timeout
@@ -492,20 +517,16 @@ void neap_rsvp_on_view(struct rsvp *r)
     /* A request from gms can be for a view that has yet to get here. Ignore older views: they lack
      * the joiners, which would wrongly count as having left. */
     if (!req->in_flight || (req->from_below && view->number < req->view_number)) continue;
-    /* Count down in a local variable, because resolve_target() frees `req` when no more acks are
-     * awaited. */
-    uint32_t unvisited = req->waiting;
-    for (uint32_t i = 0; unvisited; i++) {
-      if (req->targets[i].state != WAITING) continue;
-      unvisited--;
-      const struct neap_peer *peer = req->targets[i].peer;
-      bool is_gone = !neap_in_view(view, peer) ||
-                     (view->number > req->view_number && neap_is_reunited(view, peer));
-      if (req->targets[i].acked_in && (is_gone || req->targets[i].acked_in <= view->number))
-        resolve_target(r, req, &req->targets[i], ACKED);
+    for (struct target *t = req->targets; t < req->targets + req->count; t++) {
+      if (t->outcome != WAITING) continue;
+      bool is_gone = !neap_in_view(view, t->peer) ||
+                     (view->number > req->view_number && neap_is_reunited(view, t->peer));
+      if (t->acked_in && (is_gone || t->acked_in <= view->number))
+        accept_ack(r, req, t);
       else if (is_gone)
-        resolve_target(r, req, &req->targets[i], view->merged ? SPLIT : LEFT);
+        t->outcome = view->merged ? SPLIT : LEFT;
     }
+    finish_if_complete(r, req);
   }
   for (struct neap_link *at = r->requests.next; at != &r->requests; at = at->next)
     if (request_of(at)->ack_mode) expedite_beacon(r, request_of(at));
@@ -557,11 +578,11 @@ static void describe_request(struct rsvp *r, const struct request *req, struct n
   neap_result_string(result, "ack_on", ack_on_names[req->ack_on]);
   neap_result_list(result, "missing");
   for (uint32_t i = 0; i < req->count; i++)
-    if (req->targets[i].state == WAITING) neap_result_peer(result, NULL, req->targets[i].peer);
+    if (req->targets[i].outcome == WAITING) neap_result_peer(result, NULL, req->targets[i].peer);
   neap_result_end(result);
   neap_result_list(result, "missing_addresses");
   for (uint32_t i = 0; i < req->count; i++)
-    if (req->targets[i].state == WAITING) neap_result_address(result, NULL, req->targets[i].peer);
+    if (req->targets[i].outcome == WAITING) neap_result_address(result, NULL, req->targets[i].peer);
   neap_result_end(result);
   neap_result_end(result);
 }
@@ -652,7 +673,7 @@ static uint64_t update_progress(struct neap_layer *layer, struct neap_timer *tim
   neap_ask_down(layer, &status);
   bool may_be_held = false;
   for (struct target *t = req->targets; t < req->targets + req->count; t++) {
-    if (t->state != WAITING) continue;
+    if (t->outcome != WAITING) continue;
     may_be_held |= !t->transit.was_reached || t->peer->self;
     /* At the other levels, a request that has arrived is unacked only while gaps are repaired. */
     uint64_t at = neap_transit_update(&t->transit, t->peer, req->last_seqno,
@@ -725,12 +746,9 @@ static void on_timeout(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct rsvp *r = (struct rsvp *)layer;
   struct request *req = NEAP_CONTAINER_OF(timer, struct request, limit.timer);
-  for (uint32_t i = 0; i < req->count; i++) {
-    if (req->targets[i].state != WAITING || !req->targets[i].acked_in) continue;
-    bool is_last = req->waiting == 1;
-    resolve_target(r, req, &req->targets[i], ACKED);
-    if (is_last) return;
-  }
+  for (struct target *t = req->targets; t < req->targets + req->count; t++)
+    if (t->outcome == WAITING && t->acked_in) accept_ack(r, req, t);
+  if (finish_if_complete(r, req)) return;
   r->timeouts++;
   finish_request(r, req, NEAP_TIMEOUT);
 }
