@@ -1,12 +1,14 @@
 /* The plug-in loader; see plugin/plugin.h.
  *
- * The loader checks the ABI version and validates the layer class before any handler runs. An
- * accepted plug-in is never unloaded, because stacks may still contain instances of its layer. */
+ * The loader checks the ABI version and the checksum, and validates the layer class before any
+ * handler runs. An accepted plug-in is never unloaded, because stacks may still contain instances
+ * of its layer. */
 
 #include "bind/bind.h"
 
 #include "plugin/plugin.h"
 #include "core/custody.h"
+#include "layers/builtin.h"
 
 #include <dlfcn.h>
 #include <pthread.h>
@@ -39,7 +41,6 @@ static void validate_attrs_and_ops(const struct neap_class *class, struct neap_t
 /* Writes a message to `error` for the first problem with a class, if any. */
 static void validate_class(const struct neap_class *class, struct neap_text *error)
 {
-  unsigned headers = 0;
   if (!class)
     neap_text_add(error, "the plug-in's layer class is NULL");
   else if (!class->name || !*class->name || strlen(class->name) >= NEAP_NAME_MAX)
@@ -59,25 +60,63 @@ static void validate_class(const struct neap_class *class, struct neap_text *err
       error, "%s: the constraint on %s must have .upper and .reason", class->name, c->lower);
     return;
   }
-  for (const struct neap_header *def = class->headers; def && def->name; def++, headers++) {
+}
+
+static unsigned count_entries(const struct neap_header *table)
+{
+  unsigned count = 0;
+  while (table && table[count].name) count++;
+  return count;
+}
+
+/* Writes a message to `error` if the headers that the plug-in's author has declared are invalid. */
+static void validate_headers(const struct neap_plugin *plugin, struct neap_text *error)
+{
+  const struct neap_class *class = plugin->class;
+  const struct neap_header *own = plugin->added_headers ? plugin->added_headers : class->headers;
+  for (const struct neap_header *def = own; def && def->name; def++) {
     if (def->protocol >= NEAP_USER_HEADERS && def->class >= NEAP_USER_HEADERS) continue;
     neap_text_add(error,
       "%s: the header id %u (class %u) is below %u, the first id available to plug-ins",
       class->name, def->protocol, def->class, NEAP_USER_HEADERS);
     return;
   }
-  if (headers > NEAP_LAYER_HEADERS)
-    neap_text_add(error, "layer %s declares %u headers; the maximum is %u", class->name, headers,
+  unsigned count = count_entries(class->headers) + count_entries(plugin->added_headers);
+  if (count > NEAP_LAYER_HEADERS)
+    neap_text_add(error, "layer %s declares %u headers; the maximum is %u", class->name, count,
       NEAP_LAYER_HEADERS);
 }
 
-/* ---- Custody ---- */
+/* Writes a message to `error` if a variant lacks something of its original on which the tools and
+ * the other members rely. */
+static void validate_variant(const struct neap_class *class, struct neap_text *error)
+{
+  const struct neap_class *const *built_in = neap_classes;
+  while (*built_in && strcmp((*built_in)->name, class->name)) built_in++;
+  if (!*built_in) {
+    neap_text_add(error, "a variant must keep the name of a built-in layer, got '%s'", class->name);
+    return;
+  }
+  if (class->headers != (*built_in)->headers) {
+    neap_text_add(
+      error, "a variant of %s must keep .headers; pass your own to NEAP_VARIANT", class->name);
+    return;
+  }
+  for (const struct neap_attr *def = (*built_in)->attrs; def && def->kind != NEAP_END; def++) {
+    if (neap_attr_find(class, def->name)) continue;
+    neap_text_add(error, "a variant of %s must keep the attribute %s", class->name, def->name);
+    return;
+  }
+}
 
-/* The class that stacks get for a plug-in: a copy whose handlers take each message into custody
- * (core/custody.h) and then call those of the plug-in. */
+/* ---- The classes that stacks get ---- */
+
+/* A copy of a plug-in's class. For a variant, it has the added headers too. For any other plug-in,
+ * its handlers take each message into custody (core/custody.h) and then call the plug-in's own. */
 struct loaded_class {
   struct neap_class class;
   const struct neap_class *original;
+  struct neap_header headers[NEAP_LAYER_HEADERS + 1]; /* Of a variant. */
   struct loaded_class *next;
 };
 
@@ -121,8 +160,28 @@ static void plugin_down(struct neap_layer *layer, struct neap_batch *batch)
     neap_pass_down(layer, batch);
 }
 
-static const struct neap_class *wrap_class(const struct neap_class *original)
+static void init_custody(struct neap_class *class)
 {
+  class->open = plugin_open;
+  class->up = plugin_up;
+  class->down = plugin_down;
+}
+
+static void init_variant(struct loaded_class *loaded, const struct neap_header *added)
+{
+  struct neap_class *class = &loaded->class;
+  class->traits |= NEAP_IS_VARIANT;
+  if (!added->name) return;
+  struct neap_header *end = loaded->headers;
+  for (const struct neap_header *def = class->headers; def && def->name; def++) *end++ = *def;
+  while (added->name) *end++ = *added++;
+  class->headers = loaded->headers;
+  if (!class->breaks) class->breaks = "jgroups5"; /* JGroups cannot parse the added headers. */
+}
+
+static const struct neap_class *wrap_class(const struct neap_plugin *plugin)
+{
+  const struct neap_class *original = plugin->class;
   static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER; /* Each thread can load plug-ins. */
   pthread_mutex_lock(&lock);
   struct loaded_class *loaded = classes;
@@ -130,10 +189,11 @@ static const struct neap_class *wrap_class(const struct neap_class *original)
   if (!loaded) {
     loaded = malloc(sizeof *loaded);
     NEAP_ASSERT(loaded);
-    *loaded = (struct loaded_class){*original, original, classes};
-    loaded->class.open = plugin_open;
-    loaded->class.up = plugin_up;
-    loaded->class.down = plugin_down;
+    *loaded = (struct loaded_class){.class = *original, .original = original, .next = classes};
+    if (plugin->added_headers)
+      init_variant(loaded, plugin->added_headers);
+    else
+      init_custody(&loaded->class);
     classes = loaded;
   }
   pthread_mutex_unlock(&lock);
@@ -161,15 +221,17 @@ NEAP_EXPORT const struct neap_class *neap_bind_plugin(const char *path, char *er
   else if (plugin->abi != NEAP_ABI)
     neap_text_add(
       &text, "plug-in has ABI version %u, expected %u; rebuild it", plugin->abi, NEAP_ABI);
-  else if (plugin->layout_hash != (uint32_t)NEAP_LAYOUT_HASH)
-    neap_text_add(&text, "plug-in was built against incompatible Neap headers; rebuild it");
+  else if (plugin->checksum != NEAP_CHECKSUM)
+    neap_text_add(&text, "plug-in was built against the headers of another Neap; rebuild it");
   else if (plugin->pass_up != neap_pass_up)
     neap_text_add(&text, "plug-in was linked to another copy of Neap in this process");
   else
     validate_class(plugin->class, &text);
+  if (!text.len && plugin->added_headers) validate_variant(plugin->class, &text);
+  if (!text.len) validate_headers(plugin, &text);
   if (text.len) {
     dlclose(object);
     return NULL;
   }
-  return wrap_class(plugin->class);
+  return wrap_class(plugin);
 }

@@ -224,6 +224,11 @@ static void check_scope(struct plan *plan, uint32_t at)
   if (layer->class->traits & NEAP_SEALS)
     refuse(plan, "%s seals packets, so it cannot be inserted, removed or replaced while running",
       layer->name);
+  if (layer->class->traits & NEAP_IS_VARIANT) {
+    refuse(plan, "%s is a variant, so it cannot be inserted, removed or replaced while running",
+      layer->name);
+    return;
+  }
   /* Other members can request a change, and these layers use the files and hosts that it names. */
   if (neap_find_provider(&plan->layers[at], 1, "discovery") >= 0 && plan->fates[at] == ADDED) {
     refuse(plan, "%s is a discovery layer, which cannot be inserted while running", layer->name);

@@ -36,7 +36,7 @@
 #include "core/world.h"
 
 /* Version of the plug-in interface. Increment it on every incompatible change. */
-enum { NEAP_ABI = 24 };
+enum { NEAP_ABI = 25 };
 
 /* Maximum number of headers per layer. Variants (the same fields under different wire ids) count
  * once. */
@@ -86,6 +86,9 @@ enum neap_trait {
    * skip its headers and discard the messages that it creates. The layer must therefore leave
    * bodies unchanged, and work with members that never add its headers or answer it. */
   NEAP_OPTIONAL = 8,
+  /* The layer is a variant of the built-in layer of its name (plugin/plugin.h); the loader sets
+   * this. It cannot be changed at run time, because such changes identify a class by its name. */
+  NEAP_IS_VARIANT = 16,
 };
 
 /* Requires that the parameter `lower` does not exceed the parameter `upper`.

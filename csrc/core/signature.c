@@ -56,7 +56,7 @@ uint32_t neap_signature_hash_fixed(const struct neap_stack_spec *spec)
     const struct neap_class *class = spec->layers[i].class;
     uint32_t class_hash = neap_signature_hash_class(class);
     if (class_hash) hash = hash_number(hash, class_hash);
-    if (class->headers == neap_flush_headers) break;
+    if (class_hash && class->headers->protocol == NEAP_EXT_FLUSH) break;
   }
   return hash;
 }

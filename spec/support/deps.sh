@@ -73,6 +73,7 @@ test-full  library:lua5.2 -         liblua5.2-dev - lua5.2-dev lua52
 test-full  library:lua5.4 -         liblua5.4-dev - lua5.4-dev lua54
 test-full  module:lyaml -           lua-yaml libyaml-devel,@lyaml yaml-dev,@lyaml libyaml,@lyaml
 test-full  program:curl -           curl = = =
+test-full  program:patch -          patch = = =
 test-full  program:sqlite3 -        sqlite3 sqlite sqlite sqlite
 test-full  program:luarocks -       luarocks = - =
 test-full  program:lua5.1 -         lua5.1 - = lua51

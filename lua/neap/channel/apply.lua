@@ -10,6 +10,7 @@
 
 local PRIVATE = require "neap.runtime.private"
 local attribute = require "neap.runtime.attribute"
+local classes = require "neap.stack.classes"
 local config = require "neap.stack.config"
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
@@ -118,6 +119,15 @@ local function edit_line(edit)
     text = edit.op == "remove" and "remove " .. edit.target
       or edit.op == "insert" and ("insert %s above %s"):format(layer, edit.target)
       or ("replace %s by %s"):format(edit.target, layer) }
+end
+
+-- Returns a line if a restart would give the running layer `old` other code, or else nil. The file
+-- of the variant is read again, because it may have been rebuilt since this process loaded it.
+local function code_line(old, new)
+  local variant = new.variant and classes.identify(new.variant.file)
+  if (old.variant or {}).build == (variant or {}).build then return nil end
+  return { layer = old.name, restart = true, effect = RESTART, text = ("%s: %s -> %s")
+    :format(old.name, quote(classes.describe_code(old.variant)), classes.describe_code(variant)) }
 end
 
 -- Finds a parameter of the file's layer `name` that may differ between members.
@@ -288,7 +298,12 @@ local function compare(channel, members, file, options)
     for _, edit in ipairs(edits) do add_line(diff, edit_line(edit), member) end
     if member.name == channel.name then own_edits = edits end
     for _, layer in ipairs(member.layers) do
-      if kept[layer] then add_cells(rows, diff.left_alone, file, member, layer, kept[layer]) end
+      local line = kept[layer] and code_line(layer, kept[layer])
+      if line then -- The two may not even have the same parameters.
+        add_line(diff, line, member)
+      elseif kept[layer] then
+        add_cells(rows, diff.left_alone, file, member, layer, kept[layer])
+      end
     end
   end
   for _, row in ipairs(rows) do

@@ -133,7 +133,7 @@ end
 
 -- Returns the code for a layer that the base lacks.
 local function new_layer(out, layer)
-  local class = classes.find(layer.class) or {}
+  local class = layer.variant or classes.find(layer.class) or {}
   local path = class.file or (class.source or ""):match("^@(.*%f[^/%z]" .. layer.class .. "%.lua)$")
   local is_shipped = package.searchpath("neap.layers." .. layer.class, package.path)
   local code = config.format_layer(layer, changed_values(out, layer, NO_VALUES, NO_VALUES))

@@ -96,9 +96,15 @@ end
 
 local function is_values(values) return is_map_of(is_assignment, values) end
 
+local function is_variant(variant)
+  return type(variant) == "table" and type(variant.file) == "string"
+    and type(variant.build) == "string"
+end
+
 local function is_layer(layer)
   return type(layer) == "table" and type(layer.name) == "string" and not layer.name:find "[^%w_]"
     and type(layer.class) == "string" and is_values(layer.values)
+    and (layer.variant == nil or is_variant(layer.variant))
 end
 
 --- Tests whether another member's reply has the form of a result of sources.answer.

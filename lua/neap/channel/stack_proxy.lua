@@ -30,6 +30,7 @@ local Recorder = require_lazily "neap.runtime.recorder"
 ---@module "neap.channel.apply"
 local apply = require_lazily "neap.channel.apply"
 ---@module "neap.stack.config"
+local classes = require "neap.stack.classes"
 local config = require_lazily "neap.stack.config"
 ---@module "neap.channel.effect"
 local effect = require_lazily "neap.channel.effect"
@@ -141,6 +142,8 @@ local WIDTH = 80 -- Line width of a printed layer.
 function LayerProxy.__tostring(self)
   local layer, lines = live_layer(self[CHANNEL], self[LAYER_NAME]), {}
   local title = ("%s - %s"):format(self[LAYER_NAME], ffi.string(layer.class.doc))
+  local variant = (classes.of_layer(layer) or {}).variant
+  if variant then title = ("%s\n(%s)"):format(title, classes.describe_code(variant)) end
   for attr, name in each_attribute(layer.class) do
     local value = read(layer, attr)
     value = quantity.is(value) and quantity.short(value) or tostring(value)
@@ -167,9 +170,11 @@ function Stack.is_stack(value) return debug.getmetatable(value) == StackProxy en
 --- Returns the class name of a layer, given its proxy object such as `channel.nakack`.
 ---@param value any
 ---@return string|nil name nil if the value is not a layer proxy
+---@return LayerClass|nil class unlike the name, it tells a variant from its original
 function Stack.class_of(value)
   if debug.getmetatable(value) ~= LayerProxy then return nil end
-  return ffi.string(live_layer(value[CHANNEL], value[LAYER_NAME]).class.name)
+  local layer = live_layer(value[CHANNEL], value[LAYER_NAME])
+  return ffi.string(layer.class.name), classes.of_layer(layer)
 end
 
 --- Lists the parts of a Lua layer's state, given its proxy object.
@@ -344,6 +349,8 @@ function methods:show()
     all[layer.name] = {}
     if layer.origin ~= "file" then
       table.insert(rows, { layer.name, "(inserted)", layer.origin })
+    elseif layer.variant then
+      table.insert(rows, { layer.name, "", classes.describe_code(layer.variant) })
     end
     for _, parameter in ipairs(config.parameters(live_layer(channel, layer.name).class)) do
       local name, value = parameter.name, config.value(layer, parameter)

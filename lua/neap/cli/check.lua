@@ -88,7 +88,8 @@ local function print_summary(name, description)
   end
   local incompatible = {}
   for _, layer in ipairs(description.layers) do
-    if reference.has_guarantee(reference.layer(layer.class.name).breaks, "jgroups5") then
+    local breaks = reference.layer(layer.class.name, layer.class).breaks
+    if reference.has_guarantee(breaks, "jgroups5") then
       incompatible[#incompatible + 1] = layer.name
     end
   end

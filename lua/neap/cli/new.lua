@@ -1,11 +1,13 @@
 -- neap new: writes a working layer in Lua or C, its spec and a stack file to the current directory.
--- In the templates, NAME stands for the name of the layer and ID for its header id.
+-- In the templates, NAME stands for the name of the layer and ID for its header id. Those of a
+-- variant are in variant.lua.
 
 local C = require "neap.base.cdef"
 local errors = require "neap.base.errors"
 local fs = require "neap.base.fs"
 local keys = require "neap.base.keys"
 local reference = require "neap.doc.reference"
+local variant = require "neap.cli.variant"
 
 local new = {}
 
@@ -340,32 +342,51 @@ local function check_name(name)
   if rawget(_G, name) ~= nil or RESERVED[name] then return "it is reserved in stack files" end
 end
 
--- Returns the compiler flags for the headers of this Neap, which may be an uninstalled tree.
-local function include_flags()
-  local csrc = fs.real_path(errors.source_prefix:sub(2) .. "../../csrc")
-  return csrc and fs.type(csrc .. "/neap.h") and ("-I'%s'"):format(csrc)
-    or "$$(pkg-config --cflags neap-plugin)"
+-- Returns the directory with the C headers and layers of this Neap, which may not be installed.
+local function source_root()
+  local package_dir = errors.source_prefix:sub(2)
+  return fs.real_path(package_dir .. "csrc") or fs.real_path(package_dir .. "../../csrc")
+end
+
+-- Writes a list of { path, text }, or nothing if one of the files exists.
+local function write_files(files)
+  for _, file in ipairs(files) do
+    if fs.type(file.path) then return nil, file.path .. " already exists and was not overwritten" end
+  end
+  for _, file in ipairs(files) do
+    fs.make_directory(file.path:match "^(.*)/" or ".")
+    local ok, err = fs.write_file(file.path, file.text)
+    if not ok then return nil, err end
+    if not file.path:find "/" then io.write("wrote ", file.path, "\n") end
+  end
+  return true
 end
 
 --- Runs `neap new`, which writes a layer, a spec and a stack file. Never overwrites a file.
----@param args { kind: string, name: string }
+---@param args { kind: string, name: string, from: string? }
 ---@return integer status
 ---@return string? error
 function new.main(args)
-  local name = args.name
+  local name, root = args.name, source_root()
   local reason = check_name(name)
   if reason then return 2, ("invalid layer name '%s': %s"):format(name, reason) end
   if reference.layer(name) then return 1, ("a layer named '%s' already exists"):format(name) end
-  for _, template in ipairs(TEMPLATES[args.kind]) do
-    local path = name .. template.suffix
-    if fs.type(path) then return 1, path .. " already exists and was not overwritten" end
-    local text = template.text:gsub("NAME", name):gsub("ID", header_id(name))
-      :gsub("INCLUDES", include_flags)
-    local ok, err = fs.write_file(path, text)
-    if not ok then return 1, err end
-    io.write("wrote ", path, "\n")
-  end
+  if args.from and args.kind ~= "layer" then return 2, "--from needs the kind 'layer'" end
+  local files, templates = {}, TEMPLATES[args.kind]
+  local values = { NAME = name, ID = header_id(name), INCLUDES = ("-I'%s'"):format(root) }
   local build = args.kind == "c-layer" and ("make -f %s.mk, "):format(name) or ""
+  if args.from then
+    files, reason = variant.read_sources(args.from, root, values)
+    if not files then return 1, ("cannot copy %s: %s"):format(args.from, reason) end
+    templates, build = variant.TEMPLATES, "make, "
+  end
+  for _, template in ipairs(templates) do
+    table.insert(files, { path = template.path or name .. template.suffix,
+      text = template.text:gsub("%f[%u]%u+", values) })
+  end
+  local ok, err = write_files(files)
+  if not ok then return 1, err end
+  if args.from then io.write(("copied the sources of %s to src/\n"):format(args.from)) end
   io.write(("next: %sneap run %s_spec.lua, neap repl %s_stack.lua\n"):format(build, name, name))
   return 0
 end

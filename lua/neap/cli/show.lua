@@ -1,5 +1,6 @@
 -- neap show: prints every parameter of a stack, with the origin of its value.
 
+local classes = require "neap.stack.classes"
 local config = require "neap.stack.config"
 local format = require "neap.base.format"
 local origin = require "neap.runtime.origin"
@@ -10,7 +11,7 @@ local show = {}
 
 local function print_layer(layer)
   local rows = {}
-  for _, attr in ipairs(reference.layer(layer.class).attrs) do
+  for _, attr in ipairs(reference.layer(layer.class, layer.described.class).attrs) do
     local value, location = reference.setting(layer.described, attr.name)
     if attr.kind == "param" and (value or attr.visibility ~= "hidden") then
       local assignment = layer.values[attr.name]
@@ -20,7 +21,8 @@ local function print_layer(layer)
       rows[#rows + 1] = { attr.name, value or attr.default, location or "default" }
     end
   end
-  io.write(("\n%s (%s)\n"):format(layer.name, layer.described.at))
+  io.write(("\n%s (%s)\n"):format(layer.name,
+    layer.variant and classes.describe_code(layer.variant) or layer.described.at))
   if #rows > 0 then io.write(format.columns(rows), "\n") end
 end
 

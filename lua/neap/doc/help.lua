@@ -25,10 +25,18 @@ end
 
 local function join(texts) return texts[1] and table.concat(texts, "\n\n") end
 
-local function all_layers()
+-- Throughout this file, `running` has the classes to describe instead of the registered ones.
+local function layer_named(name, running) return reference.layer(name, running and running[name]) end
+
+local function all_layers(running)
   local layers = {}
-  for index, name in ipairs(reference.layer_names()) do layers[index] = reference.layer(name) end
+  for index, name in ipairs(reference.layer_names()) do layers[index] = layer_named(name, running) end
   return layers
+end
+
+local function title_of(layer)
+  return ("%s - %s%s"):format(layer.name, layer.doc,
+    layer.variant and ("\n(%s)"):format(layer.variant) or "")
 end
 
 local function parameter_rows(attrs)
@@ -41,7 +49,7 @@ local function parameter_rows(attrs)
 end
 
 local function describe_layer(layer, width)
-  local lines, metrics, operations = { ("%s - %s"):format(layer.name, layer.doc) }, {}, {}
+  local lines, metrics, operations = { title_of(layer) }, {}, {}
   local function add_section(title, rows)
     if rows[1] then lines[#lines + 1] = ("\n%s:\n%s"):format(title, format.columns(rows, width)) end
   end
@@ -76,7 +84,7 @@ end
 local function summarize_layer(layer, width)
   local whole = describe_layer(layer, width)
   if fits_screen(whole, width) then return whole end
-  local head, protocols = { layer.name .. " - " .. layer.doc }, jgroups.protocols_of(layer.name)
+  local head, protocols = { title_of(layer) }, jgroups.protocols_of(layer.name)
   if layer.provides ~= "" then
     table.insert(head, "Provides: " .. reference.format_guarantees(layer.provides))
   end
@@ -287,8 +295,8 @@ local function add_names(names, items)
 end
 
 -- Returns the layer that has the name `name` in Neap or in JGroups, or nil.
-local function find_layer(name)
-  local layer = reference.layer(name) or reference.layer(name:lower())
+local function find_layer(name, running)
+  local layer = layer_named(name, running) or layer_named(name:lower(), running)
   if layer then return layer end
   local _, implementation = jgroups.protocol(name:lower())
   return implementation and reference.layer(implementation)
@@ -305,10 +313,10 @@ local function describe_part(layer, name, width)
 end
 
 -- Describes everything in Neap that has a name. `topic` is as typed, and `name` is normalized.
-local function describe_name(topic, name, width)
-  local texts, layers = {}, all_layers()
+local function describe_name(topic, name, width, running)
+  local texts, layers = {}, all_layers(running)
   local function add(text) texts[#texts + 1] = text end
-  local named_layer = reference.layer(topic) or reference.layer(name)
+  local named_layer = layer_named(topic, running) or layer_named(name, running)
   if named_layer then add(summarize_layer(named_layer, width)) end
   add(describe_list(name, width))
   for _, guarantee in ipairs(reference.guarantees()) do
@@ -321,18 +329,18 @@ local function describe_name(topic, name, width)
   return join(texts) or describe_event(name, width)
 end
 
-local function describe_topic(topic, width, names_only, other_topics)
+local function describe_topic(topic, width, names_only, other_topics, running)
   local issue = topic:lower():gsub("^jgrp[ _-]?", ""):match "^%d+$"
   if issue then return describe_issue("JGRP-" .. issue) end
   local name = jgroups.strip_package(topic:lower()):gsub("[ -]", "_")
   local prefix, part = topic:sub(-#name):match "^([%w_]+)[.:]([%w_.-]+)$"
-  local owner = prefix and find_layer(prefix)
+  local owner = prefix and find_layer(prefix, running)
   if owner then return describe_part(owner, name:sub(-#part), width) end
   -- A protocol such as pbcast.STATE is not the guarantee or the stack of that name, and FD_SOCK is
   -- not the layer.
   local protocol, layer = jgroups.protocol(name)
   local is_java_class = #name < #topic and (not reference.layer(name) or protocol and not layer)
-  local text = not is_java_class and describe_name(topic, name, width)
+  local text = not is_java_class and describe_name(topic, name, width, running)
   if text or names_only then return text or nil end
   if layer then return protocol .. "\n" .. summarize_layer(reference.layer(layer), width) end
   local texts = { protocol }
@@ -351,11 +359,12 @@ end
 ---@param width integer maximum line length
 ---@param names_only? boolean consider only Neap's own names, and return no error
 ---@param other_topics? string[] further names to suggest for a misspelled topic
+---@param running? table<string, LayerClass> the classes of a member's layers, by their names
 ---@return string? text
 ---@return string? error if the topic is unknown
-function help.text(topic, width, names_only, other_topics)
+function help.text(topic, width, names_only, other_topics, running)
   if not topic then return overview(width) end
-  local text, err = describe_topic(topic, width, names_only, other_topics)
+  local text, err = describe_topic(topic, width, names_only, other_topics, running)
   return text and format.wrap(text, width, "  "), err
 end
 

@@ -159,6 +159,7 @@ end
 ---@class doc.Layer
 ---@field name string
 ---@field doc string
+---@field variant? string describes the file, if the layer is a variant
 ---@field lua boolean whether the layer is written in Lua
 ---@field provides string The guarantees that the layer provides, separated by spaces. The fields
 ---  `requires`, `requires_above`, `conflicts` and `breaks` have the same format.
@@ -168,12 +169,14 @@ end
 
 --- Describes a layer, loading it from the layer search path if necessary.
 ---@param name string
+---@param found? LayerClass the class that a stack has under this name, which may be a variant
 ---@return doc.Layer? layer nil if no layer has this name
-function reference.layer(name)
-  local found = classes.find(name) or classes.find_file(name)
+function reference.layer(name, found)
+  found = found or classes.find(name) or classes.find_file(name)
   if not found then return nil end
   local class = found.class
-  return { name = name, doc = str(class.doc) or "", requires = str(class.requires) or "",
+  return { name = found.name, variant = found.variant and classes.describe_code(found.variant),
+    doc = str(class.doc) or "", requires = str(class.requires) or "",
     requires_above = str(class.requires_above) or "", provides = str(class.provides) or "",
     conflicts = str(class.conflicts) or "", breaks = str(class.breaks) or "",
     attrs = reference.attributes(class), ops = reference.operations(class),

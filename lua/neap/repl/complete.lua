@@ -106,8 +106,7 @@ function Candidates:add_all(names)
   for _, name in ipairs(names) do self:add(name) end
 end
 
-local function add_attributes(found, class, methods)
-  local layer = reference.layer(class)
+local function add_attributes(found, layer, methods)
   if not layer then return end
   for _, attr in ipairs(methods and {} or layer.attrs) do
     if attr.visibility ~= "hidden" then
@@ -166,7 +165,7 @@ local function add_fields(found, value, methods)
     found:add_all(STACK_METHODS)
     if not methods then found:add_all(value:layers()) end
   elseif stack_proxy.class_of(value) then
-    add_attributes(found, stack_proxy.class_of(value), methods)
+    add_attributes(found, reference.layer(stack_proxy.class_of(value)), methods)
     for _, name in ipairs(methods and {} or stack_proxy.state_names(value)) do
       found:add(name, "state")
     end
@@ -179,7 +178,8 @@ end
 
 -- ---- Parameters and their values ----------------------------------------------------------------
 
--- Returns the class of the layer `name`. They differ if a member's layer was renamed with `as`.
+-- Returns the class of the layer `name`, as stack_proxy.class_of does. The two names differ if a
+-- member's layer was renamed with `as`.
 local function class_of(session, name)
   for _, member in ipairs(session.names()) do
     local proxy = introspect.has_stack(session.members[member])
@@ -255,7 +255,7 @@ local function add_topics(found, session)
   local layer = found.prefix:match "^([%w_]+)[.]"
   if layer then
     local inner = new_candidates(found.word, #layer + 2)
-    add_attributes(inner, layer)
+    add_attributes(inner, reference.layer(class_of(session, layer)))
     return inner
   end
   found:add_all(reference.layer_names())
@@ -292,7 +292,7 @@ local function in_string(session, word, before)
     local layer = word:match "^([%w_]+)[.]"
     found = new_candidates(word, layer and #layer + 2 or 1)
     if not layer then add_layers(found, session) end
-    if layer then add_attributes(found, class_of(session, layer)) end
+    if layer then add_attributes(found, reference.layer(class_of(session, layer))) end
     return found
   end
   found:add_all(session.names())

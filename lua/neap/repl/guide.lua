@@ -41,9 +41,9 @@ function guide.name_of(value)
 end
 
 -- Returns an example of REPL input for a help topic of the form "layer.attribute", or else nil.
-local function example_for(topic)
+local function example_for(topic, running)
   local layer, name = topic:lower():match "^([%w_]+)[.:]([%w_]+)$"
-  local entry = layer and reference.layer(layer)
+  local entry = layer and reference.layer(layer, running and running[layer])
   if not entry then return nil end
   for _, attr in ipairs(entry.attrs) do
     if attr.name == name then return guide.example(entry, attr) end
@@ -72,12 +72,13 @@ end
 ---@param topic? string nil for a table of the kinds of topic
 ---@param names_only? boolean as for help.text
 ---@param other_topics? string[] further names to suggest for a misspelled topic
+---@param running? table<string, LayerClass> as for help.text
 ---@return string|nil text
 ---@return string? error if the topic is unknown
-function guide.text(topic, names_only, other_topics)
-  local text, err = help.text(topic, WIDTH, names_only, other_topics)
+function guide.text(topic, names_only, other_topics, running)
+  local text, err = help.text(topic, WIDTH, names_only, other_topics, running)
   if not text then return nil, err end
-  local example = topic and example_for(topic)
+  local example = topic and example_for(topic, running)
   if example then text = text .. "\nExample: " .. example end
   return format.wrap(text, WIDTH, "  ")
 end

@@ -211,12 +211,14 @@ function layers.unwrap(...)
   return readonly.unwrap(unpack(args, 1, args.n))
 end
 
---- Returns the class name of a running layer, local or remote, or nil for any other value.
+--- Like stack_proxy.class_of, for a layer that may also be remote. Only its name is then known.
 ---@param value any
----@return string|nil class
+---@return string|nil name
+---@return LayerClass|nil class
 function layers.class_of(value)
   value = readonly.unwrap(value)
-  return stack_proxy.class_of(value) or inspector.class_of(value)
+  local name, class = stack_proxy.class_of(value)
+  return name or inspector.class_of(value), class
 end
 
 return layers

@@ -75,8 +75,8 @@ local function to_number(value)
 end
 
 -- Lists a layer's gauges and counters. Most counters are for rare events, so zeros are left out.
-local function format_layer(self, layer, class)
-  local rows, gauges, zeros, definition = {}, {}, 0, reference.layer(class)
+local function format_layer(self, layer)
+  local rows, gauges, zeros, definition = {}, {}, 0, reference.layer(layers.class_of(layer))
   for _, attr in ipairs(definition and definition.attrs or {}) do
     local value, is_counter = layer[attr.name], attr.kind == "counter"
     local number = to_number(value)
@@ -135,8 +135,7 @@ end
 function Rates:format(values, now)
   self.seconds, self.time = (now - (self.time or now)) / 1e9, now
   self.previous, self.samples, self.budget = self.samples, {}, MAX_VALUES
-  local class = values.n == 1 and layers.class_of(values[1])
-  if class then return format_layer(self, values[1], class) end
+  if values.n == 1 and layers.class_of(values[1]) then return format_layer(self, values[1]) end
   local shown = { n = math.max(values.n, 1) }
   for index = 1, values.n do
     shown[index] = annotate(self, values[index], tostring(index),

@@ -41,7 +41,7 @@ end
 
 local function wrap_layer(layer, name, reason)
   local class = stack_proxy.class_of(layer)
-  local definition = reference.layer(class)
+  local definition = reference.layer(stack_proxy.class_of(layer))
   return new_proxy(layer, name, reason, function(_, key)
     for _, op in ipairs(definition and definition.ops or {}) do
       if op.name == key and op.readonly then

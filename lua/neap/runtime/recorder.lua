@@ -136,11 +136,18 @@ local function add_guarantees(self, class)
   end
 end
 
+-- A variant has the name of its original, so a recording refers to it by its file.
+local function recorded_name(class) return class.variant and class.variant.file or class.name end
+
 -- Copies the source of a Lua layer into the recording, once, so a replay needs no other files.
 local function add_class(self, class)
-  if not (class.factory or class.file) or self.layers[class.name] then return end
-  self.layers[class.name] = true
+  if not (class.factory or class.file) or self.layers[recorded_name(class)] then return end
+  self.layers[recorded_name(class)] = true
   add_guarantees(self, class)
+  if class.variant then
+    self:add { "variant", class.variant.file, build = class.variant.build }
+    return
+  end
   local path, text = class.file, nil
   if class.factory then path, text = source_of(class) end
   local entry = self:add { "layer", class.name, file = path, text = text }
@@ -158,7 +165,8 @@ local function recorded_layer(self, layer)
   for _, setting in ipairs(layer.settings) do
     given[setting.name], origins[setting.name] = plain(setting.value), setting.origin
   end
-  return { layer.class.name, given, origin = layer.origin, origins = next(origins) and origins }
+  return { recorded_name(layer.class), given, origin = layer.origin,
+    origins = next(origins) and origins }
 end
 
 --- Records the new code of a reloaded layer in every recording that uses the layer.
@@ -380,6 +388,7 @@ end
 ---@return boolean
 function Recorder:has_code()
   for _, entry in ipairs(self.entries) do
+    if entry[1] == "variant" then return true end
     local is_layer = entry[1] == "layer" or entry[1] == "reload"
     local name = is_layer and entry[2] or entry[1] == "guarantee" and entry.checker
     if name and not package.searchpath("neap.layers." .. name, package.path) then return true end

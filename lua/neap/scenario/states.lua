@@ -151,7 +151,7 @@ local function watched_layers(self, channel)
   for _, layer in ipairs(introspect.layers(channel)) do
     local name = ffi.string(layer.name)
     local is_whole = self.chosen[name]
-      or not self.has_choice and classes.is_users(classes.find(ffi.string(layer.class.name)))
+      or not self.has_choice and classes.is_users(classes.of_layer(layer))
     if is_whole or self.chosen_layers[name] then
       table.insert(list, { name = name, is_whole = is_whole })
     end

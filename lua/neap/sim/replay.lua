@@ -106,6 +106,14 @@ function actions.layer(self, entry)
   end
 end
 
+function actions.variant(self, entry)
+  local file = tostring(entry[2])
+  self.classes[file] = classes.plugin(file)
+  if (self.classes[file].variant or {}).build ~= entry.build then
+    table.insert(self.notes, ("%s has changed; replaying with its current build"):format(file))
+  end
+end
+
 function actions.guarantee(_, entry)
   if guarantees.defined[entry[2]] then return end
   guarantees.define(entry[2]) { doc = entry.doc, checker = entry.checker }
@@ -335,6 +343,7 @@ local function describe_code(entry, use_current_layers)
   if kind == "guarantee" and entry.checker and not classes.find(tostring(entry.checker)) then
     return ("the checker '%s' of guarantee '%s'"):format(tostring(entry.checker), name)
   end
+  if kind == "variant" then return ("the variant %s"):format(name) end
   if kind ~= "layer" and kind ~= "reload" then return nil end
   local class = classes.find(name)
   if entry.closure and not class then return ("layer '%s', from %s"):format(name, file) end

@@ -5,6 +5,9 @@
 -- the colon-separated directories of NEAP_LAYERS, then in the working directory. A layer in
 -- such a file that is hidden by another of the same name is an error.
 --
+-- A variant (csrc/plugin/plugin.h) has the name of a built-in layer, so it is not registered. The
+-- name always stands for the original.
+--
 -- Load errors name the layer's file. The caller adds the line of the stack file that uses it.
 
 local C = require "neap.base.cdef"
@@ -15,6 +18,7 @@ local ffi = require "ffi"
 local fs = require "neap.base.fs"
 local readable = require("neap.stack.loader").readable
 local host = require "neap.stack.host"
+local keys = require "neap.base.keys"
 local require_lazily = require "neap.base.lazy"
 local suggest = require "neap.base.suggest"
 local user_headers = require "neap.wire.user_headers"
@@ -31,10 +35,16 @@ local defined = setmetatable({}, { __mode = "k" }) -- All classes, including rep
 ---@return boolean
 function classes.is_class(value) return defined[value] == true end
 
+--- Identifies the code of a variant.
+---@class Variant
+---@field file string absolute path of the shared object
+---@field build string hash of that file
+
 ---@class LayerClass
 ---@field name string
 ---@field class ffi.cdata* the struct neap_class
 ---@field file? string path of the shared object (plug-ins only)
+---@field variant? Variant set if the plug-in is a variant
 ---@field source? string name of the chunk that defined the layer (Lua layers only)
 ---@field text? string the source by which members compare the layer (Lua layers only)
 ---@field definition? neap.LayerDefinition (Lua layers only)
@@ -130,7 +140,31 @@ end
 
 -- ---- Plug-ins ----
 
-local function load_plugin(path)
+--- Identifies the variant that a file contains now.
+---@param file string absolute path
+---@return Variant
+function classes.identify(file)
+  return { file = file, build = hash(fs.read_file(file) or ""):sub(1, 8) }
+end
+
+--- Describes the code of a layer that has the name of a built-in one.
+---@param variant? Variant nil for the built-in layer
+---@return string
+function classes.describe_code(variant)
+  return variant and ("variant %s, build %s"):format(variant.file, variant.build) or "built-in"
+end
+
+--- Returns the class of a running layer, or nil if it has been unregistered.
+---@param layer ffi.cdata* struct neap_layer
+---@return LayerClass|nil class
+function classes.of_layer(layer)
+  for _, class in keys.each(loaded) do -- any order: at most one matches
+    if class.class == layer.class then return class end
+  end
+  return by_name[ffi.string(layer.class.name)]
+end
+
+local function load_plugin(path, real_path)
   -- Given a name without a slash, dlopen() would search the system's library path.
   local dl_path = path:find "/" and path or "./" .. path
   local c = C.neap_bind_plugin(dl_path, error_buffer, ffi.sizeof(error_buffer))
@@ -138,6 +172,12 @@ local function load_plugin(path)
   local name = ffi.string(c.name)
   if not name:match "^%a[%w_]*$" or (" " .. RESERVED .. " "):find(" " .. name .. " ", 1, true) then
     raise("%s: layer name '%s' is reserved or is not an identifier", path, name)
+  end
+  if bit.band(c.traits, C.NEAP_IS_VARIANT) ~= 0 then
+    local class = { name = name, class = c, file = path, variant = classes.identify(real_path) }
+    defined[class] = true
+    user_headers.declare(class)
+    return class
   end
   local existing = classes.find(name)
   if existing then
@@ -158,7 +198,7 @@ function classes.plugin(path)
   end
   host.check_load(path)
   local real_path = fs.real_path(path) or path -- stack:save writes another spelling of the path.
-  loaded[real_path] = loaded[real_path] or load_plugin(path)
+  loaded[real_path] = loaded[real_path] or load_plugin(path, real_path)
   return loaded[real_path]
 end
 
@@ -212,7 +252,7 @@ function classes.find_file(name, stack_dir)
     local path = dir .. name .. (readable(dir .. name .. ".lua") and ".lua" or ".so")
     if readable(path) then
       local class = path:find "%.so$" and classes.plugin(path) or load_lua(path, name)
-      if class.name ~= name then
+      if class.name ~= name and not class.variant then
         raise("%s defines layer '%s', expected '%s'%s", path, class.name, name,
           suggest.nearest(name, class.name))
       end

@@ -1,7 +1,8 @@
 -- Configurations: the layers and parameter values of a stack as plain data, for comparing a stack
 -- file with a running stack. A configuration is a list of layers from top to bottom, each
--- `{ name, class, origin, values }`. `class` is a name. `values` has an Assignment
--- (runtime/origin.lua) for each parameter that has ever been set.
+-- `{ name, class, variant, origin, values }`. `class` is a name, and `variant` is a Variant
+-- (classes.lua) or nil. `values` has an Assignment (runtime/origin.lua) for each parameter that has
+-- ever been set.
 
 local C = require "neap.base.cdef"
 local attribute = require "neap.runtime.attribute"
@@ -87,6 +88,7 @@ function config.of_layer(layer)
     end
   end
   return { name = ffi.string(layer.name), class = ffi.string(layer.class.name),
+    variant = (classes.of_layer(layer) or {}).variant,
     origin = classify(origin.name(C.neap_layer_origin(layer))), values = values }
 end
 
@@ -122,7 +124,7 @@ function config.of_description(description)
     end
     if not (description.hidden or {})[layer.name] then
       table.insert(layers, { name = layer.name, class = layer.class.name, values = values,
-        origin = "file", described = layer })
+        variant = layer.class.variant, origin = "file", described = layer })
     end
   end
   return layers

@@ -482,6 +482,7 @@ local function apply_edit(description, edit, problems)
         layer.class.name, edit.class.name)
     elseif index then
       set_parameters(layers, index, edit.settings)
+      if edit.class.variant then layers[index].class = edit.class end
     end
   elseif edit.edit == "remove" then
     for _, name in ipairs(edit.names) do
@@ -844,12 +845,10 @@ local function environment(file, problems, locate, unhooked, stack_dir, is_inter
     end)
   end
   --- Loads a layer written in C from a shared object: `local third = plugin "lib/third.so"`. A path
-  --- that ends in ".lua" loads a Lua layer.
+  --- that ends in ".lua" loads a Lua layer. `neap new c-layer` writes a plug-in with its makefile.
   ---
-  --- To build a plug-in, run `make install PREFIX=DIR`, add `DIR/lib/pkgconfig` to
-  --- `PKG_CONFIG_PATH`, and compile it with:
-  ---
-  ---     cc -fPIC -shared $(pkg-config --cflags neap-plugin) -o third.so third.c
+  --- In the list given to `extend`, a variant from `neap new layer --from` takes the place and the
+  --- settings of its original: `extend("lan", { plugin "my_nakack.so" {} })`.
   ---@api stackfile.plugin
   ---@param path string Absolute, or relative to the stack file's directory.
   ---@return neap.LayerConstructor constructor Used like a built-in layer: `third {}`.

@@ -89,7 +89,7 @@ return {
     { name = "plugin-layout-not-checked",
       specs = { "lua/layer/loader_spec" },
       doc = "A plug-in that was built for another struct layout is loaded.",
-      from = "plugin->layout_hash != (uint32_t)NEAP_LAYOUT_HASH",
+      from = "plugin->checksum != NEAP_CHECKSUM",
       to = "false" },
   },
   ["csrc/channel/delivery.c"] = {

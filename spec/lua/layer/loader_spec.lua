@@ -115,11 +115,11 @@ NEAP_PLUGIN(class);
 #elif VERSION
 __attribute__((visibility("default"))) extern const struct neap_plugin neap_plugin;
 const struct neap_plugin neap_plugin = {
-  NEAP_ABI, (uint32_t)NEAP_LAYOUT_HASH + 8, &class, neap_pass_up};
+  NEAP_ABI, NEAP_CHECKSUM + 8, &class, neap_pass_up};
 #else
 __attribute__((visibility("default"))) extern const struct neap_plugin neap_plugin;
 const struct neap_plugin neap_plugin = {
-  NEAP_ABI + 1, (uint32_t)NEAP_LAYOUT_HASH, &class, neap_pass_up};
+  NEAP_ABI + 1, NEAP_CHECKSUM, &class, neap_pass_up};
 #endif
 ]]
 
@@ -196,7 +196,7 @@ describe("a plug-in", function()
       { "plugin 'none.so'", "symbol neap_plugin not found; export the layer with NEAP_PLUGIN" },
       { "plugin 'older.so'",
         ("plug-in has ABI version %d, expected %d"):format(C.NEAP_ABI + 1, C.NEAP_ABI) },
-      { "plugin 'shape.so'", "plug-in was built against incompatible Neap headers" },
+      { "plugin 'shape.so'", "plug-in was built against the headers of another Neap" },
       { "plugin 'second.so'", "plug-in was linked to another copy of Neap in this process" },
       { "plugin 'low.so'", "low: the header id 60 (class 60) is below 2048" },
       { "plugin 'unit.so'",

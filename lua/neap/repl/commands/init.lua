@@ -16,10 +16,13 @@
 -- session.guarded(f), which enforces the time limit of the session.
 
 local argument = require "neap.base.argument"
+local classes = require "neap.stack.classes"
 local guide = require "neap.repl.guide"
 local errors = require "neap.base.errors"
+local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local public = require "neap.base.public"
+local layers = require "neap.repl.layers"
 local readonly = require "neap.repl.readonly"
 local show = require "neap.repl.show"
 
@@ -140,19 +143,33 @@ local function topic_of(topic)
   return name or errors.raise("help: expected a topic such as \"nakack\", got %s", type(topic))
 end
 
+-- Returns the classes that `member`, or else the session's first member, runs, by their names. They
+-- are not the registered ones if it has a variant.
+local function running_classes(session, member)
+  local running = {}
+  member = session.members[member] or session.members[session.names()[1]]
+  for _, layer in ipairs(member and introspect.layers(member) or {}) do
+    local class = classes.of_layer(layer)
+    if class and class.variant then running[class.name] = class end
+  end
+  return running
+end
+
 -- Returns the text of help(topic): the usage of the REPL command of that name, if there is one,
 -- followed by the reference documentation of the topic.
 local function help_for(session, topic)
   if topic == nil then return overview(session) end
+  local class_name, class = layers.class_of(topic)
   topic = topic_of(topic)
   local member, part = topic:match "^([%w_]+)[.:](.+)$"
+  local running = class and { [class_name] = class } or running_classes(session, member)
   if session.members[member] then topic = part:gsub("^stack%.", "") end
   local name = topic:lower()
   if name == "commands" then return list_commands(session) end
   local entries = find_usage(all_usage(session), name)
   -- A subcommand such as stop.when must not be looked up as layer.attribute.
   if entries[1] and entries[1][1] ~= name then return format_usage(entries) end
-  local text, err = guide.text(topic, #entries > 0, commands.names(session))
+  local text, err = guide.text(topic, #entries > 0, commands.names(session), running)
   if #entries > 0 then return format_usage(entries) .. (text and "\n\n" .. text or "") end
   if text then return text end
   errors.raise("%s", err)

@@ -1,6 +1,7 @@
 -- REPL commands that show the members of the session, their views and their stacks.
 
 local attribute = require "neap.runtime.attribute"
+local classes = require "neap.stack.classes"
 local config = require "neap.stack.config"
 local format = require "neap.base.format"
 local keys = require "neap.base.keys"
@@ -43,6 +44,9 @@ local function stack(member)
       end
     end
     table.sort(changed)
+    if running.variant then
+      table.insert(changed, 1, ("(%s)"):format(classes.describe_code(running.variant)))
+    end
     rows[index] = { name, table.concat(changed, " ") }
   end
   local text = names[1] and format.columns(rows, 80):gsub(" +%f[\n%z]", "") or "no layers"
