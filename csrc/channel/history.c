@@ -7,26 +7,25 @@
 #include "core/layer.h"
 
 #include <stdlib.h>
+#include <string.h>
 
 #define INTERVAL NEAP_MS(500)
 #define TOTAL(field) offsetof(struct neap_history_sample, field)
 
-/* The total to which an attribute contributes, in any layer. */
+/* The values of `adds_to` (core/attr.h) that are accumulated, and their fields in a sample. The sum
+ * of a histogram goes to that field, and its count to the next one. */
 static const struct {
-  const char *attr;
-  size_t total;
-  bool is_histogram; /* The sum goes to `total`, and the count to the field after it. */
-} COUNTERS[] = {
+  const char *name;
+  size_t at;
+} TOTALS[] = {
   {"packets_sent", TOTAL(packets)},
   {"packets_received", TOTAL(packets)},
   {"acks_sent", TOTAL(acks_sent)},
   {"acks_received", TOTAL(acks_received)},
-  {"xmit_rsps_sent", TOTAL(retransmissions)},
-  {"tail_xmits", TOTAL(retransmissions)},
-  {"repair_time", TOTAL(repair_time), true},
-  {"latency", TOTAL(rsvp_time), true},
+  {"retransmissions", TOTAL(retransmissions)},
+  {"repair_time", TOTAL(repair_time)},
+  {"rsvp_time", TOTAL(rsvp_time)},
 };
-static const char *const RETAINED[] = {"retained_bytes", "unacked_bytes"};
 
 struct neap_history_source {
   const uint64_t *value; /* Borrowed from a layer. */
@@ -78,32 +77,23 @@ void neap_history_update(struct neap_channel *channel)
   history->totals.sent = history->accepted;
 }
 
-/* Returns the address of a layer's metric, or NULL if the layer has none of that name and type. */
-static const void *find_metric(const struct neap_layer *layer, const char *name, bool is_histogram)
-{
-  const struct neap_attr *attr = neap_attr_find(layer->class, name);
-  if (!attr || attr->kind == NEAP_PARAM || attr->type != NEAP_NUMBER) return NULL;
-  return attr->is_histogram == is_histogram ? (const char *)layer + attr->at : NULL;
-}
-
 static void add_source(struct neap_history *history, const uint64_t *value, uint64_t *total)
 {
-  if (!value) return;
   NEAP_ARRAY_RESERVE(history->sources, history->source_capacity, history->source_count + 1);
   history->sources[history->source_count++] = (struct neap_history_source){value, total, *value};
 }
 
-static void add_counters(struct neap_history *history, const struct neap_layer *layer)
+/* Follows the metrics of all layers that add to the total `name`. `total` is NULL for a gauge. */
+static void add_sources(struct neap_channel *channel, const char *name, uint64_t *total)
 {
-  for (size_t i = 0; i < sizeof COUNTERS / sizeof *COUNTERS; i++) {
-    const void *metric = find_metric(layer, COUNTERS[i].attr, COUNTERS[i].is_histogram);
-    uint64_t *total = (void *)((char *)&history->totals + COUNTERS[i].total);
-    if (metric && COUNTERS[i].is_histogram) {
+  for (uint32_t i = 0; channel->stack && i < channel->stack->count; i++) {
+    const struct neap_layer *layer = channel->stack->layers[i];
+    for (const struct neap_attr *attr = layer->class->attrs; attr && attr->kind; attr++) {
+      if (!attr->adds_to || strcmp(attr->adds_to, name) != 0) continue;
+      const void *metric = (const char *)layer + attr->at;
       const struct neap_histogram *histogram = metric;
-      add_source(history, &histogram->sum, total);
-      add_source(history, &histogram->count, total + 1);
-    } else {
-      add_source(history, metric, total);
+      add_source(&channel->history, attr->is_histogram ? &histogram->sum : metric, total);
+      if (attr->is_histogram) add_source(&channel->history, &histogram->count, total + 1);
     }
   }
 }
@@ -111,15 +101,12 @@ static void add_counters(struct neap_history *history, const struct neap_layer *
 void neap_history_set_layers(struct neap_channel *channel)
 {
   struct neap_history *history = &channel->history;
-  const struct neap_stack *stack = channel->stack;
-  uint32_t count = stack ? stack->count : 0;
   take_sample(channel);
   history->source_count = 0;
-  for (uint32_t i = 0; i < count; i++)
-    for (size_t n = 0; n < sizeof RETAINED / sizeof *RETAINED; n++)
-      add_source(history, find_metric(stack->layers[i], RETAINED[n], false), NULL);
+  add_sources(channel, "retained_bytes", NULL);
   history->gauge_count = history->source_count;
-  for (uint32_t i = 0; i < count; i++) add_counters(history, stack->layers[i]);
+  for (size_t i = 0; i < sizeof TOTALS / sizeof *TOTALS; i++)
+    add_sources(channel, TOTALS[i].name, (void *)((char *)&history->totals + TOTALS[i].at));
 }
 
 void neap_history_set_blocked(struct neap_channel *channel, bool is_blocked)

@@ -5,7 +5,7 @@
  * timer: the history neither wakes an idle loop nor affects a simulation. The totals continue
  * across a rejoin or a change of layers.
  *
- * The attributes of layers are found by name (see history.c), so a user's layers can contribute. */
+ * Each layer declares which of its metrics contribute; see `adds_to` in core/attr.h. */
 
 #ifndef NEAP_CHANNEL_HISTORY_H
 #define NEAP_CHANNEL_HISTORY_H

@@ -78,6 +78,9 @@ struct neap_attr {
   /* NEAP_PARAM: the value stays in this process. It is shown as neap_attr_mask(), is neither saved
    * nor sent, and cannot be changed for the group. */
   bool secret;
+  /* A metric, optional: the total in stack:effect, comparisons and reports that includes it, such
+   * as "retransmissions". The guide "Writing a layer" lists the totals. */
+  const char *adds_to;
 };
 
 /* The value of an attribute. `type` selects the field that is valid. */

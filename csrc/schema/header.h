@@ -185,13 +185,17 @@ struct neap_header {
   /* Tells the headers of a user-defined layer apart in traces and rules, such as "ping". May be
    * NULL. */
   const char *label;
+  /* Optional: what a message with this header is for, such as "ack(type=2,3) data". Diagrams use
+   * the first rule that applies; "" leaves it to the other headers. See "Writing a layer". */
+  const char *purpose;
 };
 
 /* Returns a header's field definitions (borrowed) and stores their number in `*count`. */
 const struct neap_field *neap_header_fields(const struct neap_header *header, unsigned *count);
 
 /* Returns the header's field called `name`, or NULL. */
-const struct neap_field *neap_header_field(const struct neap_header *header, const char *name);
+NEAP_EXPORT const struct neap_field *neap_header_field(
+  const struct neap_header *header, const char *name);
 
 /* Returns true if the consecutive table entries `a` and `b` are variants of one header. */
 bool neap_header_same(const struct neap_header *a, const struct neap_header *b);
@@ -254,9 +258,10 @@ enum { NEAP_FIELD_DEPTH_MAX = 32 };
     return NULL;                                                                                   \
   }
 
-/* Initializer of a struct neap_header for a header declared with NEAP_HEADER. */
-#define NEAP_HEADER_DEF(owner, protocol, class, hdr, doc)                                          \
-  {owner, protocol, class, sizeof(struct hdr), hdr##_fields, doc, NULL, 0, false, false, NULL}
+/* Initializer of a struct neap_header for a header declared with NEAP_HEADER. The last arguments
+ * are its description and, optionally, `.purpose = "..."`. */
+#define NEAP_HEADER_DEF(owner, protocol, class, hdr, ...)                                          \
+  {owner, protocol, class, sizeof(struct hdr), hdr##_fields, .doc = __VA_ARGS__}
 
 /* ---- codecs; errors are reported through the reader or writer ---- */
 

@@ -722,7 +722,7 @@ NEAP_HEADER(neap_check_rsvp_hdr, NEAP_CHECK_RSVP_HDR)
 extern const struct neap_header neap_known_headers[];
 
 /* Returns the definition of the header with these ids, or NULL if it is unknown. */
-const struct neap_header *neap_known_header(uint16_t protocol, uint16_t class);
+NEAP_EXPORT const struct neap_header *neap_known_header(uint16_t protocol, uint16_t class);
 
 /* Names for the values of a header's `type` field, such as "msg" for nakack type 1. Message filter
  * rules, traces and sequence diagrams use these names. */

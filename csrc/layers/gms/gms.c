@@ -172,7 +172,7 @@ static const struct neap_attr gms_attrs[] = {
     .doc = "Number of views multicast by this member."},
   {NEAP_COUNTER, "delta_views_sent", AT(metrics.delta_views_sent), "messages",
     .doc = "Number of views multicast as a delta against the previous view."},
-  {NEAP_COUNTER, "acks_received", AT(metrics.acks_received), "messages",
+  {NEAP_COUNTER, "acks_received", AT(metrics.acks_received), "messages", .adds_to = "acks_received",
     .doc = "Number of view acks received."},
   {NEAP_COUNTER, "acks_missing", AT(metrics.acks_missing), "members",
     .doc = "Number of view acks that were still missing when the coordinator stopped waiting."},

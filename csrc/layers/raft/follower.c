@@ -138,5 +138,6 @@ void raft_follower_ack(struct raft *r)
   ack.sync_time = raft_log_sync_time(r);
   *last = ack;
   ack.retired = r->state.retired;
+  r->metrics.acks_sent++;
   raft_send(r, r->leader, ack, (struct neap_slice){0});
 }

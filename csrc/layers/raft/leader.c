@@ -112,6 +112,7 @@ bool raft_leader_receive(
   struct raft *r, struct raft_member *from, const struct neap_raft_hdr *hdr, struct neap_slice body)
 {
   struct raft_progress *p = &from->progress;
+  if (hdr->type == NEAP_RAFT_ACK) r->metrics.acks_received++;
   if (r->role != RAFT_LEADER || p->is_retired) return true;
   if (hdr->retired) on_retired(r, from, hdr->retired);
   if (hdr->type == NEAP_RAFT_PROPOSE) return on_propose(r, hdr, body);

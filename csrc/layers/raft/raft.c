@@ -90,8 +90,19 @@ static const struct neap_attr raft_attrs[] = {
     .doc = "Number of times this leader went back, because a follower's log was shorter than "
            "assumed, or differed."},
   {NEAP_COUNTER, "retransmissions", AT(metrics.retransmissions), "messages",
+    .adds_to = "retransmissions",
     .doc = "Number of messages with entries, proposals or a part of a snapshot that were taken for "
            "lost and sent again."},
+  {NEAP_COUNTER, "proposals", AT(metrics.proposals), "messages", .adds_to = "data_replaced",
+    .doc = "Number of multicasts that the application has proposed."},
+  {NEAP_COUNTER, "data_sent", AT(metrics.data_sent), "messages", .adds_to = "data_sent",
+    .doc = "Number of messages with entries, proposals or a part of a snapshot, counted once."},
+  {NEAP_COUNTER, "acks_sent", AT(metrics.acks_sent), "messages", .adds_to = "acks_sent",
+    .doc = "Number of acks of entries and heartbeats sent to the leader."},
+  {NEAP_COUNTER, "acks_received", AT(metrics.acks_received), "messages", .adds_to = "acks_received",
+    .doc = "Number of acks received from followers."},
+  {NEAP_GAUGE, "retained_bytes", AT(metrics.retained_bytes), "bytes", .adds_to = "retained_bytes",
+    .doc = "Size of the messages kept for retransmission, without the log itself."},
   {NEAP_COUNTER, "snapshots_taken", AT(metrics.snapshots_taken), "snapshots",
     .doc = "Number of snapshots that the application has written."},
   {NEAP_COUNTER, "snapshots_failed", AT(metrics.snapshots_failed), "snapshots",
@@ -391,8 +402,9 @@ static void raft_down(struct neap_layer *layer, struct neap_batch *batch)
     neap_pass_down(layer, batch);
     return;
   }
-  for (struct neap_msg *m; (m = neap_batch_pop(batch)); neap_msg_free(m))
-    raft_client_propose((struct raft *)layer, m);
+  struct raft *r = (struct raft *)layer;
+  r->metrics.proposals += batch->count;
+  for (struct neap_msg *m; (m = neap_batch_pop(batch)); neap_msg_free(m)) raft_client_propose(r, m);
 }
 
 static enum neap_verdict raft_event(struct neap_layer *layer, struct neap_event *event, bool up)

@@ -232,6 +232,7 @@ struct raft {
     uint64_t elections, rewinds, retransmissions, snapshots_taken, snapshots_installed;
     uint64_t snapshots_failed, malformed, foreign;
     uint64_t compared_index, outvoted;
+    uint64_t proposals, data_sent, acks_sent, acks_received, retained_bytes;
   } metrics;
 
   struct raft_state state;

@@ -99,7 +99,7 @@ static const struct neap_attr rsvp_attrs[] = {
   {NEAP_GAUGE, "pending_acks", AT(pending_acks), "requests",
     .doc = "Number of received synchronous sends that this member is still tracking in order to "
            "ack them."},
-  {NEAP_GAUGE, "latency", AT(latency), "ns", .is_histogram = true,
+  {NEAP_GAUGE, "latency", AT(latency), "ns", .is_histogram = true, .adds_to = "rsvp_time",
     .doc = "Time from the start of a synchronous send to its last ack, or to its failure."},
   {NEAP_COUNTER, "requests", AT(sent), "requests", .doc = "Number of synchronous sends started."},
   {NEAP_COUNTER, "completed", AT(completed), "requests",
@@ -120,13 +120,13 @@ static const struct neap_attr rsvp_attrs[] = {
   {NEAP_COUNTER, "payloads_skipped", AT(payloads_skipped), "messages",
     .doc = "Number of reminders not sent because sending would have blocked. A reminder asks "
            "the receivers again to ack a synchronous send."},
-  {NEAP_COUNTER, "acks_sent", AT(acks_sent), "messages",
+  {NEAP_COUNTER, "acks_sent", AT(acks_sent), "messages", .adds_to = "acks_sent",
     .doc = "Number of RSVP acks sent, including those for beacons (empty messages that follow an "
            "unacked send)."},
   {NEAP_COUNTER, "beacons_acked", AT(beacons_acked), "messages",
     .doc = "Number of beacons that this member acked. A beacon is a sender's reminder to ack a "
            "synchronous send. It is acked if the original message has already been processed."},
-  {NEAP_COUNTER, "acks_received", AT(acks_received), "messages",
+  {NEAP_COUNTER, "acks_received", AT(acks_received), "messages", .adds_to = "acks_received",
     .doc = "Number of RSVP acks received."},
   {NEAP_COUNTER, "ack_loss_notices", AT(ack_loss_notices), "messages",
     .doc = "Number of times another member reported that its RSVP acks may have been lost "

@@ -367,7 +367,7 @@ NEAP_HEADER_ACCESSORS(neap_tp_ext_hdr, 1);
     {NEAP_GAUGE, "cached_addresses", NEAP_TRANSPORT_AT(metrics.cached_addresses), "addresses",     \
       .doc = "Number of physical addresses in the address cache."},                                \
     {NEAP_COUNTER, "messages_sent", NEAP_TRANSPORT_AT(metrics.messages_sent), "messages",          \
-      .doc = "Number of messages written into outgoing packets."},                                 \
+      .adds_to = "messages_sent", .doc = "Number of messages written into outgoing packets."},     \
     {NEAP_COUNTER, "messages_received", NEAP_TRANSPORT_AT(metrics.messages_received), "messages",  \
       .doc = "Number of messages decoded from packets and passed up the stack."},                  \
     {NEAP_COUNTER, "looped_back", NEAP_TRANSPORT_AT(metrics.looped_back), "messages",              \

@@ -5,7 +5,10 @@ local function retransmit(self)
   for p in self:peers() do
     while p.acked < p.sent and not p.unacked[p.acked + 1] do p.acked = p.acked + 1 end
     for seq = p.acked + 1, p.sent do
-      if p.unacked[seq] then self:pass_down(self:clone(p.unacked[seq])) end
+      if p.unacked[seq] then
+        self:pass_down(self:clone(p.unacked[seq]))
+        self.resent = self.resent + 1
+      end
     end
     if p.acked < p.sent then self.resend:start(self.interval) end
   end
@@ -14,9 +17,11 @@ end
 return neap.layer "acked" {
   doc = "Delivers each unicast exactly once, using acks and retransmission.",
   requires = "unicast", provides = "ucast_reliable",
-  headers = { { "ack", "flag", "Set in acks." }, { "seq", "clong", "Message number." } },
+  headers = { { "ack", "flag", "Set in acks." }, { "seq", "clong", "Message number." },
+    purpose = "ack(ack) data" },
   attrs = { neap.param { "interval", unit = "ns", default = "20ms", live = "now",
-    doc = "Time between retransmissions." } },
+    doc = "Time between retransmissions." },
+    neap.counter { "resent", adds_to = "retransmissions", doc = "Messages sent again." } },
   open = function(self) self.resend = self:timer(retransmit) end,
   peer = function() return { sent = 0, acked = 0, unacked = {}, seen = {} } end,
   each_down = function(self, m, p)

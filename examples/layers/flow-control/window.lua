@@ -36,6 +36,7 @@ local function on_view(self)
 end
 
 local function on_ack(self, from, seqno)
+  self.acks_received = self.acks_received + 1
   local acked = self.acked[from]
   if not acked or seqno <= acked or seqno > self.highest_sent then return end
   self.acked[from] = seqno
@@ -46,12 +47,14 @@ local function on_processed(self, sender, seqno)
   if not self:rank(sender) then return end -- The sender has left meanwhile.
   -- Out of band, so that the ack does not wait for the sender's application.
   self:pass_down(self:put(self:new { to = sender, oob = true }, { is_ack = true, seqno = seqno }))
+  self.acks_sent = self.acks_sent + 1
 end
 
 return neap.layer "window" {
   doc = "Blocks a sender until the other members have processed its earlier multicasts.",
   requires = "mcast_reliable mcast_fifo ucast_reliable view",
   headers = {
+    purpose = "ack(is_ack)",
     { "is_ack", "flag", "The message is an ack, not a multicast." },
     { "seqno", "clong", "Number of this multicast, or of the one that is acked." } },
   attrs = {
@@ -59,6 +62,8 @@ return neap.layer "window" {
       doc = "Multicasts that a member may send ahead of the slowest receiver's application." },
     neap.gauge { "unacked", unit = "messages",
       doc = "Own multicasts that some member has not yet processed." },
+    neap.counter { "acks_sent", adds_to = "acks_sent", doc = "Acks sent." },
+    neap.counter { "acks_received", adds_to = "acks_received", doc = "Acks received." },
   },
 
   open = function(self)

@@ -69,6 +69,7 @@ return neap.layer "causal" {
   requires = "mcast_reliable mcast_fifo view",
   provides = "causal ordered", -- `ordered` keeps the order when callbacks yield.
   headers = {
+    purpose = "announcement(is_marker)",
     { "is_marker", "flag", "The message only announces its number." },
     { "view", "clong", "Number of the view in which it was sent." },
     { "clock", "map", "Preceding multicasts of each member, including this one.",

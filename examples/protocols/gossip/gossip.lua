@@ -33,10 +33,12 @@ return neap.layer "gossip" {
       doc = "Number of members that each message is forwarded to." },
     param { "max_hops", default = 6, min = 1, max = 100, live = "now",
       doc = "Number of hops after which a message is no longer forwarded." },
-    counter { "copies_sent", unit = "messages", doc = "Copies sent or forwarded." },
+    counter { "sent", unit = "messages", adds_to = "data_replaced", doc = "Own multicasts." },
+    counter { "copies_sent", unit = "messages", adds_to = "data_sent",
+      doc = "Copies sent or forwarded." },
     counter { "duplicates", unit = "messages", doc = "Copies of known messages received." },
   },
-  open = function(self) self.sent, self.known = 0, {} end,
+  open = function(self) self.known = {} end,
   each_down = function(self, m, p)
     if p then return self:pass_down(m) end -- Unicasts pass through unchanged.
     self.sent = self.sent + 1

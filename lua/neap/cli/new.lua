@@ -230,7 +230,10 @@ local function repeat_later(self, body)
   self:after(self.interval, function()
     local acks = self.acks[body]
     for _, name in ipairs(self.members) do
-      if not acks.from[name] then self:send(name, "data", { body = body }) end
+      if not acks.from[name] then
+        self:send(name, "data", { body = body })
+        self.resent = self.resent + 1
+      end
     end
     if acks.count < #self.members then repeat_later(self, body) end
   end)
@@ -251,10 +254,12 @@ end
 return neap.layer "NAME" {
   doc = "Delivers each multicast at all members.",
   fixed_members = true,
-  headers = { { "data", "body" }, { "ack", "body" } }, -- Each kind of message, and its fields.
+  -- Each kind of message, its fields, and how diagrams show it.
+  headers = { { "data", "body", purpose = "data" }, { "ack", "body", purpose = "ack" } },
   durable = { bodies = {} }, -- Messages leave only when the changes to these are on disk.
   attrs = {
     neap.param { "interval", unit = "ns", default = "100ms", doc = "Time between repetitions." },
+    neap.counter { "resent", adds_to = "retransmissions", doc = "Messages that were repeated." },
   },
 
   open = function(self)

@@ -37,6 +37,7 @@ local DEFAULT_PACKETS = 30
 local MAX_ENTRIES = 64 -- Maximum number of message descriptions printed for one packet.
 local LATE_FACTOR = 2 -- A packet is late if its delay exceeds the median by this factor.
 local MIN_LATE = 5e5 -- Nanoseconds. Real networks and hosts vary by this much in any case.
+local MAX_LOOKBACK = 1000 -- Earlier packets that are searched for the original of a repair.
 
 local OPTIONS = { last = "number", layer = "string", member = "string", lost = "boolean",
   background = "boolean" }
@@ -275,20 +276,15 @@ local CONGESTION_ROLES = { highest = "congestion probe", ack = "congestion repor
 
 -- Labels a packet as an "announcement" of the highest seqno, a retransmission "request" or a
 -- "repair" (a retransmission). An announcement with a body is a "congestion probe", and the ack
--- that answers it is a "congestion report". Returns nil for other packets.
-local function role(packet)
-  local has, congestion_role = {}, nil
+-- that answers it is a "congestion report". Returns nil for other packets. `has` is the set of the
+-- kinds of its messages.
+local function role(packet, has)
   for _, message in ipairs(packet.summaries) do
-    has.xmit_rsp = has.xmit_rsp or message.is_repair or message.types.nakack == "parity"
-    local carried = message.body_len > 0 and CONGESTION_ROLES[message.types.nakack]
-    if carried then
-      congestion_role = carried
-    else
-      for _, name in keys.each(message.types) do has[name] = true end -- any order: builds a set
-    end
+    local congestion_role = message.body_len > 0 and CONGESTION_ROLES[message.types.nakack]
+    if congestion_role and not (has.request or has.retransmission) then return congestion_role end
   end
-  return has.highest and "announcement" or has.xmit_req and "request" or has.xmit_rsp and "repair"
-    or congestion_role
+  return has.announcement and "announcement" or has.request and "request"
+    or has.retransmission and "repair"
 end
 
 -- Returns host names by address, from as many of the latest packets as `addresses` need.
@@ -378,7 +374,7 @@ local function remarks(group, median, log)
     list[index] = format.names(names[text]) .. ": " .. text
   end
   if #list > MAX_REMARKS then list = { list[1], list[2], ("%d more remarks"):format(#list - 2) } end
-  local label = payload_label(group[1], log) or role(group[1])
+  local label = payload_label(group[1], log) or role(group[1], group.kinds)
   if label then table.insert(list, 1, label) end
   list[#list + 1] = group.repeats
     and ("%d more until %.1f"):format(group.repeats, group.last_sent / 1e6)
@@ -438,7 +434,11 @@ function ladder.text(log, members, options)
   local names, lanes = layout_lanes(members, has_lane)
   local out = heading(names)
   if #groups > last then out[#out + 1] = ("%10s  (%d earlier)"):format("", #groups - last) end
-  local unknown = {}
+  local unknown, classify = {}, packets.classifier()
+  for index = math.max(1, first - MAX_LOOKBACK), #groups do
+    time_slice.pause()
+    groups[index].kinds = classify(groups[index][1])
+  end
   for index = first, #groups do
     local group = groups[index]
     for _, message in ipairs(dissect.packet(group[1].plaintext).messages) do

@@ -14,6 +14,7 @@ local ffi = require "ffi"
 local handlers = require "neap.layer.handlers"
 local header = require "neap.layer.header"
 local keys = require "neap.base.keys"
+local meaning = require "neap.runtime.meaning"
 local members = require "neap.layer.members"
 local quantity = require "neap.base.quantity"
 local suggest = require "neap.base.suggest"
@@ -267,7 +268,7 @@ local function fill_attr(layer, def, index, c, methods)
   if def.choices then c.choices = def.choices end
   if def.words then c.words = def.words end
   c.or_zero, c.is_list = def.or_zero == true, def.is_list == true
-  c.secret = def.secret == true
+  c.secret, c.adds_to = def.secret == true, def.adds_to
   if def.type == C.NEAP_CHOICE then
     c.value = def.kind == "param" and default_choice_index(layer, def) or 0
   elseif def.type == C.NEAP_TEXT then
@@ -444,6 +445,8 @@ return function(name, definition, methods)
       header.build(name, definition)
     c.headers = class.headers
   end
+  local problem = meaning.problem(c)
+  if problem then errors.raise("%s", problem) end
   class.breaks = broken_guarantees(definition, class.header) -- Keeps the string alive for C.
   c.breaks = class.breaks
   class.ops, class.op_names = {}, {}

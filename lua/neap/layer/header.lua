@@ -60,6 +60,9 @@ local validators = require "neap.layer.validators"
 ---@field id? integer The protocol id on the wire, from 2048 to 32767 for your own headers. By
 ---  default, the ids follow from the layer's name and all its headers, and change with them.
 ---@field class? integer The header's class id (its JGroups magic number). Default: `id`.
+---@field purpose? string How diagrams show a message with this header: "data", "retransmission",
+---  "request", "ack", "announcement", "control" or "heartbeat". It can depend on fields, as in
+---  "ack(is_ack) request(type=2,3) data", where the first rule that applies counts.
 
 local header = {}
 
@@ -331,7 +334,9 @@ local LUA_TYPES = keys.set { "number", "integer", "string", "boolean", "table" }
 local function is_field_list(layer, list, needs_kinds)
   local are_pairs, has_type, unclear = true, false, nil
   for _, entry in ipairs(list) do
-    if type(entry) ~= "table" or type(entry[2]) ~= "string" or entry.id then return false end
+    if type(entry) ~= "table" or type(entry[2]) ~= "string" or entry.id or entry.purpose then
+      return false
+    end
     if type(entry[3]) == "string" and entry[3]:find "[ .]" or entry.of or entry.key then
       return true
     end
@@ -356,7 +361,7 @@ local function parse_header(layer, definition, needs_kinds)
     errors.raise("%s: header 'id' must be an integer (%d to %d for a custom header), got %s", layer,
       C.NEAP_USER_HEADERS, MAX_ID, tostring(id))
   end
-  local fields, schema = {}, { id = "number", class = "number" }
+  local fields, schema = {}, { id = "number", class = "number", purpose = "string" }
   local signature = ("%s %s %s"):format(name, id, class)
   for index = 1, table.maxn(definition) do schema[index] = "any" end
   Options.check(layer .. ": header", definition, schema)
@@ -366,7 +371,8 @@ local function parse_header(layer, definition, needs_kinds)
     signature = ("%s %s:%s:%s"):format(signature, field[1], type_name_of(field),
       serialize.write(field.when))
   end
-  return { name = name, id = id, class = class, fields = fields, signature = signature }
+  return { name = name, id = id, class = class, fields = fields, signature = signature,
+    purpose = definition.purpose }
 end
 
 --- Returns a polynomial hash of a string, which is never 0, because that means "no fingerprint".
@@ -402,7 +408,7 @@ local function build_header(layer, hdr, doc, c)
     c.name, c.protocol, c.class = layer, id, class
     c.size, c.doc = ffi.sizeof(ffi.typeof(struct)), doc
     c.dynamic_fields, c.dynamic_count = custom_fields, #fields
-    c.label = name
+    c.label, c.purpose = name, hdr.purpose
   end
   for _, field in ipairs(fields) do
     assert(field.at == ffi.offsetof(ffi.typeof(struct), "f_" .. field[1]), field[1])

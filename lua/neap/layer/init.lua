@@ -55,8 +55,9 @@ local next_message, IN_BATCH = layer_api.next_message, layer_api.IN_BATCH
 
 -- ---- Attribute declarations ----
 
-local METRIC_OPTIONS = { "string", doc = "any", unit = "any" }
-local GAUGE_OPTIONS = { "string", doc = "any", unit = "any", choices = "string" }
+local METRIC_OPTIONS = { "string", doc = "any", unit = "any", adds_to = "string" }
+local GAUGE_OPTIONS = { "string", doc = "any", unit = "any", adds_to = "string",
+  choices = "string" }
 local PARAM_OPTIONS = { "string", doc = "any", unit = "any", default = "any", min = "any",
   max = "any", or_zero = "boolean", real = "boolean", choices = "any", words = "any", live = "any",
   visibility = "any", secret = "boolean" }
@@ -111,12 +112,15 @@ function layer.param(declaration) return new_attr("param", declaration) end
 ---@field [1] string The counter's name.
 ---@field doc string What it counts.
 ---@field unit? string As for a parameter.
+---@field adds_to? string The total in stack:effect, comparisons and reports that includes it, such
+---  as "retransmissions" or "acks_sent". The guide "Writing a layer" lists the totals.
 
 --- The declaration of a gauge.
 ---@class neap.GaugeOptions: NeapStrict
 ---@field [1] string The gauge's name.
 ---@field doc string What it measures.
 ---@field unit? string As for a parameter.
+---@field adds_to? string As for a counter, for example "retained_bytes".
 ---@field choices? string Its possible values, separated by spaces.
 
 --- Declares a metric that can go up and down, such as a queue length, in a layer's `attrs`.

@@ -22,8 +22,8 @@ local MAX_UPVALUES = 60 -- LuaJIT's limit per function.
 -- The *_signature functions summarize a declaration as a string. A reload is refused if the strings
 -- differ between the old and the new version of the layer.
 local function attr_signature(def)
-  return ("%s %s %s %s %s %s %s %s %s %s"):format(def.kind, def.name, def.unit, def.choices,
-    def.type, def.default, def.min, def.max, def.live, def.secret)
+  return ("%s %s %s %s %s %s %s %s %s %s %s"):format(def.kind, def.name, def.unit, def.choices,
+    def.type, def.default, def.min, def.max, def.live, def.secret, def.adds_to)
 end
 
 local function attrs_signature(class)

@@ -402,20 +402,22 @@ function showCharts() {
   }
   addRateChart("Delivered", "messages per second, by receiver", "delivered");
   addRateChart("Sent", "messages per second, by sender", "sent");
-  if (!hasTerms) addRepairCharts();
+  if (!hasTerms) addWindowCharts();
+  addRateChart("Retransmissions", "messages per second, by sender", "retransmissions");
+  if (!hasTerms) {
+    addRateChart("Retransmission requests", "NAKs per second, by requester", "xmit_requests");
+  }
   for (const metric of run.samples.metrics) if (metric.custom) addCustomChart(metric);
   addViewsChart("the view installed at each member");
   drawCharts();
 }
 
-function addRepairCharts() {
+function addWindowCharts() {
   const scope = run.log_full || run.omitted ? " (packets in the diagram only)" : "";
   addChart("Latency", `from first transmission to delivery${scope}`,
     { unit: durationText, log: true, lines: latencyLines });
   addChart("Send window", "share of the multicast send window in use",
     { unit: (value) => `${Number(value.toPrecision(2))} %`, lines: windowUsageLines });
-  addRateChart("Retransmissions", "messages per second, by sender", "retransmissions");
-  addRateChart("Retransmission requests", "NAKs per second, by requester", "xmit_requests");
 }
 
 // Draws all charts with the same left margin, so that their time axes line up.

@@ -19,6 +19,7 @@ local ffi = require "ffi"
 local format = require "neap.base.format"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
+local meaning = require "neap.runtime.meaning"
 local message = require "neap.runtime.message"
 local reconfig = require "neap.channel.reconfig"
 local reference = require "neap.doc.reference"
@@ -42,21 +43,20 @@ if not pcall(ffi.typeof, "struct neap_report_delivery") then
   ffi.cdef [[struct neap_report_delivery { double time, seqno; int32_t member, from, to; };]]
 end
 
--- The metrics that are always sampled. If a metric lists layer `attributes`, its value is their
--- sum; otherwise the collector does the counting. A metric without `counter` is a gauge.
+-- The metrics that are always sampled. One with a `total` is the sum of the attributes that add to
+-- it, in the layers that also add to `beside`, if given. The collector counts the others itself.
+-- A metric without `counter` is a gauge.
 local BUILTIN_METRICS = {
   { name = "sent", counter = true },
   { name = "sent_bytes", counter = true },
   { name = "delivered", counter = true },
   { name = "delivered_bytes", counter = true },
-  { name = "retransmissions", counter = true,
-    attributes = { "nakack.xmit_rsps_sent", "unicast.xmit_rsps_sent", "unicast.tail_xmits" } },
-  { name = "xmit_requests", counter = true,
-    attributes = { "nakack.xmit_reqs_sent", "unicast.xmit_reqs_sent" } },
-  { name = "window", attributes = { "nakack.retained_bytes" } },
-  { name = "window_limit", attributes = { "nakack.effective_window_bytes" } },
-  { name = "unacked", attributes = { "unicast.unacked" } },
-  { name = "buffered", attributes = { "nakack.buffered", "unicast.buffered" } },
+  { name = "retransmissions", counter = true, total = "retransmissions" },
+  { name = "xmit_requests", counter = true, total = "xmit_requests" },
+  { name = "window", total = "retained_bytes", beside = "window_limit" },
+  { name = "window_limit", total = "window_limit" },
+  { name = "unacked", total = "unacked" },
+  { name = "buffered", total = "buffered" },
 }
 
 -- The fault injection methods of a simulation whose first argument is a member.
@@ -138,8 +138,7 @@ local function list_metrics(names)
   local metrics = {}
   for index, metric in ipairs(BUILTIN_METRICS) do metrics[index] = metric end
   for _, name in ipairs(type(names) == "table" and names or {}) do
-    table.insert(metrics,
-      { name = name, custom = true, attributes = { name }, doc = "", unit = "" })
+    table.insert(metrics, { name = name, custom = true, doc = "", unit = "" })
   end
   return metrics
 end
@@ -162,18 +161,31 @@ local function resolve_metric(metric, channel, layer, name)
   metric.problem, metric.known = nil, true
 end
 
+-- Returns the attributes of a channel's layers that make up a built-in metric, as { layer, attr }.
+local function declared_sources(metric, channel)
+  local sources = {}
+  for _, layer in ipairs(introspect.layers(channel)) do
+    local attrs, has_total = meaning.attributes(layer.class), {}
+    for _, attr in ipairs(attrs) do has_total[attr.adds_to or ""] = true end
+    for _, attr in ipairs(has_total[metric.beside or metric.total] and attrs or {}) do
+      if attr.adds_to == metric.total then
+        table.insert(sources, { layer = ffi.string(layer.name), attr = attr.name })
+      end
+    end
+  end
+  return sources
+end
+
 -- Returns, for each metric, the attributes to read from this channel, as { layer, attr }. Skips
 -- layers that the channel's stack does not have.
 local function find_sources(collector, channel)
   local sources = {}
   for index, metric in ipairs(collector.metrics) do
-    sources[index] = {}
-    for _, name in ipairs(metric.attributes or {}) do
-      local layer, attr = name:match "^(.-)%.(.*)$"
-      if channel.stack[attribute.LAYER](layer) then
-        table.insert(sources[index], { layer = layer, attr = attr })
-        if metric.custom and not metric.known then resolve_metric(metric, channel, layer, attr) end
-      end
+    sources[index] = metric.total and declared_sources(metric, channel) or {}
+    local layer, attr = metric.name:match "^(.-)%.(.*)$"
+    if metric.custom and channel.stack[attribute.LAYER](layer) then
+      sources[index] = { { layer = layer, attr = attr } }
+      if not metric.known then resolve_metric(metric, channel, layer, attr) end
     end
   end
   return sources
@@ -208,7 +220,7 @@ local function has_stack(channel) return channel and introspect.has_stack(channe
 -- Returns a member's current value of the metric at `index`, or false if it has none.
 local function metric_value(collector, member, index)
   local metric = collector.metrics[index]
-  if not metric.attributes then return member.values[metric.name] end
+  if not (metric.total or metric.custom) then return member.values[metric.name] end
   if not has_stack(member.channel) then return metric.counter and member.base[index] or false end
   local sources = member.sources[index]
   if #sources == 0 then return member.base[index] > 0 and member.base[index] or false end
@@ -220,7 +232,7 @@ function Collector:on_close(channel)
   local member = self.by_name[channel.name]
   if not member or member.channel ~= channel then return end
   for index, metric in ipairs(self.metrics) do
-    if metric.counter and metric.attributes then
+    if metric.counter and (metric.total or metric.custom) then
       local series = member.series[index]
       member.base[index] = has_stack(member.channel) and metric_value(self, member, index)
         or series[#series] or 0

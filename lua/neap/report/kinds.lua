@@ -1,18 +1,19 @@
 -- Classifies messages by purpose. Each kind has its own line style in the space-time diagram.
 --
--- The table HEADER_KINDS assigns a kind to each header. A message gets the kind of its topmost
--- header that is not "data", or else it is "data". There is one exception, for layers that the
--- table does not list: their messages are "other" if they have no body and no "data" header.
+-- A message gets the purpose that its topmost header declares, unless that is "data" and a lower
+-- header declares another. If none declares one, it is "data". The exception is a message without
+-- a body from a layer that declares no purposes at all, which is "other".
 
 local C = require "neap.base.cdef"
 local bit = require "bit"
+local meaning = require "neap.runtime.meaning"
+local user_headers = require "neap.wire.user_headers"
 
 local kinds = {}
 
 --- The kinds of message, in the order of the diagram's legend. model.js and style.css define a line
 --- style for each.
-kinds.list = { "data", "retransmission", "request", "ack", "announcement", "control", "heartbeat",
-  "other" }
+kinds.list = meaning.PURPOSES
 
 --- Tooltips for the diagram's legend, by message kind.
 kinds.doc = {
@@ -26,48 +27,21 @@ kinds.doc = {
   other = "Encrypted or undecodable packet, or control message of an unknown layer",
 }
 
--- Maps a layer name and header type to a message kind. The key `true` matches all other types. A
--- header with the kind `false` only adds details to another.
-local HEADER_KINDS = {
-  nakack = { msg = "data", xmit_req = "request", xmit_rsp = "retransmission",
-    highest = "announcement", ack = "ack", mode = "control", purged = "ack", checkpoint = "ack",
-    parity = "retransmission", parity_offer = "ack", parity_end = "ack" },
-  unicast = { data = "data", xmit_req = "request", send_first = "request", ack = "ack",
-    stable = "ack", empty = "announcement", none = "ack", probe = "announcement", report = "ack",
-    highest = "announcement", checkpoint = "ack", echo = false, [true] = "control" },
-  stable = { [true] = "ack" },
-  rsvp = { beacon = "announcement", response = "ack" },
-  mfc = { request = "request", [true] = "ack" },
-  ufc = { request = "request", [true] = "ack" },
-  flush = { report = "control", ready = "control", request = "control", fetch = "request",
-    forward = "retransmission", stable = "ack" },
-  sequencer = { order = "control" },
-  raft = { append = "data", propose = "data", snapshot = "retransmission", ack = "ack",
-    read_ok = "ack", reject = "request", resend = "request", read = "request", hello = "heartbeat",
-    [true] = "control" },
-  gms = { [true] = "control" },
-  ping = { [true] = "control" },
-  tcpping = { [true] = "control" },
-  mping = { [true] = "control" },
-  dns_ping = { [true] = "control" },
-  file_ping = { [true] = "control" },
-  merge = { info = "heartbeat", ack = "heartbeat", [true] = "control" },
-  settings = { [true] = "control" },
-  state_transfer = { [true] = "control" },
-  path = { segment = "data", [true] = "heartbeat" },
-  fd_all = { [true] = "heartbeat" },
-  fd_sock = { [true] = "heartbeat" },
-  fd_sock_old = { [true] = "heartbeat" },
-  verify_suspect = { [true] = "heartbeat" },
-}
+--- Returns the rules (see meaning.rules) of a decoded header, or nil if it declares no purpose.
+function kinds.rules(header)
+  if header.unknown then return nil end
+  local known = C.neap_known_header(header.protocol, header.class)
+  return meaning.rules(known ~= nil and known or user_headers.find(header.protocol, header.class))
+end
 
--- Returns the message kind, such as "ack", that a header implies, or nil if it implies none.
-local function header_kind(header)
-  local by_type = HEADER_KINDS[header.name]
-  if not by_type then return nil end
-  local kind = by_type[header.type_name]
-  if kind == nil then return by_type[true] end
-  return kind or nil
+-- Returns the purpose, such as "ack", of the first rule that applies to a header, or nil.
+local function header_kind(header, rules)
+  for _, rule in ipairs(rules) do
+    local value = rule.field == "type" and header.type_name or header.fields[rule.field]
+    local applies = not rule.field or value and value ~= 0
+    if rule.values then applies = rule.values:find("," .. tostring(value) .. ",", 1, true) end
+    if applies then return rule.purpose end
+  end
 end
 
 --- Classifies a message by purpose, such as "data", "ack" or "heartbeat".
@@ -77,14 +51,13 @@ end
 function kinds.classify(message)
   local data_header, unlisted
   for _, header in ipairs(message.headers) do
-    local kind = header_kind(header)
-    if header.name == "raft" and kind == "data" and (message.body or "") == "" then
-      return "heartbeat", header
-    elseif kind == "data" then
-      data_header = data_header or header
+    local rules = kinds.rules(header)
+    local kind = rules and header_kind(header, rules)
+    if kind == "data" then
+      data_header = header -- The lowest one has the seqno by which a loss is repaired.
     elseif kind then
       return kind, header
-    elseif header.name ~= "tp" and not HEADER_KINDS[header.name] then
+    elseif not rules then
       unlisted = unlisted or header
     end
   end

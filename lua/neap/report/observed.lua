@@ -131,7 +131,7 @@ local function scan_data(self, member, index, kind, message, packet, header)
     local to = self.merged:destination(index)
     local first = seen[seqno]
     self.streams[stream], seen[seqno] = seen, first or to
-    if first and kind == "data" and packets.is_fan_out(first, to, header) then return end
+    if first and kind == "data" and packets.is_fan_out(first, to) then return end
     is_first = not first
   end
   local metric = is_first and kind == "data" and "sent" or "retransmissions"

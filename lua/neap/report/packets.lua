@@ -249,6 +249,10 @@ local function stream_position(message, packet, header)
   local seqno = header and seqno_of(header)
   if not seqno then return nil end
   local conn = header.fields.conn and wire_format.value({}, header.fields.conn)
+  -- A user's layer may forward the messages of others, and name their origin in its header.
+  for _, name in ipairs(kinds.is_custom(header) and header.order or {}) do
+    if type(header.fields[name]) == "string" then conn = (conn or "") .. header.fields[name] end
+  end
   return ("%s>%s%s%s"):format(message.src or "?", stream_destination(message, packet, header),
     header.name, conn and " " .. conn or ""), seqno
 end
@@ -259,11 +263,8 @@ packets.stream_position = stream_position
 --- as on a network without IP multicast.
 ---@param first string|true the receiver of the first transmission, or true for an IP multicast
 ---@param to string|true the same for this transmission
----@param header wire.Header the header with the seqno
 ---@return boolean
-function packets.is_fan_out(first, to, header)
-  return header.name == "nakack" and first ~= true and to ~= true and first ~= to
-end
+function packets.is_fan_out(first, to) return first ~= true and to ~= true and first ~= to end
 
 -- Returns a message's kind, such as "data" or "ack", and the header that determined the kind. For
 -- data with a seqno, also returns an id that all transmissions of the message share. A message
@@ -277,7 +278,7 @@ function Reader:classify(entry, message, packet)
   if not stream then return kind, header end
   local key = self.key(stream .. "#" .. seqno)
   local first, to = self.seen[key], entry.multicast or entry.to
-  if first and not entry.duplicate and not packets.is_fan_out(first, to, header) then
+  if first and not entry.duplicate and not packets.is_fan_out(first, to) then
     kind = "retransmission"
   elseif not first then
     self.seen[key] = to
@@ -285,6 +286,19 @@ function Reader:classify(entry, message, packet)
       to = stream_destination(message, packet, header), key = key })
   end
   return kind, header, key
+end
+
+--- Returns a function that gives the set of the kinds of message in a neap.LoggedPacket. Pass it
+--- the packets in the order of sending, because a repeated seqno marks a retransmission.
+function packets.classifier()
+  local reader = new_reader { names = {} }
+  return function(entry)
+    local has, packet = {}, dissect.packet(entry.plaintext)
+    for _, message in ipairs(packet.messages) do
+      has[reader:classify(entry, message, packet)] = true
+    end
+    return has
+  end
 end
 
 -- For a retransmission request, returns the ids of the requested messages (the keys that
@@ -325,10 +339,11 @@ local function learn_name(self, entry, packet)
 end
 
 -- Returns the number of a packet's kind. Each header type of a user's layer is a kind of its own,
--- unless a header without types merely accompanies the application's data.
+-- unless it declares a purpose, or has no types and merely accompanies the application's data.
 function Reader:kind_number(kind, header)
   local variant = header and (header.type_name or header.label)
-  if not (header and kinds.is_custom(header) and (variant or kind == "other")) then
+  if not (header and kinds.is_custom(header) and (variant or kind == "other"))
+    or kinds.rules(header) then
     return kind_number[kind]
   end
   local name = ("%s %s"):format(header.name, variant or "message")

@@ -16,6 +16,7 @@ local C = require "neap.base.cdef"
 local ffi = require "ffi"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
+local meaning = require "neap.runtime.meaning"
 
 local Meter = {}
 Meter.__index = Meter
@@ -51,13 +52,6 @@ Meter.MEASURES = {
   { name = "duration", unit = "ns", doc = "Length of the measured period" },
 }
 
--- The total to which an attribute of this name contributes, in any layer, including a user's.
-local TOTALS = { retained_bytes = "retained", unacked_bytes = "retained",
-  xmit_rsps_sent = "retransmissions", tail_xmits = "retransmissions",
-  frags_sent = "fragments", fragmented = "fragmented" }
-local TRANSPORT_TOTALS = { packets_sent = "packets", bytes_sent = "bytes",
-  messages_sent = "messages" }
-
 local UINT64, BYTES = ffi.typeof "const uint64_t *", ffi.typeof "const char *"
 
 --- Creates a meter, which is a scenario.Observer for one run.
@@ -76,20 +70,16 @@ end
 
 -- Lists the offsets of the attributes to read from a layer. Reading them through runtime/attribute
 -- would convert each value at every simulation step, which is too slow.
-local function new_source(meter, layer_name, class, is_transport)
-  local source, index = { class = class }, 0
+local function new_source(meter, layer_name, class)
+  local source = { class = class }
   local function add(attr, total)
     if total then table.insert(source, { at = attr.at, total = total, last = 0 }) end
   end
-  while class.attrs ~= nil and class.attrs[index].kind ~= 0 do
-    local attr = class.attrs[index]
-    local name = ffi.string(attr.name)
-    if attr.kind ~= C.NEAP_PARAM and attr.type == C.NEAP_NUMBER then
-      local path = layer_name .. "." .. name
-      add(attr, TOTALS[name] or is_transport and TRANSPORT_TOTALS[name])
-      add(attr, meter.counters[path] and path)
-    end
-    index = index + 1
+  for _, each in ipairs(meaning.attributes(class)) do
+    local path, attr = layer_name .. "." .. each.name, each.attr
+    add(attr, each.adds_to)
+    add(attr, meter.counters[path] and attr.kind ~= C.NEAP_PARAM and attr.type == C.NEAP_NUMBER
+      and path)
   end
   return source
 end
@@ -99,7 +89,7 @@ local function read_layer(layer, source, totals)
   local retained = 0
   for _, attr in ipairs(source) do
     local value = tonumber(ffi.cast(UINT64, ffi.cast(BYTES, layer) + attr.at)[0])
-    if attr.total == "retained" then
+    if attr.total == "retained_bytes" then
       retained = retained + value
     elseif value ~= attr.last then
       -- A counter that has decreased has started again from 0, as it does when a member rejoins.
@@ -113,12 +103,12 @@ end
 -- Reads the layers that a member has now, because a schedule can insert, replace and remove them.
 -- Returns the bytes that the member retains.
 local function read_member(meter, member)
-  local layers, retained = introspect.layers(member.channel), 0
-  for index, layer in ipairs(layers) do
+  local retained = 0
+  for _, layer in ipairs(introspect.layers(member.channel)) do
     local name = ffi.string(layer.name)
     local source = member.sources[name]
     if not source or source.class ~= layer.class then
-      source = new_source(meter, name, layer.class, index == #layers)
+      source = new_source(meter, name, layer.class)
       member.sources[name] = source
     end
     retained = retained + read_layer(layer, source, meter.totals)
@@ -287,14 +277,15 @@ function Meter:values()
     local rank = math.ceil((#latencies + self.pending) * percent / 100)
     return rank > 0 and (latencies[rank] or math.huge) or nil
   end
-  local data_messages = self.sent + totals.fragments - totals.fragmented
+  local data_messages = self.sent + totals.data_sent - totals.data_replaced
+  local bytes = totals.bytes_sent
   local values = {
     latency_p50 = percentile(50), latency_p90 = percentile(90), latency_p99 = percentile(99),
     latency_max = percentile(100),
-    packets = totals.packets, bytes = totals.bytes, retransmissions = totals.retransmissions,
+    packets = totals.packets_sent, bytes = bytes, retransmissions = totals.retransmissions,
     -- Accepted messages may still wait in a pacer when the drain time ends, hence the bound.
-    control = math.max(0, totals.messages - data_messages - totals.retransmissions),
-    overhead = totals.bytes > 0 and 100 * (1 - self.payload / totals.bytes) or nil,
+    control = math.max(0, totals.messages_sent - data_messages - totals.retransmissions),
+    overhead = bytes > 0 and 100 * (1 - self.payload / bytes) or nil,
     retained_peak = self.retained_peak,
     retained_mean = duration > 0 and self.retained_integral / duration or self.retained,
     sent = self.sent, delivered = #latencies, undelivered = self.pending,

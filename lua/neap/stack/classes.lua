@@ -19,6 +19,7 @@ local fs = require "neap.base.fs"
 local readable = require("neap.stack.loader").readable
 local host = require "neap.stack.host"
 local keys = require "neap.base.keys"
+local meaning = require "neap.runtime.meaning"
 local require_lazily = require "neap.base.lazy"
 local suggest = require "neap.base.suggest"
 local user_headers = require "neap.wire.user_headers"
@@ -169,7 +170,8 @@ local function load_plugin(path, real_path)
   local dl_path = path:find "/" and path or "./" .. path
   local c = C.neap_bind_plugin(dl_path, error_buffer, ffi.sizeof(error_buffer))
   if c == nil then raise("%s: %s", path, ffi.string(error_buffer)) end
-  local name = ffi.string(c.name)
+  local name, problem = ffi.string(c.name), meaning.problem(c)
+  if problem then raise("%s: %s", path, problem) end
   if not name:match "^%a[%w_]*$" or (" " .. RESERVED .. " "):find(" " .. name .. " ", 1, true) then
     raise("%s: layer name '%s' is reserved or is not an identifier", path, name)
   end

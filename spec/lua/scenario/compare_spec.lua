@@ -163,7 +163,7 @@ describe("the measurements of a comparison", function()
 
   it("include the user's functions and counters, and the metrics of a Lua layer", function()
     local keeper = neap.layer "compare_keeper" { doc = "Pretends to keep every message.",
-      attrs = { neap.gauge { "retained_bytes", unit = "bytes", doc = "Bytes kept." } },
+      attrs = { neap.gauge { "retained_bytes", adds_to = "retained_bytes", doc = "Bytes kept." } },
       each_down = function(self, m)
         self.retained_bytes = self.retained_bytes + m.len
         self:pass_down(m)
@@ -199,7 +199,7 @@ end)
 describe("a comparison", function()
   it("reads the layers that a schedule inserts", function()
     local keeps = neap.layer "keeps_bytes" { doc = "Claims to retain bytes.",
-      attrs = { neap.gauge { "retained_bytes", unit = "bytes", doc = "Always 100." } },
+      attrs = { neap.gauge { "retained_bytes", adds_to = "retained_bytes", doc = "Always 100." } },
       open = function(self) self.retained_bytes = 100 end }
     local values = measure { grid = BARE,
       schedule = { at "10ms" { "insert", "ann", keeps {}, { above = "udp" } } } }
