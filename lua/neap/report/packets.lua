@@ -131,7 +131,7 @@ local function join_labels(labels)
       and labels[upto + 1][2] == last + 1 do
       upto, last = upto + 1, last + 1
     end
-    local number = first and (last > first and (" %d..%d"):format(first, last) or (" %d"):format(first))
+    local number = first and (last > first and " %d..%d" or " %d"):format(first, last)
     parts[#parts + 1] = label .. (number or "")
     if #parts == MAX_RANGES and upto < #labels then
       parts[#parts + 1] = ("and %d more"):format(#labels - upto)
@@ -276,7 +276,7 @@ function Reader:classify(entry, message, packet)
     stream, seqno = stream_position(message, packet, header)
   end
   if not stream then return kind, header end
-  local key = self.key(stream .. "#" .. wire_format.number(seqno))
+  local key = self.key(("%s#%.17g"):format(stream, seqno)) -- tostring keeps only 14 digits.
   local first, to = self.seen[key], entry.multicast or entry.to
   if first and not entry.duplicate and not packets.is_fan_out(first, to) then
     kind = "retransmission"

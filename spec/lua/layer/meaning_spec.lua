@@ -101,7 +101,8 @@ describe("the declarations of a Lua layer", function()
   it("give the history, the report and the ladder its retransmissions and acks", function()
     local acked = dofile "examples/layers/acked/acked.lua"
     local sim, members = run_lossy(neap.stack(function(s)
-      return s.stack "test" { "A test.", acked {}, s.ping {}, s.udp {} }
+      return s.stack "test" { "A test.", s.gms {}, s.stable {}, acked {}, s.nakack {},
+        s.verify_suspect {}, s.fd_all {}, s.merge {}, s.ping {}, s.udp {} }
     end))
     local ann = members[1]
     for n = 1, 20 do
@@ -111,9 +112,11 @@ describe("the declarations of a Lua layer", function()
     sim:run "2s"
     local counts = count_kinds(sim)
     assert(ann.acked.resent > 0 and counts.ack >= 20, counts.ack)
-    assert.equal(ann.acked.resent, totals_of(ann).retransmissions)
-    assert.equal(ann.acked.resent, sim.world.collector:total "retransmissions")
-    assert.equal(ann.acked.resent, counts.retransmission)
+    local function resent_by(member) return member.acked.resent + member.nakack.xmit_rsps_sent end
+    local resent = sum(members, resent_by)
+    assert.equal(resent_by(ann), totals_of(ann).retransmissions)
+    assert.equal(resent, sim.world.collector:total "retransmissions")
+    assert.equal(resent, counts.retransmission)
     assert.matches("acked [^\n]*%[repair", ladder.text(sim:log(), NAMES, { last = 100 }))
     sim:close()
   end)
