@@ -57,19 +57,6 @@ NEAP_EXPORT double neap_bind_hash(uint64_t hash, uint64_t number, const char *te
   return (double)(le64toh(result) >> 12);
 }
 
-/* Returns the built-in header with this protocol id and class id, or NULL. Stores its field
- * definitions in `*fields` and their number in `*count`. */
-NEAP_EXPORT const struct neap_header *neap_bind_known_header(
-  int protocol, int class, const struct neap_field **fields, unsigned *count)
-{
-  for (const struct neap_header *h = neap_known_headers; h->name; h++) {
-    if (h->protocol != protocol || h->class != class) continue;
-    *fields = neap_header_fields(h, count);
-    return h;
-  }
-  return NULL;
-}
-
 static const struct {
   const char *name, *ctype;
 } field_types[] = {

@@ -10,22 +10,6 @@
 #include <string.h>
 
 #define INTERVAL NEAP_MS(500)
-#define TOTAL(field) offsetof(struct neap_history_sample, field)
-
-/* The values of `adds_to` (core/attr.h) that are accumulated, and their fields in a sample. The sum
- * of a histogram goes to that field, and its count to the next one. */
-static const struct {
-  const char *name;
-  size_t at;
-} TOTALS[] = {
-  {"packets_sent", TOTAL(packets)},
-  {"packets_received", TOTAL(packets)},
-  {"acks_sent", TOTAL(acks_sent)},
-  {"acks_received", TOTAL(acks_received)},
-  {"retransmissions", TOTAL(retransmissions)},
-  {"repair_time", TOTAL(repair_time)},
-  {"rsvp_time", TOTAL(rsvp_time)},
-};
 
 struct neap_history_source {
   const uint64_t *value; /* Borrowed from a layer. */
@@ -83,7 +67,8 @@ static void add_source(struct neap_history *history, const uint64_t *value, uint
   history->sources[history->source_count++] = (struct neap_history_source){value, total, *value};
 }
 
-/* Follows the metrics of all layers that add to the total `name`. `total` is NULL for a gauge. */
+/* Follows the metrics whose `adds_to` is `name`. `total` is NULL for a gauge. The sum of a
+ * histogram goes to `total`, and its count to the field after it. */
 static void add_sources(struct neap_channel *channel, const char *name, uint64_t *total)
 {
   for (uint32_t i = 0; channel->stack && i < channel->stack->count; i++) {
@@ -105,8 +90,13 @@ void neap_history_set_layers(struct neap_channel *channel)
   history->source_count = 0;
   add_sources(channel, "retained_bytes", NULL);
   history->gauge_count = history->source_count;
-  for (size_t i = 0; i < sizeof TOTALS / sizeof *TOTALS; i++)
-    add_sources(channel, TOTALS[i].name, (void *)((char *)&history->totals + TOTALS[i].at));
+  add_sources(channel, "packets_sent", &history->totals.packets);
+  add_sources(channel, "packets_received", &history->totals.packets);
+  add_sources(channel, "acks_sent", &history->totals.acks_sent);
+  add_sources(channel, "acks_received", &history->totals.acks_received);
+  add_sources(channel, "retransmissions", &history->totals.retransmissions);
+  add_sources(channel, "repair_time", &history->totals.repair_time);
+  add_sources(channel, "rsvp_time", &history->totals.rsvp_time);
 }
 
 void neap_history_set_blocked(struct neap_channel *channel, bool is_blocked)

@@ -174,6 +174,9 @@ struct neap_header {
   uint16_t size;       /* Size of the decoded struct in bytes. */
   neap_fields *fields; /* NULL if the header is defined at run time. */
   const char *doc;
+  /* Optional: what a message with this header is for, such as "ack(type=2,3) data". Diagrams use
+   * the first rule that applies; "" leaves it to the other headers. See "Writing a layer". */
+  const char *purpose;
   const struct neap_field *dynamic_fields; /* Fields of a header defined at run time; borrowed. */
   unsigned dynamic_count;
   /* Makes this header a variant of the previous one although their fields differ, as for the
@@ -185,13 +188,11 @@ struct neap_header {
   /* Tells the headers of a user-defined layer apart in traces and rules, such as "ping". May be
    * NULL. */
   const char *label;
-  /* Optional: what a message with this header is for, such as "ack(type=2,3) data". Diagrams use
-   * the first rule that applies; "" leaves it to the other headers. See "Writing a layer". */
-  const char *purpose;
 };
 
 /* Returns a header's field definitions (borrowed) and stores their number in `*count`. */
-const struct neap_field *neap_header_fields(const struct neap_header *header, unsigned *count);
+NEAP_EXPORT const struct neap_field *neap_header_fields(
+  const struct neap_header *header, unsigned *count);
 
 /* Returns the header's field called `name`, or NULL. */
 NEAP_EXPORT const struct neap_field *neap_header_field(
@@ -259,7 +260,7 @@ enum { NEAP_FIELD_DEPTH_MAX = 32 };
   }
 
 /* Initializer of a struct neap_header for a header declared with NEAP_HEADER. The last arguments
- * are its description and, optionally, `.purpose = "..."`. */
+ * are its description and, optionally, its purpose. */
 #define NEAP_HEADER_DEF(owner, protocol, class, hdr, ...)                                          \
   {owner, protocol, class, sizeof(struct hdr), hdr##_fields, .doc = __VA_ARGS__}
 

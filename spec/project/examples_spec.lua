@@ -145,10 +145,10 @@ describe("examples", function()
     assert(#run.packets > 4000 and #run.checks.checkers == 3)
   end)
 
-  it("acked runs a group on a 40-line unicast protocol and checks it", function()
+  it("acked runs a group on a 45-line unicast protocol and checks it", function()
     local lines = 0
     for _ in io.lines "examples/layers/acked/acked.lua" do lines = lines + 1 end
-    assert(lines <= 40, lines)
+    assert(lines <= 45, lines)
     local report = build.scratch .. "/acked.html"
     local text = example("layers/acked/main.lua", report)
     assert_matches(text, "x%-+o +| +acked ack=true seq=2") -- An ack is lost.

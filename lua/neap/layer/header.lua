@@ -392,11 +392,11 @@ end
 -- Fills in `c`, the struct neap_header of the parsed header `hdr`, and adds the accessors to `hdr`.
 local function build_header(layer, hdr, doc, c)
   local name, id, class, fields = hdr.name, hdr.id, hdr.class, hdr.fields
-  local c_fields, count = ffi.new "const struct neap_field *[1]", ffi.new "unsigned[1]"
-  local known = C.neap_bind_known_header(id, class, c_fields, count)
-  local custom_fields
+  local known, count = C.neap_known_header(id, class), ffi.new "unsigned[1]"
+  local c_fields, custom_fields
   if known ~= nil and #fields == 0 then
-    fields = builtin_fields(c_fields[0], count[0])
+    c_fields = C.neap_header_fields(known, count)
+    fields = builtin_fields(c_fields, count[0])
     ffi.copy(c, known, ffi.sizeof "struct neap_header")
   elseif id < C.NEAP_EXT_HEADERS then
     errors.raise("%s: header id %d is reserved; custom headers start at %d", layer,
@@ -415,7 +415,7 @@ local function build_header(layer, hdr, doc, c)
   end
   hdr.custom_fields, hdr.declaration = custom_fields, c
   hdr.put, hdr.get, hdr.names = build_accessors(name and ("%s '%s'"):format(layer, name) or layer,
-    fields, struct, custom_fields or c_fields[0])
+    fields, struct, custom_fields or c_fields)
 end
 
 -- Gives each header the `index` of its slot within the layer and its `variant` there, as the

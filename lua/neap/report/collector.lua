@@ -161,31 +161,19 @@ local function resolve_metric(metric, channel, layer, name)
   metric.problem, metric.known = nil, true
 end
 
--- Returns the attributes of a channel's layers that make up a built-in metric, as { layer, attr }.
-local function declared_sources(metric, channel)
-  local sources = {}
-  for _, layer in ipairs(introspect.layers(channel)) do
-    local attrs, has_total = meaning.attributes(layer.class), {}
-    for _, attr in ipairs(attrs) do has_total[attr.adds_to or ""] = true end
-    for _, attr in ipairs(has_total[metric.beside or metric.total] and attrs or {}) do
-      if attr.adds_to == metric.total then
-        table.insert(sources, { layer = ffi.string(layer.name), attr = attr.name })
-      end
-    end
+-- Returns the attributes of a channel's layers that make up a metric, as { layer, attr }.
+local function find_sources(metric, channel)
+  local sources, layer, name = {}, metric.name:match "^(.-)%.(.*)$"
+  if metric.custom and channel.stack[attribute.LAYER](layer) then
+    if not metric.known then resolve_metric(metric, channel, layer, name) end
+    return { { layer = layer, attr = name } }
   end
-  return sources
-end
-
--- Returns, for each metric, the attributes to read from this channel, as { layer, attr }. Skips
--- layers that the channel's stack does not have.
-local function find_sources(collector, channel)
-  local sources = {}
-  for index, metric in ipairs(collector.metrics) do
-    sources[index] = metric.total and declared_sources(metric, channel) or {}
-    local layer, attr = metric.name:match "^(.-)%.(.*)$"
-    if metric.custom and channel.stack[attribute.LAYER](layer) then
-      sources[index] = { { layer = layer, attr = attr } }
-      if not metric.known then resolve_metric(metric, channel, layer, attr) end
+  for _, each in ipairs(metric.total and introspect.layers(channel) or {}) do
+    local attrs, has_total = meaning.attributes(each.class)
+    for _, attr in ipairs(attrs) do
+      if attr.adds_to == metric.total and has_total[metric.beside or metric.total] then
+        table.insert(sources, { layer = ffi.string(each.name), attr = attr.name })
+      end
     end
   end
   return sources
@@ -196,7 +184,10 @@ function Collector:on_open(channel)
   local member = member_record(self, channel.name)
   if member.killed then self:on_close(member.channel) end -- A restart precedes the close event.
   if member.stack and not member.channel then self:mark("restart", channel.name) end
-  member.channel, member.sources = channel, find_sources(self, channel)
+  member.channel, member.sources = channel, {}
+  for index, metric in ipairs(self.metrics) do
+    member.sources[index] = find_sources(metric, channel)
+  end
   local description, layers = introspect.description(channel), {}
   for index, layer in ipairs(description.layers) do layers[index] = layer.name end
   member.stack, member.layers = description.name, layers

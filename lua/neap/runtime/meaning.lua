@@ -20,15 +20,17 @@ local TOTALS = { retransmissions = "counter", xmit_requests = "counter", acks_se
 meaning.PURPOSES = { "data", "retransmission", "request", "ack", "announcement", "control",
   "heartbeat", "other" }
 
---- Lists the attributes of a struct neap_class, as `{ name, adds_to, attr }`.
+--- Returns the attributes of a struct neap_class, as `{ name, adds_to, attr }`, and the set of the
+--- totals to which they add.
 function meaning.attributes(class)
-  local list, attr = {}, class.attrs
+  local list, totals, attr = {}, {}, class.attrs
   while attr ~= nil and attr.kind ~= C.NEAP_END do
-    table.insert(list, { name = ffi.string(attr.name), attr = attr,
-      adds_to = attr.adds_to ~= nil and ffi.string(attr.adds_to) or nil })
+    local total = attr.adds_to ~= nil and ffi.string(attr.adds_to) or nil
+    table.insert(list, { name = ffi.string(attr.name), adds_to = total, attr = attr })
+    if total then totals[total] = true end
     attr = attr + 1
   end
-  return list
+  return list, totals
 end
 
 local parsed = {} -- Lists of rules, by their text.
@@ -49,38 +51,29 @@ function meaning.rules(header)
   return parsed[text]
 end
 
-local function total_problem(attr, total)
-  if not TOTALS[total] then
-    return ("unknown total '%s'%s"):format(total, suggest.choices(total, keys.sorted(TOTALS)))
-  end
-  local kind = attr.is_histogram and "histogram" or attr.kind == C.NEAP_GAUGE and "gauge"
-    or attr.kind == C.NEAP_COUNTER and "counter"
-  if kind ~= TOTALS[total] or attr.type ~= C.NEAP_NUMBER then
-    return ("only a numeric %s can add to '%s'"):format(TOTALS[total], total)
-  end
-end
+local KINDS = { [C.NEAP_GAUGE] = "gauge", [C.NEAP_COUNTER] = "counter" }
 
-local function rule_problem(header, rule)
-  if not keys.set(meaning.PURPOSES)[rule.purpose] then
-    return ("unknown purpose '%s'%s"):format(rule.purpose,
-      suggest.choices(rule.purpose, meaning.PURPOSES))
-  elseif rule.field and C.neap_header_field(header, rule.field) == nil then
-    return ("purpose '%s' depends on the unknown field '%s'"):format(rule.purpose, rule.field)
-  end
-end
-
---- Describes the first invalid `adds_to` or `purpose` of a struct neap_class.
----@return string? problem nil if all are valid
+--- Describes the first invalid `adds_to` or `purpose` of a struct neap_class, or returns nil.
 function meaning.problem(class)
   local layer, header = ffi.string(class.name), class.headers
-  for _, each in ipairs(meaning.attributes(class)) do
-    local problem = each.adds_to and total_problem(each.attr, each.adds_to)
-    if problem then return ("%s.%s: adds_to: %s"):format(layer, each.name, problem) end
+  for _, each in ipairs((meaning.attributes(class))) do
+    local total, attr, where = each.adds_to, each.attr, layer .. "." .. each.name
+    local kind = attr.type == C.NEAP_NUMBER and KINDS[attr.kind]
+    if total and not TOTALS[total] then
+      return ("%s: adds_to: unknown total '%s'%s"):format(where, total,
+        suggest.choices(total, keys.sorted(TOTALS)))
+    elseif total and TOTALS[total] ~= (attr.is_histogram and "histogram" or kind) then
+      return ("%s: adds_to: only a numeric %s can add to '%s'"):format(where, TOTALS[total], total)
+    end
   end
   while header ~= nil and header.name ~= nil do
     for _, rule in ipairs(meaning.rules(header) or {}) do
-      local problem = rule_problem(header, rule)
-      if problem then return ("%s: header: %s"):format(layer, problem) end
+      if not keys.set(meaning.PURPOSES)[rule.purpose] then
+        return ("%s: header: unknown purpose '%s'%s"):format(layer, rule.purpose,
+          suggest.choices(rule.purpose, meaning.PURPOSES))
+      elseif rule.field and C.neap_header_field(header, rule.field) == nil then
+        return ("%s: header: unknown field '%s' in the purpose"):format(layer, rule.field)
+      end
     end
     header = header + 1
   end

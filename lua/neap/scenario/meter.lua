@@ -75,7 +75,7 @@ local function new_source(meter, layer_name, class)
   local function add(attr, total)
     if total then table.insert(source, { at = attr.at, total = total, last = 0 }) end
   end
-  for _, each in ipairs(meaning.attributes(class)) do
+  for _, each in ipairs((meaning.attributes(class))) do
     local path, attr = layer_name .. "." .. each.name, each.attr
     add(attr, each.adds_to)
     add(attr, meter.counters[path] and attr.kind ~= C.NEAP_PARAM and attr.type == C.NEAP_NUMBER

@@ -175,7 +175,7 @@ describe("the declarations of a Lua layer", function()
       { attrs = { neap.counter { "n", adds_to = "retained_bytes", doc = "N." } } },
     ["wrong: header: unknown purpose 'vote'; expected one of: data "] =
       { headers = { { "vote", "term", purpose = "vote" } } },
-    ["wrong: header: purpose 'ack' depends on the unknown field 'is_ack'"] =
+    ["wrong: header: unknown field 'is_ack' in the purpose"] =
       { headers = { { "seq", "clong" }, purpose = "ack(is_ack)" } },
   } do
     it("are refused with: " .. expected, function()
