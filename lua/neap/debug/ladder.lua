@@ -279,14 +279,13 @@ local CONGESTION_ROLES = { highest = "congestion probe", ack = "congestion repor
 -- that answers it is a "congestion report". Returns nil for other packets. `has` is the set of the
 -- kinds of its messages.
 local function role(packet, has)
-  local is_repair, congestion_role = has.retransmission, nil
+  local congestion_role
   for _, message in ipairs(packet.summaries) do
-    is_repair = is_repair or message.is_repair -- It may repeat a control message.
     congestion_role = message.body_len > 0 and CONGESTION_ROLES[message.types.nakack]
       or congestion_role
   end
   return has.announcement and not congestion_role and "announcement" or has.request and "request"
-    or is_repair and "repair" or congestion_role
+    or has.retransmission and "repair" or congestion_role
 end
 
 -- Returns host names by address, from as many of the latest packets as `addresses` need.

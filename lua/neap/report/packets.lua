@@ -296,6 +296,11 @@ function packets.classifier()
     local has, packet = {}, dissect.packet(entry.plaintext)
     for _, message in ipairs(packet.messages) do
       has[reader:classify(entry, message, packet)] = true
+      -- A lower header can show that a reliable layer repeats another layer's control message.
+      for _, header in ipairs(message.headers) do
+        local kind = kinds.classify { headers = { header }, flags = message.flags }
+        has.retransmission = has.retransmission or kind == "retransmission"
+      end
     end
     return has
   end
