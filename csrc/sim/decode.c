@@ -286,7 +286,6 @@ void neap_sim_summarize(
     neap_result_string(result, "text", buffer);
     neap_result_uint(result, "body_len", sim->scratch->len);
     neap_result_uint(result, "headers_len", summary.headers_len);
-    if (sim->scratch->flags & NEAP_REPAIR) neap_result_bool(result, "is_repair", true);
     if (decoder.arrival.skipped) neap_result_uint(result, "skipped", 1);
     if (summary.prefix_len) {
       neap_result_uint(result, "seqno", summary.seqno);

@@ -279,7 +279,6 @@ function dissect.summaries(bytes)
     end
     list[#list + 1] = { text = lead .. ffi.string(out.text), types = types,
       body_len = #(message.body or ""), headers_len = #lead + out.headers_len,
-      is_repair = bit.band(message.flags, C.NEAP_REPAIR) ~= 0 or nil,
       seqno = has_seqno and out.seqno or nil,
       prefix_len = has_seqno and #lead + out.prefix_len or nil }
   end
