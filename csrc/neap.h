@@ -141,6 +141,7 @@ enum neap_status {
   NEAP_E_CONFIG = -15,      /**< A layer or the metrics endpoint rejected a setting. */
   NEAP_E_RAISED = -16,      /**< The handler of a call reported an error or threw an exception. */
   NEAP_E_SKIPPED = -17,     /**< A transferred state already includes the request of a call. */
+  NEAP_E_TOO_FEW = -18,     /**< Fewer members can acknowledge a multicast than `wait_for` needs. */
   NEAP_E_INVALID = -100,    /**< An argument, a stack file or a parameter value is invalid. */
 };
 
@@ -208,6 +209,9 @@ struct neap_done_info {
   /** Non-zero if a send on a `raft` stack has timed out before it left this member, and so is never
    * delivered. Any other failed send may be committed, even later. */
   int withdrawn;
+  /** Lists the members that have acknowledged a send, separated by newlines. Empty on a `raft`
+   * stack, for other requests, and if the member has closed or rejoined. Never NULL. */
+  const char *acked;
 };
 
 /** Whether a member has executed the request of a call. */
@@ -345,6 +349,12 @@ enum neap_ack_policy {
   NEAP_ACK_DELIVERY,   /**< When its callbacks for all of these have returned. */
 };
 
+/** Values of neap_send_options.wait_for, besides a number of acks. */
+enum neap_ack_count {
+  NEAP_ACKS_ALL = -1,      /**< Until each member has acknowledged or left. */
+  NEAP_ACKS_MAJORITY = -2, /**< More than half of the view in which the message is sent. */
+};
+
 /** Options of neap_new_with(). */
 struct neap_options {
   /** Non-zero to accept connections from `neap repl --attach`. Setting the environment variable
@@ -378,7 +388,11 @@ struct neap_send_options {
   /** Deadline, NEAP_NO_TIMEOUT, or 0 for rsvp.timeout (on `raft`, raft.timeout) without
    * progress. Requires NEAP_SEND_RSVP. A message that has timed out may still be delivered. */
   int timeout_ms;
-  void *reserved[8]; /**< Must be zero. */
+  /** The acks that complete a multicast with NEAP_SEND_RSVP: a number, an `enum neap_ack_count`, or
+   * 0 for rsvp.wait_for. The sender's own ack counts. The message goes to all members, even if the
+   * send fails with NEAP_E_TOO_FEW. This is no quorum. Must be 0 on `raft`. */
+  intptr_t wait_for;
+  void *reserved[7]; /**< Must be zero. */
 };
 
 /** For how many answers a call waits. An error is not an answer. */

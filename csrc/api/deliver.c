@@ -225,20 +225,26 @@ static void on_leader(struct neap_member *member, struct neap_event *event)
   neap_channel_free_event(event);
 }
 
+/* Returns the names in `list`, one per line, or NULL if there are none. The caller frees them. */
+static char *join_names(const struct neap_member_list *list)
+{
+  if (!list || !list->count) return NULL;
+  char name[NEAP_ADDR_TEXT];
+  size_t size = list->count * sizeof name;
+  char *names = malloc(size);
+  NEAP_ASSERT(names);
+  struct neap_text text = neap_text_of(names, size);
+  for (const struct neap_member_info *at = list->entries; at < list->entries + list->count; at++)
+    if (!at->ignored_ack_on)
+      neap_text_add(&text, "%s%s", text.len ? "\n" : "", neap_peer_text(at->peer, name));
+  return names;
+}
+
 /* Handles an event that ends the request `id`. `list` may be NULL. */
 static void on_request_done(struct neap_member *member, struct neap_event *event, uint32_t id,
   struct neap_done_info info, const struct neap_member_list *list)
 {
-  char *missing = NULL, name[NEAP_ADDR_TEXT];
-  if (list && list->count) {
-    size_t size = list->count * sizeof name;
-    missing = malloc(size);
-    NEAP_ASSERT(missing);
-    struct neap_text text = neap_text_of(missing, size);
-    for (const struct neap_member_info *at = list->entries; at < list->entries + list->count; at++)
-      if (!at->ignored_ack_on)
-        neap_text_add(&text, "%s%s", text.len ? "\n" : "", neap_peer_text(at->peer, name));
-  }
+  char *missing = join_names(list);
   info.detail = missing;
   if (neap_api_finish_request(member, id, info))
     neap_channel_free_event(event);
@@ -249,10 +255,13 @@ static void on_request_done(struct neap_member *member, struct neap_event *event
 
 static void on_rsvp_done(struct neap_member *member, struct neap_event *event)
 {
+  char *acked = join_names(event->rsvp_done.acked);
   struct neap_done_info info = {.code = event->rsvp_done.code,
+    .acked = acked,
     .index = event->rsvp_done.index,
     .withdrawn = event->rsvp_done.withdrawn};
   on_request_done(member, event, event->rsvp_done.request_id, info, event->rsvp_done.members);
+  free(acked);
 }
 
 static void on_settings_done(struct neap_member *member, struct neap_event *event)

@@ -170,6 +170,7 @@ bool neap_api_finish_request(struct neap_member *member, uint32_t id, struct nea
   member->neap->should_return = true;
   info.id = public_id(id);
   if (!info.detail) info.detail = "";
+  if (!info.acked) info.acked = "";
   if (member->on.done) member->on.done(member, &info, member->context);
   return true;
 }
@@ -212,7 +213,7 @@ static uint64_t request_timeout(int timeout_ms)
 }
 
 static inline int send_message(struct neap_member *member, const char *to, const void *body,
-  size_t len, unsigned flags, uint8_t ack_on, uint64_t timeout)
+  size_t len, unsigned flags, uint8_t ack_on, uint32_t wait_for, uint64_t timeout)
 {
   int code = neap_api_check_member(member, "neap_send");
   if (code < 0) return code;
@@ -221,6 +222,7 @@ static inline int send_message(struct neap_member *member, const char *to, const
     .len = len < UINT32_MAX ? (uint32_t)len : UINT32_MAX,
     .null_body = !body,
     .ack_on = ack_on,
+    .wait_for = wait_for,
     .timeout = timeout};
   if (flags) {
     if (flags & ~(unsigned)KNOWN_FLAGS)
@@ -244,7 +246,8 @@ static inline int send_message(struct neap_member *member, const char *to, const
 int neap_send(
   struct neap_member *member, const char *to, const void *body, size_t len, unsigned flags)
 {
-  return send_message(member, to, body, len, flags, NEAP_ACK_ON_DEFAULT, NEAP_TIMEOUT_DEFAULT);
+  return send_message(
+    member, to, body, len, flags, NEAP_ACK_ON_DEFAULT, NEAP_WAIT_FOR_DEFAULT, NEAP_TIMEOUT_DEFAULT);
 }
 
 int neap_send_with(
@@ -262,8 +265,18 @@ int neap_send_with(
   if (neap_api_check_timeout(options->timeout_ms, "neap_send") < 0) return NEAP_E_INVALID;
   if ((options->ack || options->timeout_ms) && !(options->flags & NEAP_SEND_RSVP))
     return neap_api_fail(NEAP_E_INVALID, "neap_send: 'ack' and 'timeout_ms' need NEAP_SEND_RSVP");
+  intptr_t wait_for = options->wait_for;
+  if (wait_for < NEAP_ACKS_MAJORITY || wait_for > NEAP_MEMBERS_MAX)
+    return neap_api_fail(NEAP_E_INVALID,
+      "neap_send: 'wait_for' must be NEAP_ACKS_ALL, NEAP_ACKS_MAJORITY or 0 to %d, got %lld",
+      NEAP_MEMBERS_MAX, (long long)wait_for);
+  if (wait_for && (options->to || !(options->flags & NEAP_SEND_RSVP)))
+    return neap_api_fail(
+      NEAP_E_INVALID, "neap_send: 'wait_for' needs a multicast with NEAP_SEND_RSVP");
+  if (wait_for == NEAP_ACKS_ALL) wait_for = NEAP_WAIT_FOR_ALL;
+  if (wait_for == NEAP_ACKS_MAJORITY) wait_for = NEAP_WAIT_FOR_MAJORITY;
   return send_message(member, options->to, body, len, options->flags, ack_on[options->ack],
-    request_timeout(options->timeout_ms));
+    (uint32_t)wait_for, request_timeout(options->timeout_ms));
 }
 
 int neap_flush_sent(struct neap_member *member, const char *to, int timeout_ms)

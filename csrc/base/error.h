@@ -26,7 +26,8 @@
   X(MEMORY, -14, "memory")                                                                         \
   X(CONFIG, -15, "config")                                                                         \
   X(RAISED, -16, "error")                                                                          \
-  X(SKIPPED, -17, "skipped")
+  X(SKIPPED, -17, "skipped")                                                                       \
+  X(TOO_FEW, -18, "too few")
 
 enum neap_code {
   NEAP_OK = 0,

@@ -287,9 +287,10 @@ struct neap_send {
   uint8_t call_type;
   uint16_t correlator;
   uint64_t call_id;
-  bool rsvp;        /* Send synchronously. The remaining fields apply only in that case. */
-  uint8_t ack_on;   /* enum neap_ack_on */
-  uint64_t timeout; /* In ns, or NEAP_TIMEOUT_NONE or NEAP_TIMEOUT_DEFAULT. */
+  bool rsvp;         /* Send synchronously. The remaining fields apply only in that case. */
+  uint8_t ack_on;    /* enum neap_ack_on */
+  uint32_t wait_for; /* Acks that a multicast needs; see NEAP_WAIT_FOR_DEFAULT. */
+  uint64_t timeout;  /* In ns, or NEAP_TIMEOUT_NONE or NEAP_TIMEOUT_DEFAULT. */
 };
 
 /* Queues a message, which is sent when the protocol stack next runs. Never blocks.

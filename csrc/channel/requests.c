@@ -53,6 +53,8 @@ static inline const char *refusal(const struct neap_channel *channel, const stru
   if (!send->rsvp) return NULL;
   if (send->to && channel->has_consensus)
     return "with consensus, only a multicast can be synchronous";
+  if (send->wait_for && channel->has_consensus)
+    return "with consensus, a send always waits for a majority of the voters; omit 'wait_for'";
   if (send->flags & NEAP_NO_RELIABILITY) return "rsvp needs a reliable message";
   return channel->has_rsvp ? NULL : "the stack has no layer that provides rsvp";
 }
@@ -134,7 +136,8 @@ int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *
     m->request_id = neap_channel_new_request_id(channel);
     neap_stack_event_down(
       stack, &NEAP_EVENT(rsvp_request, .request_id = m->request_id, .ack_on = send->ack_on,
-               .timeout = send->timeout, .view = neap_view_ref(channel->delivered_view)));
+               .wait_for = send->wait_for, .timeout = send->timeout,
+               .view = neap_view_ref(channel->delivered_view)));
   }
   int64_t request_id = m->request_id;
   neap_stack_down_msg(stack, m);

@@ -104,6 +104,13 @@ enum neap_ack_on {
   NEAP_ACK_ON_DEFAULT = 255, /* In a send request only: use the rsvp layer's setting. */
 };
 
+/* How many acks a synchronous multicast needs: a number up to NEAP_MEMBERS_MAX, or one of these. */
+enum {
+  NEAP_WAIT_FOR_DEFAULT = 0, /* In a send request only: use the rsvp layer's setting. */
+  NEAP_WAIT_FOR_MAJORITY = 2147483646,
+  NEAP_WAIT_FOR_ALL = 2147483647,
+};
+
 /* Size of a pooled buffer (slab), enough for the largest UDP datagram. Larger slabs are not
  * pooled. */
 enum { NEAP_SLAB_BYTES = 65536 };

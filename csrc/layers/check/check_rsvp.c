@@ -13,6 +13,9 @@
  *                  message if it separates the receiver from the sender.
  *     delivery     The application has processed the message.
  *
+ * A multicast that does not wait for all (wait_for) must list enough members as having acked, and
+ * the requirement applies to those. The checker works out that number from the views it has seen.
+ *
  * The layer belongs above rsvp. It reports violations to the oracle (debug/oracle.h). */
 
 #include "schema/protocols.h"
@@ -43,6 +46,11 @@ struct request {
   struct neap_view *view; /* Owned reference. The view in which the message was sent. */
   struct neap_peer *to;   /* Owned reference; NULL for a multicast. */
   uint32_t request_id;
+  uint32_t wait_for; /* NEAP_WAIT_FOR_ALL for a unicast. */
+  /* The size of the smallest view in which the message can have been sent. A layer below may hold
+   * the message, so that is any view from the request to the first ack. */
+  uint32_t min_view_size;
+  bool has_ack;
   uint8_t ack_on;
   bool without_self;
   bool must_list_left; /* `view` is the application's, so the result lists those that left it. */
@@ -52,6 +60,7 @@ struct request {
   /* Members that need not have the message when the send succeeds, for example because they left
    * the view. Owned reference, or NULL. */
   struct neap_member_list *exempt;
+  struct neap_member_list *acked; /* Owned reference; NULL if the send has waited for all. */
 };
 
 struct check_rsvp {
@@ -112,22 +121,23 @@ static void request_free(struct request **at)
   neap_view_unref(req->view);
   neap_peer_unref(req->to);
   neap_member_list_unref(req->exempt);
+  neap_member_list_unref(req->acked);
   free(req);
 }
 
 /* ---- Sender ---- */
 
-/* Returns the ack_on parameter of the rsvp layer, which applies to sends that specify none. */
-static uint8_t default_ack_on(const struct neap_layer *layer)
+/* Returns a parameter of the rsvp layer, which applies to sends without the option of that name. */
+static uint32_t rsvp_param(const struct neap_layer *layer, const char *name, uint32_t fallback)
 {
   const struct neap_stack *stack = layer->stack;
   for (uint32_t i = layer->position + 1u; i < stack->count; i++) {
     const struct neap_class *class = stack->layers[i]->class;
-    const struct neap_attr *attr = neap_attr_find(class, "ack_on");
+    const struct neap_attr *attr = neap_attr_find(class, name);
     if (attr && class->provides && !strcmp(class->provides, "rsvp"))
-      return (uint8_t)neap_attr_get(stack->layers[i], attr).number;
+      return (uint32_t)neap_attr_get(stack->layers[i], attr).number;
   }
-  return NEAP_ACK_ON_RECEPTION;
+  return fallback;
 }
 
 static void on_request(struct check_rsvp *c, const struct neap_rsvp_request_event *event)
@@ -136,9 +146,13 @@ static void on_request(struct check_rsvp *c, const struct neap_rsvp_request_even
   NEAP_ASSERT(req);
   req->next = c->requests;
   req->request_id = event->request_id;
-  req->ack_on =
-    event->ack_on > NEAP_ACK_ON_DELIVERY ? default_ack_on(&c->layer) : (uint8_t)event->ack_on;
+  req->ack_on = (uint8_t)event->ack_on;
+  if (event->ack_on > NEAP_ACK_ON_DELIVERY)
+    req->ack_on = (uint8_t)rsvp_param(&c->layer, "ack_on", NEAP_ACK_ON_RECEPTION);
+  req->wait_for = event->wait_for;
+  if (!req->wait_for) req->wait_for = rsvp_param(&c->layer, "wait_for", NEAP_WAIT_FOR_ALL);
   req->view = neap_view_ref(c->layer.view);
+  req->min_view_size = req->view ? req->view->count : 0;
   req->must_list_left = req->view == event->view;
   c->requests = req;
 }
@@ -231,9 +245,25 @@ static bool check_targets(struct check_rsvp *c, const struct request *req)
     struct neap_peer *member = req->view->members[i];
     bool is_due = neap_in_view(c->layer.view, member) || (!req->ended && req->must_list_left);
     if (!is_target(req, member) || !is_due || is_exempt(req->exempt, member)) continue;
+    if (req->acked && !neap_member_list_contains(req->acked, member)) continue;
     if (!check_target(c, req, member)) all = false;
   }
   return all;
+}
+
+/* Checks that a multicast that has not waited for all reports enough acks, and notes them. */
+static void check_ack_count(
+  struct check_rsvp *c, struct request *req, struct neap_member_list *acked)
+{
+  uint32_t count = acked ? acked->count : 0;
+  bool is_enough = req->wait_for == NEAP_WAIT_FOR_MAJORITY ? 2 * count > req->min_view_size
+                                                           : count >= req->wait_for;
+  if (!is_enough)
+    neap_checker_violation(&c->layer,
+      "synchronous send %u succeeded with too few acks for wait_for: %u in a view of %u",
+      req->request_id, count, req->min_view_size);
+  req->acked = acked;
+  if (acked) acked->refs++;
 }
 
 static void on_done(struct check_rsvp *c, const struct neap_rsvp_done_event *event)
@@ -244,6 +274,7 @@ static void on_done(struct check_rsvp *c, const struct neap_rsvp_done_event *eve
     c->requests_checked++;
     req->exempt = event->members;
     if (req->exempt) req->exempt->refs++;
+    if (req->wait_for != NEAP_WAIT_FOR_ALL) check_ack_count(c, req, event->acked);
     if (!check_targets(c, req)) {
       req->ended = true;
       neap_timer_reduce(&c->layer, &c->recheck_timer, RECHECK_INTERVAL);
@@ -252,6 +283,12 @@ static void on_done(struct check_rsvp *c, const struct neap_rsvp_done_event *eve
   }
   free_records(c, req->request_id);
   request_free(at);
+}
+
+static void on_view(struct check_rsvp *c, const struct neap_view *view)
+{
+  for (struct request *req = c->requests; req; req = req->next)
+    if (!req->has_ack && view->count < req->min_view_size) req->min_view_size = view->count;
 }
 
 static void on_recheck_timer(struct neap_layer *layer, struct neap_timer *timer)
@@ -286,6 +323,7 @@ static void check_rsvp_down(struct neap_layer *layer, struct neap_batch *batch)
       continue;
     }
     (*at)->to = neap_peer_ref(m->to);
+    if (m->to) (*at)->wait_for = NEAP_WAIT_FOR_ALL;
     (*at)->without_self = (m->marks & NEAP_NO_LOOPBACK) != 0;
     *neap_check_rsvp_hdr_put(m, layer) = (struct neap_check_rsvp_hdr){.request_id = m->request_id};
   }
@@ -331,6 +369,16 @@ static void on_flushed_view(struct check_rsvp *c, const struct neap_view *view)
   }
 }
 
+static void on_consumed(struct check_rsvp *c, const struct neap_addr *from, uint32_t request_id)
+{
+  struct record **at = find_record(c, from, request_id);
+  if (!*at) return;
+  (*at)->applied = true;
+  /* If the send has ended without this member, the sender will not free the record. */
+  struct neap_checker *sender = neap_checker_find(&c->layer, from);
+  if (!sender || !*find_request((struct check_rsvp *)sender->layer, request_id)) record_free(at);
+}
+
 static void check_rsvp_up(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct check_rsvp *c = (struct check_rsvp *)layer;
@@ -352,6 +400,9 @@ static enum neap_verdict check_rsvp_event(
   } else if (event->kind == NEAP_EVENT_FLUSH_SENT && !up) {
     struct request **at = find_request(c, event->flush_sent.request_id);
     if (*at) request_free(at); /* It has no message to track. */
+  } else if (event->kind == NEAP_EVENT_RSVP_ACK && up) {
+    struct request *req = *find_request(c, event->rsvp_ack.request_id);
+    if (req) req->has_ack = true;
   } else if (event->kind == NEAP_EVENT_RSVP_DONE && up) {
     on_done(c, &event->rsvp_done);
   } else if (event->kind == NEAP_EVENT_STORED && up) {
@@ -361,12 +412,11 @@ static enum neap_verdict check_rsvp_event(
                         !event->unhandled;
   } else if (event->kind == NEAP_EVENT_BLOCK || event->kind == NEAP_EVENT_UNBLOCK) {
     c->is_blocked = event->kind == NEAP_EVENT_BLOCK;
-  } else if (event->kind == NEAP_EVENT_VIEW && layer->view->transitional) {
-    on_flushed_view(c, layer->view);
+  } else if (event->kind == NEAP_EVENT_VIEW) {
+    on_view(c, layer->view);
+    if (layer->view->transitional) on_flushed_view(c, layer->view);
   } else if (event->kind == NEAP_EVENT_MSG_CONSUMED) {
-    struct record *rec =
-      *find_record(c, &event->msg_consumed.peer->addr, (uint32_t)event->msg_consumed.tag);
-    if (rec) rec->applied = true;
+    on_consumed(c, &event->msg_consumed.peer->addr, (uint32_t)event->msg_consumed.tag);
     return NEAP_STOP;
   }
   return NEAP_PASS;

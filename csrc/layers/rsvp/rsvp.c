@@ -31,7 +31,10 @@
  *  5. In sender.c, neap_rsvp_record_ack() and neap_rsvp_on_view() set the outcomes of the targets.
  *     So does neap_rsvp_release_target(), with `release_on_suspect`.
  *  6. decide_result() in sender.c decides from the outcomes whether the request is complete, and
- *     finish_request() reports the result in an `rsvp_done` event.
+ *     finish_request() reports the result in an `rsvp_done` event. By default, a request is
+ *     complete when no target is waiting. With `wait_for`, the application's multicast succeeds
+ *     once enough targets have acked, and fails once too few can. A target that leaves is no
+ *     substitute for an ack. The layers below still deliver the message to the other targets.
  *
  * Otherwise on_timeout() in sender.c fails the request. A caller's timeout is a deadline. The
  * parameter `timeout` counts from the latest progress of the request and of the messages ahead of
@@ -68,6 +71,13 @@ static const struct neap_attr rsvp_attrs[] = {
            "`reception`, it acks when the message has arrived. With `completion`, it acks when "
            "all earlier messages from the sender have arrived too. With `delivery`, it acks when "
            "the application has processed the message."},
+  {NEAP_PARAM, "wait_for", AT(wait_for), "acks", NEAP_WAIT_FOR_ALL, 1, NEAP_MEMBERS_MAX,
+    .words = "all=2147483647 majority=2147483646", .live = NEAP_NOW, .visibility = NEAP_COMMON,
+    .doc = "Default number of acks that complete a synchronous multicast. With `all`, it waits "
+           "until each member has acked or left. With a number, or a `majority` of the view in "
+           "which it is sent, only acks count, including the sender's own, and it fails once too "
+           "few members remain. This is no quorum: both sides of a partition can succeed. Unicasts "
+           "and flush_sent always wait for all. A change applies to subsequent sends."},
   {NEAP_PARAM, "resend_interval", AT(resend_interval), "ns", NEAP_S(2), NEAP_MS(1), NEAP_S(86400),
     .or_zero = true, .live = NEAP_TIMER,
     .doc = "Interval between beacons; 0 disables them. A beacon is an empty message that follows "
@@ -100,7 +110,7 @@ static const struct neap_attr rsvp_attrs[] = {
     .doc = "Number of received synchronous sends that this member is still tracking in order to "
            "ack them."},
   {NEAP_GAUGE, "latency", AT(latency), "ns", .is_histogram = true, .adds_to = "rsvp_time",
-    .doc = "Time from the start of a synchronous send to its last ack, or to its failure."},
+    .doc = "Time from the start of a synchronous send to its success or failure."},
   {NEAP_COUNTER, "requests", AT(sent), "requests", .doc = "Number of synchronous sends started."},
   {NEAP_COUNTER, "completed", AT(completed), "requests",
     .doc = "Number of synchronous sends that finished, successfully or not."},
@@ -324,8 +334,8 @@ static void rsvp_check(const struct neap_layer *layer)
 static const struct neap_op rsvp_ops[] = {
   {"list_pending",
     "Lists the synchronous sends that await acks, oldest first: request_id, to (absent for a "
-    "multicast), seqno, fragments (if any), age, expires_in, ack_on, missing (member names) "
-    "and missing_addresses.",
+    "multicast), seqno, fragments (if any), age, expires_in, ack_on, missing (member names), "
+    "missing_addresses and acks_missing (how many of them must ack, unless it waits for all).",
     neap_rsvp_list_pending},
   {0},
 };

@@ -39,7 +39,7 @@ enum outcome {
   SPLIT,
 };
 
-/* A member that is expected to ack a request. */
+/* A member that is asked to ack a request. */
 struct target {
   struct neap_peer *peer; /* Owned reference. */
   enum outcome outcome;
@@ -53,7 +53,7 @@ struct request {
   struct neap_link link;       /* In rsvp.requests, oldest first. */
   struct request *bucket_next; /* Next request in the same hash bucket. */
   struct neap_peer *to;        /* Owned reference to the destination; NULL for a multicast. */
-  /* The members that must ack this request. Owned array of `count` entries. */
+  /* The members that are asked to ack. Owned array of `count` entries. */
   struct target *targets;
   /* Owned, or NULL. The application's view when it made the request. */
   struct neap_view *call_view;
@@ -81,7 +81,10 @@ struct request {
   /* Id assigned by the channel. The event that reports the result carries it, so that the channel
    * can find the waiting caller. */
   uint32_t request_id;
-  uint32_t count; /* Number of targets. */
+  uint32_t count;    /* Number of targets. */
+  uint32_t wait_for; /* As announced. Only the application's multicasts use it. */
+  /* The acks that complete the request, or 0 if it waits until each target has acked or left. */
+  uint32_t acks_needed;
   uint16_t id;    /* Id in the JGroups RSVP header; reusable once this struct is freed. */
   uint8_t ack_on; /* enum neap_ack_on */
   /* True if a receiver cannot read the extension header. The request then has none, so its acks are
@@ -148,7 +151,7 @@ struct peer {
 struct rsvp {
   struct neap_layer layer;
   /* Parameters and metrics, documented in rsvp_attrs. */
-  uint64_t timeout, resend_interval, ack_on, resend, max_pending, num_ids;
+  uint64_t timeout, resend_interval, ack_on, wait_for, resend, max_pending, num_ids;
   bool release_on_suspect;
   uint64_t pending, lingering, pending_acks;
   struct neap_histogram latency;

@@ -1,7 +1,7 @@
 /* The sending side of rsvp: tracks requests and sends beacons.
  *
- *     created --message sent--> in flight --all targets acked or left--> finished
- *                                   +-------timeout or connection reset-----^
+ *     created --message sent--> in flight --see decide_result()--> finished
+ *                                   +---timeout or connection reset---^
  *
  * If a receiver cannot read the extension header, acks are matched by id alone. Such a request
  * lingers after it has finished, until all targets have acked or left, so that a late ack cannot
@@ -127,19 +127,31 @@ static void request_free(struct rsvp *r, struct request *req)
 
 /* Returns a new list of the targets that did not ack, with the reason for each. If the request had
  * no extension header, the list also includes the remote targets that did ack, because they used
- * their own ack_on setting instead of the sender's. */
-static struct neap_member_list *list_exceptions(const struct request *req)
+ * their own ack_on setting instead of the sender's. A success omits the targets whose acks it has
+ * not needed. */
+static struct neap_member_list *list_exceptions(const struct request *req, int code)
 {
   struct neap_member_list *members = neap_member_list_new(req->count);
   for (uint32_t i = 0; i < req->count; i++) {
     const struct target *t = &req->targets[i];
     bool ignored_ack_on = t->outcome == ACKED && req->id_only && !t->peer->self;
     if (t->outcome == ACKED && !ignored_ack_on) continue;
+    if (t->outcome == WAITING && code == 0) continue;
     neap_member_list_add(members, (struct neap_member_info){.peer = t->peer,
                                     .left = t->outcome == LEFT,
                                     .split = t->outcome == SPLIT,
                                     .ignored_ack_on = ignored_ack_on});
   }
+  return members;
+}
+
+/* Returns a new list of the targets that have acked. */
+static struct neap_member_list *list_acked(const struct request *req)
+{
+  struct neap_member_list *members = neap_member_list_new(req->count);
+  for (const struct target *t = req->targets; t < req->targets + req->count; t++)
+    if (t->outcome == ACKED)
+      neap_member_list_add(members, (struct neap_member_info){.peer = t->peer});
   return members;
 }
 
@@ -149,7 +161,8 @@ static void finish_request(struct rsvp *r, struct request *req, int code)
 {
   struct neap_event done =
     NEAP_EVENT(rsvp_done, .request_id = req->from_below ? req->lower_id : req->request_id,
-      .code = code, .members = list_exceptions(req));
+      .code = code, .members = list_exceptions(req, code));
+  if (!req->is_flush && !req->from_below) done.rsvp_done.acked = list_acked(req);
   if (req->from_below)
     neap_event_down(&r->layer, &done);
   else
@@ -178,7 +191,14 @@ enum { INCOMPLETE = 1 }; /* Neither 0 nor an error code. */
  * or INCOMPLETE. */
 static int decide_result(const struct request *req)
 {
-  if (!req->in_flight || count_targets(req, WAITING)) return INCOMPLETE;
+  if (!req->in_flight) return INCOMPLETE;
+  uint32_t waiting = count_targets(req, WAITING);
+  if (req->acks_needed) {
+    uint32_t acked = count_targets(req, ACKED);
+    if (acked >= req->acks_needed) return 0;
+    return acked + waiting < req->acks_needed ? NEAP_TOO_FEW : INCOMPLETE;
+  }
+  if (waiting) return INCOMPLETE;
   if (!req->to) return 0; /* A multicast succeeds even if some targets have left. */
   if (count_targets(req, LEFT)) return NEAP_LEFT;
   return count_targets(req, SPLIT) ? NEAP_SPLIT : 0;
@@ -208,9 +228,8 @@ static void accept_ack(struct rsvp *r, struct request *req, struct target *t)
       &NEAP_EVENT(rsvp_ack, .request_id = req->request_id, .peer = neap_peer_ref(t->peer),
         .elapsed = neap_now(&r->layer) - req->started_at));
   }
-  if (count_targets(req, WAITING)) return;
-  uncharged_of(r, req)->count = 0;
-  r->last_confirmed = req->request_id;
+  if (!count_targets(req, WAITING)) uncharged_of(r, req)->count = 0;
+  if (decide_result(req) == 0) r->last_confirmed = req->request_id;
 }
 
 static struct target *find_waiting_target(const struct request *req, const struct neap_peer *peer)
@@ -340,6 +359,7 @@ static struct request *request_new(struct rsvp *r, const struct neap_rsvp_reques
     &req->limit, r->layer.stack, &r->layer, is_default ? update_progress : NULL, on_timeout);
   neap_progress_timer_start(&req->limit, is_default ? r->timeout : event->timeout);
   req->ack_on = (uint8_t)(event->ack_on > NEAP_ACK_ON_DELIVERY ? r->ack_on : event->ack_on);
+  req->wait_for = event->wait_for ? event->wait_for : (uint32_t)r->wait_for;
   neap_link_insert_before(&r->requests, &req->link);
   r->pending++;
   return req;
@@ -413,6 +433,13 @@ void neap_rsvp_on_dropped(struct rsvp *r, uint32_t request_id)
   if (req) refuse_request(r, req);
 }
 
+/* Returns request.acks_needed for a multicast that is sent in `view`. */
+static uint32_t acks_needed(uint32_t wait_for, const struct neap_view *view)
+{
+  if (wait_for == NEAP_WAIT_FOR_MAJORITY) return (view ? view->count : 0) / 2 + 1;
+  return wait_for == NEAP_WAIT_FOR_ALL ? 0 : wait_for;
+}
+
 void neap_rsvp_send(struct rsvp *r, struct neap_msg *m)
 {
   struct request *req = find_by_request_id(r, m->request_id);
@@ -438,6 +465,7 @@ void neap_rsvp_send(struct rsvp *r, struct neap_msg *m)
     return;
   }
   set_targets(r, req, r->layer.view, m->to, m->marks & NEAP_NO_LOOPBACK);
+  if (!m->to) req->acks_needed = acks_needed(req->wait_for, r->layer.view);
   /* Only its delivery shows that a split message is whole. Out of band, that does not imply
    * completion, so the ack of the piece only causes a beacon, whose ack counts. */
   if (is_piece && neap_oob(m) && req->ack_on == NEAP_ACK_ON_COMPLETION)
@@ -576,6 +604,8 @@ static void describe_request(struct rsvp *r, const struct request *req, struct n
   uint64_t due = req->limit.timer.armed ? neap_timer_due(&req->limit.timer) : 0;
   if (due > now) neap_result_duration(result, "expires_in", due - now);
   neap_result_string(result, "ack_on", ack_on_names[req->ack_on]);
+  if (req->acks_needed)
+    neap_result_uint(result, "acks_missing", req->acks_needed - count_targets(req, ACKED));
   neap_result_list(result, "missing");
   for (uint32_t i = 0; i < req->count; i++)
     if (req->targets[i].outcome == WAITING) neap_result_peer(result, NULL, req->targets[i].peer);

@@ -104,6 +104,7 @@ end
 ---| "system" # The operating system has reported an error, for example of a file or a socket.
 ---| "timeout" # The time limit has passed. What was already sent may still take effect.
 ---| "too big" # The data exceeds a size limit.
+---| "too few" # Fewer members can acknowledge a multicast than `wait_for` requires.
 ---| "undecided" # history:check has run out of time or memory, or a torn record leaves a doubt.
 ---| "unknown" # A write to a replica may have taken effect, or may still do so.
 ---| "would block" # There is no capacity for the operation now; try again later.

@@ -68,6 +68,8 @@ end
 ---  the write or has left the view, as in neap.SendOptions. The results are then those of
 ---  channel:send, and the write can succeed with no copy but the local one. A member that has no
 ---  map acknowledges too.
+---@field wait_for? "all"|"majority"|integer As in neap.SendOptions. Unless it is "all", the write
+---  can succeed before the local copy has it.
 ---@field timeout? neap.DurationLike As in neap.SendOptions.
 ---@field wait? boolean If false, return a neap.Handle, whose `acked` lists the acknowledgements.
 ---@field block? boolean If false, return "would block" instead of waiting for capacity.
@@ -77,7 +79,8 @@ end
 ---@field timeout? neap.DurationLike A time limit, which is always met.
 ---@field stale? true Every read is stale, so false is an error.
 
-local WRITE_OPTIONS = { rsvp = "any", timeout = "any", wait = "boolean", block = "boolean" }
+local WRITE_OPTIONS = { rsvp = "any", wait_for = "any", timeout = "any", wait = "boolean",
+  block = "boolean" }
 local READ_OPTIONS = { timeout = "any", stale = "boolean" }
 
 -- Multicasts an update. The local copy changes only when that message is delivered.

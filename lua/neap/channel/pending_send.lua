@@ -1,5 +1,6 @@
 -- Tracks the acknowledgements and the result of one synchronous send.
 
+local C = require "neap.base.cdef"
 local Handle = require "neap.channel.handle"
 local errors = require "neap.base.errors"
 local message = require "neap.runtime.message"
@@ -8,6 +9,8 @@ local quantity = require "neap.base.quantity"
 --- The details of a finished synchronous send. All lists contain member names.
 --- As the detail of a failure, it prints and concatenates as a sentence.
 ---@class neap.SendResult
+---@field acked? string[] Targets that had acknowledged when the send ended, earliest first, even if
+---  they have left since. Absent for flush_sent, and on a "raft" stack.
 ---@field left string[] Targets that left the view, or were cut off, after the call and before they
 ---  acknowledged. The targets include all members of `channel:view()` at the call, even if the
 ---  message had to wait and was sent in a later view.
@@ -74,7 +77,8 @@ function PendingSend.new(sender, entry, sent_in)
   local world = sender.world
   return setmetatable({ world = world, channel = sender.channel, sender = sender, entry = entry,
     sent_in = sent_in, started_at = world:now(), missing = sender:targets(entry), acked = {},
-    waiters = {}, result = nil, missing_addresses = nil, departures = nil }, PendingSend)
+    acked_names = not entry.flush and {} or nil, waiters = {}, result = nil,
+    missing_addresses = nil, departures = nil }, PendingSend)
 end
 
 --- Returns the result of a send for which the stack has not reported one.
@@ -106,7 +110,9 @@ function PendingSend:progress(text)
     local has_acked = self.acked[outcome.name] or self.acked[outcome.address]
     if not has_acked then table.insert(departures, outcome) end
   end
-  return errors.detail(PendingSend.interim_result(self.missing, departures), text)
+  local result = PendingSend.interim_result(self.missing, departures)
+  result.acked = self.acked_names and { unpack(self.acked_names) }
+  return errors.detail(result, text)
 end
 
 --- Records an acknowledgement.
@@ -116,6 +122,7 @@ end
 ---@package
 function PendingSend:on_acked(name, time, key)
   self.acked[key] = quantity.time(time)
+  if self.acked_names then table.insert(self.acked_names, name) end
   self.missing = without(self.missing, name)
 end
 
@@ -127,9 +134,10 @@ function PendingSend:on_done(code, outcomes)
   if self.departures[1] then outcomes = combine(self.departures, outcomes) end
   if code >= 0 and not outcomes[1] then
     self.missing = {}
-    return self:finish(true, { left = {} })
+    return self:finish(true, { acked = self.acked_names, left = {} })
   end
-  local result = { left = {}, split = {}, ignored_ack_on = {}, missing = {} }
+  local result = { acked = self.acked_names, left = {}, split = {}, ignored_ack_on = {},
+    missing = {} }
   self.missing_addresses = {} -- for `why`
   for _, outcome in ipairs(outcomes) do
     if outcome.ignored_ack_on then
@@ -152,7 +160,12 @@ function PendingSend:on_done(code, outcomes)
   local text = errors.code_name(code)
   local is_unsupported = text == "refused" and self.entry.flush
   local has_left = result.left[1] and not result.missing[1]
-  errors.detail(result, has_left and table.concat(result.left, ", ") .. " left without confirming")
+  local cause = has_left and table.concat(result.left, ", ") .. " left without confirming"
+  if code == C.NEAP_TOO_FEW then
+    cause = ("wait_for is %s, but only %d can acknowledge%s"):format(self.entry.wait_for,
+      #result.acked + #result.missing, cause and "; " .. cause or "")
+  end
+  errors.detail(result, cause)
   self:finish(nil, text,
     is_unsupported and "flush_sent cannot ask a JGroups member for a confirmation" or result)
 end

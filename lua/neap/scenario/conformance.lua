@@ -46,7 +46,8 @@ local SETTINGS = {
   nakack = { window_messages = 16 }, unicast = { window_messages = 16 },
   mfc = { max_credits = "20kB" }, ufc = { max_credits = "20kB" },
   raft = { voters = "ann,bob,cho" },
-  fd_all = { timeout = "5s" }, merge = { max_interval = "2s" }, rsvp = { timeout = TIMEOUT },
+  fd_all = { timeout = "5s" }, merge = { max_interval = "2s" },
+  rsvp = { timeout = TIMEOUT, wait_for = "all" },
 }
 
 -- ---- Steps of a run ----

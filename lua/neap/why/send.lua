@@ -114,22 +114,28 @@ local function is_missing(snapshot, channel, request, address)
     and member.is_stalled(acks.stalled_for.ns, snapshot:round_trip(channel))
 end
 
--- Returns true if a synchronous send makes no progress towards a member whose ack is missing.
-local function is_stalled(snapshot, channel, request)
+-- Returns true if a synchronous send makes no progress towards the member at `address`.
+local function is_stalled_at(snapshot, channel, request, address)
+  -- What else holds up a local member shows in its findings.
+  return not snapshot.by_address[address] and is_passed_over(snapshot, channel, request, address)
+    or is_missing(snapshot, channel, request, address)
+    or not is_moving(snapshot, channel, address, request.to)
+end
+
+-- Returns true if a synchronous send cannot get its acks from the members towards which it makes
+-- progress. `faulty` is the set of indexes in `request.missing` at which a fault was found, and
+-- `spare` is the number of missing acks that the send does not need.
+local function is_stalled(snapshot, channel, request, faulty, spare)
   if not member.is_stalled(request.age.ns, snapshot:round_trip(channel)) then return false end
-  local has_others = false
-  for _, address in ipairs(request.missing_addresses or {}) do
-    if address ~= channel.address then -- With total order, the sender's own ack waits for others.
-      has_others = true
-      -- What else holds up a local member shows in its findings.
-      if not snapshot.by_address[address] and is_passed_over(snapshot, channel, request, address)
-        or is_missing(snapshot, channel, request, address)
-        or not is_moving(snapshot, channel, address, request.to) then
-        return true
-      end
+  local has_others, stalled = false, 0
+  for index, address in ipairs(request.missing_addresses or {}) do
+    local is_other = address ~= channel.address -- With total order, the own ack waits for others.
+    has_others = has_others or is_other
+    if faulty[index] or is_other and is_stalled_at(snapshot, channel, request, address) then
+      stalled = stalled + 1
     end
   end
-  return not has_others
+  return stalled > spare or not has_others
 end
 
 --- Explains a synchronous send that is waiting for acks.
@@ -137,15 +143,17 @@ end
 ---@param is_brief? boolean omits when the members were last heard
 ---@return neap.Answer answer
 function send.explain(snapshot, channel, request, is_brief)
-  local answer = Answer.problem("waiting for %s to acknowledge %s%s, sent %s ago",
-    text.names(request.missing), request.seqno and ("%s#%d"):format(channel.name, request.seqno)
+  local spare = request.acks_missing and #request.missing - request.acks_missing or 0
+  local answer = Answer.problem("waiting for %s%s to acknowledge %s%s, sent %s ago",
+    spare > 0 and request.acks_missing .. " of " or "", text.names(request.missing),
+    request.seqno and ("%s#%d"):format(channel.name, request.seqno)
       or "a message from " .. channel.name,
     request.to and " to " .. request.to or "", text.elapsed(request.age))
   -- All receivers get a multicast late if one holds it back, so the healthy ones are left out.
   local laggard = not request.to and #request.missing > 1 and explain_laggard(snapshot, channel)
   laggard = laggard and keys.set(request.missing)[laggard.responsible[1]] and laggard
   if laggard then answer:add_findings { { text = laggard.summary, is_likely = true } } end
-  local has_fault = false
+  local faulty, faults = {}, 0
   for index, name in ipairs(request.missing) do
     local address = request.missing_addresses and request.missing_addresses[index]
     local findings = member.findings(snapshot, channel, name, not request.to and request.seqno,
@@ -153,7 +161,7 @@ function send.explain(snapshot, channel, request, is_brief)
     local held = not request.to
       and flush.held_multicasts(snapshot, snapshot:member(name, channel.group, address))
     local is_faulty = member.has_fault(findings) or held and held.stuck
-    has_fault = has_fault or is_faulty
+    if is_faulty then faulty[index], faults = true, faults + 1 end
     local is_suspected = (snapshot:last_heard(channel, address or name) or {}).suspected
     if is_faulty or is_suspected or not laggard or name == laggard.responsible[1] then
       local heard = not is_brief and not snapshot:reply(address)
@@ -178,7 +186,8 @@ function send.explain(snapshot, channel, request, is_brief)
   else
     answer:add "the send is queued and has not reached the rsvp layer yet"
   end
-  answer.stuck = has_fault or is_stalled(snapshot, channel, request)
+  local has_fault = faults > spare
+  answer.stuck = has_fault or is_stalled(snapshot, channel, request, faulty, spare)
   if not has_fault and snapshot.sim then
     answer:suggest 'sim:run "10ms" -- the message or its acks may still be in flight'
   end
@@ -202,6 +211,9 @@ function send.explain_handle(snapshot, handle)
       { missing = handle.missing, age = quantity.time(snapshot.world:now() - handle.started_at) })
   end
   if handle.result[1] then return Answer.ok "the send completed successfully" end
+  if handle.result[2] == "too few" then
+    return Answer.ok("the send failed: %s", tostring(handle.result[3]))
+  end
   local answer = Answer.ok("the send failed: %s%s", handle.result[2],
     #handle.missing > 0 and "; no ack from " .. text.names(handle.missing) or "")
   for index, name in ipairs(handle.missing) do

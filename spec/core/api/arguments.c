@@ -17,7 +17,7 @@ CASE(names_every_error_code)
 {
   static const char *const names[] = {"ok", "timeout", "closed", "not joined", "not a member",
     "too big", "would block", "refused", "reset", "left", "split", "no answer", "address", "system",
-    "memory", "config", "error", "skipped", "unknown"};
+    "memory", "config", "error", "skipped", "too few", "unknown"};
   for (int i = 0; i < (int)(sizeof names / sizeof *names); i++)
     SAME_TEXT(neap_strerror(-i), names[i]);
   SAME_TEXT(neap_strerror(NEAP_E_SKIPPED), "skipped");
@@ -105,7 +105,7 @@ CASE(rejects_reserved_fields_that_are_not_zero)
   struct neap_join_options options = {.stack = "bare", .reserved = {&ann}};
   REJECTS_NULL(neap_join_with(neap, group, &options), "neap_join: 'reserved'");
   join(&ann, "ann", "bare");
-  struct neap_send_options send = {.reserved[7] = &ann};
+  struct neap_send_options send = {.reserved[6] = &ann};
   REJECTS(neap_send_with(ann.member, "x", 1, &send), "neap_send: 'reserved' must be zero");
 }
 
@@ -141,6 +141,11 @@ CASE(explains_why_it_cannot_send)
   FAILS(neap_set_all(ann.member, "stable.interval", "5s"), NEAP_E_NOT_JOINED, "neap_set_all");
   FAILS_NULL(neap_member_view(ann.member), NEAP_E_NOT_JOINED, "neap_member_view");
   RUN_UNTIL(ann.calls[ON_VIEW]);
+  REJECTS(SEND_WITH(.wait_for = 1), "neap_send: 'wait_for' needs a multicast with NEAP_SEND_RSVP");
+  REJECTS(
+    SEND_WITH(.to = "ann", .flags = NEAP_SEND_RSVP, .wait_for = 1), "neap_send: 'wait_for' needs");
+  REJECTS(SEND_WITH(.flags = NEAP_SEND_RSVP, .wait_for = -3), "neap_send: 'wait_for' must be");
+  REJECTS(SEND_WITH(.flags = NEAP_SEND_RSVP, .wait_for = 1025), "neap_send: 'wait_for' must be");
   FAILS(SEND_WITH(.to = "zed"), NEAP_E_NOT_A_MEMBER, "neap_send: 'zed' is not in the view");
   FAILS(neap_flush_sent(ann.member, "zed", 0), NEAP_E_NOT_A_MEMBER, "neap_flush_sent: 'zed'");
   FAILS(neap_send(ann.member, NULL, "x", SIZE_MAX, 0), NEAP_E_TOO_BIG, "carries at most");

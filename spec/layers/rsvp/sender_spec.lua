@@ -234,6 +234,18 @@ describe("rsvp requests", function()
     assert.equal("x slow y y y y z", g:received "cho")
   end)
 
+  it("keep their ids reserved after a success that has not needed all acks", function()
+    local g = group.new { with = { rsvp = { wait_for = "majority" } } }
+    treat_as_jgroups(g, "ann", "cho")
+    g.sim:pause "cho"
+    local _, result = g:call(function() return g.ann:send("x", { rsvp = true }) end)
+    assert.same({ acked = { "ann", "bob" }, ignored_ack_on = { "bob" }, left = {} }, result)
+    assert.equal(1, g.ann.stack.rsvp.lingering)
+    g.sim:resume "cho"
+    g.sim:run "1s"
+    assert.same({ 0, 1 }, { g.ann.stack.rsvp.lingering, g.ann.stack.rsvp.completed })
+  end)
+
   it("release their reserved ids when the JGroups member leaves", function()
     local g = group.new { with = { rsvp = { num_ids = 2, timeout = "1s" },
       fd_all = { timeout = "4s", interval = "500ms" } } }

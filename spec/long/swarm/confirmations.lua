@@ -4,6 +4,9 @@
 -- For the level "delivery", the callbacks show this at the moment of success. At the lower levels
 -- the message may still be inside the stack, where check_rsvp looks for it at that moment. This
 -- module then requires that it reaches the application in the end.
+--
+-- A multicast that does not wait for all makes that promise only for the members in `acked`, of
+-- which there must be enough.
 
 local keys = require "neap.base.keys"
 
@@ -51,13 +54,47 @@ local function check_departure(self, sender, target, result)
   end
 end
 
+-- Returns the least and the most acks that a multicast can need. A majority depends on the view in
+-- which it was sent, which is the one of the call or a later one. Yields.
+local function acks_needed(self, sender, entry, view, wait_for)
+  if wait_for ~= "majority" then return wait_for, wait_for end
+  if not self.scenario:await_views(sender) then return 1, math.huge end
+  local smallest, largest = #view.addresses, #view.addresses
+  for _, later in ipairs(self.oracle.members[entry.stream.from].views) do
+    if later.number >= view.number then
+      smallest, largest = math.min(smallest, #later.addresses), math.max(largest, #later.addresses)
+    end
+  end
+  return math.floor(smallest / 2) + 1, math.floor(largest / 2) + 1
+end
+
+-- Returns true if `acked` lists the target, and cannot mean another incarnation by that name.
+local function has_acked(self, acked, target)
+  for address, name in pairs(self.scenario.name_of) do -- In any order.
+    if name == target.name and address ~= target.address then return acked[target.address] end
+  end
+  return acked[target.name] or acked[target.address]
+end
+
+--- Checks that a multicast that has failed with "too few" could not have got its acks. Yields.
+function Confirmations:check_too_few(sender, entry, view, result, wait_for)
+  local possible = #result.acked + #result.missing
+  if wait_for == "all" or possible >= select(2, acks_needed(self, sender, entry, view, wait_for))
+  then
+    self.oracle:fail("rsvp: a send of %s with wait_for = %s failed although %d could ack", sender,
+      wait_for, possible)
+  end
+end
+
 --- Checks a success. Yields.
 ---@param sender string
 ---@param entry table the confirmed message, from Oracle:on_send
 ---@param view neap.View the sender's view at the call
 ---@param level "reception"|"completion"|"delivery"
 ---@param result neap.SendResult
-function Confirmations:check(sender, entry, view, level, result)
+---@param wait_for? "all"|"majority"|integer by default "all"
+function Confirmations:check(sender, entry, view, level, result, wait_for)
+  local acked = (wait_for or "all") ~= "all" and keys.set(result.acked)
   local oracle, left, departed = self.oracle, { unpack(result.left) }, {}
   for index, address in ipairs(view.addresses) do
     if is_addressed(entry, address) and not oracle:delivered(entry, address) then
@@ -65,15 +102,21 @@ function Confirmations:check(sender, entry, view, level, result)
         name = self.scenario.name_of[address] or view.members[index] }
       if take(left, target) then
         table.insert(departed, target)
-      elseif level == "delivery" then
-        report(self, target, "has not delivered it")
-      else
-        table.insert(self.undelivered, target)
+      elseif not acked or has_acked(self, acked, target) then
+        if level == "delivery" then
+          report(self, target, "has not delivered it")
+        else
+          table.insert(self.undelivered, target)
+        end
       end
     end
   end
   for _, target in ipairs(level == "delivery" and departed or {}) do
     check_departure(self, sender, target, result)
+  end
+  if acked and #result.acked < acks_needed(self, sender, entry, view, wait_for) then
+    oracle:fail("rsvp: a send of %s with wait_for = %s succeeded with %d acks", sender, wait_for,
+      #result.acked)
   end
 end
 

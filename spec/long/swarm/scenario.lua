@@ -31,6 +31,7 @@ function Scenario.new(plan, sim)
     channels = {}, addresses = {}, gone = {}, paused = {}, finished = {}, replicas = {},
     resumed_at = {},
     api_rng = Rng.new(plan.seed + 0.8125), -- For the choices of plan.has.operations.
+    ack_rng = Rng.new(plan.seed + 0.984375), -- For those of plan.has.ack_counts.
     name_of = {}, -- By address.
     -- One entry per state provided so far: a snapshot of the multicasts that its provider had.
     states = {},
@@ -194,6 +195,19 @@ end
 --- subclass may record more, and gets `true` as a fourth argument if the caller is a callback.
 function Scenario.transmit(_, channel, entry, options) return channel:send(entry.body, options) end
 
+local WAIT_FOR = { "all", "majority", "majority", 1, 2, 3 }
+
+-- Sometimes changes rsvp.wait_for, and sometimes gives a synchronous multicast that option. Returns
+-- the value that applies to a send with `options`.
+local function choose_wait_for(self, channel, options)
+  if not self.plan.has.ack_counts or not options.rsvp then return "all" end
+  local rng, rsvp = self.ack_rng, channel:is_open() and channel.stack.rsvp
+  if rsvp and rng:chance(0.2) then rsvp.wait_for = rng:pick(WAIT_FOR) end
+  if options.to then return "all" end
+  if rng:chance(0.5) then options.wait_for = rng:pick(WAIT_FOR) end
+  return options.wait_for or rsvp and rsvp.wait_for
+end
+
 --- Sends one random message and, if it is synchronous, waits for the acks. Yields.
 function Scenario:send(name)
   local channel = self.channels[name]
@@ -203,6 +217,7 @@ function Scenario:send(name)
   if options.rsvp and self.plan.has.operations and self.api_rng:chance(0.3) then
     options.timeout = self:timeout()
   end
+  local wait_for = choose_wait_for(self, channel, options)
   local entry = self.oracle:on_send(channel.address, name, message)
   self.waiting = self.waiting + 1
   local ok, code, detail = self:transmit(channel, entry, options)
@@ -222,13 +237,17 @@ function Scenario:send(name)
   end
   if options.rsvp then
     self.waiting = self.waiting + 1
-    ok, code = ok:wait()
+    ok, code, detail = ok:wait()
     self.waiting = self.waiting - 1
     self:check_deadline(name, "send", started, options.timeout)
     if code == "split" or ok and code.split then self:count "synchronous sends ended by a merge" end
     if ok then
       self:count(("confirmed, %s of a %s"):format(ack_on, options.to and "unicast" or "multicast"))
-      self.confirmations:check(name, entry, view, ack_on, code)
+      if wait_for ~= "all" then self:count "multicasts confirmed by some members" end
+      self.confirmations:check(name, entry, view, ack_on, code, wait_for)
+    elseif code == "too few" then
+      self:count "multicasts with too few members"
+      self.confirmations:check_too_few(name, entry, view, detail, wait_for)
     elseif not Scenario.EXPECTED_ERRORS[code] then
       self.oracle:fail("rsvp: unexpected error at %s: %s", name, tostring(code))
     end

@@ -70,7 +70,8 @@ local FEATURES = {
 -- Further features that a run can enable, with the probabilities in swarm.probabilities. They are
 -- chosen by separate random generators, so they do not affect a seed's other random choices.
 local EXTRA_FEATURES = { "states", "crash_points", "merge_points", "mixed_settings",
-  "slow_links", "large_messages", "lossy_member", "parity", "operations", "unreliable" }
+  "slow_links", "large_messages", "lossy_member", "parity", "operations", "unreliable",
+  "ack_counts" }
 
 -- Features that are enabled with a probability other than 0.5. table_losses discards unicast
 -- connection state. It is kept rare because such runs allow only weaker checks of delivery.
@@ -309,6 +310,7 @@ function swarm.plan(seed)
   plan.rng = rng
   plan.has.operations = Rng.new(seed + 0.875):chance(0.8)
   plan.has.unreliable = Rng.new(seed + 0.9375):chance(0.6)
+  plan.has.ack_counts = Rng.new(seed + 0.953125):chance(0.4)
   add_states(plan)
   add_crash_points(plan)
   add_members(plan)

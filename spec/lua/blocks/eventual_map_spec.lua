@@ -59,6 +59,14 @@ describe("neap.eventual_map", function()
     assert.equal("4", done)
   end)
 
+  it("returns from a synchronous put with the acks that wait_for asks for", function()
+    local sim, maps = pair()
+    sim:pause "bob"
+    local handle = maps.ann:put("tea", "4", { rsvp = true, wait_for = 1, wait = false })
+    sim:run "1s"
+    assert.same({ true, { acked = { "ann" }, left = {} } }, { handle:wait() })
+  end)
+
   it("converges after concurrent writes to the same key", function()
     seeds.each(20, function(seed)
       local sim, maps = pair { seed = seed, latency = "5ms", jitter = "4ms" }

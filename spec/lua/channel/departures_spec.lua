@@ -99,8 +99,10 @@ describe("the result of a synchronous send", function()
       release()
     end)
     local ok, result = await(sim, function() return CALLS.send(m.ann) end)
-    assert.same({ true, { left = { "cho" }, split = { "cho" } } }, { ok, result })
-    assert.same({ true, { left = {} } }, { await(sim, function() return CALLS.send(m.ann) end) })
+    local all = { "ann", "bob", "cho" }
+    assert.same({ true, { acked = all, left = { "cho" }, split = { "cho" } } }, { ok, result })
+    assert.same({ true, { acked = all, left = {} } },
+      { await(sim, function() return CALLS.send(m.ann) end) })
     sim:close()
   end)
 
@@ -122,7 +124,7 @@ describe("the result of a synchronous send", function()
     m.ann.rsvp.max_pending = 2
     sim:kill "cho"
     local handle = m.ann:send("first", { rsvp = true, wait = false, timeout = 0 })
-    local so_far = { missing = { "bob" }, left = { "cho" } }
+    local so_far = { acked = { "ann" }, missing = { "bob" }, left = { "cho" } }
     assert.same({ nil, "timeout", so_far }, { await(sim, function() return handle:wait "20s" end) })
     m.ann:close()
     assert.same({ nil, "closed", so_far }, { handle:wait() })
@@ -143,8 +145,9 @@ describe("the result of a synchronous send", function()
       sim:run "100ms"
       sim:kill "cho"
       sim:run_until(function() return handle end, "1min")
-      assert.same({ true, { left = { "cho" } } },
-        { await(sim, function() return handle:wait() end) })
+      local ok, result = await(sim, function() return handle:wait() end)
+      result.acked = sorted(result.acked)
+      assert.same({ true, { acked = "ann bob", left = { "cho" } } }, { ok, result })
       sim:close()
     end)
   end
@@ -156,9 +159,9 @@ describe("the result of a synchronous send", function()
     m.ann.delay.down = "20s"
     local unicast = m.ann:send("x", { to = "cho", rsvp = true, wait = false, timeout = 0 })
     sim:kill "cho"
-    assert.same({ true, { left = { "cho" } } },
+    assert.same({ true, { acked = { "ann", "bob" }, left = { "cho" } } },
       { await(sim, function() return CALLS.send(m.ann) end) })
-    assert.same({ nil, "left", { left = { "cho" }, missing = {} } },
+    assert.same({ nil, "left", { acked = {}, left = { "cho" }, missing = {} } },
       { await(sim, function() return unicast:wait() end) })
     sim:close()
   end)
@@ -172,7 +175,8 @@ describe("the result of a synchronous send", function()
     sim:kill "cho"
     sim:run "20s"
     release()
-    assert.same({ true, { left = {} } }, { await(sim, function() return handle:wait() end) })
+    assert.same({ true, { acked = { "ann", "cho", "bob" }, left = {} } },
+      { await(sim, function() return handle:wait() end) })
     sim:close()
   end)
 end)

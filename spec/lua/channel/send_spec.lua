@@ -213,7 +213,7 @@ describe("a synchronous send", function()
   it("returns when all members have acked", function()
     local ok, result = in_sim(sim, function() return m.ann:send("now", { rsvp = true }) end)
     assert.is_true(ok)
-    assert.same({ left = {} }, result)
+    assert.same({ acked = { "ann", "bob", "cho" }, left = {} }, result)
     assert.same({ "now" }, m.bodies.bob)
   end)
 

@@ -316,7 +316,7 @@ describe("neap repl", function()
     has(text, "true\n")
     has(text, "(waiting; advance time to continue, for example with run \"1s\")\n")
     has(text, "bob < ann: x")
-    has(text, "{ left = {} }")
+    has(text, '{ acked = { "ann", "bob" }, left = {} }')
   end)
 
   it("joins a live group and leaves it at the end of input #real #slow", function()

@@ -251,6 +251,15 @@ describe("a recording", function()
     end))
   end)
 
+  it("repeats the option wait_for of a send", function()
+    assert_replays(record(function(sim)
+      local ann = pair(sim, { message = function() end })
+      sim:pause "bob"
+      ann:send("x", { rsvp = true, wait_for = 1, wait = false }) -- With "all", beacons follow.
+      sim:run "5s"
+    end))
+  end)
+
   it("reports the entry at which the replay diverges", function()
     local entries = record(function(sim)
       local ann = pair(sim, { message = function(m) if m.body == "x" then error "no" end end,
