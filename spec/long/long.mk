@@ -43,6 +43,10 @@ endif
 long-equivalence: built
 	+@luajit spec/long/equivalence/main.lua $(BUILD) "$(or $(BASE),HEAD)" $(or $(SEEDS),3)
 
+## variants: run the quick specs of seven layers against copies from `neap new layer --from`
+long-variants: built-for-tests
+	+@sh spec/long/variants/main.sh $(BUILD) $(JOBS)
+
 long-soak: export NEAP_LOG ?= warning,off
 
 ## soak: run real processes under load and network faults (SECONDS=600, SEED, STACK=lan)

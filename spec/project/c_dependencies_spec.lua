@@ -71,19 +71,17 @@ describe("C dependencies #once", function()
     end
   end))
 
-  it("let a plug-in link with the inline functions of plugin.h #slow", source.rule(function(report)
-    -- Only inline functions that are meant for the engine call these.
-    local usable = { neap_logger_report_suppressed = true, neap_time_slice_check = true }
-    for name in build.run(("nm -DP --defined-only %s/lib/neap/core.so"):format(build.dir))
-      :gmatch "neap_[%w_]+" do
-      usable[name] = true
+  it("let a plug-in call whatever a built-in layer does #slow", source.rule(function(report)
+    local function list_symbols(command)
+      local text, code = build.run(command:format(build.dir))
+      assert(code == 0 and text:find "neap_", text)
+      return ("\n" .. text):gmatch "\n(neap_[%w_]+) "
     end
-    local path = build.write("inline.c", '#include "plugin/plugin.h"\n')
-    local text, code = build.run(("env -u LD_PRELOAD ${CC:-cc} -std=c11 -D_GNU_SOURCE -Icsrc "
-      .. "'-Dinline=__attribute__((used))' -c -o %s.o %s && nm -uP %s.o"):format(path, path, path))
-    assert(code == 0 and text:find "neap_msg_payload_slow", text)
-    for name in text:gmatch "neap_[%w_]+" do
-      if not usable[name] then report("%s is not marked NEAP_EXPORT", name) end
+    local layers, usable = "$(find %s/obj/layers -name '*.o')", {}
+    for name in list_symbols "nm -DP --defined-only %s/lib/neap/core.so" do usable[name] = true end
+    for name in list_symbols("nm -gP --defined-only " .. layers) do usable[name] = true end
+    for name in list_symbols("nm -uP " .. layers) do
+      if not usable[name] then report("%s is not exported", name) end
     end
   end))
 

@@ -85,7 +85,9 @@ end)
 
 describe("Lua code #once #slow", function()
   it("calls print only in the REPL",
-    forbid_calls(LUA, "print", function(path) return path:find "repl" end))
+    forbid_calls(LUA, "print", function(path)
+      return path:find "repl" or path:find "cli/variant" -- The latter, in a script that it writes.
+    end))
 
   -- A loop over `pairs` or `next` can hang in a finalizer; see keys.each.
   it("iterates with keys.each instead of pairs or next", source.rule(function(report)

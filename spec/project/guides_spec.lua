@@ -54,8 +54,10 @@ local PAGES = {
   ["17-live-groups.md"] = { lua_blocks = 1, sessions = 3, real = true },
   ["18-layers.md"] = { lua_blocks = 7, sessions = 3 },
   ["19-testing.md"] = { lua_blocks = 7, commands = 7 },
-  ["20-jgroups.md"] = { commands = 2 },
-  ["21-mechanisms.md"] = { sessions = 4 },
+  ["20-variants.md"] =
+    { lua_blocks = 2, commands = 5, sessions = 1, reports = { "my_nakack.html", "votes.html" } },
+  ["21-jgroups.md"] = { commands = 2 },
+  ["22-mechanisms.md"] = { sessions = 4 },
   ["solutions.md"] = { sessions = 5 },
 }
 

@@ -34,6 +34,7 @@ local MEMCHECK = "valgrind -q --error-exitcode=9"
 --     paths      where the specs are
 --     tag        runs only the cases with this tag
 --     exclude    leaves out the cases with one of these tags
+--     helper     a file that busted runs first
 --     simulated  leaves out the real jobs
 local VARIANTS = {
   quick = { seeds = 1, exclude = "slow,sweep" },
@@ -46,6 +47,13 @@ local VARIANTS = {
     paths = "spec/core spec/layers spec/lua",
     exclude = "once",
     simulated = true,
+  },
+  copies = { -- For long/variants/main.sh.
+    paths = "spec/layers/gms spec/layers/nakack spec/layers/reliable spec/layers/rsvp "
+      .. "spec/layers/stable spec/layers/state_transfer spec/layers/unicast",
+    seeds = 1,
+    exclude = "slow,sweep",
+    helper = "spec/long/variants/substitute.lua",
   },
   valgrind = {
     lua = ('NEAP_WRAPPER="%s --leak-check=full" %s luajit -joff'):format(MEMCHECK, MEMCHECK),
@@ -110,6 +118,7 @@ local isolate = namespace.command_prefix()
 local function filters(variant, is_real)
   local words = { is_real and "--tags=real" or "--exclude-tags=real" }
   if variant.exclude then table.insert(words, "--exclude-tags=" .. variant.exclude) end
+  if variant.helper then table.insert(words, "--helper=" .. variant.helper) end
   local tag = variant.tag and "#" .. variant.tag
   local patterns = only_name or tag
   if only_name and tag then patterns = ("%s.*%s,%s.*%s"):format(only_name, tag, tag, only_name) end

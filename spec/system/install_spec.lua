@@ -132,21 +132,16 @@ describe("make install #slow", function()
     assert_matches(text, "template: ok")
   end)
 
-  it("builds and loads the plug-in shown in csrc/README.md", function()
-    local file = assert(io.open "csrc/README.md")
-    local page = file:read "*a"
-    file:close()
-    local block = page:match "```c\n(.-)\n```"
-    build.write("install/last/last.c", block .. "\n")
-    build.write("install/last/s.lua", "return stack 's' { 'S.', last {}, udp {} }\n")
-    build.run(("cp -r %s/install/last %s"):format(build.scratch, root))
-    local command = page:match "\n[ `]*(cc %-O2[^`\n]*)"
+  it("builds and loads a plug-in with the command in plugin/plugin.h", function()
+    build.run(("mkdir %s/last"):format(root))
+    local command = build.read "csrc/plugin/plugin.h":match "cc %-O2[^\n]*"
     local text, code = run(root .. "/last",
-      ("export LD_PRELOAD= PKG_CONFIG_PATH=%s/lib/pkgconfig; %s"):format(prefix, command))
+      ("export LD_PRELOAD= PKG_CONFIG_PATH=%s/lib/pkgconfig; %s/bin/neap new c-layer crc && %s")
+        :format(prefix, prefix, command))
     assert(code == 0, text)
-    text, code = run("/", ("%s/bin/neap show %s/last/s.lua"):format(prefix, root))
+    text, code = run("/", ("%s/bin/neap show %s/last/crc_stack.lua"):format(prefix, root))
     assert(code == 0, text)
-    assert_matches(text, "last")
+    assert_matches(text, "crc")
   end)
 
   it("generates a Lua layer, stack and spec that run from any directory", function()

@@ -356,7 +356,9 @@ end
 -- Writes a list of { path, text }, or nothing if one of the files exists.
 local function write_files(files)
   for _, file in ipairs(files) do
-    if fs.type(file.path) then return nil, file.path .. " already exists and was not overwritten" end
+    if fs.type(file.path) then
+      return nil, file.path .. " already exists and was not overwritten"
+    end
   end
   for _, file in ipairs(files) do
     fs.make_directory(file.path:match "^(.*)/" or ".")

@@ -182,7 +182,7 @@ local new = add_command("new", "Create a layer in Lua or C from a template.", [[
 Writes NAME.lua, NAME_spec.lua and NAME_stack.lua to the current directory. A c-layer has NAME.c and
 NAME.mk instead of NAME.lua, and builds against this Neap, whether it is installed or not.
 A protocol is a layer with fixed members and durable state, whose spec is a fault search.
-With --from, a layer is a variant of a built-in one, with src/ and a Makefile instead of NAME.lua.]])
+With --from, the layer is a variant of a built-in one, with src/ and a Makefile.]])
 local template = new:argument("kind", "The kind of template."):argname "{layer,protocol,c-layer}"
 template:convert(function(text) -- argparse 0.6 has no `choices`.
   if text == "layer" or text == "protocol" or text == "c-layer" then return text end

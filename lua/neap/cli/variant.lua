@@ -63,8 +63,9 @@ OBJ = $(patsubst src/%.c,obj/%.o,$(shell find src -name '*.c'))
 NAME.so: $(OBJ)
 >$(COMPILE) -shared -Wl,-Bsymbolic -o $@ $^ -lm
 
-# Named after the checksum of Neap's headers, whose dates may be older than the objects.
-STAMP := obj/neap-$(shell echo NEAP_CHECKSUM | $(COMPILE) -imacros plugin/checksum.def -E -P - | xargs)
+# After an update, Neap's headers may be dated earlier than the objects, so compare their checksum.
+CHECKSUM := $(shell echo NEAP_CHECKSUM | $(COMPILE) -imacros plugin/checksum.def -E -P -)
+STAMP = obj/neap-$(strip $(CHECKSUM))
 $(STAMP):
 >rm -rf obj && mkdir obj && touch $@
 
@@ -198,7 +199,7 @@ local function count_headers(class)
   return count
 end
 
--- Lists the sources of a built-in layer. The list is empty if it has no file or directory of its own.
+-- Lists the sources of a built-in layer, or none if it has no file or directory of its own.
 local function list_sources(original, root)
   local stem = root .. "/layers/" .. original
   local paths = fs.type(stem .. ".c") and { stem .. ".c" } or fs.find(stem, "%.[ch]$")

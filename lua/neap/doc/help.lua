@@ -26,11 +26,15 @@ end
 local function join(texts) return texts[1] and table.concat(texts, "\n\n") end
 
 -- Throughout this file, `running` has the classes to describe instead of the registered ones.
-local function layer_named(name, running) return reference.layer(name, running and running[name]) end
+local function layer_named(name, running)
+  return reference.layer(name, running and running[name])
+end
 
 local function all_layers(running)
   local layers = {}
-  for index, name in ipairs(reference.layer_names()) do layers[index] = layer_named(name, running) end
+  for index, name in ipairs(reference.layer_names()) do
+    layers[index] = layer_named(name, running)
+  end
   return layers
 end
 

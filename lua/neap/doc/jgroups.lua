@@ -9,7 +9,7 @@ local reference = require "neap.doc.reference"
 local jgroups = {}
 
 --- The guide that has a REPL session for each mechanism.
-jgroups.GUIDE = "examples/guides/21-mechanisms.md"
+jgroups.GUIDE = "examples/guides/22-mechanisms.md"
 
 --- The mechanisms. `params` of `layer` control each, and `messages` are the types that it sends.
 --- The layer `replaces` solves the same problem in the older way.

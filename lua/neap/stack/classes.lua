@@ -19,13 +19,15 @@ local fs = require "neap.base.fs"
 local readable = require("neap.stack.loader").readable
 local host = require "neap.stack.host"
 local keys = require "neap.base.keys"
-local meaning = require "neap.runtime.meaning"
 local require_lazily = require "neap.base.lazy"
 local suggest = require "neap.base.suggest"
-local user_headers = require "neap.wire.user_headers"
 
+---@module "neap.runtime.meaning"
+local meaning = require_lazily "neap.runtime.meaning"
 ---@module "neap.stack.scan"
 local scan = require_lazily "neap.stack.scan"
+---@module "neap.wire.user_headers"
+local user_headers = require_lazily "neap.wire.user_headers"
 
 local classes = {}
 local by_name, names = {}, {}
@@ -58,7 +60,7 @@ function classes.add(class)
   defined[class] = true
   if not by_name[class.name] then names[#names + 1] = class.name end
   by_name[class.name] = class
-  user_headers.declare(class)
+  if class.file or class.definition then user_headers.declare(class) end
   return class
 end
 
@@ -129,7 +131,6 @@ end
 -- Names of stack methods and stack file functions, which a plug-in must not shadow.
 local RESERVED = "set undo layers metrics applied journal effect insert remove diff apply save "
   .. "stack extend env find_address before after replace over_tcp encrypted plugin"
-local error_buffer = ffi.new "char[1024]"
 local loaded = {} -- Plug-in classes by path.
 
 local function raise(...) error(string.format(...), 0) end
@@ -168,6 +169,7 @@ end
 local function load_plugin(path, real_path)
   -- Given a name without a slash, dlopen() would search the system's library path.
   local dl_path = path:find "/" and path or "./" .. path
+  local error_buffer = ffi.new "char[1024]"
   local c = C.neap_bind_plugin(dl_path, error_buffer, ffi.sizeof(error_buffer))
   if c == nil then raise("%s: %s", path, ffi.string(error_buffer)) end
   local name, problem = ffi.string(c.name), meaning.problem(c)

@@ -11,7 +11,10 @@ local attribute = require "neap.runtime.attribute"
 local ffi = require "ffi"
 local origin = require "neap.runtime.origin"
 local quantity = require "neap.base.quantity"
-local user_headers = require "neap.wire.user_headers"
+local require_lazily = require "neap.base.lazy"
+
+---@module "neap.wire.user_headers"
+local user_headers = require_lazily "neap.wire.user_headers"
 
 local native = {}
 
@@ -80,7 +83,7 @@ function native.build(description, report)
     local settings = types.settings(#layer.settings)
     c.class, c.line = layer.class.class, add_location(layer.at)
     c.origin = origin.code(layer.origin)
-    user_headers.declare(layer.class)
+    if layer.class.file or layer.class.definition then user_headers.declare(layer.class) end
     if layer.as then c.as = layer.as end
     c.settings, c.setting_count = settings, 0
     for _, setting in ipairs(layer.settings) do

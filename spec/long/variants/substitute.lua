@@ -1,0 +1,8 @@
+-- A busted helper that gives every stack the variants in NEAP_VARIANTS instead of their originals.
+
+local classes = require "neap.stack.classes"
+
+for path in os.getenv("NEAP_VARIANTS"):gmatch "%S+" do
+  local variant = classes.plugin(path)
+  classes.find(variant.name).class = variant.class
+end
