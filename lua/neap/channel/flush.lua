@@ -3,11 +3,14 @@
 
 local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
-local PendingSend = require "neap.channel.pending_send"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
+local require_lazily = require "neap.base.lazy"
+
+---@module "neap.channel.pending_send"
+local PendingSend = require_lazily "neap.channel.pending_send"
 
 local flush = {}
 
