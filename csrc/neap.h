@@ -349,10 +349,12 @@ enum neap_ack_policy {
   NEAP_ACK_DELIVERY,   /**< When its callbacks for all of these have returned. */
 };
 
-/** Values of neap_send_options.wait_for, besides a number of acks. */
-enum neap_ack_count {
-  NEAP_ACKS_ALL = -1,      /**< Until each member has acknowledged or left. */
-  NEAP_ACKS_MAJORITY = -2, /**< More than half of the view in which the message is sent. */
+/** For how many members a call or a synchronous multicast waits. An error is not an answer. */
+enum neap_wait_mode {
+  NEAP_WAIT_DEFAULT = 0,   /**< A call waits for all, and a send as rsvp.wait_for says. */
+  NEAP_WAIT_FIRST = 1,     /**< Until one member has answered, or all have failed. */
+  NEAP_WAIT_ALL = -1,      /**< Until each member has answered or failed. */
+  NEAP_WAIT_MAJORITY = -2, /**< Until more than half have answered, or that is impossible. */
 };
 
 /** Options of neap_new_with(). */
@@ -388,18 +390,12 @@ struct neap_send_options {
   /** Deadline, NEAP_NO_TIMEOUT, or 0 for rsvp.timeout (on `raft`, raft.timeout) without
    * progress. Requires NEAP_SEND_RSVP. A message that has timed out may still be delivered. */
   int timeout_ms;
-  /** The acks that complete a multicast with NEAP_SEND_RSVP: a number, an `enum neap_ack_count`, or
-   * 0 for rsvp.wait_for. The sender's own ack counts. The message goes to all members, even if the
-   * send fails with NEAP_E_TOO_FEW. This is no quorum. Must be 0 on `raft`. */
+  /** The acks that complete a multicast with NEAP_SEND_RSVP: a number, or an `enum neap_wait_mode`.
+   * The sender's own ack counts, and a majority is more than half of the view in which the message
+   * is sent. This is not a quorum. The message goes to all members, even if the send fails with
+   * NEAP_E_TOO_FEW. Must be 0 on `raft`. */
   intptr_t wait_for;
   void *reserved[7]; /**< Must be zero. */
-};
-
-/** For how many answers a call waits. An error is not an answer. */
-enum neap_wait_mode {
-  NEAP_WAIT_ALL,      /**< Until each member has answered or failed. */
-  NEAP_WAIT_FIRST,    /**< Until one member has answered, or all have failed. */
-  NEAP_WAIT_MAJORITY, /**< Until more than half have answered, or that has become impossible. */
 };
 
 /** Options of neap_call(). */

@@ -36,19 +36,18 @@ static bool send_request(struct neap_call *call, struct neap_send *send)
 /* Converts the options of neap_call(). Returns 0, or fails. */
 static int convert_options(const struct neap_call_options *options, struct neap_call_args *args)
 {
-  static const uint8_t modes[] = {[NEAP_WAIT_ALL] = NEAP_CALL_ALL,
-    [NEAP_WAIT_FIRST] = NEAP_CALL_FIRST,
-    [NEAP_WAIT_MAJORITY] = NEAP_CALL_MAJORITY};
   int code = NEAP_API_CHECK_RESERVED(options, "neap_call");
   if (code < 0) return code;
-  if ((unsigned)options->mode >= sizeof modes)
+  if (options->mode < NEAP_WAIT_MAJORITY || options->mode > NEAP_WAIT_FIRST)
     return neap_api_fail(NEAP_E_INVALID, "neap_call: invalid mode %d", (int)options->mode);
   if (neap_api_check_timeout(options->timeout_ms, "neap_call") < 0) return NEAP_E_INVALID;
   args->to = options->to;
   while (args->to && args->to[args->to_count]) args->to_count++;
   if (args->to_count > NEAP_MEMBERS_MAX)
     return neap_api_fail(NEAP_E_INVALID, "neap_call: more than %d members", NEAP_MEMBERS_MAX);
-  args->mode = modes[options->mode];
+  args->mode = NEAP_CALL_ALL;
+  if (options->mode == NEAP_WAIT_FIRST) args->mode = NEAP_CALL_FIRST;
+  if (options->mode == NEAP_WAIT_MAJORITY) args->mode = NEAP_CALL_MAJORITY;
   args->no_loopback = options->no_loopback && !options->to;
   if (options->timeout_ms)
     args->timeout = options->timeout_ms > 0 ? NEAP_MS(options->timeout_ms) : 0;

@@ -247,7 +247,7 @@ int neap_send(
   struct neap_member *member, const char *to, const void *body, size_t len, unsigned flags)
 {
   return send_message(
-    member, to, body, len, flags, NEAP_ACK_ON_DEFAULT, NEAP_WAIT_FOR_DEFAULT, NEAP_TIMEOUT_DEFAULT);
+    member, to, body, len, flags, NEAP_ACK_ON_DEFAULT, NEAP_WAIT_DEFAULT, NEAP_TIMEOUT_DEFAULT);
 }
 
 int neap_send_with(
@@ -266,15 +266,15 @@ int neap_send_with(
   if ((options->ack || options->timeout_ms) && !(options->flags & NEAP_SEND_RSVP))
     return neap_api_fail(NEAP_E_INVALID, "neap_send: 'ack' and 'timeout_ms' need NEAP_SEND_RSVP");
   intptr_t wait_for = options->wait_for;
-  if (wait_for < NEAP_ACKS_MAJORITY || wait_for > NEAP_MEMBERS_MAX)
+  if (wait_for < NEAP_WAIT_MAJORITY || wait_for > NEAP_MEMBERS_MAX)
     return neap_api_fail(NEAP_E_INVALID,
-      "neap_send: 'wait_for' must be NEAP_ACKS_ALL, NEAP_ACKS_MAJORITY or 0 to %d, got %lld",
+      "neap_send: 'wait_for' must be NEAP_WAIT_ALL, NEAP_WAIT_MAJORITY or 0 to %d, got %lld",
       NEAP_MEMBERS_MAX, (long long)wait_for);
   if (wait_for && (options->to || !(options->flags & NEAP_SEND_RSVP)))
     return neap_api_fail(
       NEAP_E_INVALID, "neap_send: 'wait_for' needs a multicast with NEAP_SEND_RSVP");
-  if (wait_for == NEAP_ACKS_ALL) wait_for = NEAP_WAIT_FOR_ALL;
-  if (wait_for == NEAP_ACKS_MAJORITY) wait_for = NEAP_WAIT_FOR_MAJORITY;
+  if (wait_for == NEAP_WAIT_ALL) wait_for = NEAP_WAIT_FOR_ALL;
+  if (wait_for == NEAP_WAIT_MAJORITY) wait_for = NEAP_WAIT_FOR_MAJORITY;
   return send_message(member, options->to, body, len, options->flags, ack_on[options->ack],
     (uint32_t)wait_for, request_timeout(options->timeout_ms));
 }

@@ -289,7 +289,7 @@ struct neap_send {
   uint64_t call_id;
   bool rsvp;         /* Send synchronously. The remaining fields apply only in that case. */
   uint8_t ack_on;    /* enum neap_ack_on */
-  uint32_t wait_for; /* Acks that a multicast needs; see NEAP_WAIT_FOR_DEFAULT. */
+  uint32_t wait_for; /* Acks that a multicast needs (see NEAP_WAIT_FOR_ALL); 0 for rsvp.wait_for. */
   uint64_t timeout;  /* In ns, or NEAP_TIMEOUT_NONE or NEAP_TIMEOUT_DEFAULT. */
 };
 

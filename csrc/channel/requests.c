@@ -136,8 +136,8 @@ int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *
     m->request_id = neap_channel_new_request_id(channel);
     neap_stack_event_down(
       stack, &NEAP_EVENT(rsvp_request, .request_id = m->request_id, .ack_on = send->ack_on,
-               .wait_for = send->wait_for, .timeout = send->timeout,
-               .view = neap_view_ref(channel->delivered_view)));
+               .wait_for = send->wait_for ? send->wait_for : NEAP_WAIT_FOR_DEFAULT,
+               .timeout = send->timeout, .view = neap_view_ref(channel->delivered_view)));
   }
   int64_t request_id = m->request_id;
   neap_stack_down_msg(stack, m);

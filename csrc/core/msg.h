@@ -106,7 +106,7 @@ enum neap_ack_on {
 
 /* How many acks a synchronous multicast needs: a number up to NEAP_MEMBERS_MAX, or one of these. */
 enum {
-  NEAP_WAIT_FOR_DEFAULT = 0, /* In a send request only: use the rsvp layer's setting. */
+  NEAP_WAIT_FOR_DEFAULT = 2147483645, /* In rsvp_request only: use the rsvp layer's setting. */
   NEAP_WAIT_FOR_MAJORITY = 2147483646,
   NEAP_WAIT_FOR_ALL = 2147483647,
 };

@@ -149,8 +149,9 @@ static void on_request(struct check_rsvp *c, const struct neap_rsvp_request_even
   req->ack_on = (uint8_t)event->ack_on;
   if (event->ack_on > NEAP_ACK_ON_DELIVERY)
     req->ack_on = (uint8_t)rsvp_param(&c->layer, "ack_on", NEAP_ACK_ON_RECEPTION);
-  req->wait_for = event->wait_for;
-  if (!req->wait_for) req->wait_for = rsvp_param(&c->layer, "wait_for", NEAP_WAIT_FOR_ALL);
+  req->wait_for = event->wait_for ? event->wait_for : NEAP_WAIT_FOR_ALL;
+  if (req->wait_for == NEAP_WAIT_FOR_DEFAULT)
+    req->wait_for = rsvp_param(&c->layer, "wait_for", NEAP_WAIT_FOR_ALL);
   req->view = neap_view_ref(c->layer.view);
   req->min_view_size = req->view ? req->view->count : 0;
   req->must_list_left = req->view == event->view;

@@ -206,7 +206,7 @@ static const struct neap_attr nakack_attrs[] = {
     .doc = "Size of this member's multicasts retained for retransmission."},
   {NEAP_GAUGE, "retained", AT(sender.retained), "messages",
     .doc = "Number of multicasts of this member retained for retransmission."},
-  {NEAP_GAUGE, "buffered", AT(metrics.buffered), "messages", .adds_to = "buffered",
+  {NEAP_GAUGE, "buffered", AT(metrics.buffered), "messages",
     .doc = "Number of out-of-order multicasts waiting for an earlier, missing message."},
   {NEAP_GAUGE, "repair_time", AT(repair.repair_time), "ns", .is_histogram = true,
     .adds_to = "repair_time",

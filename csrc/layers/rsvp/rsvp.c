@@ -76,8 +76,8 @@ static const struct neap_attr rsvp_attrs[] = {
     .doc = "Default number of acks that complete a synchronous multicast. With `all`, it waits "
            "until each member has acked or left. With a number, or a `majority` of the view in "
            "which it is sent, only acks count, including the sender's own, and it fails once too "
-           "few members remain. This is no quorum: both sides of a partition can succeed. Unicasts "
-           "and flush_sent always wait for all. A change applies to subsequent sends."},
+           "few members remain. This is not a quorum: both sides of a partition can succeed. "
+           "Unicasts and flush_sent always wait for all. A change applies to subsequent sends."},
   {NEAP_PARAM, "resend_interval", AT(resend_interval), "ns", NEAP_S(2), NEAP_MS(1), NEAP_S(86400),
     .or_zero = true, .live = NEAP_TIMER,
     .doc = "Interval between beacons; 0 disables them. A beacon is an empty message that follows "

@@ -359,7 +359,8 @@ static struct request *request_new(struct rsvp *r, const struct neap_rsvp_reques
     &req->limit, r->layer.stack, &r->layer, is_default ? update_progress : NULL, on_timeout);
   neap_progress_timer_start(&req->limit, is_default ? r->timeout : event->timeout);
   req->ack_on = (uint8_t)(event->ack_on > NEAP_ACK_ON_DELIVERY ? r->ack_on : event->ack_on);
-  req->wait_for = event->wait_for ? event->wait_for : (uint32_t)r->wait_for;
+  req->wait_for =
+    event->wait_for == NEAP_WAIT_FOR_DEFAULT ? (uint32_t)r->wait_for : event->wait_for;
   neap_link_insert_before(&r->requests, &req->link);
   r->pending++;
   return req;

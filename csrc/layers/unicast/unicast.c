@@ -147,7 +147,7 @@ static const struct neap_attr unicast_attrs[] = {
     NEAP_S(86400), .live = NEAP_TICK,
     .doc = "Time for which messages to a non-member are retransmitted. 0 sends them only once."},
 
-  {NEAP_GAUGE, "unacked", AT(metrics.unacked), "messages", .adds_to = "unacked",
+  {NEAP_GAUGE, "unacked", AT(metrics.unacked), "messages",
     .doc = "Number of messages sent and not yet acked, over all connections."},
   {NEAP_GAUGE, "unacked_bytes", AT(metrics.unacked_bytes), "bytes", .adds_to = "retained_bytes",
     .doc = "Number of payload bytes sent and not yet acked, over all connections."},
@@ -160,7 +160,7 @@ static const struct neap_attr unicast_attrs[] = {
     .adds_to = "repair_time",
     .doc = "Time from detecting a missing unicast to receiving it. One loss per sender is timed "
            "at once."},
-  {NEAP_GAUGE, "buffered", AT(metrics.buffered), "messages", .adds_to = "buffered",
+  {NEAP_GAUGE, "buffered", AT(metrics.buffered), "messages",
     .doc = "Number of out-of-order messages waiting for an earlier, missing message."},
   {NEAP_GAUGE, "buffered_early", AT(metrics.buffered_early), "messages",
     .doc = "Number of messages buffered until their connection is established."},

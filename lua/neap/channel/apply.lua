@@ -115,6 +115,9 @@ end
 
 local function edit_line(edit)
   local layer = edit.layer and config.format_layer(edit.layer)
+  if layer and edit.layer.variant then
+    layer = ("%s (%s)"):format(layer, classes.describe_code(edit.layer.variant))
+  end
   return { op = edit.op, layer = edit.op == "insert" and edit.layer.name or edit.target,
     text = edit.op == "remove" and "remove " .. edit.target
       or edit.op == "insert" and ("insert %s above %s"):format(layer, edit.target)

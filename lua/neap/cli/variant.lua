@@ -52,9 +52,10 @@ NEAP_HEADER_ACCESSORS(added_hdr, INDEX);
 
 local MAKEFILE = ([=[
 # Builds NAME.so, a variant of Neap's layer ORIGINAL, from the sources in src/.
-# Run make again after updating Neap, which refuses a plug-in that was built for another version.
+# Run make again after updating Neap, which refuses a plug-in that was built against another one.
 
 CFLAGS ?= -O2 -g -Wall -Wextra -Wno-unused-parameter -Wno-missing-field-initializers
+# The headers of the Neap to build for.
 NEAP_CFLAGS ?= INCLUDES
 COMPILE = $(CC) -std=c11 -D_GNU_SOURCE -Isrc $(NEAP_CFLAGS) -fPIC -fvisibility=hidden $(CFLAGS)
 OBJ = $(patsubst src/%.c,obj/%.o,$(shell find src -name '*.c'))
@@ -95,6 +96,7 @@ local scenario = require "neap.scenario"
 local at = scenario.at
 local here = debug.getinfo(1, "S").source:match "^@(.*/)" or "./"
 local stack = here .. "NAME_stack.lua"
+local runs = assert(tonumber(arg[1] or 100), "RUNS must be a number")
 
 -- With the default timers, a run of a few seconds would see no stability round and no exclusion.
 local short_timers = {
@@ -114,11 +116,16 @@ MODES}
 
 local function next_step(random, member, n)
   local body, other = "m" .. n, random:pick { "ann", "bob", "cho" }
+  local mode = random:pick { "ack", "nak" }
   return random:pick {
     { "send", member, body },
+    { "send", member, body .. ("x"):rep(70000) },
     { "send", member, body, { rsvp = true } },
+    { "send", member, body, { rsvp = true, wait_for = "majority" } },
     { "send", member, body, { to = other } },
+    { "flush_sent", member },
     { "op", member, "unicast", "expire", other },
+    { "set", member, { nakack = { retransmission = mode } }, { all = true } },
 TRANSFER  }
 end
 
@@ -141,9 +148,19 @@ local function send_steadily(channel)
   end
 end
 
+-- Once the faults have ended, every message must be purged. One for a former member takes minutes.
+local function has_drained(members)
+  for _, name in ipairs { "ann", "bob", "cho" } do
+    local member = members[name]
+    local is_open = member and member:is_open()
+    if is_open and member.nakack.retained + member.unicast.unacked > 0 then return false end
+  end
+  return true
+end
+
 scenario {
-  "NAME", stack = stack, with = short_timers, seeds = tonumber(arg[1] or 100),
-  on = slow_handlers, program = send_steadily,
+  "NAME", stack = stack, with = short_timers, seeds = runs,
+  on = slow_handlers, program = send_steadily, eventually = has_drained, within = "5min",
   search = { workload = next_step, vary = modes, period = "1s" },
 }
 

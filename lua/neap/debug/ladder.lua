@@ -274,10 +274,10 @@ end
 
 local CONGESTION_ROLES = { highest = "congestion probe", ack = "congestion report" }
 
--- Labels a packet as an "announcement" of the highest seqno, a retransmission "request" or a
--- "repair" (a retransmission). An announcement with a body is a "congestion probe", and the ack
--- that answers it is a "congestion report". Returns nil for other packets. `has` is the set of the
--- kinds of its messages.
+-- Labels a packet as an "announcement" of the highest seqno, a "request" for messages or credits,
+-- or a "repair" (a retransmission).
+-- An announcement with a body is a "congestion probe", and the ack that answers it is a "congestion
+-- report". Returns nil for other packets. `has` is the set of the kinds of its messages.
 local function role(packet, has)
   local congestion_role
   for _, message in ipairs(packet.summaries) do

@@ -32,7 +32,11 @@ local function attrs_signature(class)
   return table.concat(lines, "\n")
 end
 
-local function headers_signature(class) return class.headers_signature end
+local function headers_signature(class)
+  local lines = { class.headers_signature }
+  for index, hdr in ipairs(class.header or {}) do lines[index + 1] = hdr.purpose or "" end
+  return table.concat(lines, "\n")
+end
 
 local function ops_signature(class)
   return table.concat(keys.sorted(class.ops), " ")

@@ -44,8 +44,8 @@ if not pcall(ffi.typeof, "struct neap_report_delivery") then
 end
 
 -- The metrics that are always sampled. One with a `total` is the sum of the attributes that add to
--- it, in the layers that also add to `beside`, if given. The collector counts the others itself.
--- A metric without `counter` is a gauge.
+-- it. With `beside`, only the layers that declare that total too are counted. The collector counts
+-- the other metrics itself. A metric without `counter` is a gauge.
 local BUILTIN_METRICS = {
   { name = "sent", counter = true },
   { name = "sent_bytes", counter = true },
@@ -55,8 +55,6 @@ local BUILTIN_METRICS = {
   { name = "xmit_requests", counter = true, total = "xmit_requests" },
   { name = "window", total = "retained_bytes", beside = "window_limit" },
   { name = "window_limit", total = "window_limit" },
-  { name = "unacked", total = "unacked" },
-  { name = "buffered", total = "buffered" },
 }
 
 -- The fault injection methods of a simulation whose first argument is a member.
@@ -179,56 +177,60 @@ local function find_sources(metric, channel)
   return sources
 end
 
+local function update_sources(collector, member)
+  member.sources, member.change_count = {}, introspect.change_count(member.channel)
+  for index, metric in ipairs(collector.metrics) do
+    member.sources[index] = find_sources(metric, member.channel)
+  end
+end
+
 --- Starts sampling a channel that has just been opened.
 function Collector:on_open(channel)
   local member = member_record(self, channel.name)
   if member.killed then self:on_close(member.channel) end -- A restart precedes the close event.
   if member.stack and not member.channel then self:mark("restart", channel.name) end
-  member.channel, member.sources = channel, {}
-  for index, metric in ipairs(self.metrics) do
-    member.sources[index] = find_sources(metric, channel)
-  end
+  member.channel = channel
+  update_sources(self, member)
+  member.last_read = {}
   local description, layers = introspect.description(channel), {}
   for index, layer in ipairs(description.layers) do layers[index] = layer.name end
   member.stack, member.layers = description.name, layers
 end
 
-local function sum_attributes(channel, sources)
-  local sum = 0
-  for _, source in ipairs(sources) do
-    local layer = introspect.layer(channel, source.layer)
-    local attr = layer and attribute.find(layer, source.attr)
-    if attr ~= nil then
-      local value = attribute.read(layer, attr)
-      sum = sum + (type(value) == "cdata" and tonumber(value.number) or tonumber(value) or 0)
-    end
-  end
-  return sum
+local function read_source(channel, source)
+  local layer = introspect.layer(channel, source.layer)
+  local attr = layer and attribute.find(layer, source.attr)
+  local value = attr ~= nil and attribute.read(layer, attr)
+  return type(value) == "cdata" and tonumber(value.number) or tonumber(value) or 0
 end
 
 local function has_stack(channel) return channel and introspect.has_stack(channel) end
 
--- Returns a member's current value of the metric at `index`, or false if it has none.
+-- Returns a member's current value of the metric at `index`, or false if it has none. A counter is
+-- the sum of its sources' increases, so it keeps what removed layers and earlier stacks have added.
 local function metric_value(collector, member, index)
-  local metric = collector.metrics[index]
+  local metric, channel = collector.metrics[index], member.channel
   if not (metric.total or metric.custom) then return member.values[metric.name] end
-  if not has_stack(member.channel) then return metric.counter and member.base[index] or false end
-  local sources = member.sources[index]
-  if #sources == 0 then return member.base[index] > 0 and member.base[index] or false end
-  return sum_attributes(member.channel, sources) + (metric.counter and member.base[index] or 0)
+  if not has_stack(channel) then return metric.counter and member.base[index] or false end
+  if member.change_count ~= introspect.change_count(channel) then
+    update_sources(collector, member)
+  end
+  local sum = metric.counter and member.base[index] or 0
+  for _, source in ipairs(member.sources[index]) do
+    local value, key = read_source(channel, source), index .. source.layer .. "." .. source.attr
+    local last = metric.counter and member.last_read[key] or 0
+    sum = sum + (value >= last and value - last or value)
+    member.last_read[key] = value
+  end
+  if metric.counter then member.base[index] = sum end
+  return (member.sources[index][1] or sum > 0) and sum or false
 end
 
 --- Saves the counter totals and parameter changes of a channel that is closing.
 function Collector:on_close(channel)
   local member = self.by_name[channel.name]
   if not member or member.channel ~= channel then return end
-  for index, metric in ipairs(self.metrics) do
-    if metric.counter and (metric.total or metric.custom) then
-      local series = member.series[index]
-      member.base[index] = has_stack(member.channel) and metric_value(self, member, index)
-        or series[#series] or 0
-    end
-  end
+  for index = 1, #self.metrics do metric_value(self, member, index) end
   self:read_journal(channel)
   if not member.killed then self:mark("end", channel.name, (introspect.layer_error(channel))) end
   member.channel, member.killed = nil, nil

@@ -1,8 +1,8 @@
 -- Classifies messages by purpose. Each kind has its own line style in the space-time diagram.
 --
--- A message gets the purpose that its topmost header declares, unless that is "data" and a lower
--- header declares another. If none declares one, it is "data". The exception is a message without
--- a body from a layer that declares no purposes at all, which is "other".
+-- Among the purposes that a message's headers declare, the topmost other than "data" wins. A
+-- message without any is "data", unless it has no body and its layer declares no purposes: it is
+-- then "other".
 
 local C = require "neap.base.cdef"
 local bit = require "bit"

@@ -13,8 +13,8 @@ local meaning = {}
 local TOTALS = { retransmissions = "counter", xmit_requests = "counter", acks_sent = "counter",
   acks_received = "counter", data_sent = "counter", data_replaced = "counter",
   packets_sent = "counter", packets_received = "counter", bytes_sent = "counter",
-  messages_sent = "counter", retained_bytes = "gauge", window_limit = "gauge", unacked = "gauge",
-  buffered = "gauge", repair_time = "histogram", rsvp_time = "histogram" }
+  messages_sent = "counter", retained_bytes = "gauge", window_limit = "gauge",
+  repair_time = "histogram", rsvp_time = "histogram" }
 
 --- The purposes of messages, in the order of a diagram's legend.
 meaning.PURPOSES = { "data", "retransmission", "request", "ack", "announcement", "control",
@@ -53,6 +53,17 @@ end
 
 local KINDS = { [C.NEAP_GAUGE] = "gauge", [C.NEAP_COUNTER] = "counter" }
 
+-- Finds a value in a rule that its field, a struct neap_field of a user's header, cannot have.
+local function find_impossible_value(rule, field)
+  for value in (rule.values or ""):gmatch "[^,]+" do
+    if field.type == C.NEAP_FIELD_flag then
+      if value ~= "true" and value ~= "false" then return value end
+    elseif field.type <= C.NEAP_FIELD_clong and not tonumber(value) then
+      return value
+    end
+  end
+end
+
 --- Describes the first invalid `adds_to` or `purpose` of a struct neap_class, or returns nil.
 function meaning.problem(class)
   local layer, header = ffi.string(class.name), class.headers
@@ -68,11 +79,16 @@ function meaning.problem(class)
   end
   while header ~= nil and header.name ~= nil do
     for _, rule in ipairs(meaning.rules(header) or {}) do
+      local field = rule.field and C.neap_header_field(header, rule.field)
+      local is_users = header.protocol >= C.NEAP_USER_HEADERS -- Built-in types have names.
+      local value = is_users and field ~= nil and find_impossible_value(rule, field)
       if not keys.set(meaning.PURPOSES)[rule.purpose] then
         return ("%s: header: unknown purpose '%s'%s"):format(layer, rule.purpose,
           suggest.choices(rule.purpose, meaning.PURPOSES))
-      elseif rule.field and C.neap_header_field(header, rule.field) == nil then
+      elseif rule.field and field == nil then
         return ("%s: header: unknown field '%s' in the purpose"):format(layer, rule.field)
+      elseif value then
+        return ("%s: header: '%s' is never %s in the purpose"):format(layer, rule.field, value)
       end
     end
     header = header + 1

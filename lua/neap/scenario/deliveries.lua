@@ -28,10 +28,12 @@ end
 
 local function key_of(from, kind, body) return from .. kind .. (body or "") end
 
-local function is_reliable(channel, kind)
+local function provides(channel, guarantee)
   local layer = introspect.transport(channel)
-  return layer ~= nil and C.neap_stack_provides(layer.stack, GUARANTEES[kind])
+  return layer ~= nil and C.neap_stack_provides(layer.stack, guarantee)
 end
+
+local function is_reliable(channel, kind) return provides(channel, GUARANTEES[kind]) end
 
 local function view_id(channel)
   local view = channel:is_open() and channel:view()
@@ -115,6 +117,7 @@ local function is_receiving(channel, kind)
   if not view_id(channel) then return false end
   local layer = keys.set(channel.stack:layers()).state_transfer and channel.stack.state_transfer
   local has_state = introspect.handler(channel, "state")
+    and (provides(channel, "state") or provides(channel, "consensus"))
     and (not layer or layer.states_received > 0)
   return (kind == "unicast" or not has_state)
     and (introspect.handler(channel, "message") or introspect.handler(channel, "batch"))

@@ -128,7 +128,7 @@ static int multicast_waiting_for(intptr_t wait_for)
 {
   struct neap_send_options options = {.flags = NEAP_SEND_RSVP,
     .wait_for = wait_for,
-    .timeout_ms = wait_for == NEAP_ACKS_ALL ? 300 : 0};
+    .timeout_ms = wait_for == NEAP_WAIT_ALL ? 300 : 0};
   return outcome(&ann, neap_send_with(ann.member, "sync", 4, &options));
 }
 
@@ -138,14 +138,14 @@ CASE(waits_for_as_many_acks_as_a_send_asks_for)
   join(&cho, "cho", LOSSY);
   RUN_UNTIL(ann.view_size == 3);
   EQUAL(neap_set(cho.member, "discard.up", "1"), 0);
-  EQUAL(multicast_waiting_for(NEAP_ACKS_MAJORITY), 0);
+  EQUAL(multicast_waiting_for(NEAP_WAIT_MAJORITY), 0);
   SAME_TEXT(ann.acked, "ann\nbob");
   SAME_TEXT(ann.detail, "");
   EQUAL(multicast_waiting_for(4), NEAP_E_TOO_FEW);
   SAME_TEXT(ann.acked, "");
   EQUAL(neap_set(ann.member, "rsvp.wait_for", "2"), 0);
   EQUAL(multicast_waiting_for(0), 0);
-  EQUAL(multicast_waiting_for(NEAP_ACKS_ALL), NEAP_E_TIMEOUT);
+  EQUAL(multicast_waiting_for(NEAP_WAIT_ALL), NEAP_E_TIMEOUT);
   CONTAINS(ann.detail, "cho");
 }
 

@@ -65,7 +65,7 @@ CASE(a_raft_send_that_times_out_without_a_leader_is_withdrawn)
   struct neap_send_options options = {.flags = NEAP_SEND_RSVP, .timeout_ms = 10};
   EQUAL(outcome(&bob, neap_send_with(bob.member, "old", 3, &options)), NEAP_E_TIMEOUT);
   CHECK(bob.is_withdrawn && !bob.done_index);
-  options.wait_for = NEAP_ACKS_MAJORITY;
+  options.wait_for = NEAP_WAIT_MAJORITY;
   FAILS(neap_send_with(bob.member, "x", 1, &options), NEAP_E_REFUSED, "omit 'wait_for'");
   CHECK(join_raft(&ann, "ann", "a"));
   EQUAL(outcome(&bob, send_text(&bob, "new", NEAP_SEND_RSVP)), 0);

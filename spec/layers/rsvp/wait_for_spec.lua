@@ -126,7 +126,7 @@ describe("a multicast with wait_for", function()
       local code, detail = outcome(g, handle)
       assert.same({ "too few", "ann bob", "cho dee eve" },
         { code, sorted(detail.acked), sorted(detail.left) })
-      -- This is no quorum: the new view has a majority of its own.
+      -- This is not a quorum: the new view has a majority of its own.
       assert.equal(wait_for == 3 and "too few" or "ok", (send(g, { wait_for = wait_for })))
       g:close()
     end
@@ -240,6 +240,28 @@ describe("the parameter rsvp.wait_for", function()
         g:call(function() return g.ann:flush_sent { timeout = timeout or nil } end)
       assert.same({ "timeout", { "eve" } }, { code, detail.missing })
     end
+  end)
+
+  it("does not apply to a request of a user's layer", function()
+    local acks
+    neap.layer "asks_for_acks" {
+      doc = "Replaces each message with a synchronous multicast of its own.",
+      each_down = function(self)
+        self:event_down("rsvp_request", { request_id = 4e9, ack_on = 2, timeout = "5s" })
+        self:pass_down(self:new { rsvp = true, request_id = 4e9, loopback = true })
+      end,
+      event = function(_, event)
+        if event.kind ~= "rsvp_done" then return end
+        acks = #event.acked
+        return "stop"
+      end,
+    }
+    local g = new_group { stack = function(s)
+      return s.extend("lan", { s.before("rsvp", s.asks_for_acks {}), s.rsvp { wait_for = 1 } })
+    end }
+    g.ann:send "go"
+    g.sim:run "1s"
+    assert.equal(#FIVE, acks)
   end)
 
   it("does not apply to the confirmation of a view", function()

@@ -121,6 +121,27 @@ describe("the declarations of a Lua layer", function()
     sim:close()
   end)
 
+  it("count in the report while the layer is inserted, and after it is removed", function()
+    neap.layer "comes_and_goes" {
+      doc = "Counts each message.",
+      attrs = { neap.counter { "resent", adds_to = "retransmissions", doc = "Messages." } },
+      each_down = function(self, m)
+        self.resent = self.resent + 1
+        self:pass_down(m)
+      end,
+    }
+    local sim = neap.sim { seed = 1, report = true }
+    local ann = sim:join("g", { name = "ann", on = { message = function() end } })
+    sim:run "3s"
+    assert(ann.stack:insert("comes_and_goes", { above = "rsvp" }))
+    for _ = 1, 50 do ann:send "x" end
+    sim:run "1s"
+    assert(ann.stack:remove "comes_and_goes")
+    sim:run "1s"
+    assert.equal(50, sim.world.collector:total "retransmissions")
+    sim:close()
+  end)
+
   it("count, and the names of its metrics do not", function()
     local layer = neap.layer "named_like_others" {
       doc = "Counts each message twice.",
@@ -177,6 +198,10 @@ describe("the declarations of a Lua layer", function()
       { headers = { { "vote", "term", purpose = "vote" } } },
     ["wrong: header: unknown field 'is_ack' in the purpose"] =
       { headers = { { "seq", "clong" }, purpose = "ack(is_ack)" } },
+    ["wrong: header: 'again' is never 1 in the purpose"] =
+      { headers = { { "again", "flag" }, purpose = "retransmission(again=1)" } },
+    ["wrong: header: 'type' is never nak in the purpose"] =
+      { headers = { { "type", "u8" }, purpose = "request(type=2,nak)" } },
   } do
     it("are refused with: " .. expected, function()
       definition.doc = "Is invalid."

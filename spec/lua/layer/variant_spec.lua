@@ -169,12 +169,16 @@ describe("a variant #slow", function()
     succeed(dir, "neap check mine_stack.lua")
   end)
 
-  it("has a test that finds a premature purge", function()
-    local dir = new_variant("stable", {
-      { STABLE, "|| neap_seqno_after(s->combined[i].applied, vote->applied)", "" } })
-    local text, code = shell(dir, "neap run mine_spec.lua")
-    assert.equal(1, code, text)
-    has(text, "checker violation")
+  it("has a test that finds a premature purge, and a layer that does nothing", function()
+    for _, case in ipairs {
+      { "|| neap_seqno_after(s->combined[i].applied, vote->applied)", "", "checker violation" },
+      { "neap_pass_down_msg(&s->layer, m);", "neap_msg_free(m);", "eventually" },
+    } do
+      local dir = new_variant("stable", { { STABLE, case[1], case[2] } })
+      local text, code = shell(dir, "neap run mine_spec.lua")
+      assert.equal(1, code, text)
+      has(text, case[3])
+    end
   end)
 end)
 

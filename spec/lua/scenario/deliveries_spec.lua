@@ -48,6 +48,12 @@ describe("the delivery check of a scenario", function()
     assert.equal("a reliable multicast was not delivered", failure.summary)
   end)
 
+  it("covers a member with a state handler on a stack that transfers no state #slow", function()
+    local failure = assert(try { stack = stalling, shrink = 0, within = "2s", schedule = STEPS,
+      on = function() return { state = function() end } end })
+    assert.equal("a reliable multicast was not delivered", failure.summary)
+  end)
+
   it("can be turned off", function()
     assert.is_nil(try { stack = stalling, schedule = STEPS, check_delivery = false })
     assert.is_nil(try { stack = stalling, schedule = STEPS, checkers = false })
