@@ -33,6 +33,7 @@
 #include "base/seqno.h"
 #include "base/text.h"
 #include "core/layer.h"
+#include "reliable/capability.h"
 #include "schema/protocols.h"
 #include "wire/payload.h"
 
@@ -66,6 +67,13 @@ enum { VIEW_ID_MAX = 48, ENTRY_MAX = 40 };
 NEAP_HEADER_ACCESSORS(neap_stable_hdr, 0);
 NEAP_HEADER_ACCESSORS(neap_stable_ext_hdr, 1);
 
+enum stable_capability {
+  USE_EXTENSION,    /* It reads WANTED, and votes on each COLLECT. JGroups cannot be asked. */
+  VOTE_DURING_HOLD, /* A hold only caps its votes. JGroups has to suspend the rounds. */
+};
+static const uint32_t stable_jgroups_capabilities = 0; /* JGroups has none of them. */
+NEAP_CAPABILITY_TESTS(stable);
+
 /* Progress through one sender's multicasts: the highest seqno that the application has processed
  * (`applied`), and the highest that has arrived (`received`). */
 struct progress {
@@ -96,9 +104,6 @@ struct stable {
   /* The current view: an owned reference, or NULL before the first view. The per-member arrays in
    * this struct are owned, and are indexed by a member's position in this view (its rank). */
   struct neap_view *view;
-  /* What all members of the view can do; set by on_view(). See "JGroups members" below. */
-  bool can_vote_on_request;  /* COLLECT makes them vote, even for a second time in a round. */
-  bool can_vote_during_hold; /* A hold only caps their votes, and need not suspend the rounds. */
   /* The digest being processed, with one entry per sender. It is either decoded from an incoming
    * message, or built locally as this member's stability vote. */
   struct progress *input;
@@ -250,7 +255,7 @@ static bool is_coordinator(const struct stable *s)
  * case while a join or state transfer needs multicasts to be retained. */
 static bool is_suspended(const struct stable *s)
 {
-  return s->suspended || (s->has_holds && s->view && !s->can_vote_during_hold);
+  return s->suspended || (s->has_holds && s->view && !all_can(s->view, VOTE_DURING_HOLD));
 }
 
 /* Replaces the view and allocates zeroed per-member arrays for it; NULL only frees them. Only the
@@ -280,24 +285,16 @@ static void set_view(struct stable *s, struct neap_view *view)
 
 /* ---- JGroups members ----
  *
- * A JGroups member has suspensions but no holds, and cannot be asked to vote. It votes about once a
- * minute, or after a number of multicast bytes that a full window of small messages never reaches,
- * and it does not repeat a lost vote. A blocked sender therefore multicasts filler, which counts
- * towards that number and which GMS then discards, until a round has freed space. */
-
-/* Returns true if `peer` understands WANTED and COLLECT. If it is NULL, the question is about all
- * receivers of a multicast, including those outside the view. */
-static bool can_read_request(const struct stable *s, const struct neap_peer *peer)
-{
-  if (peer) return neap_peer_is_neap(peer);
-  return s->can_vote_on_request && !neap_peers_heard_jgroups(s->layer.stack);
-}
+ * A JGroups member cannot be asked to vote. It votes about once a minute, or after a number of
+ * multicast bytes that a full window of small messages never reaches, and it does not repeat a lost
+ * vote. A blocked sender therefore multicasts filler, which counts towards that number and which
+ * GMS then discards, until a round has freed space. */
 
 /* Multicasts filler for as long as the send window waits for votes that cannot be requested. */
 static void on_filler_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct stable *s = (struct stable *)layer;
-  if (!s->view || s->can_vote_on_request || is_suspended(s)) return;
+  if (!s->view || all_can(s->view, USE_EXTENSION) || is_suspended(s)) return;
   uint64_t halvings = (s->filler_bytes - s->filler_start) / FILLER_PER_HALVING;
   s->filler_bytes += FILLER_BURST;
   neap_event_up(layer, &NEAP_EVENT(send_filler, .bytes = FILLER_BURST));
@@ -613,16 +610,17 @@ static void collect_votes(struct stable *s)
 {
   bool is_retry = s->collecting;
   /* Fresh votes allow more to be purged, so discard the earlier ones if they can be replaced. */
-  if (!is_retry && s->can_vote_on_request) reset_round(s);
+  bool asks_all = !is_retry && all_can(s->view, USE_EXTENSION);
+  if (asks_all) reset_round(s);
   s->collecting = true;
   s->missing_votes = member_count(s) - 1 - s->votes;
   if (last_to_vote(s)) {
     start_vote(s);
-  } else if (!is_retry && can_read_request(s, NULL)) {
+  } else if (asks_all && non_members_can(s->layer.stack, USE_EXTENSION)) {
     send_request(s, NULL, NEAP_STABLE_COLLECT);
   } else {
     for (uint32_t i = 1; i < member_count(s); i++)
-      if (!s->voted[i] && can_read_request(s, s->view->members[i]))
+      if (!s->voted[i] && peer_can(s->view->members[i], USE_EXTENSION))
         send_request(s, s->view->members[i], NEAP_STABLE_COLLECT);
   }
 }
@@ -634,7 +632,7 @@ static void on_request_timer(struct neap_layer *layer, struct neap_timer *timer)
   schedule_request_retry(s);
   if (is_coordinator(s))
     collect_votes(s);
-  else if (can_read_request(s, s->view->members[0]))
+  else if (peer_can(s->view->members[0], USE_EXTENSION))
     send_request(s, s->view->members[0], NEAP_STABLE_WANTED);
   else /* The coordinator cannot be asked for a round, but a vote may complete one. */
     schedule_vote(s, &s->reply_timer);
@@ -652,7 +650,8 @@ static void request_round(struct stable *s, enum request request)
     neap_timer_start(&s->layer, &s->request_timer, rate_limited_delay(s, 0));
   }
   if (request > s->request) s->request = request;
-  if (request == REQUEST_SPACE && s->view && !s->can_vote_on_request && !s->filler_timer.armed)
+  if (request == REQUEST_SPACE && s->view && !all_can(s->view, USE_EXTENSION) &&
+      !s->filler_timer.armed)
     neap_timer_start(&s->layer, &s->filler_timer, FILLER_DELAY);
 }
 
@@ -909,7 +908,6 @@ static void on_message(struct stable *s, const struct neap_msg *m)
 static void on_view(struct stable *s, struct neap_view *view)
 {
   set_view(s, view);
-  s->can_vote_on_request = s->can_vote_during_hold = neap_view_all_neap(view);
   s->has_result = false;
   reset_round(s);
   for (uint32_t i = 0; s->voted && i < view->count; i++) s->voted_at[i] = neap_now(&s->layer) + 1;

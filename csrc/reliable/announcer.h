@@ -1,15 +1,15 @@
 /* Repair of a lost last message, for nakack and unicast (JGRP-1904).
  *
- * A receiver requests a message when a later one reveals the gap. No later one follows the last, so
- * an idle sender announces its highest seqno. It repeats that with exponential backoff, because the
- * announcement can be lost too. A new message restarts the series, and acks from all end it:
+ * A receiver requests a message when a later one reveals the gap. No message follows the last one,
+ * so an idle sender announces its highest seqno. It repeats that with exponential backoff, because
+ * the announcement can be lost too. A new message restarts the series, and acks from all end it:
  *
  *     sender     MSG 7 (lost)   HIGHEST 7       7 again   HIGHEST 7 ... HIGHEST 7, ack wanted
  *     receiver                            NAK 7                                             ACK 7
  *
  * In nakack, these functions act in turn. sender.c and receiver.c are in layers/nakack:
  *
- *  1. sender.c    announce_after_send() starts the timer, given a nakack_announce_reason().
+ *  1. sender.c    announce_after_send() starts the timer if nakack_announce_reason() has a reason.
  *  2. sender.c    nakack_on_announce_timer() calls neap_announcer_on_timer() for the backoff, and
  *                 announce() to multicast HIGHEST.
  *  3. receiver.c  on_announcement() passes the seqno to neap_gaps_learn(), and schedules any ack.

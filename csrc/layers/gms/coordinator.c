@@ -358,7 +358,7 @@ void gms_on_join_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hd
     gms_log_decision(g, m->from, "refused", reason);
     reject_join(g, m->from, reason);
     return;
-  } else if (gms_can(&m->from->addr, GMS_CHANGE_ADDRESS) && !p->joining &&
+  } else if (peer_can(m->from, CHANGE_ADDRESS) && !p->joining &&
              gms_notify_former_member(g, m->from)) {
     /* The joiner is a former member. It has just been told to rejoin under a new address. */
     return;
@@ -427,7 +427,9 @@ static uint32_t next_members(struct gms *g, bool with_joiners, struct neap_peer 
   if (!g->policy.decided) return count;
   /* This member retains multicasts for joiners until it gets all view acks. If a member would ack
    * only to a new coordinator, that wait might never end, so this member then stays first. */
-  uint32_t first = gms_all_can(members, count, GMS_ACK_OLD_COORDINATOR) ? 0 : 1;
+  uint32_t first = 0;
+  for (uint32_t i = 0; i < count; i++)
+    if (!peer_can(members[i], ACK_OLD_COORDINATOR)) first = 1;
   for (uint32_t i = first + 1; i < count; i++) {
     struct neap_peer *peer = members[i];
     uint32_t at = i;
@@ -569,7 +571,7 @@ static void send_join_rsp(
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
   neap_write_join_accepted(&w, gms_view(g), digest);
   uint32_t len = (uint32_t)(w.at - bytes);
-  bool has_extension = gms_can(&to->addr, GMS_READ_EXTENSION);
+  bool has_extension = peer_can(to, USE_EXTENSION);
   if (has_extension) gms_write_epochs(&w, digest);
   uint32_t epochs_len = (uint32_t)(w.at - bytes) - len;
   if (has_extension) gms_write_names(&w, gms_view(g)->members, gms_view(g)->count);
@@ -616,7 +618,7 @@ static void multicast_view(struct gms *g, const struct neap_view *previous)
   m->marks |= NEAP_NO_LOOPBACK;
   neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
   if (!previous) gms_put_lineage(g, m);
-  if (gms_can_multicast_extension(g)) {
+  if (all_can(view, USE_EXTENSION) && non_members_can(g->layer.stack, USE_EXTENSION)) {
     gms_announce_details(g, NULL, view->joined, view->joined_count);
     gms_put_names(g, m);
   }

@@ -51,7 +51,7 @@ static void send_details(
 void gms_announce_details(
   struct gms *g, struct neap_peer *to, struct neap_peer *const *peers, uint32_t count)
 {
-  if (to && !gms_can(&to->addr, GMS_READ_EXTENSION)) return;
+  if (to && !peer_can(to, USE_EXTENSION)) return;
   for (uint32_t i = 0; i < count; i++)
     if (peers[i]->metadata && peers[i] != to) send_details(g, to, 0, peers[i]);
 }
@@ -69,7 +69,7 @@ static struct neap_view_part part_of(const struct neap_view *view, const struct 
 
 static bool can_ask(const struct gms *g, const struct neap_peer *peer)
 {
-  return !peer->self && gms_can(&peer->addr, GMS_READ_EXTENSION) && neap_in_view(gms_view(g), peer);
+  return !peer->self && peer_can(peer, USE_EXTENSION) && neap_in_view(gms_view(g), peer);
 }
 
 /* Returns the member to ask about `peer` next, or NULL. Every other request goes to the peer
@@ -110,7 +110,7 @@ void gms_request_details(struct gms *g, const struct neap_view *view, bool only_
 void gms_on_details_req(struct gms *g, struct neap_msg *m, const struct neap_gms_ext_hdr *hdr)
 {
   const struct neap_peer *peer = neap_peer_find(g->layer.stack, &hdr->member);
-  if (peer && m->to && gms_can(&m->from->addr, GMS_READ_EXTENSION))
+  if (peer && m->to && peer_can(m->from, USE_EXTENSION))
     send_details(g, m->from, NEAP_OOB | NEAP_NO_RELIABILITY, peer);
 }
 

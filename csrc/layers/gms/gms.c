@@ -771,7 +771,7 @@ static void check_member(const struct gms *g)
   uint64_t joiners = 0;
   NEAP_ASSERT(view && neap_in_view(view, gms_self(g)) && view->number <= g->max_view_number);
   NEAP_ASSERT(view->count == g->metrics.members);
-  NEAP_ASSERT(!g->lineage || gms_all_can(view->members, view->count, GMS_TRACK_LINEAGE));
+  NEAP_ASSERT(!g->lineage || all_can(view, TRACK_LINEAGE));
   NEAP_ASSERT(g->is_coordinator == (view->members[0] == gms_self(g)));
   neap_each_peer (&g->layer, p) {
     if (!p->peer) continue;

@@ -22,6 +22,7 @@
 #include "schema/protocols.h"
 #include "core/layer.h"
 #include "core/queue.h"
+#include "reliable/capability.h"
 #include "wire/payload.h"
 
 NEAP_HEADER_ACCESSORS(neap_gms_hdr, 0);
@@ -66,23 +67,22 @@ enum gms_merge_role {
   GMS_MERGE_PARTICIPANT, /* Answers the GET_DIGEST of a delegate. */
 };
 
-/* What a member can do; see gms_can(). Each comment ends with what JGroups does instead. */
 enum gms_capability {
-  GMS_READ_EXTENSION,      /* It parses neap_gms_ext_hdr. JGroups logs an error. */
-  GMS_NUMBER_ACKS,         /* Its view acks carry the view number. Those of JGroups are empty. */
-  GMS_ACK_OLD_COORDINATOR, /* It also acks to the previous coordinator. JGroups acks only once. */
-  GMS_TAKE_EARLY_VIEW,     /* It expects views ahead of a backlog. JGroups sends them in order. */
-  GMS_CHANGE_ADDRESS,      /* It rejoins under a new address. JGroups retries with the same one. */
-  GMS_SHOW_STACK,    /* Discovery shows if its stack is compatible. JGroups has no signature. */
-  GMS_TRACK_LINEAGE, /* It sends its lineage, and confirms merges with it. JGroups has none. */
-  GMS_REPORT_AGE,    /* Its merge response has the age of its group. JGroups keeps no age. */
-  /* Merge responses from or to it have the whole view. JGroups omits members without a seqno. */
-  GMS_REPORT_WHOLE_VIEW,
+  USE_EXTENSION,       /* It sends and parses neap_gms_ext_hdr. JGroups logs an error. */
+  ACK_OLD_COORDINATOR, /* It also acks to the previous coordinator. JGroups acks only once. */
+  TAKE_EARLY_VIEW,     /* It expects views ahead of a backlog. JGroups sends them in order. */
+  CHANGE_ADDRESS,      /* It rejoins under a new address. JGroups retries with the same one. */
+  SHOW_STACK,          /* Discovery shows if its stack is compatible. JGroups has no signature. */
+  TRACK_LINEAGE,       /* It sends its lineage, and confirms merges with it. JGroups has none. */
+  /* It sends and accepts merge responses that list the whole view. JGroups omits members without a
+   * seqno. */
+  REPORT_WHOLE_VIEW,
   /* It repeats merge messages, and answers repeated ones. JGroups sends each once, reliably. */
-  GMS_REPEAT_MERGE_MESSAGES,
+  REPEAT_MERGE_MESSAGES,
   /* The views of the merges that it leads keep their merge id. JGroups forwards them without it. */
-  GMS_KEEP_MERGE_ID,
+  KEEP_MERGE_ID,
 };
+NEAP_CAPABILITY_TESTS(gms);
 
 struct gms_merge_id {
   struct neap_addr leader;
@@ -550,9 +550,7 @@ void gms_on_details(struct gms *g, struct neap_msg *m, const struct neap_gms_ext
 
 /* ---- jgroups.c ---- */
 
-bool gms_can(const struct neap_addr *member, enum gms_capability capability);
-bool gms_all_can(struct neap_peer *const *members, uint32_t count, enum gms_capability capability);
-bool gms_can_multicast_extension(const struct gms *g);
+bool gms_leader_can(const struct gms *g, enum gms_capability capability);
 bool gms_postpone_join_rsp(struct gms *g, struct neap_msg *m);
 void gms_release_join_rsp(struct gms *g, bool should_handle);
 void gms_choose_delegate(struct gms *g, struct gms_candidate *c);

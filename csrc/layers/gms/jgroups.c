@@ -12,28 +12,7 @@
  * it, and that may be queued at another socket. The value is a guess. */
 #define VIEW_MULTICAST_WAIT NEAP_MS(50)
 
-/* ---- Capabilities ---- */
-
-/* Returns true if `member` has `capability`. Neap members have all, and JGroups members none. */
-bool gms_can(const struct neap_addr *member, enum gms_capability capability)
-{
-  uint32_t capabilities = neap_addr_generation(member) ? UINT32_MAX : 0; /* One bit for each. */
-  return capabilities >> capability & 1;
-}
-
-/* Returns true if all `members` have `capability`. */
-bool gms_all_can(struct neap_peer *const *members, uint32_t count, enum gms_capability capability)
-{
-  for (uint32_t i = 0; i < count; i++)
-    if (!gms_can(&members[i]->addr, capability)) return false;
-  return true;
-}
-
-/* Returns true if all receivers of a multicast, in the view or outside it, can read extensions. */
-bool gms_can_multicast_extension(const struct gms *g)
-{
-  return neap_view_all_neap(gms_view(g)) && !neap_peers_heard_jgroups(g->layer.stack);
-}
+const uint32_t gms_jgroups_capabilities = 0; /* JGroups has none of them. */
 
 /* ---- Joining ---- */
 
@@ -62,6 +41,12 @@ void gms_release_join_rsp(struct gms *g, bool should_handle)
 }
 
 /* ---- Merging ---- */
+
+/* Like peer_can() for the leader of the current merge, of which only the address is known. */
+bool gms_leader_can(const struct gms *g, enum gms_capability capability)
+{
+  return neap_addr_generation(&g->merge.id.leader) || gms_jgroups_capabilities >> capability & 1;
+}
 
 /* Chooses the delegate of the leader's new candidate `c`. JGroups members multicast the merge view
  * when they get it from the leader, so one of them acts for all that have the same view. */

@@ -202,7 +202,7 @@ static struct neap_peer *find_incompatible_group(const struct neap_member_list *
   struct neap_peer *member = NULL;
   for (uint32_t i = 0; i < found->count; i++) {
     const struct neap_member_info *entry = &found->entries[i];
-    if (!entry->has_joined || !gms_can(&entry->peer->addr, GMS_SHOW_STACK)) continue;
+    if (!entry->has_joined || !peer_can(entry->peer, SHOW_STACK)) continue;
     if (!neap_peer_is_incompatible(entry->peer)) return NULL;
     if (!member || entry->is_coordinator) member = entry->peer;
   }
@@ -234,7 +234,7 @@ static void send_join_req(struct gms *g, struct neap_peer *coordinator)
   /* JGroups sends JOIN_REQ as a bytes message with a null payload, not as an empty message. */
   m->type = NEAP_TYPE_BYTES;
   m->marks |= NEAP_NULL_BODY;
-  if (gms_self(g)->metadata && gms_can(&coordinator->addr, GMS_READ_EXTENSION))
+  if (gms_self(g)->metadata && peer_can(coordinator, USE_EXTENSION))
     gms_put_details(g, m, gms_self(g));
   set_target(g, coordinator);
   g->state = GMS_JOINING;
@@ -269,7 +269,7 @@ void gms_on_members_found(struct gms *g, const struct neap_members_found_event *
   for (uint32_t i = 0; i < found->count; i++) {
     const struct neap_member_info *entry = &found->entries[i];
     /* A member with an unknown stack may have a coordinator whose packets Neap drops. */
-    if (entry->has_joined && !gms_can(&entry->peer->addr, GMS_SHOW_STACK) && *founding_error) {
+    if (entry->has_joined && !peer_can(entry->peer, SHOW_STACK) && *founding_error) {
       fail_join(g, founding_error);
       return;
     }

@@ -80,7 +80,7 @@ struct neap_msg *gms_merge_msg_new(
    * receiver does not expect that. A message that is sent only once must be reliable. */
   bool is_within_subgroup =
     type == NEAP_GMS_GET_DIGEST || type == NEAP_GMS_DIGEST_RSP || type == NEAP_GMS_VIEW;
-  bool is_reliable = !gms_can(&to->addr, GMS_REPEAT_MERGE_MESSAGES) || is_within_subgroup;
+  bool is_reliable = !peer_can(to, REPEAT_MERGE_MESSAGES) || is_within_subgroup;
   struct neap_msg *m = neap_msg_new_internal(
     &g->layer, to, NEAP_OOB | NEAP_NO_FC | (is_reliable ? 0 : NEAP_NO_RELIABILITY));
   *neap_gms_hdr_put(m, &g->layer) = (struct neap_gms_hdr){.type = (int8_t)type,
@@ -101,7 +101,7 @@ static void send_with_extension(struct gms *g, struct neap_msg *m, const uint8_t
   NEAP_ASSERT(!w->full);
   neap_msg_init_body(m, bytes, (uint32_t)(w->at - bytes));
   struct neap_slice epochs = neap_msg_split_body(m, len);
-  if (gms_can(&m->to->addr, GMS_READ_EXTENSION))
+  if (peer_can(m->to, USE_EXTENSION))
     *neap_gms_ext_hdr_put(m, &g->layer) = (struct neap_gms_ext_hdr){.type = NEAP_GMS_MERGE,
       .epochs = epochs,
       .lineage = g->lineage,
@@ -149,7 +149,7 @@ static void send_response(struct gms *g)
     type = NEAP_GMS_DIGEST_RSP;
     neap_write_u16(&w, NEAP_VD_DIGEST | NEAP_VD_MEMBERS);
     neap_write_digest(&w, digest);
-  } else if (gms_can(&to->addr, GMS_REPORT_WHOLE_VIEW)) {
+  } else if (peer_can(to, REPORT_WHOLE_VIEW)) {
     neap_write_view_digest(&w, view, digest);
   } else {
     neap_write_u16(&w, NEAP_VD_VIEW | NEAP_VD_DIGEST);
@@ -295,7 +295,7 @@ void gms_on_merge_timer(struct neap_layer *layer, struct neap_timer *timer)
   advance_merge(g);
   if (g->merge.role == GMS_MERGE_LEADER) gms_send_merge_reqs(g, true);
   if (g->merge.role == GMS_MERGE_RESPONDER && g->merge.responded &&
-      gms_can(&g->merge.requester->addr, GMS_REPEAT_MERGE_MESSAGES))
+      peer_can(g->merge.requester, REPEAT_MERGE_MESSAGES))
     send_response(g);
 }
 
@@ -338,7 +338,7 @@ static bool accept_merge(struct gms *g, const struct neap_gms_hdr *hdr)
   if (neap_addr_equal(&hdr->initiator, &g->merge.id.leader)) {
     /* The view of the current merge may still be on its way. Abandoning it could repeat for ever on
      * a slow path. A leader that answers repeated responses will report the outcome. */
-    if (!gms_can(&hdr->initiator, GMS_REPEAT_MERGE_MESSAGES))
+    if (!gms_leader_can(g, REPEAT_MERGE_MESSAGES))
       gms_cancel_merge(g, "the leader started another merge");
   }
   return !g->merge.role;
@@ -423,7 +423,7 @@ static void count_confirmation(struct gms *g, struct gms_peer *p)
 /* Records which merge view the sender of `m` has installed, and replies if it asks for that. */
 void gms_on_lineage(struct gms *g, struct neap_msg *m, const struct neap_gms_ext_hdr *ext)
 {
-  if (g->state != GMS_MEMBER || !gms_can(&m->from->addr, GMS_TRACK_LINEAGE)) return;
+  if (g->state != GMS_MEMBER || !peer_can(m->from, TRACK_LINEAGE)) return;
   if (m->from->self || (!g->merge.role && !neap_in_view(gms_view(g), m->from))) return;
   struct gms_peer *p = gms_peer_state(g, m->from);
   p->lineage = ext->lineage;
@@ -581,7 +581,7 @@ static bool can_install(
   const struct neap_gms_hdr *hdr = neap_gms_hdr_get(m, &g->layer);
   if (!g->merge.role || !g->merge.responded || view->number <= gms_view(g)->number) return false;
   bool is_forwarded = !(hdr->bits & NEAP_GMS_HAS_MERGE_ID) && neap_in_view(gms_view(g), m->from) &&
-                      !gms_can(&g->merge.id.leader, GMS_KEEP_MERGE_ID);
+                      !gms_leader_can(g, KEEP_MERGE_ID);
   if (!is_forwarded && !is_current(g, hdr)) return false;
   if (!digest || !neap_in_view(view, gms_self(g))) return false;
   /* The view must fit into the buffer of gms_send_merge_view(). */
@@ -612,8 +612,7 @@ bool gms_on_merge_view(struct gms *g, struct neap_msg *m)
   }
   if (neap_view_same_id(gms_view(g), view)) {
     /* A delegate that does not confirm merges by lineage waits for an ordinary ack. */
-    if (!gms_can(&m->from->addr, GMS_TRACK_LINEAGE) &&
-        neap_gms_hdr_get(m, &g->layer)->type == NEAP_GMS_VIEW)
+    if (!peer_can(m->from, TRACK_LINEAGE) && neap_gms_hdr_get(m, &g->layer)->type == NEAP_GMS_VIEW)
       gms_send_ack(g, m->from);
   } else if (neap_in_view(view, gms_self(g))) {
     g->metrics.views_refused++;

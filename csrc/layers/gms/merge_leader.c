@@ -68,8 +68,7 @@ void gms_send_merge_reqs(struct gms *g, bool repeat)
 {
   for (uint32_t i = 1; i < g->merge.count; i++) {
     struct gms_candidate *c = &g->merge.candidates[i];
-    bool is_due =
-      !c->asked || (repeat && !c->answered && gms_can(&c->peer->addr, GMS_REPEAT_MERGE_MESSAGES));
+    bool is_due = !c->asked || (repeat && !c->answered && peer_can(c->peer, REPEAT_MERGE_MESSAGES));
     if (is_due && c->delegate == c->peer) send_merge_req(g, c->peer);
     c->asked = true;
   }
@@ -113,7 +112,7 @@ static void record_response(
     c->answered = true;
     c->entry = *entry;
     /* If the response can omit members, keep the complete view that the merge layer reported. */
-    if (gms_can(&m->from->addr, GMS_REPORT_WHOLE_VIEW) || !neap_view_same_id(c->view, view)) {
+    if (peer_can(m->from, REPORT_WHOLE_VIEW) || !neap_view_same_id(c->view, view)) {
       neap_view_unref(c->view);
       c->view = neap_view_ref(view);
     }
@@ -247,7 +246,7 @@ static uint32_t find_parts(struct gms *g, struct part *parts)
   bool has_all_ages = true;
   for (uint32_t i = 0; i < g->merge.count; i++) {
     c[i].part = c[i].answered ? i : UINT32_MAX;
-    if (c[i].answered && !gms_can(&c[i].peer->addr, GMS_REPORT_AGE)) has_all_ages = false;
+    if (c[i].answered && !peer_can(c[i].peer, USE_EXTENSION)) has_all_ages = false;
   }
   combine_parts(g, true);
   combine_parts(g, false);

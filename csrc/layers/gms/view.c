@@ -69,7 +69,7 @@ void gms_send_ack(struct gms *g, struct neap_peer *to)
 {
   if (to->self) return;
   struct neap_msg *m = gms_msg_new(g, to, NEAP_OOB | NEAP_NO_FC, NEAP_GMS_VIEW_ACK, NULL);
-  if (gms_can(&to->addr, GMS_NUMBER_ACKS))
+  if (peer_can(to, USE_EXTENSION))
     *neap_gms_ext_hdr_put(m, &g->layer) =
       (struct neap_gms_ext_hdr){.type = NEAP_GMS_INSTALLED, .number = gms_view(g)->number};
   gms_send(g, m);
@@ -95,7 +95,7 @@ static void send_full_view(struct gms *g, struct neap_peer *to, unsigned flags)
   struct neap_msg *m = gms_msg_new(g, to, NEAP_OOB | NEAP_NO_FC | flags, NEAP_GMS_VIEW, NULL);
   gms_put_lineage(g, m);
   neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
-  if (gms_can(&to->addr, GMS_READ_EXTENSION)) gms_put_names(g, m);
+  if (peer_can(to, USE_EXTENSION)) gms_put_names(g, m);
   gms_send(g, m);
 }
 
@@ -112,7 +112,7 @@ void gms_send_view(struct gms *g, struct neap_peer *to)
  * merge view needs none, because it is not multicast. */
 void gms_expedite_view(struct gms *g, struct neap_peer *to)
 {
-  if (gms_can(&to->addr, GMS_TAKE_EARLY_VIEW) && !gms_view(g)->merged)
+  if (peer_can(to, TAKE_EARLY_VIEW) && !gms_view(g)->merged)
     send_full_view(g, to, NEAP_NO_RELIABILITY);
 }
 
@@ -124,8 +124,8 @@ void gms_on_connection_reset(struct gms *g, struct neap_peer *to)
   if (g->state != GMS_MEMBER || !neap_in_view(view, to)) return;
   bool is_creator = created_by(view, gms_self(g));
   bool needs_ack = !is_creator || neap_addr_equal(&to->addr, &g->last_remote_creator);
-  /* Without a view number, a repeated ack could be mistaken for the ack of a later view. */
-  if (needs_ack && gms_can(&to->addr, GMS_NUMBER_ACKS)) gms_send_ack(g, to);
+  /* Without the view number in the extension, a repeated ack could count for a later view. */
+  if (needs_ack && peer_can(to, USE_EXTENSION)) gms_send_ack(g, to);
   if (is_creator && gms_peer_state(g, to)->acked < view->number) gms_send_view(g, to);
 }
 
@@ -166,7 +166,7 @@ void gms_send_excluded(struct gms *g, struct neap_peer *peer, const struct neap_
 {
   uint8_t bytes[NEAP_SLAB_BYTES / 2];
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
-  if (!gms_can(&peer->addr, GMS_READ_EXTENSION)) return;
+  if (!peer_can(peer, USE_EXTENSION)) return;
   neap_write_peers(&w, view->members, view->count);
   NEAP_ASSERT(!w.full);
   struct neap_msg *m = neap_msg_new_internal(&g->layer, peer, NEAP_OOB | NEAP_NO_RELIABILITY);
@@ -292,7 +292,7 @@ static bool has_own_lineage(struct gms *g, struct neap_msg *m, const struct neap
   const struct neap_gms_hdr *hdr = neap_gms_hdr_get(m, &g->layer);
   bool has_lineage = hdr->bits & NEAP_GMS_HAS_MERGE_ID && hdr->initiator.kind == NEAP_ADDR_UUID;
   uint64_t lineage = has_lineage ? hdr->initiator.words[1] : 0;
-  return lineage == g->lineage || !gms_all_can(view->members, view->count, GMS_TRACK_LINEAGE);
+  return lineage == g->lineage || !all_can(view, TRACK_LINEAGE);
 }
 
 /* Asks the sender of `view` to remove the members that this member has already removed, which
@@ -304,7 +304,7 @@ static bool object_to_former_members(
   for (uint32_t i = 0; i < view->joined_count; i++) {
     const struct neap_peer *peer = view->joined[i];
     /* A former member that cannot change its address may be repeating a failed join. */
-    if (!gms_can(&peer->addr, GMS_CHANGE_ADDRESS) || !is_former_member(g, peer)) continue;
+    if (!peer_can(peer, CHANGE_ADDRESS) || !is_former_member(g, peer)) continue;
     /* A retransmission of this request could arrive after a merge has made it obsolete. */
     gms_send(
       g, gms_msg_new(g, from, NEAP_OOB | NEAP_NO_RELIABILITY, NEAP_GMS_LEAVE_REQ, &peer->addr));
@@ -562,7 +562,7 @@ void gms_install_view(struct gms *g, struct neap_view *view, struct neap_digest 
     gms_clear_exclusion(g);
   else
     gms_cancel_merge(g, "the view changed");
-  if (!gms_all_can(view->members, view->count, GMS_TRACK_LINEAGE)) g->lineage = 0;
+  if (!all_can(view, TRACK_LINEAGE)) g->lineage = 0;
   g->layer.view = view;
   g->layer.stack->collect_due = true;
   gms_prune_links(g);

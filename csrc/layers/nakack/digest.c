@@ -55,7 +55,7 @@ static void redeliver(
   struct stream *replay, struct neap_msg *m, uint64_t seqno, struct neap_batch *out)
 {
   /* An empty message from a layer has no payload that a state could lack. */
-  if (m->type == NEAP_TYPE_EMPTY && replay->can.reserve_empty_type) {
+  if (m->type == NEAP_TYPE_EMPTY && peer_can(replay->peer, RESERVE_EMPTY_TYPE)) {
     neap_receipt_release(replay->receipts, seqno);
     neap_msg_free(m);
     return;
@@ -237,9 +237,9 @@ static void install_entry(struct nakack *n, const struct neap_digest_entry *entr
   if (!s->is_open) nakack_resume_stream(n, s, entry->peer, entry->delivered);
   adopt_mode(n, s, entry->epoch, entry->mode);
   s->unrecoverable = false;
-  /* The digest can include multicasts that still wait in the sender's pacer, and NAKs for those
-   * would only congest the link. They are needed only if no announcement may follow. */
-  uint64_t received = s->can.repeat_announcements ? 0 : entry->received;
+  /* The digest can include multicasts that wait in the sender's pacer, and NAKs for those would
+   * only congest the link. Use the digest's seqno only if the sender may never announce it. */
+  uint64_t received = peer_can(s->peer, REPEAT_ANNOUNCEMENTS) ? 0 : entry->received;
   nakack_learn_seqno(s, neap_max(received, s->win.hd), false);
 }
 

@@ -139,7 +139,8 @@ void nakack_hold_for_merge(
   struct nakack *n, const struct neap_layer *origin, uint64_t id, struct neap_digest *digest)
 {
   nakack_hold(n, origin, id, digest, false);
-  if (!n->all_can.report_cancelled_merge) return; /* The limit could outlast the merge. */
+  /* A member that is not told of a cancelled merge would keep the limit. */
+  if (!n->all_can[REPORT_CANCELLED_MERGE]) return;
   if (neap_now(&n->layer) - n->merge.begun_at > MERGE_FAILURE_MEMORY) n->merge.attempts = 0;
   uint64_t bytes = (uint64_t)MERGE_SEND_BYTES << neap_min(n->merge.attempts, MAX_MERGE_DOUBLINGS);
   n->merge.attempts++;

@@ -1,14 +1,14 @@
 /* What nakack does only because a member runs JGroups.
  *
- * Where the algorithm merely omits a step for such a member, it tests a capability, which this file
- * derives (struct nakack_capabilities). Where it needs further steps, they are here. Most make up
- * for two facts: JGroups does not report that it has purged a message, and NAKACK4 acks even the
- * multicasts that a joiner still needs. */
+ * Where the algorithm merely omits a step for such a member, it tests a capability. Where it needs
+ * further steps, they are here. Most make up for two facts: JGroups does not report that it has
+ * purged a message, and NAKACK4 acks even the multicasts that a joiner still needs. */
 
 #include "layers/nakack/nakack.h"
 
 #include <stdlib.h>
-#include <string.h>
+
+const uint32_t nakack_jgroups_capabilities = 0; /* JGroups has none of them. */
 
 static neap_timer_fn on_merge_timer, on_late_start_timer;
 
@@ -31,37 +31,20 @@ void nakack_free_workarounds(struct stream *s)
   free(s->workarounds);
 }
 
-/* ---- Capabilities ---- */
-
-/* A Neap member has every capability, and a JGroups member has none. */
-struct nakack_capabilities nakack_capabilities_of(const struct neap_peer *peer)
-{
-  struct nakack_capabilities can;
-  memset(&can, neap_peer_is_neap(peer), sizeof can);
-  return can;
-}
-
-/* Sets n->all_can for the new `view`. */
-void nakack_update_capabilities(struct nakack *n, const struct neap_view *view)
-{
-  n->workarounds.all_neap = neap_view_all_neap(view);
-  memset(&n->all_can, n->workarounds.all_neap, sizeof n->all_can);
-}
+/* ---- Sending ---- */
 
 /* Returns true if an announcement with a header of this `variant` asks for an ack even without the
  * RSVP flag. That is the rule of NAKACK4, which all members follow while one runs JGroups. */
 bool nakack_header_solicits_ack(const struct nakack *n, uint8_t variant)
 {
-  return !n->workarounds.all_neap && variant == NEAP_NAK_VARIANT_4;
+  return !n->all_can[ACK_ON_REQUEST] && variant == NEAP_NAK_VARIANT_4;
 }
-
-/* ---- Sending ---- */
 
 /* Returns true if the repair `m` has headers that JGroups cannot parse, and removes them if `to`
  * runs JGroups. A joiner can need multicasts from the time when all members ran Neap. */
 bool nakack_adapt_repair(const struct nakack *n, struct neap_msg *m, const struct neap_peer *to)
 {
-  if (n->workarounds.all_neap) return false;
+  if (n->all_can[USE_EXTENSION]) return false;
   uint64_t extensions = 0;
   bool has_upper_header = false;
   for (uint64_t mask = m->present; mask; mask &= mask - 1) {
@@ -83,7 +66,7 @@ bool nakack_adapt_repair(const struct nakack *n, struct neap_msg *m, const struc
  * Such a round is expensive (see the stable layer), and counts only each member's first vote. */
 bool nakack_are_rounds_costly(const struct nakack *n)
 {
-  return !n->workarounds.all_neap && nakack_variant(n, n->sender.mode) != NEAP_NAK_VARIANT_4;
+  return !n->all_can[ACK_ON_REQUEST] && nakack_variant(n, n->sender.mode) != NEAP_NAK_VARIANT_4;
 }
 
 /* If rounds are costly, requests one only once the send window blocks a send. The round can then
@@ -101,7 +84,7 @@ void nakack_request_jgroups_votes(struct nakack *n)
 uint64_t nakack_jgroups_window(const struct neap_pacer *pacer)
 {
   const struct nakack *n = (const struct nakack *)pacer->layer;
-  if (n->workarounds.all_neap || n->sender.mode != NAKACK_ACK) return UINT64_MAX;
+  if (n->all_can[USE_PROBES] || n->sender.mode != NAKACK_ACK) return UINT64_MAX;
   const struct neap_view *view = n->layer.view;
   /* sender.window may still have the size that it had before a JGroups member joined. */
   uint64_t capacity = neap_pacer_send_window(pacer, n->params.window).messages;
@@ -303,9 +286,8 @@ void nakack_late_start_on_data(struct stream *s, uint64_t seqno)
   if (seqno > s->win.hd) late->lowest_arrived = neap_min(late->lowest_arrived, seqno);
 }
 
-/* Returns true if the stream may still start late, and so has handled the notice that its sender
- * has purged up to `low`. If this member is `excluded`, the sender lacks the view of the join and
- * is still purging, so the NAKs continue. */
+/* Handles a purge notice during a late start. Returns false if none is in progress. If this member
+ * is `excluded`, the sender lacks the view of the join and is still purging, so NAKs continue. */
 bool nakack_late_start_on_purged(struct nakack *n, struct stream *s, uint64_t low, bool excluded)
 {
   if (!s->workarounds || !s->workarounds->late.timer.armed) return false;

@@ -312,7 +312,6 @@ void nakack_stream_open(struct nakack *n, struct stream *s, struct neap_peer *pe
   NEAP_ASSERT(!s->is_open);
   if (at < n->params.first_seqno - 1) at = n->params.first_seqno - 1;
   s->peer = peer;
-  s->can = nakack_capabilities_of(peer);
   s->is_open = true;
   s->stability_high = s->ack.last_seqno = s->highest_published = at;
   s->remote.highest_acked = n->params.first_seqno - 1;
@@ -369,7 +368,7 @@ void nakack_update_mode_change(struct nakack *n)
  * yet. The message is postponed until all members can read it. */
 static void send_pending_mode(struct nakack *n)
 {
-  if (!n->sender.is_mode_unsent || !n->layer.view || !n->all_can.use_extension) return;
+  if (!n->sender.is_mode_unsent || !n->layer.view || !n->all_can[USE_EXTENSION]) return;
   struct neap_msg *m = neap_msg_new_internal(&n->layer, NULL, 0);
   *neap_nak_ext_hdr_put(m, &n->layer) = (struct neap_nak_ext_hdr){
     .type = NEAP_NAK_MODE, .epoch = n->sender.epoch, .mode = n->sender.mode};
@@ -456,7 +455,7 @@ static bool add_member(struct nakack *n, struct neap_peer *peer)
 static void on_view(struct nakack *n, const struct neap_view *view)
 {
   bool joined = false;
-  nakack_update_capabilities(n, view);
+  for (int c = 0; c < CAPABILITY_COUNT; c++) n->all_can[c] = all_can(view, c);
   close_departed_streams(n, view);
   for (uint32_t i = 0; i < view->count; i++)
     if (add_member(n, view->members[i])) joined = true;
@@ -713,7 +712,7 @@ static enum neap_verdict nakack_event(struct neap_layer *layer, struct neap_even
 static const char *mode_refusal(const struct nakack *n, struct neap_peer *peer, uint64_t mode)
 {
   const struct stream *s = neap_peer_state_find(&n->layer, peer);
-  if (!nakack_capabilities_of(peer).use_extension)
+  if (!peer_can(peer, USE_EXTENSION))
     return "is not a Neap member and does not support mode changes";
   if (mode != NAKACK_NAK || !s || !s->remote.lacks_stable) return NULL;
   if (neap_pending_value(&n->layer, AT(params.force), n->params.force)) return NULL;

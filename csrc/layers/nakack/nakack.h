@@ -23,6 +23,7 @@
 #include "core/rate_limit.h"
 #include "reliable/announcer.h"
 #include "reliable/archive.h"
+#include "reliable/capability.h"
 #include "reliable/mode_switch.h"
 #include "reliable/repair.h"
 #include "reliable/seqno_list.h"
@@ -72,23 +73,21 @@ NEAP_HEADER_ACCESSORS(neap_nak_ext_hdr, NAKACK_EXT_HDR);
 
 /* ---- Per-member state ---- */
 
-/* What a member can do. A Neap member can do all of this; each comment ends with what JGroups does
- * instead. The algorithm tests these fields, and only jgroups.c knows what a member runs. */
-struct nakack_capabilities {
-  /* Read and send NAKACK_EXT_HDR, which carries modes, receive windows, the highest received seqno,
-   * checkpoints, parity and purge notices. JGroups cannot parse that header. */
-  bool use_extension;
-  bool use_probes;       /* Send and answer the pacer's probes. JGroups has no pacer. */
-  bool mark_repairs;     /* Flag a multicast repair as NEAP_REPAIR. JGroups has no such flag. */
-  bool ack_in_nak_mode;  /* Ack on request in nak mode. NAKACK2 never acks. */
-  bool ack_within_delay; /* Ack unasked within ack_delay in ack mode. NAKACK4 has no such limit. */
-  /* Keep acked multicasts while installing a state. JGroups forgets those that follow the state. */
-  bool keep_acked;
-  /* Announce the last multicast until all have it. JGroups stops after a fixed number of times. */
-  bool repeat_announcements;
-  bool report_cancelled_merge; /* Tell all members of it. JGroups tells only some. */
-  bool reserve_empty_type;     /* Leave NEAP_TYPE_EMPTY to layers. JGroups applications send it. */
+enum nakack_capability {
+  USE_EXTENSION,    /* It sends and parses neap_nak_ext_hdr. JGroups has only the basic header. */
+  USE_PROBES,       /* It sends and answers the pacer's probes. JGroups has no pacer. */
+  MARK_REPAIRS,     /* It flags a repair as NEAP_REPAIR. JGroups has no such flag. */
+  ACK_WITHIN_DELAY, /* In ack mode, it acks within ack_delay. NAKACK4 has no such limit. */
+  /* It acks the announcements that have the RSVP flag. NAKACK2 acks none, and NAKACK4 all. */
+  ACK_ON_REQUEST,
+  /* It keeps acked multicasts while installing a state. JGroups forgets those after the state. */
+  KEEP_ACKED,
+  REPEAT_ANNOUNCEMENTS,   /* It announces until all have its last multicast. JGroups gives up. */
+  REPORT_CANCELLED_MERGE, /* It tells all members of a cancelled merge. JGroups tells only some. */
+  RESERVE_EMPTY_TYPE,     /* Only its layers send NEAP_TYPE_EMPTY. JGroups applications do too. */
+  CAPABILITY_COUNT,
 };
+NEAP_CAPABILITY_TESTS(nakack);
 
 /* State of the acks that this member sends for the multicasts of one sender. */
 struct ack_state {
@@ -157,9 +156,8 @@ struct stream {
   /* The sender has purged a message that this member still lacks. NAKs would be useless, so none
    * are sent until the next view or digest. */
   bool unrecoverable;
-  struct nakack_capabilities can; /* Of `peer`. */
-  uint8_t mode;                   /* A remote sender's mode: NAKACK_NAK or NAKACK_ACK. */
-  uint32_t epoch;                 /* Of `mode`; see reliable/mode_switch.h. */
+  uint8_t mode;   /* A remote sender's mode: NAKACK_NAK or NAKACK_ACK. */
+  uint32_t epoch; /* Of `mode`; see reliable/mode_switch.h. */
   struct neap_window win;
   uint64_t highest_skipped; /* Highest seqno that has arrived although the window was past it. */
   /* Owned. Tracks which of the delivered messages the application has finished processing. */
@@ -303,7 +301,6 @@ struct nakack_laggard {
 
 /* The state of jgroups.c for the whole layer. */
 struct nakack_workarounds {
-  bool all_neap; /* There is a view, and it has no JGroups member. */
   /* Acked multicasts up to purge_due may be purged, and up to purge_next once the timer expires. */
   uint64_t purge_due, purge_next;
   struct neap_timer purge_timer;
@@ -317,8 +314,8 @@ struct nakack {
   /* The send window and other state of this member's own multicasts; borrowed from the peer
    * table. */
   struct stream *own;
-  /* What every member of the view can do; nothing before the first view. */
-  struct nakack_capabilities all_can;
+  /* The results of all_can(), cached for the data path. All false before the first view. */
+  bool all_can[CAPABILITY_COUNT];
   bool is_leaving;     /* This member has asked to leave the group. */
   bool awaiting_state; /* A state transfer to this member is in progress. */
   /* During a state transfer, delivered multicasts that the new state lacks are passed up again.
@@ -509,8 +506,6 @@ void nakack_report_replay(struct nakack *n, enum neap_replay_phase phase);
 
 /* ---- jgroups.c ---- */
 
-struct nakack_capabilities nakack_capabilities_of(const struct neap_peer *peer);
-void nakack_update_capabilities(struct nakack *n, const struct neap_view *view);
 bool nakack_header_solicits_ack(const struct nakack *n, uint8_t variant);
 bool nakack_are_rounds_costly(const struct nakack *n);
 

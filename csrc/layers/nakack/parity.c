@@ -322,7 +322,8 @@ static const char *find_obstacle(const struct nakack *n)
   const struct neap_stack *stack = n->layer.stack;
   if (stack->transport.fan_out) return "it needs the udp transport with IP multicast";
   if (!n->params.use_mcast_xmit) return "it needs use_mcast_xmit = true";
-  if (!n->all_can.use_extension) return "the view has a JGroups member, which cannot decode parity";
+  if (!n->all_can[USE_EXTENSION])
+    return "the view has a JGroups member, which cannot decode parity";
   if (stack->transport.packet_body > MAX_BODY)
     return "the packets are too large; set udp.max_packet to 9000 bytes or less";
   return NULL;

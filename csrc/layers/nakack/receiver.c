@@ -132,11 +132,11 @@ void nakack_update_naks(struct nakack *n)
 {
   const struct neap_view *view = n->layer.view;
   struct stream *s;
-  bool is_large = view && view->count >= LARGE_GROUP && n->all_can.use_extension;
+  bool is_large = view && view->count >= LARGE_GROUP && n->all_can[USE_EXTENSION];
   n->repair.multicasts_naks = n->params.use_mcast_xmit_req == NAKACK_MCAST_NAK_AUTO
                                 ? is_large && !n->layer.stack->transport.fan_out
                                 : view && n->params.use_mcast_xmit_req == NAKACK_MCAST_NAK_ON;
-  n->repair.omits_echo = n->repair.multicasts_naks && !n->all_can.use_extension;
+  n->repair.omits_echo = n->repair.multicasts_naks && !n->all_can[USE_EXTENSION];
   neap_each_peer (&n->layer, s) {
     if (s->is_open) neap_gaps_update(&s->gaps);
     if (s->replay) neap_gaps_update(&s->replay->gaps);
@@ -410,7 +410,7 @@ static void on_announcement(
   n->metrics.announcements_received++;
   if (!m->len) nakack_count_announcement(n);
   neap_repair_resume(&n->repair);
-  if (!m->len || !s->can.use_probes)
+  if (!m->len || !peer_can(s->peer, USE_PROBES))
     nakack_learn_seqno(s, seqno, true);
   else if (neap_probe_read(&probe, m))
     neap_gaps_on_probe(&s->gaps, &probe, clamp_seqno(s, seqno));
@@ -470,7 +470,7 @@ static void dispatch(struct nakack *n, struct neap_msg *m, struct neap_batch *ou
     }
     is_xmit |= m->flags & NEAP_REPAIR;
     /* Unless repairs are marked, any message that has been requested counts as one. */
-    if (!n->all_can.mark_repairs && !neap_seqno_after(hdr->seqno, s->gaps.highest_requested))
+    if (!n->all_can[MARK_REPAIRS] && !neap_seqno_after(hdr->seqno, s->gaps.highest_requested))
       is_xmit = true;
     m->flags &= (uint16_t)~NEAP_REPAIR;
     if (s->workarounds) nakack_late_start_on_data(s, hdr->seqno);
@@ -577,7 +577,7 @@ void nakack_receive(struct neap_layer *layer, struct neap_batch *batch)
   struct neap_batch out = {0};
   bool is_remote = s && s->is_open && s != n->own;
 
-  if (is_remote && n->layer.view && !m->to && !s->can.use_extension)
+  if (is_remote && n->layer.view && !m->to && !peer_can(s->peer, USE_EXTENSION))
     nakack_infer_jgroups_mode(n, s, m);
   for (;;) {
     if (is_remote && n->layer.view && try_fast_path(n, s, batch, &out)) continue;
@@ -629,7 +629,7 @@ static void send_ack(struct nakack *n, struct stream *s)
   m->marks |= NEAP_EXPEDITED;
   *neap_nak_hdr_put_variant(m, &n->layer, NEAP_NAK_VARIANT_4) =
     (struct neap_nak_hdr){.type = NEAP_NAK_ACK, .seqno = ackable};
-  if (s->can.use_extension)
+  if (peer_can(s->peer, USE_EXTENSION))
     *neap_nak_ext_hdr_put(m, &n->layer) = (struct neap_nak_ext_hdr){.type = NEAP_NAK_WINDOW,
       .epoch = s->epoch,
       .bytes = n->receiver.capacity,
@@ -700,7 +700,7 @@ void nakack_on_progress(struct nakack *n, struct stream *s)
 static uint64_t stability_delay(const struct nakack *n)
 {
   enum { TCP_INTERVALS = 16 }; /* By default, as long as failure detection waits for a frame. */
-  bool may_be_queued = n->layer.stack->transport.over_tcp && n->all_can.repeat_announcements;
+  bool may_be_queued = n->layer.stack->transport.over_tcp && n->all_can[REPEAT_ANNOUNCEMENTS];
   return (may_be_queued ? TCP_INTERVALS : 1) * n->repair.xmit_interval + NEAP_MS(1);
 }
 

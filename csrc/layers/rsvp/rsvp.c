@@ -46,7 +46,7 @@
  *
  * Beacons are not the only cure for a lost last message. nakack's announcements
  * (resend_last_seqno), its congestion probes and the rounds of stable reveal a lost multicast too,
- * and in ack mode nakack and unicast retransmit without being asked.
+ * and in ack mode nakack and unicast announce their highest seqno until it is acked.
  *
  * Invariants: a request in flight has a waiting target, and the timer is running while any request
  * in flight has a scheduled poll or beacon.

@@ -8,6 +8,7 @@
 #include "schema/protocols.h"
 #include "base/histogram.h"
 #include "core/layer.h"
+#include "reliable/capability.h"
 
 NEAP_HEADER_ACCESSORS(neap_rsvp_hdr, 0);
 NEAP_HEADER_ACCESSORS(neap_rsvp_ext_hdr, 1);
@@ -26,6 +27,12 @@ enum {
    * per peer, to avoid acking twice, then forgets the oldest. Equals the default max_pending. */
   RSVP_MAX_EARLY_ACKS = 4096,
 };
+
+enum rsvp_capability {
+  USE_EXTENSION, /* It parses neap_rsvp_ext_hdr. JGroups has only the id, and its own ack_on. */
+  ACK_BEACONS,   /* It acks a beacon. JGroups acks only the request. */
+};
+NEAP_CAPABILITY_TESTS(rsvp);
 
 /* ---- Sender state ---- */
 
@@ -82,7 +89,7 @@ struct request {
    * can find the waiting caller. */
   uint32_t request_id;
   uint32_t count;    /* Number of targets. */
-  uint32_t wait_for; /* As announced. Only the application's multicasts use it. */
+  uint32_t wait_for; /* From the rsvp_request event, or else the parameter. */
   /* The acks that complete the request, or 0 if it waits until each target has acked or left. */
   uint32_t acks_needed;
   uint16_t id;    /* Id in the JGroups RSVP header; reusable once this struct is freed. */
@@ -96,7 +103,7 @@ struct request {
   /* True once the result has been reported. A finished request is kept only to reserve `id`, so
    * that a late ack cannot be mistaken for the ack of a new request. */
   bool finished;
-  /* True if the reliability layer (nakack or unicast) is in ack mode. That layer then retransmits a
+  /* True if the reliability layer (nakack or unicast) is in ack mode. That layer then repairs a
    * lost last message itself, so rsvp can send fewer reminders. */
   bool ack_mode;
 };
@@ -168,7 +175,7 @@ struct rsvp {
   struct {
     bool has_view;
     bool has_admitted_us; /* The coordinator of the first view was a JGroups member. */
-  } jgroups;              /* Private to jgroups.c. */
+  } workarounds;          /* Private to jgroups.c. */
   uint64_t next_number;
   uint16_t next_id;
   struct neap_link requests;
@@ -258,14 +265,8 @@ void neap_rsvp_receiver_on_view(struct rsvp *r);
 /* Frees all ack records of peer `p` without sending the acks. */
 void neap_rsvp_free_records(struct rsvp *r, struct peer *p);
 
-/* ---- jgroups.c: what the members can do ---- */
+/* ---- jgroups.c ---- */
 
-/* Returns true if `peer` can read the extension header, which JGroups does not know. */
-bool neap_rsvp_can_read_extension(const struct neap_peer *peer);
-/* The same for all receivers of the message of `req`. A multicast also reaches non-members. */
-bool neap_rsvp_receivers_can_read_extension(const struct rsvp *r, const struct request *req);
-/* Returns true if all awaited targets of `req` ack a beacon. JGroups acks only the request. */
-bool neap_rsvp_targets_can_ack_beacons(const struct request *req);
 /* Returns true if this member can ack the beacon `m`, which has no extension header. It cannot if
  * it may have skipped the request. */
 bool neap_rsvp_can_ack_plain_beacon(const struct rsvp *r, const struct neap_msg *m);

@@ -310,8 +310,7 @@ void neap_rsvp_on_reset(struct rsvp *r, struct neap_peer *peer)
 
 void neap_rsvp_report_ack_loss(struct rsvp *r, struct neap_peer *peer)
 {
-  if (peer->self || !neap_rsvp_can_read_extension(peer) || !neap_in_view(r->layer.view, peer))
-    return;
+  if (peer->self || !peer_can(peer, USE_EXTENSION) || !neap_in_view(r->layer.view, peer)) return;
   struct neap_msg *m = neap_msg_new_internal(&r->layer, peer, NEAP_OOB);
   *neap_rsvp_ext_hdr_put(m, &r->layer) = (struct neap_rsvp_ext_hdr){.number = 0};
   neap_pass_down_msg(&r->layer, m);
@@ -441,6 +440,14 @@ static uint32_t acks_needed(uint32_t wait_for, const struct neap_view *view)
   return wait_for == NEAP_WAIT_FOR_ALL ? 0 : wait_for;
 }
 
+/* Returns true if all targets that `req` still awaits have `capability`. */
+static bool targets_can(const struct request *req, enum rsvp_capability capability)
+{
+  for (const struct target *t = req->targets; t < req->targets + req->count; t++)
+    if (t->outcome == WAITING && !peer_can(t->peer, capability)) return false;
+  return true;
+}
+
 void neap_rsvp_send(struct rsvp *r, struct neap_msg *m)
 {
   struct request *req = find_by_request_id(r, m->request_id);
@@ -478,7 +485,8 @@ void neap_rsvp_send(struct rsvp *r, struct neap_msg *m)
     return;
   }
   if (r->resend == RESEND_PAYLOAD) req->payload = neap_msg_clone(m);
-  req->id_only = !neap_rsvp_receivers_can_read_extension(r, req);
+  req->id_only = !targets_can(req, USE_EXTENSION) ||
+                 (!req->to && !non_members_can(r->layer.stack, USE_EXTENSION));
   put_headers(r, m, req, NEAP_RSVP_REQUEST);
   start_request(r, req);
 }
@@ -488,7 +496,7 @@ void neap_rsvp_send(struct rsvp *r, struct neap_msg *m)
  * no id is free, or if a target cannot ack beacons. */
 static void start_beacon_request(struct rsvp *r, struct request *req)
 {
-  if (!neap_rsvp_targets_can_ack_beacons(req) || !allocate_id(r, req))
+  if (!targets_can(req, ACK_BEACONS) || !allocate_id(r, req))
     refuse_request(r, req);
   else if (start_request(r, req))
     send_first_beacon(r, req);

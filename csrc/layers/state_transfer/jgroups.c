@@ -34,18 +34,7 @@
 /* Time for a JGroups provider to catch up before it is asked again. A guess. */
 #define JGROUPS_RETRY_DELAY NEAP_MS(200)
 
-/* Returns what `peer` can do in a transfer. */
-struct state_capabilities state_peer_can(const struct neap_peer *peer)
-{
-  static const struct state_capabilities none;
-  static const struct state_capabilities all = {.use_extension = true,
-    .align_digest = true,
-    .report_stall = true,
-    .stream = true,
-    .confirm = true,
-    .restart = true};
-  return neap_peer_is_jgroups(peer) ? none : all;
-}
+const uint32_t state_jgroups_capabilities = 0; /* JGroups has none of them. */
 
 static struct neap_msg *new_message(
   struct state_transfer *s, struct neap_peer *to, unsigned flags, struct neap_state_hdr hdr)
@@ -126,28 +115,28 @@ uint64_t state_jgroups_max_state(const struct provider *p)
   return neap_min(p->layer->stack->max_body, (uint64_t)UINT32_MAX / 4);
 }
 
-/* Appends bytes to p->jgroups.collected, which is replaced if it is full. */
+/* Appends bytes to p->workarounds.collected, which is replaced if it is full. */
 static void collect(struct provider *p, const void *bytes, uint32_t len)
 {
   struct neap_world *world = neap_world_of(p->layer);
-  struct neap_slab *old = p->jgroups.collected;
+  struct neap_slab *old = p->workarounds.collected;
   uint32_t used = old ? old->used : 0;
   if (!old || old->size - used < len) {
-    p->jgroups.collected = neap_slab_new(world, 2 * used + len);
+    p->workarounds.collected = neap_slab_new(world, 2 * used + len);
     if (old) {
-      memcpy(p->jgroups.collected->at, old->at, used);
+      memcpy(p->workarounds.collected->at, old->at, used);
       neap_slab_free(world, old);
     }
   }
-  if (len) memcpy(p->jgroups.collected->at + used, bytes, len);
-  p->jgroups.collected->used = used + len;
+  if (len) memcpy(p->workarounds.collected->at + used, bytes, len);
+  p->workarounds.collected->used = used + len;
 }
 
-/* Frees p->jgroups.collected, if any. */
+/* Frees p->workarounds.collected, if any. */
 void state_jgroups_free_collected(struct provider *p)
 {
-  if (p->jgroups.collected) neap_slab_free(neap_world_of(p->layer), p->jgroups.collected);
-  p->jgroups.collected = NULL;
+  if (p->workarounds.collected) neap_slab_free(neap_world_of(p->layer), p->workarounds.collected);
+  p->workarounds.collected = NULL;
 }
 
 /* Sends the collected state and its digest. The layer gets a msg_consumed event with the provide_id
@@ -160,7 +149,8 @@ static void send_response(struct provider *p, uint32_t state_len)
   NEAP_ASSERT(!w.full);
   collect(p, digest, (uint32_t)(w.at - digest));
   struct neap_msg *m = neap_msg_new_internal(p->layer, p->current.peer, NEAP_NO_FC);
-  neap_msg_set_slice(m, p->jgroups.collected, p->jgroups.collected->at, p->jgroups.collected->used);
+  struct neap_slab *collected = p->workarounds.collected;
+  neap_msg_set_slice(m, collected, collected->at, collected->used);
   *neap_state_hdr_put(m, p->layer) = (struct neap_state_hdr){
     .type = NEAP_STATE_JGROUPS_RSP, .digest = neap_msg_split_body(m, state_len)};
   state_jgroups_free_collected(p);
@@ -173,7 +163,7 @@ static void send_response(struct provider *p, uint32_t state_len)
 /* Adds `chunk` to the response, or sends the response if `chunk` is NULL. */
 void state_jgroups_write(struct provider *p, const struct neap_msg *chunk)
 {
-  uint32_t state_len = p->jgroups.collected ? p->jgroups.collected->used : 0;
+  uint32_t state_len = p->workarounds.collected ? p->workarounds.collected->used : 0;
   if (!chunk) {
     send_response(p, state_len);
   } else if ((uint64_t)state_len + chunk->len > state_jgroups_max_state(p)) {
@@ -189,15 +179,15 @@ void state_jgroups_write(struct provider *p, const struct neap_msg *chunk)
 /* Keeps the hold of the current transfer for at least jgroups_hold_time after that transfer. */
 static void prolong_hold(struct provider *p)
 {
-  uint64_t *slot = &p->jgroups.lingering_holds[p->jgroups.lingering_holds[0] ? 1 : 0];
+  uint64_t *slot = &p->workarounds.lingering_holds[p->workarounds.lingering_holds[0] ? 1 : 0];
   /* The hold in the second slot has an older digest, so it covers this transfer's multicasts too.
    * Its jgroups_hold_time starts only when the first slot's has ended. */
   if (*slot) return;
   *slot = p->hold_id;
   p->hold_id = 0;
   neap_timer_stop(&p->hold_timer.timer);
-  if (!p->jgroups.linger_timer.armed)
-    neap_timer_start(p->layer, &p->jgroups.linger_timer, p->shared->params.jgroups_hold_time);
+  if (!p->workarounds.linger_timer.armed)
+    neap_timer_start(p->layer, &p->workarounds.linger_timer, p->shared->params.jgroups_hold_time);
 }
 
 /* Ends the transfer `provide_id`, whose response to a JGroups member has been acked. */
@@ -208,15 +198,15 @@ void state_jgroups_on_response_acked(struct provider *p, uint64_t provide_id)
   state_provide_finish(p);
 }
 
-/* Releases the older of p->jgroups.lingering_holds. */
+/* Releases the older of p->workarounds.lingering_holds. */
 void state_jgroups_on_linger_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct provider *p = ((struct state_transfer *)layer)->provider;
-  neap_event_down(layer, &NEAP_EVENT(release, .hold_id = p->jgroups.lingering_holds[0]));
-  p->jgroups.lingering_holds[0] = p->jgroups.lingering_holds[1];
-  p->jgroups.lingering_holds[1] = 0;
-  if (p->jgroups.lingering_holds[0])
-    neap_timer_start(layer, timer, p->shared->params.jgroups_hold_time);
+  uint64_t *holds = p->workarounds.lingering_holds;
+  neap_event_down(layer, &NEAP_EVENT(release, .hold_id = holds[0]));
+  holds[0] = holds[1];
+  holds[1] = 0;
+  if (holds[0]) neap_timer_start(layer, timer, p->shared->params.jgroups_hold_time);
 }
 
 /* ---- Fetching from a JGroups provider ---- */
@@ -242,7 +232,7 @@ void state_jgroups_start_fetch(struct requester *r)
 void state_jgroups_on_own_digest(struct requester *r, const struct neap_get_digest_event *answer)
 {
   if (r->step != FETCH_REQUESTED || answer->query_id != r->number) return;
-  r->jgroups.held_digest = neap_digest_ref(answer->digest);
+  r->workarounds.held_digest = neap_digest_ref(answer->digest);
   send_request(r->shared, r->provider);
 }
 
@@ -253,6 +243,19 @@ void state_jgroups_on_retry_timer(struct neap_layer *layer, struct neap_timer *t
   r->shared->metrics.requests_sent++;
   r->shared->metrics.restarts++;
   send_request(r->shared, r->provider);
+}
+
+/* Says why a JGroups provider, which is silent until its whole state is ready, has stalled. */
+const char *state_jgroups_describe_stall(const struct requester *r)
+{
+  if (r->workarounds.provider_is_behind) return "still lacks multicasts that this member has";
+  return "sent no state within stall_timeout; it is slow or lacks STATE_TRANSFER";
+}
+
+/* Returns the digest after which the replay starts: H with a JGroups provider, and otherwise D. */
+struct neap_digest *state_jgroups_replay_start(const struct requester *r)
+{
+  return r->workarounds.held_digest ? r->workarounds.held_digest : r->start_digest;
 }
 
 /* Ends the hold with which this member protects the replay for the state of a JGroups provider. */
@@ -284,15 +287,15 @@ static void on_response(struct requester *r, const struct neap_msg *m)
     return;
   }
   /* After a view change, prepare_rewind() restarts the transfer instead. */
-  if (r->layer->view->number == r->provider_view && is_behind(r->jgroups.held_digest, digest)) {
+  if (r->layer->view->number == r->provider_view && is_behind(r->workarounds.held_digest, digest)) {
     neap_digest_unref(digest);
-    r->jgroups.provider_is_behind = true;
-    neap_timer_start(r->layer, &r->jgroups.retry_timer, JGROUPS_RETRY_DELAY);
+    r->workarounds.provider_is_behind = true;
+    neap_timer_start(r->layer, &r->workarounds.retry_timer, JGROUPS_RETRY_DELAY);
     return;
   }
-  neap_timer_stop(&r->jgroups.retry_timer);
-  r->jgroups.provider_is_behind = false;
-  r->jgroups.response = neap_msg_clone(m); /* Freeing the original acks it. */
+  neap_timer_stop(&r->workarounds.retry_timer);
+  r->workarounds.provider_is_behind = false;
+  r->workarounds.response = neap_msg_clone(m); /* Freeing the original acks it. */
   state_fetch_continue(r, digest);
 }
 
@@ -300,7 +303,7 @@ static void on_response(struct requester *r, const struct neap_msg *m)
 static void on_answer(struct requester *r, const struct neap_msg *m, int type)
 {
   char reason[NEAP_EVENT_TEXT];
-  if (r->step != FETCH_REQUESTED || m->from != r->provider || !r->jgroups.held_digest) {
+  if (r->step != FETCH_REQUESTED || m->from != r->provider || !r->workarounds.held_digest) {
     r->shared->metrics.stale++;
   } else if (type == NEAP_STATE_JGROUPS_RSP) {
     on_response(r, m);
@@ -314,7 +317,7 @@ static void on_answer(struct requester *r, const struct neap_msg *m, int type)
  * Returns true if that has completed the state. */
 bool state_jgroups_deliver_response(struct requester *r)
 {
-  const struct neap_msg *state = r->jgroups.response;
+  const struct neap_msg *state = r->workarounds.response;
   if (!state) return false;
   while (r->bytes_delivered < state->len) {
     if (r->bytes_delivered - r->bytes_consumed >= state_initial_window(r->shared)) return false;
@@ -324,8 +327,8 @@ bool state_jgroups_deliver_response(struct requester *r)
     neap_msg_set_slice(m, state->slab, state->body + r->bytes_delivered, len);
     state_fetch_deliver_chunk(r, m, state->len);
   }
-  neap_msg_free(r->jgroups.response);
-  r->jgroups.response = NULL;
+  neap_msg_free(r->workarounds.response);
+  r->workarounds.response = NULL;
   r->end_received = true;
   return true;
 }
@@ -359,12 +362,12 @@ void state_jgroups_estimate_end_digest(struct requester *r)
 void state_jgroups_end_fetch(struct requester *r)
 {
   if (!r->caught_up) state_jgroups_release_own_hold(r);
-  neap_timer_stop(&r->jgroups.retry_timer);
-  neap_digest_unref(r->jgroups.held_digest);
-  r->jgroups.held_digest = NULL;
-  if (r->jgroups.response) neap_msg_free(r->jgroups.response);
-  r->jgroups.response = NULL;
-  r->jgroups.provider_is_behind = false;
+  neap_timer_stop(&r->workarounds.retry_timer);
+  neap_digest_unref(r->workarounds.held_digest);
+  r->workarounds.held_digest = NULL;
+  if (r->workarounds.response) neap_msg_free(r->workarounds.response);
+  r->workarounds.response = NULL;
+  r->workarounds.provider_is_behind = false;
 }
 
 /* ---- Dispatch ---- */

@@ -46,8 +46,8 @@ enum { WINDOW_ROUNDS = 16 };
 bool state_is_providing(const struct state_transfer *s)
 {
   const struct provider *p = s->provider;
-  /* A requester that sends no confirmation can be finished well before its ack arrives. */
-  bool awaits_ack = p->step == PROVIDE_ENDED && !state_peer_can(p->current.peer).confirm;
+  /* A requester that cannot send STORED can be finished well before its ack arrives. */
+  bool awaits_ack = p->step == PROVIDE_ENDED && !peer_can(p->current.peer, USE_EXTENSION);
   return p->step && !awaits_ack;
 }
 
@@ -105,7 +105,7 @@ static void send_refusal(
   struct provider *p, struct neap_peer *peer, uint32_t number, int code, const char *reason)
 {
   p->shared->metrics.refused++;
-  if (!state_peer_can(peer).use_extension) {
+  if (!peer_can(peer, USE_EXTENSION)) {
     state_jgroups_send_exception(p->shared, peer, reason);
     return;
   }
@@ -155,8 +155,8 @@ void state_provide_refuse(struct provider *p, int code, const char *reason)
 static uint64_t hold_progress_at(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct provider *p = ((struct state_transfer *)layer)->provider;
-  /* A requester that cannot take a stream is sent nothing until the state is complete. */
-  if (p->step < (state_peer_can(p->current.peer).stream ? PROVIDE_READING : PROVIDE_ENDED))
+  /* Without the extension, the requester is sent nothing until the state is complete. */
+  if (p->step < (peer_can(p->current.peer, USE_EXTENSION) ? PROVIDE_READING : PROVIDE_ENDED))
     return 0;
   set_hold(p, NULL);
   return backlog_progress_at(layer, timer);
@@ -263,7 +263,7 @@ static bool record_point(struct provider *p, struct neap_digest *digest)
       p, NEAP_REFUSED, "the state provider has acked multicasts that it has not applied yet");
     return false;
   }
-  if (state_peer_can(p->current.peer).restart && is_of_other_view(p, digest)) {
+  if (peer_can(p->current.peer, RESTART) && is_of_other_view(p, digest)) {
     state_provide_refuse(p, NEAP_RESET, VIEW_REASON);
     return false;
   }
@@ -416,7 +416,7 @@ void state_serve_next(struct provider *p)
 static bool is_valid_requester(
   const struct provider *p, const struct neap_peer *peer, uint64_t view)
 {
-  if (view < p->merge_view && state_peer_can(peer).restart) return false;
+  if (view < p->merge_view && peer_can(peer, RESTART)) return false;
   return neap_in_view(p->layer->view, peer) || view > p->layer->view->number;
 }
 
@@ -525,7 +525,7 @@ void state_provide_on_waiting(struct provider *p, const char *reason)
   snprintf(p->waiting_for, sizeof p->waiting_for, "%s", reason);
   record_progress(p);
   if (p->current.mode != STATE_FLUSH) state_provide_renew_hold(p);
-  if (!state_peer_can(p->current.peer).use_extension) return;
+  if (!peer_can(p->current.peer, USE_EXTENSION)) return;
   struct neap_msg *m = state_msg_new(p->shared, p->current.peer,
     (struct neap_state_ext_hdr){.type = NEAP_STATE_QUEUED, .number = p->current.number});
   neap_msg_init_body(m, reason, (uint32_t)strlen(reason));
@@ -619,9 +619,9 @@ void state_provide_on_removal(struct provider *p)
 {
   while (p->queued) neap_peer_unref(p->queue[--p->queued].peer);
   abort_transfer(p);
-  while (p->jgroups.lingering_holds[0])
-    state_jgroups_on_linger_timer(p->layer, &p->jgroups.linger_timer);
-  neap_timer_stop(&p->jgroups.linger_timer);
+  while (p->workarounds.lingering_holds[0])
+    state_jgroups_on_linger_timer(p->layer, &p->workarounds.linger_timer);
+  neap_timer_stop(&p->workarounds.linger_timer);
 }
 
 /* Called when a flush begins. Tells a requester in mode applied or barrier to start again. */
@@ -654,7 +654,7 @@ void state_provide_on_view(struct provider *p)
     abort_transfer(p);
   else if (p->step == PROVIDE_AWAIT_VIEW)
     catch_up(p);
-  else if (p->step && !state_peer_can(p->current.peer).restart)
+  else if (p->step && !peer_can(p->current.peer, RESTART))
     state_jgroups_on_view(p);
   else if (misses_sender(p))
     state_provide_refuse(p, NEAP_RESET, VIEW_REASON);
@@ -669,7 +669,7 @@ void state_provide_on_reset(struct provider *p, struct neap_peer *peer)
   const struct state_peer *member = neap_peer_state_find(p->layer, peer);
   if (!member || !member->last_request_received) return;
   /* If an ack has ended the last transfer, the reset cannot have lost any of its messages. */
-  if (!state_peer_can(peer).confirm && p->current.peer != peer) return;
+  if (!peer_can(peer, USE_EXTENSION) && p->current.peer != peer) return;
   send_refusal(p, peer, member->last_request_received, NEAP_RESET,
     "the connection to the state provider was reset");
   if (p->current.peer == peer) abort_transfer(p);
@@ -692,7 +692,7 @@ static void send_digest(struct provider *p)
  * first window of state. */
 static void start_sending(struct provider *p)
 {
-  if (state_peer_can(p->current.peer).stream)
+  if (peer_can(p->current.peer, USE_EXTENSION))
     send_digest(p);
   else /* No chunks will be acked. A state that is too large must reach its refusal, not block. */
     p->send_limit = 2 * state_jgroups_max_state(p);
@@ -750,7 +750,7 @@ void state_provide_on_event(struct provider *p, struct neap_event *event)
     state_provide_refuse(p, NEAP_REFUSED, event->state_stop.reason);
   } else if (p->step != PROVIDE_READING) {
     return;
-  } else if (!state_peer_can(p->current.peer).stream) {
+  } else if (!peer_can(p->current.peer, USE_EXTENSION)) {
     if (event->kind == NEAP_EVENT_STATE_WRITE) state_jgroups_write(p, event->state_write.msg);
   } else if (event->kind == NEAP_EVENT_STATE_READ_END) {
     p->state_was_read = true;
@@ -814,7 +814,7 @@ void state_provide_open(struct provider *p, struct state_transfer *shared)
     &p->stall_timer, p->layer->stack, p->layer, backlog_progress_at, on_stall_timeout);
   neap_timer_init_background(p->layer, &p->notice_timer, on_notice_timer);
   neap_timer_init(p->layer, &p->drain_timer, on_drain_timer);
-  neap_timer_init(p->layer, &p->jgroups.linger_timer, state_jgroups_on_linger_timer);
+  neap_timer_init(p->layer, &p->workarounds.linger_timer, state_jgroups_on_linger_timer);
 }
 
 /* Frees what the provider owns. */
@@ -832,8 +832,8 @@ void state_provide_check(const struct provider *p)
   NEAP_ASSERT((!p->queued && !p->step) || p->notice_timer.armed);
   NEAP_ASSERT(p->drain_timer.armed == (p->step == PROVIDE_DRAINING));
   NEAP_ASSERT(!p->hold_id == !p->hold_timer.timer.armed && !p->current.peer == !p->step);
-  NEAP_ASSERT(p->jgroups.linger_timer.armed == !!p->jgroups.lingering_holds[0]);
-  NEAP_ASSERT(!p->jgroups.collected || p->step == PROVIDE_READING);
+  NEAP_ASSERT(p->workarounds.linger_timer.armed == !!p->workarounds.lingering_holds[0]);
+  NEAP_ASSERT(!p->workarounds.collected || p->step == PROVIDE_READING);
   NEAP_ASSERT(!p->hold_id || p->step >= PROVIDE_AWAIT_APP);
   NEAP_ASSERT(p->queued <= STATE_QUEUE_MAX && (p->step || next_request(p) == p->queued));
 }

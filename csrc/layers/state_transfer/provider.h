@@ -85,10 +85,10 @@ struct provider {
   struct {                       /* With a JGroups requester; see jgroups.c. */
     struct neap_slab *collected; /* Owned; the state written so far, or NULL. */
     /* Ids of the holds that outlast their transfers, or 0. linger_timer releases the first and
-   * replaces it by the second, which also covers later transfers, whose digests are higher. */
+     * replaces it by the second, which also covers later transfers, whose digests are higher. */
     uint64_t lingering_holds[2];
     struct neap_timer linger_timer;
-  } jgroups;
+  } workarounds;
 };
 
 void state_provide_open(struct provider *p, struct state_transfer *shared);

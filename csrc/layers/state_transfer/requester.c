@@ -200,7 +200,7 @@ static void record_digests(struct requester *r)
   for (uint32_t i = 0; i < start_digest->count; i++) {
     p = start_filtering(r, start_digest->entries[i].peer);
     p->start_seqno = start_digest->entries[i].delivered;
-    p->start_may_split = !state_peer_can(r->provider).align_digest;
+    p->start_may_split = !peer_can(r->provider, ALIGN_DIGEST);
   }
 }
 
@@ -367,7 +367,7 @@ static void send_request(struct requester *r)
     return;
   }
   struct state_peer *p = neap_peer_state(r->layer, r->provider);
-  bool can_use_extension = state_peer_can(r->provider).use_extension; /* It carries the mode. */
+  bool can_use_extension = peer_can(r->provider, USE_EXTENSION); /* It carries the mode. */
   r->mode = can_use_extension ? (uint8_t)r->shared->params.mode : STATE_APPLIED;
   p->last_request_sent = ++r->number;
   record_progress(r);
@@ -435,7 +435,7 @@ static uint64_t idle_time(const struct requester *r)
 {
   /* If the provider cannot send STALLED, its other unicasts could prolong the wait for ever. */
   bool may_be_delayed =
-    !r->provider_has_stalled && !r->end_received && state_peer_can(r->provider).report_stall;
+    !r->provider_has_stalled && !r->end_received && peer_can(r->provider, USE_EXTENSION);
   uint64_t delayed_at = may_be_delayed ? state_delayed_at(r->shared, r->provider) : 0;
   return neap_now(r->layer) - neap_max(r->progress_at, delayed_at);
 }
@@ -469,13 +469,10 @@ static void on_provider_stalled(struct requester *r)
       provider);
   else if (r->step != FETCH_REQUESTED)
     snprintf(reason, sizeof reason, "the state transfer from %.36s has stalled", provider);
-  else if (r->jgroups.provider_is_behind)
-    snprintf(reason, sizeof reason, "%.36s still lacks multicasts that this member has", provider);
-  else if (state_peer_can(r->provider).stream)
+  else if (peer_can(r->provider, USE_EXTENSION))
     snprintf(reason, sizeof reason, "%.36s has not answered the state request", provider);
-  else /* The provider sends nothing until its whole state is ready. */
-    snprintf(reason, sizeof reason,
-      "%.36s sent no state within stall_timeout; it is slow or lacks STATE_TRANSFER", provider);
+  else
+    snprintf(reason, sizeof reason, "%.36s %s", provider, state_jgroups_describe_stall(r));
   neap_warn(r->layer, r->provider, "%s", reason);
   state_fetch_fail_over(r, NEAP_TIMEOUT, reason);
 }
@@ -597,9 +594,8 @@ static void rewind_streams(struct requester *r)
 {
   r->step = FETCH_REWIND;
   r->replaying = true;
-  struct neap_digest *from = r->jgroups.held_digest ? r->jgroups.held_digest : r->start_digest;
   neap_event_down(r->layer, &NEAP_EVENT(replay, .replay_id = r->number, .action = NEAP_REPLAY_START,
-                              .digest = neap_digest_ref(from)));
+                              .digest = neap_digest_ref(state_jgroups_replay_start(r))));
 }
 
 /* Counts the unprocessed multicasts that the start digest covers although the state may lack them.
@@ -1024,15 +1020,15 @@ void state_fetch_open(struct requester *r, struct state_transfer *shared)
   r->shared = shared;
   r->layer = &shared->layer;
   neap_timer_init_background(r->layer, &r->progress_timer, on_progress_timer);
-  neap_timer_init(r->layer, &r->jgroups.retry_timer, state_jgroups_on_retry_timer);
+  neap_timer_init(r->layer, &r->workarounds.retry_timer, state_jgroups_on_retry_timer);
   neap_timer_init(r->layer, &r->drain_timer, on_drain_timer);
 }
 
 /* Frees what the requester owns. */
 void state_fetch_close(struct requester *r)
 {
-  if (r->jgroups.response) neap_msg_free(r->jgroups.response);
-  neap_digest_unref(r->jgroups.held_digest);
+  if (r->workarounds.response) neap_msg_free(r->workarounds.response);
+  neap_digest_unref(r->workarounds.held_digest);
   neap_batch_free(&r->early_chunks);
   neap_queue_clear(&r->buffer);
   neap_digest_unref(r->start_digest);
@@ -1054,6 +1050,6 @@ void state_fetch_check(const struct requester *r)
   NEAP_ASSERT(!r->provider == !is_fetching(r));
   NEAP_ASSERT(r->progress_timer.armed == is_fetching(r));
   NEAP_ASSERT(!r->start_digest == (r->step <= FETCH_REQUESTED || r->mode == STATE_FLUSH));
-  NEAP_ASSERT(
-    !r->jgroups.retry_timer.armed || (r->jgroups.held_digest && r->step == FETCH_REQUESTED));
+  NEAP_ASSERT(!r->workarounds.retry_timer.armed ||
+              (r->workarounds.held_digest && r->step == FETCH_REQUESTED));
 }

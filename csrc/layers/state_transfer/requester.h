@@ -86,12 +86,12 @@ struct requester {
 
   struct { /* With a JGroups provider; see jgroups.c. */
     /* This member's digest when it made the request. It holds the later multicasts until they have
-   * been replayed. Owned; NULL until nakack has supplied it. */
+     * been replayed. Owned; NULL until nakack has supplied it. */
     struct neap_digest *held_digest;
     struct neap_msg *response;     /* Owned; the state, until all of it has been passed up. */
     bool provider_is_behind;       /* The provider has sent a state older than held_digest. */
     struct neap_timer retry_timer; /* Repeats the request after such a state. */
-  } jgroups;
+  } workarounds;
 
   /* Multicasts buffered during a transfer */
   /* The multicasts that wait until the transfer ends. Those that nakack delivered a second time,

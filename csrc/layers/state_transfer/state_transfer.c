@@ -221,7 +221,7 @@ struct neap_msg *state_msg_new(
 /* Sends a message that consists of the header `hdr`, if `to` can read it. */
 void state_send(struct state_transfer *s, struct neap_peer *to, struct neap_state_ext_hdr hdr)
 {
-  if (state_peer_can(to).use_extension) neap_pass_down_msg(&s->layer, state_msg_new(s, to, hdr));
+  if (peer_can(to, USE_EXTENSION)) neap_pass_down_msg(&s->layer, state_msg_new(s, to, hdr));
 }
 
 /* Returns true if `peer` was not separated from this member by the last view change. Requires
@@ -351,7 +351,7 @@ static int state_transfer_open(struct neap_layer *layer, struct neap_error *err)
 static void on_protocol_msg(struct state_transfer *s, struct neap_msg *m)
 {
   const struct neap_state_ext_hdr hdr = *neap_state_ext_hdr_get(m, &s->layer);
-  if (!s->layer.view || !m->to || !state_peer_can(m->from).use_extension) {
+  if (!s->layer.view || !m->to || !peer_can(m->from, USE_EXTENSION)) {
     s->metrics.malformed++;
     neap_msg_free(m);
     return;
@@ -618,7 +618,7 @@ static int op_status(struct neap_layer *layer, const char *argument, struct neap
   }
   if (r->provider && neap_peer_is_jgroups(r->provider))
     neap_result_bool(result, "from_jgroups", true);
-  if (r->jgroups.provider_is_behind) neap_result_bool(result, "provider_is_behind", true);
+  if (r->workarounds.provider_is_behind) neap_result_bool(result, "provider_is_behind", true);
   if (*r->waiting_for) neap_result_string(result, "waiting_for", r->waiting_for);
   if (p->current.peer) neap_result_peer(result, "requester", p->current.peer);
   if (r->step == FETCH_BLOCKED || r->step == FETCH_FLUSHING)

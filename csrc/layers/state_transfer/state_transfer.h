@@ -17,6 +17,7 @@
 #include "schema/protocols.h"
 #include "core/layer.h"
 #include "core/queue.h"
+#include "reliable/capability.h"
 
 NEAP_HEADER_ACCESSORS(neap_state_ext_hdr, 0);
 NEAP_HEADER_ACCESSORS(neap_state_hdr, 1);
@@ -32,16 +33,14 @@ enum { STATE_DIGEST_BYTES_MAX = NEAP_SLAB_BYTES };
 /* Interval between checks in DRAINING. A guess; it only adds to the duration of the transfer. */
 #define DRAIN_POLL_INTERVAL NEAP_MS(10)
 
-/* What the other member of a transfer can do. JGroups can do none of this, because its protocol
- * consists of one request and one response; see jgroups.c. */
-struct state_capabilities {
-  bool use_extension; /* Exchange the messages that state_transfer.c describes. */
-  bool align_digest;  /* As a provider, never put its digest between the fragments of a message. */
-  bool report_stall;  /* Send STALLED when its application is stuck. */
-  bool stream;        /* Transfer the digest first, and then the state in acked chunks. */
-  bool confirm;       /* As a requester, send STORED. Otherwise a unicast ack ends the transfer. */
-  bool restart;       /* As a requester, ask again after a merge or a temporary refusal. */
+enum state_capability {
+  /* It exchanges the messages that state_transfer.c describes. JGroups has only one request, and
+   * one response with the whole state, which a unicast ack confirms. */
+  USE_EXTENSION,
+  ALIGN_DIGEST, /* Its digest never splits a fragmented message. That of JGroups can. */
+  RESTART,      /* It asks again after a merge or a temporary refusal. JGroups asks only once. */
 };
+NEAP_CAPABILITY_TESTS(state);
 
 /* Per-member state. */
 struct state_peer {
@@ -156,7 +155,6 @@ struct neap_digest *state_read_digest(struct state_transfer *s, const struct nea
 
 /* ---- jgroups.c ---- */
 
-struct state_capabilities state_peer_can(const struct neap_peer *peer);
 void state_jgroups_on_msg(struct state_transfer *s, struct neap_msg *m);
 
 void state_jgroups_send_exception(
@@ -171,6 +169,8 @@ neap_timer_fn state_jgroups_on_linger_timer;
 void state_jgroups_start_fetch(struct requester *r);
 void state_jgroups_on_own_digest(struct requester *r, const struct neap_get_digest_event *answer);
 neap_timer_fn state_jgroups_on_retry_timer;
+const char *state_jgroups_describe_stall(const struct requester *r);
+struct neap_digest *state_jgroups_replay_start(const struct requester *r);
 void state_jgroups_release_own_hold(struct requester *r);
 bool state_jgroups_deliver_response(struct requester *r);
 void state_jgroups_estimate_end_digest(struct requester *r);

@@ -100,7 +100,6 @@ struct peer *neap_unicast_peer(struct unicast *u, struct neap_peer *peer)
   struct peer *p = neap_peer_state(layer, peer);
   if (p->peer) return p;
   p->peer = peer;
-  p->can = neap_unicast_capabilities(peer);
   p->variant = (uint8_t)u->params.protocol;
   p->mode = (uint8_t)u->params.retransmission;
   p->is_member = neap_in_view(layer->view, peer);
@@ -596,7 +595,7 @@ static void request_sync(struct unicast *u, struct peer *p)
   in->sync_attempts++;
   in->stamp = ++u->stamp;
   in->last_sync_at = neap_now(&u->layer);
-  if (u->params.sync == NEAP_UNI_HANDSHAKE && p->can.handshake) {
+  if (u->params.sync == NEAP_UNI_HANDSHAKE && peer_can(p->peer, USE_EXTENSION)) {
     send_sync(u, p);
   } else {
     struct neap_uni_hdr hdr = {.type = NEAP_UNI_SEND_FIRST_SEQNO, .stamp = in->stamp};
@@ -612,7 +611,8 @@ static void on_sync_timer(struct neap_layer *layer, struct neap_timer *timer)
   struct peer *p = NEAP_CONTAINER_OF(timer, struct peer, in.sync_timer);
   struct recv_conn *in = &p->in;
   if (!in->early.first && !in->syncing) return;
-  if (in->sync_attempts >= MAX_SYNC_ATTEMPTS && (!p->can.exchange_status || !p->is_member)) {
+  if (in->sync_attempts >= MAX_SYNC_ATTEMPTS &&
+      (!peer_can(p->peer, USE_EXTENSION) || !p->is_member)) {
     u->metrics.dropped_early += in->early.count;
     cancel_sync(u, p);
     return;

@@ -2,21 +2,11 @@
 
 #include "layers/unicast/unicast.h"
 
-struct capabilities neap_unicast_capabilities(const struct neap_peer *peer)
-{
-  static const struct capabilities none;
-  static const struct capabilities all = {.switch_mode = true,
-    .handshake = true,
-    .exchange_status = true,
-    .probe = true,
-    .track_repairs = true,
-    .ack_promptly = true};
-  return neap_peer_is_jgroups(peer) ? none : all;
-}
+const uint32_t unicast_jgroups_capabilities = 0; /* JGroups has none of them. */
 
 /* UNICAST4 has a fixed capacity, in which each fragment takes a place. JGroups 5.5 drops a message
  * beyond it. In 5.4 the receiving thread blocks, and so never repairs a gap (JGRP-2906). */
-uint64_t neap_unicast_free_capacity(const struct neap_pacer *pacer)
+uint64_t neap_unicast_jgroups_window(const struct neap_pacer *pacer)
 {
   const struct unicast *u = (const struct unicast *)pacer->layer;
   const struct peer *p = NEAP_CONTAINER_OF(pacer, struct peer, pacer);

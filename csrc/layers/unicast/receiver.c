@@ -103,8 +103,9 @@ void neap_unicast_store(
   struct recv_conn *in = &p->in;
   struct neap_msg *entry = m;
   /* If the peer does not flag its retransmissions, any requested message is taken for one. */
-  bool is_repair = p->can.track_repairs ? m->flags & NEAP_REPAIR
-                                        : !neap_seqno_after(seqno, in->gaps.highest_requested);
+  bool is_repair = peer_can(p->peer, MARK_REPAIRS)
+                     ? m->flags & NEAP_REPAIR
+                     : !neap_seqno_after(seqno, in->gaps.highest_requested);
   m->flags &= (uint16_t)~NEAP_REPAIR;
   /* A switch between ack and nak mode must take effect in seqno order and is never passed up. Clear
    * any flags that would cause early delivery or an RSVP ack. */
@@ -292,7 +293,7 @@ void neap_unicast_on_probe(struct unicast *u, struct peer *p, const struct neap_
   const struct neap_uni_ext_hdr *ext = neap_uni_ext_hdr_get(m, &u->layer);
   struct recv_conn *in = &p->in;
   struct neap_probe probe;
-  if (!p->can.probe || !neap_probe_read(&probe, m)) {
+  if (!peer_can(p->peer, USE_PROBES) || !neap_probe_read(&probe, m)) {
     u->metrics.malformed++;
     return;
   }

@@ -41,7 +41,7 @@ void neap_unicast_update_gate(struct unicast *u, struct peer *p)
 
 void neap_unicast_update_limits(struct unicast *u, struct peer *p)
 {
-  bool is_paced = p->is_member && p->can.probe && !p->peer->self;
+  bool is_paced = p->is_member && peer_can(p->peer, USE_PROBES) && !p->peer->self;
   uint64_t max_window = neap_window_auto(&u->layer);
   if (u->params.window.bytes) /* The user has chosen how much the receiver must take. */
     max_window = 2 * neap_pacer_size(u->params.window.bytes, base_messages(u));
@@ -241,7 +241,7 @@ static void update_gate(struct neap_pacer *pacer)
 }
 
 const struct neap_pacer_ops neap_unicast_pacer_ops = {
-  transmit, new_probe, update_gate, neap_unicast_free_capacity, .is_multicast = false};
+  transmit, new_probe, update_gate, neap_unicast_jgroups_window, .is_multicast = false};
 
 void neap_unicast_on_report(struct unicast *u, struct peer *p, const struct neap_msg *m)
 {
@@ -320,7 +320,7 @@ static void resend(
   struct neap_msg *m = neap_msg_clone(neap_window_get(&out->window, seqno));
   struct neap_uni_hdr hdr = *neap_uni_hdr_get(m, &u->layer);
   m->marks |= NEAP_RETRANSMITTED;
-  if (p->can.track_repairs) m->flags |= NEAP_REPAIR;
+  if (peer_can(p->peer, MARK_REPAIRS)) m->flags |= NEAP_REPAIR;
   hdr.conn = (int16_t)out->conn;
   /* The `first` flag says that all lower seqnos are acked. That stays true, so never clear it. */
   hdr.first |= first;
@@ -410,8 +410,8 @@ static struct neap_announce_plan announce_plan(const struct unicast *u, const st
   if (is_copy || p->rtt.smoothed <= plan.delay)
     plan.delay = neap_max(plan.delay, plan.min_interval);
   if (is_copy && !p->is_member) plan.max_interval *= 1 + tail_size(out) / NON_MEMBER_TAIL_BYTES;
-  /* An ack that is sent once per xmit_interval is not overdue earlier. The margin is a guess. */
-  if (!p->can.ack_promptly) plan.delay = plan.max_interval = xmit_interval * 5 / 4;
+  /* This peer acks only once per xmit_interval, so wait that long. The margin is a guess. */
+  if (!peer_can(p->peer, ACK_WITHIN_DELAY)) plan.delay = plan.max_interval = xmit_interval * 5 / 4;
   plan.first_delay = plan.delay;
   return plan;
 }
@@ -512,7 +512,7 @@ void neap_unicast_send_window_start(struct unicast *u, struct peer *p, uint32_t 
     u->metrics.xmit_rsps_sent++;
     neap_pacer_count(&p->pacer, &batch);
     neap_pass_down(&u->layer, &batch);
-  } else if (p->can.exchange_status) {
+  } else if (peer_can(p->peer, USE_EXTENSION)) {
     neap_unicast_send_status(u, p, out->open ? NEAP_UNI_EMPTY : NEAP_UNI_NONE, stamp, 0);
   } else {
     /* The peer cannot be told that the send window is empty. Instead, set the `first` flag on the
@@ -559,7 +559,7 @@ void neap_unicast_on_nak(struct unicast *u, struct peer *p, const struct neap_ms
     return;
   }
   const struct neap_uni_ext_hdr *echo = neap_uni_ext_hdr_get(m, &u->layer);
-  bool has_echo = echo && echo->type == NEAP_UNI_ECHO && p->can.track_repairs;
+  bool has_echo = echo && echo->type == NEAP_UNI_ECHO && peer_can(p->peer, USE_EXTENSION);
   struct neap_nak nak = {.from = p->peer, .checkpoint.repairs = p->pacer.repairs_sent};
   if (has_echo)
     nak.checkpoint = (struct neap_checkpoint){.time = echo->time, .repairs = echo->repairs};

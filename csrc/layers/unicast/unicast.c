@@ -38,7 +38,7 @@
  * Source: JGroups UNICAST3, whose wire format is used. Differences: acks cover applied rather than
  * received messages, timeouts follow the RTT, SEND_FIRST_SEQNO is repeated by a timer, and
  * connection ids are compared with wraparound. Nak mode, announcements and the sync handshake need
- * an extension header and are never used with JGroups members; see struct capabilities. */
+ * an extension header and are never used with JGroups members. */
 
 #include <inttypes.h>
 #include <stdio.h>
@@ -246,7 +246,8 @@ static const struct neap_attr unicast_attrs[] = {
 
 enum neap_uni_mode neap_unicast_send_mode(const struct peer *p)
 {
-  return p->can.switch_mode && !p->peer->self ? (enum neap_uni_mode)p->mode : NEAP_UNI_ACK_MODE;
+  return peer_can(p->peer, USE_EXTENSION) && !p->peer->self ? (enum neap_uni_mode)p->mode
+                                                            : NEAP_UNI_ACK_MODE;
 }
 
 static bool can_change_mode(const struct peer *p)
@@ -316,7 +317,8 @@ void neap_unicast_put_epoch(struct unicast *u, struct peer *p, struct neap_msg *
   /* If `m` is a retransmitted announcement of a switch between ack and nak mode, keep the mode that
    * it first announced. The connection may have switched again since then. */
   if (existing && existing->type == NEAP_UNI_MODE) ext = *existing;
-  if (!existing && (!p->can.exchange_status || (!out->epoch && out->base == out->conn))) return;
+  if (!existing && (!peer_can(p->peer, USE_EXTENSION) || (!out->epoch && out->base == out->conn)))
+    return;
   ext.conn = (int16_t)out->conn;
   ext.base = (int16_t)out->base;
   *neap_uni_ext_hdr_put(m, &u->layer) = ext;
@@ -524,7 +526,7 @@ static int set_mode(struct neap_layer *layer, const char *argument, struct neap_
   int code = find_peer(layer, argument, result, &p);
   if (code) return code;
   const char *reason = NULL;
-  if (!p->can.switch_mode) reason = "the peer is not a Neap member";
+  if (!peer_can(p->peer, USE_EXTENSION)) reason = "the peer is not a Neap member";
   if (!can_change_mode(p)) reason = "the peer has not acknowledged the previous mode changes";
   if (reason) {
     snprintf(result->error, sizeof result->error, "cannot change the unicast mode for '%s': %s",

@@ -11,6 +11,7 @@
 #include "core/layer.h"
 #include "reliable/announcer.h"
 #include "reliable/archive.h"
+#include "reliable/capability.h"
 #include "reliable/mode_switch.h"
 #include "reliable/repair.h"
 #include "reliable/seqno_list.h"
@@ -96,7 +97,7 @@ struct send_conn {
   bool open;
   bool was_opened; /* A connection has existed, so `conn` is valid. */
   /* True if the next message must carry the `first` flag, which makes the peer start its receive
-   * window there. Takes the place of EMPTY for a peer without can.exchange_status. */
+   * window there. Takes the place of EMPTY for a peer without USE_EXTENSION. */
   bool mark_next_first;
   /* True once the peer has acked something under the current connection id. Until then the peer may
    * lack the first message, so the tail timer also tells it where the connection starts. */
@@ -195,20 +196,16 @@ struct recv_conn {
   struct neap_timer sync_timer;
 };
 
-/* What a peer can do. JGroups can do none of this: it knows no extension header or NEAP_REPAIR
- * flag, and it acks sparse messages from a timer, once per xmit_interval. */
-struct capabilities {
-  bool switch_mode;     /* Follow MODE into nak mode, and ack with STABLE there. */
-  bool handshake;       /* Resynchronize with SYNC, SYNC_OK and SYNC_ACK. */
-  bool exchange_status; /* Describe a send window with HIGHEST, EMPTY, NONE and EPOCH. */
-  bool probe;           /* Send and answer the probes that congestion control needs. */
-  bool track_repairs;   /* Flag retransmissions with NEAP_REPAIR, and use ECHO and CHECKPOINT. */
-  bool ack_promptly;    /* In ack mode, ack every message within ack_delay. */
+enum unicast_capability {
+  USE_EXTENSION,    /* It sends and parses neap_uni_ext_hdr. JGroups has only the basic header. */
+  USE_PROBES,       /* It sends and answers the pacer's probes. JGroups has no pacer. */
+  MARK_REPAIRS,     /* It flags a repair as NEAP_REPAIR. JGroups has no such flag. */
+  ACK_WITHIN_DELAY, /* In ack mode, it acks within ack_delay. JGroups can take xmit_interval. */
 };
+NEAP_CAPABILITY_TESTS(unicast);
 
 struct peer {
   struct neap_peer *peer; /* Borrowed; NULL until this state is initialized. */
-  struct capabilities can;
   /* The header format (UNICAST3 or UNICAST4) of messages to the peer: the one that the peer last
    * used, or else the `protocol` parameter. An incompatible joiner can thus read its rejection. */
   uint8_t variant;
@@ -329,7 +326,7 @@ static inline struct neap_gate_position send_window(const struct unicast *u, con
 /* True if the peer learns of a lost last message from an announcement instead of from a copy. */
 static inline bool takes_announcements(const struct peer *p)
 {
-  return p->is_member && p->can.exchange_status;
+  return p->is_member && peer_can(p->peer, USE_EXTENSION);
 }
 
 /* True if the connection is open and has unacked messages. */
@@ -536,10 +533,8 @@ neap_timer_fn neap_unicast_on_ack_timer;
 
 /* ---- jgroups.c ---- */
 
-/* Returns what `peer` can do. This follows from its address, so it never changes. */
-struct capabilities neap_unicast_capabilities(const struct neap_peer *peer);
 /* Returns how many more messages the peer of `pacer` has room for, or UINT64_MAX if unlimited. */
-uint64_t neap_unicast_free_capacity(const struct neap_pacer *pacer);
+uint64_t neap_unicast_jgroups_window(const struct neap_pacer *pacer);
 
 /* ---- unicast.c ---- */
 
