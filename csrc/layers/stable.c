@@ -33,7 +33,7 @@
 #include "base/seqno.h"
 #include "base/text.h"
 #include "core/layer.h"
-#include "reliable/capability.h"
+#include "core/capability.h"
 #include "schema/protocols.h"
 #include "wire/payload.h"
 

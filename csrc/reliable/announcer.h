@@ -17,16 +17,20 @@
  *  5. sender.c    nakack_on_nak() retransmits the message.
  *  6. sender.c    nakack_on_ack() records who has it. Once all do, no reason to announce remains.
  *
- * Settings of nakack: the first announcement follows after announce_delay, and the interval grows
- * to xmit_interval. resend_last_seqno = false turns the mechanism off. resend_last_seqno_max_times
- * selects a fixed number, one per xmit_interval, as in JGroups' LastSeqnoResender.
- * resend_last_seqno_bytes adds announcements by volume. unicast has the same steps from
- * neap_unicast_on_tail_timer() on, and starts after tail_delay.
+ * In nakack, the first announcement follows after announce_delay, or after two of the recent gaps
+ * between sends if that is longer. The interval grows to xmit_interval, and to 16 times that once
+ * no member seems to lack the message. If many members announce, they take turns; see
+ * yields_announcement(). unicast has the same steps from neap_unicast_on_tail_timer() on, and
+ * starts after tail_delay.
  *
- * An announcement is also how a sender asks for acks. A sender that needs them announces even if
- * the mechanism is off; the enum below has each reason, and says when it asks. Three other things
- * reveal the loss as well: a stability round (on_stability_high() in receiver.c), a probe of the
- * pacer, which is an announcement with a body, and any later message, such as a beacon of rsvp.
+ * An announcement is also how a sender asks for acks; the enum below has each reason, and says when
+ * it asks. With resend_last_seqno = false, a sender announces only if it needs acks.
+ * resend_last_seqno_max_times selects a fixed number, one per xmit_interval, as in JGroups'
+ * LastSeqnoResender. resend_last_seqno_bytes adds announcements by volume.
+ *
+ * Three other things reveal the loss as well: a stability round (on_stability_high() in
+ * receiver.c), a probe of the pacer, which is an announcement with a body, and any later message,
+ * such as a beacon of rsvp.
  *
  * Times are in nanoseconds. */
 

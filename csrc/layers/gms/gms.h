@@ -22,7 +22,7 @@
 #include "schema/protocols.h"
 #include "core/layer.h"
 #include "core/queue.h"
-#include "reliable/capability.h"
+#include "core/capability.h"
 #include "wire/payload.h"
 
 NEAP_HEADER_ACCESSORS(neap_gms_hdr, 0);

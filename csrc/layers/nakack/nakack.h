@@ -23,7 +23,7 @@
 #include "core/rate_limit.h"
 #include "reliable/announcer.h"
 #include "reliable/archive.h"
-#include "reliable/capability.h"
+#include "core/capability.h"
 #include "reliable/mode_switch.h"
 #include "reliable/repair.h"
 #include "reliable/seqno_list.h"

@@ -25,6 +25,7 @@
  *                      unless it is out of band (OOB), all earlier regular messages
  *
  *     This layer cannot see a message behind a gap, so nakack and unicast send `stored` events.
+ *     A message that a layer above has split into pieces is always acked on delivery.
  *  4. While acks are missing, send_beacon() in sender.c sends an empty message (see `resend` and
  *     `resend_interval`). neap_rsvp_on_beacon() in receiver.c acks again, in case an ack was lost
  *     in a connection reset. Retransmission is left to the reliability layers below.
@@ -32,13 +33,15 @@
  *     So does neap_rsvp_release_target(), with `release_on_suspect`.
  *  6. decide_result() in sender.c decides from the outcomes whether the request is complete, and
  *     finish_request() reports the result in an `rsvp_done` event. By default, a request is
- *     complete when no target is waiting. With `wait_for`, the application's multicast succeeds
- *     once enough targets have acked, and fails once too few can. A target that leaves is no
- *     substitute for an ack. The layers below still deliver the message to the other targets.
+ *     complete when no target is waiting. A multicast then succeeds even if targets have left, but
+ *     a unicast fails if its target has. With `wait_for`, the application's multicast succeeds once
+ *     enough targets have acked, and fails once too few can. A target that leaves is no substitute
+ *     for an ack. The layers below still deliver the message to the other targets.
  *
  * Otherwise on_timeout() in sender.c fails the request. A caller's timeout is a deadline. The
- * parameter `timeout` counts from the latest progress of the request and of the messages ahead of
- * it; later messages do not prolong it. A unicast also fails if its connection is reset.
+ * parameter `timeout` counts from the latest progress, which is when a waiting target last received
+ * more of the message, or of those ahead of it (update_progress()). Later messages do not prolong
+ * it. A unicast also fails if its connection is reset.
  *
  * The `flush_sent` event starts a request that consists only of a beacon (neap_rsvp_flush() in
  * sender.c). It completes when the targets have received everything sent before it. With

@@ -8,7 +8,7 @@
 #include "schema/protocols.h"
 #include "base/histogram.h"
 #include "core/layer.h"
-#include "reliable/capability.h"
+#include "core/capability.h"
 
 NEAP_HEADER_ACCESSORS(neap_rsvp_hdr, 0);
 NEAP_HEADER_ACCESSORS(neap_rsvp_ext_hdr, 1);

@@ -22,9 +22,9 @@
  *     | installs the state and   |  At any time, the provider can abort with REFUSE and the
  *     | delivers its buffer      |  requester can cancel with CANCEL.
  *
- * After installing the state, the requester discards the multicasts up to D, delivers those in
- * (D, E] with the replayed flag, and delivers later ones normally. E equals D if the application
- * reads its state without yielding and no message callback is running.
+ * After installing the state, the requester discards the multicasts up to D, delivers those in (D,
+ * E] marked NEAP_IN_DOUBT (msg.replayed to the application), and delivers later ones normally. E
+ * equals D if the application reads its state without yielding and no message callback is running.
  *
  * 1. requester.c: state_fetch_start() calls send_request().
  * 2. provider.c: state_provide_add_request() queues the request. After catch_up(),
@@ -65,8 +65,9 @@
  * itself the cause of a stall therefore sends STALLED, after which they no longer count.
  *
  * Invariant: D is never lower than an ack or a stability vote that the provider has sent. It covers
- * no multicast that is missing from the state, except up to missed_seqno. The requester processes
- * those before the state, so it never discards, and thereby acks, one that the state lacks.
+ * no multicast that is missing from the state, except those that preceded a join or a merge
+ * (missed_seqno). The requester processes those before the state, so it never discards, and thereby
+ * acks, one that the state lacks.
  *
  * Source: STATE_TRANSFER in JGroups. Unlike that protocol, this one buffers messages instead of
  * dropping them, uses a hold instead of suspending STABLE, and sends the state in chunks. With a

@@ -17,7 +17,7 @@
 #include "schema/protocols.h"
 #include "core/layer.h"
 #include "core/queue.h"
-#include "reliable/capability.h"
+#include "core/capability.h"
 
 NEAP_HEADER_ACCESSORS(neap_state_ext_hdr, 0);
 NEAP_HEADER_ACCESSORS(neap_state_hdr, 1);

@@ -1,36 +1,12 @@
-/* Opening, closing, expiry and resynchronization of unicast connections.
- *
- *     outgoing   closed --send--> open (next id) --expiry or close operation--> closed
- *
- *     incoming   none --first seqno known--> open --CLOSE, expiry or close operation--> closing
- *                closing --all messages processed--> tombstone
- *
- * A tombstone records the id, applied seqno and mode of a closed incoming connection. If the sender
- * continues that connection, the receiver resumes there and delivers no duplicates. Messages with
- * an id older than the open connection or the tombstone are dropped.
- *
- * Expiry. A member's connection never expires while it holds unacked or buffered messages.
- *
- *     connection of a member      idle for conn_expiry_timeout + conn_close_timeout
- *     connection of a non-member  idle and outside the view for conn_close_timeout
- *     rejection of older ids      conn_close_timeout after the close
- *     peer state                  idle and outside the view for 2 * conn_close_timeout
- *
- * The two ends expire independently: a sender that is paused or cut off can resume a connection
- * after any length of time. The tombstone is therefore archived with no time limit when the peer's
- * state is freed. It is lost only after NEAP_ARCHIVE_MAX other peers have been freed.
- *
- * Invariant: each connection to a peer has a newer id than the previous one, even if the peer's
- * state was freed in between. Otherwise the peer would drop new messages, such as those that merge
- * a partition, as duplicates.
+/* Resynchronization, opening, closing and expiry of unicast connections.
  *
  * Resynchronization (JGRP-1875). A receiver that has lost its state gets messages of an unknown
  * connection, and must ask the sender where to start. If the answer is 101 and a delayed ack for
- * 560 then arrives, the sender must not purge 101 to 560: the receiver would request them for ever.
- * Nor may each message cause a request, and each request a copy of the whole window. The receiver
- * therefore asks once per sync_min_interval, and the sender answers with one message. Acks and
- * requests have timestamps from one counter, so the sender can reject an ack that precedes a
- * request. With the receiver's parameter `sync` set to handshake, the id changes too.
+ * 560 then arrives, the sender must not purge 101 to 560: the receiver has lost them. Nor may each
+ * message cause a request, and each request a copy of the whole window. The receiver therefore asks
+ * once per sync_min_interval, and the sender answers with one message. Acks and requests have
+ * timestamps from one counter, so the sender can reject an ack that precedes a request. With the
+ * receiver's parameter `sync` set to handshake, the id changes too.
  *
  *     sync = timestamp (default)             sync = handshake (between Neap members)
  *     --> SEND_FIRST_SEQNO(timestamp)        --> SYNC(nonce, timestamp, known id, applied)
@@ -54,7 +30,33 @@
  *
  * A HIGHEST of an unknown connection and the operation sync_now also cause a request. A receiver
  * can recover without one, too: the sender tells it where to start if it NAKs a purged message, and
- * in each announcement until the first ack of a connection. */
+ * in each announcement until the first ack of a connection.
+ *
+ * The life of a connection:
+ *
+ *     outgoing   closed --send--> open (next id) --expiry or close operation--> closed
+ *
+ *     incoming   none --first seqno known--> open --CLOSE, expiry or close operation--> closing
+ *                closing --all messages processed--> tombstone
+ *
+ * A tombstone records the id, applied seqno and mode of a closed incoming connection. If the sender
+ * continues that connection, the receiver resumes there and delivers no duplicates. Messages with
+ * an id older than the open connection or the tombstone are dropped.
+ *
+ * Expiry. A member's connection never expires while it holds unacked or buffered messages.
+ *
+ *     connection of a member      idle for conn_expiry_timeout + conn_close_timeout
+ *     connection of a non-member  idle and outside the view for conn_close_timeout
+ *     rejection of older ids      conn_close_timeout after the close
+ *     peer state                  idle and outside the view for 2 * conn_close_timeout
+ *
+ * The two ends expire independently: a sender that is paused or cut off can resume a connection
+ * after any length of time. The tombstone is therefore archived with no time limit when the peer's
+ * state is freed. It is lost only after NEAP_ARCHIVE_MAX other peers have been freed.
+ *
+ * Invariant: each connection to a peer has a newer id than the previous one, even if the peer's
+ * state was freed in between. Otherwise the peer would drop new messages, such as those that merge
+ * a partition, as duplicates. */
 
 #include "layers/unicast/unicast.h"
 

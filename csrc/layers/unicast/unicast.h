@@ -11,7 +11,7 @@
 #include "core/layer.h"
 #include "reliable/announcer.h"
 #include "reliable/archive.h"
-#include "reliable/capability.h"
+#include "core/capability.h"
 #include "reliable/mode_switch.h"
 #include "reliable/repair.h"
 #include "reliable/seqno_list.h"

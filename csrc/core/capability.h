@@ -8,8 +8,8 @@
  *   all_can(view, c)           The same for all members of `view`.
  *   non_members_can(stack, c)  The same for recently heard non-members, which get multicasts. */
 
-#ifndef NEAP_RELIABLE_CAPABILITY_H
-#define NEAP_RELIABLE_CAPABILITY_H
+#ifndef NEAP_CORE_CAPABILITY_H
+#define NEAP_CORE_CAPABILITY_H
 
 #include "core/layer.h"
 
