@@ -131,7 +131,7 @@ describe("the declarations of a Lua layer", function()
       end,
     }
     local sim = neap.sim { seed = 1, report = true }
-    local ann = sim:join("g", { name = "ann", on = { message = function() end } })
+    local ann = sim:join("g", { stack = "lan", name = "ann", on = { message = function() end } })
     sim:run "3s"
     assert(ann.stack:insert("comes_and_goes", { above = "rsvp" }))
     for _ = 1, 50 do ann:send "x" end
