@@ -2,9 +2,9 @@
  *
  * Resynchronization (JGRP-1875). A receiver that has lost its state gets messages of an unknown
  * connection, and must ask the sender where to start. If the answer is 101 and a delayed ack for
- * 560 then arrives, the sender must not purge 101 to 560: the receiver now awaits them. Nor may each
- * message cause a request, and each request a copy of the whole window. The receiver therefore asks
- * once per sync_min_interval, and the sender answers with one message. Acks and requests have
+ * 560 then arrives, the sender must not purge 101 to 560: the receiver now awaits them. Nor may
+ * each message cause a request, and each request a copy of the whole window. The receiver therefore
+ * asks once per sync_min_interval, and the sender answers with one message. Acks and requests have
  * timestamps from one counter, so the sender can reject an ack that precedes a request. With the
  * receiver's parameter `sync` set to handshake, the id changes too.
  *

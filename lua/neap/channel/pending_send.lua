@@ -162,9 +162,9 @@ function PendingSend:on_done(code, outcomes)
   local has_left = result.left[1] and not result.missing[1]
   local cause = has_left and table.concat(result.left, ", ") .. " left without confirming"
   if code == C.NEAP_TOO_FEW then
-    cause = ("wait_for is %s, but only %d can acknowledge%s"):format(
-      self.entry.wait_for or "higher", #result.acked + #result.missing,
-      cause and "; " .. cause or "")
+    local needed = self.entry.wait_for and "wait_for is " .. self.entry.wait_for
+    cause = ("%s, but only %d can acknowledge%s"):format(needed or "more acks are needed",
+      #result.acked + #result.missing, cause and "; " .. cause or "")
   end
   errors.detail(result, cause)
   self:finish(nil, text,

@@ -177,10 +177,17 @@ local function find_sources(metric, channel)
   return sources
 end
 
+-- Finds the sources of all metrics again. One that remains keeps the `last` value read from it.
 local function update_sources(collector, member)
-  member.sources, member.change_count = {}, introspect.change_count(member.channel)
+  member.change_count = introspect.change_count(member.channel)
   for index, metric in ipairs(collector.metrics) do
-    member.sources[index] = find_sources(metric, member.channel)
+    local sources = find_sources(metric, member.channel)
+    for _, new in ipairs(sources) do
+      for _, old in ipairs(member.sources[index] or {}) do
+        if new.layer == old.layer and new.attr == old.attr then new.last = old.last end
+      end
+    end
+    member.sources[index] = sources
   end
 end
 
@@ -190,8 +197,8 @@ function Collector:on_open(channel)
   if member.killed then self:on_close(member.channel) end -- A restart precedes the close event.
   if member.stack and not member.channel then self:mark("restart", channel.name) end
   member.channel = channel
+  member.sources = {}
   update_sources(self, member)
-  member.last_read = {}
   local description, layers = introspect.description(channel), {}
   for index, layer in ipairs(description.layers) do layers[index] = layer.name end
   member.stack, member.layers = description.name, layers
@@ -207,7 +214,7 @@ end
 local function has_stack(channel) return channel and introspect.has_stack(channel) end
 
 -- Returns a member's current value of the metric at `index`, or false if it has none. A counter is
--- the sum of its sources' increases, so it keeps what removed layers and earlier stacks have added.
+-- the sum of its sources' increases, so it keeps what a removed layer had added by the last sample.
 local function metric_value(collector, member, index)
   local metric, channel = collector.metrics[index], member.channel
   if not (metric.total or metric.custom) then return member.values[metric.name] end
@@ -217,10 +224,9 @@ local function metric_value(collector, member, index)
   end
   local sum = metric.counter and member.base[index] or 0
   for _, source in ipairs(member.sources[index]) do
-    local value, key = read_source(channel, source), index .. source.layer .. "." .. source.attr
-    local last = metric.counter and member.last_read[key] or 0
+    local value, last = read_source(channel, source), metric.counter and source.last or 0
     sum = sum + (value >= last and value - last or value)
-    member.last_read[key] = value
+    source.last = value
   end
   if metric.counter then member.base[index] = sum end
   return (member.sources[index][1] or sum > 0) and sum or false

@@ -278,12 +278,14 @@ function Reader:classify(entry, message, packet)
   if not stream then return kind, header end
   local key = self.key(("%s#%.17g"):format(stream, seqno)) -- tostring keeps only 14 digits.
   local first, to = self.seen[key], entry.multicast or entry.to
-  if first and not entry.duplicate and not packets.is_fan_out(first, to) then
+  -- A multicast is logged twice at one time if a rule has changed it for some receivers.
+  local is_copy = first and (entry.sent == first.time or packets.is_fan_out(first.receiver, to))
+  if first and not entry.duplicate and not is_copy then
     kind = "retransmission"
   elseif not first then
-    self.seen[key] = to
-    table.insert(self.first_sends, { time = entry.sent, from = message.src, seqno = seqno,
-      to = stream_destination(message, packet, header), key = key })
+    self.seen[key] = { time = entry.sent, from = message.src, seqno = seqno, receiver = to,
+      to = stream_destination(message, packet, header), key = key }
+    table.insert(self.first_sends, self.seen[key])
   end
   return kind, header, key
 end

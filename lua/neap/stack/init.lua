@@ -846,6 +846,7 @@ local function environment(file, problems, locate, unhooked, stack_dir, is_inter
   end
   --- Loads a layer written in C from a shared object: `local third = plugin "lib/third.so"`. A path
   --- that ends in ".lua" loads a Lua layer. `neap new c-layer` writes a plug-in with its makefile.
+  --- In a build of your own, use the flags from `pkg-config --cflags neap-plugin`.
   ---
   --- In the list given to `extend`, a variant from `neap new layer --from` takes the place and the
   --- settings of its original: `extend("lan", { plugin "my_nakack.so" {} })`.

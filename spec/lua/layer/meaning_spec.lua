@@ -133,12 +133,14 @@ describe("the declarations of a Lua layer", function()
     local sim = neap.sim { seed = 1, report = true }
     local ann = sim:join("g", { stack = "lan", name = "ann", on = { message = function() end } })
     sim:run "3s"
-    assert(ann.stack:insert("comes_and_goes", { above = "rsvp" }))
-    for _ = 1, 50 do ann:send "x" end
-    sim:run "1s"
-    assert(ann.stack:remove "comes_and_goes")
-    sim:run "1s"
-    assert.equal(50, sim.world.collector:total "retransmissions")
+    for _, count in ipairs { 20, 50 } do
+      assert(ann.stack:insert("comes_and_goes", { above = "rsvp" }))
+      for _ = 1, count do ann:send "x" end
+      sim:run "1s"
+      assert(ann.stack:remove "comes_and_goes")
+      sim:run "1s"
+    end
+    assert.equal(70, sim.world.collector:total "retransmissions")
     sim:close()
   end)
 
