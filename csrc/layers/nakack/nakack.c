@@ -455,7 +455,7 @@ static bool add_member(struct nakack *n, struct neap_peer *peer)
 static void on_view(struct nakack *n, const struct neap_view *view)
 {
   bool joined = false;
-  for (int c = 0; c < CAPABILITY_COUNT; c++) n->all_can[c] = all_can(view, c);
+  for (enum nakack_capability c = 0; c < CAPABILITY_COUNT; c++) n->all_can[c] = all_can(view, c);
   close_departed_streams(n, view);
   for (uint32_t i = 0; i < view->count; i++)
     if (add_member(n, view->members[i])) joined = true;
