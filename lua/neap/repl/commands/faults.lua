@@ -3,6 +3,7 @@
 -- In a simulation they act on the simulated network and its members. In a live process only drop,
 -- delay and duplicate can inject faults; see live_rules.lua.
 
+local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
 local introspect = require "neap.runtime.introspect"
@@ -25,6 +26,9 @@ faults.usage = {
   { "clear", "clear(1)", "remove rule 1; clear() removes all rules" },
   { "loss", "loss(0.1)", "drop 10% of all packets at random", simulated = true },
   { "latency", "latency \"5ms\"", "set the one-way network latency", simulated = true },
+  { "latency", "latency(\"40ms\", { \"ann\" }, { \"bob\", \"cho\" })",
+    "set it only between two sets of members, in both directions; likewise for loss",
+    simulated = true },
   { "partition", "partition({ \"ann\" }, { \"bob\" })", "block traffic between sets of members",
     simulated = true },
   { "cut", "cut { from = \"ann\", to = \"bob\" }", "block traffic in one direction",
@@ -110,14 +114,36 @@ local function simulated_rule(session, command)
   return function(options) return sim[command](sim, options) end
 end
 
+local function list_names(sim, command, members)
+  if introspect.is_channel(members) or type(members) == "string" then members = { members } end
+  local names = {}
+  for index, member in ipairs(argument.list(command, "each of two sets of members", members)) do
+    names[index] = sim:known_name(member, command)
+  end
+  return names[1] and names or errors.raise("%s: a set of members is empty", command)
+end
+
+-- Changes a network setting for all links, or for those between two sets of members.
+local function set_links(sim, setting, value, left, right)
+  if left == nil and right == nil then return sim:set { [setting] = value } end
+  left, right = list_names(sim, setting, left), list_names(sim, setting, right)
+  for _, a in ipairs(left) do
+    for _, b in ipairs(right) do
+      sim:set { from = a, to = b, [setting] = value }
+      sim:set { from = b, to = a, [setting] = value }
+    end
+  end
+  return true
+end
+
 local function register_network(sim, define)
-  define("loss", function(probability)
+  define("loss", function(probability, left, right)
     if probability == nil then errors.raise("loss: expected a probability, as in loss(0.1)") end
-    return sim:set { loss = probability }
+    return set_links(sim, "loss", probability, left, right)
   end)
-  define("latency", function(time)
+  define("latency", function(time, left, right)
     if time == nil then errors.raise("latency: expected a duration, as in latency \"5ms\"") end
-    return sim:set { latency = time }
+    return set_links(sim, "latency", time, left, right)
   end)
   define("partition", function(...) return sim:partition(...) end)
   define("cut", function(link) return sim:cut(link) end)
