@@ -95,6 +95,10 @@ end
 ---@return true ok
 function neap.run(f, options)
   options = check_arguments("run", f, options, RUN_OPTIONS)
+  if World.program() then
+    World.program():run(f, options.shutdown_timeout)
+    return true
+  end
   if package.loaded.ngx then errors.raise("run: this would block the worker; %s", NGINX_ADVICE) end
   loop.drop_inherited()
   if World.current() or loop.active then

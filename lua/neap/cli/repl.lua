@@ -23,16 +23,18 @@ local function run_simulated(options)
   options.print, options.colour = reader.print, reader.colour()
   local self, err = require "neap.repl.simulated"(options)
   if not self then return 1, err end
-  local view = self.members[self.order[1]]:view()
+  local view = self.order[1] and self.members[self.order[1]]:view()
   if core.is_tty(0) then
-    self.print(("Stack %s, members %s, view %s, seed %d.\nSimulated time is paused at %s. "
-      .. "Type run \"30ms\" to advance it, or help() for help."):format(options.stack,
-      table.concat(self.order, " "), view and view.id or "none", self.sim.seed,
+    self.print(("%s, members %s, view %s, seed %d.\nSimulated time is paused at %s. "
+      .. "Type run \"30ms\" to advance it, or help() for help."):format(
+      options.program and "Program " .. options.program or "Stack " .. options.stack,
+      options.nodes:gsub(",", " "), view and view.id or "none", self.sim.seed,
       tostring(self.env.now())))
   end
+  local has_failed = self.failed and not core.is_tty(0) -- A program has raised an error.
   local code = reader.read(self, function() end)
   self.sim:close()
-  return code
+  return has_failed and 1 or code
 end
 
 -- Without --group, the member founds a group of its own next to the one that the user probably
@@ -113,6 +115,10 @@ end
 function repl.main(options)
   if options.attach then
     return require("neap.repl.client").main(options.target, options.write)
+  end
+  if options.program and options.target then
+    return 2, ("the stack '%s' has no effect with '--program'; the program chooses its stack")
+      :format(options.target)
   end
   options.stack = options.target or "lan"
   require("neap.cli.run").seed_random()

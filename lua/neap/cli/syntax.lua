@@ -5,6 +5,7 @@
 
 local argparse = require "argparse"
 local core = require "neap.core"
+local names = require "neap.sim.names"
 local quantity = require "neap.base.quantity"
 
 local syntax = {}
@@ -46,6 +47,15 @@ local function member_names()
       seen[name] = true
     end
     return text
+  end
+end
+
+local function names_or_count()
+  local expected, parse_names = member_names()
+  return ("%s, or a count from 1 to %d"):format(expected, names.MAX_COUNT), function(text)
+    if not tonumber(text) then return parse_names(text) end
+    local list = names.first(tonumber(text))
+    return list and table.concat(list, ",")
   end
 end
 
@@ -94,8 +104,10 @@ Piped input is executed line by line; the exit status is 1 if any line fails.]])
 repl:argument("target", "A stack name or file (default: lan). With --attach, a member name, a "
   .. "process id, or the path of a socket (with a slash)."):args "?"
 repl:group("Simulated group",
-  add_option(repl, "--nodes", "Member names, separated by commas. The default is ann,bob,cho.",
-    member_names()),
+  add_option(repl, "--nodes", "The number of members, or their names, separated by commas. The "
+    .. "default is ann,bob,cho.", names_or_count()),
+  repl:option("--program", "Run this Lua file as each member, like `neap run FILE NAME`. It "
+    .. "chooses the stack and the group."):argname "<file>",
   add_option(repl, "--seed", "Random seed. The same seed reproduces a run.", integer_from(0)),
   add_option(repl, "--loss", "Probability of losing a packet, from 0 to 1.",
     "a number from 0 to 1", parse_probability),
@@ -112,6 +124,7 @@ repl:group("Running process",
 not_with(repl, "--attach",
   { "--live", "--name", "--group", "--nodes", "--seed", "--loss", "--no-checkers" })
 not_with(repl, "--live", { "--nodes", "--seed", "--loss", "--no-checkers" })
+not_with(repl, "--program", { "--live", "--attach", "--group" })
 only_with(repl, "--live", { "--name" })
 only_with(repl, "--attach", { "--write" })
 

@@ -16,11 +16,16 @@ local PACKET_LOG_SIZE = 4000 -- Number of recent packets available to ladder().
 local MAX_JOIN_STEPS = 300
 
 -- Without membership, there is nothing to wait for, and the user sees the protocol from its start.
-local function all_joined(self)
-  for _, name in ipairs(self.order) do
-    local view = self.members[name]:view()
-    local is_complete = view and #view.members == #self.order
-    if not is_complete and introspect.has_membership(self.members[name]) then return false end
+local function all_joined(self, nodes)
+  self.names() -- Updates self.members and self.order.
+  local running = {} -- A program may have ended.
+  for _, name in ipairs(nodes) do running[#running + 1] = self.world.processes[name] and name end
+  for _, name in ipairs(running) do
+    local channel = self.members[name]
+    if not channel then return false end
+    local view = channel:view()
+    local is_complete = view and #view.members == #running
+    if not is_complete and introspect.has_membership(channel) then return false end
   end
   return true
 end
@@ -33,18 +38,17 @@ local function run_and_check(self, duration)
   if violation then self.notify("guarantee violated: " .. violation) end
 end
 
-local function form_group(self)
+local function form_group(self, nodes)
   for _ = 1, MAX_JOIN_STEPS do
-    if all_joined(self) then break end
+    if all_joined(self, nodes) then break end
     run_and_check(self, "100ms")
   end
   run_and_check(self, 0)
-  self.is_forming = false
 end
 
 --- Creates a simulation and its session, and runs until all members have joined.
 ---@param options table `nodes` (such as "ann,bob") and optionally `stack`, `group`, `seed`, `loss`,
----  `no_checkers`, `print` and `colour`. Without `print`, output is discarded.
+---  `program`, `no_checkers`, `print` and `colour`. Without `print`, output is discarded.
 ---@return ReplSession|nil session the caller must close `session.sim`
 ---@return string? error
 return function(options)
@@ -55,12 +59,19 @@ return function(options)
   self.run_due = function() run_and_check(self, 0) end
   local nodes = {}
   for name in (options.nodes or ""):gmatch "[^,%s]+" do table.insert(nodes, name) end
-  self.join = function(name)
-    local stack = options.stack or "lan"
+  local function prepare_join(stack)
     if not options.no_checkers then stack = checkers.add_hidden(stack) end
+    return stack, stacks.with_members(stack, nil, nodes)
+  end
+  sim.world.prepare_join, sim.world.on_output = prepare_join, self.notify
+  self.join = function(name)
+    if options.program then
+      sim:start(name, options.program)
+      return true
+    end
+    local stack, with = prepare_join(options.stack or "lan")
     return application.join(self, name, function(on)
-      return sim:join(options.group or "chat", { stack = stack, name = name,
-        with = stacks.with_members(stack, nil, nodes), on = on })
+      return sim:join(options.group or "chat", { stack = stack, name = name, with = with, on = on })
     end)
   end
   self.env.sim = sim
@@ -73,8 +84,9 @@ return function(options)
       return nil, ("member '%s' cannot join: %s: %s"):format(name, code, tostring(detail))
     end
   end
-  self.names() -- Updates self.members and self.order.
-  form_group(self)
+  local ok, problem = pcall(form_group, self, nodes)
+  if not ok then self.report_error(problem) end
+  self.is_forming = false
   if options.loss then sim:set { loss = tonumber(options.loss) } end
   self.before_run = function(text) sim.world.recorder:add { "typed", text } end
   return self

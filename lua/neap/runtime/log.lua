@@ -47,6 +47,7 @@ function log.configure(options)
   if sink and type(sink) ~= "function" then
     errors.raise("log.configure: option 'sink' must be a function, got %s", type(sink))
   end
+  if World.program() then return World.program():configure_log(options) end
   Logger.configure(options)
 end
 
@@ -55,6 +56,7 @@ local function write(level, text, fields)
   local logger = world and world.logger or Logger.of_process()
   -- Check at every level, so that a change of NEAP_LOG cannot break a working program.
   Logger.check_record("log." .. level, text, fields)
+  if World.program() then return World.program():log(level, text, fields) end
   if LEVELS[level] > logger.level then return end
   logger:write(level, fields and fields.event or "app", text, nil, fields)
   if not (world and world.in_turn) then logger:flush() end

@@ -49,7 +49,10 @@ function metrics.serve(world, options)
     errors.raise("metrics.serve: option 'port' must be an integer from 0 to %d, got %s", MAX_PORT,
       tostring(port))
   end
-  if world.is_sim then
+  if world.owner and world.owner.program then
+    world.owner.program:note "metrics.serve is skipped in a simulation"
+    return { port = port or 0, close = function() end }
+  elseif world.is_sim then
     errors.raise "metrics.serve: not available in a simulation; use neap.metrics.text()"
   end
   local server, code, detail = open(world, options.address, port)

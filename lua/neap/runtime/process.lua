@@ -19,6 +19,7 @@ local store = require_lazily "neap.runtime.store"
 ---@field paused? boolean
 ---@field dead? boolean
 ---@field has_program? boolean see Process:run
+---@field program? Program the file that it runs, if any (sim/program.lua)
 ---@field parked table[] entries of the ready queue that wait for the end of the pause
 ---@field stores neap.Store[]
 local Process = {}

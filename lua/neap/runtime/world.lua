@@ -52,6 +52,9 @@ local store = require_lazily "neap.runtime.store"
 ---@field owner? Process|Run The owner of the code that is running, which also owns what that code
 ---  creates: a process in a simulation (process.lua), and otherwise a run (run.lua).
 ---@field seed? integer simulations
+---@field on_output? fun(line: string) simulations: takes the output of programs (sim/program.lua)
+---@field prepare_join? function Simulations: gets the stack with which a program joins, and returns
+---  the options `stack` and `with` to use instead.
 ---@field log_size? integer simulations: the capacity of the packet log
 ---@field in_turn? boolean simulations: a breakpoint's condition is running (debug/breakpoint.lua)
 ---@field collector? table simulations: samples metrics for a report (report/collector.lua)
@@ -86,6 +89,10 @@ local failure_handlers = setmetatable({}, { __mode = "k" }) -- by coroutine
 --- Returns the world (event loop or simulation) that resumed the running coroutine.
 ---@return table|nil world
 function World.current() return current end
+
+--- Returns the simulated program to which the running code belongs, if any.
+---@return Program|nil
+function World.program() return current and current.owner and current.owner.program end
 
 local worlds = setmetatable({}, { __mode = "v" }) -- by the address of the C struct
 

@@ -23,6 +23,7 @@ local GUARANTEES = { multicast = "mcast_reliable", unicast = "ucast_reliable" }
 function Deliveries.new()
   -- `members` has the newest record for each name. A record's `due` lists, for each key, the
   -- messages that the member has yet to receive. `messages` has those of all members, oldest first.
+  -- Once the caller sets `ignores_sends`, no further messages become due.
   return setmetatable({ members = {}, messages = {} }, Deliveries)
 end
 
@@ -43,7 +44,7 @@ end
 -- Records a message that is about to be sent. Returns one entry for each receiver.
 local function expect(self, sender, body, to)
   local kind, view, entries = to and "unicast" or "multicast", view_id(sender), {}
-  if not view or not is_reliable(sender, kind) then return entries end
+  if self.ignores_sends or not view or not is_reliable(sender, kind) then return entries end
   local key = key_of(sender.address, kind, body)
   for _, name in ipairs(keys.sorted(self.members)) do
     local member = self.members[name]

@@ -59,6 +59,7 @@ local ffi = require "ffi"
 local guarantees = require "neap.runtime.guarantees"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
+local member_names = require "neap.sim.names"
 local quantity = require "neap.base.quantity"
 local reference = require "neap.doc.reference"
 local runner = require "neap.scenario.runner"
@@ -79,7 +80,7 @@ local DEFAULT_PERIOD_NS = 1e9
 -- The longest period of an ordinary run and of a slow one, in multiples of the shortest duration.
 local MAX_SPREAD, MAX_SLOW_SPREAD = 100, 10000
 local SLOW_RUN_INTERVAL, SLOW_RUN_FAULTS = 10, 3 -- Guesses that limit the cost of slow runs.
-search.FIVE_MEMBERS = { "ann", "bob", "cho", "dee", "eve" }
+search.FIVE_MEMBERS = member_names.first(5)
 local TRIGGER_PERIODS = 4 -- The wait for a trigger, after which a random member gets the fault.
 local BURST_PERIODS, BURST_FAULTS, BURST_BREAKPOINTS = 10, 8, 24 -- These keep a burst cheap.
 local MIN_GAP_NS = 2e3 -- By then, the step that was added last has run.

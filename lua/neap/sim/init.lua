@@ -230,6 +230,7 @@ function Sim.new(options)
     named_early = {}, -- set of all names that have been in `awaited`
     has_host = {}, -- set of the names in `hosts`
     launches = {}, -- by member name, what sim:restart does (process.lua)
+    programs = {}, -- by member name, the latest run of its file (program.lua)
     cuts = {}, -- active link cuts and partitions, for display in the REPL
     random_faults = {}, -- nonzero loss, duplicate and reorder probabilities, by setting and link
     rules = {}, -- drop, delay and duplicate rules by id, including cleared ones

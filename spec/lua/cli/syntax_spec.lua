@@ -116,7 +116,7 @@ it("each mode of neap repl accepts only the options that it uses", function()
   end
   assert.equal("--write", accepted "--attach")
   assert.equal("--name --group", accepted "--live")
-  assert.equal("--nodes --seed --loss --no-checkers --live --group --attach", accepted())
+  assert.equal("--nodes --program --seed --loss --no-checkers --live --group --attach", accepted())
 end)
 
 it("--version stands alone", function()
@@ -128,6 +128,14 @@ it("a list of members has no holes or duplicates", function()
   for _, names in ipairs { ",", "ann,,bob", "ann,ann" } do
     rejects({ "repl", "--nodes", names }, names)
     rejects({ "apply", "lan", "--members", names }, names)
+  end
+end)
+
+it("--nodes takes a count", function()
+  assert.equal("ann,bob,cho,dee,eve", syntax.parse({ "repl", "--nodes", "5" }).nodes)
+  assert.matches(",jon,m11,m12$", syntax.parse({ "repl", "--nodes", "12" }).nodes)
+  for _, count in ipairs { "0", "2.5", "100000" } do
+    rejects({ "repl", "--nodes", count }, "a count from 1 to 256")
   end
 end)
 

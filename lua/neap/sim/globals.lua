@@ -1,0 +1,136 @@
+-- The global variables of a simulated program (program.lua): a standard library of its own.
+--
+-- Each program loads its own copies of Lua modules. Neap and modules in C are shared, as are the
+-- libraries that the program does not see differently, such as `string`. Files are real.
+
+local Random = require "neap.sim.random"
+local errors = require "neap.base.errors"
+local ffi = require "ffi"
+local keys = require "neap.base.keys"
+
+local SHARED = { "_VERSION", "assert", "bit", "collectgarbage", "coroutine", "debug", "error",
+  "gcinfo", "getfenv", "getmetatable", "ipairs", "jit", "newproxy", "next", "pairs", "pcall",
+  "rawequal", "rawget", "rawlen", "rawset", "select", "setfenv", "setmetatable", "string", "table",
+  "tonumber", "tostring", "type", "unpack", "xpcall" }
+local LIBRARIES = { "_G", "bit", "coroutine", "debug", "io", "jit", "math", "os", "package",
+  "string", "table" }
+local START_TIME = 1735689600 -- The result of os.time when a simulation starts: 2025-01-01, UTC.
+local RANDOM_RANGE = 2 ^ 31 - 1 -- The number of states of a neap.Random.
+
+local function refused(call, reason)
+  return function() errors.raise("%s cannot be simulated: %s", call, reason) end
+end
+
+-- ---- Modules ------------------------------------------------------------------------------------
+
+-- Returns the Lua file that `neap run script` would load for a module. Returns nil if the module is
+-- shared or missing.
+local function find_module(name, env, script)
+  if name:match "^[^.]*" == "neap" or package.preload[name] then return nil end
+  local installed = package.searchpath(name, env.package.path)
+  if installed or package.searchpath(name, package.cpath) then return installed end
+  local module_path = package.loaded["neap.cli.module_path"] -- Only the neap command loads it.
+  if module_path then return module_path.find_for_script(name, script) end
+  return (package.searchpath(name, script:gsub("[^/]*$", "?.lua", 1)))
+end
+
+local is_declared = {} -- By text. C types are global, and LuaJIT refuses to define one twice.
+
+local function declare_once(text, ...)
+  if not is_declared[text] then ffi.cdef(text, ...) end
+  is_declared[text] = true
+end
+
+local function add_modules(env, script)
+  local loaded, is_loading = { ffi = keys.copy(ffi) }, {}
+  loaded.ffi.cdef = declare_once
+  env.package = keys.copy(package)
+  env.package.loaded = loaded
+  env.package.preload = { luv = refused("luv", "it uses the real clock and network") }
+  for _, name in ipairs(LIBRARIES) do loaded[name] = env[name] end
+  function env.load(code, name, mode, other) return load(code, name, mode, other or env) end
+  env.loadstring = env.load
+  function env.loadfile(path, mode, other) return loadfile(path, mode, other or env) end
+  function env.dofile(path) return assert(env.loadfile(path))() end
+  function env.require(name)
+    if loaded[name] then return loaded[name] end
+    local chunk, problem = env.package.preload[name], nil
+    if not chunk then
+      local path = find_module(name, env, script)
+      if not path then return require(name) end
+      chunk, problem = env.loadfile(path)
+    end
+    if not chunk then errors.raise("cannot load module '%s': %s", name, problem) end
+    if is_loading[name] then errors.raise("loop or previous error loading module '%s'", name) end
+    is_loading[name] = true
+    loaded[name] = chunk(name) or loaded[name] or true
+    is_loading[name] = nil
+    return loaded[name]
+  end
+end
+
+-- ---- Input and output ---------------------------------------------------------------------------
+
+local function add_io(env, program)
+  local terminal = {}
+  function terminal:write(...)
+    program:write(table.concat { ... })
+    return self
+  end
+  function terminal.flush() return true end
+  terminal.setvbuf, terminal.close = terminal.flush, terminal.flush
+  env.print = function(...)
+    local parts = {}
+    for index = 1, select("#", ...) do parts[index] = tostring((select(index, ...))) end
+    terminal:write(table.concat(parts, "\t"), "\n")
+  end
+  local no_input = "a simulated process has no standard input"
+  env.io.stdout, env.io.stderr = terminal, terminal
+  env.io.stdin = setmetatable({}, { __index = refused("io.stdin", no_input) })
+  env.io.read, env.io.input = refused("io.read", no_input), refused("io.input", no_input)
+  function env.io.lines(path, ...)
+    if not path then refused("io.lines()", no_input)() end
+    return io.lines(path, ...)
+  end
+  env.io.output = refused("io.output", "use io.stdout, or a file from io.open")
+  function env.io.write(...) return terminal:write(...) end
+  function env.io.close(file) return (file or terminal):close() end
+end
+
+-- ---- Time and randomness ------------------------------------------------------------------------
+
+local function add_time(env, process)
+  local function now() return START_TIME + math.floor(process:now() / 1e9) end
+  function env.os.time(date) return date and os.time(date) or now() end
+  function env.os.date(format, time) return os.date(format, time or now()) end
+end
+
+local function add_random(env, process)
+  local seed = (process.world.seed + process.world:now()) % RANDOM_RANGE
+  for byte in process.name:gmatch "." do seed = (seed * 257 + byte:byte()) % RANDOM_RANGE end
+  local random = Random.new(seed)
+  function env.math.randomseed(number) random = Random.new(math.floor(number) % RANDOM_RANGE) end
+  function env.math.random(low, high)
+    local fraction = random:below(RANDOM_RANGE) / RANDOM_RANGE
+    if not low then return fraction end
+    if not high then low, high = 1, low end
+    return low + math.floor(fraction * (high - low + 1))
+  end
+end
+
+--- Creates the globals of a program.
+---@param program Program
+---@param arg table the value of `arg`, with the path of the program at index 0
+---@return table globals
+return function(program, arg)
+  local env = { arg = arg, io = keys.copy(io), math = keys.copy(math), os = keys.copy(os) }
+  env._G = env
+  for _, name in ipairs(SHARED) do env[name] = rawget(_G, name) end
+  env.module = refused("module", "it sets the globals of all processes; return a table instead")
+  function env.os.exit(status) program:exit(status) end
+  add_modules(env, arg[0])
+  add_io(env, program)
+  add_time(env, program.process)
+  add_random(env, program.process)
+  return env
+end
