@@ -48,9 +48,11 @@ BIND_SRC = $(wildcard csrc/bind/*.c)
 API_SRC = $(filter-out csrc/api/root.c,$(wildcard csrc/api/*.c))
 API_OBJ = $(API_SRC:csrc/%.c=$(BUILD)/obj/%.o)
 ENGINE_OBJ = $(filter-out $(BUILD)/obj/bind/%,$(OBJ))
+# For lua-language-server. Generating them runs the module, which needs a preload with sanitizers.
+DEFINITIONS = $(if $(SAN),,neap/definitions.lua)
 
 ## all: build the Lua module, the C library and the neap command into build/
-all: $(BUILD)/lib/neap/core.so $(BUILD)/lib/libneap.so $(BUILD)/neap
+all: $(BUILD)/lib/neap/core.so $(BUILD)/lib/libneap.so $(BUILD)/neap $(DEFINITIONS:%=$(BUILD)/lib/%)
 
 # For a compiler whose libraries are not installed.
 objects: $(OBJ) $(API_OBJ)
@@ -131,6 +133,11 @@ $(BUILD)/lib/libneap.so: csrc/api/root.c $(API_OBJ) $(OBJ) $(SYMBOL_MAP) $(BUILD
 $(BUILD)/neap: lua/neap/cli/neap.sh.in $(BUILD)/source-dir
 	@$(call write_launcher,$@,$(BUILD),lua,$(BUILD)/lib)
 
+$(BUILD)/lib/neap/definitions.lua: $(BUILD)/lib/neap/core.so lua/neap/stack/init.lua \
+  $(wildcard lua/neap/doc/*.lua lua/neap/layers/*.lua)
+	$(call brief,GEN $@)LUA_PATH='lua/?.lua;lua/?/init.lua' LUA_CPATH='$(BUILD)/lib/?.so' \
+	  $(LUAJIT) -e 'io.write(require("neap.doc.luals").built_in())' >$@.new && mv $@.new $@
+
 # A package or an image may be built from a copy without spec/.
 check-libraries:
 	@$(if $(wildcard spec),$(DEPS) --check libraries,$(PKG_CONFIG) --print-errors luajit $(LIBRARIES))
@@ -182,6 +189,7 @@ KV = examples/services/kv
 lua_files = $(call $(1),lua,$(LUA_FILES),$(LUADIR)) \
   && $(call $(1),.,$(wildcard stacks/*.lua),$(LUADIR)/neap) \
   && $(call $(1),csrc,$(TEMPLATE_FILES),$(LUADIR)/neap/csrc) \
+  && $(call $(1),$(BUILD)/lib,$(DEFINITIONS),$(LUADIR)) \
   && $(call $(1),$(BUILD)/lib,neap/core.so,$(LUALIBDIR))
 other_files = $(call $(1),csrc,neap.h,$(INCLUDEDIR)) \
   && $(call $(1),csrc,$(INCLUDE_FILES),$(INCLUDEDIR)/neap) \

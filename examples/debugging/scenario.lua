@@ -61,7 +61,7 @@ local failure = scenario.try {
     return steps
   end,
   never = { ["bob skips a message"] = function(members)
-    return members.bob and members.bob.impatient.skipped > 0
+    return members.bob and members.bob.stack.impatient.skipped > 0
   end },
 }
 print(failure and failure.text or "nothing was lost")

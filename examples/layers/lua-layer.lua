@@ -30,7 +30,7 @@ local function simulate(title, stack)
   for n = 1, 9 do ann:send(tostring(n)) end
   sim:run "5s"
   print(("%-14s bob received %s   (%d dropped)"):format(title, table.concat(received, " "),
-    bob.drop_nth.dropped))
+    bob.stack.drop_nth.dropped))
 end
 
 simulate("bare:", neap.stack(function(s)

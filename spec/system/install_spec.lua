@@ -60,6 +60,13 @@ describe("make install #slow", function()
       "^neap " .. version:match "%d+%.%d+%.%d+" .. " ")
   end)
 
+  it("points an editor to the installed modules and definitions #once", function()
+    output(root, "mkdir project && cd project && ../usr/bin/neap editor")
+    local settings = require("neap.base.json").decode(build.read(root .. "/project/.luarc.json"))
+    assert.same({ prefix .. "/share/lua/5.1" }, settings["workspace.library"])
+    assert_matches(build.read(prefix .. "/share/lua/5.1/neap/definitions.lua"), "function nakack")
+  end)
+
   it("rejects a relative directory before it installs anything", function()
     for _, name in ipairs { "PREFIX", "LIBDIR" } do
       local text, code = run(".", build.make(("install DESTDIR=%s/bad/ %s=dir"):format(root, name)))
@@ -212,6 +219,7 @@ describe("an installation #once #slow", function()
       ('eval "$(%s path)" && %s luajit'):format(luarocks, user) } do
       assert(output(root, command .. " program.lua"):find(expected, 1, true), command)
     end
+    output(root, "grep -q 'function nakack' tree/share/lua/5.1/neap/definitions.lua")
     output(root, luarocks .. "remove neap")
     assert.equal("", output(root, "find tree -path '*neap*' -type f"))
   end)

@@ -1,5 +1,4 @@
 -- A stack file uses a plug-in in the same way as a built-in layer.
----@diagnostic disable: undefined-global
 
 return extend("lan", {
   "The lan stack with measurement of one-way latency.",

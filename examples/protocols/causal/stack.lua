@@ -1,4 +1,3 @@
 -- For the REPL, which inserts the checker: neap repl examples/protocols/causal/stack.lua
----@diagnostic disable: undefined-global
 
 return extend("lan", { "The lan stack with causal order.", before("rsvp", causal {}) })

@@ -1,5 +1,4 @@
 -- The stack of the key-value store. NEAP_INTERFACE selects the network interface.
----@diagnostic disable: undefined-global
 
 return extend("raft", {
   "The raft stack, with fixed ports for a firewall.",

@@ -1,6 +1,5 @@
 -- The stack of the key-value store where there is no IP multicast, as in Kubernetes. KV_PEERS is a
 -- DNS name that lists the nodes, and NEAP_KEY_FILE has the keys.
----@diagnostic disable: undefined-global
 
 return extend("raft", {
   "The raft stack over TCP, encrypted, with discovery through DNS.",

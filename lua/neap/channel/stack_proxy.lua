@@ -218,8 +218,9 @@ end
 
 -- ---- Stack proxy --------------------------------------------------------------------------------
 
---- Any name can be a layer, so the language server cannot call a field of a channel undefined.
---- Instead, it rejects the `self` of a call such as `ann:sned()`.
+-- Any name can be a layer, so the language server cannot call a field of a stack undefined.
+-- Instead, it rejects the `self` of a call such as `ann.stack:sett()`.
+
 ---@alias NeapLayerOrUnknownMethod table<string, any>|fun(self: "unknown method", ...)
 
 --- The running stack of a channel. Its layers are fields, as in `ann.stack.nakack`.

@@ -3,6 +3,7 @@
 -- variant are in variant.lua.
 
 local C = require "neap.base.cdef"
+local editor = require "neap.cli.editor"
 local errors = require "neap.base.errors"
 local fs = require "neap.base.fs"
 local keys = require "neap.base.keys"
@@ -72,6 +73,7 @@ local C_LAYER = [=[
  * expected number for each sender and counts the numbers that were skipped.
  *
  * Build it with `make -f NAME.mk`. Stack files in this directory can then use it as NAME {}.
+ * For an editor to know it there, run `neap editor --layer NAME.so`.
  * core/layer.h documents all handlers, including those for timers, events and parameters. */
 
 #define NEAP_LAYER
@@ -181,6 +183,7 @@ local SPEC = [=[
 --
 --     neap run NAME_spec.lua
 
+---@diagnostic disable: undefined-global, undefined-field -- They are those of busted.
 require "busted.runner" ()
 local neap = require "neap"
 local scenario = require "neap.scenario"
@@ -369,7 +372,8 @@ local function write_files(files)
   return true
 end
 
---- Runs `neap new`, which writes a layer, a spec and a stack file. Never overwrites a file.
+--- Runs `neap new`, which writes a layer, a spec and a stack file, and then runs `neap editor`.
+--- Never overwrites a source file.
 ---@param args { kind: string, name: string, from: string? }
 ---@return integer status
 ---@return string? error
@@ -393,6 +397,9 @@ function new.main(args)
   end
   local ok, err = write_files(files)
   if not ok then return 1, err end
+  -- A layer in C has no declarations to read until it is built.
+  local status, problem = editor.main { layers = build == "" and { name .. ".lua" } or {} }
+  if problem then return status, problem end
   if args.from then io.write(("copied the sources of %s to src/\n"):format(args.from)) end
   io.write(("next: %sneap run %s_spec.lua, neap repl %s_stack.lua\n"):format(build, name, name))
   return 0

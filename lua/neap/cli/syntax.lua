@@ -82,10 +82,11 @@ local function only_with(command, mode, options) add_mode_rules(command, mode, o
 local function not_with(command, mode, options) add_mode_rules(command, mode, options, false) end
 
 -- Adds the options that declarations.lua implements.
-local function add_declaration_options(command)
-  command:option("--stack", "Decode the headers of the user-defined layers in this stack. May be "
+local function add_declaration_options(command, action)
+  action = action or "Decode the headers of"
+  command:option("--stack", action .. " the user-defined layers in this stack. May be "
     .. "repeated."):count "*":target "stacks":argname "<stack>"
-  command:option("--layer", "Decode the headers of the layer in this Lua file or plug-in. May be "
+  command:option("--layer", action .. " the layer in this Lua file or plug-in. May be "
     .. "repeated."):count "*":target "layers":argname "<file>"
 end
 
@@ -252,6 +253,11 @@ Every header field can be used in a display filter:
 
 For Wireshark, copy the file to the personal Lua plugin directory (Help > About > Folders).]])
 add_declaration_options(dissector)
+
+local editor = add_command("editor", "Set up lua-language-server for this directory.", [[
+Writes .luarc.json, unless it exists. An editor then completes and checks stack files and programs.
+For a layer of your own or a renamed one, it writes NAME.d.lua. Repeat that after a change.]])
+add_declaration_options(editor, "Write definitions for")
 
 add_command("help", "Describe a command, layer, attribute, guarantee, stack or function.")
   :argument("topic", "For example nakack, stable.interval or send."):args "?"

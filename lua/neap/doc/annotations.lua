@@ -6,6 +6,7 @@
 --     @param name[?] type text       @class name[: parent]
 --     @return type [name text]       @field name[?] type text
 --     @api name                      @alias name type
+--     @overload type
 --
 -- A line without a tag continues the preceding annotation. Other tags are ignored, and so are
 -- `[string]` keys, which only make the language server reject unknown names.
@@ -27,6 +28,7 @@ local annotations = {}
 ---@field name string
 ---@field text string the description
 ---@field base? string the parent of a class, or the definition of an alias
+---@field overload? string the type of another way to call the function
 ---@field params doc.Item[]
 ---@field returns doc.Item[]
 ---@field fields doc.Item[]
@@ -75,6 +77,8 @@ local function parse_block(lines, entries)
       if not is_hidden then table.insert(block[ITEM_TAGS[tag].list], item) end
     elseif tag == "api" then
       block.kind, names[#names + 1] = "function", rest
+    elseif tag == "overload" then
+      block.overload = rest
     elseif (tag == "class" or tag == "alias") and rest:find "^neap%." then
       block.kind, names[#names + 1] = "type", rest:match "^[%w_.]+"
       block.base = rest:match(tag == "class" and "^[%w_.]+%s*:%s*(neap%.%w+)" or "^%S+%s+(.+)")
@@ -91,7 +95,8 @@ local function parse_block(lines, entries)
   local text = table.concat(description, "\n"):gsub("%s+$", "")
   for _, name in ipairs(names) do
     entries[#entries + 1] = { kind = block.kind, name = name, text = text, base = block.base,
-      params = block.params, returns = block.returns, fields = block.fields }
+      params = block.params, returns = block.returns, fields = block.fields,
+      overload = block.overload }
   end
 end
 

@@ -130,7 +130,7 @@ function reference.attributes(class)
     if attr.kind == "param" then
       attr.default, attr.range = default_of(decl), range_of(decl)
       attr.values = named_values(decl)
-      attr.visibility = VISIBILITY[decl.visibility]
+      attr.visibility, attr.is_list = VISIBILITY[decl.visibility], decl.is_list
     elseif decl.type == C.NEAP_CHOICE or decl.type == C.NEAP_BOOL then
       attr.values = named_values(decl)
     end
@@ -164,7 +164,7 @@ end
 ---@field provides string The guarantees that the layer provides, separated by spaces. The fields
 ---  `requires`, `requires_above`, `conflicts` and `breaks` have the same format.
 ---@field attrs table[] each has the strings `name`, `kind`, `type`, `unit`, `doc` and `live`;
----  parameters also have `default`, `range`, `visibility` and the list of named `values`
+---  parameters also have `default`, `range`, `visibility`, `is_list` and the named `values`
 ---@field ops { name: string, doc: string, readonly: boolean }[]
 
 --- Describes a layer, loading it from the layer search path if necessary.

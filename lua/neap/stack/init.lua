@@ -41,14 +41,20 @@ local LOCATION_MARK = native.LOCATION_MARK
 --- Makes a layer for a stack from the values of its parameters.
 ---@alias neap.LayerConstructor fun(params?: table<string, any>): neap.StackLayer
 
+--- The name of a layer in a stack.
+---@alias neap.LayerName string
+
 --- A change to the list of layers, for `extend`. Its fields are private.
 ---@class neap.StackEdit
 
 --- An item of the list that `stack` or `extend` takes. A nested list holds further items.
 ---@alias neap.StackItem string|neap.StackLayer|neap.StackEdit|false|any[]
 
+--- The globals of a stack file. Editors check the known ones, and accept any other name as a layer.
+---@alias NeapStackGlobals _G|table
+
 --- A stack, or where to find it; see neap.stack.
----@alias neap.StackSource string|neap.StackDescription|(fun(globals: table<string, any>): any)
+---@alias neap.StackSource string|neap.StackDescription|(fun(globals: NeapStackGlobals): any)
 
 --- The layers and settings of a stack, as returned by a stack file or neap.stack. One description
 --- can be used as the `stack` option of any number of joins.
@@ -538,25 +544,26 @@ function TRIAL_GLOBALS.require(name) return package.loaded[name] or host.check_l
 
 --- Inserts layers directly above another one. Use it in the list given to `extend`.
 ---@api stackfile.before
----@param name string The existing layer.
----@param ... neap.StackLayer The new layers from top to bottom, such as `discard { up = 0.1 }`.
+---@param name neap.LayerName The existing layer.
+---@param ... neap.StackLayer|false|any[] The new layers from top to bottom, such as `discard {}`.
 ---@return neap.StackEdit edit
 
 --- Inserts layers directly below another one. Use it in the list given to `extend`.
 ---@api stackfile.after
----@param name string The existing layer.
----@param ... neap.StackLayer The new layers from top to bottom.
+---@param name neap.LayerName The existing layer.
+---@param ... neap.StackLayer|false|any[] The new layers from top to bottom.
 ---@return neap.StackEdit edit
 
 --- Replaces a layer and discards its settings. Use it in the list given to `extend`.
 ---@api stackfile.replace
----@param name? string The existing layer. Default: the name of the only new layer.
----@param ... neap.StackLayer The new layers from top to bottom.
+---@param name? neap.LayerName The existing layer. Default: the name of the only new layer.
+---@param ... neap.StackLayer|false|any[] The new layers from top to bottom.
 ---@return neap.StackEdit edit
+---@overload fun(layer: neap.StackLayer): neap.StackEdit
 
 --- Removes layers. Use it in the list given to `extend`.
 ---@api stackfile.remove
----@param ... string The names of the layers.
+---@param ... neap.LayerName|false|any[] The names of the layers.
 ---@return neap.StackEdit edit
 local function new_removal(names, at, problems)
   for index = 1, math.max(#names, 1) do
@@ -621,6 +628,7 @@ end
 ---@api stackfile.stack
 ---@param name string
 ---@return (fun(list: neap.StackItem[]): neap.StackDescription) define
+---@overload fun(name: string, list: neap.StackItem[]): neap.StackDescription
 local function new_stack(name, list, at, file, problems)
   local description = setmetatable({ name = name, file = file, at = at, layers = {} }, Description)
   if type(list) ~= "table" or is_layer(list) then
@@ -658,6 +666,7 @@ end
 ---  `remove`, `over_tcp` and `encrypted` edit the list. Lists may be nested; `nil` and `false` are
 ---  skipped.
 ---@return neap.StackDescription description
+---@overload fun(base: neap.StackSource): fun(changes: neap.StackItem[]): neap.StackDescription
 local function extend(base, list, at, file, problems)
   local original = stack.load(base, problems, at)
   if not original then return new_stack("?", { "?" }, at, file, problems) end
@@ -774,6 +783,9 @@ local function describe_unknown_global(name)
     .. "before, after, replace and remove"):format(name, name)
 end
 
+--- The edits that take the parameters of a layer, and the name of that layer.
+stack.LAYER_OF_EDIT = { over_tcp = "tcp", encrypted = "encrypt" }
+
 local ARGUMENT_LIMITS = {
   stack = { count = 2, remedy = "put the summary and all layers into one table" },
   extend = { count = 2, remedy = "put all changes into one table" },
@@ -836,7 +848,7 @@ local function environment(file, problems, locate, unhooked, stack_dir, is_inter
   for _, kind in ipairs { "before", "after", "replace", "remove" } do
     globals[kind] = function(...) return new_edit(kind, locate(), problems, ...) end
   end
-  for kind, class in keys.each { over_tcp = "tcp", encrypted = "encrypt" } do -- any order
+  for kind, class in keys.each(stack.LAYER_OF_EDIT) do -- any order
     globals[kind] = named_constructor(kind, function(params, ...)
       local at = locate()
       local layer = new_layer(classes.find(class), params, at, problems, ...)

@@ -56,7 +56,7 @@ describe("a hostile working directory #once", function()
     for _, name in ipairs { "lxp.so", "neap.so", "nakack.so" } do write(name, "not a library") end
     write("in.xml", "<config><UDP/><PING/></config>")
     for _, command in ipairs { "help lan", "help nakack", "check lan total", "show state", "repl",
-      "import in.xml", "keygen group.key", "dissector --stack lan" } do
+      "import in.xml", "keygen group.key", "dissector --stack lan", "editor --stack lan" } do
       succeeds(command)
     end
     neap "help x"
