@@ -274,7 +274,7 @@ static void warn_if_not_removed(struct fd_all *f, struct fd_peer *p)
     return;
   p->warned = true;
   neap_warn(&f->layer, p->peer,
-    "no traffic from %.32s, which is still in the view; the link from it may be down",
+    "no traffic from %.63s, which is still in the view; the link from it may be down",
     p->peer->name);
 }
 
@@ -523,7 +523,7 @@ static void send_ping(struct fd_all *f, struct fd_peer *p, uint64_t interval)
   f->bad_links++;
   f->report_allowed_at = 0;
   neap_warn(&f->layer, p->peer,
-    "no %s from %.32s, which is alive; one end of this link will be excluded",
+    "no %s from %.63s, which is alive; one end of this link will be excluded",
     missing_traffic(f, p), p->peer->name);
 }
 
