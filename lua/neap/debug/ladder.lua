@@ -32,7 +32,6 @@ local LANE_WIDTH = 8
 local MAX_LANES = 8
 local MAX_REMARKS = 8
 local MAX_DIGEST_ENTRIES = 8
-local MAX_LABEL = 80 -- Characters shown of the counts in a report, or of the runs in an order.
 local DEFAULT_PACKETS = 30
 local MAX_ENTRIES = 64 -- Maximum number of message descriptions printed for one packet.
 local LATE_FACTOR = 2 -- A packet is late if its delay exceeds the median by this factor.
@@ -165,17 +164,16 @@ local function layout_lanes(members, has_lane)
   return names, lanes
 end
 
--- Returns the lines of the heading. Names are cut to the width of a lane. If two would then look
--- the same, as IP addresses do, each name gets a line of its own.
+-- Returns the lines of the heading. If a name is wider than a lane, each gets a line of its own.
 local function heading(names)
-  local labels, is_used, is_ambiguous = {}, {}, false
+  local labels, is_too_wide = {}, false
   for index, name in ipairs(names) do
-    local label = format.printable(name):sub(1, LANE_WIDTH - 1)
-    is_ambiguous, is_used[label] = is_ambiguous or is_used[label], true
+    local label = format.printable(name)
+    is_too_wide = is_too_wide or #label >= LANE_WIDTH
     labels[index] = label .. (" "):rep(LANE_WIDTH - #label)
   end
   local rows = { (table.concat(labels):gsub("%s+$", "")) }
-  if is_ambiguous then
+  if is_too_wide then
     local lane = "|" .. (" "):rep(LANE_WIDTH - 1)
     for index, name in ipairs(names) do rows[index] = lane:rep(index - 1) .. name end
   end
@@ -309,9 +307,10 @@ local function payload_label(packet, log)
     local view = type(message.payload) == "table" and message.payload.merge_view
     if view then return "merge " .. wire_format.value(find_names(log, view.members), view) end
     if message.payload and message.payload_kind == "report" then
-      return "has multicasts " .. wire_format.value({}, message.payload.counts):sub(1, MAX_LABEL)
+      return "has multicasts "
+        .. wire_format.abbreviate(wire_format.value({}, message.payload.counts))
     elseif message.payload and message.payload_kind == "order" then
-      return "order " .. wire_format.value({}, message.payload):sub(1, MAX_LABEL)
+      return "order " .. wire_format.abbreviate(wire_format.value({}, message.payload))
     end
   end
 end

@@ -129,26 +129,25 @@ local function column_names(list)
   return names
 end
 
-local MIN_COLUMN_WIDTH = 8
-
--- Truncates the cells of the widest columns, in place, until the table fits in `width`.
-local function squeeze(rows, width)
-  local widths, total = {}, 0
+-- Formats rows in columns. Those that do not fit in `width` continue in further tables, each of
+-- which repeats the first column. The last column may overflow, because that shifts no other.
+local function split_columns(rows, width)
+  local widths, parts, used = {}, {}, 0
   for _, row in ipairs(rows) do
-    for c, cell in ipairs(row) do widths[c] = math.max(widths[c] or 0, #cell) end
+    for c, cell in ipairs(row) do widths[c] = math.max(widths[c] or 0, #cell + 2) end
   end
-  for _, column in ipairs(widths) do total = total + column + 2 end
-  while total > width do
-    local widest = 1
-    for c = 2, #widths do if widths[c] > widths[widest] then widest = c end end
-    if widths[widest] <= MIN_COLUMN_WIDTH then break end
-    widths[widest], total = widths[widest] - 1, total - 1
-  end
-  for _, row in ipairs(rows) do
-    for c, cell in ipairs(row) do
-      if #cell > widths[c] then row[c] = cell:sub(1, widths[c] - 3) .. "..." end
+  for c = 2, #widths do
+    local is_full = used + widths[c] > width and c < #widths
+    if c == 2 or is_full then parts[#parts + 1], used = {}, widths[1] end
+    used = used + widths[c]
+    local part = parts[#parts]
+    for r, row in ipairs(rows) do
+      part[r] = part[r] or { row[1] }
+      table.insert(part[r], row[c])
     end
   end
+  for index, part in ipairs(parts) do parts[index] = format.columns(part) end
+  return parts[2] and table.concat(parts, "\n\n") or format.columns(rows)
 end
 
 local function columns(list, limits)
@@ -159,13 +158,12 @@ local function columns(list, limits)
     local cells = {}
     for c, name in ipairs(names) do
       local value = rawget(rawget(list, index), name)
-      cells[c] = type(value) == "string" and not value:find "%c" and value
+      cells[c] = type(value) == "string" and not value:find "%c" and truncate(value, limits.bytes)
         or scalar(value, limits)
     end
     rows[#rows + 1] = cells
   end
-  if limits ~= UNLIMITED then squeeze(rows, limits.width - 2) end
-  local text = format.columns(rows)
+  local text = split_columns(rows, limits.width)
   if count <= limits.entries then return text end
   return ("%s\n  ... and %d more; full(...) shows all"):format(text, count - limits.entries)
 end

@@ -146,9 +146,11 @@ function format.unknown_header(protocol, class, bytes)
     order = class ~= protocol and { "id", "class", "bytes" } or { "id", "bytes" } }
 end
 
--- Shortens a long value, if possible after an item. Keeps the closing bracket or quote. An address
--- counts like a short name, which may replace it later.
-local function abbreviate(text)
+--- Shortens a long value, if possible after an item. Keeps the closing bracket or quote. An address
+--- counts like a short name, which may replace it later.
+---@param text string
+---@return string
+function format.abbreviate(text)
   if #text <= MAX_FIELD_TEXT then return text end
   local width, last = 0, 0
   for word in text:gmatch " *[^ ]+" do
@@ -191,7 +193,7 @@ function format.header(names, header)
     if name == "type" and header.type_name then
       parts[#parts + 1] = header.type_name
     elseif value ~= nil then
-      parts[#parts + 1] = ("%s=%s"):format(name, abbreviate(text))
+      parts[#parts + 1] = ("%s=%s"):format(name, format.abbreviate(text))
     end
   end
   return table.concat(parts, " ")

@@ -171,12 +171,10 @@ describe("diff", function()
     g.dee = require("neap.why.snapshot").of(g.sim.world):member("dee", "chat")
     g.names = { "ann", "dee" }
     local text = {}
-    for _, row in ipairs(session_of(g, { "ann", "dee" }).diff(g.ann, g.dee)) do
-      text[row.name] = row
-    end
+    local result = session_of(g, { "ann", "dee" }).diff(g.ann, g.dee)
+    for _, row in ipairs(result) do text[row.name] = row end
     assert.equal("5.5.7", text["udp.version"].dee)
-    assert.same({ "rsvp frag ...", "rsvp barrier frag ..." },
-      { text["(layers)"].ann, text["(layers)"].dee })
+    assert.matches("^dee has barrier\n", tostring(result))
   end)
 
   it("names a member that does not reply", function()

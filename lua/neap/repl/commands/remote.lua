@@ -167,7 +167,7 @@ local function cells(result)
   if not public.is_plain(result.value) then return { value = result.value } end
   local fields = {}
   for key, value in keys.each(result.value) do -- any order: only copies the fields
-    local plain = type(value) ~= "table" and value or show.value(value)
+    local plain = type(value) ~= "table" and value or show.value(value):gsub("\n *", " ")
     if key ~= "name" then fields[tostring(key)] = plain end
   end
   return fields
@@ -203,20 +203,17 @@ end
 
 -- ---- diff ---------------------------------------------------------------------------------------
 
--- Returns a member's parameters, layer list and view as strings keyed by name, for diff().
+-- Returns a member's `layers`, and as `values` its parameters and view, as strings keyed by name.
 local function properties(session, member)
-  local results = {}
   member = session.unwrap(member)
   local is_remote = member.params ~= nil
   if not is_remote and introspect.is_closed(member) then
     errors.raise("%s is closed", member.name)
   end
   local params = is_remote and member:params() or inspector.answer(member, "params")
-  for name, value in keys.each(params) do results[name] = value end -- any order: copies keys
-  local view = member:view()
-  results["(layers)"] = table.concat(member.stack:layers(), " ")
+  local results, view = keys.copy(params), member:view()
   results["(view)"] = view and ("%s { %s }"):format(view.id, format.names(view.members)) or "none"
-  return results
+  return { values = results, layers = member.stack:layers() }
 end
 
 -- Returns the names of all members except closed ones, whose parameters cannot be read.
@@ -245,12 +242,12 @@ function remote.read(session, layer, name)
   return results
 end
 
--- Appends a row to the output of diff() for each distinct value of the property `key`. The row
--- lists the members that have that value.
-local function add_by_value(results, key, names, lists)
-  local values, holders = {}, {}
-  for index, name in ipairs(names) do
-    local value = lists[index][key] or ""
+-- Appends a row to the output of diff() for each distinct value in `row`, which has one property of
+-- the members. The new row lists the members that have that value.
+local function add_by_value(results, row, names)
+  local key, values, holders = row.name, {}, {}
+  for _, name in ipairs(names) do
+    local value = row[name]
     if not holders[value] then values[#values + 1], holders[value] = value, {} end
     table.insert(holders[value], name)
   end
@@ -262,28 +259,52 @@ local function add_by_value(results, key, names, lists)
   results[#results + 1] = { name = key, value = omitted, who = "" }
 end
 
--- Replaces the layers that have the same neighbors at all members by "...", so that the differences
--- fit into a column.
-local function shorten_layers(lists)
-  local function is_common(pair)
-    for _, list in ipairs(lists) do
-      if not ("^ %s $"):format(list["(layers)"]):find(pair, 1, true) then return false end
+-- Returns lines such as "dee lacks mfc" for the layers that only some members have; each names the
+-- smaller side. To compare the order, gives each layer the next common layer below it as a value.
+local function compare_layers(names, members)
+  local holders, by_subject = {}, {}
+  for index, member in ipairs(members) do
+    for _, layer in ipairs(member.layers) do
+      holders[layer] = holders[layer] or {}
+      table.insert(holders[layer], names[index])
     end
-    return true
   end
-  local texts = {}
-  for index, list in ipairs(lists) do
-    local layers, kept = {}, {}
-    for name in list["(layers)"]:gmatch "%S+" do layers[#layers + 1] = name end
-    for i, name in ipairs(layers) do
-      local above = layers[i - 1] and " " .. layers[i - 1] or "^"
-      local below = layers[i + 1] and layers[i + 1] .. " " or "$"
-      local word = is_common(("%s %s %s"):format(above, name, below)) and "..." or name
-      if word ~= kept[#kept] then kept[#kept + 1] = word end
+  for _, member in ipairs(members) do
+    local below = ""
+    for index = #member.layers, 1, -1 do
+      local layer = member.layers[index]
+      member.values[layer .. " is above"] = below
+      if #holders[layer] == #names then below = layer end
     end
-    texts[index] = table.concat(kept, " ")
   end
-  for index, list in ipairs(lists) do list["(layers)"] = texts[index] end
+  for layer, having in keys.each(holders) do -- any order: sorted below
+    local lacking, has = {}, keys.set(having)
+    for _, name in ipairs(names) do lacking[#lacking + 1] = not has[name] and name or nil end
+    local subject = #lacking < #having
+      and format.names(lacking) .. (lacking[2] and " lack " or " lacks ")
+      or format.names(having) .. (having[2] and " have " or " has ")
+    if lacking[1] then
+      by_subject[subject] = by_subject[subject] or {}
+      by_subject[subject][layer] = true
+    end
+  end
+  local lines = keys.sorted(by_subject)
+  for index, subject in ipairs(lines) do
+    lines[index] = subject .. table.concat(keys.sorted(by_subject[subject]), ", ")
+  end
+  return lines
+end
+
+-- Returns the row of diff() for the value `key`, if that differs among the members that have its
+-- layer.
+local function differing_row(key, names, members)
+  local row, distinct, layer = { name = key }, {}, key:match "^[%w_]+"
+  for index, member in ipairs(members) do
+    local value = member.values[key] or ""
+    row[names[index]] = value
+    if not layer or member.values[layer .. " is above"] then distinct[value] = true end
+  end
+  return next(distinct, (next(distinct))) and row
 end
 
 local function is_file(value)
@@ -307,7 +328,7 @@ local function diff(session, ...)
   elseif is_file(first) then
     return session.member().stack:diff(first, second or { all = true })
   end
-  local names, lists = {}, {}
+  local names, members = {}, {}
   for index = 1, select("#", ...) do
     local target = select(index, ...)
     if target == nil then raise_not_member(target) end
@@ -321,25 +342,24 @@ local function diff(session, ...)
     if not result.ok then
       failures[#failures + 1] = ("%s: %s"):format(result.name, first_line(result.value))
     end
-    lists[index] = result.ok and result.value or {}
-    for key in keys.each(lists[index]) do keys_seen[key] = true end -- any order: sorted below
+    members[index] = result.value
   end
   if failures[1] then return nil, table.concat(failures, "; ") end
-  shorten_layers(lists)
-  local results = {}
+  local lines, results = compare_layers(names, members), {}
+  for _, member in ipairs(members) do
+    for key in keys.each(member.values) do keys_seen[key] = true end -- any order: sorted below
+  end
   for _, key in ipairs(keys.sorted(keys_seen)) do
-    local result, differs = { name = key }, false
-    for index, name in ipairs(names) do
-      result[name] = lists[index][key] or ""
-      differs = differs or result[name] ~= result[names[1]]
-    end
-    if differs and #names > COLUMNS then
-      add_by_value(results, key, names, lists)
-    elseif differs then
-      results[#results + 1] = result
+    local row = differing_row(key, names, members)
+    if row and #names > COLUMNS then
+      add_by_value(results, row, names)
+    elseif row then
+      results[#results + 1] = row
     end
   end
-  return results[1] and results or "no differences"
+  if results[1] then table.insert(lines, show.value(results)) end
+  if not lines[1] then return "no differences" end
+  return setmetatable(results, { __tostring = function() return table.concat(lines, "\n") end })
 end
 
 -- ---- effect -------------------------------------------------------------------------------------

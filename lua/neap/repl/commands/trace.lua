@@ -63,7 +63,8 @@ end
 local function fit_ladder(session, text)
   local width = session.width and session.width()
   if not width then return text end
-  return format.wrap(text, width, (" "):rep(math.min(#text:match "^[^\n]*" + 8, width / 2)))
+  local heading = text:match " +ms  [^\n]*" or ""
+  return format.wrap(text, width, (" "):rep(math.min(#heading + 8, width / 2)))
 end
 
 local function ladder_options(session, options)

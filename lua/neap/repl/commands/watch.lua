@@ -8,6 +8,7 @@ local Options = require "neap.base.options"
 local Rates = require "neap.repl.rates"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
+local format = require "neap.base.format"
 local layers = require "neap.repl.layers"
 local quantity = require "neap.base.quantity"
 
@@ -76,7 +77,9 @@ local function draw(session, text)
   text = text:gsub("\n$", "")
   session.printed = 0 -- The output limit applies to each frame.
   if not session.redraw then return session.print(text) end
-  session.redraw(text:gsub("\t", "  "):gsub("[^%C\n]", "?") .. "\n")
+  text = text:gsub("\t", "  "):gsub("[^%C\n]", "?")
+  local width = session.width and session.width() -- The frame would cut off a line of this length.
+  session.redraw((width and format.wrap(text, width - 1, "    ") or text) .. "\n")
 end
 
 -- Advances a simulation to the next frame. Returns false if it has stopped at a breakpoint.
