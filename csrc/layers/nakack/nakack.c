@@ -561,7 +561,8 @@ static const struct neap_op nakack_ops[] = {
     announce_now},
   {"windows",
     "Lists the window of every sender, or of the named one: member, low (highest purged seqno), "
-    "applied, received, missing, bytes, mode, epoch and idle_for (time without progress). "
+    "applied, received, missing, bytes, mode, epoch (number of mode changes) and idle_for "
+    "(time without progress). "
     "The fields acked, unacked and stalled_for show how far that member has acknowledged this "
     "member's multicasts. mode_change_seqno marks a local mode change that is still pending, and "
     "mode_pending the members that it waits for. acks_requested_for is the time since this "

@@ -566,7 +566,8 @@ static const struct neap_op unicast_ops[] = {
     "Lists the connections per peer: member, rtt, send (conn_id, mode, epoch, low, high, bytes, "
     "queued, and stalled_for, the time without an ack) and receive (conn_id, mode, epoch, applied, "
     "received, missing, acked, and idle_for, the time without progress). A closed direction "
-    "is absent. congestion has the window, in_flight, rtt and the number of messages waiting.",
+    "is absent, and epoch counts the changes of mode. congestion has the window, in_flight, rtt "
+    "and the number of messages waiting.",
     op_windows},
   {"ack", "Sends to the named peer in ack mode until `retransmission` is next set.", op_ack,
     .takes_argument = true},

@@ -20,6 +20,7 @@ local attribute = require "neap.runtime.attribute"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
+local format = require "neap.base.format"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local origin = require "neap.runtime.origin"
@@ -299,10 +300,10 @@ end
 -- ---- Journal ------------------------------------------------------------------------------------
 
 --- An entry of stack:journal(): a change of parameters or layers. `tostring` formats it as a
---- line. Its array part has one `{ layer, name, from, to, effect }` per parameter, where `effect`
---- says when the new value applies. A change of layers has `{ layer, op, text }` instead, where
---- `op` is "insert", "remove" or "replace", and `text` describes the change. A change at named
---- members also has a `member` line for each of them.
+--- line. Its array part has one `{ layer, name, from, to, effect, text }` per parameter, where
+--- `effect` says when the new value applies, and `text` describes the change. A change of layers
+--- has `{ layer, op, text }` instead, where `op` is "insert", "remove" or "replace". A change at
+--- named members also has a `member` line for each of them.
 ---@class neap.JournalEntry
 ---@field time number When the change was applied, in nanoseconds of the monotonic or virtual clock.
 ---@field unix_time? number The same in seconds since 1970; nil in a simulation.
@@ -325,33 +326,47 @@ local function format_time(entry)
   return tostring(quantity.time(math.floor(tonumber(entry.time) / MS + 0.5) * MS))
 end
 
+-- Formats the changes of an entry, each followed by the members at which it is in force. Several
+-- changes in a row share that list if it is the same.
 function Entry.__tostring(entry)
-  local items, scope = {}, "all"
-  for index, item in ipairs(entry) do
-    if item.member then scope = "named members" end
-    items[index] = item.text or ("%s.%s %s -> %s (%s)"):format(item.layer, item.name,
-      format_value(item.from), format_value(item.to), item.effect)
+  local texts, members = {}, {}
+  for _, line in ipairs(entry) do
+    if not members[line.text] then texts[#texts + 1], members[line.text] = line.text, {} end
+    table.insert(members[line.text], line.member or line.only_at or entry.where)
   end
-  return ("%s %s%s%s: %s%s%s"):format(format_time(entry), entry.by,
-    entry.all and (" for %s (epoch %d)"):format(scope, entry.epoch) or "",
-    entry.undo and ", undo" or "",
-    #items > 0 and table.concat(items, ", ") or "no change at this member",
-    entry.undone and " [undone]" or "", entry.remark and "\n" .. entry.remark or "")
+  local parts, previous = {}, nil
+  for index = #texts, 1, -1 do
+    local where = format.names(keys.sorted(keys.set(members[texts[index]])))
+    parts[index] = texts[index] .. (where == previous and "" or " at " .. where)
+    previous = where
+  end
+  return (parts[1] and table.concat(parts, ", ") or "no change at this member")
+    .. (entry.undone and " [undone]" or "") .. (entry.remark and "\n" .. entry.remark or "")
+end
+
+--- Formats an entry as a line of the journal, with its time and the member that requested it.
+---@param entry neap.JournalEntry
+---@return string
+function reconfig.format_entry(entry)
+  return ("%s by %s  %s%s"):format(format_time(entry), entry.by, tostring(entry),
+    entry.undo and " [undo]" or "")
 end
 
 function Journal.__tostring(journal)
   local lines = {}
-  for index, entry in ipairs(journal) do lines[index] = tostring(entry) end
+  for index, entry in ipairs(journal) do lines[index] = reconfig.format_entry(entry) end
   return #lines > 0 and table.concat(lines, "\n") or "nothing was set"
 end
 
-local function entry_of(world, item)
+local function entry_of(channel, item)
+  local world = channel[PRIVATE].world
   local age = tonumber(world:now() - item.time) / 1e9
   return setmetatable({
     unix_time = world.wall_clock and world.wall_clock() - age or nil,
     set = tonumber(item.set), time = tonumber(item.time), by = ffi.string(item.by),
     all = item.epoch ~= 0, epoch = item.epoch ~= 0 and tonumber(item.epoch) or nil,
     undo = item.undo, undone = item.undone, mine = item.mine, order = tonumber(item.order),
+    where = item.epoch ~= 0 and "all members" or channel.name, -- The REPL lists their names.
     group_settings = {}, -- At the requester, a line for each group setting that has changed.
   }, Entry)
 end
@@ -368,14 +383,18 @@ local function parameter_line(channel, item)
     member = item.member[0] ~= 0 and ffi.string(item.member) or nil }
   line.from = attribute.from_text(channel, layer, name, line.from_text)
   line.to = attribute.from_text(channel, layer, name, line.to_text)
-  if item.is_group_setting then
-    line.text = ("%s.%s %s at %s"):format(layer, name,
-      line.is_removal and "restored" or "= " .. line.to_text, line.member)
-  elseif from == to then
-    line.text = ("%s.%s stays %s"):format(layer, name, format_value(line.to))
-      .. (item.mine and item.epoch ~= 0 and " at " .. channel.name or "")
-  end
   line.effect = attribute.effect(line.name, line.live)
+  local path, value = layer .. "." .. name, format_value(line.to)
+  if item.is_group_setting then
+    line.text = path .. (line.is_removal and " restored" or " = " .. line.to_text)
+  elseif from ~= to then
+    line.text = ("%s: %s -> %s"):format(path, format_value(line.from), value)
+      .. (line.live == "tick" and (" (%s)"):format(line.effect) or "")
+  elseif item.mine and item.epoch ~= 0 and not item.undo then -- Others may have had another value.
+    line.text = path .. " = " .. value
+  else
+    line.text, line.only_at = path .. " stays " .. value, channel.name
+  end
   return with_undo_fields(line, { assigned = to, replaced = origin.assignment(item.replaced),
     was_in_force = origin.assignment(item.was_in_force) })
 end
@@ -430,7 +449,7 @@ function reconfig.journal(channel)
   while item ~= nil do
     local last = entries[1]
     if not last or last.set ~= tonumber(item.set) then
-      last = entry_of(channel[PRIVATE].world, item)
+      last = entry_of(channel, item)
       table.insert(entries, 1, last)
     end
     table.insert(item.is_group_setting and last.group_settings or last, 1,

@@ -5,6 +5,7 @@
 
 local effect = require "neap.channel.effect"
 local format = require "neap.base.format"
+local reconfig = require "neap.channel.reconfig"
 
 local history = {}
 
@@ -36,7 +37,7 @@ function history.answer(channel)
     local entry = journal[index]
     if now - entry.time <= answer.span then
       table.insert(answer.changes, { age = now - entry.time, epoch = entry.epoch,
-        text = tostring(entry):sub(1, MAX_TEXT_BYTES) })
+        text = reconfig.format_entry(entry):sub(1, MAX_TEXT_BYTES) })
     end
   end
   return answer

@@ -20,9 +20,12 @@ local changes = {}
 local MAX_ADVANCE = "30s"
 local MAX_ATTEMPTS = 3 -- Of a change that new views interrupt. The value is a guess.
 
-local function await(session, channel, is_done)
+--- Advances the simulation of `session` until is_done() holds, a breakpoint is hit or 30 s pass.
+---@param session ReplSession
+---@param is_done fun(): boolean
+---@return boolean|nil has_given_up
+function changes.advance(session, is_done)
   local sim = session.sim
-  if not sim then return session.enter_foreground() end
   if is_done() or coroutine.running() ~= session.active_chunk then return end
   session.drive(function()
     -- A REPL inside the simulation cannot advance it, and a breakpoint must hold.
@@ -31,7 +34,12 @@ local function await(session, channel, is_done)
     if code ~= "stopped" then hit = select(3, sim:run(0)) end -- Completes the present instant.
     if hit then session.print(tostring(hit)) end
   end)
-  if not is_done() then session.print(tostring(why.settings(channel))) end
+  return not is_done()
+end
+
+local function await(session, channel, is_done)
+  if not session.sim then return session.enter_foreground() end
+  if changes.advance(session, is_done) then session.print(tostring(why.settings(channel))) end
 end
 
 -- Lists the open channels of a session that are in the group of `member`.
@@ -46,17 +54,13 @@ end
 
 -- Says at which members a change that `member` has made is in force.
 local function describe_reach(session, member, entry)
-  if not entry.all then return "in force at " .. member.name end
-  local named, outside = {}, {}
-  for _, line in ipairs(entry) do
-    if line.member then named[line.member] = true end
-  end
-  if next(named) then return "in force at " .. format.names(keys.sorted(named)) end
+  if not entry.all then return member.name end
+  local outside = {}
   local members = keys.sorted(keys.set(introspect.newest_view(member).members))
   for _, other in ipairs(local_members(session, member)) do
     if not keys.set(members)[other.name] then table.insert(outside, other.name) end
   end
-  return "in force at " .. format.names(members) .. (outside[1]
+  return format.names(members) .. (outside[1]
     and ("; not at %s, outside the view of %s"):format(format.names(outside), member.name) or "")
 end
 
@@ -97,12 +101,19 @@ local function outcome(session, member, ok, entry, detail)
   end
   if entry == "not joined" then detail = member.name .. " has not joined yet; see why()" end
   if not ok then return nil, entry, detail end
-  local left_alone = detail and "\n" .. tostring(detail) or ""
-  if not entry then return ok == true and "no changes" .. left_alone or ok end
-  local reach = describe_reach(session, member, entry)
+  if not entry and ok ~= true then return ok end
+  if not entry then return "no changes" .. (detail and "\n" .. tostring(detail) or "") end
   local lines = list_exceptions(session, member, entry)
-  if not (entry.undo and lines[1]) then table.insert(lines, reach) end
-  return rawset(entry, "remark", table.concat(lines, "\n") .. left_alone)
+  rawset(entry, "where", entry.undo and lines[1] and member.name
+    or describe_reach(session, member, entry))
+  if detail then table.insert(lines, tostring(detail)) end
+  return rawset(entry, "remark", lines[1] and table.concat(lines, "\n"))
+end
+
+-- Lets the journal entry of one member stand for the same change at all of `names`.
+local function extend_entry(entry, names)
+  for _, line in ipairs(entry) do line.only_at = nil end
+  return rawset(entry, "where", format.names(names))
 end
 
 -- Calls a stack method at each of `members`, or at none. The next undo() reverts all.
@@ -123,7 +134,7 @@ local function change_each(session, members, method, argument)
   for _, done in ipairs(changed) do
     session.joint_changes[done.member.name .. " " .. done.set] = changed
   end
-  return first and rawset(first, "remark", "in force at " .. format.names(names)) or "no changes"
+  return first and extend_entry(first, names) or "no changes"
 end
 
 --- Calls stack:set or stack:apply. Returns what to print, or nil, a code and a detail.
@@ -169,7 +180,7 @@ function changes.undo(session, member)
       names[#names + 1], first = done.member.name, first or result
     end
   end
-  return rawset(first, "remark", "in force at " .. format.names(names))
+  return extend_entry(first, names)
 end
 
 --- Makes the change for an assignment, and prints its outcome. Raises an error on failure.

@@ -312,8 +312,7 @@ end
 local function format_journal_entry(channel, entry)
   local parts = {}
   for i, change in ipairs(entry) do
-    parts[i] = change.text
-      or ("%s.%s %s -> %s"):format(change.layer, change.name, change.from_text, change.to_text)
+    parts[i] = change.text .. (change.member and " at " .. change.member or "")
   end
   return table.concat(parts, ", ") .. (entry.by ~= channel.name and ", by " .. entry.by or "")
     .. (entry.all and ", group-wide" or "") .. (entry.undo and ", undo" or "")

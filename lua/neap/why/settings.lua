@@ -43,9 +43,8 @@ end
 -- Adds the state of the flush that applies a committed change of layers. Returns false if there is
 -- no such change.
 local function explain_flush(snapshot, channel, answer)
-  local epoch = snapshot:inspect(channel, "settings", "group").pending_layers_epoch
-  if not epoch then return false end
-  answer:add("the change of layers (epoch %d) is committed, and waits for a flush", epoch)
+  if not snapshot:inspect(channel, "settings", "group").pending_layers_epoch then return false end
+  answer:add "the change of layers is committed, and waits for a flush"
   answer:include(flush.explain(snapshot, channel))
   return true
 end

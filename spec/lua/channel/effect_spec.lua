@@ -49,7 +49,7 @@ describe("stack:effect", function()
     assert.near(1, ann.packets.before, 0.4)
     assert.near(2, ann.packets.after - ann.packets.before, 0.7)
     assert.is_true(ann.retained.after < ann.retained.before / 10)
-    assert.matches("nakack.retransmission nak %-> ack.*\n  acks per message sent +[%d.]+ +[%d.]+",
+    assert.matches("nakack.retransmission: nak %-> ack.*\n  acks per message sent +[%d.]+ +[%d.]+",
       tostring(ann))
   end)
 

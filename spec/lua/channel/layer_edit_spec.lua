@@ -335,7 +335,7 @@ describe("changing the layers of one member", function()
 
   it("journals a change, and undoes it with the parameters that the layer had", function()
     local _, entry = ann.stack:insert({ "delay", up = "5ms" }, { above = "udp" })
-    assert.equal('4s ann: inserted delay { up = "5ms" } above udp', tostring(entry))
+    assert.equal('inserted delay { up = "5ms" } above udp at ann', tostring(entry))
     ann.delay.down = "7ms"
     _, entry = ann.stack:replace("delay", { "dupl", as = "twice", up = 0.5 })
     assert.equal('replaced delay { up = "5ms", down = "7ms" } by dupl { as = "twice", up = 0.5 }',
@@ -350,7 +350,7 @@ describe("changing the layers of one member", function()
     assert(ann.stack:undo())
     assert.equal(LAN, layers(ann))
     assert.equal("refused", select(2, ann.stack:undo()))
-    assert.matches("above udp %[undone%]", tostring(ann.stack:journal()[1]))
+    assert.matches("above udp at ann %[undone%]", tostring(ann.stack:journal()[1]))
   end)
 
   it("keeps the layers and their latest parameters after a rejoin", function()

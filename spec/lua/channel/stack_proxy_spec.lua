@@ -312,8 +312,8 @@ describe("stack:undo", function()
     local journal = m.ann.stack:journal()
     assert.is_true(journal[1].undone and journal[2].undo)
     assert.truthy(tostring(journal):match(
-      "^[%d.]+m?s ann: stable.interval 20s %-> 5s %(.-%) %[undone%]\n"
-      .. "[%d.]+m?s ann, undo: stable.interval 5s %-> 20s %(.-%)$"), tostring(journal))
+      "^[%d.]+m?s by ann  stable.interval: 20s %-> 5s at ann %[undone%]\n"
+      .. "[%d.]+m?s by ann  stable.interval: 5s %-> 20s at ann %[undo%]$"), tostring(journal))
     for n = 1, 300 do m.ann.nakack.window_messages = 100 + n end
     journal = m.ann.stack:journal()
     assert.equal(256, #journal)

@@ -29,9 +29,9 @@ describe("an assignment at a simulated REPL", function()
       { 'bob.stable = { interval = "5s" }', "20s 5s 20s", "bob" },
       { 'bob.stack.stable = stable { interval = "5s" }', "20s 5s 20s", "bob" },
     } do
-      assert.matches("\nin force at " .. case[3] .. "$", (t:eval(case[1])))
+      assert.matches("^stable.interval[:= >%w-]*5s at " .. case[3] .. "$", (t:eval(case[1])))
       assert.equal(case[2], values("stable", "interval"), case[1])
-      assert.matches("\nin force at " .. case[3] .. "$", (t:eval "undo()"))
+      assert.matches("^stable.interval[^\n]* at " .. case[3] .. "$", (t:eval "undo()"))
       assert.equal("20s", t:eval "stable.interval")
     end
     t:eval 'ann:send "x"; nakack.retransmission = "ack"'
@@ -98,7 +98,7 @@ describe("an assignment at a simulated REPL", function()
     t = repl_session.new()
     t:eval 'stable.interval = "5s"; bob.stable.interval = "1s"'
     assert.matches("\nstable.interval is now: ann 20s, bob 1s, cho 20s$", (t:eval "undo(ann)"))
-    has(t:eval 'apply "lan"', "stays 20s at ann\nbob: stable.interval 1s -> 20s\n")
+    has(t:eval 'apply "lan"', "= 20s at ann bob cho\nbob: stable.interval 1s -> 20s")
   end)
 
   it("names the members that it waits for or cannot reach", function()
@@ -106,13 +106,13 @@ describe("an assignment at a simulated REPL", function()
     has(t:eval 'pause(cho); stable.interval = "5s"', "nothing was changed: no answer from cho")
     assert.is_true(t:failed())
     t:eval 'resume(cho); partition({ ann, bob }, { cho }); run "30s"'
-    has(t:eval 'stable.interval = "5s"', "in force at ann bob; not at cho")
+    has(t:eval 'stable.interval = "5s"', "5s at ann bob; not at cho")
   end)
 
   it("changes each member of a stack without group settings", function()
     t = repl_session.new(nil, { stack = "teaching" })
     local before = values("fifo", "gap_timeout")
-    has(t:eval 'fifo.gap_timeout = "7s"', "in force at ann bob cho")
+    has(t:eval 'fifo.gap_timeout = "7s"', "7s at ann bob cho")
     assert.equal("7s 7s 7s", values("fifo", "gap_timeout"))
     t:eval "undo()"
     assert.equal(before, values("fifo", "gap_timeout"))
@@ -146,14 +146,14 @@ describe("an assignment on a real network #real #slow #serial", function()
       { HOME = home })
     ann:expect "neap> "
     ann:type 'stable.interval = "5s"\n'
-    ann:expect "in force at ann bob"
+    ann:expect "5s at ann bob"
     ann:type 'bob.stable.interval = "6s"\n'
     ann:expect "6s at bob"
     local input = build.write("assign/input.txt",
       'stable.interval\nann.stable = { interval = "7s" }\nshow(ann)\nundo()\nann.stable.interval\n')
     local text = build.run(("XDG_RUNTIME_DIR=%s timeout 20 %s repl --attach bob --write < %s")
       :format(build.quote(home), build.neap, input))
-    assert.matches("^  bob  6s\n  ann  5s\n.*in force at ann\n.* 7s +member change\n.*\n5s\n$",
+    assert.matches("^  bob  6s\n  ann  5s\n.* at ann\n.* 7s +member change\n.*\n5s\n$",
       text)
   end)
 end)

@@ -83,10 +83,10 @@ describe("an attached REPL #real #slow #serial", function()
 
   it("changes parameters and injects faults with --write", function()
     local text = attach("bob --write", "bob.stable.interval = '3s'\nbob.stable.interval\nundo()\n"
-      .. "bob.stable.interval\nbob:send 'one'\nneap.sleep '50ms'\n")
+      .. "journal()\nbob.stable.interval\nbob:send 'one'\nneap.sleep '50ms'\n")
     has(text, "3s\n")
-    has(text, "bob, undo: stable.interval 3s -> 20s")
-    local time = assert(text:match "(%d+%-%d+%-%d+T[%d:]+)Z bob, undo", text)
+    has(text, "stable.interval: 3s -> 20s at bob")
+    local time = assert(text:match "(%d+%-%d+%-%d+T[%d:]+)Z by bob ", text)
     assert(time > os.date("!%FT%T", os.time() - 60) and time <= os.date "!%FT%T", time)
     member:expect "bob got\tone"
     text = attach("bob --write", "ann = neap.join(bob.group, { stack = 'lan', name = 'ann' })\n"

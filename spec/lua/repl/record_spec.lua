@@ -138,7 +138,7 @@ describe("a session at a terminal #real", function()
     t:expect "neap> "
     for _, text in ipairs(INPUT) do t:eval((text:gsub("\n", " "))) end
     assert.truthy(t.seen:find("bob < ann: changed", 1, true))
-    assert.truthy(t.seen:find("nakack.retransmission nak -> ack", 1, true))
+    assert.truthy(t.seen:find("nakack.retransmission: nak -> ack", 1, true))
     assert.equal("false\n", t:eval "cho:is_open()")
     local run = file ".run"
     has(t:eval(("record %q"):format(run)), "recording written; play it with: neap replay ")

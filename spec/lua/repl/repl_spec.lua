@@ -163,8 +163,8 @@ describe("the REPL at a terminal #real", function()
 
   it("undoes local and group-wide changes", function()
     has(t:eval "bob.stable.interval = '5s'",
-      " bob: stable.interval 20s -> 5s (reschedules its timer immediately)\n")
-    has(t:eval "undo()", "bob, undo: stable.interval 5s -> 20s")
+      "stable.interval: 20s -> 5s at bob")
+    has(t:eval "undo()", "stable.interval: 5s -> 20s at bob")
     assert.not_matches("true", t:eval "set { stable = { interval = '7s' } }")
     t:eval "run '100ms'"
     assert.equal("7s\t7s\n", t:eval "ann.stable.interval, cho.stable.interval")

@@ -364,8 +364,8 @@ describe("undo()", function()
     t:eval "ann.stable.interval = '5s'"
     t:eval "run '1ms'"
     t:eval "bob.fd_all.timeout = '9s'"
-    has(t:eval "undo()", "bob, undo: fd_all.timeout 9s -> 8s")
-    has(t:eval "undo()", "ann, undo: stable.interval 5s -> 20s")
+    has(t:eval "undo()", "fd_all.timeout: 9s -> 8s at bob")
+    has(t:eval "undo()", "stable.interval: 5s -> 20s at ann")
     has(t:eval "undo()", "there is no configuration change to undo")
     has(t:eval "journal(ann)", "[undone]")
     t:close()

@@ -112,7 +112,7 @@ describe("the report collector", function()
     local run = page_data(sim)
     local toggle = marks_of(run, "toggle")
     assert.equal(1, #toggle)
-    assert.same({ 3.01e9, "toggle", 0, "nakack.retransmission nak -> ack",
+    assert.same({ 3.01e9, "toggle", 0, "nakack.retransmission: nak -> ack",
       "nakack: nak \u{2192} ack" }, toggle[1])
     local kill = marks_of(run, "kill")
     assert.same({ 3.11e9, "kill", 1, "" }, kill[1])
