@@ -41,10 +41,7 @@ end
 --- Converts any of the forms of a layer that stack:insert accepts to a layer of a description.
 function layer_edit.layer_of(op, given)
   if type(given) == "string" then return stacks.layer(find_class(op, given), {}) end
-  if type(given) == "number" then
-    errors.raise("%s: expected a layer, got a number. At the REPL, drop and delay return the "
-      .. "id of a new fault rule (see rules()); write their layers as { \"delay\", up = ... }", op)
-  elseif type(given) ~= "table" then
+  if type(given) ~= "table" then
     errors.raise("%s: expected a layer such as \"drop\" or { \"discard\", up = 0.1 }, got %s", op,
       type(given))
   end

@@ -244,16 +244,11 @@ local function describe_list(topic, width)
 end
 
 local function overview(width)
-  local rows = {
+  return format.columns({
     { "commands, layers", "lists; also parameters, guarantees and errors" },
     { "nakack, lan, send", "a layer, parameter, stack, command or function" },
-    { "NAKACK2, ip_mcast", "a protocol, attribute or message of JGroups" },
-  }
-  for _, mechanism in ipairs(jgroups.MECHANISMS) do
-    table.insert(rows, { mechanism.issue, ("%s: %s.%s"):format(
-      mechanism.title:gsub("^%u", string.lower), mechanism.layer, mechanism.params[1]) })
-  end
-  return format.columns(rows, width)
+    { "NAKACK2, ip_mcast", "a protocol, attribute, message or issue of JGroups" },
+  }, width)
 end
 
 -- Returns at most `room` characters of `text`: the sentence at position `at`, or the part near it.
@@ -355,7 +350,9 @@ local function describe_topic(topic, width, names_only, other_topics, running)
   local known = add_names(add_names({}, all_layers()), reference.guarantees())
   for _, function_name in ipairs(api.names()) do known[#known + 1] = function_name end
   for _, other in ipairs(other_topics or {}) do known[#known + 1] = other end
-  return nil, ("no help for '%s'%s"):format(topic, suggest.nearest(part or name, known))
+  local hint = suggest.typo(part or name, known)
+  return nil, ("no help for '%s'%s"):format(topic,
+    hint ~= "" and hint or '; the topics "commands" and "layers" list what there is')
 end
 
 --- Returns the help text for a topic, such as "nakack", "stable.interval" or "channel:send".

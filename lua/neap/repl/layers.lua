@@ -6,8 +6,7 @@
 --     set { stable { interval = "5s" } }
 --     ann.stack:insert(discard { up = 0.1 }, { above = "udp" })
 --
--- The commands drop and delay hide the layers of those names, which are written as in a script
--- instead: `{ "delay", up = "30ms" }`.
+-- A command with the name of a layer, such as delay, also stands for that layer.
 
 local changes = require "neap.repl.changes"
 local classes = require "neap.stack.classes"
@@ -20,6 +19,7 @@ local public = require "neap.base.public"
 local query = require "neap.repl.commands.remote"
 local readonly = require "neap.repl.readonly"
 local reconfig = require "neap.channel.reconfig"
+local reference = require "neap.doc.reference"
 local stack_proxy = require "neap.channel.stack_proxy"
 local stacks = require "neap.stack"
 
@@ -102,6 +102,23 @@ function layers.of_group(session, name)
     end,
     help_topic = class_name,
   })
+end
+
+--- Tests whether a call of the command `name` means the layer of that name, as delay { up = "1ms" }
+--- does: it has a parameter of the layer, or is empty and stands in a call of a stack's method.
+---@param session ReplSession
+---@param name string
+---@param params any the argument of the call
+---@return boolean
+function layers.is_meant(session, name, params)
+  if type(params) ~= "table" or not classes.find(name) then return false end
+  if next(params) == nil then
+    return (session.input or ""):find("stack:%a+%s*%([^()]*" .. name .. "%s*{%s*}") ~= nil
+  end
+  for _, attr in ipairs(reference.layer(name).attrs) do
+    if attr.kind == "param" and rawget(params, attr.name) ~= nil then return true end
+  end
+  return rawget(params, "as") ~= nil
 end
 
 --- Handles the assignment to a new global variable whose name is that of a layer or a parameter.

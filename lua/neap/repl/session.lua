@@ -47,6 +47,7 @@ local suggest = require "neap.base.suggest"
 ---@field join? function set by the creator of a simulated session: adds a member, given its name
 ---@field run_due? function simulated sessions: runs the work that is due without advancing time
 ---@field on_interrupt? function stops the work for which the chunk in the foreground waits
+---@field usage? function returns the usage of the command of the given name, or nil
 ---@field before_run? function called with the text of each chunk before it runs
 local session = {}
 
@@ -54,6 +55,7 @@ local pcall = pcall -- Errors must be contained even if the application has repl
 
 -- Forward declarations.
 local guard_coroutine, guarded, limit_callback, drive, enter_foreground, report_error
+local refresh_members
 
 -- Maximum number of lines printed for one REPL input. Further output is discarded, so that a
 -- runaway loop cannot flood the terminal.
@@ -117,10 +119,11 @@ local function is_indexed(text, name)
   return text:find("%f[%w_.]" .. name .. "%s*[.:{]") ~= nil
 end
 
--- Tests whether `name` is a whole argument or table field in `text`, as in view(zed) or
--- { to = zed }, where nil would silently select a default. Lua's own functions show the nil.
+-- Tests whether `name` is a whole argument, table field or assigned value in `text`, as in
+-- view(zed), where nil would silently select a default. Lua's own functions show the nil.
 local function is_passed(text, name)
   if not keys.is_name(name) or is_assigned(text, name) then return false end
+  if (text .. ";"):find("[^=~<>]=%s*" .. name .. "%s*;") then return true end
   for callee, arguments in text:gmatch "([%w_]+)%s*(%b())" do
     if not rawget(_G, callee) and arguments:find("[(,]%s*" .. name .. "%s*[,)]") then
       return true
@@ -141,6 +144,16 @@ local function check_not_command(self, name, value)
     .. "another name", name, name)
 end
 
+-- Returns the channel of the member `name`, which the running input may have started or restarted.
+local function find_member(self, name)
+  local member = self.members[name]
+  local is_library = rawget(_G, name) ~= nil -- A loop may read such a name very often.
+  if member and introspect.is_closed(member) or not (member or is_library) then
+    refresh_members(self)
+  end
+  return self.members[name]
+end
+
 -- Creates the global environment for code typed in the REPL. A name is looked up among the locals
 -- of neap.repl's caller, the session's globals, members, the sandbox, _G and the layers, in that
 -- order. An undefined name raises an error if it looks like a misspelling or is passed to a
@@ -154,7 +167,7 @@ local function environment(self)
     if self.scope then found, value = self.scope.get(key) end
     if found then return value end
     value = rawget(self.globals, key)
-    if value == nil then value = self.wrap(self.members[key]) end
+    if value == nil then value = self.wrap(find_member(self, key)) end
     if value == nil then value = rawget(self.builtins, key) end
     if value == nil and not self.readonly then value = rawget(_G, key) end
     if value ~= nil then return value end
@@ -167,7 +180,7 @@ local function environment(self)
     end
     local name, input = tostring(key), self.input or ""
     local list_names = is_indexed(input, name) and complete.globals_and_layers or complete.globals
-    local hint = suggest.nearest(name, list_names(self))
+    local hint = suggest.typo(name, list_names(self))
     if hint ~= "" or not assigned[key] and is_passed(input, name) then
       errors.raise("'%s' is not defined%s", name, expired_local_hint(self, key)
         or hint ~= "" and hint or "; a string needs quotes, and members() lists the members")
@@ -185,7 +198,7 @@ end
 
 -- Updates the session's member list from the channels of its world (the process or simulation). If
 -- several channels have the same name, the newest open one is used.
-local function refresh_members(self)
+function refresh_members(self)
   local world, found = self.world, {}
   for _, channel in ipairs(world and world:list_channels() or {}) do
     local name = channel.name
@@ -213,6 +226,7 @@ function session.new(options)
     limit = options.limit or 0, readonly = options.readonly, scope = options.scope,
     printed = 0, max_lines = LINES_MAX, paint = session.painter(options.colour) }
   self.member = function(member) return resolve_member(self, member) end
+  self.is_member = function(name) return self.members[name] or is_remote_member(self, name) end
   self.names = function()
     refresh_members(self)
     return { unpack(self.order) }
@@ -282,6 +296,9 @@ local function compile(text, env)
     jit.off(chunk, true)
     return chunk
   end
+  -- A lone path such as ann:view or nodes(). is a mistake, and not the start of a longer input.
+  local is_path = text:gsub("%b()", ""):find "^%s*[%w_.]+[.:][%w_]*%s*$"
+  if is_path then return nil, (err:gsub("^prompt:2", "prompt:1")) end
   if err:find "near '<eof>'$" then return nil, "more" end
   return nil, err
 end
@@ -299,12 +316,27 @@ local function record_locals(self, text)
   end
 end
 
--- Returns a hint, such as "did you mean ...", for a Lua error that says `name` is nil. Returns ""
--- if `name` is a known member, method or layer, because the mistake is then not a misspelling.
+-- Returns the word with which `text` says what to do: its first that is not the name of a member.
+local function verb_of(self, text)
+  for word in text:gmatch "[%w_]+" do
+    if not self.is_member(word) then return word end
+  end
+  return ""
+end
+
+local function usage_hint(self, word)
+  local usage = self.usage and self.usage(word:lower())
+  return usage and "\n" .. usage
+end
+
+-- Returns a hint, such as "did you mean ...", for a Lua error that says `name` is nil. A known
+-- member, method or layer gets no suggestion, because the mistake is then not a misspelling.
 local function hint_for(self, name)
   if expired_local_hint(self, name) then return expired_local_hint(self, name) end
   local known = complete.known(self)
-  return suggest.find(name, known) == name and "" or suggest.nearest(name, known)
+  local hint = suggest.find(name, known) == name and "" or suggest.typo(name, known)
+  if name ~= verb_of(self, self.input or "") then return hint end
+  return usage_hint(self, name) or hint ~= "" and hint or "; see help()"
 end
 
 -- Returns a hint for a path such as "bob.dedup.droped" whose value is nil. The other fields of the
@@ -316,7 +348,7 @@ local function field_hint(self, path)
     fields[index] = word:sub(#object + 1)
   end
   if suggest.find(name, fields) then return suggest.nearest(name, fields) end
-  return hint_for(self, name)
+  return layers.of_group(self, name) and "" or hint_for(self, name)
 end
 
 local SETTINGS_HINT = "\nTo change a parameter, write stable.interval = \"5s\", with quotes, or "
@@ -330,6 +362,15 @@ local function mentions_stack(self, text)
   return false
 end
 
+-- Returns a hint for a line with a syntax error, which may be in the syntax of another tool.
+local function syntax_hint(self, text)
+  local verb = verb_of(self, text)
+  local is_keyword = verb:find "^%a" and not keys.is_name(verb)
+  if is_keyword or text:find "\n" then return "" end
+  return usage_hint(self, verb) or mentions_stack(self, text) and SETTINGS_HINT
+    or "\nThe input must be Lua, as in view(\"bob\"); see help(), or leave with quit()"
+end
+
 -- The end of the path of Neap's modules, such as "lua/neap/". Tracebacks shorten long paths.
 local SOURCE_DIR = errors.source_prefix:match "[^@/]*/?[^@/]*/$"
 
@@ -339,9 +380,9 @@ local function format_error(self, text, err)
   err = tostring(err):gsub("^%?: ", "")
   if not text:find "\n" then err = err:gsub("^prompt:1: ", "") end
   local first_part, trace = err:match "^(.-)\nstack traceback:\n(.*)$"
-  local name = (first_part or err):match "attempt to %a+ %a+ '([%w_]+)' %(a nil value%)$"
+  local name = (first_part or err):match "attempt to [%a ]+ '([%w_]+)' %(a nil value%)$"
   first_part = (first_part or err) .. (name and hint_for(self, name) or "")
-  local is_unknown = name or first_part:find " near " or first_part:find "' is not defined %("
+  local is_unknown = name or first_part:find "' is not defined %("
   if is_unknown and mentions_stack(self, text) then first_part = first_part .. SETTINGS_HINT end
   local lines = {}
   for line in (trace or ""):gmatch "[^\n]+" do
@@ -394,6 +435,8 @@ local function print_outcome(self, text, outcome)
     self.print(("nil: '%s' is not defined%s"):format(name, hint_for(self, name)))
   elseif outcome.n == 2 and outcome[2] == nil and text:match "^[%w_.]+%.[%w_]+$" then
     self.print("nil" .. field_hint(self, text))
+  elseif type(outcome[2]) == "function" and self.is_member(text:match "^([%w_]+)%.[%w_.]+$") then
+    self.print(("a method; call it as %s()"):format((text:gsub("%.([%w_]+)$", ":%1"))))
   elseif outcome.n > 1 then
     local values = { n = outcome.n - 1 }
     local is_call = load(text) ~= nil
@@ -623,10 +666,11 @@ end
 
 -- Translates shorthands such as `?nakack` and `quit` to Lua.
 local function expand_shorthand(self, text)
-  local topic = text:match "^%s*%?%s*([%w_.:-]*)%s*$" or text:match "^%s*help +(%w[%w_.:-]*)%s*$"
-    or path_in_help(self, text)
+  local topic = text:match "^%s*%?%s*([%w_.:-]*)%s*$" or text:match "^%s*([%w_.:-]+)%?%s*$"
+    or text:match "^%s*help +(%w[%w_.: -]-)%s*$" or path_in_help(self, text)
+  if text == "--help" then topic = "" end -- As a Lua comment, it would print nothing.
   if topic then return topic == "" and "help()" or ("help %q"):format(topic) end
-  return BARE[text:match "^%s*(%a+)%s*$"] or text
+  return BARE[text:lower():match "^%s*(%a+)[%s;]*$"] or text
 end
 
 -- Cleans up after a REPL input, even an interrupted one. Restarts the garbage collector, and
@@ -651,7 +695,7 @@ local function run(self, text)
   local chunk, err = compile(expand_shorthand(self, text), self.env)
   if not chunk then
     if err == "more" then return "more" end
-    self.print(self.paint("error", format_error(self, text, err)))
+    self.print(self.paint("error", format_error(self, text, err) .. syntax_hint(self, text)))
     self.failed = true
     return "done"
   end

@@ -10,22 +10,24 @@ describe("a layer at the REPL", function()
   it("is written as in a stack file, listed by journal and reverted by undo", function()
     t = repl_session.new()
     has(t:eval 'bob.stack:insert(discard { up = 0.1 }, { above = "udp" })',
-      "bob: inserted discard { up = 0.1 } above udp")
+      "inserted discard { up = 0.1 } above udp at bob")
     assert.equal("0.1", t:eval "bob.discard.up")
     has(t:eval "journal(bob)", "inserted discard")
-    has(t:eval "undo()", "bob, undo: removed discard")
+    has(t:eval "undo()", 'removed discard { up = "0.1" } at bob')
     has(t:eval 'bob.stack:remove "udp"', "udp is the transport")
   end)
 
-  it("is never the result of the fault command of the same name", function()
+  it("may have the name of a fault command", function()
     t = repl_session.new()
-    for _, input in ipairs { "delay { up = 0.5 }", "drop { when = 'body=x' }" } do
-      has(t:eval(input), "no header has a field")
-      assert.is_true(t:failed())
+    has(t:eval "drop { when = 'body=x' }", "nothing has changed yet")
+    for _, name in ipairs { "ann", "bob", "cho" } do
+      t:eval(name .. '.stack:insert(delay { up = "1ms" }, { above = "udp" })')
     end
-    has(t:eval 'bob.stack:insert({ "drop", when = "body=x" }, { above = "udp" })', "inserted drop")
-    assert.equal("1", t:eval 'drop { to = "bob", times = 1 }')
-    has(t:eval 'bob.stack:insert(drop {}, { above = "udp" })', "id of a new fault rule")
+    has(t:eval 'bob.stack:insert(drop {}, { above = "udp" })', "inserted drop")
+    assert.equal("no rules", t:eval "rules()")
+    assert.equal("1ms", t:eval "delay.up")
+    assert.equal("delay.up: 1ms -> 2ms at ann bob cho", t:eval 'delay.up = "2ms"')
+    assert.equal("1", t:eval 'delay { to = "bob", by = "5ms" }')
   end)
 
   it("cannot be changed in a read-only session", function()

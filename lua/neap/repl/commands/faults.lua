@@ -4,6 +4,7 @@
 -- delay and duplicate can inject faults; see live_rules.lua.
 
 local argument = require "neap.base.argument"
+local changes = require "neap.repl.changes"
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
 local introspect = require "neap.runtime.introspect"
@@ -34,7 +35,8 @@ faults.usage = {
   { "cut", "cut { from = \"ann\", to = \"bob\" }", "block traffic in one direction",
     simulated = true },
   { "heal", "heal()", "remove all partitions and cuts", simulated = true },
-  { "reset", "reset { from = \"ann\", to = \"bob\" }", "reset the TCP connections from ann to bob",
+  { "reset", "reset { from = \"ann\", to = \"bob\" }", "break the TCP connections from ann to "
+    .. "bob, as a firewall might; it resets no settings (undo), rules (clear) or members (restart)",
     simulated = true },
   { "pause", "pause \"bob\"", "suspend a member; its incoming packets are queued",
     simulated = true },
@@ -47,7 +49,8 @@ faults.usage = {
   { "fail_disk", "fail_disk(\"bob\", \"sync\")", "make a member's next write or sync fail",
     simulated = true },
   { "drift", "drift(\"bob\", 1.05)", "set the rate of a member's clock", simulated = true },
-  { "join", "join \"dee\"", "add a member to the group", simulated = true },
+  { "join", "join \"dee\"", "add a member, and advance time until it has joined",
+    simulated = true },
 }
 
 -- ---- Listing and removing rules -----------------------------------------------------------------
@@ -178,7 +181,10 @@ local function register_members(session, define)
       errors.raise("join: member '%s' already exists", name)
     end
     check_name(session, name)
-    return session.join(name)
+    local channel, code, detail = session.join(name)
+    if not channel then return nil, code, detail end
+    changes.advance(session, function() return channel:view() ~= nil or not channel:is_open() end)
+    return channel
   end)
 end
 

@@ -159,6 +159,7 @@ end
 -- followed by the reference documentation of the topic.
 local function help_for(session, topic)
   if topic == nil then return overview(session) end
+  if session.is_member(topic) or introspect.is_channel(topic) then topic = "channel" end
   local class_name, class = layers.class_of(topic)
   topic = topic_of(topic)
   local member, part = topic:match "^([%w_]+)[.:](.+)$"
@@ -184,7 +185,8 @@ local function is_mutating(name)
   return false
 end
 
--- Defines a command as a callable table, so that typing only its name prints its usage.
+-- Defines a command as a callable table, so that typing only its name prints its usage. If a layer
+-- has the same name, as for delay, the command also stands for that layer.
 local function define_command(session, name, f)
   f = public.wrap(name, f)
   -- An input such as `set { ... }; run "1s"` discards the result.
@@ -199,7 +201,13 @@ local function define_command(session, name, f)
     f = function() readonly.refuse(name .. "(...)") end
   end
   session.globals[name] = setmetatable({}, {
-    __call = function(_, ...) return note_failure(f(session.unwrap(...))) end,
+    __call = function(_, ...)
+      if layers.is_meant(session, name, ...) then return layers.of_group(session, name)(...) end
+      return note_failure(f(session.unwrap(...)))
+    end,
+    __index = function(_, key)
+      if layers.find_owner(session, name) then return layers.of_group(session, name)[key] end
+    end,
     __tostring = function() return format_usage(find_usage(all_usage(session), name)) end,
     help_topic = name,
   })
@@ -209,6 +217,13 @@ end
 -- channels instead of proxies, as top-level commands do. Also rejects assignments to their fields.
 local function wrap_subcommands(session, name)
   local parts = public.module(session.globals[name], name, ("see help %q"):format(name))
+  local meta = getmetatable(parts)
+  local reject = meta.__newindex
+  function meta.__newindex(_, key, value)
+    -- This must be a tail call, because `reject` lets Neap's own code through.
+    if not layers.find_owner(session, name) then return reject(parts, key, value) end
+    layers.of_group(session, name)[key] = value
+  end
   for key, f in keys.each(parts) do -- any order: independent
     if type(f) == "function" then parts[key] = function(...) return f(session.unwrap(...)) end end
   end
@@ -244,6 +259,12 @@ function commands.register(session)
   define("quit", function() session.exiting = true end)
   for _, name in ipairs(defined) do wrap_subcommands(session, name) end
   session.globals.exit = session.globals.quit
+  function session.usage(name)
+    name = name == "exit" and "quit" or name
+    local entries = find_usage(all_usage(session), name)
+    if entries[1] then return "Usage:\n" .. format_usage(entries) end
+    return find_usage(all_usage { sim = true }, name)[1] and name .. " requires a simulation"
+  end
 end
 
 return commands

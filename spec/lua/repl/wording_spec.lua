@@ -1,0 +1,103 @@
+-- What the REPL prints for changes, differences and long names, and for input that is a guess.
+
+local has = require("support.expect").has_all
+local repl_session = require "support.repl_session"
+local show = require "neap.repl.show"
+local suggest = require "neap.base.suggest"
+
+describe("a simulated REPL", function()
+  local t
+  after_each(function() t:close() end)
+
+  it("prints a change on one line, and who made it only in the journal", function()
+    t = repl_session.new()
+    assert.equal("nakack.retransmission: nak -> ack at ann bob cho",
+      t:eval 'nakack.retransmission = "ack"')
+    assert.equal("nakack.retransmission: ack -> nak at ann bob cho", t:eval "undo()")
+    assert.matches("^[%d.]+s by ann  nakack.retransmission: nak %-> ack at all members %[undone%]\n"
+      .. "[^\n]* %[undo%]$", (t:eval "journal(ann)"))
+    has(t:eval "bob.nakack.resend_last_seqno_max_times = 3", "(applies from the next round) at bob")
+  end)
+
+  it("says who has or lacks a layer, and compares only the members that have it", function()
+    t = repl_session.new()
+    t:eval 'cho.stack:insert(shuffle {}, { above = "udp" })'
+    assert.equal("cho has shuffle", t:eval "diff()")
+    t:eval 'ann.stack:insert(discard { up = 0.01 }, { above = "udp" })'
+    t:eval 'bob.stack:insert(discard { up = 0.02 }, { above = "ping" })'
+    local text = t:eval "diff()"
+    has(text, "cho has shuffle\ncho lacks discard\n")
+    assert.matches("discard is above +udp +ping", text)
+    assert.matches("discard.up +0.01 +0.02", text)
+    assert.not_matches("discard.down", text)
+  end)
+
+  it("prints long names in full", function()
+    local names = { "payments_frankfurt_1", "payments_frankfurt_2", "billing_amsterdam_1",
+      "billing_amsterdam_2" }
+    t = repl_session.new(names)
+    t:eval 'billing_amsterdam_2.nakack.max_in_flight_bytes = "1MB"'
+    has(t:eval "diff()", "nakack.max_in_flight_bytes", unpack(names))
+    has(t:eval "ladder { last = 1 }", unpack(names))
+  end)
+
+  it("answers a guess with the usage of its command, or points to help", function()
+    t = repl_session.new()
+    for _, case in ipairs {
+      { "kill bob", 'kill "bob"  crash' },
+      { "bob:kill()", 'kill "bob"  crash' },
+      { "ann send hello", 'ann:send("hello")' },
+      { "RUN 5s", 'run "30ms"' },
+      { "top", "see help()" },
+      { "logs()", "see help()" },
+      { "ls -l", "see help()" },
+      { "box.info", "see help()" },
+      { ":q", "quit()" },
+      { "ann:view", "view(bob)" },
+      { "ann.view", "call it as ann:view()" },
+      { "nakack?", "nakack - Reliable" },
+      { "help(ann)", "neap.Channel" },
+      { "nakack.retransmission = ack", "a string needs quotes" },
+    } do
+      has(t:eval(case[1]), case[2])
+    end
+  end)
+end)
+
+describe("the command join", function()
+  it("lets the same input use the new member", function()
+    local lines = {}
+    local session = assert(require "neap.repl.simulated" { nodes = "ann",
+      print = function(text) table.insert(lines, text) end })
+    finally(function() session.sim:close() end)
+    require("neap.repl.session").run(session, 'join "dee"; dee:send "x"; run "1s"')
+    has(table.concat(lines, "\n"), "ann < dee: x")
+  end)
+end)
+
+describe("a list of records that is too wide", function()
+  it("continues in a second table, which repeats the first column", function()
+    local a, b = ("a"):rep(40), ("b"):rep(40)
+    local text = show.value { { name = "x", left = a, right = b, z = 1 } }
+    assert.matches(("^  name  left\n  x     %s\n\n  name  right +z\n  x     %s  1$"):format(a, b),
+      text)
+  end)
+end)
+
+describe("suggest.typo", function()
+  local known = { "ann", "back", "bob", "getfenv", "io", "latency", "loss", "nakack", "os",
+    "partition", "status", "stop" }
+
+  it("corrects one slip", function()
+    for typed, meant in pairs { statsu = "status", nakak = "nakack", partiton = "partition",
+      anm = "ann", bobb = "bob", tsop = "stop", latancy = "latency", STOP = "stop" } do
+      assert.equal((" (did you mean '%s'?)"):format(meant), suggest.typo(typed, known))
+    end
+  end)
+
+  it("does not take another word for a misspelling", function()
+    for _, word in ipairs { "top", "logs", "ls", "ps", "box", "ack", "get", "i" } do
+      assert.equal("", suggest.typo(word, known), word)
+    end
+  end)
+end)
