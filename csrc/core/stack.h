@@ -215,6 +215,7 @@ struct neap_transport_info {
    * headers of the built-in layers. Both change with the path MTU. */
   uint32_t packet_size, packet_body;
   uint64_t heard_at;      /* When another member's packet last arrived. */
+  uint64_t overflowed_at; /* When the socket's receive buffer was last found to be full, or 0. */
   uint64_t answer_due_at; /* When the hosts that a joiner has reached should have answered. */
   bool over_tcp;          /* The transport uses TCP, which has its own congestion control. */
   /* With TCP, the total size of its send queues, without the application's unreliable messages.

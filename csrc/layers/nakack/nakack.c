@@ -504,6 +504,8 @@ static void describe_stream(
   neap_result_uint(result, "applied", nakack_highest_applied(s));
   neap_result_uint(result, "received", s->win.high);
   neap_result_uint(result, "missing", neap_gaps_count(&s->gaps));
+  unsigned loss = neap_gaps_loss_percent(&s->gaps);
+  if (loss) neap_result_uint(result, "loss_percent", loss);
   neap_result_uint(result, "bytes", s->win.bytes);
   neap_result_string(
     result, "mode", (own ? n->sender.mode : s->mode) == NAKACK_ACK ? "ack" : "nak");
@@ -568,7 +570,7 @@ static const struct neap_op nakack_ops[] = {
     "mode_pending the members that it waits for. acks_requested_for is the time since this "
     "member first asked for acks of its last multicast. congestion has the window, in_flight and "
     "rtt towards that member, and the number of messages waiting if it is the slowest. "
-    "lag describes the member in `held_back_by`.",
+    "lag describes the member in `held_back_by`. loss_percent marks a lossy link from a sender.",
     list_windows, .takes_argument = true},
   {"departed",
     "Lists the latest 32 former members, newest first: member, contiguous (all its multicasts up "

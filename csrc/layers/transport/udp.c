@@ -178,6 +178,8 @@ static void on_port_changed(struct neap_layer *layer)
 /* Copies the socket counters and schedules a warning if they show new losses. */
 static void update_counters(struct udp *u)
 {
+  if (u->port->counts.receive_overflow != u->counts.receive_overflow)
+    u->t.layer.stack->transport.overflowed_at = neap_now(&u->t.layer);
   u->counts = u->port->counts;
   if (local_losses(&u->counts) == local_losses(&u->warned) || u->warning_timer.armed) return;
   if (!u->warned_at || neap_now(&u->t.layer) - u->warned_at > MAX_WARNING_DELAY)

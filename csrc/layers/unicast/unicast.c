@@ -428,6 +428,8 @@ static void describe_receiver(struct neap_result *result, const struct recv_conn
   neap_result_uint(
     result, "highest_known", neap_gaps_exist(&in->gaps) ? in->gaps.highest_known : in->window.hd);
   neap_result_uint(result, "missing", neap_gaps_count(&in->gaps));
+  unsigned loss = neap_gaps_loss_percent(&in->gaps);
+  if (loss) neap_result_uint(result, "loss_percent", loss);
   neap_result_uint(result, "acked", in->highest_acked);
   neap_result_bool(result, "closing", in->closing);
   uint64_t since =
@@ -567,7 +569,7 @@ static const struct neap_op unicast_ops[] = {
     "queued, and stalled_for, the time without an ack) and receive (conn_id, mode, epoch, applied, "
     "received, missing, acked, and idle_for, the time without progress). A closed direction "
     "is absent, and epoch counts the changes of mode. congestion has the window, in_flight, rtt "
-    "and the number of messages waiting.",
+    "and the number of messages waiting. loss_percent in receive marks a lossy link from the peer.",
     op_windows},
   {"ack", "Sends to the named peer in ack mode until `retransmission` is next set.", op_ack,
     .takes_argument = true},
