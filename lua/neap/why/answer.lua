@@ -13,12 +13,11 @@ local printable_lines = require("neap.base.format").printable_lines
 --- between releases, so programs should test `stuck`, `cause` and `responsible`.
 ---@class neap.Answer
 ---@field summary string one-line summary
----@field stuck boolean false if no problem was found
+---@field stuck boolean false if everything makes progress, even if a link is lossy
 ---@field cause? string The first fault that was found, if any: "paused", "killed", "restarted",
 ---  "cut", "loss", "fault rule", "network", "encryption", "no handler", "slow callback",
 ---  "held by layer", "layer error", "state transfer", "incompatible member",
 ---  "purged", "diverged" or "no response".
----@field in_flight? boolean true if no problem was found, but messages are still on their way
 ---@field responsible string[] names of the members that are responsible
 ---@field evidence string[] observations that support the summary, with the causes first
 ---@field try string[] suggested commands or actions

@@ -16,14 +16,6 @@ local text = require "neap.why.text"
 
 local delivery = {}
 
--- The gauges in which layers count the messages that they will pass on later. Lua layers need
--- no entry, because member.findings lists the messages that they hold.
-local QUEUES = {
-  { "delay", "buffered_up" }, { "delay", "buffered_down" }, { "shuffle", "buffered_up" },
-  { "shuffle", "buffered_down" }, { "fifo", "buffered" }, { "frag", "partials" },
-  { "sequencer", "waiting" }, { "state_transfer", "buffered" }, { "state_transfer", "deferred" },
-}
-
 --- The windows of one member. Members send this to each other, so it has only plain data.
 --- survey.lua lists the fields that may be used of another process's report.
 ---@class DeliveryReport
@@ -58,6 +50,12 @@ end
 
 local function ns(duration) return duration and tonumber(duration.ns) end
 
+-- Returns true if the next message to apply is missing. If it is in a higher layer instead, the
+-- window's `idle_for` includes the time for which the stream was quiet before that message.
+local function waits_for_gap(window)
+  return window and window.missing > 0 and window.applied >= (window.low or 0)
+end
+
 -- The functions below return a "lag" if a receiver has not applied all messages of a stream:
 --
 --     first, last   the seqnos in question
@@ -76,7 +74,7 @@ local function multicast_lag(sender, address, receiver)
   -- examined separately.
   if address == sender.address then return lag end
   -- Pacing explains why a receiver lacks the newest messages, but not why a gap stays open.
-  local has_gap = window and window.missing > 0
+  local has_gap = waits_for_gap(window)
   if sender.is_pacing and not has_gap and not (lag.path or {}).silent_for then return lag end
   if has_gap then
     lag.age = ns(window.idle_for) -- A stability round may still acknowledge what precedes the gap.
@@ -115,7 +113,7 @@ local function receiver_lag(window, is_unicast)
   if not window or window.missing == 0 and window.applied >= window.received then return nil end
   local last = window.applied + window.missing
   return { first = window.applied + 1, last = last > window.received and last or window.received,
-    window = window, age = window.missing > 0 and ns(window.idle_for) or nil,
+    window = window, age = waits_for_gap(window) and ns(window.idle_for) or nil,
     is_unicast = is_unicast }
 end
 
@@ -136,12 +134,13 @@ local function describe(lag, from, to, is_visible)
 end
 
 -- `from` and `to` have a name and an address, and are DeliveryReports if the member is visible.
+-- Returns nil if the stream is not stalled.
 local function explain_lag(snapshot, lag, from, to, focus)
-  local line = describe(lag, from.name, to.name, to.nakack ~= nil)
   local is_stalled = lag.age and member.is_stalled(lag.age, ns((lag.path or {}).rtt))
   -- A stream in nak mode awaits no answer. A live survey would time out on such a receiver.
   local is_dead = snapshot:stopped(to.name) == "killed"
-  if not (is_stalled or is_dead) then return Answer.ok("%s", line) end
+  if not (is_stalled or is_dead) then return nil end
+  local line = describe(lag, from.name, to.name, to.nakack ~= nil)
   if is_stalled then line = ("%s, with no progress for %s"):format(line, text.elapsed(lag.age)) end
   local answer = Answer.problem("%s", line)
   local sender, receiver = snapshot.by_address[from.address], snapshot.by_address[to.address]
@@ -167,13 +166,13 @@ local function explain_lag(snapshot, lag, from, to, focus)
   return answer
 end
 
---- Compares the windows of members. A diagnosis that is not `stuck` describes messages in flight.
+--- Compares the windows of members.
 ---@param reports DeliveryReport[] the visible members
 ---@param focus? string an address; considers only the streams from and to that member
 ---@param earlier? table<string, DeliveryReport> by address, the reports of the local members from
 ---  before the others were queried. They stand for the senders of streams to other processes.
 ---  A sender's report must be older than the receiver's, or what it sent meanwhile would seem lost.
----@return neap.Answer[] answers one for each stream whose receiver lags
+---@return neap.Answer[] answers one for each stream that is stalled
 function delivery.compare(snapshot, reports, focus, earlier)
   local answers, visible = {}, {}
   for _, report in ipairs(reports) do visible[report.address] = report end
@@ -198,32 +197,6 @@ function delivery.compare(snapshot, reports, focus, earlier)
         end
       end
     end
-  end
-  return answers
-end
-
---- Lists the messages that are on their way through a member's stack. The windows show neither
---- those above the reliable layers of a sender, nor unreliable ones.
----@return neap.Answer[] answers none of them `stuck`
-function delivery.queued(snapshot, channel)
-  local answers = {}
-  for _, queue in ipairs(QUEUES) do
-    for _, layer in ipairs(snapshot:instances(channel, queue[1])) do
-      local count = layer.read(queue[2])
-      if count > 0 then
-        answers[#answers + 1] = Answer.ok("layer %s of %s holds %s", layer.name, channel.name,
-          text.count(count, "message"))
-      end
-    end
-  end
-  if snapshot:has_backlog(channel) then
-    answers[#answers + 1] = Answer.ok("%s has sends that its stack has not processed", channel.name)
-  end
-  local count = 0
-  for _, inbox in ipairs(snapshot:inboxes(channel)) do count = count + inbox.count end
-  if count > 0 then
-    answers[#answers + 1] = Answer.ok("%s has %s queued for its callback", channel.name,
-      text.count(count, "message"))
   end
   return answers
 end

@@ -12,6 +12,7 @@ local discovery = require "neap.why.discovery"
 local flush = require "neap.why.flush"
 local introspect = require "neap.runtime.introspect"
 local join = require "neap.why.join"
+local loss = require "neap.why.loss"
 local member = require "neap.why.member"
 local merge = require "neap.why.merge"
 local purge = require "neap.why.purge"
@@ -26,7 +27,6 @@ local group = {}
 -- Retaining sent messages for retransmission is normal. why() reports it as a problem only when
 -- they fill at least this fraction of the send window.
 local RETENTION_THRESHOLD = 0.5
-local MAX_IN_FLIGHT = 6 -- Lines about messages in flight. A busy group has some on every stream.
 
 local function has_high_retention(snapshot, channel)
   local capacity = snapshot:number(channel, "nakack", "effective_window_bytes")
@@ -35,8 +35,8 @@ local function has_high_retention(snapshot, channel)
 end
 
 -- Appends a diagnosis to `answers` for each activity of the channel that is stuck: joining,
--- flushing, sending, changing parameters, fetching state or purging sent messages. A diagnosis that
--- is not `stuck` stands for messages in flight. Returns `answers`.
+-- flushing, sending, changing parameters, fetching state or purging sent messages.
+-- Returns `answers`.
 local function collect_stalls(answers, snapshot, channel)
   local function add(answer)
     if answer and answer.stuck then answers[#answers + 1] = answer end
@@ -44,21 +44,20 @@ local function collect_stalls(answers, snapshot, channel)
   if snapshot:layer_error(channel) or not channel:view() then
     add(join.explain(snapshot, channel))
   end
-  answers[#answers + 1] = raft.explain(snapshot, channel)
-  answers[#answers + 1] = flush.held_multicasts(snapshot, channel)
+  add(raft.explain(snapshot, channel))
+  add(flush.held_multicasts(snapshot, channel))
   add(flush.requested(snapshot, channel))
   for index, request in ipairs(snapshot:pending_sends(channel)) do
     local is_brief = index > 1 or snapshot.is_for_survey
-    answers[#answers + 1] = send.explain(snapshot, channel, request, is_brief)
+    add(send.explain(snapshot, channel, request, is_brief))
   end
   local blockages = send.blockages(snapshot, channel)
-  for _, answer in ipairs(blockages) do answers[#answers + 1] = answer end
+  for _, answer in ipairs(blockages) do add(answer) end
   for _, answer in ipairs(settings.pending(snapshot, channel)) do add(answer) end
-  answers[#answers + 1] = state.pending(snapshot, channel)
+  add(state.pending(snapshot, channel))
   if #blockages == 0 and has_high_retention(snapshot, channel) then
     add(purge.explain(snapshot, channel))
   end
-  for _, answer in ipairs(delivery.queued(snapshot, channel)) do answers[#answers + 1] = answer end
   for _, finding in ipairs(member.injected_faults(snapshot, channel)) do
     if finding.cause then
       add(Answer.problem("%s", finding.text):blame(channel.name):add_findings { finding })
@@ -97,24 +96,6 @@ local function summarize(answer)
   return answer.summary and answer
 end
 
--- Merges the diagnoses that are stuck. Appends the summaries of the others to `in_flight`.
-local function merge_stuck(answers, in_flight)
-  local stuck = {}
-  for _, answer in ipairs(answers) do
-    table.insert(answer.stuck and stuck or in_flight, answer.stuck and answer or answer.summary)
-  end
-  return Answer.merge(stuck)
-end
-
-local function in_flight_answer(lines)
-  if not lines[1] then return nil end
-  local answer = Answer.ok "messages are in flight, and none has stalled"
-  answer.in_flight = true
-  for index = 1, math.min(#lines, MAX_IN_FLIGHT) do answer:add("%s", lines[index]) end
-  if #lines > MAX_IN_FLIGHT then answer:add("... and %d more", #lines - MAX_IN_FLIGHT) end
-  return answer
-end
-
 -- Returns the DeliveryReports of the local members and of those that replied to the survey.
 local function all_reports(snapshot, survey)
   local reports = {}
@@ -127,20 +108,18 @@ end
 
 -- Appends to `answers` what a member in another process has found out about itself.
 local function add_remote_diagnosis(answers, report)
-  if report.problem then
-    local answer = Answer.problem("%s", report.problem.summary):add_findings(report.faults)
-    answer.cause = report.problem.cause
-    for _, line in ipairs(report.problem.evidence) do answer:add("%s", line) end
-    for _, name in ipairs(report.problem.responsible) do answer:blame(name) end
-    answers[#answers + 1] = answer
-    if not answer.try[1] and not answer.cause then answer:suggest('on(%q, "why")', report.name) end
-  end
-  for _, line in ipairs(report.in_flight) do answers[#answers + 1] = Answer.ok("%s", line) end
+  if not report.problem then return end
+  local answer = Answer.problem("%s", report.problem.summary):add_findings(report.faults)
+  answer.cause = report.problem.cause
+  for _, line in ipairs(report.problem.evidence) do answer:add("%s", line) end
+  for _, name in ipairs(report.problem.responsible) do answer:blame(name) end
+  answers[#answers + 1] = answer
+  if not answer.try[1] and not answer.cause then answer:suggest('on(%q, "why")', report.name) end
 end
 
--- Diagnoses lagging receivers and the members in other processes. Returns the problems, or nil, and
--- appends to `in_flight`. `focus` is as in delivery.compare.
-local function diagnose_group(snapshot, survey, reports, in_flight, focus)
+-- Diagnoses lagging receivers and the members in other processes. Returns the problems, or nil.
+-- `focus` is as in delivery.compare.
+local function diagnose_group(snapshot, survey, reports, focus)
   local answers = delivery.compare(snapshot, reports, focus, survey.earlier)
   for _, failure in ipairs(survey.failures) do
     if failure.code == "timeout" and Snapshot.is_running(failure.channel) then
@@ -153,12 +132,12 @@ local function diagnose_group(snapshot, survey, reports, in_flight, focus)
   if not focus then
     for _, report in ipairs(survey.reports) do add_remote_diagnosis(answers, report) end
   end
-  return summarize(merge_stuck(answers, in_flight))
+  return summarize(Answer.merge(answers))
 end
 
--- Returns the problems that a member has by itself, or nil, and appends to `in_flight`.
-local function diagnose_member(snapshot, channel, in_flight)
-  local answer = merge_stuck(collect_stalls({}, snapshot, channel), in_flight)
+-- Returns the problems that a member has by itself, or nil.
+local function diagnose_member(snapshot, channel)
+  local answer = Answer.merge(collect_stalls({}, snapshot, channel))
   local findings = member.findings(snapshot, channel, channel.name)
   if #findings > 0 then answer:blame(channel.name):add_findings(findings) end
   if merge.is_blocked(snapshot, channel) then merge.explain(answer, snapshot, channel) end
@@ -175,29 +154,38 @@ local function add_failures(answer, survey)
   return answer
 end
 
+-- Adds the lossy links to `answer`, which may be nil, and returns the result. `focus` is a name;
+-- it selects the links from and to that member.
+local function add_lossy_links(answer, snapshot, reports, focus)
+  local links = loss.compare(reports, function(from, to)
+    local is_listed = answer and answer.cause == "loss" and snapshot:loss(from, to) > 0
+    return not is_listed and (not focus or focus == from or focus == to)
+  end)
+  return answer and answer:include(links) or links
+end
+
 --- Explains what a member is waiting for, including the messages from and to it.
 ---@param survey Survey
 ---@return neap.Answer answer
 function group.explain_member(snapshot, channel, survey)
-  local in_flight, reports = {}, all_reports(snapshot, survey)
-  local answer = diagnose_member(snapshot, channel, in_flight)
-  local lags = diagnose_group(snapshot, survey, reports, in_flight, channel.address)
-  if answer then
-    answer:include(lags)
-  else
-    answer = lags or in_flight_answer(in_flight)
-  end
+  local reports = all_reports(snapshot, survey)
+  local answer = diagnose_member(snapshot, channel)
+  local lags = diagnose_group(snapshot, survey, reports, channel.address)
+  answer = answer and answer:include(lags) or lags
+  answer = add_lossy_links(answer, snapshot, reports, channel.name)
   if not answer then
-    answer = Answer.ok("%s is not stuck", channel.name):include(raft.describe(snapshot, channel))
+    local verdict = channel.name .. " is not stuck"
+    answer = raft.describe(snapshot, channel, verdict) or Answer.ok("%s", verdict)
     if survey == Survey.NONE and Survey.remote_members(snapshot)[1] then
-      answer:add "the loss of another process's last messages would show only at their sender"
+      answer.summary = verdict .. "; the loss of another process's last messages would show only "
+        .. "at their sender"
     end
   end
   return add_failures(answer:include(departed.compare(reports, channel.address)), survey)
 end
 
--- Returns the answer for a group without problems or messages in flight. It says that nothing is
--- stuck only if all windows could be compared.
+-- Returns the answer for a group without problems. It says that nothing is stuck only if all
+-- windows could be compared.
 local function explain_quiet(snapshot, survey)
   local has_report, unseen = {}, {}
   for _, report in ipairs(survey.reports) do has_report[report.address] = true end
@@ -212,26 +200,26 @@ local function explain_quiet(snapshot, survey)
     end
     return answer
   end
-  local answer = Answer.ok "nothing is stuck"
+  local answer
   for _, channel in ipairs(snapshot.channels) do
-    local cluster = raft.describe(snapshot, channel)
-    answer:include(cluster)
+    local cluster = raft.describe(snapshot, channel, "nothing is stuck")
+    answer = answer and answer:include(cluster) or cluster
     local has_sent = snapshot:number(channel, snapshot:transport(channel), "messages_sent") > 0
     if has_sent and not cluster and not snapshot:layer_name(channel, "nakack") then
       return Answer.ok("no stall is visible, but lost messages would not show: %s has no nakack "
         .. "layer", channel.name)
     end
   end
-  return answer
+  return answer or Answer.ok "nothing is stuck"
 end
 
 --- Explains what is stuck at any member.
 ---@param survey Survey
 ---@return neap.Answer answer
 function group.explain_all(snapshot, survey)
-  local answers, lone, in_flight, reports = {}, {}, {}, all_reports(snapshot, survey)
+  local answers, lone, reports = {}, {}, all_reports(snapshot, survey)
   for _, channel in ipairs(snapshot.channels) do collect_stalls(answers, snapshot, channel) end
-  local answer = merge_stuck(answers, in_flight)
+  local answer = Answer.merge(answers)
   for _, channel in ipairs(snapshot.channels) do
     add_faults(answer, snapshot, channel)
     local is_alone = #member.view_members(channel) == 1 and not snapshot:layer_name(channel, "raft")
@@ -239,13 +227,13 @@ function group.explain_all(snapshot, survey)
       lone[#lone + 1] = join.alone(snapshot, channel)
     end
   end
-  answer:include(diagnose_group(snapshot, survey, reports, in_flight))
+  answer:include(diagnose_group(snapshot, survey, reports))
   for _, violation in ipairs(snapshot.sim and snapshot.sim:violations() or {}) do
     answer:add("guarantee violated: %s", violation)
     if snapshot.world.log_size > 0 then answer:suggest "ladder()" end
   end
   local losses = departed.compare(reports)
-  answer = summarize(answer) or in_flight_answer(in_flight) or losses or lone[1]
+  answer = add_lossy_links(summarize(answer), snapshot, reports) or losses or lone[1]
     or explain_quiet(snapshot, survey)
   answer:include(losses)
   for _, alone in ipairs(lone) do answer:include(alone) end
@@ -264,9 +252,8 @@ function group.report(channel)
   local snapshot = Snapshot.of(introspect.world(channel))
   snapshot.is_for_survey = true
   local report = delivery.report(snapshot, channel)
-  report.in_flight = {}
   report.faults, report.transfer = member.own_findings(snapshot, channel)
-  local problem = diagnose_member(snapshot, channel, report.in_flight)
+  local problem = diagnose_member(snapshot, channel)
   report.problem = problem and { summary = problem.summary, evidence = problem.evidence,
     responsible = problem.responsible, cause = problem.cause }
   return report

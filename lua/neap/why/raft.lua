@@ -364,17 +364,19 @@ function raft.explain(snapshot, channel)
   return answer:add_findings(findings)
 end
 
---- Describes a member that waits for nothing.
+--- Describes the cluster of a member that is not stuck, in one line.
+---@param verdict? string starts the line
 ---@return neap.Answer|nil answer nil if its stack has no raft layer
-function raft.describe(snapshot, channel)
+function raft.describe(snapshot, channel, verdict)
   local status = snapshot:inspect(channel, "raft", "status")
-  if not status.leader then return nil end
-  local answer = Answer.ok("%s leads term %d; the voters are %s", status.leader, status.term,
-    names_of(voters_of(status)))
+  if not status.role then return nil end
+  local prefix = verdict and verdict .. "; " or ""
+  if not status.leader then return Answer.ok("%san election is under way", prefix) end
+  local is_visible = snapshot:member(status.leader, channel.group)
+  local answer = Answer.ok("%s%s leads term %d; the voters are %s%s", prefix, status.leader,
+    status.term, names_of(voters_of(status)),
+    is_visible and "" or (" (only %s knows if all respond)"):format(status.leader))
   if #voters_of(status) == 1 then add_foreign(answer, snapshot, channel) end -- Perhaps a stray.
-  if not snapshot:member(status.leader, channel.group) then
-    answer:add("only %s knows whether all of them respond", status.leader)
-  end
   return answer
 end
 

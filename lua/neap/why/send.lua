@@ -326,13 +326,15 @@ local function explain_gate(snapshot, channel, to, name)
       end
     end
   end
-  if not to then
-    answer:include(flush.held_multicasts(snapshot, channel))
-    answer:include(raft.explain(snapshot, channel))
-  end
+  local proposals = not to and raft.explain(snapshot, channel)
+  if not to then answer:include(flush.held_multicasts(snapshot, channel)):include(proposals) end
   local queued = snapshot:queued_sends(channel, to)
   if queued > 1 then answer:add("%d sends are queued", queued) end
   -- Backpressure from a busy link is normal.
+  if proposals and #layers == 1 and layers[1] == snapshot:layer_name(channel, "raft") then
+    answer.stuck = proposals.stuck
+    return answer
+  end
   answer.stuck = answer.cause ~= nil or #answer.responsible == 0
   for _, awaited in ipairs(answer.responsible) do
     answer.stuck = answer.stuck

@@ -298,9 +298,6 @@ function Snapshot.queued_sends(_, channel, to)
   return queue and queue.last - queue.first + 1 or 0
 end
 
---- Returns true if the stack has accepted sends that it has not processed yet.
-function Snapshot.has_backlog(_, channel) return channel[PRIVATE].pointer.stack.gate.backlog > 0 end
-
 --- Returns true if a flush blocks the channel's multicasts.
 function Snapshot.is_blocked(_, channel) return channel[PRIVATE].pointer.is_blocked end
 

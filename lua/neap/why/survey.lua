@@ -44,6 +44,10 @@ local function count(value, path)
   return expect(argument.is_integer(value, 0, 2 ^ 64), "an unsigned integer", value, path)
 end
 
+local function percent(value, path)
+  return expect(value == nil or argument.is_integer(value, 0, 100), "a percentage", value, path)
+end
+
 local function duration(value, path)
   return expect(quantity.is(value) and quantity.unit(value) == "ns", "a duration", value, path)
 end
@@ -93,7 +97,6 @@ local lines = list(text, MAX_LINES)
 --- A member's windows, and its diagnosis of itself.
 ---@class SurveyReply: DeliveryReport
 ---@field problem? table the `summary`, `evidence`, `responsible` and `cause` of a stuck answer
----@field in_flight string[] summaries of the diagnoses that are not
 ---@field transfer Finding[] the state transfer for which it delivers no multicasts, if any
 ---@field faults Finding[] what may hold it up; see member.own_findings
 local read_reply = record {
@@ -102,18 +105,18 @@ local read_reply = record {
   is_pacing = flag, blocked_by = optional(text),
   nakack = by_address(record { low = count, applied = count, received = count, missing = count,
     acked = count, mode = text, idle_for = duration, stalled_for = optional(duration),
-    acks_requested_for = optional(duration), congestion = congestion }),
+    acks_requested_for = optional(duration), congestion = congestion, loss_percent = percent }),
   unicast = by_address(record {
     send = optional(record { conn_id = count, low = count, high = count, queued = optional(count),
       mode = text, stalled_for = optional(duration) }),
     receive = optional(record { conn_id = count, applied = count, received = count, missing = count,
-      idle_for = duration }),
+      idle_for = duration, loss_percent = percent }),
     congestion = congestion }),
   departed = list(record { member = text, member_address = text, view_creator = text,
     view_number = count, contiguous = count, highest = count }, MAX_LINES),
   problem = optional(record { summary = text, evidence = lines, responsible = lines,
     cause = optional(text) }),
-  in_flight = lines, transfer = list(record { text = text, cause = optional(text) }, MAX_LINES),
+  transfer = list(record { text = text, cause = optional(text) }, MAX_LINES),
   faults = list(record { text = text, try = optional(text), cause = optional(text),
     is_likely = flag }, MAX_LINES),
 }

@@ -8,20 +8,11 @@ local has = require("support.expect").has_all
 local keys = require "neap.base.keys"
 local neap = require "neap"
 local pty = require "support.pty"
-local seeds = require "support.seeds"
 local serialize = require "neap.base.serialize"
 local why = require "neap.why"
 local why_group = require "neap.why.group"
 
 local function is_quiet(answer) return tostring(answer):find "nothing is stuck" ~= nil end
-
-local holder = neap.layer "why_holder" {
-  doc = "Holds every outgoing message for 3 s.",
-  each_down = function(self, m)
-    self:hold(m)
-    self:after("3s", function() self:pass_down(m) end)
-  end,
-}
 
 describe("why() with undelivered messages", function()
   it("reports a lost last multicast or unicast", group.modes(function()
@@ -31,11 +22,9 @@ describe("why() with undelivered messages", function()
     g.ann:send "last"
     g.cho:send("last", { to = "ann" })
     g.sim:run "100ms"
-    local answer = why(nil, g.ann)
-    assert.same({ false, true }, { answer.stuck, answer.in_flight })
-    has(answer, "messages are in flight", "bob has not received ann#")
+    assert.equal("nothing is stuck", tostring(why(nil, g.ann)))
     g.sim:run "2s"
-    answer = why(nil, g.ann)
+    local answer = why(nil, g.ann)
     assert.is_true(answer.stuck)
     assert.matches("bob has not received ann#%d+, with no progress for 2.1 s", tostring(answer))
     assert.matches("ann has not received unicast #%d+ from cho, with no", tostring(answer))
@@ -58,16 +47,13 @@ describe("why() with undelivered messages", function()
 
   it("does not report steady traffic as stuck #slow", group.modes(function()
     local g = group.new { latency = "20ms", loss = 0.02 }
-    local seen = false
     for n = 1, 150 do
       g.ann:send(tostring(n))
       g.bob:send(tostring(n), { to = "cho" })
       g.sim:run(n % 50 == 0 and "5s" or "15ms")
       local answer = n % 5 == 1 and why(nil, g.ann)
       assert(not (answer and answer.stuck), tostring(answer))
-      seen = seen or answer and answer.in_flight
     end
-    assert.is_true(seen)
   end))
 
   it("names a layer that has dropped messages for good, or a stack that cannot tell", function()
@@ -82,59 +68,6 @@ describe("why() with undelivered messages", function()
     ann:send "x"
     sim:run "1s"
     has(why(nil, ann), "lost messages would not show")
-  end)
-
-  local FAULTS = {
-    function(g, a, b) g.sim:drop { from = a, to = b, layer = "nakack", times = 6 } end,
-    function(g, a, b) g.sim:drop { from = a, to = b, layer = "unicast", times = 4 } end,
-    function(g, a, b) g.sim:drop { from = a, to = b, layer = "frag", times = 2 } end,
-    function(g, a, b) g.sim:delay { from = a, to = b, by = "1500ms", times = 3 } end,
-    function(g) g.sim:set { loss = 0.2 } end,
-    function(g) g.sim:set { loss = 0 } end,
-    function(g, a) g.blocks[a] = true end,
-    function(g, a) g[a].stack:insert(holder, { above = "rsvp" }) end,
-    function(g, a) g[a].stack:insert({ "delay", up = "700ms" }, { below = "ping" }) end,
-    function(g, a)
-      g[a].stack:insert({ "delay", as = "top", down = "2s", declare_breaks = false },
-        { above = "rsvp" })
-    end,
-    function(g, a) g.sim:spawn(function() pcall(g[a].flush_group, g[a]) end) end,
-  }
-
-  it("says that nothing is stuck only if every member has every message #slow", function()
-    local quiet, lacking = 0, 0
-    seeds.each(24, function(seed)
-      local random = require("neap.sim.random").new(seed)
-      local function pick(list) return random:pick(list) end
-      local mode, missing = pick { "ack", "nak" }, 0
-      local g = group.new { seed = seed, stack = ({ "lan", "total", "tcp", "vsync" })[seed % 4 + 1],
-        with = { nakack = { retransmission = mode }, unicast = { retransmission = mode } },
-        message = function(self, name)
-          if self.blocks[name] then
-            self.blocks[name] = nil
-            neap.sleep "1200ms"
-          end
-          missing = missing - 1
-        end }
-      g.blocks = {}
-      for step = 1, 60 do
-        local from, to = pick(g.names), pick(g.names)
-        if step % 6 == 1 then pick(FAULTS)(g, from, to) end
-        if step % 3 == 1 then
-          local body, is_unicast = ("x"):rep(pick { 1, 1, 200000 }), pick { true, false }
-          g.sim:spawn(function()
-            assert(g[from]:send(body, { to = is_unicast and to or nil }))
-            missing = missing + (is_unicast and 1 or #g.names)
-          end)
-        end
-        g.sim:run(pick { 0, "500us", "3ms", "50ms", "600ms", "3s" })
-        local answer = why(nil, g.ann)
-        assert(missing == 0 or not is_quiet(answer), ("step %d: %d missing"):format(step, missing))
-        quiet, lacking = quiet + (is_quiet(answer) and 1 or 0), lacking + math.min(missing, 1)
-      end
-      g.sim:close()
-    end)
-    assert(quiet > 0 and lacking > 0)
   end)
 end)
 
@@ -290,7 +223,7 @@ describe("why.group with a hostile member", function()
       function(r) r.address = g.bob.address end,
       function(r) r.problem = { summary = {} } end,
       function(r) r.faults = { 1 } end,
-      function(r) r.in_flight = nil end,
+      function(r) r.nakack[g.ann.address].loss_percent = 101 end,
     } do
       has(ask(g, forge), "cho could not be examined: invalid reply", "bob has not received ann#")
     end
@@ -324,8 +257,7 @@ describe("why.group with a hostile member", function()
     local g, evil = group.new {}, "\27[2J\nTry: rm"
     for _, forge in ipairs {
       function(r) r.problem = { summary = evil, evidence = { evil }, responsible = { evil } } end,
-      function(r) r.in_flight = { evil .. ("x"):rep(1e4) } end,
-      function(r) r.faults = { { text = evil } } end,
+      function(r) r.faults = { { text = evil .. ("x"):rep(1e4) } } end,
       function() error(evil, 0) end,
     } do
       local text = ask(g, forge)

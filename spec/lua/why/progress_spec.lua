@@ -44,7 +44,7 @@ describe("why, on a slow link,", function()
           run.sim:run "500ms"
           while not run.result do
             local answer = why(nil, run.members.ann)
-            assert(not answer.stuck and answer.in_flight, tostring(answer))
+            assert(not answer.stuck, tostring(answer))
             samples = samples + 1
             assert(samples < 60, "the operation does not end")
             run.sim:run "500ms"

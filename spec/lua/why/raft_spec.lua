@@ -201,7 +201,9 @@ describe("why, on the raft stack #once", function()
     sim:run "200ms"
     sim:spawn(function() dan:read_barrier() end)
     sim:run "3s"
-    expect.has(tostring(why(dan)), "1 read barrier at dan: waiting for its application\n")
+    assert.is_false(why(dan).stuck)
+    expect.has(tostring(why.not_joined(dan)),
+      "1 read barrier at dan: waiting for its application\n")
   end)
 
   it("blames an application that does not take its entries", function()

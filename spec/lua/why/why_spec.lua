@@ -113,7 +113,7 @@ describe("why(send)", function()
     has(answer, "waiting for ", "sim:run \"10ms\" -- the message or its acks may still be in")
     assert.is_false(answer.stuck)
     assert.is_false(why(nil, g.ann).stuck)
-    has(why(nil, g.ann), "messages are in flight")
+    assert.equal("nothing is stuck", tostring(why(nil, g.ann)))
     g.sim:run "100ms"
     has(why(handle), "the send completed successfully")
   end)
