@@ -31,10 +31,14 @@
 #include <lua.h>
 #include <signal.h>
 
-/* Each world (event loop or simulation) has a Lua table with functions at these indexes. The first
- * adds a traceback to an error, the second reports that a Lua layer has failed, and the third looks
- * up a layer class. lua/neap/runtime/world.lua stores them. */
-enum { NEAP_ENV_TRACEBACK = 1, NEAP_ENV_LAYER_FAILED = 2, NEAP_ENV_FIND_CLASS = 3 };
+/* Indexes in a world's environment table of the Lua functions that C calls.
+ * lua/neap/runtime/world.lua stores them. */
+enum {
+  NEAP_ENV_TRACEBACK = 1,    /* Adds a traceback to an error. */
+  NEAP_ENV_LAYER_FAILED = 2, /* Reports that a Lua layer has failed. */
+  NEAP_ENV_FIND_CLASS = 3,   /* Looks up a layer class by its name. */
+  NEAP_ENV_NEW_LAYER = 4,    /* Calls the factory of a layer's class. */
+};
 
 /* SIGINT, under a name that cannot clash with the application's FFI declarations. */
 enum { NEAP_BIND_SIGINT = SIGINT };

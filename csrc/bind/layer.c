@@ -229,8 +229,7 @@ NEAP_EXPORT int neap_bind_layer_open(struct neap_layer *layer, struct neap_error
   NEAP_ASSERT(L);
   lua_checkstack(L, 8);
   lua_rawgeti(L, bind->env, NEAP_ENV_TRACEBACK);
-  lua_pushlightuserdata(L, (void *)(uintptr_t)layer->class);
-  lua_rawget(L, bind->env);
+  lua_rawgeti(L, bind->env, NEAP_ENV_NEW_LAYER);
   lua_pushlightuserdata(L, layer);
   if (lua_pcall(L, 1, 3, -3)) {
     neap_error(err, NEAP_CONFIG, "%.400s", lua_tostring(L, -1));

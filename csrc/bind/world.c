@@ -209,19 +209,6 @@ static int layer_ask(lua_State *L)
   return 1;
 }
 
-/* core.set_layer_factory(world, class, factory)
- * Registers the function that creates the instances of a Lua layer; see neap_bind_layer_open().
- * `class` is a cdata struct neap_class. */
-static int set_layer_factory(lua_State *L)
-{
-  luaL_checkudata(L, 1, "neap.world");
-  lua_getfenv(L, 1);
-  lua_pushlightuserdata(L, (void *)(uintptr_t)lua_topointer(L, 2));
-  lua_pushvalue(L, 3);
-  lua_rawset(L, -3);
-  return 0;
-}
-
 /* ---- Stack specifications ---- */
 
 /* Appends `text` to the list on top of the Lua stack. */
@@ -281,8 +268,8 @@ static int spec_difference(lua_State *L)
 
 /* ---- Worlds ---- */
 
-/* Implements neap_world.find_class. The Lua function returns a cdata pointer to the class, the hash
- * of its source and, for a Lua layer, its factory. */
+/* Implements neap_world.find_class. The Lua function returns a cdata pointer to the class, and the
+ * hash of its source. */
 static const struct neap_class *find_class(
   struct neap_world *world, const char *name, char hash[NEAP_SOURCE_HASH_SIZE])
 {
@@ -294,12 +281,9 @@ static const struct neap_class *find_class(
   lua_rawgeti(L, bind->env, NEAP_ENV_FIND_CLASS);
   lua_pushstring(L, name);
   neap_bind_in_layer++;
-  if (!lua_pcall(L, 1, 3, 0) && !lua_isnil(L, -3)) {
-    class = *(const struct neap_class *const *)lua_topointer(L, -3);
-    snprintf(hash, NEAP_SOURCE_HASH_SIZE, "%s", lua_tostring(L, -2));
-    lua_pushlightuserdata(L, (void *)(uintptr_t)class);
-    lua_insert(L, -2);
-    lua_rawset(L, bind->env);
+  if (!lua_pcall(L, 1, 2, 0) && !lua_isnil(L, -2)) {
+    class = *(const struct neap_class *const *)lua_topointer(L, -2);
+    snprintf(hash, NEAP_SOURCE_HASH_SIZE, "%s", lua_tostring(L, -1));
   }
   neap_bind_in_layer--;
   lua_settop(L, top);
@@ -478,7 +462,6 @@ const luaL_Reg neap_bind_world_functions[] = {
   {"guarantees", spec_guarantees},
   {"stack_hash", spec_hash},
   {"stack_difference", spec_difference},
-  {"set_layer_factory", set_layer_factory},
   {"sim", world_sim},
   {"real", world_real},
   {"monotonic_clock", monotonic_clock},

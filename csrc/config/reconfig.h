@@ -89,9 +89,11 @@ struct neap_journal_entry {
   /* The assignment that the change has replaced in its scope, and the one that was in force. Their
    * values are all of type NEAP_TEXT. */
   struct neap_assignment replaced, was_in_force;
-  /* For a change of layers, the edit and the one that would revert it; otherwise NULL. The journal
-   * owns both. `attr` and `from` are then empty, and `to` describes the change. */
-  struct neap_stack_edit *edit, *inverse;
+  /* Owned. For a change of layers, the edit that would revert it; otherwise NULL. `attr` and `from`
+   * are then empty, and `to` describes the change. The edit's layer has no class, so that the
+   * journal does not keep old versions of a class alive. `old_class` has its name. */
+  struct neap_stack_edit *inverse;
+  const char *old_class;
   uint8_t live; /* enum neap_live: when the change takes effect. */
   bool mine;    /* The local member requested the change. */
   bool secret;  /* The values are only for an undo, and must not be shown. */
@@ -114,7 +116,7 @@ struct neap_journal {
  * layers at the flush, in either order; the later of these parts continues the set of the first. */
 void neap_journal_start_set(struct neap_journal *journal, uint64_t epoch, bool is_edit);
 
-/* Appends a copy of `entry` and its strings; NULL becomes "". Takes ownership of its edits. */
+/* Appends a copy of `entry` and its strings; NULL becomes "". Takes ownership of `inverse`. */
 void neap_journal_add(struct neap_journal *journal, const struct neap_journal_entry *entry);
 
 /* Returns the `n`th parameter change ever recorded, counting from 0. Returns NULL if that entry was

@@ -252,6 +252,7 @@ struct neap_layer_spec neap_layer_spec_copy(const struct neap_layer_spec *from)
   }
   copy.as = copy_text(from->as);
   copy.settings = settings;
+  neap_class_ref(copy.class);
   return copy;
 }
 
@@ -278,6 +279,7 @@ void neap_layer_spec_free(const struct neap_layer_spec *layer)
   }
   free_const(layer->settings);
   free_const(layer->as);
+  neap_class_unref(layer->class);
 }
 
 void neap_stack_spec_free(struct neap_stack_spec *spec)

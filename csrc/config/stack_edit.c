@@ -115,6 +115,7 @@ struct neap_layer_spec neap_layer_describe(const struct neap_layer *layer)
   NEAP_ASSERT(settings);
   struct neap_layer_spec spec = {
     .class = layer->class, .settings = settings, .origin = (uint8_t)neap_layer_origin(layer)};
+  neap_class_ref(spec.class);
   if (strcmp(layer->name, layer->class->name)) spec.as = strdup(layer->name);
   for (size_t i = 0; i < attr_count; i++) {
     const struct neap_attr *attr = &attrs[i];
@@ -494,6 +495,7 @@ static void journal_edits(struct plan *plan)
   neap_journal_start_set(journal, set->epoch, true);
   for (unsigned i = 0; i < set->count; i++) {
     const struct neap_stack_edit *edit = &set->edits[i];
+    const struct neap_class *old_class = plan->inverses[i]->layer.class;
     struct neap_journal_entry entry = {
       .set = journal->sets,
       .time = stack->world->now,
@@ -503,14 +505,16 @@ static void journal_edits(struct plan *plan)
       .attr = "",
       .from = "",
       .to = edit_text(edit, plan->inverses[i], text, sizeof text),
-      .edit = neap_stack_edit_copy(edit),
       .inverse = plan->inverses[i],
+      .old_class = old_class ? old_class->name : NULL,
       .live = NEAP_NOW,
       .mine = !set->by || set->mine,
       .undo = set->undo,
     };
     plan->inverses[i] = NULL;
+    entry.inverse->layer.class = NULL;
     neap_journal_add(journal, &entry);
+    neap_class_unref(old_class);
     log_edit(stack, &entry);
   }
 }
@@ -542,6 +546,7 @@ static int carry_out(struct plan *plan)
   }
   stack->in_turn = in_turn;
   stack->in_sweep_call = in_sweep_call;
+  if (!in_turn && !stack->pending) neap_stack_free_removed(stack);
   stack->foreground = true;
   neap_stack_ready(stack);
   return code;

@@ -25,7 +25,7 @@ struct neap_stack_edit {
   /* Name of the layer to remove or replace, or of the neighbor of the layer to insert. */
   const char *target;
   bool below; /* Insert directly below `target` instead of directly above it. */
-  /* The new layer; unused for a removal. Its class must remain valid as long as the channel. */
+  /* The new layer; unused for a removal. See neap_class.refs for the life of its class. */
   struct neap_layer_spec layer;
 };
 

@@ -168,6 +168,9 @@ struct neap_class {
 
   uint8_t bypass; /* Bitwise OR of enum neap_bypass. */
   uint8_t traits; /* Bitwise OR of enum neap_trait. */
+  /* 0 for a static class. A class that is defined at run time starts with 1, and may be freed when
+   * it is 1 again. Each layer and each copy of a layer's specification adds one. */
+  uint32_t refs;
 };
 
 /* The common part of a layer instance. It must be the first member of the instance struct. The

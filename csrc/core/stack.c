@@ -55,10 +55,23 @@ static char *name_copy(const char *name)
   return memcpy(copy, name, len);
 }
 
+void neap_class_ref(const struct neap_class *class)
+{
+  if (class->refs) ((struct neap_class *)(uintptr_t)class)->refs++;
+}
+
+void neap_class_unref(const struct neap_class *class)
+{
+  if (!class || !class->refs) return;
+  NEAP_ASSERT(class->refs > 1);
+  ((struct neap_class *)(uintptr_t)class)->refs--;
+}
+
 struct neap_layer *neap_layer_new(struct neap_stack *stack, const struct neap_layer_spec *spec)
 {
   struct neap_layer *layer = calloc(1, spec->class->size);
   NEAP_ASSERT(layer);
+  neap_class_ref(spec->class);
   layer->class = spec->class;
   layer->stack = stack;
   layer->name = name_copy(neap_layer_spec_name(spec));
@@ -190,6 +203,7 @@ void neap_layer_free(struct neap_layer *layer)
     if (attr->type == NEAP_TEXT && attr->kind == NEAP_PARAM)
       free(*(char **)(void *)((char *)layer + attr->at));
   neap_custody_free(layer);
+  neap_class_unref(layer->class);
   free(layer->peers);
   free(layer->held);
   free((char *)(uintptr_t)layer->name);

@@ -110,6 +110,10 @@ struct neap_stack_spec {
   bool partial;
 };
 
+/* Add and drop a reference to a class; see neap_class.refs. neap_class_unref() accepts NULL. */
+void neap_class_ref(const struct neap_class *class);
+void neap_class_unref(const struct neap_class *class);
+
 /* Returns the instance name of a layer. */
 const char *neap_layer_spec_name(const struct neap_layer_spec *layer);
 

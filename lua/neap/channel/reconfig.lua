@@ -39,6 +39,7 @@ local error_text = ffi.new "char[512]"
 
 --- The REPL of each coroutine that runs a REPL input. `await(channel, is_done)` is called before a
 --- change waits for other members, and `assign(channel, values)` makes an assignment.
+--- `on_send_failed(channel, nil, code, detail)` reports a send on a closed or stopped channel.
 reconfig.consoles = setmetatable({}, { __mode = "kv" })
 
 --- Like World:wait, for a part of a change.
@@ -270,10 +271,7 @@ local function submit(channel, plans, options)
   local edit_list = ffi.new("struct neap_stack_edit[?]", math.max(1, #edits))
   for index, edit in ipairs(edits) do
     edit_list[index - 1] = edit.native
-    local class = edit.layer and edit.layer.class
-    if class and class.factory then
-      core.set_layer_factory(private.world.handle, class.class, class.factory)
-    end
+    if edit.layer then private.world:keep_class(edit.layer.class) end
   end
   local edit_set = ffi.new("struct neap_edit_set",
     { edits = edit_list, count = #edits, is_group_wide = options.all or false })
@@ -283,8 +281,10 @@ local function submit(channel, plans, options)
   set.below_epoch = options.below_epoch or 0
   set.timeout = options.timeout and math.min(quantity.limit(options.timeout), quantity.LONGEST) or 0
   -- The last arguments keep the memory that `set` points to alive while Lua layers run.
-  return core.set(private.world.handle, private.id, set, edit_set, options.check_only, list,
-    edit_list, plans)
+  local code, problem = core.set(private.world.handle, private.id, set, edit_set,
+    options.check_only, list, edit_list, plans)
+  private.world:release_classes()
+  return code, problem
 end
 
 --- Checks whether a step that changes layers could be applied at this member.
@@ -401,14 +401,15 @@ end
 
 local EDIT_OPS = { [C.NEAP_EDIT_INSERT] = "insert", [C.NEAP_EDIT_REMOVE] = "remove",
   [C.NEAP_EDIT_REPLACE] = "replace" }
+local OPPOSITE_OPS = { insert = "remove", remove = "insert", replace = "replace" }
 
 -- Copies the inverse of an edit. Its parameter values are all text. The layer becomes a table such
 -- as { "discard", up = "0.1" }, and `origins` has the origin and source of each parameter.
-local function read_inverse(c)
+local function read_inverse(c, class_name)
   local inverse = { op = EDIT_OPS[tonumber(c.op)], target = ffi.string(c.target), below = c.below }
   if inverse.op == "remove" then return inverse end
   local spec = c.layer
-  inverse.layer = { ffi.string(spec.class.name) }
+  inverse.layer = { class_name }
   if spec.as ~= nil then inverse.layer.as = ffi.string(spec.as) end
   inverse.origin, inverse.origins = origin.name(spec.origin), {}
   for index = 0, spec.setting_count - 1 do
@@ -422,8 +423,9 @@ local function read_inverse(c)
 end
 
 local function edit_line(item)
-  return with_undo_fields({ layer = ffi.string(item.layer), op = EDIT_OPS[tonumber(item.edit.op)],
-    text = ffi.string(item.to) }, { inverse = read_inverse(item.inverse) })
+  local inverse = read_inverse(item.inverse, ffi.string(item.old_class))
+  return with_undo_fields({ layer = ffi.string(item.layer), op = OPPOSITE_OPS[inverse.op],
+    text = ffi.string(item.to) }, { inverse = inverse })
 end
 
 -- Adds the lines for other members to an entry that concerns only named members.
@@ -453,7 +455,7 @@ function reconfig.journal(channel)
       table.insert(entries, 1, last)
     end
     table.insert(item.is_group_setting and last.group_settings or last, 1,
-      item.edit ~= nil and edit_line(item) or parameter_line(channel, item))
+      item.inverse ~= nil and edit_line(item) or parameter_line(channel, item))
     back = back + 1
     item = C.neap_bind_journal(pointer, back)
   end

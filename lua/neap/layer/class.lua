@@ -427,7 +427,7 @@ return function(name, definition, methods)
   if class.uses_names and not class.requires:find "%f[%S]discovery%f[%s%z]" then
     class.requires = ("discovery " .. class.requires):gsub(" $", "")
   end
-  c.name, c.doc, c.abi = name, definition.doc, C.NEAP_ABI
+  c.name, c.doc, c.abi, c.refs = name, definition.doc, C.NEAP_ABI, 1
   c.requires, c.requires_above = class.requires, definition.requires_above or ""
   c.conflicts = definition.conflicts or ""
   c.provides, c.bypass = definition.provides or "", parse_bypass(name, definition.bypass)

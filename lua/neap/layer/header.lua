@@ -441,6 +441,10 @@ local function assign_slots(layer, accessors, are_alternatives)
   end
 end
 
+-- Header registries, traces and old messages refer to a header after its layer has gone. Headers
+-- are therefore never freed, and all versions of a layer that declare them alike share them.
+local built = {} -- By the serialized declaration.
+
 --- Builds the headers of a layer. Raises a usage error if a declaration is invalid.
 ---@param layer string the layer's name
 ---@param options neap.LayerDefinition
@@ -477,6 +481,8 @@ function header.build(layer, options)
     signature = signature .. "\n" .. hdr.signature
     are_alternatives = are_alternatives or not hdr.id
   end
+  local key = serialize.write { layer, options.doc, options.fixed_members or false, accessors }
+  if built[key] then return unpack(built[key]) end
   local id, class, has_derived_ids = derive_id(layer), derive_id(signature), false
   for index, hdr in ipairs(accessors) do
     local c = headers[index - 1]
@@ -485,7 +491,8 @@ function header.build(layer, options)
     build_header(layer, hdr, options.doc, c)
   end
   assign_slots(layer, accessors, are_alternatives)
-  return accessors, headers, signature, has_derived_ids
+  built[key] = { accessors, headers, signature, has_derived_ids, name = layer, doc = options.doc }
+  return unpack(built[key])
 end
 
 -- ---- Messages ----

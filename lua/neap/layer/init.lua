@@ -463,26 +463,26 @@ end
 -- their new versions, and is used to update the callbacks of the layer's timers.
 local function adopt(instance, class, replacements)
   -- The stack points to the original struct neap_class, so update that struct in place.
-  local c_class = instance.class.class
+  local original = instance.original_class
   for _, field in ipairs { "up", "down", "event", "end_turn", "validate", "check" } do
-    c_class[field] = class.class[field]
+    original.class[field] = class.class[field]
   end
-  -- The C class still points to the old attribute and header tables, so keep them from the GC.
-  instance.previous_class = instance.class
-  instance.class = setmetatable({ class = c_class }, { __index = class })
+  instance.class = setmetatable({ class = original.class }, { __index = class })
+  original.adopted = instance.class -- A member that rejoins opens the original class again.
   set_batch_handlers(instance, class.definition)
   instance.timers:reload(replacements)
 end
 
--- Returns the function that C calls to create an instance of `class` when a stack opens.
-local function new_factory(class)
+-- Returns the function that C calls to create an instance of a class when a stack opens.
+local function new_factory(original)
   return function(userdata)
+    local class = original.adopted or original
     local c = ffi.cast(layer_pointer, userdata)
     c.is_builtin = class.source:sub(1, #errors.source_prefix) == errors.source_prefix
     local object = setmetatable({}, layer_api.Layer)
     local strict = c.layer.stack.world.checking
     local instance = {
-      c = c, discarded = c.discarded,
+      c = c, discarded = c.discarded, original_class = original,
       class = class, object = object, header = class.header, strict = strict,
       current = new_box(), boxes = layer_api.preallocate_boxes(strict), boxes_used = 0, pending = 0,
       callback_count = 0,

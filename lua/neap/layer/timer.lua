@@ -30,7 +30,8 @@ Timer.__index = Timer
 ---@field running table<integer,neap.LayerTimer> by the number of their C timer
 ---@field idle integer[] the numbers below `allocated` that are not in use
 ---@field allocated integer how many C timers exist
----@field reloaded table<function,function> the current version of functions of reloaded code
+---@field reloaded table<function,function> the current version of functions of reloaded code. The
+---  keys are weak, so that an old version lives only as long as a timer needs it.
 local Timers = {}
 Timers.__index = Timers
 
@@ -139,7 +140,7 @@ end
 --- Makes existing timers, running or not, call the new versions of their functions.
 ---@param replacements table<function,function> maps old functions to new ones
 function Timers:reload(replacements)
-  local reloaded = keys.copy(replacements)
+  local reloaded = setmetatable(keys.copy(replacements), { __mode = "k" })
   for first, last in keys.each(self.reloaded) do -- any order: builds a map
     reloaded[first] = replacements[last] or last
   end

@@ -154,6 +154,27 @@ function World.check_not_in_stack_file()
     .. "run it with `neap run`", World.stack_file)
 end
 
+local function keep_class(classes, class)
+  if class.factory then classes[address_of(ffi.cast("void *", class.class))] = class end
+end
+
+-- A reload reaches all members of a simulation at once. The layer then keeps its hash, by which the
+-- group knows it, so that members can still join.
+local function class_finder(classes, is_sim)
+  return function(name)
+    local class, hash = World.find_class(name)
+    if not class then return nil end
+    keep_class(classes, class)
+    return ffi.cast("const struct neap_class *", class.class), is_sim and class.old_hash or hash
+  end
+end
+
+local function layer_factory(classes)
+  return function(layer)
+    return classes[address_of(ffi.cast("struct neap_layer *", layer).class)].factory(layer)
+  end
+end
+
 --- Creates the Lua object for a C event loop or simulator, as returned by core.real or core.sim.
 ---@param handle userdata
 ---@param env table receives the functions that C calls
@@ -166,7 +187,8 @@ function World.new(handle, env, is_sim)
     logger = Logger.attach(handle, is_sim),
     next_item = ffi.new "struct neap_delivery", -- output parameter for World:drain
     channels = {}, -- by channel id
-    descriptions = {}, -- in a simulation, the stack of every channel so far, by channel id
+    classes = {}, -- the classes of Lua layers that C may refer to, by address
+    closed_stacks = {}, -- in a simulation, a description of each kind of stack that has closed
     shared = {}, -- the results of self:shared, by layer class
     last_id = nil, -- id of the newest channel
     -- The number of times that C has passed an event or a sender's messages to a channel. When a
@@ -208,8 +230,19 @@ function World.new(handle, env, is_sim)
   worlds[address_of(world.pointer)] = world
   env[1] = errors.traceback
   env[2] = failure_collector(world.layer_failures)
-  env[3] = function(name) return World.find_class(name) end
+  env[3], env[4] = class_finder(world.classes, is_sim), layer_factory(world.classes)
   return world
+end
+
+--- Keeps a layer class alive for C, until World:release_classes finds it unused.
+---@param class LayerClass
+function World:keep_class(class) keep_class(self.classes, class) end
+
+--- Lets go of the classes that C no longer refers to. Must not be called while a stack runs.
+function World:release_classes()
+  for address, class in keys.each(self.classes) do -- any order: the entries are independent
+    if class.class.refs == 1 then self.classes[address] = nil end
+  end
 end
 
 --- Makes traces and breakpoints skip the input of some layers, instead of those given before.
@@ -253,6 +286,7 @@ function World:finish()
   if lost then io.stderr:write("neap: ", lost, "\n") end
   core.finish(self.handle)
   self.pointer, self.armed = nil, false
+  self:release_classes()
   self.logger:flush()
 end
 
@@ -732,6 +766,7 @@ function World:drive(goal, settle, finished, stepping)
   -- point. between_steps is still set if the stepping.again callback ended the run with an error.
   self.halted = result == "halt" or self.between_steps == true
   self.driving, self.between_steps, self.owner = false, false, nil
+  self:release_classes()
   if self.halted and recorder then recorder:halt(core.sim_position(self.handle)) end
   if not ok then error(result, 0) end
   if core.guard_interrupted() then error("interrupted", 0) end

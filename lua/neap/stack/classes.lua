@@ -52,6 +52,8 @@ function classes.is_class(value) return defined[value] == true end
 ---@field text? string the source by which members compare the layer (Lua layers only)
 ---@field definition? neap.LayerDefinition (Lua layers only)
 ---@field factory? function creates an instance (Lua layers only)
+---@field old_hash? string the hash of `text` that a group has used before a reload
+---@field is_reloaded? boolean new stacks get the registered class of this name instead
 
 --- Registers a class, replacing any class of the same name.
 ---@param class LayerClass
@@ -105,7 +107,7 @@ function World.find_class(name)
   local class = classes.find(name)
   if not class then return nil end
   class.hash = class.hash or class.text and hash(class.text) or ""
-  return ffi.cast("const struct neap_class *", class.class), class.hash, class.factory
+  return class, class.hash
 end
 
 --- Lists the registered classes: the built-in ones sorted, then the others in registration order.

@@ -65,13 +65,16 @@ end
 function verified.results(world, violations)
   local by_name, violated, list = {}, {}, {}
   for _, violation in ipairs(violations) do violated[violation.layer] = true end
-  for _, id in ipairs(keys.sorted(world.descriptions)) do
-    local description, channel = world.descriptions[id], world.channels[id]
-    local layers = channel and running_layers(channel)
+  local function add_stack(description, layers)
     for _, name in ipairs(keys.sorted(provided_by(description, layers))) do
       by_name[name] = by_name[name] or { name = name }
       add_member(by_name[name], layers or description.layers, violated)
     end
+  end
+  local closed = world.closed_stacks
+  for _, kind in ipairs(keys.sorted(closed)) do add_stack(closed[kind]) end
+  for _, channel in ipairs(world.open_channels) do
+    add_stack(introspect.description(channel), running_layers(channel))
   end
   for index, name in ipairs(keys.sorted(by_name)) do
     local result = by_name[name]

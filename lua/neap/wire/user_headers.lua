@@ -9,17 +9,17 @@ local keys = require "neap.base.keys"
 
 local user_headers = {}
 
-local declared = {} -- { header, owner } by key_of()
+local declared = {} -- struct neap_header, which is never freed, by key_of()
 
 local function key_of(protocol, class) return protocol * 65536 + class end
 
 --- Declares the headers of a layer. Built-in headers are ignored.
----@param class LayerClass is kept alive while one of its headers is declared
+---@param class LayerClass
 function user_headers.declare(class)
   local header = class.class.headers
   while header ~= nil and header.name ~= nil do
     if header.protocol >= C.NEAP_USER_HEADERS or header.dynamic_fields ~= nil then
-      declared[key_of(header.protocol, header.class)] = { header = header, owner = class }
+      declared[key_of(header.protocol, header.class)] = header
     end
     header = header + 1
   end
@@ -29,16 +29,13 @@ end
 ---@param protocol integer
 ---@param class integer
 ---@return ffi.cdata*? header struct neap_header
-function user_headers.find(protocol, class)
-  local entry = declared[key_of(protocol, class)]
-  return entry and entry.header
-end
+function user_headers.find(protocol, class) return declared[key_of(protocol, class)] end
 
 --- Returns all declarations in the order of their ids.
 ---@return ffi.cdata*[] headers struct neap_header
 function user_headers.list()
   local list = {}
-  for index, key in ipairs(keys.sorted(declared)) do list[index] = declared[key].header end
+  for index, key in ipairs(keys.sorted(declared)) do list[index] = declared[key] end
   return list
 end
 
