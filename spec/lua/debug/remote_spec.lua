@@ -100,14 +100,25 @@ describe("the commands on and all", function()
   it("give the same result for local and remote members", function()
     local g = group.new {}
     local direct, via_rpc = session_of(g, { "ann", "bob", "cho" }), (session_of(g, { "ann" }))
-    local function f(m) return { id = m:view().id, interval = m.stable.interval } end
-    assert.same(direct.on("bob", f), via_rpc.on("bob", f))
-    assert.equal(direct.on("bob", "stable.interval"), via_rpc.on("bob", "stable.interval"))
-    assert.same(direct.all(f), via_rpc.all(f))
+    for _, path in ipairs { "stable.interval", "view.id", "view().members[2]", "stack:layers()" } do
+      assert.is_truthy(direct.on("bob", path))
+      assert.same(direct.on("bob", path), via_rpc.on("bob", path))
+      assert.same(direct.all(path), via_rpc.all(path))
+    end
+    assert.same(direct.on("bob", "nakack.windows")[1].name,
+      via_rpc.on("bob", "nakack:windows()")[1].name)
     assert.equal(3, #via_rpc.all "view.id")
     assert.equal("cho", via_rpc.all("view.id")[3].name)
-    fails("unknown member 'bbo' (did you mean 'bob'?)", via_rpc.on, "bbo", f)
-    fails("a function or a path", via_rpc.on, "bob", 7)
+    fails("unknown member 'bbo' (did you mean 'bob'?)", via_rpc.on, "bbo", "view")
+  end)
+
+  it("take only paths", function()
+    local env = session_of(group.new {}, { "ann" })
+    for _, bad in ipairs { 7, print, "", "collectgarbage('count')", "nakack.sent + 1", "x = 1",
+      "nakack..sent", "nakack sent", "view.id.", "view()()", "nakack.sent;", ".view" } do
+      fails('on: expected a path, as in on("bob", "nakack.sent")', env.on, "bob", bad)
+      fails('all: expected a path, as in all("nakack.sent")', env.all, bad)
+    end
   end)
 
   it("apply the session's time limit to each remote query", function()

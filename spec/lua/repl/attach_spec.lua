@@ -70,7 +70,7 @@ describe("an attached REPL #real #slow #serial", function()
     local lines = { "bob:send 'x'", "bob.stable.interval = '3s'", "bob:leave()",
       "bob.stack:set { stable = { interval = '3s' } }", "set { stable = { interval = '3s' } }",
       "bob.nakack:trigger_xmit()", "drop { times = 1 }", "undo()", "bob.stack:undo()",
-      "on('bob', function(m) m:send 'x' end)", "reload 'x'" }
+      "reload 'x'" }
     text = attach("", table.concat(lines, "\n") .. "\nbob.stable.interval\n")
     local refused = select(2, text:gsub("this REPL is read%-only; attach with %-%-write", ""))
     assert.equal(#lines, refused, text)

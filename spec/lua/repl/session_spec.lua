@@ -231,8 +231,7 @@ describe("a read-only session", function()
     local t = repl_session.new({ "ann", "bob" }, { readonly = true })
     local before = { unpack(t.members.ann:view().members) }
     for _, line in ipairs { "view(ann).members[1] = 'x'", "ann:view().members[1] = 'x'",
-      "on('ann', function(m) m:view().members[1] = 'x' end)",
-      "all(function(m) m:view().members = {} end)", "on('ann', 'view').members[1] = 'x'" } do
+      "all('view.members')[1][1] = 'x'", "on('ann', 'view').members[1] = 'x'" } do
       t:eval(line)
       assert.same(before, t.members.ann:view().members)
     end

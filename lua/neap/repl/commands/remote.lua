@@ -1,10 +1,12 @@
 -- REPL commands that inspect and compare any members of the group: on, all, diff and effect.
 --
--- The user's function always runs in this process. For a local member it receives the channel. For
+-- A query is a function that runs in this process. For a local member it receives the channel. For
 -- a member in another process it receives a read-only proxy (neap.debug.remote) that fetches values
 -- over the network. A member that does not respond in time produces an error result.
+-- Users give only paths: their functions could return a value of this process as another member's.
 
 local Options = require "neap.base.options"
+local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
 local inspector = require "neap.debug.remote"
@@ -23,10 +25,9 @@ local COLUMNS = 6 -- With more members than this, diff prints one line per value
 local PATH_IS_READONLY = "paths given to on() and all() are read-only"
 
 remote.usage = {
-  { "on", "on(\"bob\", function(m) return m.nakack.sent end)",
-    "evaluate a function for one member, even a remote one; a path also works, as in "
-    .. "on(\"bob\", \"nakack.sent\")" },
-  { "all", "all(function(m) return m:view().id end)",
+  { "on", "on(\"bob\", \"nakack.sent\")", "read a value of one member, even a remote one; other "
+    .. "paths are \"view.id\", \"stack.layers\", \"nakack:windows()\" and \"why\"" },
+  { "all", "all \"view.id\"",
     "like on(), for every member; waits up to 2s for responses" },
   { "diff", "diff(ann, bob)", "compare parameters, layers, views and wire versions" },
   { "diff", "diff \"tuned.lua\"", "list what apply would change; diff(ann, FILE) for one member",
@@ -56,23 +57,38 @@ local function locate(session, target)
     or session.names()))
 end
 
--- Converts a path such as "nakack.sent" or "view" to a function of a member. Methods along the
--- path are called without arguments. A function is returned unchanged.
-local function to_query(f)
-  if type(f) == "function" then return f end
-  if type(f) ~= "string" then
-    errors.raise("expected a function or a path such as \"nakack.sent\", got %s", type(f))
-  end
+-- Splits a path such as "nakack.sent" or "view().members[1]" into its names and indexes. Raises an
+-- error for anything else.
+local function parse_path(command, path)
   local steps = {}
-  for step in f:gmatch "[%w_]+" do steps[#steps + 1] = step end
+  local rest = type(path) == "string" and ("." .. path):gsub("[.:]([%w_]+)%(%)", ".%1")
+    :gsub("%[(%d+)%]", ".%1"):gsub("[.:]([%w_]+)", function(step)
+      table.insert(steps, step)
+      return ""
+    end)
+  if rest == "" then return steps end
+  errors.raise("%s: expected a path, as in %s(%s\"nakack.sent\"), got %s; code cannot be run at "
+    .. "another member", command, command, command == "on" and "\"bob\", " or "",
+    argument.describe(path))
+end
+
+-- Converts a path to a query. Methods along the path are called without arguments.
+local function to_query(command, path)
+  local steps = parse_path(command, path)
   return function(member)
-    local value = member
+    if path == "why" and introspect.is_channel(member) then -- Only a proxy has that method.
+      return inspector.answer(member, path)
+    end
+    local value = readonly.wrap(member, PATH_IS_READONLY)
     for index, step in ipairs(steps) do
       if type(value) ~= "table" then
-        errors.raise("%s: cannot read '%s': %s is %s", member.name, f, table.concat(steps, ".", 1,
-          index - 1), tostring(value))
+        errors.raise("%s: cannot read '%s': %s is %s", member.name, path,
+          table.concat(steps, ".", 1, index - 1), tostring(value))
       end
       local next_value = value[tonumber(step) or step]
+      if next_value == nil and index == 1 then
+        errors.raise("%s has no layer '%s'", member.name, step)
+      end
       if type(next_value) == "function" then next_value = next_value(value) end
       value = next_value
     end
@@ -82,7 +98,7 @@ end
 
 -- Returns the first line of an error, without the source position.
 local function first_line(err)
-  return (tostring(err):gsub("^[^\n:]*:%d+: ", ""):gsub("^%?: ", ""):match "^[^\n]*")
+  return (tostring(err):gsub("^[^\n:]*:%d+: ", ""):gsub("^[?: ]+", ""):match "^[^\n]*")
 end
 
 -- Returns the validated `timeout` option, or the default.
@@ -96,19 +112,13 @@ end
 -- Evaluates f for each member, querying remote members concurrently. Returns a list of
 -- { name, ok, value }, where `value` is the error if `ok` is false. May yield.
 local function gather(session, names, f, timeout)
-  local is_path, is_why = type(f) == "string", f == "why"
-  f = to_query(f)
   local results, remotes, world = {}, {}, session.world
   for index, name in ipairs(names) do
     local result = { name = name }
     results[index] = result
     local channel, via = locate(session, name)
-    if channel and is_why then -- Unlike a proxy, a channel has no such method.
-      result.ok, result.value = pcall(inspector.answer, channel, "why")
-    elseif channel then
-      local member = session.wrap(channel)
-      if is_path and not session.readonly then member = readonly.wrap(channel, PATH_IS_READONLY) end
-      result.ok, result.value = pcall(f, member)
+    if channel then
+      result.ok, result.value = pcall(f, channel)
     else
       table.insert(remotes, { result = result, via = via })
     end
@@ -138,13 +148,18 @@ end
 
 -- ---- on and all ---------------------------------------------------------------------------------
 
---- Implements the command `on`. Returns the value of `f` for one member, or nil and an error.
-function remote.on(session, target, f, options)
+-- Returns the value of the query `f` for one member, or nil and an error.
+local function query_one(session, target, f, options)
   local name = introspect.name_of(target)
   if name == nil then raise_not_member(target) end
   local result = gather(session, { name }, f, timeout_of(options))[1]
   if result.ok then return result.value end
   return nil, first_line(result.value)
+end
+
+--- Implements the command `on`. Returns the value at `path` for one member, or nil and an error.
+function remote.on(session, target, path, options)
+  return query_one(session, target, to_query("on", path), options)
 end
 
 local function all_names(session)
@@ -185,8 +200,8 @@ local function format_diagnoses(list)
   return table.concat(lines, "\n")
 end
 
-local function all(session, f, options)
-  local results = gather(session, all_names(session), f, timeout_of(options))
+local function all(session, path, options)
+  local results = gather(session, all_names(session), to_query("all", path), timeout_of(options))
   local list, known = {}, {}
   for index, result in ipairs(results) do
     list[index] = cells(result)
@@ -198,7 +213,7 @@ local function all(session, f, options)
       if fields[key] == nil then fields[key] = "" end
     end
   end
-  return f == "why" and setmetatable(list, { __tostring = format_diagnoses }) or list
+  return path == "why" and setmetatable(list, { __tostring = format_diagnoses }) or list
 end
 
 -- ---- diff ---------------------------------------------------------------------------------------
@@ -369,7 +384,7 @@ local function effect(session, target, n)
     public.check_count("effect", 1, target, n)
     target, n = nil, target
   end
-  return remote.on(session, target or session.member(), function(member)
+  return query_one(session, target or session.member(), function(member)
     local result, _, detail = member.stack:effect(n)
     return result or errors.raise("%s", detail)
   end)
@@ -377,8 +392,8 @@ end
 
 --- Defines the REPL commands on, all, diff and effect by calling `define(name, f)` for each.
 function remote.register(session, define)
-  define("on", function(target, f, options) return remote.on(session, target, f, options) end)
-  define("all", function(f, options) return all(session, f, options) end)
+  define("on", function(target, path, options) return remote.on(session, target, path, options) end)
+  define("all", function(path, options) return all(session, path, options) end)
   define("effect", function(target, n) return effect(session, target, n) end)
   define("diff", function(...) return diff(session, ...) end)
 end
