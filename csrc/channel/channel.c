@@ -109,6 +109,9 @@ static void install_view(struct neap_channel *channel, struct neap_event *event)
   stack->view = neap_view_ref(event->view.view);
   stack->collect_due = true;
   clear_departures(stack->view);
+  /* A change of layers has a flush, whose view has the same members. */
+  if (stack->view->joined_count || stack->view->left_count || stack->view->reunited_count)
+    neap_history_on_view(channel, stack->view->count);
   neap_delivery_update_space(channel);
   if (channel->state == NEAP_CHANNEL_JOINING) channel->state = NEAP_CHANNEL_JOINED;
 }
@@ -196,6 +199,7 @@ static void on_stack_closed(struct neap_stack_owner *owner, struct neap_stack *s
   stack->holders--;
   channel->stack = NULL;
   neap_history_set_blocked(channel, false);
+  neap_history_on_view(channel, 0);
   neap_history_set_layers(channel);
   if (channel->rejoining) {
     channel->rejoining = false;

@@ -61,6 +61,13 @@ void neap_history_update(struct neap_channel *channel)
   history->totals.sent = history->accepted;
 }
 
+void neap_history_on_view(struct neap_channel *channel, uint32_t size)
+{
+  channel->history.totals.view_changes++;
+  channel->history.totals.view_size = size;
+  take_sample(channel);
+}
+
 static void add_source(struct neap_history *history, const uint64_t *value, uint64_t *total)
 {
   NEAP_ARRAY_RESERVE(history->sources, history->source_capacity, history->source_count + 1);

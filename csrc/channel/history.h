@@ -1,7 +1,7 @@
 /* The recent history of a member's metrics, for stack:effect and the report of a live group.
  *
  * A sample holds running totals, so the difference between any two is exact. It is taken at each
- * change in the journal, and otherwise before a turn of the stack, once per interval. There is no
+ * change in the journal or the view, and otherwise before a turn, once per interval. There is no
  * timer: the history neither wakes an idle loop nor affects a simulation. The totals continue
  * across a rejoin or a change of layers.
  *
@@ -23,7 +23,8 @@ enum { NEAP_HISTORY_SAMPLES = 1024 };
 /* Times are in ns. */
 struct neap_history_sample {
   uint64_t time;
-  uint64_t set; /* The number of the latest change set in the journal. */
+  uint64_t set;                     /* The number of the latest change set in the journal. */
+  uint32_t view_changes, view_size; /* See neap_history_on_view(). */
   /* The application's messages. `received` excludes this member's own. */
   uint64_t sent, received;
   uint64_t packets; /* Sent and received. */
@@ -54,6 +55,9 @@ void neap_history_set_layers(struct neap_channel *channel);
 
 /* Takes a sample if one is due or the journal has a new change. */
 void neap_history_update(struct neap_channel *channel);
+
+/* Counts a change of the view's members, and takes a sample. `size` is 0 if the stack has closed. */
+void neap_history_on_view(struct neap_channel *channel, uint32_t size);
 
 /* Starts or ends a period in which the application cannot send. Repeated calls have no effect. */
 void neap_history_set_blocked(struct neap_channel *channel, bool is_blocked);

@@ -1,8 +1,9 @@
 -- The history of a member's metrics (csrc/channel/history.h), and stack:effect, which compares the
 -- periods before and after a change.
 --
--- A period ends at the neighbouring change, or after MAX_PERIOD. Time without messages at its far
--- end is left out, so that a load which has only just started or has ended is not diluted.
+-- A period ends at the neighbouring change of a setting or of the view's members, or after
+-- MAX_PERIOD. Time without messages at its far end is left out, so that a load which has only just
+-- started or has ended is not diluted.
 --
 -- All measures are those of one member. Acks are counted where they relate to messages: those that
 -- arrive against the messages sent, and those that are sent against the messages received.
@@ -23,7 +24,8 @@ local MAX_PERIOD = 30e9 -- In ns. It is longer than a stability round at the def
 local MIN_PERIOD = 100e6
 
 local TOTALS = { "time", "set", "sent", "received", "packets", "acks_sent", "acks_received",
-  "retransmissions", "blocked_time", "repair_time", "repairs", "rsvp_time", "rsvps", "retained" }
+  "retransmissions", "blocked_time", "repair_time", "repairs", "rsvp_time", "rsvps", "retained",
+  "view_changes", "view_size" }
 
 --- The measures of a period. Each is the increase of `total` divided by that of `per`, times
 --- `scale`. `unit` is "ns", "bytes", "%", "/s" or "".
@@ -109,7 +111,8 @@ end
 -- ---- Before and after ---------------------------------------------------------------------------
 
 -- Returns the indexes of the samples that begin and end the period on one side of the change at
--- samples[at]. `step` is -1 for the period before it and 1 for the one after.
+-- samples[at]. `step` is -1 for the period before it and 1 for the one after. If a change of view
+-- has cut the period short, also returns the sample that was taken at that change.
 local function find_period(samples, at, step)
   local function distance(a, b) return math.abs(samples[a].time - samples[b].time) end
   local function is_change(i) return i > 1 and samples[i].set ~= samples[i - 1].set end
@@ -117,8 +120,13 @@ local function find_period(samples, at, step)
     return samples[a].messages == samples[b].messages
       and samples[a].blocked_time == samples[b].blocked_time
   end
-  local near, far = at, at
+  local function is_other_view(i) return samples[i].view_changes ~= samples[at].view_changes end
+  local near, far, view_at = at, at, nil
   while samples[far + step] and (far == near or distance(far + step, near) <= MAX_PERIOD) do
+    if is_other_view(math.min(far, far + step)) then
+      view_at = far
+      break
+    end
     far = far + step
     if is_change(far) and distance(far, near) >= MIN_PERIOD then break end
     if is_change(far) then near = far end
@@ -127,7 +135,7 @@ local function find_period(samples, at, step)
     and distance(far - step, near) >= MIN_PERIOD do
     far = far - step
   end
-  return math.min(near, far), math.max(near, far)
+  return math.min(near, far), math.max(near, far), far == view_at and samples[far]
 end
 
 local function find_entry(journal, n)
@@ -140,11 +148,25 @@ local function find_entry(journal, n)
   end
 end
 
+-- Says that a period is bounded by the change of view at `sample`.
+local function describe_view(side, sample, is_too_short)
+  local event = sample.view_size == 0 and "a rejoin"
+    or "a change of view, to " .. format.count(sample.view_size, "member")
+  if is_too_short then
+    return ("The period %s is too short to measure, because of %s."):format(side, event)
+  end
+  if side == "before" then return ("The period before begins at %s."):format(event) end
+  return ("The period after ends at %s.\nA crash or a partition affects traffic before the view "
+    .. "changes, and so may be in these figures."):format(event)
+end
+
 -- Fills in the column `side`, "before" or "after". Returns the samples that bound its period.
 local function add_period(result, side, samples, at)
-  local from, to = find_period(samples, at, side == "before" and -1 or 1)
+  local from, to, view = find_period(samples, at, side == "before" and -1 or 1)
   local first, last = samples[from], samples[to]
   local duration = last.time - first.time
+  if view then table.insert(result.notes, describe_view(side, view, duration < MIN_PERIOD)) end
+  if duration < MIN_PERIOD and view then return first, last end
   if duration < MIN_PERIOD then
     table.insert(result.notes, side == "before" and "The history begins with this change."
       or "The change has only just been made; ask again when the group has run for a while.")
@@ -178,7 +200,8 @@ end
 ---@field member string The member at which it was measured.
 ---@field before? number Length of the period before the change, in nanoseconds.
 ---@field after? number The same for the period after it; nil during the first 100 ms.
----@field notes string[] Why values are missing, and which other changes are included.
+---@field notes string[] Why values are missing, which other changes are included, and whether a
+---  change of view has shortened a period.
 ---@field [string|integer] { name:string, label:string, unit:string, before?:number, after?:number }
 
 --- Implements stack:effect.

@@ -16,11 +16,12 @@ local MIN_INTERVAL = 100e6 -- In ns. Rates over a shorter time are mostly noise.
 --- Answers the request for a member's history.
 ---@param channel neap.Channel
 ---@return table answer `span` is the age of the first sample, `ends` has that of each interval's
----  end, and `series` the values in the intervals for each of effect.MEASURES, or false for none
+---  end, and `series` the values in the intervals for each of effect.MEASURES, or false for none.
+---  `views` has the ages of the latest changes of view.
 function history.answer(channel)
   local samples = effect.history(channel)
   local first, now = samples[1], samples[#samples].time
-  local answer = { span = now - first.time, ends = {}, series = {}, changes = {} }
+  local answer = { span = now - first.time, ends = {}, series = {}, changes = {}, views = {} }
   local length = math.max(answer.span / MAX_INTERVALS, MIN_INTERVAL)
   for index in ipairs(effect.MEASURES) do answer.series[index] = {} end
   for _, sample in ipairs(samples) do
@@ -30,6 +31,12 @@ function history.answer(channel)
         table.insert(answer.series[index], effect.measure(measure, first, sample) or false)
       end
       first = sample
+    end
+  end
+  for index = #samples, 2, -1 do
+    local is_view = samples[index].view_changes ~= samples[index - 1].view_changes
+    if is_view and #answer.views < MAX_CHANGES then
+      table.insert(answer.views, now - samples[index].time)
     end
   end
   local journal = channel.stack:journal()
@@ -55,6 +62,10 @@ local function read_answer(name, answer)
   for index in ipairs(effect.MEASURES) do
     member.series[index] = {}
     for i = 1, #member.ends do member.series[index][i] = to_number(answer.series[index][i]) end
+  end
+  member.views = {}
+  for i = 1, math.min(#answer.views, MAX_CHANGES) do
+    member.views[i] = math.min(assert(to_number(answer.views[i])), member.span)
   end
   local changes = {}
   for i = 1, math.min(#answer.changes, MAX_CHANGES) do

@@ -5,6 +5,7 @@
 // with a null value where there is no data.
 
 const MIN_LEFT = 58; // The left margin grows from this many pixels to fit the widest axis label.
+const VIEW_LABEL_WIDTH = 36; // In pixels.
 const FRAME = { left: MIN_LEFT, right: 14, top: 14, bottom: 24, height: 190 };
 const BUCKETS = 140; // Number of time intervals, and thus of points per line, in a chart.
 const MAX_LINES = 8; // With more members than this, charts show only the maximum and the mean.
@@ -182,9 +183,25 @@ function drawTimeAxis(svg, width, x, height) {
   }
   for (const mark of marks) {
     if (!/^(toggle|kill|pause|cut|(re)?partition|heal)$/.test(mark.kind)) continue;
-    const line = svgNode("path", { class: "event", d: `M${x(mark.time)} 4V${bottom}` });
+    const line = svgNode("path", { class: "event", d: `M${x(mark.time)} ${FRAME.top}V${bottom}` });
     line.style.stroke = mark.kind === "kill" ? "var(--bad)" : "";
     svg.append(line);
+  }
+  const views = marks.filter((mark) => mark.kind === "view");
+  drawViewMarks(svg, views.map((mark) => x(mark.time)), bottom);
+}
+
+// Marks the changes of view at the given x positions. Those that are close together share a label.
+// `taken` has the positions of other labels.
+function drawViewMarks(svg, positions, bottom, taken = []) {
+  for (const at of new Set(positions.map(Math.round).sort((a, b) => a - b))) {
+    svg.append(svgNode("path", { class: "view-mark", d: `M${at} ${FRAME.top}V${bottom}` }));
+    const centre = Math.max(at, FRAME.left + VIEW_LABEL_WIDTH / 3); // Clear of the axis labels.
+    if (taken.some((other) => Math.abs(centre - other) < VIEW_LABEL_WIDTH)) continue;
+    taken.push(centre);
+    const text = svgNode("text", { x: centre, y: FRAME.top - 2, "text-anchor": "middle" });
+    text.textContent = "view";
+    svg.append(text);
   }
 }
 

@@ -1,5 +1,6 @@
 // The charts of a live group's last minutes (see debug/history.lua), with the
-// changes of settings numbered. They have a time axis of their own, which ends at the report.
+// changes of settings numbered and those of views marked. They have a time axis of their own, which
+// ends at the report.
 
 const HISTORY_UNITS = {
   ns: durationText,
@@ -17,7 +18,7 @@ function ageText(ns) {
   return `${Math.floor(seconds / 60)} min${seconds % 60 ? ` ${seconds % 60} s` : ""}`;
 }
 
-function drawHistoryAxis(span, changes, svg, width, x, height) {
+function drawHistoryAxis(span, changes, views, svg, width, x, height) {
   const bottom = height - FRAME.bottom;
   const minStep = span / NS.s * 90 / (width - FRAME.left - FRAME.right);
   const step = NS.s * (AGE_STEPS.find((item) => item >= minStep) ?? 60 * niceStep(minStep / 60));
@@ -27,6 +28,8 @@ function drawHistoryAxis(span, changes, svg, width, x, height) {
     text.textContent = age ? `\u2212${ageText(age)}` : "now";
     svg.append(text);
   }
+  drawViewMarks(svg, views.map((age) => x(span - age)), bottom,
+    changes.map(({ age }) => x(span - age)));
   let last = -Infinity, first, text;
   for (const [i, { age }] of changes.entries()) {
     const at = x(span - age);
@@ -55,8 +58,9 @@ function showHistory({ measures, members, changes }) {
     item.append(element("span", "muted", `${ageText(age)} ago`), " ", text);
     byId("changes").prepend(item);
   }
+  const views = members.flatMap((member) => member.views);
   const time = { axis: buildScale(span, []), parent: "history-charts",
-    drawAxis: (...rest) => drawHistoryAxis(span, changes, ...rest),
+    drawAxis: (...rest) => drawHistoryAxis(span, changes, views, ...rest),
     text: (at) => `${ageText(span - at)} ago` };
   // Members take their samples at different times, so all lines are read at common ones.
   const times = Array.from({ length: 2 * BUCKETS + 1 }, (_, i) => span * i / (2 * BUCKETS));

@@ -53,6 +53,54 @@ describe("stack:effect", function()
       tostring(ann))
   end)
 
+  it("ends a period at a change of view, on either side", function()
+    g = group.new {}
+    load(2)
+    g.sim:kill "cho"
+    load(1)
+    g.ann.stable.interval = "1s"
+    load(2)
+    g.sim:kill "bob"
+    load(3)
+    local result = g.ann.stack:effect()
+    assert.near(1e9, result.before, 0.4e9)
+    assert.near(2e9, result.after, 0.4e9)
+    assert.matches("before begins at a change of view, to 2 members", result.notes[1])
+    assert.matches("after ends at a change of view, to 1 member%.", result.notes[2])
+  end)
+
+  it("shows no figures for a period that a view has cut too short", function()
+    g = group.new {}
+    load(1)
+    g.ann.stable.interval = "1s"
+    g.sim:spawn(function() g.cho:leave() end)
+    load(2)
+    local result = g.ann.stack:effect()
+    assert.same({}, { result.after, result.sent.after })
+    assert.matches("after is too short to measure, because of a change of view", tostring(result))
+  end)
+
+  it("begins a period at a merge", function()
+    g = group.new {}
+    g.sim:partition({ "ann", "bob" }, { "cho" })
+    assert(g.sim:run_until(function() return #g.ann:view().members == 2 end, "60s"))
+    g.sim:heal()
+    assert(g.sim:run_until(function() return #g.ann:view().members == 3 end, "120s"))
+    load(1)
+    g.ann.stable.interval = "1s"
+    assert.matches("before begins at a change of view, to 3", tostring(g.ann.stack:effect()))
+  end)
+
+  it("does not take the flush for a change of layers for a change of view", function()
+    g = group.new { stack = "vsync" }
+    load(1)
+    local view = g.ann:view()
+    g:call(function() assert(g.ann.stack:remove("state_transfer", { all = true })) end)
+    assert.are_not.equal(view.id, g.ann:view().id)
+    load(1)
+    assert.near(1e9, g.ann.stack:effect().after, 0.4e9)
+  end)
+
   it("ends a period at the neighbouring change, and joins simultaneous changes", function()
     g = group.new { latency = "5ms" }
     load(1, { rsvp = true })

@@ -125,6 +125,7 @@ describe("the report page #real #slow #serial", function()
   it("shows a change next to an outlier, and the newest of many changes", function()
     if missing then pending(missing) end
     local member, changes = { name = "ann", span = 900e9, ends = {}, series = { {} } }, {}
+    member.views = { 30e9, 60e9, 850e9 }
     for n = 1, 180 do
       member.ends[n] = (180 - n) * 5e9
       member.series[1][n] = n == 40 and 4e9 or n < 120 and 12e6 or 1e6
@@ -142,6 +143,7 @@ describe("the report page #real #slow #serial", function()
     assert(#heights == 3 and peak > 0 and before - peak > 20 and after - before > 20)
     assert.matches("logarithmic", page:value 'document.getElementById("history").innerText')
     assert.matches("change 12", page:value 'document.querySelector("#changes li").innerText')
+    assert.equal(3, page:value 'document.querySelectorAll("#history-charts .view-mark").length')
     assert.same({}, page:label_problems "#history-charts")
   end)
 
