@@ -6,7 +6,8 @@
 -- function of the same name, or the old function if there is none.
 --
 -- C keeps using the original attribute, header and operation tables, so a reload that changes
--- them is refused.
+-- them is refused. An instance that has raised an error stays stopped. Stacks that are opened
+-- later get the new class, even from a description that was made before the reload.
 
 local Recorder = require "neap.runtime.recorder"
 local classes = require "neap.stack.classes"
@@ -121,6 +122,15 @@ local function run_file(class)
   end
 end
 
+-- Leaves out the instances that have raised an error. They never run again.
+local function without_failed(list)
+  local running = {}
+  for _, instance in ipairs(list) do
+    if not instance.c.failed then table.insert(running, instance) end
+  end
+  return running
+end
+
 local reload = {}
 
 --- Switches instances to a new version of their class. Raises a usage error, and changes nothing,
@@ -128,6 +138,7 @@ local reload = {}
 ---@param running LayerInstance[]
 ---@param new LayerClass
 function reload.adopt(running, new)
+  running = without_failed(running)
   for _, instance in ipairs(running) do check_compatible(instance.class, new) end
   for _, instance in ipairs(running) do
     instance:adopt(new, match_functions(instance.class, new))
@@ -155,15 +166,21 @@ function reload.layer(name)
   for _, old in ipairs(before) do
     local new = classes.find(old.name)
     if new ~= old or old == class then changed[#changed + 1] = new end
+    if new ~= old then old.is_reloaded, new.old_hash = true, old.old_hash or old.hash end
   end
   for _, new in ipairs(changed) do
-    for _, instance in ipairs(instances(new.name)) do check_compatible(instance.class, new) end
+    for _, instance in ipairs(without_failed(instances(new.name))) do
+      check_compatible(instance.class, new)
+    end
   end
   for _, new in ipairs(changed) do
+    for _, instance in ipairs(instances(new.name)) do
+      instance.original_class.is_reloaded = instance.original_class ~= new
+    end
     reload.adopt(instances(new.name), new)
     Recorder.reloaded(new)
   end
-  return #instances(name)
+  return #without_failed(instances(name))
 end
 
 return setmetatable(reload, { __call = function(_, name) return reload.layer(name) end })

@@ -29,6 +29,7 @@ local errors = require "neap.base.errors"
 local events = require "neap.runtime.events"
 local format = require "neap.base.format"
 local guarantees = require "neap.runtime.guarantees"
+local keys = require "neap.base.keys"
 local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
 local recording = require "neap.sim.recording"
@@ -127,6 +128,12 @@ function actions.reload(self, entry)
     if instance.c.layer.stack.world == self.world.pointer then table.insert(running, instance) end
   end
   require("neap.layer.reload").adopt(running, new)
+  self.classes[entry[2]] = new
+  for _, description in keys.each(self.stacks) do -- any order: the stacks are independent
+    for _, layer in ipairs(description.layers) do
+      if layer.class.name == new.name then layer.class = new end -- For the members that join later.
+    end
+  end
 end
 
 -- Converts a recorded { class name, parameters } to a layer of a stack description. Unlike a stack

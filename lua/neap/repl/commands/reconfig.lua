@@ -2,10 +2,13 @@
 
 local Options = require "neap.base.options"
 local changes = require "neap.repl.changes"
+local config = require "neap.stack.config"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
+local format = require "neap.base.format"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
+local origin = require "neap.runtime.origin"
 local remote = require "neap.repl.commands.remote"
 
 local reconfig = { title = "Send and reconfigure", mutates = true }
@@ -34,7 +37,8 @@ reconfig.usage = {
     example = "save(os.tmpname(), { overwrite = true })" },
   { "undo", "undo()", "revert the latest change; undo(bob) reverts the latest made by bob" },
   { "journal", "journal(ann)", "list a member's configuration changes", readonly = true },
-  { "reload", "reload \"my_layer\"", "reload the code of a Lua layer, keeping its state",
+  { "reload", "reload \"my_layer\"", "reload the code of a Lua layer, keeping its state; in a "
+    .. "simulation, also restart the members that an error has stopped",
     example = "reload \"fifo_lua\"" },
 }
 
@@ -72,18 +76,100 @@ local function for_all(command, options)
   return options
 end
 
--- Describes the result of reloading `count` instances of the layer `name`.
-local function describe_reload(session, name, count)
-  local names = {}
+-- Lists the channels that a layer's error has stopped, and their names.
+local function stopped_members(session)
+  local members, names = {}, {}
+  for _, name in ipairs(session.names()) do
+    if introspect.layer_error(session.members[name]) then
+      table.insert(members, session.members[name])
+      table.insert(names, name)
+    end
+  end
+  return members, format.names(names)
+end
+
+-- Tests whether the `old` channels have successors, and each view has the open members of its
+-- group. It is also true once another error has stopped a member.
+local function has_restart_ended(session, old)
+  local addresses = {}
+  for _, name in ipairs(session.names()) do
+    local member = session.members[name]
+    if introspect.layer_error(member) and not old[member] then return true end
+    addresses[member.group] = addresses[member.group] or {}
+    addresses[member.group][member.address] = member:is_open() or nil
+  end
+  for _, name in ipairs(session.names()) do
+    local member = session.members[name]
+    if old[member] then return false end
+    if introspect.has_membership(member) then
+      local view = introspect.newest_view(member)
+      if not view or introspect.is_in_flush(member) then return false end
+      local expected = addresses[member.group]
+      if not keys.deep_equal(keys.set(view.addresses), expected) then return false end
+    end
+  end
+  return true
+end
+
+-- Gives a restarted member the layers that were added to `before`, its old configuration.
+local function restore_layers(session, member, before)
+  for _, edit in ipairs(config.edits(config.of_channel(member), before)) do
+    if edit.layer and origin.is_change(edit.layer.origin) then
+      local layer, stack = { edit.layer.class, as = edit.layer.name }, member.stack
+      for name, value in keys.each(edit.layer.values) do -- any order: copies the values
+        layer[name] = value.secret_text or value.text
+      end
+      local all, ok, _, detail = edit.layer.origin == "group change"
+      if edit.op == "insert" then
+        ok, _, detail = stack:insert(layer, { above = edit.target, all = all })
+      else
+        ok, _, detail = stack:replace(edit.target, layer, { all = all })
+      end
+      if not ok then
+        session.print(("%s now lacks %s: %s"):format(member.name, layer.as, tostring(detail)))
+      end
+    end
+  end
+end
+
+-- Starts the stopped members of a simulation again, and waits until they have joined.
+local function restart_stopped(session)
+  local members, names = stopped_members(session)
+  local old = {} -- The configuration of each stopped channel.
+  if not members[1] then return end
+  session.print("restarting " .. names .. ", which an error had stopped")
+  for _, member in ipairs(members) do
+    old[member] = introspect.has_stack(member) and config.of_channel(member) or {}
+    local ok, _, detail = session.sim:restart(member)
+    if not ok then errors.raise("reload: cannot restart %s: %s", member.name, detail) end
+  end
+  changes.advance(session, function() return has_restart_ended(session, old) end)
+  if not has_restart_ended(session, old) then session.print "no common view yet; see why()" end
+  for _, member in ipairs(members) do
+    local new = session.members[member.name]
+    if new:is_open() and old[member][1] then restore_layers(session, new, old[member]) end
+  end
+end
+
+local function reload(session, name)
+  require("neap.layer.reload")(name)
+  if session.sim then restart_stopped(session) end
+  local names, others = {}, 0
   for _, instance in ipairs(require("neap.layer").instances(name)) do
     local stack = instance.c.layer.stack
-    if stack.world == session.world.pointer then
+    if stack.world ~= session.world.pointer then
+      others = others + 1
+    elseif not instance.c.failed then
       names[#names + 1] = ffi.string(stack.self.name)
     end
   end
-  if count == 0 then return ("reloaded layer '%s'; no member is using it"):format(name) end
-  return ("reloaded layer '%s' on %s"):format(name, names[1] and table.concat(names, " ")
-    or ("%d members of another group"):format(count))
+  local text = ("reloaded layer '%s'%s"):format(name, names[1] and " on " .. format.names(names)
+    or others > 0 and (" on %d members of another group"):format(others)
+    or "; no running member is using it")
+  local stopped, stopped_names = stopped_members(session)
+  if not stopped[1] then return text end
+  return ("%s\nstopped by an error: %s; %s"):format(text, stopped_names, session.sim
+    and "fix it and reload again" or "the program must close the channel and join again")
 end
 
 --- Defines the REPL commands of this file by calling `define(name, f)` for each.
@@ -122,10 +208,7 @@ function reconfig.register(session, define)
     end
     return session.member(member).stack:journal()
   end)
-  define("reload", function(name)
-    local count = require("neap.layer.reload")(name)
-    return describe_reload(session, name, count)
-  end)
+  define("reload", function(name) return reload(session, name) end)
 end
 
 return reconfig

@@ -1,0 +1,97 @@
+-- The command `reload` after a layer's error has stopped members.
+
+local build = require "support.build"
+local classes = require "neap.stack.classes"
+local has = require("support.expect").has_all
+local neap = require "neap"
+local repl_session = require "support.repl_session"
+
+local SOURCE = [[
+local neap = require "neap"
+return neap.layer "stamp" {
+  doc = "Counts messages.",
+  attrs = { neap.param { "n", default = 1, doc = "A number." }, %s },
+  each_up = function(self, m)
+    if m.len == 3 then self.seen = self.seen + %s end
+    self:pass_up(m)
+  end,
+  %s
+}]]
+local COUNTER = 'neap.counter { "seen", doc = "Messages of three bytes." }'
+
+local function write(counter, step, more)
+  return build.write("layers/stamp.lua", SOURCE:format(counter, step, more or ""))
+end
+
+describe("reload", function()
+  local t
+
+  local function start(base, path)
+    local stamp = dofile(path)
+    t = repl_session.new({ "ann", "bob" }, { stack = neap.stack(function(s)
+      return s.extend(base, { "Stamped.", s.before(base == "lan" and "rsvp" or "udp", stamp {}) })
+    end) })
+  end
+
+  local function assert_works()
+    t:eval 'bob:on("message", function(m) print(m.body) end)'
+    has(t:eval 'ann:send "two"; run "1s"', "two")
+    assert.equal(1, t.session.env.bob.stamp.seen)
+  end
+
+  after_each(function()
+    t:close()
+    classes.remove "stamp"
+  end)
+
+  for _, base in ipairs { "lan", "bare" } do
+    it("restarts stopped members, even with other attributes, on " .. base, function()
+      start(base, write("", 1))
+      has(t:eval 'ann:send "one"; run "1s"', "stopped its stack")
+      has(t:eval 'bob:send "lost"; run "1s"', "bob:send failed: layer stamp stopped its stack")
+      write(COUNTER, 1)
+      has(t:eval 'reload "stamp"', "restarting ann bob", "reloaded layer 'stamp' on ann bob")
+      assert_works()
+    end)
+  end
+
+  it("restarts only the stopped member, once the file is correct", function()
+    start("lan", write(COUNTER, "self.typo"))
+    t:eval 'ann:send("one", { to = "bob" }); run "1s"'
+    write(COUNTER, "+")
+    has(t:eval 'reload "stamp"', "cannot load layer stamp")
+    write(COUNTER, 1, 'open = function() error "not yet" end,')
+    has(t:eval 'reload "stamp"', "cannot restart bob", "not yet")
+    write(COUNTER, 1)
+    has(t:eval 'reload "stamp"', "restarting bob, which")
+    assert_works()
+  end)
+
+  for _, options in ipairs { 'above = "rsvp"', 'above = "flush", all = true' } do
+    for _, send in ipairs { 'ann:send "one"', 'ann:send("one", { to = "bob" })' } do
+      it(("restores a layer inserted with { %s } after %s"):format(options, send), function()
+        dofile(write(COUNTER, "self.typo"))
+        t = repl_session.new({ "ann", "bob" }, { stack = "vsync" })
+        t:eval 'ann:on("message", function() end)' -- Unread messages would hold up a view.
+        t:eval(('bob.stack:insert({ "stamp", n = 4 }, { %s })'):format(options))
+        has(t:eval(send .. '; run "1s"'), "stopped its stack")
+        write(COUNTER, 1)
+        t:eval 'reload "stamp"'
+        assert_works()
+        assert.equal(4, t.session.env.bob.stamp.n)
+      end)
+    end
+  end
+
+  it("runs a member's program again", function()
+    start("lan", write(COUNTER, "self.typo"))
+    t.session.env.stack_of_dee = require("neap.runtime.introspect").description(t.session.env.ann)
+    t:eval [[sim:start("dee", function()
+      neap.join(ann.group, { stack = stack_of_dee, on = { message = function() end } })
+      print "dee has joined"
+    end); run "3s"]]
+    t:eval 'ann:send("one", { to = "dee" }); run "1s"'
+    write(COUNTER, 1)
+    has(t:eval 'reload "stamp"', "dee has joined", "on ann bob dee")
+  end)
+end)
