@@ -56,7 +56,7 @@ void neap_history_set_layers(struct neap_channel *channel);
 /* Takes a sample if one is due or the journal has a new change. */
 void neap_history_update(struct neap_channel *channel);
 
-/* Counts a change of the view's members, and takes a sample. `size` is 0 if the stack has closed. */
+/* Counts a change of the view's members, and takes a sample. `size` is 0 for a closed stack. */
 void neap_history_on_view(struct neap_channel *channel, uint32_t size);
 
 /* Starts or ends a period in which the application cannot send. Repeated calls have no effect. */

@@ -39,8 +39,13 @@ local error_text = ffi.new "char[512]"
 
 --- The REPL of each coroutine that runs a REPL input. `await(channel, is_done)` is called before a
 --- change waits for other members, and `assign(channel, values)` makes an assignment.
---- `on_send_failed(channel, nil, code, detail)` reports a send on a closed or stopped channel.
 reconfig.consoles = setmetatable({}, { __mode = "kv" })
+
+--- Tells the REPL, if one runs this coroutine, of a send on a closed or stopped channel.
+function reconfig.on_send_failed(channel, _, code, detail)
+  local console = reconfig.consoles[coroutine.running()]
+  if console then console.on_send_failed(channel, code, detail) end
+end
 
 --- Like World:wait, for a part of a change.
 ---@param channel neap.Channel

@@ -201,7 +201,7 @@ function changes.attach(session, co)
   session.console = session.console or {
     await = function(channel, is_done) await(session, channel, is_done) end,
     assign = function(channel, values) changes.assign(session, channel, values, {}) end,
-    on_send_failed = function(channel, _, code, detail) -- The input may discard the result.
+    on_send_failed = function(channel, code, detail) -- The input may discard the result.
       session.command_failure = { command = channel.name .. ":send", code = code,
         detail = detail:match "[^\n]*" }
     end,
