@@ -73,7 +73,9 @@ static void stop_hook(lua_State *L, lua_Debug *ar)
     if (dog.is_stepping && L == dog.L && !neap_bind_in_layer) return;
     lua_pushfstring(L, "%s:%d", ar->short_src, ar->currentline);
     lua_setfield(L, LUA_REGISTRYINDEX, "neap.loop_place");
-    luaL_traceback(L, L, "", 0);
+    lua_getfield(L, LUA_REGISTRYINDEX, "neap.traceback");
+    lua_pushliteral(L, "");
+    lua_pcall(L, 1, 1, 0);
     lua_setfield(L, LUA_REGISTRYINDEX, "neap.loop_traceback");
     dog.has_place = true;
     abort_run();

@@ -5,10 +5,13 @@
 -- application code, including those shipped in neap/layers/.
 
 local C = require "neap.base.cdef"
+local core = require "neap.core"
+local coroutine = require "neap.base.coroutine"
 local ffi = require "ffi"
 
 -- Reporting an error must work even if the application reuses the names of these globals.
 local debug, getfenv, pcall, rawget, tostring, type = debug, getfenv, pcall, rawget, tostring, type
+local ipairs, table = ipairs, table
 
 local errors = {}
 
@@ -139,20 +142,6 @@ function errors.detail(fields, text)
   return setmetatable(fields, { __tostring = function() return text end, __concat = errors.concat })
 end
 
---- Removes C frames and Neap's own frames from a traceback, unless no frame would remain.
----@param text string an error message, optionally followed by a traceback
----@return string
-function errors.trimmed(text)
-  local message, trace = text:match "^(.-\nstack traceback:)(.*)$"
-  if not message then return text end
-  local lines = {}
-  for line in trace:gmatch "\n([^\n]+)" do
-    local is_noise = line:find "^%s*%[C%]" or line:find "^%s*%.%.%.$" or line == "stack traceback:"
-    if not is_noise and not line:find(PREFIX:sub(2), 1, true) then lines[#lines + 1] = line end
-  end
-  return #lines > 0 and message .. "\n" .. table.concat(lines, "\n") or text
-end
-
 --- Converts any error value to a string. Unlike with `tostring`, a faulty `__tostring` can make it
 --- neither raise an error nor return another type.
 ---@param value any for a table with a string field `message`, that field is used
@@ -165,10 +154,104 @@ function errors.text(value)
   return "(error value cannot be converted to a string)"
 end
 
---- Message handler for xpcall: returns errors.text(value) followed by a traceback.
+-- Limit on the levels of a call stack that are examined. The time is quadratic in their number, and
+-- a stack overflow has tens of thousands.
+local MAX_LEVELS = 1000
+local INNER_FRAMES, OUTER_FRAMES = 20, 10 -- A traceback omits the frames between these.
+
+--- The function that runs the event loop. Its callers have not called the handlers that it runs.
+---@type function?
+errors.event_loop = nil
+
+--- Lists the application's frames in a thread, innermost first. Each is a result of debug.getinfo
+--- with its `level`, its `place` as "file:line", and the name of the function that it is `calling`.
+--- It has a `name` only if the application has called it.
+---@param thread thread not the running one
+---@return table[] frames
+function errors.frames(thread)
+  local frames, callee = {}, {}
+  for level = 0, MAX_LEVELS do
+    local frame = debug.getinfo(thread, level, "Slnf")
+    if not frame or frame.func == errors.event_loop then break end
+    if frame.currentline > 0 and not errors.is_internal(frame.source) then
+      frame.level, frame.calling = level, callee.name
+      frame.place = ("%s:%d"):format(frame.short_src, frame.currentline)
+      frames[#frames + 1] = frame
+    else
+      callee.name = nil
+    end
+    callee = frame
+  end
+  return frames
+end
+
+--- Returns "file:line" of the application's innermost frame in a suspended coroutine, or nil.
+---@param co thread
+---@return string?
+function errors.suspended_at(co)
+  local frame = errors.frames(co)[1]
+  return frame and frame.place
+end
+
+--- Tests whether frames say more than that an input of the REPL was running.
+---@param frames table[] from errors.frames
+---@return boolean
+function errors.has_calls(frames)
+  for _, frame in ipairs(frames) do
+    if frame.what ~= "main" or not frame.source:find "^=" then return true end
+  end
+  return false
+end
+
+local function format_frames(frames)
+  local lines = { "\nstack traceback:" }
+  for index, frame in ipairs(frames) do
+    local name = frame.what == "main" and "main chunk"
+      or frame.name and ("function '%s'"):format(frame.name)
+      or ("function <%s:%d>"):format(frame.short_src, frame.linedefined)
+    if index <= INNER_FRAMES or index > #frames - OUTER_FRAMES then
+      lines[#lines + 1] = ("%s: in %s"):format(frame.place, name)
+    elseif index == INNER_FRAMES + 1 then
+      lines[#lines + 1] = "..."
+    end
+  end
+  return table.concat(lines, "\n\t")
+end
+
+--- While a REPL debugs a simulation: sees each error before its frames are gone.
+---@type fun(text: string, thread: thread, frames: table[])?
+errors.debugger = nil
+
+local function add_frames(text, thread, debugger)
+  local frames = errors.frames(thread)
+  if debugger then pcall(debugger, text, thread, frames) end
+  if errors.has_calls(frames) then return text .. format_frames(frames) end
+  local is_bug_in_neap = text:find "^%S*neap/[%w_/]+%.lua:%d+: "
+  return is_bug_in_neap and debug.traceback(thread, text) or text
+end
+
+--- Returns errors.text(value) followed by the application's frames, if there are any. An error that
+--- was caught and raised again keeps its first traceback. This is a message handler for xpcall.
 ---@param value any
+---@param thread? thread a coroutine that the error has ended (default: the running one)
+---@param debugger? function replaces errors.debugger
 ---@return string
-function errors.traceback(value) return debug.traceback(errors.text(value), 2) end
+function errors.traceback(value, thread, debugger)
+  local text = errors.text(value)
+  if text:find("\nstack traceback:\n", 1, true) then return text end
+  -- After a stack overflow, only another coroutine has room for further calls.
+  local ok, result = coroutine.resume(coroutine.create(add_frames), text,
+    thread or core.current_thread(), debugger or errors.debugger)
+  return ok and result or text
+end
+
+debug.getregistry()["neap.traceback"] = errors.traceback -- For csrc/bind/watchdog.c.
+
+--- Puts the name of the member whose code has raised an error before its text.
+---@param member? { name: string }
+---@param text string
+---@return string
+function errors.of_member(member, text) return member and member.name .. ": " .. text or text end
 
 --- Corrects the error that xpcall has returned with errors.traceback as its handler. When compiled
 --- code overflows the stack, some versions of LuaJIT leave no room to run the handler, and report

@@ -22,6 +22,7 @@
 local C = require "neap.base.cdef"
 local buffer = require "string.buffer"
 local clear_table = require "table.clear"
+local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local serialize = require "neap.base.serialize"
@@ -287,7 +288,7 @@ function Reader:feed(chunk)
   check(coroutine.status(self.loader) == "suspended")
   self.buffer:put(chunk)
   local ok, result = coroutine.resume(self.loader, self)
-  if not ok then error(result, 0) end
+  if not ok then error(errors.traceback(result, self.loader), 0) end
   self.result = result
 end
 

@@ -329,9 +329,14 @@ function Rpc:reply(id, code, body)
   C.neap_channel_reply(private.pointer, id, code, body, body and #body or 0)
 end
 
--- Returns the first line of an error. The traceback is of no use to a remote caller.
-local function first_line(problem)
-  return (errors.traceback(problem):match "^[^\n%z]*")
+-- Logs the error of an application's service. Returns only its first line, because the traceback is
+-- of no use to a remote caller.
+local function report_failure(self, service, text)
+  if not errors.is_internal(debug.getinfo(service, "S").source) then
+    self.world.logger:write("error", "service_failed", text, self.channel)
+    self.world.logger:flush()
+  end
+  return text:match "^[^\n%z]*"
 end
 
 -- Returns the explanation of the reply for a service that has returned nil, code, detail. Neap's
@@ -359,9 +364,9 @@ local function encode_bytes(result)
 end
 
 -- This function and the next two run a service, and return the code and the body of the reply.
-local function run_service(f, encode, ...)
-  local ok, result, code, detail = xpcall(f, first_line, ...)
-  if not ok then return C.NEAP_RAISED, errors.caught(result) end
+local function run_service(self, f, encode, ...)
+  local ok, result, code, detail = errors.pcall(f, ...)
+  if not ok then return C.NEAP_RAISED, report_failure(self, f, result) end
   if not result and code then return C.NEAP_RAISED, encode_failure(code, detail) end
   local body, problem = encode(result, "result")
   if problem then return C.NEAP_RAISED, problem end
@@ -369,7 +374,7 @@ local function run_service(f, encode, ...)
 end
 
 local function run_bytes(self, ...)
-  if self.serve_bytes then return run_service(self.serve_bytes, encode_bytes, ...) end
+  if self.serve_bytes then return run_service(self, self.serve_bytes, encode_bytes, ...) end
   return C.NEAP_REFUSED, self.channel.name .. " has no handler for requests"
 end
 
@@ -390,7 +395,7 @@ local function run_named(self, body, ...)
     return C.NEAP_REFUSED,
       ("%s does not serve '%s'%s"):format(self.channel.name, name, suggest.nearest(name, served))
   end
-  return run_service(f, serialize.write, args, ...)
+  return run_service(self, f, serialize.write, args, ...)
 end
 
 --- Tests whether the caller is the coroutine of a service.

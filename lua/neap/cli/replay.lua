@@ -59,7 +59,7 @@ end
 local function print_recorded_error(raised)
   print(("the recorded run raised an error at %s: %s")
     :format(quantity.short(quantity.time(raised.time)),
-      format.printable_lines(errors.trimmed(raised.text))))
+      format.printable_lines(raised.text)))
 end
 
 local function write_report(sim, options)
@@ -142,7 +142,7 @@ function command.main(options)
   print(text:sub(1, #options.file) == options.file and text
     or ("%s: %s"):format(options.file, text))
   local cause = not ok and player.sim.world.unhandled[1]
-  if cause then print(format.printable_lines(errors.trimmed(cause))) end
+  if cause then print(format.printable_lines(cause)) end
   for _, note in ipairs(player.notes) do print(note) end
   if failure then
     print(format.printable_lines(tostring(failure.text)))

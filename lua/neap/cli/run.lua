@@ -12,8 +12,7 @@ local function add_traceback(value)
   if value == nil then return nil end
   local rethrown = errors.rethrown
   if rethrown and rawequal(rethrown.value, value) then return rethrown.traceback end
-  if type(value) == "string" and value:find "\nstack traceback:" then return value end
-  return (debug.traceback(errors.text(value), 2))
+  return errors.traceback(value)
 end
 
 --- Seeds math.random differently in each process, and lets each new simulation seed it again.
@@ -40,7 +39,7 @@ local function run_script(path, arguments)
   if not ok and err ~= nil then
     require("neap.runtime.recorder").on_fatal_error(tostring(err))
     io.stdout:flush()
-    io.stderr:write("neap: ", errors.trimmed(tostring(err)), "\n")
+    io.stderr:write("neap: ", tostring(err), "\n")
   end
   for _, sim in ipairs(World.list_open_sims()) do sim:close() end
   return ok

@@ -382,7 +382,11 @@ function Sim:run_until(f, limit)
   end
   local deadline = self.world:now() + quantity.limit(limit or TIME_LIMIT)
   if f() then return true end
-  local result = run_steps(self, deadline, function() return not f() end)
+  local result = run_steps(self, deadline, function()
+    local ok, is_done = errors.pcall(f) -- World:drive would lose the frames of the predicate.
+    if not ok then error(is_done, 0) end
+    return not is_done
+  end)
   if self:stopped() then return self:run_result(result) end
   self.world:raise_errors()
   if result == "halt" then return true end

@@ -205,7 +205,7 @@ local function matches(self, event)
   if not self.where then return true end
   local ok, answer = pcall(self.where, event)
   if ok then return answer end
-  self.failed = errors.traceback(answer):match "^[^\n]*"
+  self.failed = errors.text(answer):match "^[^\n]*"
 end
 
 -- Makes the printed time relative to the start of the trace. The real clock has an arbitrary epoch.

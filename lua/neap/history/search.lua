@@ -14,6 +14,7 @@
 -- an otherwise equal one has used a subset of its unknown operations, and using one lowers a node's
 -- priority. None of this changes the verdict.
 
+local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
 local new_heap = require "neap.base.heap"
 local serialize = require "neap.base.serialize"
@@ -35,7 +36,7 @@ local function encode(value) return assert(serialize.write(value)) end
 function search.apply(model, state, operation)
   if type(state) == "table" then state = serialize.read(encode(state)) end
   if not operation.location then return model.apply(state, operation) end
-  local ok, new_state, result = pcall(model.apply, state, operation)
+  local ok, new_state, result = errors.pcall(model.apply, state, operation)
   if not ok then error(("%s: %s"):format(operation.location, new_state), 0) end
   return new_state, result
 end

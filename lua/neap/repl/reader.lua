@@ -18,7 +18,8 @@ local function redirect_output(self)
   local logger = self.world and self.world.logger
   local function print_record(line, record)
     -- A traceback is easier to read on several lines.
-    self.print(record.event == "unhandled_error" and "neap: " .. record.text or line)
+    local has_traceback = record.event == "unhandled_error" or record.event == "service_failed"
+    self.print(has_traceback and ("%s: %s"):format(record.member or "neap", record.text) or line)
   end
   if logger then logger:redirect(print_record) end
   rawset(_G, "print", self.builtins.print)

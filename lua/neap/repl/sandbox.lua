@@ -76,7 +76,8 @@ local function guard_spawn(lib, session)
   if not world or session.sim and session.limit == 0 then return end
   function lib.neap.spawn(f, ...)
     if type(f) ~= "function" then errors.raise("spawn: expected a function, got %s", type(f)) end
-    session.guard_coroutine(world:spawn(f, session.report_error, ...))
+    local function report(_, traceback) session.report_error(traceback) end
+    session.guard_coroutine(world:spawn(f, report, ...))
   end
 end
 

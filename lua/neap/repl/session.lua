@@ -371,30 +371,16 @@ local function syntax_hint(self, text)
     or "\nThe input must be Lua, as in view(\"bob\"); see help(), or leave with quit()"
 end
 
--- The end of the path of Neap's modules, such as "lua/neap/". Tracebacks shorten long paths.
-local SOURCE_DIR = errors.source_prefix:match "[^@/]*/?[^@/]*/$"
-
 -- Formats an error raised by the REPL input `text`. Omits the line number for one-line input.
--- Removes C functions and Neap's internals from the traceback, but keeps the frames of layers.
 local function format_error(self, text, err)
   err = tostring(err):gsub("^%?: ", "")
   if not text:find "\n" then err = err:gsub("^prompt:1: ", "") end
-  local first_part, trace = err:match "^(.-)\nstack traceback:\n(.*)$"
+  local first_part, trace = err:match "^(.-)(\nstack traceback:\n.*)$"
   local name = (first_part or err):match "attempt to [%a ]+ '([%w_]+)' %(a nil value%)$"
   first_part = (first_part or err) .. (name and hint_for(self, name) or "")
   local is_unknown = name or first_part:find "' is not defined %("
   if is_unknown and mentions_stack(self, text) then first_part = first_part .. SETTINGS_HINT end
-  local lines = {}
-  for line in (trace or ""):gmatch "[^\n]+" do
-    local is_internal = line:find(SOURCE_DIR, 1, true)
-      and not line:find(SOURCE_DIR .. "layers/", 1, true)
-    if line:find "repl/session" then break end
-    if not is_internal and not line:find "^%s*%[C%]" and not line:find "^%s*%[builtin" then
-      lines[#lines + 1] = line
-    end
-  end
-  if not lines[2] then return first_part end -- A traceback with a single frame adds nothing.
-  return first_part .. "\nstack traceback:\n" .. table.concat(lines, "\n")
+  return first_part .. (trace or "")
 end
 
 local function is_name(text) return text:match "^%s*[%a_][%w_]*%s*$" end
@@ -523,7 +509,7 @@ function guard_coroutine(self, co)
       self.report_error(ok)
       if co == self.last_chunk then self.last_chunk = nil end -- Nothing will resume it.
     elseif not ok then
-      self.report_error(err)
+      self.report_error(errors.traceback(err, co))
     end
     return true
   end
@@ -543,7 +529,7 @@ function guarded(self, f)
     else
       result = pack(coroutine.resume(co, ...))
     end
-    if not result[1] then error(result[2], 0) end
+    if not result[1] then error(errors.traceback(result[2], co), 0) end
     if coroutine.status(co) ~= "dead" then errors.raise("a filter or condition must not yield") end
     return unpack(result, 2, result.n)
   end
@@ -575,7 +561,7 @@ function limit_callback(self, f)
     local co = coroutine.running()
     if co then guards[co] = guards[co] or resume_limited end
     if not core.guard_active() then set_deadline(self, co) end
-    local result = pack(pcall(f, ...))
+    local result = pack(errors.pcall(f, ...))
     if not core.guard_active() then debug.sethook() end
     if guards[co] == resume_limited then guards[co] = nil end
     if not result[1] then error(result[2], 0) end

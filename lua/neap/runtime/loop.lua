@@ -153,7 +153,7 @@ end
 
 -- Reports an error of a run of neap.start that no function has handled.
 local function report_failure(self, problem, traceback)
-  local text = errors.trimmed(traceback or errors.text(problem))
+  local text = traceback or errors.text(problem)
   if not owns_process then return log(self, "error", "run_failed", text) end
   io.stderr:write("neap: ", text, "\n")
   os.exit(1)

@@ -370,6 +370,20 @@ end
 --- Puts an entry that a paused process has set aside back into the ready queue.
 World.enqueue = push
 
+-- Returns the simulated process or the channel that names the member whose code `owner` runs.
+-- Returns nil if there is no such member, or several.
+local function member_of(world, owner)
+  if world.is_sim then return owner end
+  local found
+  for _, channel in ipairs(world.open_channels) do
+    if world.owners[channel] == owner then
+      if found and found.name ~= channel.name then return nil end
+      found = channel
+    end
+  end
+  return found
+end
+
 --- Resumes a coroutine immediately. An error goes to its error handler, or to World:report_error.
 ---@param co thread
 ---@param ... any passed to the coroutine
@@ -381,15 +395,14 @@ function World:resume(co, ...)
   local delivery = recorder and recorder.delivery
   current, current_coroutine, self.owner = self, co, owner
   local guard = self.guards[co]
-  local ok, problem
-  if guard then ok, problem = guard(co, ...) else ok, problem = coroutine.resume(co, ...) end
+  local ok, result
+  if guard then ok, result = guard(co, ...) else ok, result = coroutine.resume(co, ...) end
   current, current_coroutine, self.owner = outer_world, outer_coroutine, outer_owner
   if recorder then recorder:after_resume(delivery) end
   if ok then return end
-  local text = errors.traceback(problem):match "^(.-)\nstack traceback:"
-  text = debug.traceback(co, text or errors.text(problem))
-  local on_failure = failure_handlers[co]
-  if on_failure then on_failure(problem, text) else self:report_error(text, nil, owner) end
+  local text, on_failure = errors.traceback(result, co), failure_handlers[co]
+  if not on_failure then return self:report_error(text, nil, self.owners[co]) end
+  on_failure(result, errors.of_member(member_of(self, owner), text))
 end
 
 --- Creates a coroutine and queues it to run.
@@ -601,8 +614,11 @@ end
 function World:report_error(text, channel, owner)
   if self.is_sim and core.guard_interrupted() then return end -- World:drive reports Ctrl-C itself.
   local run = not self.is_sim and (self.owners[channel] or owner or self.owner)
-  if run or not self.runs[2] then store_error(run or self.runs[1] or self, text, self:now()) end
-  self.logger:write("error", "unhandled_error", errors.trimmed(text), channel)
+  local member = channel or member_of(self, owner or run)
+  if run or not self.runs[2] then
+    store_error(run or self.runs[1] or self, errors.of_member(member, text), self:now())
+  end
+  self.logger:write("error", "unhandled_error", text, member)
   self.logger:flush()
 end
 
@@ -772,6 +788,8 @@ function World:drive(goal, settle, finished, stepping)
   if core.guard_interrupted() then error("interrupted", 0) end
   return result
 end
+
+errors.event_loop = World.drive
 
 -- Runs the C event loop until the time `limit` at the latest, then prints any new trace events.
 -- Returns the reason why the loop ended. `settle` and `stepping` are further conditions for ending

@@ -134,18 +134,6 @@ function Activity:is_code_running()
   return false
 end
 
--- Returns the innermost line of the user's code in a suspended coroutine, or nil.
-local function waiting_line(co)
-  for level = 0, math.huge do
-    local info = debug.getinfo(co, level, "Sl")
-    if not info then return nil end
-    if info.currentline > 0 and info.source:sub(1, #errors.source_prefix) ~= errors.source_prefix
-    then
-      return ("%s:%d"):format(info.short_src, info.currentline)
-    end
-  end
-end
-
 --- Counts the programs that have not returned in the time `within`. One that has run in the second
 --- half of that time is taken for a loop that is meant to be endless.
 function Activity:count_unfinished_programs()
@@ -156,7 +144,7 @@ function Activity:count_unfinished_programs()
         add(counts.live_programs, call.source)
       else
         counts.stuck_programs[call.source] = counts.stuck_programs[call.source] or {}
-        add(counts.stuck_programs[call.source], waiting_line(call.coroutine) or call.source)
+        add(counts.stuck_programs[call.source], errors.suspended_at(call.coroutine) or call.source)
       end
     end
   end
@@ -174,7 +162,7 @@ function Activity:watch_calls()
   return function()
     for _, call in ipairs(calls) do
       if is_pending(self, call) then
-        local line = waiting_line(call.coroutine)
+        local line = errors.suspended_at(call.coroutine)
         local what = call.step and step_text(call.step) or call.channel.name .. "'s send"
         return call.kind, line and ("%s waits at %s"):format(what, line) or what
       end

@@ -2,7 +2,6 @@
 -- one timeline, for the text of the failure and for its report (report/failure.js).
 
 local checkers = require "neap.stack.checkers"
-local errors = require "neap.base.errors"
 local format = require "neap.base.format"
 local keys = require "neap.base.keys"
 local schedule = require "neap.sim.schedule"
@@ -275,7 +274,7 @@ end
 function explain.detail(failure)
   if failure.kind == "checker" then return nil end
   if failure.values or not failure.detail then return failure.values end
-  local detail = errors.trimmed(failure.detail)
+  local detail = failure.detail
   if detail:match "^[^\n]*" == failure.subject then return detail:match "\n(.*)" end
   return detail
 end

@@ -28,8 +28,8 @@ function same_failure.mask(text)
   return text .. " " .. table.concat(lines, " ")
 end
 
---- Returns a text that is the same for failures that count as the same bug. In the report of a
---- checker, the members and the quoted bodies may differ too.
+--- Returns a text that is the same for failures that count as the same bug. The members may differ,
+--- and in the report of a checker also the quoted bodies.
 ---@param failure table `kind`, `subject` and `detail`
 ---@param names string[] the members of the run
 ---@return string
@@ -39,10 +39,9 @@ function same_failure.signature(failure, names)
     return failure.kind .. " " .. failure.subject
   end
   local text = failure.detail:match "^[^\n]*"
-  if failure.kind == "checker" then
-    local is_member = keys.set(names)
-    text = text:gsub('%b""', '""'):gsub("[%w_]+", function(word) return is_member[word] and "M" end)
-  end
+  if failure.kind == "checker" then text = text:gsub('%b""', '""') end
+  local is_member = keys.set(names)
+  text = text:gsub("[%w_]+", function(word) return is_member[word] and "M" end)
   return failure.kind .. " " .. same_failure.mask(text)
 end
 

@@ -557,7 +557,7 @@ local function run_mix(spec, plan, seed, mix, random)
   case.awaits_programs = seed % AWAITING_INTERVAL == 1
   local failure, run = runner.run_case(spec, case, { run_schedule = function(run, goal)
     self.run, self.last = run, goal - run.start
-    local ok, failure = pcall(mix.inject, self)
+    local ok, failure = errors.pcall(mix.inject, self)
     local delay, drawn = math.max(0, run.start + self.last - run.sim:now()), {}
     for _, name in ipairs(keys.sorted(mix.net)) do
       if not (spec.net or {})[name] then drawn[name] = runner.NO_FAULTS[name] end

@@ -64,7 +64,7 @@ local function checked_apply(run, member, machine)
   local function call(subject, f, ...)
     local ok, a, b, c = errors.pcall(f, ...)
     if ok then return a, b, c end
-    run.fail("snapshot", subject, ("at %s: %s"):format(name, errors.trimmed(a)))
+    run.fail("snapshot", subject, ("at %s: %s"):format(name, a))
     error(a, 0)
   end
   local function take()

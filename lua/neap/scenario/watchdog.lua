@@ -57,7 +57,7 @@ function watchdog.run(seed, f)
   collectgarbage() -- The loop may have allocated a lot.
   local subject = place or "an unknown place outside your Lua code"
   return { kind = "loop", place = place, subject = subject, summary = "endless loop at " .. subject,
-    detail = errors.trimmed(CAUSES[cause]:format(watchdog.seconds) .. (traceback or "")) }
+    detail = CAUSES[cause]:format(watchdog.seconds) .. (traceback or "") }
 end
 
 --- Names the simulation of the current run, and restarts the limit.

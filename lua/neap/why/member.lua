@@ -257,19 +257,6 @@ local function check_link(findings, snapshot, from, to)
   end
 end
 
-local NEAP_SOURCE_PREFIX = errors.source_prefix
-
--- Returns "file:line" of the innermost frame of a coroutine that is outside Neap, or nil.
-local function application_frame(co)
-  for level = 0, math.huge do
-    local frame = debug.getinfo(co, level, "Sl")
-    if not frame then return nil end
-    if frame.what ~= "C" and frame.source:sub(1, #NEAP_SOURCE_PREFIX) ~= NEAP_SOURCE_PREFIX then
-      return ("%s:%d"):format(frame.short_src, frame.currentline)
-    end
-  end
-end
-
 -- Names a message as "ann#5", or as "a message from ann" if no reliable layer gave it a seqno.
 local function describe_message(message)
   if (message.seqno or 0) == 0 then return "a message from " .. message.from end
@@ -279,7 +266,7 @@ end
 local function check_callbacks(findings, snapshot, channel)
   for _, callback in ipairs(snapshot:running_callbacks(channel)) do
     if callback.age >= SLOW_CALLBACK_NS then
-      local location = application_frame(callback.co)
+      local location = errors.suspended_at(callback.co)
       local name = callback.message and "callback for " .. describe_message(callback.message)
         or ('"%s" handler'):format(callback.handler)
       local try = callback.message and "move slow work out of %s's callback with neap.spawn"

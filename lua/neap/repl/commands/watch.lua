@@ -104,7 +104,7 @@ local function show_frames(session, subject, f, title, interval, count)
   end
   for frame = 1, count do
     local started = world:now()
-    local ok, text = pcall(evaluate)
+    local ok, text = errors.pcall(evaluate)
     check_interrupt()
     -- An error in the first frame is a mistake in the expression. A later one may be temporary.
     if not ok and frame == 1 then error(text, 0) end
