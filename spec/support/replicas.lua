@@ -25,7 +25,7 @@ function replicas.new(options)
       counts[name] = 0
       g[name] = neap.assert(neap.replicate("group", {
         with = { raft = raft },
-        on = { error = function(text) table.insert(g.errors, name .. ": " .. text) end },
+        on = { error = function(text) table.insert(g.errors, text) end },
         apply = function(amount)
           if options.before_apply then options.before_apply(name, amount) end
           if counts[name] + amount < 0 then return nil, "negative" end

@@ -11,7 +11,7 @@ local ffi = require "ffi"
 
 -- Reporting an error must work even if the application reuses the names of these globals.
 local debug, getfenv, pcall, rawget, tostring, type = debug, getfenv, pcall, rawget, tostring, type
-local ipairs, table = ipairs, table
+local error, ipairs, math, table, xpcall = error, ipairs, math, table, xpcall
 
 local errors = {}
 
@@ -154,14 +154,23 @@ function errors.text(value)
   return "(error value cannot be converted to a string)"
 end
 
--- Limit on the levels of a call stack that are examined. The time is quadratic in their number, and
--- a stack overflow has tens of thousands.
-local MAX_LEVELS = 1000
+-- How many levels are examined at each end of a call stack. Reaching a level takes time in
+-- proportion to its depth, and a stack overflow has tens of thousands.
+local MAX_LEVELS = 100
 local INNER_FRAMES, OUTER_FRAMES = 20, 10 -- A traceback omits the frames between these.
 
 --- The function that runs the event loop. Its callers have not called the handlers that it runs.
 ---@type function?
 errors.event_loop = nil
+
+-- Returns the number of levels of a call stack, by binary search.
+local function count_levels(thread)
+  local count = 0
+  for exponent = 16, 0, -1 do -- LuaJIT's stack has fewer than 2^16 slots.
+    if debug.getinfo(thread, count + 2 ^ exponent - 1, "") then count = count + 2 ^ exponent end
+  end
+  return count
+end
 
 --- Lists the application's frames in a thread, innermost first. Each is a result of debug.getinfo
 --- with its `level`, its `place` as "file:line", and the name of the function that it is `calling`.
@@ -169,10 +178,12 @@ errors.event_loop = nil
 ---@param thread thread not the running one
 ---@return table[] frames
 function errors.frames(thread)
-  local frames, callee = {}, {}
-  for level = 0, MAX_LEVELS do
+  local frames, callee, count = {}, {}, count_levels(thread)
+  local skipped = math.max(count - 2 * MAX_LEVELS, 0)
+  for index = 0, count - skipped - 1 do
+    local level = index < MAX_LEVELS and index or index + skipped
     local frame = debug.getinfo(thread, level, "Slnf")
-    if not frame or frame.func == errors.event_loop then break end
+    if frame.func == errors.event_loop then break end
     if frame.currentline > 0 and not errors.is_internal(frame.source) then
       frame.level, frame.calling = level, callee.name
       frame.place = ("%s:%d"):format(frame.short_src, frame.currentline)
@@ -230,6 +241,8 @@ local function add_frames(text, thread, debugger)
   return is_bug_in_neap and debug.traceback(thread, text) or text
 end
 
+local tracebacks = setmetatable({}, { __mode = "k" }) -- By coroutine of errors.new_coroutine.
+
 --- Returns errors.text(value) followed by the application's frames, if there are any. An error that
 --- was caught and raised again keeps its first traceback. This is a message handler for xpcall.
 ---@param value any
@@ -237,12 +250,32 @@ end
 ---@param debugger? function replaces errors.debugger
 ---@return string
 function errors.traceback(value, thread, debugger)
+  if tracebacks[thread] then return tracebacks[thread] end
   local text = errors.text(value)
   if text:find("\nstack traceback:\n", 1, true) then return text end
   -- After a stack overflow, only another coroutine has room for further calls.
   local ok, result = coroutine.resume(coroutine.create(add_frames), text,
     thread or core.current_thread(), debugger or errors.debugger)
   return ok and result or text
+end
+
+local function save_traceback(value)
+  tracebacks[coroutine.running()] = errors.traceback(value)
+  return value
+end
+
+local function results_or_raise(ok, ...)
+  if not ok then error(errors.caught((...)), 0) end
+  return ...
+end
+
+--- Like coroutine.create, for a coroutine whose error will be passed to errors.traceback. That must
+--- run while the error is raised, because LuaJIT forgets the line and the variables of the
+--- innermost frame of a dead coroutine.
+---@param f function
+---@return thread co
+function errors.new_coroutine(f)
+  return coroutine.create(function(...) return results_or_raise(xpcall(f, save_traceback, ...)) end)
 end
 
 debug.getregistry()["neap.traceback"] = errors.traceback -- For csrc/bind/watchdog.c.

@@ -280,7 +280,7 @@ local function check(condition) return condition or error("it is malformed", 0) 
 --- Creates a reader.
 ---@param load fun(reader: table): any reads all values; it is suspended while they have not arrived
 function snapshot.reader(load)
-  return setmetatable({ buffer = buffer.new(), loader = coroutine.create(load) }, Reader)
+  return setmetatable({ buffer = buffer.new(), loader = errors.new_coroutine(load) }, Reader)
 end
 
 --- Passes the next chunk to `load`. Raises an error if that does, or has read all values already.

@@ -12,8 +12,8 @@
 --     LAYER.NAME          a bounded copy of a part of a Lua layer's state
 --     LAYER:op ARGUMENT   an operation that the layer's class declares as read-only
 --
--- A request may also be a table: { "effect", n }, { "config" }, or one that concerns the packet
--- buffer; see buffer_transfer.lua.
+-- A request may also be a table: { "effect", n }, { "config" }, { "tasks" }, or one that concerns
+-- the packet buffer; see buffer_transfer.lua.
 --
 -- Invariant: no request executes code from the client, or changes anything at the inspected member
 -- but its packet buffer.
@@ -132,6 +132,9 @@ function remote.answer(channel, path)
   if buffer_handler then return buffer_handler(channel, path[2], path[3]) end
   if type(path) == "table" and path[1] == "effect" then return handlers.effect(channel, path[2]) end
   if type(path) == "table" and path[1] == "config" then return sources.answer(channel) end
+  if type(path) == "table" and path[1] == "tasks" then
+    return require("neap.debug.tasks").list(introspect.world(channel), channel.name)
+  end
   if type(path) ~= "string" then
     errors.raise("remote inspection: expected a path such as \"nakack\", got %s", type(path))
   end

@@ -262,6 +262,11 @@ local function build_accessors(layer, fields, struct, c_fields)
     if type(value) == "cdata" then return quantity.exact(value) end
     return value
   end
+  function Header.__tostring(hdr)
+    local values = {}
+    for index, name in ipairs(names) do values[index] = name .. " = " .. tostring(hdr[name]) end
+    return ("{ %s }"):format(table.concat(values, ", "))
+  end
   -- Headers with identical fields share an FFI type. Setting its metatable again fails harmlessly.
   pcall(ffi.metatype, ctype, Header)
   local Decoded = { __index = function(_, name) member_of(name) end }

@@ -7,6 +7,7 @@
 
 local World = require "neap.runtime.world"
 local core = require "neap.core"
+local errors = require "neap.base.errors"
 local introspect = require "neap.runtime.introspect"
 local reader = require "neap.repl.reader"
 local scope_of = require "neap.repl.scope"
@@ -75,6 +76,7 @@ return function(sim)
         name = name })
     end
   end
+  local outer_debugger, outer_stops = errors.debugger, sim and world.stops_at_error
   commands.register(self)
   if core.is_tty(0) then
     local names = #self.names() > 0 and table.concat(self.names(), " ") or "none"
@@ -85,4 +87,5 @@ return function(sim)
   else
     reader.read(self, function() end)
   end
+  if sim then errors.debugger, world.stops_at_error = outer_debugger, outer_stops end
 end

@@ -41,7 +41,7 @@ end
 return function(level)
   local thread = core.current_thread()
   local from_bottom = height(thread) - level - 1
-  local scope = {}
+  local scope = { thread = thread }
 
   -- Returns whether the variable exists, and its value.
   function scope.get(name)

@@ -23,6 +23,7 @@ local format = require "neap.base.format"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local layers = require "neap.repl.layers"
+local quantity = require "neap.base.quantity"
 local readonly = require "neap.repl.readonly"
 local sandbox = require "neap.repl.sandbox"
 local show = require "neap.repl.show"
@@ -48,6 +49,8 @@ local suggest = require "neap.base.suggest"
 ---@field run_due? function simulated sessions: runs the work that is due without advancing time
 ---@field on_interrupt? function stops the work for which the chunk in the foreground waits
 ---@field usage? function returns the usage of the command of the given name, or nil
+---@field debugger? function sees the errors of input; see errors.debugger
+---@field last_error? { text: string, frames: table[] } what locals() shows
 ---@field before_run? function called with the text of each chunk before it runs
 local session = {}
 
@@ -414,7 +417,8 @@ local function print_outcome(self, text, outcome)
     return -- Ctrl-C or a timeout, which the caller of core.guard_call reports.
   elseif not outcome[1] then
     self.printed = 0
-    self.print(self.paint("error", format.printable_lines(format_error(self, text, outcome[2]))))
+    local err = format_error(self, text, errors.caught(outcome[2]))
+    self.print(self.paint("error", format.printable_lines(err)))
   elseif outcome.n == 2 and outcome[2] == nil and is_name(text) and not text:find "%f[%w]nil%f[%W]"
     then
     local name = text:match "[%w_]+"
@@ -519,7 +523,7 @@ end
 -- The wrapper enforces the session's time limit and raises an error if the callback yields.
 function guarded(self, f)
   return function(...)
-    local co = coroutine.create(f)
+    local co = errors.new_coroutine(f)
     local result
     if self.limit > 0 and self.world and not core.guard_active() then
       result = pack(without_jit(core.guard_call, self.world.handle, self.limit,
@@ -605,9 +609,9 @@ function enter_foreground(self)
 end
 
 -- The xpcall handler for REPL input. If the error is a plain table, shows its contents.
-local function traceback(err)
+local function traceback(self, err)
   local bare = type(err) == "table" and not getmetatable(err) and not err.message
-  return errors.traceback(bare and show.value(err) or err)
+  return errors.traceback(bare and show.value(err) or err, nil, self.debugger)
 end
 
 -- Runs a compiled REPL input in a coroutine, and calls any function that it passes to drive().
@@ -615,7 +619,7 @@ end
 local function execute(self, text, chunk)
   local outcome, finished
   local co = coroutine.create(function()
-    outcome = pack(xpcall(chunk, traceback))
+    outcome = pack(xpcall(chunk, function(err) return traceback(self, err) end))
     report(self, text, outcome)
     finished = true
   end)
@@ -686,6 +690,7 @@ local function run(self, text)
     return "done"
   end
   self.failed = false
+  if self.sim then self.world.stopped_at_error = nil end
   if self.before_run then self.before_run(text) end
   local ok, stopped, finished = without_jit(core.guard_call, self.world and self.world.handle,
     self.limit, errors.source_prefix, execute, self, text, chunk)
@@ -702,6 +707,10 @@ local function run(self, text)
     self.print "(waiting; advance time to continue, for example with run \"1s\")"
   elseif not finished and self.world and not session.is_awaited(self) then
     self.world:spawn(announce_wait, nil, self, self.last_chunk)
+  end
+  if self.sim and self.world.stopped_at_error then
+    self.print(("stopped at %s; locals() shows the variables, and run continues")
+      :format(quantity.time(self.world.stopped_at_error)))
   end
   return "done"
 end
@@ -745,7 +754,7 @@ function session.interrupt(self)
   local co = self.foreground
   self.foreground = nil
   if not co or coroutine.status(co) == "dead" then return end
-  self.world.guards[co] = function() return true end
+  self.world:abandon(co)
   if self.on_interrupt then self.on_interrupt() end
   self.last_chunk = nil
   if self.redraw then self.redraw "" end

@@ -227,6 +227,14 @@ end
 ---@return string
 function show.value(value) return value_text(value, LIMITS) end
 
+--- Formats a value on one line, as it would appear in a table.
+---@param value any
+---@return string
+function show.line(value)
+  local text = render(value, 0, { seen = {}, limits = LIMITS, budget = LIMITS.values })
+  return (text:gsub("\n *", " "))
+end
+
 --- Formats a message body. Escapes control characters, so that a sender cannot inject terminal
 --- sequences or forge lines of output.
 ---@param body string|nil

@@ -243,6 +243,9 @@ local function close_own(self)
   for _, waiter in ipairs(keys.copy(world.sleepers)) do
     if world.cancellable[waiter.co] and world.owners[waiter.co] == self then waiter.wake() end
   end
+  for co in keys.each(world.stranded) do -- any order: independent
+    if world.owners[co] == self then world.stranded[co] = nil end
+  end
   self.alarm.wake()
   world.max_leave_extension = 0
 end

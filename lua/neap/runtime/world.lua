@@ -40,6 +40,8 @@ local store = require_lazily "neap.runtime.store"
 ---@field finished? boolean
 ---@field ended_at? number the time at which the world was finished
 ---@field first_error_time? number when the first of `unhandled` was reported
+---@field stops_at_error? boolean simulations: a REPL wants World:drive to return at such an error
+---@field stopped_at_error? number the time at which it has done so in this REPL input
 ---@field has_failed_layer? boolean a Lua layer has stopped its stack
 ---@field hidden_layers? string see World:hide_layers
 ---@field default_name fun(self: World): string names a member; set by real.lua and sim/init.lua
@@ -85,6 +87,7 @@ local current
 local current_coroutine
 
 local failure_handlers = setmetatable({}, { __mode = "k" }) -- by coroutine
+local Waiter = {} -- The metatable of the results of World:waiter.
 
 --- Returns the world (event loop or simulation) that resumed the running coroutine.
 ---@return table|nil world
@@ -206,6 +209,8 @@ function World.new(handle, env, is_sim)
     max_leave_extension = 0, -- during a shutdown, the longest second wait of a leave, in ns
     ready = {}, first = 1, last = 0, -- queue of coroutines to resume and functions to call
     cancellable = setmetatable({}, { __mode = "k" }), -- set of coroutines; see spawn_cancellable
+    suspended_at = setmetatable({}, { __mode = "k" }), -- by coroutine, when it last began to wait
+    stranded = {}, -- set of the suspended coroutines to which nothing else may refer
     processes = {}, -- in a simulation, the live processes by member name (process.lua)
     runs = {}, -- on a real network, the runs that are not closed, oldest first (run.lua)
     owners = setmetatable({}, { __mode = "k" }), -- by coroutine, channel or store; see `owner`
@@ -370,13 +375,14 @@ end
 --- Puts an entry that a paused process has set aside back into the ready queue.
 World.enqueue = push
 
--- Returns the simulated process or the channel that names the member whose code `owner` runs.
--- Returns nil if there is no such member, or several.
-local function member_of(world, owner)
-  if world.is_sim then return owner end
+--- Finds the member whose code an owner runs.
+---@param owner? Process|Run
+---@return Process|neap.Channel|nil member nil if there is none, or several
+function World:member_of(owner)
+  if self.is_sim then return owner end
   local found
-  for _, channel in ipairs(world.open_channels) do
-    if world.owners[channel] == owner then
+  for _, channel in ipairs(self.open_channels) do
+    if self.owners[channel] == owner then
       if found and found.name ~= channel.name then return nil end
       found = channel
     end
@@ -384,11 +390,23 @@ local function member_of(world, owner)
   return found
 end
 
+--- What a coroutine yields that waits for nothing, such as a delivery worker without messages.
+World.IDLE = {}
+
+-- Notes that a coroutine has yielded, for debug/tasks.lua. One that the application has to resume
+-- itself is kept from the garbage collector, because it is stuck if the application has forgotten.
+local function note_suspension(world, co, yielded)
+  if yielded == World.IDLE or coroutine.status(co) ~= "suspended" then return end
+  world.suspended_at[co] = world:now()
+  if getmetatable(yielded) ~= Waiter or yielded.is_external then world.stranded[co] = true end
+end
+
 --- Resumes a coroutine immediately. An error goes to its error handler, or to World:report_error.
 ---@param co thread
 ---@param ... any passed to the coroutine
 function World:resume(co, ...)
   local owner, outer_owner = self.owners[co], self.owner
+  if self.stranded[co] then self.stranded[co] = nil end
   if (owner or self).cancelled and self.cancellable[co] then return end
   if owner and owner.dead then return end
   local outer_world, outer_coroutine, recorder = current, current_coroutine, self.recorder
@@ -399,10 +417,17 @@ function World:resume(co, ...)
   if guard then ok, result = guard(co, ...) else ok, result = coroutine.resume(co, ...) end
   current, current_coroutine, self.owner = outer_world, outer_coroutine, outer_owner
   if recorder then recorder:after_resume(delivery) end
-  if ok then return end
+  if ok then return note_suspension(self, co, result) end
   local text, on_failure = errors.traceback(result, co), failure_handlers[co]
   if not on_failure then return self:report_error(text, nil, self.owners[co]) end
-  on_failure(result, errors.of_member(member_of(self, owner), text))
+  on_failure(result, errors.of_member(self:member_of(owner), text))
+end
+
+--- Makes sure that a suspended coroutine is neither resumed nor listed any more.
+---@param co thread
+function World:abandon(co)
+  self.guards[co] = function() return true, World.IDLE end
+  self.suspended_at[co], self.stranded[co] = nil, nil
 end
 
 --- Creates a coroutine and queues it to run.
@@ -411,7 +436,7 @@ end
 ---@param ... any arguments for `f`
 ---@return thread co
 function World:spawn(f, on_failure, ...)
-  local co = coroutine.create(f)
+  local co = errors.new_coroutine(f)
   if on_failure then failure_handlers[co] = on_failure end
   if self.owner then self.owners[co] = self.owner end
   push(self, { co = co, n = select("#", ...), ... })
@@ -432,7 +457,7 @@ end
 ---@param ... any arguments for `f`
 ---@return thread co
 function World:start(f, ...)
-  local co = coroutine.create(f)
+  local co = errors.new_coroutine(f)
   if self.owner then self.owners[co] = self.owner end
   self:resume(co, ...)
   return co
@@ -540,8 +565,6 @@ end
 
 -- Calling a waiter wakes it. A waiter is its own `wake` function, because LuaJIT cannot compile
 -- the creation of a closure.
-local Waiter = {}
-
 function Waiter.__call(w, result, code, detail)
   if w.done then return end
   w.done, w.result, w.code, w.detail = true, result, code, detail
@@ -573,7 +596,7 @@ function World:wait(w, limit, extend)
       if extend then w.extend = extend end
       self.sleepers:add(w)
     end
-    repeat coroutine.yield() until w.done
+    repeat coroutine.yield(w) until w.done
   end
   if w.detail ~= nil then return w.result, w.code, w.detail end
   if w.code ~= nil then return w.result, w.code end
@@ -614,7 +637,7 @@ end
 function World:report_error(text, channel, owner)
   if self.is_sim and core.guard_interrupted() then return end -- World:drive reports Ctrl-C itself.
   local run = not self.is_sim and (self.owners[channel] or owner or self.owner)
-  local member = channel or member_of(self, owner or run)
+  local member = channel or self:member_of(owner or run)
   if run or not self.runs[2] then
     store_error(run or self.runs[1] or self, errors.of_member(member, text), self:now())
   end
@@ -739,6 +762,10 @@ local function run_loop(world, goal, settle, finished, stepping)
   repeat
     world:run_ready()
     if world.player then world.player:play_due() end
+    if world.stops_at_error and world.unhandled_count > 0 and not world.player then
+      world.stopped_at_error = world:now()
+      world:stop()
+    end
     if world.stopping or (finished and finished()) then
       result = "stop"
     else

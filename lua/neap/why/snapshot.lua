@@ -283,6 +283,9 @@ function Snapshot:running_callbacks(channel)
   return list
 end
 
+--- Returns the set of the coroutines of the services that have not returned.
+function Snapshot.running_services(_, channel) return channel[PRIVATE].rpc.running end
+
 --- Returns the handle of the synchronous send with a request id, or nil.
 function Snapshot.send_handle(_, channel, id) return channel[PRIVATE].pending_sends[id] end
 

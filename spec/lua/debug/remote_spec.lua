@@ -28,6 +28,26 @@ local function session_of(g, names, is_readonly)
 end
 
 describe("a remote member", function()
+  it("lists its coroutines while a handler is stuck, and at most 100", function()
+    local tasks = require "neap.debug.tasks"
+    local g = group.new {}
+    g.bob:on("message", function()
+      for _ = 1, 150 do neap.spawn(function() neap.sleep "1s"; neap.sleep "1h" end) end
+      neap.sleep "1h"
+    end)
+    g.ann:send "x"
+    g.sim:run "3s"
+    local text = tasks.format(g:call(function() return remote.ask(g.ann, "bob", { "tasks" }) end))
+    assert.matches("\n  bob +message from ann +sleep +3.0 s +%S*remote_spec.lua:%d+\n", text)
+    assert.matches("and 51 more$", text)
+    for _, reply in ipairs { "x", {}, { total = 1, 5 }, { total = 1, { ns = 1, member = {} } } } do
+      fails("the reply is malformed", tasks.format, reply)
+    end
+    local row = { member = "\27[2J", task = ("x"):rep(9999), waits_in = "", where = "", ns = 0 }
+    text = tasks.format { total = 1, row }
+    assert.is_true(#text < 1000 and not text:find "\27")
+  end)
+
   it("gives no way to send a request of one's own", function()
     local g = group.new {}
     g:call(function()

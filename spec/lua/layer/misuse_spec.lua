@@ -231,7 +231,7 @@ describe("misuse of the Lua API", function()
     end }, "nakack")
     sim:join("g", { name = "bob", stack = "lan", on = { message = nothing } })
     sim:run "2s"
-    assert.matches("^an invariant check stopped its stack: [^\n]*%.c:%d+: assertion failed: ",
+    assert.matches("^ann: an invariant check stopped its stack: [^\n]*%.c:%d+: assertion failed: ",
       problems[1])
     expect.has(problems[1], "unless a user-defined layer (misuse) has dropped, forged or changed")
     assert.matches("\nseed %d+, turn %d+, [%d.]+ s\n +[%d.]+ms ", problems[1])

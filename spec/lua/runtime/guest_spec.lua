@@ -159,14 +159,14 @@ describe("as a guest, Neap #real", function()
   it("gives the error of a handler to its own run", function()
     local text = run [[
       local ann = neap.start(function() join("ann", function() error("bad", 0) end):send "x" end,
-        { done = function(problem) print("ann", problem:match "%a+") end })
+        { done = function(problem) print("ann", problem:match "[^\n]+") end })
       local bob = neap.start(function() join "bob" end, report "bob")
       settle()
       bob:stop()
       settle()
       ann:stop()
       finish()]]
-    expect.has(text, "bob\tdone\tnil\nann\tbad\n")
+    expect.has(text, "bob\tdone\tnil\nann\tann: bad\n")
   end)
 
   it("ends what a callback of the host has created with the last run", function()
