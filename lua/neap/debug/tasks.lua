@@ -94,10 +94,10 @@ function tasks.format(list)
     local cells = {}
     for _, field in ipairs(TEXT_FIELDS) do
       check(type(task[field]) == "string")
-      table.insert(cells, (format.printable(task[field], MAX_TEXT_BYTES)))
+      cells[field] = format.printable(task[field], MAX_TEXT_BYTES)
     end
-    table.insert(cells, #cells, text.elapsed(task.ns))
-    rows[index + 1] = cells
+    rows[index + 1] =
+      { cells.member, cells.task, cells.waits_in, text.elapsed(task.ns), cells.where }
   end
   local omitted = list.total - #list
   return format.columns(rows) .. (omitted > 0 and ("\n  ... and %.0f more"):format(omitted) or "")
