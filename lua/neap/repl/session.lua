@@ -379,6 +379,7 @@ local function format_error(self, text, err)
   err = tostring(err):gsub("^%?: ", "")
   if not text:find "\n" then err = err:gsub("^prompt:1: ", "") end
   local first_part, trace = err:match "^(.-)(\nstack traceback:\n.*)$"
+  if trace and not trace:find "^\nstack traceback:\n\tprompt:" then return err end -- In a file.
   local name = (first_part or err):match "attempt to [%a ]+ '([%w_]+)' %(a nil value%)$"
   first_part = (first_part or err) .. (name and hint_for(self, name) or "")
   local is_unknown = name or first_part:find "' is not defined %("

@@ -47,7 +47,8 @@ describe("reload", function()
   for _, base in ipairs { "lan", "bare" } do
     it("restarts stopped members, even with other attributes, on " .. base, function()
       start(base, write("", 1))
-      has(t:eval 'ann:send "one"; run "1s"', "stopped its stack")
+      has(t:eval 'ann:send "one"; run "1s"', "ann: layer stamp stopped its stack")
+      has(t:eval 'run "1s"', "bob: layer stamp stopped its stack")
       has(t:eval 'bob:send "lost"; run "1s"', "bob:send failed: layer stamp stopped its stack")
       write(COUNTER, 1)
       has(t:eval 'reload "stamp"', "restarting ann bob", "reloaded layer 'stamp' on ann bob")
@@ -75,6 +76,7 @@ describe("reload", function()
         t:eval 'ann:on("message", function() end)' -- Unread messages would hold up a view.
         t:eval(('bob.stack:insert({ "stamp", n = 4 }, { %s })'):format(options))
         has(t:eval(send .. '; run "1s"'), "stopped its stack")
+        t:eval 'run "1s"' -- The simulation has stopped at the first member's error.
         write(COUNTER, 1)
         t:eval 'reload "stamp"'
         assert_works()

@@ -181,10 +181,15 @@ local function register_members(session, define)
       errors.raise("join: member '%s' already exists", name)
     end
     check_name(session, name)
-    local channel, code, detail = session.join(name)
-    if not channel then return nil, code, detail end
-    changes.advance(session, function() return channel:view() ~= nil or not channel:is_open() end)
-    return channel
+    local ok, code, detail = session.join(name)
+    if not ok then return nil, code, detail end
+    changes.advance(session, function()
+      session.names() -- Updates session.members. A program may wait before it opens its channel.
+      local channel = session.members[name]
+      if not channel then return not session.world.processes[name] end
+      return channel:view() ~= nil or not channel:is_open()
+    end)
+    return session.members[name]
   end)
 end
 
