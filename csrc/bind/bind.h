@@ -80,8 +80,9 @@ struct neap_bind {
    * application may run. */
   bool is_garbage;
   bool is_real;
-  unsigned fork_depth; /* neap_real_fork_depth when the world was created. */
-  uint32_t last_id;    /* Most recently assigned channel id. */
+  lua_State *idle_thread; /* In a real world, gives access to the Lua state at any time. */
+  unsigned fork_depth;    /* neap_real_fork_depth when the world was created. */
+  uint32_t last_id;       /* Most recently assigned channel id. */
   struct neap_bind_channel *channels;
   struct neap_in_flight *in_flight;
 };

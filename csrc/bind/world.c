@@ -317,6 +317,12 @@ static int world_sim(lua_State *L)
   return 2;
 }
 
+static uint64_t heap_bytes(const struct neap_world *world)
+{
+  lua_State *L = ((const struct neap_bind *)world->host)->idle_thread;
+  return (uint64_t)lua_gc(L, LUA_GCCOUNT, 0) * 1024;
+}
+
 /* core.real(seed?) -> world, environment
  * Creates a world with real time and sockets. The seed is random by default. Raises on failure. */
 static int world_real(lua_State *L)
@@ -333,7 +339,10 @@ static int world_real(lua_State *L)
   bind->world->host = bind;
   bind->world->known_classes = neap_classes;
   bind->world->find_class = find_class;
+  bind->world->heap_bytes = heap_bytes;
   lua_getfenv(L, -1);
+  bind->idle_thread = lua_newthread(L);
+  lua_setfield(L, -2, "idle_thread"); /* Keeps it from being collected. */
   return 2;
 }
 

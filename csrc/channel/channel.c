@@ -269,6 +269,7 @@ struct neap_channel *neap_channel_open(struct neap_world *world, const struct ne
   channel->origins =
     (struct neap_origins){&channel->spec, .incarnation = world->now / NEAP_US(1) + 1};
   channel->world = world;
+  channel->activity.opened_at = world->now;
   channel->rx_limit = RX_LIMIT;
   neap_link_init(&channel->busy);
   neap_link_init(&channel->flush_requests);

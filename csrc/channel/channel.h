@@ -35,6 +35,7 @@
 #ifndef NEAP_CHANNEL_CHANNEL_H
 #define NEAP_CHANNEL_CHANNEL_H
 
+#include "channel/activity.h"
 #include "channel/call.h"
 #include "channel/history.h"
 #include "config/layout.h"
@@ -133,6 +134,7 @@ struct neap_channel {
   uint32_t instance;
   struct neap_journal journal; /* The latest changes of parameters and layers. */
   struct neap_history history;
+  struct neap_activity activity;
   struct neap_origins origins; /* Where the values of the parameters come from. */
   struct neap_layouts layouts; /* The layers agreed with the group. */
   struct neap_stack_spec spec; /* Deep copy of the configuration, used again to rejoin. */

@@ -108,7 +108,7 @@ static void visit_channel(const struct visitor *visitor, const struct neap_chann
     uint8_t kind;
     const char *name;
     uint64_t value;
-    const char *doc;
+    const char *doc, *unit;
   } metrics[] = {
     {NEAP_GAUGE, "joined", channel->state == NEAP_CHANNEL_JOINED && !channel->leave_requested,
       "1 if this member has joined its group; 0 while it is joining, rejoining or leaving."},
@@ -134,9 +134,18 @@ static void visit_channel(const struct visitor *visitor, const struct neap_chann
       "Number of requests of calls that the application has received and not answered yet."},
     {NEAP_COUNTER, "dropped_call_messages", channel->calls.dropped,
       "Number of requests and replies dropped for being malformed or exceeding a limit."},
+    {NEAP_COUNTER, "sent_messages", channel->history.accepted,
+      "Number of messages that the application has sent."},
+    {NEAP_COUNTER, "received_messages", channel->history.totals.received,
+      "Number of messages for the application that have arrived from other members."},
+    {NEAP_COUNTER, "handler", neap_activity_handler_time(channel),
+      "Time during which a callback of the application had started and not returned.", "ns"},
+    {NEAP_COUNTER, "handler_errors", channel->activity.handler_errors,
+      "Number of errors that the application's Lua callbacks have raised."},
   };
   for (size_t i = 0; i < sizeof metrics / sizeof *metrics; i++) {
-    struct neap_attr attr = {metrics[i].kind, metrics[i].name, .doc = metrics[i].doc};
+    struct neap_attr attr = {
+      metrics[i].kind, metrics[i].name, .unit = metrics[i].unit, .doc = metrics[i].doc};
     visit_attr(visitor, NULL, &attr, (struct neap_value){.number = metrics[i].value}, NULL);
   }
   static const struct neap_attr blocked_attr = {NEAP_GAUGE, "blocked_time", .unit = "ns",
@@ -144,6 +153,17 @@ static void visit_channel(const struct visitor *visitor, const struct neap_chann
   const struct neap_histogram *blocked = &channel->history.blocked;
   visit_attr(
     visitor, NULL, &blocked_attr, (struct neap_value){.number = blocked->smoothed}, blocked);
+
+  const struct neap_world *world = channel->world;
+  if (!world->heap_bytes) return; /* Simulated members have no loop or heap of their own. */
+  static const struct neap_attr lag_attr = {NEAP_GAUGE, "loop_lag", .unit = "ns",
+    .doc = "The longest time in the last minute for which the event loop was kept from running."};
+  static const struct neap_attr heap_attr = {NEAP_GAUGE, "lua_heap", .unit = "bytes",
+    .doc = "Size of the Lua heap of the member's process, including garbage."};
+  visit_attr(
+    visitor, NULL, &lag_attr, (struct neap_value){.number = neap_activity_loop_lag(channel)}, NULL);
+  visit_attr(
+    visitor, NULL, &heap_attr, (struct neap_value){.number = world->heap_bytes(world)}, NULL);
 }
 
 void neap_metrics_visit(const struct neap_channel *channel, neap_sample_fn *visit, void *context)

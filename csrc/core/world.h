@@ -322,6 +322,9 @@ enum neap_step {
 /* Buffer size for the hash of a layer's source, as text. */
 enum { NEAP_SOURCE_HASH_SIZE = 17 };
 
+/* Buffer size for the description of the code that has blocked the event loop. */
+enum { NEAP_BLOCKED_BY_SIZE = 160 };
+
 struct neap_world {
   const struct neap_world_class *class;
   /* Cached monotonic time in ns. It does not advance while a stack is processing its queued
@@ -380,6 +383,10 @@ struct neap_world {
   struct neap_logger *logger; /* Borrowed; must outlive the world. NULL disables logging. */
   /* Limits the deliveries between two steps. A real world resets it at the end of each step. */
   struct neap_time_slice time_slice;
+  /* The language binding names the application's code here if it has just blocked a real loop. */
+  char blocked_by[NEAP_BLOCKED_BY_SIZE];
+  /* Optional. Returns the size of the language binding's heap. */
+  uint64_t (*heap_bytes)(const struct neap_world *world);
 };
 
 /* Initializes the common part of a world. `observer` may be NULL. */

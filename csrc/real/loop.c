@@ -2,6 +2,8 @@
 
 #include "real/private.h"
 
+#include "base/minmax.h"
+#include "channel/activity.h"
 #include "core/layer.h"
 #include "debug/observer.h"
 
@@ -32,6 +34,9 @@ enum { POLL_INTERVAL = 8 };
  * queued messages and events. All stacks share this limit, which keeps them from starving sockets
  * and timers. */
 enum { MAX_TURNS_PER_ITERATION = 16 };
+
+/* A shorter lag is normal, and is not worth a visit to every channel. */
+#define MIN_LAG NEAP_MS(1)
 
 static uint64_t read_clock(clockid_t clock)
 {
@@ -203,6 +208,15 @@ static bool application_has_work(struct neap_world *world)
   return world->tap_pending || neap_logger_poll(world->logger) || !neap_list_empty(&world->busy);
 }
 
+/* Measures how late the loop runs at the time `now`. The loop is due again at once, unless it then
+ * waits. A process that is stopped during a wait is thus late only from the end of that wait. */
+static void measure_lag(struct real *real, uint64_t now)
+{
+  if (now > real->due && now - real->due >= MIN_LAG)
+    neap_activity_note_lag(&real->world, now, now - real->due);
+  real->due = now;
+}
+
 /* Polls all sockets and watchers without blocking. */
 static void poll_all(struct real *real)
 {
@@ -245,6 +259,7 @@ static void wait_for_work(struct real *real, uint64_t until)
   uint64_t next = neap_real_next(world);
   if (next > until) next = until;
   if (next != UINT64_MAX) arm_timerfd(real, next);
+  real->due = next;
   real->counts.blocked++;
   real->skipped_polls = 0;
   uv_run(&real->loop, UV_RUN_ONCE);
@@ -262,6 +277,7 @@ static int run_until_work(struct neap_world *world, uint64_t until)
     poll_all(real);
   for (;;) {
     world->now = neap_real_clock();
+    measure_lag(real, world->now);
     real->counts.rounds++;
     neap_world_fire(world);
     neap_world_turns(world, MAX_TURNS_PER_ITERATION);
@@ -301,6 +317,8 @@ int neap_real_arm(struct neap_world *world, uint64_t until)
     return NEAP_STEP_WORK;
   if (next != UINT64_MAX) arm_timerfd(real, next);
   real->armed = true;
+  measure_lag(real, neap_real_clock());
+  real->due = neap_max(real->due, next);
   return next == UINT64_MAX && nothing_open(real) ? NEAP_STEP_IDLE : NEAP_STEP_TIME;
 }
 

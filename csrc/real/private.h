@@ -56,7 +56,8 @@ struct real {
   /* True if the callback for a watched descriptor has run during the current real_step().
    * The step then returns to the application. */
   bool watcher_called;
-  bool armed; /* Another event loop may be about to block; see neap_real_arm(). */
+  bool armed;   /* Another event loop may be about to block; see neap_real_arm(). */
+  uint64_t due; /* When the loop should run next. Any later time counts as lag. */
   struct neap_real_counts counts;
   struct neap_link metrics_servers;
   struct neap_link file_jobs; /* FIFO queue of file operations; the first one is running. */
