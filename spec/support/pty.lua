@@ -1,7 +1,7 @@
 -- Drives a program through an 80x24 pseudo-terminal, in the manner of expect(1).
 --
 --     local t = pty.start("neap repl", { HOME = dir })
---     t:type "members()\r"
+--     t:type "status()\r"
 --     t:expect "coordinator"
 --     t:close()
 

@@ -1,7 +1,7 @@
 -- A REPL session with simulated members that captures its output instead of using a terminal.
 --
 --     local t = repl_session.new { "ann", "bob" }
---     local output = t:eval "members()"
+--     local output = t:eval "status()"
 
 local errors = require "neap.base.errors"
 local neap = require "neap"

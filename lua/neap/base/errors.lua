@@ -51,6 +51,15 @@ function errors.where(boundary)
   return "?", "?", 0
 end
 
+--- Returns "file:line" where a function of the application is defined, or nil for any other value.
+---@param f any
+---@return string? location
+function errors.definition(f)
+  local info = type(f) == "function" and debug.getinfo(f, "S")
+  if not info or info.what == "C" or errors.is_internal(info.source) then return nil end
+  return ("%s:%d"):format(info.short_src, math.max(info.linedefined, 1))
+end
+
 local location_override -- While errors.at() runs: the "file:line" that usage errors report.
 
 --- Raises a usage error, prefixed with the application's file and line.

@@ -56,7 +56,7 @@ end
 -- Reports the errors of watchers, which were saved so as not to interrupt an update.
 local function report_errors(replica)
   while #replica.problems > 0 do
-    replica.channel[PRIVATE].dispatcher:report(table.remove(replica.problems, 1))
+    replica.channel[PRIVATE].dispatcher:report(table.remove(replica.problems, 1), false)
   end
 end
 

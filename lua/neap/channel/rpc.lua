@@ -329,10 +329,11 @@ function Rpc:reply(id, code, body)
   C.neap_channel_reply(private.pointer, id, code, body, body and #body or 0)
 end
 
--- Logs the error of an application's service. Returns only its first line, because the traceback is
--- of no use to a remote caller.
-local function report_failure(self, service, text)
-  if not errors.is_internal(debug.getinfo(service, "S").source) then
+-- Counts and logs the error of a service, unless it is one of Neap's own. Returns only the first
+-- line, because the traceback is of no use to a remote caller.
+local function report_failure(self, call, text)
+  if call and not errors.is_internal(debug.getinfo(call.f, "S").source) then
+    self.private.activity:note_error(text, call.f)
     self.world.logger:write("error", "service_failed", text, self.channel)
     self.world.logger:flush()
   end
@@ -364,9 +365,14 @@ local function encode_bytes(result)
 end
 
 -- This function and the next two run a service, and return the code and the body of the reply.
-local function run_service(self, f, encode, ...)
+local function run_service(self, name, f, encode, ...)
+  local activity = self.private.activity
+  local call = name ~= INSPECT and { co = coroutine.running(), f = f,
+    name = name and ("service '%s'"):format(name) or "service" }
+  if call then activity:enter(call) end
   local ok, result, code, detail = errors.pcall(f, ...)
-  if not ok then return C.NEAP_RAISED, report_failure(self, f, result) end
+  if call then activity:leave(call) end
+  if not ok then return C.NEAP_RAISED, report_failure(self, call, result) end
   if not result and code then return C.NEAP_RAISED, encode_failure(code, detail) end
   local body, problem = encode(result, "result")
   if problem then return C.NEAP_RAISED, problem end
@@ -374,7 +380,7 @@ local function run_service(self, f, encode, ...)
 end
 
 local function run_bytes(self, ...)
-  if self.serve_bytes then return run_service(self, self.serve_bytes, encode_bytes, ...) end
+  if self.serve_bytes then return run_service(self, nil, self.serve_bytes, encode_bytes, ...) end
   return C.NEAP_REFUSED, self.channel.name .. " has no handler for requests"
 end
 
@@ -395,7 +401,7 @@ local function run_named(self, body, ...)
     return C.NEAP_REFUSED,
       ("%s does not serve '%s'%s"):format(self.channel.name, name, suggest.nearest(name, served))
   end
-  return run_service(self, f, serialize.write, args, ...)
+  return run_service(self, name, f, serialize.write, args, ...)
 end
 
 --- Tests whether the caller is the coroutine of a service.

@@ -76,6 +76,7 @@ function State.check_handler(handler)
 end
 
 local function new_call(self, name)
+  self.private.activity:watch()
   return { name = name, co = coroutine.running(), since = self.world:now() }
 end
 

@@ -172,6 +172,13 @@ apply:mutex(apply:flag("--all", "Change every member of the group, instead of on
     member_names()):argname "<names>")
 apply:flag("--dry-run", "List the changes and when each would take effect, but make none.")
 
+local status = add_command("status", "Show the state of all members of a running group.", [[
+The process must have been started with `neap run --repl`. It asks the other members of its groups.
+The exit status is 1 if that process cannot be reached.]])
+status:argument("target", "A member, or its process id or socket, as for `neap repl --attach`. Not "
+  .. "needed if there is only one process."):args "?"
+status:flag("--json", "Print an array with an object for each member, in seconds and bytes.")
+
 local doctor = add_command("doctor", "Check that this host can run a stack, and list groups.", [[
 It checks the interface, multicast, ports, MTU, socket buffers, keys and seeds, and says what to
 change. It joins no group and only listens for members, so it can miss one that is idle.

@@ -8,6 +8,7 @@
 -- wait behind a blocked callback, so a stuck member can still be inspected. The paths are:
 --
 --     name address group view layers params show metrics applied journal history why progress
+--     status              the member's row for channel:status
 --     LAYER               the layer's attribute values, operation names and description
 --     LAYER.NAME          a bounded copy of a part of a Lua layer's state
 --     LAYER:op ARGUMENT   an operation that the layer's class declares as read-only
@@ -59,6 +60,7 @@ function handlers.journal(channel) return tostring(channel.stack:journal()) end
 function handlers.history(channel) return history.answer(channel) end
 function handlers.why(channel) return tostring(require "neap.why"(channel)) end
 function handlers.progress(channel) return require("neap.why.group").report(channel) end
+function handlers.status(channel) return require("neap.debug.status").answer(channel) end
 
 function handlers.effect(channel, n)
   local effect, _, detail = channel.stack:effect(n)

@@ -22,10 +22,10 @@ local function find_handlers(world)
   for _, channel in ipairs(snapshot.channels) do
     for _, callback in ipairs(snapshot:running_callbacks(channel)) do
       handlers[callback.co] = { channel = channel, is_callback = true,
-        task = callback.message and "message from " .. callback.message.from or callback.handler }
+        task = callback.message and "message from " .. callback.message.from or callback.name }
     end
-    for co in keys.each(snapshot:running_services(channel)) do -- any order: builds a map
-      handlers[co] = { channel = channel, task = "service" }
+    for _, call in ipairs(select(2, snapshot:activity(channel)):running()) do
+      handlers[call.co] = { channel = channel, is_callback = true, task = call.name }
     end
   end
   return handlers

@@ -70,7 +70,7 @@ local function wrap_stack(channel, reason)
   end)
 end
 
-local GETTERS = { view = true, is_open = true }
+local GETTERS = { view = true, is_open = true, status = true }
 local FIELDS = { name = true, address = true, group = true }
 
 --- Returns a read-only proxy for a channel.

@@ -97,7 +97,7 @@ local function resolve_member(self, member)
   end
   if introspect.is_channel(member) then return member end
   if type(member) ~= "string" then
-    errors.raise("expected a member or its name, got %s; see members()", type(member))
+    errors.raise("expected a member or its name, got %s; see status()", type(member))
   end
   local names = self.names()
   if not self.members[member] and is_remote_member(self, member) then
@@ -186,7 +186,7 @@ local function environment(self)
     local hint = suggest.typo(name, list_names(self))
     if hint ~= "" or not assigned[key] and is_passed(input, name) then
       errors.raise("'%s' is not defined%s", name, expired_local_hint(self, key)
-        or hint ~= "" and hint or "; a string needs quotes, and members() lists the members")
+        or hint ~= "" and hint or "; a string needs quotes, and status() lists the members")
     end
     return nil
   end, __newindex = function(_, key, value)

@@ -78,6 +78,7 @@ local NO_STEPPING = {}
 local TIME_SLICE = 200e3
 -- In a simulation, how many coroutines may be woken before virtual time must advance. A guess.
 local MAX_WAKEUPS = 1000000
+local BLOCKED_LAG = C.NEAP_BLOCKED_LAG
 local UNHANDLED_MAX = 16 -- Further unhandled errors are only counted.
 
 -- The world (event loop or simulation) that resumed the running coroutine, or nil.
@@ -214,6 +215,8 @@ function World.new(handle, env, is_sim)
     processes = {}, -- in a simulation, the live processes by member name (process.lua)
     runs = {}, -- on a real network, the runs that are not closed, oldest first (run.lua)
     owners = setmetatable({}, { __mode = "k" }), -- by coroutine, channel or store; see `owner`
+    -- By coroutine, the application's function that it runs; see note_block.
+    functions = setmetatable({}, { __mode = "kv" }),
     adopted = setmetatable({}, { __mode = "k" }), -- see World:adopt; false if it was disowned
     stores = {}, -- on a real network, the application's open stores
     cancelled = false, -- stands in for the field of an owner, for coroutines that have none
@@ -395,10 +398,21 @@ World.IDLE = {}
 
 -- Notes that a coroutine has yielded, for debug/tasks.lua. One that the application has to resume
 -- itself is kept from the garbage collector, because it is stuck if the application has forgotten.
-local function note_suspension(world, co, yielded)
+local function note_suspension(world, co, yielded, now)
   if yielded == World.IDLE or coroutine.status(co) ~= "suspended" then return end
-  world.suspended_at[co] = world:now()
+  world.suspended_at[co] = now
   if getmetatable(yielded) ~= Waiter or yielded.is_external then world.stranded[co] = true end
+end
+
+-- Tells C which code has just blocked the event loop, for the log record of its next iteration. The
+-- line that blocked is no longer known, only the function and where it has yielded since.
+local function note_block(world, co)
+  local start, stop = errors.definition(world.functions[co]), errors.suspended_at(co)
+  local text = start and "the function at " .. start or stop and "a coroutine"
+  -- If coroutines have resumed each other, the innermost has been named already.
+  if not text or not world.pointer or world.pointer.blocked_by[0] ~= 0 then return end
+  if stop then text = ("%s, before it yielded at %s"):format(text, stop) end
+  ffi.copy(world.pointer.blocked_by, text:sub(1, C.NEAP_BLOCKED_BY_SIZE - 1))
 end
 
 --- Resumes a coroutine immediately. An error goes to its error handler, or to World:report_error.
@@ -412,12 +426,14 @@ function World:resume(co, ...)
   local outer_world, outer_coroutine, recorder = current, current_coroutine, self.recorder
   local delivery = recorder and recorder.delivery
   current, current_coroutine, self.owner = self, co, owner
-  local guard = self.guards[co]
+  local guard, started = self.guards[co], not self.is_sim and self:now()
   local ok, result
   if guard then ok, result = guard(co, ...) else ok, result = coroutine.resume(co, ...) end
   current, current_coroutine, self.owner = outer_world, outer_coroutine, outer_owner
+  local now = self:now()
+  if started and now - started >= BLOCKED_LAG then note_block(self, co) end
   if recorder then recorder:after_resume(delivery) end
-  if ok then return note_suspension(self, co, result) end
+  if ok then return note_suspension(self, co, result, now) end
   local text, on_failure = errors.traceback(result, co), failure_handlers[co]
   if not on_failure then return self:report_error(text, nil, self.owners[co]) end
   on_failure(result, errors.of_member(self:member_of(owner), text))
@@ -437,6 +453,7 @@ end
 ---@return thread co
 function World:spawn(f, on_failure, ...)
   local co = errors.new_coroutine(f)
+  self.functions[co] = f
   if on_failure then failure_handlers[co] = on_failure end
   if self.owner then self.owners[co] = self.owner end
   push(self, { co = co, n = select("#", ...), ... })
@@ -601,6 +618,17 @@ function World:wait(w, limit, extend)
   if w.detail ~= nil then return w.result, w.code, w.detail end
   if w.code ~= nil then return w.result, w.code end
   return w.result
+end
+
+--- Calls `f` from the event loop after `delay` ns, and again after each positive time it returns.
+---@param delay number
+---@param f fun(): number must not yield
+---@return table waiter waking it stops the timer
+function World:start_timer(delay, f)
+  local w = self:waiter()
+  w.at, w.extend = self:now() + delay, f
+  self.sleepers:add(w)
+  return w
 end
 
 --- Calls f(item, index) for each item of a list, each in a coroutine of its own.

@@ -13,10 +13,11 @@ local printable_lines = require("neap.base.format").printable_lines
 --- between releases, so programs should test `stuck`, `cause` and `responsible`.
 ---@class neap.Answer
 ---@field summary string one-line summary
----@field stuck boolean false if everything makes progress, even if a link is lossy
+---@field stuck boolean False if nothing is held up. A lossy link, or a handler that fails or is
+---  busy, then still shows in `cause`.
 ---@field cause? string The first fault that was found, if any: "paused", "killed", "restarted",
 ---  "cut", "loss", "fault rule", "network", "encryption", "no handler", "slow callback",
----  "held by layer", "layer error", "state transfer", "incompatible member",
+---  "handler error", "held by layer", "layer error", "state transfer", "incompatible member",
 ---  "purged", "diverged" or "no response".
 ---@field responsible string[] names of the members that are responsible
 ---@field evidence string[] observations that support the summary, with the causes first
@@ -40,7 +41,7 @@ function Answer.problem(format, ...)
 end
 
 --- Creates a diagnosis (the result of a `why` query) that reports no problem.
----@param format string the summary, formatted with `...`
+---@param format? string as for Answer.problem
 ---@return neap.Answer answer
 function Answer.ok(format, ...)
   local answer = Answer.problem(format, ...)

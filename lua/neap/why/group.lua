@@ -6,6 +6,7 @@
 local Answer = require "neap.why.answer"
 local Snapshot = require "neap.why.snapshot"
 local Survey = require "neap.why.survey"
+local application = require "neap.why.application"
 local delivery = require "neap.why.delivery"
 local departed = require "neap.why.departed"
 local discovery = require "neap.why.discovery"
@@ -144,6 +145,20 @@ local function diagnose_member(snapshot, channel)
   return summarize(answer)
 end
 
+-- Returns a diagnosis of the applications of some local members and of those that have sent
+-- `reports`, or nil if they are healthy. It is never `stuck`, because nothing is waiting.
+local function diagnose_applications(snapshot, channels, reports)
+  local answer = Answer.ok()
+  local function add(name, findings)
+    if findings[1] then answer:blame(name):add_findings(findings) end
+  end
+  for _, channel in ipairs(channels) do
+    add(channel.name, application.findings(snapshot, channel))
+  end
+  for _, report in ipairs(reports) do add(report.name, report.application or {}) end
+  return summarize(answer)
+end
+
 -- Notes the members whose reply to the survey was an error or could not be used.
 local function add_failures(answer, survey)
   for _, failure in ipairs(survey.failures) do
@@ -172,6 +187,8 @@ function group.explain_member(snapshot, channel, survey)
   local answer = diagnose_member(snapshot, channel)
   local lags = diagnose_group(snapshot, survey, reports, channel.address)
   answer = answer and answer:include(lags) or lags
+  local own = diagnose_applications(snapshot, { channel }, {})
+  answer = answer and answer:include(own) or own
   answer = add_lossy_links(answer, snapshot, reports, channel.name)
   if not answer then
     local verdict = channel.name .. " is not stuck"
@@ -233,7 +250,10 @@ function group.explain_all(snapshot, survey)
     if snapshot.world.log_size > 0 then answer:suggest "ladder()" end
   end
   local losses = departed.compare(reports)
-  answer = add_lossy_links(summarize(answer), snapshot, reports) or losses or lone[1]
+  local applications = diagnose_applications(snapshot, snapshot.channels, survey.reports)
+  answer = summarize(answer)
+  answer = answer and answer:include(applications) or applications
+  answer = add_lossy_links(answer, snapshot, reports) or losses or lone[1]
     or explain_quiet(snapshot, survey)
   answer:include(losses)
   for _, alone in ipairs(lone) do answer:include(alone) end
@@ -252,6 +272,7 @@ function group.report(channel)
   local snapshot = Snapshot.of(introspect.world(channel))
   snapshot.is_for_survey = true
   local report = delivery.report(snapshot, channel)
+  report.application = application.findings(snapshot, channel)
   report.faults, report.transfer = member.own_findings(snapshot, channel)
   local problem = diagnose_member(snapshot, channel)
   report.problem = problem and { summary = problem.summary, evidence = problem.evidence,

@@ -6,7 +6,7 @@
 -- local channel that is waiting for the member. For a member in another process, the findings are
 -- those of its reply to the snapshot's survey, if there is one.
 
-local errors = require "neap.base.errors"
+local application = require "neap.why.application"
 local format_arguments = require("neap.base.format").arguments
 local introspect = require "neap.runtime.introspect"
 local quantity = require "neap.base.quantity"
@@ -257,23 +257,13 @@ local function check_link(findings, snapshot, from, to)
   end
 end
 
--- Names a message as "ann#5", or as "a message from ann" if no reliable layer gave it a seqno.
-local function describe_message(message)
-  if (message.seqno or 0) == 0 then return "a message from " .. message.from end
-  return ("%s#%d%s"):format(message.from, message.seqno, message.to and " to " .. message.to or "")
-end
-
 local function check_callbacks(findings, snapshot, channel)
   for _, callback in ipairs(snapshot:running_callbacks(channel)) do
     if callback.age >= SLOW_CALLBACK_NS then
-      local location = errors.suspended_at(callback.co)
-      local name = callback.message and "callback for " .. describe_message(callback.message)
-        or ('"%s" handler'):format(callback.handler)
       local try = callback.message and "move slow work out of %s's callback with neap.spawn"
         or "find out what %s's handler is waiting for"
-      add_fault(findings, "slow callback", try:format(channel.name),
-        "%s's %s has not returned for %s%s", channel.name, name, text.elapsed(callback.age),
-        location and "; it is suspended at " .. location or "")
+      add_fault(findings, "slow callback", try:format(channel.name), "%s",
+        application.describe_callback(channel, callback))
     end
   end
 end
@@ -349,7 +339,7 @@ local function check_layers(findings, snapshot, channel)
       add_fault(findings, "held by layer",
         ("trace { member = %q, layer = %q }"):format(channel.name, layer.name),
         "layer %s of %s holds %s, starting with %s", layer.name, channel.name,
-        text.count(#held, "message"), describe_message(held[1]))
+        text.count(#held, "message"), text.message(held[1]))
     end
   end
 end

@@ -7,6 +7,7 @@
 -- Invariant: no method sends a message, lets a stack process its queues, or yields. Results can
 -- therefore be cached, and a query does not change the hash of a simulated run.
 
+local Activity = require "neap.channel.activity"
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
 local attribute = require "neap.runtime.attribute"
@@ -264,27 +265,54 @@ function Snapshot.has_handler(_, channel, event)
   return introspect.handler(channel, event) ~= nil
 end
 
---- Returns `{ message, age, co }` for each message callback that has not returned. `message` is the
---- first of its batch, and `age` is in nanoseconds. The handlers of a state transfer follow, with
---- the name of the `handler` instead of a message.
+--- Returns `{ message, since, age, co }` for each message callback that has not returned. `message`
+--- is the first of its batch, and the times are in nanoseconds. The handlers of a state transfer
+--- follow, with a `name` instead of a message. So do other handlers and services, but only after
+--- Activity.PERIOD, because they usually hold up nothing.
 function Snapshot:running_callbacks(channel)
   local list, dispatcher = {}, channel[PRIVATE].dispatcher
+  local function add(callback)
+    callback.age = self.now - callback.since
+    list[#list + 1] = callback
+  end
   for slot = 0, dispatcher.max_slot do
     local worker = dispatcher.workers[slot]
     local in_flight = worker and worker.busy and worker.in_flight
     if in_flight and in_flight.batch.first ~= nil then
-      list[#list + 1] = { message = message.box(in_flight.batch.first), co = worker.co,
-        age = self.now - tonumber(in_flight.taken_at) }
+      add { message = message.box(in_flight.batch.first), co = worker.co,
+        since = tonumber(in_flight.taken_at) }
     end
   end
   for _, call in ipairs(channel[PRIVATE].state:running_handlers()) do
-    list[#list + 1] = { handler = call.name, co = call.co, age = self.now - call.since }
+    add { name = ('"%s" handler'):format(call.name), co = call.co, since = call.since }
+  end
+  for _, call in ipairs(channel[PRIVATE].activity:running()) do
+    local is_overdue = self.now - call.since >= Activity.PERIOD
+    if is_overdue then add { name = call.name, co = call.co, since = call.since } end
   end
   return list
 end
 
---- Returns the set of the coroutines of the services that have not returned.
-function Snapshot.running_services(_, channel) return channel[PRIVATE].rpc.running end
+--- Returns the channel's `struct neap_activity`, and its records from channel/activity.lua.
+function Snapshot.activity(_, channel)
+  return channel[PRIVATE].pointer.activity, channel[PRIVATE].activity
+end
+
+--- Returns the worst recent lag of the channel's event loop, in nanoseconds.
+function Snapshot.loop_lag(_, channel)
+  return tonumber(C.neap_activity_loop_lag(channel[PRIVATE].pointer))
+end
+
+--- Returns a `struct neap_history_sample` as neap_history_read does, or nil.
+function Snapshot.history_sample(_, channel, back)
+  local sample = ffi.new "struct neap_history_sample"
+  return C.neap_history_read(channel[PRIVATE].pointer, back, sample) and sample or nil
+end
+
+--- Returns the size of the received messages that wait for the application.
+function Snapshot.undelivered_bytes(_, channel)
+  return tonumber(channel[PRIVATE].pointer.rx_bytes)
+end
 
 --- Returns the handle of the synchronous send with a request id, or nil.
 function Snapshot.send_handle(_, channel, id) return channel[PRIVATE].pending_sends[id] end

@@ -23,7 +23,9 @@ local Survey = {}
 --- The survey of the queries that send no messages.
 Survey.NONE = { reports = {}, failures = {} }
 
-local TIMEOUT = "2s" -- How long a member has to reply.
+--- How long a member has to reply.
+Survey.TIMEOUT = "2s"
+
 local MAX_TEXT = 400 -- Bytes that are kept of a string; twice as many as in a long diagnosis.
 local MAX_LINES = 64 -- Items that are kept of a list of texts; more than an answer prints.
 
@@ -46,6 +48,11 @@ end
 
 local function percent(value, path)
   return expect(value == nil or argument.is_integer(value, 0, 100), "a percentage", value, path)
+end
+
+local function number(value, path)
+  local is_valid = type(value) == "number" and value >= 0 and value < 2 ^ 53
+  return expect(is_valid, "a non-negative number", value, path)
 end
 
 local function duration(value, path)
@@ -94,11 +101,16 @@ end
 local congestion = optional(record { rtt = optional(duration), silent_for = optional(duration) })
 local lines = list(text, MAX_LINES)
 
+--- The readers, for the replies to other requests.
+Survey.readers = { text = text, number = number, lines = lines, optional = optional,
+  record = record }
+
 --- A member's windows, and its diagnosis of itself.
 ---@class SurveyReply: DeliveryReport
 ---@field problem? table the `summary`, `evidence`, `responsible` and `cause` of a stuck answer
 ---@field transfer Finding[] the state transfer for which it delivers no multicasts, if any
 ---@field faults Finding[] what may hold it up; see member.own_findings
+---@field application? Finding[] see application.findings
 local read_reply = record {
   address = text,
   members = list(text, C.NEAP_MEMBERS_MAX), names = list(text, C.NEAP_MEMBERS_MAX),
@@ -119,6 +131,7 @@ local read_reply = record {
   transfer = list(record { text = text, cause = optional(text) }, MAX_LINES),
   faults = list(record { text = text, try = optional(text), cause = optional(text),
     is_likely = flag }, MAX_LINES),
+  application = optional(list(record { text = text, cause = optional(text) }, MAX_LINES)),
 }
 
 local function check_reply(reply, other)
@@ -150,30 +163,35 @@ function Survey.remote_members(snapshot)
   return members
 end
 
--- Returns the SurveyReply of a member, or nil, a code and perhaps a detail. Yields.
-local function query(other)
-  local reply, code, detail = other.channel:call(other.address, Rpc.INSPECT_SERVICE, "progress",
-    { timeout = TIMEOUT })
+--- Sends an inspection request. Returns the checked reply, or nil, a code and perhaps a detail.
+--- Yields for at most Survey.TIMEOUT.
+---@param other table an item of Survey.remote_members
+---@param request string
+---@param check fun(reply: any, other: table): table returns a copy, or raises an error
+function Survey.ask(other, request, check)
+  local reply, code, detail = other.channel:call(other.address, Rpc.INSPECT_SERVICE, request,
+    { timeout = Survey.TIMEOUT })
   if reply == nil and code then
     return nil, format.printable(tostring(code), MAX_TEXT),
       detail and format.printable(tostring(detail), MAX_TEXT)
   end
-  local is_valid, report = pcall(check_reply, reply, other)
+  local is_valid, report = pcall(check, reply, other)
   if is_valid then return report end
   return nil, "invalid", "invalid reply: " .. format.printable(report, MAX_TEXT)
 end
 
---- Queries all members in other processes at once. Yields for at most TIMEOUT.
+--- Queries all members in other processes at once. Yields for at most Survey.TIMEOUT.
 ---@return Survey survey
 function Survey.take(snapshot)
-  local survey = { reports = {}, failures = {}, by_address = {}, earlier = {}, timeout = TIMEOUT }
+  local survey = { reports = {}, failures = {}, by_address = {}, earlier = {},
+    timeout = Survey.TIMEOUT }
   local world = snapshot.world
   for _, channel in ipairs(snapshot.channels) do
     survey.earlier[channel.address] = delivery.report(snapshot, channel)
   end
   local others = Survey.remote_members(snapshot)
   local done = world:spawn_each(others, function(other)
-    other.report, other.code, other.detail = query(other)
+    other.report, other.code, other.detail = Survey.ask(other, "progress", check_reply)
   end)
   world:wait(done)
   for _, other in ipairs(others) do

@@ -32,6 +32,14 @@ function text.seqnos(first, last)
   return ("#%s..#%s"):format(text.seqno(first), text.seqno(last))
 end
 
+--- Names a message as "ann#5", or as "a message from ann" if no reliable layer gave it a seqno.
+---@param message neap.Message
+---@return string text
+function text.message(message)
+  if (message.seqno or 0) == 0 then return "a message from " .. message.from end
+  return ("%s#%d%s"):format(message.from, message.seqno, message.to and " to " .. message.to or "")
+end
+
 --- Formats a list such as "ann, bob and cho". Long lists are abbreviated.
 ---@param names string[]
 ---@return string text

@@ -65,7 +65,7 @@ local TOKENS = {
   "==", "~=", "<=", "<", "=", "(", ")", "{", "}", "[", "]", ";", ":", ",", ".", "..", "...", "0",
   "1e308", "0x7fffffffffffffffLL", "1e5", "'x'", "\"y\"", "[[z]]", "--", "--[[", "print",
   "tostring", "string.rep", "pairs", "next", "pcall", "error", "setmetatable", "{}", "ann", "bob",
-  "ann.nakack", "ann.stack", "x", "t", "f", "math.huge", "coroutine.wrap", "select", "members()",
+  "ann.nakack", "ann.stack", "x", "t", "f", "math.huge", "coroutine.wrap", "select", "status()",
   "help", "now()", "unpack", "tonumber", "type",
 }
 

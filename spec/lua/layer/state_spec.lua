@@ -86,7 +86,7 @@ describe("the state of a Lua layer", function()
 
   it("is completed by Tab", function()
     start()
-    t:eval "members()"
+    t:eval "status()"
     assert.same({ "bob.keeper.queue" }, complete.at(t.session, "bob.keeper.q").words)
     assert.same({ "bob.keeper.peers.ann" }, complete.at(t.session, "bob.keeper.peers.").words)
   end)

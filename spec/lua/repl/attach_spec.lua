@@ -61,10 +61,10 @@ describe("an attached REPL #real #slow #serial", function()
   end)
 
   it("allows inspection but rejects changes without --write", function()
-    local text, code = attach("bob", "members()\nbob.stable.interval\nbob.nakack:windows()\n"
+    local text, code = attach("bob", "status()\nbob.stable.interval\nbob.nakack:windows()\n"
       .. "view(bob).coordinator\nbob.stack:layers()[1]\nhelp(bob.nakack)\nwhy.blocked(bob)\n")
     assert.equal(0, code, text)
-    has(text, "  bob   bob          bob      bob|0\n")
+    has(text, "\n  bob   bob|0 (1)  0 ")
     has(text, "20s\nmember=bob low=")
     has(text, "Reliability mode for this")
     local lines = { "bob:send 'x'", "bob.stable.interval = '3s'", "bob:leave()",

@@ -62,7 +62,7 @@ describe("the REPL at a terminal #real", function()
     assert(#t:eval "y" < 3000)
     has(t:eval "full(y)", "4999,")
     has(t:eval "('x'):rep(1e6)", "(1000000 bytes; full(...) shows all)")
-    for line in t:eval("members()"):gmatch "[^\n]+" do assert(#line <= 80, line) end
+    for line in t:eval("status()"):gmatch "[^\n]+" do assert(#line <= 80, line) end
   end)
 
   it("continues incomplete input after a blank prompt", function()
@@ -348,7 +348,7 @@ sim:run "3s"
 neap.repl()
 print("then", sim:now() / 1e6, bob.nakack.sent)
 ]])
-    local input = build.write("typed.txt", "members()\nann:send 'x'\nrun '7ms'\nbob:view().id\n"
+    local input = build.write("typed.txt", "status()\nann:send 'x'\nrun '7ms'\nbob:view().id\n"
       .. "sim:now() == 3007e6\nhelp 'drop'\nstack(bob)[1]\n")
     local text, code = build.run(("timeout 20 %s run %s <%s"):format(build.neap, path, input))
     assert.equal(0, code)
@@ -380,7 +380,7 @@ sim:run "3s"
 
   it("evaluates Lua and shows help without any members #slow", function()
     local path = script("nobody.lua", "neap.repl() print 'end'")
-    local input = build.write("typed.txt", "x = 20\nx + 1\nmembers()\nview()\n?udp\n")
+    local input = build.write("typed.txt", "x = 20\nx + 1\nstatus()\nview()\n?udp\n")
     local text = build.run(("timeout 20 %s run %s <%s"):format(build.neap, path, input))
     has(text, "21\n{}\nthis REPL session has no members\nudp - ")
     has(text, "\nend\n")

@@ -489,16 +489,16 @@ describe("on() and all()", function()
 end)
 
 describe("members", function()
-  it("are listed as closed after a crash, and can rejoin only then", function()
+  it("are listed as killed after a crash, and can rejoin only then", function()
     local t = repl_session.new { "ann", "bob" }
     has(t:eval 'join "bob"', "member 'bob' already exists")
-    has(t:eval "stack(1)", "expected a member or its name, got number; see members()")
+    has(t:eval "stack(1)", "expected a member or its name, got number; see status()")
     has(t:eval "stack(bob)", "\n  nakack\n")
     t:eval 'kill "bob"'
-    has(t:eval "members()", ", closed")
+    has(t:eval "status()", "\n  bob   killed")
     t:eval 'join "bob"'
     t:eval 'run "60s"'
-    assert.is_nil(t:eval "members()":find("closed", 1, true))
+    assert.is_nil(t:eval "status()":find("killed", 1, true))
     t:close()
   end)
 end)

@@ -105,7 +105,8 @@ describe("a REPL with its own group #real #slow", function()
 
   it("survives awkward input without affecting the group #once", function()
     local t = start "repl"
-    local before = t:eval "members()"
+    local function views() return (t:eval "status()":gsub("(%(%d%))[^\n]*", "%1")) end
+    local before = views()
     for number, line in ipairs(require("long.fuzz.repl").awkward) do
       if not line:find "rep%(1e[5-9]" then -- Huge outputs are slow; the fuzzer covers them.
         t:type(("%s\r'alive ' .. %d\r"):format(line, number))
@@ -115,6 +116,6 @@ describe("a REPL with its own group #real #slow", function()
       end
     end
     has(t:eval "ann:send 'still here' run '1s'", "cho < ann: still here")
-    assert.equal(before, t:eval "members()")
+    assert.equal(before, views())
   end)
 end)

@@ -50,7 +50,7 @@ local GENERAL = {
     { "help", "help \"nakack\"",
       "describe a command, layer, attribute (\"stable.interval\"), guarantee (\"view\") or "
         .. "function (\"flush_sent\"); ?nakack is a shorthand" },
-    { "full", "full(members())", "print a value without truncating it" },
+    { "full", "full(view(bob))", "print a value without truncating it" },
     { "mute", "mute()", "stop printing incoming messages, views and warnings; mute(false) "
       .. "prints them again" },
     { "quit", "quit()", "leave the REPL (or press Ctrl-D)" },
@@ -67,6 +67,7 @@ local FIRST_STEPS = {
   usage = {
     { "send", "ann:send \"hello\"", "multicast a message" },
     { "run", "run \"30ms\"", "advance simulated time", simulated = true },
+    { "status", "status()", "show all members at a glance" },
     { "stack", "stack(ann)", "list the layers; ann.nakack shows one" },
     { "set", "stable.interval = \"5s\"", "change the group; bob.stable... one member" },
     { "drop", "drop { to = \"bob\" }", "lose messages, until clear()" },

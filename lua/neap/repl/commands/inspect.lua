@@ -5,11 +5,14 @@ local classes = require "neap.stack.classes"
 local config = require "neap.stack.config"
 local format = require "neap.base.format"
 local keys = require "neap.base.keys"
+local status = require "neap.debug.status"
+local task = require "neap.repl.task"
 
 local inspect = { title = "Inspect" }
 
 inspect.usage = {
-  { "members", "members()", "list the members in this process and their views" },
+  { "status", "status()", "show each member's view, message rates, handler time and errors, loop "
+    .. "lag and Lua heap" },
   { "view", "view(bob)", "show bob's view, its current list of group members" },
   { "stack", "stack(bob)", "list bob's layers from top to bottom, with the parameters that "
     .. "differ from their defaults" },
@@ -17,18 +20,17 @@ inspect.usage = {
   { "windows", "bob.nakack:windows()", "show bob's retransmission window for each sender" },
 }
 
--- Returns the name, view and coordinator of each member, in join order.
-local function members(session)
-  local list = {}
-  for index, name in ipairs(session.names()) do
-    local member = session.members[name]
-    local view = member:view()
-    list[index] = { name = name, view = (view and view.id or "none")
-      .. (member:is_open() and "" or ", closed"),
-      members = view and format.names(view.members) or "",
-      coordinator = view and view.coordinator or "" }
+-- Returns the status of the session's members, which may be closed, and of all that share a group
+-- with an open channel of this process.
+local function show_status(session)
+  local channels = {}
+  for index, name in ipairs(session.names()) do channels[index] = session.members[name] end
+  if not channels[1] then session.member() end -- Raises the error for a session without members.
+  for _, channel in ipairs(session.world.open_channels) do
+    if session.members[channel.name].group ~= channel.group then table.insert(channels, channel) end
   end
-  return list
+  if session.sim then return status.of(channels) end
+  return task.run(session, "status", status.of, channels)
 end
 
 -- Returns the names of a member's layers, as a list that prints with their changed parameters.
@@ -53,10 +55,10 @@ local function stack(member)
   return setmetatable(names, { __tostring = function() return text end })
 end
 
---- Defines the REPL commands members, view and stack by calling `define(name, f)` for each.
+--- Defines the REPL commands status, view and stack by calling `define(name, f)` for each.
 function inspect.register(session, define)
   local resolve = session.member
-  define("members", function() return members(session) end)
+  define("status", function() return show_status(session) end)
   define("view", function(member) return keys.deep_copy(resolve(member):view(), true) end)
   define("stack", function(member) return stack(resolve(member)) end)
 end

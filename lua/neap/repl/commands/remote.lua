@@ -40,7 +40,7 @@ remote.usage = {
 -- ---- Running queries ----------------------------------------------------------------------------
 
 local function raise_not_member(value)
-  errors.raise("expected a member or its name, got %s; see members()", type(value))
+  errors.raise("expected a member or its name, got %s; see status()", type(value))
 end
 
 -- Returns the channel of a local member. For a remote member, returns nil and the local channel
