@@ -89,7 +89,7 @@ static void warn_shared_name(
   char newest_text[NEAP_ADDR_TEXT], other_text[NEAP_ADDR_TEXT];
   struct neap_event event = NEAP_EVENT(warning, .peer = neap_peer_ref(newest));
   snprintf(event.warning.text, sizeof event.warning.text,
-    "two live members are named '%.63s'; sends go to %.63s, not %.63s", newest->name,
+    "two live members are named '%s'; sends go to %s, not %s", newest->name,
     neap_addr_text(&newest->addr, newest_text), neap_addr_text(&other->addr, other_text));
   neap_channel_handle_event(channel, &event);
   neap_event_release(&event);

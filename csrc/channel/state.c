@@ -108,7 +108,7 @@ static void on_fetch_timeout(struct neap_layer *layer, struct neap_timer *timer)
   if (*channel->fetch.waiting_for)
     snprintf(reason, NEAP_EVENT_TEXT, TIMEOUT_REASON ": %.250s", channel->fetch.waiting_for);
   else
-    snprintf(reason, NEAP_EVENT_TEXT, TIMEOUT_REASON " waiting for %.63s",
+    snprintf(reason, NEAP_EVENT_TEXT, TIMEOUT_REASON " waiting for %s",
       awaited ? neap_peer_text(awaited, name) : "a provider");
   neap_event_release(&query);
   neap_stack_event_down(channel->stack, &NEAP_EVENT(state_cancel, .request_id = id));

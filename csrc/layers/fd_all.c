@@ -274,8 +274,7 @@ static void warn_if_not_removed(struct fd_all *f, struct fd_peer *p)
     return;
   p->warned = true;
   neap_warn(&f->layer, p->peer,
-    "no traffic from %.63s, which is still in the view; the link from it may be down",
-    p->peer->name);
+    "no traffic from %s, which is still in the view; the link from it may be down", p->peer->name);
 }
 
 static void withdraw_suspicion(struct fd_all *f, struct fd_peer *p)
@@ -523,8 +522,8 @@ static void send_ping(struct fd_all *f, struct fd_peer *p, uint64_t interval)
   f->bad_links++;
   f->report_allowed_at = 0;
   neap_warn(&f->layer, p->peer,
-    "no %s from %.63s, which is alive; one end of this link will be excluded",
-    missing_traffic(f, p), p->peer->name);
+    "no %s from %s, which is alive; one end of this link will be excluded", missing_traffic(f, p),
+    p->peer->name);
 }
 
 /* Returns the time of the peer's last sign of life over TCP. The end of a stall is one, because a

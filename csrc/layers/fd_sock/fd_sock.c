@@ -154,7 +154,7 @@ static void on_round_failed(struct fd_sock *f)
   if (p->heard && !neap_addr_none(&f->neighbor_addr) && ++p->live_failures == WARN_AFTER_FAILURES) {
     struct neap_addr addr = fd_sock_candidate(f, f->neighbor_addr, 0);
     neap_warn(&f->layer, p->peer,
-      "cannot connect to %.63s at TCP %s (firewall?); its crash will be detected late; "
+      "cannot connect to %s at TCP %s (firewall?); its crash will be detected late; "
       "also check fd_sock.offset and, behind NAT, its external_port",
       neap_peer_text(p->peer, name), neap_addr_text(&addr, text));
   }

@@ -356,7 +356,7 @@ static void warn_if_stalled(struct neap_flow *f, struct flow_stream *s)
   if (neap_now(&f->layer) < s->warn_at) return;
   s->warn_at = UINT64_MAX;
   neap_warn(&f->layer, s->peer,
-    "send to %.63s blocked for a minute: a member is slow or unreachable in one direction; "
+    "send to %s blocked for a minute: a member is slow or unreachable in one direction; "
     "run `why` for details",
     s->peer ? s->peer->name : "the group");
 }
@@ -418,7 +418,7 @@ static void on_poll_timer(struct neap_layer *layer, struct neap_timer *timer)
     return;
   }
   neap_warn(layer, c->peer,
-    "%.63s does not answer credit requests; if its JGroups stack has no %s, sends will block "
+    "%s does not answer credit requests; if its JGroups stack has no %s, sends will block "
     "unless this layer is removed",
     neap_peer_text(c->peer, name), f->multicast ? "MFC" : "UFC");
 }

@@ -84,8 +84,8 @@ static void release_hold(struct gms *g, struct gms_hold *hold)
 static void cancel_join(struct gms *g, struct gms_peer *p, const char *reason)
 {
   char name[NEAP_ADDR_TEXT];
-  neap_warn(&g->layer, p->peer, "the join of %.63s is cancelled: %s", neap_peer_text(p->peer, name),
-    reason);
+  neap_warn(
+    &g->layer, p->peer, "the join of %s is cancelled: %s", neap_peer_text(p->peer, name), reason);
   p->join_cancelled = true;
   g->metrics.hold_timeouts++;
   gms_log_decision(g, p->peer, "join_cancelled", "its join digest is no longer held");
@@ -145,7 +145,7 @@ static void cancel_joins(struct gms *g, const struct gms_hold *hold)
   const struct neap_peer *late = find_missing_ack(g, hold->view);
   struct gms_peer *p;
   if (!late) return;
-  snprintf(reason, sizeof reason, "%.63s did not ack the view in time (see gms.hold_timeout)",
+  snprintf(reason, sizeof reason, "%s did not ack the view in time (see gms.hold_timeout)",
     neap_peer_text(late, name));
   neap_each_peer (&g->layer, p)
     if (p->joined_in == hold->view && neap_in_view(gms_view(g), p->peer)) cancel_join(g, p, reason);

@@ -248,7 +248,7 @@ static void on_info(struct merge *mg, struct neap_msg *m, const struct neap_merg
   if (differs_in_flush(mg, m->from)) {
     if (!mg->warned.flush)
       neap_warn(&mg->layer, m->from,
-        "cannot merge with %.63s: it lacks the flush layer, which this member has", m->from->name);
+        "cannot merge with %s: it lacks the flush layer, which this member has", m->from->name);
     mg->warned.flush = true;
     return;
   }

@@ -271,7 +271,7 @@ static void warn_if_unreachable(struct merge *mg, struct merge_peer *p, struct o
   uint64_t deadline = p->unreachable_since + 2 * merge_evidence_lifetime(mg);
   if (mg->warned.network || p->view_id_renewed_at < deadline) return;
   neap_warn(&mg->layer, p->peer,
-    "cannot merge with %.63s: the link between %.63s and %.63s fails; check firewalls and load",
+    "cannot merge with %s: the link between %s and %s fails; check firewalls and load",
     neap_peer_text(p->peer, name), neap_peer_text(obstacle.member, a),
     neap_peer_text(obstacle.other ? obstacle.other : neap_self(&mg->layer), b));
   mg->warned.network = true;
@@ -281,12 +281,12 @@ static void warn_of(struct merge *mg, struct neap_peer *head, struct obstacle ob
 {
   char name[NEAP_ADDR_TEXT];
   if (obstacle.kind == OBSTACLE_TOO_LARGE && !mg->warned.too_large) {
-    neap_warn(&mg->layer, head, "merging with the subgroup of %.63s would exceed gms.max_members",
+    neap_warn(&mg->layer, head, "merging with the subgroup of %s would exceed gms.max_members",
       neap_peer_text(head, name));
     mg->warned.too_large = true;
   } else if (obstacle.kind == OBSTACLE_BACKOFF && !mg->warned.backoff) {
     neap_warn(&mg->layer, head,
-      "the merge with %.63s is delayed by %u s, because the previous one did not last "
+      "the merge with %s is delayed by %u s, because the previous one did not last "
       "(merge.max_backoff)",
       neap_peer_text(head, name),
       (unsigned)((obstacle.until - neap_now(&mg->layer)) / NEAP_S(1) + 1));

@@ -376,7 +376,7 @@ static void skip_to(struct nakack *n, struct stream *s, uint64_t seqno)
 void nakack_skip_with_warning(struct nakack *n, struct stream *s, uint64_t low, const char *when)
 {
   char name[NEAP_ADDR_TEXT];
-  neap_warn(&n->layer, s->peer, "skipped multicasts %llu..%llu, which %.63s purged before %s",
+  neap_warn(&n->layer, s->peer, "skipped multicasts %llu..%llu, which %s purged before %s",
     (unsigned long long)(s->win.hd + 1), (unsigned long long)low, neap_peer_text(s->peer, name),
     when);
   skip_to(n, s, low);

@@ -343,7 +343,7 @@ void nakack_advance_jgroups_joiner(struct nakack *n, struct neap_peer *peer)
   if (!is_behind_purge(n, s)) return;
   if (!need_workarounds(n, s)->warned_late_start)
     neap_warn(&n->layer, peer,
-      "%.63s skips multicasts up to %llu, which this member purged before it learned of the join",
+      "%s skips multicasts up to %llu, which this member purged before it learned of the join",
       neap_peer_text(peer, name), (unsigned long long)n->own->win.low);
   s->workarounds->warned_late_start = true;
   n->metrics.purge_notices_sent++;

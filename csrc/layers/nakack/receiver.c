@@ -172,7 +172,7 @@ static void on_purged(struct nakack *n, struct stream *s, uint64_t low, bool exc
   if (excluded && n->is_leaving) return;
   char name[NEAP_ADDR_TEXT];
   neap_warn(&n->layer, s->peer,
-    "cannot recover multicasts: %.63s has already purged seqnos %llu..%llu",
+    "cannot recover multicasts: %s has already purged seqnos %llu..%llu",
     neap_peer_text(s->peer, name), (unsigned long long)(s->win.hd + 1), (unsigned long long)low);
 }
 
@@ -298,7 +298,7 @@ static void on_data(
     if (nakack_replay_accept(n, s, m, is_xmit, out)) return;
     if (seqno && seqno < n->params.first_seqno && !s->warned_first_seqno) {
       s->warned_first_seqno = true;
-      neap_warn(&n->layer, s->peer, "discarding multicasts of %.63s, whose first_seqno is lower",
+      neap_warn(&n->layer, s->peer, "discarding multicasts of %s, whose first_seqno is lower",
         s->peer->name);
     }
     /* A join or merge skips the sender's backlog, but later multicasts still wait behind that. */

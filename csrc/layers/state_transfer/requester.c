@@ -465,14 +465,14 @@ static void on_provider_stalled(struct requester *r)
   if (*r->waiting_for)
     snprintf(reason, sizeof reason, "%s", r->waiting_for);
   else if (r->extended)
-    snprintf(reason, sizeof reason, "multicasts that the state of %.63s includes have not arrived",
-      provider);
+    snprintf(
+      reason, sizeof reason, "multicasts that the state of %s includes have not arrived", provider);
   else if (r->step != FETCH_REQUESTED)
-    snprintf(reason, sizeof reason, "the state transfer from %.63s has stalled", provider);
+    snprintf(reason, sizeof reason, "the state transfer from %s has stalled", provider);
   else if (peer_can(r->provider, USE_EXTENSION))
-    snprintf(reason, sizeof reason, "%.63s has not answered the state request", provider);
+    snprintf(reason, sizeof reason, "%s has not answered the state request", provider);
   else
-    snprintf(reason, sizeof reason, "%.63s %s", provider, state_jgroups_describe_stall(r));
+    snprintf(reason, sizeof reason, "%s %s", provider, state_jgroups_describe_stall(r));
   neap_warn(r->layer, r->provider, "%s", reason);
   state_fetch_fail_over(r, NEAP_TIMEOUT, reason);
 }

@@ -536,7 +536,7 @@ static void count_stall(struct tcp *tcp, struct tcp_route *r)
   if (!member || !neap_may_warn(&tcp->stall_warnings, now)) return;
   r->short_lived_stalls = 0;
   neap_warn(&tcp->t.layer, member,
-    "connections to %.63s keep opening and then stalling; the path has outages or heavy loss, or "
+    "connections to %s keep opening and then stalling; the path has outages or heavy loss, or "
     "it drops large packets (check the MTU); using segments of %d bytes",
     neap_peer_text(member, name), SAFE_SEGMENT);
 }
@@ -775,7 +775,7 @@ static void warn_unreachable(struct tcp *tcp, struct tcp_route *r)
   struct neap_peer *peer = expected_peer(tcp, r);
   if (!peer || !neap_may_warn(&tcp->unreachable_warnings, now)) return;
   r->warned = true;
-  neap_warn(&tcp->t.layer, peer, "cannot connect to %.63s at %s: %s", neap_peer_text(peer, name),
+  neap_warn(&tcp->t.layer, peer, "cannot connect to %s at %s: %s", neap_peer_text(peer, name),
     neap_addr_text(&r->addr, addr), strerror(r->error ? r->error : ETIMEDOUT));
 }
 
