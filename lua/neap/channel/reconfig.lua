@@ -16,6 +16,7 @@ local C = require "neap.base.cdef"
 local Handle = require "neap.channel.handle"
 local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
+local World = require "neap.runtime.world"
 local attribute = require "neap.runtime.attribute"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
@@ -37,23 +38,13 @@ local OPTIONS = { all = "boolean", members = "list", timeout = "any", wait = "bo
 
 local error_text = ffi.new "char[512]"
 
---- The REPL of each coroutine that runs a REPL input. `await(channel, is_done)` is called before a
---- change waits for other members, and `assign(channel, values)` makes an assignment.
-reconfig.consoles = setmetatable({}, { __mode = "kv" })
-
---- Tells the REPL, if one runs this coroutine, of a send on a closed or stopped channel.
-function reconfig.on_send_failed(channel, _, code, detail)
-  local console = reconfig.consoles[coroutine.running()]
-  if console then console.on_send_failed(channel, code, detail) end
-end
-
 --- Like World:wait, for a part of a change.
 ---@param channel neap.Channel
 ---@param waiter table
 ---@param deadline? number
 function reconfig.wait(channel, waiter, deadline)
   local world = channel[PRIVATE].world
-  local console = reconfig.consoles[coroutine.running()]
+  local console = World.consoles[coroutine.running()]
   local function is_over() return waiter.done or deadline and world:now() >= deadline end
   if console then console.await(channel, is_over) end
   return world:wait(waiter, deadline and math.max(deadline - world:now(), 0))
@@ -331,21 +322,18 @@ local function format_time(entry)
   return tostring(quantity.time(math.floor(tonumber(entry.time) / MS + 0.5) * MS))
 end
 
--- Formats the changes of an entry, each followed by the members at which it is in force. Several
--- changes in a row share that list if it is the same.
+-- Formats the changes of an entry, and the members at which they are in force. A change at named
+-- members has a line for each. The last is shown, because only the local one has an old value.
 function Entry.__tostring(entry)
-  local texts, members = {}, {}
+  local texts, index_of, named = {}, {}, {}
   for _, line in ipairs(entry) do
-    if not members[line.text] then texts[#texts + 1], members[line.text] = line.text, {} end
-    table.insert(members[line.text], line.member or line.only_at or entry.where)
+    local subject = line.name and line.layer .. "." .. line.name or line.text
+    index_of[subject] = index_of[subject] or #texts + 1
+    texts[index_of[subject]] = line.text
+    table.insert(named, line.member or line.only_at)
   end
-  local parts, previous = {}, nil
-  for index = #texts, 1, -1 do
-    local where = format.names(keys.sorted(keys.set(members[texts[index]])))
-    parts[index] = texts[index] .. (where == previous and "" or " at " .. where)
-    previous = where
-  end
-  return (parts[1] and table.concat(parts, ", ") or "no change at this member")
+  local where = named[1] and format.names(keys.sorted(keys.set(named))) or entry.where
+  return (texts[1] and table.concat(texts, ", ") .. " at " .. where or "no change at this member")
     .. (entry.undone and " [undone]" or "") .. (entry.remark and "\n" .. entry.remark or "")
 end
 
@@ -395,10 +383,11 @@ local function parameter_line(channel, item)
   elseif from ~= to then
     line.text = ("%s: %s -> %s"):format(path, format_value(line.from), value)
       .. (line.live == "tick" and (" (%s)"):format(line.effect) or "")
-  elseif item.mine and item.epoch ~= 0 and not item.undo then -- Others may have had another value.
-    line.text = path .. " = " .. value
+  elseif item.mine and item.epoch ~= 0 and not item.undo then
+    line.text = path .. " = " .. value -- Unchanged here, but perhaps changed at other members.
   else
-    line.text, line.only_at = path .. " stays " .. value, channel.name
+    line.text = path .. " stays " .. value
+    line.only_at = item.epoch ~= 0 and channel.name or nil -- Others may differ.
   end
   return with_undo_fields(line, { assigned = to, replaced = origin.assignment(item.replaced),
     was_in_force = origin.assignment(item.was_in_force) })
@@ -677,7 +666,7 @@ end
 ---@param channel neap.Channel
 ---@param values table as for stack:set
 function reconfig.assign(channel, values)
-  local console = reconfig.consoles[coroutine.running()]
+  local console = World.consoles[coroutine.running()]
   if console then return console.assign(channel, values) end
   local code, problem = submit(channel, plans_of(channel, values, {}), {})
   if code < 0 then errors.raise("%s", problem ~= "" and problem or errors.code_name(code)) end

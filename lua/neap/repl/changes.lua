@@ -110,12 +110,6 @@ local function outcome(session, member, ok, entry, detail)
   return rawset(entry, "remark", lines[1] and table.concat(lines, "\n"))
 end
 
--- Lets the journal entry of one member stand for the same change at all of `names`.
-local function extend_entry(entry, names)
-  for _, line in ipairs(entry) do line.only_at = nil end
-  return rawset(entry, "where", format.names(names))
-end
-
 -- Calls a stack method at each of `members`, or at none. The next undo() reverts all.
 local function change_each(session, members, method, argument)
   local changed, names, first = {}, {}, nil
@@ -134,7 +128,7 @@ local function change_each(session, members, method, argument)
   for _, done in ipairs(changed) do
     session.joint_changes[done.member.name .. " " .. done.set] = changed
   end
-  return first and extend_entry(first, names) or "no changes"
+  return first and rawset(first, "where", format.names(names)) or "no changes"
 end
 
 --- Calls stack:set or stack:apply. Returns what to print, or nil, a code and a detail.
@@ -180,7 +174,7 @@ function changes.undo(session, member)
       names[#names + 1], first = done.member.name, first or result
     end
   end
-  return extend_entry(first, names)
+  return rawset(first, "where", format.names(names))
 end
 
 --- Makes the change for an assignment, and prints its outcome. Raises an error on failure.
@@ -195,18 +189,19 @@ function changes.assign(session, member, values, options)
 end
 
 --- Makes the changes in the coroutine `co`, which runs an input of `session`, behave as above.
+--- A channel calls `await` before a change waits for other members, and `assign` for an assignment.
 ---@param session ReplSession
 ---@param co thread
 function changes.attach(session, co)
   session.console = session.console or {
     await = function(channel, is_done) await(session, channel, is_done) end,
     assign = function(channel, values) changes.assign(session, channel, values, {}) end,
-    on_send_failed = function(channel, code, detail) -- The input may discard the result.
+    on_send_failed = function(channel, _, code, detail) -- The input may discard the result.
       session.command_failure = { command = channel.name .. ":send", code = code,
         detail = detail:match "[^\n]*" }
     end,
   }
-  reconfig.consoles[co] = session.console
+  World.consoles[co] = session.console
 end
 
 return changes

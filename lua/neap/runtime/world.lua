@@ -150,6 +150,9 @@ World.stack_file = nil
 --- Whether a new simulation also seeds math.random. The `neap` commands set this.
 World.seeds_math_random = false
 
+--- The REPL of each coroutine that runs a REPL input; changes.attach describes its functions.
+World.consoles = setmetatable({}, { __mode = "kv" })
+
 --- Raises a usage error if a stack file tries to create a world. The file is then an application
 --- that was named by mistake, as in `neap check app.lua`.
 function World.check_not_in_stack_file()
