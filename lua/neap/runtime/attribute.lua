@@ -129,13 +129,24 @@ function attribute.quote(attr, text)
   return attr ~= nil and attr.secret and attribute.MASK or ("%q"):format(text)
 end
 
+--- Converts a boolean to "on" or "off" if the attribute has that choice, else to "true" or "false".
+---@param attr ffi.cdata* struct neap_attr; may be NULL
+---@param value boolean
+function attribute.boolean_text(attr, value)
+  local word = value and "on" or "off"
+  if attr == nil or attr.type == C.NEAP_BOOL then return word end
+  local choices = attr.type == C.NEAP_CHOICE and attr.choices or attr.words
+  local is_choice = choices ~= nil and (" " .. ffi.string(choices)):find(" " .. word .. "%f[^%w_]")
+  return is_choice and word or tostring(value)
+end
+
 --- Parses and validates a parameter value, by the same rules as in a stack file.
 ---@param attr ffi.cdata* struct neap_attr
 ---@param given any
 ---@param into ffi.cdata* struct neap_value that receives the result; it may point into `given`
 ---@return string|nil problem nil on success
 function attribute.parse(attr, given, into)
-  if type(given) == "boolean" then given = given and "on" or "off" end
+  if type(given) == "boolean" then given = attribute.boolean_text(attr, given) end
   if quantity.is(given) then given = tostring(given) end
   local code
   if type(given) == "number" then

@@ -38,7 +38,7 @@ local function fill_setting(c, setting, layer, report)
       attribute.quote(attr, value))
     return nil
   elseif type(value) == "boolean" then
-    value = value and "on" or "off"
+    value = attribute.boolean_text(attr, value)
   elseif quantity.is(value) then
     value = tostring(value)
   end
