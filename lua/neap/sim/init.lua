@@ -54,11 +54,11 @@ end
 
 local RANDOM_FAULTS = keys.set { "loss", "duplicate", "reorder" }
 
--- Remembers a nonzero loss, duplicate or reorder probability, so that the REPL can list it.
-local function track_random_fault(sim, name, settings)
+--- Remembers a nonzero probability of a fault or latency of a link, so that the REPL can list it.
+local function track_network_fault(sim, name, settings)
   local link = settings.from and ("%s -> %s"):format(settings.from, settings.to)
   local is_nonzero = tostring(settings[name]):find "[1-9]"
-  sim.random_faults[name .. " " .. (link or "")] = is_nonzero
+  sim.network_faults[name .. " " .. (link or "")] = is_nonzero
     and { action = name, value = settings[name], link = link }
 end
 
@@ -139,7 +139,8 @@ function Sim:set(settings)
       local ok, problem = core.sim_set(self.handle, name, check_scalar(name, settings[name]),
         settings.from, settings.to)
       if not ok then errors.raise("%s", problem) end
-      if RANDOM_FAULTS[name] then track_random_fault(self, name, settings) end
+      local is_fault = RANDOM_FAULTS[name] or name == "latency" and settings.from
+      if is_fault then track_network_fault(self, name, settings) end
     end
   end
   local is_loop = settings.from == settings.to
@@ -232,7 +233,7 @@ function Sim.new(options)
     launches = {}, -- by member name, what sim:restart does (process.lua)
     programs = {}, -- by member name, the latest run of its file (program.lua)
     cuts = {}, -- active link cuts and partitions, for display in the REPL
-    random_faults = {}, -- nonzero loss, duplicate and reorder probabilities, by setting and link
+    network_faults = {}, -- nonzero fault probabilities and link latencies, by setting and link
     rules = {}, -- drop, delay and duplicate rules by id, including cleared ones
   }, Sim)
   world.sim = sim

@@ -91,10 +91,11 @@ local function list(session)
     lines[#lines + 1] = { id = "-", action = fault.action, rule = fault.text .. "; heal() ends it",
       hits = "" }
   end
-  for _, key in ipairs(keys.sorted(session.sim and session.sim.random_faults or {})) do
-    local fault = session.sim.random_faults[key]
+  for _, key in ipairs(keys.sorted(session.sim and session.sim.network_faults or {})) do
+    local fault = session.sim.network_faults[key]
+    local pattern = fault.action == "latency" and "%s for %s" or "%s of %s; set to 0 to disable"
     lines[#lines + 1] = { id = "-", action = fault.action, hits = "",
-      rule = ("%s of %s; set to 0 to disable"):format(fault.value, fault.link or "all packets") }
+      rule = pattern:format(fault.value, fault.link or "all packets") }
   end
   return lines[1] and lines or "no rules"
 end
