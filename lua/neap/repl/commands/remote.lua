@@ -218,7 +218,8 @@ end
 
 -- ---- diff ---------------------------------------------------------------------------------------
 
--- Returns a member's `layers`, and as `values` its parameters and view, as strings keyed by name.
+-- Returns a member's `layers`, the set of them as `has`, and as `values` its parameters and view,
+-- as strings keyed by name.
 local function properties(session, member)
   member = session.unwrap(member)
   local is_remote = member.params ~= nil
@@ -228,7 +229,9 @@ local function properties(session, member)
   local params = is_remote and member:params() or inspector.answer(member, "params")
   local results, view = keys.copy(params), member:view()
   results["(view)"] = view and ("%s { %s }"):format(view.id, format.names(view.members)) or "none"
-  return { values = results, layers = member.stack:layers() }
+  local layers = member.stack:layers()
+  for _, layer in ipairs(layers) do argument.typed("diff", "a layer's name", layer, "string") end
+  return { values = results, layers = layers, has = keys.set(layers) }
 end
 
 -- Returns the names of all members except closed ones, whose parameters cannot be read.
@@ -274,40 +277,31 @@ local function add_by_value(results, row, names)
   results[#results + 1] = { name = key, value = omitted, who = "" }
 end
 
--- Returns lines such as "dee lacks mfc" for the layers that only some members have; each names the
--- smaller side. To compare the order, gives each layer the next common layer below it as a value.
+-- Returns a line such as "dee lacks mfc", which names the smaller side, or nil if all have `layer`.
+local function describe_presence(layer, names, members)
+  local having, lacking = {}, {}
+  for index, name in ipairs(names) do
+    table.insert(members[index].has[layer] and having or lacking, name)
+  end
+  if #having <= #lacking then
+    return format.names(having) .. (having[2] and " have " or " has ") .. layer
+  end
+  return lacking[1] and format.names(lacking) .. (lacking[2] and " lack " or " lacks ") .. layer
+end
+
+-- Returns a line for each layer that only some members have. Gives each member the order of the
+-- remaining layers as a value.
 local function compare_layers(names, members)
-  local holders, by_subject = {}, {}
-  for index, member in ipairs(members) do
-    for _, layer in ipairs(member.layers) do
-      holders[layer] = holders[layer] or {}
-      table.insert(holders[layer], names[index])
-    end
-  end
+  local lines = {}
   for _, member in ipairs(members) do
-    local below = ""
-    for index = #member.layers, 1, -1 do
-      local layer = member.layers[index]
-      member.values[layer .. " is above"] = below
-      if #holders[layer] == #names then below = layer end
+    local common = {}
+    for _, layer in ipairs(member.layers) do
+      local line = describe_presence(layer, names, members)
+      if line then lines[line] = true else table.insert(common, layer) end
     end
+    member.values["(order)"] = table.concat(common, " ")
   end
-  for layer, having in keys.each(holders) do -- any order: sorted below
-    local lacking, has = {}, keys.set(having)
-    for _, name in ipairs(names) do lacking[#lacking + 1] = not has[name] and name or nil end
-    local subject = #lacking < #having
-      and format.names(lacking) .. (lacking[2] and " lack " or " lacks ")
-      or format.names(having) .. (having[2] and " have " or " has ")
-    if lacking[1] then
-      by_subject[subject] = by_subject[subject] or {}
-      by_subject[subject][layer] = true
-    end
-  end
-  local lines = keys.sorted(by_subject)
-  for index, subject in ipairs(lines) do
-    lines[index] = subject .. table.concat(keys.sorted(by_subject[subject]), ", ")
-  end
-  return lines
+  return keys.sorted(lines)
 end
 
 -- Returns the row of diff() for the value `key`, if that differs among the members that have its
@@ -317,7 +311,7 @@ local function differing_row(key, names, members)
   for index, member in ipairs(members) do
     local value = member.values[key] or ""
     row[names[index]] = value
-    if not layer or member.values[layer .. " is above"] then distinct[value] = true end
+    if not layer or member.has[layer] then distinct[value] = true end
   end
   return next(distinct, (next(distinct))) and row
 end
