@@ -30,12 +30,11 @@ function suggest.find(name, candidates)
   return buffer[0] ~= 0 and ffi.string(buffer) or nil
 end
 
-local KEY_ROWS = "qwertyuiop asdfghjkl zxcvbnm"
 local MIN_WORD = 3 -- Any shorter word is one slip away from many names.
 local LONG_WORD = 5 -- In a shorter word, another letter often makes another word.
 
 -- Tests whether one slip turns `meant` into `typed`: two letters are swapped, or a letter other
--- than the first is missing, added or wrong. In a short word, it must be wrong by one key.
+-- than the first is missing, added or wrong. Only a long word may have a wrong letter.
 local function is_slip(typed, meant)
   local at, length = 1, #typed
   while at <= length and typed:byte(at) == meant:byte(at) do at = at + 1 end
@@ -43,10 +42,7 @@ local function is_slip(typed, meant)
   if typed == meant:sub(1, 2):reverse() .. meant:sub(3) then return true end
   if at == 1 or length < MIN_WORD then return false end
   if typed == meant:sub(2) or typed:sub(2) == meant then return true end
-  if typed:sub(2) ~= meant:sub(2) then return false end
-  local pair = typed:sub(1, 1) .. meant:sub(1, 1)
-  return length >= LONG_WORD or KEY_ROWS:find(pair, 1, true)
-    or KEY_ROWS:find(pair:reverse(), 1, true)
+  return length >= LONG_WORD and typed:sub(2) == meant:sub(2)
 end
 
 --- Like nearest(), for a place where any word may be typed, such as the prompt. An unknown word is

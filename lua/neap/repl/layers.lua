@@ -105,20 +105,16 @@ function layers.of_group(session, name)
 end
 
 --- Tests whether a call of the command `name` means the layer of that name, as delay { up = "1ms" }
---- does: it has a parameter of the layer, or is empty and stands in a call of a stack's method.
----@param session ReplSession
+--- does: its argument is an empty table, or has a parameter of the layer.
 ---@param name string
 ---@param params any the argument of the call
 ---@return boolean
-function layers.is_meant(session, name, params)
+function layers.is_layer_call(name, params)
   if type(params) ~= "table" or not classes.find(name) then return false end
-  if next(params) == nil then
-    return (session.input or ""):find("stack:%a+%s*%([^()]*" .. name .. "%s*{%s*}") ~= nil
-  end
   for _, attr in ipairs(reference.layer(name).attrs) do
     if attr.kind == "param" and rawget(params, attr.name) ~= nil then return true end
   end
-  return rawget(params, "as") ~= nil
+  return next(params) == nil or rawget(params, "as") ~= nil
 end
 
 --- Handles the assignment to a new global variable whose name is that of a layer or a parameter.

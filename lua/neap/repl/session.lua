@@ -48,7 +48,7 @@ local suggest = require "neap.base.suggest"
 ---@field join? function set by the creator of a simulated session: adds a member, given its name
 ---@field run_due? function simulated sessions: runs the work that is due without advancing time
 ---@field on_interrupt? function stops the work for which the chunk in the foreground waits
----@field usage? function returns the usage of the command of the given name, or nil
+---@field advise? function returns advice for a faulty input, given its first word
 ---@field debugger? function sees the errors of input; see errors.debugger
 ---@field last_error? { text: string, frames: table[] } what locals() shows
 ---@field before_run? function called with the text of each chunk before it runs
@@ -327,10 +327,7 @@ local function verb_of(self, text)
   return ""
 end
 
-local function usage_hint(self, word)
-  local usage = self.usage and self.usage(word:lower())
-  return usage and "\n" .. usage
-end
+local function advice_for(self, word) return self.advise and "\n" .. self.advise(word) or "" end
 
 -- Returns a hint, such as "did you mean ...", for a Lua error that says `name` is nil. A known
 -- member, method or layer gets no suggestion, because the mistake is then not a misspelling.
@@ -338,8 +335,7 @@ local function hint_for(self, name)
   if expired_local_hint(self, name) then return expired_local_hint(self, name) end
   local known = complete.known(self)
   local hint = suggest.find(name, known) == name and "" or suggest.typo(name, known)
-  if name ~= verb_of(self, self.input or "") then return hint end
-  return usage_hint(self, name) or hint ~= "" and hint or "; see help()"
+  return hint == "" and name == verb_of(self, self.input or "") and advice_for(self, name) or hint
 end
 
 -- Returns a hint for a path such as "bob.dedup.droped" whose value is nil. The other fields of the
@@ -354,24 +350,15 @@ local function field_hint(self, path)
   return layers.of_group(self, name) and "" or hint_for(self, name)
 end
 
-local SETTINGS_HINT = "\nTo change a parameter, write stable.interval = \"5s\", with quotes, or "
-  .. "MEMBER.stable.interval;\nto change layers, MEMBER.stack:insert or :remove. See help \"set\"."
-
--- Tests whether an input may be a guess at how to change the stack.
-local function mentions_stack(self, text)
-  for word in text:lower():gmatch "[%w_]+" do
-    if word == "stack" or layers.find_owner(self, word) then return true end
-  end
-  return false
-end
-
 -- Returns a hint for a line with a syntax error, which may be in the syntax of another tool.
-local function syntax_hint(self, text)
+local function syntax_hint(self, text, err)
+  local amount = err:match "malformed number near '([%d.]+%a+)'$"
+  local hint = amount and ("; write a time or size with quotes: %q"):format(amount) or ""
   local verb = verb_of(self, text)
-  local is_keyword = verb:find "^%a" and not keys.is_name(verb)
-  if is_keyword or text:find "\n" then return "" end
-  return usage_hint(self, verb) or mentions_stack(self, text) and SETTINGS_HINT
-    or "\nThe input must be Lua, as in view(\"bob\"); see help(), or leave with quit()"
+  -- A keyword shows that the input is meant as Lua, except that no statement can follow a break.
+  local is_lua = verb:find "^%a" and not keys.is_name(verb) and verb ~= "break"
+  if is_lua or text:find "\n" then return hint end
+  return hint .. advice_for(self, verb)
 end
 
 -- Formats an error raised by the REPL input `text`. Omits the line number for one-line input.
@@ -382,8 +369,6 @@ local function format_error(self, text, err)
   if trace and not trace:find "^\nstack traceback:\n\tprompt:" then return err end -- In a file.
   local name = (first_part or err):match "attempt to [%a ]+ '([%w_]+)' %(a nil value%)$"
   first_part = (first_part or err) .. (name and hint_for(self, name) or "")
-  local is_unknown = name or first_part:find "' is not defined %("
-  if is_unknown and mentions_stack(self, text) then first_part = first_part .. SETTINGS_HINT end
   return first_part .. (trace or "")
 end
 
@@ -686,7 +671,7 @@ local function run(self, text)
   local chunk, err = compile(expand_shorthand(self, text), self.env)
   if not chunk then
     if err == "more" then return "more" end
-    self.print(self.paint("error", format_error(self, text, err) .. syntax_hint(self, text)))
+    self.print(self.paint("error", format_error(self, text, err) .. syntax_hint(self, text, err)))
     self.failed = true
     return "done"
   end

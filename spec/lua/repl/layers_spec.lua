@@ -24,6 +24,8 @@ describe("a layer at the REPL", function()
       t:eval(name .. '.stack:insert(delay { up = "1ms" }, { above = "udp" })')
     end
     has(t:eval 'bob.stack:insert(drop {}, { above = "udp" })', "inserted drop")
+    t:eval "empty = delay {}"
+    has(t:eval "empty", "pass delay { ... } to set")
     assert.equal("no rules", t:eval "rules()")
     assert.equal("1ms", t:eval "delay.up")
     assert.equal("delay.up: 1ms -> 2ms at ann bob cho", t:eval 'delay.up = "2ms"')

@@ -90,7 +90,7 @@ describe("a fault rule at a live REPL", function()
     has(eval "drop { from = 'bbo' }", "no member is called 'bbo' yet (did you mean 'bob'?)")
     has(eval "drop { from = 'bob', to = 'cho' }", "neither bob nor cho is in this process")
     has(live_rules.reminder(g.sim.world), "2 fault rules are active")
-    eval "clear(); drop {}"
+    eval "clear(); drop { probability = 1 }"
     g.bob:send "x"
     g.sim:run "1s"
     assert.equal("", g:received "ann")

@@ -1,5 +1,6 @@
 -- What the REPL prints for changes, differences and long names, and for input that is a guess.
 
+local group = require "support.group"
 local has = require("support.expect").has_all
 local repl_session = require "support.repl_session"
 local show = require "neap.repl.show"
@@ -27,9 +28,32 @@ describe("a simulated REPL", function()
     t:eval 'bob.stack:insert(discard { up = 0.02 }, { above = "ping" })'
     local text = t:eval "diff()"
     has(text, "cho has shuffle\ncho lacks discard\n")
-    assert.matches("discard is above +udp +ping", text)
     assert.matches("discard.up +0.01 +0.02", text)
     assert.not_matches("discard.down", text)
+    assert.not_matches("(order)", text, 1, true)
+    has(t:eval "diff(ann, bob)", "(order)", "ping discard udp", "discard ping udp")
+  end)
+
+  it("prints a change at named members once, without the old value of one of them", function()
+    t = repl_session.new()
+    t:eval 'bob.stable.interval = "1s"'
+    assert.equal("stable.interval = 5s at ann bob",
+      t:eval 'set({ stable { interval = "5s" } }, { members = { ann, bob } })')
+    assert.matches("^stable.interval restored at ann bob\n", (t:eval "undo(ann)"))
+  end)
+
+  it("quotes a boolean as it was written, unless the parameter can be on or off", function()
+    t = repl_session.new()
+    has(t:eval "rsvp.timeout = true", 'cannot read "true" as a time')
+    has(t:eval "nakack.retransmission = false", '"false" is not one of')
+    has(t:eval 'ann.stack:insert(delay { up = true }, { above = "udp" })', 'cannot read "true"')
+    has(t:eval "nakack.parity = false", "-> off")
+  end)
+
+  it("lists the latency between sets of members among the rules", function()
+    t = repl_session.new()
+    t:eval 'latency("40ms", { ann }, { bob, cho })'
+    has(t:eval "rules()", "latency", "40ms for ann -> bob", "40ms for cho -> ann")
   end)
 
   it("prints long names in full", function()
@@ -52,6 +76,15 @@ describe("a simulated REPL", function()
       { "logs()", "see help()" },
       { "ls -l", "see help()" },
       { "box.info", "see help()" },
+      { "ps", "status()" },
+      { "sleep 1", 'run "1s"' },
+      { "members()", "Related:\n  status()" },
+      { "continue", 'Related:\n  run "30ms"' },
+      { "break main.lua:10", "Related:\n  stop.when" },
+      { "insert frag", "ann.stack:insert(" },
+      { "run(5s)", 'with quotes: "5s"' },
+      { 'tune("stable.interval", 1)', "stable is a layer" },
+      { "ping a", "near 'a'\nping is a layer" },
       { ":q", "quit()" },
       { "ann:view", "view(bob)" },
       { "ann.view", "call it as ann:view()" },
@@ -61,6 +94,21 @@ describe("a simulated REPL", function()
     } do
       has(t:eval(case[1]), case[2])
     end
+  end)
+end)
+
+describe("a warning", function()
+  it("has room for three names of the maximum length, and its advice", function()
+    local a, b, c = ("a"):rep(63), ("b"):rep(63), ("c"):rep(63)
+    local g = group.new { names = { a, b, c } }
+    finally(function() g:close() end)
+    local texts = {}
+    g[a]:on("warning", function(warning) table.insert(texts, warning.text) end)
+    g.sim:cut { from = c, to = b }
+    g[a].gms:suspect(c)
+    g.sim:run "1min"
+    has(table.concat(texts, "\n"), ("cannot merge with %s: the link between %s and %s fails; "
+      .. "check firewalls and load"):format(c, b, c))
   end)
 end)
 
@@ -90,7 +138,7 @@ describe("suggest.typo", function()
 
   it("corrects one slip", function()
     for typed, meant in pairs { statsu = "status", nakak = "nakack", partiton = "partition",
-      anm = "ann", bobb = "bob", tsop = "stop", latancy = "latency", STOP = "stop" } do
+      annn = "ann", bobb = "bob", tsop = "stop", latancy = "latency", STOP = "stop" } do
       assert.equal((" (did you mean '%s'?)"):format(meant), suggest.typo(typed, known))
     end
   end)

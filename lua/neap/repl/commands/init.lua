@@ -137,6 +137,31 @@ local function find_usage(entries, name)
   return found
 end
 
+local MIN_KEYWORD = 4 -- Shorter words, such as "top" or "man", match unrelated lines of help.
+local MAX_MATCHES = 3
+
+-- Returns advice for an input that begins with `word` and makes no sense: the usage of the command
+-- of that name, or a pointer to the help of a layer that the input names. Failing both, returns the
+-- first lines of help that have the word, and the commands to start with.
+local function advise(session, word)
+  local usage = all_usage(session)
+  local entries = find_usage(usage, word)
+  if entries[1] then return "Usage:\n" .. format_usage(entries) end
+  if find_usage(all_usage { sim = true }, word)[1] then return word .. " requires a simulation" end
+  for name in (session.input or ""):lower():gmatch "[%w_]+" do
+    if layers.find_owner(session, name) then
+      return ("%s is a layer; see ?%s, or ?set for how to change it"):format(name, name)
+    end
+  end
+  for _, entry in ipairs(#word >= MIN_KEYWORD and usage or {}) do
+    local has_word = (entry[2] .. " " .. entry[3]):lower():find("%f[%w]" .. word)
+    if has_word and #entries < MAX_MATCHES then table.insert(entries, entry) end
+  end
+  local start = ("Type Lua, such as status(), why(), locals() or %s; see help(), or quit()")
+    :format(session.sim and 'run "1s"' or "tasks()")
+  return entries[1] and ("Related:\n%s\n%s"):format(format_usage(entries), start) or start
+end
+
 -- Converts the argument of help() to a topic name. Accepts a string, the number of a JGroups issue,
 -- a layer or a command.
 local function topic_of(topic)
@@ -204,7 +229,7 @@ local function define_command(session, name, f)
   end
   session.globals[name] = setmetatable({}, {
     __call = function(_, ...)
-      if layers.is_meant(session, name, ...) then return layers.of_group(session, name)(...) end
+      if layers.is_layer_call(name, ...) then return layers.of_group(session, name)(...) end
       return note_failure(f(session.unwrap(...)))
     end,
     __index = function(_, key)
@@ -261,12 +286,7 @@ function commands.register(session)
   define("quit", function() session.exiting = true end)
   for _, name in ipairs(defined) do wrap_subcommands(session, name) end
   session.globals.exit = session.globals.quit
-  function session.usage(name)
-    name = name == "exit" and "quit" or name
-    local entries = find_usage(all_usage(session), name)
-    if entries[1] then return "Usage:\n" .. format_usage(entries) end
-    return find_usage(all_usage { sim = true }, name)[1] and name .. " requires a simulation"
-  end
+  session.advise = function(word) return advise(session, word:lower()) end
 end
 
 return commands

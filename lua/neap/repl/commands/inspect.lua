@@ -11,8 +11,8 @@ local task = require "neap.repl.task"
 local inspect = { title = "Inspect" }
 
 inspect.usage = {
-  { "status", "status()", "show each member's view, message rates, handler time and errors, loop "
-    .. "lag and Lua heap" },
+  { "status", "status()", "list the members with their views, message rates, handler time and "
+    .. "errors, loop lag and Lua heap" },
   { "view", "view(bob)", "show bob's view, its current list of group members" },
   { "stack", "stack(bob)", "list bob's layers from top to bottom, with the parameters that "
     .. "differ from their defaults" },

@@ -11,7 +11,7 @@ local quantity = require "neap.base.quantity"
 local time = { title = "Time and breakpoints", simulated = true }
 
 time.usage = {
-  { "run", "run \"30ms\"", "advance simulated time" },
+  { "run", "run \"30ms\"", "advance simulated time, or continue after a stop" },
   { "settle", "settle()", "run until only background work, such as heartbeats, remains" },
   { "run_until", "run_until(function() return bob.nakack.received > 2 end)",
     "run until the function returns true; an optional second argument limits the time",

@@ -78,7 +78,8 @@ local function draw(session, text)
   session.printed = 0 -- The output limit applies to each frame.
   if not session.redraw then return session.print(text) end
   text = text:gsub("\t", "  "):gsub("[^%C\n]", "?")
-  local width = session.width and session.width() -- The frame would cut off a line of this length.
+  local width = session.width and session.width()
+  -- Wrap, because redraw cuts lines at the terminal's width.
   session.redraw((width and format.wrap(text, width - 1, "    ") or text) .. "\n")
 end
 
