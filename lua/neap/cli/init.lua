@@ -11,6 +11,7 @@ local cli = {}
 local function parse(argv)
   local args, usage_error = require("neap.cli.syntax").parse(argv)
   package.loaded["neap.cli.syntax"], package.loaded.argparse = nil, nil
+  package.loaded["neap.sim.names"] = nil
   return args, usage_error
 end
 
