@@ -9,7 +9,7 @@ local session = require "neap.repl.session"
 
 local reader = {}
 
-local unread = "" -- Piped input that a session has left for the next one.
+local unread = "" -- Piped input that no session has run yet. neap.repl can nest sessions.
 
 -- Redirects print, io.write and the log of the whole process to the session, so that they
 -- appear above the line being edited. Returns a function that undoes this.
@@ -63,12 +63,12 @@ end
 -- input failed, otherwise 0.
 local function piped(self, wait, run_until)
   self.sequential = run_until ~= nil
-  local text, bytes, failed = nil, unread, 0
+  local text, failed = nil, 0
   local function finished() return not session.is_suspended(self) end
   while not self.exiting do
-    local line, rest = bytes:match "^([^\n]*)\n(.*)$"
+    local line, rest = unread:match "^([^\n]*)\n(.*)$"
     if line then
-      bytes = rest
+      unread = rest
       text = text and text .. "\n" .. line or line
       if text:match "^%s*$" then
         text = nil
@@ -80,11 +80,10 @@ local function piped(self, wait, run_until)
     else
       wait()
       local more = core.line_read(0)
-      if not more and bytes == "" then break end
-      bytes = bytes .. (more or "\n") -- The last line may lack a newline.
+      if not more and unread == "" then break end
+      unread = unread .. (more or "\n") -- The last line may lack a newline.
     end
   end
-  unread = bytes
   if text then
     self.print "unexpected end of input: the last statement is incomplete"
     failed = 1
