@@ -62,7 +62,7 @@ end
 ---  On by default only under `neap run`.
 ---@field shutdown_timeout? neap.DurationLike Time limit for the shutdown hooks, and then again
 ---  for leaving the groups (default "5s"; 0 for none). If it expires, the remaining hooks are
----  skipped or the channels are closed, and neap.run raises an error.
+---  skipped or the channels are closed, and neap.run raises an error. It is not simulated.
 ---@field done? fun(problem: any) Only for neap.start: called at the end, with the error that
 ---  neap.run would raise, or nil. Without it, the error is logged; only `neap run` then exits, with
 ---  status 1.
@@ -95,10 +95,7 @@ end
 ---@return true ok
 function neap.run(f, options)
   options = check_arguments("run", f, options, RUN_OPTIONS)
-  if World.program() then
-    World.program():run(f, options.shutdown_timeout)
-    return true
-  end
+  if World.program() then return World.program():run(f) end
   if package.loaded.ngx then errors.raise("run: this would block the worker; %s", NGINX_ADVICE) end
   loop.drop_inherited()
   if World.current() or loop.active then

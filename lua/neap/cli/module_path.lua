@@ -46,15 +46,6 @@ function module_path.add_script(path)
   if entry and others:sub(1, #entry) ~= entry then user_paths.path = entry .. others end
 end
 
---- Returns the Lua file that a script would load for a module that is not installed, or nil.
----@param name string
----@param script string
----@return string|nil path
-function module_path.find_for_script(name, script)
-  if DEPENDENCIES[name:match "^[^.]*"] then return nil end
-  return (package.searchpath(name, script:gsub("[^/]*$", "?.lua;", 1) .. user_paths.path))
-end
-
 -- Unless it is given another file, busted runs ./.busted and searches ./src and ./csrc first.
 package.preload["busted.modules.cli"] = function(name)
   local new_parser = dofile(assert(package.searchpath(name, package.path)))

@@ -90,6 +90,12 @@ local function is_remote_member(self, name)
   return view and keys.set(view.members)[name]
 end
 
+-- Raises an error if `name` is a simulated program that has never had a channel.
+local function check_has_joined(self, name)
+  if self.members[name] or not (self.sim and self.sim.programs[name]) then return end
+  errors.raise("%s has not joined a group; restart %q starts its program again", name, name)
+end
+
 -- Resolves a command argument (a channel, a member name or nil) to a channel, or raises an error.
 local function resolve_member(self, member)
   if member == nil then
@@ -100,6 +106,7 @@ local function resolve_member(self, member)
     errors.raise("expected a member or its name, got %s; see status()", type(member))
   end
   local names = self.names()
+  check_has_joined(self, member)
   if not self.members[member] and is_remote_member(self, member) then
     errors.raise("%s is in another process, and this command needs a local member; attach to it, "
       .. "or inspect it remotely, for example with on(%q, \"why\")", member, member)
@@ -183,6 +190,7 @@ local function environment(self)
     end
     local name, input = tostring(key), self.input or ""
     local list_names = is_indexed(input, name) and complete.globals_and_layers or complete.globals
+    if is_indexed(input, name) or is_passed(input, name) then check_has_joined(self, name) end
     local hint = suggest.typo(name, list_names(self))
     if hint ~= "" or not assigned[key] and is_passed(input, name) then
       errors.raise("'%s' is not defined%s", name, expired_local_hint(self, key)

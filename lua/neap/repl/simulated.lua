@@ -59,17 +59,17 @@ return function(options)
   self.run_due = function() run_and_check(self, 0) end
   local nodes = {}
   for name in (options.nodes or ""):gmatch "[^,%s]+" do table.insert(nodes, name) end
-  local function prepare_join(stack)
+  local function adapt_stack(stack)
     if not options.no_checkers then stack = checkers.add_hidden(stack) end
     return stack, stacks.with_members(stack, nil, nodes)
   end
-  sim.world.prepare_join, sim.world.on_output = prepare_join, self.notify
+  sim.world.adapt_stack, sim.world.on_output = adapt_stack, self.notify
   self.join = function(name)
     if options.program then
       sim:start(name, options.program)
       return true
     end
-    local stack, with = prepare_join(options.stack or "lan")
+    local stack, with = adapt_stack(options.stack or "lan")
     return application.join(self, name, function(on)
       return sim:join(options.group or "chat", { stack = stack, name = name, with = with, on = on })
     end)

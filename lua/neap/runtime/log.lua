@@ -33,6 +33,7 @@ end
 ---  not yield. If it raises an error, the line goes to standard error, as do records that it logs.
 
 --- Changes the log settings of the process, including its simulations. May be called at any time.
+--- A file that sim:start runs has settings of its own, which apply only to its own records.
 ---@api neap.log.configure
 ---@param options neap.LogOptions
 function log.configure(options)
@@ -47,16 +48,14 @@ function log.configure(options)
   if sink and type(sink) ~= "function" then
     errors.raise("log.configure: option 'sink' must be a function, got %s", type(sink))
   end
-  if World.program() then return World.program():configure_log(options) end
-  Logger.configure(options)
+  Logger.configure(options, World.program())
 end
 
 local function write(level, text, fields)
-  local world = World.current()
-  local logger = world and world.logger or Logger.of_process()
+  local world, program = World.current(), World.program()
+  local logger = program and program.logger or world and world.logger or Logger.of_process()
   -- Check at every level, so that a change of NEAP_LOG cannot break a working program.
   Logger.check_record("log." .. level, text, fields)
-  if World.program() then return World.program():log(level, text, fields) end
   if LEVELS[level] > logger.level then return end
   logger:write(level, fields and fields.event or "app", text, nil, fields)
   if not (world and world.in_turn) then logger:flush() end

@@ -1,7 +1,7 @@
 -- The Lua side of the loggers in csrc/base/logger.h; log.lua has the public functions.
 --
 -- One logger serves the real network and all code outside a world. Each simulation has its own,
--- which uses virtual time. All of them share the same settings.
+-- which uses virtual time. All of them share the same settings, except those of programs.
 
 local core = require "neap.core"
 local errors = require "neap.base.errors"
@@ -20,15 +20,16 @@ local process_logger
 local has_warned_of_luajit = false
 
 local function apply_settings(logger)
-  logger.sink = settings.sink or logger.print
+  logger.sink = logger.settings.sink or logger.print
   local level, problem = core.log_configure(logger.handle,
-    setmetatable({ sink = logger.sink }, { __index = settings }))
+    setmetatable({ sink = logger.sink }, { __index = logger.settings }))
   if not level then error(problem, 0) end
   logger.level = level
 end
 
-local function new(handle)
-  local logger = setmetatable({ handle = handle }, Logger)
+local function new(handle, own_settings, sink)
+  local logger = { handle = handle, settings = own_settings or settings, print = sink }
+  setmetatable(logger, Logger)
   apply_settings(logger)
   loggers[logger] = true
   return logger
@@ -51,11 +52,20 @@ function Logger.attach(handle, is_sim)
   return logger
 end
 
---- Changes the settings of all present and future loggers.
+--- Creates a logger for a simulated program, which passes its lines to `sink` by default.
+function Logger.for_program(handle, sink)
+  local level = os.getenv "NEAP_LOG"
+  local defaults = { level = LEVELS[level] and level or "info" }
+  return new(core.logger(handle), setmetatable({}, { __index = defaults }), sink)
+end
+
+--- Changes the settings of all present and future loggers, or else those of a program.
 ---@param changes table valid settings; false restores a default
-function Logger.configure(changes)
+---@param program? Program
+function Logger.configure(changes, program)
   Logger.of_process():flush()
-  for name, value in keys.each(changes) do settings[name] = value or nil end -- any order
+  local target = program and program.logger.settings or settings
+  for name, value in keys.each(changes) do target[name] = value or nil end -- any order
   for logger in keys.each(loggers) do apply_settings(logger) end -- any order
 end
 

@@ -50,7 +50,7 @@ function metrics.serve(world, options)
       tostring(port))
   end
   if world.owner and world.owner.program then
-    world.owner.program:note "metrics.serve is skipped in a simulation"
+    world.owner.program:write "(metrics.serve is skipped in a simulation)\n"
     return { port = port or 0, close = function() end }
   elseif world.is_sim then
     errors.raise "metrics.serve: not available in a simulation; use neap.metrics.text()"

@@ -18,7 +18,7 @@ local store = require_lazily "neap.runtime.store"
 ---@field world World
 ---@field paused? boolean
 ---@field dead? boolean
----@field has_program? boolean see Process:run
+---@field has_started? boolean see Process:run
 ---@field program? Program the file that it runs, if any (sim/program.lua)
 ---@field parked table[] entries of the ready queue that wait for the end of the pause
 ---@field stores neap.Store[]
@@ -39,7 +39,7 @@ end
 ---@param f function
 ---@param ... any arguments for `f`
 function Process:run(f, ...)
-  self.has_program = true
+  self.has_started = true
   self.world.owners[self.world:spawn(f, nil, ...)] = self
 end
 
@@ -65,6 +65,7 @@ end
 --- Ends the process. A coroutine that is running continues until it yields.
 function Process:kill()
   self.dead, self.paused, self.parked, self.world.processes[self.name] = true, false, {}, nil
+  self.program = nil -- An entry of world.owners is never collected while it refers to its key.
   for _, waiter in ipairs(sleepers_of(self)) do self.world.sleepers:remove(waiter) end
   if self.stores[1] then store.close_all(self.stores) end
 end

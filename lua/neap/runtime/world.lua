@@ -55,7 +55,7 @@ local store = require_lazily "neap.runtime.store"
 ---  creates: a process in a simulation (process.lua), and otherwise a run (run.lua).
 ---@field seed? integer simulations
 ---@field on_output? fun(line: string) simulations: takes the output of programs (sim/program.lua)
----@field prepare_join? function Simulations: gets the stack with which a program joins, and returns
+---@field adapt_stack? function Simulations: gets the stack with which a program joins, and returns
 ---  the options `stack` and `with` to use instead.
 ---@field log_size? integer simulations: the capacity of the packet log
 ---@field in_turn? boolean simulations: a breakpoint's condition is running (debug/breakpoint.lua)

@@ -69,7 +69,7 @@ end
 function Activity:start_program(channel)
   local program = self.run.spec.program
   if type(program) == "table" then program = program[channel.name] end
-  if type(program) ~= "function" then return end -- A file has been running since the join.
+  if type(program) ~= "function" then return end -- A file is started by the runner's `join`.
   local world, info = self.run.sim.world, debug.getinfo(program, "S")
   Process.named(world, channel.name):run(function()
     local call = begin_call(self, { kind = "program", channel = channel, resumed = world:now(),

@@ -53,8 +53,9 @@
 ---@field program? string|fun(channel: neap.Channel)|table<string, fun(channel: neap.Channel)> Runs
 ---  in each member's process, as for sim:start, when the schedule starts and after each restart. A
 ---  table has one by name. A string is the path of a file, which starts earlier and joins by
----  itself. It excludes `stack`, `stacks`, `on` and `workload`. If it joins several groups, the
----  member's channel is the first.
+---  itself. It cannot be combined with `stack`, `stacks`, `on` or `workload`. If it joins several
+---  groups, the member's channel is the first. The scenario also runs the file once beforehand, as
+---  the first member, to learn its stack.
 ---@field checkers? boolean insert the checkers of the stack's guarantees (default true)
 ---@field check_delivery? boolean Fail if a reliable message does not reach a member that stayed in
 ---  the group with its sender, within the time `within` (default: the value of `checkers`, or

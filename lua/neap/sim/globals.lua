@@ -1,18 +1,17 @@
 -- The global variables of a simulated program (program.lua): a standard library of its own.
 --
--- Each program loads its own copies of Lua modules. Neap and modules in C are shared, as are the
--- libraries that the program does not see differently, such as `string`. Files are real.
+-- Each program loads its own copies of Lua modules. Neap and modules in C are shared.
 
 local Random = require "neap.sim.random"
+local World = require "neap.runtime.world"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
 
-local SHARED = { "_VERSION", "assert", "bit", "collectgarbage", "coroutine", "debug", "error",
-  "gcinfo", "getfenv", "getmetatable", "ipairs", "jit", "newproxy", "next", "pairs", "pcall",
-  "rawequal", "rawget", "rawlen", "rawset", "select", "setfenv", "setmetatable", "string", "table",
-  "tonumber", "tostring", "type", "unpack", "xpcall" }
-local LIBRARIES = { "_G", "bit", "coroutine", "debug", "io", "jit", "math", "os", "package",
+local SHARED = { "_VERSION", "assert", "collectgarbage", "error", "gcinfo", "getmetatable",
+  "ipairs", "newproxy", "next", "pairs", "pcall", "rawequal", "rawget", "rawlen", "rawset",
+  "select", "setfenv", "setmetatable", "tonumber", "tostring", "type", "unpack", "xpcall" }
+local LIBRARIES = { "bit", "coroutine", "debug", "ffi", "io", "jit", "math", "os", "package",
   "string", "table" }
 local START_TIME = 1735689600 -- The result of os.time when a simulation starts: 2025-01-01, UTC.
 local RANDOM_RANGE = 2 ^ 31 - 1 -- The number of states of a neap.Random.
@@ -23,15 +22,16 @@ end
 
 -- ---- Modules ------------------------------------------------------------------------------------
 
--- Returns the Lua file that `neap run script` would load for a module. Returns nil if the module is
--- shared or missing.
-local function find_module(name, env, script)
+-- Compiles a Lua module for a program. Returns nil if the module is shared or missing.
+local function search_files(env, name)
   if name:match "^[^.]*" == "neap" or package.preload[name] then return nil end
-  local installed = package.searchpath(name, env.package.path)
-  if installed or package.searchpath(name, package.cpath) then return installed end
-  local module_path = package.loaded["neap.cli.module_path"] -- Only the neap command loads it.
-  if module_path then return module_path.find_for_script(name, script) end
-  return (package.searchpath(name, script:gsub("[^/]*$", "?.lua", 1)))
+  local path = package.searchpath(name, env.package.path)
+  if path then return assert(env.loadfile(path)) end
+  for _, search in ipairs(package.loaders) do -- One may know other directories.
+    local chunk = search(name)
+    local is_file = type(chunk) == "function" and debug.getinfo(chunk, "S").what == "main"
+    if is_file then return setfenv(chunk, env) end
+  end
 end
 
 local is_declared = {} -- By text. C types are global, and LuaJIT refuses to define one twice.
@@ -41,26 +41,44 @@ local function declare_once(text, ...)
   is_declared[text] = true
 end
 
+local function set_metatype(...)
+  local ok, result = pcall(ffi.metatype, ...)
+  return ok and result or errors.raise("ffi.metatype: %s; simulated processes share named C types, "
+    .. "so pass an anonymous struct from ffi.typeof", result)
+end
+
+-- All strings have one metatable, so a method that a program has added is looked up at each use.
+local function find_string_method(_, name)
+  return World.program() and rawget(World.program().globals.string, name)
+end
+
 local function add_modules(env, script)
-  local loaded, is_loading = { ffi = keys.copy(ffi) }, {}
-  loaded.ffi.cdef = declare_once
-  env.package = keys.copy(package)
+  local loaded, is_loading = { _G = env }, {}
+  for _, name in ipairs(LIBRARIES) do
+    -- The original can gain functions, as with require "table.new".
+    loaded[name] = setmetatable(keys.copy(require(name)), { __index = require(name) })
+    if name ~= "ffi" then env[name] = loaded[name] end
+  end
+  if not getmetatable(string) then setmetatable(string, { __index = find_string_method }) end
+  loaded.ffi.cdef, loaded.ffi.metatype = declare_once, set_metatype
   env.package.loaded = loaded
+  env.package.path = package.path .. ";" .. script:gsub("[^/]*$", "?.lua", 1)
   env.package.preload = { luv = refused("luv", "it uses the real clock and network") }
-  for _, name in ipairs(LIBRARIES) do loaded[name] = env[name] end
+  env.package.loaders = {
+    function(name) return env.package.preload[name] end,
+    function(name) return search_files(env, name) end,
+  }
   function env.load(code, name, mode, other) return load(code, name, mode, other or env) end
   env.loadstring = env.load
   function env.loadfile(path, mode, other) return loadfile(path, mode, other or env) end
   function env.dofile(path) return assert(env.loadfile(path))() end
   function env.require(name)
     if loaded[name] then return loaded[name] end
-    local chunk, problem = env.package.preload[name], nil
-    if not chunk then
-      local path = find_module(name, env, script)
-      if not path then return require(name) end
-      chunk, problem = env.loadfile(path)
+    local chunk
+    for _, search in ipairs(env.package.loaders) do
+      if type(chunk) ~= "function" then chunk = search(name) end
     end
-    if not chunk then errors.raise("cannot load module '%s': %s", name, problem) end
+    if type(chunk) ~= "function" then return require(name) end
     if is_loading[name] then errors.raise("loop or previous error loading module '%s'", name) end
     is_loading[name] = true
     loaded[name] = chunk(name) or loaded[name] or true
@@ -74,7 +92,9 @@ end
 local function add_io(env, program)
   local terminal = {}
   function terminal:write(...)
-    program:write(table.concat { ... })
+    local ok, text = pcall(table.concat, { ... }, "", 1, select("#", ...))
+    if not ok then errors.raise "write: the arguments must be strings or numbers" end
+    program:write(text)
     return self
   end
   function terminal.flush() return true end
@@ -101,6 +121,8 @@ end
 
 local function add_time(env, process)
   local function now() return START_TIME + math.floor(process:now() / 1e9) end
+  local started = process:now()
+  function env.os.clock() return (process:now() - started) / 1e9 end
   function env.os.time(date) return date and os.time(date) or now() end
   function env.os.date(format, time) return os.date(format, time or now()) end
 end
@@ -123,12 +145,16 @@ end
 ---@param arg table the value of `arg`, with the path of the program at index 0
 ---@return table globals
 return function(program, arg)
-  local env = { arg = arg, io = keys.copy(io), math = keys.copy(math), os = keys.copy(os) }
+  local env = { arg = arg }
   env._G = env
   for _, name in ipairs(SHARED) do env[name] = rawget(_G, name) end
   env.module = refused("module", "it sets the globals of all processes; return a table instead")
-  function env.os.exit(status) program:exit(status) end
+  function env.getfenv(f)
+    if f == 0 then return env end
+    return getfenv(f) -- A tail call, so that levels count from the caller.
+  end
   add_modules(env, arg[0])
+  function env.os.exit(status) program:exit(status) end
   add_io(env, program)
   add_time(env, program.process)
   add_random(env, program.process)

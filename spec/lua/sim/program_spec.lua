@@ -91,6 +91,68 @@ describe("a file that sim:start runs", function()
     assert.is_nil(package.loaded.store)
   end)
 
+  it("has its own standard library and module searchers", function()
+    start [[
+      local neap = require "neap"
+      function string.tagged(text) return arg[1] .. text end
+      table.owner, getfenv(0).owner = arg[1], arg[1]
+      table.insert(package.loaders, function() return function() return arg[1] end end)
+      neap.sleep "1ms"
+      io.write(("1"):tagged(), table.owner, getfenv().owner, require "virtual", "\n")
+    ]]
+    sim:run "2ms"
+    has(output(), "ann: ann1annannann", "bob: bob1bobbobbob")
+    assert.same({}, { rawget(string, "tagged"), rawget(table, "owner"), rawget(_G, "owner") })
+    assert.is_false(pcall(require, "virtual"))
+  end)
+
+  it("gets only its own metrics", function()
+    start [[
+      local neap = require "neap"
+      neap.run(function()
+        neap.join("g", { stack = "lan" })
+        neap.sleep "1s"
+        text = neap.metrics.text()
+      end)
+    ]]
+    sim:run "4s"
+    has(sim:globals("bob").text, 'member="bob"')
+    assert.not_matches('member="ann"', sim:globals("bob").text, 1, true)
+  end)
+
+  it("is freed after a restart, and with its simulation", function()
+    start((SERVICE:gsub("store.add%(msg.body%)", 'worker = coroutine.running(); neap.sleep "1h"')))
+    local globals = setmetatable({}, { __mode = "v" })
+    local function collect_garbage()
+      jit.flush() -- Compiled code refers to the functions that it has run.
+      for _ = 1, 4 do collectgarbage() end
+    end
+    sim:run "3s"
+    globals.old = sim:globals "bob"
+    sim:restart "bob"
+    sim:run "3s"
+    collect_garbage()
+    assert.is_false(globals.old ~= nil)
+    globals.new = sim:globals "bob"
+    start ""
+    collect_garbage()
+    assert.is_false(globals.new ~= nil)
+  end)
+
+  it("can catch the error of its main function, and run again", function()
+    start [[
+      local neap = require "neap"
+      if arg[1] == "ann" then return neap.sleep "1h" end
+      local _, problem = pcall(neap.run, function()
+        neap.spawn(function() neap.sleep "1s"; print "survived" end)
+        error { code = 7 }
+      end)
+      neap.run(function() neap.sleep "2s"; print(problem.code) end)
+    ]]
+    has(error_of(sim.run, sim, "3s"), "main.lua:5:")
+    assert.same({ "bob: 7", "bob: (exited)" }, lines)
+  end)
+
   it("is read again at a restart, with its modules", function()
     start(SERVICE)
     write("store.lua", (STORE:gsub("version = 1", "version = 2")))
@@ -116,7 +178,7 @@ describe("a file that sim:start runs", function()
     start(SERVICE)
     sim:run "3s"
     sim:globals("ann").channel:send("exit", { to = "bob" })
-    has(error_of(sim.run, sim, "500ms"), "bob has exited with status 3")
+    has(error_of(sim.run, sim, "500ms"), "bob: " .. main .. ":9: os.exit with status 3")
     assert.same({ "bob: (exited)" }, lines)
     assert.same({ "ann" }, sim:globals("ann").channel:view().members)
   end)
@@ -133,26 +195,26 @@ describe("a file that sim:start runs", function()
     assert.same({ "bob: after", "bob: (exited)" }, lines)
   end)
 
-  it("shuts down after an error in its main function, also if a hook hangs", function()
+  it("shuts down after an error in its main function, and reports it once", function()
     start [[
       local neap = require "neap"
-      neap.on_shutdown(function(reason) print(reason); neap.sleep "1h" end)
-      neap.run(function() assert(arg[1] == "ann", "broken"); neap.sleep "1h" end,
-        { shutdown_timeout = "1s" })
+      neap.on_shutdown(function(reason) print(reason); neap.sleep "1s" end)
+      neap.run(function() assert(arg[1] == "ann", "broken"); neap.sleep "1h" end)
       print "after"
     ]]
     has(error_of(sim.run, sim, "1ms"), "broken")
-    has(error_of(sim.run, sim, "2s"), "did not return within shutdown_timeout")
+    sim:run "2s"
     assert.same({ "bob: error", "bob: (exited)" }, lines)
   end)
 
   it("gets the time and random numbers from the simulation", function()
     local function run(seed)
-      start([[require("neap").sleep "90s"; print(os.date "!%F %T", math.random(1e6))]], seed)
+      start([[require("neap").sleep "90s"; print(os.date "!%F %T", os.clock(), math.random(1e6))]],
+        seed)
       sim:run "100s"
       return output()
     end
-    has(run(1), "ann: 2025-01-01 00:01:30")
+    has(run(1), "ann: 2025-01-01 00:01:30\t90\t")
     assert.not_equal(lines[1]:match "%d+$", lines[2]:match "%d+$")
     assert.equal(run(1), run(1))
     assert.not_equal(run(1), run(2))
@@ -166,12 +228,15 @@ describe("a file that sim:start runs", function()
       neap.metrics.serve():close()
     ]]
     local note = ": (metrics.serve is skipped in a simulation)"
-    assert.same({ "ann" .. note, "bob: info: ready port=80", "bob" .. note }, lines)
+    assert.same({ "ann" .. note, "bob" .. note }, { lines[1], lines[3] })
+    assert.matches("^bob: .* info app: ready port=80$", lines[2])
   end)
 
   it("is told what cannot be simulated", function()
     for source, message in pairs {
       ['require "luv"'] = "main.lua:1: luv cannot be simulated",
+      ["io.write(true)"] = "main.lua:1: write: the arguments must be strings or numbers",
+      ['require("neap").stop()'] = "stop: must be called inside neap.run",
       ["io.read()"] = "io.read cannot be simulated",
       ["io.stdin:read()"] = "io.stdin cannot be simulated",
       ["io.lines()"] = "io.lines() cannot be simulated",
@@ -230,9 +295,56 @@ describe("neap repl --program", function()
     write("main.lua", 'error "broken"')
     local input = open()
     has(output(), "main.lua:1: broken")
+    for _, text in ipairs { 'tasks "ann"', "view(ann)", 'ann:send "x"' } do
+      has(input(text), 'ann has not joined a group; restart "ann"')
+    end
     write("main.lua", SERVICE)
     input 'restart "ann"; run "2s"'
     assert.equal("1", input "#ann:view().members")
+  end)
+
+  for place, call in pairs {
+    ["at the top level"] = "fail()",
+    ["in the main function"] = "neap.run(function() fail() end)",
+    ["in a shutdown hook"] = "neap.on_shutdown(function() fail() end); neap.run(neap.stop)",
+  } do
+    it("shows the member, the failing frame and its variables " .. place, function()
+      write("main.lua", [[
+        local neap = require "neap"
+        local function fail() local secret = 42; return secret.field end
+        if arg[1] ~= "bob" then return end
+      ]] .. call)
+      local input = open()
+      has(output(), "bob: " .. main .. ":2: attempt", "main.lua:2: in function 'fail'")
+      assert.not_matches("more)", output(), 1, true)
+      assert.not_matches("attempt", input 'run "1s"')
+      has(input "locals()", "secret = 42")
+    end)
+  end
+
+  it("passes the following piped lines to neap.repl #slow", function()
+    write("main.lua", [[
+      local neap = require "neap"
+      neap.run(function()
+        neap.join("g", { stack = "lan" })
+        local mine = "of " .. arg[1]
+        neap.sleep "5s"
+        neap.repl()
+      end)
+    ]])
+    has(build.run(([[printf 'run "9s"\nlocals()\n' | %s repl --nodes 1 --program %s]])
+      :format(build.neap, main)), 'mine = "of ann"')
+  end)
+
+  it("explains why a C type cannot get a metatable in each process #slow", function()
+    write("main.lua", [[
+      local ffi = require "ffi"
+      ffi.metatype(ffi.typeof "struct { int x; }", {})
+      ffi.cdef "struct point { int x; };"
+      ffi.metatype("struct point", {})
+    ]])
+    has(build.run(("%s repl --program %s < /dev/null"):format(build.neap, main)),
+      "main.lua:4: ffi.metatype:", "share named C types")
   end)
 
   it("sets the loss between two sets of members, in both directions", function()
