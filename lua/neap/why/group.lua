@@ -169,16 +169,6 @@ local function add_failures(answer, survey)
   return answer
 end
 
--- Adds the lossy links to `answer`, which may be nil, and returns the result. `focus` is a name;
--- it selects the links from and to that member.
-local function add_lossy_links(answer, snapshot, reports, focus)
-  local links = loss.compare(reports, function(from, to)
-    local is_listed = answer and answer.cause == "loss" and snapshot:loss(from, to) > 0
-    return not is_listed and (not focus or focus == from or focus == to)
-  end)
-  return answer and answer:include(links) or links
-end
-
 --- Explains what a member is waiting for, including the messages from and to it.
 ---@param survey Survey
 ---@return neap.Answer answer
@@ -189,7 +179,8 @@ function group.explain_member(snapshot, channel, survey)
   answer = answer and answer:include(lags) or lags
   local own = diagnose_applications(snapshot, { channel }, {})
   answer = answer and answer:include(own) or own
-  answer = add_lossy_links(answer, snapshot, reports, channel.name)
+  local links = loss.describe_links(reports, channel.address)
+  answer = answer and answer:include(links) or links
   if not answer then
     local verdict = channel.name .. " is not stuck"
     answer = raft.describe(snapshot, channel, verdict) or Answer.ok("%s", verdict)
@@ -253,7 +244,8 @@ function group.explain_all(snapshot, survey)
   local applications = diagnose_applications(snapshot, snapshot.channels, survey.reports)
   answer = summarize(answer)
   answer = answer and answer:include(applications) or applications
-  answer = add_lossy_links(answer, snapshot, reports) or losses or lone[1]
+  local links = loss.describe_links(reports)
+  answer = answer and answer:include(links) or links or losses or lone[1]
     or explain_quiet(snapshot, survey)
   answer:include(losses)
   for _, alone in ipairs(lone) do answer:include(alone) end

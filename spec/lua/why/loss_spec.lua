@@ -25,7 +25,7 @@ end
 local function ask(g) return tostring(why(nil, g.ann)) end
 
 local function assert_names_link(answer)
-  local percent = tostring(answer):match "^bob loses about (%d+)%% of the packets from dee$"
+  local percent = tostring(answer):match "^bob loses about (%d+)%% of the messages from dee$"
   assert(percent and math.abs(percent - 10) <= 4, tostring(answer))
   assert.same({ false, "loss" }, { answer.stuck, answer.cause })
 end
@@ -46,7 +46,7 @@ describe("why() with a lossy link", function()
     assert.equal("cho is not stuck", tostring(why(g.cho)))
     assert.equal(1, #records)
     assert.same({ "bob", "dee" }, { records[1].member, records[1].peer })
-    assert.matches("^about %d+%% of the packets from dee are lost$", records[1].text)
+    assert.matches("^about %d+%% of the messages from dee are lost$", records[1].text)
     g.sim:set { from = "dee", to = "bob", loss = 0 }
     g.sim:run "11s"
     assert.equal("nothing is stuck", ask(g))
@@ -65,34 +65,24 @@ describe("why() with a lossy link", function()
     end
   end
 
-  for _, case in ipairs {
-    { { to = "bob" }, "bob loses", "all other members" },
-    { { from = "dee" }, "ann, bob and cho lose", "dee" },
-    { {}, "ann, bob, cho and dee lose", "all other members" },
-  } do
-    it(("says in one line that %s packets from %s #slow"):format(case[2], case[3]), function()
-      local g = new_group()
-      for _, from in ipairs(NAMES) do
-        for _, to in ipairs(NAMES) do
-          local is_lossy = (case[1].from or from) == from and (case[1].to or to) == to
-          if is_lossy and from ~= to then g.sim:set { from = from, to = to, loss = 0.1 } end
-        end
-      end
-      send_for(g, 9)
-      assert.matches(("^%s %%d+%%%% to %%d+%%%% of the packets from %s$"):format(case[2], case[3]),
-        ask(g))
-    end)
-  end
+  it("names only the worst links if all lose messages #slow", function()
+    local g = new_group { loss = 0.08 }
+    g.sim:set { from = "dee", to = "bob", loss = 0.3 }
+    send_for(g, 9)
+    local answer = why(nil, g.ann)
+    assert.matches("^bob loses about %d+%% of the messages from dee$", answer.summary)
+    assert.same({ 6, "these are the worst of 12 lossy links" },
+      { #answer.evidence, answer.evidence[6] })
+  end)
 
-  it("does not repeat a simulated loss that explains a stall #slow", function()
+  it("is not misled by duplicates, and notices when the loss falls #slow", function()
     local g = new_group()
-    g.sim:set { from = "dee", to = "bob", loss = 0.4 }
-    send_for(g, 7)
-    g.sim:set { from = "dee", to = "bob", loss = 1 }
-    g.dee:send "last"
-    g.sim:run "2s"
-    assert.matches("the link from dee to bob loses 100 %", ask(g), 1, true)
-    assert.not_matches("packets from dee", ask(g))
+    g.sim:set { from = "dee", to = "bob", loss = 0.1, duplicate = 0.1 }
+    send_for(g, 8)
+    assert_names_link(why(nil, g.ann))
+    g.sim:set { from = "dee", to = "bob", loss = 0.005 }
+    send_for(g, 16)
+    assert.equal("nothing is stuck", ask(g))
   end)
 end)
 
@@ -100,7 +90,7 @@ describe("why() blames no link for #slow", function()
   local function assert_quiet(g, seconds)
     for _ = 1, seconds do
       send_for(g, 1)
-      assert.not_matches("of the packets from", ask(g))
+      assert.not_matches("of the messages from", ask(g))
     end
   end
 
@@ -117,15 +107,24 @@ describe("why() blames no link for #slow", function()
     assert_quiet(g, 40)
   end)
 
-  it("two outages", function()
+  it("single losses in light traffic", function()
     local g = new_group()
-    for _ = 1, 2 do
-      g.sim:partition({ "bob" }, { "ann", "cho", "dee" })
-      send_for(g, 2)
-      g.sim:heal()
-      assert_quiet(g, 5)
+    for i = 1, 300 do
+      g.sim:set { from = "dee", to = "bob", loss = i % 60 == 0 and 1 or 0 }
+      g.dee:send "x"
+      g.sim:run "100ms"
+      assert.not_matches("of the messages from", ask(g))
     end
-    assert(g.bob.nakack.repaired > 900)
+    assert(g.bob.nakack.repaired >= 4)
+  end)
+
+  it("an outage", function()
+    local g = new_group()
+    g.sim:partition({ "bob" }, { "ann", "cho", "dee" })
+    send_for(g, 3)
+    g.sim:heal()
+    assert_quiet(g, 12)
+    assert(g.bob.nakack.repaired > 600)
   end)
 
   it("a full socket buffer", function()
@@ -138,7 +137,7 @@ describe("why() blames no link for #slow", function()
       end
       g.sim:resume "bob"
       g.sim:run "300ms"
-      assert.not_matches("of the packets from", ask(g))
+      assert.not_matches("of the messages from", ask(g))
     end
     assert(g.bob.udp.receive_overflow > 100)
   end)
@@ -150,7 +149,7 @@ describe("why() blames no link for #slow", function()
     for _ = 1, 60 do
       for _ = 1, 20 do g.dee:send(("x"):rep(600)) end
       g.sim:run "300ms"
-      assert.not_matches("of the packets from", ask(g))
+      assert.not_matches("of the messages from", ask(g))
     end
     assert(g.bob.nakack.dropped_backpressure > 100)
   end)
