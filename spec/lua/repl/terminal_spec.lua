@@ -31,10 +31,11 @@ describe("a REPL with its own group #real #slow", function()
     start(run .. " ann", "ready")
     local bob = start(run .. " bob", "ready")
     local t = start "repl --attach ann"
-    for _, line in ipairs { "view(bob)", "why 'bob'" } do
+    for _, line in ipairs { "view(bob)", "why.blocked 'bob'" } do
       has(t:eval(line), "bob is in another process, and this command needs a local member; "
         .. "attach to it, or inspect it remotely, for example with on(")
     end
+    for _, line in ipairs { "why(bob)", "why 'bob'" } do has(t:eval(line), "bob is not stuck") end
     for _, line in ipairs { "ann:send 'x'", "ann.stable.interval = '1s'", "ann:leave()" } do
       has(t:eval(line), "this REPL is read-only")
     end

@@ -3,6 +3,7 @@
 local Snapshot = require "neap.why.snapshot"
 local Survey = require "neap.why.survey"
 local introspect = require "neap.runtime.introspect"
+local remote = require "neap.repl.commands.remote"
 local why = require "neap.why"
 
 local group = { title = "Diagnose" }
@@ -39,6 +40,8 @@ function group.register(session, define)
     return Snapshot.with_survey(Survey.take(Snapshot.of(session.world)), query, ...)
   end
   define("why", function(value)
+    local is_remote = session.is_member(value) and not session.members[value]
+    if is_remote then return remote.on(session, value, "why") end
     local subject, channel = resolve(value), default_member()
     local is_member = introspect.is_channel(subject)
     if subject ~= nil and not is_member or not can_survey() then
