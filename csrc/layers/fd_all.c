@@ -450,12 +450,20 @@ static bool is_bad(const struct fd_all *f, const struct fd_peer *p)
   return p->silent_for >= f->timeout;
 }
 
+/* True if the peer is known to have been alive while it was pinged in vain, so that no crash or
+ * pause explains the silence. */
+static bool is_link_at_fault(const struct fd_all *f, const struct fd_peer *p)
+{
+  uint64_t pinged_since = neap_min(multicast_deadline(f, p), unicast_deadline(f, p));
+  return p->silent_for && p->alive_at > pinged_since + f->timeout / SLOW_PINGS_PER_TIMEOUT;
+}
+
 /* Names what does not arrive over a silent link, for diagnostics. */
 static const char *missing_traffic(const struct fd_all *f, const struct fd_peer *p)
 {
   uint64_t now = neap_now(&f->layer);
-  if (now < multicast_deadline(f, p)) return "replies";
-  return now - p->last_unicast > f->timeout / 4 ? "traffic" : "multicasts";
+  if (now < multicast_deadline(f, p)) return "unicasts";
+  return now - p->last_unicast > f->timeout / 4 ? "packets" : "multicasts";
 }
 
 /* Records that a link message shows the peer to have been alive at `time`. */
@@ -725,7 +733,7 @@ static int op_last_heard(struct neap_layer *layer, const char *argument, struct 
     neap_result_bool(result, "suspected", p->suspected);
     if (p->stride > 1 && f->coordinator)
       neap_result_duration(result, "interval", p->stride * effective_interval(f));
-    if (is_silent(p)) neap_result_string(result, "missing", missing_traffic(f, p));
+    if (is_link_at_fault(f, p)) neap_result_string(result, "missing", missing_traffic(f, p));
     neap_result_end(result);
   }
   return 0;
@@ -750,8 +758,8 @@ static int op_history(struct neap_layer *layer, const char *argument, struct nea
 static const struct neap_op fd_all_ops[] = {
   {"last_heard",
     "Lists the monitored members: member, age (time since its last packet), suspected and, "
-    "if pings of its link fail, missing (the traffic that does not arrive). In a large group, "
-    "interval is the time between the heartbeats of a member that the coordinator monitors.",
+    "if it is alive but its link fails, missing (packets, multicasts or unicasts). In a large "
+    "group, interval is the time between the heartbeats of a member that the coordinator monitors.",
     op_last_heard},
   {"history",
     "Lists recent suspicions, oldest first: member, time and action (suspected or unsuspected).",

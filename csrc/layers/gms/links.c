@@ -50,9 +50,12 @@ static uint32_t count_silent_links(const struct gms *g, const struct neap_peer *
  * without itself, so if `peer` is this member, all others are marked instead. */
 static void cut_off(struct gms *g, struct neap_peer *peer, const struct neap_peer *other)
 {
-  char reason[GMS_TEXT_SIZE], name[NEAP_ADDR_TEXT];
-  snprintf(reason, sizeof reason, "its link with %s is bad (%u of its %u links silent)",
-    neap_peer_text(other, name), count_silent_links(g, peer), gms_view(g)->count - 1);
+  char reason[GMS_TEXT_SIZE], from[NEAP_ADDR_TEXT], to[NEAP_ADDR_TEXT];
+  bool is_receiver = reports_silent(g, peer, other);
+  snprintf(reason, sizeof reason, "the link from %s to %s fails; silent links: %u of %u",
+    neap_peer_text(is_receiver ? other : peer, from),
+    neap_peer_text(is_receiver ? peer : other, to), count_silent_links(g, peer),
+    gms_view(g)->count - 1);
   gms_log_decision(g, peer, "cut_off", reason);
   if (!peer->self) {
     gms_peer_state(g, peer)->cut_off = true;

@@ -494,8 +494,8 @@ static void on_view(struct merge *mg, const struct neap_view *view)
 static const struct neap_op merge_ops[] = {
   {"subgroups",
     "Lists the other known subgroups: members and, if a merge must wait, the obstacle "
-    "(no_response, bad_link, backoff, view_change, too_large or not_coordinator) with the member "
-    "concerned, the other end of the link, and retry_in.",
+    "(no_response, link_test, bad_link, backoff, view_change, too_large or not_coordinator) with "
+    "the member concerned, the other that has not acknowledged its multicasts, and retry_in.",
     merge_op_subgroups},
   {0},
 };

@@ -19,6 +19,8 @@ struct merge_peer {
   uint64_t view_id_renewed_at; /* When it last did. */
   /* Since when a lost response or a bad link has kept the peer's subgroup apart, or 0. */
   uint64_t unreachable_since;
+  /* For the head of a subgroup: the link_id() of the latest check's obstacle, and since when. */
+  uint64_t bad_link, bad_link_since;
 
   uint64_t info_received_at; /* When this member last received an INFO that it had to ack. */
   uint64_t ack_expires_at;   /* Expiry of the peer's latest ack of this member's INFO. */

@@ -23,6 +23,7 @@ enum { STRAGGLER_INTERVALS = 2 };
 enum obstacle_kind {
   OBSTACLE_NONE,
   OBSTACLE_NO_RESPONSE,
+  OBSTACLE_LINK_TEST,
   OBSTACLE_BAD_LINK,
   OBSTACLE_BACKOFF,
   OBSTACLE_VIEW_CHANGE,
@@ -33,6 +34,7 @@ enum obstacle_kind {
 /* As listed by the `subgroups` operation. */
 static const char *const obstacle_names[] = {
   [OBSTACLE_NO_RESPONSE] = "no_response",
+  [OBSTACLE_LINK_TEST] = "link_test",
   [OBSTACLE_BAD_LINK] = "bad_link",
   [OBSTACLE_BACKOFF] = "backoff",
   [OBSTACLE_VIEW_CHANGE] = "view_change",
@@ -180,7 +182,8 @@ static bool has_acked(
   return neap_in_view(state_of(mg, sender)->acked_by, receiver);
 }
 
-/* Finds a bad link between two subgroups that have passed find_member_obstacle(). */
+/* Finds a bad link between two subgroups that have passed find_member_obstacle(). In the result,
+ * `other` has not acked the INFO of `member`. */
 static struct obstacle find_bad_link(
   const struct merge *mg, const struct neap_view *a, const struct neap_view *b)
 {
@@ -189,8 +192,8 @@ static struct obstacle find_bad_link(
       const struct neap_peer *x = a->members[i], *y = b->members[k];
       if (neap_peer_is_jgroups(x) || neap_peer_is_jgroups(y))
         continue; /* JGroups members send no acks. */
-      if (!has_acked(mg, x, y) || !has_acked(mg, y, x))
-        return (struct obstacle){OBSTACLE_BAD_LINK, x, y, 0};
+      if (!has_acked(mg, y, x)) return (struct obstacle){OBSTACLE_BAD_LINK, x, y, 0};
+      if (!has_acked(mg, x, y)) return (struct obstacle){OBSTACLE_BAD_LINK, y, x, 0};
     }
   }
   return (struct obstacle){0};
@@ -212,6 +215,22 @@ static struct obstacle find_obstacle(
   if (!obstacle.kind && own->count + other->count > max_members(mg))
     obstacle.kind = OBSTACLE_TOO_LARGE;
   return obstacle;
+}
+
+/* Identifies the link of an obstacle. Returns 0 for other obstacles. */
+static uint64_t link_id(struct obstacle o)
+{
+  return o.kind == OBSTACLE_BAD_LINK ? (uint64_t)o.member->slot << 32 | o.other->slot : 0;
+}
+
+/* True if it is too early to blame the link of `o`. A working link also lacks acks for a check or
+ * two, after one of its ends has changed its view, paused or stopped. */
+static bool is_being_tested(
+  const struct merge *mg, const struct merge_peer *head, struct obstacle o)
+{
+  if (o.kind != OBSTACLE_BAD_LINK) return false;
+  uint64_t age = neap_now(&mg->layer) - head->bad_link_since;
+  return link_id(o) != head->bad_link || age < 2 * mg->min_interval;
 }
 
 /* ---- Planning ---- */
@@ -270,6 +289,7 @@ static void warn_if_unreachable(struct merge *mg, struct merge_peer *p, struct o
   if (!p->unreachable_since) p->unreachable_since = neap_now(&mg->layer);
   uint64_t deadline = p->unreachable_since + 2 * merge_evidence_lifetime(mg);
   if (mg->warned.network || p->view_id_renewed_at < deadline) return;
+  if (is_being_tested(mg, p, obstacle)) return;
   neap_warn(&mg->layer, p->peer,
     "cannot merge with %s: the link between %s and %s fails; check firewalls and load",
     neap_peer_text(p->peer, name), neap_peer_text(obstacle.member, a),
@@ -313,6 +333,8 @@ struct neap_member_list *merge_plan(struct merge *mg)
     }
     struct neap_view *other = new_subgroup(mg, p->view);
     struct obstacle obstacle = find_obstacle(mg, own, other);
+    if (link_id(obstacle) != p->bad_link) p->bad_link_since = neap_now(&mg->layer);
+    p->bad_link = link_id(obstacle);
     warn_if_unreachable(mg, p, obstacle);
     if (obstacle.kind) {
       warn_of(mg, p->peer, obstacle);
@@ -364,6 +386,8 @@ static void describe_subgroup(const struct merge *mg, const struct neap_view *ow
     struct neap_view *other = new_subgroup(mg, p->view);
     for (uint32_t i = 0; i < other->count; i++) neap_result_peer(result, NULL, other->members[i]);
     obstacle = find_obstacle(mg, own, other);
+    if (is_being_tested(mg, state_of(mg, other->members[0]), obstacle))
+      obstacle = (struct obstacle){OBSTACLE_LINK_TEST};
     neap_view_unref(other);
   } else {
     const struct merge_peer *q;

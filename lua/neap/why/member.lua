@@ -140,8 +140,8 @@ local function check_other_stack(findings, snapshot, channel)
     status.other_stack)
 end
 
--- Reports the faults that the channel's transport has found on the path to the named member, or on
--- all paths if that is the channel itself.
+-- Reports the faults that the channel has found on the path to or from the named member, or on all
+-- paths if that is the channel itself.
 local function check_paths(findings, snapshot, channel, name)
   check_connections(findings, snapshot, channel, name)
   for _, path in ipairs(snapshot:inspect(channel, snapshot:transport(channel), "list_addresses")) do
@@ -152,9 +152,12 @@ local function check_paths(findings, snapshot, channel, name)
         "large packets from %s do not reach %s (MTU mismatch), so it sends at most %d bytes",
         channel.name, path.member, path.max_packet)
     end
-    if is_relevant and path.multicast_blocked then
-      add_fault(findings, "network", "check firewalls, IGMP snooping and udp.ip_ttl",
-        "%s receives unicasts from %s, but no multicasts", channel.name, path.member)
+    local heard = is_relevant and snapshot:last_heard(channel, path.member) or {}
+    local missing = heard.missing or path.multicast_blocked and "multicasts"
+    if is_relevant and missing then
+      add_fault(findings, "network",
+        "check firewalls and routes; for multicasts, also IGMP snooping and udp.ip_ttl",
+        "%s from %s do not reach %s", missing, path.member, channel.name)
     end
   end
 end

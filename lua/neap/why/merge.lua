@@ -9,7 +9,9 @@ local merge = {}
 -- Descriptions of the obstacles that merge:subgroups() reports. A word in braces is a field.
 local OBSTACLES = {
   no_response = "{member} has not reported its view",
+  link_test = "the links between the subgroups are still being tested",
   bad_link = "the link between {member} and {other} fails in at least one direction",
+  own_link = "multicasts from {member} do not reach {other}",
   backoff = "{member} was lost soon after the previous merge",
   view_change = "{member} may still be installing the latest view",
   too_large = "the merged view would exceed gms.max_members",
@@ -34,18 +36,29 @@ end
 
 local function add_subgroup(answer, snapshot, channel, subgroup)
   local line = ("%s has not merged with %s"):format(channel.name, text.names(subgroup.members))
-  if subgroup.obstacle then
-    line = line .. ": " .. OBSTACLES[subgroup.obstacle]:gsub("{(%a+)}", subgroup)
-  end
+  -- The other end has answered this member's request for its view, so unicasts pass both ways.
+  local is_own_link = subgroup.obstacle == "bad_link"
+    and (subgroup.member == channel.name or subgroup.other == channel.name)
+  local obstacle = OBSTACLES[is_own_link and "own_link" or subgroup.obstacle]
+  if obstacle then line = line .. ": " .. obstacle:gsub("{(%a+)}", subgroup) end
   if subgroup.retry_in then
     line = line .. "; next attempt in " .. text.elapsed(subgroup.retry_in)
   end
   answer:add("%s", line)
   if subgroup.member then answer:blame(subgroup.member) end
-  local is_link_fault = subgroup.obstacle == "bad_link" or subgroup.obstacle == "no_response"
-  if is_link_fault and not snapshot.sim then
+  if subgroup.obstacle == "bad_link" and not snapshot.sim then
     answer:suggest("check the firewalls and routes between %s and %s", subgroup.member,
-      subgroup.other or channel.name)
+      subgroup.other)
+  elseif subgroup.obstacle == "no_response" and not snapshot.sim then
+    answer:suggest("check the process and the network of %s", subgroup.member)
+  end
+  -- The acks do not show in which direction a link fails, but the reason for an exclusion does.
+  for _, name in ipairs(subgroup.members) do
+    local decisions = snapshot:decisions(channel, name)
+    local decision = decisions[#decisions - 1] -- The last one is the exclusion itself.
+    if decision and decision.action == "cut_off" then
+      answer:add("%s", text.decision(channel.name, decision))
+    end
   end
   if subgroup.obstacle == "backoff" then answer:suggest "lower merge.max_backoff" end
   if subgroup.obstacle ~= "not_coordinator" then return end

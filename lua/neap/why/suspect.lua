@@ -24,8 +24,8 @@ local function add_last_heard(answer, snapshot, observers, name)
         and snapshot:number(observer, "verify_suspect", "pending_verifications") > 0
       answer:add("at %s: %s%s", observer.name, member.last_heard(snapshot, observer, name),
         verifying and "; verification is in progress" or "")
-      if heard.missing and heard.missing ~= "traffic" then
-        answer:add("%s gets no %s from %s", observer.name, heard.missing, name)
+      if heard.missing then
+        answer:add("%s from %s do not reach %s", heard.missing, name, observer.name)
       end
       if heard.suspected then
         suspecting[#suspecting + 1] = observer.name

@@ -13,7 +13,7 @@ describe("a lasting one-way partition", function()
     end)
     g.sim:run "80s"
     assert.same(
-      { "fd_all: no traffic from cho, which is alive; one end of this link will be excluded" }, log)
+      { "fd_all: no packets from cho, which is alive; one end of this link will be excluded" }, log)
     assert.same({ "ann", "bob" }, g.bob:view().members)
     assert.equal(group.sequence(40), g:received "cho")
   end)

@@ -166,10 +166,10 @@ describe("a group with bad links", function()
     local ann = g.ann
     cut(g, "dee", "bob", "multicast")
     g:run "4s"
-    assert.matches("bob gets no multicasts from dee", tostring(why.suspected("dee", ann)), 1, true)
+    assert.matches("multicasts from dee do not reach bob", tostring(why.suspected("dee", ann)))
     g:run "15s"
-    assert.matches("its link with bob is bad", why.suspected("dee", ann).summary, 1, true)
-    assert.matches("the link between bob and dee fails", tostring(why.not_joined(ann)), 1, true)
+    assert.matches("the link from dee to bob fails", why.suspected("dee", ann).summary, 1, true)
+    assert.matches("the link between dee and bob fails", tostring(why.not_joined(ann)), 1, true)
     g:close()
   end)
 

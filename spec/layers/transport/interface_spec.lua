@@ -95,7 +95,7 @@ describe("udp warns once", function()
     end
     assert.same({ 0, 1 }, { #at_ann, #at_bob })
     assert.matches("unicasts from ann arrive, but its multicasts do not", at_bob[1])
-    assert.matches("bob receives unicasts from ann, but no multicasts", tostring(why(g.bob)))
+    assert.matches("multicasts from ann do not reach bob", tostring(why(g.bob)))
   end))
 
   it("about each sender of another wire version in its cluster, up to a limit", function()
