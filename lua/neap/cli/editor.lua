@@ -49,13 +49,10 @@ function editor.main(args)
       files[layer.as .. ".d.lua"] = HEADER .. luals.layer(class, layer.as)
     end
   end
-  local settings = fs.read_file ".luarc.json" or fs.read_file ".luarc.jsonc"
-  if not settings then
+  if fs.type ".luarc.json" or fs.type ".luarc.jsonc" then
+    io.write('kept the existing settings; their "workspace.library" must have ', library(), "\n")
+  else
     files[".luarc.json"] = SETTINGS:format(library())
-  elseif not settings:find(library(), 1, true) then
-    io.write(('kept the existing settings; "workspace.library" must have %s\n'):format(library()))
-  elseif not next(files) then
-    io.write "the editor is set up; no new or renamed layer needs definitions\n"
   end
   for _, path in ipairs(keys.sorted(files)) do
     local ok, problem = fs.write_file(path, files[path])

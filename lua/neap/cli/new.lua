@@ -3,7 +3,6 @@
 -- variant are in variant.lua.
 
 local C = require "neap.base.cdef"
-local editor = require "neap.cli.editor"
 local errors = require "neap.base.errors"
 local fs = require "neap.base.fs"
 local keys = require "neap.base.keys"
@@ -23,7 +22,7 @@ local LAYER = [=[
 -- "Writing a layer" lists the rules that every layer must follow.
 --
 -- Stack files in this directory can use the layer as NAME {}. For other stack files, add this
--- directory to NEAP_LAYERS.
+-- directory to NEAP_LAYERS. For an editor to know it, run `neap editor --layer NAME.lua`.
 
 local neap = require "neap"
 local param, counter = neap.param, neap.counter
@@ -372,8 +371,7 @@ local function write_files(files)
   return true
 end
 
---- Runs `neap new`, which writes a layer, a spec and a stack file, and then runs `neap editor`.
---- Never overwrites a source file.
+--- Runs `neap new`, which writes a layer, a spec and a stack file. Never overwrites a file.
 ---@param args { kind: string, name: string, from: string? }
 ---@return integer status
 ---@return string? error
@@ -397,9 +395,6 @@ function new.main(args)
   end
   local ok, err = write_files(files)
   if not ok then return 1, err end
-  -- A layer in C has no declarations to read until it is built.
-  local status, problem = editor.main { layers = build == "" and { name .. ".lua" } or {} }
-  if problem then return status, problem end
   if args.from then io.write(("copied the sources of %s to src/\n"):format(args.from)) end
   io.write(("next: %sneap run %s_spec.lua, neap repl %s_stack.lua\n"):format(build, name, name))
   return 0

@@ -17,19 +17,19 @@ local luals = {}
 -- A program may assign a table with only some parameters to a layer. "(partial)" allows that, by
 -- making the inherited fields optional there.
 --
--- A neap.Stack accepts any name as a layer. The server then also accepts any field of a layer, so
--- NeapStrict must reject the assignment. A neap.Channel has only known layers, and needs no help.
+-- neap.Stack allows unknown keys, which turns off the server's field check for its layers.
+-- NeapStrict turns it on again. neap.Channel has only known layers, so it does not need that.
 local LAYER = [[
 ---@class NeapParameters.${name}: NeapStrict
 ${parameters}
 ---@class NeapArguments.${name}: NeapParameters.${name}
 ---@field as? string Another name for the layer, which lets a stack contain it twice.
 
----@class NeapMembers.${name}
-${members}
----@class (partial) NeapChannelLayer.${name}: NeapMembers.${name}
+---@class NeapFields.${name}
+${fields}
+---@class (partial) NeapChannelLayer.${name}: NeapFields.${name}
 
----@class (partial) NeapStackLayer.${name}: NeapMembers.${name}, NeapStrict
+---@class (partial) NeapStackLayer.${name}: NeapFields.${name}, NeapStrict
 
 ---@class (partial) neap.Parameters
 ${doc}---@field ${name}? NeapParameters.${name}
@@ -77,29 +77,30 @@ end
 ---@param as? string the name that a stack gives it; unlike the class's name, it is not a global
 ---@return string
 function luals.layer(class, as)
-  local layer, parameters, members = assert(reference.layer(class.name, class)), {}, {}
+  local layer, parameters, fields = assert(reference.layer(class.name, class)), {}, {}
   for _, attr in ipairs(layer.attrs) do
     local unit = (attr.unit == "" or QUANTITIES[attr.unit]) and "" or (" (%s)"):format(attr.unit)
     if attr.kind == "param" then
       local help = ("%s\n\n- Default: %s\n- Values: %s%s\n- Change: %s"):format(attr.doc,
         attr.default == "" and "empty" or "`" .. attr.default .. "`", attr.range, unit,
         attribute.effect(attr.name, attr.live))
-      -- A plain number may be given as text, but reading it never gives text.
+      -- A plain number may be assigned as text, but is read as a number. A field has one type for
+      -- both, and with "number|string" the server would complain about the uses of the value.
       local type = parameter_type(attr)
       table.insert(parameters, field(attr.name .. "?", type:gsub("^number$", "%0|string"), help))
-      table.insert(members, field(attr.name, type:gsub("^number$", "any"), help))
+      table.insert(fields, field(attr.name, type:gsub("^number$", "any"), help))
     else
       local type = attr.kind == "gauge" and QUANTITIES[attr.unit] or LUA_TYPES[attr.type]
       local help = ("%s\n\nA %s%s."):format(attr.doc, attr.kind, unit)
-      table.insert(members, field(attr.name, type or "string", help))
+      table.insert(fields, field(attr.name, type or "string", help))
     end
   end
   for _, op in ipairs(layer.ops) do
-    table.insert(members, field(op.name, "fun(self, ...): ...", op.doc or ""))
+    table.insert(fields, field(op.name, "fun(self, ...): ...", op.doc or ""))
   end
-  if layer.lua then table.insert(members, field("[string]", "any", "The layer's state.")) end
+  if layer.lua then table.insert(fields, field("[string]", "any", "The layer's state.")) end
   local values = { name = as or layer.name, doc = comment(layer.doc),
-    parameters = table.concat(parameters), members = table.concat(members) }
+    parameters = table.concat(parameters), fields = table.concat(fields) }
   return ((as and LAYER or LAYER .. CONSTRUCTOR):gsub("${(%a+)}", values))
 end
 
