@@ -109,7 +109,7 @@ static void install_view(struct neap_channel *channel, struct neap_event *event)
   stack->view = neap_view_ref(event->view.view);
   stack->collect_due = true;
   clear_departures(stack->view);
-  /* A change of layers has a flush, whose view has the same members. */
+  /* Skip views with the same members, such as the one that ends a change of layers. */
   if (stack->view->joined_count || stack->view->left_count || stack->view->reunited_count)
     neap_history_on_view(channel, stack->view->count);
   neap_delivery_update_space(channel);

@@ -121,12 +121,10 @@ local function find_period(samples, at, step)
       and samples[a].blocked_time == samples[b].blocked_time
   end
   local function is_other_view(i) return samples[i].view_changes ~= samples[at].view_changes end
-  local near, far, view_at = at, at, nil
-  while samples[far + step] and (far == near or distance(far + step, near) <= MAX_PERIOD) do
-    if is_other_view(math.min(far, far + step)) then
-      view_at = far
-      break
-    end
+  local near, far, view = at, at, nil
+  while samples[far + step] do
+    view = is_other_view(math.min(far, far + step)) and samples[far]
+    if view or far ~= near and distance(far + step, near) > MAX_PERIOD then break end
     far = far + step
     if is_change(far) and distance(far, near) >= MIN_PERIOD then break end
     if is_change(far) then near = far end
@@ -135,7 +133,7 @@ local function find_period(samples, at, step)
     and distance(far - step, near) >= MIN_PERIOD do
     far = far - step
   end
-  return math.min(near, far), math.max(near, far), far == view_at and samples[far]
+  return math.min(near, far), math.max(near, far), view
 end
 
 local function find_entry(journal, n)

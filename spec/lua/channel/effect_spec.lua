@@ -69,6 +69,19 @@ describe("stack:effect", function()
     assert.matches("after ends at a change of view, to 1 member%.", result.notes[2])
   end)
 
+  for _, idle in ipairs { "2s", "40s" } do
+    it("names a view that lies between messages and " .. idle .. " without any", function()
+      g = group.new {}
+      load(1)
+      g.ann.stable.interval = "1s"
+      load(1)
+      g:run "1s"
+      g.sim:kill "cho"
+      g:run(idle)
+      assert.matches("after ends at a change of view", tostring(g.ann.stack:effect()))
+    end)
+  end
+
   it("shows no figures for a period that a view has cut too short", function()
     g = group.new {}
     load(1)
@@ -116,8 +129,8 @@ describe("stack:effect", function()
       assert.equal(100, result.sent.after)
       assert.near(10e6, result.rsvp_latency.before, 2e6)
       assert.near(40e6, result.rsvp_latency.after, 3e6)
-      assert.equal(1, #result.notes)
-      assert.matches("^Together with .*stable.interval", result.notes[1])
+      assert.equal(2, #result.notes) -- The first is about the view that has formed the group.
+      assert.matches("^Together with .*stable.interval", result.notes[2])
     end
     assert.equal(2e9, g.ann.stack:effect(third).before)
     local sample = samples_of(g.ann, "rsvp_latency")
