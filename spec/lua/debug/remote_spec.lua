@@ -132,6 +132,12 @@ describe("the commands on and all", function()
     fails("unknown member 'bbo' (did you mean 'bob'?)", via_rpc.on, "bbo", "view")
   end)
 
+  it("report a path that leads to no value", function()
+    local env = session_of(group.new {}, { "ann" })
+    assert.same({ nil, "bob has no value 'view.idd'" }, { env.on("bob", "view.idd") })
+    assert.equal("ann has no value 'view.idd'", env.all("view.idd")[1].error)
+  end)
+
   it("take only paths", function()
     local env = session_of(group.new {}, { "ann" })
     for _, bad in ipairs { 7, print, "", "collectgarbage('count')", "nakack.sent + 1", "x = 1",

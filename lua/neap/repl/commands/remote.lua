@@ -86,8 +86,9 @@ local function to_query(command, path)
           table.concat(steps, ".", 1, index - 1), tostring(value))
       end
       local next_value = value[tonumber(step) or step]
-      if next_value == nil and index == 1 then
-        errors.raise("%s has no layer '%s'", member.name, step)
+      if next_value == nil then
+        errors.raise("%s has no %s '%s'", member.name, index == 1 and "layer" or "value",
+          table.concat(steps, ".", 1, index))
       end
       if type(next_value) == "function" then next_value = next_value(value) end
       value = next_value
