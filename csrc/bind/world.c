@@ -271,7 +271,7 @@ static int spec_difference(lua_State *L)
 /* Implements neap_world.find_class. The Lua function returns a cdata pointer to the class, and the
  * hash of its source. */
 static const struct neap_class *find_class(
-  struct neap_world *world, const char *name, char hash[NEAP_SOURCE_HASH_SIZE])
+  struct neap_world *world, const char *member, const char *name, char hash[NEAP_SOURCE_HASH_SIZE])
 {
   const struct neap_bind *bind = world->host;
   const struct neap_class *class = NULL;
@@ -279,9 +279,11 @@ static const struct neap_class *find_class(
   int top = lua_gettop(L);
   lua_checkstack(L, 8);
   lua_rawgeti(L, bind->env, NEAP_ENV_FIND_CLASS);
+  lua_pushstring(L, member);
   lua_pushstring(L, name);
+  lua_pushstring(L, hash);
   neap_bind_in_layer++;
-  if (!lua_pcall(L, 1, 2, 0) && !lua_isnil(L, -2)) {
+  if (!lua_pcall(L, 3, 2, 0) && !lua_isnil(L, -2)) {
     class = *(const struct neap_class *const *)lua_topointer(L, -2);
     snprintf(hash, NEAP_SOURCE_HASH_SIZE, "%s", lua_tostring(L, -1));
   }

@@ -249,8 +249,8 @@ void neap_layout_describe(const struct neap_stack *stack, char text[NEAP_LAYOUT_
 static const struct neap_class *find_class(
   struct neap_stack *stack, const char *name, char hash[NEAP_SOURCE_HASH_SIZE])
 {
-  *hash = 0;
-  return stack->world->find_class ? stack->world->find_class(stack->world, name, hash) : NULL;
+  struct neap_world *world = stack->world;
+  return world->find_class ? world->find_class(world, stack->self->name, name, hash) : NULL;
 }
 
 static int format_setting(const struct neap_class *class, const struct neap_setting *setting,
@@ -281,7 +281,7 @@ int neap_layout_format_edit(struct neap_stack *stack, const struct neap_stack_ed
   struct neap_text *request, struct neap_text *reason)
 {
   const struct neap_layer_spec *layer = &edit->layer;
-  char hash[NEAP_SOURCE_HASH_SIZE];
+  char hash[NEAP_SOURCE_HASH_SIZE] = "";
   const char *op = edit->below ? "below" : "above";
   if (edit->op != NEAP_EDIT_INSERT) op = edit->op == NEAP_EDIT_REMOVE ? "remove" : "replace";
   neap_text_add(request, "%s\t%s\n", op, edit->target);
@@ -465,6 +465,7 @@ static int resolve(struct neap_stack *stack, const struct line *line, struct nea
   struct neap_text *reason)
 {
   char hash[NEAP_SOURCE_HASH_SIZE];
+  snprintf(hash, sizeof hash, "%s", line->hash);
   *spec = (struct neap_layer_spec){.class = find_class(stack, line->class, hash),
     .as = strcmp(line->name, line->class) ? line->name : NULL,
     .settings = line->settings,

@@ -241,7 +241,8 @@ static void free_entry(struct neap_journal_entry *entry)
 void neap_journal_start_set(struct neap_journal *journal, uint64_t epoch, bool is_edit)
 {
   const struct neap_journal_entry *last = neap_journal_at(journal, journal->written - 1);
-  if (!epoch || !last || last->epoch != epoch || !last->inverse != is_edit) journal->sets++;
+  bool follows_edit = last && last->inverse;
+  if (!epoch || !last || last->epoch != epoch || follows_edit == is_edit) journal->sets++;
 }
 
 /* The entry and its strings share one allocation. */
@@ -251,7 +252,7 @@ void neap_journal_add(struct neap_journal *journal, const struct neap_journal_en
   struct neap_journal_entry e = *entry;
   e.order = ++order;
   const char **strings[] = {&e.by, &e.layer, &e.attr, &e.from, &e.to, &e.member, &e.replaced.source,
-    &e.replaced.value.text, &e.was_in_force.source, &e.was_in_force.value.text, &e.old_class};
+    &e.replaced.value.text, &e.was_in_force.source, &e.was_in_force.value.text, &e.old_class_name};
   size_t count = sizeof strings / sizeof *strings, size = sizeof e;
   for (size_t i = 0; i < count; i++) {
     if (!*strings[i]) *strings[i] = "";

@@ -91,9 +91,9 @@ struct neap_journal_entry {
   struct neap_assignment replaced, was_in_force;
   /* Owned. For a change of layers, the edit that would revert it; otherwise NULL. `attr` and `from`
    * are then empty, and `to` describes the change. The edit's layer has no class, so that the
-   * journal does not keep old versions of a class alive. `old_class` has its name. */
+   * journal does not keep old versions of a class alive. `old_class_name` has its name. */
   struct neap_stack_edit *inverse;
-  const char *old_class;
+  const char *old_class_name;
   uint8_t live; /* enum neap_live: when the change takes effect. */
   bool mine;    /* The local member requested the change. */
   bool secret;  /* The values are only for an undo, and must not be shown. */

@@ -506,7 +506,7 @@ static void journal_edits(struct plan *plan)
       .from = "",
       .to = edit_text(edit, plan->inverses[i], text, sizeof text),
       .inverse = plan->inverses[i],
-      .old_class = old_class ? old_class->name : NULL,
+      .old_class_name = old_class ? old_class->name : NULL,
       .live = NEAP_NOW,
       .mine = !set->by || set->mine,
       .undo = set->undo,

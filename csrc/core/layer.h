@@ -168,8 +168,8 @@ struct neap_class {
 
   uint8_t bypass; /* Bitwise OR of enum neap_bypass. */
   uint8_t traits; /* Bitwise OR of enum neap_trait. */
-  /* 0 for a static class. A class that is defined at run time starts with 1, and may be freed when
-   * it is 1 again. Each layer and each copy of a layer's specification adds one. */
+  /* 0 for a static class. Otherwise the owner holds the first reference, and may free the class
+   * when no other is left. Each layer and each copy of a layer's specification holds one. */
   uint32_t refs;
 };
 

@@ -57,7 +57,7 @@ static char *name_copy(const char *name)
 
 void neap_class_ref(const struct neap_class *class)
 {
-  if (class->refs) ((struct neap_class *)(uintptr_t)class)->refs++;
+  if (class && class->refs) ((struct neap_class *)(uintptr_t)class)->refs++;
 }
 
 void neap_class_unref(const struct neap_class *class)

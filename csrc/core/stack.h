@@ -110,7 +110,7 @@ struct neap_stack_spec {
   bool partial;
 };
 
-/* Add and drop a reference to a class; see neap_class.refs. neap_class_unref() accepts NULL. */
+/* Add and drop a reference to a class; see neap_class.refs. Both accept NULL. */
 void neap_class_ref(const struct neap_class *class);
 void neap_class_unref(const struct neap_class *class);
 

@@ -374,10 +374,11 @@ struct neap_world {
    * because it needs a layer that the stack lacks, the error message suggests a layer from this
    * list. */
   const struct neap_class *const *known_classes;
-  /* Optional. Returns the layer class called `name`, valid as long as the world, or NULL if none is
-   * loaded. For a Lua layer, writes a hash of its source to `hash`. */
-  const struct neap_class *(*find_class)(
-    struct neap_world *world, const char *name, char hash[NEAP_SOURCE_HASH_SIZE]);
+  /* Optional. Returns the layer class called `name` that `member` has loaded, or NULL. For a Lua
+   * layer, writes a hash of its source to `hash`, unless `hash` has that of an earlier version that
+   * a reload has replaced. See neap_class.refs for the life of the class. */
+  const struct neap_class *(*find_class)(struct neap_world *world, const char *member,
+    const char *name, char hash[NEAP_SOURCE_HASH_SIZE]);
   void *host;                 /* User data of the language binding. */
   struct neap_link channels;  /* All channels that have not been freed, oldest first. */
   struct neap_logger *logger; /* Borrowed; must outlive the world. NULL disables logging. */

@@ -63,6 +63,10 @@ local function new_layer(channel, op, given)
   local stack_dir = introspect.description(channel).directory or false
   local problem = classes.check_hides_no_file(layer.class, stack_dir)
   if problem then errors.raise("%s: %s", op, problem) end
+  if layer.class.process then -- The caller may have named another process's copy.
+    layer = keys.copy(layer)
+    layer.class = classes.find(layer.class.name, introspect.world(channel).processes[channel.name])
+  end
   return layer
 end
 

@@ -417,7 +417,7 @@ local function read_inverse(c, class_name)
 end
 
 local function edit_line(item)
-  local inverse = read_inverse(item.inverse, ffi.string(item.old_class))
+  local inverse = read_inverse(item.inverse, ffi.string(item.old_class_name))
   return with_undo_fields({ layer = ffi.string(item.layer), op = OPPOSITE_OPS[inverse.op],
     text = ffi.string(item.to) }, { inverse = inverse })
 end

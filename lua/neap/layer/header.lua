@@ -486,7 +486,8 @@ function header.build(layer, options)
     signature = signature .. "\n" .. hdr.signature
     are_alternatives = are_alternatives or not hdr.id
   end
-  local key = serialize.write { layer, options.doc, options.fixed_members or false, accessors }
+  local declaration = { layer, options.doc, options.fixed_members or false, accessors }
+  local key = assert(serialize.write(declaration))
   if built[key] then return unpack(built[key]) end
   local id, class, has_derived_ids = derive_id(layer), derive_id(signature), false
   for index, hdr in ipairs(accessors) do
@@ -496,6 +497,7 @@ function header.build(layer, options)
     build_header(layer, hdr, options.doc, c)
   end
   assign_slots(layer, accessors, are_alternatives)
+  -- `name` and `doc` keep the strings alive to which the C headers point.
   built[key] = { accessors, headers, signature, has_derived_ids, name = layer, doc = options.doc }
   return unpack(built[key])
 end

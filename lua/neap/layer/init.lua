@@ -462,52 +462,43 @@ end
 -- Makes a running Lua layer use its reloaded code, `class`. `replacements` maps old functions to
 -- their new versions, and is used to update the callbacks of the layer's timers.
 local function adopt(instance, class, replacements)
-  -- The stack points to the original struct neap_class, so update that struct in place.
-  local original = instance.original_class
-  for _, field in ipairs { "up", "down", "event", "end_turn", "validate", "check" } do
-    original.class[field] = class.class[field]
-  end
-  instance.class = setmetatable({ class = original.class }, { __index = class })
-  original.adopted = instance.class -- A member that rejoins opens the original class again.
+  instance.class = class
   set_batch_handlers(instance, class.definition)
   instance.timers:reload(replacements)
 end
 
--- Returns the function that C calls to create an instance of a class when a stack opens.
-local function new_factory(original)
-  return function(userdata)
-    local class = original.adopted or original
-    local c = ffi.cast(layer_pointer, userdata)
-    c.is_builtin = class.source:sub(1, #errors.source_prefix) == errors.source_prefix
-    local object = setmetatable({}, layer_api.Layer)
-    local strict = c.layer.stack.world.checking
-    local instance = {
-      c = c, discarded = c.discarded, original_class = original,
-      class = class, object = object, header = class.header, strict = strict,
-      current = new_box(), boxes = layer_api.preallocate_boxes(strict), boxes_used = 0, pending = 0,
-      callback_count = 0,
-      held = {}, held_count = 0, has_new_held = false, direction = 1, arrivals = 0,
-      in_batch = false,
-      states = {}, names = {}, peers = {}, max_slot = -1, trackers = {}, stores = {},
-    }
-    instances_created = instances_created + 1
-    instance.number = instances_created
-    instance.timers = Timers.new(instance)
-    object[INSTANCE] = instance
-    instance.batch = setmetatable({ [INSTANCE] = instance }, Batch)
-    running.add(instance)
-    for _, attr in ipairs(class.attr_defs) do
-      if attr.kind == "param" then
-        load_param(instance, attr.name)
-      else
-        object[attr.name] = attr.choices and attr.choices:match "%S+" or 0
-      end
+-- Creates an instance of a class when a stack opens. Returns the functions that C calls.
+local function new_instance(class, userdata)
+  local c = ffi.cast(layer_pointer, userdata)
+  c.is_builtin = class.source:sub(1, #errors.source_prefix) == errors.source_prefix
+  local object = setmetatable({}, layer_api.Layer)
+  local strict = c.layer.stack.world.checking
+  local instance = {
+    c = c, discarded = c.discarded,
+    class = class, object = object, header = class.header, strict = strict,
+    current = new_box(), boxes = layer_api.preallocate_boxes(strict), boxes_used = 0, pending = 0,
+    callback_count = 0,
+    held = {}, held_count = 0, has_new_held = false, direction = 1, arrivals = 0,
+    in_batch = false,
+    states = {}, names = {}, peers = {}, max_slot = -1, trackers = {}, stores = {},
+  }
+  instances_created = instances_created + 1
+  instance.number = instances_created
+  instance.timers = Timers.new(instance)
+  object[INSTANCE] = instance
+  instance.batch = setmetatable({ [INSTANCE] = instance }, Batch)
+  running.add(instance)
+  for _, attr in ipairs(class.attr_defs) do
+    if attr.kind == "param" then
+      load_param(instance, attr.name)
+    else
+      object[attr.name] = attr.choices and attr.choices:match "%S+" or 0
     end
-    set_batch_handlers(instance, class.definition)
-    instance.adopt = adopt
-    return batch_entry(instance, "up"), batch_entry(instance, "down"), function(callback)
-      return callbacks[callback](instance)
-    end
+  end
+  set_batch_handlers(instance, class.definition)
+  instance.adopt = adopt
+  return batch_entry(instance, "up"), batch_entry(instance, "down"), function(callback)
+    return callbacks[callback](instance)
   end
 end
 
@@ -544,12 +535,13 @@ function layer.define(name)
       name, name)
   end
   local where = errors.where()
-  local source = debug.getinfo(2, "S").source
+  local caller, program = debug.getinfo(2, "Sf"), World.program()
   return function(definition, ...)
     public.check_count("layer " .. name, 1, definition, ...)
     local class = errors.at(where, build_class, name, definition, layer_api.Layer)
-    class.source, class.text = source, source_text(source, definition)
-    class.factory = new_factory(class)
+    class.source, class.text = caller.source, source_text(caller.source, definition)
+    class.factory = new_instance
+    if program and getfenv(caller.func) == program.globals then class.process = program.process end
     if not host.is_trial then classes.add(class) end
     return setmetatable({ name = name, class = class }, {
       __call = function(_, ...) return stack.layer(class, ...) end,

@@ -10,6 +10,7 @@
 -- later get the new class, even from a description that was made before the reload.
 
 local Recorder = require "neap.runtime.recorder"
+local World = require "neap.runtime.world"
 local classes = require "neap.stack.classes"
 local errors = require "neap.base.errors"
 local instances = require("neap.layer").instances
@@ -51,12 +52,10 @@ local SIGNATURES = { attributes = attrs_signature, headers = headers_signature,
   operations = ops_signature, ["durable fields"] = durable_signature,
   ["options 'on' and 'fixed_members'"] = function(class) return not class.uses_names end }
 
-local function check_compatible(old, new)
+-- Returns the name of a declaration that differs between two versions of a layer, or nil.
+local function find_difference(old, new)
   for _, part in ipairs(keys.sorted(SIGNATURES)) do
-    local signature = SIGNATURES[part]
-    if signature(old) ~= signature(new) then
-      errors.raise("reload: the %s of %s have changed; rejoin to use the new code", part, new.name)
-    end
+    if SIGNATURES[part](old) ~= SIGNATURES[part](new) then return part end
   end
 end
 
@@ -104,16 +103,25 @@ end
 
 -- ---- Reloading ----
 
+local reload = {}
+
+--- Compiles the file of a Lua layer. Raises an error if that fails.
+---@param class LayerClass
+---@return function|nil chunk nil for a layer that was defined in the REPL
+function reload.compile(class)
+  local path = class.source:match "^@(.*)"
+  if not path then return nil end
+  local chunk, err = loadfile(path)
+  return chunk or errors.raise("reload: cannot load layer %s: %s", class.name, err)
+end
+
 -- Executes the layer's file again, and updates package.loaded so that `require` returns the result.
 local function run_file(class)
-  local path = class.source:match "^@(.*)"
-  -- A layer defined in the REPL has no file, and its latest definition is already registered.
-  if not path then return end
-  local chunk, err = loadfile(path)
-  if not chunk then errors.raise("reload: cannot load layer %s: %s", class.name, err) end
+  local chunk = reload.compile(class)
+  if not chunk then return end -- Its latest definition is already registered.
   local result = chunk()
   if classes.find(class.name) == class then
-    errors.raise("reload: %s no longer defines layer %s", path, class.name)
+    errors.raise("reload: %s no longer defines layer %s", class.source:sub(2), class.name)
   end
   for module, value in keys.each(package.loaded) do -- any order: the entries are independent
     if type(value) == "table" and rawget(value, "class") == class then
@@ -122,26 +130,43 @@ local function run_file(class)
   end
 end
 
--- Leaves out the instances that have raised an error. They never run again.
-local function without_failed(list)
+-- Lists the instances that must switch to `new`, in `world` or else in all worlds. Raises an error
+-- if one is incompatible with it. An instance that has raised an error never runs again.
+local function list_running(new, world)
   local running = {}
-  for _, instance in ipairs(list) do
-    if not instance.c.failed then table.insert(running, instance) end
+  for _, instance in ipairs(instances(new.name)) do
+    if not instance.c.failed and (not world or instance.c.layer.stack.world == world.pointer) then
+      local part = find_difference(instance.class, new)
+      if part then
+        errors.raise("reload: the %s of %s have changed; rejoin to use the new code", part,
+          new.name)
+      end
+      table.insert(running, instance)
+    end
   end
   return running
 end
 
-local reload = {}
+-- C keeps pointing to the struct neap_class of `old`. Updates that struct, and returns a class that
+-- combines it with the code of `new`. `original` owns the memory that the struct refers to.
+local function combine(old, new)
+  for _, field in ipairs { "up", "down", "event", "end_turn", "validate", "check" } do
+    old.class[field] = new.class[field]
+  end
+  return setmetatable({ class = old.class, original = old.original or old }, { __index = new })
+end
 
---- Switches instances to a new version of their class. Raises a usage error, and changes nothing,
---- if any instance is incompatible with it.
----@param running LayerInstance[]
+--- Switches a world to a new version of a class: its instances, and those of a later rejoin.
+--- Raises a usage error, and changes nothing, if any instance is incompatible with it.
+---@param world World
 ---@param new LayerClass
-function reload.adopt(running, new)
-  running = without_failed(running)
-  for _, instance in ipairs(running) do check_compatible(instance.class, new) end
-  for _, instance in ipairs(running) do
-    instance:adopt(new, match_functions(instance.class, new))
+function reload.adopt(world, new)
+  for _, instance in ipairs(list_running(new, world)) do
+    instance:adopt(combine(instance.class, new), match_functions(instance.class, new))
+  end
+  for address, old in keys.each(world.classes) do -- any order: the entries are independent
+    local is_compatible = old.name == new.name and not find_difference(old, new)
+    if is_compatible then world.classes[address] = combine(old, new) end
   end
 end
 
@@ -159,28 +184,26 @@ function reload.layer(name)
     errors.raise("reload: no layer called '%s'%s", name, suggest.nearest(name, classes.names()))
   end
   if not class.source then errors.raise("reload: %s is written in C, not in Lua", name) end
+  if class.process then
+    errors.raise("reload: each simulated program has its own copy of %s; restart them", name)
+  end
   local before = {}
   for index, other in ipairs(classes.names()) do before[index] = classes.find(other) end
   run_file(class)
   local changed = {} -- The file may define several layers, such as a protocol and its checker.
   for _, old in ipairs(before) do
     local new = classes.find(old.name)
-    if new ~= old or old == class then changed[#changed + 1] = new end
-    if new ~= old then old.is_reloaded, new.old_hash = true, old.old_hash or old.hash end
-  end
-  for _, new in ipairs(changed) do
-    for _, instance in ipairs(without_failed(instances(new.name))) do
-      check_compatible(instance.class, new)
+    if new ~= old or old == class then
+      classes.supersede(new, old)
+      table.insert(changed, new)
     end
   end
+  for _, new in ipairs(changed) do list_running(new) end -- Refuses before any instance changes.
   for _, new in ipairs(changed) do
-    for _, instance in ipairs(instances(new.name)) do
-      instance.original_class.is_reloaded = instance.original_class ~= new
-    end
-    reload.adopt(instances(new.name), new)
+    for _, world in World.each() do reload.adopt(world, new) end
     Recorder.reloaded(new)
   end
-  return #without_failed(instances(name))
+  return #list_running(classes.find(name))
 end
 
 return setmetatable(reload, { __call = function(_, name) return reload.layer(name) end })

@@ -37,6 +37,30 @@ function changes.advance(session, is_done)
   return not is_done()
 end
 
+--- Tests whether simulated members have formed their groups: the view of each contains all of them
+--- that are in its group. Members that have ended or stopped, or have no views, are not waited for.
+---@param session ReplSession
+---@param names string[]
+---@return boolean
+function changes.has_formed(session, names)
+  session.names() -- Updates session.members.
+  local world, channels = session.world, {}
+  for _, name in ipairs(names) do
+    local process, channel = world.processes[name], session.members[name]
+    if process and world.owners[channel] ~= process then return false end -- It has yet to join.
+    local has_views = process and channel:is_open() and introspect.has_membership(channel)
+    if has_views then table.insert(channels, channel) end
+  end
+  for _, channel in ipairs(channels) do
+    local view = introspect.newest_view(channel)
+    local in_view = keys.set(view and view.addresses or {})
+    for _, other in ipairs(channels) do
+      if other.group == channel.group and not in_view[other.address] then return false end
+    end
+  end
+  return true
+end
+
 local function await(session, channel, is_done)
   if not session.sim then return session.enter_foreground() end
   if changes.advance(session, is_done) then session.print(tostring(why.settings(channel))) end

@@ -4,9 +4,9 @@
 -- The stacks get the checkers of their guarantees, which the REPL does not list as layers.
 
 local application = require "neap.repl.application"
+local changes = require "neap.repl.changes"
 local checkers = require "neap.stack.checkers"
 local commands = require "neap.repl.commands"
-local introspect = require "neap.runtime.introspect"
 local neap = require "neap.api"
 local session = require "neap.repl.session"
 local stacks = require "neap.stack"
@@ -14,21 +14,6 @@ local stacks = require "neap.stack"
 local PACKET_LOG_SIZE = 4000 -- Number of recent packets available to ladder().
 -- Number of 100 ms periods to wait until every view contains all members.
 local MAX_JOIN_STEPS = 300
-
--- Without membership, there is nothing to wait for, and the user sees the protocol from its start.
-local function all_joined(self, nodes)
-  self.names() -- Updates self.members and self.order.
-  local running = {} -- A program may have ended.
-  for _, name in ipairs(nodes) do running[#running + 1] = self.world.processes[name] and name end
-  for _, name in ipairs(running) do
-    local channel = self.members[name]
-    if not channel then return false end
-    local view = channel:view()
-    local is_complete = view and #view.members == #running
-    if not is_complete and introspect.has_membership(channel) then return false end
-  end
-  return true
-end
 
 -- Advances the simulation outside the commands that report breakpoints, and prints a violation.
 local function run_and_check(self, duration)
@@ -40,7 +25,7 @@ end
 
 local function form_group(self, nodes)
   for _ = 1, MAX_JOIN_STEPS do
-    if all_joined(self, nodes) then break end
+    if changes.has_formed(self, nodes) then break end
     run_and_check(self, "100ms")
   end
   run_and_check(self, 0)

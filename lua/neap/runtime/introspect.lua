@@ -69,10 +69,6 @@ function introspect.has_membership(channel)
   return pointer ~= nil and pointer.has_membership
 end
 
---- Tests whether a flush blocks the multicasts of an open channel.
----@return boolean
-function introspect.is_in_flush(channel) return channel[PRIVATE].pointer.is_blocked end
-
 --- Counts the changes of the parameters and layers of a channel that has a stack.
 function introspect.change_count(channel)
   return tonumber(channel[PRIVATE].pointer.journal.written)

@@ -22,6 +22,7 @@ local store = require_lazily "neap.runtime.store"
 ---@field program? Program the file that it runs, if any (sim/program.lua)
 ---@field parked table[] entries of the ready queue that wait for the end of the pause
 ---@field stores neap.Store[]
+---@field classes table<string, LayerClass> the layers that its program has defined, by name
 local Process = {}
 Process.__index = Process
 
@@ -31,7 +32,7 @@ Process.__index = Process
 ---@return Process
 function Process.named(world, name)
   world.processes[name] = world.processes[name]
-    or setmetatable({ name = name, world = world, parked = {}, stores = {} }, Process)
+    or setmetatable({ name = name, world = world, parked = {}, stores = {}, classes = {} }, Process)
   return world.processes[name]
 end
 

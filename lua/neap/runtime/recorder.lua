@@ -139,10 +139,18 @@ end
 -- A variant has the name of its original, so a recording refers to it by its file.
 local function recorded_name(class) return class.variant and class.variant.file or class.name end
 
--- Copies the source of a Lua layer into the recording, once, so a replay needs no other files.
+local function add_reload(self, class)
+  self.layers[class.name] = class.text
+  self:add { "reload", class.name, file = class.source, text = select(2, source_of(class)) }
+end
+
+-- Copies the source of a Lua layer into the recording, once, so a replay needs no other files. A
+-- program that has restarted may have read an edited file, which a replay treats as a reload.
 local function add_class(self, class)
-  if not (class.factory or class.file) or self.layers[recorded_name(class)] then return end
-  self.layers[recorded_name(class)] = true
+  local recorded = self.layers[recorded_name(class)]
+  if recorded and class.process and recorded ~= class.text then add_reload(self, class) end
+  if recorded or not (class.factory or class.file) then return end
+  self.layers[recorded_name(class)] = class.text or true
   add_guarantees(self, class)
   if class.variant then
     self:add { "variant", class.variant.file, build = class.variant.build }
@@ -172,11 +180,8 @@ end
 --- Records the new code of a reloaded layer in every recording that uses the layer.
 ---@param class table
 function Recorder.reloaded(class)
-  local _, text = source_of(class)
   for recorder in keys.each(recorders) do -- any order: recorders are independent
-    if recorder.layers[class.name] then
-      recorder:add { "reload", class.name, file = class.source, text = text }
-    end
+    if recorder.layers[class.name] then add_reload(recorder, class) end
   end
 end
 

@@ -136,7 +136,7 @@ local function new_finalizer(world)
 end
 
 --- Looks up a layer class for C; see find_class in csrc/bind/world.c. stack/classes.lua sets it.
----@type fun(name:string):ffi.cdata*|nil,string,function|nil
+---@type fun(name: string, process: Process?, group_hash: string): LayerClass?, string?
 World.find_class = nil
 
 --- The name of the layer callback that is running, if that must have no side effects.
@@ -161,26 +161,23 @@ function World.check_not_in_stack_file()
     .. "run it with `neap run`", World.stack_file)
 end
 
-local function keep_class(classes, class)
-  if class.factory then classes[address_of(ffi.cast("void *", class.class))] = class end
-end
-
--- A reload reaches all members of a simulation at once. The layer then keeps its hash, by which the
--- group knows it, so that members can still join.
-local function class_finder(classes, is_sim)
-  return function(name)
-    local class, hash = World.find_class(name)
+local function class_finder(world)
+  return function(member, name, group_hash)
+    local class, hash = World.find_class(name, world.processes[member], group_hash)
     if not class then return nil end
-    keep_class(classes, class)
-    return ffi.cast("const struct neap_class *", class.class), is_sim and class.old_hash or hash
+    world:keep_class(class)
+    return ffi.cast("const struct neap_class *", class.class), hash
   end
 end
 
 local function layer_factory(classes)
   return function(layer)
-    return classes[address_of(ffi.cast("struct neap_layer *", layer).class)].factory(layer)
+    return classes[address_of(ffi.cast("struct neap_layer *", layer).class)]:factory(layer)
   end
 end
+
+--- Iterates over all worlds that have not been collected, in any order, as `address, world`.
+function World.each() return keys.each(worlds) end -- any order: as documented
 
 --- Creates the Lua object for a C event loop or simulator, as returned by core.real or core.sim.
 ---@param handle userdata
@@ -194,7 +191,7 @@ function World.new(handle, env, is_sim)
     logger = Logger.attach(handle, is_sim),
     next_item = ffi.new "struct neap_delivery", -- output parameter for World:drain
     channels = {}, -- by channel id
-    classes = {}, -- the classes of Lua layers that C may refer to, by address
+    classes = {}, -- by its address, the Lua code for each struct neap_class that C may refer to
     closed_stacks = {}, -- in a simulation, a description of each kind of stack that has closed
     shared = {}, -- the results of self:shared, by layer class
     last_id = nil, -- id of the newest channel
@@ -241,16 +238,20 @@ function World.new(handle, env, is_sim)
   worlds[address_of(world.pointer)] = world
   env[1] = errors.traceback
   env[2] = failure_collector(world.layer_failures)
-  env[3], env[4] = class_finder(world.classes, is_sim), layer_factory(world.classes)
+  env[3], env[4] = class_finder(world), layer_factory(world.classes)
   return world
 end
 
 --- Keeps a layer class alive for C, until World:release_classes finds it unused.
 ---@param class LayerClass
-function World:keep_class(class) keep_class(self.classes, class) end
+function World:keep_class(class)
+  local address = address_of(ffi.cast("void *", class.class))
+  if class.factory and not self.classes[address] then self.classes[address] = class end
+end
 
---- Lets go of the classes that C no longer refers to. Must not be called while a stack runs.
+--- Lets go of the classes that C no longer refers to.
 function World:release_classes()
+  if core.in_layer() then return end -- C may have looked up a class, but not referenced it yet.
   for address, class in keys.each(self.classes) do -- any order: the entries are independent
     if class.class.refs == 1 then self.classes[address] = nil end
   end

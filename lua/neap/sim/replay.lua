@@ -122,12 +122,9 @@ end
 
 -- Repeats a reload of a Lua layer, for the instances in this simulation only.
 function actions.reload(self, entry)
-  local running, use_recorded = {}, entry.text and not self.use_current_layers
+  local use_recorded = entry.text and not self.use_current_layers
   local new = use_recorded and load_class(entry) or classes.find(entry[2])
-  for _, instance in ipairs(require("neap.layer").instances(entry[2])) do
-    if instance.c.layer.stack.world == self.world.pointer then table.insert(running, instance) end
-  end
-  require("neap.layer.reload").adopt(running, new)
+  require("neap.layer.reload").adopt(self.world, new)
   self.classes[entry[2]] = new
   for _, description in keys.each(self.stacks) do -- any order: the stacks are independent
     for _, layer in ipairs(description.layers) do

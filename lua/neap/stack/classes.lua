@@ -5,6 +5,9 @@
 -- the colon-separated directories of NEAP_LAYERS, then in the working directory. A layer in
 -- such a file that is hidden by another of the same name is an error.
 --
+-- Each simulated program (sim/program.lua) runs its own copy of a file that it requires. Its
+-- process finds the layers of that copy; any other code finds the latest definition.
+--
 -- A variant (csrc/plugin/plugin.h) has the name of a built-in layer, so it is not registered. The
 -- name always stands for the original.
 --
@@ -52,8 +55,9 @@ function classes.is_class(value) return defined[value] == true end
 ---@field text? string the source by which members compare the layer (Lua layers only)
 ---@field definition? neap.LayerDefinition (Lua layers only)
 ---@field factory? function creates an instance (Lua layers only)
----@field old_hash? string the hash of `text` that a group has used before a reload
+---@field earlier_hashes? table<string, true> of the versions of `text` that reloads have replaced
 ---@field is_reloaded? boolean new stacks get the registered class of this name instead
+---@field process? Process the simulated process whose copy of the layer this is
 
 --- Registers a class, replacing any class of the same name.
 ---@param class LayerClass
@@ -62,6 +66,7 @@ function classes.add(class)
   defined[class] = true
   if not by_name[class.name] then names[#names + 1] = class.name end
   by_name[class.name] = class
+  if class.process then class.process.classes[class.name] = class end
   if class.file or class.definition then user_headers.declare(class) end
   return class
 end
@@ -89,8 +94,11 @@ end
 --- Finds a class that is registered or is shipped in neap/layers/. Raises an error if its module
 --- fails to load.
 ---@param name string
+---@param process? Process prefer its own copy; the default is the running program's process
 ---@return LayerClass|nil class
-function classes.find(name)
+function classes.find(name, process)
+  process = process or World.program() and World.program().process
+  if process and process.classes[name] then return process.classes[name] end
   if by_name[name] then return by_name[name] end
   if not name:match "^[%w_]+$" then return nil end
   if not package.searchpath("neap.layers." .. name, package.path) then return nil end
@@ -103,11 +111,26 @@ local function hash(text) return bit.tohex(C.neap_bind_fnv64(text, #text)) end
 
 -- A group-wide change names a class, and each member looks it up. No file is searched for: a
 -- message from the network must not make a member run code that the application has not loaded.
-function World.find_class(name)
-  local class = classes.find(name)
+--
+-- `group_hash` is the hash with which the group has added the layer. It may be from before a
+-- reload. The new version accepts it, or a member could not join again.
+function World.find_class(name, process, group_hash)
+  local class = classes.find(name, process)
   if not class then return nil end
+  if class.earlier_hashes and class.earlier_hashes[group_hash] then return class, group_hash end
   class.hash = class.hash or class.text and hash(class.text) or ""
   return class, class.hash
+end
+
+--- Makes a reloaded class stand for all earlier classes of its name.
+---@param new LayerClass
+---@param previous LayerClass the class that was registered before the reload
+function classes.supersede(new, previous)
+  new.earlier_hashes = previous.earlier_hashes or {}
+  new.earlier_hashes[hash(previous.text)] = true
+  for class in keys.each(defined) do -- any order: the classes are independent
+    if class.name == new.name then class.is_reloaded = class ~= new end
+  end
 end
 
 --- Lists the registered classes: the built-in ones sorted, then the others in registration order.

@@ -1059,9 +1059,6 @@ end
 local function override(description, changes, problems)
   local new, at = copy(description), errors.where()
   new.is_override, new.hidden = true, description.hidden
-  for _, layer in ipairs(new.layers) do
-    layer.class = layer.class.is_reloaded and classes.find(layer.class.name) or layer.class
-  end
   begin_change(new, at)
   if type(changes) ~= "table" then
     report(problems, at, "option 'with' must be a table of parameters by layer, got %s",
@@ -1082,12 +1079,6 @@ local function override(description, changes, problems)
     end
   end
   return new
-end
-
-local function has_reloaded_layer(description)
-  for _, layer in ipairs(description.layers) do
-    if layer.class.is_reloaded then return true end
-  end
 end
 
 -- ---- Validation ----
@@ -1195,9 +1186,10 @@ end
 function stack.prepare(source, changes)
   local problems = {}
   local description = stack.load(source, problems)
-  if description and (changes or has_reloaded_layer(description)) then
-    description = override(description, changes or {}, problems)
+  for _, layer in ipairs(description and description.layers or {}) do
+    layer.class = layer.class.is_reloaded and classes.find(layer.class.name) or layer.class
   end
+  if description and changes then description = override(description, changes, problems) end
   local spec, anchors
   if description then spec, anchors = validate(description, problems) end
   raise_all(problems, type(source) == "string" and "stack " .. source or "this stack")

@@ -177,11 +177,11 @@ describe("a protocol layer", function()
   it("uses the new handlers after a reload, but refuses other durable fields", function()
     local reload = require "neap.layer.reload"
     local ann = pair()
-    local instances = require("neap.layer").instances "subject"
-    reload.adopt(instances, define { on = { note = function() log[1] = "new" end } }.class)
+    local world = require("neap.runtime.introspect").world(ann)
+    reload.adopt(world, define { on = { note = function() log[1] = "new" end } }.class)
     ann.subject:call(function(self) self:send("bob", "note") end)
     assert.equal("new", run "1s")
-    fails("the durable fields of", reload.adopt, instances, define { durable = { x = 0 } }.class)
+    fails("the durable fields of", reload.adopt, world, define { durable = { x = 0 } }.class)
   end)
 
   it("gets its members from a scenario, which ends in spite of heartbeats", function()

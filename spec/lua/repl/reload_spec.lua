@@ -1,10 +1,11 @@
--- The command `reload` after a layer's error has stopped members.
+-- The command `reload`: members that a layer's error has stopped, later joins, and programs.
 
 local build = require "support.build"
 local classes = require "neap.stack.classes"
 local has = require("support.expect").has_all
 local neap = require "neap"
 local repl_session = require "support.repl_session"
+local simulated = require "neap.repl.simulated"
 
 local SOURCE = [[
 local neap = require "neap"
@@ -85,6 +86,16 @@ describe("reload", function()
     end
   end
 
+  it("gives the new code to a member that rejoins", function()
+    local op = 'ops = { kick = { doc = "Rejoins.", run = function(l) l:event_up "rejoin" end } },'
+    start("lan", write(COUNTER, 7, op))
+    local address = t.members.bob.address
+    write(COUNTER, 1, op)
+    t:eval 'reload "stamp"; bob.stamp:kick(); run "10s"'
+    assert.are_not.equal(address, t.members.bob.address)
+    assert_works()
+  end)
+
   it("runs a member's program again", function()
     start("lan", write(COUNTER, "self.typo"))
     t.session.env.stack_of_dee = require("neap.runtime.introspect").description(t.session.env.ann)
@@ -95,5 +106,84 @@ describe("reload", function()
     t:eval 'ann:send("one", { to = "dee" }); run "1s"'
     write(COUNTER, 1)
     has(t:eval 'reload "stamp"', "dee has joined", "on ann bob dee")
+  end)
+end)
+
+describe("a layer that a simulated program requires", function()
+  local LAYER = [[
+return require("neap").layer "tag" { doc = "Counts in a global.",
+  each_up = function(self, m)
+    if m.body == "x" then seen = seen + %s end
+    self:pass_up(m)
+  end,
+}]]
+  local PROGRAM = [[
+local neap = require "neap"
+seen = 0
+require "tag"
+neap.run(function()
+  neap.sleep "10ms" -- Meanwhile the other processes define their copies.
+  neap.join("g", { on = { message = function() end },
+    stack = function(s) return s.extend("vsync", { "A.", %s }) end })
+end)]]
+  local session, output
+
+  local function edit(step) build.write("tagged/tag.lua", LAYER:format(step)) end
+
+  local function start(step, entry)
+    edit(step)
+    output = {}
+    session = assert(simulated { nodes = "ann,bob", print = function(line)
+      table.insert(output, line)
+    end, program = build.write("tagged/main.lua", PROGRAM:format(entry)) })
+  end
+
+  local function eval(input)
+    output = {}
+    require("neap.repl.session").run(session, input)
+    return table.concat(output, "\n")
+  end
+
+  local function assert_seen(count)
+    eval 'ann:send "x"; run "1s"'
+    for _, name in ipairs { "ann", "bob" } do
+      assert.equal(count, session.sim:globals(name).seen)
+    end
+  end
+
+  after_each(function()
+    session.sim:close()
+    classes.remove "tag"
+  end)
+
+  local ENTRY = 's.before("rsvp", s.tag {})'
+
+  it("is each process's own copy", function()
+    start(1, ENTRY)
+    assert_seen(1)
+  end)
+
+  it("is each process's own copy after a change of layers", function()
+    start(1, "")
+    eval 'ann.stack:insert("tag", { above = "flush", all = true })'
+    assert_seen(1)
+  end)
+
+  for _, entry in ipairs { ENTRY, "" } do
+    it("is reloaded by a restart, " .. (entry == "" and "if inserted" or "if listed"), function()
+      start("typo", entry)
+      if entry == "" then eval 'ann.stack:insert("tag", { above = "flush", all = true })' end
+      has(eval 'ann:send "x"; run "1s"', "stopped its stack")
+      edit "+"
+      has(eval 'reload "tag"', "cannot load layer tag")
+      edit(5)
+      has(eval 'reload "tag"', "restarting ann bob", "reloaded layer 'tag' on ann bob")
+      assert_seen(5)
+    end)
+  end
+
+  it("cannot be reloaded outside its processes", function()
+    start(1, ENTRY)
+    assert.error_matches(function() require "neap.layer.reload" "tag" end, "restart them")
   end)
 end)

@@ -400,12 +400,14 @@ return neap.layer "replay_third" { doc = "Drops a third.", peer = function() ret
       join(sim, "ann", { message = function(m) received[#received + 1] = m.body end }, with_it)
       local bob = join(sim, "bob", {})
       sim:run "5s"
+      bob:send "x"
+      sim:run "100ms"
       write "m.body ~= 'x'"
       assert.equal(1, require "neap.layer.reload" "replay_picky")
       bob:send "x"
       bob:send "y"
       sim:run "100ms"
-      assert.same({ "y" }, received)
+      assert.same({ "x", "y" }, received)
     end)
     write "not m.body"
     require "neap.layer.reload" "replay_picky"
@@ -414,11 +416,17 @@ return neap.layer "replay_third" { doc = "Drops a third.", peer = function() ret
     assert.error_matches(function() replay.open(entries) end, "the source of layer 'replay_picky'")
     local player = assert_replays(entries, { handlers = observers, trust = true })
     assert.same({ "layer replay_picky has changed; replaying its recorded source" }, player.notes)
-    assert.same({ "y" }, delivered)
+    assert.same({ "x", "y" }, delivered)
     assert_replays(entries, { handlers = observers, now = true })
     -- The second replay used the edited layer, which drops every message, so it delivered nothing
     -- new. The hash still matches because the packets are the same.
-    assert.same({ "y" }, delivered)
+    assert.same({ "x", "y" }, delivered)
+    classes.remove "replay_picky"
+    delivered = {}
+    for _ = 1, 2 do -- A replayed reload must not reach the next replay, which has the same class.
+      assert_replays(entries, { handlers = observers, trust = true })
+    end
+    assert.same({ "x", "y", "x", "y" }, delivered)
     os.remove(path)
     classes.remove "replay_picky"
   end)

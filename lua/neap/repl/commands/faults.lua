@@ -184,12 +184,7 @@ local function register_members(session, define)
     check_name(session, name)
     local ok, code, detail = session.join(name)
     if not ok then return nil, code, detail end
-    changes.advance(session, function()
-      session.names() -- Updates session.members. A program may wait before it opens its channel.
-      local channel = session.members[name]
-      if not channel then return not session.world.processes[name] end
-      return channel:view() ~= nil or not channel:is_open()
-    end)
+    changes.advance(session, function() return changes.has_formed(session, { name }) end)
     return session.members[name]
   end)
 end

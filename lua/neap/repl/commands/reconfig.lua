@@ -2,6 +2,7 @@
 
 local Options = require "neap.base.options"
 local changes = require "neap.repl.changes"
+local classes = require "neap.stack.classes"
 local config = require "neap.stack.config"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
@@ -76,39 +77,13 @@ local function for_all(command, options)
   return options
 end
 
--- Lists the channels that a layer's error has stopped, and their names.
-local function stopped_members(session)
-  local members, names = {}, {}
+-- Lists the names of the members that a layer's error has stopped.
+local function list_stopped(session)
+  local names = {}
   for _, name in ipairs(session.names()) do
-    if introspect.layer_error(session.members[name]) then
-      table.insert(members, session.members[name])
-      table.insert(names, name)
-    end
+    if introspect.layer_error(session.members[name]) then table.insert(names, name) end
   end
-  return members, format.names(names)
-end
-
--- Tests whether the `old` channels have successors, and each view has the open members of its
--- group. It is also true once another error has stopped a member.
-local function has_restart_ended(session, old)
-  local addresses = {}
-  for _, name in ipairs(session.names()) do
-    local member = session.members[name]
-    if introspect.layer_error(member) and not old[member] then return true end
-    addresses[member.group] = addresses[member.group] or {}
-    addresses[member.group][member.address] = member:is_open() or nil
-  end
-  for _, name in ipairs(session.names()) do
-    local member = session.members[name]
-    if old[member] then return false end
-    if introspect.has_membership(member) then
-      local view = introspect.newest_view(member)
-      if not view or introspect.is_in_flush(member) then return false end
-      local expected = addresses[member.group]
-      if not keys.deep_equal(keys.set(view.addresses), expected) then return false end
-    end
-  end
-  return true
+  return names
 end
 
 -- Gives a restarted member the layers that were added to `before`, its old configuration.
@@ -132,43 +107,48 @@ local function restore_layers(session, member, before)
   end
 end
 
--- Starts the stopped members of a simulation again, and waits until they have joined.
-local function restart_stopped(session)
-  local members, names = stopped_members(session)
-  local old = {} -- The configuration of each stopped channel.
-  if not members[1] then return end
-  session.print("restarting " .. names .. ", which an error had stopped")
-  for _, member in ipairs(members) do
-    old[member] = introspect.has_stack(member) and config.of_channel(member) or {}
-    local ok, _, detail = session.sim:restart(member)
-    if not ok then errors.raise("reload: cannot restart %s: %s", member.name, detail) end
+-- Starts members of a simulation again, with the layers that they had, and waits for their group.
+local function restart(session, names, reason)
+  if not names[1] then return end
+  session.print(("restarting %s, %s"):format(format.names(names), reason))
+  local old = {} -- The configuration of each member.
+  for _, name in ipairs(names) do
+    local member = session.members[name]
+    old[name] = member and introspect.has_stack(member) and config.of_channel(member)
+    session.sim:kill(name)
   end
-  changes.advance(session, function() return has_restart_ended(session, old) end)
-  if not has_restart_ended(session, old) then session.print "no common view yet; see why()" end
-  for _, member in ipairs(members) do
-    local new = session.members[member.name]
-    if new:is_open() and old[member][1] then restore_layers(session, new, old[member]) end
+  for _, name in ipairs(names) do
+    local ok, _, detail = session.sim:restart(name)
+    if not ok then errors.raise("reload: cannot restart %s: %s", name, detail) end
+  end
+  changes.advance(session, function() return changes.has_formed(session, names) end)
+  if not changes.has_formed(session, names) then session.print "no common view yet; see why()" end
+  for _, name in ipairs(names) do
+    local member = session.members[name]
+    if old[name] and member:is_open() then restore_layers(session, member, old[name]) end
   end
 end
 
 local function reload(session, name)
-  require("neap.layer.reload")(name)
-  if session.sim then restart_stopped(session) end
-  local names, others = {}, 0
+  local class = type(name) == "string" and classes.find(name)
+  if session.sim and class and class.process then
+    require("neap.layer.reload").compile(class) -- A syntax error must not end the programs.
+    restart(session, keys.sorted(session.sim.programs), "whose programs each load the layer")
+  else
+    require("neap.layer.reload")(name)
+    if session.sim then restart(session, list_stopped(session), "which an error had stopped") end
+  end
+  local names = {}
   for _, instance in ipairs(require("neap.layer").instances(name)) do
     local stack = instance.c.layer.stack
-    if stack.world ~= session.world.pointer then
-      others = others + 1
-    elseif not instance.c.failed then
-      names[#names + 1] = ffi.string(stack.self.name)
-    end
+    local is_running = stack.world == session.world.pointer and not instance.c.failed
+    if is_running then table.insert(names, ffi.string(stack.self.name)) end
   end
   local text = ("reloaded layer '%s'%s"):format(name, names[1] and " on " .. format.names(names)
-    or others > 0 and (" on %d members of another group"):format(others)
-    or "; no running member is using it")
-  local stopped, stopped_names = stopped_members(session)
+    or "; no running member of this session is using it")
+  local stopped = list_stopped(session)
   if not stopped[1] then return text end
-  return ("%s\nstopped by an error: %s; %s"):format(text, stopped_names, session.sim
+  return ("%s\nstopped by an error: %s; %s"):format(text, format.names(stopped), session.sim
     and "fix it and reload again" or "the program must close the channel and join again")
 end
 

@@ -179,7 +179,7 @@ local DISRUPTIONS = {
   function(self) self.sim:partition({ "ann" }, { "bob", "cho" }) end,
   function(self) self.sim:heal() end,
   function(self) join(self, "dan") end,
-  function(self) require "neap.layer.reload".adopt(require "neap.layer".instances "fuzz1",
+  function(self) require "neap.layer.reload".adopt(self.sim.world,
     neap.layer "fuzz1"(layer.definition(self, 1)).class) end,
 }
 
