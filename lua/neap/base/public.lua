@@ -128,7 +128,7 @@ end
 function public.is_plain(value)
   if type(value) ~= "table" then return false end
   local meta = getmetatable(value)
-  return not meta or type(meta) == "table" and next(meta) == "__newindex"
+  return meta == nil or type(meta) == "table" and next(meta) == "__newindex"
     and not next(meta, "__newindex")
 end
 

@@ -138,6 +138,11 @@ describe("the commands on and all", function()
     assert.equal("ann has no value 'view.idd'", env.all("view.idd")[1].error)
   end)
 
+  it("show a whole layer of each member", function()
+    local env = session_of(group.new {}, { "ann" })
+    assert.matches("^ann:\n  frag %- .*\nbob:\n  frag %- ", tostring(env.all "frag"))
+  end)
+
   it("take only paths", function()
     local env = session_of(group.new {}, { "ann" })
     for _, bad in ipairs { 7, print, "", "collectgarbage('count')", "nakack.sent + 1", "x = 1",

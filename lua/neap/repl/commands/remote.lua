@@ -189,8 +189,8 @@ local function cells(result)
   return fields
 end
 
--- Formats the result of all "why". A diagnosis has several lines, so it does not fit in a column.
-local function format_diagnoses(list)
+-- Formats a result of all() whose values have several lines, and so do not fit in a column.
+local function format_blocks(list)
   local lines = {}
   for _, row in ipairs(list) do
     lines[#lines + 1] = row.name .. ":"
@@ -203,9 +203,10 @@ end
 
 local function all(session, path, options)
   local results = gather(session, all_names(session), to_query("all", path), timeout_of(options))
-  local list, known = {}, {}
+  local list, known, has_lines = {}, {}, false
   for index, result in ipairs(results) do
     list[index] = cells(result)
+    has_lines = has_lines or tostring(list[index].value):find "\n"
     for key in keys.each(list[index]) do known[key] = true end -- any order: builds a set
     list[index].name = result.name
   end
@@ -214,7 +215,7 @@ local function all(session, path, options)
       if fields[key] == nil then fields[key] = "" end
     end
   end
-  return path == "why" and setmetatable(list, { __tostring = format_diagnoses }) or list
+  return has_lines and setmetatable(list, { __tostring = format_blocks }) or list
 end
 
 -- ---- diff ---------------------------------------------------------------------------------------
