@@ -76,7 +76,8 @@ static void stop_stack(struct neap_stack *stack, const char *name, const char *s
   lua_pushinteger(L, (lua_Integer)(neap_channel_of(stack) ? neap_channel_of(stack)->id : 0));
   lua_insert(L, -2);
   lua_pushstring(L, name);
-  if (lua_pcall(L, 3, 0, 0)) lua_pop(L, 1);
+  lua_pushstring(L, stack->self->name);
+  if (lua_pcall(L, 4, 0, 0)) lua_pop(L, 1);
   if (stack->closing || stack->closed || !neap_channel_of(stack)) return;
   neap_stack_pause(stack);
   neap_channel_handle_event(neap_channel_of(stack), &event);

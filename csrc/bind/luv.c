@@ -9,7 +9,6 @@
 #include <dlfcn.h>
 
 enum { LUVF_CALLBACK_NOEXIT = 1 }; /* From luv.h. */
-enum { LUV_ERROR_STATUS = 255 };   /* The exit status of luv after an error in a callback. */
 
 typedef int luv_pcall(lua_State *L, int arguments, int results, int flags);
 
@@ -38,32 +37,30 @@ static int set_thread(lua_State *L)
   return 0;
 }
 
-static int pcall_or_exit(lua_State *L, int arguments, int results, int flags)
+static int pcall_through_caller(lua_State *L, int arguments, int results, int flags)
 {
-  int code = default_pcall(L, arguments, results, flags | LUVF_CALLBACK_NOEXIT);
-  if (code >= 0 || flags & LUVF_CALLBACK_NOEXIT) return code;
-  lua_getfield(L, LUA_REGISTRYINDEX, "neap.luv_exit");
-  lua_pushinteger(L, LUV_ERROR_STATUS);
-  return default_pcall(L, 1, 0, 0);
+  if (flags & LUVF_CALLBACK_NOEXIT) return default_pcall(L, arguments, results, flags);
+  lua_getfield(L, LUA_REGISTRYINDEX, "neap.luv_caller");
+  lua_insert(L, -arguments - 2);
+  return default_pcall(L, arguments + 1, results, flags);
 }
 
-/* core.luv_set_exit(luv_function, exit)
- * After luv has printed an uncaught error of a callback, it calls the Lua function `exit` with the
- * exit status, instead of calling exit(3). `exit` must not return. */
-static int set_exit(lua_State *L)
+/* core.luv_set_caller(luv_function, caller)
+ * Makes luv run each callback whose error would end the process as caller(callback, ...). */
+static int set_caller(lua_State *L)
 {
   luaL_checktype(L, 2, LUA_TFUNCTION);
   void (*set_callback)(lua_State *, luv_pcall *) = find_symbol(L, "luv_set_callback");
   default_pcall = find_symbol(L, "luv_cfpcall");
   if (!set_callback || !default_pcall) return 0;
   lua_settop(L, 2);
-  lua_setfield(L, LUA_REGISTRYINDEX, "neap.luv_exit");
-  set_callback(L, pcall_or_exit);
+  lua_setfield(L, LUA_REGISTRYINDEX, "neap.luv_caller");
+  set_callback(L, pcall_through_caller);
   return 0;
 }
 
 const luaL_Reg neap_bind_luv_functions[] = {
   {"luv_set_thread", set_thread},
-  {"luv_set_exit", set_exit},
+  {"luv_set_caller", set_caller},
   {NULL, NULL},
 };

@@ -229,8 +229,8 @@ describe("shutdown #real #slow", function()
       neap.on_shutdown(assert(load("require('neap').sleep '1h'", "@slow.lua")))
       print "ready"
     end, { shutdown_timeout = "2s" })]], send "TERM")
-    expect.has(output, "error shutdown: the shutdown hook at slow.lua:0 did not return within "
-      .. "shutdown_timeout; skipped the hooks at flush.lua:0")
+    expect.has(output, "error shutdown: the shutdown hook at slow.lua:1 did not return within "
+      .. "shutdown_timeout; skipped the hooks at flush.lua:1")
     assert.falsy(output:find "not reached", output)
     assert.same({ 1, true }, { status, left })
   end)

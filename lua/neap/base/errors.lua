@@ -8,10 +8,11 @@ local C = require "neap.base.cdef"
 local core = require "neap.core"
 local coroutine = require "neap.base.coroutine"
 local ffi = require "ffi"
+local keys = require "neap.base.keys"
 
 -- Reporting an error must work even if the application reuses the names of these globals.
 local debug, getfenv, pcall, rawget, tostring, type = debug, getfenv, pcall, rawget, tostring, type
-local error, ipairs, math, table, xpcall = error, ipairs, math, table, xpcall
+local error, ipairs, math, table, unpack, xpcall = error, ipairs, math, table, unpack, xpcall
 
 local errors = {}
 
@@ -151,48 +152,58 @@ function errors.detail(fields, text)
   return setmetatable(fields, { __tostring = function() return text end, __concat = errors.concat })
 end
 
---- Converts any error value to a string. Unlike with `tostring`, a faulty `__tostring` can make it
---- neither raise an error nor return another type.
+local MAX_TABLE_BYTES, MAX_TABLE_DEPTH = 500, 3 -- Of the text for a table's contents.
+
+-- The text has no addresses, because it may be sent in a simulation.
+local function contents(value, depth)
+  local kind, meta = type(value), debug.getmetatable(value)
+  if kind == "function" or kind == "thread" or kind == "userdata" then return kind end
+  if kind ~= "table" or meta and rawget(meta, "__tostring") then return tostring(value) end
+  if depth > MAX_TABLE_DEPTH then return "{...}" end
+  local fields = {}
+  for key, field in keys.each(value) do -- any order: sorted below
+    fields[#fields + 1] = contents(key, depth + 1) .. " = " .. contents(field, depth + 1)
+  end
+  if not fields[1] then return "{}" end
+  table.sort(fields)
+  local text = table.concat(fields, ", ")
+  return "{ " .. (#text > MAX_TABLE_BYTES and text:sub(1, MAX_TABLE_BYTES) .. "..." or text) .. " }"
+end
+
+--- Like `tostring`, but shows the contents of a table that has no `__tostring`. A faulty
+--- `__tostring` can make it neither raise an error nor return another type.
+---@return string
+function errors.describe(value)
+  local ok, text = pcall(contents, value, 1)
+  return ok and type(text) == "string" and text or "(error value cannot be converted to a string)"
+end
+
+--- Converts any error value to a string.
 ---@param value any for a table with a string field `message`, that field is used
 ---@return string
 function errors.text(value)
   local text = type(value) == "table" and rawget(value, "message") or value
-  if type(text) == "string" then return text end
-  local ok, converted = pcall(tostring, value)
-  if ok and type(converted) == "string" then return converted end
-  return "(error value cannot be converted to a string)"
+  return type(text) == "string" and text or errors.describe(value)
 end
 
--- How many levels are examined at each end of a call stack. Reaching a level takes time in
--- proportion to its depth, and a stack overflow has tens of thousands.
-local MAX_LEVELS = 100
-local INNER_FRAMES, OUTER_FRAMES = 20, 10 -- A traceback omits the frames between these.
+-- A deeper call stack is taken for a runaway recursion, of which only the innermost frames are
+-- listed. Reaching a level takes time in proportion to its depth.
+local MAX_LEVELS, RUNAWAY_FRAMES = 1000, 20
 
---- The function that runs the event loop. Its callers have not called the handlers that it runs.
+--- A traceback ends at this function; the frames outside it only started the event loop.
 ---@type function?
 errors.event_loop = nil
 
--- Returns the number of levels of a call stack, by binary search.
-local function count_levels(thread)
-  local count = 0
-  for exponent = 16, 0, -1 do -- LuaJIT's stack has fewer than 2^16 slots.
-    if debug.getinfo(thread, count + 2 ^ exponent - 1, "") then count = count + 2 ^ exponent end
-  end
-  return count
-end
-
 --- Lists the application's frames in a thread, innermost first. Each is a result of debug.getinfo
 --- with its `level`, its `place` as "file:line", and the name of the function that it is `calling`.
---- It has a `name` only if the application has called it.
+--- Its `name` is nil if Neap has called it, because that would be the name of Neap's variable.
 ---@param thread thread not the running one
----@return table[] frames
+---@return table[] frames with the field `is_cut` after a runaway recursion
 function errors.frames(thread)
-  local frames, callee, count = {}, {}, count_levels(thread)
-  local skipped = math.max(count - 2 * MAX_LEVELS, 0)
-  for index = 0, count - skipped - 1 do
-    local level = index < MAX_LEVELS and index or index + skipped
+  local frames, callee = {}, {}
+  for level = 0, MAX_LEVELS do
     local frame = debug.getinfo(thread, level, "Slnf")
-    if frame.func == errors.event_loop then break end
+    if not frame or frame.func == errors.event_loop then return frames end
     if frame.currentline > 0 and not errors.is_internal(frame.source) then
       frame.level, frame.calling = level, callee.name
       frame.place = ("%s:%d"):format(frame.short_src, frame.currentline)
@@ -202,7 +213,7 @@ function errors.frames(thread)
     end
     callee = frame
   end
-  return frames
+  return { is_cut = true, unpack(frames, 1, RUNAWAY_FRAMES) }
 end
 
 --- Returns "file:line" of the application's innermost frame in a suspended coroutine, or nil.
@@ -216,7 +227,7 @@ end
 --- Tests whether frames say more than that an input of the REPL was running.
 ---@param frames table[] from errors.frames
 ---@return boolean
-function errors.has_calls(frames)
+function errors.is_more_than_prompt(frames)
   for _, frame in ipairs(frames) do
     if frame.what ~= "main" or not frame.source:find "^=" then return true end
   end
@@ -229,26 +240,37 @@ local function format_frames(frames)
     local name = frame.what == "main" and "main chunk"
       or frame.name and ("function '%s'"):format(frame.name)
       or ("function <%s:%d>"):format(frame.short_src, frame.linedefined)
-    if index <= INNER_FRAMES or index > #frames - OUTER_FRAMES then
-      lines[#lines + 1] = ("%s: in %s"):format(frame.place, name)
-    elseif index == INNER_FRAMES + 1 then
-      lines[#lines + 1] = "..."
-    end
+    lines[index + 1] = ("%s: in %s"):format(frame.place, name)
   end
+  if frames.is_cut then table.insert(lines, "...") end
   return table.concat(lines, "\n\t")
 end
 
---- While a REPL debugs a simulation: sees each error before its frames are gone.
----@type fun(text: string, thread: thread, frames: table[])?
+--- The means by which a REPL session shows the variables of an error.
+---@class Debugger
+---@field on_error fun(text: string, thread: thread, frames: table[]) runs while the frames exist
+---@field world? World
+---@field stop_time? number when an error has stopped the simulation during the current input
+
+--- Set while a REPL debugs a simulation, which then stops at an unhandled error.
+---@type Debugger?
 errors.debugger = nil
 
+-- After a stack overflow, the message handler has only a few slots. add_frames therefore runs in
+-- another coroutine. That is created in advance, because an allocation may run finalizers. If one
+-- of them overflows the stack again, LuaJIT aborts it and returns an arbitrary slot as the error.
+local spare_coroutine
+
 local function add_frames(text, thread, debugger)
+  spare_coroutine = coroutine.create(add_frames)
   local frames = errors.frames(thread)
-  if debugger then pcall(debugger, text, thread, frames) end
-  if errors.has_calls(frames) then return text .. format_frames(frames) end
+  if debugger then pcall(debugger.on_error, text, thread, frames) end
+  if errors.is_more_than_prompt(frames) then return text .. format_frames(frames) end
   local is_bug_in_neap = text:find "^%S*neap/[%w_/]+%.lua:%d+: "
   return is_bug_in_neap and debug.traceback(thread, text) or text
 end
+
+spare_coroutine = coroutine.create(add_frames)
 
 local tracebacks = setmetatable({}, { __mode = "k" }) -- By coroutine of errors.new_coroutine.
 
@@ -256,16 +278,17 @@ local tracebacks = setmetatable({}, { __mode = "k" }) -- By coroutine of errors.
 --- was caught and raised again keeps its first traceback. This is a message handler for xpcall.
 ---@param value any
 ---@param thread? thread a coroutine that the error has ended (default: the running one)
----@param debugger? function replaces errors.debugger
+---@param debugger? Debugger replaces errors.debugger
 ---@return string
 function errors.traceback(value, thread, debugger)
   if tracebacks[thread] then return tracebacks[thread] end
   local text = errors.text(value)
   if text:find("\nstack traceback:\n", 1, true) then return text end
-  -- After a stack overflow, only another coroutine has room for further calls.
-  local ok, result = coroutine.resume(coroutine.create(add_frames), text,
-    thread or core.current_thread(), debugger or errors.debugger)
-  return ok and result or text
+  local ok, result = coroutine.resume(spare_coroutine, text, thread or core.current_thread(),
+    debugger or errors.debugger)
+  if ok then return result end
+  spare_coroutine = coroutine.create(add_frames) -- Ctrl-C may have ended it before it did that.
+  return text
 end
 
 local function save_traceback(value)
@@ -293,7 +316,9 @@ debug.getregistry()["neap.traceback"] = errors.traceback -- For csrc/bind/watchd
 ---@param member? { name: string }
 ---@param text string
 ---@return string
-function errors.of_member(member, text) return member and member.name .. ": " .. text or text end
+function errors.prefix_member(member, text)
+  return member and member.name .. ": " .. text or text
+end
 
 --- Corrects the error that xpcall has returned with errors.traceback as its handler. When compiled
 --- code overflows the stack, some versions of LuaJIT leave no room to run the handler, and report

@@ -27,6 +27,8 @@ local suggest = require "neap.base.suggest"
 ---@module "neap.base.serialize"
 local serialize = require_lazily "neap.base.serialize"
 
+local describe = errors.describe
+
 local Rpc = {}
 Rpc.__index = Rpc
 
@@ -83,17 +85,6 @@ local function check_name(name)
 end
 
 -- ---- Results ------------------------------------------------------------------------------------
-
--- Returns a text for the detail of a service's failure. A table shows its top-level fields.
-local function describe(detail)
-  if type(detail) ~= "table" or getmetatable(detail) then return errors.text(detail) end
-  local fields = {}
-  for key, value in keys.each(detail) do -- any order; sorted below
-    fields[#fields + 1] = ("%s = %s"):format(key, type(value) == "table" and "{...}" or value)
-  end
-  table.sort(fields)
-  return "{ " .. table.concat(fields, ", ") .. " }"
-end
 
 -- Returns the code and the detail of an error reply.
 local function read_failure(code, data)
@@ -334,8 +325,11 @@ end
 local function report_failure(self, call, text)
   if call and not errors.is_internal(debug.getinfo(call.f, "S").source) then
     self.private.activity:note_error(text, call.f)
-    self.world.logger:write("error", "service_failed", text, self.channel)
-    self.world.logger:flush()
+    if self.world:is_debugged() then
+      self.world:report_error(text, self.channel)
+    else
+      self.world:log_caught_error("service_failed", text, self.channel)
+    end
   end
   return text:match "^[^\n%z]*"
 end

@@ -123,7 +123,7 @@ local function forbid_inputs(world, where)
   return function(event)
     local tracked = world.tracks_input
     world.tracks_input, world.in_turn = true, true
-    local ok, result = pcall(where, event)
+    local ok, result = errors.pcall(where, event)
     world.tracks_input, world.in_turn = tracked, false
     if not ok then error(result, 0) end
     return result

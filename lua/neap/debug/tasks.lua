@@ -5,6 +5,7 @@
 -- Idle delivery workers and Neap's own coroutines have no such frame.
 
 local Snapshot = require "neap.why.snapshot"
+local Survey = require "neap.why.survey"
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
 local keys = require "neap.base.keys"
@@ -14,7 +15,6 @@ local tasks = {}
 
 -- These limits keep the answer to another member below the size limit of an RPC.
 local MAX_TASKS, MAX_TEXT_BYTES = 100, 200
-local TEXT_FIELDS = { "member", "task", "waits_in", "where" }
 
 -- Returns `{ channel, task }` by coroutine for the handlers and services that have not returned.
 local function find_handlers(world)
@@ -58,17 +58,14 @@ end
 
 local function precedes(a, b)
   if a.ns ~= b.ns then return a.ns > b.ns end
-  for _, field in ipairs(TEXT_FIELDS) do
-    if a[field] ~= b[field] then return a[field] < b[field] end
-  end
-  return false
+  return a.member .. a.task .. a.where .. a.waits_in < b.member .. b.task .. b.where .. b.waits_in
 end
 
 --- Lists the coroutines that have waited longest. Those of a real process count for all its
 --- members, unless they run a handler.
 ---@param world World
 ---@param name? string selects the coroutines of one member
----@return table list of `{ member, task, waits_in, ns, where }`; `total` includes those left out
+---@return table list `rows` as in read_row, and a `total` that includes those left out
 function tasks.list(world, name)
   local list, handlers = {}, find_handlers(world)
   for co in keys.each(world.suspended_at) do -- any order: sorted below
@@ -77,29 +74,25 @@ function tasks.list(world, name)
     if row and (not name or row.member == name) then list[#list + 1] = row end
   end
   table.sort(list, precedes)
-  return { total = #list, unpack(list, 1, math.min(#list, MAX_TASKS)) }
+  return { total = #list, rows = { unpack(list, 1, MAX_TASKS) } }
 end
 
-local function check(is_valid) return is_valid or errors.raise "tasks: the reply is malformed" end
+local read = Survey.readers
+local read_row = read.record { member = read.text, task = read.text, waits_in = read.text,
+  ns = read.number, where = read.text }
+local read_reply = read.record { total = read.number, rows = read.list(read_row, MAX_TASKS) }
 
 --- Formats a result of tasks.list, which may come from another member. Raises if it is malformed.
----@param list any
+---@param reply any
 ---@return string
-function tasks.format(list)
-  check(type(list) == "table" and type(list.total) == "number" and #list <= MAX_TASKS)
-  if not list[1] then return "no coroutine of the application is waiting" end
+function tasks.format(reply)
+  local list = read_reply(reply, "tasks: reply")
+  if not list.rows[1] then return "no coroutine of the application is waiting" end
   local rows = { { "member", "task", "waits in", "for", "where" } }
-  for index, task in ipairs(list) do
-    check(type(task) == "table" and type(task.ns) == "number")
-    local cells = {}
-    for _, field in ipairs(TEXT_FIELDS) do
-      check(type(task[field]) == "string")
-      cells[field] = format.printable(task[field], MAX_TEXT_BYTES)
-    end
-    rows[index + 1] =
-      { cells.member, cells.task, cells.waits_in, text.elapsed(task.ns), cells.where }
+  for index, row in ipairs(list.rows) do
+    rows[index + 1] = { row.member, row.task, row.waits_in, text.elapsed(row.ns), row.where }
   end
-  local omitted = list.total - #list
+  local omitted = list.total - #list.rows
   return format.columns(rows) .. (omitted > 0 and ("\n  ... and %.0f more"):format(omitted) or "")
 end
 

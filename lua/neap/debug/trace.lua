@@ -203,9 +203,9 @@ end
 -- Applies the `where` predicate. An error is saved in self.failed, which ends the trace.
 local function matches(self, event)
   if not self.where then return true end
-  local ok, answer = pcall(self.where, event)
+  local ok, answer = errors.pcall(self.where, event)
   if ok then return answer end
-  self.failed = errors.text(answer):match "^[^\n]*"
+  self.failed = answer
 end
 
 -- Makes the printed time relative to the start of the trace. The real clock has an arbitrary epoch.
@@ -256,7 +256,7 @@ function Trace:flush()
   local ok, problem = pcall(print_pending, self)
   if ok then return end
   self:stop()
-  if worlds[self].is_sim then worlds[self]:report_error(tostring(problem)) end
+  if worlds[self].is_sim then worlds[self]:report_error(errors.text(problem)) end
 end
 
 --- Ends the trace. Does nothing if it has already ended.

@@ -283,13 +283,25 @@ local function call_passive(instance, name, ...)
   return ok, result
 end
 
+-- If an inserted layer fails to open, the change is refused with only the first line of the error.
+local function call_open(instance, open)
+  local ok, text = errors.pcall(open, instance.object)
+  if ok then return end
+  local c = instance.c.layer
+  if c.inserted then
+    local member = { name = ffi.string(c.stack.self.name), group = ffi.string(c.stack.cluster) }
+    World.of(c.stack.world):log_caught_error("open_failed", text, member)
+  end
+  error(text, 0)
+end
+
 callbacks[C.NEAP_CALLBACK_OPEN] = function(instance)
   local definition = instance.class.definition
   if definition.fixed_members then members.open(instance) end
   handlers.open(instance)
   if instance.class.uses_names then instance.object:require_names() end
   if definition.durable then instance.durable = Durable.open(instance) end
-  if definition.open then definition.open(instance.object) end
+  if definition.open then call_open(instance, definition.open) end
   finish_call(instance)
 end
 

@@ -10,7 +10,7 @@ local core = require "neap.core"
 local errors = require "neap.base.errors"
 local introspect = require "neap.runtime.introspect"
 local reader = require "neap.repl.reader"
-local scope_of = require "neap.repl.scope"
+local new_scope = require("neap.repl.scope").new
 local session = require "neap.repl.session"
 local commands = require "neap.repl.commands"
 
@@ -60,7 +60,7 @@ end
 --- one level up the call stack.
 ---@param sim? neap.Sim
 return function(sim)
-  local scope = scope_of(2)
+  local scope = new_scope(2)
   local world = World.current()
   if not is_sim(sim) then
     sim = world and world.sim or not world and find_sim(scope) or nil
@@ -76,7 +76,7 @@ return function(sim)
         name = name })
     end
   end
-  local outer_debugger, outer_stops = errors.debugger, sim and world.stops_at_error
+  local outer_debugger = errors.debugger
   commands.register(self)
   if core.is_tty(0) then
     local names = #self.names() > 0 and table.concat(self.names(), " ") or "none"
@@ -87,5 +87,5 @@ return function(sim)
   else
     reader.read(self, function() end)
   end
-  if sim then errors.debugger, world.stops_at_error = outer_debugger, outer_stops end
+  if sim then errors.debugger = outer_debugger end
 end

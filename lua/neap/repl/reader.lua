@@ -18,7 +18,7 @@ local function redirect_output(self)
   local logger = self.world and self.world.logger
   local function print_record(line, record)
     -- A traceback is easier to read on several lines.
-    local has_traceback = record.event == "unhandled_error" or record.event == "service_failed"
+    local has_traceback = record.level == "error" and record.text:find "\n"
     self.print(has_traceback and ("%s: %s"):format(record.member or "neap", record.text) or line)
   end
   if logger then logger:redirect(print_record) end

@@ -5,6 +5,9 @@
 -- above it varies between accesses.
 
 local core = require "neap.core"
+local keys = require "neap.base.keys"
+
+local scope = {}
 
 -- Returns the depth of a coroutine's call stack, not counting this function's own frame.
 local function height(thread)
@@ -13,67 +16,66 @@ local function height(thread)
   return core.current_thread() == thread and levels - 1 or levels
 end
 
--- Finds the variable `name` of the function that is `from_bottom` frames from the bottom of the
--- call stack. For a local, returns the level and index that the caller can pass to debug.getlocal.
--- For an upvalue, returns nil, its index and the function.
-local function locate(thread, from_bottom, name)
-  local level = height(thread) - from_bottom
-  local found, index = nil, 1
-  while true do
-    local local_name = debug.getlocal(thread, level, index)
-    if not local_name then break end
-    if local_name == name then found = index end
-    index = index + 1
+--- Reads the locals and upvalues of a frame, except those that are hidden by another.
+---@param thread thread
+---@param level integer as the caller would pass it to debug.getlocal
+---@return table<string, table> variables each `{ value, index }`, and for an upvalue its `func`
+---@return string[] names the locals first
+function scope.read(thread, level)
+  if core.current_thread() == thread then level = level + 1 end
+  local variables, names, frame = {}, {}, debug.getinfo(thread, level, "fu")
+  local function add(name, variable)
+    if not keys.is_name(name) then return end -- The compiler's own, such as "(for index)".
+    if not variables[name] then table.insert(names, name) end
+    variables[name] = variable
   end
-  if found then return core.current_thread() == thread and level - 1 or level, found end
-  local f = debug.getinfo(thread, level, "f").func
-  for upvalue = 1, 255 do
-    local upvalue_name = debug.getupvalue(f, upvalue)
-    if not upvalue_name then return nil end
-    if upvalue_name == name then return nil, upvalue, f end
+  for index = 1, math.huge do
+    local name, value = debug.getlocal(thread, level, index)
+    if not name then break end
+    add(name, { value = value, index = index })
   end
+  for index = 1, frame.nups do
+    local name, value = debug.getupvalue(frame.func, index)
+    if not variables[name] then add(name, { value = value, index = index, func = frame.func }) end
+  end
+  return variables, names
 end
 
 --- Returns an object that reads and writes the locals and upvalues of a function on the call stack.
 --- It is valid until that function returns.
 ---@param level integer 1 for the caller, 2 for the caller's caller
----@return table scope
-return function(level)
+---@return table
+function scope.new(level)
   local thread = core.current_thread()
   local from_bottom = height(thread) - level - 1
-  local scope = { thread = thread }
+  local self = { thread = thread }
 
   -- Returns whether the variable exists, and its value.
-  function scope.get(name)
-    local at, index, f = locate(thread, from_bottom, name)
-    if f then return true, select(2, debug.getupvalue(f, index)) end
-    if index then return true, select(2, debug.getlocal(thread, at, index)) end
-    return false
+  function self.get(name)
+    local variable = scope.read(thread, height(thread) - from_bottom)[name]
+    return variable ~= nil, variable and variable.value
   end
 
   -- Assigns to the variable if it exists, and returns whether it does.
-  function scope.set(name, value)
-    local at, index, f = locate(thread, from_bottom, name)
-    if f then debug.setupvalue(f, index, value) end
-    if index and not f then debug.setlocal(thread, at, index, value) end
-    return index ~= nil
+  function self.set(name, value)
+    local at = height(thread) - from_bottom
+    local variable = scope.read(thread, at)[name]
+    if not variable then return false end
+    if variable.func then
+      debug.setupvalue(variable.func, variable.index, value)
+    else
+      debug.setlocal(thread, at, variable.index, value)
+    end
+    return true
   end
 
   -- Appends the names of all variables to `list`.
-  function scope.append_names(list)
-    local at = height(thread) - from_bottom
-    for index = 1, 250 do
-      local name = debug.getlocal(thread, at, index)
-      if not name then break end
-      if name:match "^[%a_]" then list[#list + 1] = name end
-    end
-    local f = debug.getinfo(thread, at, "f").func
-    for index = 1, 255 do
-      local name = debug.getupvalue(f, index)
-      if not name then break end
-      if name ~= "" then list[#list + 1] = name end
-    end
+  function self.append_names(list)
+    local _, names = scope.read(thread, height(thread) - from_bottom)
+    for _, name in ipairs(names) do table.insert(list, name) end
   end
 
-  return scope
+  return self
 end
+
+return scope

@@ -49,7 +49,7 @@ local suggest = require "neap.base.suggest"
 ---@field run_due? function simulated sessions: runs the work that is due without advancing time
 ---@field on_interrupt? function stops the work for which the chunk in the foreground waits
 ---@field advise? function returns advice for a faulty input, given its first word
----@field debugger? function sees the errors of input; see errors.debugger
+---@field debugger? Debugger
 ---@field last_error? { text: string, frames: table[] } what locals() shows
 ---@field before_run? function called with the text of each chunk before it runs
 local session = {}
@@ -602,18 +602,12 @@ function enter_foreground(self)
   return true
 end
 
--- The xpcall handler for REPL input. If the error is a plain table, shows its contents.
-local function traceback(self, err)
-  local bare = type(err) == "table" and not getmetatable(err) and not err.message
-  return errors.traceback(bare and show.value(err) or err, nil, self.debugger)
-end
-
 -- Runs a compiled REPL input in a coroutine, and calls any function that it passes to drive().
 -- Returns true if the input finished, or false if it is suspended and will print its results later.
 local function execute(self, text, chunk)
   local outcome, finished
   local co = coroutine.create(function()
-    outcome = pack(xpcall(chunk, function(err) return traceback(self, err) end))
+    outcome = pack(xpcall(chunk, function(e) return errors.traceback(e, nil, self.debugger) end))
     report(self, text, outcome)
     finished = true
   end)
@@ -684,7 +678,8 @@ local function run(self, text)
     return "done"
   end
   self.failed = false
-  if self.sim then self.world.stopped_at_error = nil end
+  local debugger = self.debugger or {}
+  debugger.stop_time = nil
   if self.before_run then self.before_run(text) end
   local ok, stopped, finished = without_jit(core.guard_call, self.world and self.world.handle,
     self.limit, errors.source_prefix, execute, self, text, chunk)
@@ -702,9 +697,9 @@ local function run(self, text)
   elseif not finished and self.world and not session.is_awaited(self) then
     self.world:spawn(announce_wait, nil, self, self.last_chunk)
   end
-  if self.sim and self.world.stopped_at_error then
+  if debugger.stop_time then
     self.print(("stopped at %s; locals() shows the variables, and run continues")
-      :format(quantity.time(self.world.stopped_at_error)))
+      :format(quantity.time(debugger.stop_time)))
   end
   return "done"
 end

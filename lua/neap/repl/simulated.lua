@@ -65,7 +65,9 @@ return function(options)
   for _, name in ipairs(nodes) do
     local channel, code, detail = self.join(name)
     if not channel then
+      local ok, traceback = pcall(sim.world.raise_errors, sim.world) -- Of a layer's `open`.
       sim:close()
+      if not ok then return nil, traceback end
       return nil, ("member '%s' cannot join: %s: %s"):format(name, code, tostring(detail))
     end
   end

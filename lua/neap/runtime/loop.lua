@@ -41,6 +41,8 @@ loop.has_existed = false
 -- no longer fits in the CPU cache.
 local HEAP_BALLAST_BYTES = 2 * 2 ^ 20
 
+local LUV_ERROR_STATUS = 255 -- luv's own exit status after an error in a callback.
+
 local owns_process = false -- See loop.own_process.
 local host -- `{ fd, pid }`: the result of loop.fd, and the process that has created it.
 
@@ -200,8 +202,18 @@ local function advance_guests(self, is_luv_idle, is_idle)
   return true
 end
 
+local function results_or_exit(ok, ...)
+  if ok then return ... end
+  local world = loop.active and loop.active.world
+  local member = world and world:member_of(world.runs[1])
+  io.stderr:write("neap: ", errors.prefix_member(member, (...)), "\n")
+  os.exit(LUV_ERROR_STATUS)
+end
+
+local function call_luv_callback(...) return results_or_exit(errors.pcall(...)) end
+
 local function attach_to_luv(self, is_finished)
-  if owns_process then core.luv_set_exit(package.loaded.luv.run, os.exit) end
+  if owns_process then core.luv_set_caller(package.loaded.luv.run, call_luv_callback) end
   self.detach_luv, self.is_luv_closed = luv.attach(self.world, is_finished)
 end
 

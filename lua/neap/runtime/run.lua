@@ -189,15 +189,11 @@ local function report_timeout(self, text)
   self.timeout_error = self.timeout_error or "incomplete shutdown: " .. text
 end
 
-local function location_of(f)
-  local info = debug.getinfo(f, "S")
-  return ("%s:%d"):format(info.short_src, info.linedefined)
-end
-
 local function report_hook_timeout(self)
-  local slow = self.current_hook and "hook at " .. location_of(self.current_hook) or "hooks"
+  local place = errors.definition(self.current_hook)
+  local slow = place and "hook at " .. place or "hooks"
   local text, skipped = ("the shutdown %s did not return within shutdown_timeout"):format(slow), {}
-  for hook in take_hook, self do table.insert(skipped, location_of(hook)) end
+  for hook in take_hook, self do table.insert(skipped, errors.definition(hook) or "?") end
   if skipped[1] then text = text .. "; skipped the hooks at " .. table.concat(skipped, ", ") end
   report_timeout(self, text)
 end
@@ -245,9 +241,6 @@ local function close_own(self)
   end
   for _, waiter in ipairs(keys.copy(world.sleepers)) do
     if world.cancellable[waiter.co] and world.owners[waiter.co] == self then waiter.wake() end
-  end
-  for co in keys.each(world.stranded) do -- any order: independent
-    if world.owners[co] == self then world.stranded[co] = nil end
   end
   self.alarm.wake()
   world.max_leave_extension = 0

@@ -40,8 +40,6 @@ local store = require_lazily "neap.runtime.store"
 ---@field finished? boolean
 ---@field ended_at? number the time at which the world was finished
 ---@field first_error_time? number when the first of `unhandled` was reported
----@field stops_at_error? boolean simulations: a REPL wants World:drive to return at such an error
----@field stopped_at_error? number the time at which it has done so in this REPL input
 ---@field has_failed_layer? boolean a Lua layer has stopped its stack
 ---@field hidden_layers? string see World:hide_layers
 ---@field default_name fun(self: World): string names a member; set by real.lua and sim/init.lua
@@ -88,7 +86,6 @@ local current
 local current_coroutine
 
 local failure_handlers = setmetatable({}, { __mode = "k" }) -- by coroutine
-local Waiter = {} -- The metatable of the results of World:waiter.
 
 --- Returns the world (event loop or simulation) that resumed the running coroutine.
 ---@return table|nil world
@@ -110,8 +107,8 @@ function World.of(pointer) return worlds[address_of(pointer)] end
 -- ---- Lifecycle ----------------------------------------------------------------------------------
 
 local function failure_collector(failures)
-  return function(channel, text, layer)
-    failures[#failures + 1] = { channel = channel, text = text, layer = layer }
+  return function(channel, text, layer, name)
+    failures[#failures + 1] = { channel = channel, text = text, layer = layer, name = name }
   end
 end
 
@@ -210,8 +207,7 @@ function World.new(handle, env, is_sim)
     max_leave_extension = 0, -- during a shutdown, the longest second wait of a leave, in ns
     ready = {}, first = 1, last = 0, -- queue of coroutines to resume and functions to call
     cancellable = setmetatable({}, { __mode = "k" }), -- set of coroutines; see spawn_cancellable
-    suspended_at = setmetatable({}, { __mode = "k" }), -- by coroutine, when it last began to wait
-    stranded = {}, -- set of the suspended coroutines to which nothing else may refer
+    suspended_at = setmetatable({}, { __mode = "k" }), -- by coroutine, for debug/tasks.lua
     processes = {}, -- in a simulation, the live processes by member name (process.lua)
     runs = {}, -- on a real network, the runs that are not closed, oldest first (run.lua)
     owners = setmetatable({}, { __mode = "k" }), -- by coroutine, channel or store; see `owner`
@@ -290,6 +286,7 @@ function World:finish()
   if self.finished then return end
   if core.in_finalizer() then errors.raise "close: not allowed in a finalizer" end
   if self.recorder then self.recorder:finish() end
+  if self:is_debugged() then errors.debugger = nil end
   self.finished, self.ended_at = true, self:now()
   for _, channel in ipairs(self:list_channels()) do channel:abandon() end
   if self.stores[1] then store.close_all(self.stores) end
@@ -400,12 +397,10 @@ end
 --- What a coroutine yields that waits for nothing, such as a delivery worker without messages.
 World.IDLE = {}
 
--- Notes that a coroutine has yielded, for debug/tasks.lua. One that the application has to resume
--- itself is kept from the garbage collector, because it is stuck if the application has forgotten.
-local function note_suspension(world, co, yielded, now)
-  if yielded == World.IDLE or coroutine.status(co) ~= "suspended" then return end
-  world.suspended_at[co] = now
-  if getmetatable(yielded) ~= Waiter or yielded.is_external then world.stranded[co] = true end
+-- Notes when a coroutine has yielded. The latest reading of the clock is accurate enough.
+local function note_suspension(world, co, yielded)
+  if yielded == World.IDLE or not world.pointer then return end
+  world.suspended_at[co] = tonumber(world.pointer.now)
 end
 
 -- Tells C which code has just blocked the event loop, for the log record of its next iteration. The
@@ -424,7 +419,6 @@ end
 ---@param ... any passed to the coroutine
 function World:resume(co, ...)
   local owner, outer_owner = self.owners[co], self.owner
-  if self.stranded[co] then self.stranded[co] = nil end
   if (owner or self).cancelled and self.cancellable[co] then return end
   if owner and owner.dead then return end
   local outer_world, outer_coroutine, recorder = current, current_coroutine, self.recorder
@@ -437,18 +431,15 @@ function World:resume(co, ...)
   local now = self:now()
   if started and now - started >= BLOCKED_LAG then note_block(self, co) end
   if recorder then recorder:after_resume(delivery) end
-  if ok then return note_suspension(self, co, result, now) end
+  if ok then return note_suspension(self, co, result) end
   local text, on_failure = errors.traceback(result, co), failure_handlers[co]
   if not on_failure then return self:report_error(text, nil, self.owners[co]) end
-  on_failure(result, errors.of_member(self:member_of(owner), text))
+  on_failure(result, errors.prefix_member(self:member_of(owner), text))
 end
 
 --- Makes sure that a suspended coroutine is neither resumed nor listed any more.
 ---@param co thread
-function World:abandon(co)
-  self.guards[co] = function() return true, World.IDLE end
-  self.suspended_at[co], self.stranded[co] = nil, nil
-end
+function World:abandon(co) self.owners[co] = { dead = true } end
 
 --- Creates a coroutine and queues it to run.
 ---@param f function
@@ -586,6 +577,8 @@ end
 
 -- Calling a waiter wakes it. A waiter is its own `wake` function, because LuaJIT cannot compile
 -- the creation of a closure.
+local Waiter = {}
+
 function Waiter.__call(w, result, code, detail)
   if w.done then return end
   w.done, w.result, w.code, w.detail = true, result, code, detail
@@ -617,7 +610,7 @@ function World:wait(w, limit, extend)
       if extend then w.extend = extend end
       self.sleepers:add(w)
     end
-    repeat coroutine.yield(w) until w.done
+    repeat coroutine.yield() until w.done
   end
   if w.detail ~= nil then return w.result, w.code, w.detail end
   if w.code ~= nil then return w.result, w.code end
@@ -661,17 +654,30 @@ local function store_error(holder, text, time)
   if #holder.unhandled < UNHANDLED_MAX then table.insert(holder.unhandled, text) end
 end
 
+--- Tests whether this is the simulation that a REPL debugs.
+function World:is_debugged() return errors.debugger ~= nil and errors.debugger.world == self end
+
+--- Logs an error of the application that Neap has caught, and that fails no run. Nothing else
+--- shows its traceback, so a simulation whose log is off uses that of the process.
+---@param member { name: string, group: string }
+function World:log_caught_error(event, text, member)
+  local is_off = self.logger.level == Logger.CONSTANTS.level.off
+  local logger = is_off and Logger.of_process() or self.logger
+  logger:write("error", event, text, member)
+  logger:flush()
+end
+
 --- Logs an unhandled error and stores it for World:raise_errors. If there are several runs, an
 --- error in code that belongs to none of them is only logged.
 ---@param text string
----@param channel? neap.Channel the channel whose callback or layer raised the error
+---@param channel? neap.Channel|{ name: string } the member whose callback or layer raised it
 ---@param owner? Process|Run the owner of the code that raised it, if that is no longer running
 function World:report_error(text, channel, owner)
   if self.is_sim and core.guard_interrupted() then return end -- World:drive reports Ctrl-C itself.
   local run = not self.is_sim and (self.owners[channel] or owner or self.owner)
   local member = channel or self:member_of(owner or run)
   if run or not self.runs[2] then
-    store_error(run or self.runs[1] or self, errors.of_member(member, text), self:now())
+    store_error(run or self.runs[1] or self, errors.prefix_member(member, text), self:now())
   end
   self.logger:write("error", "unhandled_error", text, member)
   self.logger:flush()
@@ -688,7 +694,11 @@ function World:report_layer_failures()
     self.logger:write("error", "layer_failed", text:match "[^\n]*", channel,
       { layer = failure.layer })
     self.logger:flush()
-    if channel then channel:on_layer_failure(text, failure.layer) else self:report_error(text) end
+    if channel then
+      channel:on_layer_failure(text, failure.layer)
+    else -- The channel has closed, or has failed to open.
+      self:report_error(text, { name = failure.name })
+    end
   end
 end
 
@@ -794,8 +804,8 @@ local function run_loop(world, goal, settle, finished, stepping)
   repeat
     world:run_ready()
     if world.player then world.player:play_due() end
-    if world.stops_at_error and world.unhandled_count > 0 and not world.player then
-      world.stopped_at_error = world:now()
+    if world.unhandled_count > 0 and world:is_debugged() and not world.player then
+      errors.debugger.stop_time = world:now()
       world:stop()
     end
     if world.stopping or (finished and finished()) then

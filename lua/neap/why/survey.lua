@@ -103,7 +103,7 @@ local lines = list(text, MAX_LINES)
 
 --- The readers, for the replies to other requests.
 Survey.readers = { text = text, number = number, lines = lines, optional = optional,
-  record = record }
+  record = record, list = list }
 
 --- A member's windows, and its diagnosis of itself.
 ---@class SurveyReply: DeliveryReport

@@ -11,6 +11,13 @@ local function overflow() return 1 + overflow() end
 local ERROR_KINDS = {
   { "a string", function() error "oops" end, "oops" },
   { "a table", function() error { message = "in a table" } end, "in a table" },
+  { "a plain table", function() error { code = 7, at = { line = 3 }, f = print } end,
+    "{ at = { line = 3 }, code = 7, f = function }" },
+  { "a huge table that contains itself", function()
+    local t = { ("x"):rep(1e5) }
+    t[0] = t
+    error(t)
+  end, "xxx... }" },
   { "nil", function() error(nil) end, "nil" },
   { "a stack overflow", overflow, "overflow" },
   { "a boolean", function() error(false) end, "false" },
@@ -51,6 +58,29 @@ describe("a channel with a failing callback", function()
     sim:run "5s"
     assert.equal(52, #errors)
     for _, problem in ipairs(errors) do assert.matches("stack overflow", problem) end
+  end)
+
+  it("runs no finalizer on a stack that has overflowed", function()
+    local errors = require "neap.base.errors"
+    local function nest(depth) return depth > 0 and 1 + nest(depth - 1) or 0 end
+    local function interpreted() return 1 + interpreted() end
+    jit.off(interpreted)
+    local is_finalized
+    local function handler(problem)
+      collectgarbage "restart" -- The next allocation runs the finalizer.
+      return (errors.traceback(problem))
+    end
+    collectgarbage()
+    collectgarbage "stop"
+    local step = collectgarbage("setstepmul", 0) -- A step is a whole cycle.
+    getmetatable(newproxy(true)).__gc = function()
+      collectgarbage("setstepmul", step)
+      is_finalized = nest(50) == 50
+    end
+    local _, problem = xpcall(interpreted, handler)
+    collectgarbage "restart"
+    assert.matches("stack overflow", tostring(problem))
+    assert.is_true(is_finalized)
   end)
 
   it("reports a traceback that includes the callback", function()

@@ -322,7 +322,7 @@ describe("channel:call", function()
     end
     assert.equal("odd", failure("bob", "pay", "odd", { print })[2])
     assert.matches("no further reason", failure("bob", "pay", "overdrawn")[3])
-    fails("overdrawn: { by = 3, of = {...} }", neap.assert,
+    fails("overdrawn: { by = 3, of = {} }", neap.assert,
       unpack(failure("bob", "pay", "overdrawn", { by = 3, of = {} }), 1, 3))
   end)
 

@@ -40,11 +40,12 @@ describe("a remote member", function()
     local text = tasks.format(g:call(function() return remote.ask(g.ann, "bob", { "tasks" }) end))
     assert.matches("\n  bob +message from ann +sleep +3.0 s +%S*remote_spec.lua:%d+\n", text)
     assert.matches("and 51 more$", text)
-    for _, reply in ipairs { "x", {}, { total = 1, 5 }, { total = 1, { ns = 1, member = {} } } } do
-      fails("the reply is malformed", tasks.format, reply)
+    for _, reply in ipairs { "x", {}, { total = 0 / 0, rows = {} }, { total = 1, rows = { 5 } },
+      { total = 1, rows = { { ns = 1, member = {} } } } } do
+      fails("tasks: reply", tasks.format, reply)
     end
     local row = { member = "\27[2J", task = ("x"):rep(9999), waits_in = "", where = "", ns = 0 }
-    text = tasks.format { total = 1, row }
+    text = tasks.format { total = 1, rows = { row } }
     assert.is_true(#text < 1000 and not text:find "\27")
   end)
 

@@ -55,6 +55,10 @@ describe("the REPL, for the user's code,", function()
     { "a view handler", "bob: ", 'bob:on("view", app.fail); ann:leave { wait = false }' },
     { "a program", "cho: ", 'sim:start("cho", app.fail)' },
     { "a coroutine", "cho: ", 'sim:start("cho", neap.spawn, app.fail)' },
+    { "a service", "bob: ",
+      'bob:serve("price", app.fail); neap.spawn(ann.call, ann, "bob", "price")' },
+    { "a layer's close", "ann: layer faulty stopped its stack: ",
+      LAYER:format "close = app.fail" .. '; run "1s"; ann:close()' },
     { "a layer", "ann: layer faulty stopped its stack: ", LAYER:format "each_down = app.fail" },
     { "a layer's timer", "ann: layer faulty stopped its stack: ",
       LAYER:format 'open = function(self) self:after("500ms", app.fail) end' },
@@ -75,9 +79,11 @@ describe("the REPL, for the user's code,", function()
     has(t:eval "locals(4)", "an integer from 1 to 3")
   end)
 
-  it("shows both ends of a stack overflow", function()
-    local text = t:eval 'sim:start("cho", app.overflow); run "1s"'
-    assert.matches("^cho: .*stack overflow\n.*\n\t%.%.%.\n.*\n\tapp.lua:19: ", text)
+  it("shows all frames of a deep call, but only the innermost of a stack overflow", function()
+    local text = t:eval "local function f(n) return n > 0 and 1 + f(n - 1) or error 'x' end f(150)"
+    assert.equal(151, select(2, text:gsub("in function 'f'", "")))
+    text = t:eval 'sim:start("cho", app.overflow); run "1s"'
+    assert.matches("^cho: .*stack overflow\n.*\n\tapp.lua:18: [^\n]*\n\t%.%.%.\n", text)
     assert.is_true(#text < 2000)
   end)
 
@@ -94,12 +100,15 @@ describe("the REPL, for the user's code,", function()
     assert.equal(other.sim:hash(), t.sim:hash())
   end)
 
-  it("keeps a freed message and the tables as they were at a handled error", function()
+  it("keeps the freed messages of a handled error", function()
     t:eval 'bob:on("message", app.on_message); bob:on("error", function(text) problem = text end)'
     assert.equal("4s", t:eval 'ann:send "x"; ann:send "2"; run "1s"; now()')
     has(t:eval "problem", "bob: " .. FRAMES)
-    assert.equal('"ann"\t"x"\t1\t"(a pointer)"',
-      t:eval "local v = locals(3); return v.msg.from, v.msg.body, v.seen.count, v.data")
+    assert.equal('"ann"\t"x"\t"(a pointer)"',
+      t:eval "local v = locals(3); return v.msg.from, v.msg.body, v.data")
+    t:eval 'bob:on("message", nil)'
+    t:eval 'bob:on("batch", function(list) error(#list) end); ann:send "y"; run "1s"'
+    assert.equal("y", t:eval "locals().list[1].body")
   end)
 
   it("ignores an error that the application catches", function()
@@ -107,10 +116,11 @@ describe("the REPL, for the user's code,", function()
     has(t:eval "locals()", "there is no frame to show")
   end)
 
-  it("lists what the coroutines wait for, even those that nothing will resume", function()
+  it("lists what the coroutines wait for", function()
     assert.equal("no coroutine of the application is waiting", t:eval "tasks()")
-    t:eval 'sim:start("cho", function() neap.await(function() end) end); run "1s"'
-    t:eval 'sim:start("cho", function() coroutine.yield() end); run "1s"'
+    t:eval 'sim:start("cho", function() neap.await(function(f) resume = f end) end); run "1s"'
+    t:eval 'sim:start("cho", function() co = coroutine.running(); coroutine.yield() end)'
+    t:eval 'run "1s"'
     t:eval 'bob:on("message", app.slow); ann:send "x"; run "1001ms"; collectgarbage()'
     assert.equal(table.concat({
       "  member  task              waits in  for    where",
@@ -122,6 +132,21 @@ describe("the REPL, for the user's code,", function()
     has(t:eval 'sim:kill "cho"; tasks(ann)', "no coroutine")
     assert.is_nil(t:eval "tasks()":find "cho")
     has(t:eval 'tasks "bbo"', "unknown member 'bbo'")
+  end)
+
+  it("does not keep a coroutine that nothing can resume", function()
+    t:eval 'sim:start("cho", function() neap.await(function() end) end); run "1s"'
+    has(t:eval "collectgarbage(); tasks()", "no coroutine")
+  end)
+
+  it("ignores the errors of another simulation, and lets go of a closed one", function()
+    local other = neap.sim {}
+    finally(function() other:close() end)
+    other:spawn(load_app().fail)
+    assert.is_false(pcall(other.run, other, "1s"))
+    has(t:eval "locals()", "there is no frame to show")
+    t.sim:close()
+    assert.is_nil(require("neap.base.errors").debugger)
   end)
 
   it("gives a read-only session the tasks, but no variables", function()
@@ -148,6 +173,34 @@ describe("an error in the user's code", function()
     assert.same({ "service_failed", "ann" }, { records[1].event, records[1].member })
     has(records[1].text, FRAMES)
     assert.is_nil(records.detail:find "traceback")
+  end)
+
+  it("is printed with its member and frames by the neap command #real #slow", function()
+    local function check(command, expected)
+      local text = build.run(("NEAP_LOG= %s %s </dev/null"):format(build.neap, command))
+      assert.matches(expected, text)
+      assert.is_nil(text:find "lua/neap/" or text:find "%[C%]", text)
+    end
+    local LAYER_FILE = [[require("neap").layer "faulty" { doc = "Fails.",
+      open = function() error { code = 7 } end }]]
+    local stack = build.write("code/stack.lua",
+      ('return extend("lan", { "Test.", before("rsvp", %s {}) })'):format(LAYER_FILE))
+    local TRACEBACK = "{ code = 7 }\\?n?%s?stack traceback:"
+    check("repl " .. stack, "ann: layer faulty .*" .. TRACEBACK)
+    check("run " .. build.write("code/caught.lua", [[
+      local sim = require("neap").sim {}
+      local ann = sim:join("g", { stack = "lan", name = "ann" })
+      sim:run "3s"
+      ann:serve("price", function() error { code = 7 } end)
+      sim:spawn(ann.call, ann, "ann", "price")
+      sim:spawn(ann.stack.insert, ann.stack, ]] .. LAYER_FILE .. [[ {}, { above = "nakack" })
+      sim:run "1s"]]), ("g/ann %w+_failed: " .. TRACEBACK .. ".*"):rep(2))
+    check("run " .. build.write("code/luv.lua", [[
+      local neap, uv = require "neap", require "luv"
+      neap.run(function()
+        neap.join("code", { stack = "bare", name = "ann" })
+        uv.new_timer():start(1, 0, function() error { code = 7 } end)
+      end)]]), "neap: ann: " .. TRACEBACK)
   end)
 
   it("shows the callers of neap.repl, which then stops no run #real", function()

@@ -4,6 +4,7 @@
 -- been freed. errors.traceback therefore lets the session copy the variables first. A live session
 -- does so only for its own input, so that a service's errors cost nothing more.
 
+local World = require "neap.runtime.world"
 local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
@@ -14,6 +15,7 @@ local keys = require "neap.base.keys"
 local layer_api = require "neap.layer.instance"
 local message = require "neap.runtime.message"
 local readonly = require "neap.repl.readonly"
+local scope = require "neap.repl.scope"
 local show = require "neap.repl.show"
 local task = require "neap.repl.task"
 local tasks = require "neap.debug.tasks"
@@ -28,34 +30,12 @@ code.usage = {
     example = "pcall(run_until, function() local price = 5; error(price) end); locals()" },
 }
 
--- A handler may fail for every message, so the copies must be cheap. Beyond these limits, which are
--- guesses, a table is kept as it is and shows later changes.
-local MAX_COPIED_VALUES, MAX_COPIED_DEPTH = 10000, 8
 local MAX_VALUE_BYTES = 70 -- Of one variable in the listing.
 
 -- ---- Copying variables --------------------------------------------------------------------------
 
-local copy
-
-local function copy_table(copier, original, depth)
-  local meta = debug.getmetatable(original)
-  local is_object = meta and rawget(meta, "__tostring") -- For example a channel or a timer.
-  if is_object or depth > MAX_COPIED_DEPTH then return original end
-  local result = {}
-  copier.copies[original] = result
-  for key, value in keys.each(original) do -- any order: each entry is copied
-    copier.values_left = copier.values_left - 1
-    if copier.values_left < 0 then
-      copier.copies[original] = original
-      return original
-    end
-    if key ~= layer_api.INSTANCE then result[key] = copy(copier, value, depth + 1) end
-  end
-  return result
-end
-
-function copy(copier, value, depth)
-  if type(value) == "table" then return copier.copies[value] or copy_table(copier, value, depth) end
+-- Replaces a value that refers to memory which is about to be freed.
+local function detach(value)
   if type(value) ~= "cdata" then return value end
   if not ffi.istype(message.box, value) then
     local is_pointer = tostring(ffi.typeof(value)):find "[*&]" -- Such as msg.data.
@@ -65,38 +45,34 @@ function copy(copier, value, depth)
   return { from = value.from, to = value.to, seqno = value.seqno, body = value.body }
 end
 
--- Adds to each frame the `names` of its locals and upvalues, and copies of their `values`.
+-- Of all tables, only the list of a batch handler and the `self` of a layer are copied.
+local function copy(value)
+  if type(value) ~= "table" then return detach(value) end
+  local is_batch = ffi.istype(message.box, rawget(value, 1))
+  if not (is_batch or rawget(value, layer_api.INSTANCE)) then return value end
+  local result = {}
+  for key, field in keys.each(value) do result[key] = detach(field) end -- any order: copies
+  result[layer_api.INSTANCE] = nil
+  return result
+end
+
+-- Adds to each frame the `names` of its locals and upvalues, and their `values`.
 local function copy_variables(thread, frames)
-  local copier = { copies = {}, values_left = MAX_COPIED_VALUES }
   for _, frame in ipairs(frames) do
-    local names, values, is_listed = {}, {}, {}
-    local function add_all(get)
-      for index = 1, math.huge do
-        local name, value = get(index)
-        if not name then return end
-        if keys.is_name(name) then -- The compiler's own have names such as "(for index)".
-          if not is_listed[name] then table.insert(names, name) end
-          is_listed[name], values[name] = true, value
-        end
-      end
-    end
-    local function get_local(index) return debug.getlocal(thread, frame.level, index) end
-    add_all(get_local)
-    add_all(function(index) return debug.getupvalue(frame.func, index) end)
-    add_all(get_local) -- A local hides an upvalue of the same name.
-    for _, name in ipairs(names) do values[name] = copy(copier, values[name], 1) end
-    frame.names, frame.values = names, values
+    frame.values, frame.names = scope.read(thread, frame.level)
+    for _, name in ipairs(frame.names) do frame.values[name] = copy(frame.values[name].value) end
   end
   return frames
 end
 
 local function save_error(session, text, thread, frames)
   local world = session.world
+  if World.current() and World.current() ~= world then return end -- Another simulation's error.
   -- If several errors occur in one step of a simulation, the REPL prints the first.
   if session.sim and (world.unhandled_count > 0 or world.layer_failures[1]) then return end
   copy_variables(thread, frames)
   -- A typo at the prompt must not replace the error that the user is examining.
-  if not (errors.has_calls(frames) or frames[1] and frames[1].names[1]) then return end
+  if not (errors.is_more_than_prompt(frames) or frames[1] and frames[1].names[1]) then return end
   session.last_error = { text = text:match "[^\n]*", frames = frames }
 end
 
@@ -147,9 +123,9 @@ function code.register(session, define)
   define("tasks", function(member) return tasks.format(list_tasks(session, member)) end)
   define("locals", function(number) return locals(session, number) end)
   if session.readonly then return end
-  function session.debugger(text, thread, frames) save_error(session, text, thread, frames) end
-  if not session.sim then return end
-  errors.debugger, session.world.stops_at_error = session.debugger, true
+  local function on_error(...) save_error(session, ...) end
+  session.debugger = { world = session.world, on_error = on_error }
+  if session.sim then errors.debugger = session.debugger end
 end
 
 return code
