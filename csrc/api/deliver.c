@@ -36,7 +36,7 @@ static void deliver_inbox(struct neap_member *member, struct neap_inbox *inbox)
   message.from = inbox->peer->name[0] ? inbox->peer->name : message.from_address;
   const struct neap_stack *stack = channel->stack;
   struct neap_msg *m;
-  neap_activity_enter(channel);
+  uint64_t started_at = neap_real_clock();
   while (channel->stack == stack && (m = neap_inbox_take_in_slice(channel, inbox))) {
     struct neap_slice payload = neap_msg_payload(m);
     message.body = payload.at;
@@ -54,8 +54,9 @@ static void deliver_inbox(struct neap_member *member, struct neap_inbox *inbox)
       if (member->on.message) member->on.message(member, &message, member->context);
     }
     neap_msg_free(m);
+    channel->activity.c_messages++;
   }
-  neap_activity_leave(channel);
+  channel->activity.c_time += (double)(neap_real_clock() - started_at);
 }
 
 /* Delivers the messages that were held back while delivery was suspended. */
@@ -193,10 +194,8 @@ static void on_view(struct neap_member *member, struct neap_event *event)
   bool was_blocked = member->was_blocked;
   member->was_blocked = false;
   member->neap->should_return = true;
-  neap_activity_enter(member->channel);
   if (member->on.view)
     member->on.view(member, info->id, info->members->names, info->members->count, member->context);
-  neap_activity_leave(member->channel);
   if (was_blocked) report_writable(member); /* The destination of that send may have left. */
 }
 

@@ -442,10 +442,7 @@ struct neap_msg *neap_inbox_take_in_slice(struct neap_channel *channel, struct n
   if (channel->suspended) return NULL;
   if (channel->rx_unreliable && delays_others(channel, inbox)) drop_overdue(channel, inbox);
   if (!inbox->deliverable) return NULL;
-  if (neap_time_slice_admit(&channel->world->time_slice)) {
-    channel->history.totals.handled++;
-    return take_deliverable(channel, inbox);
-  }
+  if (neap_time_slice_admit(&channel->world->time_slice)) return take_deliverable(channel, inbox);
   inbox->is_interrupted = channel->has_interrupted = true;
   mark_busy(channel);
   return NULL;

@@ -9,6 +9,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#define INTERVAL NEAP_MS(500)
+
 struct neap_history_source {
   const uint64_t *value; /* Borrowed from a layer. */
   uint64_t *total;       /* NULL for a gauge. */
@@ -34,7 +36,6 @@ static struct neap_history_sample current_totals(struct neap_channel *channel)
   }
   struct neap_history_sample sample = history->totals;
   sample.set = channel->journal.sets;
-  sample.handler_time = neap_activity_handler_time(channel);
   sample.blocked_time =
     history->blocked.sum + (history->is_blocked ? sample.time - history->blocked_since : 0);
   return sample;
@@ -47,7 +48,7 @@ static void take_sample(struct neap_channel *channel)
   NEAP_ASSERT(history->samples);
   history->samples[history->written++ % NEAP_HISTORY_SAMPLES] = current_totals(channel);
   history->totals.set = channel->journal.sets;
-  history->due = channel->world->now + NEAP_HISTORY_INTERVAL;
+  history->due = channel->world->now + INTERVAL;
 }
 
 void neap_history_update(struct neap_channel *channel)

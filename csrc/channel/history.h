@@ -12,16 +12,13 @@
 
 #include "base/export.h"
 #include "base/histogram.h"
-#include "core/timer.h"
 
 #include <stdbool.h>
 
 struct neap_channel;
 
-/* The samples take 136 KiB, and cover at least 8 minutes unless there are many changes. */
+/* The samples take 120 KiB, and cover at least 8 minutes unless there are many changes. */
 enum { NEAP_HISTORY_SAMPLES = 1024 };
-
-enum { NEAP_HISTORY_INTERVAL = NEAP_MS(500) };
 
 /* Times are in ns. */
 struct neap_history_sample {
@@ -30,8 +27,7 @@ struct neap_history_sample {
   uint32_t view_changes, view_size; /* See neap_history_on_view(). */
   /* The application's messages. `received` excludes this member's own. */
   uint64_t sent, received;
-  uint64_t handled, handler_time; /* Messages passed to the application; see activity.h. */
-  uint64_t packets;               /* Sent and received. */
+  uint64_t packets; /* Sent and received. */
   uint64_t acks_sent, acks_received, retransmissions;
   uint64_t blocked_time;
   uint64_t repair_time, repairs; /* The sum and the count of a histogram. */

@@ -138,10 +138,11 @@ static void visit_channel(const struct visitor *visitor, const struct neap_chann
       "Number of messages that the application has sent."},
     {NEAP_COUNTER, "received_messages", channel->history.totals.received,
       "Number of messages for the application that have arrived from other members."},
-    {NEAP_COUNTER, "handler", neap_activity_handler_time(channel),
-      "Time during which a callback of the application had started and not returned.", "ns"},
+    {NEAP_COUNTER, "handler", (uint64_t)(channel->activity.handler_time + channel->activity.c_time),
+      "Time in the callbacks that hold up delivery. Those for different senders may overlap.",
+      "ns"},
     {NEAP_COUNTER, "handler_errors", channel->activity.handler_errors,
-      "Number of errors that the application's Lua callbacks have raised."},
+      "Number of errors that the application's Lua callbacks and coroutines have raised."},
   };
   for (size_t i = 0; i < sizeof metrics / sizeof *metrics; i++) {
     struct neap_attr attr = {
@@ -155,13 +156,14 @@ static void visit_channel(const struct visitor *visitor, const struct neap_chann
     visitor, NULL, &blocked_attr, (struct neap_value){.number = blocked->smoothed}, blocked);
 
   const struct neap_world *world = channel->world;
-  if (!world->heap_bytes) return; /* Simulated members have no loop or heap of their own. */
+  if (!world->time_slice.clock) return; /* Simulated members have no loop or heap of their own. */
   static const struct neap_attr lag_attr = {NEAP_GAUGE, "loop_lag", .unit = "ns",
-    .doc = "The longest time in the last minute for which the event loop was kept from running."};
+    .doc = "The longest time for which the event loop was kept from running, for up to 5 minutes."};
   static const struct neap_attr heap_attr = {NEAP_GAUGE, "lua_heap", .unit = "bytes",
     .doc = "Size of the Lua heap of the member's process, including garbage."};
-  visit_attr(
-    visitor, NULL, &lag_attr, (struct neap_value){.number = neap_activity_loop_lag(channel)}, NULL);
+  uint64_t lag = neap_activity_worst_lag(channel).length;
+  visit_attr(visitor, NULL, &lag_attr, (struct neap_value){.number = lag}, NULL);
+  if (!world->heap_bytes) return;
   visit_attr(
     visitor, NULL, &heap_attr, (struct neap_value){.number = world->heap_bytes(world)}, NULL);
 }

@@ -322,7 +322,7 @@ enum neap_step {
 /* Buffer size for the hash of a layer's source, as text. */
 enum { NEAP_SOURCE_HASH_SIZE = 17 };
 
-/* Buffer size for the description of the code that has blocked the event loop. */
+/* Buffer size for the description of the handler that has blocked the event loop. */
 enum { NEAP_BLOCKED_BY_SIZE = 160 };
 
 struct neap_world {
@@ -384,7 +384,7 @@ struct neap_world {
   struct neap_logger *logger; /* Borrowed; must outlive the world. NULL disables logging. */
   /* Limits the deliveries between two steps. A real world resets it at the end of each step. */
   struct neap_time_slice time_slice;
-  /* The language binding names the application's code here if it has just blocked a real loop. */
+  /* The language binding names a handler here if that has just blocked a real loop. */
   char blocked_by[NEAP_BLOCKED_BY_SIZE];
   /* Optional. Returns the size of the language binding's heap. */
   uint64_t (*heap_bytes)(const struct neap_world *world);

@@ -208,8 +208,8 @@ static bool application_has_work(struct neap_world *world)
   return world->tap_pending || neap_logger_poll(world->logger) || !neap_list_empty(&world->busy);
 }
 
-/* Measures how late the loop runs at the time `now`. The loop is due again at once, unless it then
- * waits. A process that is stopped during a wait is thus late only from the end of that wait. */
+/* Measures the lag, which is the time since `due`. That is when the loop should have run: at once
+ * after its last iteration, or at the end of its wait. */
 static void measure_lag(struct real *real, uint64_t now)
 {
   if (now > real->due && now - real->due >= MIN_LAG)

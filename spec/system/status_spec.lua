@@ -5,28 +5,95 @@ local has = require("support.expect").has_all
 local json = require "neap.base.json"
 local pty = require "support.pty"
 
--- ann multicasts once bob and cho have joined. bob's handler then blocks the event loop and raises,
--- and later stays suspended. cho replies to inspection with nonsense.
+-- ann multicasts once bob and cho have joined. bob's handler then blocks the event loop and raises.
+-- Later it blocks more briefly and stays suspended. cho has a busy service, and replies nonsense.
 local MEMBER = [[
 local neap = require "neap"
 local name = arg[2]
 local function on_message(msg)
   if name ~= "bob" then return end
-  if msg.body == "wait" then neap.sleep "1h" end
-  os.execute "sleep 0.7"
+  if msg.body == "wait" then neap.sleep "10ms"; os.execute "sleep 0.5"; neap.sleep "1h" end
+  os.execute "sleep 1.2"
   error "disk is full"
 end
 neap.run(function()
   local channel = neap.assert(neap.join("status-" .. arg[1],
     { stack = "lan", name = name, on = { message = on_message } }))
   if name == "cho" then channel:serve("neap.look", function() return { view = 1 } end) end
+  channel:serve("work", function() os.execute "sleep 0.1" end)
   print "ready"
   if name ~= "ann" then return end
   while #channel:view().members < 3 do neap.sleep "10ms" end
   channel:send "block"
   channel:send "wait"
+  for _ = 1, 45 do channel:call("cho", "work") end
 end, { repl = true })
 ]]
+
+-- A member in C whose callback takes 15 ms.
+local C_MEMBER = [[
+#include <neap.h>
+#include <unistd.h>
+static void on_message(struct neap_member *m, const struct neap_message *message, void *context)
+{
+  usleep(15000);
+}
+int main(int argc, char **argv)
+{
+  struct neap_callbacks on = {.message = on_message};
+  struct neap *neap = neap_new();
+  struct neap_join_options options = {.stack = "lan", .name = "dee", .on = &on};
+  neap_join_with(neap, argv[1], &options);
+  while (neap_step(neap, NEAP_NO_TIMEOUT) > 0) continue;
+}
+]]
+
+it("a member in C reports the time in its callback #real #slow #serial", function()
+  if os.getenv "NEAP_SAN" then pending "the program is not linked with the sanitizers" end
+  local source, group = build.write("status/member.c", C_MEMBER), "status-c-" .. os.time()
+  local program = source .. ".out"
+  local text, code = build.run(("cc -Icsrc %s -L%s -lneap -Wl,-rpath,%s -o %s")
+    :format(source, build.lib, build.lib, program))
+  assert.equal(0, code, text)
+  local dee = pty.start(program .. " " .. group, {})
+  finally(function() dee:close() end)
+  text = build.script("status/sender.lua", ([[
+    local neap = require "neap"
+    neap.run(function()
+      local ann = neap.assert(neap.join(%q, { stack = "lan", name = "ann" }))
+      local rows, deadline = nil, neap.now() + 15e9
+      repeat
+        for _ = 1, 25 do ann:send "x"; neap.sleep "20ms" end
+        rows = ann:status()
+      until tostring(rows):find "dee's handlers" or neap.now() > deadline
+      print(rows)
+      ann:close()
+    end)
+  ]]):format(group))
+  has(text, "\n  dee   ", "dee's handlers are busy", "the C callback takes")
+  assert.is_true(tonumber(text:match "takes ([%d.]+)ms") > 10, text)
+end)
+
+-- Each process of a raft cluster is alone in its view.
+it("a raft voter has a row for the voters that it cannot ask #real #slow #serial", function()
+  local path = build.write("status/voter.lua", [[
+    local neap = require "neap"
+    neap.run(function()
+      print(neap.assert(neap.join("status-raft", { stack = "raft", name = arg[1] })):status())
+    end)
+  ]])
+  local directory, voters = build.temp_dir(), {}
+  finally(function()
+    for _, voter in ipairs(voters) do voter:close() end
+    build.run("rm -rf " .. directory)
+  end)
+  for index, name in ipairs { "ann", "bob" } do
+    voters[index] = pty.start(("%s run %s %s"):format(build.neap, path, name),
+      { NEAP_VOTERS = "ann,bob", NEAP_DATA_DIR = directory .. "/" .. name })
+  end
+  voters[1]:expect "bob   cannot be asked over raft"
+  voters[2]:expect "ann   cannot be asked over raft"
+end)
 
 describe("a live group with a faulty application #real #slow #serial", function()
   local home, members
@@ -45,7 +112,9 @@ describe("a live group with a faulty application #real #slow #serial", function(
       members[name]:expect "ready"
     end
     members.bob:expect "loop_blocked: the event loop was blocked for"
-    members.bob:expect "handler_suspended: bob's callback for ann"
+    members.bob:expect 'handler_suspended: the "message" handler at'
+    members.cho:expect "handler_busy: cho's handlers are busy"
+    members.cho:expect "the service 'work' at"
   end)
   teardown(function()
     for _, name in ipairs { "ann", "bob", "cho" } do members[name]:close() end
@@ -54,8 +123,9 @@ describe("a live group with a faulty application #real #slow #serial", function(
 
   it("shows the faults with their places at another member", function()
     for _, output in ipairs { neap "status ann", (neap("repl --attach ann", "why()")) } do
-      has(output:gsub("%s+", " "), "bob's handlers have raised 1 error", ":7: disk is full",
-        "bob's event loop was blocked for", "member.lua:3", "member.lua:5")
+      has(output:gsub("%s+", " "), "bob has raised 1 error", ":7: disk is full",
+        "bob's event loop was blocked for 1.",
+        'by the "message" handler at', "member.lua:3", "member.lua:5")
     end
   end)
 
@@ -64,14 +134,14 @@ describe("a live group with a faulty application #real #slow #serial", function(
     assert.equal(0, code, output)
     local _, bob, cho = unpack((json.decode(output)))
     assert.same({ "bob", 3, 1 }, { bob.name, bob.view_size, bob.handler_errors })
-    assert.is_true(bob.loop_lag_seconds >= 0.7 and bob.loop_lag_seconds < 60)
+    assert.is_true(bob.loop_lag_seconds >= 1.2 and bob.loop_lag_seconds < 60)
     assert.is_true(bob.heap_bytes > 1e5)
     has(cho.problem, "invalid reply")
   end)
 
   it("exports the lag and the heap as metrics", function()
     local output = neap("repl --attach bob --write", 'print(require("neap").metrics.text())')
-    assert.is_true(tonumber(output:match "\nneap_channel_loop_lag_seconds%b{} (%S+)") >= 0.7)
+    assert.is_true(tonumber(output:match "\nneap_channel_loop_lag_seconds%b{} (%S+)") >= 1.2)
     assert.is_true(tonumber(output:match "\nneap_channel_lua_heap_bytes%b{} (%S+)") > 1e5)
   end)
 

@@ -203,14 +203,17 @@ local SCALES = {
   bytes = { { 1e9, "GB" }, { 1e6, "MB" }, { 1e3, "kB" } },
 }
 
---- Formats a quantity for display, rounded to six digits: "2.0019ms" instead of "2001895ns".
+--- Formats a quantity for display, rounded: "2.0019ms" instead of "2001895ns".
 ---@param q neap.Duration|neap.Size
+---@param digits? integer at least 3; the default is 6
 ---@return string
-function quantity.short(q)
-  local exactly, number = tostring(q), tonumber(q.number)
-  if #exactly <= 8 then return exactly end
+function quantity.short(q, digits)
+  digits = digits or 6
+  local exactly, rounded = tostring(q), "%." .. digits .. "g"
+  if #exactly <= digits + 2 then return exactly end
+  local number = tonumber(rounded:format(tonumber(q.number)))
   for _, scale in ipairs(SCALES[kind_of(q).unit]) do
-    if number >= scale[1] then return ("%.6g%s"):format(number / scale[1], scale[2]) end
+    if number >= scale[1] then return ("%g%s"):format(number / scale[1], scale[2]) end
   end
   return exactly
 end

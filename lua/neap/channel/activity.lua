@@ -1,10 +1,16 @@
--- Keeps track of a channel's running callbacks and of their errors, for channel:status, why and the
--- log. The totals are metrics of the C channel; see csrc/channel/activity.h.
+-- Keeps track of a channel's running callbacks, their time and the application's errors, for
+-- channel:status, why and the log. The totals are metrics; see csrc/channel/activity.h.
+--
+-- The time of a callback counts only if other deliveries have to wait for it. A callback that does
+-- not yield holds up the whole event loop. A message callback that yields holds up its sender, or
+-- all senders if delivery is ordered. A service or another handler that yields holds up nothing.
 
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
+local coroutine = require "neap.base.coroutine"
 local errors = require "neap.base.errors"
-local keys = require "neap.base.keys"
+local ffi = require "ffi"
+local quantity = require "neap.base.quantity"
 
 local Activity = {}
 Activity.__index = Activity
@@ -13,58 +19,138 @@ Activity.__index = Activity
 --- stays suspended for all of it is logged.
 Activity.PERIOD = 5e9
 
---- Logs a callback that has been suspended for that long. debug/init.lua sets it.
----@type fun(channel: neap.Channel)?
-Activity.log_suspended = nil
-
-local CHECK_INTERVAL = 1e9 -- In ns; how often suspended callbacks are looked for.
+local PERIOD, BLOCKED_LAG = Activity.PERIOD, C.NEAP_BLOCKED_LAG
+local STEP = PERIOD / 5 -- The period slides in steps of this length.
+local BUSY_SHARE = 0.5 -- Handlers that take this share of the time cannot absorb twice their load.
 local MAX_ERROR_BYTES = 200
+local C_CALL = { name = "C callback" } -- Stands for the message and request callbacks of the C API.
 
---- A callback that has started. For messages, it is the sender's worker in deliver.lua.
+--- A callback that has started. A run of messages is one Call: the sender's worker in deliver.lua.
 ---@class Call
----@field co thread
----@field f? function the application's function
----@field name? string for example '"view" handler'
+---@field name string for example '"view" handler'
+---@field f function the application's function
+---@field slot? integer for messages, the sender's index in the peer table
+---@field is_transfer? boolean it is a handler of a state transfer
+---@field co? thread
 ---@field since? number when it started, in ns
----@field number? integer increases with each start
+---@field idle_since? number when it last made progress; math.huge while it is waiting for Neap
+---@field is_logged? boolean
 
---- Creates the records of a channel.
+-- ---- Handler time -------------------------------------------------------------------------------
+
+-- Adds to the time of `key` in the current step. The key is a Call's slot if the time has held up
+-- only that sender, and otherwise its name.
+local function add_time(self, key, call, time, count, now)
+  local records, totals = self.records, self.totals
+  totals.handler_time = totals.handler_time + time
+  if now >= self.step_at + STEP then
+    self.step_at, self.step = now, {}
+    while records[1] and records[1].at < now - PERIOD do table.remove(records, 1) end
+  end
+  local record = self.step[key]
+  if not record then
+    record = { key = key, call = call, at = self.step_at, time = 0, count = 0 }
+    self.step[key], records[#records + 1] = record, record
+  end
+  record.time, record.count = record.time + time, record.count + count
+end
+
+local function take_c_time(self)
+  local totals = self.totals
+  if totals.c_messages == 0 then return end
+  add_time(self, C_CALL.name, C_CALL, totals.c_time, totals.c_messages, self.world:now())
+  totals.c_time, totals.c_messages = 0, 0
+end
+
+--- Measures the callbacks that have returned in the last Activity.PERIOD.
+---@return number share the part of the time, from 0 to 1, for which they have held up the event
+---  loop or the busiest sender
+---@return Call? busiest the callback that has the largest part in that
+---@return number? mean its time per message or call, in ns
+function Activity:load()
+  local now, busiest = self.world:now(), nil
+  local span, common, times, totals, counts = PERIOD - STEP, 0, {}, {}, {}
+  for _, record in ipairs(self.records) do
+    local key, name = record.key, record.call.name
+    if record.at >= now - PERIOD then
+      span = math.max(span, now - record.at)
+      times[key] = (times[key] or 0) + record.time
+      totals[name] = (totals[name] or 0) + record.time
+      counts[name] = (counts[name] or 0) + record.count
+      if key == name then common = common + record.time end
+      if not busiest or times[key] > times[busiest.key] then busiest = record end
+    end
+  end
+  if not busiest then return 0 end
+  local share, call = math.max(common, times[busiest.key]) / span, busiest.call
+  return math.min(share, 1), call, totals[call.name] / counts[call.name]
+end
+
+local function describe(call, place)
+  place = place or errors.definition(call.f)
+  return ("the %s%s"):format(call.name, place and " at " .. place or "")
+end
+
+--- Describes the handlers if they are too busy.
+---@return string? text
+function Activity:describe_overload()
+  local share, busiest, mean = self:load()
+  if share < BUSY_SHARE then return nil end
+  local place
+  for _, call in ipairs(self.calls) do
+    if call.slot and busiest.slot then place = place or errors.suspended_at(call.co) end
+  end
+  return ("%s's handlers are busy %.0f %% of the time; %s takes %s per %s"):format(
+    self.channel.name, share * 100, describe(busiest, place),
+    quantity.short(quantity.duration(mean), 3), busiest.slot and "message" or "call")
+end
+
+-- ---- The log ------------------------------------------------------------------------------------
+
+local function log(self, event, text)
+  self.world.logger:write("warning", event, text, self.channel)
+  self.next_log_at = self.world:now() + C.NEAP_WARNING_INTERVAL_SECONDS * 1e9
+end
+
+-- Logs handlers that are too busy, and the oldest of the callbacks that have become overdue.
+local function check(self)
+  local now, oldest = self.world:now(), nil
+  if now < self.next_log_at then return end
+  local overload = self:describe_overload()
+  if overload then log(self, "handler_busy", overload) end
+  for _, call in ipairs(self.calls) do
+    if now - call.idle_since >= PERIOD and not call.is_logged then
+      oldest, call.is_logged = oldest or call, true
+    end
+  end
+  if not oldest then return end
+  log(self, "handler_suspended", ("%s has not returned for %.0f s"):format(
+    describe(oldest, errors.suspended_at(oldest.co)), (now - oldest.idle_since) / 1e9))
+end
+
+-- ---- Callbacks ----------------------------------------------------------------------------------
+
+--- Creates the records of a channel. Only a live one is logged, because a timer would change the
+--- run of a simulation.
 ---@param channel neap.Channel
 ---@return table activity
 function Activity.new(channel)
-  return setmetatable({
-    channel = channel, private = channel[PRIVATE], world = channel[PRIVATE].world,
-    calls = {}, last_number = 0, -- the running Calls that have a name, by number
-    is_watching = false,
-    -- The function of the longest recent call, its duration, and when it returned.
-    slowest = false, slowest_time = 0, slowest_at = 0,
+  local world = channel[PRIVATE].world
+  local self = setmetatable({
+    channel = channel, private = channel[PRIVATE], world = world,
+    totals = channel[PRIVATE].pointer.activity, -- valid while the channel has its pointer
+    calls = {}, -- the running Calls, oldest first
+    records = {}, -- the time of the callbacks that have returned, oldest first; see add_time
+    step = {}, step_at = 0, -- the records of the current step by key, and when it began
+    next_log_at = 0,
     last_error = nil, -- `{ text, at }`
   }, Activity)
-end
-
--- Logs the callbacks that have been suspended for too long. Returns the time until the next check,
--- or 0 if no callback is running.
-local function check_suspended(self)
-  if self.private.closed then return 0 end
-  local totals, since = self.private.pointer.activity, math.huge
-  if totals.running > 0 then since = tonumber(totals.running_since) end
-  for _, call in ipairs(self.private.state:running_handlers()) do
-    since = math.min(since, call.since)
-  end
-  self.is_watching = since < math.huge
-  if not self.is_watching then return 0 end
-  -- This test keeps a healthy service from loading the code that writes the record.
-  local is_overdue = self.world:now() - since >= Activity.PERIOD
-  if is_overdue and Activity.log_suspended then Activity.log_suspended(self.channel) end
-  return CHECK_INTERVAL
-end
-
---- Makes sure that a callback that is running now is logged if it stays suspended. A simulation has
---- no timer for that, because a timer would change the run.
-function Activity:watch()
-  if self.is_watching or self.world.is_sim then return end
-  self.is_watching = true
-  self.timer = self.world:start_timer(CHECK_INTERVAL, function() return check_suspended(self) end)
+  self.timer = not world.is_sim and world:start_timer(STEP, function()
+    take_c_time(self)
+    check(self)
+    return STEP
+  end)
+  return self
 end
 
 --- Stops the timer, because the channel has closed.
@@ -73,48 +159,54 @@ function Activity:close()
 end
 
 --- Notes that a callback starts.
----@param call Call
+---@param call Call must have `co`
 function Activity:enter(call)
-  local pointer = self.private.pointer
-  call.since = pointer and C.neap_activity_enter(pointer) or self.world:now()
-  self.world.functions[call.co] = call.f
-  if not call.name then return end
-  self.last_number = self.last_number + 1
-  call.number, self.calls[self.last_number] = self.last_number, call
-  self:watch()
+  local now = self.world:now()
+  call.since, call.idle_since, call.is_logged = now, now, false
+  self.calls[#self.calls + 1] = call
 end
 
 --- Notes that a callback has returned.
 ---@param call Call
-function Activity:leave(call)
-  local pointer = self.private.pointer
-  if call.number then self.calls[call.number] = nil end
-  if not pointer then return end
-  local now = C.neap_activity_leave(pointer)
-  if now - call.since >= self.slowest_time or now - self.slowest_at > Activity.PERIOD then
-    self.slowest, self.slowest_time, self.slowest_at = call.f, now - call.since, now
+---@param count integer the number of messages, or 1 for another callback
+function Activity:leave(call, count)
+  local calls, world, pointer = self.calls, self.world, self.private.pointer
+  local index = #calls
+  while calls[index] ~= call do index = index - 1 end
+  table.remove(calls, index)
+  local has_yielded = (world.suspended_since[call.co] or -1) >= call.since
+  if not pointer or has_yielded and not call.slot then return end
+  local now = world:now()
+  local time = now - call.since
+  local key = has_yielded and not pointer.stack_is_ordered and call.slot or call.name
+  add_time(self, key, call, time, count, now)
+  if time >= BLOCKED_LAG and not has_yielded then
+    ffi.copy(world.pointer.blocked_by, describe(call):sub(1, C.NEAP_BLOCKED_BY_SIZE - 1))
   end
 end
 
---- Lists the running callbacks other than those for messages, oldest first.
----@return Call[] calls
-function Activity:running()
-  local list = {}
-  for index, number in ipairs(keys.sorted(self.calls)) do list[index] = self.calls[number] end
-  return list
+local function end_call(self, call, ...)
+  self:leave(call, 1)
+  return ...
 end
 
---- Counts the error of a callback, and keeps its first line.
----@param text string
----@param callback function|false its place is added if the text has none
-function Activity:note_error(text, callback)
-  local pointer = self.private.pointer
-  if not pointer then return end
-  pointer.activity.handler_errors = pointer.activity.handler_errors + 1
-  text = text:sub(1, MAX_ERROR_BYTES):match "^[^\n]*"
-  local place = not text:find ":%d+: " and errors.definition(callback)
-  self.last_error = { text = place and ("%s (in the function at %s)"):format(text, place) or text,
-    at = self.world:now() }
+--- Runs `call.f` as a callback, and returns the results of errors.pcall.
+---@param call Call
+---@param ... any the arguments
+function Activity:call(call, ...)
+  call.co = coroutine.running()
+  self:enter(call)
+  return end_call(self, call, errors.pcall(call.f, ...))
+end
+
+--- Counts an error of the application, and keeps its first line and its place.
+---@param text string with its traceback
+function Activity:note_error(text)
+  if not self.private.pointer then return end
+  self.totals.handler_errors = self.totals.handler_errors + 1
+  local line = text:sub(1, MAX_ERROR_BYTES):match "^[^\n]*"
+  local place = not line:find ":%d+: " and text:match "\n\t([^\n]-:%d+: )"
+  self.last_error = { text = (place or "") .. line, at = self.world:now() }
 end
 
 return Activity

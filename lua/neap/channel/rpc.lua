@@ -323,8 +323,8 @@ end
 -- Counts and logs the error of a service, unless it is one of Neap's own. Returns only the first
 -- line, because the traceback is of no use to a remote caller.
 local function report_failure(self, call, text)
-  if call and not errors.is_internal(debug.getinfo(call.f, "S").source) then
-    self.private.activity:note_error(text, call.f)
+  if not errors.is_internal(debug.getinfo(call.f, "S").source) then
+    self.private.activity:note_error(text)
     if self.world:is_debugged() then
       self.world:report_error(text, self.channel)
     else
@@ -360,12 +360,13 @@ end
 
 -- This function and the next two run a service, and return the code and the body of the reply.
 local function run_service(self, name, f, encode, ...)
-  local activity = self.private.activity
-  local call = name ~= INSPECT and { co = coroutine.running(), f = f,
-    name = name and ("service '%s'"):format(name) or "service" }
-  if call then activity:enter(call) end
-  local ok, result, code, detail = errors.pcall(f, ...)
-  if call then activity:leave(call) end
+  local call = { name = name and "service '" .. name .. "'" or "service", f = f }
+  local ok, result, code, detail
+  if name == INSPECT then -- Looking at a member must not show in its figures.
+    ok, result, code, detail = errors.pcall(f, ...)
+  else
+    ok, result, code, detail = self.private.activity:call(call, ...)
+  end
   if not ok then return C.NEAP_RAISED, report_failure(self, call, result) end
   if not result and code then return C.NEAP_RAISED, encode_failure(code, detail) end
   local body, problem = encode(result, "result")

@@ -63,7 +63,7 @@ function State.new(channel)
     channel = channel, private = channel[PRIVATE], world = channel[PRIVATE].world,
     -- Events of an incoming transfer that await processing; `busy` while a coroutine handles them.
     queue = {}, busy = false,
-    loading = nil, -- The requester's handler that has not returned; see State:running_handlers.
+    loading = nil, -- The name of the requester's handler that has not returned.
     service_waiters = {}, -- Woken by every event; see await_services.
     args = ffi.new "struct neap_state_args",
   }, State)
@@ -75,20 +75,9 @@ function State.check_handler(handler)
   if type(handler) == "table" then Options.check('on("state")', handler, HANDLER_FIELDS) end
 end
 
-local function new_call(self, name)
-  self.private.activity:watch()
-  return { name = name, co = coroutine.running(), since = self.world:now() }
-end
-
---- Returns `{ name, co, since }` for each handler that has not returned. `since` is the time of its
---- call or of its last write, in nanoseconds. Omits a provider that waits in out:write, or whose
---- transfer has been cancelled.
-function State:running_handlers()
-  local list, session = { self.loading }, self.session
-  if session and not session.stopped and not session.waiter then
-    list[#list + 1] = session.reading
-  end
-  return list
+-- Returns a Call for channel/activity.lua.
+local function new_call(name, f)
+  return { name = ('"%s" handler'):format(name), f = f, is_transfer = true }
 end
 
 --- Sends a reply to the state_transfer layer.
@@ -146,7 +135,7 @@ local function write(self, session, text)
     local accepted = self:try_write(session.request_id, text, offset, session.total)
     if accepted < 0 then break end
     offset = offset + accepted
-    if session.reading then session.reading.since = self.world:now() end
+    session.call.idle_since = offset == #text and self.world:now() or math.huge
     if offset == #text then return true end
     session.waiter = self.world:waiter()
     self.world:wait(session.waiter)
@@ -196,9 +185,7 @@ local function serve(self, session, handler)
     return
   end
   if digest(self, "state_read_begin", session.request_id) < 0 then return end
-  session.reading = new_call(self, "state_request")
-  local ok, result = errors.pcall(handler, new_writer(self, session))
-  session.reading = nil
+  local ok, result = self.private.activity:call(session.call, new_writer(self, session))
   if self.private.closed or session.stopped then return end
   if not ok then
     self.private.dispatcher:report(result, handler)
@@ -239,6 +226,7 @@ local function on_request(self, payload)
     return
   end
   local session = { request_id = payload.request_id, total = 0,
+    call = new_call("state_request", handler),
     requester = payload.peer ~= nil and message.address(payload.peer) or nil }
   self.session = session
   self.world:start(serve, self, session, handler)
@@ -253,7 +241,7 @@ end
 local function on_stop(self, payload)
   local session = self.session
   if not session or session.request_id ~= payload.request_id then return end
-  session.stopped = true
+  session.stopped, session.call.idle_since = true, math.huge
   if session.waiter then session.waiter.wake(true) end
 end
 
@@ -262,8 +250,8 @@ end
 -- Calls an optional application function. Reports its error and returns false if it raises.
 local function try(self, name, f, ...)
   if not f then return true end
-  self.loading = new_call(self, name)
-  local ok, text = errors.pcall(f, ...)
+  self.loading = name
+  local ok, text = self.private.activity:call(new_call(name, f), ...)
   self.loading = nil
   if not ok then self.private.dispatcher:report(text, f) end
   return ok
@@ -480,7 +468,7 @@ end
 -- Ends a fetch that has reached its time limit, and returns the detail for get_state. The limit of
 -- the C channel would not do, because it ends when the last chunk arrives.
 local function time_out(self, fetch)
-  local detail, handler = "the state transfer timed out", self.loading and self.loading.name
+  local detail, handler = "the state transfer timed out", self.loading
   if handler then
     detail = detail .. (' in %s\'s "%s" handler'):format(self.channel.name, handler)
   elseif not self.private.closed and self.private.pointer.fetch.waiting_for[0] ~= 0 then
@@ -549,7 +537,7 @@ function State:fail_pending(code, detail)
   local fetch, session = self.fetch, self.session
   self.fetch, self.session = nil, nil
   if session then
-    session.stopped = true
+    session.stopped, session.call.idle_since = true, math.huge
     if session.waiter then session.waiter.wake(true) end
   end
   -- The coroutine that serves the queue may never get to these failures.

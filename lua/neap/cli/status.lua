@@ -9,8 +9,10 @@ local status = {}
 ---@return integer status
 ---@return string? error
 function status.main(args)
+  local is_name = args.target and not (tonumber(args.target) or args.target:find "/")
+  local rows = is_name and ("status(%q)"):format(args.target) or "status()"
   return client.execute(args.target, false, function()
-    return args.json and "print(status():json())" or "print(tostring(status()))"
+    return (args.json and "print(%s:json())" or "print(tostring(%s))"):format(rows)
   end)
 end
 

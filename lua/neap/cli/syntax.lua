@@ -173,7 +173,7 @@ apply:mutex(apply:flag("--all", "Change every member of the group, instead of on
 apply:flag("--dry-run", "List the changes and when each would take effect, but make none.")
 
 local status = add_command("status", "Show the state of all members of a running group.", [[
-The process must have been started with `neap run --repl`. It asks the other members of its groups.
+The process must have been started with `neap run --repl`. It asks the other members of its group.
 The exit status is 1 if that process cannot be reached.]])
 status:argument("target", "A member, or its process id or socket, as for `neap repl --attach`. Not "
   .. "needed if there is only one process."):args "?"

@@ -1,13 +1,10 @@
 -- Adds the debugging methods to channels, and lets other members inspect this process. Their code
 -- is loaded on first use.
 
-local Activity = require "neap.channel.activity"
 local Channel = require "neap.channel"
 local require_lazily = require "neap.base.lazy"
 local rpc = require "neap.channel.rpc"
 
----@module "neap.why.application"
-local application = require_lazily "neap.why.application"
 ---@module "neap.debug.live"
 local live = require_lazily "neap.debug.live"
 ---@module "neap.debug.remote"
@@ -20,5 +17,4 @@ Channel.add_method("packet_buffer", live.packet_buffer)
 Channel.add_method("ladder", live.ladder)
 Channel.add_method("follow", live.follow)
 Channel.add_method("report", live.report)
-Activity.log_suspended = application.log_suspended
 rpc.default_services[rpc.INSPECT_SERVICE] = remote.serve

@@ -20,12 +20,10 @@ local MAX_TASKS, MAX_TEXT_BYTES = 100, 200
 local function find_handlers(world)
   local handlers, snapshot = {}, Snapshot.of(world)
   for _, channel in ipairs(snapshot.channels) do
-    for _, callback in ipairs(snapshot:running_callbacks(channel)) do
-      handlers[callback.co] = { channel = channel, is_callback = true,
-        task = callback.message and "message from " .. callback.message.from or callback.name }
-    end
-    for _, call in ipairs(select(2, snapshot:activity(channel)):running()) do
-      handlers[call.co] = { channel = channel, is_callback = true, task = call.name }
+    for _, call in ipairs(snapshot:activity(channel).calls) do
+      local message = snapshot:message_of(call)
+      handlers[call.co] = { channel = channel, is_callback = true,
+        task = message and "message from " .. message.from or call.name }
     end
   end
   return handlers
@@ -52,7 +50,7 @@ local function describe(world, co, handler)
   local member = handler.channel or world:member_of(world.owners[co])
   return { member = member and member.name or "", task = handler.task or "coroutine",
     waits_in = frames[1] and frames[1].calling or "(tail call)",
-    ns = world:now() - world.suspended_at[co],
+    ns = world:now() - world.suspended_since[co],
     where = format.printable(tasks.format_frames(frames), MAX_TEXT_BYTES) }
 end
 
@@ -68,7 +66,7 @@ end
 ---@return table list `rows` as in read_row, and a `total` that includes those left out
 function tasks.list(world, name)
   local list, handlers = {}, find_handlers(world)
-  for co in keys.each(world.suspended_at) do -- any order: sorted below
+  for co in keys.each(world.suspended_since) do -- any order: sorted below
     local row = describe(world, co, handlers[co] or {})
     if row and name and row.member == "" and not world.is_sim then row.member = name end
     if row and (not name or row.member == name) then list[#list + 1] = row end

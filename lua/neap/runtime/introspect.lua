@@ -5,7 +5,10 @@ local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
-local result = require "neap.runtime.result"
+local require_lazily = require "neap.base.lazy"
+
+---@module "neap.runtime.result"
+local result = require_lazily "neap.runtime.result"
 
 local introspect = {}
 

@@ -58,7 +58,7 @@ function Run.new(world, main, timeout)
   }, Run)
   table.insert(world.runs, self)
   world.cancelled = false
-  local co = self:spawn(function()
+  self:spawn(function()
     self.started = true
     main()
     self.returned = true
@@ -68,15 +68,12 @@ function Run.new(world, main, timeout)
     self.failure = errors.rethrown
     self:stop "error"
   end)
-  world.functions[co] = main
   return self
 end
 
 --- Like World:spawn_cancellable, for a coroutine of this run.
 function Run:spawn(f, on_failure, ...)
-  local co = self.world:spawn_cancellable(f, on_failure, ...)
-  self.world.owners[co] = self
-  return co
+  self.world.owners[self.world:spawn_cancellable(f, on_failure, ...)] = self
 end
 
 -- ---- Ownership ----------------------------------------------------------------------------------

@@ -76,7 +76,6 @@ local NO_STEPPING = {}
 local TIME_SLICE = 200e3
 -- In a simulation, how many coroutines may be woken before virtual time must advance. A guess.
 local MAX_WAKEUPS = 1000000
-local BLOCKED_LAG = C.NEAP_BLOCKED_LAG
 local UNHANDLED_MAX = 16 -- Further unhandled errors are only counted.
 
 -- The world (event loop or simulation) that resumed the running coroutine, or nil.
@@ -207,12 +206,10 @@ function World.new(handle, env, is_sim)
     max_leave_extension = 0, -- during a shutdown, the longest second wait of a leave, in ns
     ready = {}, first = 1, last = 0, -- queue of coroutines to resume and functions to call
     cancellable = setmetatable({}, { __mode = "k" }), -- set of coroutines; see spawn_cancellable
-    suspended_at = setmetatable({}, { __mode = "k" }), -- by coroutine, for debug/tasks.lua
+    suspended_since = setmetatable({}, { __mode = "k" }), -- by coroutine, its latest yield
     processes = {}, -- in a simulation, the live processes by member name (process.lua)
     runs = {}, -- on a real network, the runs that are not closed, oldest first (run.lua)
     owners = setmetatable({}, { __mode = "k" }), -- by coroutine, channel or store; see `owner`
-    -- By coroutine, the application's function that it runs; see note_block.
-    functions = setmetatable({}, { __mode = "kv" }),
     adopted = setmetatable({}, { __mode = "k" }), -- see World:adopt; false if it was disowned
     stores = {}, -- on a real network, the application's open stores
     cancelled = false, -- stands in for the field of an owner, for coroutines that have none
@@ -400,18 +397,7 @@ World.IDLE = {}
 -- Notes when a coroutine has yielded. The latest reading of the clock is accurate enough.
 local function note_suspension(world, co, yielded)
   if yielded == World.IDLE or not world.pointer then return end
-  world.suspended_at[co] = tonumber(world.pointer.now)
-end
-
--- Tells C which code has just blocked the event loop, for the log record of its next iteration. The
--- line that blocked is no longer known, only the function and where it has yielded since.
-local function note_block(world, co)
-  local start, stop = errors.definition(world.functions[co]), errors.suspended_at(co)
-  local text = start and "the function at " .. start or stop and "a coroutine"
-  -- If coroutines have resumed each other, the innermost has been named already.
-  if not text or not world.pointer or world.pointer.blocked_by[0] ~= 0 then return end
-  if stop then text = ("%s, before it yielded at %s"):format(text, stop) end
-  ffi.copy(world.pointer.blocked_by, text:sub(1, C.NEAP_BLOCKED_BY_SIZE - 1))
+  world.suspended_since[co] = tonumber(world.pointer.now)
 end
 
 --- Resumes a coroutine immediately. An error goes to its error handler, or to World:report_error.
@@ -424,12 +410,10 @@ function World:resume(co, ...)
   local outer_world, outer_coroutine, recorder = current, current_coroutine, self.recorder
   local delivery = recorder and recorder.delivery
   current, current_coroutine, self.owner = self, co, owner
-  local guard, started = self.guards[co], not self.is_sim and self:now()
+  local guard = self.guards[co]
   local ok, result
   if guard then ok, result = guard(co, ...) else ok, result = coroutine.resume(co, ...) end
   current, current_coroutine, self.owner = outer_world, outer_coroutine, outer_owner
-  local now = self:now()
-  if started and now - started >= BLOCKED_LAG then note_block(self, co) end
   if recorder then recorder:after_resume(delivery) end
   if ok then return note_suspension(self, co, result) end
   local text, on_failure = errors.traceback(result, co), failure_handlers[co]
@@ -448,7 +432,6 @@ function World:abandon(co) self.owners[co] = { dead = true } end
 ---@return thread co
 function World:spawn(f, on_failure, ...)
   local co = errors.new_coroutine(f)
-  self.functions[co] = f
   if on_failure then failure_handlers[co] = on_failure end
   if self.owner then self.owners[co] = self.owner end
   push(self, { co = co, n = select("#", ...), ... })
@@ -678,6 +661,9 @@ function World:report_error(text, channel, owner)
   local member = channel or self:member_of(owner or run)
   if run or not self.runs[2] then
     store_error(run or self.runs[1] or self, errors.prefix_member(member, text), self:now())
+  end
+  for _, own in ipairs(member and not channel and self.open_channels or {}) do
+    if own.name == member.name then own:on_coroutine_error(text) end
   end
   self.logger:write("error", "unhandled_error", text, member)
   self.logger:flush()

@@ -50,8 +50,8 @@ end
 
 local function ns(duration) return duration and tonumber(duration.ns) end
 
--- Returns true if the next message to apply is missing. If it is in a higher layer instead, the
--- window's `idle_for` includes the time for which the stream was quiet before that message.
+-- Returns true if the next message to apply is missing. Only then does the window's `idle_for`
+-- measure a stall; otherwise it includes the time for which the stream was quiet.
 local function waits_for_gap(window)
   return window and window.missing > 0 and window.applied >= (window.low or 0)
 end

@@ -13,6 +13,7 @@ local discovery = require "neap.why.discovery"
 local flush = require "neap.why.flush"
 local introspect = require "neap.runtime.introspect"
 local join = require "neap.why.join"
+local keys = require "neap.base.keys"
 local loss = require "neap.why.loss"
 local member = require "neap.why.member"
 local merge = require "neap.why.merge"
@@ -145,18 +146,25 @@ local function diagnose_member(snapshot, channel)
   return summarize(answer)
 end
 
--- Returns a diagnosis of the applications of some local members and of those that have sent
--- `reports`, or nil if they are healthy. It is never `stuck`, because nothing is waiting.
-local function diagnose_applications(snapshot, channels, reports)
-  local answer = Answer.ok()
+-- Adds the faults of the applications of some local members, and of those that have sent `reports`,
+-- to `answer`, which may be nil. Returns the result. They alone do not make it `stuck`.
+local function add_applications(answer, snapshot, channels, reports)
+  local faults = Answer.ok()
   local function add(name, findings)
-    if findings[1] then answer:blame(name):add_findings(findings) end
+    if not findings[1] then return end
+    faults:blame(name):add_findings(findings)
+    -- A stall at a member with an overloaded handler is its symptom, unless it has another cause.
+    local is_symptom = answer and keys.set(answer.responsible)[name]
+      and (answer.cause or "slow callback") == "slow callback"
+    if is_symptom and findings[1].cause == "slow callback" then
+      answer = Answer.problem("%s", findings[1].text):add_findings(findings):include(answer)
+    end
   end
   for _, channel in ipairs(channels) do
     add(channel.name, application.findings(snapshot, channel))
   end
-  for _, report in ipairs(reports) do add(report.name, report.application or {}) end
-  return summarize(answer)
+  for _, report in ipairs(reports) do add(report.name, report.application) end
+  return answer and answer:include(summarize(faults)) or summarize(faults)
 end
 
 -- Notes the members whose reply to the survey was an error or could not be used.
@@ -177,8 +185,7 @@ function group.explain_member(snapshot, channel, survey)
   local answer = diagnose_member(snapshot, channel)
   local lags = diagnose_group(snapshot, survey, reports, channel.address)
   answer = answer and answer:include(lags) or lags
-  local own = diagnose_applications(snapshot, { channel }, {})
-  answer = answer and answer:include(own) or own
+  answer = add_applications(answer, snapshot, { channel }, {})
   local links = loss.describe_links(reports, channel.address)
   answer = answer and answer:include(links) or links
   if not answer then
@@ -241,9 +248,7 @@ function group.explain_all(snapshot, survey)
     if snapshot.world.log_size > 0 then answer:suggest "ladder()" end
   end
   local losses = departed.compare(reports)
-  local applications = diagnose_applications(snapshot, snapshot.channels, survey.reports)
-  answer = summarize(answer)
-  answer = answer and answer:include(applications) or applications
+  answer = add_applications(summarize(answer), snapshot, snapshot.channels, survey.reports)
   local links = loss.describe_links(reports)
   answer = answer and answer:include(links) or links or losses or lone[1]
     or explain_quiet(snapshot, survey)
@@ -252,8 +257,11 @@ function group.explain_all(snapshot, survey)
   for _, channel in ipairs(snapshot.channels) do
     answer:add_findings(member.missing_connections(snapshot, channel))
     answer:add_findings(member.injected_faults(snapshot, channel))
+    answer:add_findings(application.exclusions(snapshot, channel))
   end
-  for _, report in ipairs(survey.reports) do answer:add_findings(report.faults) end
+  for _, report in ipairs(survey.reports) do
+    answer:add_findings(report.faults):add_findings(report.exclusions)
+  end
   return add_failures(answer, survey)
 end
 
@@ -265,6 +273,7 @@ function group.report(channel)
   snapshot.is_for_survey = true
   local report = delivery.report(snapshot, channel)
   report.application = application.findings(snapshot, channel)
+  report.exclusions = application.exclusions(snapshot, channel)
   report.faults, report.transfer = member.own_findings(snapshot, channel)
   local problem = diagnose_member(snapshot, channel)
   report.problem = problem and { summary = problem.summary, evidence = problem.evidence,

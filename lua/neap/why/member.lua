@@ -261,13 +261,8 @@ local function check_link(findings, snapshot, from, to)
 end
 
 local function check_callbacks(findings, snapshot, channel)
-  for _, callback in ipairs(snapshot:running_callbacks(channel)) do
-    if callback.age >= SLOW_CALLBACK_NS then
-      local try = callback.message and "move slow work out of %s's callback with neap.spawn"
-        or "find out what %s's handler is waiting for"
-      add_fault(findings, "slow callback", try:format(channel.name), "%s",
-        application.describe_callback(channel, callback))
-    end
+  for _, finding in ipairs(application.suspended(snapshot, channel, SLOW_CALLBACK_NS)) do
+    table.insert(findings, finding)
   end
 end
 

@@ -7,7 +7,6 @@
 -- Invariant: no method sends a message, lets a stack process its queues, or yields. Results can
 -- therefore be cached, and a query does not change the hash of a simulated run.
 
-local Activity = require "neap.channel.activity"
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
 local attribute = require "neap.runtime.attribute"
@@ -265,42 +264,23 @@ function Snapshot.has_handler(_, channel, event)
   return introspect.handler(channel, event) ~= nil
 end
 
---- Returns `{ message, since, age, co }` for each message callback that has not returned. `message`
---- is the first of its batch, and the times are in nanoseconds. The handlers of a state transfer
---- follow, with a `name` instead of a message. So do other handlers and services, but only after
---- Activity.PERIOD, because they usually hold up nothing.
-function Snapshot:running_callbacks(channel)
-  local list, dispatcher = {}, channel[PRIVATE].dispatcher
-  local function add(callback)
-    callback.age = self.now - callback.since
-    list[#list + 1] = callback
-  end
-  for slot = 0, dispatcher.max_slot do
-    local worker = dispatcher.workers[slot]
-    local in_flight = worker and worker.busy and worker.in_flight
-    if in_flight and in_flight.batch.first ~= nil then
-      add { message = message.box(in_flight.batch.first), co = worker.co,
-        since = tonumber(in_flight.taken_at) }
-    end
-  end
-  for _, call in ipairs(channel[PRIVATE].state:running_handlers()) do
-    add { name = ('"%s" handler'):format(call.name), co = call.co, since = call.since }
-  end
-  for _, call in ipairs(channel[PRIVATE].activity:running()) do
-    local is_overdue = self.now - call.since >= Activity.PERIOD
-    if is_overdue then add { name = call.name, co = call.co, since = call.since } end
-  end
-  return list
+--- Returns the channel's records of its callbacks; see channel/activity.lua.
+function Snapshot.activity(_, channel) return channel[PRIVATE].activity end
+
+--- Returns the message, or the first of the batch, for which a Call is running, or nil.
+function Snapshot.message_of(_, call)
+  local first = call.slot and not call.retired and call.in_flight.batch.first or nil
+  return first ~= nil and message.box(first) or nil
 end
 
---- Returns the channel's `struct neap_activity`, and its records from channel/activity.lua.
-function Snapshot.activity(_, channel)
-  return channel[PRIVATE].pointer.activity, channel[PRIVATE].activity
+--- Returns the number of errors that the channel's application has raised.
+function Snapshot.handler_errors(_, channel)
+  return tonumber(channel[PRIVATE].pointer.activity.handler_errors)
 end
 
---- Returns the worst recent lag of the channel's event loop, in nanoseconds.
-function Snapshot.loop_lag(_, channel)
-  return tonumber(C.neap_activity_loop_lag(channel[PRIVATE].pointer))
+--- Returns the worst recent lag of the channel's event loop, as a `struct neap_lag`.
+function Snapshot.worst_lag(_, channel)
+  return C.neap_activity_worst_lag(channel[PRIVATE].pointer)
 end
 
 --- Returns a `struct neap_history_sample` as neap_history_read does, or nil.

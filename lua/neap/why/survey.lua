@@ -23,9 +23,7 @@ local Survey = {}
 --- The survey of the queries that send no messages.
 Survey.NONE = { reports = {}, failures = {} }
 
---- How long a member has to reply.
-Survey.TIMEOUT = "2s"
-
+local TIMEOUT = "2s" -- How long a member has to reply.
 local MAX_TEXT = 400 -- Bytes that are kept of a string; twice as many as in a long diagnosis.
 local MAX_LINES = 64 -- Items that are kept of a list of texts; more than an answer prints.
 
@@ -110,7 +108,8 @@ Survey.readers = { text = text, number = number, lines = lines, optional = optio
 ---@field problem? table the `summary`, `evidence`, `responsible` and `cause` of a stuck answer
 ---@field transfer Finding[] the state transfer for which it delivers no multicasts, if any
 ---@field faults Finding[] what may hold it up; see member.own_findings
----@field application? Finding[] see application.findings
+---@field application Finding[] see application.findings
+---@field exclusions Finding[] see application.exclusions
 local read_reply = record {
   address = text,
   members = list(text, C.NEAP_MEMBERS_MAX), names = list(text, C.NEAP_MEMBERS_MAX),
@@ -131,7 +130,9 @@ local read_reply = record {
   transfer = list(record { text = text, cause = optional(text) }, MAX_LINES),
   faults = list(record { text = text, try = optional(text), cause = optional(text),
     is_likely = flag }, MAX_LINES),
-  application = optional(list(record { text = text, cause = optional(text) }, MAX_LINES)),
+  application = list(record { text = text, try = optional(text), cause = optional(text) },
+    MAX_LINES),
+  exclusions = list(record { text = text }, MAX_LINES),
 }
 
 local function check_reply(reply, other)
@@ -163,14 +164,10 @@ function Survey.remote_members(snapshot)
   return members
 end
 
---- Sends an inspection request. Returns the checked reply, or nil, a code and perhaps a detail.
---- Yields for at most Survey.TIMEOUT.
----@param other table an item of Survey.remote_members
----@param request string
----@param check fun(reply: any, other: table): table returns a copy, or raises an error
-function Survey.ask(other, request, check)
+-- Sends an inspection request. Returns the checked reply, or nil, a code and perhaps a detail.
+local function ask(other, request, check)
   local reply, code, detail = other.channel:call(other.address, Rpc.INSPECT_SERVICE, request,
-    { timeout = Survey.TIMEOUT })
+    { timeout = TIMEOUT })
   if reply == nil and code then
     return nil, format.printable(tostring(code), MAX_TEXT),
       detail and format.printable(tostring(detail), MAX_TEXT)
@@ -180,18 +177,19 @@ function Survey.ask(other, request, check)
   return nil, "invalid", "invalid reply: " .. format.printable(report, MAX_TEXT)
 end
 
---- Queries all members in other processes at once. Yields for at most Survey.TIMEOUT.
+--- Queries all members in other processes at once. Yields for at most TIMEOUT.
+---@param request? string default "progress", whose reply is a SurveyReply
+---@param check? fun(reply: any, other: table): table returns a copy of another reply, or raises
 ---@return Survey survey
-function Survey.take(snapshot)
-  local survey = { reports = {}, failures = {}, by_address = {}, earlier = {},
-    timeout = Survey.TIMEOUT }
+function Survey.take(snapshot, request, check)
+  local survey = { reports = {}, failures = {}, by_address = {}, earlier = {}, timeout = TIMEOUT }
   local world = snapshot.world
   for _, channel in ipairs(snapshot.channels) do
     survey.earlier[channel.address] = delivery.report(snapshot, channel)
   end
   local others = Survey.remote_members(snapshot)
   local done = world:spawn_each(others, function(other)
-    other.report, other.code, other.detail = Survey.ask(other, "progress", check_reply)
+    other.report, other.code, other.detail = ask(other, request or "progress", check or check_reply)
   end)
   world:wait(done)
   for _, other in ipairs(others) do

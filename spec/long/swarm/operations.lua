@@ -65,10 +65,14 @@ end
 
 local PATHS = { "address", "address", "view", "applied", "journal", "why", "nakack:windows", "gms" }
 
---- Inspects another member, as neap.debug.remote does.
+--- Reads the status of the group, and inspects another member as neap.debug.remote does.
 function operations.inspect(scenario, name)
   local channel, rng = scenario.channels[name], scenario.api_rng
   local to, path, timeout = rng:pick(channel:view().addresses), rng:pick(PATHS), scenario:timeout()
+  local rows = channel:status()
+  if #rows < #channel:view().members then
+    scenario.oracle:fail("status: a member in the view of %s has no row", name)
+  end
   attempt(scenario, name, "inspection", timeout, function()
     local value, code, detail = channel:call(to, rpc.INSPECT_SERVICE, path, { timeout = timeout })
     if path == "address" and not code and value ~= to then return nil, "wrong address", value end

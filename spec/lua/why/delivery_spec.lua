@@ -170,12 +170,12 @@ describe("why() after a sender has crashed", function()
     assert.matches("cho lacks bob#%d+, which ann", tostring(why(nil, g.ann)))
   end)
 
-  it("is quiet if the survivors agree", function()
+  it("reports only the exclusion if the survivors agree", function()
     for _, case in ipairs { { "lan", "none" }, { "vsync", "2" } } do
       local g = crash(unpack(case))
       g:join("dee", { stack = case[1] })
       g.sim:run "5s"
-      assert.equal("nothing is stuck", tostring(why(nil, g.ann)))
+      assert.matches("^nothing is stuck\n  ann excluded bob [^\n]*$", tostring(why(nil, g.ann)))
     end
   end)
 
@@ -194,7 +194,8 @@ describe("why() after a sender has crashed", function()
     g.sim:kill "cho"
     g.sim:heal()
     g.sim:run "3min"
-    assert.equal("nothing is stuck", tostring(why(nil, g.bob)))
+    local without_exclusions = tostring(why(nil, g.bob)):gsub("\n  %a+ excluded [^\n]*", "")
+    assert.equal("nothing is stuck", without_exclusions)
   end))
 end)
 

@@ -12,7 +12,7 @@ local inspect = { title = "Inspect" }
 
 inspect.usage = {
   { "status", "status()", "list the members with their views, message rates, handler time and "
-    .. "errors, loop lag and Lua heap" },
+    .. "errors, loop lag and Lua heap; status \"chat\" selects one of several groups" },
   { "view", "view(bob)", "show bob's view, its current list of group members" },
   { "stack", "stack(bob)", "list bob's layers from top to bottom, with the parameters that "
     .. "differ from their defaults" },
@@ -20,17 +20,20 @@ inspect.usage = {
   { "windows", "bob.nakack:windows()", "show bob's retransmission window for each sender" },
 }
 
--- Returns the status of the session's members, which may be closed, and of all that share a group
--- with an open channel of this process.
-local function show_status(session)
-  local channels = {}
-  for index, name in ipairs(session.names()) do channels[index] = session.members[name] end
-  if not channels[1] then session.member() end -- Raises the error for a session without members.
-  for _, channel in ipairs(session.world.open_channels) do
-    if session.members[channel.name].group ~= channel.group then table.insert(channels, channel) end
+-- Returns the status of a group, which is given by its name or by a member. The session's closed
+-- members get a row too, and so do the simulated programs that have never joined.
+local function show_status(session, subject)
+  local names, world, group = keys.copy(session.names()), session.world, nil
+  for _, name in ipairs(keys.sorted(session.sim and session.sim.programs or {})) do
+    table.insert(names, name)
   end
-  if session.sim then return status.of(channels) end
-  return task.run(session, "status", status.of, channels)
+  for _, channel in ipairs(world and world.open_channels or {}) do
+    if channel.group == subject then group = subject end
+  end
+  local has_only_programs = names[1] and not session.names()[1]
+  if not (group or has_only_programs) then group = session.member(subject).group end
+  if session.sim then return status.of(world, group, names) end
+  return task.run(session, "status", status.of, world, group, names)
 end
 
 -- Returns the names of a member's layers, as a list that prints with their changed parameters.
@@ -58,7 +61,7 @@ end
 --- Defines the REPL commands status, view and stack by calling `define(name, f)` for each.
 function inspect.register(session, define)
   local resolve = session.member
-  define("status", function() return show_status(session) end)
+  define("status", function(subject) return show_status(session, subject) end)
   define("view", function(member) return keys.deep_copy(resolve(member):view(), true) end)
   define("stack", function(member) return stack(resolve(member)) end)
 end
