@@ -396,7 +396,7 @@ World.IDLE = {}
 
 -- Notes when a coroutine has yielded. The latest reading of the clock is accurate enough.
 local function note_suspension(world, co, yielded)
-  if yielded == World.IDLE or not world.pointer then return end
+  if yielded == World.IDLE or not world.pointer or coroutine.status(co) == "dead" then return end
   world.suspended_since[co] = tonumber(world.pointer.now)
 end
 
@@ -448,11 +448,12 @@ function World:spawn_cancellable(f, on_failure, ...)
 end
 
 --- Creates a coroutine and runs it immediately, until it first yields.
----@param f function
+---@param f function Must catch the errors of the application's code. errors.new_coroutine is too
+---  slow for a coroutine per request, and without it a traceback lacks the innermost frame.
 ---@param ... any arguments for `f`
 ---@return thread co
 function World:start(f, ...)
-  local co = errors.new_coroutine(f)
+  local co = coroutine.create(f)
   if self.owner then self.owners[co] = self.owner end
   self:resume(co, ...)
   return co
