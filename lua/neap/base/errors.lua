@@ -152,7 +152,7 @@ function errors.detail(fields, text)
   return setmetatable(fields, { __tostring = function() return text end, __concat = errors.concat })
 end
 
-local MAX_TABLE_BYTES, MAX_TABLE_DEPTH = 500, 3 -- Of the text for a table's contents.
+local MAX_TABLE_BYTES, MAX_TABLE_DEPTH = 500, 2 -- Of the text for a table's contents.
 
 -- The text has no addresses, because it may be sent in a simulation.
 local function contents(value, depth)

@@ -130,8 +130,8 @@ end
 
 -- ---- Callbacks ----------------------------------------------------------------------------------
 
---- Creates the records of a channel. Only a live one is logged, because a timer would change the
---- run of a simulation.
+--- Creates the records of a channel. Slow callbacks are logged only on a real network, because
+--- the timer would change the run of a simulation.
 ---@param channel neap.Channel
 ---@return table activity
 function Activity.new(channel)

@@ -203,6 +203,11 @@ local function environment(self)
     check_not_command(self, key, value)
     local is_new = rawget(self.globals, key) == nil
     if is_new and layers.assign_global(self, key, value) then return end
+    local hides_global = rawget(_G, key) ~= nil and rawget(self.builtins, key) == nil
+    if is_new and hides_global and not (self.readonly or self.sim) then
+      self.print(("%s is set only in this session; the program's is package.loaded._G.%s")
+        :format(key, key))
+    end
     rawset(self.globals, key, value)
   end, __metatable = "REPL environment" })
 end
@@ -363,7 +368,7 @@ local function syntax_hint(self, text, err)
   local amount = err:match "malformed number near '([%d.]+%a+)'$"
   local hint = amount and ("; write a time or size with quotes: %q"):format(amount) or ""
   local verb = verb_of(self, text)
-  -- A keyword shows that the input is meant as Lua, except that no statement can follow a break.
+  -- Input that starts with a keyword is meant as Lua. `break main.lua:10` is not, and gets a hint.
   local is_lua = verb:find "^%a" and not keys.is_name(verb) and verb ~= "break"
   if is_lua or text:find "\n" then return hint end
   return hint .. advice_for(self, verb)

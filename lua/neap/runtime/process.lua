@@ -66,7 +66,8 @@ end
 --- Ends the process. A coroutine that is running continues until it yields.
 function Process:kill()
   self.dead, self.paused, self.parked, self.world.processes[self.name] = true, false, {}, nil
-  self.program = nil -- An entry of world.owners is never collected while it refers to its key.
+  -- world.owners keeps this process, and the program refers to the weak keys. Break that cycle.
+  self.program, self.classes = nil, {}
   for _, waiter in ipairs(sleepers_of(self)) do self.world.sleepers:remove(waiter) end
   if self.stores[1] then store.close_all(self.stores) end
 end

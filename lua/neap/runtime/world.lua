@@ -423,7 +423,12 @@ end
 
 --- Makes sure that a suspended coroutine is neither resumed nor listed any more.
 ---@param co thread
-function World:abandon(co) self.owners[co] = { dead = true } end
+function World:abandon(co)
+  self.owners[co] = { dead = true }
+  for _, waiter in ipairs(keys.copy(self.sleepers)) do
+    if waiter.co == co then self.sleepers:remove(waiter) end
+  end
+end
 
 --- Creates a coroutine and queues it to run.
 ---@param f function

@@ -3,7 +3,6 @@
 -- Each program loads its own copies of Lua modules. Neap and modules in C are shared.
 
 local Random = require "neap.sim.random"
-local World = require "neap.runtime.world"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
@@ -27,7 +26,7 @@ local function search_files(env, name)
   if name:match "^[^.]*" == "neap" or package.preload[name] then return nil end
   local path = package.searchpath(name, env.package.path)
   if path then return assert(env.loadfile(path)) end
-  for _, search in ipairs(package.loaders) do -- One may know other directories.
+  for _, search in ipairs(package.loaders) do -- A custom loader may search other directories.
     local chunk = search(name)
     local is_file = type(chunk) == "function" and debug.getinfo(chunk, "S").what == "main"
     if is_file then return setfenv(chunk, env) end
@@ -47,9 +46,11 @@ local function set_metatype(...)
     .. "so pass an anonymous struct from ffi.typeof", result)
 end
 
--- All strings have one metatable, so a method that a program has added is looked up at each use.
+-- All strings have one metatable. A method that a program has added is therefore looked up at each
+-- use, in the globals of the function that wants it.
 local function find_string_method(_, name)
-  return World.program() and rawget(World.program().globals.string, name)
+  local library = rawget(getfenv(2), "string")
+  if type(library) == "table" then return rawget(library, name) end
 end
 
 local function add_modules(env, script)

@@ -65,9 +65,10 @@ local function find_blocked_loop(snapshot, channel)
   if lag.length < C.NEAP_BLOCKED_LAG then return nil end
   local handler = ffi.string(lag.blocked_by)
   local age = snapshot.now - tonumber(lag.ended_at)
-  return { text = ("%s's event loop was blocked for %s, until %s ago%s"):format(channel.name,
+  local line = ("%s's event loop was blocked for %s, until %s ago%s"):format(channel.name,
     quantity.short(quantity.time(lag.length), 3), text.elapsed(age),
-    handler ~= "" and ", by " .. handler or "") }
+    handler ~= "" and ", by " .. handler or "")
+  return { text = line, age = age }
 end
 
 --- Reports a local member's busy handlers, recent errors and blocked event loop, even if no message
@@ -76,7 +77,10 @@ end
 function application.findings(snapshot, channel)
   local findings = { find_overload(snapshot, channel) }
   findings[#findings + 1] = find_errors(snapshot, channel)
-  findings[#findings + 1] = find_blocked_loop(snapshot, channel)
+  local block = find_blocked_loop(snapshot, channel)
+  -- One long callback also makes the handlers look busy for a while, so a fresh block comes first.
+  local is_fresh = block and block.age < Activity.PERIOD
+  table.insert(findings, is_fresh and 1 or #findings + 1, block)
   return findings
 end
 

@@ -83,6 +83,11 @@ describe("a service with an attached REPL #real #slow", function()
     end
   end)
 
+  it("says how to change a global variable of the program", function()
+    has(attach "package.loaded._G.MODE = 'old'\nMODE = 'new'", "MODE is set only in this session")
+    has(attach "print(MODE)", "old")
+  end)
+
   it("reports the errors of coroutines and callbacks to the client", function()
     fails("neap.spawn(error, 'in a task')", "in a task")
     fails("require('neap').spawn(function() os.exit(4) end)", "os.exit is disabled")

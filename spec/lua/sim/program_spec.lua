@@ -54,6 +54,11 @@ local function start(source, seed)
   sim:start("bob", main)
 end
 
+local function collect_garbage()
+  jit.flush() -- Compiled code refers to the functions that it has run.
+  for _ = 1, 4 do collectgarbage() end
+end
+
 local function error_of(f, ...)
   local ok, problem = pcall(f, ...)
   assert.is_false(ok)
@@ -123,10 +128,6 @@ describe("a file that sim:start runs", function()
   it("is freed after a restart, and with its simulation", function()
     start((SERVICE:gsub("store.add%(msg.body%)", 'worker = coroutine.running(); neap.sleep "1h"')))
     local globals = setmetatable({}, { __mode = "v" })
-    local function collect_garbage()
-      jit.flush() -- Compiled code refers to the functions that it has run.
-      for _ = 1, 4 do collectgarbage() end
-    end
     sim:run "3s"
     globals.old = sim:globals "bob"
     sim:restart "bob"
@@ -137,6 +138,15 @@ describe("a file that sim:start runs", function()
     start ""
     collect_garbage()
     assert.is_false(globals.new ~= nil)
+  end)
+
+  it("is freed after it has exited while a coroutine sleeps", function()
+    start 'local neap = require "neap"; neap.spawn(function() neap.sleep "1h" end); neap.sleep "1s"'
+    local globals = setmetatable({ old = sim:globals "bob" }, { __mode = "v" })
+    sim:run "2s"
+    sim:restart "bob"
+    collect_garbage()
+    assert.is_false(globals.old ~= nil)
   end)
 
   it("can catch the error of its main function, and run again", function()
@@ -253,8 +263,9 @@ describe("a file that sim:start runs", function()
     start [[
       local neap = require "neap"
       seen = 0
+      function string.count(text) return #text end
       neap.layer "program_tally" { doc = "Counts.", each_up = function(self, m)
-        seen = seen + 1
+        seen = seen + m.body:count()
         self:pass_up(m)
       end }
       neap.run(function()
@@ -268,6 +279,13 @@ describe("a file that sim:start runs", function()
     sim:globals("bob").channel:send("x", { to = "ann" })
     sim:run "1s"
     assert.same({ 1, 0 }, { sim:globals("ann").seen, sim:globals("bob").seen })
+    local globals = setmetatable({ old = sim:globals "bob" }, { __mode = "v" })
+    for _ = 1, 2 do -- The simulation keeps the stack of the member that has closed last.
+      sim:restart "bob"
+      sim:run "8s"
+    end
+    collect_garbage()
+    assert.is_false(globals.old ~= nil)
   end)
 end)
 

@@ -102,6 +102,16 @@ describe("why() blames no link for #slow", function()
     assert(g.bob.nakack.spurious_xmits > 50)
   end)
 
+  it("two outages", function()
+    local g = new_group()
+    for _, seconds in ipairs { 1, 0.05 } do
+      g.sim:cut { from = "dee", to = "bob" }
+      send_for(g, seconds)
+      g.sim:heal()
+      assert_quiet(g, 6)
+    end
+  end)
+
   it("a loss below the limit", function()
     local g = new_group { loss = 0.005 }
     assert_quiet(g, 40)

@@ -45,7 +45,7 @@ local function detach(value)
   return { from = value.from, to = value.to, seqno = value.seqno, body = value.body }
 end
 
--- Of all tables, only the list of a batch handler and the `self` of a layer are copied.
+-- Copies only the tables that Neap will invalidate: a batch of messages, and a layer's `self`.
 local function copy(value)
   if type(value) ~= "table" then return detach(value) end
   local is_batch = ffi.istype(message.box, rawget(value, 1))
