@@ -79,8 +79,11 @@ function application.findings(snapshot, channel)
   findings[#findings + 1] = find_errors(snapshot, channel)
   local block = find_blocked_loop(snapshot, channel)
   -- One long callback also makes the handlers look busy for a while, so a fresh block comes first.
-  local is_fresh = block and block.age < Activity.PERIOD
-  table.insert(findings, is_fresh and 1 or #findings + 1, block)
+  if block and block.age < Activity.PERIOD then
+    table.insert(findings, 1, block)
+  else
+    findings[#findings + 1] = block
+  end
   return findings
 end
 
