@@ -16,7 +16,6 @@ local classes = require "neap.stack.classes"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
-local format = require "neap.base.format"
 local keys = require "neap.base.keys"
 local origin = require "neap.runtime.origin"
 local public = require "neap.base.public"
@@ -33,6 +32,8 @@ local apply = require_lazily "neap.channel.apply"
 local config = require_lazily "neap.stack.config"
 ---@module "neap.channel.effect"
 local effect = require_lazily "neap.channel.effect"
+---@module "neap.base.format"
+local format = require_lazily "neap.base.format"
 ---@module "neap.channel.layer_edit"
 local layer_edit = require_lazily "neap.channel.layer_edit"
 ---@module "neap.layer.state"
@@ -465,7 +466,7 @@ function methods:effect(n) return effect.of(channel_of(self, "effect"), n) end
 ---@return neap.ErrorCode? code "closed", or "refused" if no layer provides digests
 ---@return string? detail
 function methods:applied()
-  return channel_of(self, "applied")[PRIVATE].state:applied()
+  return channel_of(self, "applied"):state_transfers():applied()
 end
 
 --- Returns the names of the layers, from top to bottom. The checkers that the simulated REPL adds

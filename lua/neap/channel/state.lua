@@ -25,9 +25,6 @@ local quantity = require "neap.base.quantity"
 local State = {}
 State.__index = State
 
--- The events that the channel passes to State:on_event.
-State.EVENTS = { "state_begin", "state_chunk", "state_end", "state_aborted", "state_failed",
-  "state_request", "state_credit", "state_stop", "state_waiting" }
 local NO_HANDLER_DELAY = 1e9 -- A snapshot waits this long (ns) for a handler without a warning.
 local HANDLER_FIELDS = { begin = "function", chunk = "function", commit = "function",
   abort = "function" }

@@ -265,14 +265,14 @@ function actions.op(self, entry)
 end
 
 function actions.state(self, entry)
-  local _, private = channel_of(self, entry)
-  local name = entry[3]
+  local channel, private = channel_of(self, entry)
+  local name, state = entry[3], channel:state_transfers()
   if name == "get_state" then
-    private.state:start(peer_of(self, private, entry.to))
+    state:start(peer_of(self, private, entry.to))
   elseif name == "state_write" and entry.bytes then
-    private.state:try_write(entry[4], entry.bytes, 0, entry.time or 0)
+    state:try_write(entry[4], entry.bytes, 0, entry.time or 0)
   else
-    private.state:send_event(name, entry[4], entry.bytes, entry.time)
+    state:send_event(name, entry[4], entry.bytes, entry.time)
   end
 end
 

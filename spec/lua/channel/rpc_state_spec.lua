@@ -1,6 +1,5 @@
 -- Calls during state transfers: each update takes effect once, and each request gets a reply.
 
-local PRIVATE = require "neap.runtime.private"
 local group = require "support.group"
 local neap = require "neap"
 local why = require "neap.why"
@@ -186,7 +185,7 @@ describe("a state transfer in mode applied", function()
 
   it("replaces control characters in the provider's reasons", function()
     local g = replicas("state", "applied")
-    local state = g.ann[PRIVATE].state
+    local state = g.ann:state_transfers()
     g.ann:on("state_request", function()
       state:send_event("state_stop", state.session.request_id, "no\27[2J\n")
     end)

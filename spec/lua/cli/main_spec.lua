@@ -334,7 +334,7 @@ describe("neap repl", function()
   end)
 
   it("suggests corrections for misspelled names #slow", function()
-    local text = neap("repl --nodes ann", "ann.stable.intervl\nanm\nann:sned 'x'\nhelp 'drp'\n"
+    local text = neap("repl --nodes ann", "ann.stable.intervl\nnan\nann:sned 'x'\nhelp 'drp'\n"
       .. "ladder { membr = ann }\nann.nakack.sent = 1\n")
     has(text, "did you mean 'interval'")
     has(text, "did you mean 'ann'")

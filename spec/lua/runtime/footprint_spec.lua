@@ -21,9 +21,9 @@ end)
 ]]
 
 local UNUSED = { "argparse", "neap.blocks", "neap.channel.apply", "neap.channel.barrier",
-  "neap.channel.save", "neap.cli.syntax", "neap.debug.%l+", "neap.doc", "neap.layer", "neap.repl",
-  "neap.report", "neap.runtime.recorder", "neap.sim", "neap.why", "neap.wire.dissect",
-  "neap.wire.field" }
+  "neap.channel.save", "neap.channel.state", "neap.cli.syntax", "neap.debug.%l+", "neap.doc",
+  "neap.layer", "neap.repl", "neap.report", "neap.runtime.recorder", "neap.sim", "neap.why",
+  "neap.wire.dissect", "neap.wire.field" }
 local MAX_KB = 1100
 
 describe("a service #once #real #slow", function()

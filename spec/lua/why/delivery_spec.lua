@@ -1,6 +1,5 @@
 -- why() and messages that have been sent but not delivered.
 
-local PRIVATE = require "neap.runtime.private"
 local build = require "support.build"
 local from_own_process = require "support.fixtures.own_process"
 local group = require "support.group"
@@ -288,7 +287,7 @@ describe("why.no_state", function()
     g.sim:pause "ann"
     g.sim:spawn(function() g.bob:get_state() end)
     g.sim:run "1s"
-    g.bob[PRIVATE].state.fetch = nil
+    g.bob:state_transfers().fetch = nil
     assert.equal("bob is waiting for state from ann", why.no_state(g.bob).summary)
   end)
 end)
