@@ -165,6 +165,26 @@ static int sim_inject(lua_State *L)
   return 1;
 }
 
+/* core.sim_held(world, index) -> from, to, plaintext | nothing
+ * Describes a packet that a rule has held, where index 1 is the oldest. */
+static int sim_held(lua_State *L)
+{
+  struct neap_sim_packet packet;
+  uint32_t index = (uint32_t)luaL_checkinteger(L, 2) - 1;
+  if (!neap_sim_held(neap_bind_check_world(L), index, &packet)) return 0;
+  lua_pushstring(L, packet.from);
+  lua_pushstring(L, packet.to);
+  lua_pushlstring(L, (const char *)packet.at, packet.len);
+  return 3;
+}
+
+/* core.sim_release(world, index): lets a held packet arrive. */
+static int sim_release(lua_State *L)
+{
+  neap_sim_release(neap_bind_check_world(L), (uint32_t)luaL_checkinteger(L, 2) - 1);
+  return 0;
+}
+
 /* core.sim_heal(world): restores all links blocked by core.sim_partition or core.sim_cut. */
 static int sim_heal(lua_State *L)
 {
@@ -376,7 +396,7 @@ static int sim_counts(lua_State *L)
     lua_setfield(L, -2, entries[i].name);
   }
   lua_newtable(L);
-  for (unsigned i = 1; i < NEAP_LOST_COUNT; i++) {
+  for (unsigned i = 1; i < NEAP_LOST_HELD; i++) {
     lua_pushnumber(L, (lua_Number)counts->lost[i]);
     lua_setfield(L, -2, neap_lost_text(i));
   }
@@ -470,6 +490,8 @@ const luaL_Reg neap_bind_sim_functions[] = {
   {"sim_reset", sim_reset},
   {"sim_heal", sim_heal},
   {"sim_inject", sim_inject},
+  {"sim_held", sim_held},
+  {"sim_release", sim_release},
   {"sim_pause", sim_pause},
   {"sim_interface", sim_interface},
   {"sim_dns", sim_dns},

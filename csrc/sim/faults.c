@@ -1,4 +1,4 @@
-/* Fault rules: drop, delay or duplicate selected messages in the simulated network.
+/* Fault rules: drop, delay, duplicate or hold selected messages in the simulated network.
  *
  * A rule matches on sender, receiver, headers and payload (debug/match.h). A matching rule fires
  * with its configured probability, until it has fired `times` times. */
@@ -23,6 +23,7 @@ static bool address_of(const void *context, const char *name, struct neap_addr *
 
 static bool applies_to_link(const struct rule *rule, const struct host *from, const struct host *to)
 {
+  if (rule->action == NEAP_RULE_HOLD && from == to) return false;
   return !rule->cleared && rule->rule.hits < rule->rule.times &&
          (!rule->rule.from || !strcmp(rule->rule.from, from->name)) &&
          (!rule->rule.to || !strcmp(rule->rule.to, to->name));
@@ -191,7 +192,10 @@ static void schedule_separately(struct rewrite *s, const struct rule *rule)
   struct neap_writer w = slab_writer(slab, &s->decoder);
   neap_write_bytes(&w, s->decoder.begin, len);
   finish_packet(s->sim, &alone, &s->decoder, slab, w.at, 1);
-  neap_sim_schedule(s->sim, &alone, s->to, s->at + rule->rule.by);
+  if (rule->action == NEAP_RULE_HOLD)
+    neap_sim_hold(s->sim, alone, s->to);
+  else
+    neap_sim_schedule(s->sim, &alone, s->to, s->at + rule->rule.by);
   neap_slab_free(&s->sim->world, alone.slab);
   s->split_off = true;
 }

@@ -30,6 +30,8 @@ const char *neap_lost_text(unsigned lost)
     return "dropped at the interface";
   case NEAP_LOST_POLICER:
     return "dropped by a policer";
+  case NEAP_LOST_HELD:
+    return "not delivered";
   case NEAP_LOST_COUNT:
     break;
   }
@@ -51,6 +53,12 @@ static struct neap_slab *copy_packet(struct sim *sim, const struct packet *packe
 uint64_t neap_sim_log_add(struct sim *sim, const struct packet *packet, const struct host *to,
   enum neap_lost lost, uint64_t arrives)
 {
+  if (packet->log_id && packet->log_id + sim->log_size > sim->logged) {
+    struct log_entry *held = &sim->log[(packet->log_id - 1) % sim->log_size];
+    held->lost = (uint8_t)lost;
+    held->arrives = arrives;
+    return packet->log_id;
+  }
   struct neap_slab *copy = copy_packet(sim, packet);
   struct log_entry *entry = &sim->log[sim->logged++ % sim->log_size];
   if (entry->slab) neap_slab_free(&sim->world, entry->slab);

@@ -201,6 +201,8 @@ struct sim {
 
   struct rule *rules; /* Fault rules, indexed by id - 1. */
   uint32_t rule_count, active_rules;
+  struct held_packet *held; /* Owned; oldest first. */
+  uint32_t held_count, held_capacity;
   struct neap_registry registry; /* Headers of all stacks in this world. */
   struct neap_msg *scratch;      /* Owned. Reused for each decoded message. */
   uint32_t scratch_size;
@@ -233,6 +235,7 @@ struct packet {
   const uint8_t *bytes;
   uint32_t len;
   uint64_t checksum;
+  uint64_t log_id; /* Of a held packet, the log entry that its arrival updates. Otherwise 0. */
   bool background, multicast, duplicate, modified;
   struct neap_sealer *sealer; /* The sender's. NULL if it has none or is gone, or if injected. */
 };
@@ -410,6 +413,13 @@ enum rule_verdict neap_sim_apply_rules(
 /* True if any message in a traced packet matches `rule`. Used by trace filters. */
 bool neap_sim_packet_matches(
   struct neap_world *world, const struct neap_rule *rule, const struct neap_trace_packet *packet);
+
+/* ---- held.c ---- */
+
+/* Keeps a packet until neap_sim_release(). Takes its own reference to the packet's slab. */
+void neap_sim_hold(struct sim *sim, struct packet packet, struct endpoint *to);
+/* Frees all held packets. */
+void neap_sim_held_free(struct sim *sim);
 
 /* ---- log.c ---- */
 

@@ -273,6 +273,7 @@ static void sim_free(struct neap_world *world)
   struct sim *sim = neap_sim_of(world);
   sim->closing = true;
   neap_sim_queue_clear(sim);
+  neap_sim_held_free(sim);
   neap_sim_log_start(world, 0);
   neap_world_deinit(world);
   neap_sim_queue_free(sim);

@@ -299,6 +299,8 @@ callbacks[C.NEAP_CALLBACK_OPEN] = function(instance)
   local definition = instance.class.definition
   if definition.fixed_members then members.open(instance) end
   handlers.open(instance)
+  local world = World.of(instance.c.layer.stack.world)
+  if world and world.manual then world.manual:on_open(instance) end
   if instance.class.uses_names then instance.object:require_names() end
   if definition.durable then instance.durable = Durable.open(instance) end
   if definition.open then call_open(instance, definition.open) end

@@ -66,6 +66,8 @@ local view_of = require "neap.runtime.view"
 ---@field members? string[] with `fixed_members`; `ranks` has their positions by name
 ---@field fingerprint integer see neap_header.has_fingerprint
 ---@field durable? DurableFields
+---@field manual? { clock: number } in manual mode (sim/manual.lua), the layer's private time
+---@field random? neap.Random replaces the stack's generator, from the start of manual mode on
 ---@field timers LayerTimers
 ---@field stores neap.Store[] those that are open
 ---@field trackers table<string,table> open receipt trackers and byte counters, by C address
@@ -802,7 +804,9 @@ function Layer:timer(f, options) return instance_of(self).timers:create("timer",
 ---@api self:now
 ---@return number time In nanoseconds, for example `self:now() - started > self.timeout.ns`.
 function Layer:now()
-  return C.neap_bind_layer_now(instance_of(self).c.layer)
+  local instance = instance_of(self)
+  if instance.manual then return instance.manual.clock end
+  return C.neap_bind_layer_now(instance.c.layer)
 end
 
 --- Opens or creates a store of this member, which survives restarts. Raises an error if that fails,
@@ -825,6 +829,7 @@ end
 function Layer:random(bound)
   local instance = instance_of(self)
   argument.integer("random", "the bound", bound, 1, 2 ^ 53)
+  if instance.random then return instance.random:below(bound) end
   return C.neap_bind_layer_random(pointer(instance), bound)
 end
 

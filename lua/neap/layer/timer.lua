@@ -5,6 +5,7 @@
 -- garbage collector frees.
 --
 -- Invariant: timer.number is n exactly if timers.running[n] is that timer and C timer n is armed.
+-- In manual mode (sim/manual.lua), the C timer is armed only by Timers:expire.
 
 local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
@@ -30,6 +31,7 @@ Timer.__index = Timer
 ---@field running table<integer,neap.LayerTimer> by the number of their C timer
 ---@field idle integer[] the numbers below `allocated` that are not in use
 ---@field allocated integer how many C timers exist
+---@field starts integer in manual mode, numbers the starts of timers
 ---@field reloaded table<function,function> the current version of functions of reloaded code. The
 ---  keys are weak, so that an old version lives only as long as a timer needs it.
 local Timers = {}
@@ -62,6 +64,12 @@ local function start(timer, ns)
     timers.running[timer.number] = timer
   end
   timer.at = C.neap_bind_timer_start(c, timer.number, ns, timer.background)
+  local manual = timers.instance.manual
+  if manual then
+    C.neap_bind_timer_stop(c, timer.number)
+    timers.starts = timers.starts + 1
+    timer.at, timer.order = manual.clock + ns, timers.starts
+  end
   return timer
 end
 
@@ -107,7 +115,7 @@ end
 ---@param instance LayerInstance
 ---@return LayerTimers
 function Timers.new(instance)
-  return setmetatable({ instance = instance, running = {}, idle = {}, allocated = 0,
+  return setmetatable({ instance = instance, running = {}, idle = {}, allocated = 0, starts = 0,
     reloaded = {} }, Timers)
 end
 
@@ -125,7 +133,7 @@ function Timers:create(operation, f, options)
   argument.typed(operation, "the callback", f, "function")
   local background = options ~= nil and Options.check(operation, options, OPTIONS).background
   return setmetatable({ timers = self, f = f, background = background == true, number = false,
-    at = false }, Timer)
+    at = false, order = 0 }, Timer)
 end
 
 --- Runs the callback of a C timer that has expired.
@@ -135,6 +143,30 @@ function Timers:fire(number)
   release(timer)
   local f = self.reloaded[timer.f] or timer.f
   f(self.instance.object)
+end
+
+--- In manual mode, lists the running timers in the order in which they are due.
+---@return neap.LayerTimer[]
+function Timers:sorted()
+  local list = {}
+  for _, timer in keys.each(self.running) do table.insert(list, timer) end -- any order: sorted
+  table.sort(list, function(a, b) return a.at < b.at or a.at == b.at and a.order < b.order end)
+  return list
+end
+
+--- In manual mode, makes a running timer fire at once, and advances the clock to its time.
+---@param timer neap.LayerTimer
+function Timers:expire(timer)
+  local manual = self.instance.manual
+  manual.clock = math.max(manual.clock, timer.at)
+  C.neap_bind_timer_start(self.instance.c, timer.number, 0, false)
+end
+
+--- Ends manual mode. Each timer runs for the rest of its time.
+function Timers:resume()
+  local clock = self.instance.manual.clock
+  self.instance.manual = nil
+  for _, timer in ipairs(self:sorted()) do start(timer, math.max(0, timer.at - clock)) end
 end
 
 --- Makes existing timers, running or not, call the new versions of their functions.

@@ -60,6 +60,8 @@ local BUILTIN_METRICS = {
 -- The fault injection methods of a simulation whose first argument is a member.
 local MEMBER_METHODS = keys.set { "pause", "resume", "kill", "inject_view", "wipe", "fail_disk",
   "drift" }
+-- The steps of manual mode are not faults. They show as packets and as changes of state.
+local UNMARKED_METHODS = keys.set { "manual", "deliver", "fire" }
 
 -- ---- Marks --------------------------------------------------------------------------------------
 
@@ -98,7 +100,7 @@ end
 ---@param args table the arguments, with their count in `n`
 ---@param result any the method's first result; the others follow
 function Collector:on_sim_call(method, args, result, code, ...)
-  if result ~= nil or code == nil then
+  if (result ~= nil or code == nil) and not UNMARKED_METHODS[method] then
     local first = args[1]
     local name = MEMBER_METHODS[method] and introspect.name_of(first) or nil
     local member = method == "kill" and self.by_name[name]

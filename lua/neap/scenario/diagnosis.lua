@@ -112,7 +112,8 @@ local function case_source(spec, case, steps)
     .. "%sschedule = function() return {\n%s\n} end,"):format(
     case.seed, Recorder.text(case.members), Recorder.text(Recorder.plain(case.net)),
     tostring(quantity.time(case.within)),
-    with and ("with = %s,\n"):format(Recorder.text(with)) or "", steps or "")
+    (with and ("with = %s,\n"):format(Recorder.text(with)) or "")
+    .. (case.manual and ("manual = %q,\n"):format(case.manual) or ""), steps or "")
 end
 
 --- Returns one line with the title of the scenario, the seed if there is one, and the cause.

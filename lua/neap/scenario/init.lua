@@ -35,6 +35,9 @@
 ---@field schedule? neap.Step[]|(fun(random: neap.Random): neap.Step[]) A list of steps (see
 ---  scenario.at), or a function that builds one. Without it, the scenario searches for faults; for
 ---  a run without any, use `schedule = {}`.
+---@field manual? string|true The name of a Lua layer, or true for the topmost one of your own. Its
+---  messages and timers wait for the steps "deliver" and "fire" (see sim:manual). Steps without a
+---  time are 100 ms apart. After the last one, the messages in flight are lost and the timers run.
 ---@field search? neap.SearchOptions the limits of the search, which then also adds to a `schedule`
 ---@field always? neap.Condition|table<string|integer, neap.Condition> conditions that must be true
 ---  after every simulation step
@@ -137,6 +140,8 @@ local function minimize(spec, case, failure, limit, show)
     return diagnosis.add_brief(spec, failure)
   end
   local fails, reason = nil, "'shrink' is 0"
+  -- Without some of its steps, a manual case may still fail after them, where no step explains it.
+  if case.manual then limit, reason = 0, "its steps are manual" end
   local deadline, ending = core.monotonic_clock() + REDUCE_NS, nil
   case.is_reduction = failure.kind ~= "step"
   if limit > 0 then

@@ -2,7 +2,8 @@
 --
 -- A simulation runs the same channels and layers as a real process, on a virtual clock and network.
 -- This file creates simulations, injects network faults and advances time. The methods that start
--- and stop members are in process.lua, and those of the debugger in debug/breakpoint.lua.
+-- and stop members are in process.lua, those of manual mode in manual.lua, and those of the debugger
+-- in debug/breakpoint.lua.
 --
 -- Invariant: the same seed and inputs give the same run. A method that injects a fault or otherwise
 -- changes the run must be listed in Sim.INPUT_METHODS, so that it is recorded.
@@ -22,6 +23,7 @@ local follow = require "neap.debug.follow"
 local inject = require "neap.debug.inject"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
+local manual = require "neap.sim.manual"
 local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
 local suggest = require "neap.base.suggest"
@@ -306,6 +308,7 @@ local function endpoints(options)
 end
 
 local function add_rule(sim, action, method, options)
+  if sim.world.manual then return manual[method](sim, options) end
   options = Recorder.plain(options)
   Options.check(method, argument.typed(method, "options", options, "table"), ANY_NAMES)
   local terms = {}
@@ -336,7 +339,7 @@ end
 ---
 ---     sim:drop { from = "ann", to = "bob", layer = "nakack", seqno = 5, times = 1 }
 ---@api sim:drop
----@param options neap.RuleOptions
+---@param options neap.RuleOptions|integer in manual mode, the number of the one message to drop
 ---@return integer id for sim:hits and sim:clear
 ---@return string? warning if a named member has not joined yet
 function Sim:drop(options) return add_rule(self, C.NEAP_RULE_DROP, "drop", options) end
@@ -350,8 +353,8 @@ function Sim:delay(options) return add_rule(self, C.NEAP_RULE_DELAY, "delay", op
 
 --- Adds a rule that duplicates matching messages on the network.
 ---@api sim:duplicate
----@param options neap.RuleOptions
----@return integer id for sim:hits and sim:clear
+---@param options neap.RuleOptions|integer in manual mode, the number of the one message to copy
+---@return integer id for sim:hits and sim:clear; in manual mode, the number of the copy
 ---@return string? warning if a named member has not joined yet
 function Sim:duplicate(options)
   return add_rule(self, C.NEAP_RULE_DUPLICATE, "duplicate", options)
@@ -768,13 +771,14 @@ function Sim:close() self.world:finish() end
 
 Sim.check_not_inside = check_not_inside
 require("neap.debug.breakpoint").add(Sim)
+for name, f in keys.each(manual.methods) do Sim[name] = f end -- any order: builds a map
 
 --- The methods that affect the outcome of a simulation. Calls to them are recorded for replay and
 --- shown in HTML reports.
 Sim.INPUT_METHODS = { "set", "pause", "resume", "kill", "inject_view", "interface",
   "drop", "delay", "duplicate", "clear", "partition", "cut", "heal", "inject", "step_paused",
   "held_drop", "held_duplicate", "held_delay", "held_edit", "dns", "write_file", "reset",
-  "wipe", "fail_disk", "drift" }
+  "wipe", "fail_disk", "drift", "manual", "deliver", "fire" }
 
 for _, name in ipairs(Sim.INPUT_METHODS) do
   local f = public.wrap("sim:" .. name, Sim[name])

@@ -1,0 +1,343 @@
+-- Manual mode: the messages and timers of one Lua layer wait until a step lets them act.
+--
+-- The network holds each message of the layer to another member (csrc/sim/held.c). At each member,
+-- the layer has a private clock, which advances only when one of its timers is fired. Everything
+-- else runs by itself: the other layers, the disk, and the messages of a member to itself.
+--
+-- Invariant: the layer's behaviour depends on the order of the steps, but not on their times,
+-- provided that they are STEP_NS apart.
+
+local C = require "neap.base.cdef"
+local Random = require "neap.sim.random"
+local Recorder = require "neap.runtime.recorder"
+local Timers = require "neap.layer.timer"
+local argument = require "neap.base.argument"
+local classes = require "neap.stack.classes"
+local core = require "neap.core"
+local dissect = require "neap.wire.dissect"
+local errors = require "neap.base.errors"
+local header = require "neap.layer.header"
+local keys = require "neap.base.keys"
+local message = require "neap.runtime.message"
+local stacks = require "neap.stack"
+local suggest = require "neap.base.suggest"
+local wire_format = require "neap.wire.format"
+
+local manual = {}
+
+--- The time between two steps, in which syncs and name lookups finish.
+manual.STEP_NS = 100e6
+
+--- Returns a member's generator for self:random. That of the stack also serves other layers, so its
+--- numbers would depend on the times of the steps.
+---@param seed integer
+---@param name string
+---@return neap.Random
+function manual.new_random(seed, name) return Random.new(seed + header.hash(name) % 1e9) end
+
+--- Returns the name of the layer that manual mode controls. Raises an error if there is none.
+---@param stack neap.StackSource
+---@param name string|true true selects the topmost of the user's Lua layers that have headers
+---@return string
+function manual.find_layer(stack, name)
+  local names = {}
+  for _, layer in ipairs(stacks.describe(stack).layers) do
+    local definition = layer.class.definition
+    if classes.is_users(layer.class) and definition and definition.headers then
+      table.insert(names, layer.class.name)
+    end
+  end
+  if not names[1] then errors.raise "manual: the stack has no Lua layer of your own with headers" end
+  if name == true then return names[1] end
+  if keys.set(names)[name] then return name end
+  errors.raise("manual: the stack has no Lua layer %s with headers%s", argument.describe(name),
+    suggest.choices(tostring(name), names))
+end
+
+-- ---- The state of a simulation in manual mode ---------------------------------------------------
+
+--- A message that a layer has sent in manual mode. `tostring` gives one line.
+---@class neap.ManualMessage
+---@field number integer counts from 1, in the order of sending
+---@field from string
+---@field to string
+---@field kind string
+---@field fields neap.Fields those of the header, and `body` if the message has one
+local Message = {}
+
+function Message:__tostring()
+  return ("%3d  %s -> %s  %s"):format(self.number, self.from, self.to, self.text)
+end
+
+--- The state of manual mode, which is `world.manual`.
+---@class ManualMode
+---@field layer string
+---@field messages neap.ManualMessage[] by number, including those that are no longer in flight
+---@field members table<string,table> By name: the private `clock` and `random`, which survive a
+---  restart, and the layer's latest `instance`.
+local Mode = {}
+Mode.__index = Mode
+
+local function add_message(mode, m)
+  m.number, m.is_in_flight = #mode.messages + 1, true
+  mode.messages[m.number] = setmetatable(m, Message)
+  return m
+end
+
+-- A reliable layer retransmits a message for as long as it is held. Returns a text that is the same
+-- for all transmissions, or nil if the message is unreliable.
+local function reliable_id(decoded, to)
+  local fields = decoded.unicast or decoded.nakack
+  if not (fields and fields.seqno) then return nil end
+  return Recorder.text { decoded.src, to, decoded.unicast ~= nil, fields.conn_id or 0, fields.seqno }
+end
+
+local function read_packet(mode, index, from, to, bytes)
+  local decoded = dissect.messages(bytes)[1]
+  local id = reliable_id(decoded, to)
+  if mode.reliable[id] and not mode.reliable[id].is_dropped then return end
+  for _, hdr in ipairs(decoded.headers) do
+    if hdr.name == mode.layer then
+      if hdr.fields.body == nil and (decoded.body or "") ~= "" then
+        hdr.fields.body = decoded.body
+        table.insert(hdr.order, "body")
+      end
+      local m = add_message(mode, { packet = index, from = from, to = to, fields = hdr.fields,
+        kind = hdr.label or hdr.name })
+      hdr.name, hdr.label = m.kind, nil
+      m.text = wire_format.header({}, hdr)
+      if id then mode.reliable[id] = m end
+    end
+  end
+end
+
+-- Returns all messages, after adding those that the network has held since the last call.
+local function read_messages(mode)
+  while true do
+    local index = mode.packet_count + 1
+    local from, to, bytes = core.sim_held(mode.sim.handle, index)
+    if not from then return mode.messages end
+    mode.packet_count = index
+    read_packet(mode, index, from, to, bytes)
+  end
+end
+
+--- Takes control of a Lua layer that is about to open, if it is the one in manual mode.
+---@param instance LayerInstance
+function Mode:on_open(instance)
+  if instance.class.name ~= self.layer then return end
+  local sim, name = self.sim, message.name(instance.c.layer.stack.self)
+  if not self.rule then -- Only now does the network know the layer's headers.
+    self.rule = assert(core.sim_rule(sim.handle, C.NEAP_RULE_HOLD, { "layer", self.layer }))
+    sim.rules[self.rule] = { cleared = true } -- It is not among the user's rules.
+  end
+  local member = self.members[name] or { clock = 0, random = manual.new_random(sim.seed, name) }
+  for _, m in ipairs(read_messages(self)) do
+    -- After a restart, the member has a new address.
+    if m.to == name and member.instance then m.is_in_flight, m.is_obsolete = false, true end
+  end
+  self.members[name], member.instance = member, instance
+  instance.manual, instance.random = member, member.random
+end
+
+-- Returns the member's instance of the layer, or nil if the member is not running.
+local function running_instance(mode, name)
+  local instance = (mode.members[name] or {}).instance
+  return instance and rawget(instance, "c") and instance
+end
+
+-- ---- Methods of a simulation --------------------------------------------------------------------
+
+---@class (partial) neap.Sim
+local Sim = {}
+manual.methods = Sim
+
+local function mode_of(sim, method)
+  return sim.world.manual or errors.raise("%s: the simulation is not in manual mode; use the "
+    .. "scenario option 'manual', or neap repl STACK --manual", method)
+end
+
+local function end_mode(sim)
+  local mode = mode_of(sim, "manual")
+  for _, name in ipairs(keys.sorted(mode.members)) do
+    local instance = running_instance(mode, name)
+    if instance then instance.timers:resume() end
+  end
+  core.sim_clear(sim.handle, mode.rule or 0)
+  sim.world.manual = nil
+end
+
+--- Starts or ends manual mode. In it, the messages of a Lua layer to other members wait for
+--- sim:deliver, and its timers for sim:fire. Its self:now advances only when a timer fires. A
+--- restart discards the messages to that member. After each step, run the simulation for 100 ms.
+--- Raises an error if a member has already joined.
+---@api sim:manual
+---@param layer string|false The layer's name. With false, the messages in flight are lost, and the
+---  timers run.
+---@return true ok
+function Sim:manual(layer)
+  if layer == false then
+    end_mode(self)
+    return true
+  end
+  argument.typed("manual", "the layer's name", layer, "string")
+  if self.hosts[1] then errors.raise "manual: must be called before the first member joins" end
+  self.world.manual = setmetatable({ sim = self, layer = layer, members = {}, messages = {},
+    reliable = {}, packet_count = 0 }, Mode)
+  return true
+end
+
+--- Lists the messages that wait for sim:deliver in manual mode, oldest first.
+---@api sim:in_flight
+---@return neap.ManualMessage[] messages
+function Sim:in_flight()
+  local list = {}
+  for _, m in ipairs(read_messages(mode_of(self, "in_flight"))) do
+    if m.is_in_flight then table.insert(list, m) end
+  end
+  return list
+end
+
+local function numbered_message(sim, method, number)
+  local m = read_messages(mode_of(sim, method))[number]
+  if not m then
+    errors.raise("%s: in manual mode, expected the number of a message, got %s", method,
+      argument.describe(number))
+  elseif m.is_obsolete then
+    errors.raise("%s: %s has restarted since message %d was sent", method, m.to, number)
+  elseif not m.is_in_flight and method ~= "duplicate" then
+    errors.raise("%s: message %d is no longer in flight; duplicate makes a copy", method, number)
+  end
+  return m
+end
+
+--- Returns the latest time of the members' private clocks, in nanoseconds.
+function Mode:latest_clock()
+  local latest = 0
+  for _, member in keys.each(self.members) do -- any order: a maximum
+    latest = math.max(latest, member.clock)
+  end
+  return latest
+end
+
+--- Implements sim:drop in manual mode.
+function manual.drop(sim, number)
+  local m = numbered_message(sim, "drop", number)
+  m.is_in_flight, m.is_dropped = false, true
+  return true
+end
+
+--- Implements sim:delay in manual mode.
+function manual.delay() errors.raise "delay: in manual mode, messages wait until you deliver them" end
+
+--- Implements sim:duplicate in manual mode. Returns the number of the copy.
+function manual.duplicate(sim, number)
+  local original = numbered_message(sim, "duplicate", number)
+  return add_message(sim.world.manual, keys.copy(original)).number
+end
+
+-- Raises an error unless the layer has this kind of message, with these fields.
+local function check_description(class, kind, fields)
+  local hdr = class.header[kind] or kind == class.name and class.header[1]
+  if not hdr then
+    errors.raise("deliver: %s has no message kind '%s'%s", class.name, kind,
+      suggest.choices(kind, class.kinds[1] and class.kinds or { class.name }))
+  end
+  local unknown = keys.unknown(fields, keys.set { "body", unpack(hdr.names) })
+  if unknown ~= nil then
+    errors.raise("deliver: '%s' has no field '%s'%s", kind, tostring(unknown),
+      suggest.choices(tostring(unknown), hdr.names))
+  end
+end
+
+local function has_fields(m, fields)
+  for name, value in keys.each(fields) do -- any order: all must match
+    if not keys.deep_equal(m.fields[name], value) then return false end
+  end
+  return true
+end
+
+-- Returns the first candidate that is in flight, or else the last one.
+local function choose(candidates)
+  for _, m in ipairs(candidates) do
+    if m.is_in_flight then return m end
+  end
+  return candidates[#candidates]
+end
+
+-- Returns the message that a step describes, or nil and a text that lists the alternatives.
+local function described_message(sim, to, kind, from, fields)
+  local mode = mode_of(sim, "deliver")
+  to, from = sim:known_name(to, "deliver"), sim:known_name(from, "deliver")
+  argument.typed("deliver", "the kind of message", kind, "string")
+  argument.typed("deliver", "the fields", fields, "table")
+  if to == from then errors.raise "deliver: a member's messages to itself need no step" end
+  if not mode.members[to] then return nil, ("%s has no layer %s"):format(to, mode.layer) end
+  check_description(mode.members[to].instance.class, kind, fields)
+  local equal, matching, others = {}, {}, {}
+  for _, m in ipairs(read_messages(mode)) do
+    if m.to == to and m.from == from and not m.is_obsolete then
+      if m.kind == kind and keys.deep_equal(m.fields, fields) then table.insert(equal, m) end
+      if m.kind == kind and has_fields(m, fields) then table.insert(matching, m) end
+      if m.is_in_flight then table.insert(others, m.text) end
+    end
+  end
+  -- A step cannot say that a field is nil, so a message without further fields takes precedence.
+  return choose(equal) or choose(matching), ("%s has sent no such message to %s; in flight: %s")
+    :format(from, to, others[1] and table.concat(others, ", ") or "none")
+end
+
+--- Lets a message arrive in manual mode. It is given by its number, or by a description:
+---
+---     sim:deliver("bob", "accept", "ann", { value = "x" })
+---
+--- That selects the oldest such message in flight. If there is none, the latest one arrives again.
+--- Raises an error for an unknown number, member, kind or field.
+---@api sim:deliver
+---@param to integer|string|neap.Channel the message's number, or its receiver
+---@param kind? string the name of its header, or of the layer if the header has none
+---@param from? string|neap.Channel
+---@param fields? neap.Fields values that the message must have
+---@return true|nil ok
+---@return neap.ErrorCode? code "refused" if no such message was sent, or the receiver is down
+---@return string? detail
+function Sim:deliver(to, kind, from, fields)
+  local m, problem
+  if kind == nil then
+    m = numbered_message(self, "deliver", to)
+  else
+    m, problem = described_message(self, to, kind, from, fields or {})
+  end
+  if not m then return nil, "refused", problem end
+  if not running_instance(self.world.manual, m.to) then
+    return nil, "refused", m.to .. " is not running"
+  end
+  m.is_in_flight = false
+  core.sim_release(self.handle, m.packet)
+  return true
+end
+
+--- Fires a timer of a member in manual mode, and advances the layer's clock to its time.
+---@api sim:fire
+---@param member string|neap.Channel
+---@param field? string the field of the layer that has the timer (default: the one that is due
+---  first)
+---@return true|nil ok
+---@return neap.ErrorCode? code "refused" if no such timer is running
+---@return string? detail
+function Sim:fire(member, field)
+  local name = self:known_name(member, "fire")
+  local instance = running_instance(mode_of(self, "fire"), name)
+  if not instance then return nil, "refused", name .. " is not running" end
+  local timer = instance.timers:sorted()[1]
+  if field ~= nil then
+    timer = rawget(instance.object, argument.typed("fire", "the timer's field", field, "string"))
+  end
+  if not (Timers.is_timer(timer) and timer:due()) then
+    return nil, "refused", ("%s has no running timer%s"):format(name, field and " " .. field or "")
+  end
+  instance.timers:expire(timer)
+  return true
+end
+
+return manual
