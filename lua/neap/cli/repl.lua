@@ -5,6 +5,8 @@ local Snapshot = require "neap.why.snapshot"
 local application = require "neap.repl.application"
 local commands = require "neap.repl.commands"
 local core = require "neap.core"
+local errors = require "neap.base.errors"
+local manual = require "neap.repl.commands.manual"
 local reader = require "neap.repl.reader"
 local session = require "neap.repl.session"
 
@@ -18,22 +20,46 @@ local function new_session(world, sim)
   return session.new { world = world, sim = sim, print = reader.print, colour = reader.colour() }
 end
 
-local function run_simulated(options)
-  options.nodes = options.nodes or "ann,bob,cho"
-  options.print, options.colour = reader.print, reader.colour()
+local function introduce(self, options)
+  local view = self.order[1] and self.members[self.order[1]]:view()
+  self.print(("%s, members %s, view %s, seed %d."):format(
+    options.program and "Program " .. options.program or "Stack " .. options.stack,
+    options.nodes:gsub(",", " "), view and view.id or "none", self.sim.seed))
+  if options.manual then
+    self.print(("The messages and timers of %s wait for you. Type pending() to list them, and "
+      .. "?deliver for help."):format(self.world.manual.layer))
+  else
+    self.print(("Simulated time is paused at %s. Type run \"30ms\" to advance it, or help() for "
+      .. "help."):format(tostring(self.env.now())))
+  end
+end
+
+-- Runs one simulated session. To go back in manual mode, it ends, and a new one silently repeats
+-- the earlier `inputs`.
+local function run_simulated(options, inputs)
+  local is_silent = inputs ~= nil
+  options.nodes, options.colour = options.nodes or "ann,bob,cho", reader.colour()
+  function options.print(text)
+    if not is_silent then reader.print(text) end
+  end
   local self, err = require "neap.repl.simulated"(options)
   if not self then return 1, err end
-  local view = self.order[1] and self.members[self.order[1]]:view()
-  if core.is_tty(0) then
-    self.print(("%s, members %s, view %s, seed %d.\nSimulated time is paused at %s. "
-      .. "Type run \"30ms\" to advance it, or help() for help."):format(
-      options.program and "Program " .. options.program or "Stack " .. options.stack,
-      options.nodes:gsub(",", " "), view and view.id or "none", self.sim.seed,
-      tostring(self.env.now())))
+  for _, text in ipairs(inputs or {}) do session.run(self, text) end
+  is_silent = false
+  if inputs then
+    self.print(manual.pending(self.sim))
+  elseif core.is_tty(0) then
+    introduce(self, options)
   end
-  local has_failed = self.failed and not core.is_tty(0) -- A program has raised an error.
+  local earlier_inputs
+  self.sim.on_back = options.manual and function(distance)
+    local count = distance.steps or errors.raise "back: in manual mode, give a number of inputs"
+    earlier_inputs = manual.earlier_inputs(self.sim, count)
+  end
+  local has_failed = self.failed and not inputs and not core.is_tty(0) -- A program's error.
   local code = reader.read(self, function() end)
   self.sim:close()
+  if earlier_inputs then return math.max(code, (run_simulated(options, earlier_inputs))) end
   return has_failed and 1 or code
 end
 

@@ -109,6 +109,8 @@ repl:group("Simulated group",
     .. "default is ann,bob,cho.", names_or_count()),
   repl:option("--program", "Run this Lua file as each member, like `neap run FILE NAME`. It "
     .. "chooses the stack and the group."):argname "<file>",
+  repl:flag("--manual", "Hold the messages and timers of your own Lua layer, until you deliver or "
+    .. "fire them."),
   add_option(repl, "--seed", "Random seed. The same seed reproduces a run.", integer_from(0)),
   add_option(repl, "--loss", "Probability of losing a packet, from 0 to 1.",
     "a number from 0 to 1", parse_probability),
@@ -126,6 +128,7 @@ not_with(repl, "--attach",
   { "--live", "--name", "--group", "--nodes", "--seed", "--loss", "--no-checkers" })
 not_with(repl, "--live", { "--nodes", "--seed", "--loss", "--no-checkers" })
 not_with(repl, "--program", { "--live", "--attach", "--group" })
+not_with(repl, "--manual", { "--live", "--attach", "--program", "--loss" })
 only_with(repl, "--live", { "--name" })
 only_with(repl, "--attach", { "--write" })
 

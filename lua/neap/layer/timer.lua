@@ -124,6 +124,18 @@ end
 ---@return boolean
 function Timers.is_timer(value) return getmetatable(value) == Timer end
 
+--- Returns the field of the layer that has a timer, or else the place of its callback.
+---@param timer neap.LayerTimer
+---@return string
+function Timers.name(timer)
+  local object = timer.timers.instance.object
+  for _, key in ipairs(keys.sorted(object)) do
+    if rawequal(object[key], timer) then return key end
+  end
+  local info = debug.getinfo(timer.f, "S")
+  return ("%s:%d"):format(info.short_src:match "[^/]*$", info.linedefined)
+end
+
 --- Returns a new, stopped timer. Raises a usage error for an invalid argument.
 ---@param operation string the method that the layer called
 ---@param f function

@@ -52,6 +52,7 @@ local suggest = require "neap.base.suggest"
 ---@field debugger? Debugger
 ---@field last_error? { text: string, frames: table[] } what locals() shows
 ---@field before_run? function called with the text of each chunk before it runs
+---@field after_run? function called when a chunk has ended
 local session = {}
 
 local pcall = pcall -- Errors must be contained even if the application has replaced this global.
@@ -631,6 +632,7 @@ local function execute(self, text, chunk)
   -- loop has ended, so clear active_chunk to make later calls raise an error instead of hanging.
   self.active_chunk = nil
   if not outcome and self.run_due then self.run_due() end
+  if outcome and self.after_run then self.after_run() end
   return finished or outcome ~= nil
 end
 

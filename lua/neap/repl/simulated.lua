@@ -7,6 +7,7 @@ local application = require "neap.repl.application"
 local changes = require "neap.repl.changes"
 local checkers = require "neap.stack.checkers"
 local commands = require "neap.repl.commands"
+local manual = require "neap.sim.manual"
 local neap = require "neap.api"
 local session = require "neap.repl.session"
 local stacks = require "neap.stack"
@@ -33,12 +34,14 @@ end
 
 --- Creates a simulation and its session, and runs until all members have joined.
 ---@param options table `nodes` (such as "ann,bob") and optionally `stack`, `group`, `seed`, `loss`,
----  `program`, `no_checkers`, `print` and `colour`. Without `print`, output is discarded.
+---  `program`, `manual`, `no_checkers`, `print` and `colour`. Without `print`, output is
+---  discarded.
 ---@return ReplSession|nil session the caller must close `session.sim`
 ---@return string? error
 return function(options)
   local sim = neap.sim { seed = tonumber(options.seed or 1), latency = "1ms", log = PACKET_LOG_SIZE,
     report = true, record = true }
+  if options.manual then sim:manual(manual.find_layer(options.stack or "lan", true)) end
   local self = session.new { world = sim.world, sim = sim, colour = options.colour,
     print = options.print or function() end }
   self.run_due = function() run_and_check(self, 0) end
@@ -74,6 +77,7 @@ return function(options)
   local ok, problem = pcall(form_group, self, nodes)
   if not ok then self.report_error(problem) end
   self.is_forming = false
+  if self.after_run then self.after_run() end
   if options.loss then sim:set { loss = tonumber(options.loss) } end
   self.before_run = function(text) sim.world.recorder:add { "typed", text } end
   return self

@@ -190,6 +190,17 @@ function States:poll()
   end
 end
 
+function States:lines(first)
+  local lines = {}
+  for index = first, #self.changes do
+    local change = self.changes[index]
+    for _, text in ipairs(change.differences or {}) do
+      table.insert(lines, change.member .. "  " .. change.field.name .. text)
+    end
+  end
+  return lines
+end
+
 --- Starts recording in a simulation that collects data for a report. The result has `fields`, in
 --- the order of their appearance, and `changes`. A change has `time`, `member`, `field`, the new
 --- value as `text`, `marks_before` (the number of the collector's marks at that time) and, unless

@@ -780,13 +780,24 @@ Sim.INPUT_METHODS = { "set", "pause", "resume", "kill", "inject_view", "interfac
   "held_drop", "held_duplicate", "held_delay", "held_edit", "dns", "write_file", "reset",
   "wipe", "fail_disk", "drift", "manual", "deliver", "fire" }
 
+local function note_result(entry, result, ...)
+  if entry and result then entry.has_failed = nil end
+  return result, ...
+end
+
+-- Records a call before it is made, because it may abort the process.
+local function call_input(sim, name, f, ...)
+  local entry = sim.world.tracks_input and sim.world:input(Recorder.call(name, ...))
+  if entry then entry.has_failed = true end -- This remains if the call raises an error.
+  return note_result(entry, f(sim, ...))
+end
+
 for _, name in ipairs(Sim.INPUT_METHODS) do
   local f = public.wrap("sim:" .. name, Sim[name])
   Sim[name] = function(sim, ...)
-    local world = sim.world
-    if world.tracks_input then world:input(Recorder.call(name, ...)) end
-    if not world.collector then return f(sim, ...) end
-    return world.collector:on_sim_call(name, { n = select("#", ...), ... }, f(sim, ...))
+    local collector = sim.world.collector
+    if not collector then return call_input(sim, name, f, ...) end
+    return collector:on_sim_call(name, { n = select("#", ...), ... }, call_input(sim, name, f, ...))
   end
 end
 

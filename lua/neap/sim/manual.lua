@@ -19,6 +19,7 @@ local errors = require "neap.base.errors"
 local header = require "neap.layer.header"
 local keys = require "neap.base.keys"
 local message = require "neap.runtime.message"
+local quantity = require "neap.base.quantity"
 local stacks = require "neap.stack"
 local suggest = require "neap.base.suggest"
 local wire_format = require "neap.wire.format"
@@ -146,6 +147,27 @@ local function running_instance(mode, name)
   return instance and rawget(instance, "c") and instance
 end
 
+--- Returns the latest time of the members' private clocks, in nanoseconds.
+function Mode:latest_clock()
+  local latest = 0
+  for _, member in keys.each(self.members) do -- any order: a maximum
+    latest = math.max(latest, member.clock)
+  end
+  return latest
+end
+
+--- Describes a member's running timers, such as "retry in 80ms", the next one first.
+---@param name string
+---@return string[]
+function Mode:describe_timers(name)
+  local instance, texts = running_instance(self, name), {}
+  for index, timer in ipairs(instance and instance.timers:sorted() or {}) do
+    local remaining = quantity.time(math.max(0, timer.at - instance.manual.clock))
+    texts[index] = ("%s in %s"):format(Timers.name(timer), quantity.short(remaining))
+  end
+  return texts
+end
+
 -- ---- Methods of a simulation --------------------------------------------------------------------
 
 ---@class (partial) neap.Sim
@@ -209,15 +231,6 @@ local function numbered_message(sim, method, number)
     errors.raise("%s: message %d is no longer in flight; duplicate makes a copy", method, number)
   end
   return m
-end
-
---- Returns the latest time of the members' private clocks, in nanoseconds.
-function Mode:latest_clock()
-  local latest = 0
-  for _, member in keys.each(self.members) do -- any order: a maximum
-    latest = math.max(latest, member.clock)
-  end
-  return latest
 end
 
 --- Implements sim:drop in manual mode.

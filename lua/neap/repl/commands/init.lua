@@ -40,6 +40,7 @@ local GROUPS = {
   require "neap.repl.commands.trace",
   require "neap.repl.commands.report",
   require "neap.repl.commands.faults",
+  require "neap.repl.commands.manual",
   require "neap.repl.commands.record",
 }
 

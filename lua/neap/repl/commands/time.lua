@@ -6,6 +6,7 @@
 local argument = require "neap.base.argument"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
+local manual = require "neap.repl.commands.manual"
 local quantity = require "neap.base.quantity"
 
 local time = { title = "Time and breakpoints", simulated = true }
@@ -18,8 +19,9 @@ time.usage = {
     example = "run_until(function() return now() > \"12s\" end)" },
   { "step", "step()", "run one stack turn, packet, timer or application task" },
   { "step", "step(bob)", "run until bob's next turn; if bob is paused, step its queued work" },
-  { "back", "back()", "in neap replay: go back one step; back(10) goes back ten steps, and "
-    .. "back \"50ms\" that much time", example = "assert(not pcall(back))" },
+  { "back", "back()", "go back one step in neap replay, or one input in manual mode; back(10) "
+    .. "goes back ten, and in a replay back \"50ms\" that much time",
+    example = "assert(not pcall(back))" },
   { "stop", "stop.when { member = \"bob\", layer = \"nakack\", type = \"msg\", seqno = 5 }",
     "set a breakpoint; other keys are direction, event, view, timer, packet, from, body, times, "
     .. "where (a function) and any header field (a value or a range such as \"5..9\")" },
@@ -137,7 +139,8 @@ function time.register(session, define)
   end)
   define("back", function(distance)
     if not sim.on_back then
-      errors.raise "back: only available in neap replay; save this session with record(FILE)"
+      errors.raise("back: only available with --manual and in neap replay; save this session "
+        .. "with record(FILE)")
     end
     if type(distance) == "number" then argument.integer("back", "steps", distance, 1, 2 ^ 53) end
     local is_steps = distance == nil or type(distance) == "number"
@@ -150,6 +153,7 @@ function time.register(session, define)
   define("pending", function()
     -- First run the work that is already due, so that a message just sent is listed as a packet.
     if not sim:halted() then session.drive(function() sim:run(0) end) end
+    if sim.world.manual then return manual.pending(sim) end
     return core.sim_pending(sim.handle)
   end)
 end
