@@ -58,6 +58,7 @@ local store = require_lazily "neap.runtime.store"
 ---@field log_size? integer simulations: the capacity of the packet log
 ---@field in_turn? boolean simulations: a breakpoint's condition is running (debug/breakpoint.lua)
 ---@field collector? table simulations: samples metrics for a report (report/collector.lua)
+---@field manual? ManualMode simulations: the state of manual mode (sim/manual.lua)
 ---@field cover_points? ffi.cdata* simulations: see scenario/coverage.lua
 ---@field wrap_apply? function simulations: see scenario/snapshots.lua
 ---@field is_stalled? boolean simulations: a test has given up waiting, and neap.why may know more

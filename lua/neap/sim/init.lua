@@ -2,8 +2,8 @@
 --
 -- A simulation runs the same channels and layers as a real process, on a virtual clock and network.
 -- This file creates simulations, injects network faults and advances time. The methods that start
--- and stop members are in process.lua, those of manual mode in manual.lua, and those of the debugger
--- in debug/breakpoint.lua.
+-- and stop members are in process.lua, those of manual mode in manual.lua, and those of the
+-- debugger in debug/breakpoint.lua.
 --
 -- Invariant: the same seed and inputs give the same run. A method that injects a fault or otherwise
 -- changes the run must be listed in Sim.INPUT_METHODS, so that it is recorded.

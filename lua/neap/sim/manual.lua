@@ -48,7 +48,7 @@ function manual.find_layer(stack, name)
       table.insert(names, layer.class.name)
     end
   end
-  if not names[1] then errors.raise "manual: the stack has no Lua layer of your own with headers" end
+  if not names[1] then errors.raise "manual: the stack has no Lua layer of yours with headers" end
   if name == true then return names[1] end
   if keys.set(names)[name] then return name end
   errors.raise("manual: the stack has no Lua layer %s with headers%s", argument.describe(name),
@@ -90,7 +90,7 @@ end
 local function reliable_id(decoded, to)
   local fields = decoded.unicast or decoded.nakack
   if not (fields and fields.seqno) then return nil end
-  return Recorder.text { decoded.src, to, decoded.unicast ~= nil, fields.conn_id or 0, fields.seqno }
+  return Recorder.text { decoded.src, to, fields.conn_id or "multicast", fields.seqno }
 end
 
 local function read_packet(mode, index, from, to, bytes)
@@ -241,7 +241,7 @@ function manual.drop(sim, number)
 end
 
 --- Implements sim:delay in manual mode.
-function manual.delay() errors.raise "delay: in manual mode, messages wait until you deliver them" end
+function manual.delay() errors.raise "delay: in manual mode, messages wait for deliver" end
 
 --- Implements sim:duplicate in manual mode. Returns the number of the copy.
 function manual.duplicate(sim, number)

@@ -143,7 +143,7 @@ describe("manual mode", function()
     for text, call in pairs { -- any order: the cases are independent
       ["expected the number of a message, got 7"] = { "deliver", 7 },
       ["expected the number of a message, got table"] = { "drop", { to = "bob" } },
-      ["wait until you deliver them"] = { "delay", { by = "1s" } },
+      ["wait for deliver"] = { "delay", { by = "1s" } },
       ["did you mean 'note'"] = { "deliver", "bob", "notes", "ann" },
       ["did you mean 'text'"] = { "deliver", "bob", "note", "ann", { texts = 1 } },
       ["unknown member 'zed'"] = { "fire", "zed" },
