@@ -33,6 +33,14 @@ local conformance = {}
 
 local NETWORK = { loss = 0.02, duplicate = 0.02, reorder = 0.02, jitter = "1ms", mtu = "1472B" }
 local SENDS_PER_PHASE, LARGE_BYTES = 20, 4000
+-- In each phase, each member sends all of these once, among random messages that are not OOB.
+local COMBINATIONS = {}
+for _, size in ipairs { 0, LARGE_BYTES } do
+  for _, is_oob in ipairs { false, true } do
+    table.insert(COMBINATIONS, { size = size, is_oob = is_oob, is_unicast = false })
+    table.insert(COMBINATIONS, { size = size, is_oob = is_oob, is_unicast = true })
+  end
+end
 local MS = 1e6
 local POLL_NS, PATIENCE_NS = 20 * MS, 120000 * MS -- Recovery normally takes a few seconds.
 local TIMEOUT = "60s"
@@ -127,15 +135,18 @@ local function call(run, channel, message, to)
   end
 end
 
-local function send(run, channel)
+-- Sends one of COMBINATIONS, as far as the stack has it. Without one, it may make a call instead.
+local function send(run, channel, combination)
   local random, options = run.random, {}
   local view = not run.provides.consensus and channel:view()
   local is_total = run.provides.total or run.provides.consensus
-  if view and random:chance(0.3) then options.to = random:pick(view.members) end
-  options.oob = (options.to or not is_total) and random:chance(0.1) or nil
+  local kind = combination
+    or { size = random:chance(0.05) and LARGE_BYTES or 0, is_unicast = random:chance(0.3) }
+  if view and kind.is_unicast then options.to = random:pick(view.members) end
+  options.oob = (options.to or not is_total) and kind.is_oob or nil
   options.rsvp = run.provides.rsvp and random:chance(0.15) and random:pick(LEVELS) or nil
-  local message = run.history:new_message(channel, random:chance(0.1) and LARGE_BYTES or 0, options)
-  if view and run.has_calls and not (options.oob or message.may_drop) and random:chance(0.1) then
+  local message = run.history:new_message(channel, kind.size, options)
+  if view and run.has_calls and not (combination or message.may_drop) and random:chance(0.15) then
     return call(run, channel, message, options.to and { options.to })
   end
   send_message(run, channel, message, options)
@@ -143,10 +154,12 @@ end
 
 local function start_sender(run, name, finish)
   start(run, name .. "'s send", 0, function()
-    for _ = 1, SENDS_PER_PHASE do
+    local order = {} -- A random permutation.
+    for n = 1, SENDS_PER_PHASE do table.insert(order, run.random:between(1, n), n) end
+    for _, n in ipairs(order) do
       if not run.channels[name]:is_open() then return end
       sleep(run, run.random:below(4) * MS)
-      send(run, run.channels[name])
+      send(run, run.channels[name], COMBINATIONS[n])
     end
     if finish then finish() end
   end)
@@ -290,7 +303,8 @@ local function split_and_heal(run)
   local deadline = run.sim:now() + PATIENCE_NS
   start(run, "a send during the merge", 0, function()
     while #run.channels[minority[1]]:view().members == 1 and run.sim:now() < deadline do
-      send(run, run.channels[run.random:pick(run.names)])
+      local combination = COMBINATIONS[run.random:between(1, SENDS_PER_PHASE)]
+      send(run, run.channels[run.random:pick(run.names)], combination)
       sleep(run, run.random:below(40) * MS)
     end
   end)

@@ -107,10 +107,19 @@ describe("scenario.conformance #once", function()
       { layer(name, definition), stacks = { stack or "lan" } })
   end
 
+  it("sends every combination of size, OOB and destination #slow", function()
+    for _, is_unicast in ipairs { false, true } do
+      fails("seed 1", "picky" .. tostring(is_unicast), { each_down = function(self, m)
+        assert(not (m.oob and m.len > 1000 and (m.to ~= nil) == is_unicast), "large and OOB")
+        self:pass_down(m)
+      end })
+    end
+  end)
+
   it("finds a layer that loses, repeats, reorders or changes messages #slow", function()
     local function tenth(act)
       return { each_up = function(self, m)
-        if (m.body or ""):find "^%d+5 " then act(self, m) else self:pass_up(m) end
+        if (m.body or ""):find "^%d+7 " then act(self, m) else self:pass_up(m) end
       end }
     end
     fails(" lacks ", "losing", tenth(function() end))
