@@ -8,6 +8,9 @@ return function(mistake)
     "Two-phase commit",
     stack = function(s) return s.stack "commit" { "2PC.", commit {}, s.ping {}, s.udp {} } end,
     with = { commit = { mistake = mistake } },
+    search = { -- No "crash": the protocol blocks for as long as a member is down.
+      faults = "loss duplicate reorder jitter isolate minority cut pause restart drop delay",
+    },
     eventually = { ["all members commit the same transactions"] = function(members)
       local count = select(2, next(members)).commit.committed
       for _, member in pairs(members) do

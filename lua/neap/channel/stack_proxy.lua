@@ -114,14 +114,32 @@ local function operation_method(instance, name)
   end
 end
 
+local copies -- By layer proxy and field name, while copies are reused.
+
+--- Starts or ends a period in which reads of a field of a Lua layer return the same copy, until
+--- the layer next runs. A reader may change its copy, so the period should be one call of its code.
+---@param is_on boolean
+function Stack.reuse_copies(is_on) copies = is_on and {} or nil end
+
+local function copy_field(proxy, instance, name)
+  local value = layer_state.copy(instance, name)
+  if copies and value then
+    copies[proxy] = copies[proxy] or {}
+    copies[proxy][name] = { value = value, instance = instance, count = instance.callback_count }
+  end
+  return value
+end
+
 function LayerProxy.__index(self, name)
+  local copy = copies and copies[self] and copies[self][name]
+  if copy and copy.count == copy.instance.callback_count then return copy.value end
   local layer = live_layer(self[CHANNEL], self[LAYER_NAME])
   local attr = attribute.find(layer, name)
   if attr ~= nil then return read(layer, attr) end
   local instance = lua_layer.instance(layer)
   if find_operation(layer.class, name) then return operation_method(instance, name) end
   -- The state of a Lua layer is not declared, so any other name may be a field that is now nil.
-  if instance then return layer_state.copy(instance, name) end
+  if instance then return copy_field(self, instance, name) end
   local known = attribute_names(layer.class)
   for _, other in ipairs(reference.operations(layer.class)) do known[#known + 1] = other.name end
   errors.raise("%s has no attribute '%s'%s", self[LAYER_NAME], tostring(name),

@@ -52,6 +52,7 @@ local store = require_lazily "neap.runtime.store"
 ---@field owner? Process|Run The owner of the code that is running, which also owns what that code
 ---  creates: a process in a simulation (process.lua), and otherwise a run (run.lua).
 ---@field seed? integer simulations
+---@field on_fault? fun(method: string, ...) simulations: observes restarts and Sim.INPUT_METHODS
 ---@field on_output? fun(line: string) simulations: takes the output of programs (sim/program.lua)
 ---@field adapt_stack? function Simulations: gets the stack with which a program joins, and returns
 ---  the options `stack` and `with` to use instead.

@@ -16,7 +16,21 @@ Activity.__index = Activity
 ---@param run table see runner.run_case
 function Activity.new(run)
   -- A call has a `kind` ("step", "program" or "send"), a `coroutine`, and a `channel` or a `step`.
-  return setmetatable({ run = run, calls = {}, call_count = 0 }, Activity)
+  -- `step_faults` lists, by the index of a function step, the faults that it has applied, as steps.
+  local self = setmetatable({ run = run, calls = {}, call_count = 0, step_faults = {} }, Activity)
+  function run.sim.world.on_fault(action, target)
+    for _, call in keys.each(self.calls) do -- any order: a coroutine runs only one step
+      local step = call.coroutine == coroutine.running() and call.step
+      if step and type(step[1]) == "function" then
+        local name_or_id = target
+        if type(target) == "table" then name_or_id = target.name end
+        local faults = self.step_faults[step.index] or {}
+        table.insert(faults, { action, name_or_id })
+        self.step_faults[step.index] = faults
+      end
+    end
+  end
+  return self
 end
 
 local function begin_call(self, call)

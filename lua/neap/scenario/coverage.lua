@@ -35,7 +35,7 @@ Coverage.__index = Coverage
 local MAX_TYPE, MAX_LISTED = 255, 12
 local point_array = ffi.typeof "struct neap_cover_point[?]"
 -- The faults that the search composes from those that a user can name.
-local PARTS = { outlive = { "pause", "restart" }, hold = { "delay" }, heal = {} }
+local PARTS = { outlive = { "pause", "restart" }, hold = { "delay" }, heal = {}, none = {} }
 
 local function add(total, tally)
   for key, value in keys.each(tally) do -- any order: only sums

@@ -9,7 +9,8 @@
 ---@alias neap.Members table<string, neap.Channel>
 
 --- A condition of a scenario. It may return a second value for the failure, such as a text with the
---- values involved.
+--- values involved. `members` lacks those that have crashed for good. A field of a Lua layer is
+--- copied once per call of the condition, so all its reads in that call return the same table.
 ---@alias neap.Condition fun(members: neap.Members, sim: neap.Sim): any, any
 
 --- The definition of a scenario. Its first element is a title, which is required.

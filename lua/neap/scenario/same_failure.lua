@@ -4,13 +4,16 @@
 -- stack once a send is removed. The rules depend on the kind of failure:
 --
 --   all             The same condition fails, the same checker reports the same kind of violation,
---                   or the same error is raised at the same line.
+--                   or the same error is raised at the same line. Crashed and wiped members that
+--                   were a minority remain one.
 --   always, never   Removing members must not make the condition fail before anything has happened.
 --   liveness        No fault lasts to the end of the run unless it did so in the original case.
 --   eventually      In addition, the remaining members end as they did in the original run, and the
 --                   case passes without its faults. That run shows that the remaining steps
 --                   can make the condition true. If even the original case fails without its
 --                   faults, nothing tells which steps the condition needs, and none is removed.
+--
+-- A step that is a function counts as the faults that it has applied in the original run.
 
 local keys = require "neap.base.keys"
 local schedule = require "neap.sim.schedule"
@@ -49,11 +52,30 @@ end
 
 local RULES = keys.set { "drop", "delay", "duplicate" }
 
+-- Returns the steps of a case, with each function replaced by its `step_faults`, if it has any.
+local function expanded_steps(case, step_faults)
+  local steps = {}
+  for _, step in ipairs(case.steps) do
+    for _, part in ipairs(step_faults[step.index] or { step }) do
+      table.insert(steps, { part[1], part[2], index = step.index })
+    end
+  end
+  return steps
+end
+
+local function loses_only_minority(case)
+  local lost = {}
+  for _, step in ipairs(case.steps) do
+    if step[1] == "crash" or step[1] == "wipe" then lost[step[2]] = true end
+  end
+  return 2 * #keys.sorted(lost) < #case.members
+end
+
 -- Returns the steps, as a set of their original indices, whose fault no later step ends. The other
 -- faults end when the scenario heals the network.
-local function lasting_faults(case)
+local function lasting_faults(case, step_faults)
   local active, rules, indices = {}, 0, {}
-  for _, step in ipairs(case.steps) do
+  for _, step in ipairs(expanded_steps(case, step_faults)) do
     local action = step[1]
     if RULES[action] then
       rules = rules + 1
@@ -65,9 +87,9 @@ local function lasting_faults(case)
     elseif action == "kill" or action == "wipe" or action == "restart" then
       active["kill " .. step[2]] = action ~= "restart" and step.index or nil
       active["pause " .. step[2]] = nil
-    elseif action == "interface" then
-      -- Healing does not reset an interface, so a member's last such step remains in effect.
-      active["interface " .. step[2]] = step.index
+    elseif action == "interface" or action == "crash" then
+      -- Healing does not end these, so a member's last such step remains in effect.
+      active[action .. " " .. step[2]] = step.index
     end
   end
   for _, key in ipairs(keys.sorted(active)) do indices[active[key]] = true end
@@ -90,10 +112,16 @@ end
 
 -- Tests whether a case passes without its faults. A condition may expect that a member is killed,
 -- so the case may also pass with only its kills.
-local function passes_without_faults(case, run)
-  local function is_workload(step) return not schedule.is_fault(step) end
+local function passes_without_faults(case, step_faults, run)
+  local function is_workload(step)
+    return not (step_faults[step.index] or schedule.is_fault(step))
+  end
+  local kills = {}
+  for _, step in ipairs(expanded_steps(case, step_faults)) do
+    if step[1] == "kill" or step[1] == "crash" then kills[step.index] = true end
+  end
   local plain = with_steps(case, is_workload)
-  local killing = with_steps(case, function(step) return is_workload(step) or step[1] == "kill" end)
+  local killing = with_steps(case, function(step) return is_workload(step) or kills[step.index] end)
   return not run(plain) or #killing.steps > #plain.steps and not run(killing)
 end
 
@@ -160,7 +188,9 @@ function same_failure.new_predicate(case, failure, run)
   if failure.verdict and failure.verdict.status == "undecided" then
     return nil, "each attempt could take as long as this check"
   end
-  if failure.needs_fault_free_run and not passes_without_faults(case, run) then
+  -- A search numbers its steps only after the run, so their faults come from a repetition.
+  local step_faults = failure.is_liveness and (run(case) or failure).step_faults or {}
+  if failure.needs_fault_free_run and not passes_without_faults(case, step_faults, run) then
     return nil, "the case also fails without faults, so any of its steps may be needed"
   end
   local function is_same(other) return other and other.signature == failure.signature end
@@ -169,9 +199,10 @@ function same_failure.new_predicate(case, failure, run)
   end
   local checks_members = (failure.kind == "always" or failure.kind == "never")
     and not fails_without_steps(case)
-  local lasting = lasting_faults(case)
+  local lasting = lasting_faults(case, step_faults)
   return function(candidate)
-    if failure.is_liveness and keys.unknown(lasting_faults(candidate), lasting) then
+    if loses_only_minority(case) and not loses_only_minority(candidate) then return false end
+    if failure.is_liveness and keys.unknown(lasting_faults(candidate, step_faults), lasting) then
       return false
     end
     local other = run(candidate)
@@ -181,7 +212,7 @@ function same_failure.new_predicate(case, failure, run)
     end
     return not failure.needs_fault_free_run
       or is_same_outcome(candidate, other.outcome, case, failure.outcome)
-      and passes_without_faults(candidate, run)
+      and passes_without_faults(candidate, step_faults, run)
   end
 end
 

@@ -27,7 +27,8 @@
 ---  of their gauges and counters trigger faults, and fault rules match their header types.
 ---@field faults? string The kinds of fault, separated by spaces. The default is "loss duplicate
 ---  reorder jitter isolate minority cut pause restart drop delay", and "crash" unless `always`,
----  `never` or `sometimes` would see the stopped member. There are also "wipe" and "drift".
+---  `never` or `sometimes` is given. There are also "wipe" and "drift". A crash is final, and
+---  conditions no longer get that member. Crashes and wipes together hit only a minority.
 ---@field max_faults? integer most faults or rounds in a run, apart from network settings
 ---  (default 15)
 ---@field period? neap.DurationLike The time scale of the protocol. The default is the longest
@@ -89,6 +90,10 @@ local AWAITING_INTERVAL = 10 -- Few runs await the programs, since an endless on
 local BLOCKED_SHARE, MAX_BLOCKED = 0.3, 3 -- Kinds in a round, on average. Guesses.
 local MAX_ROUNDS = 30 -- A simulation has room for 256 rules.
 local MAX_RULE_HITS = 10
+-- A crash happens once, and matters mostly beside other faults. So in every nth run, one of the
+-- faults is a crash, whatever the kinds of that run. It is mostly an early one.
+local CRASH_INTERVAL = 4
+local WAITING_SHARE = 0.25 -- Of restarts. A guess: most races need a member that is back at once.
 local MAX_DRIFT = 0.04 -- Two clocks then differ by less than 10%.
 
 local function uniform(random) return random:below(1e6) / 1e6 end
@@ -98,7 +103,7 @@ local function duration_text(ns) return ("%dus"):format(math.ceil(ns / 1e3)) end
 -- ---- Faults -------------------------------------------------------------------------------------
 
 -- Each function adds the steps of one fault at the member `name`. `others` is in random order.
--- It returns another kind if it has applied that instead.
+-- It returns another kind if it has applied that instead, or "none".
 local faults = {}
 
 -- A fault in a burst must end before the protocol's timeouts start a new round.
@@ -136,11 +141,25 @@ function faults.pause(self, name)
   self:add({ "resume", name }, fault_duration(self))
 end
 
-function faults.restart(self, name) self:add { "restart", name, { silent = true } } end
+function faults.restart(self, name)
+  if self.plan.restarts_may_wait and self.random:chance(WAITING_SHARE) then
+    self:add { "kill", name, { silent = self.random:chance(0.5) } }
+    self:add({ "restart", name }, fault_duration(self))
+  else
+    self:add { "restart", name, { silent = true } }
+  end
+end
 
-function faults.crash(self, name)
-  self:add { "kill", name, { silent = self.random:chance(0.5) } }
-  self:add({ "restart", name }, fault_duration(self))
+-- Only a minority of the members ever crash or lose their disks. Returns true if `name` is in it.
+local function join_lost_minority(self, name)
+  if 2 * (#keys.sorted(self.lost) + 1) < #self.mix.members then self.lost[name] = true end
+  return self.lost[name]
+end
+
+function faults.crash(self, name, others)
+  if not join_lost_minority(self, name) then return "none" end
+  self:add { "crash", name, { silent = self.random:chance(0.5) } }
+  self.survivors = others
 end
 
 -- The member sleeps through a restart of the others, and then acts on what they had told it.
@@ -154,14 +173,10 @@ function faults.outlive(self, name, others)
   self:add({ "resume", name }, duration)
 end
 
--- Only a minority of the members ever lose their disks.
-function faults.wipe(self, name, others)
-  if self.wiped[name] or #keys.sorted(self.wiped) + 1 <= #others / 2 then
-    self.wiped[name] = true
-    self:add { "wipe", name }
-  end
+function faults.wipe(self, name)
+  if join_lost_minority(self, name) then self:add { "wipe", name } end
   faults.restart(self, name)
-  return not self.wiped[name] and "restart"
+  return not self.lost[name] and "restart"
 end
 
 function faults.drift(self, name)
@@ -360,7 +375,14 @@ function search.plan(spec)
   local plan = { allowed = read_faults(options.faults or default_faults),
     triggers = {}, headers = {}, jobs = options.jobs, progress = options.progress ~= false,
     max_faults = options.max_faults or DEFAULT_MAX_FAULTS,
-    budget = options.budget or DEFAULT_BUDGET }
+    budget = options.budget or DEFAULT_BUDGET, restarts_may_wait = not sees_members }
+  if plan.allowed.crash and spec.members and #spec.members < 3 then
+    if options.faults then
+      errors.raise("search: the fault 'crash' hits only a minority, so it needs at least 3 "
+        .. "members, got %d", #spec.members)
+    end
+    plan.allowed.crash = nil
+  end
   local description = stacks.prepare(spec.stack, runner.overrides(spec, spec.members)).description
   local layers, is_whole_stack = layers_under_test(description, options.layers)
   plan.layers = layers
@@ -400,7 +422,7 @@ end
 function Explorer:add_request()
   local run, random = self.run, self.random
   local member = self.last_victim and random:chance(0.5) and self.last_victim
-    or random:pick(run.case.members)
+    or random:pick(self.survivors)
   self.sends = self.sends + 1
   local step = self.plan.workload(random, member, self.sends, run)
   step = step and schedule.read { step }[1]
@@ -456,7 +478,7 @@ end
 
 function Explorer:apply(kind, name)
   local others = {}
-  for _, other in ipairs(self.mix.members) do
+  for _, other in ipairs(self.survivors) do
     local position = self.random:between(1, #others + 1)
     if other ~= name then table.insert(others, position, other) end
   end
@@ -466,9 +488,11 @@ end
 -- Applies a fault of the given kind, if any, to a member, and counts it towards `max_faults`.
 function Explorer:strike(kind, name)
   self.fault_count = self.fault_count + 1
+  if self.fault_count == self.crash_number then kind = "crash" end
   if kind then self:apply(kind, name) end
   if self.mix.last_sends and self.fault_count >= self.mix.max_faults then
-    self.max_sends, self.last_victim = self.sends + self.mix.last_sends, name
+    self.max_sends = self.sends + self.mix.last_sends
+    self.last_victim = keys.set(self.survivors)[name] and name
   end
 end
 
@@ -478,13 +502,13 @@ function Explorer:inject_chain()
   while self.fault_count < mix.max_faults do
     local failure, name
     if mix.triggers[1] then
-      failure, name = self:await({ random:pick(mix.triggers) }, mix.members, TRIGGER_PERIODS)
+      failure, name = self:await({ random:pick(mix.triggers) }, self.survivors, TRIGGER_PERIODS)
     end
     if not mix.triggers[1] or random:chance(mix.late_share) then
       failure = failure or self:wait(uniform(random) * period)
     end
     if failure then return failure end
-    self:strike(mix.kinds[1] and random:pick(mix.kinds), name or random:pick(mix.members))
+    self:strike(mix.kinds[1] and random:pick(mix.kinds), name or random:pick(self.survivors))
     failure = self:wait(uniform(random) * period)
     if failure then return failure end
   end
@@ -499,7 +523,7 @@ function Explorer:inject_burst()
   local deadline = sim:now() + BURST_PERIODS * self.period
   while not failure and self.fault_count < mix.max_faults and sim:now() < deadline do
     local name
-    failure, name = self:await(mix.triggers, mix.members, TRIGGER_PERIODS)
+    failure, name = self:await(mix.triggers, self.survivors, TRIGGER_PERIODS)
     if not name then break end
     if random:chance(0.5) then
       if random:chance(name == victim and 0.75 or 0.5) then
@@ -515,15 +539,15 @@ end
 
 -- Replaces the faults of the previous round.
 function Explorer:start_round()
-  local random, mix = self.random, self.mix
+  local random = self.random
   self:add { "clear" }
   if self.plan.allowed.isolate then
-    self:apply(random:chance(0.75) and "isolate" or "heal", random:pick(mix.members))
+    self:apply(random:chance(0.75) and "isolate" or "heal", random:pick(self.survivors))
   end
   for _, header in ipairs(self.plan.headers) do
     if random:chance(math.min(BLOCKED_SHARE, MAX_BLOCKED / #self.plan.headers)) then
       local rule = keys.copy(header)
-      rule.to = random:chance(0.5) and random:pick(mix.members) or nil
+      rule.to = random:chance(0.5) and random:pick(self.survivors) or nil
       self:add { "drop", rule }
       table.insert(self.run.case.faults, "drop")
     end
@@ -537,7 +561,7 @@ function Explorer:inject_rounds()
     self:start_round()
     local failure = self:wait(log_uniform(random, 0.5, 2) * self.period)
     if failure or self.fault_count >= mix.max_faults then return failure end
-    local name = random:pick(mix.members)
+    local name = random:pick(self.survivors)
     local restarts = self.plan.allowed.restart and random:chance(mix.restart_share)
     failure = restarts and self:await({ self.plan.packet_sent }, { name }, 0.5)
     if failure then return failure end
@@ -551,10 +575,13 @@ local function run_mix(spec, plan, seed, mix, random)
   case.faults = {}
   case.members, case.net, case.varied, case.budget = mix.members, mix.net, mix.varied, plan.budget
   local self = setmetatable({ plan = plan, period = plan.period, mix = mix, random = random,
-    steps = keys.copy(case.steps), wiped = {}, sends = 0, next_send = 0, fault_count = 0,
-    max_sends = math.huge }, Explorer)
+    steps = keys.copy(case.steps), lost = {}, sends = 0, next_send = 0, fault_count = 0,
+    max_sends = math.huge, survivors = mix.members }, Explorer)
   if not spec.within then case.within = math.max(case.within, RECOVERY_PERIODS * plan.period) end
   case.awaits_programs = seed % AWAITING_INTERVAL == 1
+  if plan.allowed.crash and seed % CRASH_INTERVAL == CRASH_INTERVAL - 1 then
+    self.crash_number = math.floor(log_uniform(random, 1, mix.max_faults + 1))
+  end
   local failure, run = runner.run_case(spec, case, { run_schedule = function(run, goal)
     self.run, self.last = run, goal - run.start
     local ok, failure = errors.pcall(mix.inject, self)

@@ -789,6 +789,7 @@ end
 local function call_input(sim, name, f, ...)
   local entry = sim.world.tracks_input and sim.world:input(Recorder.call(name, ...))
   if entry then entry.has_failed = true end -- This remains if the call raises an error.
+  if sim.world.on_fault then sim.world.on_fault(name, ...) end
   return note_result(entry, f(sim, ...))
 end
 

@@ -33,7 +33,8 @@ local function find(definition, first, max_runs, max_seconds)
 end
 
 local function count_shrunk_faults(definition, seed)
-  definition.seeds, definition.report, definition.search = { seed }, false, { progress = false }
+  definition.seeds, definition.report, definition.search = { seed }, false, definition.search or {}
+  definition.search.progress = false
   local failure, count = scenario.try(definition), 0
   os.remove(failure.recording)
   for _, step in ipairs(failure.case.steps) do

@@ -12,7 +12,7 @@ local subjects = require "long.search.subjects"
 local has = expect.has
 
 local function prepare(definition, options)
-  definition.search = options or {}
+  definition.search = options or definition.search or {}
   local spec = runner.prepare(definition)
   return spec, search.plan(spec)
 end
@@ -41,7 +41,7 @@ describe("the fault search #once", function()
     { "raft", "figure_8", 100001, "committed" },
     { "raft", "vote_not_stored", 100018, "is elected in term" },
     { "chain", "sent_not_resent", 100401, "all servers in the chain have all updates" },
-    { "chain", "forward_before_sync", 110, "was committed there" },
+    { "chain", "forward_before_sync", 100002, "was committed there" },
     { "paxos", "own_value", 100001, "two values are chosen" },
     { "paxos", "any_value", 100012, "two values are chosen" },
     { "paxos", "stale_promise", 101336, "two values are chosen" },

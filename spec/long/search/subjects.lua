@@ -37,7 +37,11 @@ subjects.chain = {
       "Chain replication", stack = stack_of(chain),
       with = { chain = { mistake = mistake } },
       eventually = { ["all servers in the chain have all updates"] = function(members)
-        local length
+        local length, has_master
+        for _, member in pairs(members) do
+          has_master = has_master or member.chain.role == "master"
+        end
+        if not has_master then return true end -- The paper assumes that the master never fails.
         for _, member in pairs(members) do
           if member.chain.role ~= "removed" and member.chain.role ~= "master" then
             length = length or member.chain.length

@@ -107,10 +107,11 @@ describe("shrinking a scenario", function()
   it("does not make a pause last by removing the restart that has ended it", function()
     local failure = { signature = "stall", is_liveness = true }
     local pause, restart = { "pause", "bob", index = 1 }, { "restart", "bob", index = 2 }
-    local still_fails = same_failure.new_predicate({ steps = { pause, restart } }, failure,
+    local function case(...) return { steps = { ... }, members = { "bob" } } end
+    local still_fails = same_failure.new_predicate(case(pause, restart), failure,
       function() return failure end)
-    assert.is_true(still_fails { steps = { restart } })
-    assert.is_false(still_fails { steps = { pause } })
+    assert.is_true(still_fails(case(restart)))
+    assert.is_false(still_fails(case(pause)))
   end)
 
   it("tells violations apart by their kind, but not by members or bodies", function()

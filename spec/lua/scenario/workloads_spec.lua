@@ -123,12 +123,15 @@ local WRONG = {
   end },
 }
 
+-- No "crash": nothing replaces the leader.
+local FAULTS = "loss duplicate reorder jitter isolate minority cut pause restart drop delay"
+
 local function try(workload, changes, options)
   local layer = new_layer(setmetatable(changes, { __index = CORRECT[workload] }))
   options[1], options.workload, options.report = "test", workload, false
   options.within = options.within == nil and "5s" or nil
   options.shrink = options.shrink or 0
-  options.search = not options.schedule and { jobs = 1, progress = false } or nil
+  options.search = not options.schedule and { jobs = 1, progress = false, faults = FAULTS } or nil
   function options.stack(s) return s.stack "test" { "A test.", layer {}, s.ping {}, s.udp {} } end
   local failure = scenario.try(options)
   if failure and failure.recording then os.remove(failure.recording) end
@@ -140,6 +143,11 @@ describe("the workload #once", function()
     it(name .. " passes a correct layer under faults #slow", function()
       local failure = try(name, {}, { seeds = 12 })
       assert.is_nil(failure and failure.text)
+    end)
+
+    it(name .. " expects progress of the survivors of a crash, and only of them", function()
+      assert.is_nil((try(name, {}, { seeds = 1, schedule = { { "crash", "cho" } } })))
+      assert.equal("workload", try(name, {}, { seeds = 1, schedule = { { "crash", "ann" } } }).kind)
     end)
 
     it(name .. " fails a layer that does nothing, even without a step", function()
