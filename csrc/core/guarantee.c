@@ -25,6 +25,7 @@ struct neap_guarantee neap_guarantees[NEAP_GUARANTEES_MAX + 1] = {
   {"stable", "senders learn which multicasts all members have delivered"},
   {"idle_stable", "stability rounds continue in an idle group, and reveal a lost last multicast"},
   {"view", "members install views in the same order, but without sync a member may skip some"},
+  {"members", "the members are known, from views or from a Lua layer with fixed_members = true"},
   {"rsvp", "a send can wait for acknowledgements from its receivers"},
   {"flow", "flow control keeps a fast sender from overrunning slow receivers"},
   {"frag", "messages larger than a packet are fragmented and reassembled"},

@@ -11,6 +11,7 @@ local CHECKED_ELSEWHERE = {
   open_multicast = "the transport specs",
   barrier = "the invariants and specs of barrier",
   jgroups5 = "stack validation",
+  members = "check_view, or the validation of the parameter `members`",
   discovery = "the swarm: all members end up in one view",
   suspicion = "the swarm: crashed members end up in no view",
   -- No layer can tell whether a suspect was able to respond; only the source of the faults can.

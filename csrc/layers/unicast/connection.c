@@ -112,6 +112,7 @@ struct peer *neap_unicast_peer(struct unicast *u, struct neap_peer *peer)
   neap_timer_init(layer, &p->in.ack_timer, neap_unicast_on_ack_timer);
   neap_timer_init(layer, &p->in.sync_timer, on_sync_timer);
   neap_timer_init_background(layer, &p->expiry_timer, on_expiry_timer);
+  neap_timer_init_background(layer, &p->lookup_timer, neap_unicast_on_lookup_timer);
   /* The window's totals start where those of the gate (core/gate.h) did when the peer joined. */
   if (!p->is_member) p->out.charged = p->out.freed = neap_gate_admitted(layer, peer);
   neap_pacer_init(&p->pacer, layer, &neap_unicast_pacer_ops, &u->params.congestion);
@@ -170,6 +171,12 @@ static bool free_send_window(struct unicast *u, struct peer *p)
   return lost;
 }
 
+void neap_unicast_report_reset(struct unicast *u, struct peer *p)
+{
+  u->metrics.resets++;
+  neap_event_up(&u->layer, &NEAP_EVENT(connection_reset, .peer = neap_peer_ref(p->peer)));
+}
+
 void neap_unicast_close_send(struct unicast *u, struct peer *p, bool notify_peer)
 {
   struct send_conn *out = &p->out;
@@ -181,10 +188,7 @@ void neap_unicast_close_send(struct unicast *u, struct peer *p, bool notify_peer
     struct neap_uni_hdr hdr = {.type = NEAP_UNI_CLOSE, .conn = (int16_t)out->conn};
     neap_pass_down_msg(&u->layer, neap_unicast_new_control(u, p, hdr, NEAP_NO_FC));
   }
-  if (lost) {
-    u->metrics.resets++;
-    neap_event_up(&u->layer, &NEAP_EVENT(connection_reset, .peer = neap_peer_ref(p->peer)));
-  }
+  if (lost) neap_unicast_report_reset(u, p);
   neap_pacer_run(&p->pacer); /* Updates the gate and resumes probing. */
   neap_mode_switch_update(&u->mode_switch);
 }
@@ -427,6 +431,8 @@ void neap_unicast_peer_gone(struct neap_layer *layer, struct neap_peer *peer, vo
    * receive window. The local member has no receive window, so free its tracker here. */
   if (p->in.receipts) neap_receipts_close(p->in.receipts);
   neap_timer_stop(&p->expiry_timer);
+  neap_timer_stop(&p->lookup_timer);
+  neap_batch_free(&p->waiting);
   if (!peer->self) neap_gate_clear_limit(layer, peer);
 }
 
@@ -509,6 +515,15 @@ static void release_peer(struct unicast *u, struct peer *p)
   neap_peer_release(&u->layer, p->peer);
 }
 
+void neap_unicast_retire(struct unicast *u, struct peer *p)
+{
+  if (!p->is_confirmed) free_send_window(u, p); /* It has only challenges, which are no loss. */
+  p->is_confirmed = false;
+  neap_unicast_close_send(u, p, false);
+  neap_unicast_close_recv(u, p);
+  release_peer(u, p);
+}
+
 /* Frees the state of non-members, earliest leaver first, until at most DEPARTED_MAX remain. */
 static void evict_departed(struct unicast *u)
 {
@@ -530,6 +545,7 @@ static void on_expiry_timer(struct neap_layer *layer, struct neap_timer *timer)
   struct unicast *u = (struct unicast *)layer;
   struct peer *p = NEAP_CONTAINER_OF(timer, struct peer, expiry_timer);
   uint64_t now = neap_now(layer);
+  if (p->is_confirmed) return;
   if (send_expiry(u, p) <= now) neap_unicast_close_send(u, p, true);
   if (recv_expiry(u, p) <= now) {
     emit_expired(u, p);

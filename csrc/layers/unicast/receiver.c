@@ -166,6 +166,14 @@ void neap_unicast_on_data(
   uint16_t conn = (uint16_t)hdr->conn;
   uint64_t seqno = hdr->seqno;
   bool first = hdr->first;
+  if (uses_link(p->peer) && !p->is_confirmed) {
+    neap_unicast_challenge(u, p->peer);
+    if (!neap_unicast_is_mode(u, m)) {
+      u->metrics.dropped_early++;
+      neap_msg_free(m);
+      return;
+    }
+  }
   p->in.gaps.received_size += neap_pacer_size(m->len, 1);
   in->last_used = neap_now(&u->layer);
   in->nak_deadline = in->last_used + u->params.max_retransmit_time;
@@ -220,6 +228,7 @@ bool neap_unicast_try_fast_path(struct unicast *u, struct peer *p, struct neap_b
   struct recv_conn *in = &p->in;
   uint64_t seqno = in->window.hd;
   if (!is_fast_path_batch(u, in, batch)) return false;
+  if (uses_link(p->peer) && !p->is_confirmed) return false;
   p->variant = neap_uni_hdr_variant(batch->first, &u->layer);
   for (struct neap_msg *m = batch->first; m; m = m->next) {
     neap_receipt_attach(in->receipts, m, ++seqno);

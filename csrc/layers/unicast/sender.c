@@ -290,6 +290,7 @@ void neap_unicast_apply_ack(struct unicast *u, struct peer *p, uint64_t seqno)
   if (!out->mode_seqno || neap_seqno_after(out->mode_seqno, seqno)) return;
   out->mode_seqno = out->unacked_modes = 0;
   neap_mode_switch_update(&u->mode_switch);
+  if (uses_link(p->peer)) neap_unicast_confirm(u, p);
 }
 
 bool neap_unicast_on_ack(
@@ -360,7 +361,7 @@ static enum neap_announce_reason announce_reason(const struct unicast *u, const 
 {
   const struct send_conn *out = &p->out;
   if (!neap_unicast_has_unacked(out) && !out->syncing) return NEAP_ANNOUNCE_NONE;
-  bool is_gone = !p->is_member && neap_now(&u->layer) >= out->xmit_deadline;
+  bool is_gone = !p->is_member && !p->is_confirmed && neap_now(&u->layer) >= out->xmit_deadline;
   if (is_gone || p->peer->self) return NEAP_ANNOUNCE_NONE;
   if (out->syncing || !takes_announcements(p)) return NEAP_ANNOUNCE_COPY;
   if (out->mode == NEAP_UNI_ACK_MODE) return NEAP_ANNOUNCE_ACK_MODE;
@@ -419,6 +420,7 @@ static struct neap_announce_plan announce_plan(const struct unicast *u, const st
 /* True if only background messages need the tail timer, whichever traffic restarts it. */
 static bool is_tail_background(struct unicast *u, const struct send_conn *out)
 {
+  if (u->layer.stack->names.has_links && is_stalled(u, out)) return true;
   if (out->syncing) return neap_world_of(&u->layer)->background;
   return !neap_seqno_after(out->last_foreground, out->window.low);
 }
@@ -490,6 +492,8 @@ void neap_unicast_on_tail_timer(struct neap_layer *layer, struct neap_timer *tim
   bool is_due = neap_announcer_on_timer(&out->announcer, &plan);
   world->background = was_background;
   if (!is_due) return;
+  /* The member may have restarted, and its announcement may have been lost. */
+  if (p->is_confirmed) neap_peer_named(layer, p->peer->name);
   /* While messages wait in the pacer, they or its probes will reveal a loss. A long stall may be
    * due to the state of the connection, which only an announcement repeats. */
   bool is_redundant = p->pacer.queue.first && takes_announcements(p) && out->confirmed &&

@@ -21,7 +21,8 @@
  * Out-of-band (OOB) messages have seqnos too, but are delivered on arrival. Messages to the local
  * member bypass the network and occupy a send window until they are applied. connection.c explains
  * how connections open, expire and resynchronize. Delivery is exactly once between members that
- * stay in each other's view, and at most once across a partition.
+ * stay in each other's view, and at most once across a partition. For stacks without views, see
+ * link.c.
  *
  * A connection is in ack mode or nak mode. Both repair gaps with NAKs. In ack mode the receiver
  * acks within ack_delay. In nak mode it acks only once per stable_interval or quarter of a window,
@@ -77,7 +78,9 @@ static const struct neap_attr unicast_attrs[] = {
     .doc = "Maximum number of unacked messages per peer; further sends block. Lowering it does "
            "not affect messages in flight. The value `auto` (0) means 16384. On a long, fast "
            "path it grows up to 262144, except with virtual synchrony or for a JGroups "
-           "member. With UNICAST4, also the number of fragments that such a member has room for."},
+           "member. With UNICAST4, also the number of fragments that such a member has room for. "
+           "With `fixed_members`, sends never block; a link that has this many unacked messages or "
+           "`window_bytes`, and no progress for 5s, is reset."},
   {NEAP_PARAM, "window_bytes", AT(params.window.bytes), "bytes", 0, 1000, NEAP_UNI_BYTES_MAX,
     .live = NEAP_NOW, .words = "auto=0", .visibility = NEAP_COMMON,
     .doc =
@@ -262,10 +265,13 @@ static const struct neap_progress *mode_pending_at(
   return p && p->out.mode_seqno ? &member->ucast_progress : NULL;
 }
 
-/* Tells the peer the connection's new mode (ack or nak) in a reliable, ordered MODE message. */
-static void send_mode_msg(struct unicast *u, struct peer *p)
+void neap_unicast_send_mode_msg(struct unicast *u, struct peer *p)
 {
   struct send_conn *out = &p->out;
+  if (!out->open) {
+    neap_unicast_open_send(u, p);
+    out->mark_next_first = true;
+  }
   struct neap_msg *m = neap_msg_new_internal(&u->layer, p->peer, 0);
   *neap_uni_ext_hdr_put(m, &u->layer) = (struct neap_uni_ext_hdr){.type = NEAP_UNI_MODE,
     .conn = (int16_t)out->conn,
@@ -292,7 +298,7 @@ static void change_mode(struct unicast *u, struct peer *p, enum neap_uni_mode mo
     /* Abandon the round-trip measurement in progress. The peer delays its acks differently in the
      * new mode, which would distort the result. */
     out->rtt_seqno = 0;
-    send_mode_msg(u, p);
+    neap_unicast_send_mode_msg(u, p);
     neap_unicast_update_tail_timer(u, p);
   }
   neap_event_up(&u->layer, &NEAP_EVENT(xmit_mode_changed, .peer = neap_peer_ref(p->peer),
@@ -440,6 +446,7 @@ static void describe_receiver(struct neap_result *result, const struct recv_conn
 
 static int op_windows(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
+  const struct unicast *u = (const struct unicast *)layer;
   const struct peer *p;
   neap_result_list(result, NULL);
   neap_each_peer (layer, p) {
@@ -450,6 +457,10 @@ static int op_windows(struct neap_layer *layer, const char *argument, struct nea
     neap_result_address(result, "member_address", p->peer);
     if (p->out.open) describe_sender(result, p);
     if (in->open) describe_receiver(result, in);
+    if (p->waiting.count) neap_result_uint(result, "awaiting_link", p->waiting.count);
+    bool has_backlog = p->waiting.count || (p->is_confirmed && p->out.window.stored);
+    if (has_backlog && elapsed(layer, p->out.unacked_since) > u->repair.xmit_interval)
+      neap_result_bool(result, "link_overdue", true);
     if (in->early.count) neap_result_uint(result, "early_messages", in->early.count);
     if (in->has_tombstone) {
       neap_result_uint(result, "previous_conn_id", in->tombstone.conn);
@@ -457,7 +468,7 @@ static int op_windows(struct neap_layer *layer, const char *argument, struct nea
     }
     if (p->rtt.smoothed) neap_result_duration(result, "rtt", p->rtt.smoothed);
     neap_pacer_describe(&p->pacer, &p->path, result);
-    if (!p->is_member && !p->peer->self)
+    if (!p->is_member && !p->peer->self && !uses_link(p->peer))
       neap_result_duration(result, "non_member_for", neap_now(layer) - p->left_at);
     neap_result_end(result);
   }
@@ -569,7 +580,9 @@ static const struct neap_op unicast_ops[] = {
     "queued, and stalled_for, the time without an ack) and receive (conn_id, mode, epoch, applied, "
     "received, missing, acked, and idle_for, the time without progress). A closed direction "
     "is absent, and epoch counts the changes of mode. congestion has the window, in_flight, rtt "
-    "and the number of messages waiting. loss_percent in receive marks a lossy link from the peer.",
+    "and the number of messages waiting. loss_percent in receive marks a lossy link from the peer. "
+    "With fixed members, awaiting_link counts the messages that wait for a first answer, and "
+    "link_overdue marks a link without progress for `xmit_interval`.",
     op_windows},
   {"ack", "Sends to the named peer in ack mode until `retransmission` is next set.", op_ack,
     .takes_argument = true},
@@ -604,6 +617,11 @@ static const struct neap_op unicast_ops[] = {
 static int unicast_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct unicast *u = (struct unicast *)layer;
+  struct neap_stack *stack = layer->stack;
+  stack->names.has_links = !neap_stack_provides(stack, "view");
+  int discovery = neap_find_provider(stack->layers, stack->count, "discovery");
+  if (stack->names.has_links && discovery >= 0 && discovery < layer->position)
+    return neap_error(err, NEAP_REFUSED, "without gms, it must be above the discovery layer");
   neap_compat_set_protocol(layer, neap_unicast_headers[u->params.protocol].protocol);
   u->stamp = (uint32_t)u->params.first_timestamp - 1;
   neap_repair_init(&u->repair, layer, &neap_unicast_repair_ops);
@@ -646,6 +664,7 @@ static void unicast_down(struct neap_layer *layer, struct neap_batch *batch)
     neap_pass_down(layer, batch);
     return;
   }
+  if (layer->stack->names.has_links) neap_unicast_route(u, batch);
   while ((m = batch->first)) {
     if (waits_in_order(m)) {
       send_run(u, batch);
@@ -822,6 +841,8 @@ static enum neap_verdict unicast_event(struct neap_layer *layer, struct neap_eve
   struct unicast *u = (struct unicast *)layer;
   if (event->kind == NEAP_EVENT_VIEW) {
     neap_unicast_on_view(u);
+  } else if (event->kind == NEAP_EVENT_PEER_RESOLVED) {
+    neap_unicast_challenge(u, event->peer_resolved.peer);
   } else if (event->kind == NEAP_EVENT_APPLIED) {
     struct peer *p = neap_unicast_peer(u, event->applied.peer);
     if (event->applied.peer->self) {
@@ -940,7 +961,7 @@ const struct neap_class neap_unicast = {
   .name = "unicast",
   .doc = "Delivers point-to-point messages reliably, in FIFO order and without duplicates.",
   .requires = "unicast",
-  .requires_above = "view",
+  .requires_above = "members",
   .provides = "ucast_reliable ucast_fifo",
   .size = sizeof(struct unicast),
   .peer_size = sizeof(struct peer),

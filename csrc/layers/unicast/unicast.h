@@ -9,6 +9,7 @@
 #include "base/minmax.h"
 #include "base/seqno.h"
 #include "core/layer.h"
+#include "core/names.h"
 #include "reliable/announcer.h"
 #include "reliable/archive.h"
 #include "core/capability.h"
@@ -80,6 +81,9 @@ enum { NEAP_UNI_NO_CONN = -1 };
  * the `retransmission` parameter are refused. These messages need their own limit because a full
  * send window does not block them. The value is arbitrary but far below NEAP_UNI_SEQNOS. */
 enum { NEAP_UNI_MAX_UNACKED_MODES = 1024 };
+
+/* See is_stalled(). A guess: ten retransmissions at the default xmit_interval. */
+#define NEAP_UNI_STALL_TIME NEAP_S(5)
 
 /* The outgoing connection to a peer. */
 struct send_conn {
@@ -223,6 +227,11 @@ struct peer {
   struct send_conn out;
   struct recv_conn in;
   struct neap_timer expiry_timer;
+  /* The remaining fields are for link.c. */
+  bool is_confirmed;              /* This is the newest address of its name. */
+  struct neap_batch waiting;      /* Owned. In a placeholder: the messages to its name. */
+  struct neap_timer lookup_timer; /* Runs while messages wait. */
+  struct neap_rate_limit warning_limit;
 };
 
 /* Parameters, described in the attribute table in unicast.c. */
@@ -335,6 +344,21 @@ static inline bool neap_unicast_has_unacked(const struct send_conn *out)
   return out->open && out->window.low != out->window.high;
 }
 
+/* True if messages to and from `peer` take the link of its name; see link.c. */
+static inline bool uses_link(const struct neap_peer *peer)
+{
+  if (!peer->stack->names.has_links || !peer->name[0]) return false;
+  if (!strcmp(peer->name, peer->stack->self->name)) return false;
+  if (peer->is_placeholder) return true;
+  return peer_can(peer, USE_EXTENSION) && !neap_peer_is_incompatible(peer);
+}
+
+/* True if a link's backlog has not moved for so long that the peer is probably dead or cut off. */
+static inline bool is_stalled(const struct unicast *u, const struct send_conn *out)
+{
+  return neap_now(&u->layer) - out->unacked_since >= NEAP_UNI_STALL_TIME;
+}
+
 /* Where a receiver should start its window. The sender announces this in an EMPTY or SYNC_OK
  * message, or in a DATA message flagged `first`. */
 struct window_start {
@@ -358,6 +382,10 @@ void neap_unicast_open_send(struct unicast *u, struct peer *p);
  * connection_reset event up. If `notify_peer` is true and the peer is in the view, also sends the
  * peer a CLOSE message. */
 void neap_unicast_close_send(struct unicast *u, struct peer *p, bool notify_peer);
+/* Counts a loss of messages to `p`, and sends a connection_reset event up. */
+void neap_unicast_report_reset(struct unicast *u, struct peer *p);
+/* Closes the connections of an address that no longer stands for its name, and lets it expire. */
+void neap_unicast_retire(struct unicast *u, struct peer *p);
 /* Opens the incoming connection at the starting seqno that the sender has `announced`. If that
  * connection is already open, skips any missing messages before that seqno. Appends the messages
  * that become deliverable to `up`. The caller must first reject outdated connection ids, or an old
@@ -531,6 +559,17 @@ void neap_unicast_on_applied(struct unicast *u, struct peer *p);
 /* Timer callback that sends a delayed ack. */
 neap_timer_fn neap_unicast_on_ack_timer;
 
+/* ---- link.c ---- */
+
+/* Addresses each reliable message of `batch` to its link, or takes it out to wait for that. */
+void neap_unicast_route(struct unicast *u, struct neap_batch *batch);
+/* Finds out whether `peer` (may be NULL) is the newest address of its name, if that is unknown. */
+void neap_unicast_challenge(struct unicast *u, struct neap_peer *peer);
+/* Makes `newest`, which has acked its last challenge, the address of its name. */
+void neap_unicast_confirm(struct unicast *u, struct peer *newest);
+/* Timer callback that searches for the name for which messages wait. */
+neap_timer_fn neap_unicast_on_lookup_timer;
+
 /* ---- jgroups.c ---- */
 
 /* Returns how many more messages the peer of `pacer` has room for, or UINT64_MAX if unlimited. */
@@ -541,6 +580,8 @@ uint64_t neap_unicast_jgroups_window(const struct neap_pacer *pacer);
 /* Returns the mode (ack or nak) for sending to `p`. This is the configured mode, except that ack
  * mode is always used for the local member and for a peer that cannot switch modes. */
 enum neap_uni_mode neap_unicast_send_mode(const struct peer *p);
+/* Tells the peer the connection's mode (ack or nak) in a reliable, ordered MODE message. */
+void neap_unicast_send_mode_msg(struct unicast *u, struct peer *p);
 /* Adds the header that a Neap receiver needs in order to open the connection at message `m`. The
  * header carries the connection's original id, its mode (ack or nak) and its number of mode changes
  * (the epoch). It is omitted if the connection has always had the same id and been in ack mode. */

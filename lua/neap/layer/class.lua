@@ -430,7 +430,11 @@ return function(name, definition, methods)
   c.name, c.doc, c.abi, c.refs = name, definition.doc, C.NEAP_ABI, 1
   c.requires, c.requires_above = class.requires, definition.requires_above or ""
   c.conflicts = definition.conflicts or ""
-  c.provides, c.bypass = definition.provides or "", parse_bypass(name, definition.bypass)
+  class.provides = definition.provides or "" -- Keeps the string alive for C.
+  if definition.fixed_members or class.provides:find "%f[%S]view%f[%s(%z]" then
+    class.provides = ("members " .. class.provides):gsub(" $", "")
+  end
+  c.provides, c.bypass = class.provides, parse_bypass(name, definition.bypass)
   c.traits = definition.optional and C.NEAP_OPTIONAL or 0
   c.size = ffi.sizeof "struct neap_bind_layer"
   -- Per-member state is kept in Lua, but C calls peer_gone only if it allocated some state too.

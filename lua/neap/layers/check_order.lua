@@ -7,7 +7,7 @@
 -- The receiver keeps a position in that list, and moves it to the next occurrence of each body that
 -- it delivers. The position is thus never ahead of the truth, and a body that occurs only before it
 -- is a duplicate or out of order. A gap is reported only between two messages that are identified
--- for certain, and were sent and delivered in one view.
+-- for certain, and were sent and delivered in one view, or between two resets of a link.
 
 local neap = require "neap"
 
@@ -17,17 +17,19 @@ local KEY_BYTES = 64 -- Bodies that differ only after this many bytes count as e
 -- Returns what identifies a message, or nil if it is not checked.
 local function key_of(self, m)
   local is_checked = m.to and self.ucast_fifo or not m.to and self.mcast_fifo
-  if not is_checked or m.oob or not m.reliable or m.len == 0 or not m.body then return nil end
-  return m.body:sub(1, KEY_BYTES) .. #m.body
+  if not is_checked or m.oob or not m.reliable then return nil end
+  local bytes = self.has_links and self:pack(m) or m.body -- A protocol's messages are often empty.
+  return bytes and #bytes > 0 and bytes:sub(1, KEY_BYTES) .. #bytes or nil
 end
 
 local function stream_of(self, from, to)
   local streams, name = self:shared(), from .. " " .. (to or "")
-  streams[name] = streams[name] or { count = 0, positions = {}, views = {}, receivers = {} }
+  streams[name] = streams[name]
+    or { count = 0, resets = 0, positions = {}, views = {}, receivers = {} }
   return streams[name]
 end
 
-local function view_id(self) return self:view() and self:view().id or "" end
+local function view_id(self, stream) return self:view() and self:view().id or stream.resets end
 
 -- Returns the index of the first element of a sorted list that is greater than `value`.
 local function first_after(list, value)
@@ -40,13 +42,13 @@ local function first_after(list, value)
 end
 
 local function check(self, m, key)
-  local stream = stream_of(self, m.from_address, m.to and self:address())
+  local stream = stream_of(self, m.from_address, self.has_links and m.to or m.to_address)
   local positions = stream.positions[key]
   local last = stream.receivers[self:address()] or { position = 0 }
   if not positions then last.certain_in = nil end -- The debugger may have edited the body.
   if not positions or stream.count == MAX_MESSAGES then return end
   local index, kind = first_after(positions, last.position), m.to and "unicast" or "multicast"
-  local position, view = positions[index], view_id(self)
+  local position, view = positions[index], view_id(self, stream)
   self.checked = self.checked + 1
   if not position then
     return self:violation("%s's %s #%d is a duplicate or out of order, after #%d", m.from, kind,
@@ -72,19 +74,27 @@ return neap.layer "check_order" {
     switch("mcast_reliable", "With mcast_fifo: check multicasts for gaps."),
     switch("ucast_fifo", "Check the order of unicasts."),
     switch("ucast_reliable", "With ucast_fifo: check unicasts for gaps."),
+    neap.param { "has_links", default = false,
+      doc = "Unicasts go to fixed members: identify them by name, and also by their headers." },
     neap.counter { "checked", unit = "messages", doc = "Incoming messages that were checked." },
   },
 
   each_down = function(self, m)
     local key = key_of(self, m)
-    local stream = key and stream_of(self, self:address(), m.to_address)
+    local stream = key and stream_of(self, self:address(), self.has_links and m.to or m.to_address)
     if stream and stream.count < MAX_MESSAGES then
       stream.count = stream.count + 1
       stream.positions[key] = stream.positions[key] or {}
       table.insert(stream.positions[key], stream.count)
-      stream.views[stream.count] = view_id(self)
+      stream.views[stream.count] = view_id(self, stream)
     end
     self:pass_down(m)
+  end,
+
+  event = function(self, e)
+    if e.kind ~= "connection_reset" or not self.has_links then return end
+    local stream = stream_of(self, self:address(), e.peer)
+    stream.resets = stream.resets + 1
   end,
 
   each_up = function(self, m)

@@ -122,6 +122,8 @@ local function settings_of(checker, description, index)
   local provided = keys.set(core.guarantees(spec, anchors)) -- `spec` points into `anchors`.
   local settings = {}
   for _, guarantee in ipairs(checker) do settings[guarantee] = provided[guarantee] or false end
+  local above = guarantees.of(description.layers[index].class, "requires_above")
+  settings.has_links = above.members and not find_provider(description.layers, "view")
   return settings
 end
 

@@ -31,7 +31,7 @@ local function provided_by(description, layers)
       if C.neap_stack_provides(layer.pointer.stack, name) then provided[name] = true end
     end
   end
-  provided.jgroups5 = nil -- It describes the wire format, not the behaviour in a run.
+  provided.jgroups5, provided.members = nil, nil -- They describe the stack, not a run.
   return provided
 end
 

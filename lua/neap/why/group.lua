@@ -27,10 +27,13 @@ local text = require "neap.why.text"
 local group = {}
 
 -- Retaining sent messages for retransmission is normal. why() reports it as a problem only when
--- they fill at least this fraction of the send window.
+-- they fill at least this fraction of the send window, or when a fixed member does not ack them.
 local RETENTION_THRESHOLD = 0.5
 
 local function has_high_retention(snapshot, channel)
+  for _, connection in ipairs(snapshot:inspect(channel, "unicast", "windows")) do
+    if connection.link_overdue then return true end
+  end
   local capacity = snapshot:number(channel, "nakack", "effective_window_bytes")
   return capacity > 0
     and snapshot:number(channel, "nakack", "retained_bytes") >= capacity * RETENTION_THRESHOLD
