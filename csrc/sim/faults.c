@@ -38,12 +38,13 @@ static bool link_has_rules(const struct sim *sim, const struct host *from, const
 
 /* Returns the first fault rule that fires for message `m` and counts its hit, or returns NULL. `m`
  * is NULL if the packet could not be decoded. */
-static const struct rule *fire_rule(
-  struct sim *sim, const struct host *from, const struct host *to, const struct neap_msg *m)
+static const struct rule *fire_rule(struct sim *sim, const struct host *from, const struct host *to,
+  const struct neap_msg *m, bool only_delays)
 {
   struct neap_rule_context context = {&sim->registry, address_of, sim};
   for (uint32_t r = 0; r < sim->rule_count; r++) {
     struct rule *rule = &sim->rules[r];
+    if (only_delays && rule->action != NEAP_RULE_DELAY) continue;
     if (!applies_to_link(rule, from, to) || !neap_rule_matches(&rule->rule, &context, m)) continue;
     if (!neap_rule_hit(&rule->rule)) continue;
     neap_sim_hash_event(sim, SIM_RULE, to, (uint64_t)rule->id << 32 ^ rule->rule.hits);
@@ -126,8 +127,9 @@ void neap_sim_rules_free(struct sim *sim)
  *     [header, count 2][A][C]       arrives on time
  *     [header, count 1][B]          arrives later
  *
- * At most one rule fires per message, the oldest first. An undecodable packet is treated as one
- * message without headers. An undecodable tail stays with the messages that arrive on time.
+ * One rule fires per message, the oldest first, but a message that has been duplicated can also be
+ * delayed. An undecodable packet is treated as one message without headers. An undecodable tail
+ * stays with the messages that arrive on time.
  *
  * The parts of a sealed packet are sealed again by its sender. An injected packet has no sender
  * that could vouch for it, so if it is sealed, it counts as undecodable. */
@@ -213,11 +215,15 @@ static void begin_rewrite(struct rewrite *s)
 
 static void apply_to_message(struct rewrite *s, const struct neap_msg *m)
 {
-  const struct rule *rule = fire_rule(s->sim, s->packet->from, s->to->host, m);
+  const struct rule *rule = fire_rule(s->sim, s->packet->from, s->to->host, m, false);
+  if (rule && rule->action == NEAP_RULE_DUPLICATE) {
+    s->sim->counts.duplicated++;
+    schedule_separately(s, rule);
+    rule = fire_rule(s->sim, s->packet->from, s->to->host, m, true);
+  }
   if (rule && rule->action == NEAP_RULE_DELAY) s->sim->counts.delayed++;
-  if (rule && rule->action == NEAP_RULE_DUPLICATE) s->sim->counts.duplicated++;
   if (rule && rule->action != NEAP_RULE_DROP) schedule_separately(s, rule);
-  if (rule && rule->action != NEAP_RULE_DUPLICATE) {
+  if (rule) {
     begin_rewrite(s);
   } else if (s->slab) {
     neap_write_bytes(&s->w, s->decoder.begin, bytes_between(s->decoder.begin, s->decoder.end));

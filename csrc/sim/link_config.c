@@ -20,7 +20,7 @@ const struct neap_attr neap_sim_attrs[] = {
     .doc = "Probability, from 0 to 1, that a packet is lost. A packet larger than `mtu` takes "
            "this risk once per IP fragment."},
   {NEAP_PARAM, "duplicate", AT(duplicate), "", 0, 0, 1000000, .type = NEAP_REAL, .live = NEAP_NOW,
-    .doc = "Probability, from 0 to 1, that a second copy of a packet arrives later."},
+    .doc = "Probability, from 0 to 1, that a copy of a packet arrives right after it."},
   {NEAP_PARAM, "reorder", AT(reorder), "", 0, 0, 1000000, .type = NEAP_REAL, .live = NEAP_NOW,
     .doc = "Probability, from 0 to 1, that a packet gets an extra delay of up to 2 * (`latency` "
            "+ `jitter`) + 1ms, so that later packets can overtake it."},

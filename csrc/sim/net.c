@@ -5,8 +5,8 @@
  * A packet larger than the link's MTU is queued and lost in IP fragments, and arrives only if all
  * of them do. The fragments that survive still use bandwidth.
  *
- * A link is FIFO unless `reorder` selects a packet. Random decisions come from the link's own
- * generator and precede the fault rules, so neither a rule nor another link changes them. */
+ * A link is FIFO unless `reorder` selects a packet or its copy. Random decisions come from the
+ * link's own generator and precede the fault rules, so no rule or other link changes them. */
 
 #include "sim/net.h"
 
@@ -23,7 +23,7 @@
 
 /* Ephemeral port numbers start above this value. */
 enum { FIRST_PORT = 40000 };
-/* A reordered or duplicated packet gets a random extra delay of up to 2 * (latency + jitter) plus
+/* A reordered packet gets a random extra delay of up to 2 * (latency + jitter) plus
  * this many ns. The constant makes reordering possible even on a link without latency. */
 enum { MIN_REORDER_SPREAD = 1000000 };
 
@@ -395,7 +395,9 @@ static void transmit(struct sim *sim, struct packet packet, struct endpoint *to)
       at += 1 + neap_random_below(&link->random, spread);
     else
       link->last_arrival = at;
-    if (duplicate) copy_at = at + neap_random_below(&link->random, spread);
+    if (duplicate) copy_at = at;
+    if (duplicate && neap_random_bool(&link->random, spec->reorder))
+      copy_at += 1 + neap_random_below(&link->random, spread);
     sim->counts.reordered += reorder;
     sim->counts.duplicated += duplicate;
   }

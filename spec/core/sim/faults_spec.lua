@@ -142,6 +142,19 @@ describe("fault rules", function()
     assert.equal(0, chans.cho.fifo.stale)
   end)
 
+  it("delay a message that an older rule has duplicated", function()
+    local sim, chans, received = new_group { seed = 1 }
+    sim:duplicate { body = "one", to = "bob", by = "30ms" }
+    sim:delay { body = "one", to = "bob", by = "10ms" }
+    send(sim, chans.ann, "one")
+    sim:run "5ms"
+    assert.equal("", bodies(received.bob))
+    sim:run "10ms"
+    assert.equal("one", bodies(received.bob))
+    sim:run "30ms"
+    assert.equal(1, chans.bob.fifo.stale)
+  end)
+
   it("reject invalid options and suggest corrections", function()
     local sim = new_group { seed = 1 }
     local function error_of(rule)

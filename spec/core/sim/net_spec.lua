@@ -127,6 +127,21 @@ describe("the simulated network", function()
     assert.equal(4000, #received.ann) -- Loopback delivery is lossless.
   end)
 
+  it("lets a copy arrive late only with reordering", function()
+    local function arrivals(reorder)
+      local sim, chans, received =
+        new_group({ seed = 1, duplicate = 1, reorder = reorder }, "ann", "bob")
+      for n = 1, 9 do
+        send(sim, chans.ann, tostring(n))
+        sim:run "200us"
+      end
+      sim:run "50ms"
+      return bodies(received.bob)
+    end
+    assert.equal("1 1 2 2 3 3 4 4 5 5 6 6 7 7 8 8 9 9", arrivals(0))
+    assert.not_equal("", (arrivals(0.5):gsub("(%d) %1 ?", "")))
+  end)
+
   it("drops every packet at loss 1 and none at loss 0", function()
     local sim, chans, received = new_group({ seed = 1, loss = 1 }, "ann", "bob")
     send(sim, chans.ann, "lost")
