@@ -30,6 +30,7 @@ local errors = require "neap.base.errors"
 local event = require "neap.layer.event"
 local ffi = require "ffi"
 local handlers = require "neap.layer.handlers"
+local header = require "neap.layer.header"
 local host = require "neap.stack.host"
 local keys = require "neap.base.keys"
 local fs = require "neap.base.fs"
@@ -169,6 +170,7 @@ local function publish_metrics(instance)
     values[metric.index].number = value
   end
 end
+layer.publish_metrics = publish_metrics
 
 -- Runs after each layer callback. Copies the metrics to C and frees the messages that the callback
 -- did not pass on or retain. If the batch `discarded` is given, those messages are moved to it
@@ -200,6 +202,7 @@ local function finish_call(instance, discarded)
   if instance.strict and instance.boxes_used > 0 then instance.boxes = {} end
   instance.boxes_used, instance.callback_count = 0, instance.callback_count + 1
   publish_metrics(instance)
+  if instance.watcher then instance.watcher.handling(nil) end
   if instance.durable then instance.durable:commit() end
 end
 
@@ -340,7 +343,7 @@ callbacks[C.NEAP_CALLBACK_CLOSE] = function(instance)
   local close = instance.class.definition.close
   local ok, err = true, nil
   running.remove(instance)
-  instance.in_batch = false
+  instance.in_batch, instance.watcher = false, nil
   if close and not core.in_finalizer() then ok, err = call_passive(instance, "close") end
   for index = instance.held_count, 1, -1 do
     local box = instance.held[index]
@@ -554,7 +557,7 @@ function layer.define(name)
     public.check_count("layer " .. name, 1, definition, ...)
     local class = errors.at(where, build_class, name, definition, layer_api.Layer)
     class.source, class.text = caller.source, source_text(caller.source, definition)
-    class.factory = new_instance
+    class.factory, class.checksum = new_instance, header.hash(class.text)
     if program and getfenv(caller.func) == program.globals then class.process = program.process end
     if not host.is_trial then classes.add(class) end
     return setmetatable({ name = name, class = class }, {

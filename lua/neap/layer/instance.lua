@@ -52,6 +52,8 @@ local view_of = require "neap.runtime.view"
 ---@field boxes neap.Message[] pool of boxes for the other messages of the current callback
 ---@field boxes_used integer number of `boxes` that the current callback has used
 ---@field callback_count integer tells observers whether the state may have changed
+---@field watcher? table Only while states are recorded. `handling(item)` is told of each message
+---  and timer before the layer handles it, and of nil afterwards; `passing_up(m)` of each delivery.
 ---@field pending integer number of those that have not been passed on, freed or held
 ---@field held neap.Message[] messages retained by self:hold()
 ---@field held_count integer Their number. In Debian 12's luajit, a compiled `#held` misses a change
@@ -213,6 +215,7 @@ end
 function Layer:pass_up(box)
   local instance = instance_of(self)
   unbox(instance, box)
+  if instance.watcher then instance.watcher.passing_up(box) end
   local c = instance.c
   if box.place == IN_BATCH and not instance.durable then
     if c.down_run > 0 then C.neap_bind_move_runs(c) end
@@ -316,6 +319,7 @@ local function next_message(instance)
     instance.current = box
   end
   box.m, box.place, box.owner = m, IN_BATCH, instance.number
+  if instance.watcher then instance.watcher.handling(box) end
   return box
 end
 

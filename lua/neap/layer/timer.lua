@@ -153,6 +153,7 @@ end
 function Timers:fire(number)
   local timer = self.running[number]
   release(timer)
+  if self.instance.watcher then self.instance.watcher.handling(timer) end
   local f = self.reloaded[timer.f] or timer.f
   f(self.instance.object)
 end

@@ -162,6 +162,7 @@ local function add_class(self, class)
   if class.factory and not text then
     self.save_closure = self.save_closure or require "neap.runtime.closure" (literal)
     entry.closure = self.save_closure(class.definition)
+    entry.checksum = path and fs.type(path) and class.checksum -- Tells whether the file changes.
   end
 end
 

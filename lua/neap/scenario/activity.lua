@@ -64,11 +64,12 @@ end
 
 --- Makes a step run at its time, which counts from the start of the schedule.
 ---@param step table
-function Activity:start_step(step)
+---@param start? number that start, if it is still to come
+function Activity:start_step(step, start)
   local run, world = self.run, self.run.sim.world
   table.insert(run.steps, step)
   run.sim:spawn(function()
-    world:wait(world:waiter(), run.start + step.at - world:now())
+    world:wait(world:waiter(), math.max(0, (start or run.start) + step.at - world:now()))
     local call = begin_call(self, { kind = "step", step = step,
       channel = run.channels[schedule.member(step)] })
     local ok, code, detail = schedule.perform(step, run)

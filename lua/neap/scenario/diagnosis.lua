@@ -1,5 +1,5 @@
 -- Describes the failure of a scenario. Runs its case once more, to write a recording, a report
--- and a text that fits a screen. Whatever the text leaves out is in the report.
+-- and a text that fits a screen, apart from its steps. Whatever it leaves out is in the report.
 
 local Recorder = require "neap.runtime.recorder"
 local attribute = require "neap.runtime.attribute"
@@ -12,6 +12,7 @@ local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
 local runner = require "neap.scenario.runner"
+local saved_case = require "neap.scenario.saved_case"
 local stacks = require "neap.stack"
 local watchdog = require "neap.scenario.watchdog"
 
@@ -29,10 +30,10 @@ local function shell_word(text)
   return "'" .. text:gsub("'", [['\'']]) .. "'"
 end
 
-local function rerun_command(seed)
+local function rerun_command(variable, value)
   -- Suggest `neap run` if it started this script, because plain busted might not find Neap.
   local launcher = arg and arg.launcher or package.loaded.busted and "busted" or "neap run"
-  local words = { ("NEAP_SEED=%d"):format(seed), launcher }
+  local words = { variable .. "=" .. shell_word(value), launcher }
   if launcher ~= "busted" and arg and arg[0] then
     for index = 0, #arg do table.insert(words, shell_word(tostring(arg[index]))) end
   else
@@ -40,6 +41,10 @@ local function rerun_command(seed)
     table.insert(words, shell_word(tostring(file)))
   end
   return table.concat(words, " ")
+end
+
+local function reproduce_line(seed)
+  return "\nto reproduce: " .. rerun_command("NEAP_SEED", ("%d"):format(seed))
 end
 
 -- Returns the diagnosis from neap.why if the group is stuck at the end of the simulation, or nil.
@@ -54,29 +59,30 @@ local function explain_stall(run)
 end
 
 -- Joins sections { heading, body } into at most ROWS rows, counting lines that the terminal wraps.
--- The sections take turns to add `weight` lines (default 1) from the start of their bodies, or with
--- `is_timeline` from the end.
+-- The sections take turns to add `weight` (default 1) entries { text, position }: those of their
+-- list `entries`, or else the lines of their bodies. A section with `is_whole` is not limited.
 local function fit(sections, has_report)
   local free, output = ROWS, {}
-  local function height(line) return math.ceil(#line / COLUMNS) end
+  local function height(text)
+    local rows = 0
+    for line in text:gmatch "[^\n]+" do rows = rows + math.ceil(#line / COLUMNS) end
+    return rows
+  end
   for _, section in ipairs(sections) do
-    section.rest, section.shown = {}, {}
+    section.rest, section.shown = section.entries or {}, {}
     for line in (section[2] or ""):gsub("\t", "  "):gmatch "[^\n]+" do
-      table.insert(section.rest, format.printable(line, MAX_LINE_BYTES):sub(1, 4 * COLUMNS))
+      local text = format.printable(line, MAX_LINE_BYTES):sub(1, 4 * COLUMNS)
+      table.insert(section.rest, { text = text, position = #section.rest + 1 })
     end
+    if section.is_whole then section.rest, section.shown = {}, section.rest end
     section.heading = section[1] and format.printable(section[1], MAX_LINE_BYTES) or nil
     free = free - height(section.heading or "") - math.min(1, #section.rest) -- for "(3 more)"
   end
-  local function show(section, line)
-    local position = section.is_timeline and 1 or #section.shown + 1
-    table.insert(section.shown, position, line)
-  end
   local function take(section)
-    local index = section.is_timeline and #section.rest or 1
-    local cost = height(section.rest[index] or "") - (#section.rest == 1 and 1 or 0)
-    if not section.rest[index] or cost > free then return end
+    local cost = section.rest[1] and height(section.rest[1].text) - (#section.rest == 1 and 1 or 0)
+    if not cost or cost > free then return end
     free = free - cost
-    show(section, table.remove(section.rest, index))
+    table.insert(section.shown, table.remove(section.rest, 1))
   end
   for _ = 1, ROWS do
     for _, section in ipairs(sections) do
@@ -84,11 +90,13 @@ local function fit(sections, has_report)
     end
   end
   for _, section in ipairs(sections) do
-    if section.rest[1] then
-      show(section, ("  (%d more%s)"):format(#section.rest, has_report and " in the report" or ""))
-    end
     output[#output + 1] = section.heading
-    output[#output + 1] = section.shown[1] and table.concat(section.shown, "\n")
+    table.sort(section.shown, function(a, b) return a.position < b.position end)
+    for _, entry in ipairs(section.shown) do table.insert(output, entry.text) end
+    local more = #section.rest + (section.earlier or 0)
+    if more > 0 then
+      table.insert(output, ("  (%d more%s)"):format(more, has_report and " in the report" or ""))
+    end
   end
   return table.concat(output, "\n")
 end
@@ -127,7 +135,7 @@ function diagnosis.add_brief(spec, failure)
   failure.diagnosis = fit { { diagnosis.headline(spec, failure), failure.detail },
     { failure.note } }
   failure.text = failure.diagnosis
-    .. (failure.seed and "\nto reproduce: " .. rerun_command(failure.seed) or "")
+    .. (failure.seed and reproduce_line(failure.seed) or "")
   return failure
 end
 
@@ -161,17 +169,21 @@ function diagnosis.add(spec, failure, reason)
   local text = fit({
     cause, { failure.note }, { run.note }, { warning, stall },
     { ("members %s; %s:"):format(format.names(case.members), shrinking), steps,
-      weight = #case.steps <= ROWS / 2 and #case.steps },
+      is_whole = true },
     { next(case.net) and "  net = " .. Recorder.text(Recorder.plain(case.net)) },
     { next(case.varied or {}) and "  parameters: " .. Recorder.text(case.varied) },
-    { "timeline in ms (* is a fault or other event):", story.timeline, is_timeline = true,
-      weight = 2 },
+    { "timeline in ms (* is a fault or other event):", entries = story.timeline,
+      earlier = story.earlier, weight = 5 }, { story.omitted },
     { story.states and "last state of each member:", story.states }, { story.unknown },
   }, failure.report)
   failure.diagnosis = ("%s%s\nto replay: %s --repl"):format(text,
     failure.report and "\nreport: " .. path or "",
     recorder:replay_command(shell_word(failure.recording)))
-  failure.text = failure.diagnosis .. "\nto reproduce: " .. rerun_command(case.seed)
+  if saved_case.save(spec, case, base .. ".case") then
+    failure.diagnosis = ("%s\nafter an edit: %s"):format(failure.diagnosis,
+      rerun_command("NEAP_CASE", base .. ".case"))
+  end
+  failure.text = failure.diagnosis .. reproduce_line(case.seed)
 end
 
 return diagnosis

@@ -1,6 +1,7 @@
 -- Explains a failed run: merges its faults and steps with the changes of the members' states into
 -- one timeline, for the text of the failure and for its report (report/failure.js).
 
+local causes = require "neap.scenario.causes"
 local checkers = require "neap.stack.checkers"
 local format = require "neap.base.format"
 local keys = require "neap.base.keys"
@@ -18,23 +19,13 @@ local SHORT_ROWS, BUSY_VALUES, IMPORTANT_WEIGHT = 20, 12, 1 / 5
 local RARE_VALUES = 4 -- A counter with more values counts routine work, and is always left out.
 local MERGE_WINDOW = 5e6 -- Nanoseconds: a few times the default latency.
 local MAX_OPERATIONS = 60 -- Operations around a violation of linearizability, in the report.
-local LINE_WIDTH, ROW_BYTES = 100, 140 -- A row of the timeline takes about two lines at most.
-
--- Names the fields, without the layer if there is only one.
-local function label_fields(fields)
-  local layers = {}
-  for _, field in ipairs(fields) do
-    if field.layer then layers[field.layer] = true end
-  end
-  for _, field in ipairs(fields) do
-    field.label = #keys.sorted(layers) > 1 and field.id or field.name
-  end
-end
+local LINE_WIDTH, ROW_BYTES = 100, 220 -- A row of the timeline takes about three lines at most.
+local LAST_ROWS = 5 -- Those that are shown in any case, including the failure itself.
 
 -- ---- The timeline -------------------------------------------------------------------------------
 
--- Returns rows { time, kind, member, text } up to time `at`. A row of the kind "state" has the
--- simultaneous changes of one member; the others are the collector's marks.
+-- Returns rows { time, kind, member, text } up to time `at`. A row of the kind "state" is from
+-- States:rows; the others are the collector's marks.
 local function build_rows(run, at, is_omitted)
   local rows, marks, next_mark = {}, run.sim.world.collector.marks, 1
   local has_views = checkers.provides(run.spec.stack, "view")
@@ -45,38 +36,32 @@ local function build_rows(run, at, is_omitted)
         or mark.kind == "view" and not has_views
       if mark.time <= at and not is_setup then rows[#rows + 1] = mark end
     end
-    next_mark = last + 1
+    next_mark = math.max(next_mark, last + 1)
   end
-  for _, change in ipairs(run.states.changes) do
-    add_marks(change.marks_before)
-    if change.time <= at and change.differences and not is_omitted[change.field] then
-      local label, row = change.field.label, rows[#rows]
-      local text = label .. table.concat(change.differences, "  " .. label)
-      if row and row.kind == "state" and row.member == change.member
-        and row.time == change.time then
-        row.text = row.text .. "  " .. text
-      else
-        rows[#rows + 1] =
-          { time = change.time, kind = "state", member = change.member, text = text }
-      end
-    end
+  for _, row in ipairs(run.states:rows(1, is_omitted)) do
+    add_marks(row.marks_before)
+    if row.time <= at then rows[#rows + 1] = row end
   end
   add_marks(#marks)
   return rows
+end
+
+-- Inserts a row after all those up to the time `last`.
+local function insert_row(rows, row, last)
+  local position = #rows + 1
+  while position > 1 and rows[position - 1].time > last do position = position - 1 end
+  table.insert(rows, position, row)
 end
 
 -- Inserts the operations that cannot be ordered, at their invocations and results.
 local function add_operations(rows, run, failure)
   for _, item in ipairs(failure.verdict and failure.verdict.operations or {}) do
     for index, time in ipairs { item.invoked, item.completed } do
-      local position = #rows + 1
-      while position > 1 and rows[position - 1].time >= time + index - 1 do
-        position = position - 1
-      end
       if time <= failure.at then
-        table.insert(rows, position, { time = time, kind = "step",
+        insert_row(rows, { time = time, kind = "step",
           member = run.channels[item.client] and item.client,
-          text = item.client .. (index == 1 and " starts " .. item.call or " ends " .. item.text) })
+          text = item.client .. (index == 1 and " starts " .. item.call or " ends " .. item.text) },
+          time + index - 2)
       end
     end
   end
@@ -147,6 +132,9 @@ local function timeline(run, failure)
       end
     end
     if #rows <= SHORT_ROWS or not worst then
+      for _, loss in ipairs(run.states.losses) do
+        if loss.time <= at then insert_row(rows, loss, loss.time) end
+      end
       local earlier = math.max(0, #rows - MAX_ROWS)
       return { unpack(rows, earlier + 1) }, earlier, omitted
     end
@@ -158,8 +146,9 @@ end
 
 local function ms(time) return ("%10.1f"):format(time / 1e6) end
 
-local function timeline_text(rows, omitted, failure)
-  local cells = {}
+-- Returns the rows as a list of { text, position }, in which those that matter most are first.
+local function timeline_entries(rows, failure)
+  local cells, entries = {}, {}
   for _, row in ipairs(rows) do
     local prefix = row.kind == "state" and "" or row.kind == "step" and "* "
       or ("* %s%s"):format(row.kind, row.text ~= "" and " " or "")
@@ -167,10 +156,22 @@ local function timeline_text(rows, omitted, failure)
       { ms(row.time), format.names(row.members), format.printable(prefix .. row.text, ROW_BYTES) })
   end
   table.insert(cells, { ms(failure.at), "", "* " .. format.printable(failure.summary, ROW_BYTES) })
-  local lines = { format.columns(cells, LINE_WIDTH) }
-  lines[2] = omitted[1] and ("  left out, because they change too often: %s (see 'watch')")
-    :format(table.concat(omitted, ", "))
-  return table.concat(lines, "\n")
+  for line in format.columns(cells, LINE_WIDTH):gmatch "[^\n]+" do
+    local position = #entries + 1
+    if cells[position] and line:find(cells[position][1], 1, true) == 3 then
+      local row = position <= #cells - LAST_ROWS and rows[position] or { rank = 0 }
+      -- The mark of a rule only repeats its step. The messages that it hits have their own rows.
+      local is_minor = schedule.IS_RULE[row.kind] or row.kind == "misses"
+      entries[position] = { text = line, position = position,
+        rank = row.rank or is_minor and causes.OTHER or causes.DECISIVE }
+    else -- The line continues a row.
+      entries[#entries].text = entries[#entries].text .. "\n" .. line
+    end
+  end
+  table.sort(entries, function(a, b)
+    return a.rank < b.rank or a.rank == b.rank and a.position > b.position
+  end)
+  return entries
 end
 
 local function states_text(run, at)
@@ -284,13 +285,15 @@ end
 ---@param failure table
 ---@param stall? string the answer of neap.why
 ---@param source string the case as Lua source
----@return table texts `timeline`, and possibly `states` and `unknown` (entries of `watch`)
+---@return table story the entries `timeline`, the number of `earlier` rows, and possibly the texts
+---  `omitted`, `states` and `unknown` (entries of `watch`)
 function explain.run(run, failure, stall, source)
-  run.states:poll()
-  label_fields(run.states.fields)
+  run.states:complete()
   local data = report_data(run, failure)
   run.sim.world.collector.failure, data.stall, data.source = data, stall, source
-  return { timeline = timeline_text(data.rows, data.omitted, failure),
+  return { timeline = timeline_entries(data.rows, failure), earlier = data.earlier,
+    omitted = data.omitted[1] and ("  left out, because they change too often: %s (see 'watch')")
+      :format(table.concat(data.omitted, ", ")),
     states = states_text(run, failure.at), unknown = unknown_text(run) }
 end
 

@@ -104,10 +104,12 @@ local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
 local luajit = require "neap.base.luajit"
 local new_progress = require "neap.scenario.progress"
+local packet_steps = require "neap.scenario.packet_steps"
 local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
 local runner = require "neap.scenario.runner"
 local same_failure = require "neap.scenario.same_failure"
+local saved_case = require "neap.scenario.saved_case"
 local schedule = require "neap.sim.schedule"
 local search = require "neap.scenario.search"
 local shrink = require "neap.scenario.shrink"
@@ -134,17 +136,19 @@ end
 
 -- ---- Running ------------------------------------------------------------------------------------
 
--- Shrinks the case of a failure, and describes it. `show` is as for progress.lua.
-local function minimize(spec, case, failure, limit, show)
+-- Shrinks the case of a failure, and describes it. `show` is as for progress.lua. `reason` says
+-- why `limit` is 0.
+local function minimize(spec, case, failure, limit, show, reason)
   if failure.is_in_workload then -- The case has only the steps that the function has returned.
     failure.seed, failure.case, failure.note = case.seed, case, "the error is in search.workload"
     return diagnosis.add_brief(spec, failure)
   end
-  local fails, reason = nil, "'shrink' is 0"
+  local fails
   -- Without some of its steps, a manual case may still fail after them, where no step explains it.
-  if case.manual then limit, reason = 0, "its steps are manual" end
+  if case.manual then limit, reason = 0, reason or "its steps are manual" end
   local deadline, ending = core.monotonic_clock() + REDUCE_NS, nil
   case.is_reduction = failure.kind ~= "step"
+  reason = reason or "'shrink' is 0"
   if limit > 0 then
     fails, reason = same_failure.new_predicate(case, failure, function(other)
       local result = watchdog.run(case.seed, function() return try_case(spec, other) end)
@@ -152,12 +156,15 @@ local function minimize(spec, case, failure, limit, show)
       return result
     end)
   end
+  local function rewrite(other)
+    return watchdog.run(case.seed, function() return packet_steps(spec, other) end)
+  end
   failure.seed, failure.case = case.seed, shrink.case(case, function(other, tries)
     show(tries, limit)
     local has_failed = fails(other)
     if core.monotonic_clock() > deadline then ending = ending or "its time is used up" end
     return has_failed, ending
-  end, fails and not ending and limit or 0)
+  end, fails and not ending and limit or 0, rewrite)
   show()
   failure.note = failure.note or ending and "shrinking ended early, because " .. ending
   local loop = watchdog.run(case.seed, function() diagnosis.add(spec, failure, reason) end)
@@ -297,6 +304,15 @@ local function run_seeds(spec, plan)
   return reduce(spec, plan, failure, case)
 end
 
+-- Implements scenario.try for the case that NEAP_CASE selects.
+local function run_saved(spec, case)
+  local failure, summary = watchdog.run(case.seed, function() return saved_case.run(spec, case) end)
+  if not failure then return nil, summary end
+  failure.seed = case.seed
+  if failure.kind == "loop" then return diagnosis.add_brief(spec, failure) end
+  return minimize(spec, case, failure, 0, show_nothing, "it comes from NEAP_CASE")
+end
+
 -- ---- Entry points -------------------------------------------------------------------------------
 
 --- Runs a scenario or workload for every combination of settings, with the same seeds for each.
@@ -337,6 +353,8 @@ function scenario.try(spec)
   spec.search = spec.search or not spec.schedule and {} or nil
   check_member_keys(spec, "program")
   check_member_keys(spec, "stacks")
+  local saved = saved_case.read(spec[1])
+  if saved then return watchdog.enable(run_saved, spec, saved) end
   if not spec.search then return watchdog.enable(run_seeds, spec) end
   if spec.members and not spec.members[1] then errors.raise "scenario: a search needs a member" end
   luajit.raise_limits()
@@ -369,7 +387,9 @@ end
 --- A run fails if a condition is not met, a checker reports a violation or an error is raised. The
 --- failing schedule is shrunk and raised as an error, with the seed, a timeline, and the paths of a
 --- report and a recording. Works in busted specs and in plain scripts. Without a schedule, it draws
---- faults and a workload, on all cores, and prints a summary if it finds no failure.
+--- faults and a workload, on all cores, and prints a summary if it finds no failure. If the
+--- environment variable NEAP_CASE names the file of a failure, only that reduced case runs, and
+--- scenarios with other titles are skipped.
 ---
 ---     local scenario = require "neap.scenario"
 ---     scenario {
@@ -382,10 +402,11 @@ end
 ---@param spec neap.ScenarioOptions
 return public.module(setmetatable(scenario, { __call = function(_, spec, ...)
   public.check_count("scenario", 1, spec, ...)
+  if type(spec) == "table" and saved_case.read(spec[1]) == false then return end
   local failure, summary = scenario.try(spec)
   if failure then errors.raise_verdict(failure.text) end
   local is_excused = spec.sometimes and summary.ended_by == "NEAP_SEED"
-  if spec.search or not spec.schedule or is_excused then
+  if spec.search or not spec.schedule or is_excused or summary.ended_by == "NEAP_CASE" then
     io.stdout:write(tostring(summary), "\n")
   end
 end }), "scenario", "pass options in the scenario's table")

@@ -50,8 +50,6 @@ end
 
 -- ---- Faults -------------------------------------------------------------------------------------
 
-local RULES = keys.set { "drop", "delay", "duplicate" }
-
 -- Returns the steps of a case, with each function replaced by its `step_faults`, if it has any.
 local function expanded_steps(case, step_faults)
   local steps = {}
@@ -77,7 +75,7 @@ local function lasting_faults(case, step_faults)
   local active, rules, indices = {}, 0, {}
   for _, step in ipairs(expanded_steps(case, step_faults)) do
     local action = step[1]
-    if RULES[action] then
+    if schedule.IS_RULE[action] then
       rules = rules + 1
       active["rule " .. rules] = step.index
     elseif action == "clear" then

@@ -1,9 +1,9 @@
 -- Minimizes a failing scenario case by delta debugging (Zeller and Hildebrandt, "Simplifying and
 -- Isolating Failure-Inducing Input", 2002).
 --
--- Each round tries to remove steps, pairs of steps, members and network settings, then to shorten
--- the gaps between steps and the message bodies. Rounds repeat until one makes no progress or the
--- budget of runs is spent.
+-- Each round tries to replace the network's faults by steps, to remove steps, pairs of steps,
+-- members and network settings, then to shorten the gaps between steps and the message bodies.
+-- Rounds repeat until one makes no progress or the budget of runs is spent.
 --
 -- Invariant: a change is accepted only if the case still fails in the same way (same_failure.lua).
 
@@ -132,7 +132,7 @@ local function shorten_gaps(self)
   for index = 1, #self.case.steps do
     if self.tries >= self.limit then return end
     local list = self.case.steps
-    local gap = list[index].at - (index > 1 and list[index - 1].at or 0)
+    local gap = list[index].at - math.max(0, index > 1 and list[index - 1].at or 0)
     if gap > 0 and not self:try { steps = shifted(list, index, gap) } then
       for _, unit in ipairs(ROUNDING_UNITS_NS) do
         local round = math.floor(gap / unit) * unit
@@ -164,12 +164,16 @@ end
 ---@param fails function Gets a candidate case and its number. Returns true if it fails in the same
 ---  way, and a second true value to end the shrinking.
 ---@param limit integer maximum number of calls of `fails`
+---@param rewrite? fun(case: table): table[] returns changes to try, as packet_steps.lua does
 ---@return table case the smallest case found, with `tries` and `original_steps`
-function shrink.case(case, fails, limit)
+function shrink.case(case, fails, limit, rewrite)
   local self = setmetatable({ case = case, fails = fails, limit = limit, tries = 0 }, Shrinker)
   local original_steps = #case.steps
   repeat
     self.progressed = false
+    for _, changes in ipairs(rewrite and limit > 0 and rewrite(self.case) or {}) do
+      if self:try(changes) then break end
+    end
     remove_steps(self)
     remove_step_pairs(self)
     remove_members(self)
@@ -178,7 +182,7 @@ function shrink.case(case, fails, limit)
     if not case.has_fixed_bodies then shorten_bodies(self) end
   until not self.progressed or self.tries >= self.limit
   local result = keys.copy(self.case)
-  result.tries, result.original_steps = self.tries, original_steps
+  result.tries, result.original_steps = self.tries, math.max(original_steps, #result.steps)
   return result
 end
 

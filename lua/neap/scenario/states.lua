@@ -2,11 +2,13 @@
 --
 -- A "field" is an attribute or a field of a layer, the result of a user's function, or the list of
 -- delivered bodies. The event loop calls poll around each step, so a change has its exact time.
+-- A Lua layer is also polled after each message and timer, which is then the change's "cause".
 --
 -- Invariant: polling only reads, so it changes neither the run nor its hash.
 
 local Recorder = require "neap.runtime.recorder"
 local attribute = require "neap.runtime.attribute"
+local causes = require "neap.scenario.causes"
 local classes = require "neap.stack.classes"
 local ffi = require "ffi"
 local format = require "neap.base.format"
@@ -81,7 +83,7 @@ local function drop_old_changes(self)
     if index <= half then change.differences = nil end
     if index > half or latest[change.series] == change then kept[#kept + 1] = change end
   end
-  self.changes = kept
+  self.changes, self.cause_counts = kept, {}
 end
 
 -- `field` has `name`, and optionally `layer`, `kind`, `doc` and `is_chosen`. `value` is not copied.
@@ -95,7 +97,7 @@ local function record(self, member, field, value)
   end
   table.insert(self.changes, { time = self.collector.world:now(), member = member.name,
     field = self.fields[id], series = series, text = value_text(self, value, series.skipped or 0),
-    marks_before = #self.collector.marks,
+    marks_before = #self.collector.marks, cause = member.cause,
     differences = member.is_known and differences(self, series.value, value) or nil })
   member.series[id], series.value = series, value
   if #self.changes >= MAX_CHANGES then drop_old_changes(self) end
@@ -134,15 +136,54 @@ local function poll_layer(self, member, layer, name, is_whole)
   end
 end
 
+-- Returns the `watcher` of a Lua layer's instance.
+local function new_watcher(self, member, instance, watched)
+  local watcher = {}
+  function watcher.handling(item)
+    if not pcall(lua_layer.publish_metrics, instance) then return end -- Its callback will fail.
+    self.polled[instance] = nil
+    poll_layer(self, member, instance.c.layer, watched.name, watched.is_whole)
+    self.handled_count = self.handled_count + 1
+    member.cause = item and { text = causes.describe(instance, item, self.names),
+      order = self.handled_count }
+    if not item then return end
+    local key = ("%d %s %s"):format(self.collector.world:now(), member.name, member.cause.text)
+    member.cause.key, member.cause.number = key, (self.cause_counts[key] or 0) + 1
+    self.cause_counts[key] = member.cause.number
+  end
+  function watcher.passing_up(m)
+    local list = member.passed_up
+    if list.instance ~= instance or list.time ~= self.collector.world:now() then
+      member.passed_up = { instance = instance, time = self.collector.world:now() }
+    end
+    table.insert(member.passed_up, { body = m.body, cause = member.cause })
+  end
+  return watcher
+end
+
 -- The list only grows until a restart replaces it, so only its end is compared.
-local function poll_received(self, member, received)
-  local series = member.series.received or { value = {}, count = 0 }
-  member.series.received = series
-  if #received == series.count then return end
-  local first = math.max(0, math.min(series.count, #received - MAX_ENTRIES)) + 1
+local function record_received(self, member, received, count)
+  local series = member.series.received
+  if count == series.count then return end
+  local first = math.max(0, math.min(series.count, count - MAX_ENTRIES)) + 1
   series.value = table.move(series.value, first, series.count, first, {})
-  series.skipped, series.count = first - 1, #received
-  record(self, member, { name = "received" }, table.move(received, first, #received, first, {}))
+  series.skipped, series.count = first - 1, count
+  record(self, member, { name = "received" }, table.move(received, first, count, first, {}))
+end
+
+-- The application gets a message after the layer's turn, so its cause is found by its body.
+local function poll_received(self, member, received)
+  local series, list = member.series.received or { value = {}, count = 0 }, member.passed_up
+  member.series.received = series
+  while list[1] and series.count < #received do
+    local passed = table.remove(list, 1)
+    if list.time == self.collector.world:now() and passed.body == received[series.count + 1] then
+      member.cause = passed.cause
+      record_received(self, member, received, series.count + 1)
+      member.cause = nil
+    end
+  end
+  record_received(self, member, received, #received)
 end
 
 -- Finds the layers to poll. Doing so at every step would take many times as long as the run.
@@ -161,6 +202,7 @@ end
 
 local function poll_member(self, member, channel)
   local changes = introspect.change_count(channel)
+  member.cause = member.address ~= channel.address and { text = "starts" } or nil
   if member.address ~= channel.address or member.changes ~= changes then
     member.address, member.changes = channel.address, changes
     member.layers = watched_layers(self, channel)
@@ -168,6 +210,11 @@ local function poll_member(self, member, channel)
   for _, watched in ipairs(member.layers) do
     local layer = introspect.layer(channel, watched.name)
     if layer then poll_layer(self, member, layer, watched.name, watched.is_whole) end
+    local instance = layer and lua_layer.instance(layer)
+    if instance and not instance.watcher then
+      instance.watcher = new_watcher(self, member, instance, watched)
+      self.is_watched[instance.class.name] = true
+    end
   end
   for _, field in ipairs(self.functions) do
     local ok, value = pcall(function() return Recorder.plain((field.read(channel))) end)
@@ -175,7 +222,7 @@ local function poll_member(self, member, channel)
     record(self, member, field, value)
   end
   if not self.has_choice and channel.received then poll_received(self, member, channel.received) end
-  member.is_known = true
+  member.is_known, member.cause = true, nil
 end
 
 --- Records the changes since the previous call.
@@ -183,35 +230,87 @@ function States:poll()
   for _, entry in ipairs(self.collector.members) do
     local name, channel = entry.name, entry.channel
     if channel and introspect.has_stack(channel) then
-      self.members[name] = self.members[name] or { name = name, series = {}, field_names = {} }
+      self.members[name] = self.members[name]
+        or { name = name, series = {}, field_names = {}, passed_up = {} }
       self.names[channel.address] = name
       poll_member(self, self.members[name], channel)
     end
   end
 end
 
-function States:lines(first)
-  local lines = {}
+-- ---- Rows ---------------------------------------------------------------------------------------
+
+--- Polls, gives each field a `label`, and sets `arrivals` and `losses` (see causes.read_log).
+function States:complete()
+  self:poll()
+  local layers = {}
+  for _, field in ipairs(self.fields) do
+    if field.layer then layers[field.layer] = true end
+  end
+  for _, field in ipairs(self.fields) do
+    field.label = #keys.sorted(layers) > 1 and field.id or field.name
+  end
+  self.arrivals, self.losses = causes.read_log(self.sim, self.is_watched, self.names)
+end
+
+--- Groups the changes by their cause, or without one by member and time. Needs States:complete.
+---@param first integer index of the first change
+---@param is_omitted table<table, boolean> by field
+---@return table[] rows `time`, `member`, `marks_before`, `rank`, `text`, and its start, `cause`
+function States:rows(first, is_omitted)
+  local rows, by_cause = {}, {}
   for index = first, #self.changes do
     local change = self.changes[index]
-    for _, text in ipairs(change.differences or {}) do
-      table.insert(lines, change.member .. "  " .. change.field.name .. text)
+    local field, cause, last = change.field, change.cause, rows[#rows] or {}
+    if change.differences and not is_omitted[field] then
+      local follows_last = last.member == change.member and last.time == change.time
+        and last.marks_before == change.marks_before and not (last.cause and field.layer)
+      local row = by_cause[cause] or not cause and follows_last and last
+      local text = field.label .. table.concat(change.differences, "  " .. field.label)
+      if row then
+        row.text = row.text .. "  " .. text
+      else
+        local is_copy = cause and (self.arrivals[cause.key] or {})[cause.number]
+        local lead = cause and cause.text .. (is_copy and " (copy): " or ": ")
+        row = { time = change.time, kind = "state", member = change.member, cause = lead,
+          text = (lead or "") .. text, marks_before = change.marks_before,
+          rank = is_copy and causes.DECISIVE or causes.OTHER, order = cause and cause.order }
+        local position = #rows + 1 -- A delivery is recorded after the later messages of its turn.
+        while position > 1 and (rows[position - 1].order or 0) > (row.order or math.huge) do
+          position = position - 1
+        end
+        table.insert(rows, position, row)
+        if cause then by_cause[cause] = row end
+      end
+      if field.kind == "gauge" then row.rank = math.min(row.rank, causes.GAUGE) end
+      if not field.layer then row.rank = causes.DECISIVE end
     end
   end
+  return rows
+end
+
+--- Describes the changes from an index on, with a line "MEMBER  CAUSE: DIFFERENCES" for each cause.
+---@param first integer index in `changes`
+---@return string[] lines
+function States:lines(first)
+  self:complete()
+  local lines = self:rows(first, {})
+  for index, row in ipairs(lines) do lines[index] = row.member .. "  " .. row.text end
   return lines
 end
 
 --- Starts recording in a simulation that collects data for a report. The result has `fields`, in
 --- the order of their appearance, and `changes`. A change has `time`, `member`, `field`, the new
---- value as `text`, `marks_before` (the number of the collector's marks at that time) and, unless
---- it is an initial value, `differences`.
+--- value as `text`, `marks_before` (the number of the collector's marks at that time), possibly
+--- a `cause` with a `text` and, unless it is an initial value, `differences`.
 ---@param sim neap.Sim
 ---@param watch? table the option of the scenario
 ---@return table states
 function States.new(sim, watch)
   local self = setmetatable({ collector = sim.world.collector, has_choice = watch ~= nil,
     chosen = keys.set(watch or {}), chosen_layers = {}, functions = {}, attributes = {},
-    polled = {}, names = {}, members = {}, fields = {}, changes = {} }, States)
+    polled = {}, names = {}, members = {}, fields = {}, changes = {},
+    sim = sim, is_watched = {}, cause_counts = {}, handled_count = 0 }, States)
   for _, key in ipairs(keys.sorted(watch or {})) do
     if type(key) == "string" then
       table.insert(self.functions, { name = key, read = watch[key], is_chosen = true })

@@ -68,6 +68,7 @@ local function parse_entry(line, location)
   locations[entry] = location
   return entry
 end
+recording.parse_entry = parse_entry
 
 --- One line of a recording. Its other fields depend on its kind, and are private.
 ---@class neap.RecordingEntry

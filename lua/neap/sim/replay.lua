@@ -28,7 +28,9 @@ local core = require "neap.core"
 local errors = require "neap.base.errors"
 local events = require "neap.runtime.events"
 local format = require "neap.base.format"
+local fs = require "neap.base.fs"
 local guarantees = require "neap.runtime.guarantees"
+local hash = require("neap.layer.header").hash
 local keys = require "neap.base.keys"
 local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
@@ -84,13 +86,24 @@ local function load_class(entry)
   return class
 end
 
+local function has_file_changed(entry)
+  local path = (entry.text or entry.closure and entry.checksum) and tostring(entry.file)
+  local text = path and fs.type(path) == "file" and fs.read_file(path)
+  return text and text ~= entry.text and hash(text) ~= entry.checksum
+end
+
 -- Loads a layer class that the recording uses. If the layer's source has changed since, the source
 -- saved in the recording is used, unless use_current_layers is set.
 function actions.layer(self, entry)
   local name, class = entry[2], classes.find(entry[2])
   local use_recorded = entry.text and not self.use_current_layers
-  if class and use_recorded and select(2, Recorder.source_of(class)) ~= entry.text then
-    table.insert(self.notes, ("layer %s has changed; replaying its recorded source"):format(name))
+  local differs = class and use_recorded and select(2, Recorder.source_of(class)) ~= entry.text
+  if differs or not class and has_file_changed(entry) then
+    table.insert(self.notes, ("layer %s: %s has changed, but the replay uses the recorded code; to "
+      .. "try the new code, %s"):format(name, format.printable(tostring(entry.file), MAX_LINE),
+      self.failure and "run the failure's command 'after an edit'" or "repeat the recorded run"))
+  end
+  if differs then
     self.classes[name] = load_class(entry)
   elseif not class and entry.text then
     load_class(entry)
@@ -374,7 +387,7 @@ local function check_is_data(entries, use_current_layers)
       .. "if you trust its author, add the option --trust (in Lua: trust = true)",
       table.concat(lines, "\n"))
   end
-  local scratch = { classes = {}, stacks = {}, use_current_layers = true }
+  local scratch = { classes = {}, stacks = {}, notes = {}, use_current_layers = true }
   local function check_layers(entry)
     if entry[1] == "layer" or entry[1] == "stack" then actions[entry[1]](scratch, entry) end
     if entry[1] == "edit" and entry[5] then layer_of(scratch, entry[5]) end

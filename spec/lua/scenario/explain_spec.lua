@@ -25,10 +25,11 @@ describe("a failed scenario #once", function()
     assert.equal([[
  100.0 ann * op "crown" "claim"
  100.0 ann term=1 log[1]=claimed (was empty) role=leader
- 101.0 bob term=1
+ 101.0 bob gets claim term=1 from ann: term=1
  500.0 bob * kill
+ 500.0 bob * misses beat term=1 from ann (port unreachable)
  510.0 bob * restart
- 510.0 bob term=0
+ 510.0 bob starts: term=0
  525.0 bob * op "crown" "claim"
  525.0 bob term=1 log[1]=claimed (was empty) role=leader
  525.0 * 'never' condition became true: two leaders
@@ -78,12 +79,14 @@ describe("a failed scenario #once", function()
     has(page, "became true: two leaders")
   end)
 
-  it("fits a screen, and has all steps in its report #slow", function()
+  it("shows all steps, and otherwise fits a screen #slow", function()
     local steps = {}
     for n = 1, 300 do steps[n] = scenario.at(n .. "ms") { "send", "ann", ("x"):rep(150) .. n } end
     steps[301] = scenario.at "1s" (function() error(("a long error\n"):rep(200)) end)
     local failure, rows = fail { schedule = steps, report = build.write("long.html", "") }, 0
-    for line in failure.text:gmatch "[^\n]+" do rows = rows + math.ceil(#line / 100) end
+    local rest, step_count = failure.text:gsub('\n  at "[^\n]*', "")
+    assert.equal(301, step_count)
+    for line in rest:gmatch "[^\n]+" do rows = rows + math.ceil(#line / 100) end
     assert(rows <= 40, failure.text)
     assert.matches("a long error.*more in the report.*timeline in ms.*1100.0", failure.text)
     has(fs.read_file(failure.report), "x300")
@@ -92,7 +95,8 @@ describe("a failed scenario #once", function()
   it("shows the start of a stall rather than its retries", function()
     local failure = fail { never = {}, eventually = function() return false end, within = "1s",
       schedule = { { "op", "ann", "crown", "claim" } }, watch = { "crown.role", "crown.beats" } }
-    assert.matches("ann role=leader.*bob beats=1 %(and %d+ like it%)", timeline(failure))
+    assert.matches("ann role=leader.*bob gets beat term=1 from ann: beats=1 %(and %d+ like it%)",
+      (timeline(failure):gsub("%s+", " ")))
   end)
 
   it("does not suggest healing after a safety violation", function()

@@ -415,7 +415,8 @@ return neap.layer "replay_third" { doc = "Drops a third.", peer = function() ret
     local observers = { ann = { message = function(m) delivered[#delivered + 1] = m.body end } }
     assert.error_matches(function() replay.open(entries) end, "the source of layer 'replay_picky'")
     local player = assert_replays(entries, { handlers = observers, trust = true })
-    assert.same({ "layer replay_picky has changed; replaying its recorded source" }, player.notes)
+    assert.matches("^layer replay_picky: .* has changed, but the replay uses the recorded code",
+      player.notes[1])
     assert.same({ "x", "y" }, delivered)
     assert_replays(entries, { handlers = observers, now = true })
     -- The second replay used the edited layer, which drops every message, so it delivered nothing

@@ -32,6 +32,7 @@ local ENVIRONMENT = {
   { "NEAP_CLUSTER_LABEL", "Separates installations of one program, by making each group NAME "
     .. "into NAME@LABEL." },
   { "NEAP_COMMAND, NEAP_LIB", "Set by `neap` to its own path and its library directory." },
+  { "NEAP_CASE", "The file of a reduced failure, which its scenario runs instead of its seeds." },
   { "NEAP_DATA_DIR", "The directory of a member's stores, such as the log of the stack raft. The "
     .. "default is neap-data/NAME." },
   { "NEAP_HOSTS", "The hosts at which a TCP stack looks for members, separated by commas." },

@@ -1,0 +1,99 @@
+-- Saves the reduced case of a failure, and loads it again if NEAP_CASE names its file.
+--
+-- The file is one line in the syntax of a recording, so it holds only data. A step that contains
+-- code is saved as its index in the scenario's schedule.
+
+local Recorder = require "neap.runtime.recorder"
+local errors = require "neap.base.errors"
+local ffi = require "ffi"
+local fs = require "neap.base.fs"
+local keys = require "neap.base.keys"
+local quantity = require "neap.base.quantity"
+local recording = require "neap.sim.recording"
+local runner = require "neap.scenario.runner"
+local schedule = require "neap.sim.schedule"
+
+local saved_case = {}
+
+local PATH = os.getenv "NEAP_CASE"
+local is_unused = PATH ~= nil
+
+-- Only when the process ends is it certain that no scenario has the title of the case.
+saved_case.exit_check = newproxy(true)
+getmetatable(saved_case.exit_check).__gc = function()
+  if not is_unused then return end
+  io.stderr:write(("neap: NEAP_CASE: no scenario has the title that is in %s\n"):format(PATH))
+  ffi.cdef "void exit(int status);" -- Neap's os.exit would keep the status that it got first.
+  ffi.C.exit(1)
+end
+
+local function is_data(value)
+  if type(value) ~= "table" then return type(value) ~= "function" end
+  if getmetatable(value) then return quantity.is(value) end
+  for _, item in keys.each(value) do -- any order: all must be data
+    if not is_data(item) then return false end
+  end
+  return true
+end
+
+--- Writes a case to a file.
+---@return boolean? is_saved false also if a step has code that is not from the schedule
+function saved_case.save(spec, case, path)
+  local saved, given = { steps = {} }, runner.new_case(spec, case.seed).steps
+  for _, name in ipairs(keys.sorted(case)) do
+    if name ~= "steps" and is_data(case[name]) then saved[name] = case[name] end
+  end
+  for index, step in ipairs(case.steps) do
+    saved.steps[index] = is_data(step) and step or { at = step.at, index = step.index }
+    if not is_data(step) and is_data(given[step.index]) then return false end
+  end
+  return fs.write_private_file(path, Recorder.text { spec[1], Recorder.plain(saved) } .. "\n")
+end
+
+--- Returns the case that NEAP_CASE selects: nil without one, and false if it belongs to another
+--- scenario. Raises an error if the file is unreadable or malformed.
+function saved_case.read(title)
+  if not PATH then return nil end
+  local was_unused = is_unused
+  is_unused = false -- An error needs no second message.
+  local text, problem = fs.read_file(PATH)
+  if not text then errors.raise("NEAP_CASE: %s", problem) end
+  local ok, entry = pcall(recording.parse_entry, text, PATH)
+  local case = ok and type(entry[2]) == "table" and entry[2] or {}
+  if not (tonumber(case.seed) and case.steps and case.members and case.net) then
+    errors.raise("NEAP_CASE: %s is not the saved case of a scenario", PATH)
+  end
+  is_unused = was_unused and entry[1] ~= title
+  return entry[1] == title and case
+end
+
+--- Runs the result of saved_case.read with the scenario's present code.
+---@return table|nil failure
+---@return table? summary if it passes
+function saved_case.run(spec, case)
+  local given = runner.new_case(spec, case.seed).steps
+  for index, step in ipairs(case.steps) do
+    if not step[1] then
+      if is_data(given[step.index]) then
+        errors.raise("NEAP_CASE: step %s of the schedule has changed", tostring(step.index))
+      end
+      case.steps[index] = keys.copy(given[step.index])
+      case.steps[index].at = step.at
+    end
+    -- A refusal is then counted under the text of its step.
+    if case.is_reduction then case.steps[index].is_generated = false end
+  end
+  schedule.read(case.steps)
+  local failure, run = runner.run_case(spec, case, {})
+  run.sim:close()
+  if failure then return failure end
+  local lines = { spec[1] .. ": the saved steps now pass; run without NEAP_CASE for the full test" }
+  for _, label in ipairs(keys.sorted(run.counts.refused)) do
+    local codes = table.concat(keys.sorted(run.counts.refused[label]), ", ")
+    table.insert(lines, ("  refused (%s): %s"):format(codes, label))
+  end
+  local function text() return table.concat(lines, "\n") end
+  return nil, setmetatable({ ended_by = "NEAP_CASE" }, { __tostring = text })
+end
+
+return saved_case

@@ -1,0 +1,213 @@
+-- A failure is told in messages: steps for the network's faults, causes in the timeline, and the
+-- command that runs the reduced steps after an edit.
+
+local States = require "neap.scenario.states"
+local build = require "support.build"
+local expect = require "support.expect"
+local fs = require "neap.base.fs"
+local neap = require "neap"
+local scenario = require "neap.scenario"
+
+local at, has = scenario.at, expect.has
+
+local LAYER = [[
+return require("neap").layer "naive" {
+  doc = "Delivers whatever arrives.", fixed_members = true,
+  headers = { { "data", "seq", "body" }, { "hello" } },
+  open = function(self)
+    self.seq, self.seen = 0, {}
+    self.greeter = self:timer(function() self.is_up = true self:broadcast "hello" end):start "5ms"
+  end,
+  each_down = function(self, m)
+    self.seq = self.seq + 1
+    self:broadcast("data", { seq = self.seq, body = m.body })
+  end,
+  on = {
+    hello = function(self, from) self.seen[from] = true end,
+    data = function(self, from, fields)
+      if self.last == "never" then return end
+      self.last = fields.seq
+      self:pass_up(self:new { from = from, body = fields.body })
+    end,
+  },
+}
+]]
+local naive = assert(loadstring(LAYER))()
+
+local function stack(s) return s.stack "naive" { "A test.", naive {}, s.ping {}, s.udp {} } end
+
+local function fail(options)
+  local spec = { "naive", members = { "ann", "bob" }, stack = stack, report = false }
+  for key, value in pairs(options) do spec[key] = value end
+  local failure = assert(scenario.try(spec))
+  os.remove(failure.recording)
+  os.remove(failure.text:match "NEAP_CASE=(%S+)")
+  return failure, (failure.text:gsub("%s+", " "))
+end
+
+local function sends(count, gap)
+  local steps = {}
+  for n = 1, count do steps[n] = at(n * gap .. "ms") { "send", "ann", "m" .. n } end
+  return steps
+end
+
+local function actions(failure)
+  local list = {}
+  for index, step in ipairs(failure.case.steps) do list[index] = step[1] end
+  return table.concat(list, " ")
+end
+
+local function has_copy(members)
+  local seen = {}
+  for _, body in ipairs(members.bob and members.bob.received or {}) do
+    if seen[body] then return true end
+    seen[body] = true
+  end
+end
+
+describe("a failure that the network causes #once", function()
+  it("is reduced to the copy that matters, despite jitter #slow", function()
+    local failure, text = fail { net = { loss = 0.1, duplicate = 0.1, jitter = "2ms" },
+      schedule = sends(30, 3), never = has_copy }
+    assert.same({}, failure.case.net)
+    assert.equal("duplicate send", actions(failure))
+    assert.matches("bob gets data seq=1 body=m%d+ from ann: last=1 received%[1%]=m%d+ "
+      .. "[%d.]+ bob gets data seq=1 body=m%d+ from ann %(copy%): received%[2%]", text)
+  end)
+
+  it("is reduced if a step sets the network's faults #slow", function()
+    local failure = fail { schedule = { { "net", { duplicate = 0.2 } }, unpack(sends(20, 3)) },
+      never = has_copy }
+    assert.equal("duplicate send", actions(failure))
+  end)
+
+  it("names a message that was lost before the schedule started #slow", function()
+    local failure, text = fail { net = { loss = 0.3 }, schedule = { at "1ms" { "heal" } },
+      never = function(members, sim)
+        return members.ann and members.bob and sim:now() > 100e6 and not members.bob.naive.seen.ann
+      end }
+    assert.same({}, failure.case.net)
+    assert.matches('at "%-[%d.]+ms" { "drop"', text)
+    has(text, "bob * misses hello from ann (dropped by a rule)")
+  end)
+
+  it("keeps the settings if they have hit too many messages #slow", function()
+    local failure = fail { net = { duplicate = 1 }, schedule = sends(250, 1), seeds = 1, shrink = 3,
+      never = function(members) return members.bob and members.bob.received[500] end }
+    assert.same({ duplicate = 1 }, failure.case.net)
+  end)
+
+  it("allows a negative time only for a rule", function()
+    expect.fails("its time", scenario.try, { "early", schedule = { at "-1ms" { "heal" } } })
+  end)
+end)
+
+describe("the timeline of a failure #once", function()
+  it("has a row for each message of a turn, each timer and each start", function()
+    local _, text = fail { seeds = 1, shrink = 0,
+      schedule = { { "send", "ann", "a" }, { "send", "ann", "b" }, at "2ms" { "restart", "bob" } },
+      never = function(_, sim) return sim:now() > 106e6 end }
+    has(text, 'ann is asked to send "b": seq=2')
+    has(text, "gets data seq=1 body=a from ann: last=1 received[1]=a")
+    has(text, "gets data seq=2 body=b from ann: last=2 received[2]=b")
+    has(text, "bob starts: is_up=nil last=nil")
+    has(text, "bob timer 'greeter' fires: is_up=true")
+  end)
+
+  it("keeps an early delivery rather than later routine changes #slow", function()
+    local steps = { { "send", "bob", "early" }, at "1ms" { "cut", { from = "ann", to = "bob" } } }
+    steps[3] = at "2ms" (function(members)
+      for n = 1, 60 do
+        members.ann.naive:note(n)
+        neap.sleep "1ms"
+      end
+      error "the end"
+    end)
+    local noting = assert(loadstring((LAYER:gsub("  on = {", [[
+      ops = { note = { doc = "Sets a field.", run = function(self, n) self["f" .. n] = n end } },
+      %0]]))))()
+    local _, text = fail { seeds = 1, shrink = 0, schedule = steps,
+      stack = function(s) return s.stack "naive" { "A test.", noting {}, s.ping {}, s.udp {} } end }
+    assert.matches("timeline in ms.*received%[1%]=early.*%* cut.*f60=60.*%(%d+ more%)", text)
+    assert.not_matches("f5=5.*last state", text)
+  end)
+
+  it("can be read without a scenario", function()
+    local sim = neap.sim { report = true }
+    local states, members = States.new(sim), {}
+    for _, name in ipairs { "ann", "bob" } do
+      members[name] = assert(sim:join("g", { stack = stack, name = name,
+        with = { naive = { members = "ann,bob" } } }))
+    end
+    sim:run "20ms"
+    local first = #states.changes + 1
+    sim:duplicate { layer = "naive", by = "1ms" }
+    sim:spawn(function() members.ann:send "x" end)
+    sim:run "20ms"
+    assert.same({ 'ann  is asked to send "x": seq=1',
+      "ann  gets data seq=1 body=x from ann: last=1",
+      "bob  gets data seq=1 body=x from ann: last=1" }, states:lines(first))
+    sim:close()
+  end)
+end)
+
+describe("after an edit #once #slow", function()
+  local TEST = [[
+local scenario = require "neap.scenario"
+scenario { "other", schedule = { function() io.write "other has run\n" end }, seeds = 1 }
+scenario { os.getenv "TITLE" or "naive", members = { "ann", "bob" }, report = false, seeds = 1,
+  stack = function(s) return s.stack "naive" { "A test.", s.naive {}, s.ping {}, s.udp {} } end,
+  schedule = { { "send", "ann", "x" }, function(members) members.ann:send "y" end,
+    { "send", "ann", "z" } },
+  never = function(members) return members.bob and members.bob.received[3] end }
+]]
+
+  local function set_up()
+    local dir = build.temp_dir()
+    fs.write_file(dir .. "/naive.lua", LAYER)
+    fs.write_file(dir .. "/test.lua", TEST)
+    local function run(line)
+      return build.run(('export PATH="$(realpath %s):$PATH"; cd %s; %s; echo "status $?"')
+        :format(build.dir, dir, line))
+    end
+    return dir, run, run "neap run test.lua"
+  end
+
+  it("one command runs the reduced steps with the present code", function()
+    local dir, run, text = set_up()
+    local command, replay = text:match "after an edit: ([^\n]*)", text:match "(neap replay %S+ %S+)"
+    assert.matches("not shrunk, because it comes from NEAP_CASE.*the function at.*status 1",
+      run(command))
+    assert.not_matches("has changed", run(replay))
+    fs.write_file(dir .. "/naive.lua", (LAYER:gsub('"never"', "1")))
+    assert.matches("^naive: the saved steps now pass[^\n]*\nstatus 0", run(command))
+    assert.matches("naive.lua has changed, but the replay uses the recorded code", run(replay))
+  end)
+
+  it("the verdict names a step that is now refused", function()
+    local dir, run, text = set_up()
+    local closing = TEST:gsub('members.ann:send "y"', "members.ann:close()")
+    fs.write_file(dir .. "/test.lua", closing)
+    has(run(text:match "after an edit: ([^\n]*)"),
+      'refused (closed): at "0ms" { "send", "ann", "z" }')
+  end)
+
+  it("a missing file, a garbled file and an unknown title are errors", function()
+    local dir, run, text = set_up()
+    assert.matches("no scenario has the title.*status 1",
+      run("TITLE=renamed " .. text:match "after an edit: ([^\n]*)"))
+    assert.matches("NEAP_CASE: .*missing.*status 1", run "NEAP_CASE=missing neap run test.lua")
+    fs.write_file(dir .. "/bad", '{ "naive", seed = os.exit(0) }')
+    assert.matches("not the saved case.*status 1", run "NEAP_CASE=bad neap run test.lua")
+  end)
+
+  it("a replay notices a change to the program that defines a layer", function()
+    local dir, run = set_up()
+    local program = LAYER:gsub("^return", "local _ =") .. TEST
+    fs.write_file(dir .. "/all.lua", program)
+    local replay = run "neap run all.lua":match "(neap replay %S+ %S+)"
+    assert.not_matches("has changed", run(replay))
+    fs.write_file(dir .. "/all.lua", (program:gsub('"never"', "1")))
+    assert.matches("all.lua has changed", run(replay))
+  end)
+end)
