@@ -349,15 +349,16 @@ function arrowsToLabel(list) {
 }
 
 // Draws an arrow's label and returns true, unless it would overlap a mark or another label.
-function drawLabel(arrow, bold) {
+function drawLabel(arrow, bold, note) {
   const line = arrowLine(arrow);
+  if (note) Object.assign(line, { x0: (line.x0 + line.x1) / 2, y0: (line.y0 + line.y1) / 2 });
   const right = line.x1 >= line.x0;
   const slope = Math.atan2(line.y1 - line.y0, Math.abs(line.x1 - line.x0));
   // An arrow can point upwards, if the clocks of two captures disagree.
   const isSteep = Math.abs(slope) > 0.7, rotation = isSteep ? 0 : slope;
   const space = Math.min(laneGap() - 30, Math.hypot(line.x1 - line.x0, line.y1 - line.y0) - 20);
   ctx.font = `${bold ? 600 : 400} 11.5px ${theme.font}`;
-  const text = elideEnd(arrow.packet.label, Math.max(space, 60));
+  const text = elideEnd(note ?? arrow.packet.label, Math.max(space, 60));
   const { width, actualBoundingBoxAscent: ascent, actualBoundingBoxDescent: descent } =
     ctx.measureText(text);
   const y = isSteep ? 4 : -4, sign = right ? 1 : -1;
@@ -386,6 +387,8 @@ function drawLabel(arrow, bold) {
 // Labels the packet arrows. Skips a label that would overlap the previous one beside its sender.
 function drawLabels(list) {
   if (list.length > MAX_LABELS) return;
+  // A copy starts where its original does, so its label is drawn from the middle of its arrow.
+  for (const arrow of list) if (arrow.copy.flags & DUPLICATE) drawLabel(arrow, true, "copy");
   const last = new Map();
   for (const arrow of arrowsToLabel(list)) {
     const side = arrow.from * 2 + (arrow.to > arrow.from ? 1 : 0);
@@ -426,14 +429,25 @@ function drawMark(mark, y) {
   occupy(cellsUnder(x - 8, y, 16, 0, 16));
 }
 
-// Draws a mark's label on whichever side of its icon is free.
-function drawMarkLabel(mark, y) {
+// Tests whether a line passes through the box of a mark's label.
+function crossesLabel({ x0, y0, x1, y1 }, left, width, y) {
+  const from = Math.max(left, Math.min(x0, x1)), to = Math.min(left + width, Math.max(x0, x1));
+  const heights = [from, to].map((x) => y0 + (y1 - y0) * (x - x0) / (x1 - x0));
+  return from < to && Math.min(...heights) < y + 10 && Math.max(...heights) > y - 10;
+}
+
+// Draws a mark's label beside its icon, if there is a place that no arrow in `lines` crosses.
+function drawMarkLabel(mark, markY, lines) {
   const x = markX(mark);
   ctx.font = `600 11px ${theme.font}`;
   ctx.textAlign = "left";
   const text = elideEnd(markLabel(mark), mark.lane < 0 ? view.width - gutter - 60 : laneGap() - 42);
   const width = ctx.measureText(text).width;
-  const left = [x + 15, x - width - 23].find((at) => reserve(at, y, width + 8, 0, 17));
+  const places = (run.failure ? [0, -12, 12] : [0])
+    .flatMap((dy) => [[x + 15, markY + dy], [x - width - 23, markY + dy]]);
+  const [left, y] = places.find(([at, top]) =>
+    !lines.some((line) => crossesLabel(line, at, width + 8, top))
+    && reserve(at, top, width + 8, 0, 17)) ?? [];
   if (left === undefined) return;
   ctx.fillStyle = theme.card;
   ctx.globalAlpha = 0.9;
@@ -548,8 +562,11 @@ function drawDiagram() {
   if (view.selected) {
     drawSelection(list);
   } else {
-    for (const [mark, y] of drawn) drawMarkLabel(mark, y);
-    drawLabels(list);
+    // The events of a failure are also in a table, so their labels give way to the packets.
+    if (run.failure) drawLabels(list);
+    const lines = run.failure ? list.map(arrowLine) : [];
+    for (const [mark, y] of drawn) drawMarkLabel(mark, y, lines);
+    if (!run.failure) drawLabels(list);
   }
   drawIdleLabels(bands);
   ctx.restore();

@@ -4,6 +4,7 @@
 const failure = run.failure;
 const MAX_SPANS = 400; // A field with more changes at one member is not drawn over time.
 const MAX_VALUE_COLOURS = 6;
+const MAX_STORY_COLUMNS = 3; // The events of more members are in one column.
 
 // For each field and lane, the changes { time, text } in time order.
 const fieldSeries = (failure?.fields || []).map(() => run.lanes.map(() => []));
@@ -25,9 +26,9 @@ function valueAt(field, lane, time) {
   return series[lowerBound(series, (change) => change.time, time + 1) - 1]?.text ?? "";
 }
 
-function memberTable(firstHeading) {
+function memberTable(firstHeading, names = run.lanes) {
   const table = element("table", "list states"), heading = table.createTHead().insertRow();
-  for (const name of [firstHeading, ...run.lanes]) heading.append(element("th", "", name));
+  for (const name of [firstHeading, ...names]) heading.append(element("th", "", name));
   return table;
 }
 
@@ -123,7 +124,7 @@ function showStateBars() {
     showFieldBars(field, box);
     const add = addTrack(box, "events");
     for (const row of failure.rows) {
-      if (["state", "view", "step"].includes(row.kind)) continue;
+      if (["state", "view", "step", "misses"].includes(row.kind)) continue;
       const bar = add(row.time, row.time, "event", [...row.members, describeMark(row)].join(" "));
       bar.replaceChildren(glyph(row.kind));
       bar.addEventListener("click", () => goToTime(row.time));
@@ -138,19 +139,23 @@ function showStateBars() {
 // ---- Events -------------------------------------------------------------------------------------
 
 function showStory() {
-  const table = memberTable("time"), body = table.createTBody();
+  const isList = run.lanes.length > MAX_STORY_COLUMNS, columns = isList ? ["event"] : run.lanes;
+  const table = memberTable("time", columns), body = table.createTBody();
   const last = { time: failure.at, kind: "violation", members: [], text: failure.summary };
   for (const row of [...failure.rows, last]) {
     const line = body.insertRow();
-    line.className = ["state", "violation", "step", "view"].includes(row.kind) ? row.kind : "fault";
+    line.className = ["state", "violation", "step", "view", "misses"].includes(row.kind)
+      ? row.kind : "fault";
     line.tabIndex = 0;
     line.insertCell().textContent = timeText(row.time);
-    for (const name of row.members.length ? run.lanes : [null]) {
+    for (const name of row.members.length ? columns : [null]) {
       const cell = line.insertCell();
-      if (name === null) Object.assign(cell, { colSpan: run.lanes.length, className: "everyone" });
+      if (name === null) Object.assign(cell, { colSpan: columns.length, className: "everyone" });
+      else if (isList) cell.append(element("b", "", `${row.members.join(", ")} `));
       else if (!row.members.includes(name)) continue;
       const scope = name === null && line.className === "fault" ? " Network: " : " ";
-      if (row.kind === "state") cell.textContent = row.text;
+      if (row.cause) cell.append(element("b", "", row.cause));
+      if (row.kind === "state") cell.append(row.text.slice(row.cause?.length));
       else cell.append(glyph(row.kind), scope, describeMark(row));
     }
     line.addEventListener("focus", () => goToTime(row.time));

@@ -138,10 +138,11 @@ const deliveries = groupByKey(simulated ? unpackDeliveries(run.deliveries) : fir
 const marks = run.marks.map(([time, kind, lane, text, label]) =>
   ({ time, kind, lane, text, label }));
 if (run.failure) {
-  for (const { times, kind, members, text } of run.failure.rows) {
+  for (const { times, kind, members, text, cause } of run.failure.rows) {
     if (kind !== "state") continue;
     for (const name of members) {
-      marks.push({ time: times[name], kind, lane: run.lanes.indexOf(name), text });
+      marks.push({ time: times[name], kind, lane: run.lanes.indexOf(name),
+        text: text.slice(cause?.length) });
     }
   }
   marks.push({ time: run.failure.at, kind: "violation", lane: -1, text: run.failure.summary });
@@ -251,11 +252,12 @@ const GLYPHS = { view: "M8 2 14 8 8 14 2 8z", toggle: "M2 5h9L8 2m3 3L8 8M14 11H
   state: "M8 5.5a2.5 2.5 0 1 0 .01 0", step: "M5 3l5 5-5 5", violation: "M10 1 4 9h8l-6 6",
   term: "M4 14V2h9l-2 3 2 3H4", restart: "M13 8a5 5 0 1 1-2-4M11 1v3H8" };
 GLYPHS.repartition = GLYPHS.partition;
+GLYPHS.misses = GLYPHS.kill;
 
 function glyph(kind) {
   const svg = svgNode("svg", { viewBox: "0 0 16 16", class: "glyph", "aria-hidden": "true" });
-  const colour = { kill: "bad", dropped: "bad", nak: "bad", end: "soft", warning: "warn",
-    violation: "bad", toggle: "two", view: "accent", term: "accent" }[kind];
+  const colour = { kill: "bad", misses: "bad", dropped: "bad", nak: "bad", end: "soft",
+    warning: "warn", violation: "bad", toggle: "two", view: "accent", term: "accent" }[kind];
   svg.append(svgNode("path", { d: GLYPHS[kind] || GLYPHS.note, fill: "none", "stroke-width": 1.8,
     stroke: `var(--${colour || "ink"})`, "stroke-linejoin": "round", "stroke-linecap": "round" }));
   return svg;
