@@ -36,7 +36,7 @@ end
 describe("the fault search #once", function()
   for _, found in ipairs {
     { "raft", "vote_counted_twice", 100013, "is elected in term" },
-    { "raft", "stale_append_truncates", 100001, "committed" },
+    { "raft", "stale_append_truncates", 100044, "committed" },
     { "raft", "compare_lengths", 100001, "committed" },
     { "raft", "figure_8", 100001, "committed" },
     { "raft", "vote_not_stored", 100018, "is elected in term" },
