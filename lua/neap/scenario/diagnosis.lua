@@ -72,7 +72,8 @@ local function fit(sections, has_report)
     section.rest, section.shown = section.entries or {}, {}
     for line in (section[2] or ""):gsub("\t", "  "):gmatch "[^\n]+" do
       local text = format.printable(line, MAX_LINE_BYTES):sub(1, 4 * COLUMNS)
-      table.insert(section.rest, { text = text, position = #section.rest + 1 })
+      local position = #section.rest + 1
+      section.rest[position] = { text = text, position = position }
     end
     if section.is_whole then section.rest, section.shown = {}, section.rest end
     section.heading = section[1] and format.printable(section[1], MAX_LINE_BYTES) or nil

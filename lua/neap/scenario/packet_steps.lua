@@ -49,8 +49,8 @@ local function add_steps(steps, run, packet)
     local rule = new_rule(packet, message)
     rule.by = delay > 0 and ("%.10gms"):format(delay / 1e3) or nil
     -- The rule for a copy must precede the one that delays its original.
-    table.insert(steps, packet.duplicate and 1 or #steps + 1,
-      { action, rule, at = at, is_generated = true })
+    local position = packet.duplicate and 1 or #steps + 1
+    table.insert(steps, position, { action, rule, at = at, is_generated = true })
   end
 end
 
