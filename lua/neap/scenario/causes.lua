@@ -8,7 +8,6 @@ local dissect = require "neap.wire.dissect"
 local ffi = require "ffi"
 local format = require "neap.base.format"
 local header = require "neap.layer.header"
-local keys = require "neap.base.keys"
 local wire_format = require "neap.wire.format"
 
 local causes = {}
@@ -31,12 +30,7 @@ end
 ---@param names table<string, string> the members' names by address
 ---@return string text
 function causes.describe(instance, item, names)
-  if Timers.is_timer(item) then
-    for _, field in ipairs(keys.sorted(instance.object)) do
-      if rawequal(instance.object[field], item) then return ("timer '%s' fires"):format(field) end
-    end
-    return "a timer fires"
-  end
+  if Timers.is_timer(item) then return ("timer '%s' fires"):format(Timers.name(item)) end
   local body = format.printable(item.body or "", MAX_BODY_BYTES)
   if instance.direction < 0 then return ('is asked to send "%s"'):format(body) end
   local layer, from = instance.c.layer, names[item.from] or item.from
@@ -62,7 +56,7 @@ function causes.read_log(sim, is_watched, names)
       local key = ("%d %s gets %s"):format(packet.arrives, packet.to, text)
       arrivals[key] = arrivals[key] or {}
       table.insert(arrivals[key], packet.duplicate and #arrivals[key] + 1 or 1, packet.duplicate)
-    elseif is_by_rule or last_fates[flow] ~= packet.lost then
+    elseif is_by_rule or last_fates[flow] ~= packet.lost and packet.lost ~= "not delivered" then
       table.insert(losses, { time = packet.sent, kind = "misses", members = { packet.to },
         text = ("%s (%s)"):format(text, packet.lost), rank = is_by_rule and causes.DECISIVE })
     end
