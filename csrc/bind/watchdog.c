@@ -186,13 +186,14 @@ static int watchdog_call(lua_State *L)
   return 4;
 }
 
-/* core.watchdog_watch(world, extra_seconds)
+/* core.watchdog_watch(world?, extra_seconds)
  * Names the simulation whose time must advance, and restarts the limit with an extension. A
  * negative one stops at the next instruction of user code, and an infinite one pauses. */
 static int watchdog_watch(lua_State *L)
 {
   if (!dog.L) return 0;
-  dog.world = ((struct neap_bind *)luaL_checkudata(L, 1, "neap.world"))->world;
+  struct neap_bind *bind = lua_isnil(L, 1) ? NULL : luaL_checkudata(L, 1, "neap.world");
+  dog.world = bind ? bind->world : NULL;
   if (dog.cause) return 0;
   lua_Number seconds = luaL_checknumber(L, 2);
   dog.is_paused = seconds > INT32_MAX;

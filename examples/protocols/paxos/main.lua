@@ -5,7 +5,7 @@
 local scenario = require "neap.scenario"
 
 scenario {
-  "Paxos", workload = "consensus", seeds = tonumber(arg[2]),
+  "Paxos", workload = "consensus", model = "asynchronous", seeds = tonumber(arg[2]),
   stack = function(s) return s.stack "paxos" { "Paxos.", s.paxos {}, s.ping {}, s.udp {} } end,
   with = { paxos = { mistake = arg[1] or "none" } },
 }

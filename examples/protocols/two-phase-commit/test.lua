@@ -5,7 +5,7 @@ local commit = dofile(debug.getinfo(1, "S").source:match "^@(.-)[^/]*$" .. "comm
 
 return function(mistake)
   return {
-    "Two-phase commit",
+    "Two-phase commit", model = "asynchronous",
     stack = function(s) return s.stack "commit" { "2PC.", commit {}, s.ping {}, s.udp {} } end,
     with = { commit = { mistake = mistake } },
     search = { -- No "crash": the protocol blocks for as long as a member is down.

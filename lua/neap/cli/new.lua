@@ -306,6 +306,7 @@ local here = debug.getinfo(1, "S").source:match "^@(.*/)" or "./"
 scenario {
   "NAME", stack = here .. "NAME_stack.lua", seeds = tonumber(arg[1] or 100),
   workload = "broadcast",
+  model = "asynchronous", -- Remove this if safety depends on timing, as that of a lease does.
 }
 ]=]
 

@@ -96,7 +96,7 @@ local function check_options(options)
   for name, types in keys.each(OWN_OPTIONS) do schema[name] = types end -- any order
   schema.members = "number|list"
   schema.with = "table"
-  for _, name in ipairs { "shrink", "report", "check_delivery", "search", "watch" } do
+  for _, name in ipairs { "shrink", "report", "check_delivery", "search", "watch", "model" } do
     schema[name] = nil
   end
   Options.check("compare", options, schema)

@@ -18,6 +18,16 @@
 ---@field sometimes table<string,integer> by condition, the runs that reached it
 ---@field unsent string[] message kinds of the layers under test that no run has sent
 ---@field unreached string[] choices of their gauges that no run has reached
+---@field walk? neap.WalkSummary if the scenario declares a `model`
+---@field could_walk? boolean it declares none, but the walk could run it
+
+--- What the untimed walks of a search have done.
+---@class neap.WalkSummary
+---@field walks integer
+---@field steps integer
+---@field unconfirmed integer failures of the model that the engine has not repeated
+---@field declined? string what the scenario uses that the walk cannot run
+---@field omits_wipe? boolean `search.faults` has "wipe", which only the timed runs apply
 
 local C = require "neap.base.cdef"
 local checkers = require "neap.stack.checkers"
@@ -237,6 +247,14 @@ local Summary = {}
 local ENDINGS = { seeds = "all seeds have run", time = "search.time is used up",
   NEAP_SEED = "with NEAP_SEED, 'sometimes' and the coverage are not checked" }
 
+local function walk_text(walk)
+  if walk.declined then return "declined, because it does not support " .. walk.declined end
+  local text = ("%d walks, %d steps"):format(walk.walks, walk.steps)
+  if walk.omits_wipe then text = text .. ", without the fault wipe" end
+  if walk.unconfirmed == 0 then return text end
+  return ("%s; %d failures that the engine did not confirm"):format(text, walk.unconfirmed)
+end
+
 function Summary:__tostring()
   local lines = { ("%s: %d run%s passed in %.1f s; %s"):format(self.title, self.runs,
     self.runs == 1 and "" or "s", self.seconds, ENDINGS[self.ended_by]) }
@@ -244,6 +262,9 @@ function Summary:__tostring()
   add_line("faults", counts_text(self.faults) or "none")
   add_line("work", ("%d operations, %d deliveries"):format(self.operations, self.deliveries)
     .. (self.invocations > 0 and (", %d operations in histories"):format(self.invocations) or ""))
+  add_line("walk", self.walk and walk_text(self.walk))
+  add_line("hint", self.could_walk
+    and 'if safety does not depend on timing, model = "asynchronous" searches deeper' or nil)
   add_line("refused steps", counts_text(self.refused))
   add_line("sometimes", counts_text(self.sometimes))
   add_line("never sent", list_text(self.unsent))

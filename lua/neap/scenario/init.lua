@@ -40,6 +40,9 @@
 ---  messages and timers wait for the steps "deliver" and "fire" (see sim:manual). Steps without a
 ---  time are 100 ms apart. After the last one, the messages in flight are lost and the timers run.
 ---@field search? neap.SearchOptions the limits of the search, which then also adds to a `schedule`
+---@field model? "asynchronous" Declares that safety does not depend on timing. A search then starts
+---  with 20 untimed walks for each seed, for at most a third of its time, and reports a failure as
+---  manual steps. The summary says if the walk cannot run the scenario.
 ---@field always? neap.Condition|table<string|integer, neap.Condition> conditions that must be true
 ---  after every simulation step
 ---@field never? neap.Condition|table<string|integer, neap.Condition> conditions that must be false
@@ -95,6 +98,7 @@
 ---@field text string the diagnosis, followed by the command that reproduces the failure
 
 local Coverage = require "neap.scenario.coverage"
+local Walk = require "neap.scenario.walk"
 local argument = require "neap.base.argument"
 local compare = require "neap.scenario.compare"
 local conformance = require "neap.scenario.conformance"
@@ -122,6 +126,7 @@ local scenario = { at = schedule.at }
 local DEFAULT_SHRINK_RUNS = 300
 local SEARCH_SEEDS, SEARCH_SHRINK_RUNS = 2000, 1000
 local SEARCH_NS = 60e9
+local WALK_SHARE = 1 / 3 -- Of a search's time. Liveness is left to the timed runs.
 local REDUCE_NS = 20e9 -- The real time for simplifying a failure, and again for shrinking it.
 local STORM_SHRINK_RUNS = 30 -- Each of them may use up the whole budget.
 local QUIET_SECONDS = 2 -- A shorter search shows no progress.
@@ -249,13 +254,28 @@ local function reduce(spec, plan, failure, case)
   end
   local limit = spec.shrink or failure.is_runaway and STORM_SHRINK_RUNS
     or plan and SEARCH_SHRINK_RUNS or DEFAULT_SHRINK_RUNS
-  if plan then
+  if plan and not case.manual then
     local half = math.floor(limit / 2)
     failure, case = simplify(spec, plan, failure, case, half, progress(plan, "simplifying"))
     limit = limit - half
   end
   failure.note = place and "when the budget ran out, the storm was running " .. place
   return minimize(spec, case, failure, limit, progress(plan, "shrinking"))
+end
+
+-- Runs the walks of a search. `tests` is as for workers.first_failure, and so are the results.
+local function run_walks(walk, tests, time)
+  local start, show = core.monotonic_clock(), progress(walk.plan, "walking")
+  tests.jobs = walk.plan.jobs
+  function tests.on_pass(done, tally)
+    walk:add(tally)
+    local share = (core.monotonic_clock() - start) / time
+    show(done, math.min(tests.count, math.ceil(done / math.min(share, 1))))
+    return share >= 1 or tally.declined
+  end
+  local index, found = workers.first_failure(tests)
+  show()
+  return index, found
 end
 
 -- Implements scenario.try. `plan` is nil unless the scenario is a search.
@@ -273,6 +293,12 @@ local function run_seeds(spec, plan)
     end
     return failure, spec.coverage:tally()
   end
+  local walk = plan and Walk.new(spec, plan)
+  local function run_walk(index)
+    local tally
+    failure, case, tally = walk:explore(seed_of(index))
+    return failure, tally
+  end
   local function on_pass(done, tally)
     spec.coverage:add(tally)
     local share = (core.monotonic_clock() - start) / time
@@ -280,21 +306,32 @@ local function run_seeds(spec, plan)
     if share >= 1 and done < count then ended_by = "time" end
     return share >= 1
   end
-  local index, found = workers.first_failure { count = count, jobs = not plan and 1 or plan.jobs,
-    seed = seed_of, run = run, on_pass = on_pass }
+  local index, found
+  if plan and spec.model then
+    index, found = run_walks(walk, { count = count, seed = seed_of, run = run_walk },
+      WALK_SHARE * time)
+  end
+  local rerun = index and run_walk or run
+  if not index then
+    index, found = workers.first_failure { count = count, jobs = not plan and 1 or plan.jobs,
+      seed = seed_of, run = run, on_pass = on_pass }
+  end
   show()
   if not index then
     failure = spec.coverage:check()
     if failure then return diagnosis.add_brief(spec, failure) end
-    return nil, spec.coverage:summary((core.monotonic_clock() - start) / 1e9,
+    local summary = spec.coverage:summary((core.monotonic_clock() - start) / 1e9,
       os.getenv "NEAP_SEED" and "NEAP_SEED" or ended_by)
+    summary.walk = spec.model and walk and walk.total
+    summary.could_walk = walk and not spec.model and walk:is_possible()
+    return nil, summary
   end
   found.seed = seed_of(index)
   if found.kind == "loop" or found.kind == "crash" then return diagnosis.add_brief(spec, found) end
   if plan and plan.progress then
     io.stderr:write("found: ", diagnosis.headline(spec, found), "\n")
   end
-  local repeated = failure or watchdog.run(found.seed, function() return run(index) end)
+  local repeated = failure or watchdog.run(found.seed, function() return rerun(index) end)
   if not repeated then
     errors.raise("%s: seed %d failed in a worker process, but passes when it is repeated; %s",
       spec[1], found.seed, NONDETERMINISM_HINT)

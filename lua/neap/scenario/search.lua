@@ -98,6 +98,7 @@ local MAX_DRIFT = 0.04 -- Two clocks then differ by less than 10%.
 
 local function uniform(random) return random:below(1e6) / 1e6 end
 local function log_uniform(random, low, high) return low * (high / low) ^ uniform(random) end
+search.log_uniform = log_uniform
 local function duration_text(ns) return ("%dus"):format(math.ceil(ns / 1e3)) end
 
 -- ---- Faults -------------------------------------------------------------------------------------

@@ -44,6 +44,7 @@ local function without(list, first, count)
   end
   return rest
 end
+shrink.without = without
 
 -- Tries to remove blocks of consecutive schedule steps, halving the block size down to one step.
 local function remove_steps(self)

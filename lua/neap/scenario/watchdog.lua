@@ -61,10 +61,10 @@ function watchdog.run(seed, f)
 end
 
 --- Names the simulation of the current run, and restarts the limit.
----@param sim neap.Sim
+---@param sim? neap.Sim nil for a run of the model, which has no virtual time
 ---@param extra_seconds? number math.huge pauses the watchdog, and a negative number ends the run
 function watchdog.watch(sim, extra_seconds)
-  core.watchdog_watch(sim.handle, extra_seconds or 0)
+  core.watchdog_watch(sim and sim.handle, extra_seconds or 0)
 end
 
 --- Allows time for a burst at one instant, but not for ever. `count` is the run's number of sends.

@@ -4,6 +4,7 @@
 local chain = require "long.search.chain"
 local lua_raft = require "long.search.lua_raft"
 local paxos = dofile "examples/protocols/paxos/paxos.lua"
+local reconfig = require "long.search.reconfig"
 
 local subjects = {}
 
@@ -16,7 +17,7 @@ subjects.raft = {
     "vote_not_stored" },
   scenario = function(mistake)
     return {
-      "Raft", stack = stack_of(lua_raft),
+      "Raft", stack = stack_of(lua_raft), model = "asynchronous",
       with = { lua_raft = { mistake = mistake } },
       eventually = { ["all members commit the whole log"] = function(members)
         local length = select(2, next(members)).lua_raft.last_index
@@ -27,6 +28,38 @@ subjects.raft = {
         return length > 0
       end },
     }
+  end,
+}
+
+local SERVERS = { "ann", "bob", "cho", "dee" }
+
+local function write_or_toggle(random, member, n)
+  if random:chance(0.5) then return { "send", member, "m" .. n } end
+  return { "send", member, ("toggle %s %d"):format(random:pick(SERVERS), n) }
+end
+
+local function logs_differ(members)
+  local longest = {}
+  for _, name in ipairs(SERVERS) do
+    if #members[name].received > #longest then longest = members[name].received end
+  end
+  for _, name in ipairs(SERVERS) do
+    for index, body in ipairs(members[name].received) do
+      if body ~= longest[index] then
+        return true, ("index %d has %s and %s"):format(index, body, longest[index])
+      end
+    end
+  end
+  return false
+end
+
+subjects.reconfig = {
+  mistakes = { "early_change" },
+  scenario = function(mistake)
+    return { "Raft's membership changes", stack = stack_of(reconfig), model = "asynchronous",
+      members = SERVERS, with = { reconfig = { mistake = mistake } },
+      search = { workload = write_or_toggle },
+      never = { ["two entries are committed at one index"] = logs_differ } }
   end,
 }
 
@@ -58,7 +91,7 @@ subjects.paxos = {
   mistakes = { "own_value", "any_value", "stale_promise", "broken_promise", "promise_not_stored",
     "accept_not_stored" },
   scenario = function(mistake)
-    return { "Paxos", workload = "consensus", stack = stack_of(paxos),
+    return { "Paxos", workload = "consensus", stack = stack_of(paxos), model = "asynchronous",
       with = { paxos = { mistake = mistake } } }
   end,
 }

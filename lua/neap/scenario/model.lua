@@ -1,0 +1,324 @@
+-- An untimed model of the engine for one layer with `fixed_members`, on which walk.lua runs.
+--
+-- It calls the layer's own callbacks with a stand-in for `self`, and its steps are those of manual
+-- mode (sim/manual.lua). It must agree with that in every detail, which walk_spec.lua tests:
+--
+--   * A member's messages to itself arrive right after the callback.
+--   * A restart discards the messages to the member, but not those from it.
+--   * Each member has a clock that only its timers advance, and a generator for self:random.
+--
+-- Whatever the model lacks makes it "decline" the scenario. It validates little, because the engine
+-- does that in the timed search.
+
+local Layer = require("neap.layer.instance").Layer
+local Sim = require "neap.sim"
+local attribute = require "neap.runtime.attribute"
+local ffi = require "ffi"
+local history = require "neap.history"
+local keys = require "neap.base.keys"
+local manual = require "neap.sim.manual"
+local quantity = require "neap.base.quantity"
+local runner = require "neap.scenario.runner"
+local same_failure = require "neap.scenario.same_failure"
+local stacks = require "neap.stack"
+local watchdog = require "neap.scenario.watchdog"
+local workloads = require "neap.scenario.workloads"
+
+--- One run of the model. It has the fields of a run of runner.lua that workloads use.
+---@class scenario.Model
+---@field members table by rank and by name; a member's `links` has its input by the sender's rank
+---@field trace table[] the steps so far; that of a delivery is { "deliver", to, message }
+---@field failure? string what has failed; it is the same for failures that count as the same bug
+local Model = {}
+Model.__index = Model
+
+local MAX_OWN_MESSAGES = 10000 -- In one step. More are taken for a storm.
+local MEMBER = {} -- A unique key, which cannot collide with the layer's own fields.
+local deep_copy = keys.deep_copy
+
+--- Ends the walk, because the scenario uses something that the model lacks.
+---@param what string for example "self:now"
+function Model.decline(what) error({ declined = what }) end
+
+-- Returns a metatable that declines any absent field, except those in the set `optional`.
+local function declining(prefix, optional)
+  return { __index = function(_, key)
+    if not optional[key] then Model.decline(prefix .. tostring(key)) end
+  end }
+end
+
+local Message, Channel = declining("m.", { to = true, body = true }), declining("channel.", {})
+local SIM = setmetatable({}, declining("sim:", {}))
+
+-- ---- Timers ----
+
+local Timer = {}
+Timer.__index = Timer
+
+function Timer:start(delay)
+  local member = self.member
+  if not self.at then table.insert(member.timers, self) end
+  member.timer_starts = member.timer_starts + 1
+  self.at, self.order = member.clock + quantity.ns(delay), member.timer_starts
+  return self
+end
+
+function Timer:no_later_than(delay)
+  if self.at and self.at <= self.member.clock + quantity.ns(delay) then return self end
+  return self:start(delay)
+end
+
+function Timer:cancel()
+  self.at = false
+  for index, timer in ipairs(self.member.timers) do
+    if timer == self then table.remove(self.member.timers, index) end
+  end
+end
+
+function Timer.due() Model.decline "timer:due" end
+
+-- ---- The methods of `self` ----
+
+local Self = {}
+for _, name in ipairs(keys.sorted(Layer)) do
+  Self[name] = function() Model.decline("self:" .. name) end
+end
+Self.__index = Self
+
+function Self:timer(f) return setmetatable({ member = self[MEMBER], f = f, at = false }, Timer) end
+function Self:after(delay, f) return Self.timer(self, f):start(delay) end
+function Self:random(bound) return self[MEMBER].random:below(bound) end
+function Self:shared() return self[MEMBER].run.shared end
+function Self:violation(format) self[MEMBER].run.fail("checker", format) end
+function Self.log() end
+function Self.warn() end
+
+function Self:rank(name)
+  if type(name) == "table" then name = name.from end
+  local member = self[MEMBER].run.members[name or self[MEMBER].name]
+  return member and member.rank
+end
+
+function Self:others()
+  return coroutine.wrap(function()
+    for _, other in ipairs(self[MEMBER].run.members) do
+      if other.object and other.object ~= self then coroutine.yield(other.object, other.name) end
+    end
+  end)
+end
+
+local function new_message(from, to, body)
+  return setmetatable({ from = from, to = to, body = body }, Message)
+end
+
+function Self:new(options)
+  options = options or {}
+  return new_message(options.from or self[MEMBER].name, options.to, options.body)
+end
+
+function Self:pass_up(m)
+  local run, channel = self[MEMBER].run, self[MEMBER].channel
+  table.insert(channel.received, m.body)
+  if run.workload then run.workload:on_delivery(channel, m.body) end
+end
+
+-- Returns a copy of a header's fields in which the omitted ones have their defaults.
+local function complete_fields(kind, given)
+  local fields = {}
+  for _, name in ipairs(kind.names) do
+    local value = given[name]
+    if value == nil then value = kind.defaults[name] end
+    fields[name] = deep_copy(value)
+  end
+  return fields
+end
+
+function Self:send(to, kind, fields, options)
+  local member = self[MEMBER]
+  local run = member.run
+  local link = to == member.name and member.own or run.members[to].links[member.rank]
+  link[#link + 1] = { from = member.name, kind = kind, body = options and options.body,
+    fields = complete_fields(run.setup.kinds[kind], fields or {}) }
+  if run.on_send and link ~= member.own then run.on_send(link) end
+end
+
+function Self:broadcast(kind, fields, options)
+  for _, other in ipairs(self[MEMBER].run.members) do
+    Self.send(self, other.name, kind, fields, options)
+  end
+end
+
+-- ---- Steps ----
+
+-- Each action returns false if it is refused.
+local actions = {}
+
+-- Returns what conditions and workloads see of a member.
+local function new_channel(member, setup)
+  local object = member.object
+  local layer = setmetatable({}, { __index = function(_, name)
+    local operation = setup.class.ops[name]
+    if not operation then return rawget(object, name) end
+    return function(_, ...) return operation(object, ...) end
+  end })
+  return setmetatable({ name = member.name, received = {}, [setup.layer] = layer,
+    is_open = function() return member.object == object end }, Channel)
+end
+
+function actions.restart(member)
+  local run, setup = member.run, member.run.setup
+  local definition, object = setup.class.definition, keys.copy(setup.attributes)
+  for name in keys.each(definition.durable or {}) do -- any order: a copy
+    object[name] = deep_copy(rawget(member.object or definition.durable, name))
+  end
+  object[MEMBER], object.name, object.members = member, member.name, keys.copy(setup.sorted_names)
+  object.majority = math.floor(#run.members / 2) + 1
+  member.object, member.timers, member.clock = setmetatable(object, Self), {}, 0
+  for rank = 1, #run.members do member.links[rank] = {} end
+  member.channel = new_channel(member, setup)
+  run.channels[member.name] = member.channel
+  if run.workload then run.workload:on_join(member.channel) end
+  if definition.open then definition.open(object) end
+end
+
+function actions.send(member, body)
+  local run = member.run
+  if run.workload and not run.workload:on_send(member.channel, body) then return false end
+  local each_down = run.setup.class.definition.each_down or Self.pass_down
+  each_down(member.object, new_message(member.name, nil, body))
+end
+
+function actions.deliver(member, sent)
+  local setup = member.run.setup
+  local fields = complete_fields(setup.kinds[sent.kind], sent.fields) -- The handler may change it.
+  local m = new_message(sent.from, member.name, sent.body)
+  setup.class.definition.on[sent.kind](member.object, sent.from, fields, m)
+end
+
+function actions.fire(member)
+  local first = member.timers[1]
+  if not first then return false end
+  for _, timer in ipairs(member.timers) do
+    if timer.at < first.at or timer.at == first.at and timer.order < first.order then
+      first = timer
+    end
+  end
+  member.clock = first.at
+  first:cancel()
+  first.f(member.object)
+end
+
+local function check_conditions(run)
+  for _, condition in ipairs(run.setup.always) do
+    if not condition.test(run.channels, SIM) then run.fail("always", condition.name) end
+  end
+  for _, condition in ipairs(run.setup.never) do
+    if condition.test(run.channels, SIM) then run.fail("never", condition.name) end
+  end
+end
+
+-- Delivers a member's messages to itself, and checks the state before and after each.
+local function settle(member)
+  local run = member.run
+  local check = run.setup.class.definition.check
+  for _ = 1, MAX_OWN_MESSAGES do
+    check_conditions(run)
+    if not member.own[1] then return check and check(member.object) end
+    actions.deliver(member, table.remove(member.own, 1))
+  end
+  run.fail("storm", "")
+end
+
+--- Performs a step, and adds it to the trace unless it is refused.
+---@param action "send"|"deliver"|"fire"|"restart"
+---@param member table
+---@param argument? string|table the body of a send, or a message from one of the member's links
+function Model:perform(action, member, argument)
+  table.insert(self.trace, { action, member.name, argument })
+  if actions[action](member, argument) == false then return table.remove(self.trace) end
+  settle(member)
+end
+
+-- ---- Runs ----
+
+-- Returns the initial values of the attributes. The engine parses the parameters.
+local function read_attributes(spec, layer, names, varied)
+  local sim, attributes = Sim.new { seed = 1 }, {}
+  local with = stacks.with_members(spec.stack, runner.overrides(spec, names, varied), names)
+  local ok = pcall(function()
+    local channel = sim:join("scenario", { stack = spec.stack, with = with, name = names[1] })
+    local opened = attribute.layer(channel, layer.name)
+    for _, attr in ipairs(layer.class.attr_defs) do
+      if attr.kind == "param" then
+        attributes[attr.name] = attribute.reveal(opened, attribute.find(opened, attr.name))
+      else
+        attributes[attr.name] = attr.choices and attr.choices:match "%S+" or 0
+      end
+    end
+  end)
+  sim:close()
+  return ok and attributes or Model.decline "a layer that fails to open"
+end
+
+-- Returns the `names` of a header's fields, and the `defaults` that a receiver sees if one is nil.
+local function read_kind(hdr)
+  local decoded, defaults = hdr.get(ffi.new("char[?]", hdr.declaration.size), 0), {}
+  for _, field in ipairs(hdr.fields) do
+    if field.when then Model.decline "header fields with 'when'" end
+    defaults[field[1]] = decoded[field[1]]
+  end
+  return { names = hdr.names, defaults = defaults }
+end
+
+--- Reads what all runs with the same members and parameters have in common.
+---@param spec table result of runner.prepare
+---@param layer table from the description of the stack
+---@param names string[] the members
+---@param varied table as for runner.overrides
+---@return table setup
+function Model.setup(spec, layer, names, varied)
+  local setup = { spec = spec, layer = layer.name, class = layer.class, names = names, kinds = {},
+    varied = varied, attributes = read_attributes(spec, layer, names, varied),
+    always = runner.conditions(spec.always), never = runner.conditions(spec.never) }
+  local listed = {}
+  for name in setup.attributes.members:gmatch "[^,%s]+" do listed[name] = true end
+  if not keys.deep_equal(listed, keys.set(names)) then Model.decline "members that never join" end
+  setup.sorted_names = keys.sorted(listed)
+  for _, hdr in ipairs(layer.class.header) do setup.kinds[hdr.name] = read_kind(hdr) end
+  return setup
+end
+
+local function start(run, take_steps)
+  for _, name in ipairs(run.setup.names) do actions.restart(run.members[name]) end
+  for _, name in ipairs(run.setup.names) do settle(run.members[name]) end
+  take_steps(run)
+  if run.failure or not run.history.operations[1] then return end
+  local is_valid, code = run.history:check(run.spec.history)
+  if not is_valid then run.fail("history", code) end
+end
+
+--- Opens the members, and calls `take_steps(run)`. An error in the user's code is a failure.
+---@param setup table
+---@param seed integer
+---@param take_steps fun(run: scenario.Model)
+---@return scenario.Model run
+function Model.run(setup, seed, take_steps)
+  local run = setmetatable({ setup = setup, spec = setup.spec, members = {}, channels = {},
+    shared = {}, trace = {}, history = history.new() }, Model)
+  function run.fail(kind, subject) run.failure = run.failure or kind .. " " .. subject end
+  run.workload = run.spec.workload and workloads.new(run)
+  for rank, name in ipairs(setup.sorted_names) do
+    run.members[rank] = { run = run, name = name, rank = rank, links = {}, own = {},
+      timer_starts = 0, random = manual.new_random(seed, name) }
+    run.members[name] = run.members[rank]
+  end
+  math.randomseed(seed)
+  watchdog.watch()
+  local ok, problem = pcall(start, run, take_steps)
+  if ok then return run end
+  if type(problem) == "table" and problem.declined then error(problem) end
+  run.fail("error", same_failure.mask(tostring(problem)))
+  return run
+end
+
+return Model
