@@ -121,8 +121,10 @@ static bool resolve(struct neap_stack *stack, struct neap_msg **m)
 {
   if (!is_outgoing(*m)) return (*m)->from->name[0];
   struct neap_peer *to = neap_peer_find_named(stack, (*m)->to->name);
-  if (to) neap_msg_set_to(*m = neap_msg_unshare(*m), to);
-  return to;
+  /* If several members answer at once, their names are known before their addresses. */
+  if (!to || !to->physical_addr.kind) return false;
+  neap_msg_set_to(*m = neap_msg_unshare(*m), to);
+  return true;
 }
 
 void neap_name_queue_take(struct neap_name_queue *queue, struct neap_batch *ready)
