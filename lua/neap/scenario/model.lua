@@ -28,6 +28,7 @@ local workloads = require "neap.scenario.workloads"
 ---@class scenario.Model
 ---@field members table by rank and by name; a member's `links` has its input by the sender's rank
 ---@field trace table[] the steps so far; that of a delivery is { "deliver", to, message }
+---@field on_send? fun(link: table[]) is called when a message has been added to a link
 ---@field failure? string what has failed; it is the same for failures that count as the same bug
 local Model = {}
 Model.__index = Model
@@ -305,7 +306,9 @@ end
 function Model.run(setup, seed, take_steps)
   local run = setmetatable({ setup = setup, spec = setup.spec, members = {}, channels = {},
     shared = {}, trace = {}, history = history.new() }, Model)
-  function run.fail(kind, subject) run.failure = run.failure or kind .. " " .. subject end
+  function run.fail(kind, subject)
+    run.failure = run.failure or kind .. " " .. same_failure.mask(subject)
+  end
   run.workload = run.spec.workload and workloads.new(run)
   for rank, name in ipairs(setup.sorted_names) do
     run.members[rank] = { run = run, name = name, rank = rank, links = {}, own = {},
@@ -317,7 +320,7 @@ function Model.run(setup, seed, take_steps)
   local ok, problem = pcall(start, run, take_steps)
   if ok then return run end
   if type(problem) == "table" and problem.declined then error(problem) end
-  run.fail("error", same_failure.mask(tostring(problem)))
+  run.fail("error", tostring(problem))
   return run
 end
 

@@ -25,7 +25,9 @@ local Walk = {}
 Walk.__index = Walk
 
 local WALKS_PER_SEED = 20 -- Together they cost about as much as one timed run.
-local CASTING_ATTEMPTS = 100 -- There are 60 ways to give three of five roles to three members.
+local MAJORITY_SHARE = 0.6 -- Otherwise, any number of members is active.
+local FIVE_MEMBERS_SHARE = 0.2 -- Three members show most bugs, and in fewer steps.
+local RENAMING_ATTEMPTS = 200 -- There are 60 ways to map three of five members to three names.
 local log_uniform = search.log_uniform
 
 -- ---- What the walk can run ----
@@ -62,8 +64,8 @@ function Walk.new(spec, plan)
 end
 
 function Walk:setup(names, varied)
-  local key = assert(serialize.write { names, varied })
-  self.setups[key] = self.setups[key] or Model.setup(self.spec, find_layer(self.spec), names, varied)
+  local spec, key = self.spec, assert(serialize.write { names, varied })
+  self.setups[key] = self.setups[key] or Model.setup(spec, find_layer(spec), names, varied)
   return self.setups[key]
 end
 
@@ -74,16 +76,16 @@ function Walk:draw_mix(random)
     return is_allowed and random:chance(0.5) and log_uniform(random, low, high) or 0
   end
   return {
-    length = log_uniform(random, 30, 1500),
+    length = log_uniform(random, 30, 1000),
     loss = in_half(self.may_lose, 0.02, 0.4),
     blocking = in_half(self.may_lose, 0.2, 0.8), -- That the active members lose a kind of message.
-    capacity = self.may_lose and log_uniform(random, 1, 9) or math.huge, -- Of a link, in messages.
+    capacity = self.may_lose and log_uniform(random, 2, 16) or math.huge, -- Of a link, in messages.
     duplicate = in_half(self.plan.allowed.duplicate, 0.02, 0.3),
     reorder = in_half(self.may_reorder, 0.1, 1),
-    restart = in_half(self.plan.allowed.restart, 0.003, 0.1),
-    switch = log_uniform(random, 0.02, 0.3), -- Changes of the active members in a step of each.
-    impatience = log_uniform(random, 0.01, 0.3), -- That a member acts although messages wait.
-    request = log_uniform(random, 0.05, 0.6), -- That it then gets a request, and no timer fires.
+    restart = in_half(self.plan.allowed.restart, 0.01, 0.2),
+    switch = log_uniform(random, 0.05, 1), -- That the active members change, in one step per member.
+    impatience = log_uniform(random, 0.02, 0.5), -- That a member acts although messages wait.
+    request = log_uniform(random, 0.15, 0.6), -- That it then gets a request, and no timer fires.
   }
 end
 
@@ -93,7 +95,7 @@ local function draw_active(run, mix, random)
   for rank, member in ipairs(run.members) do
     table.insert(active, random:between(1, rank), member)
   end
-  count = random:chance(0.75) and math.floor(count / 2) + 1 or random:between(1, count)
+  count = random:chance(MAJORITY_SHARE) and math.floor(count / 2) + 1 or random:between(1, count)
   return { blocked = random:chance(mix.blocking) and random:pick(run.setup.class.kinds),
     unpack(active, 1, count) }
 end
@@ -118,7 +120,8 @@ local function deliver_any(run, active, mix, random)
 end
 
 function Walk:request(run, member, number, random)
-  local step = self.plan.workload(random, member.name, number, run)
+  local ok, step = pcall(self.plan.workload, random, member.name, number, run)
+  if not ok then Model.decline "a search.workload that raises an error" end
   if not step then return end
   local is_multicast = type(step) == "table" and step[1] == "send" and #step == 3
   if not (is_multicast and run.members[step[2]] and type(step[3]) == "string") then
@@ -140,6 +143,7 @@ function Walk:take_steps(run, random)
     if restarts < self.plan.max_faults and random:chance(mix.restart) then
       restarts = restarts + 1
       run:perform("restart", member)
+      if random:chance(0.5) then active = draw_active(run, mix, random) end
     elseif random:chance(mix.impatience) or not deliver_any(run, active, mix, random) then
       if self.plan.workload and random:chance(mix.request) then
         requests = requests + 1
@@ -158,7 +162,8 @@ end
 function Walk:run(seed, random)
   local vary, varied = self.plan.vary, {}
   for _, id in ipairs(keys.sorted(vary)) do varied[id] = random:pick(vary[id]) end
-  local names = self.spec.members or random:pick { runner.DEFAULT_MEMBERS, search.FIVE_MEMBERS }
+  local names = self.spec.members
+    or random:chance(FIVE_MEMBERS_SHARE) and search.FIVE_MEMBERS or runner.DEFAULT_MEMBERS
   return Model.run(self:setup(names, varied), seed, function(run) self:take_steps(run, random) end)
 end
 
@@ -188,10 +193,10 @@ function Walk:take_message(link, wanted)
   return link[found]
 end
 
--- Runs the possible steps of a trace, with each name replaced by the member that `roles` gives it.
-function Walk:replay(setup, seed, trace, roles)
+-- Runs the possible steps of a trace. `renamed` may give new names to the members that remain.
+function Walk:replay(setup, seed, trace, renamed)
   return Model.run(setup, seed, function(run)
-    local function member_of(name) return run.members[roles and roles[name] or not roles and name] end
+    local function member_of(name) return run.members[not renamed and name or renamed[name]] end
     for _, step in ipairs(trace) do
       if run.failure then return end
       local action, member, argument = step[1], member_of(step[2]), step[3]
@@ -224,12 +229,12 @@ function Walk:reduce(run, seed)
   run = self:remove_steps(run, seed)
   if run.setup.names ~= search.FIVE_MEMBERS then return run end
   local setup, random = self:setup(runner.DEFAULT_MEMBERS, run.setup.varied), Random.new(seed)
-  for _ = 1, CASTING_ATTEMPTS do
-    local unused, roles = keys.copy(run.setup.names), {}
+  for _ = 1, RENAMING_ATTEMPTS do
+    local unused, renamed = keys.copy(run.setup.names), {}
     for _, name in ipairs(setup.names) do
-      roles[table.remove(unused, random:between(1, #unused))] = name
+      renamed[table.remove(unused, random:between(1, #unused))] = name
     end
-    local other = self:replay(setup, seed, run.trace, roles)
+    local other = self:replay(setup, seed, run.trace, renamed)
     if other.failure == run.failure then return self:remove_steps(other, seed) end
   end
   return run
@@ -250,8 +255,6 @@ function Walk:case_of(run, seed)
       local fields = keys.copy(sent.fields)
       if fields.body == nil and sent.body ~= "" then fields.body = sent.body end
       step = { "deliver", step[2], sent.kind, sent.from, next(fields) and fields }
-    elseif step[1] == "restart" then
-      step[3] = { silent = true }
     end
     step.is_generated = true
     steps[index] = step

@@ -2,11 +2,57 @@
 
 local Random = require "neap.sim.random"
 local Walk = require "neap.scenario.walk"
+local expect = require "support.expect"
 local keys = require "neap.base.keys"
 local layer_state = require "neap.layer.state"
+local manual = require "neap.sim.manual"
+local neap = require "neap"
 local runner = require "neap.scenario.runner"
+local scenario = require "neap.scenario"
 local search = require "neap.scenario.search"
 local subjects = require "long.search.subjects"
+local watchdog = require "neap.scenario.watchdog"
+
+local has = expect.has
+
+local function ignore() end
+
+-- Returns a scenario for a layer with these fields, and with further options.
+local function define(fields, options)
+  fields.doc, fields.fixed_members = "A test.", true
+  fields.headers, fields.on = fields.headers or { { "data", "n" } }, fields.on or { data = ignore }
+  local layer = neap.layer "walked" (fields)
+  local definition = { "walk", model = "asynchronous", seeds = 5,
+    stack = function(s) return s.stack "walk" { "A test.", layer {}, s.ping {}, s.udp {} } end }
+  for name, value in pairs(options or {}) do definition[name] = value end
+  return definition
+end
+
+-- Returns a scenario in which ann sends numbers to bob, who calls `on_number(self, n, m)`.
+local function numbered(on_number, options)
+  return define({
+    durable = { starts = 0, sent = 0 },
+    open = function(self) self.starts, self.highest, self.seen = self.starts + 1, 0, {} end,
+    each_down = function(self)
+      if self.name ~= "ann" then return end
+      self.sent = self.sent + 1
+      self:send("bob", "data", { n = self.sent })
+    end,
+    on = { data = function(self, from, h, m)
+      if on_number then on_number(self, h.n, m) end
+      self.highest, self.seen[h.n] = math.max(self.highest, h.n), true
+      self:pass_up(self:new { from = from, body = "n" .. h.n })
+    end },
+  }, options)
+end
+
+local function try(definition)
+  definition.report, definition.search = false, definition.search or {}
+  definition.search.progress, definition.search.max_faults = false, 3
+  local failure, summary = scenario.try(definition)
+  if failure and failure.recording then os.remove(failure.recording) end
+  return failure, summary
+end
 
 local function new_walk(definition)
   definition.search = definition.search or {}
@@ -14,7 +60,7 @@ local function new_walk(definition)
   return Walk.new(spec, search.plan(spec))
 end
 
--- Returns what must be the same in the model and on the engine.
+-- Returns a copy that can be compared.
 local function plain(value)
   if type(value) ~= "table" then return type(value) == "cdata" and tostring(value) or value end
   local copy = {}
@@ -28,7 +74,7 @@ local function assert_agreement(walk, seed)
   assert.is_nil(model.failure)
   local case, layer, expected, actual = walk:case_of(model, seed), model.setup.layer, {}, {}
   local _, run = runner.run_case(walk.spec, case, { run_schedule = function(run, goal)
-    assert.is_nil(runner.advance(run, goal + require("neap.sim.manual").STEP_NS))
+    assert.is_nil(runner.advance(run, goal + manual.STEP_NS))
     for _, name in ipairs(case.members) do
       local instance = run.sim.world.manual.members[name].instance
       expected[name] = { received = model.channels[name].received }
@@ -54,11 +100,141 @@ describe("the model of the walk #once", function()
   for _, name in ipairs { "paxos", "raft", "reconfig", "commit" } do
     it(("agrees with the engine on %s #slow"):format(name), function()
       local walk, restarts = new_walk(subjects[name].scenario "none"), 0
-      for seed = 1, tonumber(os.getenv "N") do
-        local ok, n = pcall(assert_agreement, walk, seed)
-        if not ok then print(tostring(n.message or n):sub(1, 200)) else restarts = restarts + n end
-      end
+      for seed = 1, 30 do restarts = restarts + assert_agreement(walk, seed) end
       assert.is_true(restarts > 10)
     end)
   end
+
+  it("agrees with the engine on omitted fields, bodies and other members #slow", function()
+    local function note(self, from, h, m)
+      self.last = { from, m.from, m.to, m.body, self:rank(from), h.n, h.ok, h.text, h.list, h.any }
+      for other, name in self:others() do self.counts[name] = #other.members end
+      self:pass_up(m)
+    end
+    local walk = new_walk(define {
+      headers = { { "note", { "n", "u8" }, { "ok", "flag" }, { "text", "str" }, "any",
+        { "list", "list", of = "u8" } }, { "scalar", { "n", "u8" }, { "ok", "flag" } } },
+      open = function(self) self.counts = {} end,
+      each_down = function(self, m)
+        self:broadcast("note", { n = self:random(2) == 0 and 7 or nil }, { body = m.body })
+        self:broadcast "scalar"
+      end,
+      on = { note = note, scalar = function(self, _, h, m) self.scalar = { h.n, h.ok, m.body } end },
+    })
+    for seed = 1, 10 do assert_agreement(walk, seed) end
+  end)
+end)
+
+describe("a scenario with a model #once", function()
+  it("reports manual steps that fail on the engine, with any number of jobs #slow", function()
+    local function find(jobs, seeds)
+      local definition = subjects.paxos.scenario "any_value"
+      definition.search, definition.seeds = { jobs = jobs }, seeds
+      return try(definition)
+    end
+    local one, three = find(1), find(3)
+    assert.same(one.case, three.case)
+    assert.same(one.case, find(1, { one.seed }).case)
+    assert.equal(3, #one.case.members)
+    assert.is_true(#one.case.steps <= 20)
+    has(one.text, "two values are chosen")
+    has(one.text, "manual steps, found in the asynchronous model")
+    has(one.text, '{ "deliver", ')
+  end)
+
+  for name, is_wrong in pairs { -- any order: the cases are independent
+    duplicate = function(self, n) return self.seen[n] end,
+    reorder = function(self, n) return n < self.highest and not self.seen[n] end,
+    loss = function(self, n) return n > self.highest + 1 end,
+    restart = function(self) return self.starts > 1 end,
+  } do
+    it(("needs the fault %s for a failure that only it can cause #slow"):format(name), function()
+      local function search_with(faults)
+        return try(numbered(function(self, n)
+          if is_wrong(self, n) then self:violation "is wrong" end
+        end, { search = { faults = faults } }))
+      end
+      assert.equal("walked", search_with(name).case.manual)
+      local others = name == "loss" and "duplicate" or name == "reorder" and "loss duplicate"
+        or name == "duplicate" and "loss reorder" or "loss duplicate reorder"
+      local failure, summary = search_with(others)
+      assert.is_nil(failure)
+      assert.same({ 100, 0 }, { summary.walk.walks, summary.walk.unconfirmed })
+    end)
+  end
+
+  it("does not reduce a trace by skipping messages if none may be lost #slow", function()
+    local failure = try(numbered(function(_, n) assert(n < 3) end, { search = { faults = "" } }))
+    assert.equal("error", failure.kind)
+    assert.equal(6, #failure.case.steps)
+    failure = try(numbered(function(_, n) assert(n < 3) end, { search = { faults = "loss" } }))
+    assert.equal(4, #failure.case.steps)
+  end)
+
+  it("checks conditions, the layer's invariants and a register's history #slow", function()
+    local failure = try(numbered(nil, { always = function(members)
+      return members.bob.walked.highest < 2 or #members.bob.received == 0
+    end }))
+    assert.same({ "always", "walked" }, { failure.kind, failure.case.manual })
+    failure = try(define {
+      each_down = function(self) self.is_broken = true end,
+      check = function(self) assert(not self.is_broken) end })
+    assert.same({ 1, "walked" }, { #failure.case.steps, failure.case.manual })
+    failure = try(define({ each_down = function(self, m)
+      self.value = m.body:match "^write (.*)" or self.value
+      self:pass_up(self:new { body = self.value or "" })
+    end }, { workload = "register" }))
+    assert.same({ "history", 2, "walked" },
+      { failure.kind, #failure.case.steps, failure.case.manual })
+  end)
+
+  it("counts a failure that the engine does not repeat #slow", function()
+    local failure, summary = try(numbered(function(_, _, m) assert(type(m) == "cdata") end))
+    assert.is_nil(failure)
+    assert.is_true(summary.walk.unconfirmed > 0)
+    has(tostring(summary), "failures that the engine did not confirm")
+  end)
+
+  it("ends an endless loop #slow", function()
+    local seconds = watchdog.seconds
+    finally(function() watchdog.seconds = seconds end)
+    watchdog.seconds = 0.3
+    local failure = try(numbered(function(self) repeat until not self end))
+    assert.equal("loop", failure.kind)
+    has(failure.summary, "walk_spec.lua")
+  end)
+
+  it("says what it cannot run, and leaves that to the timed search #slow", function()
+    for text, definition in pairs { -- any order: the cases are independent
+      ["self:now"] = numbered(function(self) return self:now() end),
+      ["m.oob"] = numbered(function(_, _, m) return m.oob end),
+      ["sim:now"] = numbered(nil, { always = function(_, sim) return sim:now() end }),
+      ["channel.udp"] = numbered(nil, { always = function(members) return members.ann.udp end }),
+      ["the option 'on'"] = numbered(nil, { on = function() end }),
+      ["stacks other than"] = numbered(nil, { stack = "bare" }),
+      ["workload steps other"] = numbered(nil, { search = { workload = function(_, _, n)
+        return { "send", "ann", "m" .. n, { oob = true } }
+      end } }),
+    } do
+      local failure, summary = try(definition)
+      assert.is_nil(failure)
+      assert.equal(5, summary.runs)
+      has(tostring(summary), "walk: declined, because it does not support " .. text)
+    end
+  end)
+
+  it("is suggested only if the walk could run #slow", function()
+    local function summary_without_model(on_number)
+      local definition = numbered(on_number)
+      definition.model = nil
+      return tostring(select(2, try(definition)))
+    end
+    has(summary_without_model(), 'does not depend on timing, model = "asynchronous"')
+    assert.is_nil(summary_without_model(function(self) return self:now() end):find "model")
+  end)
+
+  it("rejects another model, and one that has no effect", function()
+    has(select(2, pcall(try, numbered(nil, { model = "sync" }))), 'must be "asynchronous"')
+    has(select(2, pcall(scenario.try, numbered(nil, { schedule = {} }))), "has no effect")
+  end)
 end)
