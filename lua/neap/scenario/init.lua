@@ -2,7 +2,7 @@
 --
 -- runner.lua runs the case of each seed, which search.lua draws if there is no schedule. The first
 -- case that fails is minimized (shrink.lua, same_failure.lua). It is then run once more to
--- describe the failure (diagnosis.lua).
+-- describe the failure (diagnosis.lua). If the scenario declares a model, walk.lua goes first.
 
 --- The channels of a scenario, by member name. Each channel's `received` lists the bodies delivered
 --- to it. Shrinking may remove members.
