@@ -25,9 +25,8 @@ local Walk = {}
 Walk.__index = Walk
 
 local WALKS_PER_SEED = 20 -- Together they cost about as much as one timed run.
+local SMALL_WALKS = 16 -- The first have three members, which show most bugs, and in fewer steps.
 local MAJORITY_SHARE = 0.6 -- Otherwise, any number of members is active.
-local FIVE_MEMBERS_SHARE = 0.2 -- Three members show most bugs, and in fewer steps.
-local RENAMING_ATTEMPTS = 200 -- There are 60 ways to map three of five members to three names.
 local log_uniform = search.log_uniform
 
 -- ---- What the walk can run ----
@@ -83,7 +82,7 @@ function Walk:draw_mix(random)
     duplicate = in_half(self.plan.allowed.duplicate, 0.02, 0.3),
     reorder = in_half(self.may_reorder, 0.1, 1),
     restart = in_half(self.plan.allowed.restart, 0.01, 0.2),
-    switch = log_uniform(random, 0.05, 1), -- That the active members change, in one step per member.
+    switch = log_uniform(random, 0.05, 1), -- Changes of the active members per step of each.
     impatience = log_uniform(random, 0.02, 0.5), -- That a member acts although messages wait.
     request = log_uniform(random, 0.15, 0.6), -- That it then gets a request, and no timer fires.
   }
@@ -155,15 +154,16 @@ function Walk:take_steps(run, random)
   end
 end
 
---- Draws the members, the parameters and the steps of one walk.
+--- Draws the parameters and the steps of one walk.
 ---@param seed integer for self:random
+---@param number integer counts the walks of the seed
 ---@param random neap.Random
 ---@return scenario.Model run
-function Walk:run(seed, random)
+function Walk:run(seed, number, random)
   local vary, varied = self.plan.vary, {}
   for _, id in ipairs(keys.sorted(vary)) do varied[id] = random:pick(vary[id]) end
   local names = self.spec.members
-    or random:chance(FIVE_MEMBERS_SHARE) and search.FIVE_MEMBERS or runner.DEFAULT_MEMBERS
+    or number <= SMALL_WALKS and runner.DEFAULT_MEMBERS or search.FIVE_MEMBERS
   return Model.run(self:setup(names, varied), seed, function(run) self:take_steps(run, random) end)
 end
 
@@ -193,24 +193,22 @@ function Walk:take_message(link, wanted)
   return link[found]
 end
 
--- Runs the possible steps of a trace. `renamed` may give new names to the members that remain.
-function Walk:replay(setup, seed, trace, renamed)
+-- Runs those steps of a trace that are still possible.
+function Walk:replay(setup, seed, trace)
   return Model.run(setup, seed, function(run)
-    local function member_of(name) return run.members[not renamed and name or renamed[name]] end
     for _, step in ipairs(trace) do
       if run.failure then return end
-      local action, member, argument = step[1], member_of(step[2]), step[3]
-      if member and action == "deliver" then
-        local from = member_of(argument.from)
-        argument = from and self:take_message(member.links[from.rank], argument)
+      local action, member, argument = step[1], run.members[step[2]], step[3]
+      if action == "deliver" then
+        argument = self:take_message(member.links[run.members[argument.from].rank], argument)
       end
-      if member and (argument or action ~= "deliver") then run:perform(action, member, argument) end
+      if argument or action ~= "deliver" then run:perform(action, member, argument) end
     end
   end)
 end
 
 -- Removes blocks of steps, and halves their size until no single step can be removed.
-function Walk:remove_steps(run, seed)
+function Walk:reduce(run, seed)
   local size = math.ceil(#run.trace / 2)
   while size >= 1 do
     local before, first = run, #run.trace - size + 1
@@ -220,22 +218,6 @@ function Walk:remove_steps(run, seed)
       first = math.min(first - size, #run.trace - size + 1)
     end
     if size > 1 or run == before then size = math.floor(size / 2) end
-  end
-  return run
-end
-
--- Returns a run with the same failure, fewer steps, and three members instead of five if possible.
-function Walk:reduce(run, seed)
-  run = self:remove_steps(run, seed)
-  if run.setup.names ~= search.FIVE_MEMBERS then return run end
-  local setup, random = self:setup(runner.DEFAULT_MEMBERS, run.setup.varied), Random.new(seed)
-  for _ = 1, RENAMING_ATTEMPTS do
-    local unused, renamed = keys.copy(run.setup.names), {}
-    for _, name in ipairs(setup.names) do
-      renamed[table.remove(unused, random:between(1, #unused))] = name
-    end
-    local other = self:replay(setup, seed, run.trace, renamed)
-    if other.failure == run.failure then return self:remove_steps(other, seed) end
   end
   return run
 end
@@ -275,8 +257,8 @@ end
 
 local function explore(self, seed, tally)
   local random = Random.new(seed)
-  for _ = 1, WALKS_PER_SEED do
-    local run = self:run(seed, random)
+  for number = 1, WALKS_PER_SEED do
+    local run = self:run(seed, number, random)
     tally.walks, tally.steps = tally.walks + 1, tally.steps + #run.trace
     if run.failure and self.spec.model then
       local case = self:case_of(self:reduce(run, seed), seed)

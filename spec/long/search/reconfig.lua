@@ -1,5 +1,5 @@
--- Raft with single-server membership changes, as a subject for the fault search (Ongaro, "Consensus:
--- Bridging Theory and Practice", 2014, figures 3.1 and 4.1).
+-- Raft with single-server membership changes, as a subject for the fault search (Ongaro,
+-- "Consensus: Bridging Theory and Practice", 2014, figures 3.1 and 4.1).
 --
 -- The request "toggle NAME ..." adds or removes a server. All members start as servers.
 --
@@ -86,7 +86,8 @@ end
 function on.request_vote(self, from, h)
   if not follow_term(self, h) or (self.vote or from) ~= from then return end
   local last_term = term_at(self, #self.log)
-  if h.last_term < last_term or h.last_term == last_term and h.last_index < #self.log then return end
+  if h.last_term < last_term then return end
+  if h.last_term == last_term and h.last_index < #self.log then return end
   self.vote = from
   restart_timer(self)
   self:send(from, "vote", { term = self.term })

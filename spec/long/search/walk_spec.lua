@@ -70,7 +70,7 @@ end
 
 -- Repeats a passing walk on the engine, and compares the members after its last step.
 local function assert_agreement(walk, seed)
-  local model = walk:run(seed, Random.new(seed))
+  local model = walk:run(seed, seed % 20 + 1, Random.new(seed))
   assert.is_nil(model.failure)
   local case, layer, expected, actual = walk:case_of(model, seed), model.setup.layer, {}, {}
   local _, run = runner.run_case(walk.spec, case, { run_schedule = function(run, goal)
@@ -119,7 +119,8 @@ describe("the model of the walk #once", function()
         self:broadcast("note", { n = self:random(2) == 0 and 7 or nil }, { body = m.body })
         self:broadcast "scalar"
       end,
-      on = { note = note, scalar = function(self, _, h, m) self.scalar = { h.n, h.ok, m.body } end },
+      on = { note = note,
+        scalar = function(self, _, h, m) self.scalar = { h.n, h.ok, m.body } end },
     })
     for seed = 1, 10 do assert_agreement(walk, seed) end
   end)
