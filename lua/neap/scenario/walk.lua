@@ -247,14 +247,6 @@ function Walk:case_of(run, seed)
   return case
 end
 
--- Returns the failure that the engine shows within the steps of a case, or nil.
-local function confirm(spec, case)
-  local failure, run = runner.run_case(spec, case, {})
-  run.sim:close()
-  local steps_end = (run.start or math.huge) + (#case.steps + 1) * manual.STEP_NS
-  return failure and not failure.is_liveness and failure.at <= steps_end and failure or nil
-end
-
 local function explore(self, seed, tally)
   local random = Random.new(seed)
   for number = 1, WALKS_PER_SEED do
@@ -262,7 +254,8 @@ local function explore(self, seed, tally)
     tally.walks, tally.steps = tally.walks + 1, tally.steps + #run.trace
     if run.failure and self.spec.model then
       local case = self:case_of(self:reduce(run, seed), seed)
-      local failure = confirm(self.spec, case)
+      local failure, engine_run = runner.run_case(self.spec, case, {})
+      engine_run.sim:close()
       if failure then return failure, case end
       tally.unconfirmed = tally.unconfirmed + 1
     end
@@ -294,8 +287,8 @@ end
 --- Tests whether the walk could run a scenario that declares no model.
 function Walk:is_possible()
   if not pcall(find_layer, self.spec) then return false end
-  -- A single test would run in this process, and could change the user's variables.
-  local has_failed = workers.first_failure { count = 2, jobs = self.plan.jobs, seed = tonumber,
+  -- A single job would run in this process, and could change the user's variables.
+  local has_failed = workers.first_failure { count = 2, jobs = 2, seed = tonumber,
     run = function(seed) return nil, select(3, self:explore(seed)) end,
     on_pass = function(_, tally)
       self:add(tally)

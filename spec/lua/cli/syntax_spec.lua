@@ -116,7 +116,8 @@ it("each mode of neap repl accepts only the options that it uses", function()
   end
   assert.equal("--write", accepted "--attach")
   assert.equal("--name --group", accepted "--live")
-  assert.equal("--nodes --program --manual --seed --loss --no-checkers --live --group --attach", accepted())
+  assert.equal("--nodes --program --manual --seed --loss --no-checkers --live --group --attach",
+    accepted())
 end)
 
 it("--version stands alone", function()
