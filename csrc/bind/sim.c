@@ -396,7 +396,8 @@ static int sim_counts(lua_State *L)
     lua_setfield(L, -2, entries[i].name);
   }
   lua_newtable(L);
-  for (unsigned i = 1; i < NEAP_LOST_HELD; i++) {
+  for (unsigned i = 1; i < NEAP_LOST_COUNT; i++) {
+    if (i == NEAP_LOST_HELD) continue;
     lua_pushnumber(L, (lua_Number)counts->lost[i]);
     lua_setfield(L, -2, neap_lost_text(i));
   }

@@ -13,7 +13,7 @@ enum { HELD_MAX = 100000 };
 struct held_packet {
   struct packet packet; /* Owns a reference to its slab. */
   struct neap_addr src; /* A copy of `packet.src`, which does not outlive the sender. */
-  struct endpoint *to;
+  struct endpoint *to;  /* Borrowed; it lives as long as the simulation. */
   uint64_t sent;
 };
 
@@ -21,6 +21,7 @@ void neap_sim_hold(struct sim *sim, struct packet packet, struct endpoint *to)
 {
   uint64_t now = sim->world.now;
   packet.modified = false;
+  packet.sealer = NULL;
   if (sim->log) packet.log_id = neap_sim_log_add(sim, &packet, to->host, NEAP_LOST_HELD, now);
   if (sim->held_count == HELD_MAX) return;
   neap_slab_ref(packet.slab);

@@ -34,8 +34,8 @@ local function introduce(self, options)
   end
 end
 
--- Runs one simulated session. To go back in manual mode, it ends, and a new one silently repeats
--- the earlier `inputs`.
+-- Runs one simulated session. In manual mode, back() ends it, and starts a new one that silently
+-- repeats the earlier `inputs`.
 local function run_simulated(options, inputs)
   local is_silent = inputs ~= nil
   options.nodes, options.colour = options.nodes or "ann,bob,cho", reader.colour()

@@ -2,6 +2,7 @@
 -- stop at a time or a breakpoint, write a report and open the REPL. To go back in time, it
 -- replays the recording again up to an earlier point.
 
+local STEP_NS = require("neap.sim.manual").STEP_NS
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
 local quantity = require "neap.base.quantity"
@@ -157,6 +158,9 @@ function command.main(options)
     local distance = run_repl(player.sim)
     if not distance then break end
     local position = player.sim:position()
+    if player.sim.world.manual and distance.steps then -- To just before that manual step.
+      distance = { time = position.time % STEP_NS + (distance.steps - 1) * STEP_NS + 1 }
+    end
     player.sim:close()
     player = rewind(open, position, distance)
     print(("back at %s, without breakpoints and your own changes; step or run continues the replay")

@@ -5,7 +5,7 @@
 -- garbage collector frees.
 --
 -- Invariant: timer.number is n exactly if timers.running[n] is that timer and C timer n is armed.
--- In manual mode (sim/manual.lua), the C timer is armed only by Timers:expire.
+-- In manual mode (sim/manual.lua), the C timer is armed only by Timers:fire_now.
 
 local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
@@ -31,7 +31,7 @@ Timer.__index = Timer
 ---@field running table<integer,neap.LayerTimer> by the number of their C timer
 ---@field idle integer[] the numbers below `allocated` that are not in use
 ---@field allocated integer how many C timers exist
----@field starts integer in manual mode, numbers the starts of timers
+---@field start_count integer in manual mode, numbers the starts of timers
 ---@field reloaded table<function,function> the current version of functions of reloaded code. The
 ---  keys are weak, so that an old version lives only as long as a timer needs it.
 local Timers = {}
@@ -67,8 +67,8 @@ local function start(timer, ns)
   local manual = timers.instance.manual
   if manual then
     C.neap_bind_timer_stop(c, timer.number)
-    timers.starts = timers.starts + 1
-    timer.at, timer.order = manual.clock + ns, timers.starts
+    timers.start_count = timers.start_count + 1
+    timer.at, timer.order = manual.clock + ns, timers.start_count
   end
   return timer
 end
@@ -115,7 +115,7 @@ end
 ---@param instance LayerInstance
 ---@return LayerTimers
 function Timers.new(instance)
-  return setmetatable({ instance = instance, running = {}, idle = {}, allocated = 0, starts = 0,
+  return setmetatable({ instance = instance, running = {}, idle = {}, allocated = 0, start_count = 0,
     reloaded = {} }, Timers)
 end
 
@@ -169,7 +169,7 @@ end
 
 --- In manual mode, makes a running timer fire at once, and advances the clock to its time.
 ---@param timer neap.LayerTimer
-function Timers:expire(timer)
+function Timers:fire_now(timer)
   local manual = self.instance.manual
   manual.clock = math.max(manual.clock, timer.at)
   C.neap_bind_timer_start(self.instance.c, timer.number, 0, false)

@@ -50,6 +50,9 @@ local function step_text(step) return (schedule.line(step):gsub(",$", "")) end
 local function judge_step(run, step, code, detail)
   local action = type(step[1]) == "string" and step[1] or "function"
   local label = step.is_generated and action or step_text(step)
+  if step.is_generated and action == "deliver" and code then
+    label = ("deliver %s %s %s"):format(unpack(step, 2, 4))
+  end
   if code == step.expect then return add(run.counts.performed, label) end
   if step.is_generated or run.spec.search or run.case.is_reduction then
     run.counts.refused[label] = run.counts.refused[label] or {}

@@ -18,9 +18,8 @@ causes.DECISIVE, causes.GAUGE, causes.OTHER = 1, 2, 3
 
 local MAX_HEADER_BYTES, MAX_BODY_BYTES = 100, 30
 
--- A message of a named kind is clear without the name of its layer.
 local function message_text(names, hdr, from)
-  local text = wire_format.header(names, hdr):sub(hdr.label and #hdr.name + 2 or 1)
+  local text = wire_format.layer_message(names, hdr)
   return ("%s from %s"):format(format.printable(text, MAX_HEADER_BYTES), from)
 end
 

@@ -193,7 +193,7 @@ local function find_untested(self)
   local spec, total = self.spec, self.total
   -- The label of a generated step is its action. That of a hand-written one is its text.
   for _, label in ipairs(keys.sorted(total.refused)) do
-    if not total.performed[label] and not schedule.is_fault { label } then
+    if not total.performed[label] and not schedule.is_fault { label:match "%S+" } then
       return "a step never had its effect: " .. label, counts_text(total.refused[label])
     end
   end

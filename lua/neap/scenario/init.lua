@@ -149,7 +149,8 @@ local function minimize(spec, case, failure, limit, show, reason)
     return diagnosis.add_brief(spec, failure)
   end
   local fails
-  -- Without some of its steps, a manual case may still fail after them, where no step explains it.
+  -- With fewer steps, a manual case could fail after manual mode has ended, and the steps would no
+  -- longer explain the failure.
   if case.manual then limit, reason = 0, reason or "its steps are manual" end
   local deadline, ending = core.monotonic_clock() + REDUCE_NS, nil
   case.is_reduction = failure.kind ~= "step"
@@ -443,6 +444,7 @@ return public.module(setmetatable(scenario, { __call = function(_, spec, ...)
   local failure, summary = scenario.try(spec)
   if failure then errors.raise_verdict(failure.text) end
   local is_excused = spec.sometimes and summary.ended_by == "NEAP_SEED"
+    or spec.manual and next(summary.refused or {}) -- The steps may no longer test anything.
   if spec.search or not spec.schedule or is_excused or summary.ended_by == "NEAP_CASE" then
     io.stdout:write(tostring(summary), "\n")
   end

@@ -29,8 +29,8 @@ local manual = {}
 --- The time between two steps, in which syncs and name lookups finish.
 manual.STEP_NS = 100e6
 
---- Returns a member's generator for self:random. That of the stack also serves other layers, so its
---- numbers would depend on the times of the steps.
+--- Returns a member's generator for self:random. Other layers also draw from the stack's generator,
+--- so its numbers would depend on the times of the steps.
 ---@param seed integer
 ---@param name string
 ---@return neap.Random
@@ -85,35 +85,29 @@ local function add_message(mode, m)
   return m
 end
 
--- A reliable layer retransmits a message for as long as it is held. Returns a text that is the same
--- for all transmissions, or nil if the message is unreliable.
-local function reliable_id(decoded, to)
-  local fields = decoded.unicast or decoded.nakack
-  if not (fields and fields.seqno) then return nil end
-  return Recorder.text { decoded.src, to, fields.conn_id or "multicast", fields.seqno }
-end
-
 local function read_packet(mode, index, from, to, bytes)
   local decoded = dissect.messages(bytes)[1]
-  local id = reliable_id(decoded, to)
-  if mode.reliable[id] and not mode.reliable[id].is_dropped then return end
+  -- A reliable layer retransmits a message for as long as it is held. It is listed only once.
+  local reliable, stream = decoded.unicast or decoded.nakack, nil
+  if reliable and reliable.seqno then
+    stream = Recorder.text { decoded.src, to, reliable.conn_id }
+    if mode.is_listed[stream .. reliable.seqno] then return end
+    mode.is_listed[stream .. reliable.seqno] = true
+  end
   for _, hdr in ipairs(decoded.headers) do
     if hdr.name == mode.layer then
       if hdr.fields.body == nil and (decoded.body or "") ~= "" then
         hdr.fields.body = decoded.body
         table.insert(hdr.order, "body")
       end
-      local m = add_message(mode, { packet = index, from = from, to = to, fields = hdr.fields,
-        kind = hdr.label or hdr.name })
-      hdr.name, hdr.label = m.kind, nil
-      m.text = wire_format.header({}, hdr)
-      if id then mode.reliable[id] = m end
+      add_message(mode, { packet = index, from = from, to = to, fields = hdr.fields,
+        kind = hdr.label or hdr.name, text = wire_format.layer_message({}, hdr), stream = stream })
     end
   end
 end
 
 -- Returns all messages, after adding those that the network has held since the last call.
-local function read_messages(mode)
+local function update_messages(mode)
   while true do
     local index = mode.packet_count + 1
     local from, to, bytes = core.sim_held(mode.sim.handle, index)
@@ -128,14 +122,16 @@ end
 function Mode:on_open(instance)
   if instance.class.name ~= self.layer then return end
   local sim, name = self.sim, message.name(instance.c.layer.stack.self)
-  if not self.rule then -- Only now does the network know the layer's headers.
+  if not self.rule then -- A rule can name a layer only after it has opened once.
     self.rule = assert(core.sim_rule(sim.handle, C.NEAP_RULE_HOLD, { "layer", self.layer }))
-    sim.rules[self.rule] = { cleared = true } -- It is not among the user's rules.
+    sim.rules[self.rule] = { cleared = true } -- Listings and the step "clear" then skip it.
   end
   local member = self.members[name] or { clock = 0, random = manual.new_random(sim.seed, name) }
-  for _, m in ipairs(read_messages(self)) do
+  for _, m in ipairs(update_messages(self)) do
     -- After a restart, the member has a new address.
-    if m.to == name and member.instance then m.is_in_flight, m.is_obsolete = false, true end
+    if m.to == name and member.instance then
+      m.is_in_flight, m.has_receiver_restarted = false, true
+    end
   end
   self.members[name], member.instance = member, instance
   instance.manual, instance.random = member, member.random
@@ -205,7 +201,7 @@ function Sim:manual(layer)
   argument.typed("manual", "the layer's name", layer, "string")
   if self.hosts[1] then errors.raise "manual: must be called before the first member joins" end
   self.world.manual = setmetatable({ sim = self, layer = layer, members = {}, messages = {},
-    reliable = {}, packet_count = 0 }, Mode)
+    is_listed = {}, packet_count = 0 }, Mode)
   return true
 end
 
@@ -214,19 +210,21 @@ end
 ---@return neap.ManualMessage[] messages
 function Sim:in_flight()
   local list = {}
-  for _, m in ipairs(read_messages(mode_of(self, "in_flight"))) do
+  for _, m in ipairs(update_messages(mode_of(self, "in_flight"))) do
     if m.is_in_flight then table.insert(list, m) end
   end
   return list
 end
 
 local function numbered_message(sim, method, number)
-  local m = read_messages(mode_of(sim, method))[number]
+  local m = update_messages(mode_of(sim, method))[number]
   if not m then
     errors.raise("%s: in manual mode, expected the number of a message, got %s", method,
       argument.describe(number))
-  elseif m.is_obsolete then
+  elseif m.has_receiver_restarted then
     errors.raise("%s: %s has restarted since message %d was sent", method, m.to, number)
+  elseif m.stream and method ~= "deliver" then
+    errors.raise("%s: message %d is reliable, so it arrives exactly once", method, number)
   elseif not m.is_in_flight and method ~= "duplicate" then
     errors.raise("%s: message %d is no longer in flight; duplicate makes a copy", method, number)
   end
@@ -235,8 +233,7 @@ end
 
 --- Implements sim:drop in manual mode.
 function manual.drop(sim, number)
-  local m = numbered_message(sim, "drop", number)
-  m.is_in_flight, m.is_dropped = false, true
+  numbered_message(sim, "drop", number).is_in_flight = false
   return true
 end
 
@@ -270,8 +267,7 @@ local function has_fields(m, fields)
   return true
 end
 
--- Returns the first candidate that is in flight, or else the last one.
-local function choose(candidates)
+local function oldest_in_flight_or_last(candidates)
   for _, m in ipairs(candidates) do
     if m.is_in_flight then return m end
   end
@@ -288,15 +284,17 @@ local function described_message(sim, to, kind, from, fields)
   if not mode.members[to] then return nil, ("%s has no layer %s"):format(to, mode.layer) end
   check_description(mode.members[to].instance.class, kind, fields)
   local equal, matching, others = {}, {}, {}
-  for _, m in ipairs(read_messages(mode)) do
-    if m.to == to and m.from == from and not m.is_obsolete then
+  for _, m in ipairs(update_messages(mode)) do
+    if m.to == to and m.from == from and not m.has_receiver_restarted then
       if m.kind == kind and keys.deep_equal(m.fields, fields) then table.insert(equal, m) end
       if m.kind == kind and has_fields(m, fields) then table.insert(matching, m) end
       if m.is_in_flight then table.insert(others, m.text) end
     end
   end
-  -- A step cannot say that a field is nil, so a message without further fields takes precedence.
-  return choose(equal) or choose(matching), ("%s has sent no such message to %s; in flight: %s")
+  -- { a = 1 } also matches a message with a = 1 and b = 2. An exact match is preferred, because no
+  -- step could select it otherwise.
+  local m = oldest_in_flight_or_last(equal[1] and equal or matching)
+  return m, ("%s has sent no such message to %s; in flight: %s")
     :format(from, to, others[1] and table.concat(others, ", ") or "none")
 end
 
@@ -325,6 +323,11 @@ function Sim:deliver(to, kind, from, fields)
   if not running_instance(self.world.manual, m.to) then
     return nil, "refused", m.to .. " is not running"
   end
+  for _, earlier in ipairs(m.stream and self:in_flight() or {}) do
+    if earlier.stream == m.stream and earlier.number < m.number then
+      return nil, "refused", "the link is FIFO, so this must arrive first: " .. earlier.text
+    end
+  end
   m.is_in_flight = false
   core.sim_release(self.handle, m.packet)
   return true
@@ -349,7 +352,7 @@ function Sim:fire(member, field)
   if not (Timers.is_timer(timer) and timer:due()) then
     return nil, "refused", ("%s has no running timer%s"):format(name, field and " " .. field or "")
   end
-  instance.timers:expire(timer)
+  instance.timers:fire_now(timer)
   return true
 end
 

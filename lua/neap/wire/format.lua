@@ -199,6 +199,11 @@ function format.header(names, header)
   return table.concat(parts, " ")
 end
 
+--- Like format.header, but omits the layer's name if the header has its own, as in "ack seq=5".
+function format.layer_message(names, header)
+  return format.header(names, header):sub(header.label and #header.name + 2 or 1)
+end
+
 --- Formats a message's decoded payload or, if it is opaque, its length and first 32 bytes.
 ---@param names table<string, string> maps addresses to the member names to show instead
 ---@param message wire.Message

@@ -137,6 +137,19 @@ describe("manual mode", function()
     assert.is_true(player.same)
   end)
 
+  it("keeps the order of a reliable link, and lists a message once", function()
+    local sim, ann, bob, step = start(nil, function(s)
+      return s.stack "notes" { "Notes.", notes {}, s.unicast {}, s.ping {}, s.udp {} }
+    end)
+    for _ = 1, 2 do step(ann:send "a") end
+    sim:run "10s"
+    assert.equal(2, #sim:in_flight())
+    has(select(3, sim:deliver(2)), "the link is FIFO")
+    has(select(2, pcall(sim.drop, sim, 1)), "arrives exactly once")
+    for number = 1, 2 do step(sim:deliver(number)) end
+    assert.same({ "ann a", "ann a" }, bob.manual_notes.seen)
+  end)
+
   it("rejects what it cannot do", function()
     local sim, ann, _, step = start()
     step(ann:send "a")
@@ -177,6 +190,12 @@ describe("a scenario with the option 'manual'", function()
   it("fails at a step whose message was not sent", function()
     local failure = try { manual = true, schedule = { { "deliver", "bob", "note", "ann" } } }
     has(failure.text, "ann has sent no such message to bob")
+  end)
+
+  it("names a step of a function whose message was not sent", function()
+    local _, summary = scenario.try { "notes", stack = stack, seeds = 1, manual = true,
+      schedule = function() return { { "deliver", "bob", "note", "ann" } } end }
+    assert.same({ ["deliver bob note ann: refused"] = 1 }, summary.refused)
   end)
 
   it("needs a schedule and a layer of the user's", function()

@@ -17,7 +17,8 @@ local commands = { title = "Manual mode (neap repl STACK --manual)", simulated =
 
 commands.usage = {
   { "deliver", "deliver(3)", "let message 3 of pending() arrive; drop(3) loses it, duplicate(3) "
-    .. "copies it, and back() undoes the last input", example = "assert(not pcall(deliver, 3))" },
+    .. "copies it, and back() undoes the last input by repeating all earlier ones",
+    example = "assert(not pcall(deliver, 3))" },
   { "fire", "fire(ann)", "fire ann's next timer; fire(ann, \"retry\") fires self.retry",
     example = "assert(not pcall(fire, ann))" },
   { "schedule", "schedule()", "print the steps so far as the options of a scenario",
@@ -157,7 +158,9 @@ function commands.register(session, define)
     define(name, function(...)
       local ok, _, detail = sim[name](sim, ...)
       if not ok then errors.raise("%s: %s", name, detail) end
+      local printed = session.printed
       if finish then finish() end
+      if session.printed == printed then return "no field has changed" end
     end)
   end
   define("schedule", function()
