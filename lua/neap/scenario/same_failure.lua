@@ -61,7 +61,7 @@ local function expanded_steps(case, step_faults)
   return steps
 end
 
-local function loses_only_minority(case)
+local function majority_survives(case)
   local lost = {}
   for _, step in ipairs(case.steps) do
     if step[1] == "crash" or step[1] == "wipe" then lost[step[2]] = true end
@@ -199,7 +199,7 @@ function same_failure.new_predicate(case, failure, run)
     and not fails_without_steps(case)
   local lasting = lasting_faults(case, step_faults)
   return function(candidate)
-    if loses_only_minority(case) and not loses_only_minority(candidate) then return false end
+    if majority_survives(case) and not majority_survives(candidate) then return false end
     if failure.is_liveness and keys.unknown(lasting_faults(candidate, step_faults), lasting) then
       return false
     end

@@ -90,8 +90,8 @@ local AWAITING_INTERVAL = 10 -- Few runs await the programs, since an endless on
 local BLOCKED_SHARE, MAX_BLOCKED = 0.3, 3 -- Kinds in a round, on average. Guesses.
 local MAX_ROUNDS = 30 -- A simulation has room for 256 rules.
 local MAX_RULE_HITS = 10
--- A crash happens once, and matters mostly beside other faults. So in every nth run, one of the
--- faults is a crash, whatever the kinds of that run. It is mostly an early one.
+-- A crash is final, so a run cannot consist of crashes. Instead, every nth run replaces one of its
+-- faults, usually an early one, by a crash.
 local CRASH_INTERVAL = 4
 local WAITING_SHARE = 0.25 -- Of restarts. A guess: most races need a member that is back at once.
 local MAX_DRIFT = 0.04 -- Two clocks then differ by less than 10%.
@@ -152,13 +152,18 @@ function faults.restart(self, name)
 end
 
 -- Only a minority of the members ever crash or lose their disks. Returns true if `name` is in it.
-local function join_lost_minority(self, name)
-  if 2 * (#keys.sorted(self.lost) + 1) < #self.mix.members then self.lost[name] = true end
-  return self.lost[name]
+local function may_crash_or_wipe(self, name)
+  local minority = self.crashed_or_wiped
+  if 2 * (#keys.sorted(minority) + 1) < #self.mix.members then minority[name] = true end
+  return minority[name]
 end
 
 function faults.crash(self, name, others)
-  if not join_lost_minority(self, name) then return "none" end
+  for _, member in ipairs(self.survivors) do -- Founding a raft cluster takes all of its voters.
+    local channel = self.run.channels[member]
+    if introspect.layer(channel, "raft") and channel.stack.raft.term == 0 then return "none" end
+  end
+  if not may_crash_or_wipe(self, name) then return "none" end
   self:add { "crash", name, { silent = self.random:chance(0.5) } }
   self.survivors = others
 end
@@ -175,9 +180,9 @@ function faults.outlive(self, name, others)
 end
 
 function faults.wipe(self, name)
-  if join_lost_minority(self, name) then self:add { "wipe", name } end
+  if may_crash_or_wipe(self, name) then self:add { "wipe", name } end
   faults.restart(self, name)
-  return not self.lost[name] and "restart"
+  return not self.crashed_or_wiped[name] and "restart"
 end
 
 function faults.drift(self, name)
@@ -576,7 +581,7 @@ local function run_mix(spec, plan, seed, mix, random)
   case.faults = {}
   case.members, case.net, case.varied, case.budget = mix.members, mix.net, mix.varied, plan.budget
   local self = setmetatable({ plan = plan, period = plan.period, mix = mix, random = random,
-    steps = keys.copy(case.steps), lost = {}, sends = 0, next_send = 0, fault_count = 0,
+    steps = keys.copy(case.steps), crashed_or_wiped = {}, sends = 0, next_send = 0, fault_count = 0,
     max_sends = math.huge, survivors = mix.members }, Explorer)
   if not spec.within then case.within = math.max(case.within, RECOVERY_PERIODS * plan.period) end
   case.awaits_programs = seed % AWAITING_INTERVAL == 1

@@ -177,7 +177,8 @@ function shrink.case(case, fails, limit, rewrite)
     end
     remove_steps(self)
     remove_step_pairs(self)
-    remove_members(self)
+    -- For the others, a listed member that never joins has crashed.
+    if not case.has_listed_members then remove_members(self) end
     remove_settings(self)
     shorten_gaps(self)
     if not case.has_fixed_bodies then shorten_bodies(self) end

@@ -1197,12 +1197,15 @@ function stack.prepare(source, changes)
   return { description = description, spec = spec, anchors = anchors }
 end
 
--- Returns the name of the parameter that lists a layer's members, if the stack leaves it empty.
-local function unset_member_list(layer)
+--- Returns the parameter in which a layer lists its members, if it has one, and its value if set.
+---@param layer table from the description of a stack
+---@return string|false|nil parameter
+---@return (string|string[])? value
+function stack.member_list(layer)
   local name = layer.class.name == "raft" and "voters"
     or layer.class.definition and layer.class.definition.fixed_members and "members"
   for _, setting in ipairs(layer.settings) do
-    if setting.name == name and setting.value ~= "" then return nil end
+    if setting.name == name and setting.value ~= "" then return name, setting.value end
   end
   return name
 end
@@ -1216,8 +1219,8 @@ end
 function stack.with_members(source, changes, names)
   local description = stack.load(source, {}) -- The join reports any problem.
   for _, layer in ipairs(description and description.layers or {}) do
-    local parameter = unset_member_list(layer)
-    if parameter then
+    local parameter, listed = stack.member_list(layer)
+    if parameter and not listed then
       changes = keys.copy(changes or {})
       changes[layer.name] = keys.copy(changes[layer.name] or {})
       changes[layer.name][parameter] = changes[layer.name][parameter] or table.concat(names, ",")

@@ -99,6 +99,38 @@ describe("the search #once", function()
     end)
   end)
 
+  it("crashes no voter before a raft cluster has been founded #slow", function()
+    local failure = scenario.try { "raft", stack = "raft", workload = "log", seeds = 30,
+      report = false, search = { faults = "crash", max_faults = 1, progress = false } }
+    assert.is_nil(failure and failure.text)
+  end)
+
+  it("does not shrink a failure by removing listed members #slow", function()
+    local layer = neap.layer "waits_for_all" {
+      doc = "Counts the answers to a request.",
+      fixed_members = true, headers = { { "ask" }, { "answer" } },
+      each_down = function(self)
+        self.answers = 0
+        self:broadcast "ask"
+      end,
+      on = {
+        ask = function(self, from) self:send(from, "answer") end,
+        answer = function(self) self.answers = self.answers + 1 end,
+      },
+    }
+    local failure = scenario.try { "all", report = false, seeds = 1, within = "1s",
+      stack = function(s)
+        return s.stack "all" { "A test.", layer { members = "ann,bob,cho" }, s.ping {}, s.udp {} }
+      end,
+      schedule = { { "crash", "bob" }, { "send", "ann", "x" } },
+      holds_for = "5s", never = function(members, sim)
+        return sim:now() > 2e9 and members.ann.waits_for_all.answers == 2
+      end }
+    os.remove(failure.recording)
+    assert.same({ "ann", "bob", "cho" }, failure.case.members)
+    assert.equal(1, count(failure.case.steps, "crash"))
+  end)
+
   it("refuses crash where no member can crash", function()
     local two = { "ann", "bob" }
     has(select(2, pcall(try, { members = two, search = { faults = "crash" } })), "3 members, got 2")
