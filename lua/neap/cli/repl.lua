@@ -6,6 +6,7 @@ local application = require "neap.repl.application"
 local commands = require "neap.repl.commands"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
+local format = require "neap.base.format"
 local manual = require "neap.repl.commands.manual"
 local reader = require "neap.repl.reader"
 local session = require "neap.repl.session"
@@ -47,14 +48,16 @@ local function run_simulated(options, inputs)
   for _, text in ipairs(inputs or {}) do session.run(self, text) end
   is_silent = false
   if inputs then
+    self.print(("repeated %s with the present code"):format(format.count(#inputs, "input")))
     self.print(manual.pending(self.sim))
   elseif core.is_tty(0) then
     introduce(self, options)
   end
-  local earlier_inputs
+  local earlier_inputs, count = nil, 0
   self.sim.on_back = options.manual and function(distance)
-    local count = distance.steps or errors.raise "back: in manual mode, give a number of inputs"
-    earlier_inputs = manual.earlier_inputs(self.sim, count)
+    local more = distance.steps or errors.raise "back: in manual mode, give a number of inputs"
+    earlier_inputs = manual.earlier_inputs(self.sim, count + more)
+    count = count + more
   end
   local has_failed = self.failed and not inputs and not core.is_tty(0) -- A program's error.
   local code = reader.read(self, function() end)

@@ -63,13 +63,14 @@ describe("the manual REPL #once", function()
       fire(ann)
       kill "cho"
       pending()
-      back(2)
-      restart "bob"; bob:send(value)
+      back(); back()
+      restart "bob"; bob:send(value, { to = "bob" })
       schedule()
       back(9)
     ]]
     assert.same({ { "send", "ann", "x" }, { "deliver", "bob", "prepare", "ann", { ballot = 101 } },
-      { "restart", "bob" }, { "send", "bob", "x" } }, printed_options(output).schedule())
+      { "restart", "bob" }, { "send", "bob", "x", { to = "bob" } } },
+      printed_options(output).schedule())
     has(output, "  1  ann -> bob  prepare ballot=101\n"
       .. "  4  bob -> ann  promise ballot=101 accepted=0 value=false\ntimers of ann: retry in ")
     has(output, "back: the run has had only 4 changes")

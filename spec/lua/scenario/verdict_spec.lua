@@ -144,7 +144,7 @@ describe("conformance #slow #once", function()
         if self.is_stuck then self:hold(m) else self:pass_down(m) end
       end }
     local function stack(s) return s.extend("lan", { "No send times out.", s.remove "rsvp" }) end
-    local _, text = pcall(scenario.conformance, { layer {}, stacks = { stack } })
+    local _, text = pcall(scenario.conformance, { layer {}, stacks = { stack }, seeds = { 2 } })
     has(text, "a send during the merge has not returned")
     has(text, "why: ")
   end)

@@ -10,6 +10,7 @@ local format = require "neap.base.format"
 local keys = require "neap.base.keys"
 local manual = require "neap.sim.manual"
 local quantity = require "neap.base.quantity"
+local recording = require "neap.sim.recording"
 local schedule = require "neap.sim.schedule"
 
 local commands = { title = "Manual mode (neap repl STACK --manual)", simulated = true,
@@ -41,8 +42,9 @@ local function step_of(sim, entry)
     return { kind, m.to, m.kind, m.from, m.fields }
   elseif kind == "join" then
     return { entry[2] == entry.name and "join" or "restart", entry.name }
-  elseif kind == "send" and not (entry.to or entry.flags) then
-    return { kind, name_of_label(entry[2]), entry.body }
+  elseif kind == "send" and not entry.flags then
+    return { kind, name_of_label(entry[2]), entry.body,
+      entry.to and { to = sim.world.collector.states.names[entry.to] } }
   elseif kind == "op" then
     return { kind, name_of_label(entry[2]), entry[3], entry[4], unpack(entry[5]) }
   end
@@ -68,7 +70,7 @@ local function schedule_text(sim)
     elseif has_started and needs_step(entry, recorder.entries[index + 1]) then
       local step = step_of(sim, entry)
       table.insert(lines, step and ("  %s,\n"):format(Recorder.text(step))
-        or ("  -- Write this as a step by hand: %s\n"):format(Recorder.text(entry)))
+        or ("  -- No step can be printed for: %s\n"):format(recording.format_entry(entry)))
     end
   end
   return ("manual = %q, members = %s, seeds = { %d },\nschedule = function() return {\n%s} end,")
@@ -165,7 +167,7 @@ function commands.register(session, define)
   end
   define("schedule", function()
     sim:in_flight() -- Raises an error outside manual mode.
-    return schedule_text(sim)
+    session.print(schedule_text(sim)) -- A result would be truncated if it is long.
   end)
 end
 
