@@ -68,7 +68,7 @@ local view_of = require "neap.runtime.view"
 ---@field members? string[] with `fixed_members`; `ranks` has their positions by name
 ---@field fingerprint integer see neap_header.has_fingerprint
 ---@field durable? DurableFields
----@field manual? { clock: number } in manual mode (sim/manual.lua), the layer's private time
+---@field manual? { clock: number, address_of: function } in manual mode; see sim/manual.lua
 ---@field random? neap.Random replaces the stack's generator, from the start of manual mode on
 ---@field timers LayerTimers
 ---@field stores neap.Store[] those that are open
@@ -680,15 +680,6 @@ end
 local SEND_OPTIONS = message_options { body = "string" }
 SEND_OPTIONS.to, SEND_OPTIONS.from, SEND_OPTIONS.loopback = nil, nil, nil
 
--- For a while after a restart, a name may stand for the member's old address. Manual mode must not
--- lose a message for that reason, so it asks the simulation. Returns nil for an unknown address.
-local function running_address(instance, name)
-  for other, other_name in Layer.others(instance.object) do
-    local address = other_name == name and Layer.address(other)
-    if address and C.neap_bind_peer_find(pointer(instance), address) ~= nil then return address end
-  end
-end
-
 local function send(instance, operation, to, kind, fields, options)
   options = options == nil and {} or keys.copy(Options.check(operation, options, SEND_OPTIONS))
   if type(kind) ~= "string" or not instance.header[kind] then
@@ -697,7 +688,7 @@ local function send(instance, operation, to, kind, fields, options)
   end
   if fields ~= nil then argument.typed(operation, "the fields", fields, "table") end
   local self = instance.object
-  options.to = instance.manual and instance.ranks and running_address(instance, to) or to
+  options.to = instance.manual and instance.ranks and instance.manual.address_of(to) or to
   local box = Layer.new(self, options)
   if not to or box.m.to == box.m.from then apply_options(box.m, { loopback = true }) end
   Layer.pass_down(self, Layer.put(self, box, fields or {}, kind))

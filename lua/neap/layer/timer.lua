@@ -6,6 +6,7 @@
 --
 -- Invariant: timer.number is n exactly if timers.running[n] is that timer and C timer n is armed.
 -- In manual mode (sim/manual.lua), the C timer is armed only by Timers:fire_now.
+-- The instances of scenario/model.lua are in manual mode, and have no C layer.
 
 local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
@@ -63,10 +64,10 @@ local function start(timer, ns)
     timer.number = table.remove(timers.idle)
     timers.running[timer.number] = timer
   end
-  timer.at = C.neap_bind_timer_start(c, timer.number, ns, timer.background)
+  if c then timer.at = C.neap_bind_timer_start(c, timer.number, ns, timer.background) end
   local manual = timers.instance.manual
   if manual then
-    C.neap_bind_timer_stop(c, timer.number)
+    if c then C.neap_bind_timer_stop(c, timer.number) end
     timers.start_count = timers.start_count + 1
     timer.at, timer.order = manual.clock + ns, timers.start_count
   end
@@ -87,7 +88,9 @@ function Timer:start(delay) return start(check_timer(self), quantity.ns(delay)) 
 function Timer:no_later_than(delay)
   local due = check_timer(self).at
   local ns = quantity.ns(delay)
-  if due and due <= self.timers.instance.object:now() + ns then return self end
+  local instance = self.timers.instance
+  local now = due and (instance.manual and instance.manual.clock or instance.object:now())
+  if due and due <= now + ns then return self end
   return start(self, ns)
 end
 
@@ -95,7 +98,8 @@ end
 ---@api timer:cancel
 function Timer:cancel()
   if not check_timer(self).number then return end
-  C.neap_bind_timer_stop(self.timers.instance.c, self.number)
+  local c = self.timers.instance.c
+  if c then C.neap_bind_timer_stop(c, self.number) end
   release(self)
 end
 

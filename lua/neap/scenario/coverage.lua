@@ -19,15 +19,15 @@
 ---@field unsent string[] message kinds of the layers under test that no run has sent
 ---@field unreached string[] choices of their gauges that no run has reached
 ---@field walk? neap.WalkSummary if the scenario declares a `model`
----@field could_walk? boolean it declares none, but the walk could run it
+---@field could_walk? boolean it declares none, but its stack and options allow walks
 
 --- What the untimed walks of a search have done.
 ---@class neap.WalkSummary
 ---@field walks integer
 ---@field steps integer
 ---@field unconfirmed integer failures of the model that the engine has not repeated
----@field declined? string what the scenario uses that the walk cannot run
----@field omits_wipe? boolean `search.faults` has "wipe", which only the timed runs apply
+---@field first_unconfirmed? string the model's description of the first of them
+---@field declined? string why the walks have ended early
 
 local C = require "neap.base.cdef"
 local checkers = require "neap.stack.checkers"
@@ -248,11 +248,11 @@ local ENDINGS = { seeds = "all seeds have run", time = "search.time is used up",
   NEAP_SEED = "with NEAP_SEED, 'sometimes' and the coverage are not checked" }
 
 local function walk_text(walk)
-  if walk.declined then return "declined, because it does not support " .. walk.declined end
+  if walk.declined then return "declined, because " .. walk.declined end
   local text = ("%d walks, %d steps"):format(walk.walks, walk.steps)
-  if walk.omits_wipe then text = text .. ", without the fault wipe" end
   if walk.unconfirmed == 0 then return text end
-  return ("%s; %d failures that the engine did not confirm"):format(text, walk.unconfirmed)
+  return ("%s; %d failures that the engine did not confirm, such as: %s")
+    :format(text, walk.unconfirmed, walk.first_unconfirmed)
 end
 
 function Summary:__tostring()

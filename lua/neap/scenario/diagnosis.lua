@@ -167,7 +167,7 @@ function diagnosis.add(spec, failure, reason)
     .. diagnosis.NONDETERMINISM_HINT
   local shrinking = reason and "not shrunk, because " .. reason
     or ("shrunk to %d of %d steps, in %d runs"):format(#case.steps, case.original_steps, case.tries)
-  if case.is_from_walk then shrinking = "manual steps, found in the asynchronous model" end
+  if case.ends_after_steps then shrinking = "manual steps, found in the asynchronous model" end
   local text = fit({
     cause, { failure.note }, { run.note }, { warning, stall },
     { ("members %s; %s:"):format(format.names(case.members), shrinking), steps,

@@ -42,7 +42,7 @@
 ---@field search? neap.SearchOptions the limits of the search, which then also adds to a `schedule`
 ---@field model? "asynchronous" Declares that safety does not depend on timing. A search then starts
 ---  with 20 untimed walks for each seed, for at most a third of its time, and reports a failure as
----  manual steps. The summary says if the walk cannot run the scenario.
+---  manual steps. Walks omit the fault "wipe". The summary says if they cannot run the scenario.
 ---@field always? neap.Condition|table<string|integer, neap.Condition> conditions that must be true
 ---  after every simulation step
 ---@field never? neap.Condition|table<string|integer, neap.Condition> conditions that must be false
@@ -264,25 +264,10 @@ local function reduce(spec, plan, failure, case)
   return minimize(spec, case, failure, limit, progress(plan, "shrinking"))
 end
 
--- Runs the walks of a search. `tests` is as for workers.first_failure, and so are the results.
-local function run_walks(walk, tests, time)
-  local start, show = core.monotonic_clock(), progress(walk.plan, "walking")
-  tests.jobs = walk.plan.jobs
-  function tests.on_pass(done, tally)
-    walk:add(tally)
-    local share = (core.monotonic_clock() - start) / time
-    show(done, math.min(tests.count, math.ceil(done / math.min(share, 1))))
-    return share >= 1 or tally.declined
-  end
-  local index, found = workers.first_failure(tests)
-  show()
-  return index, found
-end
-
 -- Implements scenario.try. `plan` is nil unless the scenario is a search.
 local function run_seeds(spec, plan)
   local count, seed_of, time = read_limits(spec)
-  local start, show, ended_by = core.monotonic_clock(), progress(plan, "searching"), "seeds"
+  local start, ended_by = core.monotonic_clock(), nil
   local failure, case
   spec.coverage = Coverage.new(spec, plan and plan.layers)
   local function run(index)
@@ -294,37 +279,41 @@ local function run_seeds(spec, plan)
     end
     return failure, spec.coverage:tally()
   end
-  local walk = plan and Walk.new(spec, plan)
+  local walk = plan and spec.model and Walk.new(spec, plan)
   local function run_walk(index)
     local tally
     failure, case, tally = walk:explore(seed_of(index))
     return failure, tally
   end
-  local function on_pass(done, tally)
-    spec.coverage:add(tally)
-    local share = (core.monotonic_clock() - start) / time
-    show(done, math.min(count, math.ceil(done / math.min(share, 1))))
-    if share >= 1 and done < count then ended_by = "time" end
-    return share >= 1
+  -- Runs `test` for each seed until `limit` ns after the start. `total` gets the tallies, and may
+  -- end the series. Returns like workers.first_failure.
+  local function run_series(label, test, total, limit)
+    local show = progress(plan, label)
+    local function on_pass(done, tally)
+      local share = (core.monotonic_clock() - start) / limit
+      show(done, math.min(count, math.ceil(done / math.min(share, 1))))
+      ended_by = done < count and "time" or "seeds"
+      return total:add(tally) or share >= 1
+    end
+    local index, found = workers.first_failure { count = count, jobs = not plan and 1 or plan.jobs,
+      seed = seed_of, run = test, on_pass = on_pass }
+    show()
+    return index, found
   end
   local index, found
-  if plan and spec.model then
-    index, found = run_walks(walk, { count = count, seed = seed_of, run = run_walk },
-      WALK_SHARE * time)
+  if walk then index, found = run_series("walking", run_walk, walk, WALK_SHARE * time) end
+  if index and (found.kind == "loop" or found.kind == "crash") then -- The engine has not shown it.
+    index, walk.total.declined = nil, "a walk did not finish: " .. found.summary
   end
   local rerun = index and run_walk or run
-  if not index then
-    index, found = workers.first_failure { count = count, jobs = not plan and 1 or plan.jobs,
-      seed = seed_of, run = run, on_pass = on_pass }
-  end
-  show()
+  if not index then index, found = run_series("searching", run, spec.coverage, time) end
   if not index then
     failure = spec.coverage:check()
     if failure then return diagnosis.add_brief(spec, failure) end
     local summary = spec.coverage:summary((core.monotonic_clock() - start) / 1e9,
       os.getenv "NEAP_SEED" and "NEAP_SEED" or ended_by)
-    summary.walk = spec.model and walk and walk.total
-    summary.could_walk = walk and not spec.model and walk:is_possible()
+    summary.walk = walk and walk.total
+    summary.could_walk = plan and not walk and Walk.is_possible(spec)
     return nil, summary
   end
   found.seed = seed_of(index)

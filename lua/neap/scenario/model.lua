@@ -12,12 +12,13 @@
 
 local Layer = require("neap.layer.instance").Layer
 local Sim = require "neap.sim"
+local Timers = require "neap.layer.timer"
 local attribute = require "neap.runtime.attribute"
 local ffi = require "ffi"
 local history = require "neap.history"
 local keys = require "neap.base.keys"
+local layer_state = require "neap.layer.state"
 local manual = require "neap.sim.manual"
-local quantity = require "neap.base.quantity"
 local runner = require "neap.scenario.runner"
 local same_failure = require "neap.scenario.same_failure"
 local stacks = require "neap.stack"
@@ -26,14 +27,15 @@ local workloads = require "neap.scenario.workloads"
 
 --- One run of the model. It has the fields of a run of runner.lua that workloads use.
 ---@class scenario.Model
----@field members table by rank and by name; a member's `links` has its input by the sender's rank
+---@field members table by rank and by name; a member's `inboxes` are by the sender's rank
 ---@field trace table[] the steps so far; that of a delivery is { "deliver", to, message }
----@field on_send? fun(link: table[]) is called when a message has been added to a link
----@field failure? string what has failed; it is the same for failures that count as the same bug
+---@field on_send? fun(inbox: table[]) is called when a message has been added to an inbox
+---@field failure? table as from runner.new_failure; its `signature` compares runs while reducing
 local Model = {}
 Model.__index = Model
 
-local MAX_OWN_MESSAGES = 10000 -- In one step. More are taken for a storm.
+-- A member that sends itself more messages than this in one step fails with a storm.
+local MAX_SELF_MESSAGES = 10000
 local MEMBER = {} -- A unique key, which cannot collide with the layer's own fields.
 local deep_copy = keys.deep_copy
 
@@ -51,33 +53,6 @@ end
 local Message, Channel = declining("m.", { to = true, body = true }), declining("channel.", {})
 local SIM = setmetatable({}, declining("sim:", {}))
 
--- ---- Timers ----
-
-local Timer = {}
-Timer.__index = Timer
-
-function Timer:start(delay)
-  local member = self.member
-  if not self.at then table.insert(member.timers, self) end
-  member.timer_starts = member.timer_starts + 1
-  self.at, self.order = member.clock + quantity.ns(delay), member.timer_starts
-  return self
-end
-
-function Timer:no_later_than(delay)
-  if self.at and self.at <= self.member.clock + quantity.ns(delay) then return self end
-  return self:start(delay)
-end
-
-function Timer:cancel()
-  self.at = false
-  for index, timer in ipairs(self.member.timers) do
-    if timer == self then table.remove(self.member.timers, index) end
-  end
-end
-
-function Timer.due() Model.decline "timer:due" end
-
 -- ---- The methods of `self` ----
 
 local Self = {}
@@ -86,8 +61,8 @@ for _, name in ipairs(keys.sorted(Layer)) do
 end
 Self.__index = Self
 
-function Self:timer(f) return setmetatable({ member = self[MEMBER], f = f, at = false }, Timer) end
-function Self:after(delay, f) return Self.timer(self, f):start(delay) end
+function Self:timer(f, options) return self[MEMBER].timers:create("timer", f, options) end
+function Self:after(delay, f, options) return Self.timer(self, f, options):start(delay) end
 function Self:random(bound) return self[MEMBER].random:below(bound) end
 function Self:shared() return self[MEMBER].run.shared end
 function Self:violation(format) self[MEMBER].run.fail("checker", format) end
@@ -137,10 +112,17 @@ end
 function Self:send(to, kind, fields, options)
   local member = self[MEMBER]
   local run = member.run
-  local link = to == member.name and member.own or run.members[to].links[member.rank]
-  link[#link + 1] = { from = member.name, kind = kind, body = options and options.body,
-    fields = complete_fields(run.setup.kinds[kind], fields or {}) }
-  if run.on_send and link ~= member.own then run.on_send(link) end
+  local header = complete_fields(run.setup.kinds[kind], fields or {})
+  local sent = { from = member.name, kind = kind, body = options and options.body, header = header,
+    fields = header, is_in_flight = true } -- It also serves as a neap.ManualMessage.
+  if header.body == nil and (sent.body or "") ~= "" then
+    sent.fields = keys.copy(header)
+    sent.fields.body = sent.body
+  end
+  if to == member.name then return table.insert(member.self_messages, sent) end
+  local inbox = run.members[to].inboxes[member.rank]
+  table.insert(inbox, sent)
+  if run.on_send then run.on_send(inbox) end
 end
 
 function Self:broadcast(kind, fields, options)
@@ -154,19 +136,26 @@ end
 -- Each action returns false if it is refused.
 local actions = {}
 
--- Returns what conditions and workloads see of a member.
-local function new_channel(member, setup)
-  local object = member.object
+-- Returns what conditions and workloads see of a member. As on the engine, they get copies.
+local function new_channel(member, instance)
+  local run, object = member.run, instance.object
   local layer = setmetatable({}, { __index = function(_, name)
-    local operation = setup.class.ops[name]
-    if not operation then return rawget(object, name) end
-    return function(_, ...) return operation(object, ...) end
+    local operation, value = instance.class.ops[name], rawget(object, name)
+    if operation then return function(_, ...) return operation(object, ...) end end
+    if type(value) ~= "table" then return value end
+    local key = member.name .. " " .. name
+    run.copies[key] = run.copies[key] or layer_state.copy(instance, name)
+    return run.copies[key]
   end })
-  return setmetatable({ name = member.name, received = {}, [setup.layer] = layer,
+  return setmetatable({ name = member.name, received = {}, [run.setup.layer] = layer,
     is_open = function() return member.object == object end }, Channel)
 end
 
-function actions.restart(member)
+local function empty_inboxes(member)
+  for rank = 1, #member.run.setup.names do member.inboxes[rank] = {} end
+end
+
+local function open(member)
   local run, setup = member.run, member.run.setup
   local definition, object = setup.class.definition, keys.copy(setup.attributes)
   for name in keys.each(definition.durable or {}) do -- any order: a copy
@@ -174,12 +163,17 @@ function actions.restart(member)
   end
   object[MEMBER], object.name, object.members = member, member.name, keys.copy(setup.sorted_names)
   object.majority = math.floor(#run.members / 2) + 1
-  member.object, member.timers, member.clock = setmetatable(object, Self), {}, 0
-  for rank = 1, #run.members do member.links[rank] = {} end
-  member.channel = new_channel(member, setup)
+  local instance = { object = setmetatable(object, Self), class = setup.class, manual = member }
+  member.object, member.timers = object, Timers.new(instance)
+  member.channel = new_channel(member, instance)
   run.channels[member.name] = member.channel
   if run.workload then run.workload:on_join(member.channel) end
   if definition.open then definition.open(object) end
+end
+
+function actions.restart(member)
+  empty_inboxes(member)
+  open(member)
 end
 
 function actions.send(member, body)
@@ -191,53 +185,48 @@ end
 
 function actions.deliver(member, sent)
   local setup = member.run.setup
-  local fields = complete_fields(setup.kinds[sent.kind], sent.fields) -- The handler may change it.
+  local fields = complete_fields(setup.kinds[sent.kind], sent.header) -- The handler may change it.
   local m = new_message(sent.from, member.name, sent.body)
   setup.class.definition.on[sent.kind](member.object, sent.from, fields, m)
 end
 
 function actions.fire(member)
-  local first = member.timers[1]
+  local first = member.timers:sorted()[1]
   if not first then return false end
-  for _, timer in ipairs(member.timers) do
-    if timer.at < first.at or timer.at == first.at and timer.order < first.order then
-      first = timer
-    end
-  end
   member.clock = first.at
-  first:cancel()
-  first.f(member.object)
+  member.timers:fire(first.number)
 end
 
-local function check_conditions(run)
-  for _, condition in ipairs(run.setup.always) do
-    if not condition.test(run.channels, SIM) then run.fail("always", condition.name) end
-  end
-  for _, condition in ipairs(run.setup.never) do
-    if condition.test(run.channels, SIM) then run.fail("never", condition.name) end
+local function check_conditions(run, kind)
+  for _, condition in ipairs(run.setup[kind]) do
+    local is_true = not not condition.test(run.channels, SIM)
+    run.copies = {}
+    if is_true == (kind == "never") then run.fail(kind, condition.name) end
   end
 end
 
 -- Delivers a member's messages to itself, and checks the state before and after each.
-local function settle(member)
+local function deliver_self_messages(member)
   local run = member.run
   local check = run.setup.class.definition.check
-  for _ = 1, MAX_OWN_MESSAGES do
-    check_conditions(run)
-    if not member.own[1] then return check and check(member.object) end
-    actions.deliver(member, table.remove(member.own, 1))
+  for _ = 1, MAX_SELF_MESSAGES do
+    check_conditions(run, "always")
+    check_conditions(run, "never")
+    if not member.self_messages[1] then return check and check(member.object) end
+    actions.deliver(member, table.remove(member.self_messages, 1))
   end
-  run.fail("storm", "")
+  run.fail("storm", "a member keeps sending to itself")
 end
 
 --- Performs a step, and adds it to the trace unless it is refused.
 ---@param action "send"|"deliver"|"fire"|"restart"
 ---@param member table
----@param argument? string|table the body of a send, or a message from one of the member's links
+---@param argument? string|table the body of a send, or a message from one of the member's inboxes
 function Model:perform(action, member, argument)
+  self.copies = {} -- The workload may have read fields.
   table.insert(self.trace, { action, member.name, argument })
   if actions[action](member, argument) == false then return table.remove(self.trace) end
-  settle(member)
+  deliver_self_messages(member)
 end
 
 -- ---- Runs ----
@@ -290,8 +279,8 @@ function Model.setup(spec, layer, names, varied)
 end
 
 local function start(run, take_steps)
-  for _, name in ipairs(run.setup.names) do actions.restart(run.members[name]) end
-  for _, name in ipairs(run.setup.names) do settle(run.members[name]) end
+  for _, name in ipairs(run.setup.names) do open(run.members[name]) end
+  for _, name in ipairs(run.setup.names) do deliver_self_messages(run.members[name]) end
   take_steps(run)
   if run.failure or not run.history.operations[1] then return end
   local is_valid, code = run.history:check(run.spec.history)
@@ -305,14 +294,17 @@ end
 ---@return scenario.Model run
 function Model.run(setup, seed, take_steps)
   local run = setmetatable({ setup = setup, spec = setup.spec, members = {}, channels = {},
-    shared = {}, trace = {}, history = history.new() }, Model)
+    shared = {}, copies = {}, trace = {}, history = history.new() }, Model)
   function run.fail(kind, subject)
-    run.failure = run.failure or kind .. " " .. same_failure.mask(subject)
+    if run.failure then return end
+    run.failure = runner.new_failure(kind, subject)
+    run.failure.signature = kind .. " " .. same_failure.mask(subject)
   end
   run.workload = run.spec.workload and workloads.new(run)
   for rank, name in ipairs(setup.sorted_names) do
-    run.members[rank] = { run = run, name = name, rank = rank, links = {}, own = {},
-      timer_starts = 0, random = manual.new_random(seed, name) }
+    run.members[rank] = { run = run, name = name, rank = rank, inboxes = {}, self_messages = {},
+      clock = 0, random = manual.new_random(seed, name) }
+    empty_inboxes(run.members[rank])
     run.members[name] = run.members[rank]
   end
   math.randomseed(seed)

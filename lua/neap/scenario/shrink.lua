@@ -44,19 +44,26 @@ local function without(list, first, count)
   end
   return rest
 end
-shrink.without = without
 
--- Tries to remove blocks of consecutive schedule steps, halving the block size down to one step.
-local function remove_steps(self)
-  local size = math.ceil(#self.case.steps / 2)
+--- Tries to remove blocks of consecutive entries from a list, halving the block size down to one.
+---@param get_list fun(): any[] returns the shortest list so far
+---@param try fun(list: any[]): boolean returns true if it keeps the list
+---@param small integer blocks up to this size are tried in every size and at every position
+function shrink.list(get_list, try, small)
+  local size = math.ceil(#get_list() / 2)
   while size >= 1 do
     local first = 1
-    while first <= #self.case.steps and self.tries < self.limit do
-      local rest = without(self.case.steps, first, size)
-      if not self:try { steps = rest } then first = first + size end
+    while first <= #get_list() do
+      local is_kept = try(without(get_list(), first, size))
+      if not is_kept then first = first + (size > small and size or 1) end
     end
-    size = size > 1 and math.ceil(size / 2) or 0
+    size = size > small and math.max(small, math.ceil(size / 2)) or size - 1
   end
+end
+
+local function remove_steps(self)
+  local function get_steps() return self.tries < self.limit and self.case.steps or {} end
+  shrink.list(get_steps, function(steps) return self:try { steps = steps } end, 1)
 end
 
 -- Tries removing two schedule steps at a time, and keeps each removal if the scenario still fails.

@@ -19,14 +19,15 @@ local search = require "neap.scenario.search"
 local serialize = require "neap.base.serialize"
 local shrink = require "neap.scenario.shrink"
 local stacks = require "neap.stack"
-local workers = require "neap.scenario.workers"
 
 local Walk = {}
 Walk.__index = Walk
 
 local WALKS_PER_SEED = 20 -- Together they cost about as much as one timed run.
-local SMALL_WALKS = 16 -- The first have three members, which show most bugs, and in fewer steps.
+-- The first walks of a seed use three members, which show most bugs in fewer steps; the rest, five.
+local SMALL_WALKS = 16
 local MAJORITY_SHARE = 0.6 -- Otherwise, any number of members is active.
+local ROUND_STEPS = 12 -- A guess. Often a protocol's round can be removed only as a whole.
 local log_uniform = search.log_uniform
 
 -- ---- What the walk can run ----
@@ -51,15 +52,18 @@ local function find_layer(spec)
   return layers[1]
 end
 
+--- Tests whether the options and the stack allow walks. The layer's code may still be declined.
+function Walk.is_possible(spec) return (pcall(find_layer, spec)) end
+
 --- Prepares the walks of a search.
 ---@param spec table result of runner.prepare
 ---@param plan table result of search.plan
 function Walk.new(spec, plan)
   local allowed = plan.allowed
-  return setmetatable({ spec = spec, plan = plan, setups = {},
-    total = { walks = 0, steps = 0, unconfirmed = 0, omits_wipe = allowed.wipe },
-    may_lose = allowed.loss or allowed.drop or allowed.isolate or allowed.minority or allowed.cut,
-    may_reorder = allowed.reorder or allowed.delay }, Walk)
+  local faults = { duplicate = allowed.duplicate, reorder = allowed.reorder or allowed.delay,
+    loss = allowed.loss or allowed.drop or allowed.isolate or allowed.minority or allowed.cut }
+  return setmetatable({ spec = spec, plan = plan, setups = {}, faults = faults,
+    total = { walks = 0, steps = 0, unconfirmed = 0 } }, Walk)
 end
 
 function Walk:setup(names, varied)
@@ -71,20 +75,21 @@ end
 -- ---- One walk ----
 
 function Walk:draw_mix(random)
-  local function in_half(is_allowed, low, high)
+  local function in_half_of_walks(is_allowed, low, high)
     return is_allowed and random:chance(0.5) and log_uniform(random, low, high) or 0
   end
   return {
     length = log_uniform(random, 30, 1000),
-    loss = in_half(self.may_lose, 0.02, 0.4),
-    blocking = in_half(self.may_lose, 0.2, 0.8), -- That the active members lose a kind of message.
-    capacity = self.may_lose and log_uniform(random, 2, 16) or math.huge, -- Of a link, in messages.
-    duplicate = in_half(self.plan.allowed.duplicate, 0.02, 0.3),
-    reorder = in_half(self.may_reorder, 0.1, 1),
-    restart = in_half(self.plan.allowed.restart, 0.01, 0.2),
+    loss = in_half_of_walks(self.faults.loss, 0.02, 0.4),
+    block_kind_chance = in_half_of_walks(self.faults.loss, 0.2, 0.8), -- See draw_active.
+    capacity = self.faults.loss and log_uniform(random, 2, 16) or math.huge, -- Messages per inbox.
+    duplicate = in_half_of_walks(self.faults.duplicate, 0.02, 0.3),
+    reorder = in_half_of_walks(self.faults.reorder, 0.1, 1),
+    restart = in_half_of_walks(self.plan.allowed.restart, 0.01, 0.2),
     switch = log_uniform(random, 0.05, 1), -- Changes of the active members per step of each.
-    impatience = log_uniform(random, 0.02, 0.5), -- That a member acts although messages wait.
-    request = log_uniform(random, 0.15, 0.6), -- That it then gets a request, and no timer fires.
+    -- Probability that a member takes a local step although messages wait.
+    local_step_chance = log_uniform(random, 0.02, 0.5),
+    request = log_uniform(random, 0.15, 0.6), -- Probability that this is a request, not a timer.
   }
 end
 
@@ -95,8 +100,8 @@ local function draw_active(run, mix, random)
     table.insert(active, random:between(1, rank), member)
   end
   count = random:chance(MAJORITY_SHARE) and math.floor(count / 2) + 1 or random:between(1, count)
-  return { blocked = random:chance(mix.blocking) and random:pick(run.setup.class.kinds),
-    unpack(active, 1, count) }
+  local blocked = random:chance(mix.block_kind_chance) and random:pick(run.setup.class.kinds)
+  return { blocked = blocked, unpack(active, 1, count) }
 end
 
 -- Delivers or loses a message between two active members. Returns false if there is none.
@@ -105,11 +110,11 @@ local function deliver_any(run, active, mix, random)
   local first = random:below(count * count)
   for pair = first, first + count * count - 1 do
     local to, from = active[pair % count + 1], active[math.floor(pair / count) % count + 1]
-    local link = to.links[from.rank]
-    if link[1] then
-      local index = random:chance(mix.reorder) and random:between(1, #link) or 1
-      local sent = link[index]
-      if not random:chance(mix.duplicate) then table.remove(link, index) end
+    local inbox = to.inboxes[from.rank]
+    if inbox[1] then
+      local index = random:chance(mix.reorder) and random:between(1, #inbox) or 1
+      local sent = inbox[index]
+      if not random:chance(mix.duplicate) then table.remove(inbox, index) end
       local is_lost = sent.kind == active.blocked or random:chance(mix.loss)
       if not is_lost then run:perform("deliver", to, sent) end
       return true
@@ -131,8 +136,8 @@ end
 
 function Walk:take_steps(run, random)
   local mix, requests, restarts = self:draw_mix(random), 0, 0
-  function run.on_send(link)
-    if #link > mix.capacity then table.remove(link, random:between(1, #link - 1)) end
+  function run.on_send(inbox)
+    if #inbox > mix.capacity then table.remove(inbox, random:between(1, #inbox - 1)) end
   end
   local active = draw_active(run, mix, random)
   for _ = 1, mix.length do
@@ -143,7 +148,7 @@ function Walk:take_steps(run, random)
       restarts = restarts + 1
       run:perform("restart", member)
       if random:chance(0.5) then active = draw_active(run, mix, random) end
-    elseif random:chance(mix.impatience) or not deliver_any(run, active, mix, random) then
+    elseif random:chance(mix.local_step_chance) or not deliver_any(run, active, mix, random) then
       if self.plan.workload and random:chance(mix.request) then
         requests = requests + 1
         self:request(run, member, requests, random)
@@ -169,56 +174,38 @@ end
 
 -- ---- Reducing ----
 
--- Tests whether the faults of the search let the message at this index of a link arrive now.
-function Walk:may_arrive(link, index)
-  local newest = link.newest_arrived or 0
-  if link[index].has_arrived and not self.plan.allowed.duplicate then return false end
-  if index < newest then return self.may_reorder end
-  return index <= newest + 1 or self.may_lose or self.may_reorder
-end
-
--- Takes the message that stands for `wanted` in a changed trace: an equal one, if possible not as a
--- copy, or else the latest of its kind. Returns nil if there is none.
-function Walk:take_message(link, wanted)
-  local found, is_exact
-  for index, sent in ipairs(link) do
-    if sent.kind == wanted.kind and self:may_arrive(link, index) then
-      local is_equal = sent.body == wanted.body and keys.deep_equal(sent.fields, wanted.fields)
-      if is_equal or not is_exact then found, is_exact = index, is_equal end
-      if is_equal and not sent.has_arrived then break end
-    end
-  end
-  if not found then return nil end
-  link[found].has_arrived, link.newest_arrived = true, math.max(found, link.newest_arrived or 0)
-  return link[found]
-end
-
--- Runs those steps of a trace that are still possible.
+-- Runs those steps of a trace that are still possible. Removing steps changes what is sent, so a
+-- delivery without an equal message takes the latest of its kind.
 function Walk:replay(setup, seed, trace)
   return Model.run(setup, seed, function(run)
     for _, step in ipairs(trace) do
       if run.failure then return end
       local action, member, argument = step[1], run.members[step[2]], step[3]
       if action == "deliver" then
-        argument = self:take_message(member.links[run.members[argument.from].rank], argument)
+        local inbox = member.inboxes[run.members[argument.from].rank]
+        local sent, latest = manual.select(inbox, self.faults, argument.kind, argument.fields)
+        argument = sent or latest
+        if argument then argument.is_in_flight = false end
       end
       if argument or action ~= "deliver" then run:perform(action, member, argument) end
     end
   end)
 end
 
--- Removes blocks of steps, and halves their size until no single step can be removed.
+-- Removes steps for as long as the run fails in the same way.
 function Walk:reduce(run, seed)
-  local size = math.ceil(#run.trace / 2)
-  while size >= 1 do
-    local before, first = run, #run.trace - size + 1
-    while first >= 1 do
-      local other = self:replay(run.setup, seed, shrink.without(run.trace, first, size))
-      if other.failure == run.failure then run = other end
-      first = math.min(first - size, #run.trace - size + 1)
-    end
-    if size > 1 or run == before then size = math.floor(size / 2) end
+  local function get_trace() return run.trace end
+  local function try(trace)
+    local other = self:replay(run.setup, seed, trace)
+    local is_same = other.failure and other.failure.signature == run.failure.signature
+    if is_same then run = other end
+    return is_same
   end
+  shrink.list(get_trace, try, 1)
+  repeat
+    local before = run
+    shrink.list(get_trace, try, ROUND_STEPS)
+  until run == before
   return run
 end
 
@@ -234,16 +221,15 @@ function Walk:case_of(run, seed)
     step = keys.copy(step)
     if step[1] == "deliver" then
       local sent = step[3]
-      local fields = keys.copy(sent.fields)
-      if fields.body == nil and sent.body ~= "" then fields.body = sent.body end
-      step = { "deliver", step[2], sent.kind, sent.from, next(fields) and fields }
+      step = { "deliver", step[2], sent.kind, sent.from, next(sent.fields) and sent.fields }
     end
     step.is_generated = true
     steps[index] = step
   end
-  case.manual, case.steps = run.setup.layer, schedule.read(steps, manual.STEP_NS)
+  case.manual, case.steps = run.setup.class.name, schedule.read(steps, manual.STEP_NS)
   case.members, case.varied = keys.copy(run.setup.names), run.setup.varied
-  case.net, case.budget, case.is_from_walk = {}, self.plan.budget, true
+  case.net, case.link_faults = {}, self.faults
+  case.budget, case.ends_after_steps = self.plan.budget, true
   return case
 end
 
@@ -252,17 +238,18 @@ local function explore(self, seed, tally)
   for number = 1, WALKS_PER_SEED do
     local run = self:run(seed, number, random)
     tally.walks, tally.steps = tally.walks + 1, tally.steps + #run.trace
-    if run.failure and self.spec.model then
+    if run.failure then
       local case = self:case_of(self:reduce(run, seed), seed)
       local failure, engine_run = runner.run_case(self.spec, case, {})
       engine_run.sim:close()
       if failure then return failure, case end
       tally.unconfirmed = tally.unconfirmed + 1
+      tally.first_unconfirmed = tally.first_unconfirmed or run.failure.summary:match "[^\n]*"
     end
   end
 end
 
---- Runs the walks of one seed. If the scenario declares no model, it only finds out whether it can.
+--- Runs the walks of one seed.
 ---@param seed integer
 ---@return table|nil failure one that the engine has confirmed
 ---@return table? case
@@ -271,30 +258,21 @@ function Walk:explore(seed)
   local tally = { walks = 0, steps = 0, unconfirmed = 0 }
   local ok, failure, case = pcall(explore, self, seed, tally)
   if ok then return failure, case, tally end
-  tally.declined = type(failure) == "table" and failure.declined or error(failure, 0)
+  if type(failure) ~= "table" or not failure.declined then error(failure, 0) end
+  tally.declined = "it does not support " .. failure.declined
   return nil, nil, tally
 end
 
 --- Adds the tally of a seed, which may come from another process, to `total`.
+---@return string? declined
 function Walk:add(tally)
   local total = self.total
   for _, name in ipairs { "walks", "steps", "unconfirmed" } do
     total[name] = total[name] + tally[name]
   end
+  total.first_unconfirmed = total.first_unconfirmed or tally.first_unconfirmed
   total.declined = tally.declined
-end
-
---- Tests whether the walk could run a scenario that declares no model.
-function Walk:is_possible()
-  if not pcall(find_layer, self.spec) then return false end
-  -- A single job would run in this process, and could change the user's variables.
-  local has_failed = workers.first_failure { count = 2, jobs = 2, seed = tonumber,
-    run = function(seed) return nil, select(3, self:explore(seed)) end,
-    on_pass = function(_, tally)
-      self:add(tally)
-      return tally.declined
-    end }
-  return not (has_failed or self.total.declined)
+  return total.declined
 end
 
 return Walk

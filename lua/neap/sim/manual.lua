@@ -8,6 +8,7 @@
 -- provided that they are STEP_NS apart.
 
 local C = require "neap.base.cdef"
+local Options = require "neap.base.options"
 local Random = require "neap.sim.random"
 local Recorder = require "neap.runtime.recorder"
 local Timers = require "neap.layer.timer"
@@ -28,6 +29,8 @@ local manual = {}
 
 --- The time between two steps, in which syncs and name lookups finish.
 manual.STEP_NS = 100e6
+
+local FAULTS = { loss = "boolean", duplicate = "boolean", reorder = "boolean" }
 
 --- Returns a member's generator for self:random. Other layers also draw from the stack's generator,
 --- so its numbers would depend on the times of the steps.
@@ -117,6 +120,20 @@ local function update_messages(mode)
   end
 end
 
+-- Returns the member's instance of the layer, or nil if the member is not running.
+local function running_instance(mode, name)
+  local instance = (mode.members[name] or {}).instance
+  return instance and rawget(instance, "c") and instance
+end
+
+-- For a while after a restart, a name may stand for the member's old address. No message must be
+-- lost for that reason. Returns the present address, if `instance` knows it.
+local function running_address(mode, instance, name)
+  local other = running_instance(mode, name)
+  local address = other and other ~= instance and message.address(other.c.layer.stack.self)
+  return address and C.neap_bind_peer_find(instance.c.layer, address) ~= nil and address
+end
+
 --- Takes control of a Lua layer that is about to open, if it is the one in manual mode.
 ---@param instance LayerInstance
 function Mode:on_open(instance)
@@ -134,13 +151,8 @@ function Mode:on_open(instance)
     end
   end
   self.members[name], member.instance = member, instance
+  function member.address_of(to) return running_address(self, instance, to) end
   instance.manual, instance.random = member, member.random
-end
-
--- Returns the member's instance of the layer, or nil if the member is not running.
-local function running_instance(mode, name)
-  local instance = (mode.members[name] or {}).instance
-  return instance and rawget(instance, "c") and instance
 end
 
 --- Returns the latest time of the members' private clocks, in nanoseconds.
@@ -192,8 +204,10 @@ end
 ---@api sim:manual
 ---@param layer string|false The layer's name. With false, the messages in flight are lost, and the
 ---  timers run.
+---@param faults? { loss: boolean?, duplicate: boolean?, reorder: boolean? } If given, sim:deliver
+---  selects a described message only if it can arrive with no other faults than these.
 ---@return true ok
-function Sim:manual(layer)
+function Sim:manual(layer, faults)
   if layer == false then
     end_mode(self)
     return true
@@ -201,6 +215,7 @@ function Sim:manual(layer)
   argument.typed("manual", "the layer's name", layer, "string")
   if self.hosts[1] then errors.raise "manual: must be called before the first member joins" end
   self.world.manual = setmetatable({ sim = self, layer = layer, members = {}, messages = {},
+    faults = faults and Options.check("manual", faults, FAULTS) or FAULTS,
     is_listed = {}, packet_count = 0 }, Mode)
   return true
 end
@@ -274,6 +289,30 @@ local function oldest_in_flight_or_last(candidates)
   return candidates[#candidates]
 end
 
+--- Selects the message that a step means, among those that `faults` allows to arrive now.
+---@param link neap.ManualMessage[] all that one member has sent to another, oldest first
+---@return neap.ManualMessage|nil message
+---@return neap.ManualMessage|nil latest the latest one of this kind that may arrive
+function manual.select(link, faults, kind, fields)
+  local newest = #link -- The position of the newest message that has arrived.
+  while newest > 0 and link[newest].is_in_flight do newest = newest - 1 end
+  local first = faults.reorder and 1 or math.max(newest, 1)
+  local last = (faults.reorder or faults.loss) and #link or math.min(newest + 1, #link)
+  local equal, matching, latest = {}, {}, nil
+  for index = first, last do
+    local m = link[index]
+    if m.kind == kind and (m.is_in_flight or faults.duplicate) then
+      latest = m
+      if has_fields(m, fields) then
+        table.insert(keys.deep_equal(m.fields, fields) and equal or matching, m)
+      end
+    end
+  end
+  -- { a = 1 } also matches a message with a = 1 and b = 2. An exact match is preferred, because no
+  -- step could select it otherwise.
+  return oldest_in_flight_or_last(equal[1] and equal or matching), latest
+end
+
 -- Returns the message that a step describes, or nil and a text that lists the alternatives.
 local function described_message(sim, to, kind, from, fields)
   local mode = mode_of(sim, "deliver")
@@ -283,17 +322,14 @@ local function described_message(sim, to, kind, from, fields)
   if to == from then errors.raise "deliver: a member's messages to itself need no step" end
   if not mode.members[to] then return nil, ("%s has no layer %s"):format(to, mode.layer) end
   check_description(mode.members[to].instance.class, kind, fields)
-  local equal, matching, others = {}, {}, {}
+  local link, others = {}, {}
   for _, m in ipairs(update_messages(mode)) do
     if m.to == to and m.from == from and not m.has_receiver_restarted then
-      if m.kind == kind and keys.deep_equal(m.fields, fields) then table.insert(equal, m) end
-      if m.kind == kind and has_fields(m, fields) then table.insert(matching, m) end
+      table.insert(link, m)
       if m.is_in_flight then table.insert(others, m.text) end
     end
   end
-  -- { a = 1 } also matches a message with a = 1 and b = 2. An exact match is preferred, because no
-  -- step could select it otherwise.
-  local m = oldest_in_flight_or_last(equal[1] and equal or matching)
+  local m = manual.select(link, mode.faults, kind, fields)
   return m, ("%s has sent no such message to %s; in flight: %s")
     :format(from, to, others[1] and table.concat(others, ", ") or "none")
 end

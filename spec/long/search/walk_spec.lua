@@ -73,7 +73,7 @@ local function assert_agreement(walk, seed)
   local model = walk:run(seed, seed % 20 + 1, Random.new(seed))
   assert.is_nil(model.failure)
   local case, layer, expected, actual = walk:case_of(model, seed), model.setup.layer, {}, {}
-  case.is_from_walk = false
+  case.ends_after_steps = false
   local _, run = runner.run_case(walk.spec, case, { run_schedule = function(run, goal)
     assert.is_nil(runner.advance(run, goal + manual.STEP_NS))
     for _, name in ipairs(case.members) do
