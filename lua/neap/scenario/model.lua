@@ -142,6 +142,7 @@ local function new_channel(member, instance)
   local layer = setmetatable({}, { __index = function(_, name)
     local operation, value = instance.class.ops[name], rawget(object, name)
     if operation then return function(_, ...) return operation(object, ...) end end
+    if name == "members" then return run.setup.attributes.members end -- It hides the field.
     if type(value) ~= "table" then return value end
     local key = member.name .. " " .. name
     run.copies[key] = run.copies[key] or layer_state.copy(instance, name)

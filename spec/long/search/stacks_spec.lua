@@ -18,15 +18,17 @@ describe("the default search #once #slow", function()
   local function highest(stack, read)
     local max = 0
     search { stack, stack = stack, seeds = 5, eventually = function(members)
-      if members.ann:is_open() then max = math.max(max, read(members.ann)) end
+      for _, member in pairs(members) do -- any order: a maximum
+        if member:is_open() then max = math.max(max, read(member)) end
+      end
       return true
     end }
     return max
   end
 
   it("causes retransmissions and elections", function()
-    assert.is_true(highest("lan", function(ann) return ann.nakack.xmit_rsps_sent end) > 0)
-    assert.is_true(highest("raft", function(ann) return ann.raft.term end) > 3)
+    assert.is_true(highest("lan", function(m) return m.nakack.xmit_rsps_sent end) > 0)
+    assert.is_true(highest("raft", function(m) return m.raft.term end) > 3)
   end)
 
   it("splits a group for long enough that it has to merge", function()

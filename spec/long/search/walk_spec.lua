@@ -84,7 +84,7 @@ local function assert_agreement(walk, seed)
         local is_attribute = model.setup.attributes[field] ~= nil
         if is_attribute or type(field) == "string" and layer_state.is_data(instance, field) then
           expected[name][field] = plain(model.channels[name][layer][field])
-          actual[name][field] = plain(instance.object[field])
+          actual[name][field] = plain(run.channels[name][layer][field])
         end
       end
     end
@@ -124,6 +124,25 @@ describe("the model of the walk #once", function()
         scalar = function(self, _, h, m) self.scalar = { h.n, h.ok, m.body } end },
     })
     for seed = 1, 10 do assert_agreement(walk, seed) end
+  end)
+
+  it("agrees with the engine on a layer that sends when it opens #slow", function()
+    local function note(self, from, h) table.insert(self.heard, from .. h.n) end
+    local walk, restarts = new_walk(define {
+      headers = { { "hello", "n" }, { "reply", "n" } }, durable = { starts = 0 },
+      open = function(self)
+        self.starts, self.heard = self.starts + 1, {}
+        self:broadcast("hello", { n = self.starts })
+        self:send("cho", "reply", { n = 0 })
+      end,
+      each_down = ignore,
+      on = { reply = note, hello = function(self, from, h)
+        note(self, from, h)
+        self:send(from, "reply", h)
+      end },
+    }), 0
+    for seed = 1, 30 do restarts = restarts + assert_agreement(walk, seed) end
+    assert.is_true(restarts > 10)
   end)
 end)
 
@@ -190,20 +209,96 @@ describe("a scenario with a model #once", function()
       { failure.kind, #failure.case.steps, failure.case.manual })
   end)
 
-  it("counts a failure that the engine does not repeat #slow", function()
-    local failure, summary = try(numbered(function(_, _, m) assert(type(m) == "cdata") end))
-    assert.is_nil(failure)
-    assert.is_true(summary.walk.unconfirmed > 0)
-    has(tostring(summary), "failures that the engine did not confirm")
+  it("gives each call of a condition its own copy of a field #slow", function()
+    local failure = try(numbered(nil, { search = { faults = "" }, always = { function(members)
+      members.bob.walked.seen[1] = nil
+      return not members.bob.walked.seen[1]
+    end, function(members)
+      return members.bob.walked.highest == 0 or members.bob.walked.seen[1]
+    end }, never = { two = function(members) return members.bob.walked.seen[2] end } }))
+    assert.same({ "two", "walked" }, { failure.subject, failure.case.manual })
   end)
 
-  it("ends an endless loop #slow", function()
+  it("confirms a failure of a layer that has another name #slow", function()
+    local layer = neap.layer "renamed" { doc = "A test.", fixed_members = true,
+      headers = { { "data" } }, each_down = function(self) self:send("bob", "data") end,
+      on = { data = function(self, from) self.from = from end } }
+    local failure = try { "as", model = "asynchronous", seeds = 1,
+      never = function(members) return members.bob.mine.from == "ann" end,
+      stack = function(s)
+        return s.stack "as" { "A test.", layer { as = "mine" }, s.ping {}, s.udp {} }
+      end }
+    assert.same({ 2, "renamed" }, { #failure.case.steps, failure.case.manual })
+  end)
+
+  for name, example in pairs { -- any order: the cases are independent
+    ["a copy"] = { faults = "loss reorder", wrong = { 1, 1 }, fixed = { 1 }, seen = "11" },
+    ["overtaking"] = { faults = "duplicate", wrong = { 2, 1 }, fixed = { 1, 2 }, seen = "2" },
+  } do
+    it(("gives a case that does not fail by %s after a fix #slow"):format(name), function()
+      local sends = example.wrong
+      local definition = define({
+        open = function(self) self.seen = "" end,
+        each_down = function(self)
+          if self.name ~= "ann" or self.has_sent then return end
+          for _, n in ipairs(sends) do self:send("bob", "data", { n = n }) end
+          self.has_sent = true
+        end,
+        on = { data = function(self, _, h)
+          self.seen = self.seen .. h.n
+          assert(self.seen ~= example.seen)
+        end },
+      }, { search = { faults = example.faults } })
+      local case = try(definition).case
+      sends = example.fixed
+      local failure, run = runner.run_case(runner.prepare(definition), case, {})
+      run.sim:close()
+      assert.is_nil(failure)
+      assert.truthy(next(run.counts.refused))
+    end)
+  end
+
+  it("removes a round of steps that can only go together #slow", function()
+    local function tick(self)
+      self.ticks = (self.ticks or -1) + 1
+      self:after("1s", tick)
+    end
+    local walk = new_walk(define { open = tick,
+      each_down = function(self) assert(self.ticks % 7 ~= 1) end })
+    local trace = {}
+    for index = 1, 16 do trace[index] = { index < 16 and "fire" or "send", "ann", "m" } end
+    watchdog.enable(function()
+      local run = walk:replay(walk:setup(runner.DEFAULT_MEMBERS, {}), 1, trace)
+      assert.equal(2, #walk:reduce(run, 1).trace)
+    end)
+  end)
+
+  it("counts a failure that the engine does not repeat #slow", function()
+    local failure, summary = try(numbered(function(_, _, m) assert(type(m) == "cdata", "odd") end))
+    assert.is_nil(failure)
+    assert.is_true(summary.walk.unconfirmed > 0)
+    has(tostring(summary), "failures that the engine did not confirm, such as: error: ")
+    has(summary.walk.first_unconfirmed, "odd")
+  end)
+
+  it("leaves an endless loop to the timed search #slow", function()
     local seconds = watchdog.seconds
     finally(function() watchdog.seconds = seconds end)
     watchdog.seconds = 0.3
     local failure = try(numbered(function(self) repeat until not self end))
     assert.equal("loop", failure.kind)
     has(failure.summary, "walk_spec.lua")
+    local _, summary = try(numbered(function(_, _, m) repeat until type(m) == "cdata" end))
+    assert.equal(5, summary.runs)
+    has(tostring(summary), "declined, because a walk did not finish: endless loop at ")
+  end)
+
+  it("leaves a crash of a worker to the timed search #slow", function()
+    local _, summary = try(numbered(function(_, _, m)
+      if type(m) ~= "cdata" then require("ffi").C.neap_workers_exit(3) end
+    end, { search = { jobs = 2 } }))
+    assert.equal(5, summary.runs)
+    has(summary.walk.declined, "exit status 3")
   end)
 
   it("says what it cannot run, and leaves that to the timed search #slow", function()
@@ -225,14 +320,14 @@ describe("a scenario with a model #once", function()
     end
   end)
 
-  it("is suggested only if the walk could run #slow", function()
-    local function summary_without_model(on_number)
-      local definition = numbered(on_number)
+  it("is suggested only if the stack and the options allow walks #slow", function()
+    local function summary_without_model(options)
+      local definition = numbered(nil, options)
       definition.model = nil
       return tostring(select(2, try(definition)))
     end
     has(summary_without_model(), 'does not depend on timing, model = "asynchronous"')
-    assert.is_nil(summary_without_model(function(self) return self:now() end):find "model")
+    assert.is_nil(summary_without_model { on = ignore }:find "model")
   end)
 
   it("rejects another model, and one that has no effect", function()
