@@ -87,8 +87,7 @@ function Timer:start(delay) return start(check_timer(self), quantity.ns(delay)) 
 ---@return neap.LayerTimer timer The same timer.
 function Timer:no_later_than(delay)
   local due = check_timer(self).at
-  local ns = quantity.ns(delay)
-  local instance = self.timers.instance
+  local ns, instance = quantity.ns(delay), self.timers.instance
   local now = due and (instance.manual and instance.manual.clock or instance.object:now())
   if due and due <= now + ns then return self end
   return start(self, ns)
@@ -119,8 +118,8 @@ end
 ---@param instance LayerInstance
 ---@return LayerTimers
 function Timers.new(instance)
-  return setmetatable({ instance = instance, running = {}, idle = {}, allocated = 0, start_count = 0,
-    reloaded = {} }, Timers)
+  return setmetatable({ instance = instance, running = {}, idle = {}, allocated = 0,
+    start_count = 0, reloaded = {} }, Timers)
 end
 
 --- Tests whether a value is a neap.LayerTimer.

@@ -28,8 +28,7 @@ local workloads = require "neap.scenario.workloads"
 --- One run of the model. It has the fields of a run of runner.lua that workloads use.
 ---@class scenario.Model
 ---@field members table by rank and by name; a member's `inboxes` are by the sender's rank
----@field trace table[] the steps so far; that of a delivery is { "deliver", to, message }
----@field on_send? fun(inbox: table[]) is called when a message has been added to an inbox
+---@field trace neap.Step[] the steps so far
 ---@field failure? table as from runner.new_failure; its `signature` compares runs while reducing
 local Model = {}
 Model.__index = Model
@@ -37,7 +36,6 @@ Model.__index = Model
 -- A member that sends itself more messages than this in one step fails with a storm.
 local MAX_SELF_MESSAGES = 10000
 local MEMBER = {} -- A unique key, which cannot collide with the layer's own fields.
-local deep_copy = keys.deep_copy
 
 --- Ends the walk, because the scenario uses something that the model lacks.
 ---@param what string for example "self:now"
@@ -104,7 +102,7 @@ local function complete_fields(kind, given)
   for _, name in ipairs(kind.names) do
     local value = given[name]
     if value == nil then value = kind.defaults[name] end
-    fields[name] = deep_copy(value)
+    fields[name] = keys.deep_copy(value)
   end
   return fields
 end
@@ -119,10 +117,8 @@ function Self:send(to, kind, fields, options)
     sent.fields = keys.copy(header)
     sent.fields.body = sent.body
   end
-  if to == member.name then return table.insert(member.self_messages, sent) end
-  local inbox = run.members[to].inboxes[member.rank]
+  local inbox = to == member.name and member.self_messages or run.members[to].inboxes[member.rank]
   table.insert(inbox, sent)
-  if run.on_send then run.on_send(inbox) end
 end
 
 function Self:broadcast(kind, fields, options)
@@ -156,11 +152,12 @@ local function empty_inboxes(member)
   for rank = 1, #member.run.setup.names do member.inboxes[rank] = {} end
 end
 
-local function open(member)
+function actions.restart(member)
+  if member.object then empty_inboxes(member) end
   local run, setup = member.run, member.run.setup
   local definition, object = setup.class.definition, keys.copy(setup.attributes)
   for name in keys.each(definition.durable or {}) do -- any order: a copy
-    object[name] = deep_copy(rawget(member.object or definition.durable, name))
+    object[name] = keys.deep_copy(rawget(member.object or definition.durable, name))
   end
   object[MEMBER], object.name, object.members = member, member.name, keys.copy(setup.sorted_names)
   object.majority = math.floor(#run.members / 2) + 1
@@ -170,11 +167,6 @@ local function open(member)
   run.channels[member.name] = member.channel
   if run.workload then run.workload:on_join(member.channel) end
   if definition.open then definition.open(object) end
-end
-
-function actions.restart(member)
-  empty_inboxes(member)
-  open(member)
 end
 
 function actions.send(member, body)
@@ -225,7 +217,12 @@ end
 ---@param argument? string|table the body of a send, or a message from one of the member's inboxes
 function Model:perform(action, member, argument)
   self.copies = {} -- The workload may have read fields.
-  table.insert(self.trace, { action, member.name, argument })
+  local step = { action, member.name, argument, is_generated = true }
+  if action == "deliver" then
+    step[3], step[4] = argument.kind, argument.from
+    step[5] = next(argument.fields) and argument.fields
+  end
+  table.insert(self.trace, step)
   if actions[action](member, argument) == false then return table.remove(self.trace) end
   deliver_self_messages(member)
 end
@@ -280,7 +277,7 @@ function Model.setup(spec, layer, names, varied)
 end
 
 local function start(run, take_steps)
-  for _, name in ipairs(run.setup.names) do open(run.members[name]) end
+  for _, name in ipairs(run.setup.names) do actions.restart(run.members[name]) end
   for _, name in ipairs(run.setup.names) do deliver_self_messages(run.members[name]) end
   take_steps(run)
   if run.failure or not run.history.operations[1] then return end

@@ -82,7 +82,7 @@ function Walk:draw_mix(random)
     length = log_uniform(random, 30, 1000),
     loss = in_half_of_walks(self.faults.loss, 0.02, 0.4),
     block_kind_chance = in_half_of_walks(self.faults.loss, 0.2, 0.8), -- See draw_active.
-    capacity = self.faults.loss and log_uniform(random, 2, 16) or math.huge, -- Messages per inbox.
+    capacity = self.faults.loss and math.floor(log_uniform(random, 2, 16)) or math.huge,
     duplicate = in_half_of_walks(self.faults.duplicate, 0.02, 0.3),
     reorder = in_half_of_walks(self.faults.reorder, 0.1, 1),
     restart = in_half_of_walks(self.plan.allowed.restart, 0.01, 0.2),
@@ -104,13 +104,15 @@ local function draw_active(run, mix, random)
   return { blocked = blocked, unpack(active, 1, count) }
 end
 
--- Delivers or loses a message between two active members. Returns false if there is none.
+-- Delivers or loses a message between two active members. Returns false if there is none. An inbox
+-- first loses its messages beyond the mix's capacity, mostly old ones.
 local function deliver_any(run, active, mix, random)
   local count = #active
   local first = random:below(count * count)
   for pair = first, first + count * count - 1 do
     local to, from = active[pair % count + 1], active[math.floor(pair / count) % count + 1]
     local inbox = to.inboxes[from.rank]
+    while #inbox > mix.capacity do table.remove(inbox, random:between(1, mix.capacity)) end
     if inbox[1] then
       local index = random:chance(mix.reorder) and random:between(1, #inbox) or 1
       local sent = inbox[index]
@@ -136,9 +138,6 @@ end
 
 function Walk:take_steps(run, random)
   local mix, requests, restarts = self:draw_mix(random), 0, 0
-  function run.on_send(inbox)
-    if #inbox > mix.capacity then table.remove(inbox, random:between(1, #inbox - 1)) end
-  end
   local active = draw_active(run, mix, random)
   for _ = 1, mix.length do
     if run.failure then return end
@@ -182,8 +181,8 @@ function Walk:replay(setup, seed, trace)
       if run.failure then return end
       local action, member, argument = step[1], run.members[step[2]], step[3]
       if action == "deliver" then
-        local inbox = member.inboxes[run.members[argument.from].rank]
-        local sent, latest = manual.select(inbox, self.faults, argument.kind, argument.fields)
+        local inbox = member.inboxes[run.members[step[4]].rank]
+        local sent, latest = manual.select(inbox, self.faults, step[3], step[5] or {})
         argument = sent or latest
         if argument then argument.is_in_flight = false end
       end
@@ -216,17 +215,8 @@ end
 ---@param seed integer
 ---@return table case
 function Walk:case_of(run, seed)
-  local case, steps = runner.new_case(self.spec, seed), {}
-  for index, step in ipairs(run.trace) do
-    step = keys.copy(step)
-    if step[1] == "deliver" then
-      local sent = step[3]
-      step = { "deliver", step[2], sent.kind, sent.from, next(sent.fields) and sent.fields }
-    end
-    step.is_generated = true
-    steps[index] = step
-  end
-  case.manual, case.steps = run.setup.class.name, schedule.read(steps, manual.STEP_NS)
+  local case = runner.new_case(self.spec, seed)
+  case.manual, case.steps = run.setup.class.name, schedule.read(run.trace, manual.STEP_NS)
   case.members, case.varied = keys.copy(run.setup.names), run.setup.varied
   case.net, case.link_faults = {}, self.faults
   case.budget, case.ends_after_steps = self.plan.budget, true

@@ -126,14 +126,6 @@ local function running_instance(mode, name)
   return instance and rawget(instance, "c") and instance
 end
 
--- For a while after a restart, a name may stand for the member's old address. No message must be
--- lost for that reason. Returns the present address, if `instance` knows it.
-local function running_address(mode, instance, name)
-  local other = running_instance(mode, name)
-  local address = other and other ~= instance and message.address(other.c.layer.stack.self)
-  return address and C.neap_bind_peer_find(instance.c.layer, address) ~= nil and address
-end
-
 --- Takes control of a Lua layer that is about to open, if it is the one in manual mode.
 ---@param instance LayerInstance
 function Mode:on_open(instance)
@@ -151,7 +143,13 @@ function Mode:on_open(instance)
     end
   end
   self.members[name], member.instance = member, instance
-  function member.address_of(to) return running_address(self, instance, to) end
+  -- For a while after a restart, a name may stand for the member's old address, and messages to it
+  -- would be lost. This returns the present address, if the sender knows it.
+  function member.address_of(to)
+    local other = to ~= name and running_instance(self, to)
+    local address = other and message.address(other.c.layer.stack.self)
+    return address and C.neap_bind_peer_find(instance.c.layer, address) ~= nil and address
+  end
   instance.manual, instance.random = member, member.random
 end
 
@@ -282,12 +280,8 @@ local function has_fields(m, fields)
   return true
 end
 
-local function oldest_in_flight_or_last(candidates)
-  for _, m in ipairs(candidates) do
-    if m.is_in_flight then return m end
-  end
-  return candidates[#candidates]
-end
+-- Chooses between an older message, if any, and a newer one. The older wins if it is in flight.
+local function prefer(older, newer) return older and older.is_in_flight and older or newer end
 
 --- Selects the message that a step means, among those that `faults` allows to arrive now.
 ---@param link neap.ManualMessage[] all that one member has sent to another, oldest first
@@ -298,19 +292,18 @@ function manual.select(link, faults, kind, fields)
   while newest > 0 and link[newest].is_in_flight do newest = newest - 1 end
   local first = faults.reorder and 1 or math.max(newest, 1)
   local last = (faults.reorder or faults.loss) and #link or math.min(newest + 1, #link)
-  local equal, matching, latest = {}, {}, nil
+  local equal, matching, latest
   for index = first, last do
     local m = link[index]
     if m.kind == kind and (m.is_in_flight or faults.duplicate) then
       latest = m
-      if has_fields(m, fields) then
-        table.insert(keys.deep_equal(m.fields, fields) and equal or matching, m)
-      end
+      if has_fields(m, fields) then matching = prefer(matching, m) end
+      if keys.deep_equal(m.fields, fields) then equal = prefer(equal, m) end
     end
   end
   -- { a = 1 } also matches a message with a = 1 and b = 2. An exact match is preferred, because no
   -- step could select it otherwise.
-  return oldest_in_flight_or_last(equal[1] and equal or matching), latest
+  return equal or matching, latest
 end
 
 -- Returns the message that a step describes, or nil and a text that lists the alternatives.

@@ -126,6 +126,19 @@ describe("the model of the walk #once", function()
     for seed = 1, 10 do assert_agreement(walk, seed) end
   end)
 
+  it("agrees with the engine on the methods of timers #slow", function()
+    local function expire(self) self.expiries = (self.expiries or 0) + 1 end
+    local walk = new_walk(define {
+      open = function(self) self.a, self.b = self:timer(expire), self:timer(ignore) end,
+      each_down = function(self)
+        self.a:no_later_than(self:random(3) .. "s")
+        if self.b:due() then self.b:cancel() else self.b:start "1s" end
+        self.due = self.a:due()
+      end,
+    })
+    for seed = 1, 10 do assert_agreement(walk, seed) end
+  end)
+
   it("agrees with the engine on a layer that sends when it opens #slow", function()
     local function note(self, from, h) table.insert(self.heard, from .. h.n) end
     local walk, restarts = new_walk(define {
