@@ -27,7 +27,8 @@ local WALKS_PER_SEED = 20 -- Together they cost about as much as one timed run.
 -- The first walks of a seed use three members, which show most bugs in fewer steps; the rest, five.
 local SMALL_WALKS = 16
 local MAJORITY_SHARE = 0.6 -- Otherwise, any number of members is active.
-local ROUND_STEPS = 12 -- A guess. Often a protocol's round can be removed only as a whole.
+-- Often a protocol's round can be removed only whole. Trying all of them is slow in a long trace.
+local ROUND_STEPS, SHORT_TRACE = 12, 64
 local log_uniform = search.log_uniform
 
 -- ---- What the walk can run ----
@@ -200,10 +201,9 @@ function Walk:reduce(run, seed)
     if is_same then run = other end
     return is_same
   end
-  shrink.list(get_trace, try, 1)
   repeat
     local before = run
-    shrink.list(get_trace, try, ROUND_STEPS)
+    shrink.list(get_trace, try, #run.trace <= SHORT_TRACE and ROUND_STEPS or 1)
   until run == before
   return run
 end

@@ -286,7 +286,7 @@ local function prefer(older, newer) return older and older.is_in_flight and olde
 --- Selects the message that a step means, among those that `faults` allows to arrive now.
 ---@param link neap.ManualMessage[] all that one member has sent to another, oldest first
 ---@return neap.ManualMessage|nil message
----@return neap.ManualMessage|nil latest the latest one of this kind that may arrive
+---@return neap.ManualMessage|nil latest with no such message, the latest possible one of its kind
 function manual.select(link, faults, kind, fields)
   local newest = #link -- The position of the newest message that has arrived.
   while newest > 0 and link[newest].is_in_flight do newest = newest - 1 end
@@ -299,6 +299,7 @@ function manual.select(link, faults, kind, fields)
       latest = m
       if has_fields(m, fields) then matching = prefer(matching, m) end
       if keys.deep_equal(m.fields, fields) then equal = prefer(equal, m) end
+      if equal and equal.is_in_flight then return equal end
     end
   end
   -- { a = 1 } also matches a message with a = 1 and b = 2. An exact match is preferred, because no
