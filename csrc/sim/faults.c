@@ -127,6 +127,10 @@ void neap_sim_rules_free(struct sim *sim)
  *     [header, count 2][A][C]       arrives on time
  *     [header, count 1][B]          arrives later
  *
+ * A copy that is not delayed arrives next to its original, so that it overtakes no message:
+ *
+ *     [header, count 1][A]   [header, count 1][copy of B]   [header, count 2][B][C]
+ *
  * One rule fires per message, the oldest first, but a message that has been duplicated can also be
  * delayed. An undecodable packet is treated as one message without headers. An undecodable tail
  * stays with the messages that arrive on time.
@@ -146,8 +150,9 @@ struct rewrite {
    * delay. NULL until a rule removes the first message. */
   struct neap_slab *slab;
   struct neap_writer w;
-  uint32_t kept;  /* Messages written to `slab`. */
-  bool split_off; /* A delayed or duplicated message was scheduled as a separate packet. */
+  uint32_t kept;    /* Messages written to `slab`. */
+  bool split_off;   /* A delayed or duplicated message was scheduled as a separate packet. */
+  bool copies_each; /* The link duplicates the packet, which is a bundle. */
 };
 
 static size_t bytes_between(const uint8_t *from, const uint8_t *to)
@@ -184,20 +189,22 @@ static void finish_packet(struct sim *sim, struct packet *packet, const struct d
   packet->modified = true;
 }
 
+/* Schedules the current message as a packet of its own. `rule` is NULL for the link's copy. */
 static void schedule_separately(struct rewrite *s, const struct rule *rule)
 {
   struct packet alone = *s->packet;
-  alone.duplicate |= rule->action == NEAP_RULE_DUPLICATE;
+  alone.duplicate |= !rule || rule->action == NEAP_RULE_DUPLICATE;
   size_t len = bytes_between(s->decoder.begin, s->decoder.end);
   struct neap_slab *slab = neap_slab_new_exact(
     &s->sim->world, (uint32_t)(bytes_between(s->decoder.head, s->decoder.first) + len));
   struct neap_writer w = slab_writer(slab, &s->decoder);
   neap_write_bytes(&w, s->decoder.begin, len);
   finish_packet(s->sim, &alone, &s->decoder, slab, w.at, 1);
-  if (rule->action == NEAP_RULE_HOLD)
+  alone.modified = rule != NULL;
+  if (rule && rule->action == NEAP_RULE_HOLD)
     neap_sim_hold(s->sim, alone, s->to);
   else
-    neap_sim_schedule(s->sim, &alone, s->to, s->at + rule->rule.by);
+    neap_sim_schedule(s->sim, &alone, s->to, s->at + (rule ? rule->rule.by : 0));
   neap_slab_free(&s->sim->world, alone.slab);
   s->split_off = true;
 }
@@ -213,14 +220,34 @@ static void begin_rewrite(struct rewrite *s)
   s->kept = s->examined;
 }
 
+/* Schedules a copy of the current message. If it has no delay, the earlier messages go first. A TCP
+ * frame stays whole, because it is delivered at once, before any scheduled packet. */
+static void schedule_copy(struct rewrite *s, const struct rule *rule)
+{
+  uint32_t earlier = s->slab ? s->kept : s->examined;
+  bool is_frame = s->to->port && s->to->port->port.spec.for_tcp;
+  if (earlier && !is_frame && !(rule && rule->rule.by)) {
+    begin_rewrite(s);
+    struct packet part = *s->packet;
+    finish_packet(s->sim, &part, &s->decoder, s->slab, s->w.at, earlier);
+    neap_sim_schedule(s->sim, &part, s->to, s->at);
+    neap_slab_free(&s->sim->world, part.slab);
+    s->slab = neap_slab_new_exact(&s->sim->world, s->packet->len);
+    s->w = slab_writer(s->slab, &s->decoder);
+    s->kept = 0;
+  }
+  schedule_separately(s, rule);
+}
+
 static void apply_to_message(struct rewrite *s, const struct neap_msg *m)
 {
   const struct rule *rule = fire_rule(s->sim, s->packet->from, s->to->host, m, false);
   if (rule && rule->action == NEAP_RULE_DUPLICATE) {
     s->sim->counts.duplicated++;
-    schedule_separately(s, rule);
+    schedule_copy(s, rule);
     rule = fire_rule(s->sim, s->packet->from, s->to->host, m, true);
   }
+  if (!rule && s->copies_each) schedule_copy(s, NULL);
   if (rule && rule->action == NEAP_RULE_DELAY) s->sim->counts.delayed++;
   if (rule && rule->action != NEAP_RULE_DROP) schedule_separately(s, rule);
   if (rule) {
@@ -233,15 +260,17 @@ static void apply_to_message(struct rewrite *s, const struct neap_msg *m)
 }
 
 enum rule_verdict neap_sim_apply_rules(
-  struct sim *sim, struct packet *packet, struct endpoint *to, uint64_t at)
+  struct sim *sim, struct packet *packet, struct endpoint *to, uint64_t at, uint64_t *copy_at)
 {
-  if (!link_has_rules(sim, packet->from, to->host)) return VERDICT_FORWARD;
+  if (!copy_at && !link_has_rules(sim, packet->from, to->host)) return VERDICT_FORWARD;
   struct rewrite s = {.sim = sim, .packet = packet, .to = to, .at = at};
   const uint8_t *end = packet->bytes + packet->len;
   if (neap_sim_decode_begin(sim, &s.decoder, packet->bytes, packet->len) &&
       (!s.decoder.is_sealed || packet->sealer)) {
     end = s.decoder.packet.r.end;
     uint32_t count = s.decoder.list ? (uint32_t)s.decoder.packet.left : 1;
+    s.copies_each = copy_at && count > 1;
+    if (s.copies_each) *copy_at = 0;
     for (const struct neap_msg *m; (m = neap_sim_decode_next(sim, &s.decoder));)
       apply_to_message(&s, m);
     if (s.slab && s.examined < count) {

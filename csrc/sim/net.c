@@ -363,7 +363,7 @@ static bool hits_black_hole(const struct net_config *spec, const struct packet *
 /* Passes a packet through the link model and the fault rules, and schedules its arrival. */
 static void transmit(struct sim *sim, struct packet packet, struct endpoint *to)
 {
-  uint64_t at = sim->world.now + LOOPBACK_DELAY, copy_at = 0;
+  uint64_t at = sim->world.now + LOOPBACK_DELAY, copy_at = 0, *fifo_copy_at = NULL;
   const struct neap_sim_interface *interface = &to->host->interface;
   if (to->removed || interface->down || (packet.multicast && interface->filters_multicast)) {
     drop_packet(sim, &packet, to->host, NEAP_LOST_INTERFACE);
@@ -398,11 +398,12 @@ static void transmit(struct sim *sim, struct packet packet, struct endpoint *to)
     if (duplicate) copy_at = at;
     if (duplicate && neap_random_bool(&link->random, spec->reorder))
       copy_at += 1 + neap_random_below(&link->random, spread);
+    if (duplicate && spec->reorder == 0) fifo_copy_at = &copy_at;
     sim->counts.reordered += reorder;
     sim->counts.duplicated += duplicate;
   }
-  if (sim->active_rules) {
-    enum rule_verdict verdict = neap_sim_apply_rules(sim, &packet, to, at);
+  if (sim->active_rules || fifo_copy_at) {
+    enum rule_verdict verdict = neap_sim_apply_rules(sim, &packet, to, at, fifo_copy_at);
     if (verdict == VERDICT_DROPPED) drop_packet(sim, &packet, to->host, NEAP_LOST_RULE);
     if (verdict != VERDICT_FORWARD) return;
   }
@@ -481,7 +482,7 @@ void neap_sim_receive_frame(struct sim *sim, struct packet packet, struct port *
   sim->counts.sent++;
   check_sealed(&packet, port->port.layer);
   if (sim->active_rules)
-    verdict = neap_sim_apply_rules(sim, &packet, port->endpoint, sim->world.now);
+    verdict = neap_sim_apply_rules(sim, &packet, port->endpoint, sim->world.now, NULL);
   if (verdict == VERDICT_DROPPED) drop_packet(sim, &packet, port->host, NEAP_LOST_RULE);
   if (verdict == VERDICT_FORWARD && sim->log)
     neap_sim_log_add(sim, &packet, port->host, NEAP_ARRIVES, sim->world.now);

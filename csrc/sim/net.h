@@ -406,9 +406,12 @@ enum rule_verdict {
 /* Applies the fault rules to a packet that would arrive at time `at`. Delayed and duplicated
  * messages are scheduled as separate packets. Returns VERDICT_FORWARD if messages remain in
  * `packet`; the caller must then schedule it. If only some remain, packet->modified is set and
- * packet->slab is a new buffer that the caller must release. */
+ * packet->slab is a new buffer that the caller must release.
+ *
+ * `copy_at` is NULL unless the link duplicates the packet and must keep the order. A bundle is then
+ * copied message by message, and *copy_at is set to 0. */
 enum rule_verdict neap_sim_apply_rules(
-  struct sim *sim, struct packet *packet, struct endpoint *to, uint64_t at);
+  struct sim *sim, struct packet *packet, struct endpoint *to, uint64_t at, uint64_t *copy_at);
 
 /* True if any message in a traced packet matches `rule`. Used by trace filters. */
 bool neap_sim_packet_matches(

@@ -72,8 +72,8 @@ end
 ---@field loss? number probability, from 0 to 1, that a packet or one of its IP fragments is lost
 ---@field loss_burst? integer Mean number of consecutive packets that `loss` drops; their share
 ---  stays the same. With 0, the default, losses are independent.
----@field duplicate? number Probability that a packet arrives twice. The copy directly follows the
----  original, unless `reorder` selects it.
+---@field duplicate? number Probability that a packet arrives twice. Without `reorder`, each message
+---  is directly followed by its copy.
 ---@field reorder? number probability that a packet is delayed so that later ones can overtake it
 ---@field capacity? neap.SizeLike bandwidth of each link in bytes per second (default 0:
 ---  unlimited)
@@ -683,7 +683,7 @@ end
 ---@field multicast boolean
 ---@field background boolean true for periodic traffic such as heartbeats
 ---@field duplicate boolean true for an extra copy made by the network or by a rule
----@field modified boolean true if a fault rule changed the packet
+---@field modified boolean true if a fault rule or a copy has split the packet
 
 local LoggedPacket = {}
 
