@@ -30,7 +30,6 @@ local errors = require "neap.base.errors"
 local event = require "neap.layer.event"
 local ffi = require "ffi"
 local handlers = require "neap.layer.handlers"
-local header = require "neap.layer.header"
 local host = require "neap.stack.host"
 local keys = require "neap.base.keys"
 local fs = require "neap.base.fs"
@@ -557,7 +556,7 @@ function layer.define(name)
     public.check_count("layer " .. name, 1, definition, ...)
     local class = errors.at(where, build_class, name, definition, layer_api.Layer)
     class.source, class.text = caller.source, source_text(caller.source, definition)
-    class.factory, class.checksum = new_instance, header.hash(class.text)
+    class.factory = new_instance
     if program and getfenv(caller.func) == program.globals then class.process = program.process end
     if not host.is_trial then classes.add(class) end
     return setmetatable({ name = name, class = class }, {

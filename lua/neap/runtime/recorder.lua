@@ -19,6 +19,8 @@
 -- replay, a delivery ends at once unless a "waits" entry says that it yielded. The file is flushed
 -- before every engine step, so it is complete even if an assertion aborts the process.
 
+local C = require "neap.base.cdef"
+local bit = require "bit"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local fs = require "neap.base.fs"
@@ -123,6 +125,12 @@ local function source_of(class)
 end
 Recorder.source_of = source_of
 
+--- Returns the absolute `path` of a file and the `checksum` of its text, for noticing an edit.
+local function file_version(path, text)
+  return { path = fs.real_path(path), checksum = bit.tohex(C.neap_bind_fnv64(text, #text)) }
+end
+Recorder.file_version = file_version
+
 -- Records the user-defined guarantees that a class names, because another file may define them.
 local function add_guarantees(self, class)
   for _, field in ipairs { "provides", "requires", "requires_above", "conflicts", "breaks" } do
@@ -162,8 +170,8 @@ local function add_class(self, class)
   if class.factory and not text then
     self.save_closure = self.save_closure or require "neap.runtime.closure" (literal)
     entry.closure = self.save_closure(class.definition)
-    entry.checksum = path and fs.type(path) and class.checksum -- Tells whether the file changes.
   end
+  entry.version = class.factory and path and fs.type(path) and file_version(path, class.text)
 end
 
 -- Converts a layer of a stack description to { class name, parameters }, and records its class.
@@ -195,6 +203,10 @@ local function stack_number(self, description)
   if not self.stacks[text] then
     self.stack_count = self.stack_count + 1
     self.stacks[text], entry[2] = self.stack_count, self.stack_count
+    local file = description
+    while file.base and not file.path do file = file.base end
+    local is_users = tostring(file.source):find "%.lua$" -- A shipped stack has a name.
+    entry.version = is_users and file.text and file_version(file.path, file.text)
     self:add(entry)
   end
   return self.stacks[text]

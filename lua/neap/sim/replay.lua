@@ -30,7 +30,6 @@ local events = require "neap.runtime.events"
 local format = require "neap.base.format"
 local fs = require "neap.base.fs"
 local guarantees = require "neap.runtime.guarantees"
-local hash = require("neap.layer.header").hash
 local keys = require "neap.base.keys"
 local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
@@ -86,10 +85,14 @@ local function load_class(entry)
   return class
 end
 
-local function has_file_changed(entry)
-  local path = (entry.text or entry.closure and entry.checksum) and tostring(entry.file)
+-- Adds a note if the file of a layer or stack has been edited since it was recorded.
+local function note_edit(self, entry, name)
+  local path = type(entry.version) == "table" and tostring(entry.version.path)
   local text = path and fs.type(path) == "file" and fs.read_file(path)
-  return text and text ~= entry.text and hash(text) ~= entry.checksum
+  if not text or keys.deep_equal(Recorder.file_version(path, text), entry.version) then return end
+  table.insert(self.notes, ("%s %s: %s has changed, but the replay uses the recorded code; to try "
+    .. "the new code, %s"):format(entry[1], name, format.printable(path, MAX_LINE),
+    self.failure and "run the failure's command 'after an edit'" or "repeat the recorded run"))
 end
 
 -- Loads a layer class that the recording uses. If the layer's source has changed since, the source
@@ -98,11 +101,7 @@ function actions.layer(self, entry)
   local name, class = entry[2], classes.find(entry[2])
   local use_recorded = entry.text and not self.use_current_layers
   local differs = class and use_recorded and select(2, Recorder.source_of(class)) ~= entry.text
-  if differs or not class and has_file_changed(entry) then
-    table.insert(self.notes, ("layer %s: %s has changed, but the replay uses the recorded code; to "
-      .. "try the new code, %s"):format(name, format.printable(tostring(entry.file), MAX_LINE),
-      self.failure and "run the failure's command 'after an edit'" or "repeat the recorded run"))
-  end
+  if differs or not class then note_edit(self, entry, name) end
   if differs then
     self.classes[name] = load_class(entry)
   elseif not class and entry.text then
@@ -161,6 +160,7 @@ end
 
 function actions.stack(self, entry)
   local list = { tostring(entry[4]) }
+  note_edit(self, entry, entry[3])
   for index, layer in ipairs(entry[5]) do list[index + 1] = layer_of(self, layer) end
   self.stacks[entry[2]] = stacks.describe(function(s) return s.stack(entry[3])(list) end)
 end
