@@ -187,7 +187,7 @@ describe("examples", function()
   it("scenario.lua finds a bug with a random schedule and shrinks it", function()
     local text = example "debugging/scenario.lua"
     assert_matches(text, "'never' condition became true: bob skips a message")
-    assert_matches(text, "101%.0 +bob +gets impatient seq=3 from ann: skipped=1")
+    assert_matches(text, "101%.0 +bob +gets impatient seq=3 from ann: passes.*skipped=1")
     assert_matches(text, "shrunk to 5 of 60 steps, in %d+ runs")
     assert_matches(text, '{ "delay", { by = "30ms", layer = "impatient", times = 1, to = "bob" } }')
     os.remove(text:match "neap replay (%S+)")

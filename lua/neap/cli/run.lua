@@ -64,6 +64,10 @@ function run.main(args)
     return 2, ("option '%s' had no effect: %s called neither neap.run nor neap.start%s"):format(
       option, args.file, args.repl and "; in a simulation, call neap.repl(sim)" or "")
   end
+  local saved_case = package.loaded["neap.scenario.saved_case"]
+  if ok and saved_case and saved_case.is_unused then
+    return 1, "NEAP_CASE: no scenario has the title of the saved case"
+  end
   return ok and has_left and 0 or 1
 end
 

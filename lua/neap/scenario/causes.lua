@@ -43,8 +43,9 @@ end
 ---@param sim neap.Sim
 ---@param is_watched table<string, true> by the name of a layer
 ---@param names table<string, string> the members' names by address
----@return table<string, boolean[]> arrivals By "TIME MEMBER CAUSE", whether each is a copy.
----@return table[] losses Rows of a timeline. A cut link has one for each kind of message.
+---@return table<string, boolean[]> arrivals For each key "TIME MEMBER CAUSE", a list with one
+---  boolean per arrival, true for a copy.
+---@return table[] losses Rows of a timeline. Consecutive losses of one kind on one link give one.
 function causes.read_log(sim, is_watched, names)
   local arrivals, losses, last_fates = {}, {}, {}
   local function add(packet, hdr)
@@ -57,7 +58,7 @@ function causes.read_log(sim, is_watched, names)
       table.insert(arrivals[key], packet.duplicate and #arrivals[key] + 1 or 1, packet.duplicate)
     elseif is_by_rule or last_fates[flow] ~= packet.lost and packet.lost ~= "not delivered" then
       table.insert(losses, { time = packet.sent, kind = "misses", members = { packet.to },
-        text = ("%s (%s)"):format(text, packet.lost), rank = is_by_rule and causes.DECISIVE })
+        text = ("%s (%s)"):format(text, packet.lost) })
     end
     last_fates[flow] = packet.lost
   end

@@ -8,7 +8,7 @@
 ---@field title string
 ---@field runs integer
 ---@field seconds number real time
----@field ended_by "seeds"|"time"|"NEAP_SEED"
+---@field ended_by "seeds"|"time"|"NEAP_SEED"|"NEAP_CASE"
 ---@field faults table<string,integer> by the names of `search.faults`; a network setting such as
 ---  "loss" counts once per run
 ---@field operations integer accepted sends
@@ -245,6 +245,7 @@ end
 
 local Summary = {}
 local ENDINGS = { seeds = "all seeds have run", time = "search.time is used up",
+  NEAP_CASE = "the saved steps now pass; run without NEAP_CASE for the full test",
   NEAP_SEED = "with NEAP_SEED, 'sometimes' and the coverage are not checked" }
 
 local function walk_text(walk)

@@ -1,5 +1,5 @@
 -- Describes the failure of a scenario. Runs its case once more, to write a recording, a report
--- and a text that fits a screen, apart from its steps. Whatever it leaves out is in the report.
+-- and a text. The rows that the text's timeline leaves out are in the report.
 
 local Recorder = require "neap.runtime.recorder"
 local attribute = require "neap.runtime.attribute"
@@ -22,8 +22,7 @@ diagnosis.NONDETERMINISM_HINT = "does the scenario keep state between runs, or u
 
 local LOG_PACKETS = 20000
 local RENDER_SECONDS = 120 -- Of CPU time. A guess, far above that for LOG_PACKETS.
-local ROWS, COLUMNS = 35, 100 -- A screen of 40 rows also has the paths and commands.
-local MAX_LINE_BYTES = 390
+local MAX_LINES, MAX_LINE_BYTES = 100, 390 -- For huge values, tracebacks and groups.
 
 local function shell_word(text)
   if text:find "^[%w_./:=,+@%%-]+$" then return text end
@@ -58,48 +57,20 @@ local function explain_stall(run)
   end
 end
 
--- Joins sections { heading, body } into at most ROWS rows, counting lines that the terminal wraps.
--- The sections take turns to add `weight` (default 1) entries { text, position }: those of their
--- list `entries`, or else the lines of their bodies. A section with `is_whole` is not limited.
-local function fit(sections, has_report)
-  local free, output = ROWS, {}
-  local function height(text)
-    local rows = 0
-    for line in text:gmatch "[^\n]+" do rows = rows + math.ceil(#line / COLUMNS) end
-    return rows
-  end
+-- Joins sections { heading, body }, of which both are optional. A body has at most MAX_LINES lines,
+-- unless its section has `is_whole`.
+local function join(sections)
+  local lines = {}
   for _, section in ipairs(sections) do
-    section.rest, section.shown = section.entries or {}, {}
+    local count, max = 0, section.is_whole and math.huge or MAX_LINES
+    if section[1] then table.insert(lines, format.printable(section[1], MAX_LINE_BYTES)) end
     for line in (section[2] or ""):gsub("\t", "  "):gmatch "[^\n]+" do
-      local text = format.printable(line, MAX_LINE_BYTES):sub(1, 4 * COLUMNS)
-      local position = #section.rest + 1
-      section.rest[position] = { text = text, position = position }
+      count = count + 1
+      if count <= max then table.insert(lines, format.printable(line, MAX_LINE_BYTES)) end
     end
-    if section.is_whole then section.rest, section.shown = {}, section.rest end
-    section.heading = section[1] and format.printable(section[1], MAX_LINE_BYTES) or nil
-    free = free - height(section.heading or "") - math.min(1, #section.rest) -- for "(3 more)"
+    if count > max then table.insert(lines, ("  (%d more lines)"):format(count - max)) end
   end
-  local function take(section)
-    local cost = section.rest[1] and height(section.rest[1].text) - (#section.rest == 1 and 1 or 0)
-    if not cost or cost > free then return end
-    free = free - cost
-    table.insert(section.shown, table.remove(section.rest, 1))
-  end
-  for _ = 1, ROWS do
-    for _, section in ipairs(sections) do
-      for _ = 1, section.weight or 1 do take(section) end
-    end
-  end
-  for _, section in ipairs(sections) do
-    output[#output + 1] = section.heading
-    table.sort(section.shown, function(a, b) return a.position < b.position end)
-    for _, entry in ipairs(section.shown) do table.insert(output, entry.text) end
-    local more = #section.rest + (section.earlier or 0)
-    if more > 0 then
-      table.insert(output, ("  (%d more%s)"):format(more, has_report and " in the report" or ""))
-    end
-  end
-  return table.concat(output, "\n")
+  return table.concat(lines, "\n")
 end
 
 -- Returns a copy of the parameter overrides of a case, in which secrets are masked.
@@ -133,7 +104,7 @@ end
 
 --- Sets `diagnosis` and `text` of a failure that has no run to repeat, and returns the failure.
 function diagnosis.add_brief(spec, failure)
-  failure.diagnosis = fit { { diagnosis.headline(spec, failure), failure.detail },
+  failure.diagnosis = join { { diagnosis.headline(spec, failure), failure.detail },
     { failure.note } }
   failure.text = failure.diagnosis
     .. (failure.seed and reproduce_line(failure.seed) or "")
@@ -157,7 +128,7 @@ function diagnosis.add(spec, failure, reason)
   local story = explain.run(run, shown, stall, case_source(spec, case, steps))
   local cause = { ("%s: seed %d, at %s: %s"):format(spec[1], case.seed,
     quantity.short(quantity.time(shown.at)), explain.headline(shown)), explain.detail(shown) }
-  if repeated then recorder.failure, recorder.failed_at = fit { cause }, shown.at end
+  if repeated then recorder.failure, recorder.failed_at = join { cause }, shown.at end
   local path = type(spec.report) == "string" and spec.report or base .. ".html"
   failure.report = spec.report ~= false and run.sim:report(path, { title = spec[1] }) and path
     or nil
@@ -168,16 +139,16 @@ function diagnosis.add(spec, failure, reason)
   local shrinking = reason and "not shrunk, because " .. reason
     or ("shrunk to %d of %d steps, in %d runs"):format(#case.steps, case.original_steps, case.tries)
   if case.ends_after_steps then shrinking = "manual steps, found in the asynchronous model" end
-  local text = fit({
+  local text = join {
     cause, { failure.note }, { run.note }, { warning, stall },
     { ("members %s; %s:"):format(format.names(case.members), shrinking), steps,
       is_whole = true },
     { next(case.net) and "  net = " .. Recorder.text(Recorder.plain(case.net)) },
     { next(case.varied or {}) and "  parameters: " .. Recorder.text(case.varied) },
-    { "timeline in ms (* is a fault or other event):", entries = story.timeline,
-      earlier = story.earlier, weight = 5 }, { story.omitted },
+    { "timeline in ms (* is a fault or other event):", story.timeline, is_whole = true },
+    { story.omitted },
     { story.states and "last state of each member:", story.states }, { story.unknown },
-  }, failure.report)
+  }
   failure.diagnosis = ("%s%s\nto replay: %s --repl"):format(text,
     failure.report and "\nreport: " .. path or "",
     recorder:replay_command(shell_word(failure.recording)))

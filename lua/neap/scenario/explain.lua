@@ -19,8 +19,8 @@ local SHORT_ROWS, BUSY_VALUES, IMPORTANT_WEIGHT = 20, 12, 1 / 5
 local RARE_VALUES = 4 -- A counter with more values counts routine work, and is always left out.
 local MERGE_WINDOW = 5e6 -- Nanoseconds: a few times the default latency.
 local MAX_OPERATIONS = 60 -- Operations around a violation of linearizability, in the report.
-local LINE_WIDTH, ROW_BYTES = 100, 220 -- A row of the timeline takes about three lines at most.
-local LAST_ROWS = 5 -- Those that are shown in any case, including the failure itself.
+local LINE_WIDTH, ROW_BYTES = 100, 400 -- A row of the timeline takes about five lines at most.
+local TEXT_ROWS, LAST_ROWS = 40, 5 -- The rows in the text, and those that it has in any case.
 
 -- ---- The timeline -------------------------------------------------------------------------------
 
@@ -29,16 +29,23 @@ local LAST_ROWS = 5 -- Those that are shown in any case, including the failure i
 local function build_rows(run, at, is_omitted)
   local rows, marks, next_mark = {}, run.sim.world.collector.marks, 1
   local has_views = checkers.provides(run.spec.stack, "view")
+  local state_rows, has_row = run.states:rows(1, is_omitted), {}
+  for _, row in ipairs(state_rows) do
+    if row.cause then has_row[("%d %s %s"):format(row.time, row.member, row.cause)] = row end
+  end
   local function add_marks(last)
     for index = next_mark, last do
       local mark = marks[index]
       local is_setup = mark.time <= (run.start or 0) and (mark.kind == "view" or mark.kind == "set")
         or mark.kind == "view" and not has_views
-      if mark.time <= at and not is_setup then rows[#rows + 1] = mark end
+      -- If a layer's row says that it is asked to send, that row stands for the step.
+      local twin = has_row[("%d %s is asked to %s: "):format(mark.time, mark.member, mark.text)]
+      if twin then twin.rank = causes.DECISIVE end
+      if mark.time <= at and not is_setup and not twin then rows[#rows + 1] = mark end
     end
     next_mark = math.max(next_mark, last + 1)
   end
-  for _, row in ipairs(run.states:rows(1, is_omitted)) do
+  for _, row in ipairs(state_rows) do
     add_marks(row.marks_before)
     if row.time <= at then rows[#rows + 1] = row end
   end
@@ -146,32 +153,32 @@ end
 
 local function ms(time) return ("%10.1f"):format(time / 1e6) end
 
--- Returns the rows as a list of { text, position }, in which those that matter most are first.
-local function timeline_entries(rows, failure)
-  local cells, entries = {}, {}
+-- Returns the set of the rows for the text: the last ones, then the latest of each rank.
+local function choose_rows(rows)
+  local is_chosen, count = {}, 0
+  for rank = causes.DECISIVE, causes.OTHER do
+    for index = #rows, 1, -1 do
+      local row = rows[index]
+      local row_rank = index <= #rows - LAST_ROWS and row.rank or causes.DECISIVE
+      if row_rank == rank and count < TEXT_ROWS then is_chosen[row], count = true, count + 1 end
+    end
+  end
+  return is_chosen
+end
+
+local function timeline_text(rows, earlier, failure)
+  local is_chosen, cells = choose_rows(rows), {}
   for _, row in ipairs(rows) do
     local prefix = row.kind == "state" and "" or row.kind == "step" and "* "
       or ("* %s%s"):format(row.kind, row.text ~= "" and " " or "")
-    table.insert(cells,
-      { ms(row.time), format.names(row.members), format.printable(prefix .. row.text, ROW_BYTES) })
+    local text = is_chosen[row] and format.printable(prefix .. row.text, ROW_BYTES)
+    if text then table.insert(cells, { ms(row.time), format.names(row.members), text }) end
   end
+  local more = earlier + #rows - #cells
   table.insert(cells, { ms(failure.at), "", "* " .. format.printable(failure.summary, ROW_BYTES) })
-  for line in format.columns(cells, LINE_WIDTH):gmatch "[^\n]+" do
-    local position = #entries + 1
-    if cells[position] and line:find(cells[position][1], 1, true) == 3 then
-      local row = position <= #cells - LAST_ROWS and rows[position] or { rank = 0 }
-      -- The mark of a rule only repeats its step. The messages that it hits have their own rows.
-      local is_minor = schedule.IS_RULE[row.kind] or row.kind == "misses"
-      entries[position] = { text = line, position = position,
-        rank = row.rank or is_minor and causes.OTHER or causes.DECISIVE }
-    else -- The line continues a row.
-      entries[#entries].text = entries[#entries].text .. "\n" .. line
-    end
-  end
-  table.sort(entries, function(a, b)
-    return a.rank < b.rank or a.rank == b.rank and a.position > b.position
-  end)
-  return entries
+  local text = format.columns(cells, LINE_WIDTH)
+  if more == 0 then return text end
+  return ("%s\n  (%d more rows; see the report, or select fields with 'watch')"):format(text, more)
 end
 
 local function states_text(run, at)
@@ -234,8 +241,9 @@ local function report_data(run, failure)
     fields[index] = { name = field.label, doc = field.doc, is_counter = field.kind == "counter" }
     numbers[field] = index - 1
   end
-  for index, change in ipairs(run.states.changes) do
-    changes[index] = { change.time, change.member, numbers[change.field], change.text }
+  for _, change in ipairs(run.states.changes) do
+    local number = numbers[change.field] -- A delivery has none.
+    changes[#changes + 1] = number and { change.time, change.member, number, change.text }
   end
   local result = failure.verdict
   return { summary = explain.headline(failure), at = failure.at, detail = explain.detail(failure),
@@ -285,13 +293,13 @@ end
 ---@param failure table
 ---@param stall? string the answer of neap.why
 ---@param source string the case as Lua source
----@return table story the entries `timeline`, the number of `earlier` rows, and possibly the texts
----  `omitted`, `states` and `unknown` (entries of `watch`)
+---@return table story the text `timeline`, and possibly `omitted`, `states` and `unknown` (entries
+---  of `watch`)
 function explain.run(run, failure, stall, source)
-  run.states:complete()
+  run.states:prepare_rows()
   local data = report_data(run, failure)
   run.sim.world.collector.failure, data.stall, data.source = data, stall, source
-  return { timeline = timeline_entries(data.rows, failure), earlier = data.earlier,
+  return { timeline = timeline_text(data.rows, data.earlier, failure),
     omitted = data.omitted[1] and ("  left out, because they change too often: %s (see 'watch')")
       :format(table.concat(data.omitted, ", ")),
     states = states_text(run, failure.at), unknown = unknown_text(run) }

@@ -94,7 +94,7 @@
 ---  case
 ---@field recording string path of a temporary file with the minimized run, for `neap replay`
 ---@field report? string path of the HTML report
----@field diagnosis string one screen with the cause, minimized schedule, timeline and paths
+---@field diagnosis string the cause, minimized schedule, timeline and paths
 ---@field text string the diagnosis, followed by the command that reproduces the failure
 
 local Coverage = require "neap.scenario.coverage"
@@ -162,15 +162,15 @@ local function minimize(spec, case, failure, limit, show, reason)
       return result
     end)
   end
-  local function rewrite(other)
-    return watchdog.run(case.seed, function() return packet_steps(spec, other) end)
-  end
+  if not fails or ending then limit = 0 end
+  local rewrites = limit > 0
+    and watchdog.run(case.seed, function() return packet_steps(spec, case) end)
   failure.seed, failure.case = case.seed, shrink.case(case, function(other, tries)
     show(tries, limit)
     local has_failed = fails(other)
     if core.monotonic_clock() > deadline then ending = ending or "its time is used up" end
     return has_failed, ending
-  end, fails and not ending and limit or 0, rewrite)
+  end, limit, rewrites)
   show()
   failure.note = failure.note or ending and "shrinking ended early, because " .. ending
   local loop = watchdog.run(case.seed, function() diagnosis.add(spec, failure, reason) end)
@@ -429,7 +429,10 @@ end
 ---@param spec neap.ScenarioOptions
 return public.module(setmetatable(scenario, { __call = function(_, spec, ...)
   public.check_count("scenario", 1, spec, ...)
-  if type(spec) == "table" and saved_case.read(spec[1]) == false then return end
+  if type(spec) == "table" and saved_case.read(spec[1]) == false then
+    io.stdout:write(tostring(spec[1]), ": skipped, because NEAP_CASE is for another scenario\n")
+    return
+  end
   local failure, summary = scenario.try(spec)
   if failure then errors.raise_verdict(failure.text) end
   local is_excused = spec.sometimes and summary.ended_by == "NEAP_SEED"

@@ -7,9 +7,12 @@
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
 local runner = require "neap.scenario.runner"
+local schedule = require "neap.sim.schedule"
 
-local MAX_STEPS, LOG_PACKETS = 200, 20000
-local LEAD_NS = 10e3 -- A rule precedes its message by about this, as rounded delays shift sends.
+local MAX_STEPS, LOG_PACKETS = 200, 20000 -- A simulation allows only a few more rules.
+-- Delays are rounded to microseconds, so a message may be sent slightly earlier in the rerun. Its
+-- rule starts this much before it.
+local LEAD_NS = 10e3
 local SETTINGS = { "loss", "loss_burst", "duplicate", "reorder", "jitter" }
 -- A rule cannot match a header field with one of these names.
 local IS_RESERVED = keys.set { "from", "to", "layer", "type", "body", "times", "probability", "by" }
@@ -22,8 +25,8 @@ end
 
 local function microseconds(ns) return math.ceil(ns / 1e3) end
 
--- Returns a rule for a message. Only one in a bundle is identified by its fields, because those
--- such as sequence numbers change when the shrinker removes earlier steps.
+-- Returns a rule for a message. It matches fields only if the packet has several messages, because
+-- seqnos change when earlier steps are removed.
 local function new_rule(packet, message)
   local header = message.headers[1] or {}
   for _, other in ipairs(message.headers) do header = other.label and other or header end
@@ -38,9 +41,10 @@ local function new_rule(packet, message)
 end
 
 -- Adds the steps that repeat what the network, and not a rule, has done to a packet.
-local function add_steps(steps, run, packet)
-  local latency = microseconds(quantity.ns(run.case.net.latency or "1ms"))
-  local delay = microseconds(packet.arrives or 0) - microseconds(packet.sent) - latency
+local function add_steps(steps, run, packet, with_delay)
+  local latency = microseconds(quantity.ns(run.case.net.latency or runner.LATENCY))
+  local delay = with_delay
+    and microseconds(packet.arrives or 0) - microseconds(packet.sent) - latency or 0
   local action = packet.lost == "random loss" and "drop" or packet.duplicate and "duplicate"
     or delay > 0 and "delay"
   local at = math.floor((packet.sent - run.start) / LEAD_NS - 0.5) * LEAD_NS
@@ -57,24 +61,33 @@ end
 --- Runs a failing case, and returns changes that the shrinker should try in this order. Each has
 --- `net` and `steps`. There are none if the network has no random faults, or too many.
 return function(spec, case)
-  local net, kept, steps, order = without_faults(case.net), keys.copy(case.steps), {}, {}
+  local net, kept, changes = without_faults(case.net), keys.copy(case.steps), {}
   for index, step in ipairs(kept) do
     kept[index] = keys.copy(step)
     if step[1] == "net" then kept[index][2] = without_faults(step[2]) end
   end
   if keys.deep_equal({ net, kept }, { case.net, case.steps }) then return {} end
   local failure, run = runner.run_case(spec, case, { log = LOG_PACKETS })
-  for _, packet in ipairs(failure and run.start and run.sim:log() or {}) do
-    if packet.sent <= failure.at and #steps <= MAX_STEPS then add_steps(steps, run, packet) end
-  end
+  local log = failure and run.start and run.sim:log() or {}
   run.sim:close()
-  if #steps > MAX_STEPS then return {} end
-  for _, step in ipairs(kept) do table.insert(steps, step) end
-  for index, step in ipairs(steps) do order[step] = index end
-  table.sort(steps, function(a, b) return a.at < b.at or a.at == b.at and order[a] < order[b] end)
-  local undelayed = {} -- Jitter delays every message, but rarely matters.
-  for _, step in ipairs(steps) do
-    if step[1] ~= "delay" or step.index then table.insert(undelayed, step) end
+  local earliest, is_overtaken = {}, {} -- By link, the first arrival of the later packets.
+  for index = #log, 1, -1 do
+    local link, arrives = log[index].from .. " " .. tostring(log[index].to), log[index].arrives
+    is_overtaken[index] = arrives and arrives > (earliest[link] or math.huge) or nil
+    if arrives and not is_overtaken[index] then earliest[link] = arrives end
   end
-  return { { net = net, steps = undelayed }, { net = net, steps = steps } }
+  local reorders = next(is_overtaken) and true
+  -- Jitter needs a step for each message, and rarely matters. Removing some of these steps reorders
+  -- the link, which would not explain a failure on FIFO links.
+  for _, with_jitter in ipairs { false, reorders } do
+    local steps = {}
+    for index, packet in ipairs(log) do
+      local with_delay = with_jitter or is_overtaken[index] or reorders and packet.duplicate
+      if packet.sent <= failure.at then add_steps(steps, run, packet, with_delay) end
+      if #steps > MAX_STEPS then return changes end
+    end
+    for _, step in ipairs(kept) do table.insert(steps, step) end
+    table.insert(changes, { net = net, steps = schedule.sort(steps) })
+  end
+  return changes
 end

@@ -3,9 +3,10 @@
 -- The file is one line in the syntax of a recording, so it holds only data. A step that contains
 -- code is saved as its index in the scenario's schedule.
 
+local Coverage = require "neap.scenario.coverage"
 local Recorder = require "neap.runtime.recorder"
+local core = require "neap.core"
 local errors = require "neap.base.errors"
-local ffi = require "ffi"
 local fs = require "neap.base.fs"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
@@ -16,16 +17,8 @@ local schedule = require "neap.sim.schedule"
 local saved_case = {}
 
 local PATH = os.getenv "NEAP_CASE"
-local is_unused = PATH ~= nil
-
--- Only when the process ends is it certain that no scenario has the title of the case.
-saved_case.exit_check = newproxy(true)
-getmetatable(saved_case.exit_check).__gc = function()
-  if not is_unused then return end
-  io.stderr:write(("neap: NEAP_CASE: no scenario has the title that is in %s\n"):format(PATH))
-  ffi.cdef "void exit(int status);" -- Neap's os.exit would keep the status that it got first.
-  ffi.C.exit(1)
-end
+--- True until a scenario has the title of the case. `neap run` then fails at its end.
+saved_case.is_unused = PATH ~= nil
 
 local function is_data(value)
   if type(value) ~= "table" then return type(value) ~= "function" end
@@ -54,8 +47,6 @@ end
 --- scenario. Raises an error if the file is unreadable or malformed.
 function saved_case.read(title)
   if not PATH then return nil end
-  local was_unused = is_unused
-  is_unused = false -- An error needs no second message.
   local text, problem = fs.read_file(PATH)
   if not text then errors.raise("NEAP_CASE: %s", problem) end
   local ok, entry = pcall(recording.parse_entry, text, PATH)
@@ -63,7 +54,7 @@ function saved_case.read(title)
   if not (tonumber(case.seed) and case.steps and case.members and case.net) then
     errors.raise("NEAP_CASE: %s is not the saved case of a scenario", PATH)
   end
-  is_unused = was_unused and entry[1] ~= title
+  if entry[1] == title then saved_case.is_unused = false end
   return entry[1] == title and case
 end
 
@@ -80,20 +71,17 @@ function saved_case.run(spec, case)
       case.steps[index] = keys.copy(given[step.index])
       case.steps[index].at = step.at
     end
-    -- A refusal is then counted under the text of its step.
+    -- Refused steps are listed individually only if they do not count as generated.
     if case.is_reduction then case.steps[index].is_generated = false end
   end
   schedule.read(case.steps)
+  local start = core.monotonic_clock()
+  spec.coverage = Coverage.new(spec)
   local failure, run = runner.run_case(spec, case, {})
   run.sim:close()
   if failure then return failure end
-  local lines = { spec[1] .. ": the saved steps now pass; run without NEAP_CASE for the full test" }
-  for _, label in ipairs(keys.sorted(run.counts.refused)) do
-    local codes = table.concat(keys.sorted(run.counts.refused[label]), ", ")
-    table.insert(lines, ("  refused (%s): %s"):format(codes, label))
-  end
-  local function text() return table.concat(lines, "\n") end
-  return nil, setmetatable({ ended_by = "NEAP_CASE" }, { __tostring = text })
+  spec.coverage:add(spec.coverage:tally())
+  return nil, spec.coverage:summary((core.monotonic_clock() - start) / 1e9, "NEAP_CASE")
 end
 
 return saved_case

@@ -1,9 +1,9 @@
 -- Minimizes a failing scenario case by delta debugging (Zeller and Hildebrandt, "Simplifying and
 -- Isolating Failure-Inducing Input", 2002).
 --
--- Each round tries to replace the network's faults by steps, to remove steps, pairs of steps,
--- members and network settings, then to shorten the gaps between steps and the message bodies.
--- Rounds repeat until one makes no progress or the budget of runs is spent.
+-- Each round tries to remove steps, pairs of steps, members and network settings, then to shorten
+-- the gaps between steps and the message bodies. Rounds repeat until one makes no progress or the
+-- budget of runs is spent.
 --
 -- Invariant: a change is accepted only if the case still fails in the same way (same_failure.lua).
 
@@ -172,16 +172,16 @@ end
 ---@param fails function Gets a candidate case and its number. Returns true if it fails in the same
 ---  way, and a second true value to end the shrinking.
 ---@param limit integer maximum number of calls of `fails`
----@param rewrite? fun(case: table): table[] returns changes to try, as packet_steps.lua does
+---@param rewrites? table[] changes to try first, until one is accepted (see packet_steps.lua)
 ---@return table case the smallest case found, with `tries` and `original_steps`
-function shrink.case(case, fails, limit, rewrite)
+function shrink.case(case, fails, limit, rewrites)
   local self = setmetatable({ case = case, fails = fails, limit = limit, tries = 0 }, Shrinker)
   local original_steps = #case.steps
+  for _, changes in ipairs(rewrites or {}) do
+    if self:try(changes) then break end
+  end
   repeat
     self.progressed = false
-    for _, changes in ipairs(rewrite and limit > 0 and rewrite(self.case) or {}) do
-      if self:try(changes) then break end
-    end
     remove_steps(self)
     remove_step_pairs(self)
     -- For the others, a listed member that never joins has crashed.

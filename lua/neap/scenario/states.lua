@@ -9,6 +9,7 @@
 local Recorder = require "neap.runtime.recorder"
 local attribute = require "neap.runtime.attribute"
 local causes = require "neap.scenario.causes"
+local checkers = require "neap.stack.checkers"
 local classes = require "neap.stack.classes"
 local ffi = require "ffi"
 local format = require "neap.base.format"
@@ -26,6 +27,7 @@ local MAX_CHANGES = 20000 -- Then the older half is reduced to the values at its
 local COPY_LIMITS = { values = 20000, bytes = 60 }
 local MAX_ENTRIES = 6 -- The last entries of a table that are shown, and those in one change.
 local MAX_ENTRY_BYTES = 80
+local DELIVERY = { id = "passes up", label = "passes up" } -- Stands for the field of a change.
 
 -- ---- Values -------------------------------------------------------------------------------------
 
@@ -52,9 +54,10 @@ local function value_text(self, value, skipped)
 end
 
 -- Describes a change as texts that follow the field's name, such as "=3" or "[2] removed".
-local function differences(self, old, new)
+local function differences(self, old, new, is_restart)
   if type(old) ~= "table" or type(new) ~= "table" or next(new) == nil then
-    return { "=" .. value_text(self, new, 0) }
+    local was = is_restart and old ~= nil and (" (was %s)"):format(value_text(self, old, 0)) or ""
+    return { "=" .. value_text(self, new, 0) .. was }
   end
   local changed, list = {}, {}
   for _, side in ipairs { old, new } do
@@ -86,7 +89,15 @@ local function drop_old_changes(self)
   self.changes, self.cause_counts = kept, {}
 end
 
--- `field` has `name`, and optionally `layer`, `kind`, `doc` and `is_chosen`. `value` is not copied.
+local function add_change(self, member, change)
+  change.time, change.marks_before = self.collector.world:now(), #self.collector.marks
+  change.member, change.cause = member.name, member.cause
+  table.insert(self.changes, change)
+  if #self.changes >= MAX_CHANGES then drop_old_changes(self) end
+end
+
+-- `field` has `name`, and optionally `layer`, `kind`, `doc`, `is_chosen` and `is_hidden`, which
+-- keeps this change out of the rows. `value` is not copied.
 local function record(self, member, field, value)
   local id = (field.layer and field.layer .. "." or "") .. field.name
   local series = member.series[id] or {}
@@ -95,12 +106,12 @@ local function record(self, member, field, value)
     field.id, self.fields[id] = id, field
     table.insert(self.fields, field)
   end
-  table.insert(self.changes, { time = self.collector.world:now(), member = member.name,
-    field = self.fields[id], series = series, text = value_text(self, value, series.skipped or 0),
-    marks_before = #self.collector.marks, cause = member.cause,
-    differences = member.is_known and differences(self, series.value, value) or nil })
+  local is_shown = member.is_known and not field.is_hidden
+  local is_restart = member.cause and member.cause.is_start
+  add_change(self, member, { field = self.fields[id], series = series,
+    text = value_text(self, value, series.skipped or 0),
+    differences = is_shown and differences(self, series.value, value, is_restart) or nil })
   member.series[id], series.value = series, value
-  if #self.changes >= MAX_CHANGES then drop_old_changes(self) end
 end
 
 local function poll_layer(self, member, layer, name, is_whole)
@@ -140,69 +151,56 @@ end
 local function new_watcher(self, member, instance, watched)
   local watcher = {}
   function watcher.handling(item)
-    if not pcall(lua_layer.publish_metrics, instance) then return end -- Its callback will fail.
+    -- An invalid metric is reported when the callback ends, so it is ignored here.
+    if not pcall(lua_layer.publish_metrics, instance) then return end
     self.polled[instance] = nil
     poll_layer(self, member, instance.c.layer, watched.name, watched.is_whole)
-    self.handled_count = self.handled_count + 1
-    member.cause = item and { text = causes.describe(instance, item, self.names),
-      order = self.handled_count }
+    member.cause = item and { text = causes.describe(instance, item, self.names) }
     if not item then return end
     local key = ("%d %s %s"):format(self.collector.world:now(), member.name, member.cause.text)
     member.cause.key, member.cause.number = key, (self.cause_counts[key] or 0) + 1
     self.cause_counts[key] = member.cause.number
   end
   function watcher.passing_up(m)
-    local list = member.passed_up
-    if list.instance ~= instance or list.time ~= self.collector.world:now() then
-      member.passed_up = { instance = instance, time = self.collector.world:now() }
-    end
-    table.insert(member.passed_up, { body = m.body, cause = member.cause })
+    if self.has_choice or not watched.is_top then return end
+    member.has_passed_up = true
+    add_change(self, member, { field = DELIVERY, series = DELIVERY, text = "",
+      differences = { (' "%s"'):format(format.printable(m.body or "", MAX_ENTRY_BYTES)) } })
   end
   return watcher
 end
 
 -- The list only grows until a restart replaces it, so only its end is compared.
-local function record_received(self, member, received, count)
-  local series = member.series.received
+local function poll_received(self, member, received)
+  local series, count = member.series.received or { value = {}, count = 0 }, #received
+  member.series.received = series
   if count == series.count then return end
   local first = math.max(0, math.min(series.count, count - MAX_ENTRIES)) + 1
   series.value = table.move(series.value, first, series.count, first, {})
   series.skipped, series.count = first - 1, count
-  record(self, member, { name = "received" }, table.move(received, first, count, first, {}))
-end
-
--- The application gets a message after the layer's turn, so its cause is found by its body.
-local function poll_received(self, member, received)
-  local series, list = member.series.received or { value = {}, count = 0 }, member.passed_up
-  member.series.received = series
-  while list[1] and series.count < #received do
-    local passed = table.remove(list, 1)
-    if list.time == self.collector.world:now() and passed.body == received[series.count + 1] then
-      member.cause = passed.cause
-      record_received(self, member, received, series.count + 1)
-      member.cause = nil
-    end
-  end
-  record_received(self, member, received, #received)
+  record(self, member, { name = "received", is_hidden = member.has_passed_up },
+    table.move(received, first, count, first, {}))
 end
 
 -- Finds the layers to poll. Doing so at every step would take many times as long as the run.
 local function watched_layers(self, channel)
-  local list = {}
+  local list, is_top, is_checker = {}, true, {}
+  for _, checker in ipairs(checkers.all()) do is_checker[checker.name] = true end
   for _, layer in ipairs(introspect.layers(channel)) do
     local name = ffi.string(layer.name)
     local is_whole = self.chosen[name]
       or not self.has_choice and classes.is_users(classes.of_layer(layer))
     if is_whole or self.chosen_layers[name] then
-      table.insert(list, { name = name, is_whole = is_whole })
+      table.insert(list, { name = name, is_whole = is_whole, is_top = is_top })
     end
+    is_top = is_top and is_checker[ffi.string(layer.class.name)]
   end
   return list
 end
 
 local function poll_member(self, member, channel)
   local changes = introspect.change_count(channel)
-  member.cause = member.address ~= channel.address and { text = "starts" } or nil
+  member.cause = member.address ~= channel.address and { text = "starts", is_start = true } or nil
   if member.address ~= channel.address or member.changes ~= changes then
     member.address, member.changes = channel.address, changes
     member.layers = watched_layers(self, channel)
@@ -230,8 +228,7 @@ function States:poll()
   for _, entry in ipairs(self.collector.members) do
     local name, channel = entry.name, entry.channel
     if channel and introspect.has_stack(channel) then
-      self.members[name] = self.members[name]
-        or { name = name, series = {}, field_names = {}, passed_up = {} }
+      self.members[name] = self.members[name] or { name = name, series = {}, field_names = {} }
       self.names[channel.address] = name
       poll_member(self, self.members[name], channel)
     end
@@ -241,7 +238,7 @@ end
 -- ---- Rows ---------------------------------------------------------------------------------------
 
 --- Polls, gives each field a `label`, and sets `arrivals` and `losses` (see causes.read_log).
-function States:complete()
+function States:prepare_rows()
   self:poll()
   local layers = {}
   for _, field in ipairs(self.fields) do
@@ -253,34 +250,29 @@ function States:complete()
   self.arrivals, self.losses = causes.read_log(self.sim, self.is_watched, self.names)
 end
 
---- Groups the changes by their cause, or without one by member and time. Needs States:complete.
+--- Groups the changes by their cause, or without one by member and time. Needs prepare_rows.
 ---@param first integer index of the first change
 ---@param is_omitted table<table, boolean> by field
----@return table[] rows `time`, `member`, `marks_before`, `rank`, `text`, and its start, `cause`
+---@return table[] rows `time`, `member`, `marks_before`, `rank` and `text`, which begins with
+---  `cause` if there is one
 function States:rows(first, is_omitted)
-  local rows, by_cause = {}, {}
+  local rows, row, row_cause = {}, {}, nil
   for index = first, #self.changes do
     local change = self.changes[index]
-    local field, cause, last = change.field, change.cause, rows[#rows] or {}
+    local field, cause = change.field, change.cause
     if change.differences and not is_omitted[field] then
-      local follows_last = last.member == change.member and last.time == change.time
-        and last.marks_before == change.marks_before and not (last.cause and field.layer)
-      local row = by_cause[cause] or not cause and follows_last and last
+      local follows_row = row.member == change.member and row.time == change.time
+        and row.marks_before == change.marks_before and not (row.cause and field.layer)
       local text = field.label .. table.concat(change.differences, "  " .. field.label)
-      if row then
+      if cause and cause == row_cause or not cause and follows_row then
         row.text = row.text .. "  " .. text
       else
         local is_copy = cause and (self.arrivals[cause.key] or {})[cause.number]
         local lead = cause and cause.text .. (is_copy and " (copy): " or ": ")
         row = { time = change.time, kind = "state", member = change.member, cause = lead,
           text = (lead or "") .. text, marks_before = change.marks_before,
-          rank = is_copy and causes.DECISIVE or causes.OTHER, order = cause and cause.order }
-        local position = #rows + 1 -- A delivery is recorded after the later messages of its turn.
-        while position > 1 and (rows[position - 1].order or 0) > (row.order or math.huge) do
-          position = position - 1
-        end
-        table.insert(rows, position, row)
-        if cause then by_cause[cause] = row end
+          rank = is_copy and causes.DECISIVE or causes.OTHER }
+        rows[#rows + 1], row_cause = row, cause
       end
       if field.kind == "gauge" then row.rank = math.min(row.rank, causes.GAUGE) end
       if not field.layer then row.rank = causes.DECISIVE end
@@ -293,7 +285,7 @@ end
 ---@param first integer index in `changes`
 ---@return string[] lines
 function States:lines(first)
-  self:complete()
+  self:prepare_rows()
   local lines = self:rows(first, {})
   for index, row in ipairs(lines) do lines[index] = row.member .. "  " .. row.text end
   return lines
@@ -310,7 +302,7 @@ function States.new(sim, watch)
   local self = setmetatable({ collector = sim.world.collector, has_choice = watch ~= nil,
     chosen = keys.set(watch or {}), chosen_layers = {}, functions = {}, attributes = {},
     polled = {}, names = {}, members = {}, fields = {}, changes = {},
-    sim = sim, is_watched = {}, cause_counts = {}, handled_count = 0 }, States)
+    sim = sim, is_watched = {}, cause_counts = {} }, States)
   for _, key in ipairs(keys.sorted(watch or {})) do
     if type(key) == "string" then
       table.insert(self.functions, { name = key, read = watch[key], is_chosen = true })

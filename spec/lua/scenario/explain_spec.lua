@@ -29,7 +29,7 @@ describe("a failed scenario #once", function()
  500.0 bob * kill
  500.0 bob * misses beat term=1 from ann (port unreachable)
  510.0 bob * restart
- 510.0 bob starts: term=0
+ 510.0 bob starts: term=0 (was 1)
  525.0 bob * op "crown" "claim"
  525.0 bob term=1 log[1]=claimed (was empty) role=leader
  525.0 * 'never' condition became true: two leaders
@@ -79,16 +79,15 @@ describe("a failed scenario #once", function()
     has(page, "became true: two leaders")
   end)
 
-  it("shows all steps, and otherwise fits a screen #slow", function()
+  it("shows all steps, and limits a huge error and the timeline #slow", function()
     local steps = {}
     for n = 1, 300 do steps[n] = scenario.at(n .. "ms") { "send", "ann", ("x"):rep(150) .. n } end
     steps[301] = scenario.at "1s" (function() error(("a long error\n"):rep(200)) end)
-    local failure, rows = fail { schedule = steps, report = build.write("long.html", "") }, 0
+    local failure = fail { schedule = steps, report = build.write("long.html", "") }
     local rest, step_count = failure.text:gsub('\n  at "[^\n]*', "")
     assert.equal(301, step_count)
-    for line in rest:gmatch "[^\n]+" do rows = rows + math.ceil(#line / 100) end
-    assert(rows <= 40, failure.text)
-    assert.matches("a long error.*more in the report.*timeline in ms.*1100.0", failure.text)
+    assert.equal(40 + 1, select(2, rest:gsub("\n +%d+%.%d  ", "")))
+    assert.matches("a long error.*more lines.*timeline in ms.*1100.0.*more rows.*last state", rest)
     has(fs.read_file(failure.report), "x300")
   end)
 

@@ -71,8 +71,16 @@ describe("a failure that the network causes #once", function()
       schedule = sends(30, 3), never = has_copy }
     assert.same({}, failure.case.net)
     assert.equal("duplicate send", actions(failure))
-    assert.matches("bob gets data seq=1 body=m%d+ from ann: last=1 received%[1%]=m%d+ "
-      .. "[%d.]+ bob gets data seq=1 body=m%d+ from ann %(copy%): received%[2%]", text)
+    assert.matches("bob gets data seq=1 body=m%d+ from ann: passes up %S+ last=1 "
+      .. "[%d.]+ bob gets data seq=1 body=m%d+ from ann %(copy%): passes up", text)
+  end)
+
+  it("does not count jitter towards the limit of steps #slow", function()
+    local failure = fail { net = { duplicate = 0.02, jitter = "500us" }, schedule = sends(300, 1),
+      never = function(members, sim) return sim:now() > 450e6 and has_copy(members) end,
+      seeds = 1, shrink = 1 }
+    assert.same({}, failure.case.net)
+    assert.not_matches("delay", actions(failure))
   end)
 
   it("is reduced if a step sets the network's faults #slow", function()
@@ -102,15 +110,52 @@ describe("a failure that the network causes #once", function()
   end)
 end)
 
+describe("copies on links without reordering", function()
+  local function received(add_fault)
+    local sim, members, bodies = neap.sim {}, {}, {}
+    for _, name in ipairs { "ann", "bob" } do
+      members[name] = assert(sim:join("g", { stack = stack, name = name,
+        with = { naive = { members = "ann,bob" } }, on = { message = function(m)
+          if name == "bob" then table.insert(bodies, m.body) end
+        end } }))
+    end
+    sim:run "20ms"
+    add_fault(sim)
+    sim:spawn(function() -- These share a packet.
+      for body in ("abc"):gmatch "." do members.ann:send(body) end
+    end)
+    sim:run "20ms"
+    sim:close()
+    return table.concat(bodies)
+  end
+
+  it("are next to their originals if a rule hits a message of a bundle", function()
+    for seq, expected in ipairs { "aabc", "abbc", "abcc" } do
+      assert.equal(expected, received(function(sim)
+        sim:duplicate { to = "bob", layer = "naive", type = "data", seq = seq }
+      end))
+    end
+  end)
+
+  it("are next to their originals if the network duplicates a bundle", function()
+    assert.equal("aabbcc", received(function(sim) sim:set { duplicate = 1 } end))
+    assert.equal("aacc", received(function(sim)
+      sim:set { duplicate = 1 }
+      sim:drop { to = "bob", layer = "naive", type = "data", seq = 2 }
+    end))
+  end)
+end)
+
 describe("the timeline of a failure #once", function()
   it("has a row for each message of a turn, each timer and each start", function()
     local _, text = fail { seeds = 1, shrink = 0,
       schedule = { { "send", "ann", "a" }, { "send", "ann", "b" }, at "2ms" { "restart", "bob" } },
       never = function(_, sim) return sim:now() > 106e6 end }
     has(text, 'ann is asked to send "b": seq=2')
-    has(text, "gets data seq=1 body=a from ann: last=1 received[1]=a")
-    has(text, "gets data seq=2 body=b from ann: last=2 received[2]=b")
-    has(text, "bob starts: is_up=nil last=nil")
+    has(text, "gets data seq=1 body=a from ann: passes up \"a\" last=1")
+    has(text, "gets data seq=2 body=b from ann: passes up \"b\" last=2")
+    assert.not_matches("%* send", text)
+    has(text, "bob starts: is_up=nil (was true) last=nil (was 2)")
     has(text, "bob timer 'greeter' fires: is_up=true")
   end)
 
@@ -128,7 +173,7 @@ describe("the timeline of a failure #once", function()
       %0]]))))()
     local _, text = fail { seeds = 1, shrink = 0, schedule = steps,
       stack = function(s) return s.stack "naive" { "A test.", noting {}, s.ping {}, s.udp {} } end }
-    assert.matches("timeline in ms.*received%[1%]=early.*%* cut.*f60=60.*%(%d+ more%)", text)
+    assert.matches("timeline in ms.*passes up .early.*%* cut.*f60=60.*%d+ more rows.*watch", text)
     assert.not_matches("f5=5.*last state", text)
   end)
 
@@ -145,8 +190,9 @@ describe("the timeline of a failure #once", function()
     sim:spawn(function() members.ann:send "x" end)
     sim:run "20ms"
     assert.same({ 'ann  is asked to send "x": seq=1',
-      "ann  gets data seq=1 body=x from ann: last=1",
-      "bob  gets data seq=1 body=x from ann: last=1" }, states:lines(first))
+      'ann  gets data seq=1 body=x from ann: passes up "x"  last=1',
+      'bob  gets data seq=1 body=x from ann: passes up "x"  last=1',
+      'bob  gets data seq=1 body=x from ann (copy): passes up "x"' }, states:lines(first))
     sim:close()
   end)
 end)
@@ -180,8 +226,20 @@ scenario { os.getenv "TITLE" or "naive", members = { "ann", "bob" }, report = fa
       run(command))
     assert.not_matches("has changed", run(replay))
     fs.write_file(dir .. "/naive.lua", (LAYER:gsub('"never"', "1")))
-    assert.matches("^naive: the saved steps now pass[^\n]*\nstatus 0", run(command))
+    assert.matches("^other: skipped.*naive: 1 run passed.*steps now pass.*status 0", run(command))
     assert.matches("naive.lua has changed, but the replay uses the recorded code", run(replay))
+    assert.matches("naive.lua has changed", run("cd /; " .. replay))
+  end)
+
+  it("a replay notices a change to the stack file", function()
+    local dir, run = set_up()
+    local source = 'return stack "naive" { "A test.", naive {}, ping {}, udp {} }'
+    fs.write_file(dir .. "/s.lua", source)
+    fs.write_file(dir .. "/test.lua", (TEST:gsub("stack = function.-end,", 'stack = "s.lua",')))
+    local replay = "cd /; " .. run "neap run test.lua":match "(neap replay %S+ %S+)"
+    assert.not_matches("has changed", run(replay))
+    fs.write_file(dir .. "/s.lua", (source:gsub("A test", "Edited")))
+    assert.matches("stack naive: .*s.lua has changed", run(replay))
   end)
 
   it("the verdict names a step that is now refused", function()
@@ -189,7 +247,7 @@ scenario { os.getenv "TITLE" or "naive", members = { "ann", "bob" }, report = fa
     local closing = TEST:gsub('members.ann:send "y"', "members.ann:close()")
     fs.write_file(dir .. "/test.lua", closing)
     has(run(text:match "after an edit: ([^\n]*)"),
-      'refused (closed): at "0ms" { "send", "ann", "z" }')
+      'refused steps: at "0ms" { "send", "ann", "z" }: closed')
   end)
 
   it("a missing file, a garbled file and an unknown title are errors", function()
