@@ -215,11 +215,7 @@ static uint32_t added_bytes(const struct neap_custodian *c, const struct neap_ms
     added = *len - c->max_body_in;
     *len = c->max_body_in;
   }
-  for (uint64_t left = m->present & c->layer->hdr_mask; left; left &= left - 1) {
-    const struct neap_slot *slot = &stack->registry.slots[__builtin_ctzll(left)];
-    added += neap_slot_encoded_size(slot, m);
-  }
-  return added;
+  return added + neap_headers_size(&stack->registry, m, c->layer->hdr_mask);
 }
 
 static bool is_retransmitted(const struct neap_stack *stack, const struct neap_msg *m)

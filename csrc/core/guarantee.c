@@ -25,7 +25,7 @@ struct neap_guarantee neap_guarantees[NEAP_GUARANTEES_MAX + 1] = {
   {"stable", "senders learn which multicasts all members have delivered"},
   {"idle_stable", "stability rounds continue in an idle group, and reveal a lost last multicast"},
   {"view", "members install views in the same order, but without sync a member may skip some"},
-  {"members", "the members are known, from views or from a Lua layer with fixed_members = true"},
+  {"members", "the members are known, from a Lua layer with fixed_members = true or from gms"},
   {"rsvp", "a send can wait for acknowledgements from its receivers"},
   {"flow", "flow control keeps a fast sender from overrunning slow receivers"},
   {"frag", "messages larger than a packet are fragmented and reassembled"},
@@ -168,7 +168,9 @@ static uint64_t evaluate_list(const struct neap_layer_config *layer, const char 
   struct term t;
   while (next_term(&list, &t)) {
     int index = find_guarantee(t.guarantee, t.name_len);
-    if (index >= 0 && applies(layer, &t)) mask |= (uint64_t)1 << index;
+    if (index < 0 || !applies(layer, &t)) continue;
+    mask |= (uint64_t)1 << index;
+    if (!strcmp(neap_guarantees[index].name, "view")) mask |= evaluate_list(layer, "members");
   }
   return mask;
 }

@@ -373,7 +373,7 @@ void neap_msg_set_to(struct neap_msg *m, struct neap_peer *to)
 {
   if (to != m->to) m->charge = m->charge_count = 0; /* A charge is for one destination. */
   /* Acks and credits would come from another peer. */
-  if (to && to->is_placeholder && !to->stack->names.has_links)
+  if (to && to->is_placeholder && !to->stack->names.keeps_unresolved)
     m->flags |= NEAP_NO_RELIABILITY | NEAP_NO_FC;
   neap_peer_ref(to);
   if (m->to) neap_peer_unref(m->to);

@@ -65,17 +65,11 @@ struct neap_peer *neap_peer_named(struct neap_layer *layer, const char *name)
     if ((is_silent || peer->is_foreign) && !peer->self) neap_look_up_names(layer);
     return peer;
   }
-  return neap_name_placeholder(stack, name);
-}
-
-struct neap_peer *neap_name_placeholder(struct neap_stack *stack, const char *name)
-{
   struct neap_addr addr = neap_name_address(stack, name);
   addr.words[0] = stack->self->addr.words[0]; /* The prefix of a Neap member. */
-  struct neap_peer *peer = neap_peer_intern(stack, &addr);
-  if (!peer) return NULL;
+  if (!(peer = neap_peer_intern(stack, &addr))) return NULL;
   peer->is_placeholder = true;
-  neap_peer_set_name(peer, name, (uint32_t)strlen(name));
+  neap_peer_set_name(peer, name, (uint32_t)len);
   return peer;
 }
 

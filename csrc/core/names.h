@@ -28,9 +28,9 @@
 NEAP_EXPORT bool neap_require_names(struct neap_layer *layer);
 
 /* Returns the destination (borrowed) for a message to the member `name`. Call it for each message,
- * or at least in each turn. Implies neap_require_names(). Without names.has_links, a message to a
- * placeholder is unreliable, and is lost unless the name is found within 2 s. Returns NULL if the
- * name is empty or too long, there is no discovery layer, or the peer table is full. */
+ * or at least in each turn. Implies neap_require_names(). Without names.keeps_unresolved, a message
+ * to a placeholder is unreliable, and is lost unless the name is found within 2 s. Returns NULL if
+ * the name is empty or too long, there is no discovery layer, or the peer table is full. */
 NEAP_EXPORT struct neap_peer *neap_peer_named(struct neap_layer *layer, const char *name);
 
 /* Makes the discovery layer ask all members for their names, and so tell them this member's, unless
@@ -40,9 +40,6 @@ NEAP_EXPORT void neap_look_up_names(struct neap_layer *layer);
 
 /* Returns the peer (borrowed) that `name` stands for, or NULL. Never returns a placeholder. */
 NEAP_EXPORT struct neap_peer *neap_peer_find_named(struct neap_stack *stack, const char *name);
-
-/* Returns the placeholder (borrowed) for a valid name, or NULL if the peer table is full. */
-NEAP_EXPORT struct neap_peer *neap_name_placeholder(struct neap_stack *stack, const char *name);
 
 /* ---- For the transport and the discovery layer ---- */
 

@@ -55,12 +55,18 @@ bool neap_registry_find(const struct neap_registry *registry, uint16_t protocol,
   return true;
 }
 
-uint32_t neap_slot_encoded_size(const struct neap_slot *slot, const struct neap_msg *m)
+uint32_t neap_headers_size(
+  const struct neap_registry *registry, const struct neap_msg *m, uint64_t mask)
 {
-  unsigned count;
-  const struct neap_field *fields = neap_slot_fields(slot, m, &count);
-  uint32_t trailer = neap_slot_header(slot, m)->has_fingerprint ? sizeof(uint32_t) : 0;
-  return neap_fields_size(fields, count, neap_slot_at(slot, m)) + trailer;
+  uint32_t size = 0;
+  for (uint64_t left = m->present & mask; left; left &= left - 1) {
+    const struct neap_slot *slot = &registry->slots[__builtin_ctzll(left)];
+    unsigned count;
+    const struct neap_field *fields = neap_slot_fields(slot, m, &count);
+    size += neap_fields_size(fields, count, neap_slot_at(slot, m));
+    if (neap_slot_header(slot, m)->has_fingerprint) size += sizeof(uint32_t);
+  }
+  return size;
 }
 
 static int refuse(char *reason, size_t size, const struct neap_header *def, const char *detail)

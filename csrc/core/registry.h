@@ -150,8 +150,8 @@ static inline const struct neap_field *neap_slot_fields(
   return slot->fields ? slot->fields : neap_slot_header(slot, m)->dynamic_fields;
 }
 
-/* Returns an upper bound on the encoded size of the fields that `m` carries in the slot. */
-uint32_t neap_slot_encoded_size(const struct neap_slot *slot, const struct neap_msg *m);
+/* Returns an upper bound on the encoded size of the fields that `m` has in the slots `mask`. */
+uint32_t neap_headers_size(const struct neap_registry *r, const struct neap_msg *m, uint64_t mask);
 
 /* A value of neap_msg.stray_slot: all layers may see the message, but the application may not. */
 enum { NEAP_STRAY_AT_TOP = UINT8_MAX - 1 };

@@ -309,8 +309,8 @@ struct neap_stack {
   void *host;       /* The simulated host that the stack runs on; NULL on a real network. */
   const struct neap_clock *clock; /* Borrowed; NULL unless that host's clock drifts. */
   struct {
-    bool required;  /* See neap_require_names(). */
-    bool has_links; /* A layer keeps the reliable messages to a placeholder until it is resolved. */
+    bool required;         /* See neap_require_names(). */
+    bool keeps_unresolved; /* unicast queues messages to unknown names, so they stay reliable. */
     uint64_t next_lookup;
     uint64_t scope; /* Identifies the installation in which the names are unique; 0 if unknown. */
   } names;

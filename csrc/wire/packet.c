@@ -349,9 +349,6 @@ uint32_t neap_packet_size(const struct neap_registry *registry, const struct nea
 {
   /* The 5 extra bytes are 4 for the body length and 1 for a flag of JGroups' NioMessage. */
   uint32_t size = NEAP_MESSAGE_MIN_SIZE + 5 + m->len;
-  for (uint64_t left = m->present; left; left &= left - 1) {
-    const struct neap_slot *slot = &registry->slots[__builtin_ctzll(left)];
-    size += NEAP_HEADER_MIN_SIZE + 2 + neap_slot_encoded_size(slot, m);
-  }
-  return size;
+  size += (NEAP_HEADER_MIN_SIZE + 2) * (uint32_t)__builtin_popcountll(m->present);
+  return size + neap_headers_size(registry, m, UINT64_MAX);
 }

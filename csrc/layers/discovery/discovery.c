@@ -193,7 +193,8 @@ static struct discovery_peer *cache_record(
   }
   if (is_news && neap_in_view(d->layer.view, peer)) notify_source(d);
   if (set_addr && !first_hand && discovery_needs_referrals(d)) repeat_request(d);
-  bool is_awaited = entry->lookup_sent || (is_news && d->layer.stack->names.has_links);
+  /* unicast challenges each new address of a name, so it needs the event without a lookup. */
+  bool is_awaited = entry->lookup_sent || (is_news && d->layer.stack->names.keeps_unresolved);
   if (moved || (is_awaited && (set_name || set_addr))) notify_resolved(d, entry);
   return entry;
 }

@@ -823,7 +823,7 @@ const struct neap_class neap_gms = {
     "Group membership: handles joins, leaves and crashes, and distributes the resulting views.",
   .requires = "mcast_reliable ucast_reliable discovery suspicion digest",
   .requires_above = "rsvp(view_ack=rsvp)",
-  .provides = "view members",
+  .provides = "view",
   .size = sizeof(struct gms),
   .peer_size = sizeof(struct gms_peer),
   .peer_gone = gms_peer_gone,

@@ -112,10 +112,11 @@ struct peer *neap_unicast_peer(struct unicast *u, struct neap_peer *peer)
   neap_timer_init(layer, &p->in.ack_timer, neap_unicast_on_ack_timer);
   neap_timer_init(layer, &p->in.sync_timer, on_sync_timer);
   neap_timer_init_background(layer, &p->expiry_timer, on_expiry_timer);
-  neap_timer_init_background(layer, &p->lookup_timer, neap_unicast_on_lookup_timer);
   /* The window's totals start where those of the gate (core/gate.h) did when the peer joined. */
   if (!p->is_member) p->out.charged = p->out.freed = neap_gate_admitted(layer, peer);
   neap_pacer_init(&p->pacer, layer, &neap_unicast_pacer_ops, &u->params.congestion);
+  for (unsigned i = 0; layer->stack->names.keeps_unresolved && i < layer->position; i++)
+    p->pacer.counted_headers |= layer->stack->layers[i]->hdr_mask;
   neap_unicast_update_limits(u, p);
   return p;
 }
@@ -431,8 +432,6 @@ void neap_unicast_peer_gone(struct neap_layer *layer, struct neap_peer *peer, vo
    * receive window. The local member has no receive window, so free its tracker here. */
   if (p->in.receipts) neap_receipts_close(p->in.receipts);
   neap_timer_stop(&p->expiry_timer);
-  neap_timer_stop(&p->lookup_timer);
-  neap_batch_free(&p->waiting);
   if (!peer->self) neap_gate_clear_limit(layer, peer);
 }
 
@@ -517,8 +516,8 @@ static void release_peer(struct unicast *u, struct peer *p)
 
 void neap_unicast_retire(struct unicast *u, struct peer *p)
 {
-  if (!p->is_confirmed) free_send_window(u, p); /* It has only challenges, which are no loss. */
-  p->is_confirmed = false;
+  if (!unacked_charge(p)) free_send_window(u, p); /* It has only challenges, which are no loss. */
+  p->is_current_address = false;
   neap_unicast_close_send(u, p, false);
   neap_unicast_close_recv(u, p);
   release_peer(u, p);
@@ -545,7 +544,7 @@ static void on_expiry_timer(struct neap_layer *layer, struct neap_timer *timer)
   struct unicast *u = (struct unicast *)layer;
   struct peer *p = NEAP_CONTAINER_OF(timer, struct peer, expiry_timer);
   uint64_t now = neap_now(layer);
-  if (p->is_confirmed) return;
+  if (p->is_current_address) return;
   if (send_expiry(u, p) <= now) neap_unicast_close_send(u, p, true);
   if (recv_expiry(u, p) <= now) {
     emit_expired(u, p);

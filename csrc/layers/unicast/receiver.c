@@ -112,7 +112,7 @@ void neap_unicast_store(
   if (neap_unicast_is_mode(u, m)) m->flags &= (uint16_t)~(NEAP_OOB | NEAP_RSVP | NEAP_RSVP_NB);
   if (!neap_seqno_after(seqno, in->window.hd) || neap_window_get(&in->window, seqno)) {
     u->metrics.duplicates++;
-    neap_gaps_on_duplicate(&in->gaps, seqno, m->len, is_repair);
+    neap_gaps_on_duplicate(&in->gaps, seqno, neap_pacer_len(&p->pacer, m), is_repair);
     /* The sender has repeated a delivered message, so the last ack may have been lost. */
     if (!neap_seqno_after(seqno, in->window.hd))
       arm_timer(&u->layer, &in->ack_timer, u->params.ack_delay);
@@ -166,7 +166,7 @@ void neap_unicast_on_data(
   uint16_t conn = (uint16_t)hdr->conn;
   uint64_t seqno = hdr->seqno;
   bool first = hdr->first;
-  if (uses_link(p->peer) && !p->is_confirmed) {
+  if (uses_link(p->peer) && !p->is_current_address) {
     neap_unicast_challenge(u, p->peer);
     if (!neap_unicast_is_mode(u, m)) {
       u->metrics.dropped_early++;
@@ -174,7 +174,7 @@ void neap_unicast_on_data(
       return;
     }
   }
-  p->in.gaps.received_size += neap_pacer_size(m->len, 1);
+  p->in.gaps.received_size += neap_pacer_size(neap_pacer_len(&p->pacer, m), 1);
   in->last_used = neap_now(&u->layer);
   in->nak_deadline = in->last_used + u->params.max_retransmit_time;
   if (!p->is_member) neap_gaps_update(&in->gaps); /* The previous deadline may have passed. */
@@ -227,8 +227,7 @@ bool neap_unicast_try_fast_path(struct unicast *u, struct peer *p, struct neap_b
 {
   struct recv_conn *in = &p->in;
   uint64_t seqno = in->window.hd;
-  if (!is_fast_path_batch(u, in, batch)) return false;
-  if (uses_link(p->peer) && !p->is_confirmed) return false;
+  if (uses_link(p->peer) || !is_fast_path_batch(u, in, batch)) return false;
   p->variant = neap_uni_hdr_variant(batch->first, &u->layer);
   for (struct neap_msg *m = batch->first; m; m = m->next) {
     neap_receipt_attach(in->receipts, m, ++seqno);

@@ -41,7 +41,8 @@ void neap_unicast_update_gate(struct unicast *u, struct peer *p)
 
 void neap_unicast_update_limits(struct unicast *u, struct peer *p)
 {
-  bool is_paced = p->is_member && peer_can(p->peer, USE_PROBES) && !p->peer->self;
+  bool is_paced =
+    (p->is_member && peer_can(p->peer, USE_PROBES) && !p->peer->self) || is_link_ready(p);
   uint64_t max_window = neap_window_auto(&u->layer);
   if (u->params.window.bytes) /* The user has chosen how much the receiver must take. */
     max_window = 2 * neap_pacer_size(u->params.window.bytes, base_messages(u));
@@ -159,6 +160,7 @@ static void transmit(struct neap_pacer *pacer, struct neap_batch *batch)
   for (struct neap_msg *m = batch->first; m; m = m->next)
     sequence_message((struct unicast *)pacer->layer, p, m);
   announce_after_send((struct unicast *)pacer->layer, p);
+  if (p->peer->is_placeholder) neap_batch_free(batch);
   neap_pass_down(pacer->layer, batch);
 }
 
@@ -240,8 +242,14 @@ static void update_gate(struct neap_pacer *pacer)
     (struct unicast *)pacer->layer, NEAP_CONTAINER_OF(pacer, struct peer, pacer));
 }
 
+static uint64_t receive_window(const struct neap_pacer *pacer)
+{
+  const struct peer *p = NEAP_CONTAINER_OF(pacer, struct peer, pacer);
+  return uses_link(p->peer) && !is_link_ready(p) ? 0 : neap_unicast_jgroups_window(pacer);
+}
+
 const struct neap_pacer_ops neap_unicast_pacer_ops = {
-  transmit, new_probe, update_gate, neap_unicast_jgroups_window, .is_multicast = false};
+  transmit, new_probe, update_gate, receive_window, .is_multicast = false};
 
 void neap_unicast_on_report(struct unicast *u, struct peer *p, const struct neap_msg *m)
 {
@@ -303,6 +311,7 @@ bool neap_unicast_on_ack(
     return false;
   }
   if (!neap_unicast_accept_stamp(u, out, stamp)) return false;
+  p->unanswered = 0;
   out->confirmed = true;
   out->syncing = false;
   neap_unicast_apply_ack(u, p, seqno);
@@ -361,7 +370,7 @@ static enum neap_announce_reason announce_reason(const struct unicast *u, const 
 {
   const struct send_conn *out = &p->out;
   if (!neap_unicast_has_unacked(out) && !out->syncing) return NEAP_ANNOUNCE_NONE;
-  bool is_gone = !p->is_member && !p->is_confirmed && neap_now(&u->layer) >= out->xmit_deadline;
+  bool is_gone = !p->is_member && !is_link(p) && neap_now(&u->layer) >= out->xmit_deadline;
   if (is_gone || p->peer->self) return NEAP_ANNOUNCE_NONE;
   if (out->syncing || !takes_announcements(p)) return NEAP_ANNOUNCE_COPY;
   if (out->mode == NEAP_UNI_ACK_MODE) return NEAP_ANNOUNCE_ACK_MODE;
@@ -418,11 +427,11 @@ static struct neap_announce_plan announce_plan(const struct unicast *u, const st
 }
 
 /* True if only background messages need the tail timer, whichever traffic restarts it. */
-static bool is_tail_background(struct unicast *u, const struct send_conn *out)
+static bool is_tail_background(struct unicast *u, const struct peer *p)
 {
-  if (u->layer.stack->names.has_links && is_stalled(u, out)) return true;
-  if (out->syncing) return neap_world_of(&u->layer)->background;
-  return !neap_seqno_after(out->last_foreground, out->window.low);
+  if (is_stalled(p)) return true;
+  if (p->out.syncing) return neap_world_of(&u->layer)->background;
+  return !neap_seqno_after(p->out.last_foreground, p->out.window.low);
 }
 
 void neap_unicast_update_tail_timer(struct unicast *u, struct peer *p)
@@ -431,7 +440,7 @@ void neap_unicast_update_tail_timer(struct unicast *u, struct peer *p)
   struct neap_announce_plan plan = announce_plan(u, p);
   struct neap_world *world = neap_world_of(&u->layer);
   bool was_background = world->background;
-  world->background = is_tail_background(u, out);
+  world->background = is_tail_background(u, p);
   neap_announcer_update(&out->announcer, &plan);
   if (!world->background) neap_timer_promote(&out->announcer.timer);
   world->background = was_background;
@@ -466,7 +475,7 @@ void neap_unicast_announce(struct unicast *u, struct peer *p)
 {
   if (takes_announcements(p))
     announce(u, p);
-  else
+  else if (!p->peer->is_placeholder)
     resend_tail(u, p);
 }
 
@@ -488,12 +497,12 @@ void neap_unicast_on_tail_timer(struct neap_layer *layer, struct neap_timer *tim
   struct neap_announce_plan plan = announce_plan(u, p);
   struct neap_world *world = neap_world_of(layer);
   bool was_background = world->background;
-  world->background = is_tail_background(u, out);
+  world->background = is_tail_background(u, p);
   bool is_due = neap_announcer_on_timer(&out->announcer, &plan);
   world->background = was_background;
   if (!is_due) return;
-  /* The member may have restarted, and its announcement may have been lost. */
-  if (p->is_confirmed) neap_peer_named(layer, p->peer->name);
+  if (out->announcer.backoff >= u->repair.xmit_interval && uses_link(p->peer))
+    neap_unicast_on_link_timeout(u, p);
   /* While messages wait in the pacer, they or its probes will reveal a loss. A long stall may be
    * due to the state of the connection, which only an announcement repeats. */
   bool is_redundant = p->pacer.queue.first && takes_announcements(p) && out->confirmed &&

@@ -79,8 +79,9 @@ static const struct neap_attr unicast_attrs[] = {
            "not affect messages in flight. The value `auto` (0) means 16384. On a long, fast "
            "path it grows up to 262144, except with virtual synchrony or for a JGroups "
            "member. With UNICAST4, also the number of fragments that such a member has room for. "
-           "With `fixed_members`, sends never block; a link that has this many unacked messages or "
-           "`window_bytes`, and no progress for 5s, is reset."},
+           "With `fixed_members`, sends never block. A link discards its backlog, with a warning, "
+           "at 500000 messages or 400MB, including headers. After ten unanswered retransmissions, "
+           "`xmit_interval` apart, the limits are this parameter and `window_bytes`."},
   {NEAP_PARAM, "window_bytes", AT(params.window.bytes), "bytes", 0, 1000, NEAP_UNI_BYTES_MAX,
     .live = NEAP_NOW, .words = "auto=0", .visibility = NEAP_COMMON,
     .doc =
@@ -278,9 +279,11 @@ void neap_unicast_send_mode_msg(struct unicast *u, struct peer *p)
     .base = (int16_t)out->base,
     .epoch = out->epoch,
     .mode = out->mode};
+  if (uses_link(p->peer)) m->marks &= (uint16_t)~NEAP_BACKGROUND; /* Messages may wait for it. */
   neap_unicast_send_now(p, m);
   out->mode_seqno = out->window.high;
   out->unacked_modes++;
+  if (p->is_current_address) neap_unicast_update_limits(u, p);
 }
 
 /* Changes the mode (ack or nak) for sending to `p`, and informs the peer if a connection is
@@ -446,7 +449,7 @@ static void describe_receiver(struct neap_result *result, const struct recv_conn
 
 static int op_windows(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
-  const struct unicast *u = (const struct unicast *)layer;
+  uint64_t xmit_interval = ((const struct unicast *)layer)->repair.xmit_interval;
   const struct peer *p;
   neap_result_list(result, NULL);
   neap_each_peer (layer, p) {
@@ -457,9 +460,7 @@ static int op_windows(struct neap_layer *layer, const char *argument, struct nea
     neap_result_address(result, "member_address", p->peer);
     if (p->out.open) describe_sender(result, p);
     if (in->open) describe_receiver(result, in);
-    if (p->waiting.count) neap_result_uint(result, "awaiting_link", p->waiting.count);
-    bool has_backlog = p->waiting.count || (p->is_confirmed && p->out.window.stored);
-    if (has_backlog && elapsed(layer, p->out.unacked_since) > u->repair.xmit_interval)
+    if (is_link(p) && p->out.window.stored && elapsed(layer, p->out.unacked_since) > xmit_interval)
       neap_result_bool(result, "link_overdue", true);
     if (in->early.count) neap_result_uint(result, "early_messages", in->early.count);
     if (in->has_tombstone) {
@@ -581,8 +582,7 @@ static const struct neap_op unicast_ops[] = {
     "received, missing, acked, and idle_for, the time without progress). A closed direction "
     "is absent, and epoch counts the changes of mode. congestion has the window, in_flight, rtt "
     "and the number of messages waiting. loss_percent in receive marks a lossy link from the peer. "
-    "With fixed members, awaiting_link counts the messages that wait for a first answer, and "
-    "link_overdue marks a link without progress for `xmit_interval`.",
+    "With fixed members, link_overdue marks a link without progress for `xmit_interval`.",
     op_windows},
   {"ack", "Sends to the named peer in ack mode until `retransmission` is next set.", op_ack,
     .takes_argument = true},
@@ -618,9 +618,9 @@ static int unicast_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct unicast *u = (struct unicast *)layer;
   struct neap_stack *stack = layer->stack;
-  stack->names.has_links = !neap_stack_provides(stack, "view");
+  stack->names.keeps_unresolved = !neap_stack_provides(stack, "view");
   int discovery = neap_find_provider(stack->layers, stack->count, "discovery");
-  if (stack->names.has_links && discovery >= 0 && discovery < layer->position)
+  if (stack->names.keeps_unresolved && discovery >= 0 && discovery < layer->position)
     return neap_error(err, NEAP_REFUSED, "without gms, it must be above the discovery layer");
   neap_compat_set_protocol(layer, neap_unicast_headers[u->params.protocol].protocol);
   u->stamp = (uint32_t)u->params.first_timestamp - 1;
@@ -664,7 +664,7 @@ static void unicast_down(struct neap_layer *layer, struct neap_batch *batch)
     neap_pass_down(layer, batch);
     return;
   }
-  if (layer->stack->names.has_links) neap_unicast_route(u, batch);
+  if (layer->stack->names.keeps_unresolved) neap_unicast_route(u, batch);
   while ((m = batch->first)) {
     if (waits_in_order(m)) {
       send_run(u, batch);

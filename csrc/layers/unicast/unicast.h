@@ -18,10 +18,12 @@
 #include "reliable/seqno_list.h"
 #include "schema/protocols.h"
 
-/* Upper limits of the parameters window_bytes and window_messages. */
+/* Upper limits of the parameters window_bytes and window_messages, and the limits of a link. */
 enum {
   NEAP_UNI_BYTES_MAX = NEAP_MAX_AUTO_WINDOW_BYTES,
   NEAP_UNI_MESSAGES_MAX = NEAP_MAX_AUTO_WINDOW_MESSAGES,
+  NEAP_UNI_LINK_MESSAGES_MAX = 500000, /* Of a link's backlog: what reserve_window() allows. */
+  NEAP_UNI_STALL_TIMEOUTS = 10,        /* See is_stalled(). A guess. */
 };
 
 /* Capacity of a send or receive window, in seqnos. Slots are allocated on demand. */
@@ -81,9 +83,6 @@ enum { NEAP_UNI_NO_CONN = -1 };
  * the `retransmission` parameter are refused. These messages need their own limit because a full
  * send window does not block them. The value is arbitrary but far below NEAP_UNI_SEQNOS. */
 enum { NEAP_UNI_MAX_UNACKED_MODES = 1024 };
-
-/* See is_stalled(). A guess: ten retransmissions at the default xmit_interval. */
-#define NEAP_UNI_STALL_TIME NEAP_S(5)
 
 /* The outgoing connection to a peer. */
 struct send_conn {
@@ -228,9 +227,8 @@ struct peer {
   struct recv_conn in;
   struct neap_timer expiry_timer;
   /* The remaining fields are for link.c. */
-  bool is_confirmed;              /* This is the newest address of its name. */
-  struct neap_batch waiting;      /* Owned. In a placeholder: the messages to its name. */
-  struct neap_timer lookup_timer; /* Runs while messages wait. */
+  bool is_current_address; /* This is the newest address of its name. */
+  uint64_t unanswered;     /* Retransmissions, xmit_interval apart, since the last ack. */
   struct neap_rate_limit warning_limit;
 };
 
@@ -335,7 +333,7 @@ static inline struct neap_gate_position send_window(const struct unicast *u, con
 /* True if the peer learns of a lost last message from an announcement instead of from a copy. */
 static inline bool takes_announcements(const struct peer *p)
 {
-  return p->is_member && peer_can(p->peer, USE_EXTENSION);
+  return (p->is_member || p->is_current_address) && peer_can(p->peer, USE_EXTENSION);
 }
 
 /* True if the connection is open and has unacked messages. */
@@ -347,16 +345,35 @@ static inline bool neap_unicast_has_unacked(const struct send_conn *out)
 /* True if messages to and from `peer` take the link of its name; see link.c. */
 static inline bool uses_link(const struct neap_peer *peer)
 {
-  if (!peer->stack->names.has_links || !peer->name[0]) return false;
+  if (!peer->stack->names.keeps_unresolved || !peer->name[0]) return false;
   if (!strcmp(peer->name, peer->stack->self->name)) return false;
   if (peer->is_placeholder) return true;
   return peer_can(peer, USE_EXTENSION) && !neap_peer_is_incompatible(peer);
 }
 
-/* True if a link's backlog has not moved for so long that the peer is probably dead or cut off. */
-static inline bool is_stalled(const struct unicast *u, const struct send_conn *out)
+/* True if `p` takes the messages to its name. Until an address is current, the first destination
+ * does. That can be a placeholder, whose challenge is never transmitted. */
+static inline bool is_link(const struct peer *p)
 {
-  return neap_now(&u->layer) - out->unacked_since >= NEAP_UNI_STALL_TIME;
+  return p->is_current_address || (p->pacer.queue.first && uses_link(p->peer));
+}
+
+/* True if `p` is the current address of its name, and is not being challenged. */
+static inline bool is_link_ready(const struct peer *p)
+{
+  return p->is_current_address && !p->out.mode_seqno;
+}
+
+/* True if the other end of a link is probably dead or cut off. */
+static inline bool is_stalled(const struct peer *p)
+{
+  return p->unanswered > NEAP_UNI_STALL_TIMEOUTS;
+}
+
+/* Returns the bytes in a link's send window. Challenges do not count. */
+static inline uint64_t unacked_charge(const struct peer *p)
+{
+  return p->out.charged.bytes - p->out.freed.bytes;
 }
 
 /* Where a receiver should start its window. The sender announces this in an EMPTY or SYNC_OK
@@ -561,14 +578,14 @@ neap_timer_fn neap_unicast_on_ack_timer;
 
 /* ---- link.c ---- */
 
-/* Addresses each reliable message of `batch` to its link, or takes it out to wait for that. */
+/* Takes the reliable messages to other members out of `batch`, and sends them on their links. */
 void neap_unicast_route(struct unicast *u, struct neap_batch *batch);
 /* Finds out whether `peer` (may be NULL) is the newest address of its name, if that is unknown. */
 void neap_unicast_challenge(struct unicast *u, struct neap_peer *peer);
 /* Makes `newest`, which has acked its last challenge, the address of its name. */
 void neap_unicast_confirm(struct unicast *u, struct peer *newest);
-/* Timer callback that searches for the name for which messages wait. */
-neap_timer_fn neap_unicast_on_lookup_timer;
+/* Counts an unanswered retransmission, and searches for a newer address. */
+void neap_unicast_on_link_timeout(struct unicast *u, struct peer *p);
 
 /* ---- jgroups.c ---- */
 

@@ -81,9 +81,6 @@ end
 local function print_summary(name, description)
   io.write(("%s: valid: %s\n"):format(name, description.summary or ""))
   local provided = provided_by(stack.prepare(name))
-  if provided.members and provided.ucast_reliable and not provided.view then
-    io.write "  self:send and self:broadcast are reliable and FIFO while both ends stay up\n"
-  end
   for _, lack in ipairs(LACKS) do
     if is_lacking(lack, description, provided) then
       io.write(("  no %s: %s\n"):format(lack[1], lack[2]))

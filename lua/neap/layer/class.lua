@@ -431,9 +431,7 @@ return function(name, definition, methods)
   c.requires, c.requires_above = class.requires, definition.requires_above or ""
   c.conflicts = definition.conflicts or ""
   class.provides = definition.provides or "" -- Keeps the string alive for C.
-  if definition.fixed_members or class.provides:find "%f[%S]view%f[%s(%z]" then
-    class.provides = ("members " .. class.provides):gsub(" $", "")
-  end
+  if definition.fixed_members then class.provides = (class.provides .. " members"):match "%S.*" end
   c.provides, c.bypass = class.provides, parse_bypass(name, definition.bypass)
   c.traits = definition.optional and C.NEAP_OPTIONAL or 0
   c.size = ffi.sizeof "struct neap_bind_layer"

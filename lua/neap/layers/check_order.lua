@@ -29,7 +29,7 @@ local function stream_of(self, from, to)
   return streams[name]
 end
 
-local function view_id(self, stream) return self:view() and self:view().id or stream.resets end
+local function epoch_of(self, stream) return self:view() and self:view().id or stream.resets end
 
 -- Returns the index of the first element of a sorted list that is greater than `value`.
 local function first_after(list, value)
@@ -48,7 +48,7 @@ local function check(self, m, key)
   if not positions then last.certain_in = nil end -- The debugger may have edited the body.
   if not positions or stream.count == MAX_MESSAGES then return end
   local index, kind = first_after(positions, last.position), m.to and "unicast" or "multicast"
-  local position, view = positions[index], view_id(self, stream)
+  local position, view = positions[index], epoch_of(self, stream)
   self.checked = self.checked + 1
   if not position then
     return self:violation("%s's %s #%d is a duplicate or out of order, after #%d", m.from, kind,
@@ -86,7 +86,7 @@ return neap.layer "check_order" {
       stream.count = stream.count + 1
       stream.positions[key] = stream.positions[key] or {}
       table.insert(stream.positions[key], stream.count)
-      stream.views[stream.count] = view_id(self, stream)
+      stream.views[stream.count] = epoch_of(self, stream)
     end
     self:pass_down(m)
   end,

@@ -93,7 +93,7 @@ local function read_packet(mode, index, from, to, bytes)
   -- A reliable layer retransmits a message for as long as it is held. It is listed only once.
   local reliable, stream = decoded.unicast or decoded.nakack, nil
   if reliable and reliable.seqno then
-    stream = Recorder.text { decoded.src, to, reliable.conn_id }
+    stream = Recorder.text { decoded.src, to, reliable.conn_id, decoded.dest }
     if mode.is_listed[stream .. reliable.seqno] then return end
     mode.is_listed[stream .. reliable.seqno] = true
   end

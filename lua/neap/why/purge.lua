@@ -113,15 +113,12 @@ function purge.explain(snapshot, channel)
     if earlier then -- Leaves out the survey's own requests.
       window = (earlier.unicast[connection.member_address] or {}).send
     end
-    local waiting = connection.awaiting_link
-    if waiting or window and window.low < window.high then
+    if window and window.low < window.high then
       answer = answer or Answer.problem("%s retains unicasts to %s", channel.name, name)
-      if waiting then
-        answer:add("the link to %s is not established; it has %s waiting", name,
-          text.count(waiting, "unicast"))
-      else
-        answer:add("unicasts #%d..#%d to %s (%s) are unacknowledged", window.low + 1, window.high,
-          name, quantity.size(window.bytes))
+      answer:add("unicasts #%d..#%d to %s (%s) are unacknowledged", window.low + 1, window.high,
+        name, quantity.size(window.bytes))
+      if connection.link_overdue and window.queued then
+        answer:add("the link to %s has %s waiting", name, text.count(window.queued, "unicast"))
       end
       answer:blame(name):add_findings(
         member.findings(snapshot, channel, name, nil, connection.member_address))

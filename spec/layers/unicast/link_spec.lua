@@ -87,7 +87,7 @@ describe("unicast with fixed members", function()
     local ann = join "ann"
     send(ann, 2)
     sim:settle()
-    assert.matches("link to bob is not established; it has 3 unicasts", tostring(why(ann)))
+    assert.matches("link to bob has 3 unicasts waiting", tostring(why(ann)))
     sim:run "20min"
     local bob = join "bob"
     sim:settle()
@@ -135,6 +135,113 @@ describe("unicast with fixed members", function()
     assert.equal(501, #bob.stack.counter.got.ann)
   end)
 
+  it("does not take its own pause for the silence of a member", function()
+    local stack = stack_of { window_messages = 10 }
+    local ann, bob = join("ann", stack), join("bob", stack)
+    join("cho", stack)
+    sim:run "2s"
+    send(ann, 50)
+    sim:run "500us"
+    sim:pause "ann"
+    sim:run "6s"
+    sim:resume "ann"
+    send(ann, 1)
+    sim:settle()
+    assert.equal(52, #bob.stack.counter.got.ann)
+    assert.equal(0, ann.stack.unicast.resets)
+  end)
+
+  it("loses only what was in flight at a restart in a partition", function()
+    local ann = join "ann"
+    join "bob"
+    sim:settle()
+    sim:partition({ "ann" }, { "bob" })
+    send(ann, 1)
+    sim:run "1s"
+    sim:kill "bob"
+    local bob = join "bob"
+    sim:run "1min"
+    send(ann, 2)
+    sim:run "1s"
+    sim:heal()
+    sim:run "2s"
+    assert.same({ 3, 4 }, bob.stack.counter.got.ann)
+    assert.equal(1, ann.stack.unicast.resets)
+  end)
+
+  it("accepts a C layer that provides only `view`", function()
+    assert.same("view", require("neap.doc.reference").layer("gms").provides)
+    join("ann", "lan")
+  end)
+
+  describe("and a layer that sends everything in its header", function()
+    local bulk = neap.layer "bulk" {
+      doc = "A test.", fixed_members = true, headers = { { "data", "text" } },
+      open = function(self) self.count = 0 end,
+      each_down = function(self, m)
+        local count, size = m.body:match "(%d+) of (%d+)"
+        for _ = 1, tonumber(count) do self:send("bob", "data", { text = ("x"):rep(size) }) end
+      end,
+      on = { data = function(self) self.count = self.count + 1 end },
+    }
+
+    local stack
+
+    local function start(unicast)
+      stack = neap.stack(function(s)
+        return s.stack "bulk" { "A test.", bulk { members = NAMES }, s.unicast(unicast or {}),
+          s.ping {}, s.udp {} }
+      end)
+      local ann, bob = join("ann", stack), join("bob", stack)
+      sim:run "100ms"
+      return ann, bob
+    end
+
+    for _, size in ipairs { 100, 1000 } do
+      it("paces messages of " .. size .. " bytes on a slow path", function()
+        sim:close()
+        sim = neap.sim { seed = 1, mtu = "1472B", capacity = "1MB", queue = "64kB" }
+        local ann, bob = start()
+        ann:send("2000 of " .. size)
+        sim:settle()
+        assert.equal(2000, bob.stack.bulk.count)
+        assert.is_true(ann.stack.unicast.xmit_rsps_sent < 500, ann.stack.unicast.xmit_rsps_sent)
+      end)
+    end
+
+    it("counts the headers in the backlog of a dead member", function()
+      local ann = start { window_bytes = "100kB" }
+      sim:kill "bob"
+      ann:send "100 of 10000"
+      sim:settle()
+      assert.equal(0, ann.stack.unicast.resets)
+      ann:send "1 of 1"
+      sim:settle()
+      assert.equal(1, ann.stack.unicast.resets)
+    end)
+
+    it("sends the new address what the pacer has held back", function()
+      local ann = start()
+      sim:kill "bob"
+      ann:send "200 of 10000"
+      sim:settle()
+      local bob = join("bob", stack)
+      sim:run "1s"
+      assert.is_true(bob.stack.bulk.count > 100)
+    end)
+
+    it("resets a live link only at the maximum backlog #slow", function()
+      local ann, bob = start()
+      ann:send "300000 of 0"
+      sim:run "30s"
+      assert.equal(300000, bob.stack.bulk.count)
+      ann:send "7000 of 59000"
+      sim:run "30s"
+      assert.equal(1, ann.stack.unicast.resets)
+      assert.matches("resetting the link to bob", warnings[1])
+    end)
+  end)
+
   it("is not misled by the late packets of an incarnation that it never knew", function()
     local ann = join "ann"
     local rule = sim:delay { from = "bob", by = "2s" }
@@ -164,6 +271,7 @@ describe("unicast with fixed members", function()
     sim:heal()
     sim:settle()
     assert.same({ 2, 3 }, bob.stack.counter.got.ann)
+    assert.equal(0, ann.stack.unicast.resets)
   end)
 
   it("frees the state of old incarnations", function()

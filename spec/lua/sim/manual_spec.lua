@@ -150,6 +150,15 @@ describe("manual mode", function()
     assert.same({ "ann a", "ann a" }, bob.manual_notes.seen)
   end)
 
+  it("lists the first message on a reliable link after a restart", function()
+    require "neap.scenario" { "restart", members = { "ann", "bob" }, manual = true, seeds = 1,
+      report = false, stack = function(s)
+        return s.stack "notes" { "Notes.", notes {}, s.unicast {}, s.ping {}, s.udp {} }
+      end,
+      schedule = { { "send", "ann", "a" }, { "restart", "bob" }, { "send", "ann", "c" },
+        { "deliver", "bob", "note", "ann", { text = "c" } } } }
+  end)
+
   it("rejects what it cannot do", function()
     local sim, ann, _, step = start()
     step(ann:send "a")
