@@ -269,7 +269,8 @@ enum rule_verdict neap_sim_apply_rules(
       (!s.decoder.is_sealed || packet->sealer)) {
     end = s.decoder.packet.r.end;
     uint32_t count = s.decoder.list ? (uint32_t)s.decoder.packet.left : 1;
-    s.copies_each = copy_at && count > 1;
+    /* The receiver discards the whole copy of a sealed packet, so that cannot reorder. */
+    s.copies_each = copy_at && count > 1 && !s.decoder.is_sealed;
     if (s.copies_each) *copy_at = 0;
     for (const struct neap_msg *m; (m = neap_sim_decode_next(sim, &s.decoder));)
       apply_to_message(&s, m);

@@ -13,6 +13,9 @@
 
 #include "layers/unicast/unicast.h"
 
+/* Closer timeouts count once, or a short xmit_interval would make a slow peer look dead. */
+#define MIN_TIMEOUT_INTERVAL NEAP_MS(500)
+
 static bool has_same_name(const struct peer *p, const struct neap_peer *peer)
 {
   return p->peer && !strcmp(p->peer->name, peer->name);
@@ -47,8 +50,12 @@ void neap_unicast_confirm(struct unicast *u, struct peer *newest)
 
 void neap_unicast_on_link_timeout(struct unicast *u, struct peer *p)
 {
-  p->unanswered++;
-  if (is_stalled(p) && is_link_ready(p)) neap_unicast_send_mode_msg(u, p); /* Ends probing. */
+  if (neap_now(&u->layer) - p->unanswered_at >= MIN_TIMEOUT_INTERVAL) {
+    p->unanswered++;
+    p->unanswered_at = neap_now(&u->layer);
+  }
+  /* A challenged link is not paced, so the pacer stops probing the dead peer. */
+  if (is_stalled(p) && is_link_ready(p)) neap_unicast_send_mode_msg(u, p);
   /* The member may have started or restarted, and its announcement may have been lost. */
   neap_look_up_names(&u->layer);
   neap_unicast_challenge(u, neap_peer_find_named(u->layer.stack, p->peer->name));
@@ -68,7 +75,8 @@ static void limit_backlog(struct unicast *u, struct peer *p)
       p->peer->name, (unsigned long long)messages);
   neap_pacer_clear(&p->pacer);
   if (unacked_charge(p)) {
-    /* Closing takes a connection id. Further messages wait, so an outage takes only one. */
+    /* Each close uses up a connection id. New messages wait for the challenge's ack, so an outage
+     * closes only once. */
     neap_unicast_close_send(u, p, false);
     neap_unicast_send_mode_msg(u, p);
   } else {
@@ -105,7 +113,8 @@ void neap_unicast_route(struct unicast *u, struct neap_batch *batch)
     limit_backlog(u, p);
     m = neap_msg_unshare(m);
     neap_msg_set_to(m, p->peer);
-    m->charge = neap_pacer_len(&p->pacer, m) + 1; /* 0 would make it a control message. */
+    /* The charge counts towards the backlog. With 0, the message could bypass the pacer. */
+    m->charge = neap_pacer_len(&p->pacer, m) + 1;
     struct neap_batch single = {0};
     neap_batch_push(&single, m);
     neap_unicast_send(u, p, &single);

@@ -81,7 +81,7 @@ static const struct neap_attr unicast_attrs[] = {
            "member. With UNICAST4, also the number of fragments that such a member has room for. "
            "With `fixed_members`, sends never block. A link discards its backlog, with a warning, "
            "at 500000 messages or 400MB, including headers. After ten unanswered retransmissions, "
-           "`xmit_interval` apart, the limits are this parameter and `window_bytes`."},
+           "and at least 5s, the limits are this parameter and `window_bytes`."},
   {NEAP_PARAM, "window_bytes", AT(params.window.bytes), "bytes", 0, 1000, NEAP_UNI_BYTES_MAX,
     .live = NEAP_NOW, .words = "auto=0", .visibility = NEAP_COMMON,
     .doc =

@@ -228,7 +228,8 @@ struct peer {
   struct neap_timer expiry_timer;
   /* The remaining fields are for link.c. */
   bool is_current_address; /* This is the newest address of its name. */
-  uint64_t unanswered;     /* Retransmissions, xmit_interval apart, since the last ack. */
+  uint64_t unanswered;     /* Retransmission timeouts since the last ack. */
+  uint64_t unanswered_at;  /* When that count was last raised. */
   struct neap_rate_limit warning_limit;
 };
 
@@ -351,8 +352,8 @@ static inline bool uses_link(const struct neap_peer *peer)
   return peer_can(peer, USE_EXTENSION) && !neap_peer_is_incompatible(peer);
 }
 
-/* True if `p` takes the messages to its name. Until an address is current, the first destination
- * does. That can be a placeholder, whose challenge is never transmitted. */
+/* True if `p` queues the messages for its name: the current address or, until there is one, the
+ * first peer addressed. That can be a placeholder, whose challenge is never transmitted. */
 static inline bool is_link(const struct peer *p)
 {
   return p->is_current_address || (p->pacer.queue.first && uses_link(p->peer));

@@ -12,9 +12,9 @@ local wire_format = require "neap.wire.format"
 
 local causes = {}
 
---- The ranks of rows, for a timeline that is too long: a fault, a lost message, a copy or a
---- delivery is shown before the change of a gauge, and that before any other.
-causes.DECISIVE, causes.GAUGE, causes.OTHER = 1, 2, 3
+--- The ranks of rows, for a timeline that is too long: first a fault, a message that a rule has
+--- hit or a delivery, then the change of a gauge, then any other change, and last other losses.
+causes.DECISIVE, causes.GAUGE, causes.OTHER, causes.LOSS = 1, 2, 3, 4
 
 local MAX_HEADER_BYTES, MAX_BODY_BYTES = 100, 30
 
@@ -58,7 +58,8 @@ function causes.read_log(sim, is_watched, names)
       table.insert(arrivals[key], packet.duplicate and #arrivals[key] + 1 or 1, packet.duplicate)
     elseif is_by_rule or last_fates[flow] ~= packet.lost and packet.lost ~= "not delivered" then
       table.insert(losses, { time = packet.sent, kind = "misses", members = { packet.to },
-        text = ("%s (%s)"):format(text, packet.lost) })
+        text = ("%s (%s)"):format(text, packet.lost),
+        rank = is_by_rule and causes.DECISIVE or causes.LOSS })
     end
     last_fates[flow] = packet.lost
   end

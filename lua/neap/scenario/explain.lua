@@ -156,7 +156,7 @@ local function ms(time) return ("%10.1f"):format(time / 1e6) end
 -- Returns the set of the rows for the text: the last ones, then the latest of each rank.
 local function choose_rows(rows)
   local is_chosen, count = {}, 0
-  for rank = causes.DECISIVE, causes.OTHER do
+  for rank = causes.DECISIVE, causes.LOSS do
     for index = #rows, 1, -1 do
       local row = rows[index]
       local row_rank = index <= #rows - LAST_ROWS and row.rank or causes.DECISIVE

@@ -302,7 +302,8 @@ local function run_seeds(spec, plan)
   end
   local index, found
   if walk then index, found = run_series("walking", run_walk, walk, WALK_SHARE * time) end
-  if index and (found.kind == "loop" or found.kind == "crash") then -- The engine has not shown it.
+  -- A walk that hangs or crashes is unconfirmed, so the timed search takes over.
+  if index and (found.kind == "loop" or found.kind == "crash") then
     index, walk.total.declined = nil, "a walk did not finish: " .. found.summary
   end
   local rerun = index and run_walk or run
@@ -416,7 +417,7 @@ end
 --- report and a recording. Works in busted specs and in plain scripts. Without a schedule, it draws
 --- faults and a workload, on all cores, and prints a summary if it finds no failure. If the
 --- environment variable NEAP_CASE names the file of a failure, only that reduced case runs, and
---- scenarios with other titles are skipped.
+--- except under busted, scenarios with other titles are skipped.
 ---
 ---     local scenario = require "neap.scenario"
 ---     scenario {
@@ -429,7 +430,8 @@ end
 ---@param spec neap.ScenarioOptions
 return public.module(setmetatable(scenario, { __call = function(_, spec, ...)
   public.check_count("scenario", 1, spec, ...)
-  if type(spec) == "table" and saved_case.read(spec[1]) == false then
+  -- busted would count a skipped scenario as a success.
+  if not package.loaded.busted and type(spec) == "table" and saved_case.read(spec[1]) == false then
     io.stdout:write(tostring(spec[1]), ": skipped, because NEAP_CASE is for another scenario\n")
     return
   end

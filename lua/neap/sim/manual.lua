@@ -31,6 +31,7 @@ local manual = {}
 manual.STEP_NS = 100e6
 
 local FAULTS = { loss = "boolean", duplicate = "boolean", reorder = "boolean" }
+local ALL_FAULTS = keys.set(keys.sorted(FAULTS))
 
 --- Returns a member's generator for self:random. Other layers also draw from the stack's generator,
 --- so its numbers would depend on the times of the steps.
@@ -198,7 +199,8 @@ end
 --- Starts or ends manual mode. In it, the messages of a Lua layer to other members wait for
 --- sim:deliver, and its timers for sim:fire. Its self:now advances only when a timer fires. A
 --- restart discards the messages to that member. After each step, run the simulation for 100 ms.
---- Raises an error if a member has already joined.
+--- A reliable layer below delivers in order, and takes a large backlog for congestion. Raises an
+--- error if a member has already joined.
 ---@api sim:manual
 ---@param layer string|false The layer's name. With false, the messages in flight are lost, and the
 ---  timers run.
@@ -213,7 +215,7 @@ function Sim:manual(layer, faults)
   argument.typed("manual", "the layer's name", layer, "string")
   if self.hosts[1] then errors.raise "manual: must be called before the first member joins" end
   self.world.manual = setmetatable({ sim = self, layer = layer, members = {}, messages = {},
-    faults = faults and Options.check("manual", faults, FAULTS) or FAULTS,
+    faults = faults and Options.check("manual", faults, FAULTS) or ALL_FAULTS,
     is_listed = {}, packet_count = 0 }, Mode)
   return true
 end
@@ -286,7 +288,7 @@ local function prefer(older, newer) return older and older.is_in_flight and olde
 --- Selects the message that a step means, among those that `faults` allows to arrive now.
 ---@param link neap.ManualMessage[] all that one member has sent to another, oldest first
 ---@return neap.ManualMessage|nil message
----@return neap.ManualMessage|nil latest with no such message, the latest possible one of its kind
+---@return neap.ManualMessage|nil latest if nothing matches, the newest deliverable one of its kind
 function manual.select(link, faults, kind, fields)
   local newest = #link -- The position of the newest message that has arrived.
   while newest > 0 and link[newest].is_in_flight do newest = newest - 1 end

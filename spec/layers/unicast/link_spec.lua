@@ -135,6 +135,20 @@ describe("unicast with fixed members", function()
     assert.equal(501, #bob.stack.counter.got.ann)
   end)
 
+  it("does not take a short pause for an outage, whatever xmit_interval is", function()
+    local stack = stack_of { window_messages = 10, xmit_interval = "10ms" }
+    local ann, bob = join("ann", stack), join("bob", stack)
+    sim:run "2s"
+    sim:pause "bob"
+    send(ann, 50)
+    sim:run "1s"
+    send(ann, 1)
+    sim:run "1ms"
+    sim:resume "bob"
+    sim:run "5s"
+    assert.equal(52, #bob.stack.counter.got.ann)
+  end)
+
   it("does not take its own pause for the silence of a member", function()
     local stack = stack_of { window_messages = 10 }
     local ann, bob = join("ann", stack), join("bob", stack)

@@ -167,6 +167,7 @@ describe("input that turns out to have no effect #slow", function()
     local script = build.write("syntax/variables.lua", [[
       local neap = require "neap"
       require("neap.scenario.runner").seeds_of()
+      require("neap.scenario.saved_case").read "title"
       neap.run(function()
         neap.assert(neap.join("variables", { stack = arg[1], name = "ann" })):close()
       end)]])

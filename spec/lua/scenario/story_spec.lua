@@ -269,3 +269,20 @@ scenario { os.getenv "TITLE" or "naive", members = { "ann", "bob" }, report = fa
     assert.matches("all.lua has changed", run(replay))
   end)
 end)
+
+describe("a timeline with many random losses", function()
+  it("shows the earlier changes of state rather than those", function()
+    local function beat(self)
+      self:broadcast "beat"
+      self:after("5ms", beat)
+    end
+    local layer = neap.layer "beats" { doc = "Counts its first beat.", fixed_members = true,
+      headers = { { "beat" }, { "unused" } }, open = beat,
+      on = { beat = function(self, from) self[from] = true end, unused = error } }
+    local _, text = fail { seeds = 1, shrink = 0, net = { loss = 0.3 }, schedule = {},
+      stack = function(s) return s.stack "beats" { "A test.", layer {}, s.ping {}, s.udp {} } end,
+      never = function(_, sim) return sim:now() > 1e9 end }
+    has(text, "gets beat from bob: bob=true")
+    has(text, "more rows")
+  end)
+end)
