@@ -56,7 +56,7 @@ function causes.read_log(sim, is_watched, names)
       local key = ("%d %s gets %s"):format(packet.arrives, packet.to, text)
       arrivals[key] = arrivals[key] or {}
       table.insert(arrivals[key], packet.duplicate and #arrivals[key] + 1 or 1, packet.duplicate)
-    elseif is_by_rule or last_fates[flow] ~= packet.lost and packet.lost ~= "not delivered" then
+    elseif is_by_rule or last_fates[flow] ~= packet.lost then
       table.insert(losses, { time = packet.sent, kind = "misses", members = { packet.to },
         text = ("%s (%s)"):format(text, packet.lost),
         rank = is_by_rule and causes.DECISIVE or causes.LOSS })

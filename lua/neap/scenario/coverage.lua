@@ -148,7 +148,8 @@ function Coverage:tally()
   end
   for _, step in ipairs(run.steps) do
     local is_counted = step.is_generated and self.spec.search
-    if schedule.is_fault(step) and not is_counted then add(tally.faults, { [step[1]] = 1 }) end
+    local is_fault = schedule.is_fault(step) and step[1] ~= "deliver" and step[1] ~= "fire"
+    if is_fault and not is_counted then add(tally.faults, { [step[1]] = 1 }) end
   end
   for _, name in ipairs { "loss", "duplicate", "reorder", "jitter" } do
     if tostring(run.case.net[name]):find "[1-9]" then tally.faults[name] = 1 end

@@ -36,6 +36,7 @@ function saved_case.save(spec, case, path)
   for _, name in ipairs(keys.sorted(case)) do
     if name ~= "steps" and is_data(case[name]) then saved[name] = case[name] end
   end
+  saved.faults = nil -- They are those of the run before it was shrunk.
   for index, step in ipairs(case.steps) do
     saved.steps[index] = is_data(step) and step or { at = step.at, index = step.index }
     if not is_data(step) and is_data(given[step.index]) then return false end

@@ -45,7 +45,8 @@ local function find_layer(spec)
   local is_plain = #layers == 3 and not classes.is_users(layers[2].class)
     and layers[3].class.name == "udp"
   if not (is_plain and definition.fixed_members and definition.on) then
-    Model.decline "stacks other than a layer with 'fixed_members' and 'on', discovery and udp"
+    Model.decline("this stack; it needs one layer with 'fixed_members' and 'on', directly above "
+      .. "discovery and udp")
   end
   for _, callback in ipairs { "up", "down", "event", "end_turn" } do
     if definition[callback] then Model.decline(("the callback '%s'"):format(callback)) end

@@ -81,7 +81,7 @@ describe("the fault search #once", function()
   it("shrinks a failure, and gives the same result with any number of processes #slow", function()
     local function find(jobs)
       local definition = subjects.paxos.scenario "any_value"
-      definition.search, definition.shrink, definition.model = { jobs = jobs }, 60, nil
+      definition.search, definition.shrink, definition.model = { jobs = jobs }, 300, nil
       return try(definition)
     end
     local one, three = find(1), find(3)

@@ -321,7 +321,7 @@ describe("a scenario with a model #once", function()
       ["sim:now"] = numbered(nil, { always = function(_, sim) return sim:now() end }),
       ["channel.udp"] = numbered(nil, { always = function(members) return members.ann.udp end }),
       ["the option 'on'"] = numbered(nil, { on = function() end }),
-      ["stacks other than"] = numbered(nil, { stack = "bare" }),
+      ["this stack; it needs"] = numbered(nil, { stack = "bare" }),
       ["workload steps other"] = numbered(nil, { search = { workload = function(_, _, n)
         return { "send", "ann", "m" .. n, { oob = true } }
       end } }),
