@@ -29,6 +29,7 @@ local SMALL_WALKS = 16
 local MAJORITY_SHARE = 0.6 -- Otherwise, any number of members is active.
 -- Often a protocol's round can be removed only whole. Trying all of them is slow in a long trace.
 local ROUND_STEPS, SHORT_TRACE = 12, 64
+local SHORTER_WALKS = 1000 -- About half a second.
 local log_uniform = search.log_uniform
 
 -- ---- What the walk can run ----
@@ -138,10 +139,10 @@ function Walk:request(run, member, number, random)
   run:perform("send", run.members[step[2]], step[3])
 end
 
-function Walk:take_steps(run, random)
+function Walk:take_steps(run, random, max_length)
   local mix, requests, restarts = self:draw_mix(random), 0, 0
   local active = draw_active(run, mix, random)
-  for _ = 1, mix.length do
+  for _ = 1, math.min(mix.length, max_length or math.huge) do
     if run.failure then return end
     local member = random:pick(active)
     if random:chance(mix.switch / #run.members) then active = draw_active(run, mix, random) end
@@ -164,13 +165,15 @@ end
 ---@param seed integer for self:random
 ---@param number integer counts the walks of the seed
 ---@param random neap.Random
+---@param max_length? integer in steps
 ---@return scenario.Model run
-function Walk:run(seed, number, random)
+function Walk:run(seed, number, random, max_length)
   local vary, varied = self.plan.vary, {}
   for _, id in ipairs(keys.sorted(vary)) do varied[id] = random:pick(vary[id]) end
   local names = self.spec.members
     or number <= SMALL_WALKS and runner.DEFAULT_MEMBERS or search.FIVE_MEMBERS
-  return Model.run(self:setup(names, varied), seed, function(run) self:take_steps(run, random) end)
+  return Model.run(self:setup(names, varied), seed,
+    function(run) self:take_steps(run, random, max_length) end)
 end
 
 -- ---- Reducing ----
@@ -191,6 +194,16 @@ function Walk:replay(setup, seed, trace)
       if argument or action ~= "deliver" then run:perform(action, member, argument) end
     end
   end)
+end
+
+-- Looks for a shorter walk with the same failure. A long one is slow to reduce, and may stay long.
+function Walk:find_shorter(run, seed, number, random)
+  for _ = 1, SHORTER_WALKS do
+    if #run.trace <= SHORT_TRACE then break end
+    local other = self:run(seed, number, random, #run.trace - 1)
+    if other.failure and other.failure.signature == run.failure.signature then run = other end
+  end
+  return run
 end
 
 -- Removes steps for as long as the run fails in the same way.
@@ -230,6 +243,7 @@ local function explore(self, seed, tally)
     local run = self:run(seed, number, random)
     tally.walks, tally.steps = tally.walks + 1, tally.steps + #run.trace
     if run.failure then
+      run = self:find_shorter(run, seed, number, random)
       local case = self:case_of(self:reduce(run, seed), seed)
       local failure, engine_run = runner.run_case(self.spec, case, {})
       engine_run.sim:close()
