@@ -419,6 +419,8 @@ static struct neap_announce_plan announce_plan(const struct unicast *u, const st
     plan.min_interval = plan.ack_timeout;
   if (is_copy || p->rtt.smoothed <= plan.delay)
     plan.delay = neap_max(plan.delay, plan.min_interval);
+  /* With a very short tail_delay, dozens of repeats per round trip could saturate a slow link. */
+  plan.min_interval = neap_max(plan.min_interval, NEAP_UNI_TAIL_DELAY);
   if (is_copy && !p->is_member) plan.max_interval *= 1 + tail_size(out) / NON_MEMBER_TAIL_BYTES;
   /* This peer acks only once per xmit_interval, so wait that long. The margin is a guess. */
   if (!peer_can(p->peer, ACK_WITHIN_DELAY)) plan.delay = plan.max_interval = xmit_interval * 5 / 4;

@@ -104,8 +104,8 @@ static const struct neap_attr unicast_attrs[] = {
     .doc = "Minimum time to wait for a reordered message before sending a NAK or a "
            "resynchronization request. The wait before a NAK grows to cover messages that have "
            "arrived late. 0 means no minimum."},
-  {NEAP_PARAM, "tail_delay", AT(params.tail_delay), "ns", NEAP_MS(5), NEAP_US(100), NEAP_S(10),
-    .live = NEAP_TICK, .visibility = NEAP_HIDDEN,
+  {NEAP_PARAM, "tail_delay", AT(params.tail_delay), "ns", NEAP_UNI_TAIL_DELAY, NEAP_US(100),
+    NEAP_S(10), .live = NEAP_TICK, .visibility = NEAP_HIDDEN,
     .doc = "Idle time before the highest unacked seqno is announced, so that the receiver detects "
            "a lost last message. In ack mode, if the round trip is shorter than this, the sender "
            "waits until the ack is overdue. A JGroups member, which acks once per interval, gets "

@@ -26,6 +26,9 @@ enum {
   NEAP_UNI_STALL_TIMEOUTS = 10,        /* See is_stalled(). A guess. */
 };
 
+/* The default of the parameter tail_delay, and the shortest time between repeated announcements. */
+#define NEAP_UNI_TAIL_DELAY NEAP_MS(5)
+
 /* Capacity of a send or receive window, in seqnos. Slots are allocated on demand. */
 enum { NEAP_UNI_SEQNOS = NEAP_RECEIPTS_SPAN };
 _Static_assert(NEAP_GATE_SEQNOS(NEAP_UNI_BYTES_MAX, NEAP_UNI_MESSAGES_MAX) <= NEAP_UNI_SEQNOS,

@@ -291,3 +291,19 @@ describe("unicast in nak mode", function()
     end
   end)
 end)
+
+describe("a very short tail_delay", function()
+  it("does not repeat announcements many times per round trip", function()
+    local g = unicast_pair.settled { retransmission = "nak", window_messages = 8,
+      tail_delay = "100us" }
+    g.sim:set { capacity = "125kB", latency = "10ms" }
+    for _, link in ipairs { { "ann", "bob" }, { "bob", "ann" } } do
+      g.sim:spawn(function()
+        for n = 1, 400 do g[link[1]]:send(tostring(n), { to = link[2] }) end
+      end)
+    end
+    unicast_pair.await_count(g, "bob", 400)
+    assert.equal(400, #g.bodies.bob)
+    assert.is_true(g.ann.stack.unicast.announcements_sent < 400)
+  end)
+end)
