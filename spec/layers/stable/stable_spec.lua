@@ -353,8 +353,9 @@ describe("stable", function()
       g.sim:run "20s"
       for _, name in ipairs(g.names) do
         assert.equal(group.sequence(100), g:received(name), name)
-        assert.equal(0, g[name].stack.nakack.purge_notices_received)
       end
+      -- A purge notice alone proves nothing: it may answer a NAK that a repair has overtaken.
+      assert.is_nil(table.concat(g.warnings):find "cannot recover")
       g.sim:set { loss = 0 }
       g.sim:run "5s"
       assert.is_true(all_purged(g))
