@@ -112,7 +112,11 @@ function codec.native()
     -- second ffi.load of the same name, hence the other spelling of the path.
     local module_path = require("neap.core").library_path():gsub("[^/]*$", "./%0", 1)
     ffi.load(module_path, true)
-    library = ffi.load(build.link("spec-codec.so", "spec/support/codec.c", "-shared -fPIC"))
+    -- The library has its own copies of the engine's private variables. AddressSanitizer takes
+    -- those for duplicate definitions, unless its indicator symbols for them are private too.
+    local script = build.write("codec.map", "{ local: __odr_asan*; };")
+    library = ffi.load(build.link("spec-codec.so", "spec/support/codec.c",
+      "-shared -fPIC -Wl,--version-script=" .. script))
   end
   return library
 end
