@@ -1,4 +1,4 @@
-/* Validation of `value` fields; see value.h. */
+/* Validation of encoded Lua values; see value.h. */
 
 #include "schema/value.h"
 
@@ -7,7 +7,7 @@
 #include <math.h>
 #include <stdlib.h>
 
-enum { MAX_DIGITS = 20, MAX_LENGTH_DIGITS = 8, MAX_EXPONENT_DIGITS = 3, MAX_NUMBER_BYTES = 32 };
+enum { MAX_DIGITS = 20, MAX_LENGTH_DIGITS = 10, MAX_EXPONENT_DIGITS = 3, MAX_NUMBER_BYTES = 32 };
 
 /* Skips `text` if it is next. */
 static bool skip(struct neap_reader *r, const char *text)
@@ -18,12 +18,12 @@ static bool skip(struct neap_reader *r, const char *text)
   return true;
 }
 
-/* Reads 1 to `max` decimal digits, and returns their value modulo 2^32. */
-static uint32_t read_digits(struct neap_reader *r, unsigned max)
+/* Reads 1 to `max` decimal digits, and returns their value modulo 2^64. */
+static uint64_t read_digits(struct neap_reader *r, unsigned max)
 {
-  uint32_t number = 0, count = 0;
+  uint64_t number = 0, count = 0;
   for (; r->at < r->end && *r->at >= '0' && *r->at <= '9'; count++)
-    number = number * 10 + (uint32_t)(*r->at++ - '0');
+    number = number * 10 + (uint64_t)(*r->at++ - '0');
   if (!count || count > max) neap_fault(r, NEAP_FAULT_VALUE);
   return number;
 }
@@ -46,17 +46,28 @@ static struct neap_slice read_number(struct neap_reader *r, uint8_t tag)
 struct neap_value_token neap_value_next(struct neap_reader *r)
 {
   struct neap_value_token token = {.tag = neap_read_u8(r)};
-  if (token.tag == 's' || token.tag == 'T') {
-    uint32_t count = read_digits(r, MAX_LENGTH_DIGITS);
+  uint8_t tag = token.tag;
+  if (tag == 's' || tag == 'T') {
+    uint64_t count = read_digits(r, MAX_LENGTH_DIGITS);
     if (!skip(r, ":")) neap_fault(r, NEAP_FAULT_VALUE);
-    if (token.tag == 's') token.text = neap_read_slice(r, count);
-    if (token.tag == 'T') token.count = count;
-  } else if (!strchr("diumzntf", token.tag) || !token.tag) {
+    if (count > neap_reader_remaining(r)) neap_fault(r, NEAP_FAULT_SHORT);
+    if (tag == 's') token.text = neap_read_slice(r, count);
+    if (tag == 'T') token.count = (uint32_t)count;
+  } else if (tag == 'd' || tag == 'i' || tag == 'u' || tag == 'm' || tag == 'z') {
+    token.text = read_number(r, tag);
+  } else if (tag != 'n' && tag != 't' && tag != 'f') {
     neap_fault(r, NEAP_FAULT_VALUE);
-  } else if (strchr("diumz", token.tag)) {
-    token.text = read_number(r, token.tag);
   }
   return r->fault ? (struct neap_value_token){0} : token;
+}
+
+struct neap_value_token neap_value_next_key(struct neap_reader *r)
+{
+  bool is_nan = skip(r, "dnan;");
+  struct neap_value_token key = neap_value_next(r);
+  if (!is_nan && (key.tag == 's' || key.tag == 'd' || key.tag == 't' || key.tag == 'f')) return key;
+  neap_fault(r, NEAP_FAULT_VALUE);
+  return (struct neap_value_token){0};
 }
 
 static void skip_nested(struct neap_reader *r, unsigned depth)
@@ -64,8 +75,7 @@ static void skip_nested(struct neap_reader *r, unsigned depth)
   struct neap_value_token token = neap_value_next(r);
   if (token.tag == 'T' && depth == NEAP_FIELD_DEPTH_MAX) neap_fault(r, NEAP_FAULT_VALUE);
   for (uint32_t i = 0; i < token.count && !r->fault; i++) {
-    if (skip(r, "dnan;") || !strchr("dstf", neap_value_next(r).tag))
-      neap_fault(r, NEAP_FAULT_VALUE); /* Not a valid key. */
+    neap_value_next_key(r);
     skip_nested(r, depth + 1);
   }
 }

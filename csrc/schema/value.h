@@ -1,5 +1,15 @@
-/* Reads `value` fields, which hold a Lua value in the encoding of lua/neap/base/serialize.lua.
- * Everything that this module accepts can be decoded there. */
+/* Reads the encoding of Lua values, which calls, maps, tables as messages and `value` fields use.
+ * bind/serialize.c writes it. It is canonical: equal values give equal bytes.
+ *
+ *     n  t  f              nil, true, false
+ *     d1.5;                number in the format %.17g, including dinf; d-inf; and dnan;
+ *     i-7;  u7;            signed and unsigned 64-bit integer
+ *     m20;  z4000;         duration in nanoseconds, size in bytes
+ *     s5:hello             string, prefixed with its length
+ *     T2:<key><value>...   table, prefixed with its number of entries
+ *
+ * The keys are sorted: first booleans, then numbers, then strings. Tables are nested at most
+ * NEAP_FIELD_DEPTH_MAX deep. */
 
 #ifndef NEAP_SCHEMA_VALUE_H
 #define NEAP_SCHEMA_VALUE_H
@@ -15,6 +25,9 @@ struct neap_value_token {
 
 /* Reads and validates the next token. */
 struct neap_value_token neap_value_next(struct neap_reader *r);
+
+/* Like neap_value_next(), for the key of a table: a boolean, a string, or a number but not NaN. */
+struct neap_value_token neap_value_next_key(struct neap_reader *r);
 
 /* Skips and validates a whole value. */
 void neap_value_skip(struct neap_reader *r);

@@ -26,18 +26,19 @@ local DEFAULT_QUOTA = 1e9
 local ENTRY_OVERHEAD = 48 -- About what ByteMap and malloc need for an entry.
 local SIZE_FORMAT = "%010d" -- With a fixed width, a map's own cost does not change.
 
-local function concat_with_tag(parts)
-  local hash = 0
-  for _, part in ipairs(parts) do hash = C.neap_bind_hash(hash, 0, part, #part) end
-  parts[#parts + 1] = ByteMap.tag(hash)
-  return table.concat(parts)
+local function tag_of(text) return ByteMap.tag(C.neap_bind_hash(0, 0, text, #text)) end
+
+-- Compares two stored values. Their tags do not count, because release 0.2 calculated other ones.
+local function is_same(a, b)
+  if a == b then return true end
+  return a and b and #a == #b and a:sub(1, -TAG_BYTES - 1) == b:sub(1, -TAG_BYTES - 1)
 end
 
 local function prefix_of(name) return #name .. ":" .. name end
 
 local function encode_key(prefix, key)
   ByteMap.advance_collector(key)
-  return prefix .. key .. ByteMap.tag(C.neap_bind_hash(0, 0, key, #key))
+  return prefix .. key .. tag_of(key)
 end
 
 local function decode_key(prefix, key)
@@ -76,7 +77,7 @@ local function size_of(self, name)
 end
 
 local function notify(self, watchers, name, key, value, previous)
-  if not watchers or value == previous then return end
+  if not watchers or is_same(value, previous) then return end
   for index = 1, #watchers do
     self.log:call(watchers[index], decode_key(prefix_of(name), key), decode(value),
       decode(previous))
@@ -98,7 +99,7 @@ function commands.write(self, name, key, value, expected)
     return nil, "refused", "the value is malformed"
   end
   local previous = self.entries:get(key)
-  if expected ~= nil and previous ~= expected then return false, previous end
+  if expected ~= nil and not is_same(previous, expected) then return false, previous end
   local growth, size, size_key = cost(key, value) - cost(key, previous), nil, nil
   if (not value) ~= (not previous) then size, size_key = size_of(self, name) end
   if size == 0 then growth = growth + cost(size_key, SIZE_FORMAT:format(1)) end
@@ -195,7 +196,9 @@ local Map = {}
 Map.__index = Map
 
 local function encode(operation, name, value)
-  return map_value.encode(operation, name, value, concat_with_tag)
+  local bytes = map_value.encode(operation, name, value)
+  ByteMap.advance_collector(bytes)
+  return bytes and bytes .. tag_of(bytes)
 end
 
 local function write(map, operation, options, key, value, expected)

@@ -11,6 +11,8 @@ local serialize = require "neap.base.serialize"
 
 local map_value = {}
 
+local NIL = serialize.write(nil):byte()
+
 --- A function that watches a map. `value` is nil for a removal, and `previous` is nil for a new
 --- key. Both are copies.
 ---@alias neap.MapWatcher fun(key: string, value: any, previous: any)
@@ -25,11 +27,10 @@ end
 
 --- Serializes a value, or raises a usage error. The send limits its size.
 ---@param name string names the value in the error
----@param concat? fun(parts: string[]): string as for serialize.write
 ---@return string|false bytes false for nil
-function map_value.encode(operation, name, value, concat)
+function map_value.encode(operation, name, value)
   if type(value) == "nil" then return false end
-  local bytes, problem = serialize.write(value, name, math.huge, concat)
+  local bytes, problem = serialize.write(value, name, math.huge)
   return bytes or errors.raise("%s: %s", operation, problem)
 end
 
@@ -42,12 +43,8 @@ end
 
 --- Tests whether input from the network is one serialized value other than nil, and a tag.
 function map_value.is_valid(bytes)
-  if type(bytes) ~= "string" then return false end
-  local tag_at = #bytes - ByteMap.TAG_BYTES + 1
-  local length, text_at = bytes:match "^s(%d%d?%d?%d?%d?%d?%d?%d?%d?%d?):()"
-  if length then return text_at + tonumber(length) == tag_at end -- This saves copying a string.
-  local value, after = serialize.read(bytes)
-  return after == tag_at and type(value) ~= "nil"
+  local len = type(bytes) == "string" and #bytes - ByteMap.TAG_BYTES or 0
+  return len > 0 and bytes:byte() ~= NIL and serialize.is_valid(bytes, len)
 end
 
 --- Returns a function that counts a write with an invalid value. Its warnings are rate-limited.
