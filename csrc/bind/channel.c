@@ -124,6 +124,15 @@ NEAP_EXPORT double neap_bind_send(struct neap_channel *channel, const struct nea
   return (double)neap_channel_send(channel, send);
 }
 
+/* Multicasts a body without options. Returns false, having sent nothing, if the send fails or if
+ * the backlog of the stack has reached `max_backlog`. */
+NEAP_EXPORT bool neap_bind_multicast(
+  struct neap_channel *channel, const char *body, uint32_t len, uint32_t max_backlog)
+{
+  if (!channel->stack || channel->stack->gate.backlog >= max_backlog) return false;
+  return neap_bind_send(channel, &(struct neap_send){.body = body, .len = len}) == 0;
+}
+
 NEAP_EXPORT const char *neap_bind_refusal(
   struct neap_channel *channel, const struct neap_send *send)
 {
@@ -142,6 +151,12 @@ NEAP_EXPORT const uint8_t *neap_bind_payload(const struct neap_msg *m, uint32_t 
   struct neap_slice payload = neap_msg_payload(m);
   *len = payload.len;
   return payload.at;
+}
+
+NEAP_EXPORT void neap_bind_count_malformed_value(const struct neap_msg *m)
+{
+  struct neap_channel *channel = neap_channel_of(m->stack);
+  if (channel) channel->malformed_values++;
 }
 
 /* Flushes the unicasts to `to`, or all messages if `to` is NULL. */

@@ -159,8 +159,9 @@ struct neap_channel {
   /* Limit on rx_bytes. Above it, new messages are dropped; reliable ones are retransmitted later.
    * For those, rx_exempt and rx_unreliable do not count. */
   uint64_t rx_limit;
-  uint64_t rx_capacity; /* The limit for reliable messages, which virtual synchrony raises. */
-  uint64_t rx_dropped;  /* Unreliable messages dropped because the application was slow. */
+  uint64_t rx_capacity;      /* The limit for reliable messages, which virtual synchrony raises. */
+  uint64_t rx_dropped;       /* Unreliable messages dropped because the application was slow. */
+  uint64_t malformed_values; /* Reads of msg.value in Lua that have failed. */
 
   bool in_flush;                   /* A block event has arrived, but not its unblock. */
   uint32_t waiting_events;         /* Entries with an event that have not been taken. */

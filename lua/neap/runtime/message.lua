@@ -13,7 +13,11 @@ local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
+local require_lazily = require "neap.base.lazy"
 local suggest = require "neap.base.suggest"
+
+---@module "neap.base.serialize"
+local serialize = require_lazily "neap.base.serialize"
 
 local message = {}
 
@@ -66,8 +70,11 @@ local address, name = message.address, message.name
 
 --- A message. It is read-only and valid only until the callback that received it returns.
 ---@class neap.Message
----@field body string|nil The payload; nil if the message has none. For a Java byte array or string
----  that a JGroups member sent as an object, its content.
+---@field value any The table that was sent, or else the same as `body`. Each use of the field
+---  decodes a new table, which the application may keep and change. A body that starts like a table
+---  but is malformed raises an error, and counts in the channel's metric `malformed_values`.
+---@field body string|nil The bytes of the payload; nil if the message has none. For a Java byte
+---  array or string that a JGroups member sent as an object, its content.
 ---@field data ffi.cdata*|nil The payload as a `const uint8_t *` to `len` bytes, without a copy; nil
 ---  if the message has none. The pointer must not be used after the callback has returned.
 ---@field len integer Payload size in bytes.
@@ -141,6 +148,15 @@ end
 function fields.body(m)
   local at, len = payload(m)
   return at and ffi.string(at, len)
+end
+
+function fields.value(m)
+  local at, len = payload(m)
+  if not at then return nil end
+  local value, is_malformed = serialize.read_body(at, len)
+  if not is_malformed then return value or ffi.string(at, len) end
+  C.neap_bind_count_malformed_value(m)
+  errors.raise("msg.value: the table from %s is malformed; msg.body has its bytes", name(m.from))
 end
 
 local function no_field(key)

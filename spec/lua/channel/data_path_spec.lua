@@ -72,8 +72,10 @@ describe("send_batch", function()
   end)
 
   it("sends nothing if an argument is invalid", function()
-    fails("send_batch: body 2 must be a string, got table", m.ann.send_batch, m.ann, { "a", {} })
-    fails("send_batch: expected a list of strings, got string", m.ann.send_batch, m.ann, "a")
+    fails("body 2 must be a string or a table, got number", m.ann.send_batch, m.ann, { "a", 1 })
+    fails("send_batch: bodies.2.f: cannot serialize a function",
+      m.ann.send_batch, m.ann, { {}, { f = print } })
+    fails("expected a list of strings or tables, got string", m.ann.send_batch, m.ann, "a")
     fails("send_batch: unknown option 'rsvp'", m.ann.send_batch, m.ann, { "a" }, { rsvp = true })
     sim:settle()
     assert.same({}, m.bodies.bob)

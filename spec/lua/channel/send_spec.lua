@@ -57,8 +57,8 @@ describe("send", function()
 
   it("raises at the caller's line for invalid arguments", function()
     fails("send: unknown option 'tu' (did you mean 'to'?)", m.ann.send, m.ann, "x", { tu = "bob" })
-    fails("send: body must be a string, a string.buffer, a pointer or nil, got table",
-      m.ann.send, m.ann, {})
+    fails("send: body must be a string, a table, a string.buffer, a pointer or nil, got boolean",
+      m.ann.send, m.ann, true)
     fails("option 'loopback' must be a boolean, got string",
       m.ann.send, m.ann, "x", { loopback = "no" })
     fails("'timeout' requires option 'rsvp'", m.ann.send, m.ann, "x", { timeout = "1s" })
