@@ -18,12 +18,13 @@
 #include <unistd.h>
 
 /* While packets are arriving, the loop spins (yields the CPU and polls) before it blocks. This
- * saves a wakeup, which costs tens of microseconds, and lets packets be read in batches. The loop
- * normally polls SHORT_SPIN times. If a packet ended the last blocking wait within SHORT_WAIT, it
- * polls LONG_SPIN times (about 20 us on an idle core). A long spin that finds no packet disables
- * long spins for the next SPIN_BACKOFF waits. */
+ * saves a wakeup, which costs tens of microseconds, and lets packets be read in batches.
+ *
+ * The number of polls adapts, as in Linux's halt polling for KVM. It doubles if a packet arrives
+ * during the spin or within SHORT_WAIT of its start, and otherwise halves. It thus falls to 0 while
+ * packets are far apart. MAX_SPIN polls take about 20 us on an idle core. */
 #define SHORT_WAIT NEAP_US(50)
-enum { SHORT_SPIN = 4, LONG_SPIN = 40, SPIN_BACKOFF = 16 };
+enum { MAX_SPIN = 40 };
 
 /* While the event loop has work or is busy-waiting, it skips the poll of all sockets to reduce
  * latency. It still polls them all on every POLL_INTERVAL-th pass, so that none is starved. All
@@ -244,28 +245,31 @@ static bool spin(struct real *real)
       poll_all(real);
     if (real->saw_traffic || real->watcher_called) return true;
   }
-  if (spin_limit == LONG_SPIN) real->spin_backoff = SPIN_BACKOFF;
   return false;
 }
 
-/* Waits for a packet, a watched descriptor, the next timer or the time `until`. After recent
- * traffic, busy-polls before blocking. If a packet ends the blocking wait within SHORT_WAIT, more
- * polling might have saved the wakeup, so the next call may poll for longer. */
-static void wait_for_work(struct real *real, uint64_t until)
+/* Blocks until a packet arrives, a watched descriptor is ready, a timer is due, or `until`. */
+static void block(struct real *real, uint64_t until)
 {
-  struct neap_world *world = &real->world;
-  uint64_t start = world->now;
-  if (real->saw_traffic && spin(real)) return;
-  uint64_t next = neap_real_next(world);
-  if (next > until) next = until;
+  uint64_t next = neap_min(neap_real_next(&real->world), until);
   if (next != UINT64_MAX) arm_timerfd(real, next);
   real->due = next;
   real->counts.blocked++;
   real->skipped_polls = 0;
   uv_run(&real->loop, UV_RUN_ONCE);
-  bool was_short = real->saw_traffic && neap_real_clock() - start < SHORT_WAIT;
-  real->spin_limit = was_short && !real->spin_backoff ? LONG_SPIN : SHORT_SPIN;
-  if (real->spin_backoff) real->spin_backoff--;
+}
+
+/* Like block(), but spins first if a packet has arrived since the last wait. */
+static void wait_for_work(struct real *real, uint64_t until)
+{
+  uint64_t start = real->world.now;
+  bool was_short = real->saw_traffic && spin(real);
+  if (!was_short) {
+    block(real, until);
+    was_short = real->saw_traffic && neap_real_clock() - start < SHORT_WAIT;
+  }
+  real->spin_limit =
+    was_short ? (uint32_t)neap_min(2 * real->spin_limit + 1, MAX_SPIN) : real->spin_limit / 2;
 }
 
 static int run_until_work(struct neap_world *world, uint64_t until)
@@ -465,7 +469,6 @@ struct neap_world *neap_real_new(uint64_t seed, struct neap_error *err)
     return NULL;
   }
   real->clock.data = real;
-  real->spin_limit = SHORT_SPIN;
   uv_poll_start(&real->clock, UV_READABLE, on_timerfd);
   poll_all(real); /* Adds the timerfd to the epoll set, for neap_real_signal() before a step. */
   real->world.now = neap_real_clock();

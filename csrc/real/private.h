@@ -24,9 +24,10 @@ enum {
  * does not pin 64 kB by itself. */
 enum { COPY_THRESHOLD = 8192 };
 
-/* Read budget per socket and loop iteration. It keeps a busy socket from starving timers and
- * stacks, and lets the data be processed while it is still in the CPU cache. */
-enum { READ_PACKETS = 64, READ_BYTES = 65536 };
+/* Read budget per UDP socket and loop iteration. It keeps a busy socket from starving timers and
+ * stacks, and lets the data be processed while it is still in the CPU cache. It holds four of the
+ * largest datagrams, so that they share the cost of an iteration; more gains nothing. */
+enum { READ_PACKETS = 64, READ_BYTES = 262144 };
 
 struct notifier;
 struct udp_socket;
@@ -49,9 +50,6 @@ struct real {
   uint32_t skipped_polls; /* Passes since all descriptors were polled; see POLL_INTERVAL. */
   /* How many times the event loop yields the CPU and polls for packets before it blocks. */
   uint32_t spin_limit;
-  /* After a long period of busy-polling finds no packet, the event loop polls only briefly for a
-   * while, to save CPU. This counts down the blocking waits until long polling is allowed again. */
-  uint32_t spin_backoff;
   bool saw_traffic; /* A packet has arrived since the loop last began busy polling. */
   /* True if the callback for a watched descriptor has run during the current real_step().
    * The step then returns to the application. */

@@ -20,6 +20,9 @@ enum { KEEPALIVE_IDLE = NEAP_KEEPALIVE_IDLE / NEAP_S(1), KEEPALIVE_INTERVAL = 5 
  * overtake them, and by default they grow to many seconds of a slow link. */
 enum { MAX_UNSENT_BYTES = 16384 };
 
+/* For a layer that supplies no buffer. It is on the stack, which may be small inside a host. */
+enum { READ_BUFFER_SIZE = 65536 };
+
 enum socket_state { LISTENING, CONNECTING, ESTABLISHED, ENDED };
 
 struct real_socket {
@@ -132,7 +135,7 @@ static void finish_connect(struct real_socket *s)
 
 static void read_socket(struct real_socket *s)
 {
-  uint8_t buffer[READ_BYTES];
+  uint8_t buffer[READ_BUFFER_SIZE];
   uint32_t size = sizeof buffer;
   uint8_t *bytes = s->socket.get_buffer ? s->socket.get_buffer(&s->socket, &size) : buffer;
   ssize_t len = recv(s->fd, bytes, size, 0);
