@@ -143,12 +143,24 @@ static void add_items(const struct printer *p, struct neap_reader *r,
   neap_text_add(p->text, "%s", is_map ? "}" : "]");
 }
 
+/* Tests whether a body carries a whole table after its 4-byte prefix, and points *r at it. */
+static bool open_table_body(struct neap_slice body, struct neap_reader *r)
+{
+  if (body.len < 5 || memcmp(body.at, "\301LuaT", 5)) return false;
+  struct neap_reader rest = *r = neap_reader_of(body.at + 4, body.len - 4);
+  neap_value_skip(&rest);
+  return !rest.fault && rest.at == rest.end;
+}
+
 /* Appends the next value of a `value` field, such as {7 8 term=2}. Omits the entries of tables
  * once the text has the length `limit`. */
 static void add_lua_value(struct neap_text *text, struct neap_reader *r, size_t limit)
 {
   struct neap_value_token token = neap_value_next(r);
-  if (token.text.at) {
+  struct neap_reader body;
+  if (open_table_body(token.text, &body)) {
+    add_lua_value(text, &body, limit);
+  } else if (token.text.at) {
     add_string(text, token.text);
     neap_text_add(text, "%s", token.tag == 'm' ? "ns" : token.tag == 'z' ? "B" : "");
   } else if (token.tag != 'T') {

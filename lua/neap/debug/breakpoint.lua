@@ -24,6 +24,7 @@ local keys = require "neap.base.keys"
 local ladder = require "neap.debug.ladder"
 local quantity = require "neap.base.quantity"
 local trace = require "neap.debug.trace"
+local wire_body = require "neap.wire.body"
 local wire_format = require "neap.wire.format"
 
 local breakpoint = {}
@@ -460,8 +461,10 @@ local function format_held(list, names)
     for n, header in ipairs(message.headers) do
       headers[n] = wire_format.header(names, header)
     end
+    local body = message.body and (wire_format.table_body(message.body)
+      or ("%q"):format(message.body))
     lines[index] = ("%3d  %s -> %s  %s%s"):format(index, message.from, message.to or "all",
-      table.concat(headers, ", "), message.body and ("  %q"):format(message.body) or "")
+      table.concat(headers, ", "), body and "  " .. body or "")
   end
   return table.concat(lines, "\n")
 end
@@ -549,10 +552,11 @@ function Sim:held_edit(index, changes)
   end
   for _, name in ipairs(keys.sorted(changes)) do
     if name == "body" then
-      if type(changes.body) ~= "string" then
-        errors.raise("held_edit: 'body' must be a string, got %s", type(changes.body))
+      local body = wire_body.encode(changes.body, "held_edit")
+      if type(body) ~= "string" then
+        errors.raise("held_edit: 'body' must be a string or a table, got %s", type(body))
       end
-      change_held(self, "body", index, changes.body)
+      change_held(self, "body", index, body)
     else
       edit_header(self, index, tostring(name), changes[name])
     end
@@ -577,7 +581,7 @@ function Sim:trace(options) return trace.new(self.world, options) end
 ---@field from string|neap.Channel
 ---@field to? string|neap.Channel for a unicast
 ---@field seqno? integer
----@field body? string in place of `seqno`: selects the last message with this body
+---@field body? string|table<any, any> in place of `seqno`: selects the last message with it
 
 --- One step in the life of a message.
 ---@class neap.TimelineEntry

@@ -27,6 +27,8 @@ local introspect = require "neap.runtime.introspect"
 local new_box = require("neap.runtime.message").box
 local peer_name = require("neap.runtime.message").name
 local time_slice = require "neap.base.time_slice"
+local wire_body = require "neap.wire.body"
+local wire_format = require "neap.wire.format"
 
 local follow = {}
 
@@ -84,12 +86,13 @@ function follow.parse_query(query)
     if found == nil or type(found) == "string" then return found end
     errors.raise("follow: 'from' and 'to' must be member names or channels, got %s", type(found))
   end
-  if type(query.seqno) ~= "number" and type(query.body) ~= "string" then
-    errors.raise("follow: expected 'seqno' (a number) or 'body' (a string) to select the message, "
-      .. "got %s and %s", type(query.seqno), type(query.body))
+  local body = wire_body.encode(query.body, "follow")
+  if type(query.seqno) ~= "number" and type(body) ~= "string" then
+    errors.raise("follow: expected 'seqno' (a number) or 'body' (a string or a table) to select "
+      .. "the message, got %s and %s", type(query.seqno), type(query.body))
   end
   if query.seqno ~= nil then argument.integer("follow", "'seqno'", query.seqno, 0, 2 ^ 53) end
-  return { from = name(query.from), to = name(query.to), seqno = query.seqno, body = query.body }
+  return { from = name(query.from), to = name(query.to), seqno = query.seqno, body = body }
 end
 
 -- Maps addresses to names, for the channels of the simulation and the members of their views.
@@ -169,8 +172,9 @@ local function format_notes(self)
 end
 
 local function quote(body)
+  local carried = wire_format.table_body(body)
   if #body > MAX_BODY_SHOWN then body = body:sub(1, MAX_BODY_SHOWN - #"...") .. "..." end
-  return ('"%s"'):format(format.printable((body:gsub('["\\]', "\\%0"))))
+  return carried or ('"%s"'):format(format.printable((body:gsub('["\\]', "\\%0"))))
 end
 
 local function is_same_body(self, body, wanted)

@@ -12,6 +12,7 @@ local slice = require "neap.wire.slice"
 local suggest = require "neap.base.suggest"
 local validators = require "neap.layer.validators"
 local value_names = require "neap.wire.value_names"
+local wire_body = require "neap.wire.body"
 
 local inject = {}
 
@@ -130,8 +131,9 @@ function inject.packet(world, from, to, options)
         suggest.nearest(name, keys.sorted(channels)))
     end
   end
-  if options.body ~= nil and type(options.body) ~= "string" then
-    errors.raise("inject: option 'body' must be a string, got %s", type(options.body))
+  local body = wire_body.encode(options.body, "inject")
+  if body ~= nil and type(body) ~= "string" then
+    errors.raise("inject: option 'body' must be a string or a table, got %s", type(body))
   end
   local headers = {}
   for _, layer in ipairs(keys.sorted(options)) do
@@ -143,8 +145,8 @@ function inject.packet(world, from, to, options)
     build_header("tp", options.tp or { cluster = channels[from].group }, addresses)
   local wire = ffi.gc(C.neap_wire_world(world.pointer), C.neap_wire_free)
   local ok, result = pcall(dissect.encode, { version = C.NEAP_WIRE_VERSION, messages = { {
-    type = options.body and "bytes" or "empty", flags = 0, src = addresses[from],
-    dest = addresses[to], body = options.body, headers = headers } } }, wire)
+    type = body and "bytes" or "empty", flags = 0, src = addresses[from],
+    dest = addresses[to], body = body, headers = headers } } }, wire)
   if not ok then errors.raise("inject: %s", (result:gsub("^.-:%d+: ", ""))) end
   return result
 end

@@ -1,7 +1,7 @@
 -- Draws a packet log as a ladder diagram (a message sequence chart) in text.
 --
 --          ms  ann     bob     cho
---        12.4   o------>------->       nakack msg seqno=5 "hello"
+--        12.4   o------>------->       nakack msg seqno=5, 15 B {n=12}
 --        12.6   o------>-------x       nakack msg seqno=6          [cho: dropped by a rule]
 --        18.9   <--------------o       nakack xmit_req sender=ann
 --
@@ -229,11 +229,12 @@ local function digest_text(digest)
   return "{" .. table.concat(parts, ", ") .. "}"
 end
 
--- Describes a message by its summary, and by its digest if `decoded` (a wire.Message) has one.
+-- Describes a message by its summary, and by the table or digest in `decoded` (a wire.Message).
 local function message_text(summary, decoded)
   local text = summary.text:gsub(", 0 B$", "") -- Most control messages have no body.
   local digest = decoded and payload.digest(decoded)
-  if not digest then return text end
+  local carried = wire_format.table_body(decoded and decoded.body)
+  if not digest then return carried and text .. " " .. carried or text end
   if decoded.payload then text = text:sub(1, summary.headers_len) end
   return text .. ", digest " .. digest_text(digest)
 end

@@ -203,7 +203,7 @@ local function call_method(channel, name, ...) return method_of(channel, name)(c
 
 --- Like channel:send, for the channel that the start function has returned.
 ---@api member:send
----@param body string|number|nil
+---@param body string|table<any, any>|number|nil
 ---@param options? neap.SendOptions
 ---@return any ... the results of channel:send
 function Member:send(body, options)

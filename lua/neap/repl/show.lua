@@ -10,6 +10,7 @@ local core = require "neap.core"
 local format = require "neap.base.format"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
+local wire_format = require "neap.wire.format"
 
 local show = {}
 
@@ -240,7 +241,8 @@ end
 ---@param body string|nil
 ---@return string
 function show.body(body)
-  return body and body:find "%c" and quoted(body, LIMITS) or show.value(body)
+  return wire_format.table_body(body) or body and body:find "%c" and quoted(body, LIMITS)
+    or show.value(body)
 end
 
 --- Formats the line that announces a message delivered to the member `name`.

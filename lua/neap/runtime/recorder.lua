@@ -28,6 +28,7 @@ local guarantees = require "neap.runtime.guarantees"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
+local wire_body = require "neap.wire.body"
 
 local Recorder = {}
 Recorder.__index = Recorder
@@ -81,7 +82,7 @@ local function literal(value, depth)
   for _, key in ipairs(keys.sorted(value)) do
     if keys.is_name(key) then
       parts[#parts + 1] = key .. " = " .. literal(value[key], depth)
-    elseif type(key) ~= "number" or key < 1 or key > count then
+    elseif type(key) ~= "number" or key < 1 or key > count or key % 1 ~= 0 then
       parts[#parts + 1] = "[" .. literal(key, depth) .. "] = " .. literal(value[key], depth)
     end
   end
@@ -98,7 +99,14 @@ local function plain(value, depth)
   if type(value) ~= "table" then return value end
   if introspect.is_channel(value) then return value.name end
   local copy = {}
-  for _, key in ipairs(keys.sorted(value)) do copy[key] = plain(value[key], descend(depth)) end
+  for _, key in ipairs(keys.sorted(value)) do
+    copy[key] = plain(value[key], descend(depth))
+    -- A receiver can tell a duration from its text, so a body that has one is kept as bytes.
+    local is_body = key == "body" or key == 3 and value[1] == "send"
+    if is_body and type(copy[key]) == "table" and not keys.deep_equal(copy[key], value[key]) then
+      copy[key] = wire_body.encode(value[key])
+    end
+  end
   return copy
 end
 function Recorder.plain(value) return plain(value) end

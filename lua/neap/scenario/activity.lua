@@ -9,6 +9,7 @@ local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
 local schedule = require "neap.sim.schedule"
 local watchdog = require "neap.scenario.watchdog"
+local wire_body = require "neap.wire.body"
 
 local Activity = {}
 Activity.__index = Activity
@@ -119,8 +120,8 @@ end
 function Activity:on_join(channel)
   local send, workload = channel.send, self.run.workload
   function channel.send(...)
-    local request, code
-    if workload then request, code = workload:on_send(channel, (select(2, ...))) end
+    local body, request, code = select(2, ...), nil, nil
+    if workload then request, code = workload:on_send(channel, wire_body.encode(body, "send")) end
     if code then return nil, code end
     local call = begin_call(self, { kind = "send", channel = channel })
     return after_send(self, call, request, pcall(send, ...))

@@ -30,11 +30,12 @@ end
 ---@return string text
 function causes.describe(instance, item, names)
   if Timers.is_timer(item) then return ("timer '%s' fires"):format(Timers.name(item)) end
-  local body = format.printable(item.body or "", MAX_BODY_BYTES)
-  if instance.direction < 0 then return ('is asked to send "%s"'):format(body) end
+  local body = wire_format.table_body(item.body)
+    or ('"%s"'):format(format.printable(item.body or "", MAX_BODY_BYTES))
+  if instance.direction < 0 then return "is asked to send " .. body end
   local layer, from = instance.c.layer, names[item.from] or item.from
   local hdr = header.find(instance.header, layer, item.m)
-  if not hdr then return ('gets "%s" from %s'):format(body, from) end
+  if not hdr then return ("gets %s from %s"):format(body, from) end
   local decoded = dissect.header(hdr.declaration, ffi.cast("char *", item.m) + layer.at[hdr.index])
   return "gets " .. message_text(names, decoded, from)
 end

@@ -13,6 +13,8 @@ local C = require "neap.base.cdef"
 local argument = require "neap.base.argument"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
+local wire_body = require "neap.wire.body"
+local wire_format = require "neap.wire.format"
 
 local Deliveries = {}
 Deliveries.__index = Deliveries
@@ -75,12 +77,12 @@ function Deliveries:on_join(channel)
   self.members[channel.name] = { channel = channel, due = {} }
   local send = channel.send
   function channel.send(sender, body, options, ...)
-    local given = options or {}
-    if sender ~= channel or type(body) ~= "string" or type(given) ~= "table"
+    local given, bytes = options or {}, wire_body.encode(body)
+    if sender ~= channel or type(bytes) ~= "string" or type(given) ~= "table"
       or given.reliable == false then
       return send(sender, body, options, ...)
     end
-    return after_send(expect(self, channel, body, given.to), send(sender, body, options, ...))
+    return after_send(expect(self, channel, bytes, given.to), send(sender, body, options, ...))
   end
 end
 
@@ -132,8 +134,8 @@ function Deliveries:first_missing()
     if entry.is_accepted and not entry.is_settled and view_id(entry.sender)
       and is_receiving(entry.receiver, entry.kind) then
       return entry.kind, ("%s has not received %s's %s %s, although the stack provides %s"):format(
-        entry.receiver.name, entry.sender.name, entry.kind, argument.describe(entry.body),
-        GUARANTEES[entry.kind])
+        entry.receiver.name, entry.sender.name, entry.kind,
+        wire_format.table_body(entry.body) or argument.describe(entry.body), GUARANTEES[entry.kind])
     end
   end
 end

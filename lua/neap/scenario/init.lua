@@ -4,8 +4,8 @@
 -- case that fails is minimized (shrink.lua, same_failure.lua). It is then run once more to
 -- describe the failure (diagnosis.lua). If the scenario declares a model, walk.lua goes first.
 
---- The channels of a scenario, by member name. Each channel's `received` lists the bodies delivered
---- to it. Shrinking may remove members.
+--- The channels of a scenario, by member name. Each channel's `received` lists the `msg.value` of
+--- its deliveries, or the bytes if they are malformed. Shrinking may remove members.
 ---@alias neap.Members table<string, neap.Channel>
 
 --- A condition of a scenario. It may return a second value for the failure, such as a text with the

@@ -23,6 +23,7 @@ local runner = require "neap.scenario.runner"
 local same_failure = require "neap.scenario.same_failure"
 local stacks = require "neap.stack"
 local watchdog = require "neap.scenario.watchdog"
+local wire_body = require "neap.wire.body"
 local workloads = require "neap.scenario.workloads"
 
 --- One run of the model. It has the fields of a run of runner.lua that workloads use.
@@ -41,15 +42,18 @@ local MEMBER = {} -- A unique key, which cannot collide with the layer's own fie
 ---@param what string for example "self:now"
 function Model.decline(what) error({ declined = what }) end
 
--- Returns a metatable that declines any absent field, except those in the set `optional`.
-local function declining(prefix, optional)
-  return { __index = function(_, key)
-    if not optional[key] then Model.decline(prefix .. tostring(key)) end
-  end }
+-- Returns a metatable that declines any absent field.
+local function declining(prefix)
+  return { __index = function(_, key) Model.decline(prefix .. tostring(key)) end }
 end
 
-local Message, Channel = declining("m.", { to = true, body = true }), declining("channel.", {})
-local SIM = setmetatable({}, declining("sim:", {}))
+local Message, Channel = {}, declining "channel."
+local SIM = setmetatable({}, declining "sim:")
+
+function Message.__index(m, key)
+  if key == "value" then return wire_body.decode(m.body) end
+  if key ~= "to" and key ~= "body" then Model.decline("m." .. tostring(key)) end
+end
 
 -- ---- The methods of `self` ----
 
@@ -92,7 +96,7 @@ end
 
 function Self:pass_up(m)
   local run, channel = self[MEMBER].run, self[MEMBER].channel
-  table.insert(channel.received, m.body)
+  table.insert(channel.received, wire_body.decode(m.body))
   if run.workload then run.workload:on_delivery(channel, m.body) end
 end
 
@@ -169,8 +173,8 @@ function actions.restart(member)
   if definition.open then definition.open(object) end
 end
 
-function actions.send(member, body)
-  local run = member.run
+function actions.send(member, value)
+  local run, body = member.run, wire_body.encode(value, "send")
   if run.workload and not run.workload:on_send(member.channel, body) then return false end
   local each_down = run.setup.class.definition.each_down or Self.pass_down
   each_down(member.object, new_message(member.name, nil, body))

@@ -17,6 +17,7 @@
 
 local keys = require "neap.base.keys"
 local schedule = require "neap.sim.schedule"
+local wire_body = require "neap.wire.body"
 
 local same_failure = {}
 
@@ -131,9 +132,10 @@ end
 function same_failure.outcome(channels)
   local outcome = {}
   for _, name in ipairs(keys.sorted(channels)) do
-    local channel = channels[name]
+    local channel, received = channels[name], {}
     local view = channel:is_open() and channel:view()
-    outcome[name] = { received = keys.copy(channel.received), view = view and view.members }
+    for n, value in ipairs(channel.received) do received[n] = wire_body.encode(value) end
+    outcome[name] = { received = received, view = view and view.members }
   end
   return outcome
 end
@@ -141,7 +143,7 @@ end
 local function sent_bodies(case)
   local bodies = {}
   for _, step in ipairs(case.steps) do
-    if step[1] == "send" and step[3] then bodies[step[3]] = true end
+    if step[1] == "send" and step[3] then bodies[wire_body.encode(step[3])] = true end
   end
   return bodies
 end

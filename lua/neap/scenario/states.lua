@@ -33,7 +33,7 @@ local DELIVERY = { id = "passes up", label = "passes up" } -- Stands for the fie
 
 local function entry_text(self, value)
   if keys.is_name(value) then return value:sub(1, MAX_ENTRY_BYTES) end
-  local text = Recorder.text(Recorder.plain(value))
+  local text = wire_format.table_body(value) or Recorder.text(Recorder.plain(value))
     :gsub('"(' .. wire_format.ADDRESS .. ')"', self.names)
   if type(value) == "table" then text = text:gsub(" = ", "="):gsub("{ ", "{"):gsub(" }", "}") end
   return format.printable(text, MAX_ENTRY_BYTES)
@@ -164,8 +164,10 @@ local function new_watcher(self, member, instance, watched)
   function watcher.passing_up(m)
     if self.has_choice or not watched.is_top then return end
     member.has_passed_up = true
+    local body = wire_format.table_body(m.body)
+      or ('"%s"'):format(format.printable(m.body or "", MAX_ENTRY_BYTES))
     add_change(self, member, { field = DELIVERY, series = DELIVERY, text = "",
-      differences = { (' "%s"'):format(format.printable(m.body or "", MAX_ENTRY_BYTES)) } })
+      differences = { " " .. body } })
   end
   return watcher
 end

@@ -133,7 +133,8 @@ function Walk:request(run, member, number, random)
   if not ok then Model.decline "a search.workload that raises an error" end
   if not step then return end
   local is_multicast = type(step) == "table" and step[1] == "send" and #step == 3
-  if not (is_multicast and run.members[step[2]] and type(step[3]) == "string") then
+  local has_body = is_multicast and (type(step[3]) == "string" or type(step[3]) == "table")
+  if not (has_body and run.members[step[2]]) then
     Model.decline "workload steps other than a multicast"
   end
   run:perform("send", run.members[step[2]], step[3])

@@ -25,8 +25,9 @@ local introspect = require "neap.runtime.introspect"
 local is_equal = require("neap.history.values").is_equal
 local keys = require "neap.base.keys"
 local lua_layer = require "neap.layer"
+local wire_format = require "neap.wire.format"
 
-local quote = argument.describe
+local function quote(body) return wire_format.table_body(body) or argument.describe(body) end
 
 -- ---- Common to all workloads --------------------------------------------------------------------
 

@@ -529,7 +529,7 @@ end
 ---@field from string|neap.Channel
 ---@field to? string|neap.Channel A member (default: multicast).
 ---@field bytes? string
----@field body? string
+---@field body? string|table<any, any>
 ---@field [string] neap.Fields
 
 --- Sends a forged packet: either one message of a member, built from header fields, or raw bytes

@@ -15,6 +15,7 @@ local Timers = require "neap.layer.timer"
 local argument = require "neap.base.argument"
 local classes = require "neap.stack.classes"
 local core = require "neap.core"
+local decode_body = require("neap.wire.body").decode
 local dissect = require "neap.wire.dissect"
 local errors = require "neap.base.errors"
 local header = require "neap.layer.header"
@@ -275,9 +276,10 @@ local function check_description(class, kind, fields)
   end
 end
 
-local function has_fields(m, fields)
+-- A step may give a table for a field that holds the bytes of that table as a body.
+local function has_fields(all, fields)
   for name, value in keys.each(fields) do -- any order: all must match
-    if not keys.deep_equal(m.fields[name], value) then return false end
+    if not keys.deep_equal(decode_body(all[name]), decode_body(value)) then return false end
   end
   return true
 end
@@ -299,8 +301,9 @@ function manual.select(link, faults, kind, fields)
     local m = link[index]
     if m.kind == kind and (m.is_in_flight or faults.duplicate) then
       latest = m
-      if has_fields(m, fields) then matching = prefer(matching, m) end
-      if keys.deep_equal(m.fields, fields) then equal = prefer(equal, m) end
+      local is_match = has_fields(m.fields, fields)
+      if is_match then matching = prefer(matching, m) end
+      if is_match and has_fields(fields, m.fields) then equal = prefer(equal, m) end
       if equal and equal.is_in_flight then return equal end
     end
   end

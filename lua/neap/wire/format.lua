@@ -5,7 +5,9 @@
 
 local C = require "neap.base.cdef"
 local keys = require "neap.base.keys"
+local printable = require("neap.base.format").printable
 local value_names = require "neap.wire.value_names"
+local wire_body = require "neap.wire.body"
 
 local format = {}
 
@@ -164,6 +166,16 @@ function format.abbreviate(text)
   return text
 end
 
+--- Formats the table that a body carries on one short line, such as "{count=12 item=bolt}".
+---@param body any
+---@return string? text nil unless `body` is a string with a whole table
+function format.table_body(body)
+  -- A packet buffer keeps only the start of a body, and zeros take the place of the rest.
+  if type(body) ~= "string" or body:find("^%z+$", C.NEAP_BUFFER_BODY_BYTES + 1) then return nil end
+  local value = wire_body.decode(body)
+  return value ~= body and printable(format.abbreviate(plain_text({}, value))) or nil
+end
+
 --- Returns the name of the value of an enumerated field, such as "delivery", or the names of its
 --- bits, such as "undo|layers". Returns nil if the value has no name.
 ---@param header wire.Header
@@ -189,7 +201,8 @@ function format.header(names, header)
   local parts = { header.name, header.label }
   for _, name in ipairs(header.order) do
     local value = header.fields[name]
-    local text = format.value_name(header, name) or value_text(names, value)
+    local text = format.value_name(header, name) or format.table_body(value)
+      or value_text(names, value)
     if name == "type" and header.type_name then
       parts[#parts + 1] = header.type_name
     elseif value ~= nil then
@@ -204,7 +217,7 @@ function format.layer_message(names, header)
   return format.header(names, header):sub(header.label and #header.name + 2 or 1)
 end
 
---- Formats a message's decoded payload or, if it is opaque, its length and first 32 bytes.
+--- Formats a message's decoded payload or, if it is opaque, its length and start.
 ---@param names table<string, string> maps addresses to the member names to show instead
 ---@param message wire.Message
 ---@return string
@@ -218,7 +231,8 @@ function format.body(names, message)
   if message.type == "empty" then return "empty" end
   if not message.body then return message.type .. " null" end
   local text = message.body:sub(1, 32)
-  text = text:find "^[%w%p ]*$" and ("%q"):format(text) or hex(text)
+  text = format.table_body(message.body) or text:find "^[%w%p ]*$" and ("%q"):format(text)
+    or hex(text)
   return ("%s %d%s"):format(message.type, #message.body, #message.body > 0 and " " .. text or "")
 end
 

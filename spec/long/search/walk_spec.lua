@@ -126,6 +126,21 @@ describe("the model of the walk #once", function()
     for seed = 1, 10 do assert_agreement(walk, seed) end
   end)
 
+  it("agrees with the engine on tables as messages #slow", function()
+    local walk = new_walk(define({
+      headers = { { "data" }, { "empty" } },
+      each_down = function(self, m)
+        m.value.n = "changed" -- Each use of the field gives a new table.
+        self.asked = { m.value, m.body }
+        self:broadcast("data", {}, { body = m.body })
+        self:broadcast("empty", {}, { body = "text" })
+      end,
+      on = { data = function(self, _, _, m) self:pass_up(m) end,
+        empty = function(self, _, _, m) self.text = m.value end },
+    }, { search = { workload = function(_, member, n) return { "send", member, { n = n } } end } }))
+    for seed = 1, 10 do assert_agreement(walk, seed) end
+  end)
+
   it("agrees with the engine on the methods of timers #slow", function()
     local function expire(self) self.expiries = (self.expiries or 0) + 1 end
     local walk = new_walk(define {

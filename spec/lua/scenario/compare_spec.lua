@@ -161,6 +161,13 @@ describe("the measurements of a comparison", function()
     assert.matches("1 sends failed", result:text())
   end)
 
+  it("follow tables", function()
+    local result = compare { workload = false, schedule = {
+      at "0ms" (function(members) members.ann:send_batch { { n = 1 }, { n = 2 } } end),
+      { "send", "ann", { n = 3 } } } }
+    assert.same({ 3, 6, 0 }, pick(result.cells[1].median, "sent delivered undelivered"))
+  end)
+
   it("include the user's functions and counters, and the metrics of a Lua layer", function()
     local keeper = neap.layer "compare_keeper" { doc = "Pretends to keep every message.",
       attrs = { neap.gauge { "retained_bytes", adds_to = "retained_bytes", doc = "Bytes kept." } },

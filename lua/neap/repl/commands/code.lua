@@ -19,6 +19,7 @@ local scope = require "neap.repl.scope"
 local show = require "neap.repl.show"
 local task = require "neap.repl.task"
 local tasks = require "neap.debug.tasks"
+local wire_body = require "neap.wire.body"
 
 local code = { title = "Debug Lua code" }
 
@@ -42,7 +43,8 @@ local function detach(value)
     return is_pointer and "(a pointer)" or value
   end
   if value.m == nil then return tostring(value) end
-  return { from = value.from, to = value.to, seqno = value.seqno, body = value.body }
+  return { from = value.from, to = value.to, seqno = value.seqno, body = value.body,
+    value = wire_body.decode(value.body) }
 end
 
 -- Copies only the tables that Neap will invalidate: a batch of messages, and a layer's `self`.

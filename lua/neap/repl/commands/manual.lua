@@ -69,7 +69,7 @@ local function schedule_text(sim)
       table.insert(members, entry.name)
     elseif has_started and needs_step(entry, recorder.entries[index + 1]) then
       local step = step_of(sim, entry)
-      table.insert(lines, step and ("  %s,\n"):format(Recorder.text(step))
+      table.insert(lines, step and ("  %s,\n"):format(schedule.text(step))
         or ("  -- No step can be printed for: %s\n"):format(recording.format_entry(entry)))
     end
   end

@@ -26,13 +26,20 @@ local function require(name)
   return loaded[name]
 end
 
--- Pure-Lua replacements for the two FFI modules that neap.wire.payload depends on.
+-- Pure-Lua replacements for the modules that need the FFI.
 loaders["neap.wire.field"] = function()
   return { read = function(...) return require("neap.wire.wireshark.reader").read(...) end }
 end
 loaders["neap.wire.object"] = function()
   return { read = function(...) return require("neap.wire.wireshark.reader").object(...) end }
 end
+loaders["neap.wire.body"] = function()
+  return { decode = function(bytes)
+    local value, used = require("neap.wire.field").read("value", bytes:match "^\193Lua(T.*)" or "")
+    return used == #bytes - 4 and value or bytes
+  end }
+end
+loaders["neap.base.format"] = function() return { printable = tostring } end -- Wireshark escapes.
 loaders["neap.base.luajit"] = function() return true end -- Wireshark needs no workarounds.
 ]]
 

@@ -1,0 +1,201 @@
+-- The tools show a table that a message carries, and accept one wherever they take a body.
+
+local build = require "support.build"
+local expect = require "support.expect"
+local generate = require "neap.wire.wireshark.generate"
+local neap = require "neap"
+local quantity = require "neap.base.quantity"
+local sample = require "support.fixtures.sample_report"
+local scenario = require "neap.scenario"
+local schedule = require "neap.sim.schedule"
+local wire_body = require "neap.wire.body"
+local wire_format = require "neap.wire.format"
+
+local at, has = scenario.at, expect.has
+
+local ORDER, TEXT = { item = "bolt", count = 12 }, "{count=12 item=bolt}"
+local BYTES = wire_body.encode(ORDER)
+local TIMED = { ttl = quantity.time(5e9) }
+
+local LAYER = [[
+return require("neap").layer "relay" {
+  doc = "Carries a body in a header.", fixed_members = true, headers = { { "data", "body" } },
+  each_down = function(self, m)
+    self.last = m.body
+    self:broadcast("data", { body = m.body })
+  end,
+  on = { data = function(self, from, h) self:pass_up(self:new { from = from, body = h.body }) end },
+}
+]]
+local relay = assert(loadstring(LAYER))()
+local function relay_stack(s) return s.stack "test" { "Test.", relay {}, s.ping {}, s.udp {} } end
+
+local function repl(arguments, input)
+  local output, status = build.run(("$LIMIT %s repl %s < %s"):format(build.neap, arguments,
+    build.quote(build.write("tables/input.txt", input))))
+  assert.equal(0, status, output)
+  return output
+end
+
+describe("the text of a table", function()
+  it("is one short line without control characters", function()
+    assert.equal(TEXT, wire_format.table_body(BYTES))
+    local long = {}
+    for n = 1, 1000 do long[n] = n end
+    for _, value in ipairs { long, { ("x"):rep(5000) }, { ["\n"] = "\27[2J", "\194\155\255" } } do
+      local text = wire_format.table_body(wire_body.encode(value))
+      assert.matches("^{[ -~]+}$", text)
+      assert.is_true(#text < 100, text)
+    end
+  end)
+
+  it("is absent for text, and for a malformed or shortened body, also in Wireshark", function()
+    local source = generate.modules() .. 'return require "neap.wire.format"'
+    local in_dissector = assert(loadstring(source))()
+    local long = wire_body.encode { ("x"):rep(100) }
+    for _, format in ipairs { wire_format, in_dissector } do
+      assert.equal("bytes 33 " .. TEXT, format.body({}, { type = "bytes", body = BYTES }))
+      for _, body in ipairs { "", "T0:", "\193Lua", "\193Luad1;", BYTES:sub(1, -2), BYTES .. "n",
+        long:sub(1, 48) .. ("\0"):rep(#long - 48) } do
+        assert.is_nil(format.table_body(body))
+      end
+    end
+  end)
+end)
+
+describe("a table as a message #once", function()
+  it("appears at the REPL, in ladders, in follow and in a replay", function()
+    local path = build.write("tables/session.run", "")
+    local output = repl("", ([[
+      ann:send { item = "bolt", count = 12 }; run "10ms"
+      ladder()
+      follow { from = "ann", body = { count = 12, item = "bolt" } }
+      record %q
+    ]]):format(path))
+    has(output, "bob < ann: " .. TEXT)
+    has(output, "nakack msg seqno=1, 33 B " .. TEXT)
+    has(output, "ann#1, to all, 33 B: " .. TEXT)
+    has(build.run(("%s replay %s --repl --stop %s < %s"):format(build.neap, path,
+      build.quote 'member = "bob", layer = "nakack", header = "nakack", type = "msg", from = "ann"',
+      build.write("tables/input.txt", "run '10ms'\n"))), "bob < ann: " .. TEXT)
+  end)
+
+  it("can be held, edited and injected", function()
+    local output = repl("", [[
+      stop.when { member = "bob", layer = "app", direction = "up", times = 1 }
+      ann:send { item = "bolt", count = 12 }; run "10ms"
+      held()
+      held.edit(1, { body = { "edited" } }); run "10ms"
+      print(pcall(sim.inject, sim, { from = "ann", to = "cho", body = { f = print } }))
+    ]])
+    has(output, "  " .. TEXT .. "\n")
+    has(output, "bob < ann: {edited}")
+    has(output, "inject: body.f: cannot serialize a function")
+    has(repl("bare", 'inject { from = "ann", to = "cho", body = { 7 } }; run "10ms"'),
+      "cho < ann: {7}")
+  end)
+
+  it("appears in the messages that a layer holds", function()
+    local holder = neap.layer "table_holder" { doc = "Keeps a message.",
+      each_down = function(self, m) self.kept = self:hold(m) end }
+    local sim = neap.sim {}
+    local ann = sim:join("group", { name = "ann",
+      stack = function(s) return s.stack "test" { "Test.", holder {}, s.udp {} } end })
+    ann:send(ORDER)
+    sim:run "10ms"
+    assert.equal(TEXT, ann.table_holder.kept.body)
+    sim:close()
+  end)
+
+  it("appears in a report", function()
+    local sim, members = sample.group(sample.options { report = true })
+    members.ann:send(ORDER)
+    sim:run "10ms"
+    has(require("dkjson").encode((sample.page_data(sim))), '"' .. TEXT .. '"')
+    sim:close()
+  end)
+
+  it("appears in a header field, in a ladder", function()
+    local sim = neap.sim { log = 100 }
+    local with = { relay = { members = "ann bob" } }
+    local ann = sim:join("group", { stack = relay_stack, name = "ann", with = with })
+    sim:join("group", { stack = relay_stack, name = "bob", with = with })
+    sim:run "1s"
+    ann:send(ORDER)
+    sim:run "10ms"
+    has(sim:ladder(), "relay data body=" .. TEXT)
+    sim:close()
+  end)
+
+  it("is printed as a table in manual mode, in a schedule that runs", function()
+    build.write("tables/relay.lua", LAYER)
+    local stack = build.write("tables/stack.lua",
+      'return stack "relay" { "A test.", relay {}, ping {}, udp {} }')
+    local output = repl(stack .. " --manual",
+      'ann:send { item = "bolt", count = 12 }\ndeliver(1)\nschedule()\n')
+    has(output, "ann -> bob  data body=" .. TEXT)
+    has(output, '{ "send", "ann", { count = 12, item = "bolt" } }')
+    has(output, '{ body = { count = 12, item = "bolt" } }')
+    local options = assert(loadstring("return { " .. output:match "manual = .*end," .. " }"))()
+    options[1], options.stack, options.report = "tables", relay_stack, false
+    function options.eventually(members) return (members.bob.received[1] or {}).count == 12 end
+    assert.is_nil((scenario.try(options)))
+  end)
+end)
+
+describe("a scenario with tables #once", function()
+  local function fail(options)
+    options[1], options.members, options.report = "tables", { "ann", "bob" }, false
+    local failure = assert(scenario.try(options))
+    os.remove(failure.recording)
+    os.remove(failure.text:match "NEAP_CASE=(%S+)")
+    return (failure.text:gsub("%s+", " ")), failure
+  end
+
+  it("lists them in `received`, and shows them in its story", function()
+    local text = fail { stack = relay_stack, schedule = { at "0ms" { "send", "ann", ORDER } },
+      never = function(members) return (members.bob.received[1] or {}).item == "bolt" end }
+    has(text, "is asked to send " .. TEXT)
+    has(text, "last=" .. TEXT)
+    has(text, ("gets data body=%s from ann: passes up %s"):format(TEXT, TEXT))
+  end)
+
+  it("checks a workload", function()
+    has(fail { stack = relay_stack, workload = "broadcast", schedule = {
+      { "send", "ann", ORDER }, { "send", "bob", { count = 12, item = "bolt" } } } },
+      TEXT .. " is sent twice")
+  end)
+
+  it("shrinks to the sends that a condition expects", function()
+    local _, failure = fail { stack = "bare",
+      schedule = { { "pause", "bob" }, { "send", "ann", { 1 } }, at "5ms" { "resume", "bob" },
+        at "10ms" { "cut", { from = "ann", to = "bob" } }, at "20ms" { "send", "ann", { 2 } } },
+      eventually = function(members) return #members.bob.received == 2 end }
+    assert.equal(3, #failure.case.steps)
+  end)
+
+  it("expects their delivery", function()
+    local sim, deliveries = neap.sim {}, require("neap.scenario.deliveries").new()
+    local options = { stack = "lan", on = { message = function() end } }
+    local members = {}
+    for _, name in ipairs { "ann", "bob" } do
+      options.name = name
+      members[name] = sim:join("group", options)
+      deliveries:on_join(members[name])
+    end
+    sim:run "3s"
+    members.ann:send(ORDER)
+    has(select(2, deliveries:first_missing()), "ann's multicast " .. TEXT)
+    sim:close()
+  end)
+
+  it("prints steps that send the same bytes again", function()
+    for _, value in ipairs { ORDER, TIMED, { 1, 2, [1.5] = 7LL, [true] = {} } } do
+      local bytes = wire_body.encode(value)
+      for _, body in ipairs { value, bytes } do
+        local step = assert(loadstring("return " .. schedule.text { "send", "ann", body }))()
+        assert.equal(bytes, wire_body.encode(step[3]))
+      end
+    end
+  end)
+end)
