@@ -13,6 +13,7 @@ local BURST = 3000 -- Multicasts per burst.
 local LOSS = 0.1
 local COMMIT_EVERY, COMMIT_MS = 300, 20 -- A commit is a synchronous send that is slow to process.
 local TIMEOUT_S = 30
+local PADDING = (" "):rep(55)
 
 local pid = require("neap.core").pid()
 local me, group = arg[1] or "ann", arg[2] or ("demo-" .. pid)
@@ -44,11 +45,11 @@ local function wait_for(description, condition)
   end
 end
 
--- Multicasts numbered 100-byte messages, at most 10,000 per second.
+-- Multicasts numbered messages of about 100 bytes, at most 10,000 per second.
 local function send_data(count)
   for _ = 1, count do
     sent = sent + 1
-    assert(channel:send(("data %-95d"):format(sent)))
+    assert(channel:send { kind = "data", number = sent, padding = PADDING })
     if sent % 10 == 0 then neap.sleep "1ms" end
   end
 end
@@ -59,7 +60,7 @@ local function send_load()
   for index = 1, BURST / COMMIT_EVERY do
     send_data(COMMIT_EVERY)
     local start = neap.now()
-    assert(channel:send("commit", { rsvp = true }))
+    assert(channel:send({ kind = "commit" }, { rsvp = true }))
     durations[index] = (neap.now() - start) / 1e6
   end
   table.sort(durations)
@@ -69,41 +70,39 @@ end
 -- Sends this member's counters to ann once `expected` messages have been delivered.
 local function send_report(expected)
   wait_for(expected .. " messages", function() return delivered >= expected end)
-  local recovered = channel.nakack.repaired
-  local report = ("report %d %d %d %d"):format(pid, delivered, recovered, misordered)
+  local report = { kind = "report", pid = pid, delivered = delivered, misordered = misordered,
+    recovered = channel.nakack.repaired }
   assert(channel:send(report, { to = "ann" }))
 end
 
--- A message is a keyword followed by numbers.
 local function on_message(message)
-  local kind, from, numbers = message.body:match "^%a+", message.from, {}
-  for number in message.body:gmatch "%d+" do numbers[#numbers + 1] = tonumber(number) end
+  local value, from = message.value, message.from
+  local kind = value.kind
   if kind == "data" then
-    if numbers[1] ~= (last_number[from] or 0) + 1 then misordered = misordered + 1 end
-    last_number[from], delivered = numbers[1], delivered + 1
+    if value.number ~= (last_number[from] or 0) + 1 then misordered = misordered + 1 end
+    last_number[from], delivered = value.number, delivered + 1
   elseif kind == "burst" then
     neap.spawn(function() send_data(BURST) end)
   elseif kind == "commit" and from ~= me then
     neap.sleep(COMMIT_MS .. "ms")
   elseif kind == "query" then
-    neap.spawn(function() send_report(numbers[1]) end)
+    neap.spawn(function() send_report(value.expected) end)
   elseif kind == "report" then
-    reports[from] =
-      { pid = numbers[1], delivered = numbers[2], recovered = numbers[3], misordered = numbers[4] }
+    reports[from] = value
   elseif kind == "quit" then
     finished = true
   end
 end
 
 -- Sends a command to each member by unicast, which keeps it out of the multicast statistics.
-local function command(text)
-  for _, name in ipairs(NAMES) do assert(channel:send(text, { to = name, rsvp = true })) end
+local function command(value)
+  for _, name in ipairs(NAMES) do assert(channel:send(value, { to = name, rsvp = true })) end
 end
 
 -- Updates `reports` and checks that every member delivered exactly `expected` messages, in order.
 local function verify(expected)
   reports = {}
-  command("query " .. expected)
+  command { kind = "query", expected = expected }
   for _, name in ipairs(NAMES) do
     wait_for("the report of " .. name, function() return reports[name] end)
     local report = reports[name]
@@ -142,7 +141,7 @@ local function show_multicast()
   printf("\n2. Reliable multicast: each member sends %d messages; %d%% of traffic is dropped on "
     .. "purpose.", BURST, LOSS * 100)
   set("discard", "up", LOSS)
-  command "burst"
+  command { kind = "burst" }
   verify(#NAMES * BURST)
   for _, name in ipairs(NAMES) do
     local report = reports[name]
@@ -198,7 +197,8 @@ local function show_crash()
   printf "\n4. Crash: cho is killed with SIGKILL, and ann makes a synchronous send."
   local start = neap.now()
   os.execute("kill -9 " .. reports.cho.pid)
-  local _, result = assert(channel:send("ping", { rsvp = true, timeout = TIMEOUT_S .. "s" }))
+  local options = { rsvp = true, timeout = TIMEOUT_S .. "s" }
+  local _, result = assert(channel:send({ kind = "ping" }, options))
   printf("   The group excluded %s and the send completed after %.0f ms.",
     table.concat(result.left, ", "), (neap.now() - start) / 1e6)
   printf("   Members: %s", table.concat(channel:view().members, ", "))
@@ -210,7 +210,7 @@ neap.run(function()
     show_multicast()
     show_tuning()
     show_crash()
-    channel:send("quit", { rsvp = true })
+    channel:send({ kind = "quit" }, { rsvp = true })
     printf "\nNext: `make repl` opens an interactive group, and examples/guides has a tutorial."
   else
     join()
