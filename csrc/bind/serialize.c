@@ -316,14 +316,6 @@ static int deserialize(lua_State *L)
   return 2;
 }
 
-/* Tests whether `len` bytes are exactly one well-formed value. */
-NEAP_EXPORT bool neap_bind_is_value(const uint8_t *bytes, size_t len)
-{
-  struct neap_reader r = neap_reader_of(bytes, len);
-  neap_value_skip(&r);
-  return !r.fault && r.at == r.end;
-}
-
 const luaL_Reg neap_bind_serialize_functions[] = {
   {"serialize", serialize},
   {"deserialize", deserialize},

@@ -143,13 +143,13 @@ static void add_items(const struct printer *p, struct neap_reader *r,
   neap_text_add(p->text, "%s", is_map ? "}" : "]");
 }
 
-/* Tests whether a body carries a whole table after its 4-byte prefix, and points *r at it. */
+/* Tests whether a string is the body of a message with a whole table. If so, points `r` at it. */
 static bool open_table_body(struct neap_slice body, struct neap_reader *r)
 {
-  if (body.len < 5 || memcmp(body.at, "\301LuaT", 5)) return false;
-  struct neap_reader rest = *r = neap_reader_of(body.at + 4, body.len - 4);
-  neap_value_skip(&rest);
-  return !rest.fault && rest.at == rest.end;
+  const size_t start = strlen(NEAP_TABLE_PREFIX);
+  if (body.len <= start || memcmp(body.at, NEAP_TABLE_PREFIX "T", start + 1)) return false;
+  *r = neap_reader_of(body.at + start, body.len - start);
+  return neap_value_is_valid(r->at, body.len - start);
 }
 
 /* Appends the next value of a `value` field, such as {7 8 term=2}. Omits the entries of tables

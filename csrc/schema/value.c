@@ -85,6 +85,13 @@ void neap_value_skip(struct neap_reader *r)
   skip_nested(r, 0);
 }
 
+bool neap_value_is_valid(const uint8_t *bytes, size_t len)
+{
+  struct neap_reader r = neap_reader_of(bytes, len);
+  neap_value_skip(&r);
+  return !r.fault && r.at == r.end;
+}
+
 double neap_value_number(struct neap_value_token token)
 {
   if (token.tag == 't' || token.tag == 'f') return token.tag == 't';

@@ -15,6 +15,12 @@
 #define NEAP_SCHEMA_VALUE_H
 
 #include "base/bytes.h"
+#include "base/export.h"
+
+/* The body of a message is a table if it starts with these bytes, which the encoding follows. They
+ * are in the body rather than in a header, so that layers need not know about them. Neither UTF-8
+ * text nor MessagePack can start with the first one. */
+#define NEAP_TABLE_PREFIX "\301Lua"
 
 /* A scalar, or the start of a table. */
 struct neap_value_token {
@@ -31,6 +37,9 @@ struct neap_value_token neap_value_next_key(struct neap_reader *r);
 
 /* Skips and validates a whole value. */
 void neap_value_skip(struct neap_reader *r);
+
+/* Tests whether `len` bytes are exactly one value. */
+NEAP_EXPORT bool neap_value_is_valid(const uint8_t *bytes, size_t len);
 
 /* Returns the number that a token stands for: 1 or 0 for a boolean, and NaN if there is none. */
 double neap_value_number(struct neap_value_token token);

@@ -84,9 +84,11 @@ describe("the recorded store of this format version #once #real", function()
       found = { snapshot = map:get "snapshot", log = map:get "log", large = #map:get "large",
         list = replica:read(list), quota = replica:usage().quota,
         holders = { (replica:lock("snapshot"):holder()), (replica:lock("log"):holder()) } }
+      found.swapped = map:cas("snapshot", { count = 2 }, 3) and map:cas("log", { count = 2 }, 3)
       replica:leave()
     end)
     assert.same({ snapshot = { count = 2 }, log = { count = 2 }, large = 2000, quota = 2e6,
-      list = { release.COMMAND, release.COMMAND }, holders = { "ann", "ann" } }, found)
+      list = { release.COMMAND, release.COMMAND }, holders = { "ann", "ann" }, swapped = true },
+      found)
   end)
 end)

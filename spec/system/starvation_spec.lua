@@ -38,7 +38,7 @@ end)
 
 local FLOODER = [[
 local neap, uv = require "neap", require "luv"
-local kind, host, port, body = arg[1], arg[2], tonumber(arg[3]), ("x"):rep(1000)
+local kind, host, port, body = arg[1], arg[2], tonumber(arg[3]), ("x"):rep(arg[5] or 1000)
 io.stdout:setvbuf "line"
 if kind == "group" then -- Valid packets of another group.
   neap.run(function()
@@ -71,6 +71,7 @@ local FLOODS = {
   { "the multicasts of another group", "group" },
   { "malformed multicasts", "udp 239.7.7.7 7600 HOST" },
   { "malformed unicasts", "udp HOST 7700 HOST" },
+  { "malformed unicasts of the largest size", "udp HOST 7700 HOST 65000" },
   { "TCP connections with malformed data", "tcp HOST 7750" },
   { "malformed multicasts, under luv's event loop", "udp 239.7.7.7 7600 HOST", loop = "luv" },
 }

@@ -2,9 +2,6 @@
 --
 -- csrc/schema/value.h describes the encoding, and csrc/bind/serialize.c implements it, except for
 -- the cdata values, which only Lua code can handle. The decoder accepts untrusted input.
---
--- The body of a message is a table if it starts with TABLE_PREFIX, which the encoding follows. The
--- mark is in the body rather than in a header, so that layers need not know about it.
 
 local C = require "neap.base.cdef"
 local core = require "neap.core"
@@ -15,8 +12,7 @@ local serialize = {}
 
 local MAX_BYTES = 1000000 -- Larger data should use state transfer or several messages.
 
--- Neither UTF-8 text nor MessagePack can start with the first byte.
-local TABLE_PREFIX = "\193Lua"
+local TABLE_PREFIX = core.table_prefix -- NEAP_TABLE_PREFIX
 local P1, P2, P3, P4 = TABLE_PREFIX:byte(1, 4)
 
 local signed, unsigned = ffi.typeof "int64_t", ffi.typeof "uint64_t"
@@ -87,6 +83,6 @@ end
 
 --- Tests whether the first `len` bytes of a string are exactly one value, without decoding it.
 ---@type fun(text: string, len: integer): boolean
-serialize.is_valid = C.neap_bind_is_value
+serialize.is_valid = C.neap_value_is_valid
 
 return serialize

@@ -18,6 +18,8 @@ local suggest = require "neap.base.suggest"
 
 ---@module "neap.base.serialize"
 local serialize = require_lazily "neap.base.serialize"
+---@module "neap.wire.format"
+local wire_format = require_lazily "neap.wire.format"
 
 local message = {}
 
@@ -186,8 +188,9 @@ end
 
 function Box.__tostring(box)
   if box.m == nil then return "a message that is no longer valid" end
+  local body = fields.body(box.m)
   return ("%s -> %s: %s"):format(name(box.m.from), box.m.to ~= nil and name(box.m.to) or "all",
-    tostring(fields.body(box.m)))
+    wire_format.table_body(body) or tostring(body))
 end
 
 message.box = ffi.typeof "struct neap_box"

@@ -1,9 +1,18 @@
 -- Serialization of Lua values: round trips, unsupported values and malformed input.
 
 local ffi = require "ffi"
+local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
 local random = require "support.random"
+local seeds = require "support.seeds"
 local serialize = require "neap.base.serialize"
+
+ffi.cdef 'void *spec_malloc(size_t) asm("malloc"); void spec_free(void *) asm("free");'
+local libc = ffi.C
+
+local SYNTAX = "0123456789-+.e;:dsTiumzntf"
+local RARE = { 0 / 0, -math.huge, 1e300, 2 ^ 53, -7LL, 18446744073709551615ULL, quantity.time(5),
+  quantity.size(6), ("long"):rep(600) }
 
 local function round_trip(value)
   local text = assert(serialize.write(value))
@@ -15,15 +24,27 @@ end
 -- Returns a random value with at most `depth` levels of tables.
 local function random_value(r, depth)
   local kind = r:below(depth > 0 and 7 or 5)
+  if r:below(20) == 0 then return RARE[r:below(#RARE) + 1] end
   if kind == 0 then return r:below(2) == 0 end
   if kind == 1 then return r:below(1000) - 500 end
   if kind == 2 then return (r:below(1e6) - 5e5) / 7 end
   if kind <= 4 then return ("x\0;:"):rep(r:below(4)) .. r:below(100) end
   local t = {}
-  for i = 1, r:below(5) do t[i] = random_value(r, depth - 1) end
+  for i = 1, r:below(depth == 1 and 24 or 5) do t[i] = random_value(r, depth - 1) end
   for _ = 1, r:below(4) do t["k" .. r:below(9)] = random_value(r, depth - 1) end
   if r:below(3) == 0 then t[true], t[2.5], t["1"] = 1, "half", "text" end
   return t
+end
+
+-- Truncates a text, or replaces or inserts up to three bytes.
+local function damage(r, text)
+  if r:below(4) == 0 then return text:sub(1, r:below(#text)) end
+  for _ = 0, r:below(3) do
+    local at, pick = r:below(#text) + 1, r:below(#SYNTAX) + 1
+    local byte = r:below(3) == 0 and string.char(r:below(256)) or SYNTAX:sub(pick, pick)
+    text = text:sub(1, at - 1) .. byte .. text:sub(at + r:below(2))
+  end
+  return text
 end
 
 describe("serialize", function()
@@ -46,9 +67,44 @@ describe("serialize", function()
     local r = random.new(7)
     for _ = 1, 500 do
       local value = random_value(r, 4)
-      assert.same(value, round_trip(value))
+      assert(keys.deep_equal(value, round_trip(value)))
       assert.equal(serialize.write(value), serialize.write(round_trip(value)))
     end
+  end)
+
+  it("writes the bytes that stores and other members rely on", function()
+    for _, case in ipairs {
+      { "T7:fd1;td2;d-1.5;s0:d1;ts0:fs1:ats1:\255T0:",
+        { [true] = 2, [false] = 1, [-1.5] = "", true, [""] = false, a = true, ["\255"] = {} } },
+      { "d-0;", -1 / math.huge }, { "d-999999999999999;", 1 - 1e15 }, { "d1e+17;", 1e17 },
+      { "d0.10000000000000001;", 0.1 }, { "dnan;", 0 / 0 }, { "d-inf;", -math.huge },
+      { "d2.9802322387695313e-08;", 2 ^ -25 }, -- snprintf() would round this tie down.
+      { "i-9223372036854775808;", -9223372036854775807LL - 1 }, { "u7;", 7ULL },
+      { "m20;", quantity.time(20) }, { "z4000;", quantity.size(4000) },
+    } do
+      assert.equal(case[1], serialize.write(case[2]))
+      assert.equal(case[1], serialize.write(round_trip(case[2])))
+    end
+  end)
+
+  it("survives finalizers that change the table or serialize another", function()
+    local value, finalized = {}, 0
+    local function disturb()
+      finalized = finalized + 1
+      for key in pairs(value) do value[key] = nil end
+      assert.same({ 0.5, { "x" } }, round_trip { 0.5, { "x" } })
+    end
+    local interrupted = 0
+    for round = 1, 200 do
+      for index = 1, 100 do value[("%d.%d"):format(round, index):rep(20)] = { index / 7 } end
+      ffi.gc(ffi.new "char[1]", disturb)
+      local before = finalized
+      local text = assert(serialize.write(value))
+      if finalized > before then interrupted = interrupted + 1 end
+      for key in pairs(assert(serialize.read(text))) do assert.matches("^[%d.]+$", key) end
+      value = {}
+    end
+    assert.is_true(interrupted > 0)
   end)
 
   it("reports the path of a value that cannot be serialized", function()
@@ -57,6 +113,9 @@ describe("serialize", function()
     for expected, value in pairs {
       ["args.a.2: cannot serialize a function"] = { a = { 1, print } },
       ["args: cannot serialize a table as a table key"] = { [{}] = 1 },
+      ["args.true.1.5: cannot serialize a thread"] =
+        { [true] = { [1.5] = coroutine.create(print) } },
+      ["args.b: serialized size exceeds"] = { a = ("x"):rep(6e5), b = ("x"):rep(6e5), c = print },
       ["table nesting exceeds 32 levels"] = deep,
       ["serialized size exceeds 1000000 bytes"] = ("x"):rep(1000000),
       ["args: cannot serialize a cdata"] = ffi.new "char[3]",
@@ -67,21 +126,33 @@ describe("serialize", function()
     end
   end)
 
-  it("stays within bounds on truncated or corrupted input", function()
-    local r, rejected = random.new(3), 0
+  -- The sanitizers cannot see the end of a Lua string, so the input is in memory from malloc().
+  local function fuzz(seed)
+    local r, rejected = random.new(seed), 0
     for _ = 1, 2000 do
-      local text = serialize.write(random_value(r, 3))
-      if r:below(2) == 0 then
-        text = text:sub(1, r:below(#text))
-      else
-        local at = r:below(#text) + 1
-        text = text:sub(1, at - 1) .. string.char(r:below(256)) .. text:sub(at + 1)
+      local text = damage(r, serialize.write_body({ random_value(r, 3) }, "body"))
+      local copy = libc.spec_malloc(#text)
+      ffi.copy(copy, text, #text)
+      local value, is_malformed = serialize.read_body(copy, #text)
+      libc.spec_free(copy)
+      if is_malformed then rejected = rejected + 1 end
+      if value then
+        assert(serialize.is_valid(text:sub(5), #text - 4), text)
+        assert.equal(serialize.write(value), serialize.write(round_trip(value)))
       end
-      local _, at = serialize.read(text)
-      if not at then rejected = rejected + 1 end
-      assert(not at or at <= #text + 1)
     end
-    assert(rejected > 500)
+    assert(rejected > 500 and rejected < 1950, rejected)
+  end
+
+  it("stays within bounds on truncated or corrupted input", function() seeds.each(20, fuzz) end)
+
+  it("allocates little for tables that claim more entries than follow", function()
+    local text = ("T400000:t"):rep(31) .. ("?"):rep(1e6)
+    collectgarbage "stop"
+    finally(function() collectgarbage "restart" end)
+    local before = collectgarbage "count"
+    assert.is_nil((serialize.read(text)))
+    assert.is_true(collectgarbage "count" - before < 500)
   end)
 
   it("rejects malformed input and lengths that exceed it", function()
