@@ -32,6 +32,8 @@ neap.run(function()
   end)
   if not options.size then return end
   while #channel:view().members < options.members do neap.sleep "10ms" end
-  local body, send_options = ("x"):rep(options.size), { to = options.to }
-  while true do neap.assert(channel:send(body, send_options)) end
+  local filler, send_options = ("x"):rep(options.size - 10), { to = options.to }
+  for seqno = 1, math.huge do
+    neap.assert(channel:send(("%-10d"):format(seqno) .. filler, send_options))
+  end
 end)

@@ -3,13 +3,16 @@
 -- README.md describes the options, the messages and the output. With `batch=1`, it uses
 -- send_batch, the "batch" handler and msg.data instead of send, "message" and msg.body.
 
+local bit = require "bit"
 local ffi = require "ffi"
 local neap = require "neap"
 
 ffi.cdef "int bench_clock_gettime(int clock, long *time) asm(\"clock_gettime\");"
 
--- The first byte of a body is its kind. In DATA, the next two are the seqno modulo BODIES.
+-- The first byte of a body is its kind. In DATA, the next three are the seqno modulo SEQNOS, and
+-- the rest is filler. The bodies must differ, or a receiver's LuaJIT would reuse an existing string.
 local DATA, START, END = 0, 1, 2
+local HEADER_BYTES, SEQNOS = 4, 2 ^ 24
 local BURST, SAMPLES_PER_BURST = 250, 16
 local CLOCK_MONOTONIC, CLOCK_PROCESS_CPUTIME_ID = 1, 2
 
@@ -20,10 +23,6 @@ for _, word in ipairs(arg) do
 end
 local rank, size = options.rank, options.size
 io.stdout:setvbuf "line"
-
--- The sender cycles through prepared bodies. There must be so many that a receiver has garbage
--- collected each one before it arrives again. LuaJIT would otherwise reuse the existing string.
-local BODIES = size < 500 and 60000 or 20000
 
 local timespec = ffi.new "long[2]"
 local function read_clock(clock)
@@ -44,8 +43,9 @@ local start -- The clocks and the count at START, and the sender's start time in
 local sample_stride = options.burst and rank ~= 1
   and 1 + math.floor(options.burst / SAMPLES_PER_BURST)
 
-local function on_data(seqno, len)
-  if seqno ~= received % BODIES or len ~= size then fail "a message is missing or truncated" end
+local function on_data(low, middle, high, len)
+  local seqno = low + 256 * (middle + 256 * high)
+  if seqno ~= received % SEQNOS or len ~= size then fail "a message is missing or truncated" end
   if sample_stride and start and received % sample_stride == 0 then
     local bursts = math.floor((received - start.received) / options.burst)
     latencies[#latencies + 1] = now() - (start.due + bursts * options.interval)
@@ -78,35 +78,43 @@ end
 
 local function on_message(msg)
   local body = msg.body
-  local kind, low, high = body:byte(1, 3)
-  if kind == DATA then on_data(low + 256 * high, #body) else on_control(body) end
+  local kind, low, middle, high = body:byte(1, HEADER_BYTES)
+  if kind == DATA then on_data(low, middle, high, #body) else on_control(body) end
 end
 
 local function on_batch(list)
   for i = 1, #list do
     local msg = list[i]
     local data = msg.data
-    if data[0] == DATA then on_data(data[1] + 256 * data[2], msg.len) else on_control(msg.body) end
+    if data[0] == DATA then
+      on_data(data[1], data[2], data[3], msg.len)
+    else
+      on_control(msg.body)
+    end
   end
 end
 
 -- ---- Sending ------------------------------------------------------------------------------------
 
-local bodies, batches, sent = {}, {}, 0
+local FILLER = ("x"):rep(size - HEADER_BYTES)
+local sent = 0
 
-local function prepare_bodies()
-  for seqno = 0, BODIES - 1 do
-    local filler = ("%08d"):format(seqno):rep(size / 8 + 1):sub(4, size)
-    bodies[seqno] = string.char(DATA, seqno % 256, math.floor(seqno / 256)) .. filler
-  end
-  for first = 0, BODIES - 1, BURST do
-    batches[first] = { unpack(bodies, first, first + BURST - 1) }
-  end
+local function new_body(seqno)
+  local low, middle, high = seqno, bit.rshift(seqno, 8), bit.rshift(seqno, 16)
+  return string.char(DATA, bit.band(low, 255), bit.band(middle, 255), bit.band(high, 255)) .. FILLER
 end
 
 local function send_burst(channel, count)
-  for seqno = sent, sent + count - 1 do assert(channel:send(bodies[seqno % BODIES])) end
+  for seqno = sent, sent + count - 1 do assert(channel:send(new_body(seqno))) end
   sent = sent + count
+end
+
+local batch = {}
+
+local function send_batch(channel)
+  for i = 1, BURST do batch[i] = new_body(sent + i - 1) end
+  assert(channel:send_batch(batch))
+  sent = sent + BURST
 end
 
 local RSVP = { rsvp = true }
@@ -117,7 +125,7 @@ local function send_for(channel, from, seconds, count, is_measured)
   while count and sent < count or not count and now() < from + seconds do
     if options.workload == "rsvp" then
       local before = now()
-      assert(channel:send(bodies[sent % BODIES], RSVP))
+      assert(channel:send(new_body(sent), RSVP))
       sent = sent + 1
       if is_measured then latencies[#latencies + 1] = now() - before end
     elseif options.burst then
@@ -125,8 +133,7 @@ local function send_for(channel, from, seconds, count, is_measured)
       due = due + options.interval
       neap.sleep(("%dus"):format(math.max(0, math.ceil((due - now()) * 1e6))))
     elseif options.batch then
-      assert(channel:send_batch(batches[sent % BODIES]))
-      sent = sent + BURST
+      send_batch(channel)
     else
       send_burst(channel, BURST)
     end
@@ -146,7 +153,6 @@ neap.run(function()
     on = options.batch and { batch = on_batch } or { message = on_message } }))
   print "joined"
   if rank > options.senders then return end
-  prepare_bodies()
   while #channel:view().members < options.members do neap.sleep "5ms" end
   run_sender(channel)
 end)
