@@ -160,11 +160,12 @@ end
 -- A latency of `late` seconds indicates a loss. Messages further apart than xmit_interval count as
 -- separate bursts, so each is a last message.
 for _, row in ipairs {
-  { "last message", loss = 0.1, interval = 0.03, late = 0.003, seconds = 2 },
-  { "mid-stream", loss = 0.01, interval = 0.0002, late = 0.0008, seconds = 1 },
+  { "last message", discard = 0.1, interval = 0.03, late = 0.003, seconds = 2 },
+  { "mid-stream", discard = 0.01, interval = 0.0002, late = 0.0008, seconds = 1 },
 } do
   row.program, row.members, row.size, row.burst, row.runs = "c", 2, 100, 1, 3
-  row.edit = 'nakack { xmit_interval = "20ms" }'
+  row.edit = ('nakack { xmit_interval = "20ms" }, before("udp", discard { up = %g })')
+    :format(row.discard)
   add_detail_row("recovery C, " .. row[1], { row },
     function(series) return { { "p50_ms", series:median "p50" * 1e3 } } end)
 end

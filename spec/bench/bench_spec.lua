@@ -4,6 +4,7 @@ local Series = require "bench.series"
 local build = require "support.build"
 local group = require "bench.group"
 local json = require "dkjson"
+local loss = require "bench.loss"
 local namespace = require "support.namespace"
 local netns = require "support.netns"
 
@@ -45,9 +46,11 @@ describe("a benchmark group #once #slow", function()
   end
 
   for _, program in ipairs { "c", "lua" } do
-    it(("of %s members measures throughput under loss"):format(program), function()
+    it(("of %s members measures throughput under packet loss"):format(program), function()
+      if netns.unavailable() then return pending(netns.unavailable()) end
       local result = measure { program = program, members = 3, loss = 0.01, count = 25000 }
       assert_positive(result, "rate", "cores", "rss")
+      assert.near(0.01, result.loss, 0.005)
     end)
 
     it(("of %s members measures RSVP and one-way latency"):format(program), function()
@@ -65,6 +68,11 @@ describe("a benchmark group #once #slow", function()
 
   it("measures the batch functions of the Lua API", function()
     assert_positive(measure { program = "lua", batch = 1, count = 25000 }, "rate")
+  end)
+
+  it("measures multicasts of tables, and calls", function()
+    assert_positive(measure { program = "lua", workload = "table" }, "rate")
+    assert_positive(measure { program = "lua", workload = "call", outstanding = 4 }, "rate")
   end)
 
   it("measures several senders and round trips", function()
@@ -118,6 +126,38 @@ describe("a benchmark group #once #slow", function()
       assert_positive(group.parse(text), "p50", "packets")
     end)
   end
+end)
+
+describe("the check of packet loss #once #slow", function()
+  local function with_datagrams(probability, f)
+    if netns.unavailable() then return pending(netns.unavailable()) end
+    netns.with({ "ann", "bob" }, function(net)
+      loss.start(net, probability)
+      net:run("ann", ("bash -c 'for i in {1..400}; do echo >/dev/udp/%s/9; done'")
+        :format(net:address "bob"))
+      f(net)
+    end)
+  end
+
+  it("fails if the kernel has dropped nothing, or another share", function()
+    with_datagrams(0, function(net)
+      assert.equal(0, loss.check(net, 0))
+      assert.error_matches(function() loss.check(net, 0.01) end, "dropped 0 of %d+ datagrams")
+    end)
+    with_datagrams(0.5, function(net)
+      assert.error_matches(function() loss.check(net, 0.05) end, "expected 5%%")
+    end)
+  end)
+
+  it("fails if frames were larger than the MTU", function()
+    if netns.unavailable() then return pending(netns.unavailable()) end
+    netns.with({ "ann", "bob", mtu = 9000 }, function(net)
+      net.mtu = 1500
+      loss.start(net, 0)
+      net:run("ann", ("bash -c 'printf %%3000s >/dev/udp/%s/9'"):format(net:address "bob"))
+      assert.error_matches(function() loss.check(net, 0) end, "larger than the MTU")
+    end)
+  end)
 end)
 
 describe("the published throughput #once", function()

@@ -7,15 +7,17 @@
 --     program   "c", "lua", "state", "raw" or "jgroups"
 --     base      the stack to extend (default "lan")
 --     edit      a change to it, as in a stack file
---     loss      probability that the discard layer drops an incoming message
 --     env       environment variables of the members, as NAME=VALUE words
 --     cpus      pins the members to this many CPUs, in turn
 --     hosts     gives each member its own network namespace, with MTU 1500
+--     loss      like `hosts`, but the bridge forwards UDP datagrams singly, and drops each on its
+--               way to each member with this probability, which may be 0
 --     paused    the rank of a member that is stopped for the length of the measurement
 
 local build = require "support.build"
 local ffi = require "ffi"
 local jgroups = require "bench.jgroups"
+local loss = require "bench.loss"
 local netns = require "support.netns"
 
 ffi.cdef [[
@@ -27,7 +29,7 @@ local SIGKILL, SIGTERM, SIGCONT, SIGSTOP = 9, 15, 18, 19
 local POLL_SECONDS, TIMEOUT_SECONDS = 0.02, 180
 local IDLE_SECONDS = 1
 local OPTIONS = { "workload", "members", "senders", "size", "warmup", "seconds", "count", "burst",
-  "interval", "late", "batch", "offload", "state", "config", "paused" }
+  "interval", "late", "batch", "offload", "state", "config", "paused", "outstanding" }
 local DEFAULTS = { workload = "multicast", members = 4, senders = 1, size = 1000, warmup = 0.2,
   seconds = 0.5 }
 local PROGRAMS = {
@@ -78,13 +80,10 @@ function group.new() return setmetatable({ dir = build.temp_dir(), runs = 0 }, G
 -- Writes the stack file of a member and returns its path.
 function Group:write_stack(case, rank)
   local edits = { case.edit }
-  if case.loss then
-    table.insert(edits, ('before("udp", discard { up = %g })'):format(case.loss))
-  end
   if case.hosts and case.base == "tcp" then
     table.insert(edits, 'tcp { interface = "eth0" }')
     table.insert(edits, ('tcpping { initial_hosts = "%s[7800]" }'):format(self.net:address "m1"))
-  elseif case.hosts then
+  elseif self.net then
     table.insert(edits, 'udp { interface = "eth0" }')
   end
   -- Found the group without the usual wait for other members.
@@ -144,24 +143,28 @@ function Group:await(rank, word, nth)
   end
 end
 
-local function create_hosts(count)
+local function create_hosts(count, keeps_segments)
   local names = {}
   for rank = 1, count do names[rank] = "m" .. rank end
   local net = netns.new(names)
+  if not keeps_segments then return net end
   -- Keep segments together across the bridge, which stands in for a NIC's offloads.
   for _, name in ipairs(names) do net:run(name, "ip link set eth0 gso_max_segs 65535") end
   return net
 end
 
-local networks = {} -- By number of hosts.
+local networks = {} -- By number of hosts, and by whether they keep segments together.
 
 local function network_of(case)
-  networks[case.members] = networks[case.members] or create_hosts(case.members)
-  return networks[case.members]
+  local keeps_segments = not case.loss
+  local key = ("%d %s"):format(case.members, keeps_segments)
+  networks[key] = networks[key] or create_hosts(case.members, keeps_segments)
+  return networks[key]
 end
 
 function Group:start(case, program)
-  if case.hosts then self.net = network_of(case) end
+  if case.hosts or case.loss then self.net = network_of(case) end
+  if case.loss then loss.start(self.net, case.loss) end
   if case.base == "secure" then
     self.key_file = self.dir .. "/key"
     local text, code = build.run(("'%s' keygen %s"):format(build.neap, self.key_file))
@@ -213,12 +216,15 @@ function Group:collect(case)
   -- Stay off the CPU for as long as the run is known to last.
   if not case.count then netns.sleep(case.senders == 0 and IDLE_SECONDS or case.seconds) end
   if case.paused then ffi.C.bench_kill(self[case.paused].pid, SIGCONT) end
-  for rank = 1, case.senders > 0 and #self or 0 do
+  local reporters = case.workload == "call" and case.senders or #self
+  for rank = 1, case.senders > 0 and reporters or 0 do
     local fields = group.parse(self:await(rank, "result", self.runs))
     -- The sender of a stream counts too. If START waits behind a gap, a receiver gets most of the
     -- run at once, and measures far more than was ever sent per second.
-    local is_stream = case.workload == "multicast" or case.program == "raw"
-    if rank == 1 and case.senders == 1 and not is_stream then fields.rate = nil end
+    local is_round_trip = case.workload == "rsvp" or case.workload == "echo"
+    if rank == 1 and case.senders == 1 and is_round_trip and case.program ~= "raw" then
+      fields.rate = nil
+    end
     for name, value in pairs(fields) do
       merge(name, value, ({ rate = math.min, cores = add, drops = add })[name] or math.max)
     end
@@ -227,6 +233,7 @@ function Group:collect(case)
     merge("rss", 1024 * status_of(process):match "VmRSS:%s+(%d+)", math.max)
     merge("peak_rss", self:peak_rss(rank), math.max)
   end
+  if case.loss then result.loss = loss.check(self.net, case.loss) end
   return result
 end
 
@@ -240,9 +247,11 @@ end
 
 local function measure_jgroups(case)
   local key = ("%s %s %s"):format(case.workload, case.config, case.hosts)
+  -- The JVMs compete for the cores while they compile, so fewer of them need less time.
   local warmup = with_defaults { program = "jgroups", workload = case.workload, size = case.size,
-    config = case.config, senders = case.senders, hosts = case.hosts, warmup = 0,
-    seconds = jgroups.WARMUP_SECONDS }
+    config = case.config, senders = case.senders, hosts = case.hosts, members = case.members,
+    outstanding = case.outstanding, warmup = 0,
+    seconds = jgroups.WARMUP_SECONDS * case.members / DEFAULTS.members }
   local members = group.kept[key]
   if not members then
     members = group.new()
@@ -263,8 +272,8 @@ end
 
 --- Runs a case once. Raises an error if a member fails or misses a message.
 ---@return table result `rate` in messages/s, `cores`, `drops`, `p50` and `p99` in seconds,
----  `retained` in messages, and `packet`, `rss` and `peak_rss` in bytes, as far as the workload
----  reports them
+---  `retained` in messages, `loss` as a fraction, and `packet`, `rss` and `peak_rss` in bytes, as
+---  far as the workload reports them
 function group.measure(case)
   with_defaults(case)
   if case.program == "jgroups" then return measure_jgroups(case) end

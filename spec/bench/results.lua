@@ -40,11 +40,11 @@ local THROUGHPUT = { title = "Throughput",
   columns = { "Workload", "JGroups", "C", "Lua, `msg.data`", "Lua, `msg.body`" } }
 
 -- Returns the configurations that were the fastest in at least one round.
-local function winners(best)
+local function winners(best, configs)
   local names = {}
   local indexes = best:sorted "index"
   for position, index in ipairs(indexes) do
-    if index ~= indexes[position - 1] then table.insert(names, "`" .. CONFIGS[index] .. "`") end
+    if index ~= indexes[position - 1] then table.insert(names, "`" .. configs[index] .. "`") end
   end
   return table.concat(names, ", ")
 end
@@ -71,8 +71,41 @@ for _, workload in ipairs {
       local best = Series.fastest { ... }
       return {
         { workload.label, rate(best), rate(c), rate(data), rate(body) },
-        { "Ratio", winners(best), ratio(c, best, "rate"), ratio(data, best, "rate"),
+        { "Ratio", winners(best, CONFIGS), ratio(c, best, "rate"), ratio(data, best, "rate"),
           ratio(body, best, "rate") },
+      }
+    end,
+  })
+end
+
+-- ---- Tables and calls ---------------------------------------------------------------------------
+
+local VALUES = { title = "Tables and calls",
+  caption = "Thousands per second with a table of five fields, and the ratio to the fastest "
+    .. "JGroups configuration.",
+  columns = { "Workload", "JGroups", "Fastest", "Lua", "Ratio" } }
+
+for _, row in ipairs {
+  -- A flood of such small messages stalls udp.xml and tcp.xml, for up to minutes.
+  { name = "tables", label = "Multicasts", workload = "table",
+    configs = { "udp-new.xml", "tcp-new.xml" } },
+  { name = "calls", label = "Calls, 32 outstanding", workload = "call", configs = CONFIGS,
+    members = 2, outstanding = 32 },
+} do
+  local cases = { { program = "lua" } }
+  for _, config in ipairs(row.configs) do
+    table.insert(cases, { program = "jgroups", config = config })
+  end
+  for _, case in ipairs(cases) do
+    case.workload, case.seconds = row.workload, 1
+    case.members, case.outstanding = row.members, row.outstanding
+  end
+  add_row(VALUES, {
+    name = row.name, cases = cases, batch = row.name, unavailable = jgroups.unavailable,
+    measure = function(lua, ...)
+      local best = Series.fastest { ... }
+      return {
+        { row.label, rate(best), winners(best, row.configs), rate(lua), ratio(lua, best, "rate") },
       }
     end,
   })
@@ -125,20 +158,25 @@ add_comparison("rsvp", RSVP, { rsvp "jgroups", rsvp "c", rsvp "lua" }, "p50", MI
 -- ---- Loss and ordering --------------------------------------------------------------------------
 
 local COSTS = { title = "Loss and ordering",
-  caption = "1 kB multicasts, and the ratio to `lan` without loss, with the same API and senders.",
+  caption = "1 kB multicasts, and the ratio to `lan` without loss, with the same network, API and "
+    .. "senders.",
   columns = { "Workload", "Thousands/s", "Ratio" } }
 
 local function add_cost_row(name, label, case, base)
-  add_row(COSTS, { name = name, cases = { base, case }, measure = function(plain, series)
-    return { { label, rate(series), ratio(series, plain, "rate") } }
-  end })
+  add_row(COSTS, {
+    name = name, cases = { base, case }, unavailable = case.loss and netns.unavailable,
+    measure = function(plain, series)
+      return { { label, rate(series), ratio(series, plain, "rate") } }
+    end,
+  })
 end
 
 for _, api in ipairs { { "C", "c" }, { "Lua", "lua" } } do
   local name, program = unpack(api)
-  local lossless = { program = program, seconds = 1 }
+  local lossless = { program = program, loss = 0, seconds = 1 }
   for _, percent in ipairs { 1, 5 } do
-    add_cost_row(("loss %d%% %s"):format(percent, name), ("%d%% loss, %s"):format(percent, name),
+    add_cost_row(("loss %d%% %s"):format(percent, name),
+      ("%d%% packet loss, MTU 1500, %s"):format(percent, name),
       { program = program, loss = percent / 100, seconds = 1 }, lossless)
   end
 end

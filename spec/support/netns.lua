@@ -99,6 +99,9 @@ end
 local Net = {}
 Net.__index = Net
 
+--- The name by which Net:run reaches the namespace of the bridge.
+Net.BRIDGE = BRIDGE
+
 --- Returns the IPv4 address of a host.
 function Net:address(host) return "10.77.0." .. self.index[host] end
 

@@ -4,28 +4,94 @@
 // starts another run for each line of options on its standard input.
 
 import java.io.BufferedReader;
+import java.io.DataInput;
+import java.io.DataOutput;
+import java.io.IOException;
 import java.io.InputStreamReader;
 import java.nio.ByteBuffer;
 import java.util.Arrays;
 import java.util.HashMap;
 import java.util.Map;
+import java.util.concurrent.Semaphore;
 import java.util.concurrent.locks.LockSupport;
+import java.util.function.Supplier;
+import org.jgroups.Address;
 import org.jgroups.BytesMessage;
+import org.jgroups.Constructable;
 import org.jgroups.JChannel;
 import org.jgroups.Message;
+import org.jgroups.ObjectMessage;
 import org.jgroups.Receiver;
+import org.jgroups.blocks.MethodCall;
+import org.jgroups.blocks.RequestOptions;
+import org.jgroups.blocks.RpcDispatcher;
+import org.jgroups.conf.ClassConfigurator;
 import org.jgroups.protocols.BasicTCP;
 import org.jgroups.protocols.RSVP;
 import org.jgroups.protocols.pbcast.GMS;
 import org.jgroups.stack.ProtocolStack;
+import org.jgroups.util.SizeStreamable;
 
 public class Member implements Receiver {
   // A body starts with its kind, its sender's rank and the number of DATA messages sent before it.
   static final byte DATA = 0, START = 1, END = 2;
   static final int BURST = 250, SAMPLES_PER_BURST = 16, START_BYTES = 26, MAX_MEMBERS = 16;
+  static final short ORDER_MAGIC = 2000, ECHO_METHOD = 1;
+
+  // The equivalent of the table in member.lua. With a magic number and create(), JGroups neither
+  // sends the class name nor uses reflection.
+  public static class Order implements SizeStreamable, Constructable<Order> {
+    String item;
+    int count, id;
+    double price;
+    String[] tags;
+
+    static Order of(int id) {
+      Order order = new Order();
+      order.item = "bolt";
+      order.count = 12;
+      order.price = 3.25;
+      order.id = id;
+      order.tags = new String[] {"a", "b"};
+      return order;
+    }
+
+    @Override
+    public Supplier<Order> create() {
+      return Order::new;
+    }
+
+    @Override
+    public int serializedSize() {
+      int size = Short.BYTES + item.length() + 2 * Integer.BYTES + Double.BYTES + Byte.BYTES;
+      for (String tag : tags) size += Short.BYTES + tag.length();
+      return size;
+    }
+
+    @Override
+    public void writeTo(DataOutput out) throws IOException {
+      out.writeUTF(item);
+      out.writeInt(count);
+      out.writeDouble(price);
+      out.writeInt(id);
+      out.writeByte(tags.length);
+      for (String tag : tags) out.writeUTF(tag);
+    }
+
+    @Override
+    public void readFrom(DataInput in) throws IOException {
+      item = in.readUTF();
+      count = in.readInt();
+      price = in.readDouble();
+      id = in.readInt();
+      tags = new String[in.readByte()];
+      for (int i = 0; i < tags.length; i++) tags[i] = in.readUTF();
+    }
+  }
 
   final Map<String, String> options = new HashMap<>();
   JChannel channel;
+  RpcDispatcher dispatcher; // Only for the workload "call".
   int rank, senders, sent;
 
   // JGroups delivers the messages of one sender one at a time, and SEQUENCER relays those of several
@@ -54,6 +120,11 @@ public class Member implements Receiver {
     return ProcessHandle.current().info().totalCpuDuration().orElseThrow().toNanos();
   }
 
+  static void fail(String reason) {
+    System.out.println("failed: " + reason);
+    Runtime.getRuntime().halt(1);
+  }
+
   void record(long latency) {
     latencies[recorded++ % latencies.length] = latency;
   }
@@ -62,12 +133,14 @@ public class Member implements Receiver {
 
   @Override
   public void receive(Message message) {
+    if (message instanceof ObjectMessage) {
+      if (message.<Order>getObject().id != nextSeqno[1]++) fail("a message is missing");
+      received++;
+      return;
+    }
     ByteBuffer body = ByteBuffer.wrap(message.getArray(), message.getOffset(), message.getLength());
     byte kind = body.get(), sender = body.get();
-    if (body.getInt() != nextSeqno[sender]) {
-      System.out.println("failed: a message is missing");
-      Runtime.getRuntime().halt(1);
-    }
+    if (body.getInt() != nextSeqno[sender]) fail("a message is missing");
     if (kind == DATA) {
       if (burst > 0 && rank != 1 && received % (1 + burst / SAMPLES_PER_BURST) == 0)
         record(System.nanoTime() - (firstDue + (received - receivedAtStart) / burst * interval));
@@ -116,6 +189,7 @@ public class Member implements Receiver {
 
   void sendFor(long start, long duration, boolean isMeasured) throws Exception {
     boolean isRsvp = options.get("workload").equals("rsvp");
+    boolean isTable = options.get("workload").equals("table");
     int size = (int) number("size"), paced = (int) number("burst");
     long due = start, period = nanoseconds("interval");
     for (long now; (now = System.nanoTime()) - start < duration; ) {
@@ -125,14 +199,42 @@ public class Member implements Receiver {
         if (isMeasured) record(System.nanoTime() - now);
         continue;
       }
-      for (int i = paced > 0 ? paced : BURST; i > 0; i--)
-        channel.send(new BytesMessage(null, newBody(DATA, size).array()));
+      for (int i = paced > 0 ? paced : BURST; i > 0; i--) {
+        if (isTable) channel.send(new ObjectMessage(null, Order.of(sent++)));
+        else channel.send(new BytesMessage(null, newBody(DATA, size).array()));
+      }
       due += period;
       while (paced > 0 && (now = System.nanoTime()) < due) LockSupport.parkNanos(due - now);
     }
   }
 
+  // Keeps `outstanding` calls to m2 pending for `duration`. Returns the calls per second.
+  double callFor(long duration) throws Exception {
+    int outstanding = (int) number("outstanding"), first = sent;
+    Semaphore window = new Semaphore(outstanding);
+    Address server = channel.getView().getMembers().get(1);
+    RequestOptions sync = RequestOptions.SYNC();
+    long start = System.nanoTime();
+    while (System.nanoTime() - start < duration) {
+      window.acquire();
+      int id = sent++;
+      MethodCall call = new MethodCall(ECHO_METHOD, Order.of(id));
+      dispatcher.<Order>callRemoteMethodWithFuture(server, call, sync)
+          .whenComplete((reply, problem) -> {
+            if (reply == null || reply.id != id) fail("call: wrong reply or " + problem);
+            window.release();
+          });
+    }
+    window.acquire(outstanding);
+    return (sent - first) * 1e9 / (System.nanoTime() - start);
+  }
+
   void runSender() throws Exception {
+    if (dispatcher != null) {
+      callFor(nanoseconds("warmup"));
+      System.out.println("result rate=" + callFor(nanoseconds("seconds")));
+      return;
+    }
     sendFor(System.nanoTime(), nanoseconds("warmup"), false);
     long start = System.nanoTime();
     channel.send(new BytesMessage(null, newBody(START, START_BYTES).putLong(start)
@@ -152,6 +254,11 @@ public class Member implements Receiver {
       channel.getProtocolStack().insertProtocol(rsvp, ProtocolStack.Position.ABOVE, GMS.class);
       rsvp.setProtocolStack(channel.getProtocolStack());
       rsvp.init();
+    }
+    ClassConfigurator.add(ORDER_MAGIC, Order.class);
+    if (options.get("workload").equals("call")) {
+      // A MethodInvoker avoids reflection.
+      dispatcher = new RpcDispatcher(channel, this).setMethodInvoker((target, id, args) -> args[0]);
     }
     // Several groups run at the same time, and tcp.xml has no property for its port.
     if (channel.getProtocolStack().getTransport() instanceof BasicTCP)

@@ -10,7 +10,7 @@ local neap = require "neap"
 ffi.cdef "int bench_clock_gettime(int clock, long *time) asm(\"clock_gettime\");"
 
 -- The first byte of a body is its kind. In DATA, the next three are the seqno modulo SEQNOS, and
--- the rest is filler. The bodies must differ, or a receiver's LuaJIT would reuse an existing string.
+-- the rest is filler. If bodies did not differ, a receiver's LuaJIT would reuse one string.
 local DATA, START, END = 0, 1, 2
 local HEADER_BYTES, SEQNOS = 4, 2 ^ 24
 local BURST, SAMPLES_PER_BURST = 250, 16
@@ -82,6 +82,13 @@ local function on_message(msg)
   if kind == DATA then on_data(low, middle, high, #body) else on_control(body) end
 end
 
+local function on_value(msg)
+  local value = msg.value
+  if type(value) == "string" then return on_control(value) end
+  if value.id ~= received then fail "a message is missing" end
+  received = received + 1
+end
+
 local function on_batch(list)
   for i = 1, #list do
     local msg = list[i]
@@ -104,8 +111,14 @@ local function new_body(seqno)
   return string.char(DATA, bit.band(low, 255), bit.band(middle, 255), bit.band(high, 255)) .. FILLER
 end
 
+local function new_order(id)
+  return { item = "bolt", count = 12, price = 3.25, id = id, tags = { "a", "b" } }
+end
+
+local new_message = options.workload == "table" and new_order or new_body
+
 local function send_burst(channel, count)
-  for seqno = sent, sent + count - 1 do assert(channel:send(new_body(seqno))) end
+  for seqno = sent, sent + count - 1 do assert(channel:send(new_message(seqno))) end
   sent = sent + count
 end
 
@@ -148,11 +161,38 @@ local function run_sender(channel)
   assert(channel:send(("%c%d"):format(END, sent)))
 end
 
+-- Keeps `outstanding` calls to m2 pending for `seconds`. Returns the calls per second.
+local function call_for(channel, seconds)
+  local from, first, callers = now(), sent, options.outstanding
+  local finish
+  for _ = 1, callers do
+    neap.spawn(function()
+      while now() < from + seconds do
+        local id = sent
+        sent = sent + 1
+        local reply, code = channel:call("m2", "echo", new_order(id))
+        if not reply or reply.id ~= id then fail("call: " .. (code or "wrong reply")) end
+      end
+      callers, finish = callers - 1, now()
+    end)
+  end
+  repeat neap.sleep "20ms" until callers == 0
+  return (sent - first) / (finish - from)
+end
+
+local function run_caller(channel)
+  call_for(channel, options.warmup)
+  print(("result rate=%g"):format(call_for(channel, options.seconds)))
+end
+
 neap.run(function()
-  local channel = neap.assert(neap.join(options.group, { stack = options.stack, name = "m" .. rank,
-    on = options.batch and { batch = on_batch } or { message = on_message } }))
+  local handlers = options.batch and { batch = on_batch }
+    or { message = options.workload == "table" and on_value or on_message }
+  local channel = neap.assert(neap.join(options.group,
+    { stack = options.stack, name = "m" .. rank, on = handlers }))
+  if options.workload == "call" then channel:serve("echo", function(order) return order end) end
   print "joined"
   if rank > options.senders then return end
   while #channel:view().members < options.members do neap.sleep "5ms" end
-  run_sender(channel)
+  if options.workload == "call" then run_caller(channel) else run_sender(channel) end
 end)
