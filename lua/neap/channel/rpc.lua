@@ -152,6 +152,10 @@ end
 
 -- ---- Calling ------------------------------------------------------------------------------------
 
+-- ffi.new would parse these declarations for every call.
+local Names, CallPointer = ffi.typeof "const char *[?]", ffi.typeof "struct neap_call *[1]"
+local CallArgs = ffi.typeof "struct neap_call_args"
+
 --- Starts a call in the C channel, without sending its request. A replay calls this too.
 ---@param args table the fields of struct neap_call_args, with `to` as a list of strings
 ---@return ffi.cdata*|nil call struct neap_call, borrowed
@@ -164,15 +168,16 @@ function Rpc:start(args)
   end
   if not private.view then return errors.failure "not joined" end
   self.world:input { "call", private.label, args }
-  local names = to and ffi.new("const char *[?]", #to + 1)
+  local names = to and Names(#to + 1)
   for index = 1, to and #to or 0 do names[index - 1] = assert(to[index]) end
   self.names = names -- The struct does not keep the array from being collected.
-  local call = ffi.new "struct neap_call *[1]"
+  local call, c_args = CallPointer(), CallArgs()
+  c_args.to, c_args.to_count = names, to and #to or 0
+  c_args.no_loopback, c_args.mode = args.no_loopback or false, args.mode
+  c_args.correlator, c_args.len = args.correlator, args.len
+  c_args.timeout = args.timeout or DEFAULT_TIMEOUT
   self.world:now() -- Updates the clock from which the timeout counts.
-  local code = C.neap_channel_call(private.pointer, ffi.new("struct neap_call_args", {
-    to = names, to_count = to and #to, no_loopback = args.no_loopback, mode = args.mode,
-    correlator = args.correlator, len = args.len,
-    timeout = args.timeout or DEFAULT_TIMEOUT }), call)
+  local code = C.neap_channel_call(private.pointer, c_args, call)
   if code == 0 then return call[0] end
   local detail = code == C.NEAP_WOULD_BLOCK and "too many calls are pending"
     or code == C.NEAP_REFUSED and private.has_consensus
