@@ -255,7 +255,7 @@ static void push_number(lua_State *L, struct neap_slice text)
   lua_pushnumber(L, number);
 }
 
-static void decode(lua_State *L, struct neap_reader *r, struct neap_value_token token, int depth);
+static void decode(lua_State *L, struct neap_reader *r, bool is_key, int depth);
 
 static void decode_table(lua_State *L, struct neap_reader *r, uint32_t count, int depth)
 {
@@ -265,16 +265,17 @@ static void decode_table(lua_State *L, struct neap_reader *r, uint32_t count, in
   luaL_checkstack(L, LUA_MINSTACK, NULL);
   lua_createtable(L, is_list ? size : 0, is_list ? 0 : size);
   for (uint32_t i = 0; i < count; i++) {
-    decode(L, r, neap_value_next_key(r), depth + 1);
-    decode(L, r, neap_value_next(r), depth + 1);
+    decode(L, r, true, depth + 1);
+    decode(L, r, false, depth + 1);
     if (r->fault) return;
     lua_rawset(L, -3);
   }
 }
 
-/* Pushes the value that starts with `token`. After a fault, the top of the stack is undefined. */
-static void decode(lua_State *L, struct neap_reader *r, struct neap_value_token token, int depth)
+/* Pushes the next value. After a fault, the top of the stack is undefined. */
+static void decode(lua_State *L, struct neap_reader *r, bool is_key, int depth)
 {
+  struct neap_value_token token = is_key ? neap_value_next_key(r) : neap_value_next(r);
   if (token.tag == 's') {
     lua_pushlstring(L, (const char *)token.text.at, token.text.len);
   } else if (token.tag == 'd') {
@@ -307,7 +308,7 @@ static int deserialize(lua_State *L)
     return 1;
   }
   struct neap_reader r = neap_reader_of(bytes + start - 1, (size_t)(end - start + 1));
-  decode(L, &r, neap_value_next(&r), 0);
+  decode(L, &r, false, 0);
   if (r.fault) {
     lua_pushnil(L);
     return 1;

@@ -10,7 +10,7 @@
 enum { MAX_DIGITS = 20, MAX_LENGTH_DIGITS = 10, MAX_EXPONENT_DIGITS = 3, MAX_NUMBER_BYTES = 32 };
 
 /* Skips `text` if it is next. */
-static bool skip(struct neap_reader *r, const char *text)
+static inline bool skip(struct neap_reader *r, const char *text)
 {
   size_t len = strlen(text);
   if (neap_reader_remaining(r) < len || memcmp(r->at, text, len)) return false;
