@@ -18,7 +18,7 @@
 /* ---- Encoding ---- */
 
 /* The Lua stack of core.serialize: its arguments, and then two objects of the encoder. */
-enum { VALUE = 1, NAME, LIMIT, PREFIX, FORMAT_REAL, FORMAT_CDATA, BUFFER, KEYS };
+enum { VALUE = 1, NAME, LIMIT, PREFIX, MAKE_SUFFIX, STRING_FORMAT, FORMAT_CDATA, BUFFER, KEYS };
 
 /* The output and the keys of a table stay on the C stack up to these sizes. */
 enum { SMALL_OUTPUT = 2048, SMALL_TABLE = 16 };
@@ -29,9 +29,9 @@ struct encoder {
   lua_State *L;
   char *bytes; /* On the C stack, or in the userdata at BUFFER. */
   size_t len, capacity;
-  size_t limit; /* Of `len`, without the prefix. */
+  size_t limit; /* Maximum size of the encoding, excluding the prefix. */
   size_t prefix_len;
-  bool is_full; /* Something was not appended, because it would have exceeded `limit`. */
+  bool exceeds_limit; /* Something was therefore not appended. */
   /* The length of the list at KEYS. It has the keys of the tables that are being encoded, and keeps
    * the garbage collector from freeing them. */
   int key_count;
@@ -48,7 +48,7 @@ struct key {
 static void append(struct encoder *e, const char *bytes, size_t len)
 {
   if (e->len + len > e->prefix_len + e->limit) {
-    e->is_full = true;
+    e->exceeds_limit = true;
     return;
   }
   if (e->len + len > e->capacity) {
@@ -85,8 +85,8 @@ static bool append_result(struct encoder *e)
   return text != NULL;
 }
 
-/* Formats other numbers than integers with string.format. Unlike snprintf(), that ignores the
- * locale, and the two round the last digit differently. */
+/* All but small integers go through string.format. snprintf() depends on the locale, and rounds
+ * ties differently, which would change the bytes of stored values. */
 static void append_number(struct encoder *e, double number)
 {
   bool is_negative_zero = number == 0 && signbit(number);
@@ -94,7 +94,7 @@ static void append_number(struct encoder *e, double number)
     append_integer(e, 'd', (int64_t)number, ';');
     return;
   }
-  lua_pushvalue(e->L, FORMAT_REAL);
+  lua_pushvalue(e->L, STRING_FORMAT);
   lua_pushliteral(e->L, "d%.17g;");
   lua_pushnumber(e->L, number);
   lua_call(e->L, 2, 1);
@@ -135,7 +135,8 @@ static void sort_keys(struct encoder *e, struct key *keys, int count)
 /* Pushes the text of a problem, and returns false. */
 #define FAIL(L, ...) (lua_pushfstring(L, ": " __VA_ARGS__), false)
 
-/* Puts a key before the path and the problem that are on top of the stack. Returns false. */
+/* Puts a key before the path and the problem that are on top of the stack. Returns false. The
+ * slots of the failed levels stay on the stack, which LuaJIT grows as they are pushed. */
 static bool fail_at(lua_State *L, const struct key *key)
 {
   lua_pushliteral(L, ".");
@@ -204,11 +205,13 @@ static bool encode(struct encoder *e, int depth)
     lua_call(L, 1, 1);
     if (!append_result(e)) return FAIL(L, "cannot serialize a %s", lua_typename(L, type));
   }
-  if (e->is_full) return FAIL(L, "serialized size exceeds %d bytes", (int)e->limit);
+  if (e->exceeds_limit) return FAIL(L, "serialized size exceeds %d bytes", (int)e->limit);
   return true;
 }
 
-/* core.serialize(value, name, limit, prefix, string.format, format_cdata) -> bytes | nil, problem
+/* core.serialize(value, name, limit, prefix, make_suffix, string.format, format_cdata)
+ *   -> bytes | nil, problem
+ * The optional make_suffix(pointer, len) gets the output, and returns a string to append to it.
  * format_cdata(value) returns the encoding of any other type than Lua's basic five, or nil. */
 static int serialize(lua_State *L)
 {
@@ -220,15 +223,23 @@ static int serialize(lua_State *L)
   if (lua_istable(L, VALUE)) lua_createtable(L, SMALL_TABLE, 0);
   append(&e, prefix, e.prefix_len);
   lua_pushvalue(L, VALUE);
-  if (encode(&e, 0)) {
-    lua_pushlstring(L, e.bytes, e.len);
-    return 1;
+  if (!encode(&e, 0)) {
+    lua_pushnil(L);
+    lua_pushvalue(L, NAME);
+    lua_pushvalue(L, -3);
+    lua_concat(L, 2);
+    return 2;
   }
-  lua_pushnil(L);
-  lua_pushvalue(L, NAME);
-  lua_pushvalue(L, -3);
-  lua_concat(L, 2);
-  return 2;
+  if (lua_isfunction(L, MAKE_SUFFIX)) {
+    lua_pushvalue(L, MAKE_SUFFIX);
+    lua_pushlightuserdata(L, e.bytes);
+    lua_pushinteger(L, (lua_Integer)e.len);
+    lua_call(L, 2, 1);
+    e.limit += lua_objlen(L, -1);
+    append_result(&e);
+  }
+  lua_pushlstring(L, e.bytes, e.len);
+  return 1;
 }
 
 /* ---- Decoding ---- */
@@ -268,7 +279,11 @@ static void decode_table(lua_State *L, struct neap_reader *r, uint32_t count, in
     decode(L, r, true, depth + 1);
     decode(L, r, false, depth + 1);
     if (r->fault) return;
-    lua_rawset(L, -3);
+    /* Assigning nil can make LuaJIT rehash a table without growing it, in quadratic time. */
+    if (lua_isnil(L, -1))
+      lua_pop(L, 2);
+    else
+      lua_rawset(L, -3);
   }
 }
 

@@ -20,7 +20,7 @@ enum { KEEPALIVE_IDLE = NEAP_KEEPALIVE_IDLE / NEAP_S(1), KEEPALIVE_INTERVAL = 5 
  * overtake them, and by default they grow to many seconds of a slow link. */
 enum { MAX_UNSENT_BYTES = 16384 };
 
-/* For a layer that supplies no buffer. It is on the stack, which may be small inside a host. */
+/* For a layer that supplies no buffer. It is on the C stack, which a host may keep small. */
 enum { READ_BUFFER_SIZE = 65536 };
 
 enum socket_state { LISTENING, CONNECTING, ESTABLISHED, ENDED };

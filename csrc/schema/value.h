@@ -17,9 +17,9 @@
 #include "base/bytes.h"
 #include "base/export.h"
 
-/* The body of a message is a table if it starts with these bytes, which the encoding follows. They
- * are in the body rather than in a header, so that layers need not know about them. Neither UTF-8
- * text nor MessagePack can start with the first one. */
+/* A message whose body starts with these bytes carries a table, and its encoding follows them. The
+ * mark is in the body rather than in a header, so that layers need not know about it. Neither UTF-8
+ * text nor MessagePack can start with the first byte. */
 #define NEAP_TABLE_PREFIX "\301Lua"
 
 /* A scalar, or the start of a table. */

@@ -83,6 +83,7 @@ describe("the packet buffer #real #slow", function()
           assert_has(timeline, name .. "  arrived.*" .. name .. "  delivered")
         end
         assert_has(timeline, "bob  delivered")
+        assert_has(timeline, "Only the length and the first 48 bytes of the body were compared")
         assert_has(ann:follow { from = "bob", to = "cho", body = "for cho" }, "cho  delivered")
       end)
     end)

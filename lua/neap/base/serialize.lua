@@ -5,6 +5,7 @@
 
 local C = require "neap.base.cdef"
 local core = require "neap.core"
+local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local quantity = require "neap.base.quantity"
 
@@ -22,8 +23,8 @@ local BYTES = ffi.typeof "const uint8_t *"
 local function format_cdata(value)
   -- ffi.istype accepts a type itself too.
   if type(value) ~= "cdata" or tostring(value):find "^ctype<" then return nil end
-  if ffi.istype(signed, value) then return ("i%d;"):format(value) end
-  if ffi.istype(unsigned, value) then return ("u%u;"):format(value) end
+  if ffi.istype(signed, value) then return ("i%d;"):format(signed(value)) end
+  if ffi.istype(unsigned, value) then return ("u%u;"):format(unsigned(value)) end
   if not quantity.is(value) then return nil end
   return (quantity.unit(value) == "ns" and "m%u;" or "z%u;"):format(value.number)
 end
@@ -41,10 +42,13 @@ end
 ---@param value any
 ---@param path? string name of the value in error messages (default "value")
 ---@param limit? number maximum size in bytes (default 1 MB)
+---@param make_suffix? fun(bytes: lightuserdata, len: integer): string Returns what to append to
+---  the encoding, of which there is then never a string without it.
 ---@return string? bytes
 ---@return string? error names the offending element, as in "args.f: cannot serialize a function"
-function serialize.write(value, path, limit)
-  return core.serialize(value, path or "value", limit or MAX_BYTES, "", string.format, format_cdata)
+function serialize.write(value, path, limit, make_suffix)
+  return core.serialize(value, path or "value", limit or MAX_BYTES, "", make_suffix, string.format,
+    format_cdata)
 end
 
 --- Deserializes one value. Malformed input raises no error.
@@ -52,15 +56,33 @@ end
 ---@param at? integer start position (default 1)
 ---@return any value
 ---@return integer? next position after the value; nil if the input is malformed
-function serialize.read(text, at) return core.deserialize(text, at or 1, #text, make_cdata) end
+function serialize.read(text, at)
+  assert(type(text) == "string", "expected a string")
+  return core.deserialize(text, at or 1, #text, make_cdata)
+end
 
---- Returns the body of a message that carries a table. The results are as for serialize.write.
----@param value table
----@param path string
----@return string? body
----@return string? error
-function serialize.write_body(value, path)
-  return core.serialize(value, path, MAX_BYTES, TABLE_PREFIX, string.format, format_cdata)
+--- Tests whether a string is exactly one value and `suffix_len` further bytes. Decodes nothing.
+---@param text string
+---@param suffix_len integer
+---@return boolean
+function serialize.is_valid(text, suffix_len)
+  return #text > suffix_len and C.neap_value_is_valid(text, #text - suffix_len)
+end
+
+-- ---- Tables as the bodies of messages -----------------------------------------------------------
+
+--- Returns the body that carries a table, and any other value as it is.
+---@param value any
+---@param operation? string Names the caller in the error for a table that cannot be serialized.
+---  Without it, such a table is returned as it is.
+---@param path? string name of the table in that error (default "body")
+---@return any body
+function serialize.to_body(value, operation, path)
+  if type(value) ~= "table" then return value end
+  local body, problem = core.serialize(value, path or "body", MAX_BYTES, TABLE_PREFIX, nil,
+    string.format, format_cdata)
+  if problem and operation then errors.raise("%s: %s", operation, problem) end
+  return body or value
 end
 
 --- Returns the table that the body of a message carries. Otherwise returns nil, and whether the
@@ -81,8 +103,29 @@ function serialize.read_body(body, len)
   return nil, true
 end
 
---- Tests whether the first `len` bytes of a string are exactly one value, without decoding it.
----@type fun(text: string, len: integer): boolean
-serialize.is_valid = C.neap_value_is_valid
+--- Returns the table that a body carries, and any other value as it is, even a malformed body.
+---@param body any
+---@return any value
+function serialize.from_body(body)
+  return type(body) == "string" and serialize.read_body(body, #body) or body
+end
+
+--- Like serialize.from_body, but allows for a body from a packet buffer, which has zeros in place
+--- of all but its first bytes. The table then has only the entries that are whole.
+---@param body any
+---@return any value
+---@return boolean? is_partial
+function serialize.preview_body(body)
+  local kept = C.NEAP_BUFFER_BODY_BYTES
+  local at = type(body) == "string" and body:match("^" .. TABLE_PREFIX .. "T%d+:()")
+  if not at or not body:find("^%z+$", kept + 1) then return serialize.from_body(body) end
+  local start, entries = body:sub(1, kept), {}
+  while at do
+    local key, value_at = serialize.read(start, at)
+    if not value_at or key == nil or key ~= key then break end
+    entries[key], at = serialize.read(start, value_at)
+  end
+  return entries, true
+end
 
 return serialize

@@ -13,6 +13,7 @@ local ByteMap = require "neap.blocks.byte_map"
 local C = require "neap.base.cdef"
 local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
+local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local map_value = require "neap.blocks.map_value"
 local public = require "neap.base.public"
@@ -26,19 +27,23 @@ local DEFAULT_QUOTA = 1e9
 local ENTRY_OVERHEAD = 48 -- About what ByteMap and malloc need for an entry.
 local SIZE_FORMAT = "%010d" -- With a fixed width, a map's own cost does not change.
 
-local function tag_of(text) return ByteMap.tag(C.neap_bind_hash(0, 0, text, #text)) end
+ffi.cdef 'int neap_map_memcmp(const void *a, const void *b, size_t len) asm("memcmp");'
 
--- Compares two stored values. Their tags do not count, because release 0.2 calculated other ones.
+local function tag_of(bytes, len) return ByteMap.tag(C.neap_bind_hash(0, 0, bytes, len)) end
+
+-- Compares two stored values without their tags. Release 0.2 hashed values differently, and its
+-- stores are still read.
 local function is_same(a, b)
   if a == b then return true end
-  return a and b and #a == #b and a:sub(1, -TAG_BYTES - 1) == b:sub(1, -TAG_BYTES - 1)
+  if type(a) ~= "string" or type(b) ~= "string" or #a ~= #b or #a < TAG_BYTES then return false end
+  return ffi.C.neap_map_memcmp(a, b, #a - TAG_BYTES) == 0
 end
 
 local function prefix_of(name) return #name .. ":" .. name end
 
 local function encode_key(prefix, key)
   ByteMap.advance_collector(key)
-  return prefix .. key .. tag_of(key)
+  return prefix .. key .. tag_of(key, #key)
 end
 
 local function decode_key(prefix, key)
@@ -196,9 +201,7 @@ local Map = {}
 Map.__index = Map
 
 local function encode(operation, name, value)
-  local bytes = map_value.encode(operation, name, value)
-  ByteMap.advance_collector(bytes)
-  return bytes and bytes .. tag_of(bytes)
+  return map_value.encode(operation, name, value, tag_of)
 end
 
 local function write(map, operation, options, key, value, expected)

@@ -1,7 +1,7 @@
 -- The keys, values and watchers of both kinds of map.
 --
 -- A map keeps a value in its canonical serialized form, followed by a tag (byte_map.lua). Equal
--- values therefore have equal bytes, and every reader gets a copy of its own.
+-- values therefore have equal bytes before the tag, and every reader gets a copy of its own.
 
 local ByteMap = require "neap.blocks.byte_map"
 local C = require "neap.base.cdef"
@@ -27,10 +27,11 @@ end
 
 --- Serializes a value, or raises a usage error. The send limits its size.
 ---@param name string names the value in the error
+---@param make_tag? fun(bytes: lightuserdata, len: integer): string see serialize.write
 ---@return string|false bytes false for nil
-function map_value.encode(operation, name, value)
+function map_value.encode(operation, name, value, make_tag)
   if type(value) == "nil" then return false end
-  local bytes, problem = serialize.write(value, name, math.huge)
+  local bytes, problem = serialize.write(value, name, math.huge, make_tag)
   return bytes or errors.raise("%s: %s", operation, problem)
 end
 
@@ -43,8 +44,8 @@ end
 
 --- Tests whether input from the network is one serialized value other than nil, and a tag.
 function map_value.is_valid(bytes)
-  local len = type(bytes) == "string" and #bytes - ByteMap.TAG_BYTES or 0
-  return len > 0 and bytes:byte() ~= NIL and serialize.is_valid(bytes, len)
+  if type(bytes) ~= "string" or bytes:byte() == NIL then return false end
+  return serialize.is_valid(bytes, ByteMap.TAG_BYTES)
 end
 
 --- Returns a function that counts a write with an invalid value. Its warnings are rate-limited.

@@ -23,8 +23,8 @@ local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local ladder = require "neap.debug.ladder"
 local quantity = require "neap.base.quantity"
+local serialize = require "neap.base.serialize"
 local trace = require "neap.debug.trace"
-local wire_body = require "neap.wire.body"
 local wire_format = require "neap.wire.format"
 
 local breakpoint = {}
@@ -552,7 +552,7 @@ function Sim:held_edit(index, changes)
   end
   for _, name in ipairs(keys.sorted(changes)) do
     if name == "body" then
-      local body = wire_body.encode(changes.body, "held_edit")
+      local body = serialize.to_body(changes.body, "held_edit")
       if type(body) ~= "string" then
         errors.raise("held_edit: 'body' must be a string or a table, got %s", type(body))
       end

@@ -26,8 +26,8 @@ local format = require "neap.base.format"
 local introspect = require "neap.runtime.introspect"
 local new_box = require("neap.runtime.message").box
 local peer_name = require("neap.runtime.message").name
+local serialize = require "neap.base.serialize"
 local time_slice = require "neap.base.time_slice"
-local wire_body = require "neap.wire.body"
 local wire_format = require "neap.wire.format"
 
 local follow = {}
@@ -86,7 +86,7 @@ function follow.parse_query(query)
     if found == nil or type(found) == "string" then return found end
     errors.raise("follow: 'from' and 'to' must be member names or channels, got %s", type(found))
   end
-  local body = wire_body.encode(query.body, "follow")
+  local body = serialize.to_body(query.body, "follow")
   if type(query.seqno) ~= "number" and type(body) ~= "string" then
     errors.raise("follow: expected 'seqno' (a number) or 'body' (a string or a table) to select "
       .. "the message, got %s and %s", type(query.seqno), type(query.body))
@@ -215,6 +215,11 @@ local function find_body(self, packets)
       first.differs = true
     end
   end)
+  if #wanted > (self.source.body_bytes or #wanted) then
+    local note = "Only the length and the first %d bytes of the body were compared; to select "
+      .. "among similar messages, give 'seqno'."
+    table.insert(self.source.notes, note:format(self.source.body_bytes))
+  end
   for index = #candidates, 1, -1 do
     local candidate = candidates[index]
     if not candidate.differs then return candidate.message, candidate.seqno end

@@ -8,11 +8,11 @@ local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
+local serialize = require "neap.base.serialize"
 local slice = require "neap.wire.slice"
 local suggest = require "neap.base.suggest"
 local validators = require "neap.layer.validators"
 local value_names = require "neap.wire.value_names"
-local wire_body = require "neap.wire.body"
 
 local inject = {}
 
@@ -131,7 +131,7 @@ function inject.packet(world, from, to, options)
         suggest.nearest(name, keys.sorted(channels)))
     end
   end
-  local body = wire_body.encode(options.body, "inject")
+  local body = serialize.to_body(options.body, "inject")
   if body ~= nil and type(body) ~= "string" then
     errors.raise("inject: option 'body' must be a string or a table, got %s", type(body))
   end

@@ -14,6 +14,7 @@ local layer_api = require "neap.layer.instance"
 local members = require "neap.layer.members"
 local message = require "neap.runtime.message"
 local quantity = require "neap.base.quantity"
+local serialize = require "neap.base.serialize"
 local store = require "neap.runtime.store"
 local wire_format = require "neap.wire.format"
 
@@ -102,8 +103,7 @@ local function message_record(copier, box)
         hdr.declaration, ffi.cast("char *", box.m) + layer.at[hdr.index]))
     end
   end
-  return { from = box.from, to = box.to or "all",
-    body = wire_format.table_body(box.body) or box.body or "",
+  return { from = box.from, to = box.to or "all", body = serialize.from_body(box.body) or "",
     header = instance.header[1] and table.concat(texts, ", ") }
 end
 

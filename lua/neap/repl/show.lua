@@ -10,7 +10,7 @@ local core = require "neap.core"
 local format = require "neap.base.format"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
-local wire_format = require "neap.wire.format"
+local serialize = require "neap.base.serialize"
 
 local show = {}
 
@@ -241,8 +241,9 @@ end
 ---@param body string|nil
 ---@return string
 function show.body(body)
-  return wire_format.table_body(body) or body and body:find "%c" and quoted(body, LIMITS)
-    or show.value(body)
+  local value = serialize.from_body(body)
+  if value ~= body then return show.line(value) end
+  return body and body:find "%c" and quoted(body, LIMITS) or show.value(body)
 end
 
 --- Formats the line that announces a message delivered to the member `name`.

@@ -28,7 +28,7 @@ local guarantees = require "neap.runtime.guarantees"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
-local wire_body = require "neap.wire.body"
+local serialize = require "neap.base.serialize"
 
 local Recorder = {}
 Recorder.__index = Recorder
@@ -52,6 +52,7 @@ local function number_text(number)
   if number ~= number then return "0/0" end
   if math.abs(number) == math.huge then return number > 0 and "1/0" or "-1/0" end
   local whole = number == math.floor(number) and math.abs(number) < 2 ^ 53
+  if 1 / number == -math.huge and whole then return "-0" end
   local text = (whole and "%d" or "%.15g"):format(number)
   return tonumber(text) == number and text or ("%.17g"):format(number)
 end
@@ -101,10 +102,10 @@ local function plain(value, depth)
   local copy = {}
   for _, key in ipairs(keys.sorted(value)) do
     copy[key] = plain(value[key], descend(depth))
-    -- A receiver can tell a duration from its text, so a body that has one is kept as bytes.
+    -- The copy has text in place of durations. That would change a message, so it stays bytes.
     local is_body = key == "body" or key == 3 and value[1] == "send"
     if is_body and type(copy[key]) == "table" and not keys.deep_equal(copy[key], value[key]) then
-      copy[key] = wire_body.encode(value[key])
+      copy[key] = serialize.to_body(value[key])
     end
   end
   return copy

@@ -8,8 +8,8 @@ local Process = require "neap.runtime.process"
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
 local schedule = require "neap.sim.schedule"
+local serialize = require "neap.base.serialize"
 local watchdog = require "neap.scenario.watchdog"
-local wire_body = require "neap.wire.body"
 
 local Activity = {}
 Activity.__index = Activity
@@ -121,7 +121,7 @@ function Activity:on_join(channel)
   local send, workload = channel.send, self.run.workload
   function channel.send(...)
     local body, request, code = select(2, ...), nil, nil
-    if workload then request, code = workload:on_send(channel, wire_body.encode(body, "send")) end
+    if workload then request, code = workload:on_send(channel, serialize.to_body(body, "send")) end
     if code then return nil, code end
     local call = begin_call(self, { kind = "send", channel = channel })
     return after_send(self, call, request, pcall(send, ...))

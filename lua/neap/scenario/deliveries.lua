@@ -13,7 +13,7 @@ local C = require "neap.base.cdef"
 local argument = require "neap.base.argument"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
-local wire_body = require "neap.wire.body"
+local serialize = require "neap.base.serialize"
 local wire_format = require "neap.wire.format"
 
 local Deliveries = {}
@@ -77,7 +77,7 @@ function Deliveries:on_join(channel)
   self.members[channel.name] = { channel = channel, due = {} }
   local send = channel.send
   function channel.send(sender, body, options, ...)
-    local given, bytes = options or {}, wire_body.encode(body)
+    local given, bytes = options or {}, serialize.to_body(body)
     if sender ~= channel or type(bytes) ~= "string" or type(given) ~= "table"
       or given.reliable == false then
       return send(sender, body, options, ...)

@@ -17,7 +17,7 @@ local ffi = require "ffi"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local meaning = require "neap.runtime.meaning"
-local wire_body = require "neap.wire.body"
+local serialize = require "neap.base.serialize"
 
 local Meter = {}
 Meter.__index = Meter
@@ -143,7 +143,7 @@ end
 -- Records that a send starts now. Returns the message, which lists its receivers.
 local function begin_send(meter, sender, body, options)
   local to = type(options) == "table" and options.to or nil
-  body = wire_body.encode(body)
+  body = serialize.to_body(body)
   body = type(body) == "number" and tostring(body) or type(body) == "string" and body or ""
   local message = { time = meter.sim:now(), bytes = #body,
     key = key_of(sender.channel.address, to, body), is_local = to and is_addressed(sender, to) }

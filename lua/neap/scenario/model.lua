@@ -21,9 +21,9 @@ local layer_state = require "neap.layer.state"
 local manual = require "neap.sim.manual"
 local runner = require "neap.scenario.runner"
 local same_failure = require "neap.scenario.same_failure"
+local serialize = require "neap.base.serialize"
 local stacks = require "neap.stack"
 local watchdog = require "neap.scenario.watchdog"
-local wire_body = require "neap.wire.body"
 local workloads = require "neap.scenario.workloads"
 
 --- One run of the model. It has the fields of a run of runner.lua that workloads use.
@@ -51,7 +51,7 @@ local Message, Channel = {}, declining "channel."
 local SIM = setmetatable({}, declining "sim:")
 
 function Message.__index(m, key)
-  if key == "value" then return wire_body.decode(m.body) end
+  if key == "value" then return serialize.from_body(m.body) end
   if key ~= "to" and key ~= "body" then Model.decline("m." .. tostring(key)) end
 end
 
@@ -96,7 +96,7 @@ end
 
 function Self:pass_up(m)
   local run, channel = self[MEMBER].run, self[MEMBER].channel
-  table.insert(channel.received, wire_body.decode(m.body))
+  table.insert(channel.received, serialize.from_body(m.body))
   if run.workload then run.workload:on_delivery(channel, m.body) end
 end
 
@@ -174,7 +174,7 @@ function actions.restart(member)
 end
 
 function actions.send(member, value)
-  local run, body = member.run, wire_body.encode(value, "send")
+  local run, body = member.run, serialize.to_body(value, "send")
   if run.workload and not run.workload:on_send(member.channel, body) then return false end
   local each_down = run.setup.class.definition.each_down or Self.pass_down
   each_down(member.object, new_message(member.name, nil, body))

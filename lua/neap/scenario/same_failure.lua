@@ -17,7 +17,7 @@
 
 local keys = require "neap.base.keys"
 local schedule = require "neap.sim.schedule"
-local wire_body = require "neap.wire.body"
+local serialize = require "neap.base.serialize"
 
 local same_failure = {}
 
@@ -134,7 +134,7 @@ function same_failure.outcome(channels)
   for _, name in ipairs(keys.sorted(channels)) do
     local channel, received = channels[name], {}
     local view = channel:is_open() and channel:view()
-    for n, value in ipairs(channel.received) do received[n] = wire_body.encode(value) end
+    for n, value in ipairs(channel.received) do received[n] = serialize.to_body(value) end
     outcome[name] = { received = received, view = view and view.members }
   end
   return outcome
@@ -143,7 +143,7 @@ end
 local function sent_bodies(case)
   local bodies = {}
   for _, step in ipairs(case.steps) do
-    if step[1] == "send" and step[3] then bodies[wire_body.encode(step[3])] = true end
+    if step[1] == "send" and step[3] then bodies[serialize.to_body(step[3])] = true end
   end
   return bodies
 end

@@ -15,13 +15,13 @@ local Timers = require "neap.layer.timer"
 local argument = require "neap.base.argument"
 local classes = require "neap.stack.classes"
 local core = require "neap.core"
-local decode_body = require("neap.wire.body").decode
 local dissect = require "neap.wire.dissect"
 local errors = require "neap.base.errors"
 local header = require "neap.layer.header"
 local keys = require "neap.base.keys"
 local message = require "neap.runtime.message"
 local quantity = require "neap.base.quantity"
+local serialize = require "neap.base.serialize"
 local stacks = require "neap.stack"
 local suggest = require "neap.base.suggest"
 local wire_format = require "neap.wire.format"
@@ -279,7 +279,7 @@ end
 -- A step may give a table for a field that holds the bytes of that table as a body.
 local function has_fields(all, fields)
   for name, value in keys.each(fields) do -- any order: all must match
-    if not keys.deep_equal(decode_body(all[name]), decode_body(value)) then return false end
+    if not keys.deep_equal(serialize.from_body(all[name]), serialize.from_body(value)) then return false end
   end
   return true
 end

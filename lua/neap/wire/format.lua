@@ -6,8 +6,8 @@
 local C = require "neap.base.cdef"
 local keys = require "neap.base.keys"
 local printable = require("neap.base.format").printable
+local serialize = require "neap.base.serialize"
 local value_names = require "neap.wire.value_names"
-local wire_body = require "neap.wire.body"
 
 local format = {}
 
@@ -168,12 +168,13 @@ end
 
 --- Formats the table that a body carries on one short line, such as "{count=12 item=bolt}".
 ---@param body any
----@return string? text nil unless `body` is a string with a whole table
+---@return string? text nil unless `body` is a string with a table
 function format.table_body(body)
-  -- A packet buffer keeps only the start of a body, and zeros take the place of the rest.
-  if type(body) ~= "string" or body:find("^%z+$", C.NEAP_BUFFER_BODY_BYTES + 1) then return nil end
-  local value = wire_body.decode(body)
-  return value ~= body and printable(format.abbreviate(plain_text({}, value))) or nil
+  local value, is_partial = serialize.preview_body(body)
+  if type(body) ~= "string" or value == body then return nil end
+  local text = plain_text({}, value)
+  if is_partial then text = text:sub(1, -2) .. (next(value) == nil and "...}" or " ...}") end
+  return printable(format.abbreviate(text))
 end
 
 --- Returns the name of the value of an enumerated field, such as "delivery", or the names of its

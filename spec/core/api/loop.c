@@ -7,6 +7,7 @@
 #include <pthread.h>
 #include <signal.h>
 #include <stdatomic.h>
+#include <sys/syscall.h>
 #include <sys/time.h>
 #include <unistd.h>
 
@@ -20,6 +21,28 @@ CASE(steps_until_the_timeout_or_an_event)
   start(&ann, "ann", "lan");
   EQUAL(neap_step(neap, NEAP_NO_TIMEOUT), 1);
   EQUAL(ann.calls[ON_VIEW], 1);
+}
+
+static atomic_uint yields;
+
+/* Replaces libc's function, also in libneap, whose loop calls it in each pass of a spin. */
+int sched_yield(void)
+{
+  yields++;
+  return (int)syscall(SYS_sched_yield);
+}
+
+CASE(stops_spinning_while_packets_are_far_apart)
+{
+  enum { COUNT = 200 };
+  join_pair(&ann, &bob, "lan");
+  unsigned before = yields;
+  for (unsigned i = 1; i <= COUNT; i++) {
+    EQUAL(send_text(&ann, "x", NEAP_SEND_UNRELIABLE), 0); /* Acks would follow closely. */
+    RUN_UNTIL(bob.calls[ON_MESSAGE] == i);
+    for (double began = now(); now() - began < 0.001;) neap_step(neap, 1);
+  }
+  CHECK(yields - before < COUNT);
 }
 
 static void take_6_ms(struct spy *spy, enum callback callback)

@@ -80,6 +80,7 @@ describe("serialize", function()
       { "d0.10000000000000001;", 0.1 }, { "dnan;", 0 / 0 }, { "d-inf;", -math.huge },
       { "d2.9802322387695313e-08;", 2 ^ -25 }, -- snprintf() would round this tie down.
       { "i-9223372036854775808;", -9223372036854775807LL - 1 }, { "u7;", 7ULL },
+      { "i-7;", ffi.new("const long long", -7) }, { "u7;", ffi.new("unsigned long long", 7) },
       { "m20;", quantity.time(20) }, { "z4000;", quantity.size(4000) },
     } do
       assert.equal(case[1], serialize.write(case[2]))
@@ -130,14 +131,14 @@ describe("serialize", function()
   local function fuzz(seed)
     local r, rejected = random.new(seed), 0
     for _ = 1, 2000 do
-      local text = damage(r, serialize.write_body({ random_value(r, 3) }, "body"))
+      local text = damage(r, serialize.to_body({ random_value(r, 3) }, "send"))
       local copy = libc.spec_malloc(#text)
       ffi.copy(copy, text, #text)
       local value, is_malformed = serialize.read_body(copy, #text)
       libc.spec_free(copy)
       if is_malformed then rejected = rejected + 1 end
       if value then
-        assert(serialize.is_valid(text:sub(5), #text - 4), text)
+        assert(serialize.is_valid(text:sub(5), 0), text)
         assert.equal(serialize.write(value), serialize.write(round_trip(value)))
       end
     end
@@ -145,6 +146,21 @@ describe("serialize", function()
   end
 
   it("stays within bounds on truncated or corrupted input", function() seeds.each(20, fuzz) end)
+
+  it("skips entries without a value, each of which could rehash the table", function()
+    local parts = {}
+    for index = 1, 2 ^ 13 - 1 do parts[index] = serialize.write(index + 0.5) .. "t" end
+    for index = 1, 2 ^ 13 do parts[#parts + 1] = serialize.write(-index) .. "n" end
+    local began = os.clock()
+    local value = serialize.read(("T%d:"):format(#parts) .. table.concat(parts))
+    assert.is_true(os.clock() - began < 0.25) -- With rehashing, it takes over a second.
+    assert.equal(2 ^ 13 - 1, #keys.sorted(value))
+  end)
+
+  it("appends a suffix, which does not count towards the limit", function()
+    local function reverse(bytes, len) return ffi.string(bytes, len):reverse() end
+    assert.equal("s2:abba:2s", serialize.write("ab", "value", 5, reverse))
+  end)
 
   it("allocates little for tables that claim more entries than follow", function()
     local text = ("T400000:t"):rep(31) .. ("?"):rep(1e6)
@@ -161,5 +177,6 @@ describe("serialize", function()
       local decoded, at = serialize.read(text)
       assert(decoded == nil and at == nil, text)
     end
+    assert.has_error(function() serialize.read { 1, 2, 3 } end, "expected a string")
   end)
 end)

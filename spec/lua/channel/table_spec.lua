@@ -60,13 +60,16 @@ describe("a table as a message", function()
   it("is copied when it is sent, even if the send has to wait", function()
     local g = group.new { names = { "ann", "bob" }, with = { nakack = { window_bytes = "2KB" } } }
     local values, value = collect(g.bob), { padding = ("x"):rep(1000) }
+    local began, ended = g.sim:now(), nil
     for number = 1, 10 do
       g.sim:spawn(function()
         value.number = number
         assert(g.ann:send(value))
+        ended = g.sim:now()
       end)
     end
     g.sim:run "10s"
+    assert.is_true(ended > began)
     for number = 1, 10 do assert.equal(number, values[number].number) end
   end)
 
@@ -83,6 +86,18 @@ describe("a table as a message", function()
     sim:settle()
     assert.same({ { count = 12 } }, values)
     assert.equal("ann -> bob: {count=12}", shown)
+  end)
+
+  it("is selected by a fault rule or a filter", function()
+    local m, sim = group.together()
+    local values, events = collect(m.bob), {}
+    sim:drop { to = "bob", body = { name = "lost" } }
+    sim:trace { member = "bob", layer = "app", body = { name = "kept" },
+      print = function(_, event) events[#events + 1] = event end }
+    m.ann:send_batch({ { name = "lost" }, { name = "kept" }, {} }, { reliable = false })
+    sim:settle()
+    assert.same({ { name = "kept" }, {} }, values)
+    assert.equal(1, #events)
   end)
 
   it("is not mistaken for a string, or for no body", function()

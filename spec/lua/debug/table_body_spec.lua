@@ -8,13 +8,14 @@ local quantity = require "neap.base.quantity"
 local sample = require "support.fixtures.sample_report"
 local scenario = require "neap.scenario"
 local schedule = require "neap.sim.schedule"
-local wire_body = require "neap.wire.body"
+local serialize = require "neap.base.serialize"
 local wire_format = require "neap.wire.format"
 
 local at, has = scenario.at, expect.has
 
 local ORDER, TEXT = { item = "bolt", count = 12 }, "{count=12 item=bolt}"
-local BYTES = wire_body.encode(ORDER)
+local AT_REPL = '{ count = 12, item = "bolt" }'
+local BYTES = serialize.to_body(ORDER)
 local TIMED = { ttl = quantity.time(5e9) }
 
 local LAYER = [[
@@ -43,23 +44,30 @@ describe("the text of a table", function()
     local long = {}
     for n = 1, 1000 do long[n] = n end
     for _, value in ipairs { long, { ("x"):rep(5000) }, { ["\n"] = "\27[2J", "\194\155\255" } } do
-      local text = wire_format.table_body(wire_body.encode(value))
+      local text = wire_format.table_body(serialize.to_body(value))
       assert.matches("^{[ -~]+}$", text)
       assert.is_true(#text < 100, text)
     end
   end)
 
-  it("is absent for text, and for a malformed or shortened body, also in Wireshark", function()
+  it("is absent for text, and for a malformed body, also in Wireshark", function()
     local source = generate.modules() .. 'return require "neap.wire.format"'
     local in_dissector = assert(loadstring(source))()
-    local long = wire_body.encode { ("x"):rep(100) }
     for _, format in ipairs { wire_format, in_dissector } do
       assert.equal("bytes 33 " .. TEXT, format.body({}, { type = "bytes", body = BYTES }))
-      for _, body in ipairs { "", "T0:", "\193Lua", "\193Luad1;", BYTES:sub(1, -2), BYTES .. "n",
-        long:sub(1, 48) .. ("\0"):rep(#long - 48) } do
+      for _, body in ipairs { "", "T0:", "\193Lua", "\193Luad1;", BYTES:sub(1, -2), BYTES .. "n" } do
         assert.is_nil(format.table_body(body))
       end
     end
+  end)
+
+  it("has the entries that a packet buffer has kept", function()
+    local function shortened(value)
+      local body = serialize.to_body(value)
+      return wire_format.table_body(body:sub(1, 48) .. ("\0"):rep(#body - 48))
+    end
+    assert.equal("{a=1 b=2 ...}", shortened { a = 1, b = 2, c = ("x"):rep(100), d = 4 })
+    assert.equal("{...}", shortened { ("x"):rep(100) })
   end)
 end)
 
@@ -72,12 +80,12 @@ describe("a table as a message #once", function()
       follow { from = "ann", body = { count = 12, item = "bolt" } }
       record %q
     ]]):format(path))
-    has(output, "bob < ann: " .. TEXT)
+    has(output, "bob < ann: " .. AT_REPL)
     has(output, "nakack msg seqno=1, 33 B " .. TEXT)
     has(output, "ann#1, to all, 33 B: " .. TEXT)
     has(build.run(("%s replay %s --repl --stop %s < %s"):format(build.neap, path,
       build.quote 'member = "bob", layer = "nakack", header = "nakack", type = "msg", from = "ann"',
-      build.write("tables/input.txt", "run '10ms'\n"))), "bob < ann: " .. TEXT)
+      build.write("tables/input.txt", "run '10ms'\n"))), "bob < ann: " .. AT_REPL)
   end)
 
   it("can be held, edited and injected", function()
@@ -89,10 +97,10 @@ describe("a table as a message #once", function()
       print(pcall(sim.inject, sim, { from = "ann", to = "cho", body = { f = print } }))
     ]])
     has(output, "  " .. TEXT .. "\n")
-    has(output, "bob < ann: {edited}")
+    has(output, 'bob < ann: { "edited" }')
     has(output, "inject: body.f: cannot serialize a function")
     has(repl("bare", 'inject { from = "ann", to = "cho", body = { 7 } }; run "10ms"'),
-      "cho < ann: {7}")
+      "cho < ann: { 7 }")
   end)
 
   it("appears in the messages that a layer holds", function()
@@ -103,7 +111,7 @@ describe("a table as a message #once", function()
       stack = function(s) return s.stack "test" { "Test.", holder {}, s.udp {} } end })
     ann:send(ORDER)
     sim:run "10ms"
-    assert.equal(TEXT, ann.table_holder.kept.body)
+    assert.same(ORDER, ann.table_holder.kept.body)
     sim:close()
   end)
 
@@ -190,11 +198,12 @@ describe("a scenario with tables #once", function()
   end)
 
   it("prints steps that send the same bytes again", function()
-    for _, value in ipairs { ORDER, TIMED, { 1, 2, [1.5] = 7LL, [true] = {} } } do
-      local bytes = wire_body.encode(value)
+    for _, value in ipairs { ORDER, TIMED, { 1, 2, [1.5] = 7LL, [true] = {} },
+      { -1 / math.huge } } do
+      local bytes = serialize.to_body(value)
       for _, body in ipairs { value, bytes } do
         local step = assert(loadstring("return " .. schedule.text { "send", "ann", body }))()
-        assert.equal(bytes, wire_body.encode(step[3]))
+        assert.equal(bytes, serialize.to_body(step[3]))
       end
     end
   end)

@@ -16,10 +16,10 @@ local layer_api = require "neap.layer.instance"
 local message = require "neap.runtime.message"
 local readonly = require "neap.repl.readonly"
 local scope = require "neap.repl.scope"
+local serialize = require "neap.base.serialize"
 local show = require "neap.repl.show"
 local task = require "neap.repl.task"
 local tasks = require "neap.debug.tasks"
-local wire_body = require "neap.wire.body"
 
 local code = { title = "Debug Lua code" }
 
@@ -44,7 +44,7 @@ local function detach(value)
   end
   if value.m == nil then return tostring(value) end
   return { from = value.from, to = value.to, seqno = value.seqno, body = value.body,
-    value = wire_body.decode(value.body) }
+    value = serialize.from_body(value.body) }
 end
 
 -- Copies only the tables that Neap will invalidate: a batch of messages, and a layer's `self`.

@@ -33,8 +33,9 @@ end
 loaders["neap.wire.object"] = function()
   return { read = function(...) return require("neap.wire.wireshark.reader").object(...) end }
 end
-loaders["neap.wire.body"] = function()
-  return { decode = function(bytes)
+loaders["neap.base.serialize"] = function()
+  return { preview_body = function(bytes)
+    if type(bytes) ~= "string" then return bytes end
     local value, used = require("neap.wire.field").read("value", bytes:match "^\193Lua(T.*)" or "")
     return used == #bytes - 4 and value or bytes
   end }
