@@ -31,7 +31,7 @@ struct encoder {
   size_t len, capacity;
   size_t limit; /* Maximum size of the encoding, excluding the prefix. */
   size_t prefix_len;
-  bool exceeds_limit; /* Something was therefore not appended. */
+  bool exceeds_limit; /* An append was skipped, because it would have exceeded `limit`. */
   /* The length of the list at KEYS. It has the keys of the tables that are being encoded, and keeps
    * the garbage collector from freeing them. */
   int key_count;

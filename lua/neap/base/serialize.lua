@@ -17,6 +17,7 @@ local TABLE_PREFIX = core.table_prefix -- NEAP_TABLE_PREFIX
 local P1, P2, P3, P4 = TABLE_PREFIX:byte(1, 4)
 
 local signed, unsigned = ffi.typeof "int64_t", ffi.typeof "uint64_t"
+local IS_KEY_TYPE = { boolean = true, number = true, string = true }
 local BYTES = ffi.typeof "const uint8_t *"
 
 -- Returns the encoding of a 64-bit integer, a duration or a size, and nil for any other value.
@@ -42,8 +43,8 @@ end
 ---@param value any
 ---@param path? string name of the value in error messages (default "value")
 ---@param limit? number maximum size in bytes (default 1 MB)
----@param make_suffix? fun(bytes: lightuserdata, len: integer): string Returns what to append to
----  the encoding, of which there is then never a string without it.
+---@param make_suffix? fun(bytes: lightuserdata, len: integer): string Returns bytes to append to
+---  the encoding. This avoids an intermediate Lua string.
 ---@return string? bytes
 ---@return string? error names the offending element, as in "args.f: cannot serialize a function"
 function serialize.write(value, path, limit, make_suffix)
@@ -122,7 +123,7 @@ function serialize.preview_body(body)
   local start, entries = body:sub(1, kept), {}
   while at do
     local key, value_at = serialize.read(start, at)
-    if not value_at or key == nil or key ~= key then break end
+    if not IS_KEY_TYPE[type(key)] or key ~= key then break end
     entries[key], at = serialize.read(start, value_at)
   end
   return entries, true

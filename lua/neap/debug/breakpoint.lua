@@ -23,7 +23,6 @@ local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local ladder = require "neap.debug.ladder"
 local quantity = require "neap.base.quantity"
-local serialize = require "neap.base.serialize"
 local trace = require "neap.debug.trace"
 local wire_format = require "neap.wire.format"
 
@@ -552,11 +551,10 @@ function Sim:held_edit(index, changes)
   end
   for _, name in ipairs(keys.sorted(changes)) do
     if name == "body" then
-      local body = serialize.to_body(changes.body, "held_edit")
-      if type(body) ~= "string" then
-        errors.raise("held_edit: 'body' must be a string or a table, got %s", type(body))
+      if type(changes.body) ~= "string" then
+        errors.raise("held_edit: 'body' must be a string, got %s", type(changes.body))
       end
-      change_held(self, "body", index, body)
+      change_held(self, "body", index, changes.body)
     else
       edit_header(self, index, tostring(name), changes[name])
     end

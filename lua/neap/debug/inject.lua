@@ -8,7 +8,6 @@ local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
-local serialize = require "neap.base.serialize"
 local slice = require "neap.wire.slice"
 local suggest = require "neap.base.suggest"
 local validators = require "neap.layer.validators"
@@ -131,9 +130,8 @@ function inject.packet(world, from, to, options)
         suggest.nearest(name, keys.sorted(channels)))
     end
   end
-  local body = serialize.to_body(options.body, "inject")
-  if body ~= nil and type(body) ~= "string" then
-    errors.raise("inject: option 'body' must be a string or a table, got %s", type(body))
+  if options.body ~= nil and type(options.body) ~= "string" then
+    errors.raise("inject: option 'body' must be a string, got %s", type(options.body))
   end
   local headers = {}
   for _, layer in ipairs(keys.sorted(options)) do
@@ -145,8 +143,8 @@ function inject.packet(world, from, to, options)
     build_header("tp", options.tp or { cluster = channels[from].group }, addresses)
   local wire = ffi.gc(C.neap_wire_world(world.pointer), C.neap_wire_free)
   local ok, result = pcall(dissect.encode, { version = C.NEAP_WIRE_VERSION, messages = { {
-    type = body and "bytes" or "empty", flags = 0, src = addresses[from],
-    dest = addresses[to], body = body, headers = headers } } }, wire)
+    type = options.body and "bytes" or "empty", flags = 0, src = addresses[from],
+    dest = addresses[to], body = options.body, headers = headers } } }, wire)
   if not ok then errors.raise("inject: %s", (result:gsub("^.-:%d+: ", ""))) end
   return result
 end

@@ -100,13 +100,11 @@ local function plain(value, depth)
   if type(value) ~= "table" then return value end
   if introspect.is_channel(value) then return value.name end
   local copy = {}
-  for _, key in ipairs(keys.sorted(value)) do
-    copy[key] = plain(value[key], descend(depth))
-    -- The copy has text in place of durations. That would change a message, so it stays bytes.
-    local is_body = key == "body" or key == 3 and value[1] == "send"
-    if is_body and type(copy[key]) == "table" and not keys.deep_equal(copy[key], value[key]) then
-      copy[key] = serialize.to_body(value[key])
-    end
+  for _, key in ipairs(keys.sorted(value)) do copy[key] = plain(value[key], descend(depth)) end
+  -- Copying turns durations into text, which would change the message of a schedule's "send" step.
+  -- Such a body becomes bytes instead.
+  if value[1] == "send" and not keys.deep_equal(copy[3], value[3]) then
+    copy[3] = type(value[3]) == "table" and serialize.to_body(value[3]) or copy[3]
   end
   return copy
 end

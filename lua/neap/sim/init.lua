@@ -26,7 +26,6 @@ local keys = require "neap.base.keys"
 local manual = require "neap.sim.manual"
 local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
-local serialize = require "neap.base.serialize"
 local suggest = require "neap.base.suggest"
 
 require "neap.debug" -- Adds channel methods, and lets other members inspect this process.
@@ -51,7 +50,6 @@ local DEFAULT_LOG = 20000 -- Size of the packet log when `report` or `follow` ne
 -- Returns an option's value, or raises an error unless it is a number or string. Callers first
 -- convert the value with Recorder.plain, so that a run and its replay use identical values.
 local function check_scalar(name, value)
-  if name == "body" then value = serialize.to_body(value, "sim") end
   if type(value) == "number" or type(value) == "string" then return value end
   errors.raise("sim: option '%s' must be a number or string, got %s", name, type(value))
 end
@@ -333,7 +331,7 @@ end
 ---@field from? string|neap.Channel sending member
 ---@field to? string|neap.Channel receiving member
 ---@field layer? string layer whose header the message must have
----@field body? string|table<any, any> the whole body of the message
+---@field body? string body of the message
 ---@field times? integer maximum number of matches (default: no limit)
 ---@field probability? number probability that the rule applies to a matching message (default 1)
 ---@field by? neap.DurationLike for sim:delay, the additional delay
@@ -531,7 +529,7 @@ end
 ---@field from string|neap.Channel
 ---@field to? string|neap.Channel A member (default: multicast).
 ---@field bytes? string
----@field body? string|table<any, any>
+---@field body? string
 ---@field [string] neap.Fields
 
 --- Sends a forged packet: either one message of a member, built from header fields, or raw bytes

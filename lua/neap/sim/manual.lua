@@ -279,7 +279,8 @@ end
 -- A step may give a table for a field that holds the bytes of that table as a body.
 local function has_fields(all, fields)
   for name, value in keys.each(fields) do -- any order: all must match
-    if not keys.deep_equal(serialize.from_body(all[name]), serialize.from_body(value)) then return false end
+    local actual, wanted = serialize.from_body(all[name]), serialize.from_body(value)
+    if not keys.deep_equal(actual, wanted) then return false end
   end
   return true
 end

@@ -88,18 +88,6 @@ describe("a table as a message", function()
     assert.equal("ann -> bob: {count=12}", shown)
   end)
 
-  it("is selected by a fault rule or a filter", function()
-    local m, sim = group.together()
-    local values, events = collect(m.bob), {}
-    sim:drop { to = "bob", body = { name = "lost" } }
-    sim:trace { member = "bob", layer = "app", body = { name = "kept" },
-      print = function(_, event) events[#events + 1] = event end }
-    m.ann:send_batch({ { name = "lost" }, { name = "kept" }, {} }, { reliable = false })
-    sim:settle()
-    assert.same({ { name = "kept" }, {} }, values)
-    assert.equal(1, #events)
-  end)
-
   it("is not mistaken for a string, or for no body", function()
     local m, sim = group.together()
     local seen = {}

@@ -55,7 +55,8 @@ describe("the text of a table", function()
     local in_dissector = assert(loadstring(source))()
     for _, format in ipairs { wire_format, in_dissector } do
       assert.equal("bytes 33 " .. TEXT, format.body({}, { type = "bytes", body = BYTES }))
-      for _, body in ipairs { "", "T0:", "\193Lua", "\193Luad1;", BYTES:sub(1, -2), BYTES .. "n" } do
+      for _, body in ipairs { "", "T0:", "\193Lua", "\193Luad1;", BYTES:sub(1, -2),
+        BYTES .. "n" } do
         assert.is_nil(format.table_body(body))
       end
     end
@@ -88,19 +89,12 @@ describe("a table as a message #once", function()
       build.write("tables/input.txt", "run '10ms'\n"))), "bob < ann: " .. AT_REPL)
   end)
 
-  it("can be held, edited and injected", function()
-    local output = repl("", [[
+  it("appears among the held messages", function()
+    has(repl("", [[
       stop.when { member = "bob", layer = "app", direction = "up", times = 1 }
       ann:send { item = "bolt", count = 12 }; run "10ms"
       held()
-      held.edit(1, { body = { "edited" } }); run "10ms"
-      print(pcall(sim.inject, sim, { from = "ann", to = "cho", body = { f = print } }))
-    ]])
-    has(output, "  " .. TEXT .. "\n")
-    has(output, 'bob < ann: { "edited" }')
-    has(output, "inject: body.f: cannot serialize a function")
-    has(repl("bare", 'inject { from = "ann", to = "cho", body = { 7 } }; run "10ms"'),
-      "cho < ann: { 7 }")
+    ]]), "  " .. TEXT .. "\n")
   end)
 
   it("appears in the messages that a layer holds", function()
