@@ -22,9 +22,12 @@
  *
  * The number of polls adapts, as in Linux's halt polling for KVM. It doubles if a packet arrives
  * during the spin or within SHORT_WAIT of its start, and otherwise halves. It thus falls to 0 while
- * packets are far apart. MAX_SPIN polls take about 20 us on an idle core. */
+ * packets are far apart. MAX_SPIN polls take about 20 us on an idle core.
+ *
+ * On a busy host, a spin can succeed although no blocking wait is short, because the sender runs
+ * during the yield. A number of 0 therefore restarts at RETRY_SPIN every RETRY_INTERVAL waits. */
 #define SHORT_WAIT NEAP_US(50)
-enum { MAX_SPIN = 40 };
+enum { MAX_SPIN = 40, RETRY_SPIN = 4, RETRY_INTERVAL = 16 };
 
 /* While the event loop has work or is busy-waiting, it skips the poll of all sockets to reduce
  * latency. It still polls them all on every POLL_INTERVAL-th pass, so that none is starved. All
@@ -270,6 +273,8 @@ static void wait_for_work(struct real *real, uint64_t until)
   }
   real->spin_limit =
     was_short ? (uint32_t)neap_min(2 * real->spin_limit + 1, MAX_SPIN) : real->spin_limit / 2;
+  if (!real->spin_limit && real->counts.blocked % RETRY_INTERVAL == 0)
+    real->spin_limit = RETRY_SPIN;
 }
 
 static int run_until_work(struct neap_world *world, uint64_t until)

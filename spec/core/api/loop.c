@@ -42,7 +42,7 @@ CASE(stops_spinning_while_packets_are_far_apart)
     RUN_UNTIL(bob.calls[ON_MESSAGE] == i);
     for (double began = now(); now() - began < 0.001;) neap_step(neap, 1);
   }
-  CHECK(yields - before < COUNT);
+  CHECK(yields - before < 2 * COUNT);
 }
 
 static void take_6_ms(struct spy *spy, enum callback callback)
