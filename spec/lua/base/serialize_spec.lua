@@ -88,24 +88,26 @@ describe("serialize", function()
     end
   end)
 
-  it("survives finalizers that change the table or serialize another", function()
-    local value, finalized = {}, 0
-    local function disturb()
-      finalized = finalized + 1
-      for key in pairs(value) do value[key] = nil end
-      assert.same({ 0.5, { "x" } }, round_trip { 0.5, { "x" } })
+  it("survives a finalizer that empties the table and serializes another", function()
+    local value, cycles, nested = {}, 0, nil
+    for index = 1, 30 do value[("%d."):format(index):rep(20)] = index + 0.5 end
+    local function on_cycle() -- It must not use `pairs`, even through `assert`; see keys.each.
+      cycles = cycles + 1
+      if cycles < 10 then return ffi.gc(ffi.new "char[1]", on_cycle) end
+      for key in keys.each(value) do value[key] = nil end
+      nested = serialize.write { 0.5, { "x" } }
     end
-    local interrupted = 0
-    for round = 1, 200 do
-      for index = 1, 100 do value[("%d.%d"):format(round, index):rep(20)] = { index / 7 } end
-      ffi.gc(ffi.new "char[1]", disturb)
-      local before = finalized
-      local text = assert(serialize.write(value))
-      if finalized > before then interrupted = interrupted + 1 end
-      for key in pairs(assert(serialize.read(text))) do assert.matches("^[%d.]+$", key) end
-      value = {}
-    end
-    assert.is_true(interrupted > 0)
+    -- With these settings, every allocation runs a whole cycle of the collector.
+    local pause, step = collectgarbage("setpause", 0), collectgarbage("setstepmul", 0)
+    collectgarbage()
+    ffi.gc(ffi.new "char[1]", on_cycle)
+    local text = serialize.write(value)
+    collectgarbage("setpause", pause)
+    collectgarbage("setstepmul", step)
+    assert.equal("T2:d1;d0.5;d2;T1:d1;s1:x", nested)
+    assert.equal(30, select(2, text:gsub("s%d+:[%d.]+[dn]", ""))) -- The keys are intact.
+    local count = #keys.sorted((serialize.read(text)))
+    assert.is_true(count > 0 and count < 30)
   end)
 
   it("reports the path of a value that cannot be serialized", function()
