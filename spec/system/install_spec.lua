@@ -117,7 +117,7 @@ describe("make install #slow", function()
   end)
 
   it("leaves Neap's own frames out of a traceback in the REPL", function()
-    write_file(root .. "/input", "function f() ann:send {} end\nfunction g() f() end\ng()\n")
+    write_file(root .. "/input", "function f() ann:send(true) end\nfunction g() f() end\ng()\n")
     local text = run(root, prefix .. "/bin/neap repl <input")
     assert_matches(text, "stack traceback:")
     assert.is_nil(text:find "neap/channel/", text)

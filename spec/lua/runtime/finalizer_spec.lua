@@ -54,8 +54,9 @@ end)
 describe("a finalizer of the application #once", function()
   -- Runs `code`, in which interrupt(f) calls f with a finalizer that sends before each line of
   -- send.lua. Checks that "order" and every notice that was accepted are delivered once.
-  local function check_nested_sends(code)
-    assert.equal("0\tthe finalizer has interrupted another send on this channel\n", run([[
+  local function check_nested_sends(code, refusal)
+    refusal = refusal or "the finalizer has interrupted another send on this channel"
+    assert.equal("0\t" .. refusal .. "\n", run([[
       local expected, count, refusal = { order = true }, 0, nil
       local function notify()
         count = count + 1
@@ -83,7 +84,11 @@ describe("a finalizer of the application #once", function()
   end
 
   it("cannot replace the message of a send #slow", function()
-    check_nested_sends 'interrupt(function() assert(ann:send "order") end)'
+    check_nested_sends 'interrupt(function() assert(ann:send("order", { oob = true })) end)'
+  end)
+
+  it("can send during a multicast without options, which has no shared state #slow", function()
+    check_nested_sends('interrupt(function() assert(ann:send "order") end)', "nil")
   end)
 
   it("cannot replace the messages of a batch #slow", function()
