@@ -141,7 +141,7 @@ static bool fail_at(lua_State *L, const struct key *key)
 {
   lua_pushliteral(L, ".");
   if (key->type == LUA_TBOOLEAN)
-    lua_pushstring(L, key->number ? "true" : "false");
+    lua_pushstring(L, key->number != 0 ? "true" : "false");
   else
     lua_rawgeti(L, KEYS, key->index);
   lua_pushvalue(L, -3);
