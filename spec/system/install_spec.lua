@@ -143,7 +143,7 @@ describe("make install #slow", function()
     build.run(("mkdir %s/last"):format(root))
     local command = build.read "csrc/plugin/plugin.h":match "cc %-O2[^\n]*"
     local text, code = run(root .. "/last",
-      ("export LD_PRELOAD= PKG_CONFIG_PATH=%s/lib/pkgconfig; %s/bin/neap new c-layer crc && %s")
+      ("%s/bin/neap new c-layer crc && export LD_PRELOAD= PKG_CONFIG_PATH=%s/lib/pkgconfig && %s")
         :format(prefix, prefix, command))
     assert(code == 0, text)
     text, code = run("/", ("%s/bin/neap show %s/last/crc_stack.lua"):format(prefix, root))
