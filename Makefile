@@ -36,7 +36,7 @@ endif
 
 # Targets that install packages build in a sub-make, because pkg-config must run afterwards.
 SUBMAKE = $(MAKE) --no-print-directory -s $(if $(filter -j%,$(MAKEFLAGS)),,-j$(JOBS))
-DEPS = CC='$(CC)' PKG_CONFIG='$(PKG_CONFIG)' CLANG_FORMAT='$(CLANG_FORMAT)' sh spec/support/deps.sh
+DEPS = CC='$(CC)' PKG_CONFIG='$(PKG_CONFIG)' CLANG_FORMAT='$(CLANG_FORMAT)' sh csrc/deps.sh
 WITH_BUILD = NEAP_LIB=$(BUILD)/lib
 
 # ---- Building ----
@@ -134,13 +134,13 @@ $(BUILD)/neap: lua/neap/cli/neap.sh.in $(BUILD)/source-dir
 	@$(call write_launcher,$@,$(BUILD),lua,$(BUILD)/lib)
 
 $(BUILD)/lib/neap/definitions.lua: $(BUILD)/lib/neap/core.so lua/neap/stack/init.lua \
-  $(wildcard lua/neap/doc/*.lua lua/neap/layers/*.lua)
+  lua/neap/cli/luals.lua lua/neap/stack/reference.lua \
+  $(wildcard lua/neap/repl/help/*.lua lua/neap/layer/builtin/*.lua)
 	$(call brief,GEN $@)LUA_PATH='lua/?.lua;lua/?/init.lua' LUA_CPATH='$(BUILD)/lib/?.so' \
-	  $(LUAJIT) -e 'io.write(require("neap.doc.luals").built_in())' >$@.new && mv $@.new $@
+	  $(LUAJIT) -e 'io.write(require("neap.cli.luals").built_in())' >$@.new && mv $@.new $@
 
-# A package or an image may be built from a copy without spec/.
 check-libraries:
-	@$(if $(wildcard spec),$(DEPS) --check libraries,$(PKG_CONFIG) --print-errors luajit $(LIBRARIES))
+	@$(DEPS) --check libraries
 
 ## deps: install the packages needed to build and run Neap, or list them if apt is missing
 deps:
@@ -193,7 +193,7 @@ lua_files = $(call $(1),lua,$(LUA_FILES),$(LUADIR)) \
   && $(call $(1),$(BUILD)/lib,neap/core.so,$(LUALIBDIR))
 other_files = $(call $(1),csrc,neap.h,$(INCLUDEDIR)) \
   && $(call $(1),csrc,$(INCLUDE_FILES),$(INCLUDEDIR)/neap) \
-  && $(call $(1),lua/neap/cli,neap.1,$(MANDIR)/man1) \
+  && $(call $(1),examples/reference,neap.1,$(MANDIR)/man1) \
   && $(call $(1),$(KV),$(notdir $(wildcard $(KV)/*)),$(DATADIR)/neap/kv)
 copy_files = for f in $(2); do install -D -m 644 "$(1)/$$f" "$(DESTDIR)$(3)/$$f" || exit; done
 remove_files = for f in $(2); do rm -f "$(DESTDIR)$(3)/$$f" || exit; done

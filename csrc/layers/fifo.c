@@ -1,7 +1,8 @@
 /* FIFO ordering of multicasts, without retransmission.
  *
  * This is a small but complete layer, meant to be read before writing one. The same layer in Lua is
- * lua/neap/layers/fifo_lua.lua. It has no JGroups counterpart; for reliable delivery use nakack.
+ * lua/neap/layer/builtin/fifo_lua.lua. It has no JGroups counterpart; for reliable delivery use
+ * nakack.
  *
  * The sender assigns consecutive seqnos. The receiver buffers out-of-order messages per sender and
  * delivers them when the gap is filled:

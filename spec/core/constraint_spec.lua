@@ -2,7 +2,7 @@
 
 local build = require "support.build"
 local neap = require "neap"
-local reference = require "neap.doc.reference"
+local reference = require "neap.stack.reference"
 
 describe("a constraint between parameters", function()
   local sim

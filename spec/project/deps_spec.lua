@@ -1,4 +1,4 @@
--- support/deps.sh, on systems that consist of stand-ins for the programs that it calls.
+-- csrc/deps.sh, on systems that consist of stand-ins for the programs that it calls.
 
 local build = require "support.build"
 
@@ -35,7 +35,7 @@ local function run(arguments, os_release, programs)
   end
   local text, code = build.run(([[d=%s; chmod +x $d/*
     ln -s $(for p in sh env fold grep head sed sort tr; do command -v $p; done) $d
-    env -i PATH=$d OS_RELEASE=$d/os-release sh spec/support/deps.sh %s]])
+    env -i PATH=$d OS_RELEASE=$d/os-release sh csrc/deps.sh %s]])
     :format(directory, arguments))
   local installed = build.run(("cat %s/installed; rm -r %s"):format(directory, directory))
   return { text = text, code = code, installed = installed:match "recommends ([^\n]*)" }

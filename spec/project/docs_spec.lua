@@ -82,9 +82,12 @@ describe("the documentation #once", function()
 
   it("lists every guide",
     lists("examples/guides/README.md", "examples/guides", "^[%d%l].*%.md$", "](%s)"))
+  it("lists every reference",
+    lists("examples/guides/README.md", "examples/reference", "%.md$", "](../reference/%s)"))
   for topic in lfs.dir "examples" do
     local dir = "examples/" .. topic
-    if topic:find "^%l" and topic ~= "guides" and lfs.attributes(dir, "mode") == "directory" then
+    local is_prose = topic == "guides" or topic == "reference"
+    if topic:find "^%l" and not is_prose and lfs.attributes(dir, "mode") == "directory" then
       it("lists every example in " .. dir,
         lists("examples/README.md", dir, "^%w", "](" .. topic .. "/%s"))
     end
@@ -96,7 +99,7 @@ describe("the documentation #once", function()
   it("lists every environment variable",
     lists_variables("examples/guides/environment.md", ".*", "\n| (`[^|]*)"))
   it("lists every environment variable in neap(1)",
-    lists_variables("lua/neap/cli/neap.1", "%.SH ENVIRONMENT(.-)%.SH", "%.TP\n%.B ([^\n]*)"))
+    lists_variables("examples/reference/neap.1", "%.SH ENVIRONMENT(.-)%.SH", "%.TP\n%.B ([^\n]*)"))
 
   it("lists only valid stacks", function()
     local text, code = build.run(build.neap .. " check stacks/*.lua")

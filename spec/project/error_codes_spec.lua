@@ -1,7 +1,7 @@
 -- neap.ErrorCode (lua/neap/base/errors.lua) lists exactly the codes that the product returns.
 
-local api = require "neap.doc.api"
-local help = require "neap.doc.help"
+local api = require "neap.repl.help.api"
+local help = require "neap.repl.help"
 local source = require "project.source"
 
 local LIST = "lua/neap/base/errors.lua"

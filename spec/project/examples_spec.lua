@@ -122,7 +122,7 @@ describe("examples", function()
     assert_matches(text, "synchronous put: bob reads gin = 12")
   end)
 
-  -- spec/lua/report/page_spec.lua tests the rendering.
+  -- spec/lua/debug/report/page_spec.lua tests the rendering.
   it("report.lua records two mode changes, a partition, a merge and a crash #slow", function()
     local path = build.write("report.html", "")
     local text = example("debugging/report.lua", path)

@@ -1,6 +1,6 @@
 -- Checks that every shipped layer is registered, documented, checked and tested.
 
-local reference = require "neap.doc.reference"
+local reference = require "neap.stack.reference"
 local source = require "project.source"
 
 -- Guarantees that have no check_* layer, and what verifies them instead.
@@ -38,13 +38,13 @@ describe("every layer #once", function()
       end
     end
     assert(#layers > 0, "no layer class found in csrc/layers")
-    for _, path in ipairs(source.files("lua/neap/layers", "%.lua$")) do
+    for _, path in ipairs(source.files("lua/neap/layer/builtin", "%.lua$")) do
       layers[#layers + 1] = assert(reference.layer(path:match "([%w_]+)%.lua$"))
     end
   end)
 
   it("has a section in the layer reference", source.rule(function(report)
-    local page = source.read "csrc/layers/REFERENCE.md"
+    local page = source.read "examples/reference/layers.md"
     for _, name in ipairs(c_names) do
       if not page:find("\n## " .. name .. "\n", 1, true) then report("%s", name) end
     end

@@ -3,17 +3,20 @@
 
 local lfs = require "lfs"
 
--- The files and directories in lua/neap, lowest level first. A module may require only modules from
--- its own item of this list or from an earlier one.
-local ORDER = { "base", "wire", "runtime", "stack", "layer", "jgroups", "doc", "channel", "blocks",
-  "why", "history", "report", "debug", "sim", "scenario", "api", "repl", "init", "nginx", "embed",
-  "layers", "doctor", "import", "cli" }
+-- The files and directories in lua/neap, lowest level first. A module belongs to the longest item
+-- with which its name starts, and may require only modules from that item or from an earlier one.
+local ORDER = { "base", "wire", "runtime", "stack", "stack.jgroups", "layer", "channel",
+  "replication", "debug.why", "debug.linearizability", "debug.report", "debug", "why", "history",
+  "sim", "scenario", "api", "repl.help", "repl", "init", "nginx", "embed", "layer.builtin", "cli" }
 
 local function rank(module)
-  local entry = module:match "^neap%.([^.]+)" or "init"
-  for index, name in ipairs(ORDER) do
-    if name == entry then return index end
-  end
+  local entry = module:match "^neap%.(.+)" or "init"
+  repeat
+    for index, name in ipairs(ORDER) do
+      if name == entry then return index end
+    end
+    entry = entry:match "^(.+)%."
+  until not entry
   error(("%s is not covered by ORDER"):format(module))
 end
 
@@ -92,9 +95,9 @@ describe("dependencies between Lua modules #once", function()
       local is_reader = require("neap.base.keys").set(graph[module])["neap.runtime.private"]
       if is_reader and not module:find "^neap%.channel" then readers[#readers + 1] = module end
     end
-    assert.same({ "neap.blocks.eventual_map", "neap.blocks.eventual_map_sync",
-      "neap.blocks.replica_log",
-      "neap.embed", "neap.runtime.introspect", "neap.sim.replay", "neap.why.snapshot" }, readers)
+    assert.same({ "neap.debug.why.snapshot", "neap.embed", "neap.replication.eventual_map",
+      "neap.replication.eventual_map_sync", "neap.replication.replica_log",
+      "neap.runtime.introspect", "neap.sim.replay" }, readers)
   end)
 
   it("include a require inside a function", function()

@@ -24,8 +24,8 @@ describe("the site #real #slow #once", function()
   local pages = {} -- The HTML, by path.
 
   lazy_setup(function()
-    if select(2, build.run "sh spec/support/deps.sh --check site") ~= 0 then
-      missing = "MkDocs is not installed (sh spec/support/deps.sh site)"
+    if select(2, build.run "sh csrc/deps.sh --check site") ~= 0 then
+      missing = "MkDocs is not installed (sh csrc/deps.sh site)"
       return
     end
     dir = build.temp_dir()
@@ -105,7 +105,7 @@ describe("the site #real #slow #once", function()
       return browser:value(([[query.value = %q;
         search().then(() => results.querySelector("a")?.href ?? results.innerText)]]):format(text))
     end
-    assert.matches("/site/lua/API.html#channelflush_sent", first_result "channel:flush_sent")
+    assert.matches("/site/examples/reference/lua-api.html#channelflush_sent", first_result "channel:flush_sent")
     assert.matches("/environment.html#", first_result "xterm_version")
     assert.equal("0 results", first_result "no-such-word")
     assert.same({}, browser:errors())

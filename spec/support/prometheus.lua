@@ -71,7 +71,7 @@ end
 ---@param any_names? boolean accepts a text that parses but does not follow the conventions
 function prometheus.lint(text, pending, any_names)
   if select(2, build.run "command -v promtool") ~= 0 then
-    return pending "needs promtool: sh spec/support/deps.sh prometheus"
+    return pending "needs promtool: sh csrc/deps.sh prometheus"
   end
   local path = build.write("metrics.txt", text)
   local output, status = build.run("env -u LD_PRELOAD promtool check metrics <" .. path)

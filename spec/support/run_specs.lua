@@ -216,8 +216,8 @@ local function run_variant(name)
     if SEEDS then target = target .. " NEAP_SEEDS=" .. SEEDS end
     print(("To repeat the failed files: make %s ONLY='%s'")
       :format(target, table.concat(keys.sorted(failed_paths), " ")))
-    if options.only and select(2, build.run "sh spec/support/deps.sh --check test-full") ~= 0 then
-      print "Some #slow cases need packages that are missing: sh spec/support/deps.sh test-full"
+    if options.only and select(2, build.run "sh csrc/deps.sh --check test-full") ~= 0 then
+      print "Some #slow cases need packages that are missing: sh csrc/deps.sh test-full"
     end
   end
 end

@@ -34,7 +34,7 @@ sim:run "1s"
 sim:report "report.html"
 assert(io.open("report.html"):read "*a":find "<style>")
 neap.stack(function(s) return s.stack "s" { "S.", s.fifo_lua {}, s.udp {} } end)
-assert(require("neap.doc.help").text("channel:send", 100):find "rsvp")
+assert(require("neap.repl.help").text("channel:send", 100):find "rsvp")
 assert(require("neap.cli").main { "dissector" } == 0)
 print(received .. " from " .. package.searchpath("neap", package.path))
 ]]
@@ -195,9 +195,9 @@ describe("an installation #once #slow", function()
   it("is removed by make uninstall, which leaves other files alone", function()
     local variables = (" DESTDIR=%s PREFIX=/usr"):format(root)
     output(".", build.make("install" .. variables))
-    output(root, "touch usr/lib/libneap_other.so usr/share/lua/5.1/neap/layers/mine.lua")
+    output(root, "touch usr/lib/libneap_other.so usr/share/lua/5.1/neap/layer/builtin/mine.lua")
     output(".", build.make("uninstall" .. variables))
-    assert.equal("usr/lib/libneap_other.so\nusr/share/lua/5.1/neap/layers/mine.lua\n",
+    assert.equal("usr/lib/libneap_other.so\nusr/share/lua/5.1/neap/layer/builtin/mine.lua\n",
       output(root, "find usr ! -type d -o -path '*neap*' -empty | sort"))
   end)
 

@@ -299,7 +299,7 @@ describe("the example key-value store #real #slow #serial", function()
 
   it("has a valid systemd unit #once", function()
     if select(2, build.run "command -v systemd-analyze") ~= 0 then
-      pending "needs systemd-analyze: sh spec/support/deps.sh systemd"
+      pending "needs systemd-analyze: sh csrc/deps.sh systemd"
       return
     end
     assert(fs.write_file(prefix .. "/neap-kv.service", unit))

@@ -2,7 +2,7 @@
 --
 -- An invalid argument is often detected several calls deep inside Neap. This module walks up the
 -- call stack and reports it at the application's line instead. Layers written in Lua count as
--- application code, including those shipped in neap/layers/.
+-- application code, including those shipped in neap/layer/builtin/.
 
 local C = require "neap.base.cdef"
 local core = require "neap.core"
@@ -24,7 +24,7 @@ errors.source_prefix = debug.getinfo(1, "S").source:match "^(.*/)base/errors%.lu
 ---@type { value: any, traceback: string }?
 errors.rethrown = nil
 
-local PREFIX, LAYERS_PREFIX = errors.source_prefix, errors.source_prefix .. "layers/"
+local PREFIX, LAYERS_PREFIX = errors.source_prefix, errors.source_prefix .. "layer/builtin/"
 local MAX_FRAMES = 60 -- Limit on the call stack walk; deeper than any call chain inside Neap.
 
 --- Tests whether a chunk name belongs to Neap rather than to the application.

@@ -3,7 +3,8 @@
 --
 -- Each public module or class calls one function of this file after defining its own. The number
 -- of parameters is taken from the function, so one with `...` must check its arguments itself.
--- spec/lua/base/public_spec.lua verifies the result for everything that lua/API.md lists.
+-- spec/lua/base/public_spec.lua verifies the result for everything that the Lua API reference
+-- lists.
 
 local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"

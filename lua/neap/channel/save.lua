@@ -135,7 +135,7 @@ end
 local function new_layer(out, layer)
   local class = layer.variant or classes.find(layer.class) or {}
   local path = class.file or (class.source or ""):match("^@(.*%f[^/%z]" .. layer.class .. "%.lua)$")
-  local is_shipped = package.searchpath("neap.layers." .. layer.class, package.path)
+  local is_shipped = package.searchpath("neap.layer.builtin." .. layer.class, package.path)
   local code = config.format_layer(layer, changed_values(out, layer, NO_VALUES, NO_VALUES))
   if path and not is_shipped then
     return ("plugin %q %s"):format(relative_path(path, out.directory), code:match "{.*")

@@ -5,7 +5,7 @@ local errors = require "neap.base.errors"
 local guarantees = require "neap.runtime.guarantees"
 local keys = require "neap.base.keys"
 local neap = require "neap"
-local reference = require "neap.doc.reference"
+local reference = require "neap.stack.reference"
 local stack = require "neap.stack"
 
 local check = {}

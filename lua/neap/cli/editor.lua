@@ -6,7 +6,7 @@ local errors = require "neap.base.errors"
 local fs = require "neap.base.fs"
 local json = require "neap.base.json"
 local keys = require "neap.base.keys"
-local luals = require "neap.doc.luals"
+local luals = require "neap.cli.luals"
 
 local editor = {}
 

@@ -1,7 +1,7 @@
 -- neap help: describes a subcommand, layer, attribute, guarantee, stack or Lua function.
 
 local syntax = require "neap.cli.syntax"
-local topics = require "neap.doc.help"
+local topics = require "neap.repl.help"
 
 local help = {}
 

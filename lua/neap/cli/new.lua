@@ -6,7 +6,7 @@ local C = require "neap.base.cdef"
 local errors = require "neap.base.errors"
 local fs = require "neap.base.fs"
 local keys = require "neap.base.keys"
-local reference = require "neap.doc.reference"
+local reference = require "neap.stack.reference"
 local variant = require "neap.cli.variant"
 
 local new = {}
@@ -18,8 +18,8 @@ local LAYER = [=[
 -- expected number for each sender and counts the numbers that were skipped.
 --
 -- `each_down` and `each_up` are called once per message. A message that is neither passed on nor
--- retained with `self:hold` is freed. See lua/API.md, or try `neap help self:hold`. The guide
--- "Writing a layer" lists the rules that every layer must follow.
+-- retained with `self:hold` is freed. See the Lua API reference, or try `neap help self:hold`. The
+-- guide "Writing a layer" lists the rules that every layer must follow.
 --
 -- Stack files in this directory can use the layer as NAME {}. For other stack files, add this
 -- directory to NEAP_LAYERS. For an editor to know it, run `neap editor --layer NAME.lua`.

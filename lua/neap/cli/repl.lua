@@ -1,7 +1,7 @@
 -- neap repl: starts a REPL for a simulated group, for a new member of a live group (--live), or
 -- for a running process (--attach).
 
-local Snapshot = require "neap.why.snapshot"
+local Snapshot = require "neap.debug.why.snapshot"
 local application = require "neap.repl.application"
 local commands = require "neap.repl.commands"
 local core = require "neap.core"

@@ -4,9 +4,9 @@ local capture_log = require "neap.debug.capture_log"
 local count_of = require("neap.base.format").count
 local declarations = require "neap.cli.declarations"
 local fs = require "neap.base.fs"
-local observed = require "neap.report.observed"
+local observed = require "neap.debug.report.observed"
 local pcap = require "neap.wire.pcap"
-local report = require "neap.report"
+local report = require "neap.debug.report"
 
 local command = {}
 

@@ -4,7 +4,7 @@ local classes = require "neap.stack.classes"
 local config = require "neap.stack.config"
 local format = require "neap.base.format"
 local origin = require "neap.runtime.origin"
-local reference = require "neap.doc.reference"
+local reference = require "neap.stack.reference"
 local stack = require "neap.stack"
 
 local show = {}

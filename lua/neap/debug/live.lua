@@ -379,9 +379,10 @@ local function render_report(channel, options)
   for index, note in ipairs(run.notes) do
     warnings[index] = note:gsub("^%l", string.upper) .. "."
   end
-  return require("neap.report").html(require("neap.report.observed").source(run, { kind = "live",
+  local source = require("neap.debug.report.observed").source(run, { kind = "live",
     title = rest.title or "Group " .. channel.group, members = members, warnings = warnings,
-    history = recent }))
+    history = recent })
+  return require("neap.debug.report").html(source)
 end
 
 local is_busy = setmetatable({}, { __mode = "k" }) -- The worlds in which a command is running.
@@ -470,7 +471,7 @@ function live.html(channel, options) return run_tool("report", render_report, ch
 ---@return neap.ErrorCode? code "system" if the file cannot be written
 ---@return string? detail
 function live.report(channel, path, options)
-  require("neap.report").check_path(path)
+  require("neap.debug.report").check_path(path)
   local ok, detail = require("neap.base.fs").write_private_file(path, live.html(channel, options))
   if ok then return true end
   return nil, "system", detail

@@ -31,7 +31,7 @@ local keys = require "neap.base.keys"
 local layer_state = require "neap.layer.state"
 local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
-local reference = require "neap.doc.reference"
+local reference = require "neap.stack.reference"
 local result = require "neap.runtime.result"
 local rpc = require "neap.channel.rpc"
 local sources = require "neap.channel.sources"
@@ -58,8 +58,8 @@ function handlers.metrics(channel) return channel.stack:metrics() end
 function handlers.applied(channel) return (channel.stack:applied()) end
 function handlers.journal(channel) return tostring(channel.stack:journal()) end
 function handlers.history(channel) return history.answer(channel) end
-function handlers.why(channel) return tostring(require "neap.why"(channel)) end
-function handlers.progress(channel) return require("neap.why.group").report(channel) end
+function handlers.why(channel) return tostring(require "neap.debug.why"(channel)) end
+function handlers.progress(channel) return require("neap.debug.why.group").report(channel) end
 function handlers.status(channel) return require("neap.debug.status").answer(channel) end
 
 function handlers.effect(channel, n)

@@ -4,9 +4,9 @@
 -- for their row at the same time, and their replies are untrusted.
 
 local Activity = require "neap.channel.activity"
-local Snapshot = require "neap.why.snapshot"
-local Survey = require "neap.why.survey"
-local application = require "neap.why.application"
+local Snapshot = require "neap.debug.why.snapshot"
+local Survey = require "neap.debug.why.survey"
+local application = require "neap.debug.why.application"
 local format = require "neap.base.format"
 local introspect = require "neap.runtime.introspect"
 local json = require "neap.base.json"

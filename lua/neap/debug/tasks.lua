@@ -4,12 +4,12 @@
 -- stack: it is the function that the application's innermost frame has called, such as `sleep`.
 -- Idle delivery workers and Neap's own coroutines have no such frame.
 
-local Snapshot = require "neap.why.snapshot"
-local Survey = require "neap.why.survey"
+local Snapshot = require "neap.debug.why.snapshot"
+local Survey = require "neap.debug.why.survey"
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
 local keys = require "neap.base.keys"
-local text = require "neap.why.text"
+local text = require "neap.debug.why.text"
 
 local tasks = {}
 

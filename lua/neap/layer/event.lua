@@ -4,7 +4,7 @@
 -- Invariant: all fields are validated before the first reference is taken, so an error leaks none.
 
 --- An event as a layer's `event` handler receives it. It also has the fields that its kind
---- declares; csrc/core/EVENTS.md lists them. A peer is given as the member's name, a duration in
+--- declares; the event reference lists them. A peer is given as the member's name, a duration in
 --- nanoseconds, and a digest as a list of `{ name, address, delivered, received }`. An empty text
 --- is nil. A message belongs to the event: clone it to keep it or pass it on.
 ---@class neap.LayerEvent

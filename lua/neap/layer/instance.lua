@@ -884,7 +884,7 @@ end
 ---
 ---     self:event_up("suspect", { peer = name, reason = "no heartbeat" })
 ---@api self:event_up
----@param kind string An event from csrc/core/EVENTS.md, or one that a layer has declared.
+---@param kind string An event from the event reference, or one that a layer has declared.
 ---@param fields? neap.Fields The event's fields. A query also needs `query = true`; it comes back
 ---  to this layer's `event` callback with `answered` set, normally before time advances.
 function Layer:event_up(kind, fields) send_event(self, kind, fields, true) end
@@ -902,7 +902,7 @@ function Layer:event_down(kind, fields) send_event(self, kind, fields, false) en
 ---
 ---     local transport = self:ask_down "get_physical_addr"
 ---@api self:ask_down
----@param kind string A query from csrc/core/EVENTS.md, or one that a layer has declared.
+---@param kind string A query from the event reference, or one that a layer has declared.
 ---@param fields? neap.Fields The query's fields.
 ---@return neap.LayerEvent? answer The query with its results; nil if no layer answers.
 function Layer:ask_down(kind, fields) return ask(self, kind, fields, false) end

@@ -12,7 +12,7 @@ local keys = require "neap.base.keys"
 local query = require "neap.repl.commands.remote"
 local reconfig = require "neap.channel.reconfig"
 local undo = require "neap.channel.undo"
-local why = require "neap.why"
+local why = require "neap.debug.why"
 
 local changes = {}
 

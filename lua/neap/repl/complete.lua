@@ -10,7 +10,7 @@ local core = require "neap.core"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local layers = require "neap.repl.layers"
-local reference = require "neap.doc.reference"
+local reference = require "neap.stack.reference"
 local stack_proxy = require "neap.channel.stack_proxy"
 
 local complete = {}

@@ -2,8 +2,8 @@
 
 local attribute = require "neap.runtime.attribute"
 local format = require "neap.base.format"
-local help = require "neap.doc.help"
-local reference = require "neap.doc.reference"
+local help = require "neap.repl.help"
+local reference = require "neap.stack.reference"
 local stack_proxy = require "neap.channel.stack_proxy"
 
 local guide = {}

@@ -19,7 +19,7 @@ local public = require "neap.base.public"
 local query = require "neap.repl.commands.remote"
 local readonly = require "neap.repl.readonly"
 local reconfig = require "neap.channel.reconfig"
-local reference = require "neap.doc.reference"
+local reference = require "neap.stack.reference"
 local stack_proxy = require "neap.channel.stack_proxy"
 local stacks = require "neap.stack"
 

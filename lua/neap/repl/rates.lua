@@ -8,7 +8,7 @@ local attribute = require "neap.runtime.attribute"
 local format = require "neap.base.format"
 local keys = require "neap.base.keys"
 local layers = require "neap.repl.layers"
-local reference = require "neap.doc.reference"
+local reference = require "neap.stack.reference"
 local result = require "neap.runtime.result"
 local show = require "neap.repl.show"
 

@@ -6,7 +6,7 @@
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local stack_proxy = require "neap.channel.stack_proxy"
-local reference = require "neap.doc.reference"
+local reference = require "neap.stack.reference"
 local errors = require "neap.base.errors"
 
 local readonly = {}

@@ -416,7 +416,9 @@ function Recorder:has_code()
     if entry[1] == "variant" then return true end
     local is_layer = entry[1] == "layer" or entry[1] == "reload"
     local name = is_layer and entry[2] or entry[1] == "guarantee" and entry.checker
-    if name and not package.searchpath("neap.layers." .. name, package.path) then return true end
+    if name and not package.searchpath("neap.layer.builtin." .. name, package.path) then
+      return true
+    end
   end
   return false
 end

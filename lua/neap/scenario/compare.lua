@@ -61,7 +61,7 @@
 ---@field undelivered integer deliveries that were missing, in all runs together
 ---@field failed_sends integer sends that returned an error, in all runs together
 
-local Comparison = require "neap.report.comparison"
+local Comparison = require "neap.debug.report.comparison"
 local Meter = require "neap.scenario.meter"
 local Options = require "neap.base.options"
 local Random = require "neap.sim.random"
@@ -73,7 +73,7 @@ local grid = require "neap.scenario.grid"
 local keys = require "neap.base.keys"
 local new_progress = require "neap.scenario.progress"
 local quantity = require "neap.base.quantity"
-local reference = require "neap.doc.reference"
+local reference = require "neap.stack.reference"
 local runner = require "neap.scenario.runner"
 local schedule = require "neap.sim.schedule"
 local stacks = require "neap.stack"

@@ -35,7 +35,7 @@ local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local guarantees = require "neap.runtime.guarantees"
 local keys = require "neap.base.keys"
-local reference = require "neap.doc.reference"
+local reference = require "neap.stack.reference"
 local schedule = require "neap.sim.schedule"
 local stacks = require "neap.stack"
 

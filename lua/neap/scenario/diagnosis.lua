@@ -51,7 +51,7 @@ local function explain_stall(run)
   for _, name in ipairs(run.names) do
     local member = run.channels[name]
     if not introspect.is_closed(member) then
-      local ok, answer = pcall(require "neap.why", nil, member)
+      local ok, answer = pcall(require "neap.debug.why", nil, member)
       return ok and answer.stuck and "why: " .. tostring(answer) or nil
     end
   end

@@ -6,8 +6,8 @@ local checkers = require "neap.stack.checkers"
 local format = require "neap.base.format"
 local keys = require "neap.base.keys"
 local schedule = require "neap.sim.schedule"
-local is_equal = require("neap.history.values").is_equal
-local verdict = require "neap.history.verdict"
+local is_equal = require("neap.debug.linearizability.values").is_equal
+local verdict = require "neap.debug.linearizability.verdict"
 
 local explain = {}
 

@@ -7,7 +7,7 @@
 
 local Random = require "neap.sim.random"
 local argument = require "neap.base.argument"
-local encoding = require "neap.blocks.replica_snapshot"
+local encoding = require "neap.replication.replica_snapshot"
 local errors = require "neap.base.errors"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"

@@ -17,7 +17,7 @@ local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local layer_state = require "neap.layer.state"
 local lua_layer = require "neap.layer"
-local reference = require "neap.doc.reference"
+local reference = require "neap.stack.reference"
 local wire_format = require "neap.wire.format"
 
 local States = {}

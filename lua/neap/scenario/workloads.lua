@@ -22,7 +22,7 @@
 local Recorder = require "neap.runtime.recorder"
 local argument = require "neap.base.argument"
 local introspect = require "neap.runtime.introspect"
-local is_equal = require("neap.history.values").is_equal
+local is_equal = require("neap.debug.linearizability.values").is_equal
 local keys = require "neap.base.keys"
 local lua_layer = require "neap.layer"
 local wire_format = require "neap.wire.format"

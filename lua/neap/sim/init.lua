@@ -245,7 +245,7 @@ function Sim.new(options)
   sim:set(settings)
   sim.settings, sim.initial_hash = settings, sim:hash()
   if type(options.record) == "string" then sim:record(options.record) end
-  if options.report then require("neap.report.collector").new(sim, options.report) end
+  if options.report then require("neap.debug.report.collector").new(sim, options.report) end
   if options.follow then follow.prepare(sim) end
   return sim
 end
@@ -728,7 +728,9 @@ end
 ---@return true|nil ok
 ---@return neap.ErrorCode? code "system" if the file cannot be written
 ---@return string? detail
-function Sim:report(path, options) return require("neap.report").write(self, path, options) end
+function Sim:report(path, options)
+  return require("neap.debug.report").write(self, path, options)
+end
 
 --- Records the run to a file, for `neap replay`.
 --- A recording lists the inputs: calls that affect the run, such as sends and injected faults. If

@@ -1,8 +1,8 @@
 -- The registry of layer classes, and the loading of layers from Lua files and C plug-ins.
 --
--- The built-in C layers are registered at startup, and those in neap/layers/ on first use. For any
--- other name, NAME.lua and NAME.so are searched for in the directory of the stack file, then in
--- the colon-separated directories of NEAP_LAYERS, then in the working directory. A layer in
+-- The built-in C layers are registered at startup, and those in neap/layer/builtin/ on first use.
+-- For any other name, NAME.lua and NAME.so are searched for in the directory of the stack file,
+-- then in the colon-separated directories of NEAP_LAYERS, then in the working directory. A layer in
 -- such a file that is hidden by another of the same name is an error.
 --
 -- Each simulated program (sim/program.lua) runs its own copy of a file that it requires. Its
@@ -91,8 +91,8 @@ do
   table.sort(names)
 end
 
---- Finds a class that is registered or is shipped in neap/layers/. Raises an error if its module
---- fails to load.
+--- Finds a class that is registered or is shipped in neap/layer/builtin/. Raises an error if its
+--- module fails to load.
 ---@param name string
 ---@param process? Process prefer its own copy; the default is the running program's process
 ---@return LayerClass|nil class
@@ -101,8 +101,8 @@ function classes.find(name, process)
   if process and process.classes[name] then return process.classes[name] end
   if by_name[name] then return by_name[name] end
   if not name:match "^[%w_]+$" then return nil end
-  if not package.searchpath("neap.layers." .. name, package.path) then return nil end
-  local layer = require("neap.layers." .. name)
+  if not package.searchpath("neap.layer.builtin." .. name, package.path) then return nil end
+  local layer = require("neap.layer.builtin." .. name)
   return by_name[name] or (type(layer) == "table" and layer.class)
 end
 

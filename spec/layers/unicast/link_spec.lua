@@ -184,7 +184,7 @@ describe("unicast with fixed members", function()
   end)
 
   it("accepts a C layer that provides only `view`", function()
-    assert.same("view", require("neap.doc.reference").layer("gms").provides)
+    assert.same("view", require("neap.stack.reference").layer("gms").provides)
     join("ann", "lan")
   end)
 

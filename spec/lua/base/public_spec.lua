@@ -1,7 +1,8 @@
--- No input is ignored. The cases enumerate the declarations behind lua/API.md and the REPL's list
--- of commands, so they cover a new function at once, and fail for a class that they cannot create.
+-- No input is ignored. The cases enumerate the declarations behind the Lua API reference and the
+-- REPL's list of commands, so they cover a new function at once, and fail for a class that they
+-- cannot create.
 
-local api = require "neap.doc.api"
+local api = require "neap.repl.help.api"
 local build = require "support.build"
 local commands = require "neap.repl.commands"
 local expect = require "support.expect"

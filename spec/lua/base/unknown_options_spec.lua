@@ -1,5 +1,6 @@
 -- Every documented function outside the layer API that takes options rejects an unknown one, with
--- an error at the caller's line. A function that lua/API.md gains must be added to `CALLS`.
+-- an error at the caller's line. A function that the Lua API reference gains must be added to
+-- `CALLS`.
 
 local build = require "support.build"
 local expect = require "support.expect"
@@ -170,7 +171,8 @@ describe("an unknown option", function()
   end
 
   it("is tried on every documented function that has options", function()
-    local text = assert(fs.read_file "lua/API.md"):gsub("\n## Writing a layer\n.-\n## ", "\n")
+    local text = assert(fs.read_file "examples/reference/lua-api.md")
+      :gsub("\n## Writing a layer\n.-\n## ", "\n")
     local count = 0
     for name in text:gmatch "\n### `([%w_.:]+)%([^)]*options" do
       local is_in_nginx = name:find "^member:" -- See system/nginx_spec.lua.

@@ -3,10 +3,10 @@
 local build = require "support.build"
 local fs = require "neap.base.fs"
 local has = require("support.expect").has
-local help = require "neap.doc.help"
-local jgroups = require "neap.doc.jgroups"
-local protocols = require "neap.jgroups.protocols"
-local reference = require "neap.doc.reference"
+local help = require "neap.repl.help"
+local jgroups = require "neap.repl.help.jgroups"
+local protocols = require "neap.stack.jgroups.protocols"
+local reference = require "neap.stack.reference"
 
 local function text(topic) return (assert(help.text(topic, 80))) end
 

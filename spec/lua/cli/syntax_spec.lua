@@ -88,7 +88,8 @@ for _, command in ipairs(syntax.commands()) do
     end)
 
     it("has code that reads each option", function()
-      local source = build.read(("lua/neap/cli/%s.lua"):format(command._name))
+      local source = build.read(package.searchpath(command._name, "lua/neap/cli/?.lua;"
+        .. "lua/neap/cli/?/init.lua"))
       for _, helper in ipairs { "neap.cli.declarations", "neap.repl.simulated" } do
         if source:find(helper, 1, true) then
           source = source .. build.read("lua/" .. helper:gsub("%.", "/") .. ".lua")

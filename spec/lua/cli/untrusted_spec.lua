@@ -51,8 +51,8 @@ describe("a hostile working directory #once", function()
   use_directory()
 
   it("replaces no module, shipped stack or layer #slow", function()
-    plant [[argparse.lua lxp.lua luv.lua neap.lua neap/layers/x.lua jit/v.lua strict.lua lan.lua
-      stacks/lan.lua stacks/state.lua stacks/nakack.lua udp.lua check_fifo.lua x.lua]]
+    plant [[argparse.lua lxp.lua luv.lua neap.lua neap/layer/builtin/x.lua jit/v.lua strict.lua
+      lan.lua stacks/lan.lua stacks/state.lua stacks/nakack.lua udp.lua check_fifo.lua x.lua]]
     for _, name in ipairs { "lxp.so", "neap.so", "nakack.so" } do write(name, "not a library") end
     write("in.xml", "<config><UDP/><PING/></config>")
     for _, command in ipairs { "help lan", "help nakack", "check lan total", "show state", "repl",

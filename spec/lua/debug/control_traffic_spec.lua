@@ -3,7 +3,7 @@
 local core = require "neap.core"
 local dissect = require "neap.wire.dissect"
 local group = require "support.group"
-local kinds = require "neap.report.kinds"
+local kinds = require "neap.debug.report.kinds"
 local ladder = require "neap.debug.ladder"
 local neap = require "neap"
 

@@ -211,7 +211,7 @@ describe("diff", function()
         s.udp { version = "5.5.7" } })
     end), name = "dee" })
     g.sim:run "3s"
-    g.dee = require("neap.why.snapshot").of(g.sim.world):member("dee", "chat")
+    g.dee = require("neap.debug.why.snapshot").of(g.sim.world):member("dee", "chat")
     g.names = { "ann", "dee" }
     local text = {}
     local result = session_of(g, { "ann", "dee" }).diff(g.ann, g.dee)

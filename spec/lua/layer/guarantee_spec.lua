@@ -57,7 +57,7 @@ describe("a user-defined guarantee", function()
     end)))
     local typo = neap.layer "misspells" { doc = "Misspells it.", provides = "everywere" }
     assert.matches("did you mean 'everywhere'", stacks.problems(on_lan(typo {}))[1])
-    local text = require("neap.doc.help").text("everywhere", 100)
+    local text = require("neap.repl.help").text("everywhere", 100)
     assert.matches("Provided by: spreads.*Checked by: counts_deliveries", text)
   end)
 

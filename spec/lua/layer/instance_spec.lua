@@ -399,7 +399,7 @@ describe("a Lua layer", function()
       param { "rare", doc = "Advanced." },
       param { "seed", visibility = "hidden", doc = "Hidden." },
       param { "usual", visibility = "common", doc = "Common." } } }
-    local text = require("neap.doc.help").text(shown.name, 100)
+    local text = require("neap.repl.help").text(shown.name, 100)
     assert.matches("Common parameters:\n  usual .*Advanced parameters:\n  rare ", text)
     assert.not_matches("seed", text)
     fails("'visibility' must be common, advanced or hidden",

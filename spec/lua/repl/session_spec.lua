@@ -6,7 +6,7 @@ local core = require "neap.core"
 local fuzz = require "long.fuzz.repl"
 local guide = require "neap.repl.guide"
 local has = require("support.expect").has_all
-local reference = require "neap.doc.reference"
+local reference = require "neap.stack.reference"
 local repl_session = require "support.repl_session"
 local commands = require "neap.repl.commands"
 

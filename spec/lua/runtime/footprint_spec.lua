@@ -20,9 +20,9 @@ neap.run(function()
 end)
 ]]
 
-local UNUSED = { "argparse", "neap.blocks", "neap.channel.apply", "neap.channel.barrier",
-  "neap.channel.save", "neap.channel.state", "neap.cli.syntax", "neap.debug.%l+", "neap.doc",
-  "neap.layer", "neap.repl", "neap.report", "neap.runtime.recorder", "neap.sim", "neap.why",
+local UNUSED = { "argparse", "neap.channel.apply", "neap.channel.barrier", "neap.channel.save",
+  "neap.channel.state", "neap.cli.syntax", "neap.debug.%l+", "neap.layer", "neap.repl",
+  "neap.replication", "neap.runtime.recorder", "neap.sim", "neap.stack.reference",
   "neap.wire.dissect", "neap.wire.field" }
 local MAX_KB = 1100
 

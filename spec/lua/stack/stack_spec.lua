@@ -435,7 +435,7 @@ describe("the entries of a stack file", function()
     { 'remove "ufc" ' .. lan "", "remove(...) has no effect" },
     { "encrypted {} " .. lan "", "encrypted { ... } has no effect" },
     { 'extend("tcp", {}) ' .. lan "", "extend(...) has no effect" },
-    { 'require "neap.layers.fifo_lua" {} ' .. lan "", "fifo_lua { ... } has no effect" },
+    { 'require "neap.layer.builtin.fifo_lua" {} ' .. lan "", "fifo_lua { ... } has no effect" },
     { 'remove = "ufc" ' .. lan "", "cannot assign to global 'remove'" },
     { 'stable.interval = "5s" ' .. lan "", "write stable { interval = ... }" },
     { 'local s = stable {} s.interval = "5s" ' .. lan "s", "write stable { interval = ... }" },

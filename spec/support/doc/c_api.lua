@@ -1,4 +1,4 @@
--- Generates the C API reference (csrc/API.md) from the Doxygen comments of neap.h.
+-- Generates the C API reference (examples/reference/c-api.md) from the Doxygen comments of neap.h.
 --
 -- Only the subset of Doxygen that neap.h uses is supported. A comment that starts in the first
 -- column documents the declaration after it, or the whole header if it has the tag @file.

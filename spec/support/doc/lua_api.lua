@@ -1,12 +1,13 @@
--- Generates the Lua API reference (lua/API.md) from the entries that `neap help` shows.
+-- Generates the Lua API reference (examples/reference/lua-api.md) from the entries that `neap help`
+-- shows.
 
-local api = require "neap.doc.api"
+local api = require "neap.repl.help.api"
 local keys = require "neap.base.keys"
 
 local lua_api = {}
 
--- The sections of lua/API.md. Each has a title and the prefixes of the functions that it contains,
--- such as "sim" for sim:run.
+-- The sections of examples/reference/lua-api.md. Each has a title and the prefixes of the functions
+-- that it contains, such as "sim" for sim:run.
 local SECTIONS = {
   { title = "The neap module", "neap" },
   { title = "Inside another program", "run", "nginx", "member" },
@@ -57,7 +58,7 @@ local function add_entry(out, entry)
   add_items("Fields:", entry.fields)
 end
 
---- Generates the body of lua/API.md.
+--- Generates the body of examples/reference/lua-api.md.
 ---@return string
 function lua_api.markdown()
   local by_prefix, contents, out = {}, {}, {}

@@ -8,7 +8,7 @@ local manual = require "support.doc.manual"
 local pages = require "support.doc.pages"
 
 local generated, stale = pages.generate(), {}
-table.insert(generated, { path = "lua/neap/cli/neap.1", text = manual.roff() })
+table.insert(generated, { path = "examples/reference/neap.1", text = manual.roff() })
 for _, page in ipairs(generated) do
   if arg[1] ~= "--check" then
     assert(fs.write_file(page.path, page.text))

@@ -7,7 +7,7 @@ local events = require "neap.runtime.events"
 local fs = require "neap.base.fs"
 local keys = require "neap.base.keys"
 local lua_api = require "support.doc.lua_api"
-local reference = require "neap.doc.reference"
+local reference = require "neap.stack.reference"
 
 local pages = {}
 
@@ -92,7 +92,7 @@ local function layer_reference()
       sources[name] = path
     end
   end
-  for _, path in ipairs(fs.find("lua/neap/layers", "%.lua$")) do
+  for _, path in ipairs(fs.find("lua/neap/layer/builtin", "%.lua$")) do
     sources[path:match "([%w_]+)%.lua$"] = path
   end
   local out, names, common, index, guarantees, modes = {}, keys.sorted(sources), {}, {}, {}, {}
@@ -219,12 +219,13 @@ end
 ---@return { path: string, text: string }[]
 function pages.generate()
   return {
-    page("csrc/API.md", "C API reference", "the comments in `neap.h`",
+    page("examples/reference/c-api.md", "C API reference", "the comments in `neap.h`",
       c_api.markdown(assert(fs.read_file "csrc/neap.h"))),
-    page("csrc/core/EVENTS.md", "Event reference", "`events.def`", event_reference()),
-    page("csrc/layers/REFERENCE.md", "Layer reference",
+    page("examples/reference/events.md", "Event reference", "`events.def`", event_reference()),
+    page("examples/reference/layers.md", "Layer reference",
       "the layers' declarations and file comments", layer_reference()),
-    page("lua/API.md", "Lua API reference", "the comments in `lua/neap/`", lua_api.markdown()),
+    page("examples/reference/lua-api.md", "Lua API reference", "the comments in `lua/neap/`",
+      lua_api.markdown()),
   }
 end
 

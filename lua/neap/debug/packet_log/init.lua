@@ -15,11 +15,11 @@
 -- 4. Receptions are matched with sends (matching.lua), and times are adjusted to respect causality.
 -- 5. A copy without a reception is lost if the records prove that, or else unknown (losses.lua).
 
-local NOT_RECEIVED = require("neap.report.packets").NOT_RECEIVED
+local NOT_RECEIVED = require("neap.debug.report.packets").NOT_RECEIVED
 local clocks = require "neap.debug.packet_log.clocks"
 local dissect = require "neap.wire.dissect"
 local keys = require "neap.base.keys"
-local kinds = require "neap.report.kinds"
+local kinds = require "neap.debug.report.kinds"
 local losses = require "neap.debug.packet_log.losses"
 local matching = require "neap.debug.packet_log.matching"
 local observations = require "neap.debug.packet_log.observations"
@@ -305,7 +305,7 @@ end
 ---@param options? debug.MergeOptions
 ---@return neap.LoggedPacket[] log
 ---@return string[] members
----@return debug.MergedLog merged the same and more, for neap.report.observed
+---@return debug.MergedLog merged the same and more, for neap.debug.report.observed
 function packet_log.merge(inputs, options)
   options = options or {}
   -- Steps 1 to 3.

@@ -1,10 +1,10 @@
 -- The REPL command `report`, which writes a simulated run, or the recent past of a live group,
--- as an HTML page (see neap.report).
+-- as an HTML page (see neap.debug.report).
 
 local fs = require "neap.base.fs"
 local live = require "neap.debug.live"
 local quantity = require "neap.base.quantity"
-local report = require "neap.report"
+local report = require "neap.debug.report"
 local task = require "neap.repl.task"
 
 local group = { title = "Report" }

@@ -1,10 +1,10 @@
 -- The REPL command `why`. It wraps neap.why, and accepts a member's name in place of a channel.
 
-local Snapshot = require "neap.why.snapshot"
-local Survey = require "neap.why.survey"
+local Snapshot = require "neap.debug.why.snapshot"
+local Survey = require "neap.debug.why.survey"
 local introspect = require "neap.runtime.introspect"
 local remote = require "neap.repl.commands.remote"
-local why = require "neap.why"
+local why = require "neap.debug.why"
 
 local group = { title = "Diagnose" }
 

@@ -1,0 +1,42 @@
+-- Names the links that lose messages, as their receivers measure it in csrc/reliable/repair.c.
+--
+-- Retransmission hides the loss from the application, so it does not count as a stall.
+
+local Answer = require "neap.debug.why.answer"
+
+local loss = {}
+
+local MAX_LINKS = 6 -- Links that are named; a lossy network has one for each pair of members.
+
+-- Returns the higher loss of the multicasts and unicasts from `address`, or 0.
+local function percent_from(report, address)
+  local multicasts = report.nakack[address] or {}
+  local unicasts = (report.unicast[address] or {}).receive or {}
+  return math.max(multicasts.loss_percent or 0, unicasts.loss_percent or 0)
+end
+
+--- Describes the lossy links, the worst first.
+---@param reports DeliveryReport[] the visible members
+---@param focus? string an address; considers only the links from and to that member
+---@return neap.Answer|nil answer not `stuck`; nil if no link is lossy
+function loss.describe_links(reports, focus)
+  local links = {}
+  for _, report in ipairs(reports) do
+    for index, address in ipairs(report.members) do
+      local percent = percent_from(report, address)
+      if percent > 0 and (not focus or focus == address or focus == report.address) then
+        local line = ("%s loses about %d%% of the messages from %s"):format(report.name, percent,
+          report.names[index])
+        table.insert(links, { text = line, percent = percent, cause = "loss", is_likely = true })
+      end
+    end
+  end
+  if not links[1] then return nil end
+  table.sort(links, function(a, b) return a.percent > b.percent end)
+  local answer = Answer.ok("%s", links[1].text)
+  answer:add_findings { unpack(links, 1, math.min(#links, MAX_LINKS)) }
+  if #links > MAX_LINKS then answer:add("these are the worst of %d lossy links", #links) end
+  return answer
+end
+
+return loss

@@ -1,0 +1,142 @@
+-- Explains why a member is suspected or was excluded, from the failure detectors and the recent
+-- membership decisions of the other members.
+
+local Answer = require "neap.debug.why.answer"
+local keys = require "neap.base.keys"
+local member = require "neap.debug.why.member"
+local text = require "neap.debug.why.text"
+
+local suspect = {}
+
+-- Number of recent gms decisions about the suspect to show from each other member. Three cover an
+-- admission, a suspicion and an exclusion.
+local MAX_DECISIONS = 3
+
+-- Adds one line per channel in `observers` to the diagnosis `answer`, with the time since that
+-- channel last heard from member `name`. Returns the names of the observers that suspect the
+-- member, and the longest such time among them, in nanoseconds.
+local function add_last_heard(answer, snapshot, observers, name)
+  local suspecting, silence = {}, 0
+  for _, observer in ipairs(observers) do
+    local heard = member.in_view(observer, name) and snapshot:last_heard(observer, name)
+    if heard then
+      local verifying = heard.suspected
+        and snapshot:number(observer, "verify_suspect", "pending_verifications") > 0
+      answer:add("at %s: %s%s", observer.name, member.last_heard(snapshot, observer, name),
+        verifying and "; verification is in progress" or "")
+      if heard.missing then
+        answer:add("%s from %s do not reach %s", heard.missing, name, observer.name)
+      end
+      if heard.suspected then
+        suspecting[#suspecting + 1] = observer.name
+        silence = math.max(silence, heard.age.ns)
+      end
+    end
+  end
+  return suspecting, silence
+end
+
+-- Adds to `answer` the problems that fd_sock has with member `name` at the `observers`. Returns the
+-- names of the observers at which it suspects the member, and one of their reasons.
+local function add_connections(answer, snapshot, observers, name)
+  local suspecting, reason = {}, nil
+  for _, observer in ipairs(observers) do
+    for _, entry in ipairs(snapshot:inspect(observer, "fd_sock", "ring")) do
+      if entry.member == name and entry.state == "suspected" then
+        suspecting[#suspecting + 1], reason = observer.name, entry.reason
+      end
+    end
+    answer:add_findings(member.missing_connections(snapshot, observer, name))
+  end
+  return suspecting, reason
+end
+
+-- Adds evidence to `answer`: the recent membership decisions, such as suspicions, that the channels
+-- in `observers` made about member `name`. Returns the most likely reason why that member is
+-- missing from their views, or nil if they made no decision that removes a member.
+local function add_decisions(answer, snapshot, observers, name)
+  local suspicion, latest
+  for _, observer in ipairs(observers) do
+    local decisions = snapshot:decisions(observer, name)
+    for index = math.max(1, #decisions - MAX_DECISIONS + 1), #decisions do
+      local decision = decisions[index]
+      answer:add("%s", text.decision(observer.name, decision))
+      latest = decision.action ~= "admitted"
+        and ("%s (%s)"):format(decision.action, decision.reason)
+      if decision.action == "suspected" or decision.action == "cut_off" then
+        suspicion = decision.reason
+      end
+    end
+  end
+  -- A coordinator with bad links removes itself, so only its own log has the reason.
+  local own = observers[1] and snapshot:member(name, observers[1].group)
+  local last = own and table.remove(snapshot:decisions(own, name))
+  if last and last.action == "cut_off" then
+    answer:add("%s", text.decision(name, last))
+    suspicion = last.reason
+  end
+  return suspicion or latest or nil
+end
+
+-- Adds to `answer` what `observer` knows about member `name`, which is not in its view. `reason` is
+-- the result of add_decisions. Returns the explanation for the summary.
+local function add_absence(answer, snapshot, observer, name, reason)
+  for _, subgroup in ipairs(snapshot:inspect(observer, "merge", "subgroups")) do
+    if keys.set(subgroup.members)[name] then
+      answer:add("%s hears of %s in another subgroup", observer.name, name)
+      answer:suggest("why.not_joined(%s)", text.variable(observer.name))
+    end
+  end
+  if reason then return reason end
+  local view, age = snapshot:view_change(observer, "left", name)
+  if not view then return "no recent view or decision mentions it" end
+  if not snapshot.sim and not snapshot:member(view.coordinator, observer.group) then
+    answer:suggest("run why.suspected %q at %s, the coordinator of that view, for the reason", name,
+      view.coordinator)
+  end
+  return ("it was removed %s ago, in view %s"):format(text.elapsed(age), view.id)
+end
+
+local function is_absent_everywhere(observers, name)
+  for _, observer in ipairs(observers) do
+    if not observer:view() or member.in_view(observer, name) then return false end
+  end
+  return #observers > 0
+end
+
+--- Reports which members suspect or have excluded a member, and why (why.suspected).
+---@param group string
+---@param name string the member in question
+---@return neap.Answer answer
+function suspect.explain(snapshot, group, name)
+  local observers = {}
+  for _, other in ipairs(snapshot.channels) do
+    if other.group == group and other.name ~= name and not snapshot:stopped(other.name) then
+      observers[#observers + 1] = other
+    end
+  end
+  if observers[1] and not snapshot:layer_name(observers[1], "gms") then
+    return Answer.ok("%s is not suspected: the stack has no gms layer", name)
+  end
+
+  local answer = Answer.problem()
+  local suspecting, silence = add_last_heard(answer, snapshot, observers, name)
+  local disconnected, evidence = add_connections(answer, snapshot, observers, name)
+  local reason = add_decisions(answer, snapshot, observers, name)
+  local findings = observers[1] and member.findings(snapshot, observers[1], name) or {}
+  if #suspecting > 0 then
+    answer.summary = ("%s is suspected by %s: silent for %s"):format(name, text.names(suspecting),
+      text.elapsed(silence))
+  elseif evidence then
+    answer.summary = ("%s is suspected by %s: %s"):format(name, text.names(disconnected), evidence)
+  elseif is_absent_everywhere(observers, name) then
+    answer.summary = ("%s is not in %s: %s"):format(name,
+      snapshot.sim and "any member's view" or "the view of " .. observers[1].name,
+      add_absence(answer, snapshot, observers[1], name, reason))
+  else
+    answer.summary, answer.stuck = name .. " is not suspected", member.has_fault(findings)
+  end
+  return answer:blame(name):add_findings(findings)
+end
+
+return suspect

@@ -1,0 +1,326 @@
+-- The log of a raft channel, as the state machines of a replica (replica.lua) use it.
+--
+-- An entry is PREFIX and `{ command, id, number }` in the format of string.buffer. By the last
+-- two, the proposer finds the caller that awaits the result. A command lists the name of a machine
+-- and up to five arguments for its `apply`. These tables are lists, whose encoding is the same in
+-- every process. The number is last, so that it serves as a tag (byte_map.lua).
+--
+-- A snapshot (replica_snapshot.lua) has a part for each machine. No entry is applied while one is
+-- written or read, but the event loop runs. A machine has these methods for it:
+--
+--     snapshot(writer)   writes the state
+--     load(reader)       returns the state that `snapshot` has written, and changes nothing
+--     restore(loaded)    replaces the state, once all machines have loaded theirs
+--
+-- An error in a machine stops the replica. Skipping the entry instead would let replicas differ,
+-- because the error need not occur at all of them.
+
+local Options = require "neap.base.options"
+local PRIVATE = require "neap.runtime.private"
+local buffer = require "string.buffer"
+local core = require "neap.core"
+local encoding = require "neap.replication.replica_snapshot"
+local errors = require "neap.base.errors"
+local keys = require "neap.base.keys"
+local quantity = require "neap.base.quantity"
+
+local Log = {}
+Log.__index = Log
+
+--- The events whose handlers the application must not set.
+Log.RESERVED = { "message", "batch", "state", "state_request" }
+
+local PREFIX = "\0R1"
+local MACHINES = { "map", "lock", "user" } -- In the order of a snapshot.
+local SIMULATED_CHUNK_TIME = 1e6 -- Nanoseconds; about what encoding a chunk takes on a real host.
+local REFUSAL_DELAY = 1e7 -- In ns. A caller that retries at once must not block the event loop.
+local OUTVOTED = "%s refuses requests, because its state differed from the majority's at index %.0f"
+local WRITE_OPTIONS, READ_OPTIONS = { timeout = "any" }, { timeout = "any", stale = "boolean" }
+
+--- Creates the log of a channel. The caller fills in `machines`, and then calls Log:attach.
+function Log.new(channel, compares)
+  local private = channel[PRIVATE]
+  if private.on_close or private.dispatcher.deliveries > 0 then
+    errors.raise "replicate: the channel already has a replica, or has delivered entries"
+  end
+  return setmetatable({
+    channel = channel, world = private.world, dispatcher = private.dispatcher,
+    owner = private.world.owners[channel],
+    id = channel.address:sub(-17), -- Random, so it differs from that of this member's past lives.
+    machines = {}, -- by name
+    request_count = 0,
+    results = {}, -- by request number: false while its caller waits, and then the list of results
+    is_leader = false, is_leaving = false,
+    restorer = nil, -- the coroutine that is restoring a snapshot
+    failure = nil, -- why a machine has stopped the replica
+    compares = compares,
+    difference = nil, -- which replicas differ, according to the raft layer
+    outvoted = nil, -- why requests are refused, while the state differs from the majority's
+  }, Log)
+end
+
+-- ---- Time and coroutines ------------------------------------------------------------------------
+
+--- Returns the time in nanoseconds on a clock that also runs while the host is suspended.
+function Log:now() return self.world.is_sim and self.owner:now() or core.boot_clock() end
+
+--- Yields for `length` nanoseconds, if that is positive.
+function Log:sleep(length)
+  if length > 0 then self.world:wait(self.world:waiter(), math.ceil(length)) end
+end
+
+-- The caller may be a test or another run, but the coroutine must stop with the member.
+local function as_member(self, method, ...)
+  local world, caller = self.world, self.world.owner
+  world.owner = self.owner
+  method(world, ...)
+  world.owner = caller
+end
+
+--- Calls f(...) in a coroutine of the member, after the caller has yielded.
+function Log:spawn(f, ...) as_member(self, self.world.spawn_cancellable, f, nil, ...) end
+
+--- Calls f(...) in a coroutine of the member, at once.
+function Log:start(f, ...) as_member(self, self.world.start, f, ...) end
+
+--- Calls a function of the application. Reports its error and returns false if it raises one.
+function Log:call(f, ...)
+  local ok, problem = errors.pcall(f, ...)
+  if not ok then self.dispatcher:report(problem, f) end
+  return ok
+end
+
+-- ---- Requests -----------------------------------------------------------------------------------
+
+--- Tests whether the replica has neither stopped nor begun to leave, and is not outvoted.
+function Log:is_running()
+  return not (self.is_leaving or self.failure or self.outvoted) and self.channel:is_open()
+end
+
+--- Returns the results of a request while the replica is not running. May yield unless `at_once`.
+function Log:refuse(at_once)
+  local reason = self.channel:is_open() and not self.is_leaving and self.outvoted
+  if not reason then return nil, "closed", self.failure or "the channel is closed" end
+  if not at_once then self:sleep(REFUSAL_DELAY) end
+  return nil, "refused", reason
+end
+
+--- Validates `{ timeout }`, and returns it in nanoseconds, or nil for the default.
+function Log.limit(operation, options)
+  local timeout = options ~= nil and Options.check(operation, options, WRITE_OPTIONS).timeout
+  return timeout and quantity.ns(timeout) or nil
+end
+
+--- Raises a usage error unless the caller may wait for later entries.
+function Log:check_can_wait(operation)
+  self.world:check_can_wait(operation)
+  if self.dispatcher:current() or self.restorer and self.restorer == coroutine.running() then
+    errors.raise("%s: cannot wait for the log in apply or watch; use neap.spawn", operation)
+  end
+end
+
+--- Says which members an operation is waiting for.
+---@param is_unsent? boolean it is a write that has timed out before it was sent
+function Log:describe_wait(is_unsent)
+  local layer, silent = self.channel.raft, {}
+  local status, patience = layer:status(), quantity.ns(layer.election_timeout)
+  local leader = not status.leaderless_for and status.leader
+  -- Under load, some entries are always being applied.
+  local awaits_apply = status.applied_index < status.commit_index
+    and (status.proposals == 0 and not is_unsent or status.stalled_for)
+  if leader and awaits_apply then
+    return "this member has committed entries that it has not applied; does apply or watch wait?"
+  elseif leader and status.role ~= "leader" then
+    return ("no answer from the leader %s"):format(leader)
+  elseif status.leader and not leader then
+    return ("no working leader for %s"):format(status.leaderless_for)
+  end
+  for _, member in ipairs(status.members) do
+    local is_heard = member.self or not leader and member.reachable
+      or member.silent_for and quantity.ns(member.silent_for) < patience
+    if member.voter and not is_heard then table.insert(silent, member.name) end
+  end
+  return (leader and "no majority" or "no leader")
+    .. (silent[1] and "; no answer from " .. table.concat(silent, ", ") or "")
+end
+
+local function explain(self, code, detail)
+  local is_unsent = type(detail) == "table" and detail.sent == false
+  if code == "timeout" and self.channel:is_open() then return self:describe_wait(is_unsent) end
+  if code == "reset" then return "this member has fallen behind, and has missed the result" end
+  if code == "closed" then return self.failure or "the channel is closed" end
+  return tostring(detail or "the entry is committed, but this member has missed its result")
+end
+
+-- Sends an entry synchronously. `limit` is in nanoseconds, or nil for the default.
+local function send(self, entry, limit, is_urgent)
+  local body, timeout = PREFIX .. buffer.encode(entry), limit and quantity.duration(limit)
+  if is_urgent then return self.channel[PRIVATE].sender:send_urgent(body, timeout) end
+  return self.channel:send(body, { rsvp = true, timeout = timeout })
+end
+
+--- Proposes a command, and yields until this member has applied it.
+---@param operation string for error messages
+---@param limit? number timeout in nanoseconds
+---@param command table the name of a machine, and the arguments of its `apply`
+---@param is_urgent? boolean overtake the commands that wait for capacity
+---@return any ... three results of `apply`, or as for replica:submit
+function Log:propose(operation, limit, command, is_urgent)
+  self:check_can_wait(operation)
+  if not self:is_running() then return self:refuse() end
+  local number = self.request_count + 1
+  self.request_count, self.results[number] = number, false
+  local ok, code, detail = send(self, { command, self.id, number }, limit, is_urgent)
+  local results = self.results[number]
+  self.results[number] = nil
+  if results and self.outvoted then return nil, "unknown", self.outvoted end
+  if results then return results[1], results[2], results[3] end
+  local is_unknown = ok or type(detail) == "table" and detail.unknown
+  return nil, is_unknown and "unknown" or code, explain(self, code, detail)
+end
+
+--- Like Log:propose, but in the background, and the command waits for a leader without limit. It is
+--- lost if there is no capacity for it after raft.timeout, which bounds the waiting commands.
+function Log:post(command, is_urgent)
+  self:start(function()
+    local entry = { command, "", 0 }
+    local _, code, detail = send(self, entry, nil, is_urgent)
+    if code ~= "timeout" or detail.unknown then return end
+    self.channel:send(PREFIX .. buffer.encode(entry), { block = false })
+  end)
+end
+
+--- Yields until this member has applied every entry that was committed before the call.
+---@return any ... true, or as for replica:read
+function Log:barrier(operation, options)
+  options = Options.check(operation, options, READ_OPTIONS)
+  local ok, code, detail = self:is_running(), "closed", nil
+  if ok and not options.stale then
+    self:check_can_wait(operation)
+    ok, code, detail = self.channel:read_barrier { timeout = options.timeout }
+  end
+  if self.outvoted then return self:refuse(options.stale) end
+  if ok and not self.failure then return true end
+  code = ok and "closed" or code
+  return nil, code, explain(self, code, detail)
+end
+
+-- ---- Entries and snapshots ----------------------------------------------------------------------
+
+local function apply(self, msg)
+  local body = msg.body
+  if body:sub(1, #PREFIX) ~= PREFIX then
+    return self.dispatcher:warn { peer = msg.from,
+      text = ("replicate: ignoring a message of %s that is not a command"):format(msg.from) }
+  end
+  local entry = buffer.decode(body:sub(#PREFIX + 1))
+  local command = entry[1]
+  local a, b, c = self.machines[command[1]]:apply(msg.index, command[2], command[3],
+    command[4], command[5], command[6])
+  if entry[2] == self.id and self.results[entry[3]] == false then
+    self.results[entry[3]] = { a, b, c }
+  end
+end
+
+local function snapshot(self, out)
+  local function write(chunk) assert(out:write(chunk)) end
+  local function pause()
+    self:sleep(self.world.is_sim and SIMULATED_CHUNK_TIME or 1)
+    assert(self.channel:is_open())
+  end
+  local writer = encoding.writer(write, pause)
+  for _, name in ipairs(MACHINES) do self.machines[name]:snapshot(writer) end
+  local hash = writer:finish()
+  if self.compares then self.channel.raft:set_hash(("%.0f"):format(hash + 1)) end
+end
+
+local function load(self, reader)
+  local parts = {}
+  for index, name in ipairs(MACHINES) do parts[index] = self.machines[name]:load(reader) end
+  return parts
+end
+
+local function restore(self, reader)
+  local parts = reader:finish()
+  for index = #MACHINES, 1, -1 do -- Maps come last, because their watchers may read the others.
+    self.machines[MACHINES[index]]:restore(parts[index])
+  end
+end
+
+local function stop(self, what, problem)
+  self.failure = ("the replica has stopped, because it cannot %s: %s")
+    :format(what, problem:match "[^\n]*")
+  self.dispatcher:report(self.failure .. problem:match "^[^\n]*(.*)")
+  self.channel:close()
+end
+
+local function state_handler(self)
+  local handler, reader = {}, nil
+  local function try(...)
+    self.restorer = coroutine.running()
+    local ok, problem = errors.pcall(...)
+    self.restorer = nil
+    if not ok then stop(self, "restore a snapshot", problem) end
+  end
+  function handler.begin() reader = encoding.reader(function() return load(self, reader) end) end
+  function handler.chunk(bytes) try(reader.feed, reader, bytes) end
+  function handler.commit()
+    try(restore, self, reader)
+    reader = nil
+  end
+  return handler
+end
+
+-- Follows the raft layer's comparison of the replicas, and reports each new difference.
+local function check_verdict(self)
+  if not self.channel:is_open() then return end
+  local status = self.channel.raft:status()
+  local is_new = status.difference and status.difference ~= self.difference
+    or status.outvoted_at and not self.outvoted
+  self.difference = status.difference
+  self.outvoted = status.outvoted_at and OUTVOTED:format(self.channel.name, status.outvoted_at)
+  if not is_new then return end
+  if self.outvoted then self:spawn(self.machines.lock.close, self.machines.lock) end
+  local text = ("replicate: %s%s; check that apply and snapshot are deterministic, and see "
+    .. '"Replicas that differ" in the guide "Operating a raft cluster"'):format(
+    self.difference or "the replicas differ",
+    self.outvoted and "; " .. self.outvoted or "")
+  if self.dispatcher.handlers.error then -- Otherwise it is logged as an unhandled error.
+    self.world.logger:write("error", "replicas_differ", text, self.channel)
+  end
+  self:spawn(self.dispatcher.report, self.dispatcher, text)
+end
+
+--- Sets the channel's handlers, which starts the delivery of entries.
+function Log:attach()
+  local channel, private, locks = self.channel, self.channel[PRIVATE], self.machines.lock
+  function private.on_leader(leader)
+    self.is_leader = leader == channel.name
+    if self.is_leader then locks:restart_leases() end
+  end
+  self.is_leader = channel.raft.role == "leader"
+  channel:on("state_request", function(out) snapshot(self, out) end)
+  channel:on("state", state_handler(self))
+  channel:on("message", function(msg)
+    local ok, problem = xpcall(apply, errors.traceback, self, msg)
+    if not ok then stop(self, ("apply entry %.0f"):format(msg.index), problem) end
+  end)
+  if self.compares then
+    function private.on_warning() check_verdict(self) end -- The layer warns of each change.
+    check_verdict(self)
+  else
+    channel.raft:set_hash "0"
+  end
+  private.reserved = keys.set(Log.RESERVED)
+  function private.on_leave()
+    self.is_leaving = true
+    locks:close()
+  end
+  function private.on_close()
+    self.is_leader = false
+    self:spawn(locks.close, locks)
+    self.machines.map:close()
+  end
+end
+
+return Log
