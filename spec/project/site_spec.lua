@@ -105,7 +105,8 @@ describe("the site #real #slow #once", function()
       return browser:value(([[query.value = %q;
         search().then(() => results.querySelector("a")?.href ?? results.innerText)]]):format(text))
     end
-    assert.matches("/site/examples/reference/lua-api.html#channelflush_sent", first_result "channel:flush_sent")
+    assert.matches("/site/examples/reference/lua%-api.html#channelflush_sent",
+      first_result "channel:flush_sent")
     assert.matches("/environment.html#", first_result "xterm_version")
     assert.equal("0 results", first_result "no-such-word")
     assert.same({}, browser:errors())
