@@ -1,15 +1,26 @@
-/* Compares the states of the members by the hashes that their applications give at snapshots.
+/* Finds the members whose application state differs from that of the others.
  *
- * A member keeps its hashes in its hard state, and sends them to the leader in HASHES. The leader
- * judges each member at the latest of its indexes at which a majority of the voters has one hash:
- * the member agrees or is outvoted. A VERDICT tells it that, and describes all known differences.
- * Both messages are repeated each election timeout, and nothing is written to the log.
+ * Raft gives all members the same log, but an application that is not deterministic still builds
+ * different states from it. To detect that, the application hashes its state at each snapshot:
  *
- * A member keeps the latest hash of each level, which is the exponent of the largest interval that
- * has a snapshot at that index (snapshot.c). Each level is kept twice as long as the one below, so
- * members have indexes in common whatever their lag and their intervals.
+ *  1. Each member keeps its hashes in its hard state, and sends them to the leader in HASHES.
+ *  2. For each member, the leader looks for the latest index at which the member has a hash and a
+ *     majority of the voters shares one hash. The member is *outvoted* if its own hash differs.
+ *  3. The leader sends each member a VERDICT, which also describes all known differences.
  *
- * neap.replicate reads the status after each warning, so those given here have no rate limit.
+ * Both messages are repeated every election timeout, and nothing is written to the log.
+ *
+ * Members lag behind each other and take snapshots at different intervals, so their latest hashes
+ * may have no index in common. Each member therefore keeps older hashes too. Snapshots are taken
+ * when the log's total size passes a multiple of 2^n (snapshot.c); the largest such n is the
+ * snapshot's *level*. A member keeps the latest hash of each level, so a hash lasts twice as long
+ * as one of the level below.
+ *
+ * The indexes in this file are those that the application sees. They exceed the log's indexes by
+ * machine.jump, which is 0 unless the cluster was recovered from a backup (format.h).
+ *
+ * The warnings of this file have no rate limit, because each one makes neap.replicate read the
+ * layer's status again.
  *
  * VERDICT: clong judged_index, u8 is_outvoted, u16 count, u64 id, text; see raft_difference. */
 
@@ -30,7 +41,8 @@ static uint64_t hash_at(const struct raft_hashes *hashes, uint64_t index)
 
 /* ---- This member ---- */
 
-/* Withdraws this member's hashes, and ends the verdict on them. */
+/* Forgets this member's hashes, as when its state is replaced. judged_index moves past all of them,
+ * so that a late VERDICT about the old state is ignored. */
 void raft_compare_reset(struct raft *r)
 {
   r->state.hashes = (struct raft_hashes){.judged_index = r->machine.index + r->machine.jump + 1};
@@ -46,6 +58,7 @@ static void record_hash(struct raft *r, uint64_t hash)
   r->compare.due = 0;
 }
 
+/* The operation set_hash. The argument "0" withdraws all of this member's hashes. */
 int raft_op_set_hash(struct neap_layer *layer, const char *text, struct neap_result *result)
 {
   struct raft *r = (struct raft *)layer;
@@ -83,6 +96,7 @@ static void accept_difference(struct raft *r, const struct raft_difference *diff
 
 /* ---- The leader ---- */
 
+/* Returns the number of voters that have `hash` at `index`. */
 static uint32_t count_votes(const struct raft *r, uint64_t index, uint64_t hash)
 {
   uint32_t votes = 0;
@@ -91,6 +105,9 @@ static uint32_t count_votes(const struct raft *r, uint64_t index, uint64_t hash)
   return votes;
 }
 
+/* Updates the verdict on `member`, which needs a majority of the voters. Also sets
+ * has_minority_state, for which the largest group of at least two agreeing voters is enough. That
+ * flag only makes the leader cautious: it does not hand over to such a member, for example. */
 static void judge(const struct raft *r, struct raft_member *member)
 {
   struct raft_progress *p = &member->progress;
@@ -114,14 +131,16 @@ static void judge(const struct raft *r, struct raft_member *member)
   p->has_minority_state |= p->hashes.is_outvoted;
 }
 
-/* A learner that has left no longer matters. */
+/* Returns false for a learner that has stopped answering. Its differences are not reported. */
 static bool is_relevant(const struct raft *r, const struct raft_member *member)
 {
   return member->is_voter || raft_now(r) - member->progress.acked_at < r->election_timeout;
 }
 
-/* Returns the latest index that `member` shares with some other member, if they differ there and
- * no verdict covers that. Otherwise returns 0. Learners are only compared with voters. */
+/* Looks for a difference that no majority has decided, as in a cluster of two. Compares `member`
+ * with each member that is not outvoted, at the latest index after their verdicts at which both
+ * have a hash. Returns that index if the hashes differ, and otherwise 0. Two learners are not
+ * compared with each other. */
 static uint64_t find_dispute(const struct raft *r, const struct raft_member *member)
 {
   raft_each_member (r, other) {
@@ -136,6 +155,7 @@ static uint64_t find_dispute(const struct raft *r, const struct raft_member *mem
   return 0;
 }
 
+/* Describes the members that are outvoted or in a dispute, and the majority if there is one. */
 static struct raft_difference find_difference(const struct raft *r)
 {
   enum { OUTVOTED, DISPUTED, AGREEING, GROUPS };
@@ -175,7 +195,8 @@ static void judge_all(struct raft *r)
   raft_each_member (r, member) judge(r, member);
   accept_verdict(r, own->judged_index, own->is_outvoted);
   struct raft_difference difference = find_difference(r);
-  /* A new leader may lack the hashes that show a known difference, until they are repeated. */
+  /* A new leader has no hashes of other members until they repeat HASHES. Meanwhile it keeps the
+   * difference that the previous leader reported, which would otherwise vanish and reappear. */
   bool is_new = raft_now(r) - r->compare.term_began_at < 2 * r->election_timeout;
   if (!is_new || !r->compare.difference.count) accept_difference(r, &difference);
 }
@@ -219,14 +240,16 @@ bool raft_compare_on_verdict(struct raft *r, struct neap_slice body)
   return true;
 }
 
-/* Handles HASHES of the current term. Those that arrive in a short time are judged together. */
+/* Handles HASHES of the current term. New hashes are judged within a heartbeat interval rather than
+ * at once, so that one pass covers all the members that have taken the same snapshot. */
 bool raft_compare_on_hashes(struct raft *r, struct raft_progress *p, struct neap_slice body)
 {
   struct neap_reader in = neap_reader_of(body.at, body.len);
   struct raft_hashes hashes;
   raft_read_hashes(&in, &hashes);
   if (in.fault) return false;
-  /* Only a jump that this member has yet to apply explains this. HASHES is repeated. */
+  /* No member is ahead of the leader's log. The sender's index can only seem so if the sender has
+   * applied a JUMP entry and this leader has not. Ignore the message; the sender repeats it. */
   if (hashes.judged_index > r->log.last + r->machine.jump + 1) return true;
   if (memcmp(hashes.levels, p->hashes.levels, sizeof hashes.levels))
     r->compare.due = neap_min(r->compare.due, raft_now(r) + r->heartbeat_interval);
@@ -256,7 +279,9 @@ void raft_compare_advance(struct raft *r)
   }
   bool is_outvoted = r->state.hashes.is_outvoted;
   if (is_outvoted == r->metrics.outvoted) return;
-  if (!is_outvoted && r->snapshot.needs_install) return; /* The application has the old state. */
+  /* The leader's snapshot ends the verdict when it arrives. The member stays outvoted until the
+   * application has installed that snapshot. */
+  if (!is_outvoted && r->snapshot.needs_install) return;
   r->metrics.outvoted = is_outvoted;
   neap_warn(&r->layer, NULL, "the state of %s is %s outvoted", r->state.name,
     is_outvoted ? "now" : "no longer");

@@ -1,9 +1,16 @@
-/* Which voters are useful, and whether this member is ready.
+/* Decides which members are healthy, and whether this member is ready to serve.
  *
- * A member is healthy if it answers the leader, and syncs what has been committed within an
- * election timeout. A majority has always done so, however slow all disks are. If a majority hangs,
- * however, nothing is committed, so a member that lacks entries must also make some progress. A
- * healthy voter is useful. Only the leader can judge this, and its heartbeats carry the verdict. */
+ * Only the leader knows how far each member has got, so it judges all of them, and each heartbeat
+ * carries its verdict on the receiver. A member is healthy if:
+ *
+ *  - it has answered the leader within an election timeout;
+ *  - it makes the committed entries durable within an election timeout. This is fair to a cluster
+ *    of slow disks, because an entry is only committed once a majority has synced it;
+ *  - it makes some progress while it lacks entries. Without this rule, a majority of hung disks
+ *    would stop all commits, and every member would seem to keep up.
+ *
+ * A healthy voter is *useful*: the leader can count on it for a majority. A member is *ready* if
+ * the leader finds it healthy and its own application keeps up with the committed entries. */
 
 #include "layers/raft/raft.h"
 
@@ -23,8 +30,11 @@ const char *const raft_health_texts[] = {
   [RAFT_OUTVOTED] = "has a state that differs from the majority's",
 };
 
-/* A member catches up in laps (the "rounds" of 4.2.1), each to where the target was when the lap
- * began. It keeps up if a lap takes at most an election timeout, so it can lag by two. */
+/* Tests whether a member's `position` keeps up with a `target` index that keeps moving.
+ *
+ * The member catches up in laps (the "rounds" of 4.2.1). The goal of a lap is the value that the
+ * target had when the lap began. The member keeps up if each lap takes at most an election timeout.
+ * An entry may just miss one lap and wait for the next, so a healthy member can lag by two. */
 static void update_lap(
   const struct raft *r, struct raft_lap *lap, uint64_t position, uint64_t target)
 {
@@ -41,7 +51,8 @@ enum raft_health raft_member_health(const struct raft *r, const struct raft_memb
   if (!raft_member_is_responsive(r, member))
     return raft_now(r) - p->acked_at < r->election_timeout ? RAFT_UNKNOWN : RAFT_SILENT;
   if (raft_leader_withholds_snapshot(r, member)) return RAFT_WITHHELD;
-  /* In an idle cluster, only the test of its disk can show that a member would fall behind. */
+  /* In an idle cluster, a member with a hung disk lacks no entries. Only the periodic test of its
+   * disk (log.c) reveals the problem, as a sync that is overdue. */
   if (p->overdue_sync && p->overdue_sync > raft_disk_timeout(r)) return RAFT_SYNCING;
   uint64_t limit = STALL_TIMEOUTS * r->election_timeout;
   limit += raft_disk_allowance(r, r->log.last_sync_time); /* All disks may be slow. */
@@ -56,7 +67,8 @@ bool raft_member_is_useful(const struct raft *r, const struct raft_member *membe
   return member->is_voter && raft_member_health(r, member) == RAFT_HEALTHY;
 }
 
-/* Returns what this leader tells a member. A new one does not know yet what is committed. */
+/* Returns the verdict that this leader sends to `member`. Until a new leader has committed an entry
+ * of its own term, it does not know the commit index, and so cannot tell who keeps up. */
 enum raft_health raft_health_verdict(const struct raft *r, const struct raft_member *member)
 {
   if (raft_leader_withholds_snapshot(r, member)) return RAFT_WITHHELD;
@@ -66,7 +78,8 @@ enum raft_health raft_health_verdict(const struct raft *r, const struct raft_mem
   return health == RAFT_HEALTHY && !r->health.has_majority ? RAFT_NO_MAJORITY : health;
 }
 
-/* Takes the leader's verdict on this member. The previous one bridges a quick change of leader. */
+/* Records the leader's verdict on this member. RAFT_UNKNOWN from a new leader leaves the previous
+ * verdict in force until it expires, so that a quick change of leader does not affect `ready`. */
 void raft_health_on_verdict(struct raft *r, enum raft_health verdict, uint64_t spare_voters)
 {
   r->metrics.spare_voters = spare_voters;
@@ -76,7 +89,8 @@ void raft_health_on_verdict(struct raft *r, enum raft_health verdict, uint64_t s
   r->health.judged_at = raft_now(r);
 }
 
-/* Updates this leader's verdicts. All that it has inherited may have been committed. */
+/* Updates this leader's verdicts on all members. A new leader must assume that the entries of
+ * earlier terms are committed, so members have to reach at least the last of those. */
 void raft_health_judge(struct raft *r)
 {
   uint32_t useful = 0, majority = r->voters.count / 2 + 1;
@@ -90,7 +104,8 @@ void raft_health_judge(struct raft *r)
     if (raft_member_is_useful(r, member)) useful++;
   }
   r->health.has_majority = useful >= majority;
-  /* After a failure, either side of an uncommitted change might be the one that counts. */
+  /* While a change of voters is uncommitted, the next leader may have either the old or the new set
+   * of voters. No voter can be called spare until the change is committed. */
   bool is_settled = r->commit >= neap_max(r->voters_index, r->leading.first_index);
   uint32_t spare = is_settled && useful > majority ? useful - majority : 0;
   raft_health_on_verdict(r, raft_health_verdict(r, r->self), spare);
@@ -102,6 +117,7 @@ static bool can_vote(const struct raft *r)
   return r->self->is_voter && (r->was_voter || r->commit >= r->voters_index);
 }
 
+/* Combines the leader's verdict with what only this member knows. */
 static enum raft_health own_health(const struct raft *r)
 {
   if (r->metrics.outvoted) return RAFT_OUTVOTED;
@@ -118,7 +134,9 @@ void raft_health_update(struct raft *r)
   if (raft_now(r) - r->health.judged_at > r->election_timeout) r->health.verdict = RAFT_UNKNOWN;
   if (r->health.verdict == RAFT_UNKNOWN || !r->leader) r->metrics.spare_voters = 0;
 
-  /* All members pause for a snapshot at the same entry, so that time does not count. */
+  /* The application applies nothing while it takes a snapshot, and all members take theirs at the
+   * same entry. They would all stop being ready together, so the time does not count as lag while
+   * the snapshot is growing. */
   bool is_growing = raft_now(r) - r->snapshot.grown_at <= STALL_TIMEOUTS * r->election_timeout;
   if (raft_snapshot_is_taking(r) && is_growing) r->health.applying.began_at = raft_now(r);
   if (r->health.verdict != RAFT_UNKNOWN)

@@ -1,17 +1,21 @@
--- Step 5 of packet_log.merge: decides whether a copy without a reception is lost or unknown.
+-- Step 5 of packet_log.merge: a packet was sent, but a receiver's records do not have it. This file
+-- decides whether the packet was lost, or whether its fate is unknown. init.lua defines *vantage*,
+-- *observation* and *flow*. A packet is *unique* if no other packet has the same bytes.
 --
--- A copy is lost only if its reception would have been recorded. Times say little about that,
--- because a receiver may read a packet long after it has arrived. Order says more: the packets of a
--- *path*, from one sender to one destination, are read in the order of sending. The unique packets
--- that both ends have recorded (capitals) divide a path into *segments*:
+-- A packet is only called lost if the receiver would have recorded it. Timestamps are weak evidence
+-- of that, because a receiver may read a packet long after it has arrived. Order is better: the
+-- packets of a *path*, from one sender to one destination, are normally read in the order of
+-- sending. The unique packets that both ends have recorded (capitals below) divide a path into
+-- *segments*. Here, x stands for identical packets, such as heartbeats:
 --
 --     sent       x | A | x  b  x | C | x  d
 --     received     | A |       x | C |
 --
--- Between A and C, b and one x are lost. The first segment may have been read before the receiver's
--- records begin, and the last may still be in its socket. There, and on a path that reorders, a
--- packet counts only if it was sent after the records begin and well before the receiver last
--- caught up with that socket.
+-- The receiver was recording from A to C, so b and one x were lost. The outer segments prove less.
+-- The first x may have been read before the receiver's records begin, and d may still wait in the
+-- receiver's socket. For those segments, and for all of a path that reorders packets, timestamps
+-- have to decide: a packet is lost only if it was sent after the records begin, and well before the
+-- receiver last emptied its socket.
 
 local ALL = require("neap.debug.packet_log.observations").ALL
 local time_slice = require "neap.base.time_slice"
@@ -69,6 +73,7 @@ local function split_path(sent, received)
   return segments, is_reordered
 end
 
+-- Returns the number of observations of each flow in `list`, up to `until_time` if that is given.
 local function count_by_flow(list, until_time)
   local counts = {}
   for _, observation in ipairs(list) do
@@ -84,9 +89,12 @@ local function end_of(vantage)
   return vantage.stop or vantage.observations[#vantage.observations].time
 end
 
--- Returns `{ arrived, read }`: by the time `read`, a vantage had read all that its multicast or
--- unicast socket got before `arrived`. The last unique packet from the socket shows that. Unless
--- that was read late, so does a later period in which the member ran and had nothing to read.
+-- Finds out how far a receiver has provably read its multicast or unicast socket. Returns the times
+-- `{ arrived, read }`: by `read`, the receiver had read every packet that came before `arrived`.
+--
+-- There are two kinds of proof. When the receiver read its last unique packet, it had also read all
+-- earlier ones. And when it later ran for MAX_LAG without reading anything, the socket was empty.
+-- The second proof is not trusted if the receiver was already late with that unique packet.
 local function find_caught_up(vantage, is_multicast)
   local next_read, idle = nil, nil
   for index = #vantage.observations, 1, -1 do
@@ -105,8 +113,9 @@ local function find_caught_up(vantage, is_multicast)
   return idle or { arrived = -math.huge, read = -math.huge }
 end
 
--- Returns the range of send times in which the clocks show that a packet of a path would have been
--- recorded. `sample` is any packet of the path, and `latest` its last unique reception, if any.
+-- Returns the first and last send time between which the receiver would have recorded a packet of a
+-- path, allowing for clock errors and the transit time. The range is empty if the clocks are too
+-- uncertain. `sample` is any packet of the path, and `latest` its last unique reception, if any.
 local function find_covered_times(sample, latest, receiver, caught_up, timing)
   if not (sample.is_send and sample.vantage.is_sure and receiver.is_sure) then
     return math.huge, -math.huge
@@ -114,7 +123,7 @@ local function find_covered_times(sample, latest, receiver, caught_up, timing)
   local begins = math.min(receiver.observations[1].time, (receiver.start or math.huge) + MAX_LAG)
   local first = begins + (sample.vantage.error or timing.clock_error)
     + (receiver.error or timing.clock_error)
-  -- TCP may deliver after any delay, and whatever happens on other connections.
+  -- Over TCP, a packet may still arrive after any delay, even if other connections are idle.
   if sample.record.over_tcp then return first, -math.huge end
   local delay = latest and latest.send and latest.time - latest.send.time or 0
   return first, caught_up.arrived - math.max(timing.transit, delay) - MAX_LAG
@@ -122,8 +131,9 @@ end
 
 -- ---- Losses -------------------------------------------------------------------------------------
 
--- Tests whether the receiver has a packet in a segment that the source should have too, but lacks.
--- Their records may then be of different periods, with a repeated packet mistaken for a unique one.
+-- Returns true if the receiver has a packet in `segment` that is missing from the sender's records
+-- (`source`), although they cover its time. The two sets of records may then be from different
+-- periods, and be linked only by a repeated packet that looked unique. The segment proves nothing.
 local function is_inconsistent(segment, source, sent_counts)
   for _, reception in ipairs(segment.received) do
     local is_covered = segment.before
@@ -133,8 +143,10 @@ local function is_inconsistent(segment, source, sent_counts)
   return false
 end
 
--- Returns the reasons why the packets of a path are not known to be lost, by observation in `sent`:
--- false if a packet is lost, and nil if a reception may be of it.
+-- Judges all packets of a path. Returns a table that maps each observation in `sent` to:
+--   false      if the packet was lost
+--   a string   which says why its fate is unknown
+--   nil        if the receiver has recorded this packet or an identical one
 local function judge_path(sent, received, receiver, caught_up, timing)
   local segments, is_reordered = split_path(sent, received)
   local first, last = find_covered_times(sent[1], segments[#segments].after, receiver, caught_up,
@@ -145,7 +157,9 @@ local function judge_path(sent, received, receiver, caught_up, timing)
   for _, segment in ipairs(segments) do
     time_slice.pause()
     local is_doubtful = is_inconsistent(segment, sent[1].vantage, sent_counts)
+    -- The receiver's buffer has overwritten its oldest records, which may have held this segment.
     local is_cut = receiver.truncated and segment.before and not segment.after
+    -- The receptions, by flow, that have not yet been assigned to a send.
     local spare = count_by_flow(segment.received, not segment.before and caught_up.read)
     local unmatched = {}
     for _, send in ipairs(segment.sent) do
@@ -161,7 +175,8 @@ local function judge_path(sent, received, receiver, caught_up, timing)
         table.insert(unmatched, send)
       end
     end
-    -- Identical packets were matched by time, which is a guess. Only their number is certain.
+    -- Step 4 paired identical packets by time, which is a guess. A send without a partner is
+    -- therefore only lost if the segment has no reception of the same bytes left over.
     for _, send in ipairs(unmatched) do
       if (spare[send.flow] or 0) > 0 then
         spare[send.flow] = spare[send.flow] - 1
@@ -173,8 +188,9 @@ local function judge_path(sent, received, receiver, caught_up, timing)
   return reasons
 end
 
---- Returns a function for the packets that have no reception at a vantage. It takes a packet's
---- first observation, and returns why its fate is unknown, or nil if it was lost.
+--- Returns a function that judges a packet which `receiver` has not recorded. The function takes
+--- the packet's first observation. It returns nil if the packet was lost, and otherwise the reason
+--- why its fate is unknown.
 ---@param vantages debug.Vantage[] with final times
 ---@param timing debug.Timing
 ---@return fun(first: debug.Observation, receiver: debug.Vantage): string?
