@@ -41,6 +41,23 @@ print(received .. " from " .. package.searchpath("neap", package.path))
 
 local function write_file(path, text) assert(require("neap.base.fs").write_file(path, text)) end
 
+-- Runs the spec of the testing guide in a new project under `dir`, with that guide's command.
+-- `prefix` is the shell code that precedes the command.
+local function run_documented_spec(dir, prefix)
+  local guide = build.read "examples/guides/19-testing.md"
+  local project = dir .. "/specs"
+  output(dir, "mkdir -p specs")
+  write_file(project .. "/delivery_spec.lua", guide:match "```lua\n(%-%- delivery_spec.-)```")
+  local text = output(project, prefix .. guide:match "```sh\n(busted .-)\n")
+  assert_matches(text, "1 success / 0 failures / 0 errors")
+end
+
+-- Returns the commands of the service guide that derive the module paths from `variable`.
+local function documented_paths(variable)
+  local pattern = '```sh\n(export LUA_PATH="%$' .. variable .. ".-)```"
+  return assert(build.read("examples/guides/09-services.md"):match(pattern))
+end
+
 describe("make install #slow", function()
   local pwd = require("lfs").currentdir()
   local root, prefix
@@ -58,6 +75,16 @@ describe("make install #slow", function()
     local version = output(prefix, "PKG_CONFIG_PATH=lib/pkgconfig pkg-config --modversion neap")
     assert_matches(output("/", prefix .. "/bin/neap --version"),
       "^neap " .. version:match "%d+%.%d+%.%d+" .. " ")
+  end)
+
+  it("runs a project's specs with busted and the documented paths #once", function()
+    run_documented_spec(root, ("PREFIX=%s\n%s"):format(prefix, documented_paths "PREFIX"))
+  end)
+
+  it("is not needed for a project's specs, if the paths name a built tree #once", function()
+    output(root, ("mkdir tree && ln -s '%s/lua' '%s/stacks' tree"):format(pwd, pwd))
+    output(".", ('ln -s "$(realpath %s)" %s/tree/build'):format(build.dir, root))
+    run_documented_spec(root, ("NEAP=%s/tree\n%s"):format(root, documented_paths "NEAP"))
   end)
 
   it("points an editor to the installed modules and definitions #once", function()
@@ -219,6 +246,7 @@ describe("an installation #once #slow", function()
       ('eval "$(%s path)" && %s luajit'):format(luarocks, user) } do
       assert(output(root, command .. " program.lua"):find(expected, 1, true), command)
     end
+    run_documented_spec(root, ('eval "$(%s path)" && '):format(luarocks))
     output(root, "grep -q 'function nakack' tree/share/lua/5.1/neap/definitions.lua")
     output(root, luarocks .. "remove neap")
     assert.equal("", output(root, "find tree -path '*neap*' -type f"))
