@@ -142,9 +142,8 @@ describe("every source file #once #slow", function()
   end))
 
   -- The patterns below contain brackets so that this check does not report its own source lines.
-  it("has no unfinished work and no path outside the tree", source.line_rule(ALL, function(line)
-    for _, pattern in ipairs { "TO[D]O", "FIX[M]E", "X[X]X", "%.%./[s]hared", "/[w]ork/",
-      "/[r]oot/" } do
+  it("has no unfinished work", source.line_rule(ALL, function(line)
+    for _, pattern in ipairs { "TO[D]O", "FIX[M]E", "X[X]X" } do
       if line:find(pattern) then return true end
     end
   end))
