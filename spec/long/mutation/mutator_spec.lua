@@ -49,7 +49,7 @@ describe("mutator.select #once", function()
   end)
 end)
 
-describe("each mutant #once", function()
+describe("each mutant #once #slow", function()
   it("matches its source file exactly once and names existing specs", function()
     local problems = {}
     for _, mutant in ipairs((mutator.load())) do
