@@ -1,6 +1,7 @@
 -- Holds this build to the promise of examples/guides/compatibility.md. If a fixture fails, undo the
 -- change, or increment the version and record new fixtures; see support/release.lua.
 
+local Field = require "neap.wire.field"
 local build = require "support.build"
 local dissect = require "neap.wire.dissect"
 local neap = require "neap"
@@ -27,7 +28,7 @@ describe("the recorded packets of this protocol version #once", function()
     "price: sold out gin", "ann: multicast (9)",
     "ann: confirmed (9)", "ann: unicast (7)", "ann: fragments (3600)", "call: tea 1.5 true",
     "ann: with acks (9)", "view: bob, ack" }
-  local EXPECTED = { state = GROUP, total = GROUP, map = { "3 7 nil" },
+  local EXPECTED = { state = GROUP, total = GROUP, secure = GROUP, tcp = GROUP, map = { "3 7 nil" },
     raft = { "tea: 16", "tea: 17", "tea: 18", "tea: 19", "tea: 20", "gin: 7" } }
 
   for name in pairs(release.PROGRAMS) do
@@ -35,9 +36,12 @@ describe("the recorded packets of this protocol version #once", function()
       local packets = release.read_packets(name)
       assert.is_true(#packets > 10)
       for _, packet in ipairs(packets) do
-        local decoded = dissect.packet(packet.bytes)
-        assert.is_nil(decoded.fault)
-        assert.equal(packet.bytes, dissect.encode(decoded))
+        local plain = release.plaintext(packet)
+        if plain then
+          local decoded = dissect.packet(plain)
+          assert.is_nil(decoded.fault)
+          assert.equal(plain, dissect.encode(decoded))
+        end
       end
     end)
 
@@ -69,6 +73,36 @@ describe("the recorded packets of this protocol version #once", function()
       assert.same(recorded, payloads(release.run(name)))
     end)
   end
+end)
+
+describe("the recorded TCP connection of this protocol version #once", function()
+  local GREETING_BYTES, LENGTH_BYTES = 15, 4
+
+  -- Returns the name of the first header in each frame, and the bytes after the last whole frame.
+  local function read_frames(bytes)
+    local names = {}
+    while #bytes > LENGTH_BYTES do
+      local last = LENGTH_BYTES + tonumber(Field.hex(bytes:sub(1, LENGTH_BYTES)), 16)
+      if last > #bytes then break end
+      local decoded = dissect.packet(bytes:sub(LENGTH_BYTES + 1, last))
+      table.insert(names, decoded.fault or decoded.messages[1].headers[1].name)
+      bytes = bytes:sub(last + 1)
+    end
+    return names, bytes
+  end
+
+  it("has the greeting, the framing and the end that this build writes", function()
+    local function outline(bytes)
+      local names, rest = read_frames(bytes:sub(GREETING_BYTES + 1))
+      return { Field.hex(bytes:sub(1, GREETING_BYTES)), names[1], Field.hex(rest) }
+    end
+    assert.same(outline(release.read_connection()), outline(release.run_connection()))
+  end)
+
+  it("is answered by a member of this build", function()
+    local without_end = release.read_connection():sub(1, -LENGTH_BYTES - 1)
+    assert.equal("tcpping", read_frames(release.replay_connection(without_end))[1])
+  end)
 end)
 
 describe("the recorded store of this format version #once #real", function()

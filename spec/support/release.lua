@@ -3,13 +3,18 @@
 --     build/neap run spec/support/release.lua record
 --
 -- writes the fixtures of the current protocol version and store format, unless they exist. Those of
--- a released version must never be recorded again.
+-- a released version must never be recorded again. The recording "secure" is encrypted with the
+-- test key of all simulations: the text "neap simulation key", padded with zeros.
+
+package.path = "spec/?.lua;" .. package.path
 
 local Field = require "neap.wire.field"
 local core = require "neap.core"
 local dissect = require "neap.wire.dissect"
 local fs = require "neap.base.fs"
 local neap = require "neap"
+local sealing = require "support.sealing"
+local tcp_peer = require "support.tcp_peer"
 
 local release = {}
 
@@ -65,6 +70,12 @@ local function with_small_packets(base)
   return neap.stack(function(s) return s.extend(base, { s.udp { max_packet = "1400B" } }) end)
 end
 
+local ANN_TCP, BOB_TCP = "10.0.0.1:7800", "10.0.0.2:7800"
+
+local TCP = neap.stack(function(s)
+  return s.extend("tcp", { s.tcpping { initial_hosts = ANN_TCP .. "," .. BOB_TCP } })
+end)
+
 local RAFT = neap.stack(function(s)
   return s.extend("raft", { s.raft { voters = "ann", snapshot_bytes = "300B" } })
 end)
@@ -82,6 +93,8 @@ local function sleep_until(seconds) neap.sleep(("%dns"):format(seconds * 1e9 - n
 release.PROGRAMS = {
   state = group_programs(with_small_packets "state"),
   total = group_programs(with_small_packets "total"),
+  secure = group_programs(with_small_packets "secure"),
+  tcp = group_programs(TCP),
   -- bob is a learner, which gets a snapshot and then entries.
   raft = {
     duration = "2500ms",
@@ -138,16 +151,45 @@ local function each_raft_header(decoded, f)
   end
 end
 
--- Returns bob's random address, as bytes, and its storage id, as far as its packets show them.
+local ADDRESS = "........neap...." -- A pattern for a member's address. The low half comes first.
+
+local function is_handshake(bytes) return bytes:sub(1, 2) == sealing.HANDSHAKE end
+
+local function is_sealed(bytes) return bytes:sub(1, 2) == sealing.PACKET or is_handshake(bytes) end
+
+local function unseal(bytes)
+  if not is_sealed(bytes) then return bytes end
+  return (assert(sealing.open(bytes, nil, "g"), "cannot decrypt a sealed packet"))
+end
+
+-- Returns `plain`, with the marker and the nonce of the packet `original` if that is sealed.
+local function seal_like(original, plain)
+  if not is_sealed(original) then return plain end
+  return sealing.seal { plain = plain, cluster = "g", marker = original:sub(1, 2),
+    session = original:sub(7, 22), multicast = original:byte(23) >= 128,
+    counter = tonumber(Field.hex(original:sub(25, 30)), 16) }
+end
+
+--- Returns the plaintext of a packet, or nil for a handshake of encrypt, which has no messages.
+function release.plaintext(packet)
+  if not is_handshake(packet.bytes) then return unseal(packet.bytes) end
+end
+
+-- Returns bob's random values, as far as its packets show them: its `storage` id, and the bytes of
+-- its `address`, its `session` and its first `challenge`.
 local function find_ids(packets)
-  local address, storage
+  local ids = {}
   for _, packet in ipairs(packets) do
-    if packet.from == "bob" then
-      address = address or packet.bytes:match "........neap...." -- The low half comes first.
-      each_raft_header(dissect.packet(packet.bytes), function(raft) storage = raft.storage end)
+    if packet.from == "bob" and is_handshake(packet.bytes) then
+      ids.challenge = ids.challenge or unseal(packet.bytes):sub(18, 33)
+    elseif packet.from == "bob" then
+      local plain = unseal(packet.bytes)
+      if is_sealed(packet.bytes) then ids.session = packet.bytes:sub(7, 22) end
+      ids.address = ids.address or plain:match(ADDRESS)
+      each_raft_header(dissect.packet(plain), function(raft) ids.storage = raft.storage end)
     end
   end
-  return address, storage
+  return ids
 end
 
 local function replace(text, old, new)
@@ -199,33 +241,102 @@ function release.read_packets(name)
   return packets
 end
 
+-- Returns a recorded packet of ann, in which the values of own_ids() replace the `recorded` ones.
+local function readdress(sim, bytes, recorded, own_ids)
+  local plain = unseal(bytes)
+  if is_handshake(bytes) then
+    local own = own_ids()
+    plain = replace(plain, recorded.session, own.session)
+    if own.challenge then plain = replace(plain, recorded.challenge, own.challenge) end
+    return seal_like(bytes, plain)
+  end
+  local function own_storage() return own_ids().storage end
+  local decoded = dissect.packet(plain)
+  each_raft_header(decoded, function(raft)
+    if raft.target ~= recorded.storage then return end
+    assert(sim:run_until(own_storage))
+    raft.target = own_storage()
+    plain = dissect.encode(decoded)
+  end)
+  return seal_like(bytes, replace(plain, recorded.address, own_ids().address))
+end
+
+-- Creates ann's host. Returns a function that sends a datagram from there to bob, and one that
+-- returns the ids that bob has shown so far.
+local function udp_host(sim)
+  sim:interface "ann"
+  local function send(bytes) sim:inject { from = "ann", to = "bob", bytes = bytes } end
+  return send, function() return find_ids(sim:log()) end
+end
+
+-- Like udp_host, but sends frames over the connection that bob opens.
+local function tcp_host(sim)
+  local connection = tcp_peer.new(sim, "ann"):listen(ANN_TCP)
+  local function send(bytes) connection:write_now(tcp_peer.frame(bytes)) end
+  local function address() return connection:input():match(ADDRESS) end
+  return send, function()
+    for _ = 1, 100 do
+      if address() then return { address = address() } end
+      sim:run "1ms"
+    end
+    error "bob has sent no packet"
+  end
+end
+
 --- Runs bob's program against the recorded packets of ann.
 ---@return string[] notes
 function release.replay(name, seed)
   local packets = release.read_packets(name)
   local sim, notes = neap.sim { seed = seed, latency = "1ms", log = 10000 }, {}
-  sim:interface "ann" -- The hosts get their IP addresses in this order.
+  local new_host = name == "tcp" and tcp_host or udp_host
+  local send, own_ids = new_host(sim) -- The hosts get their IP addresses in this order.
   sim:start("bob", release.PROGRAMS[name].bob, function(format, ...)
     table.insert(notes, format:format(...))
   end)
-  local function own_storage() return (select(2, find_ids(sim:log()))) end
-  local address, storage = find_ids(packets)
+  local recorded = find_ids(packets)
   for _, packet in ipairs(packets) do
     if packet.from == "ann" then
       sim:run(("%dns"):format(math.max(0, packet.sent - sim:now())))
-      local bytes, decoded = packet.bytes, dissect.packet(packet.bytes)
-      each_raft_header(decoded, function(raft)
-        if raft.target ~= storage then return end
-        assert(sim:run_until(own_storage))
-        raft.target = own_storage()
-        bytes = dissect.encode(decoded)
-      end)
-      sim:inject { from = "ann", to = "bob", bytes = replace(bytes, address, find_ids(sim:log())) }
+      send(readdress(sim, packet.bytes, recorded, own_ids))
     end
   end
   sim:run(release.PROGRAMS[name].duration)
   sim:close()
   return notes
+end
+
+-- ---- A TCP connection ----
+
+-- The packet log has no framing, so the bytes of one connection are recorded separately.
+
+--- Returns all that ann writes to a connection if it starts to look for members and then closes.
+function release.run_connection()
+  local sim = neap.sim { seed = 1, latency = "1ms" }
+  sim:interface "ann"
+  local connection = tcp_peer.new(sim, "bob"):listen(BOB_TCP)
+  local ann = sim:join("g", { name = "ann", stack = TCP })
+  sim:run "200ms"
+  ann:close()
+  sim:run "10ms"
+  local bytes = connection:input()
+  sim:close()
+  return bytes
+end
+
+--- Reads the recorded result of run_connection.
+function release.read_connection()
+  return Field.bytes(assert(fs.read_file(release.packets_path "tcp-connection")):match "%x+")
+end
+
+--- Writes `bytes` from ann's host to a new connection to bob, and returns bob's answer.
+function release.replay_connection(bytes)
+  local sim = neap.sim { seed = 2, latency = "1ms" }
+  local ann = tcp_peer.new(sim, "ann")
+  sim:join("g", { name = "bob", stack = TCP })
+  sim:run "3s"
+  local answer = ann:connect(BOB_TCP, bytes):input()
+  sim:close()
+  return answer
 end
 
 -- ---- The store ----
@@ -288,6 +399,10 @@ if ... == "record" then
     if not fs.read_file(path) then
       assert(fs.write_file(path, format_packets(release.run(name))))
     end
+  end
+  local path = release.packets_path "tcp-connection"
+  if not fs.read_file(path) then
+    assert(fs.write_file(path, Field.hex(release.run_connection()) .. "\n"))
   end
   local directory = release.store_path "build/new-store"
   os.execute "rm -r build/new-store"

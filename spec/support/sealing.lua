@@ -111,10 +111,11 @@ function sealing.seal(options)
   return head .. nonce .. ffi.string(out, #plain + 16)
 end
 
---- Returns the plaintext of a packet of the group "chat", or nil if its tag is wrong.
+--- Returns the plaintext of a packet, or nil if its tag is wrong.
 ---@param key? string default: the simulation key for the packet's key id
-function sealing.open(bytes, key)
-  local associated, out = bytes:sub(1, 6) .. "chat", ffi.new("char[?]", #bytes)
+---@param cluster? string default: "chat"
+function sealing.open(bytes, key, cluster)
+  local associated, out = bytes:sub(1, 6) .. (cluster or "chat"), ffi.new("char[?]", #bytes)
   local code = sodium.crypto_aead_xchacha20poly1305_ietf_decrypt(out, nil, nil, bytes:sub(31),
     #bytes - 30, associated, #associated, bytes:sub(7, 30),
     key or sealing.simulation_key(Field.hex(bytes:sub(3, 6))))

@@ -50,6 +50,14 @@ function Connection:write(bytes)
   return self
 end
 
+--- Writes `bytes` without running the simulation. They must fit into the socket's buffer.
+function Connection:write_now(bytes)
+  for first = 1, #bytes, WRITE_BYTES do
+    local piece = bytes:sub(first, first + WRITE_BYTES - 1)
+    assert(self.raw:write(self.id .. " " .. Field.hex(piece)) == #piece, "incomplete write")
+  end
+end
+
 function Connection:is_open() return self.raw:status(self.id).state == "open" end
 
 --- Returns the first kilobyte that has arrived.
@@ -73,6 +81,13 @@ function Peer:connect(address, bytes)
   local id = tostring(self.raw:connect(address))
   self.sim:run "5ms"
   return setmetatable({ sim = self.sim, raw = self.raw, id = id }, Connection):write(bytes or "")
+end
+
+--- Listens at `address`.
+---@return table connection the first that will be accepted
+function Peer:listen(address)
+  local id = tostring(self.raw:listen(address) + 1)
+  return setmetatable({ sim = self.sim, raw = self.raw, id = id }, Connection)
 end
 
 --- Listens at `address`, and waits up to a minute for input from the member at `member`.
