@@ -85,6 +85,21 @@ local function expect(status, expected, text, code)
   assert.equal(status, code, text)
 end
 
+describe("neap doctor on any host #real", function()
+  it("runs its checks and sums them up", function()
+    local text = build.run(build.neap .. " doctor --listen 100ms")
+    has(text, "interface", "multicast")
+    assert.matches("lan: %d+ problems?, %d+ warnings?\n", text)
+  end)
+
+  it("reports an invalid stack or time", function()
+    local text, code = build.run(build.neap .. " doctor lna")
+    expect(1, { "no stack called 'lna' (did you mean 'lan'?)" }, text, code)
+    expect(2, { "'--listen' must be a time from 100ms to 1h, got '3'" },
+      build.run(build.neap .. " doctor --listen 3"))
+  end)
+end)
+
 describe("neap doctor #real #slow", function()
   it("finds no problem on a healthy host", on_hosts(function(host)
     local text, code = host:doctor()
@@ -94,13 +109,6 @@ describe("neap doctor #real #slow", function()
       "ok multicast 239.7.7.7:7600 works within this host, but no other host was heard",
       "ok group none heard", "lan: 0 problems, " .. warnings }, text, code)
   end))
-
-  it("reports an invalid stack or time", function()
-    local text, code = build.run(build.neap .. " doctor lna")
-    expect(1, { "no stack called 'lna' (did you mean 'lan'?)" }, text, code)
-    expect(2, { "'--listen' must be a time from 100ms to 1h, got '3'" },
-      build.run(build.neap .. " doctor --listen 3"))
-  end)
 
   describe("checks the interface:", function()
     it("loopback", on_hosts(function(host)

@@ -13,8 +13,8 @@ export LUA_PATH='$P/share/lua/5.1/?.lua;$P/share/lua/5.1/?/init.lua;;' \
   LUA_CPATH='$P/lib/lua/5.1/?.so;;' PKG_CONFIG_PATH=$P/lib/pkgconfig LD_LIBRARY_PATH=$P/lib \
   HOME=$PWD; unset NEAP_LOG NEAP_SEEDS NEAP_SCRATCH]]
 
-describe("the embedding guide #real #slow #once", function()
-  it("runs as shown", function()
+describe("the embedding guide #real #once", function()
+  it("runs as shown #slow", function()
     local _, code = build.run "command -v nvim && command -v python3 && luajit -l cqueues -e ''"
     if code ~= 0 then return pending "nvim, python3 or cqueues is missing" end
     if nginx.unavailable() then return pending(nginx.unavailable()) end

@@ -4,6 +4,7 @@
 -- error, leak no descriptor, and succeed once descriptors are available again.
 
 local World = require "neap.runtime.world"
+local build = require "support.build"
 local core = require "neap.core"
 local frames = require "neap.repl.frames"
 local namespace = require "support.namespace"
@@ -40,6 +41,25 @@ end
 local function release(files)
   while #files > 0 do table.remove(files):close() end
 end
+
+describe("a process with a low limit of file descriptors #real", function()
+  it("gets the system error from a join, and can join once descriptors are free", function()
+    local script = build.write("few_descriptors.lua", [[
+      local neap = require "neap"
+      local options = { stack = neap.stack(function(s) return s.extend("bare", { "" }) end) }
+      neap.run(function()
+        neap.assert(neap.join("h39", options)):close() -- Loads the modules.
+        local files = {}
+        for file in function() return io.open "/dev/null" end do table.insert(files, file) end
+        print(neap.join("h39", options))
+        for _, file in ipairs(files) do file:close() end
+        neap.assert(neap.join("h39", options)):close()
+      end)]])
+    local text, code = build.run(("ulimit -n 64; timeout 60 %s run %s"):format(build.neap, script))
+    assert.equal(0, code, text)
+    assert.matches("nil\tsystem\t.*too many open files", text)
+  end)
+end)
 
 describe("out of file descriptors #real #slow", function()
   setup(namespace.enter)

@@ -4,6 +4,14 @@ local build = require "support.build"
 local has = require("support.expect").has
 local netns = require "support.netns"
 
+describe("find_address on any host #real", function()
+  it("selects the loopback address", function()
+    local path = build.write("find-loopback.lua",
+      'return stack "s" { "S.", udp { bind_addr = find_address "match-interface:lo" } }')
+    assert.matches("bind_addr +127%.0%.0%.1", (build.run(build.neap .. " show " .. path)))
+  end)
+end)
+
 describe("find_address #real #slow", function()
   local net
   lazy_teardown(function() if net then net:close() end end)

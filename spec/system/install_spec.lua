@@ -58,18 +58,18 @@ local function documented_paths(variable)
   return assert(build.read("examples/guides/09-services.md"):match(pattern))
 end
 
-describe("make install #slow", function()
+describe("make install", function()
   local pwd = require("lfs").currentdir()
   local root, prefix
 
   -- Stage the files under DESTDIR and then move them to the prefix, as a package manager would.
-  setup(function()
+  lazy_setup(function()
     root = build.temp_dir()
     prefix = root .. "/usr"
     output(".", build.make(("install DESTDIR=%s/dest PREFIX=%s"):format(root, prefix)))
     output(root, ("mv dest%s %s"):format(prefix, prefix))
   end)
-  teardown(function() build.run("rm -rf " .. root) end)
+  lazy_teardown(function() build.run("rm -rf " .. root) end)
 
   it("prints the version that pkg-config reports", function()
     local version = output(prefix, "PKG_CONFIG_PATH=lib/pkgconfig pkg-config --modversion neap")
@@ -77,24 +77,24 @@ describe("make install #slow", function()
       "^neap " .. version:match "%d+%.%d+%.%d+" .. " ")
   end)
 
-  it("runs a project's specs with busted and the documented paths #once", function()
+  it("runs a project's specs with busted and the documented paths #once #slow", function()
     run_documented_spec(root, ("PREFIX=%s\n%s"):format(prefix, documented_paths "PREFIX"))
   end)
 
-  it("is not needed for a project's specs, if the paths name a built tree #once", function()
+  it("is not needed for a project's specs, if the paths name a built tree #once #slow", function()
     output(root, ("mkdir tree && ln -s '%s/lua' '%s/stacks' tree"):format(pwd, pwd))
     output(".", ('ln -s "$(realpath %s)" %s/tree/build'):format(build.dir, root))
     run_documented_spec(root, ("NEAP=%s/tree\n%s"):format(root, documented_paths "NEAP"))
   end)
 
-  it("points an editor to the installed modules and definitions #once", function()
+  it("points an editor to the installed modules and definitions #once #slow", function()
     output(root, "mkdir project && cd project && ../usr/bin/neap editor")
     local settings = require("neap.base.json").decode(build.read(root .. "/project/.luarc.json"))
     assert.same({ prefix .. "/share/lua/5.1" }, settings["workspace.library"])
     assert_matches(build.read(prefix .. "/share/lua/5.1/neap/definitions.lua"), "function nakack")
   end)
 
-  it("rejects a relative directory before it installs anything", function()
+  it("rejects a relative directory before it installs anything #slow", function()
     for _, name in ipairs { "PREFIX", "LIBDIR" } do
       local text, code = run(".", build.make(("install DESTDIR=%s/bad/ %s=dir"):format(root, name)))
       assert.equal(2, code)
@@ -103,27 +103,27 @@ describe("make install #slow", function()
     output(root, "test ! -e bad")
   end)
 
-  it("installs libneap under its SONAME, by which a program finds it", function()
+  it("installs libneap under its SONAME, by which a program finds it #slow", function()
     local soname = output(prefix, "LD_PRELOAD= readelf -d lib/libneap.so"):match "soname: %[(.-)%]"
     assert_matches(soname, "^libneap%.so%.%d")
     assert.equal(soname .. "\n", output(prefix, "readlink lib/libneap.so"))
     assert_matches(output(prefix, "readlink lib/" .. soname), "^libneap%.so%.%d+%.%d+%.%d+\n$")
   end)
 
-  it("runs a C program that was built with pkg-config #real #once", function()
+  it("runs a C program that was built with pkg-config #real #once #slow", function()
     output(root, ("cc -o embed '%s'/examples/basics/embed.c $(PKG_CONFIG_PATH=%s/lib/pkgconfig "
       .. "pkg-config --cflags --libs neap)"):format(pwd, prefix))
     assert_matches(output(root, "timeout 60 ./embed ann"), "ann: hello from C")
   end)
 
-  it("does not hide a program's headers behind those for plug-ins #once", function()
+  it("does not hide a program's headers behind those for plug-ins #once #slow", function()
     output(root, "mkdir -p own/core && echo '#define OWN 0' >own/core/log.h")
     write_file(root .. "/own.c", '#include <neap.h>\n#include "core/log.h"\nint own = OWN;\n')
     output(root, ("cc -fsyntax-only $(PKG_CONFIG_PATH=%s/lib/pkgconfig pkg-config --cflags neap) "
       .. "-Iown own.c"):format(prefix))
   end)
 
-  it("installs a manual page with every command and option #once", function()
+  it("installs a manual page with every command and option #once #slow", function()
     local page = output(prefix, "MANWIDTH=1000 LC_ALL=C man --warnings -M share/man neap")
     assert_matches(page, "^NEAP%(1%)") -- Warnings would come first.
     local commands = output(prefix, "bin/neap --help"):match "\nCommands:(.*)"
@@ -136,21 +136,21 @@ describe("make install #slow", function()
     assert_matches(commands, "\n   run ")
   end)
 
-  it("tells a program on PUC Lua that it needs LuaJIT #once", function()
+  it("tells a program on PUC Lua that it needs LuaJIT #once #slow", function()
     local text, code = run("/", ("LUA_PATH='%s/share/lua/5.1/?/init.lua' lua5.1 -l neap -e ''")
       :format(prefix))
     assert.equal(1, code)
     assert_matches(text, "neap needs LuaJIT, but this is Lua 5.1")
   end)
 
-  it("leaves Neap's own frames out of a traceback in the REPL", function()
+  it("leaves Neap's own frames out of a traceback in the REPL #slow", function()
     write_file(root .. "/input", "function f() ann:send(true) end\nfunction g() f() end\ng()\n")
     local text = run(root, prefix .. "/bin/neap repl <input")
     assert_matches(text, "stack traceback:")
     assert.is_nil(text:find "neap/channel/", text)
   end)
 
-  it("builds and loads the example plug-ins", function()
+  it("builds and loads the example plug-ins #slow", function()
     local text, code = run(root, ("cp -r '%s'/examples/layers/plugin . && cd plugin && "
       .. "LD_PRELOAD= PKG_CONFIG_PATH=%s/lib/pkgconfig make -s CFLAGS='-std=c11 -Wall -Wextra "
       .. "-Wshadow -Wconversion -Wno-unused-parameter -Werror -O1'"):format(pwd, prefix))
@@ -166,7 +166,7 @@ describe("make install #slow", function()
     assert_matches(text, "template: ok")
   end)
 
-  it("builds and loads a plug-in with the command in plugin/plugin.h", function()
+  it("builds and loads a plug-in with the command in plugin/plugin.h #slow", function()
     build.run(("mkdir %s/last"):format(root))
     local command = build.read "csrc/plugin/plugin.h":match "cc %-O2[^\n]*"
     local text, code = run(root .. "/last",
@@ -178,7 +178,7 @@ describe("make install #slow", function()
     assert_matches(text, "crc")
   end)
 
-  it("generates a Lua layer, stack and spec that run from any directory", function()
+  it("generates a Lua layer, stack and spec that run from any directory #slow", function()
     local text, code = run(root, ("%s/bin/neap new layer fresh"):format(prefix))
     assert(code == 0, text)
     text, code = run("/", ("timeout 60 %s/bin/neap run %s/fresh_spec.lua"):format(prefix, root))

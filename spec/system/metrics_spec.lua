@@ -118,6 +118,22 @@ local function stall_response(port)
   return client, channel
 end
 
+describe("the metrics endpoint #real", function()
+  setup(namespace.enter)
+  teardown(namespace.leave)
+
+  it("serves the metrics of a channel", function()
+    local response
+    with_server(function(port)
+      neap.assert(neap.join("metrics", { stack = "bare", name = "ann" }))
+      response = request(port, GET)
+    end)
+    assert.equal(200, status_of(response))
+    local samples = prometheus.parse(body_of(response))
+    assert.equal(1, samples['neap_channel_joined{group="metrics",member="ann"}'])
+  end)
+end)
+
 describe("the metrics endpoint #real #slow", function()
   setup(namespace.enter)
   teardown(namespace.leave)

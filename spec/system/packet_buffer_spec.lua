@@ -53,6 +53,16 @@ local function read_buffer(channel)
   return packet_buffer.excerpt(channel, { history = 2 ^ 22 })
 end
 
+describe("the packet buffer #real", function()
+  it("shows the delivery of a message at another member", function()
+    with_group("lan", "", function(ann, bob)
+      ann:packet_buffer(true, { all = true })
+      send(bob, "for cho", "cho")
+      assert_has(ann:follow { from = "bob", to = "cho", body = "for cho" }, "cho  delivered")
+    end)
+  end)
+end)
+
 describe("the packet buffer #real #slow", function()
   local key_file = build.temp_dir() .. "/key"
   local TCP = ('tcp { bind_port = %d }, tcpping { initial_hosts = "127.0.0.1:%d" }')

@@ -55,13 +55,14 @@ local PROGRAM = [[
     os.exit(0)
   end)]]
 
-describe("two raft installations with the same names #real #slow #once", function()
+describe("two raft installations with the same names #real #once", function()
   setup(namespace.enter)
   teardown(namespace.leave)
 
   for _, transport in ipairs { "udp", "tcp" } do
     for by, second in pairs { lists = "ann,bob,cho,dan", labels = "ann,bob,cho staging" } do
-      it(("are separated by their %s, over %s"):format(by, transport), function()
+      local tag = by == "labels" and transport == "udp" and "" or " #slow"
+      it(("are separated by their %s, over %s"):format(by, transport) .. tag, function()
         local directory = build.temp_dir()
         finally(function() build.run("rm -r " .. directory) end)
         expect.has(build.run(("timeout 60 %s run %s %s %s %s"):format(build.neap,

@@ -7,8 +7,6 @@
 local build = require "support.build"
 local namespace = require "support.namespace"
 
-local ROUNDS = 200
-
 local SCRIPT = [[
 local neap = require "neap"
 local ROUNDS, PORT = tonumber(arg[1]), tonumber(arg[2])
@@ -74,17 +72,21 @@ neap.run(function()
 end)
 ]]
 
-describe("restarting on a fixed port", function()
+local function restart(rounds, transport)
+  local text = build.run(("timeout 120 %s run %s %d %d %s"):format(build.neap,
+    build.write("h48.lua", SCRIPT), rounds, 20000 + os.time() % 10000, transport))
+  assert(text:find(("doubled=0 failures=0 held=%d descriptors=0"):format(rounds / 10), 1, true),
+    text)
+end
+
+describe("restarting on a fixed port #real", function()
   setup(namespace.enter)
   teardown(namespace.leave)
 
+  it("succeeds 10 times, and reports a port in use", function() restart(10, "udp") end)
+
   for _, transport in ipairs { "udp", "tcp" } do
     it("succeeds 200 times, reports a port in use and leaks no descriptor: " .. transport
-      .. " #real #slow",
-      function()
-        local text = build.run(("timeout 120 %s run %s %d %d %s"):format(build.neap,
-          build.write("h48.lua", SCRIPT), ROUNDS, 20000 + os.time() % 10000, transport))
-        assert(text:find("doubled=0 failures=0 held=20 descriptors=0", 1, true), text)
-      end)
+      .. " #slow", function() restart(200, transport) end)
   end
 end)

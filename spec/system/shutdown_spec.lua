@@ -101,23 +101,29 @@ local function main()
 end
 ]]
 
-describe("shutdown #real #slow", function()
+describe("shutdown #real", function()
   setup(namespace.enter)
   teardown(namespace.leave)
 
-  for _, case in ipairs {
+  for index, case in ipairs {
     { "TERM", 0, "neap.run", "neap.run(main)" },
     { "INT", 130, "neap.run", "neap.run(main)" },
     { "TERM", 0, "neap.run with luv", "require 'luv' neap.run(main)" },
     { "TERM", 0, "uv.run", "neap.start(main) require('luv').run()" },
   } do
-    it(("calls the hooks and leaves on SIG%s in %s"):format(case[1], case[3]), function()
+    local tag = index == 1 and "" or " #slow"
+    it(("calls the hooks and leaves on SIG%s in %s"):format(case[1], case[3]) .. tag, function()
       local output, status, left = run(SERVICE .. case[4] .. " print 'returned'", send(case[1]))
       expect.has(output, ("first hook SIG%s\nsecond hook\n"):format(case[1]))
       assert.falsy(output:find "returned", output)
       assert.same({ case[2], true }, { status, left })
     end)
   end
+end)
+
+describe("shutdown #real #slow", function()
+  setup(namespace.enter)
+  teardown(namespace.leave)
 
   it("leaves after a hook has closed all luv handles", function()
     local _, status, left = run(SERVICE .. [[

@@ -42,7 +42,7 @@ local function is_fair(body)
     print(longest <= 5 and "fair" or longest)]])
 end
 
-describe("a slow handler #real #slow", function()
+describe("a slow handler #real", function()
   setup(namespace.enter)
   teardown(namespace.leave)
 
@@ -50,7 +50,7 @@ describe("a slow handler #real #slow", function()
     is_fair [[send(join("ann", { message = slow }), 40)]]
   end)
 
-  it("does not starve them with messages that waited for a handler", function()
+  it("does not starve them with messages that waited for a handler #slow", function()
     is_fair [[
       local ann = join "ann"
       send(ann, 40)
@@ -58,7 +58,7 @@ describe("a slow handler #real #slow", function()
       ann:on("message", slow)]]
   end)
 
-  it("does not starve them with messages that waited for a suspended call", function()
+  it("does not starve them with messages that waited for a suspended call #slow", function()
     is_fair [[
       send(join("ann", { message = function(msg)
         if received == 0 then neap.sleep "20ms" end
@@ -66,7 +66,7 @@ describe("a slow handler #real #slow", function()
       end }), 40)]]
   end)
 
-  it("does not starve them with batches", function()
+  it("does not starve them with batches #slow", function()
     prints("fair", [[
       local count = 0
       send(join("ann", { batch = function(list)
@@ -77,7 +77,7 @@ describe("a slow handler #real #slow", function()
       print(longest <= 5 and "fair" or longest)]])
   end)
 
-  it("does not starve another channel", function()
+  it("does not starve another channel #slow", function()
     prints("true", [[
       local behind
       local ann = join("ann", { message = slow })
@@ -88,7 +88,7 @@ describe("a slow handler #real #slow", function()
       print(behind < 20)]])
   end)
 
-  it("lets the stack answer, and sees a view only after the earlier messages", function()
+  it("lets the stack answer, and sees a view only after the earlier messages #slow", function()
     prints("true\t200", [[
       local at_view
       local ann = join("ann", { message = slow, view = function(view)
@@ -103,7 +103,7 @@ describe("a slow handler #real #slow", function()
       print(at_leave < 200, at_view)]])
   end)
 
-  it("gets the messages that arrived before its member left", function()
+  it("gets the messages that arrived before its member left #slow", function()
     prints("40", [[
       local ann = join("ann", { message = slow })
       send(ann, 40)

@@ -95,6 +95,24 @@ it("a raft voter has a row for the voters that it cannot ask #real #slow #serial
   voters[2]:expect "ann   cannot be asked over raft"
 end)
 
+describe("neap status #real", function()
+  it("shows a member of another process", function()
+    local home = build.temp_dir()
+    local member = pty.start(("%s run %s alone-%d bob"):format(build.neap,
+      build.write("status/member.lua", MEMBER), os.time()), { HOME = home, XDG_RUNTIME_DIR = home })
+    finally(function()
+      member:close()
+      build.run("rm -rf " .. home)
+    end)
+    member:expect "ready"
+    local output, code = build.run(("XDG_RUNTIME_DIR=%s timeout 20 %s status bob --json")
+      :format(home, build.neap))
+    assert.equal(0, code, output)
+    local bob = json.decode(output)[1]
+    assert.same({ "bob", 1 }, { bob.name, bob.view_size })
+  end)
+end)
+
 describe("a live group with a faulty application #real #slow #serial", function()
   local home, members
 

@@ -47,9 +47,11 @@ local function switch(g, name, key, options)
 end
 
 for stack_name, stack in pairs(STACKS) do
-  describe(("a merge with %s #slow"):format(stack_name), function()
+  describe(("a merge with %s"):format(stack_name), function()
     for case_name, case in pairs(CASES) do
-      it("ends with one key if " .. case_name, group.seeds(function()
+      local is_quick = stack_name == "secure" and case_name == "all parts have switched"
+      local tag = is_quick and "" or " #slow"
+      it("ends with one key if " .. case_name .. tag, group.seeds(function()
         local g, warnings = new_group(stack, case.files or {}), {}
         if stack_name == "changed layers" then
           assert(g:call(function()

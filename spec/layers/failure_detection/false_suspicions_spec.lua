@@ -64,9 +64,10 @@ local function run_scenario(seed, mode)
   g:close()
 end
 
-describe("a group with a partly isolated member #slow", function()
+describe("a group with a partly isolated member", function()
   for _, mode in ipairs { "nak", "ack" } do
-    it("excludes no healthy member, in " .. mode .. " mode", function()
+    local tag = mode == "nak" and "" or " #slow"
+    it("excludes no healthy member, in " .. mode .. " mode" .. tag, function()
       group.each_seed(20, function(seed) run_scenario(seed, mode) end)
     end)
   end

@@ -21,7 +21,7 @@ local function kill(g, names, first, last)
   for _ = first, last do g:kill(table.remove(names, first)) end
 end
 
-describe("a large group #once #slow", function()
+describe("a large group #once", function()
   it("forms without a view per joiner, or all requests of all joiners", function()
     local g, names = start_together()
     assert(g:gms(names[1]).views <= 0.75 * SIZE, g:gms(names[1]).views)
@@ -29,7 +29,7 @@ describe("a large group #once #slow", function()
     g:close()
   end)
 
-  it("delivers only some of the idle members' packets to each member", function()
+  it("delivers only some of the idle members' packets to each member #slow", function()
     local g = start_together():run "10s"
     local before = g.sim:counts().arrived
     local received = (g:run("24s").sim:counts().arrived - before) / SIZE
@@ -44,7 +44,7 @@ describe("a large group #once #slow", function()
     ["the coordinator and the youngest member"] = { { SIZE, SIZE }, { 1, 1 } },
     ["most of the younger members"] = { { 21, SIZE } },
   } do
-    it(("excludes %s within 12 s"):format(title), function()
+    it(("excludes %s within 12 s #slow"):format(title), function()
       local g, names = start_together()
       g:run "3s"
       for _, range in ipairs(dead) do kill(g, names, unpack(range)) end
@@ -55,7 +55,7 @@ describe("a large group #once #slow", function()
 
   -- The coordinator reports the silence to its successor after about 4 s.
   for _, seconds in ipairs { 3, 7 } do
-    it(("excludes a member within 12 s if the coordinator leaves after %d s"):format(seconds),
+    it(("excludes a member within 12 s if the coordinator leaves after %d s #slow"):format(seconds),
       function()
         local g, names = start_together()
         g:run("3s"):kill(table.remove(names)):run(seconds .. "s"):leave(table.remove(names, 1))
@@ -65,7 +65,8 @@ describe("a large group #once #slow", function()
   end
 
   for _, how in ipairs { "leave", "crash" } do
-    it(("excludes a dead host within 12 s if the 20 oldest members %s"):format(how), function()
+    local title = ("excludes a dead host within 12 s if the 20 oldest members %s"):format(how)
+    it(title .. " #slow", function()
       local g, names = start_together()
       g:run("3s"):kill(table.remove(names)):run "6s"
       for _ = 1, 20 do
@@ -77,7 +78,7 @@ describe("a large group #once #slow", function()
     end)
   end
 
-  it("leaves it to the oldest members to suspect dead hosts", function()
+  it("leaves it to the oldest members to suspect dead hosts #slow", function()
     local g, names = start_together()
     g:run "3s"
     for _ = 1, 4 do g:kill(table.remove(names)) end
@@ -89,7 +90,8 @@ describe("a large group #once #slow", function()
   -- As in a rolling restart that begins with the oldest member.
   for _, case in ipairs { { 0.75, "leave" }, { 1, "crash" }, { 3, "leave" } } do
     local seconds, how = unpack(case)
-    it(("excludes a dead host within 12 s if coordinators %s every %g s"):format(how, seconds),
+    it(("excludes a dead host within 12 s if coordinators %s every %g s"):format(how, seconds)
+      .. " #slow",
       function()
         local g, names = start_together()
         local dead, paused = table.remove(names, 50), names[40]
@@ -111,7 +113,7 @@ describe("a large group #once #slow", function()
       end)
   end
 
-  it("does not take dead hosts for bad links after two changes of coordinator", function()
+  it("does not take dead hosts for bad links after two changes of coordinator #slow", function()
     local g, names = start_together()
     kill(g:run "3s", names, 30, SIZE)
     g:run("2s"):leave(table.remove(names, 1)):run("4.5s"):leave(table.remove(names, 1))
@@ -120,7 +122,7 @@ describe("a large group #once #slow", function()
     g:close()
   end)
 
-  it("keeps a member that pauses for 5 s while the coordinator leaves", function()
+  it("keeps a member that pauses for 5 s while the coordinator leaves #slow", function()
     local g, names = start_together()
     g:run("3s").sim:pause(names[SIZE])
     g:leave(table.remove(names, 1)):run("5s").sim:resume(names[SIZE - 1])
@@ -129,7 +131,7 @@ describe("a large group #once #slow", function()
     g:close()
   end)
 
-  it("finds a failed link between two young members within the documented time", function()
+  it("finds a failed link between two young members within the documented time #slow", function()
     local g, names = start_together()
     g.sim:cut { from = names[40], to = table.remove(names) }
     g:wait(names, (2 + SIZE / 160) * 8e9)

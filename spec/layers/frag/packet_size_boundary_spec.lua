@@ -106,10 +106,11 @@ local function run_scenario(mtu, frag_size, mode, seed)
   sim:close()
 end
 
-describe("messages with sizes near a packet boundary #slow", function()
+describe("messages with sizes near a packet boundary", function()
   for _, mtu in ipairs { 576, 1500, 9000 } do
     for _, mode in ipairs { "nak", "ack" } do
-      it(("arrive intact and in order with an MTU of %d, in %s mode"):format(mtu, mode),
+      local tag = mtu == 1500 and mode == "nak" and "" or " #slow"
+      it(("arrive intact and in order with an MTU of %d, in %s mode"):format(mtu, mode) .. tag,
         function()
           group.each_seed(20, function(seed)
             run_scenario(mtu, seed <= 10 and mtu - 100 or 60000, mode, seed)

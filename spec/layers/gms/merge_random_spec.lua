@@ -49,6 +49,6 @@ local function run_scenario(seed)
   merging.finish(g)
 end
 
-describe("gms merges that are interrupted at random #slow", function()
+describe("gms merges that are interrupted at random", function()
   it("end in one view in which all streams work", function() seeds.each(10, run_scenario) end)
 end)

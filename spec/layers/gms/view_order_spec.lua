@@ -114,9 +114,10 @@ local function run_scenario(seed, mode)
   g:close()
 end
 
-describe("a delayed view #slow", function()
+describe("a delayed view", function()
   for _, mode in ipairs { "nak", "ack" } do
-    it("is never passed up after a newer one, in " .. mode .. " mode", function()
+    local tag = mode == "nak" and "" or " #slow"
+    it("is never passed up after a newer one, in " .. mode .. " mode" .. tag, function()
       group.each_seed(20, function(seed) run_scenario(seed, mode) end)
     end)
   end

@@ -33,13 +33,13 @@ local function split_and_merge(seed, count, loss, limit)
   sim:close()
 end
 
-describe("a group of 32 members #slow", function()
+describe("a group of 32 members", function()
   it("merges from single members within max_interval", function()
     seeds.each(2, function(seed) split_and_merge(seed, SIZE, 0, "10s") end)
   end)
 
   for _, percent in ipairs { 30, 40 } do
-    it(("merges from two halves at %d%% packet loss"):format(percent), function()
+    it(("merges from two halves at %d%% packet loss #slow"):format(percent), function()
       seeds.each(2, function(seed) split_and_merge(seed, 2, percent / 100, "1min") end)
     end)
   end

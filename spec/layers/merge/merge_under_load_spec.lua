@@ -40,9 +40,10 @@ local function run_scenario(seed, mode)
   merging.finish(g)
 end
 
-describe("a partition that heals under load #slow", function()
+describe("a partition that heals under load", function()
   for _, mode in ipairs { "nak", "ack" } do
-    it("merges and delivers all later multicasts, in " .. mode .. " mode", function()
+    local tag = mode == "nak" and "" or " #slow"
+    it("merges and delivers all later multicasts, in " .. mode .. " mode" .. tag, function()
       seeds.each(4, function(seed) run_scenario(seed, mode) end)
     end)
   end

@@ -37,7 +37,7 @@ local function full_group(base, pods, label)
   return g, stack
 end
 
-describe("group settings that are full of departed members #slow", function()
+describe("group settings that are full of departed members", function()
   it("lose only the oldest entries of those members", function()
     local g = full_group("lan", 20, LONG)
     set(g, { note = LONG }, { all = true })
@@ -47,7 +47,7 @@ describe("group settings that are full of departed members #slow", function()
     g:close()
   end)
 
-  it("allow changes of layers, and a merge", function()
+  it("allow changes of layers, and a merge #slow", function()
     local g = full_group("vsync", 20, LONG)
     g.ann.gms.merge_priority = 1
     g.sim:partition({ "ann" }, { "bob" })
@@ -65,7 +65,7 @@ describe("group settings that are full of departed members #slow", function()
     g:close()
   end)
 
-  it("allow an undo of a change that has removed entries", function()
+  it("allow an undo of a change that has removed entries #slow", function()
     -- Some of these lengths leave no room in the request for the line that removes the new value.
     for length = 236, 244 do
       local g = full_group("lan", 17, ("x"):rep(length))
@@ -78,7 +78,7 @@ describe("group settings that are full of departed members #slow", function()
     end
   end)
 
-  it("allow an apply, and its undo", function()
+  it("allow an apply, and its undo #slow", function()
     local g, stack = full_group("lan", 20, LONG)
     succeed(g, function() return g.ann.stack:apply(stack, { all = true }) end)
     assert.equal("", g.bob.labelled.label)

@@ -4,6 +4,14 @@
 local neap = require "neap"
 local stack_pairs = require "support.stack_pairs"
 
+describe("a stack and another with one more layer #once", function()
+  after_each(function() neap.log.configure { level = false, sink = false } end)
+
+  it("refuse each other, and name that layer", function()
+    assert.equal("refused", stack_pairs.run("lan", "state", "state_transfer", false, 1))
+  end)
+end)
+
 describe("a stack and one of its variants #slow #once", function()
   after_each(function() neap.log.configure { level = false, sink = false } end)
 

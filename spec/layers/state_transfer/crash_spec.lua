@@ -48,9 +48,10 @@ local function run_scenario(seed, msg_type, lost, mode)
   end
 end
 
-describe("a state transfer recovers when a member crashes after sending #slow", function()
+describe("a state transfer recovers when a member crashes after sending", function()
   for number, msg_type in ipairs(MESSAGE_TYPES) do
-    it(msg_type .. ", whether or not it arrives, in both modes", function()
+    local tag = msg_type == "chunk" and "" or " #slow"
+    it(msg_type .. ", whether or not it arrives, in both modes" .. tag, function()
       seeds.each(5, function(seed)
         for variant = 0, 3 do
           local lost, mode = variant % 2 == 0, variant < 2 and "applied" or "barrier"

@@ -98,8 +98,10 @@ local function walk(seed)
   return result
 end
 
-describe("state transfer under random faults #slow", function()
-  it("ends with equal states and no pending transfer or hold", function()
+describe("state transfer under random faults", function()
+  it("keeps the states equal in one run", function() walk(1) end)
+
+  it("ends with equal states and no pending transfer or hold #slow", function()
     local succeeded = 0
     seeds.all(tonumber(os.getenv "SEEDS") or 20, function(seed)
       if walk(seed + (tonumber(os.getenv "FROM") or 0)).ok then succeeded = succeeded + 1 end

@@ -20,7 +20,7 @@ local MEMBER = [[
     channel:leave()
   end)]]
 
-describe("neap recover #real #slow #once", function()
+describe("neap recover #real #once", function()
   local directory
   setup(namespace.enter)
   teardown(namespace.leave)
@@ -41,7 +41,8 @@ describe("neap recover #real #slow #once", function()
   end
 
   for _, snapshot_bytes in ipairs { "16MB", "1B" } do
-    it("keeps the state and advances the index, with snapshots after " .. snapshot_bytes, function()
+    local title = "keeps the state and advances the index, with snapshots after " .. snapshot_bytes
+    it(title .. (snapshot_bytes == "16MB" and "" or " #slow"), function()
       append("a", snapshot_bytes)
       local _, before, old = append("b", snapshot_bytes)
       expect.has(recover("", 1), "ann in group recover, cluster " .. old)
@@ -56,7 +57,7 @@ describe("neap recover #real #slow #once", function()
     end)
   end
 
-  it("warns of a state that differed from the majority's", function()
+  it("warns of a state that differed from the majority's #slow", function()
     local script = build.write("recover_outvoted.lua", [[
       local neap = require "neap"
       neap.run(function()
@@ -77,7 +78,7 @@ describe("neap recover #real #slow #once", function()
     end
   end)
 
-  it("changes nothing without --force, and needs no permission to write", function()
+  it("changes nothing without --force, and needs no permission to write #slow", function()
     local copy = ("'%s/a?%%41#'"):format(directory)
     local function list() return (build.run(("cd %s; stat -c %%y . *; cksum *"):format(copy))) end
     local function describe_copy(change)
@@ -103,7 +104,7 @@ describe("neap recover #real #slow #once", function()
     expect.has(recover("--force", 0), text:match "[^\n]*")
   end)
 
-  it("ends the verdict on an outvoted member", function()
+  it("ends the verdict on an outvoted member #slow", function()
     local program = build.write("recover_outvoted.lua", [[
       local neap = require "neap"
       neap.run(function()
@@ -127,7 +128,7 @@ describe("neap recover #real #slow #once", function()
     expect.has(build.run(command), "result\tserved")
   end)
 
-  it("is the only way to start from a backup", function()
+  it("is the only way to start from a backup #slow", function()
     append "a"
     assert.same({ "", 0 }, { build.run(("cd %s && sqlite3 raft.db \"VACUUM INTO 'backup'\" && "
       .. "rm raft.db* && mv backup raft.db"):format(directory)) })
@@ -137,7 +138,7 @@ describe("neap recover #real #slow #once", function()
     assert.equal("ac", (append "c"))
   end)
 
-  it("refuses a missing, corrupt or open store", function()
+  it("refuses a missing, corrupt or open store #slow", function()
     expect.has(recover("--force", 1), "raft.db does not exist")
     append "a"
     for _, flags in ipairs { "", "--force" } do

@@ -30,8 +30,20 @@ local function memory(g)
   return collectgarbage "count" * 1024 + tonumber(g.sim.world.pointer.slabs_in_use) * 65536
 end
 
-describe("tracing everything during remote inspection #once #slow", function()
-  it("limits its output, hides internal traffic and does not disturb the group", function()
+describe("tracing everything during remote inspection #once", function()
+  it("shows the inspection's own traffic only on request", function()
+    local g = group.new {}
+    local enter, env = repl_at_ann(g, {})
+    enter "function at_bob(own) return trace { member = 'bob', to = 'bob', layer = 'app', \z
+      internal = own, print = function() end } end"
+    enter "plain, named = at_bob(false), at_bob(true)"
+    enter "answer = on('bob', 'view.id')"
+    g.sim:run "1s"
+    assert.same({ "ann|2", 0, 1 }, { env.answer, env.plain.shown, env.named.shown })
+    g.sim:close()
+  end)
+
+  it("limits its output, hides internal traffic and does not disturb the group #slow", function()
     local received, lines = { ann = 0, bob = 0, cho = 0 }, {}
     local g = group.new { message = function(_, name) received[name] = received[name] + 1 end }
     local enter, env = repl_at_ann(g, lines)

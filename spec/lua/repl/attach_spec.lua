@@ -31,7 +31,7 @@ end, { repl = "1s" }) -- The first help or why loads its code within this limit.
 print "quit"
 ]]
 
-describe("an attached REPL #real #slow #serial", function()
+describe("an attached REPL #real #serial", function()
   local home, member
 
   -- Pipes `lines` to an attached REPL, then `more` after a delay. Returns output and exit status.
@@ -60,7 +60,12 @@ describe("an attached REPL #real #slow #serial", function()
     assert.equal("rw-------", lfs.attributes(home .. "/neap/" .. socket).permissions)
   end)
 
-  it("allows inspection but rejects changes without --write", function()
+  it("evaluates input in the member's process, and is read-only by default", function()
+    assert.same({ "bob\n", 0 }, { attach("bob", "bob.name\n") })
+    has(attach("bob", "bob:send 'x'\n"), "this REPL is read-only")
+  end)
+
+  it("allows inspection but rejects changes without --write #slow", function()
     local text, code = attach("bob", "status()\nbob.stable.interval\nbob.nakack:windows()\n"
       .. "view(bob).coordinator\nbob.stack:layers()[1]\nhelp(bob.nakack)\nwhy.blocked(bob)\n")
     assert.equal(0, code, text)
@@ -81,7 +86,7 @@ describe("an attached REPL #real #slow #serial", function()
     has(attach("", "getmetatable('').__index = nil\n('still'):upper()\n"), "STILL")
   end)
 
-  it("changes parameters and injects faults with --write", function()
+  it("changes parameters and injects faults with --write #slow", function()
     local text = attach("bob --write", "bob.stable.interval = '3s'\nbob.stable.interval\nundo()\n"
       .. "journal()\nbob.stable.interval\nbob:send 'one'\nneap.sleep '50ms'\n")
     has(text, "3s\n")
@@ -101,7 +106,7 @@ describe("an attached REPL #real #slow #serial", function()
     has(attach("bob", "stop.when {}\n"), "stop requires a simulation")
   end)
 
-  it("may use the packet buffer without --write, and writes a report itself", function()
+  it("may use the packet buffer without --write, and writes a report itself #slow", function()
     local path = build.write("attach/live.html", "")
     local text, code = attach("bob", ("packet_buffer(true)\nladder()\nreport %q\n"):format(path))
     assert.equal(0, code, text)
@@ -119,7 +124,7 @@ describe("an attached REPL #real #slow #serial", function()
     has(attach("bob --write", "packet_buffer(false)\n"), "bob   off")
   end)
 
-  it("aborts endless loops and leaves the member running", function()
+  it("aborts endless loops and leaves the member running #slow", function()
     local text = attach("bob", "while true do end\n1 + 1\n")
     has(text, "aborted: blocked the event loop for ")
     has(text, "2\n")
@@ -136,7 +141,7 @@ describe("an attached REPL #real #slow #serial", function()
     end
   end)
 
-  it("supports completion, Ctrl-C and asynchronous output at a terminal", function()
+  it("supports completion, Ctrl-C and asynchronous output at a terminal #slow", function()
     local t = pty.start(build.neap .. " repl --attach --write", { HOME = home,
       XDG_RUNTIME_DIR = home, XDG_STATE_HOME = "" })
     t:expect "Attached to bob"
@@ -173,12 +178,12 @@ describe("an attached REPL #real #slow #serial", function()
     has(attach("bob", "1\n"), "1\n") -- The member is still running.
   end)
 
-  it("stops its traces when it detaches", function()
+  it("stops its traces when it detaches #slow", function()
     attach("bob", "trace { layer = 'app', time = '1h' }\n")
     has(attach("bob", "trace.list()\n"), "no active traces")
   end)
 
-  it("is disconnected when the client limit is reached", function()
+  it("is disconnected when the client limit is reached #slow", function()
     local fds = {}
     finally(function() for _, fd in ipairs(fds) do core.unix_close(fd) end end)
     for n = 1, 9 do
@@ -190,7 +195,7 @@ describe("an attached REPL #real #slow #serial", function()
     assert.is_nil(frames.read(fds[9], ""))
   end)
 
-  it("runs piped chunks sequentially, like --live and neap.repl()", function()
+  it("runs piped chunks sequentially, like --live and neap.repl() #slow", function()
     local lines = "neap.sleep '9ms' x = 42\nx\nneap.sleep '9ms' error 'late'\n"
     assert.same({ "42\nlate\n", 1 }, { attach("bob --write", lines) })
     local script = build.write("attach/here.lua",
@@ -201,13 +206,13 @@ describe("an attached REPL #real #slow #serial", function()
     end
   end)
 
-  it("keeps fault rules after detaching", function()
+  it("keeps fault rules after detaching #slow", function()
     has(attach("bob --write", "delay { from = bob }\ndelay { body = 'x' }\n"), "layer delay2")
     has(attach("bob", "rules()\n"), 'from="bob"')
     assert.equal("true\nnil\n", (attach("bob --write", "clear()\nreturn bob.delay\n")))
   end)
 
-  it("says where it looked, and attaches to a socket by its path", function()
+  it("says where it looked, and attaches to a socket by its path #slow", function()
     local function elsewhere(target)
       return build.run(("echo bob.name | XDG_RUNTIME_DIR=%s/other %s repl --attach %s")
         :format(home, build.neap, target))
@@ -225,7 +230,7 @@ describe("an attached REPL #real #slow #serial", function()
       ("socket=%s/neap/"):format(home))
   end)
 
-  it("is available only with --repl or NEAP_REPL", function()
+  it("is available only with --repl or NEAP_REPL #slow", function()
     local path = build.write("attach/count_sockets.lua", "require('neap').run(function() "
       .. "print('sockets', io.popen('ls $XDG_RUNTIME_DIR/neap | wc -l'):read '*n') end)")
     local sockets = {}
@@ -243,7 +248,7 @@ describe("an attached REPL #real #slow #serial", function()
     has(with_variable "no", "NEAP_REPL must be 0 or 1, got 'no'")
   end)
 
-  it("reports an unknown member name and a missing process", function()
+  it("reports an unknown member name and a missing process #slow", function()
     local text, code = attach("bbo", "1\n")
     assert.equal(1, code)
     has(text, "unknown member 'bbo' (did you mean 'bob'?); available processes:\n  ")

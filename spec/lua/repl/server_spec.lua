@@ -26,7 +26,7 @@ neap.run(function()
 end, { repl = arg[2] })
 ]]
 
-describe("a service with an attached REPL #real #slow", function()
+describe("a service with an attached REPL #real", function()
   local home, service
 
   local function command(input)
@@ -70,7 +70,7 @@ describe("a service with an attached REPL #real #slow", function()
     assert.equal(0, code, text .. service.seen)
   end)
 
-  it("survives global variables that break the REPL", function()
+  it("survives global variables that break the REPL #slow", function()
     for _, name in ipairs { "load", "debug", "jit", "string", "collectgarbage", "os", "rawget",
       "tostring", "xpcall", "next", "unpack" } do
       attach(("replace_global %q"):format(name))
@@ -88,7 +88,7 @@ describe("a service with an attached REPL #real #slow", function()
     has(attach "print(MODE)", "old")
   end)
 
-  it("reports the errors of coroutines and callbacks to the client", function()
+  it("reports the errors of coroutines and callbacks to the client #slow", function()
     fails("neap.spawn(error, 'in a task')", "in a task")
     fails("require('neap').spawn(function() os.exit(4) end)", "os.exit is disabled")
     fails("neap.spawn(error, setmetatable({}, { __tostring = error }))", "cannot be converted")
@@ -99,12 +99,12 @@ describe("a service with an attached REPL #real #slow", function()
     service:expect "in a callback"
   end)
 
-  it("reports the error of a membership policy to the client", function()
+  it("reports the error of a membership policy to the client #slow", function()
     fails("ann:on('membership', function() error 'in a policy' end)\n"
       .. "neap.join(ann.group, { stack = 'lan', name = 'bob' })", "in a policy")
   end)
 
-  it("aborts a callback that blocks the event loop, but not one that waits", function()
+  it("aborts a callback that blocks the event loop, but not one that waits #slow", function()
     service:close()
     start "200ms"
     local function deliver(body)
@@ -118,7 +118,7 @@ describe("a service with an attached REPL #real #slow", function()
     has(attach(deliver "neap.sleep '250ms'; for _ = 1, 1e5 do end print 'finished'"), "finished")
   end)
 
-  it("disconnects a client that breaks the protocol, and says why", function()
+  it("disconnects a client that breaks the protocol, and says why #slow", function()
     for _, bytes in ipairs { "\n", "run 1\n1", "hello 0\nhello 0\n", "hello 99999999\n" } do
       local fd, received = core.unix_connect(("%s/neap/%d"):format(home, service.pid)), ""
       core.unix_send(fd, bytes, 0)
@@ -132,21 +132,21 @@ describe("a service with an attached REPL #real #slow", function()
     end
   end)
 
-  it("delivers many megabytes to a reader that pauses, and serves others meanwhile", function()
+  it("delivers many megabytes to a paused reader, and serves others meanwhile #slow", function()
     assert.equal("status 0\n50000\n", read_late "for i = 1, 50000 do print(('x'):rep(199)) end")
   end)
 
-  it("limits the unread output, and says that some was lost", function()
+  it("limits the unread output, and says that some was lost #slow", function()
     has(read_late "for i = 1, 1000 do print(('x'):rep(1e5), i) end", "output is incomplete",
       "32 MB", "status 1\n32")
   end)
 
-  it("says that output is incomplete if the service ends first", function()
+  it("says that output is incomplete if the service ends first #slow", function()
     has(read_late("print(('x'):rep(9e6))", "neap.stop()"), "output is incomplete", "status 1")
     assert.equal(0, service:wait())
   end)
 
-  it("survives a reader that goes away or fails", function()
+  it("survives a reader that goes away or fails #slow", function()
     build.run(command "for i = 1, 50000 do print(i) end" .. " | head -1")
     local text, code = build.run(command "1" .. " >/dev/full")
     assert.equal(1, code)

@@ -4,7 +4,7 @@ local build = require "support.build"
 local has = require("support.expect").has
 local pty = require "support.pty"
 
-describe("a REPL with its own group #real #slow", function()
+describe("a REPL with its own group #real", function()
   local home, started
 
   local function start(args, ready)
@@ -21,7 +21,7 @@ describe("a REPL with its own group #real #slow", function()
     build.run("rm -rf " .. home)
   end)
 
-  it("inspects remote members read-only and reports those that do not respond", function()
+  it("inspects remote members read-only and reports those that do not respond #slow", function()
     local run = "run --repl " .. build.write("terminal.lua", ([[
       local neap = require "neap"
       neap.run(function()
@@ -50,7 +50,7 @@ describe("a REPL with its own group #real #slow", function()
     bob:signal(18) -- SIGCONT
   end)
 
-  it("attaches without waiting for a stopped process, and detects a duplicate name", function()
+  it("attaches without waiting for a stopped process, and detects a namesake #slow", function()
     local run = "run --repl " .. build.write("terminal.lua", [[
       local neap = require "neap"
       neap.run(function()
@@ -81,7 +81,7 @@ describe("a REPL with its own group #real #slow", function()
     t:expect "interrupted"
   end)
 
-  it("completes among 200 members quickly and without calling __index", function()
+  it("completes among 200 members quickly and without calling __index #slow", function()
     local t = start("run " .. build.write("terminal.lua", [[
       local neap = require "neap"
       local sim = neap.sim {}
@@ -104,7 +104,7 @@ describe("a REPL with its own group #real #slow", function()
     end
   end)
 
-  it("survives awkward input without affecting the group #once", function()
+  it("survives awkward input without affecting the group #once #slow", function()
     local t = start "repl"
     local function views() return (t:eval "status()":gsub("(%(%d%))[^\n]*", "%1")) end
     local before = views()

@@ -6,7 +6,6 @@ local neap = require "neap"
 local random = require "support.random"
 
 local NAMES = { "ann", "bob", "cho", "dee", "eve", "fay" }
-local MINUTES = 30
 
 local function contents(map)
   local entries = {}
@@ -100,7 +99,7 @@ function Churn:compare()
   return first
 end
 
-local function run_scenario(seed, mode)
+local function run_scenario(seed, mode, minutes)
   local churn = setmetatable({ sim = neap.sim { seed = seed, latency = "1ms", loss = 0.02 },
     rng = random.new(seed), mode = mode, maps = {}, problems = {}, joins = 0, kills = 0,
     compared = 0 }, Churn)
@@ -108,7 +107,7 @@ local function run_scenario(seed, mode)
     churn:join(NAMES[index])
     churn.sim:run "5s"
   end
-  local deadline = churn.sim:now() + MINUTES * 60e9
+  local deadline = churn.sim:now() + minutes * 60e9
   while churn.sim:now() < deadline do
     churn:change_membership()
     churn.sim:run(churn:between(5, 25) .. "s")
@@ -117,10 +116,18 @@ local function run_scenario(seed, mode)
   return churn
 end
 
-describe("a replicated map under membership churn #slow", function()
+describe("a replicated map under membership churn", function()
+  it("has equal replicas after a few changes of membership", function()
+    local churn = run_scenario(1, "applied", 2)
+    churn.sim:run "1min"
+    assert.is_true(#churn:compare() > 0)
+    assert.same({}, churn.problems)
+    assert.same({}, churn.sim:violations())
+  end)
+
   for number, mode in ipairs { "applied", "barrier" } do
-    it("has equal replicas throughout 30 minutes, mode " .. mode, function()
-      local churn = run_scenario(number, mode)
+    it("has equal replicas throughout 30 minutes, mode " .. mode .. " #slow", function()
+      local churn = run_scenario(number, mode, 30)
       churn.sim:run "1min"
       local last = churn:compare()
       assert.same({}, churn.problems)

@@ -91,7 +91,7 @@ local function count_holders(members)
   return holders
 end
 
-describe("the building blocks on raft #slow", function()
+describe("the building blocks on raft", function()
   it("stay correct under partitions, pauses, restarts, wiped disks and drift", function()
     scenario {
       "consensus", stack = "raft", seeds = 2 * seeds.count(10), program = program,

@@ -26,7 +26,7 @@ local PROGRAM = [[
     neap.stop()
   end, { repl = true })]]
 
-describe("a forked child #real #slow #once", function()
+describe("a forked child #real #once", function()
   local directory
   setup(namespace.enter)
   teardown(namespace.leave)
@@ -41,7 +41,8 @@ describe("a forked child #real #slow #once", function()
     { "bob:leave()", "status\t1", "a forked child cannot use the event loop" },
     { "neap.sleep '1s'", "status\t1", "a forked child cannot use the event loop" },
   } do
-    it("leaves the members of its parent alone after " .. case[1], function()
+    local tag = case[1] == "os.exit(3)" and "" or " #slow"
+    it("leaves the members of its parent alone after " .. case[1] .. tag, function()
       local text = build.run(("XDG_RUNTIME_DIR=%s timeout 60 %s run %s %s"):format(directory,
         build.neap, build.write("forking.lua", PROGRAM:format(case[1])), directory))
       expect.has(text, "put\ttrue", "acquire\tnil\ttimeout", "repl\t1", unpack(case, 2))

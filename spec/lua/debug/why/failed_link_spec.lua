@@ -22,8 +22,8 @@ local function run_and_check(g, seconds)
   end
 end
 
-describe("why() with a failed link #slow", function()
-  it("gives the direction before and after the exclusion, and blames no other link", function()
+describe("why() with a failed link", function()
+  it("gives the direction before and after the exclusion, blaming no other link #slow", function()
     local g = new_group()
     g.sim:cut { from = "bob", to = "cho" }
     run_and_check(g, 9)
@@ -50,7 +50,7 @@ describe("why() with a failed link #slow", function()
     has(ask(g), "ann has not merged with cho: multicasts from ann do not reach cho")
   end)
 
-  it("blames none for a pause, or while subgroups merge", function()
+  it("blames none for a pause, or while subgroups merge #slow", function()
     local g = new_group()
     g.sim:pause "dee"
     run_and_check(g, 7)
