@@ -451,14 +451,13 @@ return function(name, definition, methods)
   if problem then errors.raise("%s", problem) end
   class.breaks = broken_guarantees(definition, class.header) -- Keeps the string alive for C.
   c.breaks = class.breaks
-  class.ops, class.op_names = {}, {}
+  class.ops = {}
   if definition.ops then
     class.op_table = build_ops(name, definition.ops)
     c.ops = class.op_table
     local readonly = {}
     for _, op in ipairs(keys.sorted(definition.ops)) do
       class.ops[op] = definition.ops[op].run
-      class.op_names[#class.op_names + 1] = op
       if definition.ops[op].readonly then readonly[#readonly + 1] = op end
     end
     class.readonly = table.concat(readonly, " ") -- Keeps the string alive for C.
