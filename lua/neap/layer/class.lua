@@ -17,7 +17,6 @@ local keys = require "neap.base.keys"
 local meaning = require "neap.runtime.meaning"
 local members = require "neap.layer.members"
 local quantity = require "neap.base.quantity"
-local suggest = require "neap.base.suggest"
 
 --- The values of the fields of a header or an event, by name.
 ---@alias neap.Fields table<string, any>
@@ -187,18 +186,16 @@ local MAX_ATTRS = C.NEAP_BIND_ATTRS
 local VALUE_SIZE = ffi.sizeof "uint64_t" -- Size of an element of neap_bind_layer.values.
 local REAL_SCALE = 1e6 -- C stores the default, min and max of a fractional parameter in millionths.
 
-local FIELDS = {
-  "doc", "requires", "requires_above", "provides", "breaks", "peer", "peer_gone", "headers",
-  "attrs", "ops", "events", "open", "down", "up", "each_down", "each_up", "event",
-  "end_turn", "validate", "changed", "close", "check", "bypass", "constraints", "conflicts",
-  "removing", "on", "fixed_members", "durable", "optional",
-}
-local STRING_FIELDS = { doc = true, requires = true, requires_above = true, provides = true,
-  conflicts = true, breaks = true, bypass = true }
+local DEFINITION = { doc = "string", requires = "string", requires_above = "string",
+  provides = "string", conflicts = "string", breaks = "string", bypass = "string",
+  headers = "table", attrs = "table", ops = "table", events = "table", constraints = "table",
+  on = "table", durable = "table", fixed_members = "boolean", optional = "boolean",
+  open = "function", removing = "function", close = "function", down = "function", up = "function",
+  each_down = "function", each_up = "function", event = "function", peer = "function",
+  peer_gone = "function", end_turn = "function", validate = "function", changed = "function",
+  check = "function" }
 local BYPASS = { up_mcast = C.NEAP_BYPASS_UP_MCAST, up_ucast = C.NEAP_BYPASS_UP_UCAST,
   down_mcast = C.NEAP_BYPASS_DOWN_MCAST, down_ucast = C.NEAP_BYPASS_DOWN_UCAST }
-local TABLE_FIELDS = { headers = true, attrs = true, ops = true, events = true, constraints = true,
-  on = true, durable = true }
 
 -- ---- Attributes ----
 
@@ -253,11 +250,6 @@ local function fill_attr(layer, def, index, c, methods)
   if def.visibility and not VISIBILITY[def.visibility] then
     errors.raise("%s.%s: 'visibility' must be common, advanced or hidden, got %s", layer, def.name,
       tostring(def.visibility))
-  end
-  for _, field in ipairs { "unit", "words", "choices" } do
-    if def[field] ~= nil and type(def[field]) ~= "string" then
-      errors.raise("%s.%s: '%s' must be a string, got %s", layer, def.name, field, type(def[field]))
-    end
   end
   def.type = (def.kind == "param" or def.choices) and infer_type(def) or C.NEAP_NUMBER
   local scale = def.type == C.NEAP_REAL and REAL_SCALE or 1
@@ -332,20 +324,7 @@ local function check_fields(layer, definition)
   if type(definition) ~= "table" then
     errors.raise("%s: the layer definition must be a table, got %s", layer, type(definition))
   end
-  for _, key in ipairs(keys.sorted(definition)) do
-    local known, expected = false, "function"
-    for _, field in ipairs(FIELDS) do known = known or field == key end
-    if STRING_FIELDS[key] then expected = "string" end
-    if TABLE_FIELDS[key] then expected = "table" end
-    if key == "fixed_members" or key == "optional" then expected = "boolean" end
-    if not known then
-      errors.raise("%s: unknown field '%s' in the layer definition%s", layer, tostring(key),
-        suggest.choices(tostring(key), FIELDS))
-    end
-    if type(definition[key]) ~= expected then
-      errors.raise("%s: '%s' must be a %s, got %s", layer, key, expected, type(definition[key]))
-    end
-  end
+  Options.check(layer, definition, DEFINITION)
   if not definition.doc then errors.raise("%s: the layer definition must have a 'doc'", layer) end
   if definition.up and definition.each_up or definition.down and definition.each_down then
     errors.raise("%s: cannot define both 'up' and 'each_up', or both 'down' and 'each_down'", layer)

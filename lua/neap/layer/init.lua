@@ -55,12 +55,12 @@ local next_message, IN_BATCH = layer_api.next_message, layer_api.IN_BATCH
 
 -- ---- Attribute declarations ----
 
-local METRIC_OPTIONS = { "string", doc = "any", unit = "any", adds_to = "string" }
-local GAUGE_OPTIONS = { "string", doc = "any", unit = "any", adds_to = "string",
+local METRIC_OPTIONS = { "string", doc = "any", unit = "string", adds_to = "string" }
+local GAUGE_OPTIONS = { "string", doc = "any", unit = "string", adds_to = "string",
   choices = "string" }
-local PARAM_OPTIONS = { "string", doc = "any", unit = "any", default = "any", min = "any",
-  max = "any", or_zero = "boolean", real = "boolean", choices = "any", words = "any", live = "any",
-  visibility = "any", secret = "boolean" }
+local PARAM_OPTIONS = { "string", doc = "any", unit = "string", default = "any", min = "any",
+  max = "any", or_zero = "boolean", real = "boolean", choices = "string", words = "string",
+  live = "any", visibility = "any", secret = "boolean" }
 
 local function new_attr(kind, t)
   if type(t) ~= "table" or type(t[1]) ~= "string" then

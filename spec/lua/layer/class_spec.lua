@@ -11,7 +11,7 @@ describe("neap.layer", function()
   end
 
   it("rejects invalid definitions", function()
-    fails("unknown field 'upp' in the layer definition", make { doc = "x", upp = function() end })
+    fails("bad: unknown option 'upp'", make { doc = "x", upp = function() end })
     fails("the layer definition must have a 'doc'", make {})
     fails("'up' must be a function, got number", make { doc = "x", up = 5 })
     fails("cannot define both 'up' and 'each_up'",
@@ -24,8 +24,8 @@ describe("neap.layer", function()
       make { doc = "x", attrs = { param { "hold", default = 1, doc = "x" } } })
     fails("bad.n: default: duration 5 needs a unit",
       make { doc = "x", attrs = { param { "n", unit = "ns", default = 5, doc = "x" } } })
-    fails("bad.n: 'unit' must be a string, got number",
-      make { doc = "x", attrs = { param { "n", default = 1, unit = 5, doc = "x" } } })
+    fails("param 'n': option 'unit' must be a string, got number",
+      param, { "n", default = 1, unit = 5, doc = "x" })
     fails("header 'id' must be an integer", make { doc = "x", headers = { id = 2100.5 } })
     fails("has unknown type 'u9'", make { doc = "x", headers = { id = 2100, { "a", "u9" } } })
     fails("is not an earlier field",
@@ -37,8 +37,7 @@ describe("neap.layer", function()
 
   it("reports the line of the definition, even in a tail call", function()
     local chunk = loadstring('\n\nreturn require("neap").layer "bad" { dok = "x" }', "@bad.lua")
-    fails("bad.lua:3: bad: unknown field 'dok' in the layer definition (did you mean 'doc'?)",
-      chunk)
+    fails("bad.lua:3: bad: unknown option 'dok' (did you mean 'doc'?)", chunk)
   end)
 
   it("rejects a stack in which two layers use the same header id", function()
