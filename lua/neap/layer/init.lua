@@ -486,7 +486,7 @@ end
 -- Creates an instance of a class when a stack opens. Returns the functions that C calls.
 local function new_instance(class, userdata)
   local c = ffi.cast(layer_pointer, userdata)
-  c.is_builtin = class.source:sub(1, #errors.source_prefix) == errors.source_prefix
+  c.is_builtin = not classes.is_users(class)
   local object = setmetatable({}, layer_api.Layer)
   local strict = c.layer.stack.world.checking
   local instance = {

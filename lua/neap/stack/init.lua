@@ -364,8 +364,7 @@ end
 
 local function copy_layer(layer)
   local copy = { name = layer.name, as = layer.as, class = layer.class, at = layer.at }
-  copy.settings = {}
-  for index, setting in ipairs(layer.settings) do copy.settings[index] = setting end
+  copy.settings = keys.copy(layer.settings)
   return setmetatable(copy, Layer)
 end
 
