@@ -39,31 +39,10 @@ local function quantity(number, unit)
   return ffi.string(text)
 end
 
--- Returns the keyword that an attribute declares for the value `number`, or nil. For example, if
--- decl.words is "auto=0 tick=1", the keyword for 0 is "auto".
-local function keyword_for(decl, number)
-  for name, value in (str(decl.words) or ""):gmatch "(%S+)=(%d+)" do
-    if number == loadstring("return " .. value .. "ULL")() then return name end
-  end
-end
-
-local function number_text(decl, number)
-  return keyword_for(decl, number) or quantity(number, decl.unit)
-end
-
 local function default_of(decl)
-  if decl.secret then return attribute.MASK end
-  if decl.type == C.NEAP_TEXT then return str(decl.text) or "" end
-  if decl.type == C.NEAP_BOOL then return decl.value ~= 0 and "on" or "off" end
-  if decl.type == C.NEAP_REAL then return tostring(tonumber(decl.value) / 1e6) end
-  if decl.type == C.NEAP_CHOICE then
-    local index = 0
-    for choice in str(decl.choices):gmatch "%S+" do
-      if index == tonumber(decl.value) then return choice end
-      index = index + 1
-    end
-  end
-  return number_text(decl, decl.value)
+  if decl.type == C.NEAP_BOOL and not decl.secret then return decl.value ~= 0 and "on" or "off" end
+  return attribute.text(decl, ffi.new("struct neap_value",
+    { number = decl.value, real = tonumber(decl.value) / 1e6, text = decl.text }))
 end
 
 -- Lists the alternatives of a choice or a boolean, or the keywords of a number.
