@@ -30,10 +30,7 @@ local ID_BYTES = 8 -- A body starts with the number of the message, which makes 
 function traffic.read(given, members)
   Options.check("workload", given, WORKLOAD_OPTIONS)
   local senders = given.senders or #members
-  if not argument.is_integer(senders, 1, #members + 1) then
-    errors.raise("workload.senders must be an integer from 1 to %d, got %s", #members,
-      tostring(senders))
-  end
+  argument.integer("workload", "senders", senders, 1, #members + 1)
   local rate, size = given.rate or 100, tonumber(quantity.bytes(given.size or "1KB"))
   local duration = quantity.ns(given.duration or "2s")
   if size < ID_BYTES then

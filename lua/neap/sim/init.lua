@@ -195,21 +195,15 @@ end
 function Sim.new(options)
   World.check_not_in_stack_file()
   options = Options.check("sim", options, { checking = "boolean", direct = "boolean",
-    ["*"] = "any" })
+    follow = "boolean", ["*"] = "any" })
   local seed, settings = options.seed or argument.default_seed "sim", {}
   local log = options.log or (options.report or options.follow) and DEFAULT_LOG or 0
   if type(seed) ~= "number" or not argument.is_integer(seed, 0, 2 ^ 63) then
     errors.raise("sim: option 'seed' must be a non-negative integer, got %s", tostring(seed))
   end
-  if type(log) ~= "number" or not (log >= 0 and log <= MAX_LOG) or log ~= math.floor(log) then
-    errors.raise("sim: option 'log' must be an integer from 0 to %d, got %s", MAX_LOG,
-      tostring(log))
-  end
+  log = tonumber(argument.integer("sim", "option 'log'", log, 0, MAX_LOG + 1))
   if options.record ~= nil and options.record ~= true and type(options.record) ~= "string" then
     errors.raise("sim: option 'record' must be a path or true, got %s", tostring(options.record))
-  end
-  if options.follow ~= nil then
-    argument.typed("sim", "option 'follow'", options.follow, "boolean")
   end
   check_report(options.report)
   for _, name in ipairs(keys.sorted(options)) do
@@ -289,9 +283,6 @@ end
 ---@return neap.ErrorCode? code
 ---@return string? detail
 function Sim:inject_view(member, members)
-  if type(members) ~= "table" then
-    errors.raise("inject_view: argument 2 must be a list of member names, got %s", type(members))
-  end
   argument.list("inject_view", "the members", members)
   local code, problem = core.sim_view(self.handle, self:known_name(member, "inject_view"), members)
   if code >= 0 then return true end

@@ -320,7 +320,7 @@ describe("simulated members", function()
     assert.is_true(sim:inject_view("bob", { "bob" }))
     sim:run "1ms"
     assert.same({ "bob" }, m.bob:view().members)
-    fails("inject_view: argument 2 must be a list of member names", sim.inject_view, sim, "bob")
+    fails("inject_view: the members must be a list, got nil", sim.inject_view, sim, "bob")
   end)
 
   it("are closed with the simulation", function()
