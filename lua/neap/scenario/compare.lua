@@ -266,10 +266,7 @@ local function measure_run(spec, seed, measures, sources, drain)
   spec.seed = seed
   local case = runner.new_case(spec, seed)
   local failure = watchdog.run(seed, function()
-    local failure, run = runner.run_case(spec, case,
-      { observer = meter, run_schedule = run_schedule })
-    run.sim:close()
-    return failure
+    return runner.try_case(spec, case, { observer = meter, run_schedule = run_schedule })
   end)
   local metered = meter.start and meter:values() or {}
   for _, measure in ipairs(measures) do

@@ -130,14 +130,6 @@ local WALK_SHARE = 1 / 3 -- Of a search's time. Liveness is left to the timed ru
 local REDUCE_NS = 20e9 -- The real time for simplifying a failure, and again for shrinking it.
 local STORM_SHRINK_RUNS = 30 -- Each of them may use up the whole budget.
 local QUIET_SECONDS = 2 -- A shorter search shows no progress.
-local NONDETERMINISM_HINT = diagnosis.NONDETERMINISM_HINT
-
--- Returns the failure of a case, or nil if it passes.
-local function try_case(spec, case)
-  local failure, run = runner.run_case(spec, case, {})
-  run.sim:close()
-  return failure
-end
 
 -- ---- Running ------------------------------------------------------------------------------------
 
@@ -157,7 +149,7 @@ local function minimize(spec, case, failure, limit, show, reason)
   reason = reason or "'shrink' is 0"
   if limit > 0 then
     fails, reason = same_failure.new_predicate(case, failure, function(other)
-      local result = watchdog.run(case.seed, function() return try_case(spec, other) end)
+      local result = watchdog.run(case.seed, function() return runner.try_case(spec, other) end)
       if result and result.kind == "loop" then ending = "it met an " .. result.summary end
       return result
     end)
@@ -275,7 +267,7 @@ local function run_seeds(spec, plan)
       failure, case = search.explore(spec, plan, seed_of(index))
     else
       case = runner.new_case(spec, seed_of(index))
-      failure = try_case(spec, case)
+      failure = runner.try_case(spec, case)
     end
     return failure, spec.coverage:tally()
   end
@@ -325,7 +317,7 @@ local function run_seeds(spec, plan)
   local repeated = failure or watchdog.run(found.seed, function() return rerun(index) end)
   if not repeated then
     errors.raise("%s: seed %d failed in a worker process, but passes when it is repeated; %s",
-      spec[1], found.seed, NONDETERMINISM_HINT)
+      spec[1], found.seed, diagnosis.NONDETERMINISM_HINT)
   end
   repeated.seed = found.seed
   if repeated.kind == "loop" then return diagnosis.add_brief(spec, repeated) end

@@ -246,8 +246,7 @@ local function explore(self, seed, tally)
     if run.failure then
       run = self:find_shorter(run, seed, number, random)
       local case = self:case_of(self:reduce(run, seed), seed)
-      local failure, engine_run = runner.run_case(self.spec, case, {})
-      engine_run.sim:close()
+      local failure = runner.try_case(self.spec, case)
       if failure then return failure, case end
       tally.unconfirmed = tally.unconfirmed + 1
       tally.first_unconfirmed = tally.first_unconfirmed or run.failure.summary:match "[^\n]*"
