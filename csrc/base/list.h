@@ -28,6 +28,21 @@ static inline bool neap_list_empty(const struct neap_link *link)
   return link->next == link;
 }
 
+/* Returns the element that follows `at` in the list `head`, or NULL. `offset` is that of the link
+ * within an element. */
+static inline void *neap_list_after(
+  const struct neap_link *head, const struct neap_link *at, size_t offset)
+{
+  return at->next == head ? NULL : (char *)at->next - offset;
+}
+
+/* Runs a statement for each `type *item` of the list `head`, whose elements have a field `link`.
+ * The statement may remove and free `item`, but must not add or remove other elements. */
+#define neap_list_each(type, item, head)                                                           \
+  for (type *item = neap_list_after(head, head, offsetof(type, link)), *next_##item;               \
+    item && (next_##item = neap_list_after(head, &item->link, offsetof(type, link)), true);        \
+    item = next_##item)
+
 /* Inserts `link` before `at`. If `at` is the list head, this appends to the list. */
 static inline void neap_link_insert_before(struct neap_link *at, struct neap_link *link)
 {

@@ -306,11 +306,9 @@ static bool is_exempt(const struct frag *f, const struct partial *t)
  * limit is exceeded. */
 static void evict_oldest(struct frag *f, unsigned kind)
 {
-  for (struct neap_link *l = f->in_use.next, *next; l != &f->in_use; l = next) {
-    struct partial *t = NEAP_CONTAINER_OF(l, struct partial, link);
+  neap_list_each (struct partial, t, &f->in_use) {
     bool too_many = f->entries > f->max_partials;
     if (!too_many && f->partial_bytes <= f->max_partial_bytes) return;
-    next = l->next;
     if ((t->kind & kind) != kind) continue;
     if (!is_exempt(f, t)) evict(f, t, too_many ? "max_partials" : "max_partial_bytes");
   }
@@ -467,9 +465,7 @@ static void on_replay_end(struct frag *f)
 
 static void expire_unreliable(struct frag *f)
 {
-  for (struct neap_link *l = f->in_use.next, *next; l != &f->in_use; l = next) {
-    struct partial *t = NEAP_CONTAINER_OF(l, struct partial, link);
-    next = l->next;
+  neap_list_each (struct partial, t, &f->in_use) {
     if (!(t->kind & KIND_UNRELIABLE)) continue;
     if (neap_now(&f->layer) - t->advanced_at >= UNRELIABLE_TIMEOUT)
       abandon(f, t);
@@ -900,8 +896,7 @@ static void frag_check(const struct neap_layer *layer)
   enum { FRAGMENTS_PER_TURN = 256 };
   const struct frag *f = (const struct frag *)layer;
   uint64_t partials = 0, bytes = 0, entries = 0;
-  for (const struct neap_link *l = f->in_use.next; l != &f->in_use; l = l->next) {
-    const struct partial *t = NEAP_CONTAINER_OF(l, const struct partial, link);
+  neap_list_each (const struct partial, t, &f->in_use) {
     if (layer->stack->turns % (1 + t->received / FRAGMENTS_PER_TURN) == 0) check_fragments(f, t);
     NEAP_ASSERT(t->bytes <= t->peer->bytes && t->peer->entries);
     NEAP_ASSERT(t->delivered ? !t->frags && t->tagged : t->received < t->count);

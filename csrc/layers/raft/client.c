@@ -369,8 +369,8 @@ static void begin_read(struct raft_client *c)
   c->read_id++;
   c->awaits_read = true;
   c->is_read_sent = c->has_new_reads = false;
-  for (struct neap_link *at = c->reads.next; at != &c->reads; at = at->next)
-    if (!((struct request *)at)->awaited) ((struct request *)at)->awaited = c->read_id;
+  neap_list_each (struct request, request, &c->reads)
+    if (!request->awaited) request->awaited = c->read_id;
 }
 
 /* Sends the leader the proposals and the READ that it lacks. */
@@ -391,8 +391,8 @@ void raft_client_receive(struct raft *r, const struct neap_raft_hdr *hdr)
   struct raft_client *c = &r->client;
   if (!c->awaits_read || hdr->read != c->read_id || !hdr->index) return;
   c->awaits_read = false;
-  for (struct neap_link *at = c->reads.next; at != &c->reads; at = at->next)
-    if (((struct request *)at)->awaited == c->read_id) ((struct request *)at)->index = hdr->index;
+  neap_list_each (struct request, request, &c->reads)
+    if (request->awaited == c->read_id) request->index = hdr->index;
 }
 
 /* ---- Outcomes ---- */
@@ -430,8 +430,7 @@ static void reset_session(struct raft *r)
 static void renew_session(struct raft *r)
 {
   struct raft_client *c = &r->client;
-  for (struct neap_link *at = c->sends.next; at != &c->sends; at = at->next)
-    ((struct request *)at)->awaited -= c->committed;
+  neap_list_each (struct request, request, &c->sends) request->awaited -= c->committed;
   raft_segment_drop_through(&c->proposals, c->committed);
   reset_session(r);
 }

@@ -272,9 +272,7 @@ static bool is_awaiting_answer(const struct raft *r)
 void raft_voters_tick(struct raft *r)
 {
   uint64_t timeouts = r->member_count < RAFT_MAX_MEMBERS ? LEARNER_TIMEOUTS : 1;
-  for (struct neap_link *at = r->members.next, *next; at != &r->members; at = next) {
-    struct raft_member *member = (struct raft_member *)at;
-    next = at->next;
+  neap_list_each (struct raft_member, member, &r->members) {
     if (!member->is_voter && member != r->self && member != r->leader &&
         member != r->leading.successor &&
         raft_now(r) - member->heard_at > timeouts * r->election_timeout)

@@ -49,8 +49,7 @@ enum { TAG_HAS_EXT = 1 << 16 };
 static struct ack_record *find_record(struct peer *p, uint16_t id, uint64_t number, unsigned states)
 {
   if (!p || !p->peer) return NULL;
-  for (struct neap_link *at = p->records.next; at != &p->records; at = at->next) {
-    struct ack_record *record = NEAP_CONTAINER_OF(at, struct ack_record, link);
+  neap_list_each (struct ack_record, record, &p->records) {
     if (record->id != id || !(record->state & states)) continue;
     if (record->state == PROCESSING ? record->number >= number : record->number == number)
       return record;

@@ -308,8 +308,7 @@ static void rsvp_check(const struct neap_layer *layer)
 {
   const struct rsvp *r = (const struct rsvp *)layer;
   uint64_t pending = 0, lingering = 0, records = 0;
-  for (struct neap_link *at = r->requests.next; at != &r->requests; at = at->next) {
-    const struct request *req = NEAP_CONTAINER_OF(at, struct request, link);
+  neap_list_each (const struct request, req, &r->requests) {
     uint32_t waiting = 0;
     for (uint32_t i = 0; i < req->count; i++) waiting += req->targets[i].outcome == WAITING;
     NEAP_ASSERT(waiting || !req->in_flight);

@@ -282,9 +282,7 @@ void neap_rsvp_record_ack(
 
 void neap_rsvp_release_target(struct rsvp *r, const struct neap_peer *peer)
 {
-  for (struct neap_link *at = r->requests.next, *next; at != &r->requests; at = next) {
-    struct request *req = request_of(at);
-    next = at->next;
+  neap_list_each (struct request, req, &r->requests) {
     struct target *t = req->in_flight ? find_waiting_target(req, peer) : NULL;
     if (!t) continue;
     t->outcome = LEFT;
@@ -294,9 +292,7 @@ void neap_rsvp_release_target(struct rsvp *r, const struct neap_peer *peer)
 
 void neap_rsvp_on_reset(struct rsvp *r, struct neap_peer *peer)
 {
-  for (struct neap_link *at = r->requests.next, *next; at != &r->requests; at = next) {
-    struct request *req = request_of(at);
-    next = at->next;
+  neap_list_each (struct request, req, &r->requests) {
     if (!req->in_flight || req->finished || !find_waiting_target(req, peer)) continue;
     if (req->to) { /* The reset may have discarded the request's message. */
       r->resets++;
@@ -548,9 +544,7 @@ void neap_rsvp_flush_from_below(struct rsvp *r, const struct neap_flush_sent_eve
 void neap_rsvp_on_view(struct rsvp *r)
 {
   const struct neap_view *view = r->layer.view;
-  for (struct neap_link *at = r->requests.next, *next; at != &r->requests; at = next) {
-    struct request *req = request_of(at);
-    next = at->next;
+  neap_list_each (struct request, req, &r->requests) {
     /* A request from gms can be for a view that has yet to get here. Ignore older views: they lack
      * the joiners, which would wrongly count as having left. */
     if (!req->in_flight || (req->from_below && view->number < req->view_number)) continue;
@@ -565,17 +559,15 @@ void neap_rsvp_on_view(struct rsvp *r)
     }
     finish_if_complete(r, req);
   }
-  for (struct neap_link *at = r->requests.next; at != &r->requests; at = at->next)
-    if (request_of(at)->ack_mode) expedite_beacon(r, request_of(at));
+  neap_list_each (struct request, req, &r->requests)
+    if (req->ack_mode) expedite_beacon(r, req);
 }
 
 void neap_rsvp_removing(struct neap_layer *layer)
 {
   struct rsvp *r = (struct rsvp *)layer;
-  for (struct neap_link *at = r->requests.next, *next; at != &r->requests; at = next) {
-    next = at->next;
-    if (!request_of(at)->finished) finish_request(r, request_of(at), NEAP_RESET);
-  }
+  neap_list_each (struct request, req, &r->requests)
+    if (!req->finished) finish_request(r, req, NEAP_RESET);
 }
 
 void neap_rsvp_free_requests(struct rsvp *r)
@@ -631,8 +623,8 @@ int neap_rsvp_list_pending(
 {
   struct rsvp *r = (struct rsvp *)layer;
   neap_result_list(result, NULL);
-  for (struct neap_link *at = r->requests.next; at != &r->requests; at = at->next)
-    if (!request_of(at)->finished) describe_request(r, request_of(at), result);
+  neap_list_each (struct request, req, &r->requests)
+    if (!req->finished) describe_request(r, req, result);
   return 0;
 }
 
@@ -797,9 +789,7 @@ void neap_rsvp_on_timer(struct neap_layer *layer, struct neap_timer *timer)
   struct rsvp *r = NEAP_CONTAINER_OF(timer, struct rsvp, timer);
   uint64_t now = neap_now(layer), due = UINT64_MAX;
   bool needs_acks = false;
-  for (struct neap_link *at = r->requests.next, *next; at != &r->requests; at = next) {
-    struct request *req = request_of(at);
-    next = at->next;
+  neap_list_each (struct request, req, &r->requests) {
     if (req->finished) continue;
     if (req->beacon_at && req->beacon_at <= now) send_beacon(r, req);
     if (req->poll_at && req->poll_at <= now) {
@@ -827,8 +817,7 @@ static void start_timers(struct rsvp *r, struct request *req)
 
 void neap_rsvp_on_mode_changed(struct rsvp *r, const struct neap_xmit_mode_changed_event *event)
 {
-  for (struct neap_link *at = r->requests.next; at != &r->requests; at = at->next) {
-    struct request *req = request_of(at);
+  neap_list_each (struct request, req, &r->requests) {
     if (!req->in_flight || req->finished || req->to != event->peer) continue;
     if (r->resend == RESEND_AUTO && req->beacon_at) send_beacon(r, req);
     if (req->ack_mode == event->uses_acks) continue;
@@ -840,14 +829,13 @@ void neap_rsvp_on_mode_changed(struct rsvp *r, const struct neap_xmit_mode_chang
 void neap_rsvp_on_ack_loss(struct rsvp *r, const struct neap_peer *peer)
 {
   r->ack_loss_notices++;
-  for (struct neap_link *at = r->requests.next; at != &r->requests; at = at->next)
-    if (find_waiting_target(request_of(at), peer)) expedite_beacon(r, request_of(at));
+  neap_list_each (struct request, req, &r->requests)
+    if (find_waiting_target(req, peer)) expedite_beacon(r, req);
 }
 
 void neap_rsvp_reschedule_beacons(struct rsvp *r)
 {
-  for (struct neap_link *at = r->requests.next; at != &r->requests; at = at->next) {
-    struct request *req = request_of(at);
+  neap_list_each (struct request, req, &r->requests) {
     uint64_t due = req->beacon_at;
     if (!req->in_flight || req->finished) continue;
     schedule_beacon(r, req);

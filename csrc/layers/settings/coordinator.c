@@ -344,8 +344,7 @@ void settings_process_queue(struct settings *s)
 void settings_on_withdrawal(
   struct settings *s, const struct neap_peer *requester, uint32_t request_id)
 {
-  for (struct neap_link *at = s->queue.next; at != &s->queue; at = at->next) {
-    struct request *r = NEAP_CONTAINER_OF(at, struct request, link);
+  neap_list_each (struct request, r, &s->queue) {
     if (r->requester != requester || r->request_id != request_id) continue;
     if (!s->round.active || r != first_request(s))
       fail_request(s, r, NEAP_TIMEOUT, "");
@@ -502,9 +501,7 @@ void settings_coordinator_on_view(struct settings *s)
     if (p) p->response_pending = false;
   }
   if (s->round.active) update_round_for_view(s);
-  for (struct neap_link *at = s->queue.next, *next; at != &s->queue; at = next) {
-    struct request *r = NEAP_CONTAINER_OF(at, struct request, link);
-    next = at->next;
+  neap_list_each (struct request, r, &s->queue) {
     if (!s->is_coordinator || neap_is_reunited(view, r->requester))
       fail_request(s, r, NEAP_RESET, SETTINGS_VIEW_CHANGED);
     else if (!neap_in_view(view, r->requester) && !(s->round.active && r == first_request(s)))
@@ -541,11 +538,8 @@ void settings_expire_queue(struct settings *s, uint64_t now)
     else
       abort_round(s, NEAP_TIMEOUT, text);
   }
-  for (struct neap_link *at = s->queue.next, *next; at != &s->queue; at = next) {
-    struct request *r = NEAP_CONTAINER_OF(at, struct request, link);
-    next = at->next;
+  neap_list_each (struct request, r, &s->queue)
     if (r->deadline <= now && !(s->round.active && r == first_request(s))) expire_request(s, r);
-  }
 }
 
 /* Frees the coordinator's queue of requested settings changes without notifying the requesters. */

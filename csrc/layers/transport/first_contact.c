@@ -95,9 +95,7 @@ void neap_transport_on_handshake(struct neap_transport *t, struct neap_slice pac
   if (t->contact.is_waiting)
     neap_timer_reduce(&t->layer, &t->contact.timer, end > now ? end - now : 0);
   /* The session is confirmed, so none of its packets returns to this function. */
-  for (struct neap_link *at = held->list.next, *next; at != &held->list; at = next) {
-    struct held_packet *p = packet_at(at);
-    next = at->next;
+  neap_list_each (struct held_packet, p, &held->list) {
     neap_sealed_read((struct neap_slice){p->at, p->len}, &other);
     if (memcmp(header.session, other.session, sizeof other.session)) continue;
     neap_transport_receive(t, p->slab, p->at, p->len, t->source);

@@ -40,8 +40,6 @@ enum {
 /* Connects must fail for this long before a warning. A crashed member is excluded sooner. */
 #define WARNING_DELAY NEAP_S(3)
 
-#define ROUTE_OF(node) NEAP_CONTAINER_OF(node, struct tcp_route, link)
-
 /* Returns the member of the view that has the physical address `addr`, or NULL. */
 struct neap_peer *tcp_member_at(const struct tcp *tcp, const struct neap_addr *addr)
 {
@@ -146,9 +144,7 @@ static void route_free(struct tcp *tcp, struct tcp_route *r)
 /* Frees the routes to non-members that have been unused for idle_timeout. */
 void tcp_reap_routes(struct tcp *tcp)
 {
-  for (struct neap_link *l = tcp->routes.next, *next; l != &tcp->routes; l = next) {
-    struct tcp_route *r = ROUTE_OF(l);
-    next = l->next;
+  neap_list_each (struct tcp_route, r, &tcp->routes) {
     if (neap_now(&tcp->t.layer) - r->used_at < tcp->idle_timeout) continue;
     if (tcp_member_at(tcp, &r->addr)) continue;
     tcp->reaped += r->active != NULL;
@@ -163,8 +159,7 @@ static void limit_accepted_nonmembers(struct tcp *tcp, const struct tcp_route *k
   struct tcp_route *oldest = NULL;
   uint32_t count = 0;
   if (tcp->route_count <= MAX_ACCEPTED_NONMEMBERS) return;
-  for (struct neap_link *l = tcp->routes.next; l != &tcp->routes; l = l->next) {
-    struct tcp_route *r = ROUTE_OF(l);
+  neap_list_each (struct tcp_route, r, &tcp->routes) {
     if (r == keep || !r->active || r->active->outgoing || tcp_member_at(tcp, &r->addr)) continue;
     if (!oldest || r->used_at < oldest->used_at) oldest = r;
     count++;
@@ -332,7 +327,7 @@ static void write_frames(struct tcp *tcp, struct tcp_route *r)
 void tcp_free_routes(struct tcp *tcp)
 {
   while (!neap_list_empty(&tcp->routes)) {
-    struct tcp_route *r = ROUTE_OF(tcp->routes.next);
+    struct tcp_route *r = NEAP_CONTAINER_OF(tcp->routes.next, struct tcp_route, link);
     while (r->end && is_writable(r)) write_frames(tcp, r);
     route_free(tcp, r);
   }
@@ -385,9 +380,7 @@ void tcp_on_queue_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct tcp *tcp = (struct tcp *)layer;
   if (neap_list_empty(&tcp->connect_queue)) return;
-  for (struct neap_link *l = tcp->seed_connects.next, *next; l != &tcp->seed_connects; l = next) {
-    struct tcp_connection *c = NEAP_CONTAINER_OF(l, struct tcp_connection, link);
-    next = l->next;
+  neap_list_each (struct tcp_connection, c, &tcp->seed_connects) {
     uint64_t limit = SEED_CONNECT_TIME << neap_min(c->route->failures, 16);
     if (neap_now(layer) - c->opened_at >= limit && !tcp_member_at(tcp, &c->addr))
       tcp_fail_connect(tcp, c, ETIMEDOUT);
@@ -822,8 +815,7 @@ int tcp_list_connections(struct neap_layer *layer, const char *argument, struct 
   const struct tcp *tcp = (const struct tcp *)layer;
   char text[NEAP_ADDR_TEXT];
   neap_result_list(result, NULL);
-  for (const struct neap_link *l = tcp->routes.next; l != &tcp->routes; l = l->next) {
-    const struct tcp_route *r = ROUTE_OF((uintptr_t)l);
+  neap_list_each (const struct tcp_route, r, &tcp->routes) {
     struct neap_peer *member = tcp_member_at(tcp, &r->addr);
     neap_result_record(result, NULL);
     neap_result_string(result, "address", neap_addr_text(&r->addr, text));
@@ -851,8 +843,7 @@ int tcp_list_connections(struct neap_layer *layer, const char *argument, struct 
 void tcp_check_routes(const struct tcp *tcp)
 {
   uint64_t bytes = 0, connections = tcp->unidentified_connections;
-  for (const struct neap_link *l = tcp->routes.next; l != &tcp->routes; l = l->next) {
-    const struct tcp_route *r = ROUTE_OF((uintptr_t)l);
+  neap_list_each (const struct tcp_route, r, &tcp->routes) {
     bytes += r->queued_bytes;
     connections += (uint64_t)(r->active != NULL) + (r->spare != NULL) + r->rescue_count;
     NEAP_ASSERT(!r->is_stalled || r->stall_timer.armed);
