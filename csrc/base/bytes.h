@@ -14,6 +14,7 @@
 #ifndef NEAP_BASE_BYTES_H
 #define NEAP_BASE_BYTES_H
 
+#include "base/assert.h"
 #include "base/export.h"
 
 #include <stdbool.h>
@@ -191,6 +192,13 @@ static inline uint8_t *neap_writer_reserve(struct neap_writer *w, size_t len)
   uint8_t *at = w->at;
   w->at += len;
   return at;
+}
+
+/* Returns the number of bytes written since `start`, and asserts that every write has fit. */
+static inline uint32_t neap_written(const struct neap_writer *w, const uint8_t *start)
+{
+  NEAP_ASSERT(!w->full);
+  return (uint32_t)(w->at - start);
 }
 
 /* Copies `len` bytes to the output. */

@@ -497,8 +497,7 @@ static void send_link_message(struct fd_all *f, struct neap_peer *to, struct nea
     neap_write_u16(&w, (uint16_t)members->count);
     for (uint32_t i = 0; i < members->count; i++)
       neap_write_addr(&w, &members->entries[i].peer->addr);
-    NEAP_ASSERT(!w.full);
-    neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
+    neap_msg_init_body(m, bytes, neap_written(&w, bytes));
     hdr.members = neap_msg_split_body(m, 0);
   }
   neap_heartbeat_hdr_put_variant(m, &f->layer, (uint8_t)f->protocol);

@@ -324,8 +324,7 @@ static struct neap_msg *new_message(struct stable *s, struct neap_peer *to, unsi
     for (uint32_t i = 0; i < member_count(s); i++)
       neap_write_seq2(&w, entries[i].applied, entries[i].received);
   }
-  NEAP_ASSERT(!w.full);
-  neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
+  neap_msg_init_body(m, bytes, neap_written(&w, bytes));
   *view = (struct neap_slice){m->body, id};
   m->body += id;
   m->len -= id;

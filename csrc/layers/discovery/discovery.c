@@ -57,9 +57,8 @@ static struct neap_msg *new_message(struct discovery *d, struct neap_peer *to,
     record.physical_addr = (struct neap_addr){.kind = NEAP_ADDR_NONE};
     neap_write_record(&w, &record);
   }
-  NEAP_ASSERT(!w.full);
   struct neap_msg *m = neap_msg_new_internal(&d->layer, to, NEAP_OOB | NEAP_DONT_BUNDLE);
-  neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
+  neap_msg_init_body(m, bytes, neap_written(&w, bytes));
   return m;
 }
 
@@ -388,10 +387,9 @@ static void on_lookup_timer(struct neap_layer *layer, struct neap_timer *timer)
     count++;
   }
   if (!count) return;
-  NEAP_ASSERT(!w.full);
   struct neap_writer prefix = {bytes, bytes + sizeof count, false};
   neap_write_u16(&prefix, count);
-  send_request(d, (struct neap_slice){bytes, (uint32_t)(w.at - bytes)});
+  send_request(d, (struct neap_slice){bytes, neap_written(&w, bytes)});
 }
 
 /* Finds the name and physical address of `peer`. If both are cached, sends a peer_resolved event up

@@ -84,9 +84,8 @@ static void send_request(struct discovery *d, struct neap_msg *m)
   struct neap_slab *slab = neap_slab_new(stack->world, size);
   struct neap_writer w = {slab->at, slab->at + size, false};
   neap_packet_write_bare(&w, &stack->registry, m, NULL, &stack->self->addr);
-  NEAP_ASSERT(!w.full);
   neap_msg_free(m);
-  struct neap_buffer bytes = {slab, slab->at, (uint32_t)(w.at - slab->at)};
+  struct neap_buffer bytes = {slab, slab->at, neap_written(&w, slab->at)};
   if (p->port && stack->sealer)
     send_sealed(p, (struct neap_slice){bytes.at, bytes.len});
   else if (p->port)

@@ -69,8 +69,7 @@ static void add(struct referral *r, const struct neap_peer *peer)
     flush(r);
   struct neap_writer w = {r->bytes + r->len, r->bytes + sizeof r->bytes, false};
   neap_write_record(&w, &record);
-  NEAP_ASSERT(!w.full);
-  r->len = (uint32_t)(w.at - r->bytes);
+  r->len = neap_written(&w, r->bytes);
   r->count++;
 }
 

@@ -261,9 +261,8 @@ static struct neap_buffer new_handshake(struct encrypt *e, struct encrypt_sessio
   for (int i = 0; i < 2; i++) neap_write_u64(&w, echo ? counter_before(e, i, age) : 0);
   if (flags & NEAP_HANDSHAKE_AGE) neap_write_u64(&w, neap_now(&e->layer) - e->remembers_since);
   if (echo) write_holder(e, &w, cause->key);
-  NEAP_ASSERT(!w.full);
   return encrypt_seal(e, cause->key, NEAP_SEALED_HANDSHAKE, false,
-    (struct neap_slice){bytes, (uint32_t)(w.at - bytes)});
+    (struct neap_slice){bytes, neap_written(&w, bytes)});
 }
 
 static void raise_repeat_request(struct encrypt *e, struct encrypt_session *s)

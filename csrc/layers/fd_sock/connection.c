@@ -53,8 +53,7 @@ struct neap_addr fd_sock_candidate(const struct fd_sock *f, struct neap_addr add
 static void write_bytes(struct fd_sock *f, struct fd_sock_connection *c, const uint8_t *bytes,
   const struct neap_writer *w)
 {
-  NEAP_ASSERT(!w->full);
-  world_of(f)->tcp_write(c->socket, &(struct neap_slice){bytes, (uint32_t)(w->at - bytes)}, 1);
+  world_of(f)->tcp_write(c->socket, &(struct neap_slice){bytes, neap_written(w, bytes)}, 1);
 }
 
 static void send_greeting(struct fd_sock *f, struct fd_sock_connection *c)
@@ -104,8 +103,7 @@ static void send_frame(struct fd_sock *f, struct fd_sock_connection *c, int8_t t
     hdr->cluster = (struct neap_slice){(uint8_t *)stack->cluster, (uint32_t)strlen(stack->cluster)};
   neap_packet_write_bare(&w, &stack->registry, m, NULL, &stack->self->addr);
   neap_msg_free(m);
-  NEAP_ASSERT(!w.full);
-  struct neap_slice body = {bytes, (uint32_t)(w.at - bytes)};
+  struct neap_slice body = {bytes, neap_written(&w, bytes)};
   if (stack->sealer)
     write_sealed(f, c, body);
   else

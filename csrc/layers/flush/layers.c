@@ -77,8 +77,7 @@ void flush_layers_annotate(struct flush *f)
   }
   const char *text = layout->epoch ? layout->text : own;
   neap_write_bytes(&w, text, strlen(text));
-  NEAP_ASSERT(!w.full);
-  struct neap_msg *m = neap_msg_new_bytes(f->layer.stack, bytes, (uint32_t)(w.at - bytes));
+  struct neap_msg *m = neap_msg_new_bytes(f->layer.stack, bytes, neap_written(&w, bytes));
   flush_annotate(f, NEAP_EXT_FLUSH, m);
   neap_msg_free(m);
 }

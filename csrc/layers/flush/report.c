@@ -72,10 +72,9 @@ struct neap_msg *flush_report_new(struct flush *f)
     neap_write_cint(&w, a->msg->len);
     neap_write_bytes(&w, a->msg->body, a->msg->len);
   }
-  NEAP_ASSERT(!w.full);
   struct neap_msg *m = flush_control_new(
     f, NULL, f->layer.view, (struct neap_flush_control_hdr){.type = NEAP_FLUSH_REPORT});
-  neap_msg_init_body(m, slab->at, (uint32_t)(w.at - slab->at));
+  neap_msg_init_body(m, slab->at, neap_written(&w, slab->at));
   neap_slab_free(neap_world_of(&f->layer), slab);
   return m;
 }

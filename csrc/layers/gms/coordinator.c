@@ -575,10 +575,9 @@ static void send_join_rsp(
   if (has_extension) gms_write_epochs(&w, digest);
   uint32_t epochs_len = (uint32_t)(w.at - bytes) - len;
   if (has_extension) gms_write_names(&w, gms_view(g)->members, gms_view(g)->count);
-  NEAP_ASSERT(!w.full);
-  uint32_t names_len = (uint32_t)(w.at - bytes) - len - epochs_len;
+  uint32_t names_len = neap_written(&w, bytes) - len - epochs_len;
   struct neap_msg *m = gms_msg_new(g, to, flags, NEAP_GMS_JOIN_RSP, NULL);
-  neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
+  neap_msg_init_body(m, bytes, neap_written(&w, bytes));
   m->len = len;
   /* The header's fields point into m's buffer, after the payload, so they live as long as m. */
   if (has_extension)
@@ -613,10 +612,9 @@ static void multicast_view(struct gms *g, const struct neap_view *previous)
   } else {
     neap_write_view_digest(&w, view, NULL);
   }
-  NEAP_ASSERT(!w.full);
   struct neap_msg *m = gms_msg_new(g, NULL, NEAP_NO_FC | NEAP_NO_RELAY, NEAP_GMS_VIEW, NULL);
   m->marks |= NEAP_NO_LOOPBACK;
-  neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
+  neap_msg_init_body(m, bytes, neap_written(&w, bytes));
   if (!previous) gms_put_lineage(g, m);
   if (all_can(view, USE_EXTENSION) && non_members_can(g->layer.stack, USE_EXTENSION)) {
     gms_announce_details(g, NULL, view->joined, view->joined_count);

@@ -185,11 +185,10 @@ void gms_send_own_digest(struct gms *g, struct neap_peer *to, uint64_t seqno)
     digest, (struct neap_digest_entry){gms_self(g), .delivered = seqno, .received = seqno});
   neap_write_u16(&w, NEAP_VD_DIGEST | NEAP_VD_MEMBERS);
   neap_write_digest(&w, digest);
-  NEAP_ASSERT(!w.full);
   neap_digest_unref(digest);
   struct neap_msg *m =
     gms_msg_new(g, to, NEAP_OOB | NEAP_NO_FC | NEAP_NO_RELIABILITY, NEAP_GMS_INSTALL_DIGEST, NULL);
-  neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
+  neap_msg_init_body(m, bytes, neap_written(&w, bytes));
   gms_send(g, m);
 }
 

@@ -98,8 +98,7 @@ static void send_with_extension(struct gms *g, struct neap_msg *m, const uint8_t
 {
   uint32_t len = (uint32_t)(w->at - bytes);
   gms_write_epochs(w, digest);
-  NEAP_ASSERT(!w->full);
-  neap_msg_init_body(m, bytes, (uint32_t)(w->at - bytes));
+  neap_msg_init_body(m, bytes, neap_written(w, bytes));
   struct neap_slice epochs = neap_msg_split_body(m, len);
   if (peer_can(m->to, USE_EXTENSION))
     *neap_gms_ext_hdr_put(m, &g->layer) = (struct neap_gms_ext_hdr){.type = NEAP_GMS_MERGE,

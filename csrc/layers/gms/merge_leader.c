@@ -57,9 +57,8 @@ static void send_merge_req(struct gms *g, struct neap_peer *to)
   for (uint32_t i = 0; i < g->merge.count; i++)
     if (g->merge.candidates[i].delegate == to) members[count++] = g->merge.candidates[i].peer;
   neap_write_peers(&w, members, count);
-  NEAP_ASSERT(!w.full);
   struct neap_msg *m = gms_merge_msg_new(g, to, NEAP_GMS_MERGE_REQ, g->merge.id);
-  neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
+  neap_msg_init_body(m, bytes, neap_written(&w, bytes));
   gms_send(g, m);
 }
 

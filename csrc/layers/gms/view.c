@@ -91,10 +91,9 @@ static void send_full_view(struct gms *g, struct neap_peer *to, unsigned flags)
   uint8_t bytes[NEAP_SLAB_BYTES / 2];
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
   neap_write_view_digest(&w, gms_view(g), NULL);
-  NEAP_ASSERT(!w.full);
   struct neap_msg *m = gms_msg_new(g, to, NEAP_OOB | NEAP_NO_FC | flags, NEAP_GMS_VIEW, NULL);
   gms_put_lineage(g, m);
-  neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
+  neap_msg_init_body(m, bytes, neap_written(&w, bytes));
   if (peer_can(to, USE_EXTENSION)) gms_put_names(g, m);
   gms_send(g, m);
 }
@@ -138,9 +137,8 @@ void gms_request_view(struct gms *g, struct neap_peer *to)
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
   neap_write_u8(&w, 1); /* Presence flag: a view id follows. */
   neap_write_view_id(&w, &gms_view(g)->creator, gms_view(g)->number);
-  NEAP_ASSERT(!w.full);
   struct neap_msg *m = gms_msg_new(g, to, NEAP_OOB | NEAP_NO_FC, NEAP_GMS_GET_VIEW, NULL);
-  neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
+  neap_msg_init_body(m, bytes, neap_written(&w, bytes));
   gms_send(g, m);
 }
 
@@ -168,9 +166,8 @@ void gms_send_excluded(struct gms *g, struct neap_peer *peer, const struct neap_
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
   if (!peer_can(peer, USE_EXTENSION)) return;
   neap_write_peers(&w, view->members, view->count);
-  NEAP_ASSERT(!w.full);
   struct neap_msg *m = neap_msg_new_internal(&g->layer, peer, NEAP_OOB | NEAP_NO_RELIABILITY);
-  neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
+  neap_msg_init_body(m, bytes, neap_written(&w, bytes));
   *neap_gms_ext_hdr_put(m, &g->layer) = (struct neap_gms_ext_hdr){.type = NEAP_GMS_EXCLUDED,
     .number = view->number,
     .creator = view->creator,

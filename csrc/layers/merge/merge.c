@@ -158,12 +158,11 @@ static void send_info(struct merge *mg, struct neap_peer *to)
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
   const struct neap_peer *self = neap_self(&mg->layer);
   neap_write_view_id(&w, &mg->layer.view->creator, mg->layer.view->number);
-  NEAP_ASSERT(!w.full);
   struct neap_event transport = NEAP_EVENT(get_physical_addr, .addr.kind = NEAP_ADDR_NONE);
   neap_ask_down(&mg->layer, &transport);
   struct neap_msg *m = neap_msg_new_internal(&mg->layer, to, 0);
   if (to) m->marks |= NEAP_EXPEDITED;
-  neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
+  neap_msg_init_body(m, bytes, neap_written(&w, bytes));
   *neap_merge_hdr_put(m, &mg->layer) = (struct neap_merge_hdr){
     .type = NEAP_MERGE_INFO,
     .view = neap_msg_split_body(m, 0),
@@ -298,10 +297,9 @@ static void send_view_rsp(struct merge *mg, struct neap_peer *to)
   neap_write_view(&w, mg->layer.view);
   uint32_t len = (uint32_t)(w.at - bytes);
   neap_write_peers(&w, acked_by, count);
-  NEAP_ASSERT(!w.full);
 
   struct neap_msg *m = new_message(mg, to, NEAP_MERGE_VIEW_RSP);
-  neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
+  neap_msg_init_body(m, bytes, neap_written(&w, bytes));
   struct neap_slice encoded_acks = neap_msg_split_body(m, len);
   if (neap_peer_is_neap(to))
     *neap_merge_ext_hdr_put(m, &mg->layer) =

@@ -251,14 +251,13 @@ static void queue_parity(struct nakack *n, struct block *b)
   struct neap_writer w = {body, body + sizeof body, false};
   for (unsigned i = 0; i < NEAP_BLOCK_WORDS; i++) neap_write_u64(&w, symbol->sources[i]);
   neap_write_bytes(&w, symbol->bytes, symbol->len);
-  NEAP_ASSERT(!w.full);
   free(symbol);
   /* Not internal: lower layers must treat it like the application's data, which it contains. */
   struct neap_msg *m = neap_msg_new(n->layer.stack);
   m->marks |= NEAP_NO_LOOPBACK;
   *neap_nak_ext_hdr_put(m, &n->layer) =
     (struct neap_nak_ext_hdr){.type = NEAP_NAK_PARITY, .first = b->first, .last = b->end - 1};
-  neap_msg_init_body(m, body, (uint32_t)(w.at - body));
+  neap_msg_init_body(m, body, neap_written(&w, body));
   neap_pacer_add_repair(&n->pacer, m);
   b->repairs[b->count++] = n->pacer.repairs_sent + n->pacer.repairs.count;
   n->metrics.xmit_rsps_sent++;

@@ -214,10 +214,9 @@ void raft_put_state(struct neap_store *store, const struct raft_state *state)
   for (size_t i = 0; i < sizeof numbers / sizeof *numbers; i++) neap_write_u64(&out, numbers[i]);
   raft_write_hashes(&out, &state->hashes);
   if (state->named_by) neap_write_u64(&out, state->named_by);
-  NEAP_ASSERT(!out.full);
   struct raft_key key = raft_key(RAFT_KEY_STATE, 0, 0);
   neap_store_put(
-    store, raft_key_slice(&key), (struct neap_slice){bytes, (uint32_t)(out.at - bytes)});
+    store, raft_key_slice(&key), (struct neap_slice){bytes, neap_written(&out, bytes)});
 }
 
 /* ---- Segments ---- */
@@ -237,9 +236,8 @@ void raft_segment_append(struct raft_segment *segment, const struct raft_entry *
   NEAP_ARRAY_RESERVE(segment->offsets, segment->offsets_capacity, segment->count + 1);
   struct neap_writer out = {segment->bytes + segment->size, segment->bytes + max_size, false};
   raft_write_entry(&out, entry);
-  NEAP_ASSERT(!out.full);
   segment->offsets[segment->count++] = segment->size;
-  segment->size = (uint32_t)(out.at - segment->bytes);
+  segment->size = neap_written(&out, segment->bytes);
 }
 
 uint32_t raft_segment_bytes_after(const struct raft_segment *segment, uint64_t index)

@@ -103,8 +103,7 @@ struct neap_slice raft_machine_encode(const struct raft_machine *machine)
     neap_write_u32(&out, sessions[i].parts_len);
     neap_write_bytes(&out, sessions[i].parts, sessions[i].parts_len);
   }
-  NEAP_ASSERT(!out.full);
-  uint32_t len = (uint32_t)(out.at - bytes);
+  uint32_t len = neap_written(&out, bytes);
   neap_write_u32(&(struct neap_writer){bytes, bytes + 4, false}, len - 4);
   return (struct neap_slice){bytes, len};
 }

@@ -39,8 +39,7 @@ static bool read_summary(
 
 static struct neap_slice written(const uint8_t *start, const struct neap_writer *out)
 {
-  NEAP_ASSERT(!out->full);
-  return (struct neap_slice){start, (uint32_t)(out->at - start)};
+  return (struct neap_slice){start, neap_written(out, start)};
 }
 
 static void write_entries(struct neap_store *store, const struct raft_state *state, uint64_t index)

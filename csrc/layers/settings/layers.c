@@ -126,8 +126,7 @@ void settings_annotate(struct settings *s)
   neap_write_addr(&w, &s->current.requester);
   neap_write_cint(&w, s->current.request_id);
   neap_write_bytes(&w, s->current.text, s->current.len);
-  NEAP_ASSERT(!w.full);
-  struct neap_msg *m = neap_msg_new_bytes(s->layer.stack, bytes, (uint32_t)(w.at - bytes));
+  struct neap_msg *m = neap_msg_new_bytes(s->layer.stack, bytes, neap_written(&w, bytes));
   neap_event_up(&s->layer, &NEAP_EVENT(annotate, .topic = NEAP_EXT_SETTINGS, .msg = m));
 }
 

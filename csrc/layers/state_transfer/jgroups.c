@@ -63,10 +63,9 @@ void state_jgroups_send_exception(
   unsigned count;
   const struct neap_field *fields = neap_exception_fields(&count);
   neap_fields_write(&w, fields, count, &exception);
-  NEAP_ASSERT(!w.full);
   struct neap_msg *m =
     new_message(s, to, NEAP_NO_FC, (struct neap_state_hdr){.type = NEAP_STATE_JGROUPS_EX});
-  neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
+  neap_msg_init_body(m, bytes, neap_written(&w, bytes));
   neap_pass_down_msg(&s->layer, m);
 }
 
@@ -146,8 +145,7 @@ static void send_response(struct provider *p, uint32_t state_len)
   uint8_t digest[STATE_DIGEST_BYTES_MAX];
   struct neap_writer w = {digest, digest + sizeof digest, false};
   neap_write_digest(&w, p->provided_digest);
-  NEAP_ASSERT(!w.full);
-  collect(p, digest, (uint32_t)(w.at - digest));
+  collect(p, digest, neap_written(&w, digest));
   struct neap_msg *m = neap_msg_new_internal(p->layer, p->current.peer, NEAP_NO_FC);
   struct neap_slab *collected = p->workarounds.collected;
   neap_msg_set_slice(m, collected, collected->at, collected->used);

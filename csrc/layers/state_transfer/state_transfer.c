@@ -256,8 +256,7 @@ void state_annotate(struct state_transfer *s, const struct neap_peer *provider, 
     struct neap_writer w = {bytes, bytes + sizeof bytes, false};
     neap_write_addr(&w, &provider->addr);
     neap_write_u32(&w, number);
-    NEAP_ASSERT(!w.full);
-    event.annotate.msg = neap_msg_new_bytes(s->layer.stack, bytes, (uint32_t)(w.at - bytes));
+    event.annotate.msg = neap_msg_new_bytes(s->layer.stack, bytes, neap_written(&w, bytes));
   }
   neap_event_down(&s->layer, &event);
 }
@@ -309,8 +308,7 @@ void state_write_digest(
     neap_write_u8(&w, digest->entries[i].mode);
     neap_write_u64(&w, p->missed_seqno);
   }
-  NEAP_ASSERT(!w.full);
-  neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
+  neap_msg_init_body(m, bytes, neap_written(&w, bytes));
 }
 
 /* Decodes the payload of m into a digest owned by the caller. Adopts the provider's missed_seqno.

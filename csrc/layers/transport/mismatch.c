@@ -62,10 +62,9 @@ static void send_signature(struct neap_transport *t, struct neap_peer *to, uint8
     neap_write_u32(&w, own.entries[i].hash);
     write_name(&w, own.entries[i].name);
   }
-  NEAP_ASSERT(!w.full);
   struct neap_addr_entry source = {.peer = to, .physical_addr = *t->source};
   neap_transport_send_control(t, &source, &(struct neap_tp_ext_hdr){.type = type},
-    (struct neap_slice){bytes, (uint32_t)(w.at - bytes)}, stack->world->background);
+    (struct neap_slice){bytes, neap_written(&w, bytes)}, stack->world->background);
 }
 
 /* Stores how the signature in `m` differs from the local one. Returns false if it is invalid. */
