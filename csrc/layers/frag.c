@@ -44,7 +44,6 @@
  *   FRAG3    also total length and offset    the same
  *   FRAG4    as FRAG2                        lacks its type; its fragments have type FRAGMENT */
 
-#include <stdio.h>
 #include <stdlib.h>
 
 #include "base/minmax.h"

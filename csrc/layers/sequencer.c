@@ -177,7 +177,7 @@ static uint32_t deliver(struct sequencer *q, struct sender *s, uint32_t max)
       neap_batch_push(&out, m);
   }
   q->waiting -= count;
-  if (out.first) neap_pass_up(&q->layer, &out);
+  neap_pass_up(&q->layer, &out);
   return count;
 }
 

@@ -26,12 +26,10 @@
  * Source: STABLE of JGroups. WANTED and COLLECT are Neap extensions. To make JGroups members vote,
  * a blocked sender multicasts filler instead. */
 
-#include <stdio.h>
 #include <stdlib.h>
 
 #include "base/minmax.h"
 #include "base/seqno.h"
-#include "base/text.h"
 #include "core/layer.h"
 #include "core/capability.h"
 #include "schema/protocols.h"

@@ -17,7 +17,6 @@
 
 #include "base/array.h"
 #include "base/fnv.h"
-#include "base/minmax.h"
 #include "debug/oracle.h"
 
 #include <inttypes.h>

@@ -409,7 +409,6 @@ static void encrypt_close(struct neap_layer *layer)
 {
   struct encrypt *e = (struct encrypt *)layer;
   layer->stack->sealer = NULL;
-  neap_timer_stop(&e->choice_timer);
   encrypt_keyring_free(e->keyring);
   e->keyring = NULL;
   encrypt_free_sessions(e);

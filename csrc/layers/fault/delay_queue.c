@@ -71,7 +71,6 @@ void neap_delay_queue_pop(
 /* Passes the messages of `out` up the stack if the queue is for incoming messages, or else down. */
 void neap_delay_queue_pass(struct neap_delay_queue *queue, struct neap_batch *out)
 {
-  if (!out->count) return;
   if (queue->up)
     neap_pass_up(queue->layer, out);
   else

@@ -392,7 +392,6 @@ static void on_send_blocked(struct neap_flow *f, struct flow_stream *s, uint64_t
 
 static void init_stream(struct neap_flow *f, struct flow_stream *s, struct neap_peer *peer)
 {
-  s->layer = &f->layer;
   s->peer = peer;
   s->charged = neap_gate_admitted(&f->layer, peer).bytes;
   s->gate_limit = UINT64_MAX;

@@ -59,9 +59,8 @@
 
 /* Outgoing traffic that shares one send limit: all multicasts, or the unicasts to one peer. */
 struct flow_stream {
-  struct neap_layer *layer; /* Borrowed. */
-  struct neap_peer *peer;   /* Borrowed destination; NULL for multicasts. */
-  uint64_t spent;           /* Total bytes sent that cost credits. */
+  struct neap_peer *peer; /* Borrowed destination; NULL for multicasts. */
+  uint64_t spent;         /* Total bytes sent that cost credits. */
   /* Total bytes counted against the application's send limit (core/gate.h), whether or not they
    * cost credits. */
   uint64_t charged;

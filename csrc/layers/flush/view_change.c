@@ -9,7 +9,6 @@
  *     INSTALLING --> REPORTING         the view just installed is not the latest proposed one
  *     to LEAVING                       this member cannot run the group's layers (layers.c) */
 
-#include <stdio.h>
 #include <stdlib.h>
 
 #include "base/minmax.h"

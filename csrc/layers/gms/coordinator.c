@@ -74,7 +74,7 @@ static struct gms_hold *find_hold(struct gms *g, uint64_t id)
 static void release_hold(struct gms *g, struct gms_hold *hold)
 {
   neap_event_down(&g->layer, &NEAP_EVENT(release, .hold_id = hold->id));
-  if (hold->digest) neap_digest_unref(hold->digest);
+  neap_digest_unref(hold->digest);
   *hold = (struct gms_hold){0};
   g->metrics.active_holds--;
 }

@@ -95,7 +95,7 @@ void gms_continue_leave(struct gms *g)
   }
   if (target == g->leave.target) return;
   neap_peer_ref(target);
-  if (g->leave.target) neap_peer_unref(g->leave.target);
+  neap_peer_unref(g->leave.target);
   g->leave.target = target;
   start_leave_timer(g);
   gms_forward_leave_reqs(g);

@@ -572,7 +572,7 @@ void gms_install_view(struct gms *g, struct neap_view *view, struct neap_digest 
   record_view(g, view);
   neap_event_down(&g->layer, &NEAP_EVENT(view, .view = neap_view_ref(view)));
   gms_deliver_view(g, view);
-  if (previous) neap_view_unref(previous);
+  neap_view_unref(previous);
   gms_check_acks(g);
   gms_update_view_poll(g);
   gms_update_digest_poll(g);

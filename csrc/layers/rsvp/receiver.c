@@ -124,8 +124,7 @@ static void add_record(
   if (neap_list_empty(&p->records)) neap_peer_hold(&r->layer, peer);
   struct ack_record *record = calloc(1, sizeof *record);
   NEAP_ASSERT(record);
-  *record = (struct ack_record){
-    .number = info->number, .id = info->id, .has_ext = info->has_ext, .state = (uint8_t)state};
+  *record = (struct ack_record){.number = info->number, .id = info->id, .state = (uint8_t)state};
   neap_link_init(&record->link);
   neap_link_insert_before(&p->records, &record->link);
   r->pending_acks++;

@@ -133,7 +133,6 @@ struct ack_record {
   uint32_t later_pieces; /* In state PROCESSING, how many more than one are being processed. */
   uint16_t id;
   uint8_t state; /* enum ack_state */
-  bool has_ext;  /* The request had an extension header, so the ack needs one. */
 };
 
 /* The beacons to one destination that have found the send gate full. */

@@ -30,7 +30,6 @@
 #include <stdlib.h>
 
 #include "base/minmax.h"
-#include "base/seqno.h"
 #include "base/text.h"
 #include "layers/rsvp/rsvp.h"
 

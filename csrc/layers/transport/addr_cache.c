@@ -14,8 +14,6 @@
 
 #include "layers/transport/transport.h"
 
-#include <stdio.h>
-
 /* Minimum interval between lookups of one address. The value is JGroups' who_has_cache_timeout. */
 #define LOOKUP_INTERVAL NEAP_S(2)
 /* No NAK, ping or leave request reaches a member of the view while its address is unknown. The

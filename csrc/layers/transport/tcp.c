@@ -2,8 +2,6 @@
 
 #include "layers/transport/tcp.h"
 
-#include "base/minmax.h"
-
 /* Time until the next attempt if the new address of the interface cannot be listened on. */
 #define LISTEN_RETRY_INTERVAL NEAP_S(1)
 

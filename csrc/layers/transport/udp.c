@@ -22,8 +22,6 @@
 #include "layers/transport/transport.h"
 #include "wire/sealed.h"
 
-#include <stdio.h>
-
 /* Multicast counts as blocked if LOOPBACK_PACKETS were sent and, LOOPBACK_TIMEOUT later, none
  * has been received. Their local copies never cross the network, so packet loss plays no part. */
 enum { LOOPBACK_PACKETS = 4 };

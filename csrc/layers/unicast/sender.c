@@ -301,21 +301,20 @@ void neap_unicast_apply_ack(struct unicast *u, struct peer *p, uint64_t seqno)
   if (uses_link(p->peer)) neap_unicast_confirm(u, p);
 }
 
-bool neap_unicast_on_ack(
+void neap_unicast_on_ack(
   struct unicast *u, struct peer *p, uint16_t conn, uint32_t stamp, uint64_t seqno)
 {
   struct send_conn *out = &p->out;
   u->metrics.acks_received++;
   if (!out->open || conn != out->conn || neap_seqno_after(seqno, out->window.high)) {
     u->metrics.stale++;
-    return false;
+    return;
   }
-  if (!neap_unicast_accept_stamp(u, out, stamp)) return false;
+  if (!neap_unicast_accept_stamp(u, out, stamp)) return;
   p->unanswered = 0;
   out->confirmed = true;
   out->syncing = false;
   neap_unicast_apply_ack(u, p, seqno);
-  return true;
 }
 
 /* ---- Retransmission ---- */

@@ -41,7 +41,6 @@
  * connection ids are compared with wraparound. Nak mode, announcements and the sync handshake need
  * an extension header and are never used with JGroups members. */
 
-#include <inttypes.h>
 #include <stdio.h>
 
 #include "base/text.h"

@@ -513,10 +513,10 @@ bool neap_unicast_accept_stamp(struct unicast *u, struct send_conn *out, uint32_
  * Also updates the round-trip estimate and restarts the tail timeout. The caller must
  * have checked that the ack belongs to the open connection. */
 void neap_unicast_apply_ack(struct unicast *u, struct peer *p, uint64_t seqno);
-/* Validates an ack from the peer, frees the sent messages up to `seqno` and returns true. Ignores
- * the ack and returns false if `conn` is not the open connection, `seqno` was never sent, or the
- * timestamp `stamp` is no newer than the peer's previous one. */
-bool neap_unicast_on_ack(
+/* Validates an ack from the peer and frees the messages up to `seqno`. Ignores the ack if `conn`
+ * is not the open connection, `seqno` was never sent, or the timestamp `stamp` is no newer than the
+ * peer's previous one. */
+void neap_unicast_on_ack(
   struct unicast *u, struct peer *p, uint16_t conn, uint32_t stamp, uint64_t seqno);
 /* Retransmits the messages whose seqnos are listed in the NAK `m`, as far as the pacer
  * takes them. If a requested seqno is not in the send window, also tells the peer where the

@@ -1428,9 +1428,9 @@ return {
     { name = "gms-redelivers-previous-view",
       specs = { "layers/check/check_spec", "layers/gms/view_spec" },
       doc = "The previous view is delivered again after the new one.",
-      from = "gms_deliver_view(g, view); if (previous)",
+      from = "gms_deliver_view(g, view); neap_view_unref(previous);",
       to = [[gms_deliver_view(g, view); struct neap_event late = NEAP_EVENT(view, .view =
-        previous); if (previous) neap_event_up(&g->layer, &late); if (false)]] },
+        previous); if (previous) neap_event_up(&g->layer, &late);]] },
   },
   ["csrc/layers/nakack/digest.c"] = {
     { name = "nakack-vsync-fetches-backlog",
