@@ -212,7 +212,7 @@ struct discovery {
 
 /* The members of struct neap_class that all discovery layers have in common. */
 #define DISCOVERY_CLASS                                                                            \
-  .conflicts = "mcast_reliable", .provides = "discovery",                                          \
+  .conflicts = "mcast_reliable", .provides = "discovery", .traits = NEAP_OPTIONAL,                 \
   .peer_size = sizeof(struct discovery_peer), .ops = discovery_ops,                                \
   .readonly = "list_members status", .up = discovery_up,                                           \
   .bypass = NEAP_BYPASS_UP_MCAST | NEAP_BYPASS_UP_UCAST, .event = discovery_event,                 \

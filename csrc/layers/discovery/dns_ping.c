@@ -72,7 +72,6 @@ const struct neap_class neap_dns_ping = {
   .requires = "multicast unicast",
   .size = sizeof(struct dns_ping),
   .headers = neap_dns_ping_headers,
-  .traits = NEAP_OPTIONAL,
   .attrs = dns_ping_attrs,
   .open = dns_ping_open,
   DISCOVERY_CLASS,

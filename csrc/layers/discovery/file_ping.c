@@ -306,7 +306,6 @@ const struct neap_class neap_file_ping = {
   .requires = "multicast unicast",
   .size = sizeof(struct file_ping),
   .headers = neap_file_ping_headers,
-  .traits = NEAP_OPTIONAL,
   .attrs = file_ping_attrs,
   .open = file_ping_open,
   DISCOVERY_CLASS,

@@ -211,7 +211,6 @@ const struct neap_class neap_mping = {
   .requires = "multicast unicast",
   .size = sizeof(struct mping),
   .headers = neap_mping_headers,
-  .traits = NEAP_OPTIONAL,
   .attrs = mping_attrs,
   .open = mping_open,
   DISCOVERY_CLASS,

@@ -19,7 +19,6 @@ const struct neap_class neap_ping = {
   .requires = "multicast unicast open_multicast",
   .size = sizeof(struct discovery),
   .headers = neap_ping_headers,
-  .traits = NEAP_OPTIONAL,
   .attrs = ping_attrs,
   .open = ping_open,
   DISCOVERY_CLASS,

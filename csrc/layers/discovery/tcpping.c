@@ -36,7 +36,6 @@ const struct neap_class neap_tcpping = {
   .requires = "multicast unicast",
   .size = sizeof(struct discovery_hosts),
   .headers = neap_tcpping_headers,
-  .traits = NEAP_OPTIONAL,
   .attrs = tcpping_attrs,
   .open = tcpping_open,
   DISCOVERY_CLASS,
