@@ -257,8 +257,10 @@ local function fill_attr(layer, def, index, c, methods)
   c.type, c.live = def.type, LIVE[def.live or "no"]
   c.visibility = VISIBILITY[def.visibility or "advanced"]
   c.at = ffi.offsetof("struct neap_bind_layer", "values") + VALUE_SIZE * index
-  if def.choices then c.choices = def.choices end
-  if def.words then c.words = def.words end
+  for _, list in ipairs { "choices", "words" } do
+    def[list] = def[list] and def[list]:gsub("%s", " ") -- C splits a list only at spaces.
+    c[list] = def[list]
+  end
   c.or_zero, c.is_list = def.or_zero == true, def.is_list == true
   c.secret, c.adds_to = def.secret == true, def.adds_to
   if def.type == C.NEAP_CHOICE then

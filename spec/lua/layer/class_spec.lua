@@ -85,6 +85,22 @@ describe("neap.layer", function()
   end)
 end)
 
+describe("a parameter", function()
+  it("may list its choices and words on several lines", function()
+    local lines = neap.layer "lines" { doc = "x", attrs = {
+      neap.param { "mode", default = "b", choices = "a\nb", live = "now", doc = "Mode." },
+      neap.param { "size", default = 1, words = "none=0\n\tmany=9", live = "now", doc = "Size." },
+    } }
+    local ann = neap.sim { seed = 1 }:join("g", { name = "ann", stack = neap.stack(function(s)
+      return s.extend("lan", { "S.", s.before("rsvp", lines {}) })
+    end) })
+    assert.equal("b", ann.stack.lines.mode)
+    ann.stack.lines.mode, ann.stack.lines.size = "a", "many"
+    assert.equal("a", ann.stack.lines.mode)
+    assert.equal("many", tostring(ann.stack.lines.size))
+  end)
+end)
+
 describe("a metric that is not a number", function()
   it("is reported with the layer's name once, and without a location", function()
     local unset = neap.layer "unset" { doc = "Sets its gauge to nil.",
