@@ -17,10 +17,6 @@ local repl = {}
 local JOIN_TIMEOUT = 10e9
 local HINT_INTERVAL = 200e6 -- Nanoseconds between checks for other groups.
 
-local function new_session(world, sim)
-  return session.new { world = world, sim = sim, print = reader.print, colour = reader.colour() }
-end
-
 local function introduce(self, options)
   local view = self.order[1] and self.members[self.order[1]]:view()
   self.print(("%s, members %s, view %s, seed %d."):format(
@@ -93,7 +89,7 @@ local function run_live(options)
   options.group = options.group or "chat"
   local neap = require "neap"
   local world = require("neap.runtime.real").new()
-  local self = new_session(world)
+  local self = session.new { world = world, print = reader.print, colour = reader.colour() }
   commands.register(self)
   neap.repl_world = world
   local name = options.name or "me"
@@ -112,27 +108,10 @@ local function run_live(options)
     return channel:view() ~= nil or not channel:is_open()
   end)
   if is_default_group then world:start(hint_at_group, self, channel) end
-  local watch = core.line_watch(world.handle)
-  local interrupts = core.is_tty(0) and core.line_watch(world.handle, true)
-  -- `watch` polls standard input. It is not set if the input is a regular file, which cannot be
-  -- polled. In that case the event loop runs once between lines.
-  local result = reader.read(self, function()
-    if watch then
-      world:drive(math.huge, false, core.line_input)
-    else
-      world:drive(world:now())
-    end
-  end, function(finished)
-    -- Stop polling standard input while a REPL command is blocked. Otherwise unread input would
-    -- wake the event loop continuously.
-    if watch then core.line_unwatch(watch) end
-    world:drive(math.huge, false, finished)
-    watch = watch and core.line_watch(world.handle)
-  end)
-  if watch then core.line_unwatch(watch) end
-  if interrupts then core.line_unwatch(interrupts) end
+  local function run_until(is_done) world:drive(math.huge, false, is_done) end
+  local result = reader.read_live(self, run_until, function() world:drive(world:now()) end)
   channel:leave { wait = false }
-  world:drive(math.huge, false, function() return not world.open_channels[1] end)
+  run_until(function() return not world.open_channels[1] end)
   world:finish()
   return result
 end

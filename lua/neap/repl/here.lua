@@ -33,27 +33,13 @@ end
 -- Runs the REPL without blocking the event loop: the calling coroutine yields until input arrives.
 local function read_live(self, world)
   world:check_can_wait "repl"
-  local watch = core.line_watch(world.handle)
-  local interrupts = core.is_tty(0) and core.line_watch(world.handle, true)
-  local function sleep_until(f)
+  local ok, problem = pcall(reader.read_live, self, function(is_done)
     local waiter = world:waiter()
-    world.poll_repl = function() if f() then waiter.wake() end end
+    world.poll_repl = function() if is_done() then waiter.wake() end end
     world:wait(waiter)
-  end
-  local ok, problem = pcall(reader.read, self, function()
-    -- `watch` is not set if standard input is a regular file, which is always readable.
-    if watch then sleep_until(core.line_input) end
-  end, function(finished)
-    -- Stop polling standard input while a REPL command is blocked. Otherwise unread input would
-    -- wake the event loop continuously.
-    if watch then core.line_unwatch(watch) end
-    sleep_until(finished)
-    watch = watch and core.line_watch(world.handle)
   end)
   if not ok then self.report_error(problem) end
   world.poll_repl = nil
-  if watch then core.line_unwatch(watch) end
-  if interrupts then core.line_unwatch(interrupts) end
 end
 
 --- Runs a REPL until the user quits. neap.repl must tail-call this function, so that the script is

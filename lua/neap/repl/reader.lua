@@ -110,6 +110,31 @@ function reader.read(self, wait, run_until)
   error(result, 0)
 end
 
+--- Like reader.read, but keeps the session's real event loop running while it waits for input.
+---@param self ReplSession
+---@param run_until function lets the event loop run until the given predicate is true
+---@param poll? function called before each read if the input is a regular file, which cannot be
+---  watched because it is always readable
+---@return integer status
+function reader.read_live(self, run_until, poll)
+  local handle = self.world.handle
+  local watch = core.line_watch(handle)
+  local interrupts = core.is_tty(0) and core.line_watch(handle, true)
+  local ok, result = pcall(reader.read, self, function()
+    if watch then run_until(core.line_input) elseif poll then poll() end
+  end, function(finished)
+    -- Stop polling standard input while a REPL command is blocked. Otherwise unread input would
+    -- wake the event loop continuously.
+    if watch then core.line_unwatch(watch) end
+    run_until(finished)
+    watch = watch and core.line_watch(handle)
+  end)
+  if watch then core.line_unwatch(watch) end
+  if interrupts then core.line_unwatch(interrupts) end
+  if not ok then error(result, 0) end
+  return result
+end
+
 --- Tests whether standard output is a terminal that can move its cursor.
 ---@return boolean
 function reader.can_redraw() return core.is_tty(1) and os.getenv "TERM" ~= "dumb" end
