@@ -480,10 +480,9 @@ end
 -- is still switching between NAK-based and ACK-based retransmission, or nil if there is none.
 -- Returns nil, "closed" if the stack no longer exists.
 local function switching_layer(channel, plans)
-  local pointer = channel[PRIVATE].pointer
   for _, item in ipairs(plans) do
     if item.name == "retransmission" then
-      if not pointer or pointer.stack == nil then return errors.failure "closed" end
+      if not introspect.has_stack(channel) then return errors.failure "closed" end
       local layer = introspect.layer(channel, item.layer)
       local gauge = layer and C.neap_attr_find(layer.class, "mode_pending")
       if gauge ~= nil and attribute.read(layer, gauge) ~= 0 then return item.layer end

@@ -16,6 +16,7 @@ local classes = require "neap.stack.classes"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
+local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local origin = require "neap.runtime.origin"
 local public = require "neap.base.public"
@@ -492,15 +493,13 @@ end
 ---@api stack:layers
 ---@return string[] names empty if the channel is closed
 function methods:layers()
-  local private, names = channel_of(self, "layers")[PRIVATE], {}
-  if not private.pointer then return names end
-  local hidden = private.description.hidden or {}
-  for index = 0, math.huge do
-    local layer = C.neap_bind_layer_at(private.pointer, index)
-    if layer == nil then return names end
+  local channel, names = channel_of(self, "layers"), {}
+  local hidden = introspect.description(channel).hidden or {}
+  for _, layer in ipairs(introspect.layers(channel)) do
     local name = ffi.string(layer.name)
     if not hidden[name] then names[#names + 1] = name end
   end
+  return names
 end
 
 --- Returns a snapshot of all gauges and counters.
@@ -584,11 +583,8 @@ function Stack.new(channel)
   for _, layer in ipairs(private.description.layers) do proxy(layer.name) end
   -- Without a stack, the known proxies remain, so that using one says why there is no stack.
   local function find(name)
-    if not private.pointer or private.pointer.stack == nil then return layers[name] end
-    if type(name) ~= "string" or C.neap_bind_layer_of(private.pointer, name) == nil then
-      return nil
-    end
-    return proxy(name)
+    if not introspect.has_stack(channel) then return layers[name] end
+    return type(name) == "string" and introspect.layer(channel, name) and proxy(name) or nil
   end
   return setmetatable({ [CHANNEL] = channel, [attribute.LAYER] = find }, StackProxy)
 end

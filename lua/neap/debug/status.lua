@@ -69,7 +69,7 @@ end
 
 local function local_row(snapshot, channel)
   local problem = snapshot:stopped(channel.name)
-    or snapshot:layer_error(channel) and "stopped by an error in a layer; see why()"
+    or introspect.layer_error(channel) and "stopped by an error in a layer; see why()"
   if problem then return { problem = problem } end
   local view, row = channel:view(), read_rates(snapshot, channel)
   row.view, row.view_size = view and view.id, view and #view.members
@@ -118,7 +118,7 @@ local function remote_row(snapshot, other, survey)
     return { problem = "a JGroups member, which cannot be asked" }
   elseif not survey then
     return { problem = explain_absence(snapshot, other.name) }
-  elseif snapshot:layer_error(other.channel) then
+  elseif introspect.layer_error(other.channel) then
     return { problem = ("cannot be asked, because %s has stopped"):format(other.channel.name) }
   end
   local reply = survey.by_address[other.address]

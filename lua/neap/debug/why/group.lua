@@ -46,7 +46,7 @@ local function collect_stalls(answers, snapshot, channel)
   local function add(answer)
     if answer and answer.stuck then answers[#answers + 1] = answer end
   end
-  if snapshot:layer_error(channel) or not channel:view() then
+  if introspect.layer_error(channel) or not channel:view() then
     add(join.explain(snapshot, channel))
   end
   add(raft.explain(snapshot, channel))

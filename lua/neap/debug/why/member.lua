@@ -267,7 +267,7 @@ local function check_callbacks(findings, snapshot, channel)
 end
 
 local function check_handler(findings, snapshot, channel)
-  if snapshot:has_handler(channel, "message") or snapshot:has_handler(channel, "batch") then
+  if introspect.handler(channel, "message") or introspect.handler(channel, "batch") then
     return
   end
   local count, bytes = 0, 0
@@ -476,7 +476,7 @@ end
 ---@return Finding[] findings
 function member.local_findings(snapshot, channel, findings)
   findings = findings or {}
-  local layer_error, layer = snapshot:layer_error(channel)
+  local layer_error, layer = introspect.layer_error(channel)
   if layer_error then
     local cause = layer and "layer " .. layer or "the cause"
     add_fault(findings, "layer error",

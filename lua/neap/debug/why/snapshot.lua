@@ -253,16 +253,8 @@ end
 --- Returns the channel's per-sender delivery queues, each with `count` and `bytes`.
 function Snapshot:inboxes(channel) return core.inboxes(self.world.handle, channel[PRIVATE].id) end
 
---- Returns the error that has stopped the channel's stack, if any, and the layer that raised it.
-function Snapshot.layer_error(_, channel) return introspect.layer_error(channel) end
-
 --- Returns `{ code, reason, has_left }` if the channel's join has failed, or it had to leave.
 function Snapshot.join_failure(_, channel) return channel[PRIVATE].join_failure end
-
---- Returns true if the application has a handler for an event.
-function Snapshot.has_handler(_, channel, event)
-  return introspect.handler(channel, event) ~= nil
-end
 
 --- Returns the channel's records of its callbacks; see channel/activity.lua.
 function Snapshot.activity(_, channel) return channel[PRIVATE].activity end

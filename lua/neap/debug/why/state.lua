@@ -2,6 +2,7 @@
 
 local Answer = require "neap.debug.why.answer"
 local flush = require "neap.debug.why.flush"
+local introspect = require "neap.runtime.introspect"
 local member = require "neap.debug.why.member"
 local quantity = require "neap.base.quantity"
 local text = require "neap.debug.why.text"
@@ -13,7 +14,7 @@ local function check_provider(answer, snapshot, channel, name)
   if not provider and not snapshot.survey then return end
   answer:blame(name):add_findings(member.findings(snapshot, channel, name))
   if not provider then return end
-  if not snapshot:has_handler(provider, "state_request") then
+  if not introspect.handler(provider, "state_request") then
     answer:add('%s has no "state_request" handler', name)
     answer:suggest('%s:on("state_request", function() return state end)', text.variable(name))
   end
@@ -121,7 +122,7 @@ function state.explain(snapshot, channel)
       channel.name):suggest 'join with stack = "state"'
   end
   answer = Answer.ok("%s has no state request in progress", channel.name)
-  if not snapshot:has_handler(channel, "state") then
+  if not introspect.handler(channel, "state") then
     answer:add('it has no "state" handler')
     answer:suggest('%s:on("state", f)', text.variable(channel.name))
   end
