@@ -110,8 +110,7 @@ end
 
 -- Returns the packet log with decoded messages. message.by_name maps header names to headers.
 local function decode_log(log)
-  local list = {}
-  for index, packet in ipairs(log) do
+  for _, packet in ipairs(log) do
     time_slice.pause()
     local decoded = dissect.packet(packet.plaintext)
     packet.messages = decoded.messages
@@ -122,9 +121,8 @@ local function decode_log(log)
         message.by_name[header.name] = message.by_name[header.name] or header
       end
     end
-    list[index] = packet
   end
-  return list
+  return log
 end
 
 -- ---- Building the timeline ----------------------------------------------------------------------

@@ -135,8 +135,7 @@ end
 
 -- Returns the built-in metrics, followed by a custom metric for each "layer.attribute" in `names`.
 local function list_metrics(names)
-  local metrics = {}
-  for index, metric in ipairs(BUILTIN_METRICS) do metrics[index] = metric end
+  local metrics = keys.copy(BUILTIN_METRICS)
   for _, name in ipairs(type(names) == "table" and names or {}) do
     table.insert(metrics, { name = name, custom = true, doc = "", unit = "" })
   end

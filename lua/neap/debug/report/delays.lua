@@ -14,7 +14,7 @@ end
 --- Computes the latency of each delivery from the message's first transmission. Skips a member's
 --- own messages, and messages that are no longer in the packet log.
 ---@param collector table
----@param decoded table the result of packets.read
+---@param decoded table the result of packets.decode
 ---@return number[] deliveries four numbers per delivery: nanoseconds since the previous delivery,
 ---  the receiver's column in the diagram, the message's id in the report, and the latency in ns
 function delays.read(collector, decoded)

@@ -6,7 +6,6 @@
 --
 -- Totals, charts and the timeline cover all packets, including those that the diagram omits.
 
-local C = require "neap.base.cdef"
 local dissect = require "neap.wire.dissect"
 local keys = require "neap.base.keys"
 local kinds = require "neap.debug.report.kinds"
@@ -114,7 +113,7 @@ end
 -- body. Such messages are therefore also counted by their topmost user-defined header.
 local function count_custom_header(self, message)
   for _, header in ipairs(message.headers) do
-    if header.protocol >= C.NEAP_USER_HEADERS and not header.unknown then
+    if kinds.is_custom(header) then
       local name = header.label and header.name .. " " .. header.label or header.name
       self.counts.custom[name] = (self.counts.custom[name] or 0) + 1
       return

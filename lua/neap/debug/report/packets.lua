@@ -182,19 +182,15 @@ local function new_reader(source)
   local strings, string_number = new_string_table()
   local layers, layer_number = new_string_table()
   local _, key_number = new_string_table()
-  local reader = setmetatable({
+  return setmetatable({
     strings = strings, string = string_number,
     layers = layers, layer = layer_number, key = key_number,
     custom_kinds = {}, custom_numbers = {},
     templates = {}, template_of = {}, docs = field_docs(),
-    names = {}, lanes = {}, lane_of = {},
+    names = keys.copy(source.names), lanes = {}, lane_of = {},
     list = {}, first_sends = {}, seen = {}, message_count = 0,
     wire = source.wire,
   }, Reader)
-  for _, address in ipairs(keys.sorted(source.names)) do
-    reader.names[address] = source.names[address]
-  end
-  return reader
 end
 
 -- Returns the index of a host's lane (its column in the diagram), adding a lane if necessary.
@@ -481,11 +477,6 @@ function packets.world_source(world, lanes)
   for _, channel in ipairs(world:list_channels()) do names[channel.address] = channel.name end
   return { lanes = lanes, names = names,
     wire = ffi.gc(C.neap_wire_world(world.pointer), C.neap_wire_free) }
-end
-
---- Like packets.decode, for the log of a simulation with this world and these hosts.
-function packets.read(entries, world, lanes)
-  return packets.decode(entries, packets.world_source(world, lanes))
 end
 
 return packets
