@@ -36,16 +36,12 @@ group.usage = {
     .. "packet_buffer() shows the state", example = "packet_buffer()" },
 }
 
-local LADDER_OPTIONS = { background = "any", last = "any", layer = "any", member = "any",
-  lost = "any" }
-
 -- Converts the shorthands ladder(50), ladder "bob" and ladder(bob) to an options table.
-local function expand_shorthand(session, options)
+local function expand_shorthand(options)
   if type(options) == "number" then return { last = options } end
   if type(options) == "string" then return { member = options } end
-  if type(options) ~= "table" then return Options.check("ladder", options, LADDER_OPTIONS) end
+  if type(options) ~= "table" then return Options.check("ladder", options, {}) end
   if introspect.is_channel(options) then return { member = options.name } end
-  if session.sim then Options.check("ladder", options, LADDER_OPTIONS) end
   options = keys.copy(options)
   options.member = introspect.name_of(options.member)
   return options
@@ -68,14 +64,14 @@ local function fit_ladder(session, text)
 end
 
 local function ladder_options(session, options)
-  options = expand_shorthand(session, options)
-  local last, member = options and options.last, options and options.member
+  options = expand_shorthand(options)
+  local last, member = options.last, options.member
   if type(last) == "number" and not (last >= 1 and last == math.floor(last)) then
     errors.raise("ladder: option 'last' must be a positive integer, got %s", last)
   end
   if not session.sim then return options end
   if type(member) == "string" then session.sim:known_name(member, "ladder") end
-  if options and type(options.layer) == "string" then check_layer(session, options.layer) end
+  if type(options.layer) == "string" then check_layer(session, options.layer) end
   return options
 end
 
