@@ -113,11 +113,6 @@ end
 
 -- ---- Faults in a simulation ---------------------------------------------------------------------
 
-local function simulated_rule(session, command)
-  local sim = session.sim
-  return function(options) return sim[command](sim, options) end
-end
-
 local function list_names(sim, command, members)
   if introspect.is_channel(members) or type(members) == "string" then members = { members } end
   local names = {}
@@ -149,10 +144,10 @@ local function register_network(sim, define)
     if time == nil then errors.raise("latency: expected a duration, as in latency \"5ms\"") end
     return set_links(sim, "latency", time, left, right)
   end)
+  for _, name in ipairs { "cut", "reset", "inject", "drop", "delay", "duplicate" } do
+    define(name, function(options) return sim[name](sim, options) end)
+  end
   define("partition", function(...) return sim:partition(...) end)
-  define("cut", function(link) return sim:cut(link) end)
-  define("reset", function(link) return sim:reset(link) end)
-  define("inject", function(packet) return sim:inject(packet) end)
   define("heal", function() return sim:heal() end)
 end
 
@@ -189,14 +184,8 @@ local function register_members(session, define)
   end)
 end
 
-local function live_rule(session, command)
-  return function(options) return live_rules.add(session, rules_of(session), command, options) end
-end
-
 --- Defines the fault injection commands by calling `define(name, f)` for each.
 function faults.register(session, define)
-  local make = session.sim and simulated_rule or live_rule
-  for _, name in ipairs { "drop", "delay", "duplicate" } do define(name, make(session, name)) end
   define("rules", function() return list(session) end)
   define("hits", function(id)
     if type(id) ~= "number" then
@@ -205,9 +194,13 @@ function faults.register(session, define)
     return hits_of(session, id)
   end)
   define("clear", function(id) return clear(session, id) end)
-  if not session.sim then return end
-  register_network(session.sim, define)
-  register_members(session, define)
+  if session.sim then
+    register_network(session.sim, define)
+    return register_members(session, define)
+  end
+  for _, name in ipairs { "drop", "delay", "duplicate" } do
+    define(name, function(rule) return live_rules.add(session, rules_of(session), name, rule) end)
+  end
 end
 
 return faults

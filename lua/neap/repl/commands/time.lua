@@ -53,15 +53,12 @@ local function advance(session, f)
   return unpack(results, 1, math.max(table.maxn(results), 1))
 end
 
-local function list_breakpoints(session)
-  local list = session.sim:stops()
-  if #list == 0 then return "no breakpoints; set one with stop.when { ... }" end
-  return list
-end
-
 local function register_stop(session, define)
   local sim = session.sim
-  define("stop", function() return list_breakpoints(session) end)
+  define("stop", function()
+    local list = sim:stops()
+    return list[1] and list or "no breakpoints; set one with stop.when { ... }"
+  end)
   local stop = session.globals.stop
   stop.when = function(options)
     if type(options) == "table" and type(options.where) == "function" then
