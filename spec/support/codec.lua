@@ -6,10 +6,41 @@ local Field = require "neap.wire.field"
 local build = require "support.build"
 local dissect = require "neap.wire.dissect"
 local ffi = require "ffi"
-local object = require "neap.wire.object"
+local mutf8 = require "neap.wire.mutf8"
 local payload = require "neap.wire.payload"
 
 local codec = {}
+
+-- ---- Java values ----
+
+local DIALECTS = { buffer = C.NEAP_DIALECT_BUFFER, stream = C.NEAP_DIALECT_STREAM }
+
+local function bits_of(kind, real)
+  if kind == "float" then return ffi.cast("uint32_t *", ffi.new("float[1]", real))[0] end
+  return ffi.cast("int64_t *", ffi.new("double[1]", real))[0]
+end
+
+--- Encodes a Java value as JGroups does: a type byte followed by the value.
+---@param input wire.Object
+---@param dialect "buffer"|"stream" "buffer" for a whole payload, "stream" inside other data
+---@return string bytes
+function codec.write_object(input, dialect)
+  local value, bytes = ffi.new "struct neap_wire_value", nil
+  if input.kind == "double" or input.kind == "float" then
+    value.number = bits_of(input.kind, input.value)
+  elseif type(input.value) == "boolean" then
+    value.number = input.value and 1 or 0
+  elseif type(input.value) == "string" then
+    bytes = input.kind == "string" and not input.ascii and mutf8.write(input.value) or input.value
+    value.at, value.len = ffi.cast("const uint8_t *", bytes), #bytes
+    value.second, value.kind = input.ascii and 1 or 0, input.class or 0
+  elseif input.value ~= nil then
+    value.number = input.value
+  end
+  C.neap_wire_begin(Field.scratch)
+  C.neap_wire_object_write(Field.scratch, DIALECTS[dialect], input.code, value)
+  return Field.written(Field.scratch), bytes
+end
 
 -- ---- Payloads ----
 
@@ -22,7 +53,7 @@ end
 function writers.long(value) return Field.write("clong", value) end
 function writers.join_rsp(value) return "\1" .. Field.write("join_rsp", value) end
 function writers.view_rsp(value) return "\1" .. Field.write("view", value) end
-function writers.value(value) return object.write(value, "buffer") end
+function writers.value(value) return codec.write_object(value, "buffer") end
 
 -- The decoder skips each sender's mode epoch (u32) and mode (u8), so they become 0.
 function writers.digest(digest)
@@ -64,7 +95,7 @@ function writers.object(input)
   if not input.class then return "\0" end
   local bytes = input.value
   if input.class == C.NEAP_CLASS_PRIMITIVE then
-    bytes = object.write(input.value, "stream")
+    bytes = codec.write_object(input.value, "stream")
   elseif payload.classes[input.class] then
     bytes = Field.write(payload.classes[input.class], input.value)
   end

@@ -62,31 +62,4 @@ function object.read(bytes, dialect)
   return result, tonumber(cursor.at - at)
 end
 
-local function bits_of(kind, real)
-  if kind == "float" then return ffi.cast("uint32_t *", ffi.new("float[1]", real))[0] end
-  return ffi.cast("int64_t *", ffi.new("double[1]", real))[0]
-end
-
---- Encodes a Java value as JGroups does: a type byte followed by the value.
----@param input wire.Object
----@param dialect "buffer"|"stream" "buffer" for a whole payload, "stream" inside other data
----@return string bytes
-function object.write(input, dialect)
-  local value, bytes = value_t(), nil
-  if input.kind == "double" or input.kind == "float" then
-    value.number = bits_of(input.kind, input.value)
-  elseif type(input.value) == "boolean" then
-    value.number = input.value and 1 or 0
-  elseif type(input.value) == "string" then
-    bytes = input.kind == "string" and not input.ascii and Field.to_java(input.value) or input.value
-    value.at, value.len = ffi.cast(byte_t, bytes), #bytes
-    value.second, value.kind = input.ascii and 1 or 0, input.class or 0
-  elseif input.value ~= nil then
-    value.number = input.value
-  end
-  C.neap_wire_begin(Field.scratch)
-  C.neap_wire_object_write(Field.scratch, dialects[dialect], input.code, value)
-  return Field.written(Field.scratch), bytes
-end
-
 return object

@@ -127,7 +127,7 @@ for _, dialect in ipairs { "stream", "buffer" } do
     local kind, expected = java(value)
     local read, used = assert(object.read(bytes, dialect))
     assert.same({ kind, expected, #bytes }, { read.kind, read.value, used })
-    return object.write(read, dialect)
+    return codec.write_object(read, dialect)
   end
 end
 
