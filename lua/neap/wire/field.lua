@@ -55,12 +55,7 @@ function Field.fault(number)
   return ffi.string(C.neap_fault_text(number))
 end
 
---- Converts bytes to hexadecimal.
----@param bytes string
----@return string
-function Field.hex(bytes)
-  return (bytes:gsub(".", function(c) return ("%02x"):format(c:byte()) end))
-end
+Field.hex = format.hex
 
 --- Converts hexadecimal to bytes.
 ---@param hex string
@@ -154,8 +149,7 @@ local function to_lua(name, value)
   if name == "seq2" then return { exact(value.number), exact(value.second) } end
   if not texts[name] and not slices[name] then return exact(value.number) end
   if value.at == nil then return nil end
-  if texts[name] then return texts[name](ffi.string(value.at, value.len)) end
-  return slices[name](new_cursor(value.at, value.len))
+  return Field.content_of(name, value.at, value.len)
 end
 
 --- Converts the fields that are present in a decoded header or structure.
@@ -241,10 +235,8 @@ local function to_c(value, name, input, anchors)
     value.number, value.second = input[1], input[2]
   elseif name == "value" then
     bytes = builders.value(input)
-  elseif texts[name] then
-    bytes = input and (texts[name] == from_java and to_java(input) or input)
-  elseif builders[name] then
-    bytes = input and builders[name](input)
+  elseif texts[name] or builders[name] then
+    bytes = input and Field.content(name, input)
   else
     value.number = input or 0
   end

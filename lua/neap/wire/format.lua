@@ -42,6 +42,7 @@ local MAX_FIELD_TEXT = 80
 --- The pattern of a member's address in formatted text.
 format.ADDRESS = ("%x"):rep(8) .. ("%-%x%x%x%x"):rep(4) .. ("%x"):rep(8)
 
+--- Converts bytes to hexadecimal.
 local function hex(bytes)
   return (bytes:gsub(".", function(char) return ("%02x"):format(char:byte()) end))
 end
@@ -249,6 +250,6 @@ function format.message(names, message)
     table.concat(headers, " | "), format.body(names, message))
 end
 
-format.value, format.number = value_text, number_text
+format.value, format.number, format.hex = value_text, number_text, hex
 
 return format

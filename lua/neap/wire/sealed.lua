@@ -3,6 +3,7 @@
 -- The Wireshark dissector shares this module, which must therefore run on any version of Lua.
 
 local C = require "neap.base.cdef"
+local hex = require("neap.wire.format").hex
 
 local sealed = {}
 
@@ -16,10 +17,6 @@ sealed.SPANS = { kind = { 0, 2 }, key_id = { 2, 4 }, session = { 6, C.NEAP_SESSI
 local function field(bytes, name)
   local span = sealed.SPANS[name]
   return bytes:sub(span[1] + 1, span[1] + span[2])
-end
-
-local function hex(bytes)
-  return (bytes:gsub(".", function(char) return ("%02x"):format(char:byte()) end))
 end
 
 --- Returns the kind of sealed packet that `bytes` starts with, or nil if it has no marker.

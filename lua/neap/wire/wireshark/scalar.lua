@@ -8,6 +8,7 @@
 -- scalar.wide(low, high) builds one from 32-bit halves, and scalar.add(n, offset) adds to one.
 
 local C = require "neap.base.cdef"
+local hex = require("neap.wire.format").hex
 local mutf8 = require "neap.wire.mutf8"
 
 local scalar = {}
@@ -125,10 +126,6 @@ function scalar.seq2(c)
 end
 
 -- Addresses.
-
-local function hex(bytes)
-  return (bytes:gsub(".", function(byte) return ("%02x"):format(byte:byte()) end))
-end
 
 local function ip6_text(bytes)
   local groups = {}
