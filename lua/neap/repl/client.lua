@@ -334,15 +334,13 @@ end
 ---  may be omitted if only one process is listening
 ---@param write? boolean allow changes; by default the session is read-only
 ---@return integer status 1 if attaching or any piped input failed or output was lost, otherwise 0
+---@return string? error
 function client.main(name, write)
   local mode = (write and "write" or "read") .. (reader.colour() and " colour" or "")
     .. (core.is_tty(0) and "" or " piped")
     .. (reader.can_redraw() and " redraw width=" .. core.line_width() or "")
   local conn, err = open(name, mode)
-  if not conn then
-    io.stderr:write("neap repl: ", err, "\n")
-    return 1
-  end
+  if not conn then return 1, err end
   if not core.is_tty(0) then return piped(conn) end
   core.line_print_above(("Attached to %s (pid %s)%s.\nType help() for help, or Ctrl-D to detach.\n")
     :format(conn.names, conn.pid, write and "" or ", read-only; --write allows changes"))
