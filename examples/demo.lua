@@ -18,10 +18,11 @@ local PADDING = (" "):rep(55)
 local pid = require("neap.core").pid()
 local me, group = arg[1] or "ann", arg[2] or ("demo-" .. pid)
 
--- The demo reports the views and the crash itself, so it shows only unexpected warnings.
+-- The demo causes the loss and the crash itself, so it shows only other warnings.
+local EXPECTED = { lossy_link = true, suspect = true }
 neap.log.configure { level = "warning", sink = function(line, record)
   local is_repeated = record.event == "luajit" and me ~= "ann"
-  if record.event ~= "suspect" and not is_repeated then io.stderr:write(line, "\n") end
+  if not EXPECTED[record.event] and not is_repeated then io.stderr:write(line, "\n") end
 end }
 
 local channel
