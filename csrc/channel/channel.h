@@ -343,8 +343,8 @@ NEAP_EXPORT int64_t neap_channel_flush(
 
 /* Moves the oldest entry of the delivery queue into `entry`. Returns false if the queue is empty.
  * If entry->event is set, the caller must free it with neap_channel_free_event. If
- * entry->inbox is, the caller may now take entry->count more messages with neap_inbox_take.
- * Interrupted inboxes come first, with a count of 0.
+ * entry->inbox is, the caller may now take entry->count more messages with
+ * neap_inbox_take_in_slice. Interrupted inboxes come first, with a count of 0.
  *
  * When ordered delivery defers an entry, a notice is returned in its place: a delivery_deferred
  * event for an event, and the inbox with a count of 0 for messages. */
@@ -362,14 +362,13 @@ NEAP_EXPORT void neap_channel_free_event(struct neap_event *event);
 NEAP_EXPORT struct neap_inbox *neap_channel_next_inbox(
   struct neap_channel *channel, uint32_t *slot);
 
-/* Removes and returns the oldest deliverable message, or NULL if there is none or delivery is
- * suspended. The caller frees it after processing it, which tells the layers that the application
- * has finished with it. */
-struct neap_msg *neap_inbox_take(struct neap_channel *channel, struct neap_inbox *inbox);
-
-/* Like neap_inbox_take, but also returns NULL if the world's time slice has expired. The caller
- * must then let the world take a step, after which neap_channel_next returns the inbox again.
- * It drops the unreliable messages that have delayed reliable ones for too long. */
+/* Removes and returns the oldest deliverable message. The caller frees it after processing it,
+ * which tells the layers that the application has finished with it. First drops the unreliable
+ * messages that have delayed reliable ones for too long.
+ *
+ * Returns NULL if there is no message, delivery is suspended, or the world's time slice has
+ * expired. In the last case the caller must let the world take a step, after which
+ * neap_channel_next returns the inbox again. */
 struct neap_msg *neap_inbox_take_in_slice(struct neap_channel *channel, struct neap_inbox *inbox);
 
 /* Applies an event from the top layer to the channel: for example, a view is installed and a failed

@@ -431,12 +431,6 @@ static void drop_overdue(struct neap_channel *channel, struct neap_inbox *inbox)
   if (is_deferred_due(channel)) mark_busy(channel);
 }
 
-struct neap_msg *neap_inbox_take(struct neap_channel *channel, struct neap_inbox *inbox)
-{
-  if (!inbox->deliverable || channel->suspended) return NULL;
-  return take_deliverable(channel, inbox);
-}
-
 struct neap_msg *neap_inbox_take_in_slice(struct neap_channel *channel, struct neap_inbox *inbox)
 {
   if (channel->suspended) return NULL;

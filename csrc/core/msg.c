@@ -198,13 +198,6 @@ struct neap_msg *neap_msg_clone(const struct neap_msg *m)
   return copy;
 }
 
-struct neap_msg *neap_msg_ref_or_clone(struct neap_msg *m)
-{
-  if (m->refs > 1) return neap_msg_clone(m);
-  m->refs++;
-  return m;
-}
-
 struct neap_msg *neap_msg_unshare(struct neap_msg *m)
 {
   /* Only events share a message on its way up, and its trackers must stay with the message that the

@@ -10,7 +10,7 @@
  *
  * Descriptors are also reference-counted, so that a retransmission window can share one with the
  * layers below and the first transmission copies nothing. A descriptor can be linked into only one
- * list at a time; use neap_msg_ref_or_clone() to send a stored message.
+ * list at a time; use neap_msg_clone() to send a stored message again.
  *
  * The constructors in this file never return NULL. They abort if memory is exhausted. */
 
@@ -247,11 +247,6 @@ NEAP_EXPORT struct neap_msg *neap_msg_clone(const struct neap_msg *m);
  * received and still holds. Use it for a message that is unpacked from another, or replaces it.
  * `m` also gets the marks that tell the transport how to send `original`. */
 NEAP_EXPORT void neap_msg_inherit(struct neap_msg *m, const struct neap_msg *original);
-
-/* Returns a message that the caller can send while it keeps `m` stored, for example for
- * retransmission. Normally this is `m` with an added reference. If `m` is already shared, returns a
- * clone, because a message can be linked into only one batch at a time. */
-NEAP_EXPORT struct neap_msg *neap_msg_ref_or_clone(struct neap_msg *m);
 
 /* Takes ownership of `m` and returns a message whose body and addresses the caller may change. That
  * is `m`, unless a send window above the caller also holds it; then it is a clone. `m` must not be

@@ -173,7 +173,7 @@ static void drain_channel(struct side *side)
       continue;
     }
     struct neap_msg *msg;
-    while ((msg = neap_inbox_take(side->channel, item.inbox))) {
+    while ((msg = neap_inbox_take_in_slice(side->channel, item.inbox))) {
       side->messages++;
       neap_msg_free(msg);
     }

@@ -40,7 +40,7 @@ static void drain_channel(struct group *g, unsigned member)
       continue;
     }
     struct neap_msg *msg;
-    while ((msg = neap_inbox_take(channel, item.inbox))) {
+    while ((msg = neap_inbox_take_in_slice(channel, item.inbox))) {
       g->deliveries++;
       g->delivered[member]++;
       neap_msg_free(msg);
