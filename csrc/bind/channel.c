@@ -70,7 +70,6 @@ NEAP_EXPORT struct neap_msg *neap_bind_in_flight_take(struct neap_in_flight *in_
   in_flight->removed += deliverable - inbox->deliverable;
   if (!m) return NULL;
   neap_batch_push(&in_flight->batch, m);
-  in_flight->taken_at = in_flight->channel->world->now;
   return m;
 }
 
@@ -234,7 +233,6 @@ NEAP_EXPORT void neap_bind_attr_value(
 {
   reading->kind = attr->kind;
   reading->type = attr->type;
-  reading->live = attr->live;
   reading->unit = NEAP_UNIT_NONE;
   if (attr->type == NEAP_NUMBER && attr->unit)
     reading->unit = !strcmp(attr->unit, "ns")      ? NEAP_UNIT_TIME

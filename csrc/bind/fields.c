@@ -23,12 +23,6 @@ NEAP_EXPORT bool neap_bind_field_addr_parse(const char *text, struct neap_addr *
   return true;
 }
 
-/* Returns true if Lua should read a field of this type as a signed number, as JGroups does. */
-static bool is_signed(enum neap_field_type type)
-{
-  return type != NEAP_FIELD_u8 && type != NEAP_FIELD_u16 && type != NEAP_FIELD_u32;
-}
-
 void neap_wire_export_addr(struct neap_wire_value *value, const struct neap_addr *addr)
 {
   bool raw = addr->kind != NEAP_ADDR_UUID && addr->kind != NEAP_ADDR_IP;
@@ -57,7 +51,6 @@ static const char *const type_names[] = {
 static void export_value(struct neap_wire_value *value, enum neap_field_type type, const void *at)
 {
   value->type = type_names[type];
-  value->is_signed = is_signed(type);
   value->of = NULL;
   value->at = NULL;
   value->number = value->second = value->len = value->kind = 0;

@@ -20,7 +20,7 @@ struct neap_wire_value {
   const char *name, *doc, *type, *of;
   const uint8_t *at; /* Bytes of a variable-length field or opaque address, or NULL. */
   int64_t number, second;
-  int32_t len, kind, present, is_signed;
+  int32_t len, kind, present;
   int32_t when;       /* Index of the field that controls this one's presence, or -1. */
   uint32_t when_mask; /* Present if field `when` meets this NEAP_IN or NEAP_BITS condition. */
   char text[64];      /* The value of an address field, as text. */

@@ -161,7 +161,6 @@ struct neap_stack *neap_stack_open(struct neap_world *world, const struct neap_s
   neap_link_init(&stack->ready);
   neap_link_insert_before(&world->stacks, &stack->link);
   neap_random_seed(&stack->random, neap_random_next(&world->random));
-  snprintf(stack->name, sizeof stack->name, "%s", spec->name ? spec->name : "");
   snprintf(stack->cluster, sizeof stack->cluster, "%s", cluster);
   neap_registry_init_stack(&stack->registry);
   neap_peers_open(stack);

@@ -240,7 +240,6 @@ struct neap_stack {
   /* Owned list of closed layers that were removed at run time. They stay allocated while a queued
    * event or a tracker may point to them. */
   struct neap_layer *removed;
-  char name[NEAP_NAME_MAX]; /* Name of the stack specification. */
   char cluster[NEAP_NAME_MAX];
   struct neap_peer *self;
   struct neap_peers *peers;

@@ -95,9 +95,6 @@ struct neap_trace_packet {
  * match. Packets are not recorded in the trace ring buffer. */
 void neap_trace_packet(struct neap_world *world, const struct neap_trace_packet *packet);
 
-/* Records a trace entry if tracing is on. */
-#define NEAP_TRACE(world, ...) (NEAP_TRACED(world) ? neap_trace_write(world, __VA_ARGS__) : (void)0)
-
 /* Builds the trace entry for an event or a non-empty batch, without adding it to the trace. */
 void neap_trace_entry(struct neap_stack *stack, const struct neap_layer *layer,
   const struct neap_item *item, bool up, struct neap_trace_entry *entry);

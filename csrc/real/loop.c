@@ -257,7 +257,7 @@ static void block(struct real *real, uint64_t until)
   uint64_t next = neap_min(neap_real_next(&real->world), until);
   if (next != UINT64_MAX) arm_timerfd(real, next);
   real->due = next;
-  real->counts.blocked++;
+  real->blocking_waits++;
   real->skipped_polls = 0;
   uv_run(&real->loop, UV_RUN_ONCE);
 }
@@ -273,7 +273,7 @@ static void wait_for_work(struct real *real, uint64_t until)
   }
   real->spin_limit =
     was_short ? (uint32_t)neap_min(2 * real->spin_limit + 1, MAX_SPIN) : real->spin_limit / 2;
-  if (!real->spin_limit && real->counts.blocked % RETRY_INTERVAL == 0)
+  if (!real->spin_limit && real->blocking_waits % RETRY_INTERVAL == 0)
     real->spin_limit = RETRY_SPIN;
 }
 
@@ -287,7 +287,6 @@ static int run_until_work(struct neap_world *world, uint64_t until)
   for (;;) {
     world->now = neap_real_clock();
     measure_lag(real, world->now);
-    real->counts.rounds++;
     neap_world_fire(world);
     neap_world_turns(world, MAX_TURNS_PER_ITERATION);
     struct neap_watch *file = find_file_watcher(real);
@@ -355,11 +354,6 @@ int neap_real_fd(struct neap_world *world)
 {
   struct real *real = (struct real *)world;
   return uv_backend_fd(&real->loop);
-}
-
-const struct neap_real_counts *neap_real_counts(const struct neap_world *world)
-{
-  return &((const struct real *)world)->counts;
 }
 
 /* ---- Lifecycle ---- */

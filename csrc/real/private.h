@@ -50,13 +50,13 @@ struct real {
   uint32_t skipped_polls; /* Passes since all descriptors were polled; see POLL_INTERVAL. */
   /* How many times the event loop yields the CPU and polls for packets before it blocks. */
   uint32_t spin_limit;
-  bool saw_traffic; /* A packet has arrived since the loop last began busy polling. */
+  uint64_t blocking_waits; /* How many times it has blocked. */
+  bool saw_traffic;        /* A packet has arrived since the loop last began busy polling. */
   /* True if the callback for a watched descriptor has run during the current real_step().
    * The step then returns to the application. */
   bool watcher_called;
   bool armed;   /* Another event loop may be about to block; see neap_real_arm(). */
   uint64_t due; /* When the loop should run next. Any later time counts as lag. */
-  struct neap_real_counts counts;
   struct neap_link metrics_servers;
   struct neap_link file_jobs; /* FIFO queue of file operations; the first one is running. */
   struct neap_link jobs;      /* The jobs that have a thread. */

@@ -79,14 +79,6 @@ void neap_real_signal(struct neap_world *world);
 /* If neap_real_arm() is in effect, extends it to the timers and work that have been added since. */
 void neap_real_rearm(struct neap_world *world);
 
-struct neap_real_counts {
-  uint64_t rounds;  /* Loop iterations. */
-  uint64_t blocked; /* Iterations that blocked in the kernel. */
-};
-
-/* Returns the event loop statistics. The pointer is valid until the world is freed. */
-const struct neap_real_counts *neap_real_counts(const struct neap_world *world);
-
 /* Returns the MTU of the network interface `name` in bytes, or 1500 if it cannot be read. */
 uint32_t neap_real_mtu(const char *name);
 

@@ -14,7 +14,7 @@ void test_trace(void)
   neap_trace_start(&fixture.world, 20, true);
   NEAP_ASSERT(fixture.world.trace->size == 32);
   for (uint64_t i = 1; i <= 100; i++)
-    NEAP_TRACE(&fixture.world, fixture.layer, NEAP_TRACE_NOTE, "counted", 1, i);
+    neap_trace_write(&fixture.world, fixture.layer, NEAP_TRACE_NOTE, "counted", 1, i);
   char *text = neap_trace_text(&fixture.world, 3), *line = text;
   for (int i = 98; i <= 100; i++) {
     char suffix[16];
@@ -32,7 +32,7 @@ void test_trace(void)
   NEAP_ASSERT(lines == 32);
   free(text);
   neap_trace_start(&fixture.world, 0, false);
-  NEAP_TRACE(&fixture.world, fixture.layer, NEAP_TRACE_NOTE, "not written", 1, 0);
+  neap_trace_write(&fixture.world, fixture.layer, NEAP_TRACE_NOTE, "not written", 1, 0);
   text = neap_trace_text(&fixture.world, 10);
   NEAP_ASSERT(!*text);
   free(text);
