@@ -392,19 +392,17 @@ static int host(lua_State *L)
   return 1;
 }
 
-/* core.step(world, until?, settle?) -> "work" | "time" | "idle" | "stop"
+/* core.step(world, until?) -> "work" | "time" | "idle" | "stop"
  * Runs the world until the application has work ("work"), the clock reaches `until` ("time"),
- * nothing is left to do ("idle") or a simulation halts ("stop"). With `settle`, a simulation is
- * idle when only periodic work such as heartbeats remains. Raises "interrupted" if Ctrl-C or a
- * timeout aborts the enclosing core.guard_call. */
+ * nothing is left to do ("idle") or a simulation halts ("stop"). Raises "interrupted" if Ctrl-C or
+ * a timeout aborts the enclosing core.guard_call. */
 static int world_step(lua_State *L)
 {
   static const char *const results[] = {"work", "time", "idle", "stop", "livelock"};
   lua_Number until = luaL_optnumber(L, 2, -1);
   struct neap_bind *bind = neap_bind_enter(L);
   uint64_t at = until < 0 ? UINT64_MAX : (uint64_t)until;
-  int result = lua_toboolean(L, 4) ? neap_sim_settle(bind->world, at)
-                                   : bind->world->class->step(bind->world, at);
+  int result = bind->world->class->step(bind->world, at);
   neap_bind_leave(bind);
   if (bind->world->halt) return luaL_error(L, "interrupted");
   lua_pushstring(L, results[result]);

@@ -253,12 +253,6 @@ static int sim_step(struct neap_world *world, uint64_t until)
   return neap_sim_run(world, &(struct neap_sim_run){.until = until, .steps = UINT64_MAX});
 }
 
-int neap_sim_settle(struct neap_world *world, uint64_t deadline)
-{
-  return neap_sim_run(
-    world, &(struct neap_sim_run){.until = deadline, .settle = true, .steps = UINT64_MAX});
-}
-
 void neap_sim_hash_mailbox_edit(struct neap_world *world, const void *data, size_t len)
 {
   const struct neap_stack *stack = neap_breakpoints_of(world)->halt.stack;

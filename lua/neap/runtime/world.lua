@@ -861,7 +861,7 @@ local function run_engine(world, limit, settle, stepping)
   limit = limit < FOREVER and limit or nil
   local outcome = world.is_sim
     and core.run(world.handle, limit, settle, stepping.once, stepping.steps, stepping.items)
-    or core.step(world.handle, limit, settle)
+    or core.step(world.handle, limit)
   world.suspended = outcome == "stop"
   flush_output(world)
   if outcome == "livelock" then
