@@ -119,10 +119,8 @@ static int halted(lua_State *L)
   lua_setfield(L, -2, "stop");
   neap_bind_put_number(L, "index", halt->msg_index);
   neap_bind_put_text(L, "reason", halt->reason);
-  lua_pushboolean(L, neap_held(world) != NULL);
-  lua_setfield(L, -2, "held");
-  lua_pushboolean(L, halt->mid_turn);
-  lua_setfield(L, -2, "mid_turn");
+  neap_bind_set_boolean(L, "held", neap_held(world) != NULL);
+  neap_bind_set_boolean(L, "mid_turn", halt->mid_turn);
   return 1;
 }
 

@@ -35,8 +35,7 @@ int neap_bind_push_result(lua_State *L, int code, struct neap_result *result)
       lua_pushlstring(L, (const char *)&item->number, sizeof item->number);
     lua_rawseti(L, -2, ++n);
   }
-  lua_pushboolean(L, result->truncated);
-  lua_setfield(L, -2, "truncated");
+  neap_bind_set_boolean(L, "truncated", result->truncated);
   neap_result_clear(result);
   return 2;
 }
@@ -57,12 +56,6 @@ static int inspect(lua_State *L)
   return neap_bind_push_result(L, code, &result);
 }
 
-static void set_number(lua_State *L, const char *name, uint64_t number)
-{
-  lua_pushnumber(L, (lua_Number)number);
-  lua_setfield(L, -2, name);
-}
-
 static uint64_t remaining(uint64_t limit, uint64_t position)
 {
   return limit > position ? limit - position : 0;
@@ -76,11 +69,10 @@ static void push_send_limit(
 {
   const struct neap_gate_position *limit = &class->owner_limit[owner];
   lua_newtable(L);
-  lua_pushstring(L, stack->gate.owners[owner]->name);
-  lua_setfield(L, -2, "layer");
-  set_number(L, "bytes", remaining(limit->bytes, class->admitted.bytes));
-  set_number(L, "messages", remaining(limit->messages, class->admitted.messages));
-  set_number(L, "max_space", class->max_space[owner]);
+  neap_bind_set_string(L, "layer", stack->gate.owners[owner]->name);
+  neap_bind_set_number(L, "bytes", remaining(limit->bytes, class->admitted.bytes));
+  neap_bind_set_number(L, "messages", remaining(limit->messages, class->admitted.messages));
+  neap_bind_set_number(L, "max_space", class->max_space[owner]);
   lua_rawseti(L, -2, (int)lua_objlen(L, -2) + 1);
 }
 
@@ -109,8 +101,7 @@ static int gate(lua_State *L)
   lua_newtable(L);
   for (unsigned owner = 0; owner < NEAP_GATE_OWNERS; owner++)
     if (class->owned[owner] && stack->gate.owners[owner]) push_send_limit(L, stack, class, owner);
-  lua_pushboolean(L, class->has_waiter);
-  lua_setfield(L, -2, "wanted");
+  neap_bind_set_boolean(L, "wanted", class->has_waiter);
   return 1;
 }
 
@@ -129,13 +120,11 @@ static int inboxes(lua_State *L)
     if (!inbox || !inbox->count) continue;
     lua_newtable(L);
     neap_addr_text(&inbox->peer->addr, address);
-    lua_pushstring(L, address);
-    lua_setfield(L, -2, "address");
-    lua_pushstring(L, *inbox->peer->name ? inbox->peer->name : address);
-    lua_setfield(L, -2, "name");
-    set_number(L, "count", inbox->count);
-    set_number(L, "deliverable", inbox->deliverable);
-    set_number(L, "bytes", inbox->bytes);
+    neap_bind_set_string(L, "address", address);
+    neap_bind_set_string(L, "name", *inbox->peer->name ? inbox->peer->name : address);
+    neap_bind_set_number(L, "count", inbox->count);
+    neap_bind_set_number(L, "deliverable", inbox->deliverable);
+    neap_bind_set_number(L, "bytes", inbox->bytes);
     lua_rawseti(L, -2, ++n);
   }
   return 1;

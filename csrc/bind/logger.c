@@ -53,12 +53,6 @@ static int set_logger(lua_State *L)
 
 /* ---- The sink ---- */
 
-static void set_string(lua_State *L, const char *key, const char *value)
-{
-  lua_pushstring(L, value);
-  lua_setfield(L, -2, key);
-}
-
 static void push_field_value(lua_State *L, const struct neap_record_field *field)
 {
   if (!field->is_literal)
@@ -78,12 +72,12 @@ static void call_sink(void *context, const struct neap_record *record, const cha
   lua_pushvalue(L, 2);
   lua_pushstring(L, line);
   lua_newtable(L);
-  set_string(L, "time", neap_record_time(record, time));
-  set_string(L, "level", neap_level_names[record->level]);
-  set_string(L, "event", record->event);
-  set_string(L, "text", record->text);
-  set_string(L, "member", record->member);
-  set_string(L, "group", record->group);
+  neap_bind_set_string(L, "time", neap_record_time(record, time));
+  neap_bind_set_string(L, "level", neap_level_names[record->level]);
+  neap_bind_set_string(L, "event", record->event);
+  neap_bind_set_string(L, "text", record->text);
+  neap_bind_set_string(L, "member", record->member);
+  neap_bind_set_string(L, "group", record->group);
   for (unsigned i = 0; i < NEAP_RECORD_FIELDS && record->fields[i].name; i++) {
     if (!record->fields[i].value) continue;
     push_field_value(L, &record->fields[i]);

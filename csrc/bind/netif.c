@@ -10,12 +10,6 @@
 #include <regex.h>
 #include <string.h>
 
-static void set_flag(lua_State *L, const char *name, bool value)
-{
-  lua_pushboolean(L, value);
-  lua_setfield(L, -2, name);
-}
-
 /* Formats the IP address of `entry`. Returns false if it has none. */
 static bool address_text(const struct ifaddrs *entry, char text[INET6_ADDRSTRLEN])
 {
@@ -46,13 +40,11 @@ static int interface_addresses(lua_State *L)
   for (const struct ifaddrs *entry = list; entry; entry = entry->ifa_next) {
     if (!(entry->ifa_flags & IFF_UP) || !address_text(entry, text)) continue;
     lua_newtable(L);
-    lua_pushstring(L, entry->ifa_name);
-    lua_setfield(L, -2, "interface");
-    lua_pushstring(L, text);
-    lua_setfield(L, -2, "ip");
+    neap_bind_set_string(L, "interface", entry->ifa_name);
+    neap_bind_set_string(L, "ip", text);
     set_mtu(L, entry->ifa_name);
-    set_flag(L, "has_carrier", entry->ifa_flags & IFF_RUNNING);
-    set_flag(L, "has_multicast", entry->ifa_flags & (IFF_MULTICAST | IFF_LOOPBACK));
+    neap_bind_set_boolean(L, "has_carrier", entry->ifa_flags & IFF_RUNNING);
+    neap_bind_set_boolean(L, "has_multicast", entry->ifa_flags & (IFF_MULTICAST | IFF_LOOPBACK));
     lua_rawseti(L, -2, ++count);
   }
   freeifaddrs(list);
@@ -104,11 +96,8 @@ static int reach(lua_State *L)
   lua_newtable(L);
   for (int i = 0; i < count; i++) {
     lua_newtable(L);
-    set_flag(L, "is_refused", errors[i] == ECONNREFUSED);
-    if (errors[i]) {
-      lua_pushstring(L, strerror(errors[i]));
-      lua_setfield(L, -2, "error");
-    }
+    neap_bind_set_boolean(L, "is_refused", errors[i] == ECONNREFUSED);
+    if (errors[i]) neap_bind_set_string(L, "error", strerror(errors[i]));
     lua_rawseti(L, -2, i + 1);
   }
   return 1;

@@ -357,14 +357,10 @@ static int sim_violations(lua_State *L)
   lua_newtable(L);
   for (unsigned i = 0; (violation = neap_oracle_violation(world, i)); i++) {
     lua_newtable(L);
-    lua_pushstring(L, violation->member);
-    lua_setfield(L, -2, "member");
-    lua_pushstring(L, violation->layer);
-    lua_setfield(L, -2, "layer");
-    lua_pushstring(L, violation->text);
-    lua_setfield(L, -2, "text");
-    lua_pushnumber(L, (lua_Number)violation->time);
-    lua_setfield(L, -2, "time");
+    neap_bind_set_string(L, "member", violation->member);
+    neap_bind_set_string(L, "layer", violation->layer);
+    neap_bind_set_string(L, "text", violation->text);
+    neap_bind_set_number(L, "time", violation->time);
     lua_rawseti(L, -2, (int)i + 1);
   }
   return 1;
@@ -384,22 +380,17 @@ static int sim_register_headers(lua_State *L)
 static int sim_counts(lua_State *L)
 {
   const struct neap_sim_counts *counts = neap_sim_counts(neap_bind_check_world(L));
-  const struct {
-    const char *name;
-    uint64_t value;
-  } entries[] = {{"sent", counts->sent}, {"arrived", counts->arrived},
-    {"duplicated", counts->duplicated}, {"reordered", counts->reordered},
-    {"delayed", counts->delayed}, {"fragmented", counts->fragmented}};
   lua_newtable(L);
-  for (size_t i = 0; i < sizeof entries / sizeof *entries; i++) {
-    lua_pushnumber(L, (lua_Number)entries[i].value);
-    lua_setfield(L, -2, entries[i].name);
-  }
+  neap_bind_set_number(L, "sent", counts->sent);
+  neap_bind_set_number(L, "arrived", counts->arrived);
+  neap_bind_set_number(L, "duplicated", counts->duplicated);
+  neap_bind_set_number(L, "reordered", counts->reordered);
+  neap_bind_set_number(L, "delayed", counts->delayed);
+  neap_bind_set_number(L, "fragmented", counts->fragmented);
   lua_newtable(L);
   for (unsigned i = 1; i < NEAP_LOST_COUNT; i++) {
     if (i == NEAP_LOST_HELD) continue;
-    lua_pushnumber(L, (lua_Number)counts->lost[i]);
-    lua_setfield(L, -2, neap_lost_text(i));
+    neap_bind_set_number(L, neap_lost_text(i), counts->lost[i]);
   }
   lua_setfield(L, -2, "lost");
   return 1;
@@ -422,34 +413,24 @@ static int sim_log(lua_State *L)
   char text[4096];
   if (!neap_sim_log(world, (uint32_t)luaL_checkinteger(L, 2) - 1, &packet)) return 0;
   lua_newtable(L);
-  lua_pushnumber(L, (lua_Number)packet.sent);
-  lua_setfield(L, -2, "sent");
-  if (!packet.lost) {
-    lua_pushnumber(L, (lua_Number)packet.arrives);
-    lua_setfield(L, -2, "arrives");
-  } else {
-    lua_pushstring(L, neap_lost_text(packet.lost));
-    lua_setfield(L, -2, "lost");
-  }
-  lua_pushstring(L, packet.from);
-  lua_setfield(L, -2, "from");
-  lua_pushstring(L, packet.to);
-  lua_setfield(L, -2, "to");
+  neap_bind_set_number(L, "sent", packet.sent);
+  if (!packet.lost)
+    neap_bind_set_number(L, "arrives", packet.arrives);
+  else
+    neap_bind_set_string(L, "lost", neap_lost_text(packet.lost));
+  neap_bind_set_string(L, "from", packet.from);
+  neap_bind_set_string(L, "to", packet.to);
   lua_pushlstring(L, (const char *)packet.at, packet.len);
   lua_setfield(L, -2, "bytes");
   struct neap_slice plain = neap_sim_plaintext(world, (struct neap_slice){packet.at, packet.len});
   lua_pushlstring(L, (const char *)plain.at, plain.len);
   lua_setfield(L, -2, "plaintext");
-  lua_pushstring(L, neap_sim_describe(world, packet.at, packet.len, text, sizeof text));
-  lua_setfield(L, -2, "text");
-  lua_pushboolean(L, packet.background);
-  lua_setfield(L, -2, "background");
-  lua_pushboolean(L, packet.duplicate);
-  lua_setfield(L, -2, "duplicate");
-  lua_pushboolean(L, packet.modified);
-  lua_setfield(L, -2, "modified");
-  lua_pushboolean(L, packet.multicast);
-  lua_setfield(L, -2, "multicast");
+  neap_bind_set_string(
+    L, "text", neap_sim_describe(world, packet.at, packet.len, text, sizeof text));
+  neap_bind_set_boolean(L, "background", packet.background);
+  neap_bind_set_boolean(L, "duplicate", packet.duplicate);
+  neap_bind_set_boolean(L, "modified", packet.modified);
+  neap_bind_set_boolean(L, "multicast", packet.multicast);
   return 1;
 }
 

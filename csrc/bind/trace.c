@@ -15,9 +15,7 @@
 
 void neap_bind_put_text(lua_State *L, const char *name, const char *text)
 {
-  if (!*text) return;
-  lua_pushstring(L, text);
-  lua_setfield(L, -2, name);
+  if (*text) neap_bind_set_string(L, name, text);
 }
 
 /* Pushes an integer, as a decimal string if it is too large for a double to hold exactly. */
@@ -44,8 +42,7 @@ void neap_bind_push_trace_entry(lua_State *L, const struct neap_trace_entry *ent
   char text[320];
   const char *type_name = entry->header ? neap_header_type_name(entry->header, entry->type) : NULL;
   lua_newtable(L);
-  lua_pushnumber(L, (lua_Number)entry->time);
-  lua_setfield(L, -2, "time");
+  neap_bind_set_number(L, "time", entry->time);
   neap_bind_put_number(L, "turn", entry->turn);
   neap_bind_put_text(L, "member", entry->member);
   neap_bind_put_text(L, "layer", entry->layer);
@@ -133,8 +130,7 @@ static void push_header(lua_State *L, const struct neap_msg *m, const struct nea
     const char *type_name = neap_header_type_name(header, type);
     if (type_name) neap_bind_put_text(L, "type_name", type_name);
   }
-  lua_pushboolean(L, complete);
-  lua_setfield(L, -2, "complete");
+  neap_bind_set_boolean(L, "complete", complete);
 }
 
 /* Encodes `m` as a packet and pushes it as a string. Lua decodes it to get the header fields that
@@ -164,10 +160,8 @@ static void push_message(lua_State *L, const struct neap_msg *m)
     lua_pushlstring(L, (const char *)m->body, m->len);
     lua_setfield(L, -2, "body");
   }
-  lua_pushboolean(L, neap_oob(m));
-  lua_setfield(L, -2, "oob");
-  lua_pushboolean(L, (m->marks & NEAP_INTERNAL) != 0);
-  lua_setfield(L, -2, "internal");
+  neap_bind_set_boolean(L, "oob", neap_oob(m));
+  neap_bind_set_boolean(L, "internal", (m->marks & NEAP_INTERNAL) != 0);
   neap_bind_put_number(L, "seqno", neap_msg_is_reliable(m) ? m->seqno : 0);
   push_packet(L, m);
   lua_setfield(L, -2, "bytes");
