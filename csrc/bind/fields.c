@@ -42,15 +42,9 @@ bool neap_wire_import_addr(const struct neap_wire_value *value, struct neap_addr
   return value->at != NULL;
 }
 
-static const char *const type_names[] = {
-#define X(name, type) #name,
-  NEAP_FIELD_TYPES(X)
-#undef X
-};
-
 static void export_value(struct neap_wire_value *value, enum neap_field_type type, const void *at)
 {
-  value->type = type_names[type];
+  value->type = neap_field_type_names[type];
   value->of = NULL;
   value->at = NULL;
   value->number = value->second = value->len = value->kind = 0;
@@ -266,7 +260,7 @@ NEAP_EXPORT void neap_wire_table_write(struct neap_wire *wire, const struct neap
 NEAP_EXPORT int neap_wire_find_field_type(const char *name)
 {
   for (int type = 0; type < NEAP_FIELD_TYPE_COUNT; type++)
-    if (!strcmp(type_names[type], name)) return type;
+    if (!strcmp(neap_field_type_names[type], name)) return type;
   return -1;
 }
 

@@ -57,24 +57,19 @@ NEAP_EXPORT double neap_bind_hash(uint64_t hash, uint64_t number, const char *te
   return (double)(le64toh(result) >> 12);
 }
 
-static const struct {
-  const char *name, *ctype;
-} field_types[] = {
-#define X(name, ctype) {#name, #ctype},
-  NEAP_FIELD_TYPES(X)
-#undef X
-};
-
 /* Returns the name of an enum neap_field_type, as written in header declarations. */
 NEAP_EXPORT const char *neap_bind_field_type_name(unsigned type)
 {
-  return field_types[type].name;
+  return neap_field_type_names[type];
 }
 
 /* Returns the C type that stores a field of the given enum neap_field_type. */
 NEAP_EXPORT const char *neap_bind_field_ctype(unsigned type)
 {
-  return field_types[type].ctype;
+#define X(name, ctype) #ctype,
+  static const char *const ctypes[] = {NEAP_FIELD_TYPES(X)};
+#undef X
+  return ctypes[type];
 }
 
 /* ---- Peers ---- */

@@ -3,7 +3,7 @@
  * Most wrap one function of sim/sim.h, which has the details. `world` must be a simulated world.
  * `from` and `to` are member names. */
 
-#include "bind/bind.h"
+#include "bind/trace.h"
 
 #include "debug/coverage.h" /* For ffi.cdef. */
 #include "debug/oracle.h"
@@ -70,21 +70,9 @@ static int sim_rule(lua_State *L)
   char error[NEAP_BIND_ERROR_SIZE] = "";
   struct neap_world *world = neap_bind_check_world(L);
   lua_Integer action = luaL_checkinteger(L, 2);
-  uint32_t count = (uint32_t)lua_objlen(L, 3) / 2;
-  if (count > NEAP_RULE_TERMS_MAX)
+  if (lua_objlen(L, 3) / 2 > NEAP_RULE_TERMS_MAX)
     return neap_bind_fail(L, "a rule may have at most 32 name=value terms");
-  luaL_checkstack(L, 2 * NEAP_RULE_TERMS_MAX, "cannot read the terms of the rule");
-  for (uint32_t i = 0; i < count; i++) {
-    entries[i] = (struct neap_rule_term){0};
-    lua_rawgeti(L, 3, (int)(2 * i + 1));
-    /* The name and the value stay on the Lua stack, which keeps their strings alive. */
-    lua_rawgeti(L, 3, (int)(2 * i + 2));
-    entries[i].name = lua_tostring(L, -2);
-    if (lua_type(L, -1) == LUA_TNUMBER)
-      entries[i].number = lua_tonumber(L, -1);
-    else
-      entries[i].text = lua_tolstring(L, -1, &entries[i].len);
-  }
+  uint32_t count = neap_bind_read_terms(L, 3, entries);
   struct neap_sim_rule_spec rule = {(enum neap_rule_action)action, entries, count};
   uint32_t id = neap_sim_rule(world, &rule, error, sizeof error);
   if (!id) return neap_bind_fail(L, error);

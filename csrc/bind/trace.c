@@ -188,9 +188,7 @@ void neap_bind_push_batch(lua_State *L, const struct neap_batch *batch)
 
 /* ---- Filters ---- */
 
-/* Converts the Lua list { name, value, ... } at Lua stack index `index` to filter terms, and
- * returns their number. The terms point into the list's strings. */
-static uint32_t read_terms(
+uint32_t neap_bind_read_terms(
   lua_State *L, int index, struct neap_rule_term terms[NEAP_RULE_TERMS_MAX])
 {
   uint32_t count = (uint32_t)lua_objlen(L, index) / 2;
@@ -225,7 +223,7 @@ bool neap_bind_filter(lua_State *L, struct neap_world *world, int index, struct 
 {
   struct neap_rule_term terms[NEAP_RULE_TERMS_MAX];
   const struct neap_registry *registry = registry_of(world);
-  uint32_t count = read_terms(L, index, terms), packets = (uint32_t)1 << NEAP_TRACE_SENT;
+  uint32_t count = neap_bind_read_terms(L, index, terms), packets = (uint32_t)1 << NEAP_TRACE_SENT;
   if (!registry) {
     snprintf(error, size, "cannot create a filter before a member has joined");
     return false;

@@ -19,6 +19,12 @@ void neap_bind_push_batch(lua_State *L, const struct neap_batch *batch);
 void neap_bind_put_text(lua_State *L, const char *name, const char *text);
 void neap_bind_put_number(lua_State *L, const char *name, uint64_t number);
 
+/* Converts the Lua list { name, value, ... } at stack position `index` to the terms of a filter or
+ * rule, and returns their number. They point into the list's strings. Raises if there are too
+ * many. */
+uint32_t neap_bind_read_terms(
+  lua_State *L, int index, struct neap_rule_term terms[NEAP_RULE_TERMS_MAX]);
+
 /* Builds a filter from the list { name, value, name, value, ... } at stack position `index`. The
  * caller owns the filter. Returns false with a message in `error` if a term is invalid, and raises
  * an error if there are too many terms. */

@@ -97,6 +97,10 @@ uint32_t neap_fields_size(const struct neap_field *fields, unsigned count, const
   return size;
 }
 
+#define X(name, type) #name,
+const char *const neap_field_type_names[] = {NEAP_FIELD_TYPES(X)};
+#undef X
+
 /* ---- numeric fields ---- */
 
 /* Size and signedness of the numeric field types. Other types have size 0. */

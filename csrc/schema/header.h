@@ -103,6 +103,9 @@ enum neap_field_type {
     NEAP_FIELD_TYPE_COUNT
 };
 
+/* The name of each enum neap_field_type, as written in header declarations. */
+extern const char *const neap_field_type_names[];
+
 /* Returns true for the types that decode to a struct neap_addr. */
 static inline bool neap_field_is_address(unsigned type)
 {

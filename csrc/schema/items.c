@@ -7,11 +7,9 @@
 /* Returns the item type whose name is the `len` characters at `name`, or -1. */
 static int find_type(const char *name, size_t len)
 {
-#define X(name, type) #name,
-  static const char *const names[] = {NEAP_FIELD_TYPES(X)};
-#undef X
   for (int type = 0; neap_field_is_simple((unsigned)type); type++)
-    if (!strncmp(names[type], name, len) && !names[type][len]) return type;
+    if (!strncmp(neap_field_type_names[type], name, len) && !neap_field_type_names[type][len])
+      return type;
   return -1;
 }
 
