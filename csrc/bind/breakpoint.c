@@ -182,13 +182,10 @@ static int turns_of(lua_State *L)
 {
   const struct neap_world *world = neap_bind_check_world(L);
   const char *name = luaL_checkstring(L, 2);
-  for (struct neap_link *link = world->stacks.next; link != &world->stacks; link = link->next) {
-    const struct neap_stack *stack = NEAP_CONTAINER_OF(link, struct neap_stack, link);
-    if (strcmp(stack->self->name, name) != 0) continue;
-    lua_pushnumber(L, (lua_Number)stack->turns);
-    return 1;
-  }
-  return 0;
+  const struct neap_stack *stack = neap_stack_find(world, NULL, name);
+  if (!stack) return 0;
+  lua_pushnumber(L, (lua_Number)stack->turns);
+  return 1;
 }
 
 /* ---- Inspecting and editing the messages at a breakpoint ---- */

@@ -385,9 +385,7 @@ static int absence(const struct neap_view *view, const struct neap_call_result *
 {
   const struct neap_peer *peer = neap_peer_find(view->stack, &result->addr);
   if (!peer || !neap_in_view(view, peer)) return NEAP_LEFT;
-  for (uint32_t i = 0; i < view->reunited_count; i++) /* It may have skipped the request. */
-    if (view->reunited[i] == peer) return NEAP_SPLIT;
-  return 0;
+  return neap_is_reunited(view, peer) ? NEAP_SPLIT : 0; /* It may have skipped the request. */
 }
 
 void neap_calls_on_view(struct neap_channel *channel)

@@ -360,12 +360,6 @@ int neap_stack_edit_prepare(
 
 /* ---- Inserting and removing ---- */
 
-static struct neap_mailbox *up_box_above(struct neap_layer *layer)
-{
-  struct neap_stack *stack = layer->stack;
-  return layer->position ? stack->layers[layer->position - 1]->up_box : &stack->top;
-}
-
 /* Returns the newest view that is queued in `box`, or else `current`. */
 static struct neap_view *newest_view(const struct neap_mailbox *box, struct neap_view *current)
 {
@@ -419,13 +413,13 @@ static void take_out(struct neap_layer *layer, bool replaced)
   neap_peers_remove_layer(layer);
   if (replaced) { /* What the old layer has just passed up must not go through the new one too. */
     struct neap_layer *replacement = stack->layers[layer->position - 1];
-    neap_mailbox_move(stack, replacement->up_box, up_box_above(replacement));
+    neap_mailbox_move(stack, replacement->up_box, neap_mailbox_above(replacement));
     if (replacement->max_body_below && layer->max_body_below)
       replacement->max_body_below = layer->max_body_below;
     if (replacement->max_body_below) layer->max_body_below = 0;
   }
   if (layer->max_body_below) stack->max_body = layer->max_body_below;
-  neap_mailbox_move(stack, layer->up_box, up_box_above(layer));
+  neap_mailbox_move(stack, layer->up_box, neap_mailbox_above(layer));
   neap_mailbox_move(stack, layer->down_box, stack->layers[layer->position + 1]->down_box);
 
   struct neap_layer *layers[NEAP_LAYERS_MAX];
@@ -478,7 +472,6 @@ static const char *edit_text(const struct neap_stack_edit *edit,
 
 static void log_edit(const struct neap_stack *stack, const struct neap_journal_entry *entry)
 {
-  if (!neap_logger_enabled(stack->world->logger, NEAP_LEVEL_INFO)) return;
   neap_logger_write(stack->world->logger,
     &(struct neap_record){NEAP_LEVEL_INFO, "layer_change", entry->to, .member = stack->self->name,
       .group = stack->cluster,

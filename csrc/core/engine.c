@@ -53,8 +53,7 @@ void neap_event_forward_now(struct neap_layer *layer, struct neap_event *event, 
   struct neap_stack *stack = layer->stack;
   if (event->answered) neap_cork_on_answer(layer, event);
   if (up) {
-    neap_mailbox_push_event(
-      stack, layer->position ? stack->layers[layer->position - 1]->up_box : &stack->top, event);
+    neap_mailbox_push_event(stack, neap_mailbox_above(layer), event);
   } else if (layer->position + 1u < stack->count) {
     neap_mailbox_push_event(stack, stack->layers[layer->position + 1]->down_box, event);
   } else if (event->query && !event->answered) {

@@ -140,9 +140,7 @@ void neap_mailbox_push_event(
 
 /* ---- Passing messages and events ---- */
 
-/* Returns the mailbox for upward traffic of the next layer above. For the top layer, returns the
- * mailbox of the stack's owner, normally the channel. */
-static struct neap_mailbox *box_above(const struct neap_layer *layer)
+struct neap_mailbox *neap_mailbox_above(const struct neap_layer *layer)
 {
   struct neap_stack *stack = layer->stack;
   return layer->position ? stack->layers[layer->position - 1]->up_box : &stack->top;
@@ -177,7 +175,7 @@ static struct neap_mailbox *route_up(const struct neap_layer *layer, const struc
   struct neap_stack *stack = layer->stack;
   uint8_t flag = batch->first->to ? NEAP_BYPASS_UP_UCAST : NEAP_BYPASS_UP_MCAST;
   if (batch->stray || has_mcast_and_ucast(batch) || BYPASS_OFF(stack->world))
-    return box_above(layer);
+    return neap_mailbox_above(layer);
   for (uint32_t i = layer->position; i--;) {
     const struct neap_layer *next = stack->layers[i];
     bool handles =
@@ -306,7 +304,7 @@ void neap_event_up(struct neap_layer *layer, struct neap_event *event)
 {
   event->origin = layer;
   if (layer->custodian && neap_custody_defer(layer, event, true)) return;
-  neap_mailbox_push_event(layer->stack, box_above(layer), event);
+  neap_mailbox_push_event(layer->stack, neap_mailbox_above(layer), event);
   neap_stack_ready(layer->stack);
 }
 

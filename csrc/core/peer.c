@@ -364,6 +364,14 @@ static void state_free(struct neap_layer *layer, struct neap_peer *peer)
   free(state);
 }
 
+static void entry_free(struct entry *entry)
+{
+  free(entry->peer.departure);
+  free(entry->peer.stack_difference);
+  free(entry->peer.metadata);
+  free(entry);
+}
+
 static void peer_free(struct neap_stack *stack, struct entry *entry)
 {
   struct neap_peers *peers = stack->peers;
@@ -375,10 +383,7 @@ static void peer_free(struct neap_stack *stack, struct entry *entry)
     stack->gate.classes[gate] = NULL;
   }
   if (stack->owner) stack->owner->ops->peer_freed(stack->owner, &entry->peer);
-  free(entry->peer.departure);
-  free(entry->peer.stack_difference);
-  free(entry->peer.metadata);
-  free(entry);
+  entry_free(entry);
   index_build(peers, peers->index_size);
 }
 
@@ -433,13 +438,8 @@ void neap_peers_remove_layer(struct neap_layer *layer)
 void neap_peers_free(struct neap_stack *stack)
 {
   struct neap_peers *peers = stack->peers;
-  for (uint32_t s = 0; s < peers->used; s++) {
-    if (!peers->slots[s]) continue;
-    free(peers->slots[s]->peer.departure);
-    free(peers->slots[s]->peer.stack_difference);
-    free(peers->slots[s]->peer.metadata);
-    free(peers->slots[s]);
-  }
+  for (uint32_t s = 0; s < peers->used; s++)
+    if (peers->slots[s]) entry_free(peers->slots[s]);
   free(peers->slots);
   free(peers->index);
   free(peers);

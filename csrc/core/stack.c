@@ -286,6 +286,17 @@ void neap_stack_destroy(struct neap_stack *stack)
   free(stack);
 }
 
+struct neap_stack *neap_stack_find(
+  const struct neap_world *world, const struct neap_stack *after, const char *member)
+{
+  const struct neap_link *link = after ? after->link.next : world->stacks.next;
+  for (; link != &world->stacks; link = link->next) {
+    struct neap_stack *stack = NEAP_CONTAINER_OF(link, struct neap_stack, link);
+    if (!strcmp(stack->self->name, member)) return stack;
+  }
+  return NULL;
+}
+
 struct neap_layer *neap_stack_layer(const struct neap_stack *stack, const char *name)
 {
   for (uint32_t i = 0; i < stack->count; i++)

@@ -366,6 +366,11 @@ void neap_stack_event_down(struct neap_stack *stack, struct neap_event *event);
 /* Like neap_ask_down(), for the stack's owner: the top layer is asked first. */
 bool neap_stack_ask_down(struct neap_stack *stack, struct neap_event *query);
 
+/* Returns the next open stack of the member with this name, or NULL. The search starts behind
+ * `after`, or with the oldest stack if that is NULL. */
+struct neap_stack *neap_stack_find(
+  const struct neap_world *world, const struct neap_stack *after, const char *member);
+
 /* Returns the layer with the given instance name, or NULL. */
 struct neap_layer *neap_stack_layer(const struct neap_stack *stack, const char *name);
 
@@ -410,6 +415,10 @@ void neap_stack_free_removed(struct neap_stack *stack);
 
 /* Frees one closed layer's state for all peers, and lifts its send limits. */
 void neap_peers_remove_layer(struct neap_layer *layer);
+
+/* Returns the mailbox for upward traffic of the next layer above. For the top layer, returns the
+ * mailbox of the stack's owner, normally the channel. */
+struct neap_mailbox *neap_mailbox_above(const struct neap_layer *layer);
 
 /* Moves all items of the mailbox `from` to the end of `to`. */
 void neap_mailbox_move(

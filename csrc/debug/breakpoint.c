@@ -23,21 +23,12 @@ struct neap_breakpoints *neap_breakpoints_of(struct neap_world *world)
   return world->breakpoints;
 }
 
-static struct neap_stack *find_stack(const struct neap_world *world, const char *name)
-{
-  for (struct neap_link *link = world->stacks.next; link != &world->stacks; link = link->next) {
-    struct neap_stack *stack = NEAP_CONTAINER_OF(link, struct neap_stack, link);
-    if (!strcmp(stack->self->name, name)) return stack;
-  }
-  return NULL;
-}
-
 /* Returns the value of the layer attribute that a counter breakpoint watches, or NAN if the member,
  * layer or attribute does not exist. */
 static double read_counter(const struct neap_world *world, struct neap_breakpoint *bp)
 {
   if (!bp->attr) {
-    struct neap_stack *stack = find_stack(world, bp->filter.member);
+    struct neap_stack *stack = neap_stack_find(world, NULL, bp->filter.member);
     bp->layer = stack ? neap_stack_layer(stack, bp->filter.layer) : NULL;
     bp->attr = bp->layer ? neap_attr_find(bp->layer->class, bp->counter) : NULL;
   }
