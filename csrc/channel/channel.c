@@ -29,7 +29,9 @@ enum { MAX_QUEUED_VIEWS = 1024 };
 
 /* ---- Opening the stack ---- */
 
-void neap_channel_refresh(struct neap_channel *channel)
+/* Recomputes the cached facts about the open stack. Call it after a change of layers.
+ * Callbacks may be running. Entries that are already queued keep their mode of delivery. */
+static void refresh_stack_facts(struct neap_channel *channel)
 {
   const struct neap_stack *stack = channel->stack;
   channel->has_consensus = neap_stack_provides(stack, "consensus");
@@ -50,7 +52,7 @@ static int open_stack(struct neap_channel *channel, struct neap_error *error)
   if (!channel->stack) return NEAP_SYSTEM;
   neap_delivery_update_space(channel);
   neap_stack_restore_settings(channel->stack);
-  neap_channel_refresh(channel);
+  refresh_stack_facts(channel);
   if (channel->has_membership) {
     neap_channel_set_policy(channel, channel->has_policy);
     neap_stack_event_down(channel->stack, &NEAP_EVENT(connect));
@@ -223,7 +225,7 @@ static void on_stack_edited(struct neap_stack_owner *owner, const struct neap_ed
     neap_stack_spec_edit(&channel->spec, edit);
     if (edit->op != NEAP_EDIT_INSERT) clear_assignments(channel, edit->target);
   }
-  neap_channel_refresh(channel);
+  refresh_stack_facts(channel);
 }
 
 static void on_sample(struct neap_stack_owner *owner)

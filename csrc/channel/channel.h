@@ -212,10 +212,6 @@ struct neap_channel {
 struct neap_channel *neap_channel_open(struct neap_world *world, const struct neap_stack_spec *spec,
   const char *cluster, const char *name, struct neap_slice metadata, struct neap_error *error);
 
-/* Recomputes the cached facts about the open stack. Call it after a change of layers.
- * Callbacks may be running. Entries that are already queued keep their mode of delivery. */
-void neap_channel_refresh(struct neap_channel *channel);
-
 /* Replaces gms.leave_timeout if the stack has another membership layer. In ns. */
 enum { NEAP_LEAVE_TIMEOUT = NEAP_S(1) };
 

@@ -68,7 +68,8 @@ static int find_provider(const struct plan *plan, const char *guarantee)
 
 /* ---- Edits and specifications ---- */
 
-struct neap_stack_edit *neap_stack_edit_copy(const struct neap_stack_edit *edit)
+/* Returns a deep copy of `edit`, to be released with neap_stack_edit_free(). */
+static struct neap_stack_edit *copy_edit(const struct neap_stack_edit *edit)
 {
   struct neap_stack_edit *copy = malloc(sizeof *copy);
   NEAP_ASSERT(copy);
@@ -106,7 +107,9 @@ void neap_stack_spec_edit(struct neap_stack_spec *spec, const struct neap_stack_
   spec->count = count;
 }
 
-struct neap_layer_spec neap_layer_describe(const struct neap_layer *layer)
+/* Returns the specification of a running layer, with the parameters that have been set and
+ * their origins. Release it with neap_layer_spec_free(). */
+static struct neap_layer_spec describe_layer(const struct neap_layer *layer)
 {
   const struct neap_attr *attrs = layer->class->attrs;
   size_t attr_count = 0;
@@ -185,8 +188,8 @@ static struct neap_stack_edit *invert(
     inverse.target = neap_layer_spec_name(&edit->layer);
   }
   if (edit->op == NEAP_EDIT_REPLACE) inverse.op = NEAP_EDIT_REPLACE;
-  if (edit->op != NEAP_EDIT_INSERT) inverse.layer = neap_layer_describe(plan->layers[at]);
-  struct neap_stack_edit *copy = neap_stack_edit_copy(&inverse);
+  if (edit->op != NEAP_EDIT_INSERT) inverse.layer = describe_layer(plan->layers[at]);
+  struct neap_stack_edit *copy = copy_edit(&inverse);
   neap_layer_spec_free(&inverse.layer);
   return copy;
 }

@@ -70,14 +70,7 @@ int neap_stack_edit_apply(
  * must be valid for it. */
 void neap_stack_spec_edit(struct neap_stack_spec *spec, const struct neap_stack_edit *edit);
 
-/* Returns the specification of a running layer, with the parameters that have been set and
- * their origins. Release it with neap_layer_spec_free(). */
-struct neap_layer_spec neap_layer_describe(const struct neap_layer *layer);
-
-/* Returns a deep copy of `edit`, to be released with neap_stack_edit_free(). */
-struct neap_stack_edit *neap_stack_edit_copy(const struct neap_stack_edit *edit);
-
-/* Frees a result of neap_stack_edit_copy(). Accepts NULL. */
+/* Frees an edit that the journal owns. Accepts NULL. */
 void neap_stack_edit_free(struct neap_stack_edit *edit);
 
 #endif

@@ -54,7 +54,9 @@ static const struct {
   {"port", "bind_port"},
 };
 
-const char *neap_attr_nearest(const struct neap_class *class, const char *name)
+/* Suggests a parameter for an unknown name: the equivalent of a JGroups property, or else one with
+ * a similar spelling. Returns NULL if there is no good candidate. */
+static const char *nearest_parameter(const struct neap_class *class, const char *name)
 {
   for (size_t i = 0; i < sizeof other_names / sizeof *other_names; i++)
     if (!strcmp(other_names[i].property, name) && neap_attr_find(class, other_names[i].name))
@@ -108,7 +110,7 @@ void neap_attr_unknown(const struct neap_class *class, const char *layer, const 
     neap_text_add(&text, "%s.%s is a read-only metric and cannot be set", layer, name);
     return;
   }
-  const char *nearest = neap_attr_nearest(class, name);
+  const char *nearest = nearest_parameter(class, name);
   const struct neap_attr *by_name = find_by_choice(class, name);
   const struct neap_attr *by_value = value ? find_by_choice(class, value) : NULL;
   neap_text_add(&text, "%s has no parameter '%s'", layer, name);

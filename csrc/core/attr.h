@@ -95,10 +95,6 @@ struct neap_value {
 NEAP_EXPORT const struct neap_attr *neap_attr_find(
   const struct neap_class *class, const char *name);
 
-/* Suggests a parameter for an unknown name: the equivalent of a JGroups property, or else one with
- * a similar spelling. Returns NULL if there is no good candidate. */
-const char *neap_attr_nearest(const struct neap_class *class, const char *name);
-
 /* Writes an error message to `reason` after an attempt to set `name`. The message says either that
  * `name` is a read-only metric, or that the layer has no such parameter. `value` is the text
  * that was to be set, or NULL; it helps to suggest the parameter that was meant. */

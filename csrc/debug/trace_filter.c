@@ -28,7 +28,8 @@ enum {
 
 /* ---- Matching ---- */
 
-bool neap_filter_matches_msg(const struct neap_filter *filter, const struct neap_msg *m)
+/* Returns true if `m` meets the filter's conditions on sender, destination, headers and payload. */
+static bool msg_matches(const struct neap_filter *filter, const struct neap_msg *m)
 {
   const struct neap_rule *rule = &filter->rule;
   struct neap_rule_context ctx = neap_rule_context_of(m->stack);
@@ -72,7 +73,7 @@ bool neap_filter_matches(
   if (!filter->has_rule || !point->batch) return true;
   for (const struct neap_msg *m = point->batch->first; m; m = m->next) {
     ++*index;
-    if (seqno_matches(&filter->rule, m) && neap_filter_matches_msg(filter, m)) return true;
+    if (seqno_matches(&filter->rule, m) && msg_matches(filter, m)) return true;
   }
   *index = 0;
   return false;

@@ -80,7 +80,4 @@ struct neap_trace_point {
 bool neap_filter_matches(
   const struct neap_filter *filter, const struct neap_trace_point *point, uint32_t *index);
 
-/* Returns true if `m` meets the filter's conditions on sender, destination, headers and payload. */
-bool neap_filter_matches_msg(const struct neap_filter *filter, const struct neap_msg *m);
-
 #endif

@@ -62,12 +62,6 @@ void neap_view_digest_write(struct neap_writer *w, const struct neap_view_digest
   write_fields(w, neap_view_digest_fields, payload);
 }
 
-void neap_join_rsp_write(struct neap_writer *w, const struct neap_join_rsp *payload)
-{
-  neap_write_u8(w, 1);
-  write_fields(w, neap_join_rsp_fields, payload);
-}
-
 /* ---- discovery ---- */
 
 struct neap_records neap_records_of(struct neap_slice body)
@@ -131,7 +125,8 @@ void neap_write_join_refused(struct neap_writer *w, const char *reason)
     .bits = NEAP_JOIN_FAILURE,
     .failure = {(const uint8_t *)reason, (uint32_t)strlen(reason)},
   };
-  neap_join_rsp_write(w, &refusal);
+  neap_write_u8(w, 1); /* The response is present. */
+  write_fields(w, neap_join_rsp_fields, &refusal);
 }
 
 /* Returns the address at `index` in an encoded list, or the null address if out of range. */

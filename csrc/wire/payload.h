@@ -135,9 +135,6 @@ void neap_write_view_digest(
  * can write merge views and delta views. */
 void neap_view_digest_write(struct neap_writer *w, const struct neap_view_digest *payload);
 
-/* Encodes a join response, including its presence flag, from already encoded parts. */
-void neap_join_rsp_write(struct neap_writer *w, const struct neap_join_rsp *payload);
-
 /* Encodes a successful join response. `digest` must list the members of `view`, in order. */
 void neap_write_join_accepted(
   struct neap_writer *w, const struct neap_view *view, const struct neap_digest *digest);
