@@ -94,7 +94,7 @@ static inline bool neap_addr_is_loopback(const struct neap_addr *a)
 
 /* Returns -1, 0 or 1 if `a` sorts before, with or after `b`. UUIDs compare as two signed 64-bit
  * halves, as in JGroups, so that all members of a mixed group elect the same leader. */
-NEAP_EXPORT int neap_addr_compare(const struct neap_addr *a, const struct neap_addr *b);
+int neap_addr_compare(const struct neap_addr *a, const struct neap_addr *b);
 
 /* Returns a new random member address that identifies its owner as a Neap member with protocol
  * extension version NEAP_GENERATION, and records the other arguments. */
@@ -108,7 +108,7 @@ bool neap_addr_has_metadata(const struct neap_addr *a);
 
 /* Returns the protocol extension version (generation) embedded in a Neap member's address, or 0 for
  * any other address. */
-NEAP_EXPORT unsigned neap_addr_generation(const struct neap_addr *a);
+unsigned neap_addr_generation(const struct neap_addr *a);
 
 /* Formats an address into `text`, a buffer of NEAP_ADDR_TEXT bytes, and returns `text`. Examples:
  * "01020304-0506-0708-1112-131415161718", "127.0.0.1:7600", "[::1]:7600", "none". */
@@ -127,10 +127,10 @@ bool neap_addr_split(const char *text, size_t len, char *host, size_t size, uint
 bool neap_addr_parse_host(const char *text, struct neap_addr *a);
 
 /* Decodes an address of any kind. If the input is malformed, `*a` is the null address. */
-NEAP_EXPORT void neap_read_addr(struct neap_reader *r, struct neap_addr *a);
+void neap_read_addr(struct neap_reader *r, struct neap_addr *a);
 
 /* Encodes an address of any kind, starting with its kind byte. */
-NEAP_EXPORT void neap_write_addr(struct neap_writer *w, const struct neap_addr *a);
+void neap_write_addr(struct neap_writer *w, const struct neap_addr *a);
 
 /* Returns the JGroups class of an address of the kind OTHER, SITE or SITE_MASTER, for messages. */
 const char *neap_addr_class_name(const struct neap_addr *a);
@@ -141,9 +141,9 @@ void neap_skip_addr_class(struct neap_reader *r, uint16_t class);
 
 /* Decodes an IP address and port that are not preceded by an address kind byte. If the input is
  * malformed, `*a` is the null address. */
-NEAP_EXPORT void neap_read_ip(struct neap_reader *r, struct neap_addr *a);
+void neap_read_ip(struct neap_reader *r, struct neap_addr *a);
 
 /* Encodes an IP address and port without the address kind byte that usually precedes them. */
-NEAP_EXPORT void neap_write_ip(struct neap_writer *w, const struct neap_addr *a);
+void neap_write_ip(struct neap_writer *w, const struct neap_addr *a);
 
 #endif

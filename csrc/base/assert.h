@@ -7,8 +7,6 @@
 #ifndef NEAP_BASE_ASSERT_H
 #define NEAP_BASE_ASSERT_H
 
-#include "base/export.h"
-
 #include <setjmp.h>
 
 /* Catches a failed assertion. Use it only around code that has no side effects. */
@@ -29,7 +27,7 @@ typedef void neap_crash_hook(void *context);
 void neap_set_crash_hook(neap_crash_hook *hook, void *context);
 
 /* Reports a failed assertion on stderr, calls the crash hook and aborts. */
-NEAP_EXPORT _Noreturn void neap_assert_failed(const char *condition, const char *file, int line);
+_Noreturn void neap_assert_failed(const char *condition, const char *file, int line);
 
 /* Aborts unless `condition` is true. The condition is always evaluated exactly once. */
 #define NEAP_ASSERT(condition)                                                                     \

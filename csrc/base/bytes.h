@@ -179,7 +179,7 @@ static inline uint64_t neap_read_clong(struct neap_reader *r)
 /* Reads a pair of seqnos; sets NEAP_FAULT_VALUE unless *a <= *b. The values may still be large
  * enough to wrap around, so check them with neap_seqno_range_valid before using them as window
  * bounds. */
-NEAP_EXPORT void neap_read_seq2(struct neap_reader *r, uint64_t *a, uint64_t *b);
+void neap_read_seq2(struct neap_reader *r, uint64_t *a, uint64_t *b);
 
 /* Reserves `len` bytes for the caller to fill. Returns NULL and sets `full` if they do not fit. */
 static inline uint8_t *neap_writer_reserve(struct neap_writer *w, size_t len)
@@ -247,12 +247,12 @@ static inline unsigned neap_compressed_width(uint64_t value)
 }
 
 /* Writes a variable-length 32-bit integer. */
-NEAP_EXPORT void neap_write_cint(struct neap_writer *w, uint32_t value);
+void neap_write_cint(struct neap_writer *w, uint32_t value);
 
 /* Writes a variable-length 64-bit integer. */
-NEAP_EXPORT void neap_write_clong(struct neap_writer *w, uint64_t value);
+void neap_write_clong(struct neap_writer *w, uint64_t value);
 
 /* Writes a pair of seqnos. Asserts that a <= b. */
-NEAP_EXPORT void neap_write_seq2(struct neap_writer *w, uint64_t a, uint64_t b);
+void neap_write_seq2(struct neap_writer *w, uint64_t a, uint64_t b);
 
 #endif

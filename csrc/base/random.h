@@ -4,8 +4,6 @@
 #ifndef NEAP_BASE_RANDOM_H
 #define NEAP_BASE_RANDOM_H
 
-#include "base/export.h"
-
 #include <stdbool.h>
 #include <stdint.h>
 
@@ -17,12 +15,12 @@ struct neap_random {
 void neap_random_seed(struct neap_random *random, uint64_t seed);
 
 /* Returns the next 64 random bits. */
-NEAP_EXPORT uint64_t neap_random_next(struct neap_random *random);
+uint64_t neap_random_next(struct neap_random *random);
 
 /* Returns a uniform value in [0, bound). If bound < 2, returns 0 without advancing the state. */
-NEAP_EXPORT uint64_t neap_random_below(struct neap_random *random, uint64_t bound);
+uint64_t neap_random_below(struct neap_random *random, uint64_t bound);
 
 /* Returns true with the given probability. Probabilities 0 and 1 do not advance the state. */
-NEAP_EXPORT bool neap_random_bool(struct neap_random *random, double probability);
+bool neap_random_bool(struct neap_random *random, double probability);
 
 #endif

@@ -6,8 +6,6 @@
 #ifndef NEAP_BASE_TEXT_H
 #define NEAP_BASE_TEXT_H
 
-#include "base/export.h"
-
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
@@ -19,10 +17,10 @@ struct neap_text {
 };
 
 /* Returns an empty builder for the buffer `at`. `size` must be at least 1. */
-NEAP_EXPORT struct neap_text neap_text_of(char *at, size_t size);
+struct neap_text neap_text_of(char *at, size_t size);
 
 /* Appends printf-style output. */
-NEAP_EXPORT void neap_text_add(struct neap_text *text, const char *format, ...)
+void neap_text_add(struct neap_text *text, const char *format, ...)
   __attribute__((format(printf, 2, 3)));
 
 /* Appends untrusted text, as far as whole characters fit. Replaces control characters, and whatever

@@ -47,8 +47,7 @@ int neap_stack_validate_changes(
 /* Returns the proposed new value of the parameter at offset `at` in the layer's struct, or
  * `current` if that parameter is not being changed. A `validate` callback uses this to compare
  * parameters that may be changed together. */
-NEAP_EXPORT uint64_t neap_pending_value(
-  const struct neap_layer *layer, size_t at, uint64_t current);
+uint64_t neap_pending_value(const struct neap_layer *layer, size_t at, uint64_t current);
 
 /* Checks that `layers`, ordered from the top, would meet each other's requirements with their
  * parameters after `set`, which may be NULL. Appends one line per problem to `reason` and returns

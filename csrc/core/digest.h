@@ -28,34 +28,34 @@ struct neap_digest {
 NEAP_EXPORT struct neap_digest *neap_digest_new(uint32_t capacity);
 
 /* Adds a reference and returns `digest`, which may be NULL. */
-NEAP_EXPORT struct neap_digest *neap_digest_ref(struct neap_digest *digest);
+struct neap_digest *neap_digest_ref(struct neap_digest *digest);
 
 /* Releases a reference, and frees the digest if it was the last one. Accepts NULL. */
-NEAP_EXPORT void neap_digest_unref(struct neap_digest *digest);
+void neap_digest_unref(struct neap_digest *digest);
 
 /* Appends an entry and adds a reference to its peer. Asserts that the digest is not full and that
  * delivered <= received. */
-NEAP_EXPORT void neap_digest_add(struct neap_digest *digest, struct neap_digest_entry entry);
+void neap_digest_add(struct neap_digest *digest, struct neap_digest_entry entry);
 
 /* Returns the entry for `peer`, or NULL if there is none or `digest` is NULL. */
-NEAP_EXPORT const struct neap_digest_entry *neap_digest_find(
+const struct neap_digest_entry *neap_digest_find(
   const struct neap_digest *digest, const struct neap_peer *peer);
 
 /* Writes the list of senders followed by their seqno pairs. */
-NEAP_EXPORT void neap_write_digest(struct neap_writer *w, const struct neap_digest *digest);
+void neap_write_digest(struct neap_writer *w, const struct neap_digest *digest);
 
 /* Writes the number of entries and each entry's delivered and received seqno, but no addresses. Use
  * it after writing a view that lists the same members in the same order. */
-NEAP_EXPORT void neap_write_digest_pairs(struct neap_writer *w, const struct neap_digest *digest);
+void neap_write_digest_pairs(struct neap_writer *w, const struct neap_digest *digest);
 
 /* Reads the output of neap_write_digest() and adds unknown senders to the stack's peer table.
  * Returns a new digest, or NULL with r->fault set if the input is malformed or a sender cannot be
  * added. */
-NEAP_EXPORT struct neap_digest *neap_read_digest(struct neap_reader *r, struct neap_stack *stack);
+struct neap_digest *neap_read_digest(struct neap_reader *r, struct neap_stack *stack);
 
 /* Reads the output of neap_write_digest_pairs(). Returns a new digest, or NULL with r->fault set if
  * the input is malformed or does not have one pair for each of `members`. */
-NEAP_EXPORT struct neap_digest *neap_read_digest_pairs(
+struct neap_digest *neap_read_digest_pairs(
   struct neap_reader *r, struct neap_peer *const *members, uint32_t count);
 
 #endif

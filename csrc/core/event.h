@@ -69,10 +69,10 @@ struct neap_member_list {
 NEAP_EXPORT struct neap_member_list *neap_member_list_new(uint32_t capacity);
 
 /* Appends an entry and takes new references to its peer and view. The list must not be full. */
-NEAP_EXPORT void neap_member_list_add(struct neap_member_list *list, struct neap_member_info entry);
+void neap_member_list_add(struct neap_member_list *list, struct neap_member_info entry);
 
 /* Drops one reference, and frees the list with the last one. Accepts NULL. */
-NEAP_EXPORT void neap_member_list_unref(struct neap_member_list *list);
+void neap_member_list_unref(struct neap_member_list *list);
 
 /* Returns true if `list` has an entry for `peer`. */
 static inline bool neap_member_list_contains(
@@ -244,7 +244,7 @@ enum neap_verdict {
  *
  * Returns the kind, or NEAP_CONFIG with a message in `error` if the definition is invalid, if the
  * name is taken by a different definition, or if the table is full. */
-NEAP_EXPORT int neap_event_register(const struct neap_event_def *def, struct neap_error *error);
+int neap_event_register(const struct neap_event_def *def, struct neap_error *error);
 
 /* Returns the definition of an event kind, or NULL if there is none. Kinds are consecutive from
  * 0. */
@@ -254,20 +254,20 @@ NEAP_EXPORT const struct neap_event_def *neap_event_describe(unsigned kind);
 NEAP_EXPORT int neap_event_find(const char *name);
 
 /* Returns the lower-case name of an event kind, or "unknown". */
-NEAP_EXPORT const char *neap_event_name(unsigned kind);
+const char *neap_event_name(unsigned kind);
 
 /* Returns the name of a field type, such as "peer", or NULL if `type` is out of range. */
 NEAP_EXPORT const char *neap_event_type_name(unsigned type);
 
 /* Returns the value of the event's KEY field (a request id or seqno), or 0 if it has none. */
-NEAP_EXPORT uint64_t neap_event_key(const struct neap_event *event);
+uint64_t neap_event_key(const struct neap_event *event);
 
 /* Writes the event's fields as "name=value ...", omitting the one that neap_event_key returns and
  * those that are zero or absent. The output is truncated to `size` bytes. Returns `buffer`. */
 const char *neap_event_format(const struct neap_event *event, char *buffer, size_t size);
 
 /* Returns a copy of the event that owns its own references. */
-NEAP_EXPORT struct neap_event neap_event_copy(const struct neap_event *event);
+struct neap_event neap_event_copy(const struct neap_event *event);
 
 /* Releases the references that the event owns and sets those fields to NULL. */
 NEAP_EXPORT void neap_event_release(struct neap_event *event);

@@ -90,25 +90,24 @@ struct neap_gate {
 /* Sets how many bytes and messages this layer allows the application to send to `peer` (NULL for
  * multicasts). The limits are cumulative: they include everything sent so far. Wakes a blocked
  * sender if the windows that blocked it are now at least half free. */
-NEAP_EXPORT void neap_gate_set_limit(
+void neap_gate_set_limit(
   struct neap_layer *layer, struct neap_peer *peer, uint64_t bytes, uint64_t messages);
 
 /* Returns true if the traffic class of `peer` exists. The first use of the class opens it, and
  * calls the layers' `gate_opened`. */
-NEAP_EXPORT bool neap_gate_is_open(const struct neap_layer *layer, const struct neap_peer *peer);
+bool neap_gate_is_open(const struct neap_layer *layer, const struct neap_peer *peer);
 
 /* Removes this layer's limit on sends to `peer` (NULL for multicasts). */
-NEAP_EXPORT void neap_gate_clear_limit(struct neap_layer *layer, struct neap_peer *peer);
+void neap_gate_clear_limit(struct neap_layer *layer, struct neap_peer *peer);
 
 /* Returns the total bytes and messages that the application has sent to `peer` (NULL for
  * multicasts). Send limits apply to these totals. For example, to allow 1 MB more, a layer sets its
  * limit to the returned bytes plus 1 MB. */
-NEAP_EXPORT struct neap_gate_position neap_gate_admitted(
-  struct neap_layer *layer, struct neap_peer *peer);
+struct neap_gate_position neap_gate_admitted(struct neap_layer *layer, struct neap_peer *peer);
 
 /* Returns true if a send to `peer` (NULL for multicasts) is blocked by a limit.
  * NEAP_EVENT_SEND_BLOCKED is sent down when this becomes true. */
-NEAP_EXPORT bool neap_gate_has_waiter(struct neap_layer *layer, struct neap_peer *peer);
+bool neap_gate_has_waiter(struct neap_layer *layer, struct neap_peer *peer);
 
 /* Returns true if a send to `peer` (NULL: a multicast) is blocked, and this layer's limit has
  * refused it. */
@@ -165,15 +164,14 @@ void neap_gate_clear_backlog(struct neap_stack *stack);
 
 /* Returns true if one more RSVP send is allowed. If not, the stack's owner (the channel) gets a
  * `writable` callback when the limit increases. */
-NEAP_EXPORT bool neap_gate_rsvp_available(struct neap_stack *stack);
+bool neap_gate_rsvp_available(struct neap_stack *stack);
 
 /* Counts one synchronous (RSVP) send against the limit on such sends. Call it only after
  * neap_gate_rsvp_available() returned true. */
-NEAP_EXPORT void neap_gate_admit_rsvp(struct neap_stack *stack);
+void neap_gate_admit_rsvp(struct neap_stack *stack);
 
 /* Returns the bytes and messages that the application may send to `peer` now; UINT64_MAX if there
  * is no limit. */
-NEAP_EXPORT struct neap_gate_position neap_gate_space(
-  struct neap_stack *stack, struct neap_peer *peer);
+struct neap_gate_position neap_gate_space(struct neap_stack *stack, struct neap_peer *peer);
 
 #endif

@@ -221,8 +221,8 @@ NEAP_EXPORT void neap_pass_up(struct neap_layer *layer, struct neap_batch *batch
 NEAP_EXPORT void neap_pass_down(struct neap_layer *layer, struct neap_batch *batch);
 
 /* Queue a single message for the layer above or below. Both take ownership of `m`. */
-NEAP_EXPORT void neap_pass_up_msg(struct neap_layer *layer, struct neap_msg *m);
-NEAP_EXPORT void neap_pass_down_msg(struct neap_layer *layer, struct neap_msg *m);
+void neap_pass_up_msg(struct neap_layer *layer, struct neap_msg *m);
+void neap_pass_down_msg(struct neap_layer *layer, struct neap_msg *m);
 
 /* Like neap_pass_down_msg(), for a small reliable unicast to a Neap member. If it may have to wait
  * behind much data, an unreliable copy overtakes that, so the receiver must tolerate duplicates. */
@@ -230,16 +230,16 @@ void neap_pass_down_expedited(struct neap_layer *layer, struct neap_msg *m);
 
 /* Frees `m` and, if tracing is on, records that this layer dropped it. For a message that the
  * layer consumed in the normal course of its protocol, use neap_msg_free(). */
-NEAP_EXPORT void neap_drop_msg(struct neap_layer *layer, struct neap_msg *m);
+void neap_drop_msg(struct neap_layer *layer, struct neap_msg *m);
 
 /* Queue a copy of `event` for the layer above or below. The copy takes over the event's references
  * to peers, views and other objects. */
-NEAP_EXPORT void neap_event_up(struct neap_layer *layer, struct neap_event *event);
-NEAP_EXPORT void neap_event_down(struct neap_layer *layer, struct neap_event *event);
+void neap_event_up(struct neap_layer *layer, struct neap_event *event);
+void neap_event_down(struct neap_layer *layer, struct neap_event *event);
 
 /* Queues a copy of an event that has reached the layer for the next one, as the verdict NEAP_PASS
  * does. The copy takes over the event's references. A query still returns to its sender. */
-NEAP_EXPORT void neap_event_forward(struct neap_layer *layer, struct neap_event *event, bool up);
+void neap_event_forward(struct neap_layer *layer, struct neap_event *event, bool up);
 
 /* Put a query that only reads to the layers above or below, nearest first, and return true if one
  * has answered it. Their `event` handlers are called at once, so the query overtakes whatever is in
@@ -252,19 +252,19 @@ NEAP_EXPORT void neap_event_forward(struct neap_layer *layer, struct neap_event 
  * A handler that is being asked sees `asked` set. It may answer, send messages and other events,
  * and itself ask in the same direction. It cannot stop or delay the query: NEAP_STOP counts as
  * NEAP_PASS, and it must not forward or queue a copy. */
-NEAP_EXPORT bool neap_ask_up(const struct neap_layer *layer, struct neap_event *query);
-NEAP_EXPORT bool neap_ask_down(const struct neap_layer *layer, struct neap_event *query);
+bool neap_ask_up(const struct neap_layer *layer, struct neap_event *query);
+bool neap_ask_down(const struct neap_layer *layer, struct neap_event *query);
 
 /* Queue a query that changes something, or must keep its place among messages and events. After the
  * calling handler has returned, the event comes back to this layer's `event` handler with
  * `answered` set. If no layer answered it, `unhandled` is set as well. */
-NEAP_EXPORT void neap_query_up(struct neap_layer *layer, struct neap_event *event);
-NEAP_EXPORT void neap_query_down(struct neap_layer *layer, struct neap_event *event);
+void neap_query_up(struct neap_layer *layer, struct neap_event *event);
+void neap_query_down(struct neap_layer *layer, struct neap_event *event);
 
 /* Sends a warning to the application and the log. The text is prefixed with the layer's name and
  * truncated to NEAP_EVENT_TEXT bytes. `peer` is the member concerned (borrowed), or NULL. */
-NEAP_EXPORT void neap_warn(struct neap_layer *layer, struct neap_peer *peer, const char *format,
-  ...) __attribute__((format(printf, 3, 4)));
+void neap_warn(struct neap_layer *layer, struct neap_peer *peer, const char *format, ...)
+  __attribute__((format(printf, 3, 4)));
 
 /* ---- Environment ---- */
 
@@ -307,7 +307,7 @@ void neap_layer_after_sweep(struct neap_layer *layer, void (*callback)(struct ne
 
 /* Returns the size in bytes for a send window that is configured as "auto". It is derived
  * from the local socket receive buffer, assuming that other members have buffers of that size. */
-NEAP_EXPORT uint64_t neap_window_auto(const struct neap_layer *layer);
+uint64_t neap_window_auto(const struct neap_layer *layer);
 
 /* The most to which an automatic window or credit limit grows: 1 Gbit/s for three seconds, in
  * messages of about one packet. */
@@ -348,7 +348,7 @@ static inline void *neap_peer_state_find(
 
 /* Finds the first peer with peer->slot >= *slot for which the layer has state. Stores its slot
  * number in *slot and returns the state, or returns NULL if there is no such peer. */
-NEAP_EXPORT void *neap_peer_next(const struct neap_layer *layer, uint32_t *slot);
+void *neap_peer_next(const struct neap_layer *layer, uint32_t *slot);
 
 /* Iterates over the layer's per-peer states in slot order:
  *

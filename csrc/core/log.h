@@ -12,16 +12,15 @@ struct neap_stack;
 
 /* Logs `record`, with the layer's name as the additional field "layer". The record's `member` and
  * `group` are ignored. */
-NEAP_EXPORT void neap_layer_log(const struct neap_layer *layer, const struct neap_record *record);
+void neap_layer_log(const struct neap_layer *layer, const struct neap_record *record);
 
 /* Logs that the failure detector `layer` suspects `peer`, and stores the reason in
  * peer->departure. */
-NEAP_EXPORT void neap_log_suspicion(
-  const struct neap_layer *layer, struct neap_peer *peer, const char *reason);
+void neap_log_suspicion(const struct neap_layer *layer, struct neap_peer *peer, const char *reason);
 
 /* Logs that a suspicion of `peer` is withdrawn, and clears peer->departure. Does nothing if that is
  * already empty. */
-NEAP_EXPORT void neap_log_retraction(
+void neap_log_retraction(
   const struct neap_layer *layer, struct neap_peer *peer, const char *reason);
 
 /* For the engine: logs each layer whose counter "malformed" has increased, and sets the time of the

@@ -209,7 +209,7 @@ static inline void neap_msg_prefetch(const struct neap_msg *m)
 }
 
 /* Creates a multicast from the local member, with no body and no headers. The caller owns it. */
-NEAP_EXPORT struct neap_msg *neap_msg_new(struct neap_stack *stack);
+struct neap_msg *neap_msg_new(struct neap_stack *stack);
 
 /* Creates a protocol message, marked NEAP_INTERNAL, with no body. `to` is the destination, or NULL
  * to multicast. `flags` is a bitwise OR of enum neap_flag. */
@@ -217,8 +217,7 @@ NEAP_EXPORT struct neap_msg *neap_msg_new_internal(
   struct neap_layer *layer, struct neap_peer *to, unsigned flags);
 
 /* Creates a multicast from the local member whose body is a copy of `bytes`. */
-NEAP_EXPORT struct neap_msg *neap_msg_new_bytes(
-  struct neap_stack *stack, const void *bytes, uint32_t len);
+struct neap_msg *neap_msg_new_bytes(struct neap_stack *stack, const void *bytes, uint32_t len);
 
 /* Creates a message for data received in the buffer `slab`, adding references to the slab and to
  * both peers. `to` is NULL for a multicast. The decoder then fills in the type, flags, body and
@@ -227,7 +226,7 @@ struct neap_msg *neap_msg_new_received(
   struct neap_peer *from, struct neap_peer *to, struct neap_slab *slab);
 
 /* Destroys a message that has no references left. Only neap_msg_free() calls this. */
-NEAP_EXPORT void neap_msg_destroy(struct neap_msg *m);
+void neap_msg_destroy(struct neap_msg *m);
 
 /* Releases one reference. The last one frees the message and reports it as processed to the layers
  * that track it (core/receipt.h). */
@@ -267,7 +266,7 @@ NEAP_EXPORT void neap_msg_init_body(struct neap_msg *m, const void *bytes, uint3
 void neap_msg_compact(struct neap_msg *m);
 
 /* Returns a copy of `bytes` that lives as long as the body of `m`, for use in a header field. */
-NEAP_EXPORT struct neap_slice neap_msg_store(struct neap_msg *m, const void *bytes, uint32_t len);
+struct neap_slice neap_msg_store(struct neap_msg *m, const void *bytes, uint32_t len);
 
 /* Shortens the body to `len` bytes and returns the rest, which stays valid until the body is freed
  * or replaced. Headers do not own the data of their variable-length fields, so a layer appends that
@@ -281,7 +280,7 @@ static inline struct neap_slice neap_msg_split_body(struct neap_msg *m, uint32_t
 
 /* Replaces the body with `len` bytes at `at` in `slab`, without copying, and sets the type to
  * NEAP_TYPE_BYTES. Adds a reference to the slab. */
-NEAP_EXPORT void neap_msg_set_slice(
+void neap_msg_set_slice(
   struct neap_msg *m, struct neap_slab *slab, const uint8_t *at, uint32_t len);
 
 /* Replace the sender or the destination (NULL to multicast). Both add a reference to the peer. */
@@ -327,13 +326,13 @@ static inline uint64_t neap_msg_last_seqno(const struct neap_msg *m)
 /* ---- Slabs ---- */
 
 /* Returns an empty buffer (slab) of at least `size` bytes, with one reference. */
-NEAP_EXPORT struct neap_slab *neap_slab_new(struct neap_world *world, uint32_t size);
+struct neap_slab *neap_slab_new(struct neap_world *world, uint32_t size);
 
 /* Like neap_slab_new, but does not round `size` up. For little data that is kept for long. */
 struct neap_slab *neap_slab_new_exact(struct neap_world *world, uint32_t size);
 
 /* Releases one reference. The last one frees the slab or returns it to the world's pool. */
-NEAP_EXPORT void neap_slab_free(struct neap_world *world, struct neap_slab *slab);
+void neap_slab_free(struct neap_world *world, struct neap_slab *slab);
 
 /* Adds a reference and returns `slab`. */
 static inline struct neap_slab *neap_slab_ref(struct neap_slab *slab)
@@ -425,9 +424,9 @@ static inline void neap_batch_move_first(struct neap_batch *batch, struct neap_m
 }
 
 /* Moves all messages of `more` to the end of `batch`, leaving `more` empty. */
-NEAP_EXPORT void neap_batch_append(struct neap_batch *batch, struct neap_batch *more);
+void neap_batch_append(struct neap_batch *batch, struct neap_batch *more);
 
 /* Frees all messages in the batch and leaves it empty. */
-NEAP_EXPORT void neap_batch_free(struct neap_batch *batch);
+void neap_batch_free(struct neap_batch *batch);
 
 #endif

@@ -31,12 +31,12 @@ NEAP_EXPORT bool neap_require_names(struct neap_layer *layer);
  * or at least in each turn. Implies neap_require_names(). Without names.keeps_unresolved, a message
  * to a placeholder is unreliable, and is lost unless the name is found within 2 s. Returns NULL if
  * the name is empty or too long, there is no discovery layer, or the peer table is full. */
-NEAP_EXPORT struct neap_peer *neap_peer_named(struct neap_layer *layer, const char *name);
+struct neap_peer *neap_peer_named(struct neap_layer *layer, const char *name);
 
 /* Makes the discovery layer ask all members for their names, and so tell them this member's, unless
  * it has just done so. A layer that only multicasts must repeat this until it is answered: without
  * IP multicast, the others cannot ask a member that is not among their seeds. */
-NEAP_EXPORT void neap_look_up_names(struct neap_layer *layer);
+void neap_look_up_names(struct neap_layer *layer);
 
 /* Returns the peer (borrowed) that `name` stands for, or NULL. Never returns a placeholder. */
 NEAP_EXPORT struct neap_peer *neap_peer_find_named(struct neap_stack *stack, const char *name);

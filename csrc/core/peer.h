@@ -170,12 +170,10 @@ NEAP_EXPORT bool neap_peer_is_newer(const struct neap_peer *a, const struct neap
 /* Returns the peer with this address, creating it if necessary. Returns NULL if the table is full
  * or the address is not a UUID. The result is borrowed: take a reference to keep it after the stack
  * returns to the event loop. */
-NEAP_EXPORT struct neap_peer *neap_peer_intern(
-  struct neap_stack *stack, const struct neap_addr *addr);
+struct neap_peer *neap_peer_intern(struct neap_stack *stack, const struct neap_addr *addr);
 
 /* Returns the peer with this address (borrowed), or NULL if there is none. */
-NEAP_EXPORT struct neap_peer *neap_peer_find(
-  struct neap_stack *stack, const struct neap_addr *addr);
+struct neap_peer *neap_peer_find(struct neap_stack *stack, const struct neap_addr *addr);
 
 /* Records that a packet from a JGroups member has arrived. */
 void neap_peers_note_jgroups(struct neap_stack *stack);
@@ -197,7 +195,7 @@ static inline struct neap_peer *neap_peer_ref(struct neap_peer *peer)
 
 /* Releases a reference. Accepts NULL. An unreferenced peer is freed later, never during a layer's
  * handler. */
-NEAP_EXPORT void neap_peer_unref(struct neap_peer *peer);
+void neap_peer_unref(struct neap_peer *peer);
 
 /* The slow path of neap_peer_state(): allocates the layer's zeroed state if it does not exist. */
 NEAP_EXPORT void *neap_peer_state_create(struct neap_layer *layer, struct neap_peer *peer);
@@ -213,7 +211,7 @@ NEAP_EXPORT void neap_peer_release(struct neap_layer *layer, struct neap_peer *p
 
 /* Writes the peer's name, or its address if the name is unknown, to `text` and returns `text`. The
  * buffer must hold NEAP_ADDR_TEXT bytes. */
-NEAP_EXPORT const char *neap_peer_text(const struct neap_peer *peer, char *text);
+const char *neap_peer_text(const struct neap_peer *peer, char *text);
 
 /* Writes the peer's IP address, without port or brackets, to `text` and returns `text`. Returns
  * NULL if it is unknown. The buffer must hold NEAP_ADDR_TEXT bytes. */

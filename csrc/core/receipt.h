@@ -85,7 +85,7 @@ void neap_receipts_abandon(struct neap_receipts *receipts);
 /* Resets the tracker so that exactly the seqnos up to `applied` count as processed, even if that
  * moves it backwards. Asserts that all tracked messages have been freed. If some are still in use,
  * close the tracker and create a new one instead. */
-NEAP_EXPORT void neap_receipts_reset(struct neap_receipts *receipts, uint64_t applied);
+void neap_receipts_reset(struct neap_receipts *receipts, uint64_t applied);
 
 /* Arranges for `seqno` to be marked as processed in `receipts` when `m` is freed, and marks `m` as
  * reliable. m->receipts must not be set yet. */
@@ -109,7 +109,7 @@ static inline const struct neap_receipts *neap_msg_receipts(const struct neap_ms
 
 /* Slow path of neap_receipt_release(). Records `seqno` as processed. If that advances the highest
  * contiguously processed seqno, queues NEAP_EVENT_APPLIED for the layer that owns `receipts`. */
-NEAP_EXPORT void neap_receipt_release_slow(struct neap_receipts *receipts, uint64_t seqno);
+void neap_receipt_release_slow(struct neap_receipts *receipts, uint64_t seqno);
 
 /* Records `seqno` as processed at once, so that it leaves no gap in the processed seqnos. Use this
  * for a message that never reaches the application, such as one that the layer consumed. `seqno`

@@ -18,8 +18,6 @@
 #ifndef NEAP_CORE_RESULT_H
 #define NEAP_CORE_RESULT_H
 
-#include "base/export.h"
-
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
@@ -61,40 +59,37 @@ struct neap_result {
 };
 
 /* Opens a record. The following items are its fields, up to the matching neap_result_end. */
-NEAP_EXPORT void neap_result_record(struct neap_result *result, const char *name);
+void neap_result_record(struct neap_result *result, const char *name);
 
 /* Opens a list. The following items are its elements, up to the matching neap_result_end. */
-NEAP_EXPORT void neap_result_list(struct neap_result *result, const char *name);
+void neap_result_list(struct neap_result *result, const char *name);
 
 /* Closes the innermost open record or list. */
-NEAP_EXPORT void neap_result_end(struct neap_result *result);
+void neap_result_end(struct neap_result *result);
 
 /* Appends a boolean. */
-NEAP_EXPORT void neap_result_bool(struct neap_result *result, const char *name, bool value);
+void neap_result_bool(struct neap_result *result, const char *name, bool value);
 
 /* Appends a signed integer. Lua receives a number, or a 64-bit integer beyond 2^53. */
-NEAP_EXPORT void neap_result_int(struct neap_result *result, const char *name, int64_t value);
+void neap_result_int(struct neap_result *result, const char *name, int64_t value);
 
 /* Appends an unsigned integer. Lua receives a number, or a uint64_t if it exceeds 2^53. */
-NEAP_EXPORT void neap_result_uint(struct neap_result *result, const char *name, uint64_t value);
+void neap_result_uint(struct neap_result *result, const char *name, uint64_t value);
 
 /* Appends a duration in nanoseconds. */
-NEAP_EXPORT void neap_result_duration(struct neap_result *result, const char *name, uint64_t ns);
+void neap_result_duration(struct neap_result *result, const char *name, uint64_t ns);
 
 /* Appends a copy of `len` bytes as a string. */
-NEAP_EXPORT void neap_result_bytes(
-  struct neap_result *result, const char *name, const void *bytes, size_t len);
+void neap_result_bytes(struct neap_result *result, const char *name, const void *bytes, size_t len);
 
 /* Appends a copy of a NUL-terminated string. */
-NEAP_EXPORT void neap_result_string(
-  struct neap_result *result, const char *name, const char *string);
+void neap_result_string(struct neap_result *result, const char *name, const char *string);
 
 /* Appends the name of a peer, or its address if the name is unknown. */
-NEAP_EXPORT void neap_result_peer(
-  struct neap_result *result, const char *name, const struct neap_peer *peer);
+void neap_result_peer(struct neap_result *result, const char *name, const struct neap_peer *peer);
 
 /* Appends the logical address of a peer. Unlike its name, the address is unique. */
-NEAP_EXPORT void neap_result_address(
+void neap_result_address(
   struct neap_result *result, const char *name, const struct neap_peer *peer);
 
 /* Frees all items and leaves the result empty. */

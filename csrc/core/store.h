@@ -66,7 +66,7 @@ struct neap_store {
 /* Opens or creates a store of the layer's member. The layer must close it, at the latest in its
  * `close`. Returns 0, or a negative code with a message in `err`: NEAP_REFUSED if the store is open
  * already, NEAP_CONFIG for an invalid name, or NEAP_SYSTEM. */
-NEAP_EXPORT int neap_store_open(struct neap_layer *layer, const struct neap_store_spec *spec,
+int neap_store_open(struct neap_layer *layer, const struct neap_store_spec *spec,
   struct neap_store **store, struct neap_error *err);
 
 /* Like neap_store_open(), for the application of `member`, which is only needed in a simulation. */
@@ -99,7 +99,7 @@ NEAP_EXPORT bool neap_store_last(struct neap_store *store, struct neap_slice fro
   struct neap_slice to, struct neap_store_entry *entry);
 
 /* Replaces `entry` by the one with the next key, if that is below `to`. Otherwise returns false. */
-NEAP_EXPORT bool neap_store_next(
+bool neap_store_next(
   struct neap_store *store, struct neap_slice to, struct neap_store_entry *entry);
 
 /* Ends the current batch, which may be empty, starts making it durable, and returns its number. The

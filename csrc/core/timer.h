@@ -48,31 +48,28 @@ struct neap_timer {
 };
 
 /* Initializes a timer, which must be zeroed or stopped. */
-NEAP_EXPORT void neap_timer_init(
-  struct neap_layer *layer, struct neap_timer *timer, neap_timer_fn *fire);
+void neap_timer_init(struct neap_layer *layer, struct neap_timer *timer, neap_timer_fn *fire);
 
 /* Initializes a timer for periodic work that never ends, such as heartbeats. The simulator ignores
  * such timers when it decides whether a group is idle. */
-NEAP_EXPORT void neap_timer_init_background(
+void neap_timer_init_background(
   struct neap_layer *layer, struct neap_timer *timer, neap_timer_fn *fire);
 
 /* Starts or restarts the timer to expire in `delay` ns. Even with a delay of 0, it fires only after
  * the stack has returned to the event loop. */
-NEAP_EXPORT void neap_timer_start(
-  struct neap_layer *layer, struct neap_timer *timer, uint64_t delay);
+void neap_timer_start(struct neap_layer *layer, struct neap_timer *timer, uint64_t delay);
 
 /* Like neap_timer_start(), but does not postpone a timer that is already running. */
-NEAP_EXPORT void neap_timer_reduce(
-  struct neap_layer *layer, struct neap_timer *timer, uint64_t delay);
+void neap_timer_reduce(struct neap_layer *layer, struct neap_timer *timer, uint64_t delay);
 
 /* Makes a running timer count as foreground work until it expires. */
 NEAP_EXPORT void neap_timer_promote(struct neap_timer *timer);
 
 /* Stops the timer if it is running. */
-NEAP_EXPORT void neap_timer_stop(struct neap_timer *timer);
+void neap_timer_stop(struct neap_timer *timer);
 
 /* Returns the expiry time of a layer's timer, comparable with neap_now(). */
-NEAP_EXPORT uint64_t neap_timer_due(const struct neap_timer *timer);
+uint64_t neap_timer_due(const struct neap_timer *timer);
 
 /* Returns the time of the latest progress of the wait that `timer` limits, on the stack's clock, or
  * 0 if there has been none. It may be in the future; see neap_progress_due(). Only a finite amount

@@ -56,9 +56,9 @@ struct neap_view {
 /* Creates a view with one reference. `members` must be distinct and number at most
  * NEAP_MEMBERS_MAX; the view adds its own references to them. `joined` and `left` are computed
  * against `previous`, which may be NULL. */
-NEAP_EXPORT struct neap_view *neap_view_new(struct neap_stack *stack,
-  const struct neap_addr *creator, uint64_t number, struct neap_peer *const *members,
-  uint32_t count, const struct neap_view *previous);
+struct neap_view *neap_view_new(struct neap_stack *stack, const struct neap_addr *creator,
+  uint64_t number, struct neap_peer *const *members, uint32_t count,
+  const struct neap_view *previous);
 
 /* Marks a new view as merged, with no parts and no reunited members yet. Allocates space for
  * view->count of each. */
@@ -80,10 +80,10 @@ void neap_view_note_arrivals(const struct neap_view *view);
 bool neap_is_reunited(const struct neap_view *view, const struct neap_peer *peer);
 
 /* Adds a reference and returns `view`, which may be NULL. */
-NEAP_EXPORT struct neap_view *neap_view_ref(struct neap_view *view);
+struct neap_view *neap_view_ref(struct neap_view *view);
 
 /* Releases a reference, and frees the view if it was the last one. Accepts NULL. */
-NEAP_EXPORT void neap_view_unref(struct neap_view *view);
+void neap_view_unref(struct neap_view *view);
 
 /* Returns the peer's index in the view, or NEAP_NO_RANK if it is absent or `view` is NULL. */
 static inline int neap_rank(const struct neap_view *view, const struct neap_peer *peer)
@@ -99,8 +99,7 @@ static inline bool neap_in_view(const struct neap_view *view, const struct neap_
 
 /* Compares the id of `a` with another view id, first by number and then by creator. Returns a
  * negative value, zero or a positive value, like strcmp(). */
-NEAP_EXPORT int neap_view_compare(
-  const struct neap_view *a, uint64_t number, const struct neap_addr *creator);
+int neap_view_compare(const struct neap_view *a, uint64_t number, const struct neap_addr *creator);
 
 /* Returns true if the two views have the same id. */
 static inline bool neap_view_same_id(const struct neap_view *a, const struct neap_view *b)
@@ -109,7 +108,7 @@ static inline bool neap_view_same_id(const struct neap_view *a, const struct nea
 }
 
 /* Returns true if every member runs Neap, so that multicasts may carry Neap's extension headers. */
-NEAP_EXPORT bool neap_view_all_neap(const struct neap_view *view);
+bool neap_view_all_neap(const struct neap_view *view);
 
 /* The oldest members of a view, which multicast at the full rate; see neap_view_stride(). */
 enum { NEAP_COHORT_SIZE = 16 };
@@ -131,15 +130,14 @@ struct neap_addrs {
 };
 
 /* Returns an iterator over the list in `slice`. A null list is treated as empty. */
-NEAP_EXPORT struct neap_addrs neap_addrs_of(struct neap_slice slice);
+struct neap_addrs neap_addrs_of(struct neap_slice slice);
 
 /* Reads the next address. Returns false at the end of the list or if the address is malformed. */
-NEAP_EXPORT bool neap_addrs_next(struct neap_addrs *it, struct neap_addr *addr);
+bool neap_addrs_next(struct neap_addrs *it, struct neap_addr *addr);
 
 /* Reads the creator and number from `slice`, which holds an encoded view or view id. The decoder
  * must already have validated it. */
-NEAP_EXPORT void neap_view_id_of(
-  struct neap_slice slice, struct neap_addr *creator, uint64_t *number);
+void neap_view_id_of(struct neap_slice slice, struct neap_addr *creator, uint64_t *number);
 
 /* Like neap_view_new(), for an id and an encoded address list from the network. Returns NULL if the
  * id is invalid, or if the list is empty, too long or has a duplicate or unusable address. */
@@ -147,14 +145,12 @@ struct neap_view *neap_view_decode(struct neap_stack *stack, const struct neap_a
   uint64_t number, struct neap_slice members, const struct neap_view *previous);
 
 /* Writes a view id: the creator's address followed by the number. */
-NEAP_EXPORT void neap_write_view_id(
-  struct neap_writer *w, const struct neap_addr *creator, uint64_t number);
+void neap_write_view_id(struct neap_writer *w, const struct neap_addr *creator, uint64_t number);
 
 /* Writes the addresses of `peers` as an address list. */
-NEAP_EXPORT void neap_write_peers(
-  struct neap_writer *w, struct neap_peer *const *peers, uint32_t count);
+void neap_write_peers(struct neap_writer *w, struct neap_peer *const *peers, uint32_t count);
 
 /* Writes the view id followed by the list of members. */
-NEAP_EXPORT void neap_write_view(struct neap_writer *w, const struct neap_view *view);
+void neap_write_view(struct neap_writer *w, const struct neap_view *view);
 
 #endif

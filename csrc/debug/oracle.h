@@ -24,19 +24,19 @@ struct neap_oracle;
 
 /* Registers `layer` as a checker (a layer that verifies a guarantee such as FIFO order), so that
  * the checkers of other members can find it and compare state. Call it from the `open` handler. */
-NEAP_EXPORT void neap_checker_open(struct neap_checker *checker, struct neap_layer *layer);
+void neap_checker_open(struct neap_checker *checker, struct neap_layer *layer);
 /* Removes a checker layer from the list in which the checkers of other members look it up. Call it
  * from the layer's `close` handler. */
-NEAP_EXPORT void neap_checker_close(struct neap_checker *checker);
+void neap_checker_close(struct neap_checker *checker);
 
 /* Iterates over all checkers of the same class as `layer`, including its own, in registration
  * order. Pass NULL as `previous` to get the first. Returns NULL after the last. */
-NEAP_EXPORT struct neap_checker *neap_checker_next(
+struct neap_checker *neap_checker_next(
   const struct neap_layer *layer, struct neap_checker *previous);
 
 /* Lets a checker layer, such as check_fifo, find its counterpart at another member. Returns the
  * instance of the same class as `layer` in the stack of member `addr`, or NULL. */
-NEAP_EXPORT struct neap_checker *neap_checker_find(
+struct neap_checker *neap_checker_find(
   const struct neap_layer *layer, const struct neap_addr *addr);
 
 /* Returns `size` bytes, initially zero, that all checkers of the same class as `layer` share and
@@ -47,13 +47,12 @@ void *neap_checker_shared(const struct neap_layer *layer, size_t size, void (*re
 /* Records that `layer` has detected a violation of a guarantee, such as FIFO order. The member,
  * layer and time are added to the printf-style message. neap_oracle_violation() reads the
  * reports. */
-NEAP_EXPORT void neap_checker_violation(const struct neap_layer *layer, const char *format, ...)
+void neap_checker_violation(const struct neap_layer *layer, const char *format, ...)
   __attribute__((format(printf, 2, 3)));
 
 /* Records the membership of a view. Returns false if the same view id was recorded earlier, by any
  * member, with a different member list or different parts. */
-NEAP_EXPORT bool neap_checker_record_view(
-  const struct neap_layer *layer, const struct neap_view *view);
+bool neap_checker_record_view(const struct neap_layer *layer, const struct neap_view *view);
 
 /* A checker layer's report that a guarantee, such as FIFO order, was violated. Strings are
  * truncated to fit. */

@@ -18,11 +18,10 @@ struct neap_msg *neap_nested_decode(
  * so a message has the same encoding at its sender and at its receivers. */
 
 /* Like neap_nested_encode(). The caller owns the slab, and still owns `m`. */
-NEAP_EXPORT struct neap_slab *neap_nested_pack(const struct neap_layer *layer, struct neap_msg *m);
+struct neap_slab *neap_nested_pack(const struct neap_layer *layer, struct neap_msg *m);
 
 /* Like neap_nested_decode(), but copies `bytes`. The caller owns the message. */
-NEAP_EXPORT struct neap_msg *neap_nested_unpack(
-  const struct neap_layer *layer, struct neap_slice bytes);
+struct neap_msg *neap_nested_unpack(const struct neap_layer *layer, struct neap_slice bytes);
 
 /* Moves the headers into the body, which becomes the encoding of `m`. The addresses, the flags and
  * the accounting do not change. `m` must come from neap_msg_unshare(). The header of a call to all

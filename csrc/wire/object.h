@@ -97,7 +97,7 @@ double neap_object_real(const struct neap_object *object);
 NEAP_HEADER(neap_exception, NEAP_EXCEPTION)
 
 /* The general case of neap_msg_payload(). */
-NEAP_EXPORT struct neap_slice neap_msg_payload_slow(const struct neap_msg *m);
+struct neap_slice neap_msg_payload_slow(const struct neap_msg *m);
 
 /* Returns the payload of `m` as an application sees it, borrowed from `m`. `at` is NULL if there is
  * none. A Java byte array or string in an object message or a SERIALIZED message is returned

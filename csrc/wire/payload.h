@@ -146,7 +146,6 @@ void neap_write_join_refused(struct neap_writer *w, const char *reason);
 
 /* Stores the class id and borrowed content of an object message. Returns false if `m` is not an
  * object message or the object is null. */
-NEAP_EXPORT bool neap_object_of(
-  const struct neap_msg *m, uint16_t *class, struct neap_slice *content);
+bool neap_object_of(const struct neap_msg *m, uint16_t *class, struct neap_slice *content);
 
 #endif
