@@ -165,9 +165,6 @@ NEAP_EXPORT int neap_wire_set(struct neap_wire *wire, const struct neap_wire_hdr
   return import_value(&copy, field->type, (uint8_t *)hdr->data + field->at);
 }
 
-/* Fills in `hdr`, through which Lua accesses a protocol header. The name, ids and size come from
- * the definition `header`. `memory` holds the field values; it is NULL if only the definition is
- * needed. */
 NEAP_EXPORT void neap_wire_describe_header(
   struct neap_wire_hdr *hdr, const struct neap_header *header, void *memory)
 {

@@ -127,7 +127,8 @@ static void check_headers(const struct neap_stack_spec *spec, struct report *rep
 struct spec_values {
   const struct neap_stack_spec *spec;
   const struct neap_layer_spec *layer;
-  char text[REASON_SIZE], location[LOCATION_SIZE];
+  char where[LOCATION_SIZE];                       /* The location of the layer. */
+  char text[REASON_SIZE], location[LOCATION_SIZE]; /* For the results of the callbacks. */
 };
 
 static const char *spec_where_set(const void *context, const char *name)
@@ -159,35 +160,34 @@ static const char *spec_value(const void *context, const char *name)
 }
 
 /* Fills `layers` with the description of each layer of `spec` that neap_guarantees_check() needs.
- * `values` and `locations` provide storage that those descriptions point to. All three arrays need
- * one element per layer. */
-static void build_configs(const struct neap_stack_spec *spec, struct spec_values *values,
-  char (*locations)[LOCATION_SIZE], struct neap_layer_config *layers)
+ * Returns the storage that those descriptions point to, which the caller frees. */
+static struct spec_values *build_configs(
+  const struct neap_stack_spec *spec, struct neap_layer_config layers[NEAP_LAYERS_MAX])
 {
+  struct spec_values *values = calloc(spec->count, sizeof *values);
+  NEAP_ASSERT(values && spec->count <= NEAP_LAYERS_MAX);
   for (uint32_t i = 0; i < spec->count; i++) {
     values[i].spec = spec;
     values[i].layer = &spec->layers[i];
-    format_location(spec, spec->layers[i].line, locations[i]);
-    layers[i] = (struct neap_layer_config){spec->layers[i].class,
-      neap_layer_spec_name(&spec->layers[i]), locations[i], spec_value, &values[i], spec_where_set};
+    format_location(spec, spec->layers[i].line, values[i].where);
+    layers[i] =
+      (struct neap_layer_config){spec->layers[i].class, neap_layer_spec_name(&spec->layers[i]),
+        values[i].where, spec_value, &values[i], spec_where_set};
   }
+  return values;
 }
 
 static void check_requirements(const struct neap_stack_spec *spec,
   const struct neap_class *const *known_classes, struct report *report)
 {
   struct neap_layer_config layers[NEAP_LAYERS_MAX];
-  struct spec_values *values = calloc(spec->count, sizeof *values);
-  char(*locations)[LOCATION_SIZE] = calloc(spec->count, sizeof *locations);
-  NEAP_ASSERT(values && locations);
-  build_configs(spec, values, locations, layers);
+  struct spec_values *values = build_configs(spec, layers);
   unsigned guarantee_problems =
     neap_guarantees_check(layers, spec->count, known_classes, report->problem, report->context);
   unsigned constraint_problems =
     neap_constraints_check(layers, spec->count, spec, report->problem, report->context);
   report->count += guarantee_problems + constraint_problems;
   free(values);
-  free(locations);
 }
 
 static void check_required_parameters(const struct neap_stack_spec *spec, struct report *report)
@@ -205,13 +205,9 @@ static void check_required_parameters(const struct neap_stack_spec *spec, struct
 bool neap_stack_spec_provides(const struct neap_stack_spec *spec, const char *guarantee)
 {
   struct neap_layer_config layers[NEAP_LAYERS_MAX];
-  struct spec_values *values = calloc(spec->count, sizeof *values);
-  char(*locations)[LOCATION_SIZE] = calloc(spec->count, sizeof *locations);
-  NEAP_ASSERT(values && locations && spec->count <= NEAP_LAYERS_MAX);
-  build_configs(spec, values, locations, layers);
+  struct spec_values *values = build_configs(spec, layers);
   bool holds = neap_guarantee_holds(layers, spec->count, 0, guarantee);
   free(values);
-  free(locations);
   return holds;
 }
 
