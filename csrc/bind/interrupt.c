@@ -11,7 +11,6 @@
 #include "real/real.h"
 
 #include <signal.h>
-#include <stdio.h>
 #include <string.h>
 
 /* Maximum growth of the Lua heap, in bytes, while one REPL input runs. The value is a guess. */
@@ -44,20 +43,21 @@ static _Thread_local struct guard {
 /* The guard that SIGINT stops. The handler may run on another thread. */
 static struct guard *interruptible;
 
-/* Prefix of the chunk names of Neap's own Lua files. */
-static _Thread_local char source_prefix[512];
-
-void neap_bind_set_source_prefix(const char *prefix)
+/* Tests whether `source` starts with the string that base/errors.lua has put into the registry. */
+static bool has_prefix(lua_State *L, const char *source, const char *registry_key)
 {
-  snprintf(source_prefix, sizeof source_prefix, "%s", prefix);
+  lua_getfield(L, LUA_REGISTRYINDEX, registry_key);
+  const char *prefix = lua_tostring(L, -1);
+  bool matches = prefix && strncmp(source, prefix, strlen(prefix)) == 0;
+  lua_pop(L, 1);
+  return matches;
 }
 
 bool neap_bind_is_user_code(lua_State *L, lua_Debug *ar)
 {
-  size_t len = strlen(source_prefix);
   if (!lua_getinfo(L, "S", ar)) return false;
-  return !len || strncmp(ar->source, source_prefix, len) != 0 ||
-         strncmp(ar->source + len, "layers/", 7) == 0;
+  return !has_prefix(L, ar->source, "neap.source_prefix") ||
+         has_prefix(L, ar->source, "neap.layers_prefix");
 }
 
 static void stop_hook(lua_State *L, lua_Debug *ar)
@@ -129,10 +129,9 @@ static void end_guard(lua_State *L, struct neap_bind *bind, const struct guard *
   guard = *outer;
 }
 
-/* core.guard_call(world?, seconds, source_prefix, f, ...) -> ok, cause, ...
+/* core.guard_call(world?, seconds, f, ...) -> ok, cause, ...
  * Calls f like pcall. `cause` is false, "interrupted" or "timeout", and is followed by the results
- * of f or its error. `seconds` is the time limit, or 0 for none. `source_prefix` identifies Neap's
- * own source files, which are not interrupted.
+ * of f or its error. `seconds` is the time limit, or 0 for none.
  *
  * Only a call without a time limit catches SIGINT. Attached sessions have a limit, and the signals
  * of their process belong to the application. */
@@ -142,8 +141,7 @@ static int guard_call(lua_State *L)
   struct guard outer = guard;
   struct neap_bind *bind = lua_isnil(L, 1) ? NULL : luaL_checkudata(L, 1, "neap.world");
   lua_Number seconds = luaL_checknumber(L, 2);
-  neap_bind_set_source_prefix(luaL_checkstring(L, 3));
-  luaL_checktype(L, 4, LUA_TFUNCTION);
+  luaL_checktype(L, 3, LUA_TFUNCTION);
   sigemptyset(&interrupt.sa_mask);
   begin_guard(L, bind, seconds);
   bool catches_sigint = seconds <= 0;
@@ -151,18 +149,18 @@ static int guard_call(lua_State *L)
     interruptible = &guard;
     sigaction(SIGINT, &interrupt, &before);
   }
-  int code = lua_pcall(L, lua_gettop(L) - 4, LUA_MULTRET, 0);
+  int code = lua_pcall(L, lua_gettop(L) - 3, LUA_MULTRET, 0);
   if (catches_sigint) sigaction(SIGINT, &before, NULL);
   bool stopped = guard.stopped, timed_out = guard.timed_out;
   end_guard(L, bind, &outer);
   lua_pushboolean(L, code == 0);
-  lua_insert(L, 4);
+  lua_insert(L, 3);
   if (stopped)
     lua_pushstring(L, timed_out ? "timeout" : "interrupted");
   else
     lua_pushboolean(L, 0);
-  lua_insert(L, 5);
-  return lua_gettop(L) - 3;
+  lua_insert(L, 4);
+  return lua_gettop(L) - 2;
 }
 
 /* core.guard_interrupted() -> boolean

@@ -144,7 +144,7 @@ void neap_bind_watchdog_forget(const struct neap_world *world)
   dog.is_paused = dog.is_stepping = false;
 }
 
-/* core.watchdog_call(seconds, source_prefix, last_words, f) -> error, cause?, place?, traceback?
+/* core.watchdog_call(seconds, last_words, f) -> error, cause?, place?, traceback?
  * Calls f, which must not nest this call. `error` is its error or nil. `cause` is "time", "memory"
  * or "interrupted" if f was stopped, which turns the compiler off. If C code does not
  * return, the process prints `last_words` and aborts. A profiler must be running. */
@@ -152,8 +152,7 @@ static int watchdog_call(lua_State *L)
 {
   struct watchdog start = {.L = L,
     .max_ticks = (long)(luaL_checknumber(L, 1) * TICKS_PER_SECOND),
-    .last_words = luaL_checkstring(L, 3)};
-  neap_bind_set_source_prefix(luaL_checkstring(L, 2));
+    .last_words = luaL_checkstring(L, 2)};
   struct sigevent event = {.sigev_notify = SIGEV_THREAD_ID, .sigev_signo = SIGVTALRM};
   event.sigev_notify_thread_id = gettid();
   timer_t timer;

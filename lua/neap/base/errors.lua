@@ -27,6 +27,10 @@ errors.rethrown = nil
 local PREFIX, LAYERS_PREFIX = errors.source_prefix, errors.source_prefix .. "layer/builtin/"
 local MAX_FRAMES = 60 -- Limit on the call stack walk; deeper than any call chain inside Neap.
 
+-- For neap_bind_is_user_code in csrc/bind/interrupt.c.
+debug.getregistry()["neap.source_prefix"] = PREFIX
+debug.getregistry()["neap.layers_prefix"] = LAYERS_PREFIX
+
 --- Tests whether a chunk name belongs to Neap rather than to the application.
 ---@param source string
 ---@return boolean

@@ -7,7 +7,6 @@
 
 local Editor = require "neap.repl.editor"
 local core = require "neap.core"
-local errors = require "neap.base.errors"
 local frames = require "neap.repl.frames"
 local fs = require "neap.base.fs"
 local history = require "neap.repl.history"
@@ -226,7 +225,7 @@ local function run(conn, text)
     for _, quoted in text:gmatch "([\"'])(.-)%1" do conn.quoted[quoted] = true end
   end
   request(conn, "run", text, "done")
-  local ok, stopped, result = core.guard_call(nil, 0, errors.source_prefix, await, conn, "done")
+  local ok, stopped, result = core.guard_call(nil, 0, await, conn, "done")
   if not ok and not stopped then error(result, 0) end
   if stopped then
     conn.writer:write("interrupt", "")

@@ -465,16 +465,16 @@ local function resume(self, co)
   coroutine.resume(co)
 end
 
--- Calls f with the JIT compiler off and all compiled code discarded. Compiled code would skip the
--- debug hook that enforces Ctrl-C and the time limit.
-local function without_jit(f, ...)
-  local before = jit.status()
-  if before then
+-- Calls f under the guard, with the session's time limit. Returns the results of core.guard_call.
+-- Compiled code would skip the guard's debug hook, so it is discarded and the compiler is off.
+local function call_guarded(self, f, ...)
+  local was_compiling = jit.status()
+  if was_compiling then
     jit.flush()
     jit.off()
   end
-  local result = pack(f(...))
-  if before then jit.on() end
+  local result = pack(core.guard_call(self.world and self.world.handle, self.limit, f, ...))
+  if was_compiling then jit.on() end
   return unpack(result, 1, result.n)
 end
 
@@ -498,16 +498,14 @@ end
 -- Applies Ctrl-C and the session's time limit to `co` each time the event loop resumes it. Its
 -- errors go to the session instead of the application.
 function guard_coroutine(self, co)
-  local world = self.world
   local function resume_guarded(...)
     if core.guard_active() then return coroutine.resume(...) end -- A time limit is already active.
-    local _, stopped, ok, err = without_jit(core.guard_call, world.handle, self.limit,
-      errors.source_prefix, coroutine.resume, ...)
+    local _, stopped, ok, err = call_guarded(self, coroutine.resume, ...)
     if not stopped then return ok, err end
     report_stop(self, co, stopped)
     return true
   end
-  world.guards[co] = function(...)
+  self.world.guards[co] = function(...)
     local is_resumed, ok, err = pcall(resume_guarded, ...)
     if not is_resumed then
       self.report_error(ok)
@@ -526,8 +524,7 @@ function guarded(self, f)
     local co = errors.new_coroutine(f)
     local result
     if self.limit > 0 and self.world and not core.guard_active() then
-      result = pack(without_jit(core.guard_call, self.world.handle, self.limit,
-        errors.source_prefix, coroutine.resume, co, ...))
+      result = pack(call_guarded(self, coroutine.resume, co, ...))
       if result[2] then error(stopped_text(self, result[2]), 0) end
       result = pack(unpack(result, 3, result.n))
     else
@@ -688,8 +685,7 @@ local function run(self, text)
   local debugger = self.debugger or {}
   debugger.stop_time = nil
   if self.before_run then self.before_run(text) end
-  local ok, stopped, finished = without_jit(core.guard_call, self.world and self.world.handle,
-    self.limit, errors.source_prefix, execute, self, text, chunk)
+  local ok, stopped, finished = call_guarded(self, execute, self, text, chunk)
   reset(self)
   record_locals(self, text)
   self.printed = 0 -- Reset the output limit, so that the final status is always printed.

@@ -47,7 +47,7 @@ function watchdog.run(seed, f)
   local first, second
   is_running = true
   local problem, cause, place, traceback = core.watchdog_call(watchdog.seconds,
-    errors.source_prefix, ("neap: seed %d: endless loop in C code\n"):format(seed),
+    ("neap: seed %d: endless loop in C code\n"):format(seed),
     function() first, second = f() end)
   is_running = false
   if was_compiling then jit.on() end

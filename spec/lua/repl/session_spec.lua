@@ -396,9 +396,9 @@ describe("rules", function()
 end)
 
 it("the interrupt guard passes on results and errors", function()
-  local ok, stopped, a, b = core.guard_call(nil, 0, "@", function(x, y) return y, x end, 1, 2)
+  local ok, stopped, a, b = core.guard_call(nil, 0, function(x, y) return y, x end, 1, 2)
   assert.same({ true, false, 2, 1 }, { ok, stopped, a, b })
-  ok, stopped, a = core.guard_call(nil, 0, "@", error, "bad")
+  ok, stopped, a = core.guard_call(nil, 0, error, "bad")
   assert.same({ false, false, "bad" }, { ok, stopped, a })
 end)
 
