@@ -63,36 +63,21 @@ static struct winsize terminal_size(void)
 
 /* The handlers of SIGINT and SIGWINCH write to this pipe to wake up poll(). */
 static int signal_pipe[2] = {-1, -1};
-/* Lua normally consumes a SIGINT soon. If it stays pending, stuck_hook() assumes that a callback is
- * in an endless loop and aborts the callback. */
 static volatile sig_atomic_t sigint_pending;
 static struct sigaction saved_sigint, saved_sigwinch;
 /* True while our handlers are installed: from core.line_start until core.line_end. */
 static bool handler_installed;
 static lua_State *editing; /* The Lua thread that edits a line, or NULL. */
-/* If Lua runs this many instructions after SIGINT without handling the signal, the running callback
- * is considered stuck and is aborted with an "interrupted" error. The value is a guess. */
-enum { STUCK_THRESHOLD = 200000 };
-
-static void stuck_hook(lua_State *L, lua_Debug *ar)
-{
-  if (!sigint_pending) {
-    lua_sethook(L, NULL, 0, 0);
-  } else if (L != editing && neap_bind_is_user_code(L, ar)) {
-    luaL_error(L, "interrupted");
-  } else {
-    /* Interrupting Neap's own code is unsafe, so check again at the next Lua instruction. */
-    lua_sethook(L, stuck_hook, LUA_MASKCOUNT, 1);
-  }
-}
 
 static void on_signal(int signum)
 {
   int error = errno;
-  if (signum == SIGINT) sigint_pending = 1;
+  if (signum == SIGINT) {
+    sigint_pending = 1;
+    neap_bind_interrupt_callbacks(editing);
+  }
   ssize_t written = write(signal_pipe[1], "", 1);
   (void)written; /* If the pipe is full, a wake-up is already pending. */
-  if (signum == SIGINT && editing) lua_sethook(editing, stuck_hook, LUA_MASKCOUNT, STUCK_THRESHOLD);
   errno = error;
 }
 
@@ -103,6 +88,7 @@ static bool consume_signals(void)
   while (signal_pipe[0] >= 0 && read(signal_pipe[0], bytes, sizeof bytes) > 0) continue;
   if (!sigint_pending) return false;
   sigint_pending = 0;
+  neap_bind_interrupt_callbacks(NULL);
   return true;
 }
 
@@ -122,13 +108,6 @@ static void begin_edit(lua_State *L)
   on.sa_flags = SA_RESTART;
   sigaction(SIGWINCH, &on, &saved_sigwinch);
   handler_installed = true;
-}
-
-static void end_edit(lua_State *L)
-{
-  editing = NULL;
-  lua_sethook(L, NULL, 0, 0);
-  consume_signals();
 }
 
 /* ---- libedit ---- */
@@ -236,7 +215,8 @@ static int line_stop(lua_State *L)
   if (!line.started) return 0;
   el_set(line.el, EL_UNBUFFERED, 0);
   set_bracketed_paste(false);
-  end_edit(L);
+  editing = NULL;
+  consume_signals();
   line.started = false;
   return 0;
 }

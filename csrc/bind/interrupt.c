@@ -16,32 +16,34 @@
 /* Maximum growth of the Lua heap, in bytes, while one REPL input runs. The value is a guess. */
 #define MAX_HEAP_GROWTH ((ptrdiff_t)256 << 20)
 
-/* After SIGINT, Lua code runs for another INTERRUPT_DELAY instructions before it is aborted. The
- * time limit for REPL input is checked every DEADLINE_CHECK_INTERVAL instructions. */
-enum { INTERRUPT_DELAY = 1000, DEADLINE_CHECK_INTERVAL = 10000 };
-
-/* Number of Lua instructions that layers may still run after Ctrl-C or a timeout. This lets a
- * handler finish, because an error inside a layer stops its protocol stack for good. A guess. */
-enum { LAYER_GRACE = 500000 };
+/* Numbers of Lua instructions. All are guesses. */
+enum {
+  DEADLINE_CHECK_INTERVAL = 10000,
+  INTERRUPT_DELAY = 1000,   /* From Ctrl-C until a guarded call is aborted. */
+  STUCK_THRESHOLD = 200000, /* From Ctrl-C at the prompt until a callback is aborted. */
+  /* An error inside a layer stops its protocol stack for good. Layers may therefore run this much
+   * longer than other code, so that a handler that is not in a loop can finish. */
+  LAYER_GRACE = 500000,
+};
 
 static _Thread_local struct guard {
-  lua_State *L; /* The caller of core.guard_call, or NULL outside a guarded call. */
-  struct neap_world *world;
-  volatile sig_atomic_t stopped;
-  /* True if the running Lua code is being aborted because of its time limit, not because of
-   * SIGINT. */
-  bool timed_out;
-  uint64_t deadline;
-  /* Number of Lua instructions that layers have run since Ctrl-C or the timeout. A layer's handler
-   * is aborted once this reaches LAYER_GRACE. */
-  uint32_t grace_used;
-  lua_Alloc alloc; /* The original allocator of the Lua state. */
+  lua_State *L;               /* The caller of core.guard_call, or NULL outside a guarded call. */
+  struct neap_bind *bind;     /* Borrowed; has the world to halt. May be NULL. */
+  const char *volatile cause; /* "interrupted" or "timeout" once the call must end, else NULL. */
+  uint64_t deadline;          /* A time of neap_real_clock, or 0 for no limit. */
+  uint32_t grace_used;        /* Instructions that layers have run since `cause` was set. */
+  lua_Alloc alloc;            /* The original allocator of the Lua state. */
   void *alloc_data;
   ptrdiff_t heap_growth;
 } guard;
 
 /* The guard that SIGINT stops. The handler may run on another thread. */
 static struct guard *interruptible;
+
+/* The Lua thread that edits a line, while it has yet to notice a Ctrl-C. Otherwise NULL. */
+static lua_State *volatile editor;
+
+static void install_hook(lua_State *L);
 
 /* Tests whether `source` starts with the string that base/errors.lua has put into the registry. */
 static bool has_prefix(lua_State *L, const char *source, const char *registry_key)
@@ -60,37 +62,57 @@ bool neap_bind_is_user_code(lua_State *L, lua_Debug *ar)
          has_prefix(L, ar->source, "neap.layers_prefix");
 }
 
+static bool may_abort(lua_State *L)
+{
+  if (!neap_bind_in_layer) return L != guard.L && L != editor;
+  if (!guard.cause) return false; /* Ctrl-C at the prompt must not stop a protocol stack. */
+  if (guard.grace_used == LAYER_GRACE) return true;
+  guard.grace_used++;
+  return false;
+}
+
 static void stop_hook(lua_State *L, lua_Debug *ar)
 {
-  if (!guard.L) {
-    lua_sethook(L, NULL, 0, 0);
+  if (!guard.cause && !editor) {
+    install_hook(L);
     return;
   }
   lua_sethook(L, stop_hook, LUA_MASKCOUNT, 1);
-  if (neap_bind_in_layer && guard.grace_used < LAYER_GRACE) {
-    guard.grace_used++;
-    return;
-  }
-  if ((L != guard.L || neap_bind_in_layer) && neap_bind_is_user_code(L, ar))
-    luaL_error(L, "interrupted");
+  if (may_abort(L) && neap_bind_is_user_code(L, ar)) luaL_error(L, "interrupted");
 }
 
-static void stop(struct guard *g, bool timed_out)
+static void stop(struct guard *g, const char *cause, int delay)
 {
-  g->stopped = 1;
-  g->timed_out = timed_out;
-  if (g->world) g->world->halt = true;
-  lua_sethook(g->L, stop_hook, LUA_MASKCOUNT, timed_out ? 1 : INTERRUPT_DELAY);
+  g->cause = cause;
+  if (g->bind && g->bind->world) g->bind->world->halt = true;
+  lua_sethook(g->L, stop_hook, LUA_MASKCOUNT, delay);
 }
 
 static void time_hook(lua_State *L, lua_Debug *ar)
 {
-  if (neap_real_clock() >= guard.deadline) stop(&guard, true);
+  if (neap_real_clock() >= guard.deadline) stop(&guard, "timeout", 1);
+}
+
+/* Installs the hook that the guard needs in its present state, which may be none. */
+static void install_hook(lua_State *L)
+{
+  if (guard.cause)
+    lua_sethook(L, stop_hook, LUA_MASKCOUNT, 1);
+  else if (guard.deadline)
+    lua_sethook(L, time_hook, LUA_MASKCOUNT, DEADLINE_CHECK_INTERVAL);
+  else
+    lua_sethook(L, NULL, 0, 0);
 }
 
 static void on_interrupt(int signum)
 {
-  if (interruptible->L) stop(interruptible, false);
+  if (interruptible->L) stop(interruptible, "interrupted", INTERRUPT_DELAY);
+}
+
+void neap_bind_interrupt_callbacks(lua_State *editing)
+{
+  editor = editing;
+  if (editing) lua_sethook(editing, stop_hook, LUA_MASKCOUNT, STUCK_THRESHOLD);
 }
 
 static void *limited_alloc(void *alloc_data, void *block, size_t before, size_t after)
@@ -106,27 +128,24 @@ static void *limited_alloc(void *alloc_data, void *block, size_t before, size_t 
 
 static void begin_guard(lua_State *L, struct neap_bind *bind, lua_Number seconds)
 {
-  struct guard outer = guard;
-  guard = (struct guard){.L = L,
-    .world = bind ? bind->world : NULL,
-    .alloc = outer.alloc,
-    .alloc_data = outer.alloc_data,
-    .heap_growth = outer.heap_growth};
-  if (!outer.L) {
+  if (!guard.L) { /* A nested call shares the memory limit of the outermost one. */
     guard.alloc = lua_getallocf(L, &guard.alloc_data);
     lua_setallocf(L, limited_alloc, NULL);
   }
-  if (seconds <= 0) return;
-  guard.deadline = neap_real_clock() + (uint64_t)(seconds * 1e9);
-  lua_sethook(L, time_hook, LUA_MASKCOUNT, DEADLINE_CHECK_INTERVAL);
+  guard.L = L;
+  guard.bind = bind;
+  guard.cause = NULL;
+  guard.grace_used = 0;
+  guard.deadline = seconds > 0 ? neap_real_clock() + (uint64_t)(seconds * 1e9) : 0;
+  if (guard.deadline) install_hook(L);
 }
 
-static void end_guard(lua_State *L, struct neap_bind *bind, const struct guard *outer)
+static void end_guard(lua_State *L, const struct guard *outer)
 {
-  lua_sethook(L, NULL, 0, 0);
-  if (bind && bind->world) bind->world->halt = false;
+  if (guard.bind && guard.bind->world) guard.bind->world->halt = false;
   if (!outer->L) lua_setallocf(L, guard.alloc, guard.alloc_data);
   guard = *outer;
+  install_hook(L);
 }
 
 /* core.guard_call(world?, seconds, f, ...) -> ok, cause, ...
@@ -151,12 +170,12 @@ static int guard_call(lua_State *L)
   }
   int code = lua_pcall(L, lua_gettop(L) - 3, LUA_MULTRET, 0);
   if (catches_sigint) sigaction(SIGINT, &before, NULL);
-  bool stopped = guard.stopped, timed_out = guard.timed_out;
-  end_guard(L, bind, &outer);
+  const char *cause = guard.cause;
+  end_guard(L, &outer);
   lua_pushboolean(L, code == 0);
   lua_insert(L, 3);
-  if (stopped)
-    lua_pushstring(L, timed_out ? "timeout" : "interrupted");
+  if (cause)
+    lua_pushstring(L, cause);
   else
     lua_pushboolean(L, 0);
   lua_insert(L, 4);
@@ -167,7 +186,7 @@ static int guard_call(lua_State *L)
  * Returns true if Ctrl-C or a timeout is aborting core.guard_call or core.watchdog_call. */
 static int guard_interrupted(lua_State *L)
 {
-  lua_pushboolean(L, (guard.L && guard.stopped) || neap_bind_watchdog_is_aborting());
+  lua_pushboolean(L, guard.cause || neap_bind_watchdog_is_aborting());
   return 1;
 }
 
@@ -183,10 +202,7 @@ static int guard_active(lua_State *L)
  * replaced it. */
 static int guard_restore_hook(lua_State *L)
 {
-  if (guard.L && guard.stopped)
-    lua_sethook(L, stop_hook, LUA_MASKCOUNT, 1);
-  else if (guard.L && guard.deadline)
-    lua_sethook(L, time_hook, LUA_MASKCOUNT, DEADLINE_CHECK_INTERVAL);
+  install_hook(L);
   return 0;
 }
 

@@ -540,6 +540,7 @@ local DEADLINE_CHECK_INTERVAL = 10000 -- In instructions, as for the guard.
 
 -- Aborts the code typed in this session if `co` does not yield within the time limit.
 local function set_deadline(self, co)
+  if core.guard_active() then return end
   local deadline = self.world:now() + self.limit * 1e9
   local function hook()
     if co and coroutine.status(co) == "suspended" then return debug.sethook() end
@@ -555,13 +556,13 @@ end
 function limit_callback(self, f)
   local guards = self.world.guards
   local function resume_limited(co, ...)
-    if not core.guard_active() then set_deadline(self, co) end
+    set_deadline(self, co)
     return coroutine.resume(co, ...)
   end
   local function call(...)
     local co = coroutine.running()
     if co then guards[co] = guards[co] or resume_limited end
-    if not core.guard_active() then set_deadline(self, co) end
+    set_deadline(self, co)
     local result = pack(errors.pcall(f, ...))
     if not core.guard_active() then debug.sethook() end
     if guards[co] == resume_limited then guards[co] = nil end
