@@ -63,6 +63,8 @@ static struct winsize terminal_size(void)
 
 /* The handlers of SIGINT and SIGWINCH write to this pipe to wake up poll(). */
 static int signal_pipe[2] = {-1, -1};
+/* Lua normally consumes a SIGINT soon. If a callback is in an endless loop, the signal stays
+ * pending, and interrupt.c aborts the callback. */
 static volatile sig_atomic_t sigint_pending;
 static struct sigaction saved_sigint, saved_sigwinch;
 /* True while our handlers are installed: from core.line_start until core.line_end. */

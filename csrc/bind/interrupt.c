@@ -1,11 +1,20 @@
-/* Runs REPL input under a guard that handles Ctrl-C and limits time and memory.
+/* Aborts the Lua code that a REPL runs, after Ctrl-C or at a time limit.
  *
- * On SIGINT or a timeout, a Lua count hook raises the error "interrupted" at every instruction
- * until the guarded function returns, so an inner pcall cannot keep it running. To keep Neap's own
- * state consistent, the hook raises only in user code that runs in a coroutine or a layer; the REPL
- * evaluates its input in a coroutine. A running core.step also stops and raises the error.
+ * The guard is the state of core.guard_call, which runs a function with limits on time and memory.
+ * Three events install stop_hook: Ctrl-C during such a call, the end of its time, and a Ctrl-C at
+ * the prompt that the line editor does not get to handle. That debug hook raises the error
+ * "interrupted" at every instruction, so a pcall inside a loop cannot keep the loop running.
  *
- * JIT-compiled code does not run hooks, so the caller must turn the compiler off. */
+ * An error at an arbitrary instruction could leave Neap's state inconsistent. The hook therefore
+ * raises only in user code, and only in a coroutine or a layer: the REPL evaluates input in a
+ * coroutine, and needs its own thread to report the abort. A guarded core.step raises it too.
+ *
+ * JIT-compiled code does not run hooks, so the caller must turn the compiler off.
+ *
+ * A Lua state has one hook for all its coroutines. Three other modules set it, for other jobs:
+ *   watchdog.c        finds the loop in a scenario, which must run with the compiler on
+ *   stack/loader.lua  counts instructions, so that a stack file loads or fails alike on every host
+ *   repl/session.lua  limits a typed handler, which may yield in the application's coroutine */
 
 #include "bind/bind.h"
 #include "real/real.h"
@@ -62,6 +71,7 @@ bool neap_bind_is_user_code(lua_State *L, lua_Debug *ar)
          has_prefix(L, ar->source, "neap.layers_prefix");
 }
 
+/* Tests whether stop_hook may raise its error in the thread L. Uses up LAYER_GRACE. */
 static bool may_abort(lua_State *L)
 {
   if (!neap_bind_in_layer) return L != guard.L && L != editor;
@@ -81,6 +91,7 @@ static void stop_hook(lua_State *L, lua_Debug *ar)
   if (may_abort(L) && neap_bind_is_user_code(L, ar)) luaL_error(L, "interrupted");
 }
 
+/* Ends the guarded call after `delay` more instructions. May be called from a signal handler. */
 static void stop(struct guard *g, const char *cause, int delay)
 {
   g->cause = cause;
@@ -152,8 +163,8 @@ static void end_guard(lua_State *L, const struct guard *outer)
  * Calls f like pcall. `cause` is false, "interrupted" or "timeout", and is followed by the results
  * of f or its error. `seconds` is the time limit, or 0 for none.
  *
- * Only a call without a time limit catches SIGINT. Attached sessions have a limit, and the signals
- * of their process belong to the application. */
+ * A time limit means that the input comes from a client that has attached to an application. The
+ * signals of the process then belong to that application, so such a call does not catch SIGINT. */
 static int guard_call(lua_State *L)
 {
   struct sigaction interrupt = {.sa_handler = on_interrupt}, before;

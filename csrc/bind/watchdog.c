@@ -1,11 +1,17 @@
 /* Ends a scenario's run when its virtual time stands still or crawls, or on Ctrl-C.
  *
- * A timer on the thread's CPU clock samples the simulation. To end the run, its signal handler sets
- * a hook that raises an error at every instruction of user code, as in interrupt.c.
+ * A timer on the thread's CPU clock ticks, and its signal handler checks that the simulation makes
+ * progress. If it does not, the run ends in up to three stages:
  *
- * Compiled code runs no hooks, and a search without the compiler takes up to 1.8 times as long. But
- * while LuaJIT's profiler is on, every trace returns to the interpreter after a SIGPROF. So the
- * profiler runs without a timer of its own, and the handler raises that signal. */
+ *   1. The handler installs a debug hook. At the next instruction of user code, the hook records
+ *      that place as the endless loop, and from then on raises an error at every such instruction.
+ *   2. If no user code has run after BLAME_TICKS, the handler halts the simulator without a place.
+ *   3. If the run still has not ended after FATAL_TICKS, the loop is in C, and the process aborts.
+ *
+ * Compiled code runs no hooks. The REPL's guard (interrupt.c) turns the compiler off, but a search
+ * would then take up to 1.8 times as long, so the watchdog is a separate mechanism. While LuaJIT's
+ * profiler is on, compiled code returns to the interpreter after each SIGPROF. The caller
+ * therefore starts a profiler whose own timer never fires, and the handler raises that signal. */
 
 #include "bind/bind.h"
 
@@ -24,24 +30,31 @@
 
 enum {
   TICKS_PER_SECOND = 20,
-  /* After the limit: the time to wait for user code to blame, and then for C code to return. */
+  /* The delays of stages 2 and 3, counted from the start of stage 1. */
   BLAME_TICKS = TICKS_PER_SECOND,
   FATAL_TICKS = 10 * TICKS_PER_SECOND,
-  MAX_GROWTH_BYTES = 1 << 30,   /* A loop or storm can fill the memory within the limit. */
-  GROWTH_PERIOD_NS = 100000000, /* Of virtual time, for MAX_GROWTH_BYTES. */
+  /* A loop or a message storm can fill the memory before the time limit is reached. A run therefore
+   * also ends if the process grows by this much within one period of virtual time. */
+  MAX_GROWTH_BYTES = 1 << 30,
+  GROWTH_PERIOD_NS = 100000000,
 };
 
 static _Thread_local volatile struct watchdog {
   lua_State *L;             /* The caller of core.watchdog_call, or NULL. */
   struct neap_world *world; /* Borrowed; may be NULL. */
-  const char *last_words;   /* Borrowed. */
+  const char *last_words;   /* Borrowed; printed before the process aborts. */
   const char *cause;        /* Why the run must end, or NULL. */
-  uint64_t now, steps;      /* Of the world, at the previous tick. */
+  uint64_t now, steps;      /* The world's fields of these names, at the previous tick. */
   int64_t load_ns;          /* Likewise. */
-  long ticks, max_ticks;    /* Since the last progress, or since `cause` was set. */
+  long ticks;               /* Since the last progress, or since `cause` was set. */
+  long max_ticks;           /* The limit on ticks without progress. */
   uint64_t period;          /* The number of the current GROWTH_PERIOD_NS. */
-  long resident_bytes;      /* At its first tick. */
-  bool is_paused, is_stepping, is_aborting, has_place, is_interpreting;
+  long resident_bytes;      /* The size of the process at the first tick of that period. */
+  bool is_paused;           /* The limits do not apply for now. */
+  bool is_stepping;         /* The simulator took a step between the last two ticks. */
+  bool is_aborting;         /* The search for the loop is over, and the run is being ended. */
+  bool has_place;           /* The hook has stored the place of the loop in the Lua registry. */
+  bool is_interpreting;     /* The hook has turned the compiler off. */
 } dog;
 
 static long resident_bytes(void)
@@ -69,7 +82,8 @@ static void stop_hook(lua_State *L, lua_Debug *ar)
   }
   if (!neap_bind_is_user_code(L, ar) || !lua_getinfo(L, "l", ar) || ar->currentline <= 0) return;
   if (!dog.is_aborting) {
-    /* Conditions run between the steps, but are not what causes them. */
+    /* If the simulator keeps taking steps, a layer or a coroutine is creating the work. User code
+     * on the main thread is then a condition that is tested between steps, and is not to blame. */
     if (dog.is_stepping && L == dog.L && !neap_bind_in_layer) return;
     lua_pushfstring(L, "%s:%d", ar->short_src, ar->currentline);
     lua_setfield(L, LUA_REGISTRYINDEX, "neap.loop_place");
@@ -95,6 +109,8 @@ static void check_progress(void)
 {
   struct neap_world *world = dog.world;
   if (world) {
+    /* A busy wait advances virtual time too, but in such tiny steps that load_ns grows faster. That
+     * is not progress. A negative count of ticks is an extension of the limit, which is kept. */
     int64_t elapsed = (int64_t)(world->now - dog.now);
     if (dog.ticks > 0 && elapsed > 0 && elapsed > world->load_ns - dog.load_ns) dog.ticks = 0;
     dog.is_stepping = world->steps != dog.steps;
@@ -145,9 +161,11 @@ void neap_bind_watchdog_forget(const struct neap_world *world)
 }
 
 /* core.watchdog_call(seconds, last_words, f) -> error, cause?, place?, traceback?
- * Calls f, which must not nest this call. `error` is its error or nil. `cause` is "time", "memory"
- * or "interrupted" if f was stopped, which turns the compiler off. If C code does not
- * return, the process prints `last_words` and aborts. A profiler must be running. */
+ * Calls f, and stops it after `seconds` of CPU time without progress. `error` is f's error or nil.
+ * If f was stopped, `cause` is "time", "memory" or "interrupted", and the compiler is left off. If
+ * C code does not return, the process prints `last_words` and aborts.
+ *
+ * LuaJIT's profiler must be running, and f must not call this function again. */
 static int watchdog_call(lua_State *L)
 {
   struct watchdog start = {.L = L,
@@ -186,8 +204,9 @@ static int watchdog_call(lua_State *L)
 }
 
 /* core.watchdog_watch(world?, extra_seconds)
- * Names the simulation whose time must advance, and restarts the limit with an extension. A
- * negative one stops at the next instruction of user code, and an infinite one pauses. */
+ * Names the simulation whose time must advance, and restarts the limit with `extra_seconds` more.
+ * A negative number ends the run at the next instruction of user code. An infinite number pauses
+ * the watchdog until the next call. */
 static int watchdog_watch(lua_State *L)
 {
   if (!dog.L) return 0;

@@ -1,9 +1,18 @@
 -- A REPL session: compiles input, evaluates it and prints the results. The session does no I/O of
 -- its own; reader.lua connects it to standard input, and server.lua to an attached client.
 --
--- One complete input, which may span several lines, is called a chunk. Each chunk runs in its own
--- coroutine, so it can call functions that yield. If it does, the REPL accepts further input and
--- prints the chunk's results when it finishes.
+-- One complete input, which may span several lines, is called a chunk. session.run evaluates it:
+--
+--   1. expand_shorthand turns input such as `?nakack` or `quit` into Lua.
+--   2. compile tries the text as an expression, and then as statements. If the text is incomplete,
+--      session.run returns "more", and the caller tries again with the next line appended.
+--   3. execute runs the chunk in a new coroutine. The chunk's global names, such as commands and
+--      members, are resolved by the table that `environment` creates.
+--   4. When the chunk ends, its coroutine calls `report`, which prints the results or the error.
+--
+-- A chunk may call functions that yield, such as neap.sleep. session.run then returns before step
+-- 4, and the event loop resumes the chunk later. Meanwhile the REPL accepts further input, unless
+-- its input is piped, or the chunk has asked to be in the foreground, as `watch` does.
 --
 -- The simulator cannot be run from one of its own coroutines. Commands that advance time therefore
 -- call session.drive(f), which hands f to the code that started the chunk:
@@ -11,9 +20,9 @@
 --     chunk:      request = f; yield ..................... continue, or raise f's error
 --     execute():                     call request; resume
 --
--- User code runs under a guard (csrc/bind/interrupt.c): a debug hook that aborts it on Ctrl-C or
--- when it exceeds the session's time limit. The JIT compiler is off meanwhile, because compiled
--- code does not call hooks.
+-- Step 3 runs under the guard (csrc/bind/interrupt.c), a debug hook that aborts user code. At a
+-- terminal, the guard reacts to Ctrl-C. An attached session runs inside an application, whose event
+-- loop it must not block, so there the guard enforces a time limit instead.
 
 local changes = require "neap.repl.changes"
 local complete = require "neap.repl.complete"
@@ -37,17 +46,22 @@ local suggest = require "neap.base.suggest"
 ---@field builtins table the sandboxed standard library
 ---@field failed? boolean the last chunk raised an error or was interrupted
 ---@field input? string the text of the last chunk
----@field command_failure? table the latest change of the chunk that has returned an error code
+---@field command_failure? table the last command of the running chunk that failed to make a change
+---@field breakpoint_hit? table the breakpoint hit that stopped the simulation during this chunk
+---@field last_chunk? thread the coroutine of the most recent chunk
+---@field active_chunk? thread the same, but only while execute() can serve its calls of drive()
+---@field foreground? thread the chunk for which the REPL waits instead of showing a prompt
+---@field limit number seconds that user code may run without yielding, or 0 for no limit
 ---@field exiting? boolean quit() was called
 ---@field is_detached? boolean the client of an attached session has gone
 ---@field sequential? boolean the caller waits for each chunk to finish before running the next
 ---@field max_lines number lines that one input may print
 ---@field report_error function reports an error that no input has caught; never raises one
----@field redraw? function replaces the frame on a terminal by a text; "" ends the frame
+---@field redraw? function shows a text in place of the previous one, for `watch`; "" ends that
 ---@field width? function returns the width of the terminal, if there is one
 ---@field join? function set by the creator of a simulated session: adds a member, given its name
 ---@field run_due? function simulated sessions: runs the work that is due without advancing time
----@field on_interrupt? function stops the work for which the chunk in the foreground waits
+---@field on_interrupt? function cancels the task that the foreground chunk is waiting for
 ---@field advise? function returns advice for a faulty input, given its first word
 ---@field debugger? Debugger
 ---@field last_error? { text: string, frames: table[] } what locals() shows
@@ -85,6 +99,7 @@ local function default_member(self)
   return self.members[names[1]]
 end
 
+-- Tests whether `name` is in the view of a live group, so that it may be in another process.
 local function is_remote_member(self, name)
   local member = not self.sim and default_member(self)
   local view = member and member:view()
@@ -116,10 +131,12 @@ local function resolve_member(self, member)
     or errors.raise("unknown member '%s'%s", member, suggest.nearest(member, names))
 end
 
+-- Functions that exist only in stack files. Using one at the REPL gets an explanation.
 local STACK_EDITS = keys.set { "extend", "before", "after", "insert", "remove", "replace",
   "encrypted", "over_tcp" }
 
--- Tests whether `text` sets the variable `name`, which it may test first, as in seen = seen or {}.
+-- Tests whether the input `text` assigns to the variable `name`. Such input may read the variable
+-- while it is still undefined, as in `seen = seen or {}`, and that is not a mistake.
 local function is_assigned(text, name)
   return text:gsub("%b{}", "{}"):find("%f[%w_.]" .. name .. "%s*=[^=]") ~= nil
 end
@@ -130,8 +147,9 @@ local function is_indexed(text, name)
   return text:find("%f[%w_.]" .. name .. "%s*[.:{]") ~= nil
 end
 
--- Tests whether `name` is a whole argument, table field or assigned value in `text`, as in
--- view(zed), where nil would silently select a default. Lua's own functions show the nil.
+-- Tests whether `name` is a whole argument, table field or assigned value in the input `text`. If
+-- `zed` is undefined, view(zed) would receive nil and silently show the default member. Arguments
+-- of Lua's global functions do not count, because print(zed) or type(zed) make the nil visible.
 local function is_passed(text, name)
   if not keys.is_name(name) or is_assigned(text, name) then return false end
   if (text .. ";"):find("[^=~<>]=%s*" .. name .. "%s*;") then return true end
@@ -146,7 +164,9 @@ local function is_passed(text, name)
   return false
 end
 
--- Rejects a guess such as loss = 0.1, which would only replace the command.
+-- A user may type `loss = 0.1` instead of `loss(0.1)`. That would overwrite the command and change
+-- nothing else, so this function raises an error. A function or an object may replace a command.
+-- Commands are callable tables whose metatable has their name as `help_topic`.
 local function check_not_command(self, name, value)
   local meta = debug.getmetatable(self.globals[name])
   if not meta or rawget(meta, "help_topic") ~= name or not rawget(meta, "__call") then return end
@@ -155,10 +175,12 @@ local function check_not_command(self, name, value)
     .. "another name", name, name)
 end
 
--- Returns the channel of the member `name`, which the running input may have started or restarted.
+-- Returns the channel of the member `name`, or nil. The running chunk may have started or restarted
+-- that member, so the member list is refreshed if the name is unknown or its channel is closed.
 local function find_member(self, name)
   local member = self.members[name]
-  local is_library = rawget(_G, name) ~= nil -- A loop may read such a name very often.
+  -- A loop may read a global such as `math` very often, and a refresh each time would be slow.
+  local is_library = rawget(_G, name) ~= nil
   if member and introspect.is_closed(member) or not (member or is_library) then
     refresh_members(self)
   end
@@ -268,7 +290,10 @@ function session.new(options)
   -- In a read-only session, user code gets proxies for channels, and commands unwrap them.
   self.wrap, self.unwrap = self.readonly and readonly.wrap or identity, layers.unwrap
   self.env = environment(self)
-  if self.world and not self.sim then -- See errors.report_to_repl.
+  if self.world and not self.sim then
+    -- A callback that is typed here is later called by the application's event loop. errors.lua
+    -- finds these two functions through the callback's environment, to send the callback's errors
+    -- to this session and to apply its time limit.
     debug.getmetatable(self.env).report_repl_error = self.report_error
     debug.getmetatable(self.env).limit_callback = self.limit > 0
       and function(f) return limit_callback(self, f) end
@@ -284,8 +309,9 @@ end
 
 -- ---- Compilation --------------------------------------------------------------------------------
 
--- Compiles valid statements so that they return the results of the call after their last
--- semicolon. Returns nil if there is no such call.
+-- Input such as `ann:send "x"; run "1s"` is two statements, and would print no result. Compiles
+-- `text` with a `return` before its final expression. Returns nil if no expression follows a
+-- semicolon. `text` must be valid Lua.
 local function compile_chain(text, env)
   for at in text:gmatch "();" do
     local head, tail = text:sub(1, at), text:sub(at + 1)
@@ -305,6 +331,7 @@ local function compile(text, env)
     chunk, err = load(text, "=prompt", "t", env)
     chunk = chunk and compile_chain(text, env) or chunk
   end
+  -- Input such as `1 +` is invalid as a statement, but the next line may complete the expression.
   if not chunk and expression_err:find "near '<eof>'$" then err = expression_err end
   if chunk then
     -- JIT-compiled code cannot be interrupted, so disable compilation for this chunk. Disabling it
@@ -313,7 +340,8 @@ local function compile(text, env)
     jit.off(chunk, true)
     return chunk
   end
-  -- A lone path such as ann:view or nodes(). is a mistake, and not the start of a longer input.
+  -- For Lua, `ann:view` and `nodes().` are incomplete. The user has more likely made a mistake than
+  -- begun a longer input, so the error is shown instead of a prompt for the next line.
   local is_path = text:gsub("%b()", ""):find "^%s*[%w_.]+[.:][%w_]*%s*$"
   if is_path then return nil, (err:gsub("^prompt:2", "prompt:1")) end
   if err:find "near '<eof>'$" then return nil, "more" end
@@ -333,7 +361,8 @@ local function record_locals(self, text)
   end
 end
 
--- Returns the word with which `text` says what to do: its first that is not the name of a member.
+-- Returns the first word of `text` that is not the name of a member, such as "send" in
+-- `ann send hello`. That word probably says what the user wants to do.
 local function verb_of(self, text)
   for word in text:gmatch "[%w_]+" do
     if not self.is_member(word) then return word end
@@ -388,7 +417,9 @@ end
 
 local function is_name(text) return text:match "^%s*[%a_][%w_]*%s*$" end
 
--- Prints the warnings of Sim:warn_unknown that are not part of `shown`, the input's second result.
+-- A chunk may name a simulated member that has not joined, perhaps by a misspelling. The simulator
+-- then queues a warning in sim.awaited. Prints those warnings, unless the member has joined since,
+-- or the warning is part of `shown`, the chunk's second result, which is printed anyway.
 local function print_unknown_members(self, shown)
   while self.sim and self.sim.awaited[1] do
     local use = table.remove(self.sim.awaited, 1)
@@ -398,7 +429,7 @@ local function print_unknown_members(self, shown)
 end
 
 -- Prints the results or the error of one REPL input. `outcome` holds the results of xpcall.
---- Either may have text from another member, so control characters are escaped.
+-- Results and errors may contain text from another member, so control characters are escaped.
 local function print_outcome(self, text, outcome)
   self.flush()
   print_unknown_members(self, outcome[3])
@@ -407,6 +438,7 @@ local function print_outcome(self, text, outcome)
     self.print(tostring(self.breakpoint_hit))
   end
   self.breakpoint_hit = nil
+  -- Likewise, report a failed command unless the chunk has returned that command's error code.
   local failure = self.command_failure
   self.command_failure = nil
   if failure and outcome[1] and not rawequal(outcome[3], failure.code) then
@@ -414,9 +446,9 @@ local function print_outcome(self, text, outcome)
       tostring(failure.detail or failure.code)))))
   end
   if not outcome[1] and core.guard_interrupted() then
-    return -- Ctrl-C or a timeout, which the caller of core.guard_call reports.
+    return -- The guard has aborted the chunk, and report_stop will say so.
   elseif not outcome[1] then
-    self.printed = 0
+    self.printed = 0 -- The error must be printed even if the output was truncated.
     local err = format_error(self, text, errors.caught(outcome[2]))
     self.print(self.paint("error", format.printable_lines(err)))
   elseif outcome.n == 2 and outcome[2] == nil and is_name(text) and not text:find "%f[%w]nil%f[%W]"
@@ -446,11 +478,12 @@ local function report(self, text, outcome)
   local ok, err = errors.pcall(print_outcome, self, text, outcome)
   local returned_failure = outcome[2] == nil and type(outcome[3]) == "string"
   self.failed = self.failed or not (ok and outcome[1]) or returned_failure
-  if ok or core.guard_interrupted() then return end -- Ctrl-C and timeouts are reported elsewhere.
+  if ok or core.guard_interrupted() then return end -- report_stop reports Ctrl-C and timeouts.
   ok, err = pcall(format_error, self, text, err)
   self.print(self.paint("error", ok and err or UNPRINTABLE))
 end
 
+-- Prints an error that did not end a chunk, such as that of a callback typed in this session.
 function report_error(self, err)
   local text = format.printable_lines(format_error(self, "", errors.text(err)))
   -- A callback can outlive an attached session, whose output then goes nowhere.
@@ -458,12 +491,7 @@ function report_error(self, err)
   self.print(self.paint("error", text))
 end
 
--- ---- Evaluation ---------------------------------------------------------------------------------
-
-local function resume(self, co)
-  if self.world then return self.world:resume(co) end
-  coroutine.resume(co)
-end
+-- ---- Ctrl-C and the time limit -----------------------------------------------------------------
 
 -- Calls f under the guard, with the session's time limit. Returns the results of core.guard_call.
 -- Compiled code would skip the guard's debug hook, so it is discarded and the compiler is off.
@@ -485,8 +513,9 @@ local STOPPED = {
 
 local function stopped_text(self, reason) return STOPPED[reason]:format(tostring(self.limit)) end
 
--- Reports that the guard has stopped `co`. Neap's own code is not aborted, so a command in the
--- foreground may have reached its next wait instead.
+-- Reports that the guard has stopped the coroutine `co`. The guard aborts only user code. If Ctrl-C
+-- arrives while a foreground command such as `watch` runs Neap's code, the command continues until
+-- it yields. The event loop would resume it later, so it has to be abandoned here.
 local function report_stop(self, co, reason)
   if reason == "interrupted" and self.foreground and co == self.foreground
     and coroutine.status(co) == "suspended" then
@@ -495,11 +524,12 @@ local function report_stop(self, co, reason)
   self.print(self.paint("error", stopped_text(self, reason)))
 end
 
--- Applies Ctrl-C and the session's time limit to `co` each time the event loop resumes it. Its
--- errors go to the session instead of the application.
+-- Applies Ctrl-C and the session's time limit to `co` each time the event loop resumes it. The
+-- world calls world.guards[co] in place of coroutine.resume. That function reports errors to the
+-- session and always returns true, so that the application does not take them for its own.
 function guard_coroutine(self, co)
   local function resume_guarded(...)
-    if core.guard_active() then return coroutine.resume(...) end -- A time limit is already active.
+    if core.guard_active() then return coroutine.resume(...) end -- The outer guard covers it.
     local _, stopped, ok, err = call_guarded(self, coroutine.resume, ...)
     if not stopped then return ok, err end
     report_stop(self, co, stopped)
@@ -536,13 +566,16 @@ function guarded(self, f)
   end
 end
 
-local DEADLINE_CHECK_INTERVAL = 10000 -- In instructions, as for the guard.
+local DEADLINE_CHECK_INTERVAL = 10000 -- In Lua instructions. The value is a guess.
 
--- Aborts the code typed in this session if `co` does not yield within the time limit.
+-- Installs a debug hook that aborts a handler unless its coroutine `co` yields within the time
+-- limit. `co` is nil for a handler on the main thread. The hook raises its error only in functions
+-- that were typed in this session, and never in those of the application.
 local function set_deadline(self, co)
   if core.guard_active() then return end
   local deadline = self.world:now() + self.limit * 1e9
   local function hook()
+    -- Once the handler has yielded, the hook is running in unrelated code, and removes itself.
     if co and coroutine.status(co) == "suspended" then return debug.sethook() end
     if self.world:now() < deadline then return end
     debug.sethook(hook, "", 1) -- A pcall in the loop must not keep it running.
@@ -551,8 +584,10 @@ local function set_deadline(self, co)
   debug.sethook(hook, "", DEADLINE_CHECK_INTERVAL)
 end
 
--- Applies the time limit to a handler. The guard cannot do that, because a handler may yield, and
--- shares its coroutine with the application's code.
+-- Wraps a handler that was typed in this session, such as that of ann:on("message", f), so that the
+-- time limit applies to it. The handler runs in a coroutine that also runs the application's code,
+-- and may yield. The guard covers a whole resumption of a coroutine, so it would limit and abort
+-- the application too. The wrapper uses set_deadline instead, at the call and at each resumption.
 function limit_callback(self, f)
   local guards = self.world.guards
   local function resume_limited(co, ...)
@@ -569,7 +604,16 @@ function limit_callback(self, f)
     if not result[1] then error(result[2], 0) end
     return unpack(result, 2, result.n)
   end
-  return setfenv(function(...) return call(...) end, self.env) -- For errors.report_to_repl.
+  -- errors.report_to_repl finds the session through the environment of the handler. `call` needs
+  -- the real globals, so a further function gets the session's environment.
+  return setfenv(function(...) return call(...) end, self.env)
+end
+
+-- ---- Evaluation ---------------------------------------------------------------------------------
+
+local function resume(self, co)
+  if self.world then return self.world:resume(co) end
+  coroutine.resume(co)
 end
 
 -- Calls f, which advances the simulation, and rethrows its error. The simulator cannot run inside
@@ -617,7 +661,7 @@ local function execute(self, text, chunk)
   end)
   if self.limit > 0 and self.world then guard_coroutine(self, co) end
   self.last_chunk, self.active_chunk = co, co
-  changes.attach(self, co)
+  changes.attach(self, co) -- Lets a change of settings in this chunk wait for its completion.
   resume(self, co)
   while not outcome and self.request do
     local request = self.request
@@ -637,8 +681,9 @@ end
 -- Commands that also work without parentheses.
 local BARE = { help = "help()", quit = "quit()", exit = "quit()" }
 
--- Returns "bob.nakack.sent" for the input help(bob.nakack.sent), which asks about the attribute
--- rather than its value. Returns nil for other input and for paths into the user's own tables.
+-- In help(bob.nakack.sent), Lua would pass the attribute's value, but the user is asking about the
+-- attribute itself. Returns the argument of such input as a string. Returns nil for other input,
+-- and for a path into one of the user's own tables, which have no metatable.
 local function path_in_help(self, text)
   local path, first_part = text:match "^%s*help%s*%(%s*(([%w_]+)[.:][%w_.:]+)%s*%)%s*$"
   -- A name from JGroups, as in help(STABLE) or help(JGRP-1389).
@@ -663,7 +708,8 @@ local function reset(self)
   self.request, self.request_error, self.driving = nil, nil, nil
 end
 
--- In nanoseconds. A result that takes only a few round trips needs no announcement.
+-- When a chunk of a live session yields, the REPL says that it is waiting. Most chunks end within
+-- a few round trips, so the REPL says it only after this delay, in nanoseconds.
 local ANNOUNCE_DELAY = 500e6
 
 local function announce_wait(self, chunk)
@@ -683,6 +729,7 @@ local function run(self, text)
     return "done"
   end
   self.failed = false
+  -- If an unhandled error stops the simulation during this chunk, the world sets stop_time.
   local debugger = self.debugger or {}
   debugger.stop_time = nil
   if self.before_run then self.before_run(text) end
@@ -728,7 +775,8 @@ function session.is_suspended(self)
   return self.last_chunk ~= nil and coroutine.status(self.last_chunk) == "suspended"
 end
 
---- Tests whether the REPL waits for the most recent input: if it is piped or in the foreground.
+--- Tests whether the REPL lets the most recent chunk finish before it reads more input. It does so
+--- if the input is piped, or if the chunk is in the foreground.
 ---@param self ReplSession
 ---@return boolean
 function session.is_awaited(self)
@@ -740,8 +788,8 @@ end
 ---@return boolean
 function session.is_busy(self) return session.is_awaited(self) and session.is_suspended(self) end
 
---- Ends the input in the foreground, such as a watch: it is never resumed.
---- Does nothing if there is none.
+--- Abandons the chunk in the foreground, such as a `watch`, so that it is never resumed. Does
+--- nothing if no chunk is in the foreground.
 ---@param self ReplSession
 function session.interrupt(self)
   local co = self.foreground

@@ -6,9 +6,11 @@ local profile = require "jit.profile"
 
 local watchdog = {}
 
---- The CPU seconds for which virtual time may stand still. An instant normally takes microseconds.
+--- The CPU seconds for which virtual time may stand still. The work of one instant of virtual time
+--- normally takes microseconds.
 watchdog.seconds = 3
 
+-- See watchdog.on_send.
 local BURST_SENDS, MAX_BURST_SENDS, BURST_SECONDS = 1000, 1e6, 30
 local CAUSES = { memory = "virtual time hardly advanced while the memory kept growing",
   time = "virtual time hardly advanced in %g s of CPU time; look for a loop, a message storm, or a "
@@ -16,16 +18,21 @@ local CAUSES = { memory = "virtual time hardly advanced while the memory kept gr
 
 local is_enabled, is_running = false, false
 
---- Calls `f`, which may use the other functions. Discards all compiled code before and after.
+--- Calls `f` in a state in which compiled loops can be stopped, as watchdog.run requires. Discards
+--- all compiled code before and after.
 ---@return any ... two results of `f`
 function watchdog.enable(f, ...)
   if is_enabled then return f(...) end
   local restore = profile.stop
-  if core.is_profiling() then -- Another profiler may leave compiled loops without a check.
+  if core.is_profiling() then
+    -- The user's profiler is running, perhaps in a mode in which compiled loops ignore SIGPROF.
+    -- Only interpreted code can then be stopped.
     restore = jit.status() and jit.on or jit.off
     jit.off()
     jit.flush()
-  else -- Only the line mode puts a check into every loop. The interval is 23 days.
+  else
+    -- Only in the profiler's line mode ("l") does every compiled loop check for SIGPROF. The
+    -- interval ("i") is 23 days, so that the signal comes from the watchdog alone.
     profile.start("li2000000000", function() end)
   end
   is_enabled = true
@@ -37,7 +44,8 @@ function watchdog.enable(f, ...)
   return first, second
 end
 
---- Calls `f`, which performs or awaits a run. After Ctrl-C, raises an error that names the seed.
+--- Calls `f` under the watchdog. `f` performs a run, or waits for a worker process that does. After
+--- Ctrl-C, raises an error that names the seed.
 ---@param seed integer
 ---@param f function
 ---@return any ... two results of `f`, or a failure of the kind "loop"
@@ -67,7 +75,11 @@ function watchdog.watch(sim, extra_seconds)
   core.watchdog_watch(sim and sim.handle, extra_seconds or 0)
 end
 
---- Allows time for a burst at one instant, but not for ever. `count` is the run's number of sends.
+--- A scenario may send so many messages at one instant that it looks like an endless loop. Every
+--- BURST_SENDS sends therefore extend the limit. A real loop may send too, so the extensions end
+--- at MAX_BURST_SENDS.
+---@param sim neap.Sim
+---@param count integer the number of sends in this run so far
 function watchdog.on_send(sim, count)
   if count % BURST_SENDS == 0 and count <= MAX_BURST_SENDS then
     watchdog.watch(sim, BURST_SECONDS)

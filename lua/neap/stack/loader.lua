@@ -1,5 +1,8 @@
 -- Locates stack files, and runs them under a debug hook that tracks the current line and stops
 -- infinite loops.
+--
+-- The hook counts instructions instead of measuring time, so that a stack file loads or fails alike
+-- on every host. A Lua state has only one hook, so the previous one is put back afterwards.
 
 local core = require "neap.core"
 local fs = require "neap.base.fs"
@@ -123,8 +126,8 @@ end
 ---@return function unhooked `unhooked(f, ...)` is `f(...)` without the hook, which is slow
 function loader.monitor(chunk, body)
   local info, line, running, steps = debug.getinfo(chunk, "S"), 0, false, 0
-  -- A hook for every line would double the cost of a join. A shipped stack needs none, because its
-  -- only `return` is its last statement.
+  -- Calling the hook for every line would double the cost of a join. In a shipped stack, the only
+  -- `return` is the last statement, so its line is known without the hook.
   local is_shipped = info.what == "main" and loader.is_internal(info.source)
   if is_shipped then line = info.lastlinedefined end
   local hook, mask, count = debug.gethook()
@@ -140,8 +143,10 @@ function loader.monitor(chunk, body)
       return
     end
     steps = steps + 1
+    -- The first error is raised in any code. Later ones are raised only in the stack file, so that
+    -- Neap's code can handle the first.
     if steps < MAX_STEPS or steps > MAX_STEPS and not in_chunk then return end
-    -- Fail on every further instruction, in case the file catches this error with pcall.
+    -- The file may catch this error with pcall, so the hook runs at every further instruction.
     debug.sethook(on_hook, "l", 1)
     error(LIMIT_ERROR:format(info.short_src, line), 0)
   end
