@@ -402,6 +402,17 @@ it("the interrupt guard passes on results and errors", function()
   assert.same({ false, false, "bad" }, { ok, stopped, a })
 end)
 
+it("the interrupt guard aborts a shipped Lua layer, but not the rest of Neap", function()
+  local function finishes(file)
+    local name = require("neap.base.errors").source_prefix .. file
+    local f = assert(loadstring("for _ = 1, 1e5 do end", name))
+    jit.off(f)
+    return (select(3, core.guard_call(nil, 1e-9, coroutine.resume, coroutine.create(f))))
+  end
+  assert.is_false(finishes "layer/builtin/fifo_lua.lua")
+  assert.is_true(finishes "layer/init.lua")
+end)
+
 describe("loss and latency", function()
   it("require an argument", function()
     local t = repl_session.new { "ann" }
