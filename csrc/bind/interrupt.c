@@ -41,6 +41,7 @@ static _Thread_local struct guard {
   const char *volatile cause; /* "interrupted" or "timeout" once the call must end, else NULL. */
   uint64_t deadline;          /* A time of neap_real_clock, or 0 for no limit. */
   uint32_t grace_used;        /* Instructions that layers have run since `cause` was set. */
+  bool has_raised;            /* stop_hook has raised its error. Also used at the prompt. */
   lua_Alloc alloc;            /* The original allocator of the Lua state. */
   void *alloc_data;
   ptrdiff_t heap_growth;
@@ -67,6 +68,8 @@ static bool has_prefix(lua_State *L, const char *source, const char *registry_ke
 bool neap_bind_is_user_code(lua_State *L, lua_Debug *ar)
 {
   if (!lua_getinfo(L, "S", ar)) return false;
+  /* LuaJIT implements some functions, such as table.remove, in Lua. Neap's code calls them too. */
+  if (ar->linedefined < 0) return false;
   return !has_prefix(L, ar->source, "neap.source_prefix") ||
          has_prefix(L, ar->source, "neap.layers_prefix");
 }
@@ -88,7 +91,15 @@ static void stop_hook(lua_State *L, lua_Debug *ar)
     return;
   }
   lua_sethook(L, stop_hook, LUA_MASKCOUNT, 1);
-  if (may_abort(L) && neap_bind_is_user_code(L, ar)) luaL_error(L, "interrupted");
+  if (may_abort(L) && neap_bind_is_user_code(L, ar)) {
+    guard.has_raised = true;
+    luaL_error(L, "interrupted");
+  } else if (guard.has_raised && !guard.cause) {
+    /* At the prompt, the error has ended the stuck callback and reached Neap's code. Other
+     * callbacks may run before the line editor does, and are aborted only if they are stuck too. */
+    guard.has_raised = false;
+    lua_sethook(L, stop_hook, LUA_MASKCOUNT, STUCK_THRESHOLD);
+  }
 }
 
 /* Ends the guarded call after `delay` more instructions. May be called from a signal handler. */

@@ -278,11 +278,13 @@ describe("neap repl --live #real", function()
     t:type "tostring(heard) .. '!'\r"
     t:expect "true!\n"
     t:expect "neap> "
-    t:type("neap.spawn(function() neap.sleep '10ms' print('stub' .. 'born') "
+    t:type("neap.spawn(function() neap.sleep '10ms' neap.spawn(function() print(6 * 7 .. '!') end) "
+      .. "print('stub' .. 'born') "
       .. "while true do pcall(function() while true do end end) end end)\r")
     t:expect "stubborn\n"
     t:type "\3"
     t:expect "interrupted"
+    t:expect "42!\n" -- The other coroutine is not stuck.
     t:expect "neap> "
     t:type "\4"
     assert.equal(0, t:wait())

@@ -403,10 +403,12 @@ it("the interrupt guard passes on results and errors", function()
 end)
 
 it("the interrupt guard aborts a shipped Lua layer, but not the rest of Neap", function()
+  finally(jit.status() and jit.on or jit.off)
+  jit.off()
+  jit.flush()
   local function finishes(file)
     local name = require("neap.base.errors").source_prefix .. file
-    local f = assert(loadstring("for _ = 1, 1e5 do end", name))
-    jit.off(f)
+    local f = assert(loadstring("for _ = 1, 1e4 do table.remove {} end", name))
     return (select(3, core.guard_call(nil, 1e-9, coroutine.resume, coroutine.create(f))))
   end
   assert.is_false(finishes "layer/builtin/fifo_lua.lua")
