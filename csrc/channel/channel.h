@@ -37,7 +37,7 @@
 
 #include "channel/activity.h"
 #include "channel/call.h"
-#include "channel/history.h"
+#include "channel/samples.h"
 #include "config/layout.h"
 #include "config/reconfig.h"
 #include "core/stack.h"

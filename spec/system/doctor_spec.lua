@@ -62,7 +62,7 @@ end
 -- Makes bob multicast what JGroups members have sent.
 function Host:replay(capture, generation)
   return self:start("bob",
-    ("spec/support/fixtures/replay_multicasts.lua spec/support/golden/%s.pcap 10.77.0.2 "
+    ("spec/support/fixtures/resend_multicasts.lua spec/support/golden/%s.pcap 10.77.0.2 "
     .. "239.8.8.8 45588 %s"):format(capture, generation or ""), "ready")
 end
 

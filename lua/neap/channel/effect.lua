@@ -1,4 +1,4 @@
--- The history of a member's metrics (csrc/channel/history.h), and stack:effect, which compares the
+-- The history of a member's metrics (csrc/channel/samples.h), and stack:effect, which compares the
 -- periods before and after a change.
 --
 -- A period ends at the neighbouring change of a setting or of the view's members, or after

@@ -4,7 +4,7 @@
 local Editor = require "neap.repl.editor"
 local complete = require "neap.repl.complete"
 local core = require "neap.core"
-local history = require "neap.repl.history"
+local history = require "neap.repl.input_history"
 local session = require "neap.repl.session"
 
 local reader = {}

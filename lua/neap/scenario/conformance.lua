@@ -14,9 +14,9 @@
 --   7. A member switches the key, applies the stack file, inspects another member and flushes.
 --   8. A member leaves directly after its last send.
 --
--- In the end, the group must become idle. history.lua and the checker layers judge the run.
+-- In the end, the group must become idle. conformance_app.lua and the checkers judge the run.
 
-local History = require "neap.scenario.history"
+local History = require "neap.scenario.conformance_app"
 local Options = require "neap.base.options"
 local Random = require "neap.sim.random"
 local checkers = require "neap.stack.checkers"

@@ -245,7 +245,7 @@ end
 
 function actions.barrier(self, entry)
   local _, private = channel_of(self, entry)
-  require("neap.channel.barrier").start(private, entry[3])
+  require("neap.channel.read_barrier").start(private, entry[3])
 end
 
 function actions.leave(self, entry)

@@ -20,7 +20,7 @@ neap.run(function()
 end)
 ]]
 
-local UNUSED = { "argparse", "neap.channel.apply", "neap.channel.barrier", "neap.channel.save",
+local UNUSED = { "argparse", "neap.channel.apply", "neap.channel.read_barrier", "neap.channel.save",
   "neap.channel.state", "neap.cli.syntax", "neap.debug.%l+", "neap.layer", "neap.repl",
   "neap.replication", "neap.runtime.recorder", "neap.sim", "neap.stack.reference",
   "neap.wire.dissect", "neap.wire.field" }

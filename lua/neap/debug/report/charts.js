@@ -1,5 +1,5 @@
 // SVG charts of metrics and views over virtual time. They share one time axis, except for those of
-// history.js, and clicking a chart scrolls the space-time diagram to that time.
+// recent_samples.js, and clicking a chart scrolls the space-time diagram to that time.
 //
 // The axis is divided into buckets of equal width. A line has one [time, value] point per bucket,
 // with a null value where there is no data.

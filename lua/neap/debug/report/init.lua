@@ -38,7 +38,7 @@ local OPTIONS = { title = "string", events = "number" }
 
 -- The report's JavaScript files. They are concatenated in this order and share one scope.
 local SCRIPTS = { "format.js", "model.js", "scale.js", "diagram.js", "navigation.js", "details.js",
-  "charts.js", "summary.js", "observed.js", "history.js", "failure.js", "page.js" }
+  "charts.js", "summary.js", "observed.js", "recent_samples.js", "failure.js", "page.js" }
 
 -- ---- Page data ----------------------------------------------------------------------------------
 

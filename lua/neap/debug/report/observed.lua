@@ -231,7 +231,7 @@ end
 ---@param about table `kind` is "live" or "capture". Optional: `title`; `warnings`, a list of
 ---  sentences for the top of the page; and `members`, which maps a name to what is known of that
 ---  member: `stack` (a name), `layers` (a list of names) and `view` (an id). `history` is the
----  data of debug/history.lua.
+---  data of debug/samples.lua.
 ---@return report.Source source
 function observed.source(merged, about)
   local self, members, samples, metrics = scan(merged), {}, {}, {}

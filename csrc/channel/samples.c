@@ -1,6 +1,6 @@
-/* The recent history of a member's metrics; see history.h. */
+/* The recent history of a member's metrics; see samples.h. */
 
-#include "channel/history.h"
+#include "channel/samples.h"
 
 #include "base/array.h"
 #include "channel/channel.h"

@@ -1,4 +1,4 @@
-// The charts of a live group's last minutes (see debug/history.lua), with the
+// The charts of a live group's last minutes (see debug/samples.lua), with the
 // changes of settings numbered and those of views marked. They have a time axis of their own, which
 // ends at the report.
 

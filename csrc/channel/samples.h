@@ -7,8 +7,8 @@
  *
  * Each layer declares which of its metrics contribute; see `adds_to` in core/attr.h. */
 
-#ifndef NEAP_CHANNEL_HISTORY_H
-#define NEAP_CHANNEL_HISTORY_H
+#ifndef NEAP_CHANNEL_SAMPLES_H
+#define NEAP_CHANNEL_SAMPLES_H
 
 #include "base/export.h"
 #include "base/histogram.h"

@@ -1,4 +1,4 @@
--- Collects the members' histories of metrics for the report of a live group (report/history.js).
+-- Collects the members' histories of metrics for the report of a live group (report/recent_samples.js).
 --
 -- Each member reduces its own history to at most MAX_INTERVALS values per measure. Times are sent
 -- as ages, so the members' clocks need not agree. An answer is untrusted input.
