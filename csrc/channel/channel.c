@@ -41,7 +41,7 @@ static void refresh_stack_facts(struct neap_channel *channel)
   channel->stack_is_ordered = channel->is_total || neap_stack_provides(stack, "sync") ||
                               neap_stack_provides(stack, "causal") ||
                               neap_stack_provides(stack, "ordered");
-  neap_history_set_layers(channel);
+  neap_samples_set_layers(channel);
 }
 
 static int open_stack(struct neap_channel *channel, struct neap_error *error)
@@ -113,7 +113,7 @@ static void install_view(struct neap_channel *channel, struct neap_event *event)
   clear_departures(stack->view);
   /* Skip views with the same members, such as the one that ends a change of layers. */
   if (stack->view->joined_count || stack->view->left_count || stack->view->reunited_count)
-    neap_history_on_view(channel, stack->view->count);
+    neap_samples_on_view(channel, stack->view->count);
   neap_delivery_update_space(channel);
   if (channel->state == NEAP_CHANNEL_JOINING) channel->state = NEAP_CHANNEL_JOINED;
 }
@@ -175,7 +175,7 @@ static void on_writable(struct neap_stack_owner *owner, struct neap_peer *peer)
 {
   struct neap_channel *channel = CHANNEL_OF(owner);
   if (!channel->stack) return;
-  neap_history_on_writable(channel);
+  neap_samples_on_writable(channel);
   neap_flush_sent_on_writable(channel);
   neap_serve_on_writable(channel);
   neap_delivery_add_event(channel, &NEAP_EVENT(writable, .peer = peer));
@@ -200,9 +200,9 @@ static void on_stack_closed(struct neap_stack_owner *owner, struct neap_stack *s
   neap_serve_clear(channel);
   stack->holders--;
   channel->stack = NULL;
-  neap_history_set_blocked(channel, false);
-  neap_history_on_view(channel, 0);
-  neap_history_set_layers(channel);
+  neap_samples_set_blocked(channel, false);
+  neap_samples_on_view(channel, 0);
+  neap_samples_set_layers(channel);
   if (channel->rejoining) {
     channel->rejoining = false;
     reopen(NULL, &channel->reopen);
@@ -230,7 +230,7 @@ static void on_stack_edited(struct neap_stack_owner *owner, const struct neap_ed
 
 static void on_sample(struct neap_stack_owner *owner)
 {
-  neap_history_update(CHANNEL_OF(owner));
+  neap_samples_update(CHANNEL_OF(owner));
 }
 
 static const struct neap_stack_owner_ops owner_ops = {
@@ -316,7 +316,7 @@ void neap_channel_free(struct neap_channel *channel)
   neap_stack_spec_free(&channel->layouts.original);
   clear_assignments(channel, NULL);
   neap_journal_free(&channel->journal);
-  neap_history_free(&channel->history);
+  neap_samples_free(&channel->samples);
   free(channel->owner.packet_buffer);
   free(channel->spare);
   free(channel);

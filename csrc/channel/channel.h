@@ -133,7 +133,7 @@ struct neap_channel {
    * the lowest number that was free when the channel opened, and thus normally 0. */
   uint32_t instance;
   struct neap_journal journal; /* The latest changes of parameters and layers. */
-  struct neap_history history;
+  struct neap_samples samples;
   struct neap_activity activity;
   struct neap_origins origins; /* Where the values of the parameters come from. */
   struct neap_layouts layouts; /* The layers agreed with the group. */

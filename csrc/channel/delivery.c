@@ -297,7 +297,7 @@ void neap_delivery_update_space(struct neap_channel *channel)
 static void add_messages(struct neap_channel *channel, struct neap_inbox *inbox, uint32_t count)
 {
   if (!count) return;
-  if (!inbox->peer->self) channel->history.totals.received += count;
+  if (!inbox->peer->self) channel->samples.totals.received += count;
   /* raft has no window towards the application: it applies entries while the queue has space. */
   if (inbox->bytes > NEAP_RX_PER_SENDER && !channel->has_consensus &&
       neap_window_may_grow(channel->stack, inbox->peer))

@@ -72,7 +72,7 @@ static void on_warning_timer(struct neap_layer *layer, struct neap_timer *timer)
 int neap_flush_block_sender(struct neap_channel *channel)
 {
   struct neap_world *world = channel->world;
-  neap_history_set_blocked(channel, true);
+  neap_samples_set_blocked(channel, true);
   if (channel->has_blocked_sender) return NEAP_WOULD_BLOCK;
   channel->has_blocked_sender = true;
   channel->blocked_timer = (struct neap_timer){.world = world, .fire = on_warning_timer};
@@ -86,7 +86,7 @@ void neap_flush_update_blocked(struct neap_channel *channel)
   if (channel->is_blocked || !channel->has_blocked_sender) return;
   channel->has_blocked_sender = false;
   neap_timer_stop(&channel->blocked_timer);
-  neap_history_on_writable(channel);
+  neap_samples_on_writable(channel);
   neap_delivery_add_event(channel, &NEAP_EVENT(writable));
 }
 

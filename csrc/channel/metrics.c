@@ -136,9 +136,9 @@ static void visit_channel(const struct visitor *visitor, const struct neap_chann
       "Number of requests of calls that the application has received and not answered yet."},
     {NEAP_COUNTER, "dropped_call_messages", channel->calls.dropped,
       "Number of requests and replies dropped for being malformed or exceeding a limit."},
-    {NEAP_COUNTER, "sent_messages", channel->history.accepted,
+    {NEAP_COUNTER, "sent_messages", channel->samples.accepted,
       "Number of messages that the application has sent."},
-    {NEAP_COUNTER, "received_messages", channel->history.totals.received,
+    {NEAP_COUNTER, "received_messages", channel->samples.totals.received,
       "Number of messages for the application that have arrived from other members."},
     {NEAP_COUNTER, "handler", (uint64_t)(channel->activity.handler_time + channel->activity.c_time),
       "Time in the callbacks that hold up delivery. Those for different senders may overlap.",
@@ -153,7 +153,7 @@ static void visit_channel(const struct visitor *visitor, const struct neap_chann
   }
   static const struct neap_attr blocked_attr = {NEAP_GAUGE, "blocked_time", .unit = "ns",
     .doc = "Time from a send that would block until the application may send again."};
-  const struct neap_histogram *blocked = &channel->history.blocked;
+  const struct neap_histogram *blocked = &channel->samples.blocked;
   visit_attr(
     visitor, NULL, &blocked_attr, (struct neap_value){.number = blocked->smoothed}, blocked);
 

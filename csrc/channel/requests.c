@@ -79,7 +79,7 @@ static inline int validate_send(const struct neap_channel *channel, const struct
 
 static int would_block(struct neap_channel *channel)
 {
-  neap_history_set_blocked(channel, true);
+  neap_samples_set_blocked(channel, true);
   return NEAP_WOULD_BLOCK;
 }
 
@@ -113,7 +113,7 @@ int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *
              !neap_gate_overdraw(stack, send->to, len, max_overdraft(send))) {
     return would_block(channel);
   }
-  channel->history.accepted++;
+  channel->samples.accepted++;
   stack->gate.backlog += len + NEAP_GATE_MESSAGE_OVERHEAD;
   struct neap_msg *m =
     send->null_body ? neap_msg_new(stack) : neap_msg_new_bytes(stack, send->body, len);

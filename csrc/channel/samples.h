@@ -1,8 +1,8 @@
-/* The recent history of a member's metrics, for stack:effect and the report of a live group.
+/* Recent samples of a member's metrics, for stack:effect and the report of a live group.
  *
  * A sample holds running totals, so the difference between any two is exact. It is taken at each
  * change in the journal or the view, and otherwise before a turn, once per interval. There is no
- * timer: the history neither wakes an idle loop nor affects a simulation. The totals continue
+ * timer: sampling neither wakes an idle loop nor affects a simulation. The totals continue
  * across a rejoin or a change of layers.
  *
  * Each layer declares which of its metrics contribute; see `adds_to` in core/attr.h. */
@@ -18,13 +18,13 @@
 struct neap_channel;
 
 /* The samples take 120 KiB, and cover at least 8 minutes unless there are many changes. */
-enum { NEAP_HISTORY_SAMPLES = 1024 };
+enum { NEAP_MAX_SAMPLES = 1024 };
 
 /* Times are in ns. */
-struct neap_history_sample {
+struct neap_sampled_totals {
   uint64_t time;
   uint64_t set;                     /* The number of the latest change set in the journal. */
-  uint32_t view_changes, view_size; /* See neap_history_on_view(). */
+  uint32_t view_changes, view_size; /* See neap_samples_on_view(). */
   /* The application's messages. `received` excludes this member's own. */
   uint64_t sent, received;
   uint64_t packets; /* Sent and received. */
@@ -35,13 +35,13 @@ struct neap_history_sample {
   double retained;               /* The integral over time of the bytes kept for retransmission. */
 };
 
-struct neap_history {
-  struct neap_history_sample totals;   /* The attributes of layers are added only when sampled. */
-  struct neap_history_sample *samples; /* Owned; sample n is at n % NEAP_HISTORY_SAMPLES. */
+struct neap_samples {
+  struct neap_sampled_totals totals; /* The attributes of layers are added only when sampled. */
+  struct neap_sampled_totals *ring;  /* Owned; sample n is at n % NEAP_MAX_SAMPLES. */
   uint64_t written, due;
   uint64_t accepted; /* Messages from the application. They count as sent in the next turn. */
   /* Owned. The attributes of the current layers; the first `gauge_count` are retained bytes. */
-  struct neap_history_source *sources;
+  struct neap_samples_source *sources;
   uint32_t source_count, source_capacity, gauge_count;
   /* The times from a send that would block until the next writable event. */
   struct neap_histogram blocked;
@@ -51,26 +51,26 @@ struct neap_history {
 
 /* Takes a sample, and then follows the layers that the channel has now, if any. The previous layers
  * may be closed, but must not have been freed. */
-void neap_history_set_layers(struct neap_channel *channel);
+void neap_samples_set_layers(struct neap_channel *channel);
 
 /* Takes a sample if one is due or the journal has a new change. */
-void neap_history_update(struct neap_channel *channel);
+void neap_samples_update(struct neap_channel *channel);
 
 /* Counts a change of the view's members, and takes a sample. `size` is 0 for a closed stack. */
-void neap_history_on_view(struct neap_channel *channel, uint32_t size);
+void neap_samples_on_view(struct neap_channel *channel, uint32_t size);
 
 /* Starts or ends a period in which the application cannot send. Repeated calls have no effect. */
-void neap_history_set_blocked(struct neap_channel *channel, bool is_blocked);
+void neap_samples_set_blocked(struct neap_channel *channel, bool is_blocked);
 
 /* Ends such a period, unless a send to another destination is still waiting. */
-void neap_history_on_writable(struct neap_channel *channel);
+void neap_samples_on_writable(struct neap_channel *channel);
 
 /* Stores the current totals in `sample` if `back` is 0, the newest sample if it is 1, and so on.
  * Returns false if there is no such sample. */
-NEAP_EXPORT bool neap_history_read(
-  struct neap_channel *channel, uint32_t back, struct neap_history_sample *sample);
+NEAP_EXPORT bool neap_samples_read(
+  struct neap_channel *channel, uint32_t back, struct neap_sampled_totals *sample);
 
-/* Frees the memory that `history` owns. */
-void neap_history_free(struct neap_history *history);
+/* Frees the memory that `samples` owns. */
+void neap_samples_free(struct neap_samples *samples);
 
 #endif

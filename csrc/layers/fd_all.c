@@ -69,7 +69,7 @@
 #include <stdio.h>
 
 enum {
-  HISTORY_SIZE = 20, /* Entries retained for the `history` operation. */
+  MAX_CHANGES = 20, /* Entries retained for the `history` operation. */
   /* The heartbeat interval is capped at `timeout` divided by this number, which leaves most of the
    * timeout for pinging a member whose heartbeat is overdue. */
   MIN_TICKS_PER_TIMEOUT = 4,
@@ -128,7 +128,7 @@ struct fd_peer {
   uint64_t silent_for;
 };
 
-struct history_entry {
+struct suspicion_change {
   uint64_t time;
   char member[NEAP_NAME_MAX];
   bool suspected; /* False if the entry records the withdrawal of a suspicion. */
@@ -151,10 +151,10 @@ struct fd_all {
   uint32_t stride;       /* Intervals between this member's multicasts. */
   /* Borrowed. NULL if this member or a JGroups member is the coordinator. */
   struct fd_peer *coordinator;
-  uint64_t history_count;
+  uint64_t change_count;
   /* Ring buffer of recent suspicions and their withdrawals. The next entry is stored at index
-   * history_count % HISTORY_SIZE. */
-  struct history_entry history[HISTORY_SIZE];
+   * change_count % MAX_CHANGES. */
+  struct suspicion_change changes[MAX_CHANGES];
   struct neap_timer tick;
 
   uint64_t heartbeat_allowed_at; /* Earliest time for a heartbeat that a ping requests. */
@@ -223,10 +223,10 @@ static uint64_t effective_interval(const struct fd_all *f)
   return neap_min(f->interval, f->timeout / MIN_TICKS_PER_TIMEOUT);
 }
 
-static void add_history(struct fd_all *f, const struct neap_peer *peer, bool suspected)
+static void record_change(struct fd_all *f, const struct neap_peer *peer, bool suspected)
 {
   char name[NEAP_ADDR_TEXT];
-  struct history_entry *entry = &f->history[f->history_count++ % HISTORY_SIZE];
+  struct suspicion_change *entry = &f->changes[f->change_count++ % MAX_CHANGES];
   entry->time = neap_now(&f->layer);
   entry->suspected = suspected;
   snprintf(entry->member, sizeof entry->member, "%s", neap_peer_text(peer, name));
@@ -261,7 +261,7 @@ static void suspect(struct fd_all *f, struct fd_peer *p)
   p->warned = false;
   f->suspects++;
   f->suspected++;
-  add_history(f, p->peer, true);
+  record_change(f, p->peer, true);
   raise_suspect_event(f, p);
 }
 
@@ -282,7 +282,7 @@ static void withdraw_suspicion(struct fd_all *f, struct fd_peer *p)
   p->suspected = false;
   f->suspects--;
   f->unsuspected++;
-  add_history(f, p->peer, false);
+  record_change(f, p->peer, false);
 }
 
 static void raise_unsuspect_event(struct fd_all *f, struct neap_peer *peer, const char *reason)
@@ -742,9 +742,9 @@ static int op_history(struct neap_layer *layer, const char *argument, struct nea
 {
   const struct fd_all *f = (const struct fd_all *)layer;
   neap_result_list(result, NULL);
-  for (uint64_t i = f->history_count - neap_min(f->history_count, HISTORY_SIZE);
-    i < f->history_count; i++) {
-    const struct history_entry *entry = &f->history[i % HISTORY_SIZE];
+  for (uint64_t i = f->change_count - neap_min(f->change_count, MAX_CHANGES); i < f->change_count;
+    i++) {
+    const struct suspicion_change *entry = &f->changes[i % MAX_CHANGES];
     neap_result_record(result, NULL);
     neap_result_string(result, "member", entry->member);
     neap_result_duration(result, "time", entry->time);

@@ -108,7 +108,7 @@ struct neap_buffer encrypt_seal(struct encrypt *e, const struct encrypt_key *key
   struct neap_sealed_header header = {
     .marker = (uint16_t)marker, .counter = ++e->counters[is_multicast]};
   NEAP_ASSERT(header.counter < NEAP_SEALED_MULTICAST); /* Centuries away at any packet rate. */
-  e->sealed_at[is_multicast][header.counter % ENCRYPT_HISTORY] = neap_now(&e->layer);
+  e->sealed_at[is_multicast][header.counter % ENCRYPT_SEAL_TIMES] = neap_now(&e->layer);
   if (is_multicast) header.counter |= NEAP_SEALED_MULTICAST;
   memcpy(header.session, e->session, sizeof e->session);
   return write_sealed(e, header, key, plain);

@@ -63,7 +63,7 @@ enum {
   ENCRYPT_MAX_CONFIRMED = 2 * NEAP_MEMBERS_MAX,
   ENCRYPT_MAX_UNCONFIRMED = NEAP_MEMBERS_MAX,
   ENCRYPT_BUCKETS = 512,
-  ENCRYPT_HISTORY = 1024, /* A reply goes back by at most this many packets of each counter. */
+  ENCRYPT_SEAL_TIMES = 1024, /* A reply goes back by at most this many packets of each counter. */
 };
 
 /* The reasons for rejecting a packet that point to a wrong configuration or an attack. */
@@ -110,7 +110,8 @@ struct encrypt {
 
   uint8_t session[NEAP_SESSION_BYTES];
   uint64_t counters[2]; /* The last unicast and multicast counter, without the top bit. */
-  uint64_t sealed_at[2][ENCRYPT_HISTORY]; /* When each was used, at counter % ENCRYPT_HISTORY. */
+  uint64_t sealed_at[2]
+                    [ENCRYPT_SEAL_TIMES]; /* When each was used, at counter % ENCRYPT_SEAL_TIMES. */
   uint64_t remembers_since;               /* The start of the age in a challenge. */
   /* Owned, or NULL. The free space of these receives sealed and unsealed packets. */
   struct neap_slab *send_slab, *receive_slab;

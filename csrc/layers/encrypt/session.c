@@ -237,9 +237,9 @@ static struct encrypt_holder read_holder(
 static uint64_t counter_before(const struct encrypt *e, bool is_multicast, uint64_t age)
 {
   uint64_t counter = e->counters[is_multicast], now = neap_now(&e->layer);
-  uint64_t oldest = counter - neap_min(counter, ENCRYPT_HISTORY);
+  uint64_t oldest = counter - neap_min(counter, ENCRYPT_SEAL_TIMES);
   age -= age / CLOCK_TOLERANCE;
-  while (counter > oldest && now - e->sealed_at[is_multicast][counter % ENCRYPT_HISTORY] < age)
+  while (counter > oldest && now - e->sealed_at[is_multicast][counter % ENCRYPT_SEAL_TIMES] < age)
     counter--;
   return counter;
 }

@@ -415,7 +415,7 @@ static int op_history(struct neap_layer *layer, const char *argument, struct nea
   neap_result_list(result, NULL);
   for (uint64_t i = g->metrics.views - neap_min(g->metrics.views, GMS_MAX_PAST_VIEWS);
     i < g->metrics.views; i++) {
-    const struct gms_past_view *view = &g->history[i % GMS_MAX_PAST_VIEWS];
+    const struct gms_past_view *view = &g->past_views[i % GMS_MAX_PAST_VIEWS];
     neap_result_record(result, NULL);
     neap_result_string(result, "view", view->id);
     neap_result_uint(result, "size", view->size);

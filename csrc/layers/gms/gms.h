@@ -39,7 +39,7 @@ enum {
   GMS_MAX_PAST_VIEWS = 10,
   /* Number of recent membership decisions, such as exclusions, that are kept for diagnostics. */
   GMS_MAX_DECISIONS = 32,
-  GMS_TEXT_SIZE = 192, /* Size of a text field in the view history and the decision log. */
+  GMS_TEXT_SIZE = 192, /* Size of a text field in a past view and in the decision log. */
   /* Bytes per digest entry in the extension header: four for the number of changes of the sender's
    * retransmission mode (the epoch), and one for the mode (ack or nak). */
   GMS_EPOCH_ENTRY_SIZE = 5,
@@ -353,7 +353,7 @@ struct gms {
   struct neap_addr former_members[GMS_MAX_FORMER_MEMBERS];
   uint64_t former_count;
   /* Ring buffer of recent views. The next one is stored at index views % GMS_MAX_PAST_VIEWS. */
-  struct gms_past_view history[GMS_MAX_PAST_VIEWS];
+  struct gms_past_view past_views[GMS_MAX_PAST_VIEWS];
 
   /* Creator of the last installed view that another member created. */
   struct neap_addr last_remote_creator;

@@ -510,10 +510,10 @@ void gms_update_view_gauges(struct gms *g)
     neap_peer_text(view->members[0], name));
 }
 
-/* Adds the new view to the history and remembers the members that it removed. */
+/* Adds the new view to past_views, and remembers the members that it removed. */
 static void record_view(struct gms *g, const struct neap_view *view)
 {
-  struct gms_past_view *past = &g->history[g->metrics.views++ % GMS_MAX_PAST_VIEWS];
+  struct gms_past_view *past = &g->past_views[g->metrics.views++ % GMS_MAX_PAST_VIEWS];
   struct neap_text names = neap_text_of(past->names, sizeof past->names);
   char name[NEAP_ADDR_TEXT];
   gms_update_view_gauges(g);

@@ -53,12 +53,12 @@ effect.MEASURES = {
 
 --- Returns the samples of an open channel, oldest first. The last one has the current totals.
 ---@param channel neap.Channel
----@return table[] samples the fields of struct neap_history_sample, and `messages`
-function effect.history(channel)
-  local pointer, c = channel[PRIVATE].pointer, ffi.new "struct neap_history_sample"
-  local count, samples = math.min(tonumber(pointer.history.written), C.NEAP_HISTORY_SAMPLES), {}
+---@return table[] samples the fields of struct neap_sampled_totals, and `messages`
+function effect.samples(channel)
+  local pointer, c = channel[PRIVATE].pointer, ffi.new "struct neap_sampled_totals"
+  local count, samples = math.min(tonumber(pointer.samples.written), C.NEAP_MAX_SAMPLES), {}
   for back = count, 0, -1 do
-    C.neap_history_read(pointer, back, c)
+    C.neap_samples_read(pointer, back, c)
     local sample = { messages = tonumber(c.sent + c.received) }
     for _, name in ipairs(TOTALS) do sample[name] = tonumber(c[name]) end
     samples[#samples + 1] = sample
@@ -212,7 +212,7 @@ function effect.of(channel, n)
       or ("the journal of %s has no such entry; it has %s"):format(channel.name,
         format.count(#journal, "change"))
   end
-  local samples, at = effect.history(channel), 1
+  local samples, at = effect.samples(channel), 1
   while samples[at].set < entry.set do at = at + 1 end
   if samples[at].time > entry.time and at == 1 then
     local age = math.floor((samples[#samples].time - samples[1].time) / 1e9)

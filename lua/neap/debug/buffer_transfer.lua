@@ -26,7 +26,7 @@ local COPY_LIFETIME = 30e9 -- Nanoseconds. A copy has plaintext, and its client 
 local MAX_TEXT_BYTES = 200
 
 --- The largest `history` of a request, in bytes.
-buffer_transfer.MAX_HISTORY = 2 ^ 22
+buffer_transfer.MAX_EXCERPT_BYTES = 2 ^ 22
 
 -- ---- Server -------------------------------------------------------------------------------------
 
@@ -84,7 +84,7 @@ end
 
 function handlers.select(channel, request)
   local world, view = introspect.world(channel), introspect.newest_view(channel)
-  request.history = math.max(1, math.min(request.history, buffer_transfer.MAX_HISTORY))
+  request.history = math.max(1, math.min(request.history, buffer_transfer.MAX_EXCERPT_BYTES))
   local excerpt = time_slice.run(world, packet_buffer.excerpt, channel, request)
   if not excerpt then return false end
   excerpt.id, excerpt.size, excerpt.bytes = add_copy(channel, excerpt.bytes), #excerpt.bytes, nil

@@ -1,4 +1,4 @@
--- Ladder diagrams, message histories and reports of a live group, and the channel methods for them.
+-- `ladder`, `follow` and reports for a live group, and the channel methods for them.
 --
 --     packet buffers --buffer_transfer--> observers --packet_log.merge--> log --> the tools
 --
@@ -14,7 +14,7 @@ local buffer_transfer = require "neap.debug.buffer_transfer"
 local dissect = require "neap.wire.dissect"
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
-local history = require "neap.debug.samples"
+local samples = require "neap.debug.samples"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local packet_buffer = require "neap.channel.packet_buffer"
@@ -26,11 +26,11 @@ local time_slice = require "neap.base.time_slice"
 
 local live = {}
 
-local DEFAULT_HISTORY = 2 ^ 18 -- Bytes of records per member: about 2,000 packets.
+local DEFAULT_EXCERPT_BYTES = 2 ^ 18 -- Bytes of records per member: about 2,000 packets.
 -- For all members together. Merging takes about 20 times as much of the service's memory.
-local MAX_TOTAL_HISTORY = 2 ^ 22
+local MAX_TOTAL_BYTES = 2 ^ 22
 -- Limit on the omitted bytes that are restored for all members together, and the least that each
--- member gets: enough for the default history, as a block stands for about 1 MiB at most.
+-- member gets: enough for the default excerpt, as a block stands for about 1 MiB at most.
 local MAX_TOTAL_RESTORED, MIN_RESTORED = 32 * 2 ^ 20, 12 * 2 ^ 20
 local MEMBER_TIMEOUT = 10e9 -- Default limit (ns) for all answers of one member together.
 local POLL_INTERVAL = 10e6 -- For waiting until another command has finished, in ns.
@@ -101,8 +101,8 @@ local function split_options(channel, what, options)
   end
   local rest, fetch = keys.copy(options or {}), {}
   for _, name in ipairs(FETCH_OPTIONS) do fetch[name], rest[name] = rest[name], nil end
-  fetch.history = fetch.history and tonumber(quantity.bytes(fetch.history)) or DEFAULT_HISTORY
-  if not (fetch.history >= 1 and fetch.history <= buffer_transfer.MAX_HISTORY) then
+  fetch.history = fetch.history and tonumber(quantity.bytes(fetch.history)) or DEFAULT_EXCERPT_BYTES
+  if not (fetch.history >= 1 and fetch.history <= buffer_transfer.MAX_EXCERPT_BYTES) then
     errors.raise("%s: option 'history' must be a size of at most 4MiB, got %s", what,
       tostring(options.history))
   end
@@ -130,15 +130,15 @@ local function new_ask(channel, name, fetch, share)
   end
 end
 
--- Fetches the same excerpt of the history from all members. The member `lead` chooses it, around
+-- Fetches the same excerpt of every member's buffer. The member `lead` chooses it, around
 -- `anchor` if that is given. Returns the results of for_each_member, the local member's first.
 local function fetch_excerpts(channel, fetch, lead, anchor)
   local world, names = introspect.world(channel), { channel.name }
   for _, name in ipairs(member_names(channel)) do
     if name ~= channel.name then names[#names + 1] = name end
   end
-  local request = { history = math.min(fetch.history, MAX_TOTAL_HISTORY / #names), ago = fetch.ago,
-    anchor = anchor }
+  local request = { history = math.min(fetch.history, MAX_TOTAL_BYTES / #names),
+    ago = fetch.ago, anchor = anchor }
   local first = for_each_member(world, { lead }, function()
     return buffer_transfer.select(new_ask(channel, lead, fetch, 0.5), request)
   end)[1]
@@ -369,8 +369,8 @@ end
 local function render_report(channel, options)
   local fetch, rest = split_options(channel, "report", options)
   Options.check("report", rest, { title = "string" })
-  -- The histories come first, so that they do not show the transfer of the packets.
-  local recent, missing = history.combine(for_each_member(introspect.world(channel),
+  -- The samples come first, so that they do not show the transfer of the packets.
+  local recent, missing = samples.combine(for_each_member(introspect.world(channel),
     member_names(channel), function(name) return new_ask(channel, name, fetch, 0.5) "history" end))
   local run = collect("report", channel, fetch, { starts_at_zero = true, may_be_empty = true })
   if missing[1] then table.insert(run.notes, "no metrics from " .. format.names(missing)) end
@@ -381,7 +381,7 @@ local function render_report(channel, options)
   end
   local source = require("neap.debug.report.observed").source(run, { kind = "live",
     title = rest.title or "Group " .. channel.group, members = members, warnings = warnings,
-    history = recent })
+    recent_samples = recent })
   return require("neap.debug.report").html(source)
 end
 

@@ -25,7 +25,7 @@ local buffer_transfer = require "neap.debug.buffer_transfer"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local format = require "neap.base.format"
-local history = require "neap.debug.samples"
+local samples = require "neap.debug.samples"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local layer_state = require "neap.layer.state"
@@ -57,7 +57,7 @@ function handlers.show(channel) return tostring(channel.stack:show()) end
 function handlers.metrics(channel) return channel.stack:metrics() end
 function handlers.applied(channel) return (channel.stack:applied()) end
 function handlers.journal(channel) return tostring(channel.stack:journal()) end
-function handlers.history(channel) return history.answer(channel) end
+function handlers.history(channel) return samples.answer(channel) end
 function handlers.why(channel) return tostring(require "neap.debug.why"(channel)) end
 function handlers.progress(channel) return require("neap.debug.why.group").report(channel) end
 function handlers.status(channel) return require("neap.debug.status").answer(channel) end

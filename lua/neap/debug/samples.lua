@@ -1,30 +1,31 @@
--- Collects the members' histories of metrics for the report of a live group (report/recent_samples.js).
+-- Collects the members' samples of metrics for the report of a live group, in which
+-- report/recent_samples.js draws them.
 --
--- Each member reduces its own history to at most MAX_INTERVALS values per measure. Times are sent
+-- Each member reduces its own samples to at most MAX_INTERVALS values per measure. Times are sent
 -- as ages, so the members' clocks need not agree. An answer is untrusted input.
 
 local effect = require "neap.channel.effect"
 local format = require "neap.base.format"
 local reconfig = require "neap.channel.reconfig"
 
-local history = {}
+local samples = {}
 
 -- With these limits, an answer fits into a message of a stack without fragmentation.
 local MAX_INTERVALS, MAX_CHANGES, MAX_TEXT_BYTES = 200, 32, 240
 local MIN_INTERVAL = 100e6 -- In ns. Rates over a shorter time are mostly noise.
 
---- Answers the request for a member's history.
+--- Answers the request for a member's samples.
 ---@param channel neap.Channel
 ---@return table answer `span` is the age of the first sample, `ends` has that of each interval's
 ---  end, and `series` the values in the intervals for each of effect.MEASURES, or false for none.
 ---  `views` has the ages of the latest changes of view.
-function history.answer(channel)
-  local samples = effect.history(channel)
-  local first, now = samples[1], samples[#samples].time
+function samples.answer(channel)
+  local taken = effect.samples(channel)
+  local first, now = taken[1], taken[#taken].time
   local answer = { span = now - first.time, ends = {}, series = {}, changes = {}, views = {} }
   local length = math.max(answer.span / MAX_INTERVALS, MIN_INTERVAL)
   for index in ipairs(effect.MEASURES) do answer.series[index] = {} end
-  for _, sample in ipairs(samples) do
+  for _, sample in ipairs(taken) do
     if sample.time - first.time >= length then
       table.insert(answer.ends, now - sample.time)
       for index, measure in ipairs(effect.MEASURES) do
@@ -33,10 +34,10 @@ function history.answer(channel)
       first = sample
     end
   end
-  for index = #samples, 2, -1 do
-    local is_view = samples[index].view_changes ~= samples[index - 1].view_changes
+  for index = #taken, 2, -1 do
+    local is_view = taken[index].view_changes ~= taken[index - 1].view_changes
     if is_view and #answer.views < MAX_CHANGES then
-      table.insert(answer.views, now - samples[index].time)
+      table.insert(answer.views, now - taken[index].time)
     end
   end
   local journal = channel.stack:journal()
@@ -80,7 +81,7 @@ end
 ---@param results table[] `{ name, value }` or `{ name, problem }` for each member
 ---@return table data `measures`, `members` and `changes`, for the page
 ---@return string[] missing the members without a valid answer
-function history.combine(results)
+function samples.combine(results)
   local data, missing, listed = { measures = effect.MEASURES, members = {}, changes = {} }, {}, {}
   for _, result in ipairs(results) do
     local ok, member, changes = pcall(read_answer, result.name, result.value)
@@ -94,4 +95,4 @@ function history.combine(results)
   return data, missing
 end
 
-return history
+return samples

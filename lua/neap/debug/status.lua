@@ -42,10 +42,10 @@ local MAX_RETRANSMISSIONS = 2
 -- Returns a row with the rates since the oldest sample in the period. An idle stack takes no
 -- samples, but then its counters have not changed either.
 local function read_rates(snapshot, channel)
-  local last = snapshot:history_sample(channel, 0)
+  local last = snapshot:sampled_totals(channel, 0)
   local first = last
   for back = 1, math.huge do
-    local sample = snapshot:history_sample(channel, back)
+    local sample = snapshot:sampled_totals(channel, back)
     if not sample or last.time - sample.time > Activity.PERIOD then break end
     first = sample
   end

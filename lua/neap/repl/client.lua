@@ -9,7 +9,7 @@ local Editor = require "neap.repl.editor"
 local core = require "neap.core"
 local frames = require "neap.repl.frames"
 local fs = require "neap.base.fs"
-local history = require "neap.repl.input_history"
+local input_history = require "neap.repl.input_history"
 local reader = require "neap.repl.reader"
 local session = require "neap.repl.session"
 local suggest = require "neap.base.suggest"
@@ -268,7 +268,7 @@ local function terminal(conn)
     run = function(text) return handle_status(run(conn, text)) end,
     complete = function(text) return complete(conn, text) end,
     should_exit = function() return conn.closed end,
-    history = history.open(),
+    history = input_history.open(),
     paint = session.painter(reader.colour()),
   }
   while not editor.exiting do

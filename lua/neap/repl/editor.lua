@@ -3,7 +3,7 @@
 -- libedit (csrc/bind/editline.c) edits the current line. This module adds:
 --
 --     Tab      completes the word, or lists the candidates above the line
---     Ctrl-R   searches the history incrementally; Ctrl-G cancels the search
+--     Ctrl-R   searches the input history incrementally; Ctrl-G cancels the search
 --     Ctrl-C   discards the current input
 --     Ctrl-D   exits, if the line is empty
 --     paste    a bracketed paste is a single input, which runs when Enter is pressed
@@ -27,7 +27,7 @@ local LIST_MAX = 60 -- Maximum number of completion candidates to list.
 ---  `run(text)`: evaluates input; returns "done", or "more" if it is incomplete.
 ---  `complete(text)`: returns ReplCandidates or nil.
 ---  `should_exit()`: checked after each key.
----  `history`, `paint`: results of history.open and session.painter.
+---  `history`, `paint`: results of input_history.open and session.painter.
 ---@return table editor
 function Editor.new(options)
   local self = setmetatable({ buffer = "", pending = nil, exiting = false }, Editor)

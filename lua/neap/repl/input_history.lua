@@ -1,4 +1,4 @@
--- Persistent REPL history, with one file per working directory:
+-- The persistent input history of the REPL, with one file per working directory:
 --
 --     $XDG_STATE_HOME/neap/history/%home%joe%project
 --
@@ -8,12 +8,12 @@
 
 local fs = require "neap.base.fs"
 
-local history = {}
+local input_history = {}
 
-local MAX_ENTRIES = 1000 -- History entries to load. The file is trimmed above twice this number.
+local MAX_ENTRIES = 1000 -- Entries to load. The file is trimmed above twice this number.
 
-local History = {}
-History.__index = History
+local InputHistory = {}
+InputHistory.__index = InputHistory
 
 local function escape(text) return (text:gsub("\\", "\\\\"):gsub("\n", "\\n")) end
 
@@ -48,21 +48,21 @@ local function newest(entries)
   return { unpack(entries, math.max(1, #entries - MAX_ENTRIES + 1)) }
 end
 
---- Loads the history of a working directory.
+--- Loads the input history of a working directory.
 ---@param directory? string default: $PWD
 ---@return table history its field `entries` lists the inputs, oldest first
-function history.open(directory)
+function input_history.open(directory)
   local path = path_of(directory or os.getenv "PWD")
   local all = path and read(path) or {}
   local self = setmetatable({ path = path, entries = newest(all),
-    file_exists = #all > 0 }, History)
+    file_exists = #all > 0 }, InputHistory)
   if #all > 2 * MAX_ENTRIES then write(path, self.entries, "w") end
   return self
 end
 
 --- Adds an input to the history, unless it starts with whitespace or repeats the previous one.
 ---@param text string
-function History:add(text)
+function InputHistory:add(text)
   if text:find "^%s" or text == self.entries[#self.entries] then return end
   table.insert(self.entries, text)
   if not self.path then return end
@@ -78,10 +78,10 @@ end
 ---@param before? integer search only the entries below this index
 ---@return integer|nil index
 ---@return string|nil entry
-function History:find(text, before)
+function InputHistory:find(text, before)
   for index = (before or #self.entries + 1) - 1, 1, -1 do
     if self.entries[index]:find(text, 1, true) then return index, self.entries[index] end
   end
 end
 
-return history
+return input_history

@@ -4,7 +4,7 @@
 local Editor = require "neap.repl.editor"
 local complete = require "neap.repl.complete"
 local core = require "neap.core"
-local history = require "neap.repl.input_history"
+local input_history = require "neap.repl.input_history"
 local session = require "neap.repl.session"
 
 local reader = {}
@@ -47,7 +47,7 @@ local function terminal(self, wait, run_until)
       return ok and found or nil
     end,
     should_exit = function() return self.exiting end,
-    history = history.open(),
+    history = input_history.open(),
     paint = self.paint,
   }
   while not editor.exiting do

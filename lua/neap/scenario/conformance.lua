@@ -16,7 +16,7 @@
 --
 -- In the end, the group must become idle. conformance_app.lua and the checkers judge the run.
 
-local History = require "neap.scenario.conformance_app"
+local App = require "neap.scenario.conformance_app"
 local Options = require "neap.base.options"
 local Random = require "neap.sim.random"
 local checkers = require "neap.stack.checkers"
@@ -119,7 +119,7 @@ end
 local function send_message(run, channel, message, options)
   local ok, result, detail = channel:send(message.body, options)
   message.is_accepted = ok
-  if ok and options.rsvp == "delivery" then run.history:on_confirmed(message, result) end
+  if ok and options.rsvp == "delivery" then run.app:on_confirmed(message, result) end
   if message.may_drop and result == "refused" then return end
   check(run, channel, "send", ok, result, detail)
 end
@@ -129,7 +129,7 @@ local function call(run, channel, message, to)
   message.is_accepted = results ~= nil
   if not (results or partial and partial[1]) then check(run, channel, "call", nil, code, detail) end
   for _, result in ipairs(results or partial or {}) do
-    run.history:on_result(message, result)
+    run.app:on_result(message, result)
     local ok = not result.code or result.code == "skipped"
     check(run, channel, "call", ok, result.code, result.detail)
   end
@@ -145,7 +145,7 @@ local function send(run, channel, combination)
   if view and kind.is_unicast then options.to = random:pick(view.members) end
   options.oob = (options.to or not is_total) and kind.is_oob or nil
   options.rsvp = run.provides.rsvp and random:chance(0.15) and random:pick(LEVELS) or nil
-  local message = run.history:new_message(channel, kind.size, options)
+  local message = run.app:new_message(channel, kind.size, options)
   if view and run.has_calls and not (combination or message.may_drop) and random:chance(0.15) then
     return call(run, channel, message, options.to and { options.to })
   end
@@ -170,9 +170,9 @@ local function phase(run, action, is_partitioned)
   for _, name in ipairs(run.names) do start_sender(run, name) end
   sleep(run, run.random:between(5, 25) * MS)
   action(run)
-  await(run, function() return find_task(run) or run.history:first_missing() end)
+  await(run, function() return find_task(run) or run.app:first_missing() end)
   await_view(run, run.names)
-  run.history:end_phase(is_partitioned)
+  run.app:end_phase(is_partitioned)
   run.has_departure = false
 end
 
@@ -196,21 +196,21 @@ end
 -- Makes a large synchronous send while the link to `receiver` passes only `count` more messages.
 -- Returns true if that was enough for a confirmation. The receiver must then need no others.
 local function send_into_outage(run, sender, receiver, options, count)
-  local sim, history, plain = run.sim, run.history, { to = options.to }
+  local sim, app, plain = run.sim, run.app, { to = options.to }
   -- An earlier gap would keep the receiver from delivering a message that it has.
   start(run, "flush_sent", 0, function()
-    send_message(run, sender, history:new_message(sender, 0, plain), plain)
+    send_message(run, sender, app:new_message(sender, 0, plain), plain)
     check(run, sender, "flush_sent", sender:flush_sent())
   end)
   await(run, find_task)
   -- Only the oldest matching rule applies to a message.
   local passing = sim:duplicate { from = sender, to = receiver, times = count }
   local dropping = sim:drop { from = sender, to = receiver }
-  local message = history:new_message(sender, LARGE_BYTES, options)
+  local message = app:new_message(sender, LARGE_BYTES, options)
   start(run, "a large send", 0, function() send_message(run, sender, message, options) end)
   sleep(run, OUTAGE_NS)
   local is_confirmed = message.is_accepted
-  await(run, function() return is_confirmed and history:find_unapplied(message, receiver.name) end)
+  await(run, function() return is_confirmed and app:find_unapplied(message, receiver.name) end)
   sim:clear(passing)
   sim:clear(dropping)
   await(run, find_task)
@@ -271,7 +271,7 @@ end
 
 local function join(run)
   run.join "dan"
-  run.history:serve "dan"
+  run.app:serve "dan"
   table.insert(run.names, "dan")
 end
 
@@ -286,7 +286,7 @@ end
 
 local function crash(run)
   local name = remove_member(run)
-  run.history.members[name].has_crashed = true
+  run.app.members[name].has_crashed = true
   run.sim:kill(name)
 end
 
@@ -315,7 +315,7 @@ end
 
 local function leave(run)
   local name = remove_member(run)
-  local member = run.history.members[name]
+  local member = run.app.members[name]
   start_sender(run, name, function()
     -- Without rsvp, a leave does not wait for the last messages.
     member.has_left, member.has_crashed = true, not run.provides.rsvp
@@ -327,17 +327,17 @@ end
 local function run_phases(run)
   sleep(run, POLL_NS) -- The runner removes all faults when the last step has started.
   await_view(run, run.names)
-  for _, name in ipairs(run.names) do run.history:serve(name) end
+  for _, name in ipairs(run.names) do run.app:serve(name) end
   if run.provides.rsvp and run.has_calls then interrupt_sends(run) end
-  run.history:end_phase(true) -- The members may have founded separate groups at first.
+  run.app:end_phase(true) -- The members may have founded separate groups at first.
   run.sim:set(NETWORK)
   phase(run, switch_modes)
   if not run.provides.view then return end
   phase(run, join)
   if run.provides.state then
-    run.history.members.ann.is_slow = true
+    run.app.members.ann.is_slow = true
     phase(run, transfer_state)
-    run.history.members.ann.is_slow = false
+    run.app.members.ann.is_slow = false
   end
   phase(run, crash)
   if run.provides.merge then phase(run, split_and_heal, true) end
@@ -384,7 +384,7 @@ function conformance.scenario(title, description, options)
     run = { channels = channels, provides = provides, layers = layers, counts = counts, tasks = {},
       names = { "ann", "bob", "cho" }, description = description,
       has_calls = provides.view and provides.mcast_reliable and provides.ucast_reliable,
-      history = History.new(channels, provides, options.may_drop, counts) }
+      app = App.new(channels, provides, options.may_drop, counts) }
     return run
   end
   local function main(_, sim, add_member)
@@ -394,7 +394,7 @@ function conformance.scenario(title, description, options)
   end
   return { title, stack = description, with = with, seeds = options.seeds, check_delivery = false,
     net = { mtu = NETWORK.mtu }, schedule = { schedule.at "0ms" (main) }, shrink = 0,
-    on = function(name, channels) return run_of(channels).history:add_member(name) end,
+    on = function(name, channels) return run_of(channels).app:add_member(name) end,
     eventually = { ["the group becomes idle"] = function() return is_over(run) end },
     within = "1h", holds_for = "0ms" }, counts
 end

@@ -9,8 +9,8 @@
 local World = require "neap.runtime.world"
 local keys = require "neap.base.keys"
 
-local History = {}
-History.__index = History
+local App = {}
+App.__index = App
 
 local FILLER = "abcdefghijklmnopqrstuvwxyz0123456789"
 local COMMENT_INTERVAL = 4 -- Every fourth body starts with "#", for a filter to drop.
@@ -18,19 +18,19 @@ local SLOW_CALLBACK_NS = 3e6 -- Longer than a round trip, so that other members 
 
 local function fail(format, ...) error(format:format(...), 0) end
 
---- Creates the history of one run.
+--- Creates the application of one run.
 ---@param channels table<string, neap.Channel> by name; each member's is added when it joins
 ---@param provides table<string, true> the guarantees of the stack
 ---@param may_drop? fun(body: string): boolean
 ---@param counts table gets the numbers of things that were checked
-function History.new(channels, provides, may_drop, counts)
+function App.new(channels, provides, may_drop, counts)
   return setmetatable({ channels = channels, provides = provides, may_drop = may_drop,
     counts = counts,
     messages = {}, -- by number
     checked = 0, -- the messages up to this number belong to earlier phases
     members = {}, -- by name
     view_logs = {}, -- by "ID next ID": the multicasts of the first member that went that way
-  }, History)
+  }, App)
 end
 
 local function describe(message)
@@ -64,7 +64,7 @@ end
 ---@param size integer approximate size of the body
 ---@param options neap.SendOptions
 ---@return table message with its `body`
-function History:new_message(channel, size, options)
+function App:new_message(channel, size, options)
   local number, view = #self.messages + 1, channel:view()
   local body = ("%s%d "):format(number % COMMENT_INTERVAL == 0 and "#" or "", number)
     .. FILLER:rep(math.floor(size / #FILLER))
@@ -79,14 +79,14 @@ end
 
 --- Describes a confirmed message, unless the member `name` has applied it.
 ---@return string|nil text
-function History:find_unapplied(message, name)
+function App:find_unapplied(message, name)
   if self.members[name].applied[message.number] or message.may_drop then return nil end
   return ("%s has confirmed the %s of %s, but lacks it"):format(name, message.level,
     describe(message))
 end
 
 --- Checks one member's result of a call.
-function History:on_result(message, result)
+function App:on_result(message, result)
   local name = name_of(self, result.member)
   local has_run = self.members[name].served[message.number]
   if result.status == "ran" and not has_run or result.status == "not run" and has_run then
@@ -97,7 +97,7 @@ function History:on_result(message, result)
 end
 
 --- Checks a send with rsvp = "delivery" that has succeeded with `result`.
-function History:on_confirmed(message, result)
+function App:on_confirmed(message, result)
   local left = name_set(self, result.left)
   self.counts.confirmed = self.counts.confirmed + 1
   for _, name in ipairs(message.to and { message.to } or keys.sorted(message.members)) do
@@ -184,7 +184,7 @@ end
 
 --- Adds a member, and returns its handlers.
 ---@param name string
-function History:add_member(name)
+function App:add_member(name)
   local member = { name = name, applied = {}, latest = {}, separated = {}, view_log = {},
     served = {},
     had = {} } -- Like `applied`, but a state does not remove what it causes to be replayed.
@@ -199,7 +199,7 @@ end
 
 --- Registers the service of a member whose channel is open.
 ---@param name string
-function History:serve(name)
+function App:serve(name)
   self.channels[name]:serve(nil, function(body, from, request)
     on_message(self, self.members[name], { body = body, from = from, replayed = request.replayed,
       from_address = request.from_address }, true)
@@ -224,7 +224,7 @@ end
 
 --- Describes the first message of the current phase that a member has yet to apply.
 ---@return string|nil text
-function History:first_missing()
+function App:first_missing()
   local names = keys.sorted(self.members)
   for number = self.checked + 1, #self.messages do
     for _, name in ipairs(names) do
@@ -238,7 +238,7 @@ end
 
 --- Starts the next phase. Unless the one that ends was `partitioned`, raises an error if it has
 --- separated two members that are still running.
-function History:end_phase(partitioned)
+function App:end_phase(partitioned)
   for _, name in ipairs(keys.sorted(self.members)) do
     local member = self.members[name]
     for _, other in ipairs(keys.sorted(member.separated)) do
@@ -252,4 +252,4 @@ function History:end_phase(partitioned)
   self.checked = #self.messages
 end
 
-return History
+return App

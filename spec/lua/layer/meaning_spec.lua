@@ -39,7 +39,7 @@ local function run_lossy(stack, with)
   return sim, members
 end
 
-local function totals_of(member) return table.remove(effect.history(member)) end
+local function totals_of(member) return table.remove(effect.samples(member)) end
 
 local function sum(members, read)
   local total = 0

@@ -1,6 +1,6 @@
 // The panel beside the diagram. It describes the selected packet, or shows help if there is none.
 
-const MAX_HISTORY = 12; // Maximum related packets, and maximum deliveries, listed for a message.
+const MAX_RELATED = 12; // Maximum related packets, and maximum deliveries, listed for a message.
 const details = byId("details");
 
 function addRow(table, name, value, title) {
@@ -96,18 +96,18 @@ function renderHeader([number, ...values]) {
 }
 
 // Returns an HTML table of a message's other transmissions, the NAKs for it, and its deliveries.
-function messageHistory(message) {
+function relatedEvents(message) {
   const table = element("table");
   const others = [message.key, ...message.requested]
     .flatMap((key) => packetsByKey.get(key) || [])
     .filter(({ packet }) => packet !== view.selected)
     .sort((a, b) => a.packet.sent - b.packet.sent);
-  for (const { packet, isRequest } of others.slice(0, MAX_HISTORY)) {
+  for (const { packet, isRequest } of others.slice(0, MAX_RELATED)) {
     addRow(table, isRequest ? "requested" : "sent", linkTo(packet,
       `${timeText(packet.sent, NS.us)} by ${run.lanes[packet.from]}`));
   }
-  if (others.length > MAX_HISTORY) addRow(table, "", `and ${others.length - MAX_HISTORY} more`);
-  for (const delivery of (deliveries.byKey.get(message.key) || []).slice(0, MAX_HISTORY)) {
+  if (others.length > MAX_RELATED) addRow(table, "", `and ${others.length - MAX_RELATED} more`);
+  for (const delivery of (deliveries.byKey.get(message.key) || []).slice(0, MAX_RELATED)) {
     addRow(table, simulated ? "delivered" : "arrived",
       `${run.lanes[delivery.lane]}, after ${durationText(delivery.delay)}`);
   }
@@ -124,8 +124,8 @@ function renderMessage(message, title) {
   if (message.body) box.append(element("code", "body mono", message.body));
   if (message.length) box.append(element("div", "muted", `body of ${bytesText(message.length)}`));
   for (const header of message.headers) box.append(renderHeader(header));
-  const historyTable = messageHistory(message);
-  if (historyTable.rows.length) box.append(historyTable);
+  const relatedTable = relatedEvents(message);
+  if (relatedTable.rows.length) box.append(relatedTable);
   return box;
 }
 

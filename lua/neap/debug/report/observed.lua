@@ -230,8 +230,8 @@ end
 ---@param merged debug.MergedLog the third result of packet_log.merge
 ---@param about table `kind` is "live" or "capture". Optional: `title`; `warnings`, a list of
 ---  sentences for the top of the page; and `members`, which maps a name to what is known of that
----  member: `stack` (a name), `layers` (a list of names) and `view` (an id). `history` is the
----  data of debug/samples.lua.
+---  member: `stack` (a name), `layers` (a list of names) and `view` (an id). `recent_samples`
+---  is the data of debug/samples.lua.
 ---@return report.Source source
 function observed.source(merged, about)
   local self, members, samples, metrics = scan(merged), {}, {}, {}
@@ -261,7 +261,8 @@ function observed.source(merged, about)
     marks = self.marks,
     page = { source = about.kind, now = merged.duration, members = members, counts = self.counts,
       observers = describe_vantages(merged.vantages), warnings = warnings,
-      marks_omitted = self.marks_omitted, ends_early = merged.ends_early, history = about.history,
+      marks_omitted = self.marks_omitted, ends_early = merged.ends_early,
+      recent_samples = about.recent_samples,
       samples = { times = self.times, metrics = metrics, members = samples } },
   }
 end

@@ -161,7 +161,7 @@ function init() {
   showDetails(null);
   if (simulated) showSummary(); else showObservedSummary();
   if (failure) showFailure();
-  if (run.history) showHistory(run.history);
+  if (run.recent_samples) showRecentSamples(run.recent_samples);
   if (simulated) showCharts(); else showObservedCharts();
   new ResizeObserver(resizeDiagram).observe(byId("diagram").parentElement);
   new ResizeObserver(drawCharts).observe(document.querySelector("main"));

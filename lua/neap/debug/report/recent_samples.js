@@ -2,7 +2,7 @@
 // changes of settings numbered and those of views marked. They have a time axis of their own, which
 // ends at the report.
 
-const HISTORY_UNITS = {
+const RECENT_UNITS = {
   ns: durationText,
   bytes: (value) => bytesText(Math.round(value)),
   "%": (value) => `${Number(value.toPrecision(2))} %`,
@@ -18,7 +18,7 @@ function ageText(ns) {
   return `${Math.floor(seconds / 60)} min${seconds % 60 ? ` ${seconds % 60} s` : ""}`;
 }
 
-function drawHistoryAxis(span, changes, views, svg, width, x, height) {
+function drawRecentAxis(span, changes, views, svg, width, x, height) {
   const bottom = height - FRAME.bottom;
   const minStep = span / NS.s * 90 / (width - FRAME.left - FRAME.right);
   const step = NS.s * (AGE_STEPS.find((item) => item >= minStep) ?? 60 * niceStep(minStep / 60));
@@ -43,15 +43,15 @@ function drawHistoryAxis(span, changes, views, svg, width, x, height) {
   }
 }
 
-function showHistory({ measures, members, changes }) {
+function showRecentSamples({ measures, members, changes }) {
   const span = Math.max(NS.s, ...members.map((member) => member.span));
-  byId("history").hidden = false;
+  byId("recent").hidden = false;
   byId("packets-head").hidden = false;
   if (!run.observers.length) {
-    byId("history").parentElement.classList.add("history-only");
+    byId("recent").parentElement.classList.add("recent-only");
     byId("foot").hidden = true;
   }
-  byId("history-head").textContent = `The last ${ageText(span)}`;
+  byId("recent-head").textContent = `The last ${ageText(span)}`;
   byId("changes").parentElement.hidden = !changes.length;
   for (const { age, text } of changes) {
     const item = element("li");
@@ -59,8 +59,8 @@ function showHistory({ measures, members, changes }) {
     byId("changes").prepend(item);
   }
   const views = members.flatMap((member) => member.views);
-  const time = { axis: buildScale(span, []), parent: "history-charts",
-    drawAxis: (...rest) => drawHistoryAxis(span, changes, views, ...rest),
+  const time = { axis: buildScale(span, []), parent: "recent-charts",
+    drawAxis: (...rest) => drawRecentAxis(span, changes, views, ...rest),
     text: (at) => `${ageText(span - at)} ago` };
   // Members take their samples at different times, so all lines are read at common ones.
   const times = Array.from({ length: 2 * BUCKETS + 1 }, (_, i) => span * i / (2 * BUCKETS));
@@ -72,6 +72,6 @@ function showHistory({ measures, members, changes }) {
     if (!members.some(({ series }) => series[index].some((value) => value !== null))) continue;
     const lines = memberLines(members.map((values) => ({ name: values.name, values })), pointsOf);
     addChart(label[0].toUpperCase() + label.slice(1), "",
-      { unit: HISTORY_UNITS[unit], lines: () => lines, time });
+      { unit: RECENT_UNITS[unit], lines: () => lines, time });
   }
 }

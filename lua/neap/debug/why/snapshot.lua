@@ -236,7 +236,7 @@ end
 ---@return neap.View|nil view
 ---@return number|nil age nanoseconds since the view was installed
 function Snapshot:view_change(channel, change, name)
-  for _, entry in ipairs(channel[PRIVATE].view_history) do
+  for _, entry in ipairs(channel[PRIVATE].past_views) do
     if keys.set(entry.view[change])[name] then
       return entry.view, self.world:now() - entry.installed_at
     end
@@ -275,10 +275,10 @@ function Snapshot.worst_lag(_, channel)
   return C.neap_activity_worst_lag(channel[PRIVATE].pointer)
 end
 
---- Returns a `struct neap_history_sample` as neap_history_read does, or nil.
-function Snapshot.history_sample(_, channel, back)
-  local sample = ffi.new "struct neap_history_sample"
-  return C.neap_history_read(channel[PRIVATE].pointer, back, sample) and sample or nil
+--- Returns a `struct neap_sampled_totals` as neap_samples_read does, or nil.
+function Snapshot.sampled_totals(_, channel, back)
+  local sample = ffi.new "struct neap_sampled_totals"
+  return C.neap_samples_read(channel[PRIVATE].pointer, back, sample) and sample or nil
 end
 
 --- Returns the size of the received messages that wait for the application.

@@ -134,18 +134,18 @@ describe("the report page #real #slow #serial", function()
     local _, _, merged = require("neap.debug.packet_log").merge {}
     local source = require("neap.debug.report.observed").source(merged, { kind = "live",
       title = "g",
-      members = {}, warnings = {}, history = { members = { member }, changes = changes,
+      members = {}, warnings = {}, recent_samples = { members = { member }, changes = changes,
         measures = { { label = "RSVP latency", unit = "ns" } } } })
     page = page or chromium.start { width = 1280, height = 900 }
-    page:visit(build.write("history.html", require("neap.debug.report").html(source)))
-    local heights = page:value [[[...new Set(document.querySelector("#history-charts [fill=none]")
+    page:visit(build.write("recent.html", require("neap.debug.report").html(source)))
+    local heights = page:value [[[...new Set(document.querySelector("#recent-charts [fill=none]")
       .getAttribute("d").match(/ [-\d.]+/g).map(Number))] ]]
     local before, peak, after = unpack(heights)
     assert(#heights == 3 and peak > 0 and before - peak > 20 and after - before > 20)
-    assert.matches("logarithmic", page:value 'document.getElementById("history").innerText')
+    assert.matches("logarithmic", page:value 'document.getElementById("recent").innerText')
     assert.matches("change 12", page:value 'document.querySelector("#changes li").innerText')
-    assert.equal(3, page:value 'document.querySelectorAll("#history-charts .view-mark").length')
-    assert.same({}, page:label_problems "#history-charts")
+    assert.equal(3, page:value 'document.querySelectorAll("#recent-charts .view-mark").length')
+    assert.same({}, page:label_problems "#recent-charts")
   end)
 
   -- Opens the report of captures. Returns the page's text.
