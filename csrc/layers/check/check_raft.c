@@ -65,7 +65,7 @@ struct check_raft {
   bool may_skip;             /* A snapshot has been installed since the last delivery. */
   struct request {
     uint32_t id;
-    uint64_t hash, min_index; /* `hash` is 0 for a barrier. */
+    uint64_t hash, min_index; /* `hash` is 0 for a read barrier. */
     uint32_t position;        /* Of a send, in proposer->hashes. */
   } requests[MAX_REQUESTS];
 };
@@ -163,7 +163,7 @@ static void on_proposal(struct check_raft *c, const struct neap_msg *m)
   p->hashes[p->count++] = hash;
 }
 
-static void on_barrier(struct check_raft *c, uint32_t id)
+static void on_read_barrier(struct check_raft *c, uint32_t id)
 {
   const struct group *group = c->group;
   c->requests[id % MAX_REQUESTS] =
@@ -262,7 +262,7 @@ static enum neap_verdict check_raft_event(
 {
   struct check_raft *c = (struct check_raft *)layer;
   if (event->kind == NEAP_EVENT_STATE_INSTALLED) c->may_skip = true;
-  if (event->kind == NEAP_EVENT_READ_BARRIER) on_barrier(c, event->read_barrier.request_id);
+  if (event->kind == NEAP_EVENT_READ_BARRIER) on_read_barrier(c, event->read_barrier.request_id);
   if (event->kind == NEAP_EVENT_RSVP_DONE) on_done(c, &event->rsvp_done);
   if (event->kind == NEAP_EVENT_LEADER && *event->leader.name) on_leader(c, &event->leader);
   return NEAP_PASS;

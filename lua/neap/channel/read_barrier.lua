@@ -6,16 +6,16 @@ local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
 
-local barrier = {}
+local read_barrier = {}
 
 local OPTIONS = { timeout = "any" }
 local DEFAULT_TIMEOUT = bit.bnot(0ULL)
 
---- Asks the C channel for a barrier. Never yields.
+--- Asks the C channel for a read barrier. Never yields.
 ---@param private table the channel's private state
 ---@param limit? number timeout in nanoseconds, 0 for none, or nil for the layer's setting
 ---@return integer result a request id or a negative error code
-function barrier.start(private, limit)
+function read_barrier.start(private, limit)
   if private.closed or private.layer_error then return C.NEAP_CLOSED end
   private.world:input { "barrier", private.label, limit }
   return tonumber(C.neap_channel_read_barrier(private.pointer, limit or DEFAULT_TIMEOUT))
@@ -23,25 +23,25 @@ end
 
 --- Implements channel:read_barrier, which documents the options and results.
 ---@param private table the channel's private state
-function barrier.run(private, options)
+function read_barrier.run(private, options)
   options = Options.check("read_barrier", options, OPTIONS)
   local limit = options.timeout and tonumber(quantity.ns(options.timeout))
   if not private.has_consensus then return nil, "refused", "the stack has no raft layer" end
   private.world:check_can_wait "read_barrier"
   local refusal = private.dispatcher:wait_refusal "a read barrier"
   if refusal then return nil, "refused", refusal end
-  local id = barrier.start(private, limit)
+  local id = read_barrier.start(private, limit)
   if id < 0 then return errors.failure(id) end
-  private.pending_barriers[id] = private.world:waiter()
-  return private.world:wait(private.pending_barriers[id])
+  private.pending_reads[id] = private.world:waiter()
+  return private.world:wait(private.pending_reads[id])
 end
 
---- Wakes the caller of channel:read_barrier. The event must be for a pending barrier.
+--- Wakes the caller of channel:read_barrier. The event must be for a pending read barrier.
 ---@param private table the channel's private state
 ---@param payload ffi.cdata* of an rsvp_done event; borrowed
-function barrier.on_done(private, payload)
-  local waiter = private.pending_barriers[payload.request_id]
-  private.pending_barriers[payload.request_id] = nil
+function read_barrier.on_done(private, payload)
+  local waiter = private.pending_reads[payload.request_id]
+  private.pending_reads[payload.request_id] = nil
   if payload.code == 0 then
     waiter.wake(true, quantity.exact(payload.index))
   else
@@ -50,15 +50,15 @@ function barrier.on_done(private, payload)
   end
 end
 
---- Fails all pending barriers, because the stack has closed or failed.
+--- Fails all pending read barriers, because the stack has closed or failed.
 ---@param private table the channel's private state
 ---@param code string
 ---@param detail? string
-function barrier.fail_pending(private, code, detail)
-  for _, id in ipairs(keys.sorted(private.pending_barriers)) do
-    private.pending_barriers[id].wake(nil, code, detail)
+function read_barrier.fail_pending(private, code, detail)
+  for _, id in ipairs(keys.sorted(private.pending_reads)) do
+    private.pending_reads[id].wake(nil, code, detail)
   end
-  private.pending_barriers = {}
+  private.pending_reads = {}
 end
 
-return barrier
+return read_barrier

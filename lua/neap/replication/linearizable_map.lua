@@ -221,7 +221,7 @@ end
 ---@return string? detail
 function Map:get(key, options)
   map_value.check_key("get", key)
-  local ok, code, detail = self.log:barrier("get", options)
+  local ok, code, detail = self.log:read_barrier("get", options)
   if not ok then return nil, code, detail end
   return decode(self.maps.entries:get(encode_key(self.prefix, key)))
 end
@@ -233,7 +233,7 @@ end
 ---@return neap.ErrorCode? code as for replica:read
 ---@return string? detail
 function Map:keys(options)
-  local ok, code, detail = self.log:barrier("keys", options)
+  local ok, code, detail = self.log:read_barrier("keys", options)
   if not ok then return nil, code, detail end
   local list = {}
   for key in self.maps.entries:each(self.prefix) do
@@ -249,7 +249,7 @@ end
 ---@return neap.ErrorCode? code as for replica:read
 ---@return string? detail
 function Map:size(options)
-  local ok, code, detail = self.log:barrier("size", options)
+  local ok, code, detail = self.log:read_barrier("size", options)
   if not ok then return nil, code, detail end
   return (size_of(self.maps, self.name))
 end

@@ -90,7 +90,7 @@ end
 ---@return string? detail names the members that have not answered
 function Replica:read(f, options)
   argument.typed("read", "the first argument", f, "function")
-  local ok, code, detail = self.log:barrier("read", options)
+  local ok, code, detail = self.log:read_barrier("read", options)
   if not ok then return nil, code, detail end
   return f()
 end
@@ -138,7 +138,7 @@ end
 ---@return neap.ErrorCode? code as for replica:read
 ---@return string? detail
 function Replica:usage(options)
-  local ok, code, detail = self.log:barrier("usage", options)
+  local ok, code, detail = self.log:read_barrier("usage", options)
   if not ok then return nil, code, detail end
   local maps = self.log.machines.map
   return { bytes = maps:usage(), quota = maps.quota }

@@ -192,7 +192,7 @@ end
 
 --- Yields until this member has applied every entry that was committed before the call.
 ---@return any ... true, or as for replica:read
-function Log:barrier(operation, options)
+function Log:read_barrier(operation, options)
   options = Options.check(operation, options, READ_OPTIONS)
   local ok, code, detail = self:is_running(), "closed", nil
   if ok and not options.stale then

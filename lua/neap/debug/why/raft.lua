@@ -219,7 +219,7 @@ end
 
 -- Describes the proposals and barriers that wait, or returns nil if there are none.
 local function describe_waits(snapshot, channel, status)
-  local waits, barriers = {}, snapshot:pending_barriers(channel)
+  local waits, barriers = {}, snapshot:pending_reads(channel)
   if status.proposals > 0 then waits[1] = text.count(status.proposals, "proposal") end
   if barriers > 0 then table.insert(waits, text.count(barriers, "read barrier")) end
   if not waits[1] then return nil end

@@ -290,8 +290,8 @@ end
 function Snapshot.send_handle(_, channel, id) return channel[PRIVATE].pending_sends[id] end
 
 --- Returns the number of calls of channel:read_barrier that have not returned.
-function Snapshot.pending_barriers(_, channel)
-  return #keys.sorted(channel[PRIVATE].pending_barriers)
+function Snapshot.pending_reads(_, channel)
+  return #keys.sorted(channel[PRIVATE].pending_reads)
 end
 
 --- Returns the number of sends that wait for capacity.
