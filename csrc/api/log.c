@@ -15,12 +15,12 @@ static void call_application(void *context, const struct neap_record *record, co
   neap->log_callback(&entry, neap->log_context);
 }
 
-void neap_api_flush_log(struct neap *neap)
+void neap_api_dispatch_log(struct neap *neap)
 {
-  /* Code typed into the REPL may have set another sink, which Lua flushes. */
+  /* Code typed into the REPL may have set another sink, which Lua calls. */
   if (neap->logger->sink) return;
   neap->in_engine = true;
-  neap_logger_flush(neap->logger);
+  neap_logger_dispatch(neap->logger);
   neap->in_engine = false;
 }
 
@@ -33,7 +33,7 @@ int neap_log_configure(struct neap *neap, const struct neap_log_options *options
   if (options->rate_limit < NEAP_NO_RATE_LIMIT)
     return neap_api_fail(
       NEAP_E_INVALID, "neap_log_configure: invalid rate limit %d", options->rate_limit);
-  neap_api_flush_log(neap);
+  neap_api_dispatch_log(neap);
   lua_pushstring(neap->L, options->level);
   lua_pushstring(neap->L, options->format);
   if (options->rate_limit)

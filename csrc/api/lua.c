@@ -123,7 +123,7 @@ void neap_api_close_lua(struct neap *neap)
   if (neap->world) {
     neap_api_call_or_log(neap, "finish", 0);
     neap_logger_report_suppressed(neap->logger, true);
-    neap_api_flush_log(neap);
+    neap_api_dispatch_log(neap);
   }
   if (neap->L) lua_close(neap->L);
 }

@@ -68,7 +68,7 @@ static void run(struct neap *neap, uint64_t until)
     neap_api_exit_engine(neap);
     neap_api_deliver(neap);
     if (neap->has_repl || neap->lua_due <= world->now) run_lua(neap);
-    if (neap->logger->first) neap_api_flush_log(neap);
+    if (neap->logger->first) neap_api_dispatch_log(neap);
   } while (!neap->should_return && world->now < until);
   neap->in_step = false;
   neap_api_notify_host(neap);

@@ -190,7 +190,7 @@ static inline void neap_api_exit_engine(struct neap *neap)
 /* ---- The log (log.c) ---- */
 
 /* Passes the queued records to the application's log callback, if there is one. */
-void neap_api_flush_log(struct neap *neap);
+void neap_api_dispatch_log(struct neap *neap);
 
 /* ---- Members (member.c, deliver.c) ---- */
 

@@ -212,7 +212,7 @@ static void emit(struct neap_logger *logger, struct neap_record record, uint64_t
     output(logger, &record, false);
 }
 
-void neap_logger_flush(struct neap_logger *logger)
+void neap_logger_dispatch(struct neap_logger *logger)
 {
   if (!neap_logger_poll(logger)) return;
   logger->in_sink = true;
@@ -317,7 +317,7 @@ void neap_logger_write(struct neap_logger *logger, const struct neap_record *rec
 void neap_logger_close(struct neap_logger *logger)
 {
   neap_logger_report_suppressed(logger, true);
-  neap_logger_flush(logger);
+  neap_logger_dispatch(logger);
   report_unwritten(logger);
   logger->level = NEAP_LEVEL_OFF;
 }

@@ -6,13 +6,13 @@
  *     logger.sink = my_sink;            optional
  *     world->logger = &logger;
  *     ...
- *     neap_logger_flush(&logger);       after each step of the world
+ *     neap_logger_dispatch(&logger);       after each step of the world
  *     ...
  *     neap_world_free(world);
  *     neap_logger_close(&logger);
  *
- * A sink is application code, so only neap_logger_flush() calls it. A record that is logged while
- * the sink runs goes to standard error, so a sink cannot feed itself.
+ * A sink is application code, so only neap_logger_dispatch() calls it. A record that is logged
+ * while the sink runs goes to standard error, so a sink cannot feed itself.
  *
  * A logger uses no timers, events or random numbers, and therefore cannot change a simulation. It
  * belongs to one thread. */
@@ -108,8 +108,8 @@ void neap_logger_init(
  * a message in `error`. */
 int neap_logger_read_env(struct neap_logger *logger, struct neap_error *error);
 
-/* Reports suppressed records, flushes the queue and turns the logger off. Must not be called from
- * the sink. */
+/* Reports suppressed records, dispatches the queue and turns the logger off. Must not be called
+ * from the sink. */
 void neap_logger_close(struct neap_logger *logger);
 
 /* Returns true if records of `level` are logged. `logger` may be NULL. */
@@ -126,8 +126,8 @@ void neap_logger_write(struct neap_logger *logger, const struct neap_record *rec
  * every kind. */
 void neap_logger_report_suppressed(struct neap_logger *logger, bool all);
 
-/* Reports suppressed records if that is due. Returns true if records wait for neap_logger_flush().
- * `logger` may be NULL. */
+/* Reports suppressed records if that is due. Returns true if records wait for
+ * neap_logger_dispatch(). `logger` may be NULL. */
 static inline bool neap_logger_poll(struct neap_logger *logger)
 {
   if (!logger) return false;
@@ -137,7 +137,7 @@ static inline bool neap_logger_poll(struct neap_logger *logger)
 
 /* Passes the queued records to the sink. Must not be called while a layer is running. Does nothing
  * if called from the sink. */
-void neap_logger_flush(struct neap_logger *logger);
+void neap_logger_dispatch(struct neap_logger *logger);
 
 /* Writes a line and a newline to standard error, or counts the line as lost. */
 void neap_logger_print(struct neap_logger *logger, const char *line);

@@ -158,7 +158,7 @@ NEAP_EXPORT void neap_bind_count_malformed_value(const struct neap_msg *m)
   if (channel) channel->malformed_values++;
 }
 
-/* Flushes the unicasts to `to`, or all messages if `to` is NULL. */
+/* Calls flush_sent for the unicasts to `to`, or for all messages if `to` is NULL. */
 NEAP_EXPORT double neap_bind_flush_sent(
   struct neap_channel *channel, struct neap_peer *to, uint64_t timeout)
 {

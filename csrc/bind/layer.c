@@ -47,7 +47,7 @@ static bool is_lua_layer(const struct neap_layer *layer)
 }
 
 /* Passes the queued output to the neighbouring layers. */
-static void flush(struct neap_bind_layer *l)
+static void pass_output(struct neap_bind_layer *l)
 {
   if (l->out_up.first) neap_pass_up(&l->layer, &l->out_up);
   if (l->out_down.first) neap_pass_down(&l->layer, &l->out_down);
@@ -193,7 +193,7 @@ static bool call(struct neap_bind_layer *l, int function, enum neap_lua_callback
 static void dispatch(struct neap_bind_layer *l, enum neap_lua_callback callback)
 {
   if (call(l, l->call, callback)) lua_pop(l->bind->L, 1);
-  if (!l->failed) flush(l);
+  if (!l->failed) pass_output(l);
 }
 
 static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
@@ -248,7 +248,7 @@ NEAP_EXPORT int neap_bind_layer_open(struct neap_layer *layer, struct neap_error
     neap_bind_layer_close(layer);
     return neap_error(err, NEAP_CONFIG, "%s", l->error);
   }
-  flush(l);
+  pass_output(l);
   return 0;
 }
 
@@ -309,7 +309,7 @@ static void process_batch(
     neap_custody_take_batch(layer, &l->input, l->in_is_up);
     discard(l, &l->input);
   }
-  flush(l);
+  pass_output(l);
 }
 
 NEAP_EXPORT void neap_bind_layer_up(struct neap_layer *layer, struct neap_batch *in)
@@ -334,7 +334,7 @@ NEAP_EXPORT int neap_bind_layer_event(struct neap_layer *layer, struct neap_even
     lua_pop(l->bind->L, 1);
   }
   l->event = NULL;
-  if (!l->failed) flush(l);
+  if (!l->failed) pass_output(l);
   return verdict;
 }
 
@@ -453,9 +453,9 @@ NEAP_EXPORT void neap_bind_output(struct neap_bind_layer *l, struct neap_msg *m,
 /* Forwards the messages that a Lua layer has sent, and schedules the stack to process them. Lua
  * must call this after running one of the layer's management operations, or the messages stay
  * queued. Handlers such as `up` do not need it, because C forwards their output. */
-NEAP_EXPORT void neap_bind_flush(struct neap_bind_layer *l)
+NEAP_EXPORT void neap_bind_pass_output(struct neap_bind_layer *l)
 {
-  flush(l);
+  pass_output(l);
   neap_stack_ready(l->layer.stack);
 }
 
@@ -464,7 +464,7 @@ NEAP_EXPORT void neap_bind_flush(struct neap_bind_layer *l)
 NEAP_EXPORT void neap_bind_event_send(struct neap_bind_layer *l, struct neap_event *event, bool up)
 {
   neap_bind_move_runs(l);
-  flush(l);
+  pass_output(l);
   if (up)
     neap_event_up(&l->layer, event);
   else
@@ -480,7 +480,7 @@ NEAP_EXPORT void neap_bind_event_pass(struct neap_bind_layer *l)
   if (neap_event_describe(l->event->kind)->flags & NEAP_EVF_LOCAL) return;
   if (l->event->asked) return; /* It goes on to the next layer when the handler returns. */
   struct neap_event copy = neap_event_copy(l->event);
-  flush(l);
+  pass_output(l);
   neap_event_forward(&l->layer, &copy, l->event_up);
 }
 

@@ -1,7 +1,7 @@
 /* Lua functions for loggers (base/logger.h). A logger is a userdata, which
  * lua/neap/runtime/logger.lua wraps.
  *
- * These are not FFI functions because core.log_flush calls the application's sink. */
+ * These are not FFI functions because core.log_dispatch calls the application's sink. */
 
 #include "bind/bind.h"
 
@@ -63,7 +63,7 @@ static void push_field_value(lua_State *L, const struct neap_record_field *field
     lua_pushnumber(L, strtod(field->value, NULL));
 }
 
-/* Calls the function at index 2 of the Lua thread `context`, which is in core.log_flush. */
+/* Calls the function at index 2 of the Lua thread `context`, which is in core.log_dispatch. */
 static void call_sink(void *context, const struct neap_record *record, const char *line)
 {
   lua_State *L = context;
@@ -90,13 +90,13 @@ static void call_sink(void *context, const struct neap_record *record, const cha
   lua_pop(L, 1);
 }
 
-/* core.log_flush(logger, sink): calls sink(line, record) for each queued record. */
-static int log_flush(lua_State *L)
+/* core.log_dispatch(logger, sink): calls sink(line, record) for each queued record. */
+static int log_dispatch(lua_State *L)
 {
   struct neap_logger *logger = check_logger(L, 1);
   if (logger->in_sink) return 0;
   logger->sink_context = L;
-  neap_logger_flush(logger);
+  neap_logger_dispatch(logger);
   return 0;
 }
 
@@ -124,7 +124,7 @@ static int log_configure(lua_State *L)
   logger->rate_limit = (uint32_t)luaL_optnumber(L, RATE_LIMIT, defaults.rate_limit);
   logger->sink = lua_toboolean(L, SINK) ? call_sink : NULL;
   /* Records that were queued for a sink that is gone go to standard error. */
-  if (!logger->sink && !logger->default_sink) neap_logger_flush(logger);
+  if (!logger->sink && !logger->default_sink) neap_logger_dispatch(logger);
   lua_pushinteger(L, logger->level);
   return 1;
 }
@@ -186,7 +186,7 @@ const luaL_Reg neap_bind_logger_functions[] = {
   {"set_logger", set_logger},
   {"log_configure", log_configure},
   {"log_constants", log_constants},
-  {"log_flush", log_flush},
+  {"log_dispatch", log_dispatch},
   {"log", log_write},
   {"layer_log", layer_log},
   {NULL, NULL},

@@ -273,7 +273,7 @@ static bool finish_turn(struct neap_stack *stack, bool work_left)
     stack->pools.body_slab = NULL;
   }
   /* Check invariants only if all queued work is done. If the stack is yielding early, the layers
-   * have not flushed their output, and their invariants may not hold yet. */
+   * have not sent their output, and their invariants may not hold yet. */
   if (world->checking && !work_left && !stack->closing && is_check_due(stack)) {
     if (stack->check)
       stack->check(stack);

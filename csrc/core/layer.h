@@ -138,8 +138,8 @@ struct neap_class {
    * send an answered query back to its sender. */
   enum neap_verdict (*event)(struct neap_layer *layer, struct neap_event *event, bool up);
 
-  /* Called when no layer has messages or events left to process, so that this layer can flush
-   * buffered output. If flushing queues more work, the callback runs again after that work. */
+  /* Called when no layer has messages or events left to process, so that this layer can send
+   * buffered output. If sending queues more work, the callback runs again after that work. */
   void (*end_turn)(struct neap_layer *layer);
 
   /* Called when the gate (core/gate.h) opens the traffic class of `peer`, before it admits a first

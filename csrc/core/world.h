@@ -98,7 +98,8 @@ struct neap_port {
    * changed. The stack can be paused at that time. */
   void (*changed)(struct neap_layer *layer);
   /* Optional. Called when a host answers a unicast to `to` with ICMP port unreachable. Hosts limit
-   * the rate of these errors. It may be called from port_send or port_flush, and must not send. */
+   * the rate of these errors. It may be called from port_send or port_send_queued, and must not
+   * send. */
   void (*refused)(struct neap_layer *layer, const struct neap_addr *to);
 };
 
@@ -255,7 +256,7 @@ struct neap_world_class {
     const uint8_t *at, uint32_t len, bool background);
   /* Transmits the datagrams that port_send has queued. Called each time the stack finishes a round
    * of processing (a turn). */
-  void (*port_flush)(struct neap_port *port);
+  void (*port_send_queued)(struct neap_port *port);
   /* Passes a packet that a transport has read from `socket` to the callback of its `port`. The
    * world traces and logs it like a datagram, and applies its fault rules. */
   void (*port_deliver)(struct neap_port *port, struct neap_tcp_socket *socket,

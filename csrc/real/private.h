@@ -14,10 +14,10 @@
 #include <uv.h>
 
 enum {
-  RECV_BATCH = 8,        /* Buffers per recvmmsg call; few enough to stay in the CPU cache. */
-  SEND_QUEUE_SIZE = 128, /* Packets queued per port before further ones are dropped. */
-  FLUSH_BYTES = 65536,   /* The send queue is flushed early when it holds this many bytes. */
-  MAX_SEGMENTS = 64,     /* The kernel's limit on segments per UDP_SEGMENT send. */
+  RECV_BATCH = 8,           /* Buffers per recvmmsg call; few enough to stay in the CPU cache. */
+  SEND_QUEUE_SIZE = 128,    /* Packets queued per port before further ones are dropped. */
+  EARLY_SEND_BYTES = 65536, /* The send queue is sent early when it holds this many bytes. */
+  MAX_SEGMENTS = 64,        /* The kernel's limit on segments per UDP_SEGMENT send. */
 };
 
 /* Packets up to this size are copied out of their receive buffer, so that a retained small message
@@ -155,7 +155,7 @@ int neap_real_port_open(struct neap_world *world, struct neap_layer *layer,
 void neap_real_port_close(struct neap_port *port);
 /* Makes the kernel drop the member's own looped-back multicasts. */
 void neap_real_filter_own_multicasts(struct real_port *p);
-/* Suspends sending until the socket becomes writable, then flushes the queue. */
+/* Suspends sending until the socket becomes writable, then sends the queued packets. */
 void neap_real_await_writable(struct real_port *p);
 
 /* ---- receive.c ---- */
@@ -173,17 +173,17 @@ void neap_real_free_buffers(struct real *real);
 
 /* Queues the `len` bytes at `at` for sending to `to`, or to the multicast group if `to` is NULL.
  * Takes its own reference to `slab`, the buffer that holds the bytes. Drops the packet if the queue
- * is full and cannot be flushed. `background` is ignored. */
+ * is full and cannot be emptied. `background` is ignored. */
 void neap_real_port_send(struct neap_port *port, const struct neap_addr *to, struct neap_slab *slab,
   const uint8_t *at, uint32_t len, bool background);
 /* Sends the queued packets without blocking. If the kernel's buffer fills up, the rest are sent
  * when the socket becomes writable. */
-void neap_real_port_flush(struct neap_port *port);
+void neap_real_port_send_queued(struct neap_port *port);
 /* Reports a sent or received packet of `len` bytes to the trace subscriptions. `other` is the
  * remote address, or NULL for an outgoing multicast. */
 void neap_real_trace_packet(
   struct neap_port *port, enum neap_trace_kind kind, const struct neap_addr *other, uint32_t len);
-/* Flushes the send queue, then drops and counts the packets that could not be sent. */
+/* Sends the queued packets, then drops and counts those that could not be sent. */
 void neap_real_queue_drop(struct real_port *p);
 
 /* ---- job.c ---- */

@@ -148,7 +148,7 @@ static void dequeue(struct real_port *p, uint32_t done)
   memmove(p->queue, p->queue + done, p->queued * sizeof *p->queue);
 }
 
-void neap_real_port_flush(struct neap_port *port)
+void neap_real_port_send_queued(struct neap_port *port)
 {
   struct real_port *p = (struct real_port *)port;
   struct send_batch s;
@@ -192,7 +192,7 @@ void neap_real_port_send(struct neap_port *port, const struct neap_addr *to, str
   struct real_port *p = (struct real_port *)port;
   /* `background` is ignored: only the simulator distinguishes such traffic. */
   if (port->world->taps) neap_real_trace_packet(port, NEAP_TRACE_SENT, to, len);
-  if (p->queued == SEND_QUEUE_SIZE) neap_real_port_flush(port);
+  if (p->queued == SEND_QUEUE_SIZE) neap_real_port_send_queued(port);
   if (p->queued == SEND_QUEUE_SIZE) {
     port->counts.send_dropped++;
     neap_port_send_failed(port, to, ENOBUFS);
@@ -202,12 +202,12 @@ void neap_real_port_send(struct neap_port *port, const struct neap_addr *to, str
   *out = (struct outgoing){neap_slab_ref(slab), at, len, !to, to ? *to : (struct neap_addr){0}};
   out->to.scope = port->local.scope; /* A peer's IPv6 scope id is valid only on its host. */
   p->queued_bytes += len;
-  if (p->queued_bytes >= FLUSH_BYTES) neap_real_port_flush(port);
+  if (p->queued_bytes >= EARLY_SEND_BYTES) neap_real_port_send_queued(port);
 }
 
 void neap_real_queue_drop(struct real_port *p)
 {
-  neap_real_port_flush(&p->port);
+  neap_real_port_send_queued(&p->port);
   p->port.counts.send_dropped += p->queued;
   dequeue(p, p->queued);
 }

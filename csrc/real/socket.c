@@ -311,7 +311,7 @@ static void on_socket_ready(uv_poll_t *poll, int status, int events)
   if (events & UV_WRITABLE) {
     p->awaiting_writable = false;
     uv_poll_start(&p->unicast.poll, UV_READABLE, on_socket_ready);
-    neap_real_port_flush(&p->port);
+    neap_real_port_send_queued(&p->port);
   }
   if (events & UV_READABLE || status < 0) neap_real_read(sock);
 }

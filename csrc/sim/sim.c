@@ -279,8 +279,8 @@ static void sim_free(struct neap_world *world)
   free(sim);
 }
 
-/* There is nothing to flush, because port_send schedules each packet immediately. */
-static void sim_flush(struct neap_port *port)
+/* There is nothing queued, because port_send schedules each packet immediately. */
+static void sim_send_queued(struct neap_port *port)
 {
 }
 
@@ -303,7 +303,7 @@ static const struct neap_world_class sim_class = {
   .add_headers = neap_sim_register_headers,
   .port_open = neap_sim_port_open,
   .port_send = neap_sim_port_send,
-  .port_flush = sim_flush,
+  .port_send_queued = sim_send_queued,
   .port_deliver = neap_sim_port_deliver,
   .port_close = neap_sim_port_close,
   .tcp_listen = neap_sim_tcp_listen,

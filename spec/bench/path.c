@@ -79,7 +79,7 @@ static void wire_send(struct neap_port *port, const struct neap_addr *to, struct
   wire->last = p;
 }
 
-static void wire_flush(struct neap_port *port)
+static void wire_send_queued(struct neap_port *port)
 {
 }
 
@@ -109,7 +109,7 @@ static const struct neap_world_class wire_class = {
   .name = "wire",
   .port_open = wire_open,
   .port_send = wire_send,
-  .port_flush = wire_flush,
+  .port_send_queued = wire_send_queued,
   .port_close = wire_close,
   .tcp_listen = wire_listen,
   .tcp_connect = wire_connect,

@@ -59,7 +59,7 @@ static void send_datagram(struct mping *p, const struct neap_addr *to, struct ne
 {
   struct neap_world *world = p->port->world;
   world->class->port_send(p->port, to, bytes.slab, bytes.at, bytes.len, world->background);
-  world->class->port_flush(p->port);
+  world->class->port_send_queued(p->port);
 }
 
 static void send_sealed(struct mping *p, struct neap_slice plain)

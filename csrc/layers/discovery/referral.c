@@ -47,7 +47,7 @@ static void begin(struct referral *r, struct discovery *d, struct neap_peer *to)
 }
 
 /* Sends the records that have been added, if any. */
-static void flush(struct referral *r)
+static void send_response(struct referral *r)
 {
   struct neap_layer *layer = &r->d->layer;
   if (!r->count) return;
@@ -66,7 +66,7 @@ static void add(struct referral *r, const struct neap_peer *peer)
   if (!peer || peer == r->to || !discovery_describe(r->d, peer, &record)) return;
   if (r->len + MAX_RECORD_SIZE >
       neap_min(r->d->layer.stack->transport.packet_body, sizeof r->bytes))
-    flush(r);
+    send_response(r);
   struct neap_writer w = {r->bytes + r->len, r->bytes + sizeof r->bytes, false};
   neap_write_record(&w, &record);
   r->len = neap_written(&w, r->bytes);
@@ -79,7 +79,7 @@ static void send_records(
   struct referral r;
   begin(&r, d, to);
   for (uint32_t i = 0; i < count; i++) add(&r, peers[i]);
-  flush(&r);
+  send_response(&r);
 }
 
 /* Returns true if members must pass on each other's records, because requests do not reach all. */
@@ -120,7 +120,7 @@ static void send_heard_members(struct discovery *d, struct neap_peer *to)
     uint64_t heard_at = entry->peer && !entry->peer->self ? entry->peer->heard_at : 0;
     if (heard_at && neap_now(&d->layer) - heard_at < INTRODUCTION_INTERVAL) add(&r, entry->peer);
   }
-  flush(&r);
+  send_response(&r);
 }
 
 /* Sends `from` the records of other members that it needs, given its request for `wanted`. */
@@ -142,7 +142,7 @@ void discovery_refer(struct discovery *d, struct neap_peer *from, struct neap_sl
     const struct neap_peer *peer = neap_peer_find(d->layer.stack, &addr);
     if (peer && !peer->self) add(&r, peer);
   }
-  flush(&r);
+  send_response(&r);
 }
 
 static bool has_joined(const struct neap_view *view, const struct neap_peer *peer)

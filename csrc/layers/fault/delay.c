@@ -145,7 +145,8 @@ static void delay_up(struct neap_layer *layer, struct neap_batch *batch)
 static enum neap_verdict delay_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct delay *d = (struct delay *)layer;
-  if (event->kind == NEAP_EVENT_VIEW) neap_delay_queue_flush(up ? &d->up_queue : &d->down_queue);
+  if (event->kind == NEAP_EVENT_VIEW)
+    neap_delay_queue_release_all(up ? &d->up_queue : &d->down_queue);
   update_gauges(d);
   return NEAP_PASS;
 }
@@ -163,8 +164,8 @@ static void delay_changed(struct neap_layer *layer, const struct neap_attr *attr
 static void delay_removing(struct neap_layer *layer)
 {
   struct delay *d = (struct delay *)layer;
-  neap_delay_queue_flush(&d->up_queue);
-  neap_delay_queue_flush(&d->down_queue);
+  neap_delay_queue_release_all(&d->up_queue);
+  neap_delay_queue_release_all(&d->down_queue);
 }
 
 static void delay_close(struct neap_layer *layer)

@@ -78,7 +78,7 @@ void neap_delay_queue_pass(struct neap_delay_queue *queue, struct neap_batch *ou
 }
 
 /* Passes all queued messages to the next layer at once, in queue order, and stops the timers. */
-void neap_delay_queue_flush(struct neap_delay_queue *queue)
+void neap_delay_queue_release_all(struct neap_delay_queue *queue)
 {
   struct neap_batch out = {0};
   neap_delay_queue_pop(queue, UINT64_MAX, UINT32_MAX, &out);

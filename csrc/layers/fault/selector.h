@@ -6,7 +6,7 @@
  * `from` and `to` also accept addresses, and `to` never matches an outgoing multicast.
  *
  * A delay queue is a bounded priority queue for the messages that travel in one direction. Its
- * layer flushes it before passing on a view, so that messages stay in the view they belong to.
+ * layer empties it before passing on a view, so that messages stay in the view they belong to.
  *
  * Invariant: a non-empty delay queue has an armed timer. */
 
@@ -72,7 +72,7 @@ void neap_delay_queue_push(
 void neap_delay_queue_pop(
   struct neap_delay_queue *queue, uint64_t until, uint32_t max_count, struct neap_batch *out);
 void neap_delay_queue_pass(struct neap_delay_queue *queue, struct neap_batch *out);
-void neap_delay_queue_flush(struct neap_delay_queue *queue);
+void neap_delay_queue_release_all(struct neap_delay_queue *queue);
 void neap_delay_queue_schedule(struct neap_delay_queue *queue, uint64_t delay);
 uint64_t neap_delay_queue_min_key(const struct neap_delay_queue *queue);
 void neap_delay_queue_close(struct neap_delay_queue *queue);

@@ -56,7 +56,7 @@ static void release_shuffled(struct neap_delay_queue *queue)
   struct shuffle *s = (struct shuffle *)queue->layer;
   s->shuffled += queue->heap.count;
   s->batches += queue->heap.count != 0;
-  neap_delay_queue_flush(queue);
+  neap_delay_queue_release_all(queue);
   update_gauges(s);
 }
 

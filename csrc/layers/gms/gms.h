@@ -531,7 +531,7 @@ void gms_write_names(struct neap_writer *w, struct neap_peer *const *peers, uint
 void gms_put_names(struct gms *g, struct neap_msg *m);
 void gms_read_names(struct neap_slice names, const struct neap_view *view);
 bool gms_defer_event(struct gms *g, const struct neap_event *event);
-void gms_flush_deferred(struct gms *g);
+void gms_deliver_all_deferred(struct gms *g);
 void gms_update_bypass(struct gms *g);
 void gms_on_peer_resolved(struct gms *g, const struct neap_peer_resolved_event *event);
 void gms_on_details_stored(struct gms *g, const struct neap_peer *peer, bool is_progress);

@@ -42,7 +42,7 @@ void gms_finish_leave(struct gms *g)
     event = NEAP_EVENT(connect_failed, .code = NEAP_REFUSED);
     memcpy(event.connect_failed.reason, g->leave.failure, sizeof g->leave.failure);
   }
-  gms_flush_deferred(g);
+  gms_deliver_all_deferred(g);
   g->state = GMS_LEFT;
   gms_stop(g);
   neap_event_up(&g->layer, &event);

@@ -230,7 +230,7 @@ void gms_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
 }
 
 /* Passes up all deferred views at once, with the events and messages queued behind them. */
-void gms_flush_deferred(struct gms *g)
+void gms_deliver_all_deferred(struct gms *g)
 {
   while (g->deferred.view) deliver_deferred(g);
 }

@@ -43,7 +43,7 @@
  * more of the message, or of those ahead of it (update_progress()). Later messages do not prolong
  * it. A unicast also fails if its connection is reset.
  *
- * The `flush_sent` event starts a request that consists only of a beacon (neap_rsvp_flush() in
+ * The `flush_sent` event starts a request that consists only of a beacon (neap_rsvp_flush_sent() in
  * sender.c). It completes when the targets have received everything sent before it. With
  * gms.view_ack = "rsvp", start_rsvp() in gms/coordinator.c confirms each view in this way.
  *
@@ -232,7 +232,7 @@ static enum neap_verdict on_event_up(struct rsvp *r, struct neap_event *event)
     neap_rsvp_on_consumed(r, &event->msg_consumed);
     return NEAP_STOP;
   case NEAP_EVENT_FLUSH_SENT:
-    neap_rsvp_flush_from_below(r, &event->flush_sent);
+    neap_rsvp_flush_sent_from_below(r, &event->flush_sent);
     return NEAP_STOP;
   case NEAP_EVENT_XMIT_MODE_CHANGED:
     neap_rsvp_on_mode_changed(r, &event->xmit_mode_changed);
@@ -265,7 +265,7 @@ static enum neap_verdict on_event_down(struct rsvp *r, struct neap_event *event)
     neap_rsvp_create_request(r, &event->rsvp_request);
     return NEAP_STOP;
   case NEAP_EVENT_FLUSH_SENT:
-    neap_rsvp_flush(r, &event->flush_sent);
+    neap_rsvp_flush_sent(r, &event->flush_sent);
     return NEAP_STOP;
   default:
     return NEAP_PASS;

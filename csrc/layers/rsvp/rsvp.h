@@ -194,9 +194,9 @@ void neap_rsvp_send(struct rsvp *r, struct neap_msg *m);
 /* Asks event->peer, or all other members if it is NULL, to ack once they have received this
  * member's earlier unicasts or multicasts, respectively. The result is sent up in an rsvp_done
  * event. */
-void neap_rsvp_flush(struct rsvp *r, const struct neap_flush_sent_event *event);
+void neap_rsvp_flush_sent(struct rsvp *r, const struct neap_flush_sent_event *event);
 /* The same for a lower layer, which may know a newer view. The result is sent down. */
-void neap_rsvp_flush_from_below(struct rsvp *r, const struct neap_flush_sent_event *event);
+void neap_rsvp_flush_sent_from_below(struct rsvp *r, const struct neap_flush_sent_event *event);
 /* Records an ack from `peer` for the synchronous send `id`, or counts it as stale if no send waits
  * for it. The 16-bit ids are reused, so an ack with Neap's extension header (`ext`, or NULL) must
  * also match the send's 64-bit `number`. */

@@ -507,7 +507,7 @@ static uint64_t schedule_poll(struct rsvp *r, struct request *req)
   return delay;
 }
 
-void neap_rsvp_flush(struct rsvp *r, const struct neap_flush_sent_event *event)
+void neap_rsvp_flush_sent(struct rsvp *r, const struct neap_flush_sent_event *event)
 {
   struct request *req;
   if (event->is_announced) {
@@ -527,7 +527,7 @@ void neap_rsvp_flush(struct rsvp *r, const struct neap_flush_sent_event *event)
   start_beacon_request(r, req);
 }
 
-void neap_rsvp_flush_from_below(struct rsvp *r, const struct neap_flush_sent_event *event)
+void neap_rsvp_flush_sent_from_below(struct rsvp *r, const struct neap_flush_sent_event *event)
 {
   struct neap_rsvp_request_event request = {
     .ack_on = NEAP_ACK_ON_COMPLETION, .timeout = event->timeout};

@@ -168,7 +168,7 @@ void state_deliver(struct neap_layer *layer, struct neap_batch *batch)
   neap_pass_up(r->layer, &out);
 }
 
-static void flush_buffer(struct requester *r)
+static void pass_up_buffer(struct requester *r)
 {
   r->rewound = false;
   neap_queue_pass_all(&r->buffer, r->layer, filter_and_pass_up);
@@ -209,7 +209,7 @@ static void record_digests(struct requester *r)
 static void commit_rewind(struct requester *r)
 {
   record_digests(r);
-  flush_buffer(r);
+  pass_up_buffer(r);
   neap_event_down(
     r->layer, &NEAP_EVENT(replay, .replay_id = r->number, .action = NEAP_REPLAY_COMMIT));
 }
@@ -219,7 +219,7 @@ static void commit_rewind(struct requester *r)
 static void abort_rewind(struct requester *r)
 {
   r->aborted = true;
-  flush_buffer(r);
+  pass_up_buffer(r);
   neap_event_down(
     r->layer, &NEAP_EVENT(replay, .replay_id = r->number, .action = NEAP_REPLAY_ABORT));
 }

@@ -255,7 +255,7 @@ void neap_transport_peer_gone(struct neap_layer *layer, struct neap_peer *peer, 
 {
   struct neap_transport *t = (struct neap_transport *)layer;
   struct neap_addr_entry *p = state;
-  neap_transport_flush_peer(t, p);
+  neap_transport_send_bundle(t, p);
   if (p->known) t->metrics.cached_addresses--;
 }
 

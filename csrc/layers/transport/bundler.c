@@ -226,13 +226,13 @@ static void bundle_release(struct neap_transport *t, struct neap_bundle *b)
 }
 
 /* Sends all partly filled packets. */
-void neap_transport_flush(struct neap_transport *t)
+void neap_transport_send_bundles(struct neap_transport *t)
 {
   while (t->bundler.open) bundle_release(t, &t->bundler.bundles[__builtin_ctz(t->bundler.open)]);
 }
 
 /* Sends the partly filled packet for one member, if there is one. */
-void neap_transport_flush_peer(struct neap_transport *t, struct neap_addr_entry *p)
+void neap_transport_send_bundle(struct neap_transport *t, struct neap_addr_entry *p)
 {
   if (p->bundle) bundle_release(t, &t->bundler.bundles[p->bundle]);
 }
@@ -424,7 +424,7 @@ void neap_transport_bundler_open(struct neap_transport *t)
 /* Sends all partly filled packets and frees the spare packet buffer. */
 void neap_transport_bundler_close(struct neap_transport *t)
 {
-  neap_transport_flush(t);
+  neap_transport_send_bundles(t);
   if (t->bundler.spare_slab) neap_slab_free(neap_world_of(&t->layer), t->bundler.spare_slab);
   t->bundler.spare_slab = NULL;
 }

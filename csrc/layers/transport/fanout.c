@@ -327,7 +327,7 @@ void neap_transport_send(struct neap_transport *t, const struct neap_addr *to,
 void neap_transport_fan_out_view(struct neap_transport *t, struct neap_view *view)
 {
   if (!t->fan_out) return;
-  neap_transport_flush(t);
+  neap_transport_send_bundles(t);
   for (uint32_t i = 0; i < view->left_count; i++) {
     const struct neap_addr_entry *p = neap_peer_state_find(&t->layer, view->left[i]);
     if (p && p->known && !p->is_leaving)

@@ -68,7 +68,7 @@ static void end_wait(struct neap_layer *layer, struct neap_timer *timer)
     neap_transport_send(t, to, p->slab, p->at, p->len, p->marks);
     discard(t, &t->contact.outgoing, p);
   }
-  t->flush(t);
+  t->send_queued(t);
 }
 
 /* Copies a plaintext packet, to send it when the wait ends. See neap_transport_send(). */
@@ -114,7 +114,7 @@ static void send_hello(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct neap_transport *t = (struct neap_transport *)layer;
   neap_transport_send(t, NULL, NULL, (const uint8_t *)"", 0, 0);
-  t->flush(t);
+  t->send_queued(t);
 }
 
 /* Enables this file's measures if the stack needs them. */

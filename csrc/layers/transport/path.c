@@ -137,13 +137,13 @@ void neap_transport_on_unreachable(
 
 /* ---- Running a check ---- */
 
-/* Sends a packet of exactly `size` bytes to `to`, or to all if that is NULL. It is flushed alone,
+/* Sends a packet of exactly `size` bytes to `to`, or to all if that is NULL. It is sent alone,
  * because virtual interfaces forward a batch from segmentation offload regardless of their MTU. */
 static void send_padding(struct neap_transport *t, struct neap_addr_entry *to, uint32_t size)
 {
   struct neap_tp_ext_hdr hdr = {.type = NEAP_TP_PADDING};
   neap_transport_send_control(t, to, &hdr, (struct neap_slice){NULL, size}, true);
-  t->flush(t);
+  t->send_queued(t);
 }
 
 /* The two sizes that one round tests. `next` is below `full`, or is not sent. */

@@ -486,7 +486,7 @@ static bool receive_sealed(struct neap_transport *t, struct neap_slice packet, b
     t->send_answer(t, &answer, background);
   } else if (answer.slab) {
     t->send_packet(t, t->source, answer.slab, answer.at, answer.len, background, NEAP_LANE_UNICAST);
-    t->flush(t);
+    t->send_queued(t);
   }
   neap_buffer_free(stack->world, &answer);
   if (t->contact.is_enabled && !plain.slab && result != NEAP_UNSEAL_REJECTED)
@@ -549,7 +549,7 @@ void neap_transport_update_max_packet(struct neap_transport *t)
 
 /* Initializes the bundler and the address cache of `t`. The caller must first open its socket with
  * neap_transport_bind() and neap_transport_set_local_addr(), and set the fields send_packet,
- * flush, fan_out, auto_packet and max_datagram. */
+ * send_queued, fan_out, auto_packet and max_datagram. */
 void neap_transport_open(struct neap_transport *t)
 {
   struct neap_stack *stack = t->layer.stack;

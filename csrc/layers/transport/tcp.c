@@ -155,7 +155,7 @@ static int tcp_open(struct neap_layer *layer, struct neap_error *err)
   t->send_packet = tcp_send_packet;
   t->send_answer = tcp_send_answer;
   t->drop_queued = tcp_drop_queued;
-  t->flush = tcp_flush;
+  t->send_queued = tcp_send_queued;
   t->seed_state = tcp_seed_state;
   t->fan_out = true;
   t->auto_packet = t->max_datagram = NEAP_PACKET_MAX;
@@ -181,7 +181,7 @@ static void tcp_down(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct neap_transport *t = (struct neap_transport *)layer;
   neap_transport_down(layer, batch);
-  if (t->bundler.urgent) tcp_flush(t);
+  if (t->bundler.urgent) tcp_send_queued(t);
 }
 
 static enum neap_verdict tcp_event(struct neap_layer *layer, struct neap_event *event, bool up)
@@ -196,8 +196,8 @@ static enum neap_verdict tcp_event(struct neap_layer *layer, struct neap_event *
 
 static void tcp_end_turn(struct neap_layer *layer)
 {
-  neap_transport_flush((struct neap_transport *)layer);
-  tcp_flush((struct neap_transport *)layer);
+  neap_transport_send_bundles((struct neap_transport *)layer);
+  tcp_send_queued((struct neap_transport *)layer);
 }
 
 static void tcp_changed(struct neap_layer *layer, const struct neap_attr *attr)

@@ -173,7 +173,7 @@ struct tcp {
   struct tcp_route *buckets[TCP_BUCKETS];
   uint32_t route_count;
   struct neap_link routes;        /* Owned, oldest first. */
-  struct neap_link dirty;         /* The routes that tcp_flush() must visit. */
+  struct neap_link dirty;         /* The routes that tcp_send_queued() must visit. */
   struct neap_link unidentified;  /* Owned; the one that sent a frame most recently is last. */
   struct neap_link connect_queue; /* The routes that wait to connect to a seed, oldest first. */
   struct neap_link seed_connects; /* The running connects that have come from that queue. */
@@ -204,7 +204,7 @@ struct neap_peer *tcp_member_at(const struct tcp *tcp, const struct neap_addr *a
 void tcp_send_packet(struct neap_transport *t, const struct neap_addr *to, struct neap_slab *slab,
   const uint8_t *at, uint32_t len, bool background, enum neap_lane lane);
 void tcp_drop_queued(struct neap_transport *t, const struct neap_addr *to);
-void tcp_flush(struct neap_transport *t);
+void tcp_send_queued(struct neap_transport *t);
 void tcp_route_activate(struct tcp *tcp, struct tcp_route *r, struct tcp_connection *c);
 bool tcp_route_on_identified(struct tcp *tcp, struct tcp_connection *c);
 bool tcp_route_accept_rescue(struct tcp *tcp, struct tcp_connection *c);

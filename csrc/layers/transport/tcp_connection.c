@@ -159,7 +159,7 @@ void tcp_send_answer(struct neap_transport *t, const struct neap_buffer *answer,
   if (!c || is_active(c)) {
     tcp_send_packet(
       t, t->source, answer->slab, answer->at, answer->len, background, NEAP_LANE_UNICAST);
-    tcp_flush(t);
+    tcp_send_queued(t);
     return;
   }
   /* A valid packet is now a round trip away, so the connection gets as long as a connect. */

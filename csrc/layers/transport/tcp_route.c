@@ -18,11 +18,11 @@ enum {
   QUEUE_RESERVE = 64000, /* Bytes beyond send_queue for heartbeats and other periodic traffic. */
   /* A packet below this size is copied if it has to wait, so that it does not pin a whole slab. */
   COPY_THRESHOLD = NEAP_SLAB_BYTES / 2,
-  FIFO_BYTES = 64000,   /* Up to this size, a queue keeps the order of frames of different lanes. */
-  FLUSH_BYTES = 256000, /* A queue of this size is written before the turn ends. */
-  REPAIR_ROUNDS = 4,    /* TCP may take this many round trips to repair a burst of loss. */
-  BLACK_HOLE_STALLS = 4, /* They take about 4 s, which is well before an exclusion. */
-  SAFE_SEGMENT = 1024,   /* A size that nearly every path carries (RFC 4821, section 7.2). */
+  FIFO_BYTES = 64000, /* Up to this size, a queue keeps the order of frames of different lanes. */
+  EARLY_SEND_BYTES = 256000, /* A queue of this size is written before the turn ends. */
+  REPAIR_ROUNDS = 4,         /* TCP may take this many round trips to repair a burst of loss. */
+  BLACK_HOLE_STALLS = 4,     /* They take about 4 s, which is well before an exclusion. */
+  SAFE_SEGMENT = 1024,       /* A size that nearly every path carries (RFC 4821, section 7.2). */
 };
 
 /* The delay before another connect doubles with each failure. The maximum is below the timeouts
@@ -253,7 +253,7 @@ void tcp_send_packet(struct neap_transport *t, const struct neap_addr *to, struc
     tcp->reliable_bytes += len + FRAME_COST;
   r->used_at = neap_now(&t->layer);
   mark_dirty(tcp, r);
-  if (is_writable(r) && r->queued_bytes >= neap_min(FLUSH_BYTES, tcp->send_queue / 4))
+  if (is_writable(r) && r->queued_bytes >= neap_min(EARLY_SEND_BYTES, tcp->send_queue / 4))
     t->bundler.urgent = true;
 }
 
@@ -388,7 +388,7 @@ void tcp_on_queue_timer(struct neap_layer *layer, struct neap_timer *timer)
   serve_connect_queue(tcp);
 }
 
-static void flush_route(struct tcp *tcp, struct tcp_route *r)
+static void send_route_queue(struct tcp *tcp, struct tcp_route *r)
 {
   uint64_t now = neap_now(&tcp->t.layer);
   if (!r->end) return;
@@ -402,8 +402,8 @@ static void flush_route(struct tcp *tcp, struct tcp_route *r)
   if (has_foreground_frame(r)) neap_timer_promote(r->active ? &r->active->timer : &r->retry_timer);
 }
 
-/* The transport's flush: writes the queued frames, and starts the connections that they need. */
-void tcp_flush(struct neap_transport *t)
+/* Writes the queued frames, and starts the connections that they need. */
+void tcp_send_queued(struct neap_transport *t)
 {
   struct tcp *tcp = (struct tcp *)t;
   if (tcp->reading) return; /* A turn follows. */
@@ -411,7 +411,7 @@ void tcp_flush(struct neap_transport *t)
   while (!neap_list_empty(&tcp->dirty)) {
     struct tcp_route *r = NEAP_CONTAINER_OF(tcp->dirty.next, struct tcp_route, dirty);
     neap_link_remove(&r->dirty);
-    flush_route(tcp, r);
+    send_route_queue(tcp, r);
   }
   serve_connect_queue(tcp);
 }
@@ -691,7 +691,7 @@ void tcp_route_on_writable(struct tcp *tcp, struct tcp_route *r)
   r->has_connected |= r->active->outgoing;
   if (r->queued_bytes > FIFO_BYTES) record_progress(tcp, r);
   clear_error(r);
-  flush_route(tcp, r);
+  send_route_queue(tcp, r);
 }
 
 /* Called when the active connection of `r` has connected. */

@@ -236,7 +236,7 @@ struct neap_transport {
   /* Drops the packets that wait for `to`. NULL for a transport without such a queue. */
   void (*drop_queued)(struct neap_transport *t, const struct neap_addr *to);
   /* Hands the packets that send_packet has queued to the network. */
-  void (*flush)(struct neap_transport *t);
+  void (*send_queued)(struct neap_transport *t);
   /* The transport has no IP multicast, so a multicast is sent to each destination in turn. */
   bool fan_out;
 
@@ -487,8 +487,8 @@ void neap_transport_send_control(struct neap_transport *t, const struct neap_add
   const struct neap_tp_ext_hdr *hdr, struct neap_slice body, bool background);
 struct neap_buffer neap_transport_address_packet(
   struct neap_transport *t, struct neap_slice multicast, const struct neap_addr *member);
-void neap_transport_flush(struct neap_transport *t);
-void neap_transport_flush_peer(struct neap_transport *t, struct neap_addr_entry *p);
+void neap_transport_send_bundles(struct neap_transport *t);
+void neap_transport_send_bundle(struct neap_transport *t, struct neap_addr_entry *p);
 void neap_transport_bundler_open(struct neap_transport *t);
 void neap_transport_bundler_close(struct neap_transport *t);
 void neap_transport_bundler_check(const struct neap_transport *t);

@@ -197,9 +197,9 @@ static void send_packet(struct neap_transport *t, const struct neap_addr *to,
   world->class->port_send(port, to, slab, at, len, background);
 }
 
-static void flush_port(struct neap_transport *t)
+static void udp_send_queued(struct neap_transport *t)
 {
-  neap_world_of(&t->layer)->class->port_flush(((struct udp *)t)->port);
+  neap_world_of(&t->layer)->class->port_send_queued(((struct udp *)t)->port);
   t->bundler.urgent = false;
 }
 
@@ -260,7 +260,7 @@ static int udp_open(struct neap_layer *layer, struct neap_error *err)
   u->effective_receive_buffer = layer->stack->transport.rx_buffer = u->port->receive_granted;
   u->effective_send_buffer = u->port->send_granted;
   u->t.send_packet = send_packet;
-  u->t.flush = flush_port;
+  u->t.send_queued = udp_send_queued;
   u->t.fan_out = !u->multicast;
   u->t.auto_packet = u->port->mtu;
   u->t.max_datagram = u->port->max_datagram;
@@ -277,14 +277,14 @@ static void udp_down(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct udp *u = (struct udp *)layer;
   neap_transport_down(layer, batch);
-  if (u->t.bundler.urgent) flush_port(&u->t);
+  if (u->t.bundler.urgent) udp_send_queued(&u->t);
 }
 
 static void udp_end_turn(struct neap_layer *layer)
 {
   struct udp *u = (struct udp *)layer;
-  neap_transport_flush(&u->t);
-  flush_port(&u->t);
+  neap_transport_send_bundles(&u->t);
+  udp_send_queued(&u->t);
   update_counters(u);
 }
 
@@ -297,7 +297,7 @@ static void udp_close(struct neap_layer *layer)
 {
   struct udp *u = (struct udp *)layer;
   neap_transport_close(&u->t);
-  flush_port(&u->t);
+  udp_send_queued(&u->t);
   neap_world_of(layer)->class->port_close(u->port);
   u->port = NULL;
 }

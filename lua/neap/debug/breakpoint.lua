@@ -293,7 +293,7 @@ local function collect_events(sim, f)
     print = function(_, event) if event then events[#events + 1] = event end end })
   local ok, problem = pcall(f, events)
   if not t.ended then
-    t:flush()
+    t:print_buffered()
     t:stop()
   end
   if not ok then error(problem, 0) end
@@ -325,7 +325,7 @@ function Sim:step_paused(member)
   end
   local code = core.sim_step(self.handle, name)
   if code < 0 then return nil, errors.code_name(code) end
-  for _, t in ipairs(self.world.traces) do t:flush() end
+  for _, t in ipairs(self.world.traces) do t:print_buffered() end
   self.world:deliver_pending()
   return code == 1
 end

@@ -252,7 +252,7 @@ end
 
 --- Prints the buffered events. Ends the trace if printing fails, as it does when a REPL detaches.
 ---@package
-function Trace:flush()
+function Trace:print_buffered()
   local ok, problem = pcall(print_pending, self)
   if ok then return end
   self:stop()

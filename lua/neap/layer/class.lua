@@ -157,7 +157,7 @@ local quantity = require "neap.base.quantity"
 ---@param self neap.Layer
 ---@param state neap.PeerState
 
---- Called when no layer has messages or events left to process. Flush buffered output here.
+--- Called when no layer has messages or events left to process. Send buffered output here.
 ---@api layer.end_turn
 ---@param self neap.Layer
 

@@ -452,7 +452,7 @@ function layer.run_operation(instance, name, ...)
   end
   local function finish(...)
     finish_call(instance)
-    C.neap_bind_flush(instance.c)
+    C.neap_bind_pass_output(instance.c)
     if type((...)) ~= "table" then return ... end
     return wrap_result((...)), select(2, ...)
   end

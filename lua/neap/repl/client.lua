@@ -57,7 +57,7 @@ end
 local function await(conn, wanted, ms)
   local waited = 0
   while true do
-    conn.writer:flush()
+    conn.writer:send_queued()
     local kind, text, rest = frames.parse(conn.bytes)
     if kind == false then
       conn.closed = true

@@ -29,7 +29,7 @@ local frames = {}
 
 local MAX_TEXT_BYTES = 4000000
 local MAX_HEADER_BYTES = 30
--- Maximum socket writes per Writer:flush, so that a fast peer cannot starve the event loop.
+-- Maximum socket writes per Writer:send_queued, so that a fast peer cannot starve the event loop.
 local MAX_WRITES = 100
 local FRAME_OVERHEAD_BYTES = 64 -- Approximate memory of a queued frame, apart from its bytes.
 
@@ -47,7 +47,7 @@ function frames.writer(fd)
 end
 
 --- Sends queued frames while the socket has room.
-function Writer:flush()
+function Writer:send_queued()
   for _ = 1, MAX_WRITES do
     local frame = self.queue[self.first]
     if not frame then return end
@@ -61,7 +61,7 @@ function Writer:flush()
   end
 end
 
---- Queues a frame and tries to send it. Call Writer:flush until the queue is empty.
+--- Queues a frame and tries to send it. Call Writer:send_queued until the queue is empty.
 ---@param kind string
 ---@param text string
 function Writer:write(kind, text)
@@ -71,7 +71,7 @@ function Writer:write(kind, text)
   self.last = self.last + 1
   self.queued_bytes = self.queued_bytes + #frame + FRAME_OVERHEAD_BYTES
   -- Behind a backlog, the socket is probably still full, so most attempts would be wasted.
-  if self.first == self.last or self.last % MAX_WRITES == 0 then self:flush() end
+  if self.first == self.last or self.last % MAX_WRITES == 0 then self:send_queued() end
 end
 
 --- Discards the queued frames and all later ones. Does not close the socket.

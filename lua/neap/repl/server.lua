@@ -98,7 +98,7 @@ end
 local function disconnect(client, reason)
   if client.closed then return end
   if reason then send(client, "print", "the REPL session has ended: " .. reason .. "\n") end
-  client.writer:flush()
+  client.writer:send_queued()
   client.closed = true
   client.writer:close()
   core.unix_unwatch(client.watch)
@@ -220,7 +220,7 @@ end
 local function serve_client(server, client, is_ready)
   if client.awaiting_done then send_done(client, "done") end
   if not is_ready or client.closed then return end
-  client.writer:flush()
+  client.writer:send_queued()
   update_watch(client)
   handle_requests(server, client) -- Those that have waited for room in the queue.
   if client.closed or is_full(client) then return end

@@ -99,7 +99,7 @@ function snapshot.writer(write, pause)
   return setmetatable({ write = write, pause = pause, buffer = buffer.new(), hash = 0 }, Writer)
 end
 
-local function flush_if_full(self)
+local function write_if_full(self)
   if #self.buffer < CHUNK_BYTES then return end
   self.write(self.buffer:get())
   self.pause()
@@ -113,7 +113,7 @@ local function write_head(self, head)
   end
   bytes[length] = head
   self.buffer:commit(length + 1)
-  flush_if_full(self)
+  write_if_full(self)
 end
 
 local function add_to_hash(self, number, bytes, length)
@@ -133,7 +133,7 @@ local function put_text(self, kind, text)
     local part_length = math.min(length - offset, CHUNK_BYTES)
     add_to_hash(self, 0, part, part_length)
     self.buffer:putcdata(part, part_length)
-    flush_if_full(self)
+    write_if_full(self)
   end
 end
 

@@ -58,7 +58,7 @@ local function write(level, text, fields)
   Logger.check_record("log." .. level, text, fields)
   if LEVELS[level] > logger.level then return end
   logger:write(level, fields and fields.event or "app", text, nil, fields)
-  if not (world and world.in_turn) then logger:flush() end
+  if not (world and world.in_turn) then logger:dispatch() end
 end
 
 --- Logs a record at the level "info". Works with or without neap.run, and does not yield.

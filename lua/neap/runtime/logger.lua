@@ -63,7 +63,7 @@ end
 ---@param changes table valid settings; false restores a default
 ---@param program? Program
 function Logger.configure(changes, program)
-  Logger.of_process():flush()
+  Logger.of_process():dispatch()
   local target = program and program.logger.settings or settings
   for name, value in keys.each(changes) do target[name] = value or nil end -- any order
   for logger in keys.each(loggers) do apply_settings(logger) end -- any order
@@ -72,17 +72,17 @@ end
 --- Sends lines to a REPL instead of standard error, unless the application has set a sink.
 ---@param f function|nil called with each line and record; nil restores standard error
 function Logger:redirect(f)
-  self:flush()
+  self:dispatch()
   self.print = f
   apply_settings(self)
 end
 
 --- Passes the queued records to the sink. Does nothing while a layer is running.
-function Logger:flush()
+function Logger:dispatch()
   if not self.sink or core.in_layer() then return end
-  core.log_flush(self.handle, self.sink)
+  core.log_dispatch(self.handle, self.sink)
   -- A simulated layer that calls neap.log has no current world, so it uses the process's logger.
-  if process_logger and self ~= process_logger then process_logger:flush() end
+  if process_logger and self ~= process_logger then process_logger:dispatch() end
 end
 
 -- C strings end at a NUL. This byte is invalid in UTF-8, so a line shows a replacement character.
@@ -119,7 +119,7 @@ local function encode_fields(fields)
   return unpack(list, 1, count)
 end
 
---- Logs a record. The sink gets it with the next Logger:flush.
+--- Logs a record. The sink gets it with the next Logger:dispatch.
 ---@param level string
 ---@param event string
 ---@param text string
@@ -136,7 +136,7 @@ function Logger.warn_of_luajit()
   if has_warned_of_luajit or not luajit.is_faulty or not jit.status() then return end
   has_warned_of_luajit = true
   Logger.of_process():write("warning", "luajit", luajit.PROBLEM .. "; " .. luajit.ADVICE)
-  Logger.of_process():flush()
+  Logger.of_process():dispatch()
 end
 
 local function check_fields(operation, fields)

@@ -48,7 +48,7 @@ local host -- `{ fd, pid }`: the result of loop.fd, and the process that has cre
 
 local function log(self, level, event, text)
   self.world.logger:write(level, event, text)
-  self.world.logger:flush()
+  self.world.logger:dispatch()
 end
 
 local function has_host() return host ~= nil and host.pid == core.pid() end

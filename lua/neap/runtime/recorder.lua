@@ -326,7 +326,7 @@ function Recorder:idle(limit) self:add { "idle", to = limit } end
 function Recorder:add_error(text, time)
   if self.entries[#self.entries][1] == "raised" then return end
   self:add { "raised", text, time = time or self.world:now() }
-  self:flush()
+  self:write_new_entries()
 end
 
 --- Adds an error message to all active recordings. Called when that error terminates the program.
@@ -380,7 +380,7 @@ end
 local FILE_HEADER = "-- Neap recording, one Lua table per line. Replay it with: neap replay FILE\n"
 
 --- Appends new entries to the file, if there is one. A write error is printed and closes the file.
-function Recorder:flush()
+function Recorder:write_new_entries()
   if not self.file or #self.entries == self.written then return end
   local problem
   for index = self.written + 1, #self.entries do
@@ -444,7 +444,7 @@ function Recorder:record_to(path)
   if not file then errors.raise("cannot write the recording: %s", problem) end
   file:write(FILE_HEADER)
   self.file, self.written, self.path = file, 0, path
-  self:flush()
+  self:write_new_entries()
 end
 
 --- Records the final sim:hash(), with which a replay can detect divergence, and closes the file.
@@ -452,7 +452,7 @@ function Recorder:finish()
   recorders[self] = nil
   local entry = self:add(end_entry(self))
   entry.failure, entry.failed_at = self.failure, self.failed_at -- A failed scenario sets these.
-  self:flush()
+  self:write_new_entries()
   if not self.file then return end
   self.file:close()
   self.file = nil

@@ -182,7 +182,7 @@ end
 
 local function report_timeout(self, text)
   self.world.logger:write("error", "shutdown", text)
-  self.world.logger:flush()
+  self.world.logger:dispatch()
   self.timeout_error = self.timeout_error or "incomplete shutdown: " .. text
 end
 

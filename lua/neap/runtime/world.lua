@@ -295,7 +295,7 @@ function World:finish()
   core.finish(self.handle)
   self.pointer, self.armed = nil, false
   self:release_classes()
-  self.logger:flush()
+  self.logger:dispatch()
 end
 
 --- Tests whether this is a real world that the process has inherited through a fork.
@@ -655,7 +655,7 @@ function World:log_caught_error(event, text, member)
   local is_off = self.logger.level == Logger.CONSTANTS.level.off
   local logger = is_off and Logger.of_process() or self.logger
   logger:write("error", event, text, member)
-  logger:flush()
+  logger:dispatch()
 end
 
 --- Logs an unhandled error and stores it for World:raise_errors. If there are several runs, an
@@ -674,7 +674,7 @@ function World:report_error(text, channel, owner)
     if own.name == member.name then own:on_coroutine_error(text) end
   end
   self.logger:write("error", "unhandled_error", text, member)
-  self.logger:flush()
+  self.logger:dispatch()
 end
 
 --- Reports the errors that Lua layers have raised. C has already paused their protocol stacks.
@@ -687,7 +687,7 @@ function World:report_layer_failures()
     self.has_failed_layer = true
     self.logger:write("error", "layer_failed", text:match "[^\n]*", channel,
       { layer = failure.layer })
-    self.logger:flush()
+    self.logger:dispatch()
     if channel then
       channel:on_layer_failure(text, failure.layer)
     else -- The channel has closed, or has failed to open.
@@ -773,10 +773,10 @@ local function wake_sleepers(world)
   return sleepers[1] and sleepers[1].at or FOREVER
 end
 
-local function flush_output(world)
-  world.logger:flush()
+local function emit_output(world)
+  world.logger:dispatch()
   local traces = world.traces
-  for index = #traces, 1, -1 do traces[index]:flush() end
+  for index = #traces, 1, -1 do traces[index]:print_buffered() end
 end
 
 --- Does the Lua side's share of one iteration, for a world whose event loop runs in C: resumes the
@@ -785,7 +785,7 @@ function World:run_due()
   wake_sleepers(self)
   self:run_ready()
   if self.repl_server then self.repl_server:serve() end
-  flush_output(self)
+  emit_output(self)
 end
 
 local function next_due(world)
@@ -863,7 +863,7 @@ local function run_engine(world, limit, settle, stepping)
     and core.run(world.handle, limit, settle, stepping.once, stepping.steps, stepping.items)
     or core.step(world.handle, limit)
   world.suspended = outcome == "stop"
-  flush_output(world)
+  emit_output(world)
   if outcome == "livelock" then
     raise_livelock(world, "layers, timers or callbacks keep creating work without any delay")
   end
@@ -903,7 +903,7 @@ end
 function World:step(goal, due, settle, stepping)
   local player, recorder = self.player, self.recorder
   if player then due = math.min(due, player:next_time()) end
-  if recorder then recorder:flush() end
+  if recorder then recorder:write_new_entries() end
   local limit = math.min(goal, due)
   local outcome = run_sampled(self, limit, settle, stepping)
   self.quiet = outcome ~= "work"
