@@ -187,17 +187,17 @@ NEAP_EXPORT void neap_wire_fill(
 NEAP_EXPORT int neap_wire_put(
   struct neap_wire *wire, int protocol, int class, struct neap_wire_hdr *hdr)
 {
-  unsigned number, variant;
-  if (!neap_registry_find(&wire->registry, (uint16_t)protocol, (uint16_t)class, &number, &variant))
+  unsigned number, form;
+  if (!neap_registry_find(&wire->registry, (uint16_t)protocol, (uint16_t)class, &number, &form))
     return 0;
   const struct neap_slot *slot = &wire->registry.slots[number];
   if (wire->msg->present >> number & 1) return 0;
   wire->msg->present |= (uint64_t)1 << number;
-  *neap_slot_variant(slot, wire->msg) = (uint8_t)variant;
+  *neap_slot_form(slot, wire->msg) = (uint8_t)form;
   *neap_slot_fingerprint(slot, wire->msg) = 0;
   wire->arrival.order[wire->arrival.order_count++] = (uint8_t)number;
   memset(neap_slot_at(slot, wire->msg), 0, slot->size);
-  neap_wire_describe_header(hdr, &slot->variants[variant], neap_slot_at(slot, wire->msg));
+  neap_wire_describe_header(hdr, &slot->forms[form], neap_slot_at(slot, wire->msg));
   return 1;
 }
 

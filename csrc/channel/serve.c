@@ -65,7 +65,7 @@ void neap_calls_put_header(struct neap_msg *m, const struct neap_send *send, boo
   struct neap_correlator_many_hdr hdr = {
     .type = (int8_t)send->call_type, .id = send->call_id, .correlator = (int16_t)send->correlator};
   m->present |= (uint64_t)1 << number;
-  *neap_slot_variant(slot, m) = 0;
+  *neap_slot_form(slot, m) = 0;
   if (!excludes_self) {
     *(struct neap_correlator_hdr *)neap_slot_at(slot, m) =
       (struct neap_correlator_hdr){.type = hdr.type, .id = hdr.id, .correlator = hdr.correlator};

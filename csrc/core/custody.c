@@ -531,7 +531,7 @@ void neap_msg_inherit(struct neap_msg *m, const struct neap_msg *original)
   if (!original->custody->up && !original->to && original->present >> NEAP_SLOT_CALL & 1) {
     const struct neap_slot *slot = &m->stack->registry.slots[NEAP_SLOT_CALL];
     m->present |= 1u << NEAP_SLOT_CALL; /* For the same reason as in neap_nested_wrap(). */
-    *neap_slot_variant(slot, m) = 0;
+    *neap_slot_form(slot, m) = 0;
     memcpy(neap_slot_at(slot, m), neap_slot_at(slot, original), slot->size);
   }
   neap_custody_on_clone(original, m);

@@ -38,7 +38,7 @@
 /* Version of the plug-in interface. Increment it on every incompatible change. */
 enum { NEAP_ABI = 25 };
 
-/* Maximum number of headers per layer. Variants (the same fields under different wire ids) count
+/* Maximum number of headers per layer. Forms (the same fields under different wire ids) count
  * once. */
 enum { NEAP_LAYER_HEADERS = 6 };
 
@@ -369,25 +369,25 @@ static inline bool neap_batch_has(
 }
 
 /* Defines accessors for `struct hdr`, the layer's header number `n`. Headers are numbered from 0 in
- * the order of class->headers, and the variants of one header share a number.
+ * the order of class->headers, and the forms of one header share a number.
  *
- *   hdr_put(m, layer)             Adds the header as variant 0 and returns it uninitialized.
- *   hdr_put_variant(m, layer, v)  Adds the header as variant `v` and returns it uninitialized.
+ *   hdr_put(m, layer)             Adds the header as form 0 and returns it uninitialized.
+ *   hdr_put_form(m, layer, f)     Adds the header as form `f` and returns it uninitialized.
  *   hdr_get(m, layer)             Returns the header, or NULL if `m` does not carry it.
- *   hdr_variant(m, layer)         Returns the variant of a header that is present.
+ *   hdr_form(m, layer)            Returns the form of a header that is present.
  *   hdr_remove(m, layer)          Removes the header. */
 #define NEAP_HEADER_ACCESSORS(hdr, n)                                                              \
-  __attribute__((unused)) static inline struct hdr *hdr##_put_variant(                             \
-    struct neap_msg *m, const struct neap_layer *layer, uint8_t variant)                           \
+  __attribute__((unused)) static inline struct hdr *hdr##_put_form(                                \
+    struct neap_msg *m, const struct neap_layer *layer, uint8_t form)                              \
   {                                                                                                \
     m->present |= (uint64_t)1 << layer->slots[n];                                                  \
-    *((uint8_t *)m + layer->at[n] - NEAP_SLOT_PREFIX) = variant;                                   \
+    *((uint8_t *)m + layer->at[n] - NEAP_SLOT_PREFIX) = form;                                      \
     return (struct hdr *)(void *)((uint8_t *)m + layer->at[n]);                                    \
   }                                                                                                \
   __attribute__((unused)) static inline struct hdr *hdr##_put(                                     \
     struct neap_msg *m, const struct neap_layer *layer)                                            \
   {                                                                                                \
-    return hdr##_put_variant(m, layer, 0);                                                         \
+    return hdr##_put_form(m, layer, 0);                                                            \
   }                                                                                                \
   __attribute__((unused)) static inline const struct hdr *hdr##_get(                               \
     const struct neap_msg *m, const struct neap_layer *layer)                                      \
@@ -395,7 +395,7 @@ static inline bool neap_batch_has(
     if (!(m->present >> layer->slots[n] & 1)) return NULL;                                         \
     return (const struct hdr *)(const void *)((const uint8_t *)m + layer->at[n]);                  \
   }                                                                                                \
-  __attribute__((unused)) static inline uint8_t hdr##_variant(                                     \
+  __attribute__((unused)) static inline uint8_t hdr##_form(                                        \
     const struct neap_msg *m, const struct neap_layer *layer)                                      \
   {                                                                                                \
     return *((const uint8_t *)m + layer->at[n] - NEAP_SLOT_PREFIX);                                \

@@ -17,7 +17,7 @@ _Static_assert(offsetof(struct neap_msg, hdrs) == sizeof(struct neap_msg),
 _Static_assert(
   NEAP_SLOT_PREFIX + NEAP_HEADER_MAX <= NEAP_MSG_PART_USABLE, "a slot must fit a part");
 _Static_assert(NEAP_SLOTS_MAX <= 64, "each slot needs a bit in neap_msg.present");
-_Static_assert(NEAP_SLOTS_MAX << 8 <= UINT16_MAX, "slot and variant must fit in an index entry");
+_Static_assert(NEAP_SLOTS_MAX << 8 <= UINT16_MAX, "slot and form must fit in an index entry");
 
 void neap_registry_init(struct neap_registry *registry)
 {
@@ -38,7 +38,7 @@ static uint16_t *find_bucket(
   unsigned at = hash(protocol, class);
   while (registry->index[at]) {
     unsigned entry = registry->index[at] - 1u;
-    const struct neap_header *header = &registry->slots[entry >> 8].variants[entry & 255];
+    const struct neap_header *header = &registry->slots[entry >> 8].forms[entry & 255];
     if (header->protocol == protocol && header->class == class) break;
     at = (at + 1) % NEAP_REGISTRY_BUCKETS;
   }
@@ -46,12 +46,12 @@ static uint16_t *find_bucket(
 }
 
 bool neap_registry_find(const struct neap_registry *registry, uint16_t protocol, uint16_t class,
-  unsigned *slot, unsigned *variant)
+  unsigned *slot, unsigned *form)
 {
   uint16_t entry = *find_bucket(registry, protocol, class);
   if (!entry) return false;
   *slot = (entry - 1u) >> 8;
-  *variant = (entry - 1u) & 255;
+  *form = (entry - 1u) & 255;
   return true;
 }
 
@@ -91,23 +91,22 @@ static bool has_valid_items(const struct neap_header *def)
 static int check_definitions(
   const struct neap_registry *registry, const struct neap_header *defs, char *reason, size_t size)
 {
-  uint32_t slots = registry->count, variants = registry->variant_count, in_slot = 0;
+  uint32_t slots = registry->count, forms = registry->form_count, in_slot = 0;
   for (const struct neap_header *def = defs; def->name; def++) {
-    unsigned slot, variant;
-    if (neap_registry_find(registry, def->protocol, def->class, &slot, &variant)) {
+    unsigned slot, form;
+    if (neap_registry_find(registry, def->protocol, def->class, &slot, &form)) {
       char detail[128];
       snprintf(detail, sizeof detail, "has ids that %s already uses; give it another id",
-        registry->slots[slot].variants[variant].name);
+        registry->slots[slot].forms[form].name);
       return refuse(reason, size, def, detail);
     }
     for (const struct neap_header *other = defs; other < def; other++)
       if (other->protocol == def->protocol && other->class == def->class)
         return refuse(reason, size, def, "is declared twice");
-    bool is_variant = def > defs && neap_header_same(def - 1, def);
-    in_slot = is_variant ? in_slot + 1 : 1;
-    slots += !is_variant;
-    if (slots > NEAP_SLOTS_MAX || ++variants > NEAP_REGISTRY_BUCKETS / 2 ||
-        in_slot > NEAP_VARIANTS_MAX)
+    bool is_further_form = def > defs && neap_header_same(def - 1, def);
+    in_slot = is_further_form ? in_slot + 1 : 1;
+    slots += !is_further_form;
+    if (slots > NEAP_SLOTS_MAX || ++forms > NEAP_REGISTRY_BUCKETS / 2 || in_slot > NEAP_FORMS_MAX)
       return refuse(reason, size, def, "cannot be added: the stack has too many headers");
     if (def->size > NEAP_HEADER_MAX)
       return refuse(reason, size, def, "is larger than NEAP_HEADER_MAX bytes");
@@ -187,7 +186,7 @@ static struct neap_slot *add_slot(
   unsigned field_count = 0;
   slot->owner = (uint8_t)owner;
   slot->owner_index = (uint16_t)number;
-  slot->variants = def;
+  slot->forms = def;
   slot->size = def->size;
   for (const struct neap_header *other = def + 1; other->is_alternative; other++)
     slot->size = (uint16_t)neap_max(slot->size, other->size);
@@ -220,7 +219,7 @@ int neap_registry_add(struct neap_registry *registry, const struct neap_header *
     if (neap_header_field(def, "seqno"))
       registry->seqno_mask |= (uint64_t)1 << (registry->count - 1);
     slot->count++;
-    registry->variant_count++;
+    registry->form_count++;
   }
   sort_slots(registry);
   return 0;
@@ -254,16 +253,16 @@ static bool has_same_fields(const struct neap_header *old, const struct neap_hea
 static int reuse_slots(const struct neap_registry *registry, const struct neap_header *defs,
   uint8_t *slots, char *reason, size_t size)
 {
-  unsigned headers = 0, variants = 0, slot, variant;
+  unsigned headers = 0, forms = 0, slot, form;
   for (const struct neap_header *def = defs; def->name; def++) {
-    bool is_variant = def > defs && neap_header_same(def - 1, def);
-    variants = is_variant ? variants + 1 : 0;
-    if (!neap_registry_find(registry, def->protocol, def->class, &slot, &variant) ||
-        variant != variants || (is_variant && slot != slots[headers - 1]) ||
-        !has_same_fields(&registry->slots[slot].variants[variant], def))
+    bool is_further_form = def > defs && neap_header_same(def - 1, def);
+    forms = is_further_form ? forms + 1 : 0;
+    if (!neap_registry_find(registry, def->protocol, def->class, &slot, &form) || form != forms ||
+        (is_further_form && slot != slots[headers - 1]) ||
+        !has_same_fields(&registry->slots[slot].forms[form], def))
       return refuse(reason, size, def,
         "differs from an earlier header with these ids, which old messages may still carry");
-    if (!is_variant) slots[headers++] = (uint8_t)slot;
+    if (!is_further_form) slots[headers++] = (uint8_t)slot;
   }
   return 0;
 }
@@ -271,8 +270,8 @@ static int reuse_slots(const struct neap_registry *registry, const struct neap_h
 int neap_registry_extend(struct neap_registry *registry, const struct neap_header *defs,
   uint8_t *slots, char *reason, size_t size)
 {
-  unsigned slot, variant;
-  if (neap_registry_find(registry, defs->protocol, defs->class, &slot, &variant))
+  unsigned slot, form;
+  if (neap_registry_find(registry, defs->protocol, defs->class, &slot, &form))
     return reuse_slots(registry, defs, slots, reason, size);
 
   struct neap_registry grown = *registry;
@@ -289,9 +288,9 @@ int neap_registry_extend(struct neap_registry *registry, const struct neap_heade
 uint64_t neap_registry_mask(const struct neap_registry *registry, const struct neap_header *defs)
 {
   uint64_t mask = 0;
-  unsigned slot, variant;
+  unsigned slot, form;
   for (const struct neap_header *def = defs; def && def->name; def++)
-    if (neap_registry_find(registry, def->protocol, def->class, &slot, &variant))
+    if (neap_registry_find(registry, def->protocol, def->class, &slot, &form))
       mask |= (uint64_t)1 << slot;
   return mask;
 }

@@ -1,11 +1,11 @@
 /* The header registry: maps the wire ids of a stack's headers to slots in a message descriptor.
  *
  * Every descriptor has one slot per header type, at a fixed offset. Headers with the same fields
- * but different ids (such as those of NAKACK2 and NAKACK3) are variants of one header and share a
+ * but different ids (such as those of NAKACK2 and NAKACK3) are forms of one header and share a
  * slot. So do the message kinds of a Lua layer, whose slot is as large as the largest of them. The
- * first byte of the slot's prefix records the variant:
+ * first byte of the slot's prefix records the form:
  *
- *     m->hdrs:  [variant, padding][struct neap_nak_hdr][variant, padding][struct neap_rsvp_hdr]
+ *     m->hdrs:  [form, padding][struct neap_nak_hdr][form, padding][struct neap_rsvp_hdr]
  *                                 ^ slots[0].at                          ^ slots[1].at
  *
  * Slots are never removed or moved. A slot whose layer was removed from a running stack, or is
@@ -22,7 +22,7 @@
 
 enum {
   NEAP_SLOTS_MAX = 64,
-  NEAP_VARIANTS_MAX = 255, /* Maximum number of headers that share a slot. */
+  NEAP_FORMS_MAX = 255, /* Maximum number of headers that share a slot. */
   NEAP_REGISTRY_BUCKETS = 2048,
   /* Number of bytes reserved before each header struct in a message. Some protocols, such as
    * NAKACK2 and NAKACK3, share one struct; the first byte tells them apart. */
@@ -49,7 +49,7 @@ enum { NEAP_SLOT_CALL, NEAP_SLOT_CALL_MANY, NEAP_CALL_HEADERS = 3 };
 
 struct neap_slot {
   uint32_t at;                /* Offset of the header struct from the start of struct neap_msg. */
-  uint8_t count;              /* Number of entries in `variants`. */
+  uint8_t count;              /* Number of entries in `forms`. */
   uint8_t owner;              /* Index in the stack of the header's layer; 0 is the top. */
   uint16_t owner_index;       /* Index among the headers of the owning layer. */
   uint16_t field_count, size; /* Length of `fields`, and size of the header struct in bytes. */
@@ -58,8 +58,8 @@ struct neap_slot {
   /* 1-based index in `fields` of the u32 field named "count", or 0. Like a seqno, it is expected to
    * change with every message. */
   uint8_t counter;
-  const struct neap_field *fields;    /* NULL if the variants differ; see neap_slot_fields(). */
-  const struct neap_header *variants; /* Borrowed; consecutive entries of a layer's table. */
+  const struct neap_field *fields; /* NULL if the forms differ; see neap_slot_fields(). */
+  const struct neap_header *forms; /* Borrowed; consecutive entries of a layer's table. */
 };
 
 struct neap_registry {
@@ -75,9 +75,9 @@ struct neap_registry {
   uint64_t unowned_mask; /* The slots that belong to no layer of the stack. */
   /* Number of registered pairs of protocol id and class id. It is limited to half the size of the
    * hash table `index`. */
-  uint32_t variant_count;
+  uint32_t form_count;
   /* Hash table that finds a header by its protocol id and class id. The value (s << 8 | v) + 1
-   * refers to slots[s].variants[v], and 0 marks an empty bucket. */
+   * refers to slots[s].forms[v], and 0 marks an empty bucket. */
   uint16_t index[NEAP_REGISTRY_BUCKETS];
 };
 
@@ -111,9 +111,9 @@ void neap_registry_set_owners(
 
 /* Looks up a header by its wire ids, and returns false if it is unknown. Sets *slot to its index in
  * registry->slots. Headers with the same fields, such as NAKACK2 and NAKACK3, share a slot;
- * *variant tells them apart. */
+ * *form tells them apart. */
 bool neap_registry_find(const struct neap_registry *registry, uint16_t protocol, uint16_t class,
-  unsigned *slot, unsigned *variant);
+  unsigned *slot, unsigned *form);
 
 /* Returns the address of the slot's header struct in `m`, whether or not the header is present. */
 static inline void *neap_slot_at(const struct neap_slot *slot, const struct neap_msg *m)
@@ -121,9 +121,9 @@ static inline void *neap_slot_at(const struct neap_slot *slot, const struct neap
   return (char *)m + slot->at;
 }
 
-/* Returns the address of the byte in `m` that records which variant of the slot's header it
+/* Returns the address of the byte in `m` that records which form of the slot's header it
  * carries, for example NAKACK2 or NAKACK3. */
-static inline uint8_t *neap_slot_variant(const struct neap_slot *slot, const struct neap_msg *m)
+static inline uint8_t *neap_slot_form(const struct neap_slot *slot, const struct neap_msg *m)
 {
   return (uint8_t *)m + slot->at - NEAP_SLOT_PREFIX;
 }
@@ -139,7 +139,7 @@ static inline uint32_t *neap_slot_fingerprint(
 static inline const struct neap_header *neap_slot_header(
   const struct neap_slot *slot, const struct neap_msg *m)
 {
-  return &slot->variants[*neap_slot_variant(slot, m)];
+  return &slot->forms[*neap_slot_form(slot, m)];
 }
 
 /* Returns the fields of the header that `m` carries in the slot, and their number in `*count`. */

@@ -417,7 +417,7 @@ static int report_unknown_field(
   struct neap_suggestion suggestion = neap_suggestion_for(edit->field);
   for (uint64_t mask = m->present; mask; mask &= mask - 1) {
     const struct neap_slot *slot = &registry->slots[__builtin_ctzll(mask)];
-    if (strcmp(slot->variants[0].name, edit->header) != 0) continue;
+    if (strcmp(slot->forms[0].name, edit->header) != 0) continue;
     header = true;
     unsigned count;
     const struct neap_field *fields = neap_slot_fields(slot, m, &count);
@@ -541,7 +541,7 @@ int neap_held_edit(struct neap_world *world, uint32_t index, const struct neap_h
   recount(neap_held(world));
   for (uint64_t mask = m->present; mask; mask &= mask - 1) {
     const struct neap_slot *slot = &registry->slots[__builtin_ctzll(mask)];
-    if (strcmp(slot->variants[0].name, field->header) != 0) continue;
+    if (strcmp(slot->forms[0].name, field->header) != 0) continue;
     const struct neap_field *found = neap_header_field(neap_slot_header(slot, m), field->field);
     if (found) return edit_field(m, slot, found, field, reason, size);
   }

@@ -5,13 +5,12 @@
 static bool has_header(const struct neap_registry *registry, const struct neap_batch *batch,
   const struct neap_cover_point *point)
 {
-  unsigned index, variant;
-  if (!neap_registry_find(
-        registry, point->header->protocol, point->header->class, &index, &variant))
+  unsigned index, form;
+  if (!neap_registry_find(registry, point->header->protocol, point->header->class, &index, &form))
     return false;
   const struct neap_slot *slot = &registry->slots[index];
   for (const struct neap_msg *m = batch->first; m; m = m->next) {
-    if (!(m->present >> index & 1) || *neap_slot_variant(slot, m) != variant) continue;
+    if (!(m->present >> index & 1) || *neap_slot_form(slot, m) != form) continue;
     if (point->value < 0 || !slot->type) return true;
     const struct neap_field *type = &slot->fields[slot->type - 1];
     if (neap_field_number(type, neap_slot_at(slot, m)) == point->value) return true;

@@ -183,11 +183,11 @@ static bool field_known(
   for (uint32_t s = 0; s < registry->count; s++) {
     const struct neap_slot *slot = &registry->slots[s];
     for (unsigned f = 0; f < slot->count; f++) {
-      if (layer && strcmp(layer, slot->variants[f].name) != 0) continue;
-      const struct neap_field *field = neap_header_field(&slot->variants[f], term->name);
+      if (layer && strcmp(layer, slot->forms[f].name) != 0) continue;
+      const struct neap_field *field = neap_header_field(&slot->forms[f], term->name);
       if (field && comparable(field, term)) return true;
-      if (names_value(term, &slot->variants[f])) return true;
-      if (slot->variants[f].label && term->text && !strcmp(term->name, "type")) return true;
+      if (names_value(term, &slot->forms[f])) return true;
+      if (slot->forms[f].label && term->text && !strcmp(term->name, "type")) return true;
     }
   }
   return false;
@@ -203,7 +203,7 @@ static int report_unknown_field(const struct neap_registry *registry, const char
   for (unsigned r = 0; reserved[r]; r++) neap_suggestion_consider(&suggestion, reserved[r]);
   for (uint32_t s = 0; s < registry->count; s++) {
     for (unsigned v = 0; v < registry->slots[s].count; v++) {
-      const struct neap_header *header = &registry->slots[s].variants[v];
+      const struct neap_header *header = &registry->slots[s].forms[v];
       unsigned count;
       const struct neap_field *fields = neap_header_fields(header, &count);
       if (layer && strcmp(layer, header->name) != 0) continue;
@@ -233,7 +233,7 @@ static int validate_layer(
   struct neap_suggestion suggestion = neap_suggestion_for(layer);
   for (uint32_t s = 0; s < registry->count; s++) {
     for (unsigned f = 0; f < registry->slots[s].count; f++) {
-      const char *name = registry->slots[s].variants[f].name;
+      const char *name = registry->slots[s].forms[f].name;
       if (!strcmp(name, layer)) return 0;
       neap_suggestion_consider(&suggestion, name);
     }
@@ -251,13 +251,13 @@ static int validate_type(const struct neap_registry *registry, const char *layer
   for (uint32_t s = 0; s < registry->count; s++) {
     const struct neap_slot *slot = &registry->slots[s];
     for (unsigned f = 0; f < slot->count; f++) {
-      if (layer && strcmp(layer, slot->variants[f].name) != 0) continue;
-      if (names_header(term, &slot->variants[f]) || names_value(term, &slot->variants[f])) return 0;
-      if (slot->variants[f].label) neap_suggestion_consider(&suggestion, slot->variants[f].label);
+      if (layer && strcmp(layer, slot->forms[f].name) != 0) continue;
+      if (names_header(term, &slot->forms[f]) || names_value(term, &slot->forms[f])) return 0;
+      if (slot->forms[f].label) neap_suggestion_consider(&suggestion, slot->forms[f].label);
       for (int type = 0; type <= TYPES_MAX; type++) {
-        const char *type_name = neap_header_type_name(&slot->variants[f], type);
+        const char *type_name = neap_header_type_name(&slot->forms[f], type);
         if (!type_name) continue;
-        if (neap_header_type_matches(&slot->variants[f], type, term->text)) return 0;
+        if (neap_header_type_matches(&slot->forms[f], type, term->text)) return 0;
         neap_suggestion_consider(&suggestion, type_name);
       }
     }

@@ -137,7 +137,7 @@ static void refresh_header_cache(struct neap_packet_buffer *b, const struct neap
   b->payload_mask = 0;
   b->state_mask = 0;
   for (unsigned i = 0; i < registry->count; i++) {
-    const struct neap_header *header = &registry->slots[i].variants[0];
+    const struct neap_header *header = &registry->slots[i].forms[0];
     if (has_protocol_payload(header)) b->payload_mask |= UINT64_C(1) << i;
     if (header->class == NEAP_EXT_STATE) b->state_mask = UINT64_C(1) << i;
   }

@@ -70,7 +70,7 @@ static uint64_t seqno_headers(const struct neap_registry *registry, const struct
 {
   uint64_t all = m->present & registry->seqno_mask, builtin = all;
   for (uint64_t mask = all; mask; mask &= mask - 1)
-    if (registry->slots[__builtin_ctzll(mask)].variants[0].protocol >= NEAP_USER_HEADERS)
+    if (registry->slots[__builtin_ctzll(mask)].forms[0].protocol >= NEAP_USER_HEADERS)
       builtin &= ~(mask & -mask);
   return builtin ? builtin : all;
 }
@@ -93,7 +93,7 @@ static uint64_t seqno_of(const struct neap_registry *registry, const struct neap
 static uint64_t transport_mask(const struct neap_registry *registry)
 {
   for (unsigned i = 0; i < registry->count; i++)
-    if (registry->slots[i].variants[0].protocol == NEAP_P_TP) return UINT64_C(1) << i;
+    if (registry->slots[i].forms[0].protocol == NEAP_P_TP) return UINT64_C(1) << i;
   return 0;
 }
 

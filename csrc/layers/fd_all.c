@@ -93,7 +93,7 @@ enum {
   REPORTS_PER_TIMEOUT = 8,
 };
 
-/* Values of the `protocol` parameter, and variants of the heartbeat header. */
+/* Values of the `protocol` parameter, and forms of the heartbeat header. */
 enum { FD_ALL3, FD_ALL, FD_ALL2 };
 
 NEAP_HEADER_ACCESSORS(neap_heartbeat_hdr, 0);
@@ -301,7 +301,7 @@ static void send_heartbeat(struct fd_all *f, struct neap_peer *to)
     m->marks |= NEAP_EXPEDITED;
   else
     f->heartbeat_at = neap_now(&f->layer);
-  neap_heartbeat_hdr_put_variant(m, &f->layer, (uint8_t)f->protocol);
+  neap_heartbeat_hdr_put_form(m, &f->layer, (uint8_t)f->protocol);
   neap_pass_down_msg(&f->layer, m);
 }
 
@@ -500,7 +500,7 @@ static void send_link_message(struct fd_all *f, struct neap_peer *to, struct nea
     neap_msg_init_body(m, bytes, neap_written(&w, bytes));
     hdr.members = neap_msg_split_body(m, 0);
   }
-  neap_heartbeat_hdr_put_variant(m, &f->layer, (uint8_t)f->protocol);
+  neap_heartbeat_hdr_put_form(m, &f->layer, (uint8_t)f->protocol);
   *neap_link_hdr_put(m, &f->layer) = hdr;
   neap_pass_down_msg(&f->layer, m);
 }

@@ -146,8 +146,8 @@ struct frag {
 NEAP_HEADER_ACCESSORS(neap_frag_hdr, 0);
 NEAP_HEADER_ACCESSORS(neap_frag3_hdr, 1);
 
-/* Variants of neap_frag_hdr, in the order of neap_frag_headers. */
-enum { VARIANT_FRAG2, VARIANT_FRAG4 };
+/* Forms of neap_frag_hdr, in the order of neap_frag_headers. */
+enum { FORM_FRAG2, FORM_FRAG4 };
 
 #define AT(member) offsetof(struct frag, member)
 static const struct neap_attr frag_attrs[] = {
@@ -240,8 +240,8 @@ static void put_header(struct frag *f, struct neap_msg *fragment, struct neap_fr
     fragment->type = NEAP_TYPE_FRAGMENT;
     hdr.encoded = false;
   }
-  uint8_t variant = f->protocol == FRAG4 ? VARIANT_FRAG4 : VARIANT_FRAG2;
-  *neap_frag_hdr_put_variant(fragment, &f->layer, variant) = hdr;
+  uint8_t form = f->protocol == FRAG4 ? FORM_FRAG4 : FORM_FRAG2;
+  *neap_frag_hdr_put_form(fragment, &f->layer, form) = hdr;
 }
 
 /* ---- Partial messages ---- */

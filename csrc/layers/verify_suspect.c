@@ -67,7 +67,7 @@ enum { DOUBT_RECONNECT_TIMEOUTS = 3 };
 /* A failure detector's detection time is at least this many heartbeat intervals; see fd_all.c. */
 enum { MIN_HEARTBEATS_PER_DETECTION = 12 };
 
-/* Values of the `protocol` parameter, and variants of the header. */
+/* Values of the `protocol` parameter, and forms of the header. */
 enum { VERIFY_SUSPECT2, VERIFY_SUSPECT };
 
 NEAP_HEADER_ACCESSORS(neap_verify_hdr, 0);
@@ -140,7 +140,7 @@ static void send_message(struct verify_suspect *v, struct neap_peer *to, int16_t
 {
   struct neap_msg *m = neap_msg_new_internal(&v->layer, to, 0);
   m->marks |= NEAP_EXPEDITED;
-  *neap_verify_hdr_put_variant(m, &v->layer, (uint8_t)v->protocol) =
+  *neap_verify_hdr_put_form(m, &v->layer, (uint8_t)v->protocol) =
     (struct neap_verify_hdr){.type = type, .from = neap_self(&v->layer)->addr};
   neap_pass_down_msg(&v->layer, m);
 }

@@ -167,8 +167,8 @@ struct neap_field {
 typedef const struct neap_field *neap_fields(unsigned *count);
 
 /* Definition of a protocol header. Consecutive table entries with the same fields, such as NAKACK2
- * and NAKACK4, are called variants. They share one struct in a message, and the message records
- * which variant it carries. */
+ * and NAKACK4, are its *forms*. They share one struct in a message, and the message records
+ * which form it carries. */
 struct neap_header {
   const char *name; /* Protocol name shown by `neap decode`, such as "nakack". */
   /* The protocol id and the class id (JGroups magic number) that precede the header on the wire.
@@ -182,7 +182,7 @@ struct neap_header {
   const char *purpose;
   const struct neap_field *dynamic_fields; /* Fields of a header defined at run time; borrowed. */
   unsigned dynamic_count;
-  /* Makes this header a variant of the previous one although their fields differ, as for the
+  /* Makes this header a form of the previous one although their fields differ, as for the
    * message kinds of a Lua layer. Both must be defined at run time. */
   bool is_alternative;
   /* The encoding ends with a u32, the sender's hash of its Lua layer's declarations and members,
@@ -201,7 +201,7 @@ NEAP_EXPORT const struct neap_field *neap_header_fields(
 NEAP_EXPORT const struct neap_field *neap_header_field(
   const struct neap_header *header, const char *name);
 
-/* Returns true if the consecutive table entries `a` and `b` are variants of one header. */
+/* Returns true if the consecutive table entries `a` and `b` are forms of one header. */
 bool neap_header_same(const struct neap_header *a, const struct neap_header *b);
 
 /* First ids of Neap's extension headers and of user-defined headers. */

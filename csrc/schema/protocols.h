@@ -303,7 +303,7 @@ enum neap_state_type {
   FIELD(ip_opt, physical_addr, "TCP address from which to fetch the state")
 NEAP_HEADER(neap_stream_state_hdr, NEAP_STREAM_STATE_HDR)
 
-/* Reliable multicast. The variants are NAKACK2, NAKACK3 and NAKACK4; NAKACK2 has no acks. */
+/* Reliable multicast. The forms are NAKACK2, NAKACK3 and NAKACK4; NAKACK2 has no acks. */
 #define NEAP_NAK_HDR(FIELD, WHEN)                                                                  \
   FIELD(i8, type, "1 message, 2 request, 3 retransmission, 4 highest seqno, 5 ack")                \
   WHEN(clong, seqno, type, NEAP_IN(1) | NEAP_IN(3) | NEAP_IN(4) | NEAP_IN(5), "multicast seqno")   \
@@ -317,7 +317,7 @@ enum neap_nak_type {
   NEAP_NAK_HIGHEST = 4,
   NEAP_NAK_ACK = 5,
 };
-enum neap_nak_variant { NEAP_NAK_VARIANT_2, NEAP_NAK_VARIANT_3, NEAP_NAK_VARIANT_4 };
+enum neap_nak_form { NEAP_NAK_FORM_2, NEAP_NAK_FORM_3, NEAP_NAK_FORM_4 };
 
 /* The fields of struct neap_checkpoint, for the set of header types `echoes` and the type
  * `checkpoint`. */
@@ -372,8 +372,8 @@ static inline bool neap_nak_has_echo(const struct neap_nak_ext_hdr *ext)
   return ext && (ext->type == NEAP_NAK_ECHO || ext->type == NEAP_NAK_PARITY_ECHO);
 }
 
-/* Reliable unicast. The variants are UNICAST3 and UNICAST4. */
-enum neap_uni_variant { NEAP_UNI_VARIANT_3, NEAP_UNI_VARIANT_4 };
+/* Reliable unicast. The forms are UNICAST3 and UNICAST4. */
+enum neap_uni_form { NEAP_UNI_FORM_3, NEAP_UNI_FORM_4 };
 #define NEAP_UNI_HDR(FIELD, WHEN)                                                                  \
   FIELD(i8, type, "0 data, 1 ack, 2 send-first-seqno, 3 request, 4 close")                         \
   WHEN(clong, seqno, type, NEAP_IN(0) | NEAP_IN(1), "seqno of the data, or cumulative ack")        \

@@ -19,10 +19,10 @@
 void neap_sim_register_headers(struct neap_world *world, const struct neap_header *headers)
 {
   struct sim *sim = neap_sim_of(world);
-  unsigned slot, variant;
+  unsigned slot, form;
   char reason[160];
   while (headers->name &&
-         neap_registry_find(&sim->registry, headers->protocol, headers->class, &slot, &variant))
+         neap_registry_find(&sim->registry, headers->protocol, headers->class, &slot, &form))
     headers++;
   /* Failure (conflicting ids or a full registry) is ignored. Its only effect is that fault rules
    * and the packet log cannot decode these headers. */
@@ -206,7 +206,7 @@ void neap_summarize_message(struct neap_text *text, const struct neap_registry *
   bool any = false;
   unsigned headers = 0;
   for (unsigned i = 0; i < arrival->order_count; i++)
-    headers += registry->slots[arrival->order[i]].variants[0].protocol != NEAP_P_TP;
+    headers += registry->slots[arrival->order[i]].forms[0].protocol != NEAP_P_TP;
   for (unsigned i = 0; i < arrival->order_count; i++) {
     const struct neap_slot *slot = &registry->slots[arrival->order[i]];
     const struct neap_header *header = neap_slot_header(slot, m);

@@ -409,11 +409,11 @@ static bool learn_header(struct learner *l, const struct neap_registry *registry
 {
   struct neap_pattern *p = l->p;
   uint16_t protocol = neap_read_u16(&l->r), class = neap_read_u16(&l->r);
-  unsigned number, variant;
-  if (l->r.fault || !neap_registry_find(registry, protocol, class, &number, &variant)) return false;
+  unsigned number, form;
+  if (l->r.fault || !neap_registry_find(registry, protocol, class, &number, &form)) return false;
   if (p->slot_count == NEAP_PATTERN_SLOTS) return false;
   const struct neap_slot *slot = &registry->slots[number];
-  if (slot->variants[1].is_alternative) return false; /* A pattern needs the fields of its slot. */
+  if (slot->forms[1].is_alternative) return false; /* A pattern needs the fields of its slot. */
   uint32_t words = 1 + (slot->size + 7u) / 8, word = 0;
   if (p->slot_count) word = p->slots[p->slot_count - 1].first + p->slots[p->slot_count - 1].count;
   if (words > NEAP_PATTERN_BLOCK || word + words > NEAP_PATTERN_HDR_WORDS) return false;
@@ -421,14 +421,14 @@ static bool learn_header(struct learner *l, const struct neap_registry *registry
   p->slots[p->slot_count++] =
     (struct neap_pattern_slot){slot->at - 8, word, (uint16_t)words, (uint16_t)number};
   memcpy(&p->headers[word], (const uint8_t *)l->m + slot->at - 8, 8 * words);
-  /* The header's variant (for example NAKACK2 or NAKACK3), in its first byte, must match too. */
+  /* The header's form (for example NAKACK2 or NAKACK3), in its first byte, must match too. */
   require_match(p, word, 0, 1);
   if (!neap_header_is_extension(protocol, class)) return learn_fields(l, slot, word);
   /* The length of an extension header is cached, so the header must not contain the seqno. */
   uint16_t len = neap_read_u16(&l->r);
   const uint8_t *start = l->r.at, *seqno = l->number;
   if (!learn_fields(l, slot, word)) return false;
-  if (slot->variants[variant].has_fingerprint) {
+  if (slot->forms[form].has_fingerprint) {
     require_match(p, word, NEAP_SLOT_PREFIX - sizeof(uint32_t), sizeof(uint32_t));
     neap_read_u32(&l->r);
   }

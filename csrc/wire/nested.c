@@ -92,7 +92,7 @@ bool neap_nested_unwrap(const struct neap_layer *layer, struct neap_msg *m)
   for (uint64_t mask = inner->present & upper; mask; mask &= mask - 1) {
     const struct neap_slot *slot = &m->stack->registry.slots[__builtin_ctzll(mask)];
     memcpy(neap_slot_at(slot, m), neap_slot_at(slot, inner), slot->size);
-    *neap_slot_variant(slot, m) = *neap_slot_variant(slot, inner);
+    *neap_slot_form(slot, m) = *neap_slot_form(slot, inner);
     *neap_slot_fingerprint(slot, m) = *neap_slot_fingerprint(slot, inner);
   }
   m->body = inner->body;

@@ -89,9 +89,9 @@ static void read_header(struct neap_reader *r, const struct neap_registry *regis
 {
   uint16_t protocol = neap_read_u16(r);
   uint16_t class = neap_read_u16(r);
-  unsigned number, variant;
+  unsigned number, form;
   if (r->fault) return;
-  if (!neap_registry_find(registry, protocol, class, &number, &variant)) {
+  if (!neap_registry_find(registry, protocol, class, &number, &form)) {
     skip_unregistered_header(r, protocol, class, m, info);
     return;
   }
@@ -102,7 +102,7 @@ static void read_header(struct neap_reader *r, const struct neap_registry *regis
     return;
   }
   m->present |= bit;
-  *neap_slot_variant(slot, m) = (uint8_t)variant;
+  *neap_slot_form(slot, m) = (uint8_t)form;
   info->order[info->order_count++] = (uint8_t)number;
   if ((m->marks & NEAP_STRAY) && m->stray_slot == UINT8_MAX) m->stray_slot = (uint8_t)number;
 
@@ -116,7 +116,7 @@ static void read_header(struct neap_reader *r, const struct neap_registry *regis
   }
   /* Ignore trailing bytes in an extension header, so that later versions can append fields. */
   struct neap_slice body = neap_read_slice(r, neap_read_u16(r));
-  if (slot->variants[variant].has_fingerprint) {
+  if (slot->forms[form].has_fingerprint) {
     if (body.len < sizeof(uint32_t)) neap_fault(r, NEAP_FAULT_LENGTH);
     if (r->fault) return;
     body.len -= (uint32_t)sizeof(uint32_t);

@@ -246,7 +246,7 @@ describe("a Neap coordinator", function()
       for _ = 1, 500 do fay:multicast(("x"):rep(100)) end
       g.sim:run "1s"
       print(#g.bodies.ann)]])
-    -- glibc then fills new memory with a byte that is no valid variant of a header.
+    -- glibc then fills new memory with a byte that is no valid form of a header.
     local text, code = build.run(("MALLOC_PERTURB_=85 %s run %s"):format(build.neap, script))
     assert.same({ "500\n", 0 }, { text, code })
   end)

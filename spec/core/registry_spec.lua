@@ -81,7 +81,7 @@ describe("header registry", function()
       reason)
   end)
 
-  it("stores the variants of a header in one slot and records which was received", function()
+  it("stores the forms of a header in one slot and records which was received", function()
     local wire = stack "nakack tp"
     for _, ids in ipairs { { 41, 78 }, { 76, 99 }, { 77, 99 } } do
       local message = { type = "empty", flags = 0,

@@ -33,11 +33,11 @@ void nakack_free_workarounds(struct stream *s)
 
 /* ---- Sending ---- */
 
-/* Returns true if an announcement with a header of this `variant` asks for an ack even without the
+/* Returns true if an announcement with a header of this `form` asks for an ack even without the
  * RSVP flag. That is the rule of NAKACK4, which all members follow while one runs JGroups. */
-bool nakack_header_solicits_ack(const struct nakack *n, uint8_t variant)
+bool nakack_header_solicits_ack(const struct nakack *n, uint8_t form)
 {
-  return !n->all_can[ACK_ON_REQUEST] && variant == NEAP_NAK_VARIANT_4;
+  return !n->all_can[ACK_ON_REQUEST] && form == NEAP_NAK_FORM_4;
 }
 
 /* Returns true if the repair `m` has headers that JGroups cannot parse, and removes them if `to`
@@ -49,7 +49,7 @@ bool nakack_adapt_repair(const struct nakack *n, struct neap_msg *m, const struc
   bool has_upper_header = false;
   for (uint64_t mask = m->present; mask; mask &= mask - 1) {
     const struct neap_slot *slot = &n->layer.stack->registry.slots[__builtin_ctzll(mask)];
-    if (neap_header_is_extension(slot->variants[0].protocol, slot->variants[0].class))
+    if (neap_header_is_extension(slot->forms[0].protocol, slot->forms[0].class))
       extensions |= mask & -mask;
     else
       has_upper_header |= slot->owner < n->layer.position;
@@ -66,7 +66,7 @@ bool nakack_adapt_repair(const struct nakack *n, struct neap_msg *m, const struc
  * Such a round is expensive (see the stable layer), and counts only each member's first vote. */
 bool nakack_are_rounds_costly(const struct nakack *n)
 {
-  return !n->all_can[ACK_ON_REQUEST] && nakack_variant(n, n->sender.mode) != NEAP_NAK_VARIANT_4;
+  return !n->all_can[ACK_ON_REQUEST] && nakack_form(n, n->sender.mode) != NEAP_NAK_FORM_4;
 }
 
 /* If rounds are costly, requests one only once the send window blocks a send. The round can then
@@ -130,7 +130,7 @@ void nakack_on_purge_timer(struct neap_layer *layer, struct neap_timer *timer)
 void nakack_infer_jgroups_mode(struct nakack *n, struct stream *s, const struct neap_msg *m)
 {
   if (!neap_nak_hdr_get(m, &n->layer)) return;
-  uint8_t mode = neap_nak_hdr_variant(m, &n->layer) == NEAP_NAK_VARIANT_4 ? NAKACK_ACK : NAKACK_NAK;
+  uint8_t mode = neap_nak_hdr_form(m, &n->layer) == NEAP_NAK_FORM_4 ? NAKACK_ACK : NAKACK_NAK;
   if (mode == s->mode) return;
   s->mode = mode;
   nakack_on_progress(n, s);
@@ -185,7 +185,7 @@ void nakack_await_jgroups_repair(struct nakack *n, struct stream *s, bool is_reu
   if (neap_peer_is_neap(s->peer)) return;
   struct merge_repair *merge = &need_workarounds(n, s)->merge;
   /* With NAKACK2 nothing is purged, because JGroups suspends stability rounds during a merge. */
-  if (is_reunited && nakack_variant(n, n->sender.mode) == NEAP_NAK_VARIANT_4)
+  if (is_reunited && nakack_form(n, n->sender.mode) == NEAP_NAK_FORM_4)
     merge->purge = PURGE_IN_PROGRESS;
   start_merge_timer(n, s);
 }
@@ -245,7 +245,7 @@ static void start_late_start_timer(struct nakack *n, struct stream *s)
 void nakack_allow_late_start(struct nakack *n, const struct neap_digest *digest)
 {
   if (!digest->count || !neap_peer_is_jgroups(digest->entries[0].peer) ||
-      nakack_variant(n, n->sender.mode) != NEAP_NAK_VARIANT_4)
+      nakack_form(n, n->sender.mode) != NEAP_NAK_FORM_4)
     return;
   for (uint32_t i = 0; i < digest->count; i++) {
     struct stream *s = neap_peer_state_find(&n->layer, digest->entries[i].peer);
@@ -319,7 +319,7 @@ static void on_late_start_timer(struct neap_layer *layer, struct neap_timer *tim
 static bool is_behind_purge(const struct nakack *n, const struct stream *s)
 {
   return s && s->remote.in_view && neap_peer_is_jgroups(s->peer) &&
-         nakack_variant(n, n->sender.mode) == NEAP_NAK_VARIANT_4 &&
+         nakack_form(n, n->sender.mode) == NEAP_NAK_FORM_4 &&
          neap_seqno_after(n->own->win.low, s->remote.highest_acked);
 }
 
@@ -330,7 +330,7 @@ void nakack_announce_to_jgroups_joiner(struct nakack *n, struct stream *s)
 {
   if (!is_behind_purge(n, s)) return;
   struct neap_msg *m = neap_msg_new_internal(&n->layer, s->peer, NEAP_OOB | NEAP_NO_FC);
-  *neap_nak_hdr_put_variant(m, &n->layer, NEAP_NAK_VARIANT_4) =
+  *neap_nak_hdr_put_form(m, &n->layer, NEAP_NAK_FORM_4) =
     (struct neap_nak_hdr){.type = NEAP_NAK_HIGHEST, .seqno = n->own->win.low};
   neap_pass_down_msg(&n->layer, m);
 }

@@ -380,8 +380,7 @@ static void send_pending_mode(struct nakack *n)
 
 static void declare_protocol(struct nakack *n)
 {
-  neap_compat_set_protocol(
-    &n->layer, neap_nakack_headers[nakack_variant(n, n->sender.mode)].protocol);
+  neap_compat_set_protocol(&n->layer, neap_nakack_headers[nakack_form(n, n->sender.mode)].protocol);
 }
 
 /* Switches this sender to the mode (ack or nak) just assigned to the `retransmission` parameter,

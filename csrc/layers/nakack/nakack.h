@@ -38,7 +38,7 @@ enum {
   NAKACK_ACK,
 };
 
-/* Value `auto` of the `protocol` parameter. Any other value is an enum neap_nak_variant plus 1. */
+/* Value `auto` of the `protocol` parameter. Any other value is an enum neap_nak_form plus 1. */
 enum { NAKACK_PROTOCOL_AUTO };
 
 /* Values of the `use_mcast_xmit_req` parameter. */
@@ -343,10 +343,10 @@ struct nakack {
 };
 
 /* Returns the JGroups header format for the messages of a stream in the given `mode`. */
-static inline uint8_t nakack_variant(const struct nakack *n, uint8_t mode)
+static inline uint8_t nakack_form(const struct nakack *n, uint8_t mode)
 {
   if (n->params.protocol != NAKACK_PROTOCOL_AUTO) return (uint8_t)(n->params.protocol - 1);
-  return mode == NAKACK_ACK ? NEAP_NAK_VARIANT_4 : NEAP_NAK_VARIANT_2;
+  return mode == NAKACK_ACK ? NEAP_NAK_FORM_4 : NEAP_NAK_FORM_2;
 }
 
 /* Returns the seqno of this member's last multicast that has left the pacer. */
@@ -355,10 +355,10 @@ static inline uint64_t nakack_highest_transmitted(const struct nakack *n)
   return n->own->win.high - n->pacer.queue.count;
 }
 
-/* Changes the type in the nakack header of `m`, keeping the header's variant and seqno. */
+/* Changes the type in the nakack header of `m`, keeping the header's form and seqno. */
 static inline void nakack_set_type(struct nakack *n, struct neap_msg *m, int8_t type)
 {
-  neap_nak_hdr_put_variant(m, &n->layer, neap_nak_hdr_variant(m, &n->layer))->type = type;
+  neap_nak_hdr_put_form(m, &n->layer, neap_nak_hdr_form(m, &n->layer))->type = type;
 }
 
 /* Returns the seqno up to which the application has processed the sender's messages, including any
@@ -506,7 +506,7 @@ void nakack_report_replay(struct nakack *n, enum neap_replay_phase phase);
 
 /* ---- jgroups.c ---- */
 
-bool nakack_header_solicits_ack(const struct nakack *n, uint8_t variant);
+bool nakack_header_solicits_ack(const struct nakack *n, uint8_t form);
 bool nakack_are_rounds_costly(const struct nakack *n);
 
 /* The workarounds. None has an effect in a group of Neap members. */

@@ -462,7 +462,7 @@ static void recover(
       return;
     }
     neap_msg_set_from(m, s->peer);
-    *neap_nak_hdr_put_variant(m, &n->layer, nakack_variant(n, s->mode)) =
+    *neap_nak_hdr_put_form(m, &n->layer, nakack_form(n, s->mode)) =
       (struct neap_nak_hdr){.type = NEAP_NAK_MSG, .seqno = b->first + i};
     neap_batch_push(recovered, m);
   }

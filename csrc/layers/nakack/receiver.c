@@ -56,7 +56,7 @@ static struct neap_msg *new_nak(struct neap_gaps *gaps, const struct neap_checkp
   struct neap_peer *to = neap_gaps_multicasts_nak(gaps) ? NULL : gaps->sender;
   struct neap_msg *m = neap_msg_new_internal(&n->layer, to, NEAP_OOB | NEAP_NO_FC);
   if (to) m->marks |= NEAP_EXPEDITED;
-  *neap_nak_hdr_put_variant(m, &n->layer, nakack_variant(n, stream_of_gaps(gaps)->mode)) =
+  *neap_nak_hdr_put_form(m, &n->layer, nakack_form(n, stream_of_gaps(gaps)->mode)) =
     (struct neap_nak_hdr){.type = NEAP_NAK_XMIT_REQ, .sender = gaps->sender->addr};
   if (echo)
     *neap_nak_ext_hdr_put(m, &n->layer) = (struct neap_nak_ext_hdr){
@@ -416,7 +416,7 @@ static void on_announcement(
     neap_gaps_on_probe(&s->gaps, &probe, clamp_seqno(s, seqno));
   else
     n->metrics.malformed++;
-  bool is_implied = !m->len && nakack_header_solicits_ack(n, neap_nak_hdr_variant(m, &n->layer));
+  bool is_implied = !m->len && nakack_header_solicits_ack(n, neap_nak_hdr_form(m, &n->layer));
   if (!(m->flags & NEAP_RSVP) && !is_implied) return;
   if (neap_seqno_after(seqno, nakack_ackable(s)))
     s->ack.due_seqno = neap_max(s->ack.due_seqno, clamp_seqno(s, seqno));
@@ -627,7 +627,7 @@ static void send_ack(struct nakack *n, struct stream *s)
   uint64_t ackable = nakack_ackable(s);
   struct neap_msg *m = neap_msg_new_internal(&n->layer, s->peer, NEAP_OOB | NEAP_NO_FC);
   m->marks |= NEAP_EXPEDITED;
-  *neap_nak_hdr_put_variant(m, &n->layer, NEAP_NAK_VARIANT_4) =
+  *neap_nak_hdr_put_form(m, &n->layer, NEAP_NAK_FORM_4) =
     (struct neap_nak_hdr){.type = NEAP_NAK_ACK, .seqno = ackable};
   if (peer_can(s->peer, USE_EXTENSION))
     *neap_nak_ext_hdr_put(m, &n->layer) = (struct neap_nak_ext_hdr){.type = NEAP_NAK_WINDOW,

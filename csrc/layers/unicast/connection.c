@@ -90,7 +90,7 @@ struct neap_msg *neap_unicast_new_control(
   struct unicast *u, struct peer *p, struct neap_uni_hdr hdr, unsigned flags)
 {
   struct neap_msg *m = neap_msg_new_internal(&u->layer, p->peer, flags);
-  *neap_uni_hdr_put_variant(m, &u->layer, p->variant) = hdr;
+  *neap_uni_hdr_put_form(m, &u->layer, p->form) = hdr;
   return m;
 }
 
@@ -102,7 +102,7 @@ struct peer *neap_unicast_peer(struct unicast *u, struct neap_peer *peer)
   struct peer *p = neap_peer_state(layer, peer);
   if (p->peer) return p;
   p->peer = peer;
-  p->variant = (uint8_t)u->params.protocol;
+  p->form = (uint8_t)u->params.protocol;
   p->mode = (uint8_t)u->params.retransmission;
   p->is_member = neap_in_view(layer->view, peer);
   p->left_at = neap_now(layer);

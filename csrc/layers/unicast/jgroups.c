@@ -10,6 +10,6 @@ uint64_t neap_unicast_jgroups_window(const struct neap_pacer *pacer)
 {
   const struct unicast *u = (const struct unicast *)pacer->layer;
   const struct peer *p = NEAP_CONTAINER_OF(pacer, struct peer, pacer);
-  if (!neap_peer_is_jgroups(p->peer) || p->variant != NEAP_UNI_VARIANT_4) return UINT64_MAX;
+  if (!neap_peer_is_jgroups(p->peer) || p->form != NEAP_UNI_FORM_4) return UINT64_MAX;
   return base_messages(u) - neap_min(p->out.window.stored, base_messages(u));
 }

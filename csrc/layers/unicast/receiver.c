@@ -228,7 +228,7 @@ bool neap_unicast_try_fast_path(struct unicast *u, struct peer *p, struct neap_b
   struct recv_conn *in = &p->in;
   uint64_t seqno = in->window.hd;
   if (uses_link(p->peer) || !is_fast_path_batch(u, in, batch)) return false;
-  p->variant = neap_uni_hdr_variant(batch->first, &u->layer);
+  p->form = neap_uni_hdr_form(batch->first, &u->layer);
   for (struct neap_msg *m = batch->first; m; m = m->next) {
     neap_receipt_attach(in->receipts, m, ++seqno);
     if (!(m->marks & NEAP_BACKGROUND)) in->last_foreground = seqno;

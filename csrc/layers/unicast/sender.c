@@ -131,7 +131,7 @@ static void sequence_message(struct unicast *u, struct peer *p, struct neap_msg 
   struct send_conn *out = &p->out;
   bool is_new = !out->open;
   uint64_t seqno = add_to_window(u, p, m);
-  *neap_uni_hdr_put_variant(m, &u->layer, p->variant) = (struct neap_uni_hdr){.type = NEAP_UNI_DATA,
+  *neap_uni_hdr_put_form(m, &u->layer, p->form) = (struct neap_uni_hdr){.type = NEAP_UNI_DATA,
     .seqno = seqno,
     .conn = (int16_t)out->conn,
     .first = is_new || out->mark_next_first};
@@ -333,7 +333,7 @@ static void resend(
   hdr.conn = (int16_t)out->conn;
   /* The `first` flag says that all lower seqnos are acked. That stays true, so never clear it. */
   hdr.first |= first;
-  *neap_uni_hdr_put_variant(m, &u->layer, p->variant) = hdr;
+  *neap_uni_hdr_put_form(m, &u->layer, p->form) = hdr;
   if (hdr.first) neap_unicast_put_epoch(u, p, m);
   /* Do not measure the round-trip time on a retransmitted message, because the ack could be for
    * either copy (Karn's algorithm), nor on a later one, whose ack waits for the repair. */

@@ -749,7 +749,7 @@ static void on_close(struct unicast *u, struct peer *p, uint16_t conn)
 static void dispatch(struct unicast *u, struct peer *p, struct neap_msg *m, struct neap_batch *up)
 {
   const struct neap_uni_hdr *hdr = neap_uni_hdr_get(m, &u->layer);
-  p->variant = neap_uni_hdr_variant(m, &u->layer);
+  p->form = neap_uni_hdr_form(m, &u->layer);
   switch (hdr->type) {
   case NEAP_UNI_DATA:
     neap_unicast_on_data(u, p, m, up);

@@ -214,7 +214,7 @@ struct peer {
   struct neap_peer *peer; /* Borrowed; NULL until this state is initialized. */
   /* The header format (UNICAST3 or UNICAST4) of messages to the peer: the one that the peer last
    * used, or else the `protocol` parameter. An incompatible joiner can thus read its rejection. */
-  uint8_t variant;
+  uint8_t form;
   uint8_t mode;   /* Configured mode (ack or nak) for sending to this peer. */
   bool is_member; /* The peer is in the current view. */
   /* True if neap_peer_hold() has been called, which prevents the stack from freeing this struct

@@ -390,7 +390,7 @@ end
 
 -- Returns an id with room for all kinds after it. The stack's validation reports a collision.
 local function derive_id(text)
-  local range = MAX_ID - C.NEAP_USER_HEADERS - C.NEAP_VARIANTS_MAX
+  local range = MAX_ID - C.NEAP_USER_HEADERS - C.NEAP_FORMS_MAX
   return C.NEAP_USER_HEADERS + header.hash(text) % range
 end
 
@@ -423,7 +423,7 @@ local function build_header(layer, hdr, doc, c)
     fields, struct, custom_fields or c_fields)
 end
 
--- Gives each header the `index` of its slot within the layer and its `variant` there, as the
+-- Gives each header the `index` of its slot within the layer and its `form` there, as the
 -- registry does (csrc/core/registry.h). The first header of each slot links to that of the next.
 local function assign_slots(layer, accessors, are_alternatives)
   local first
@@ -431,14 +431,14 @@ local function assign_slots(layer, accessors, are_alternatives)
     local c = hdr.declaration
     if first and c.fields == first.declaration.fields and (are_alternatives or c.fields ~= nil) then
       c.is_alternative = c.fields == nil
-      hdr.index, hdr.variants = first.index, first.variants
+      hdr.index, hdr.forms = first.index, first.forms
     else
-      hdr.index, hdr.variants = first and first.index + 1 or 0, {}
+      hdr.index, hdr.forms = first and first.index + 1 or 0, {}
       if first then first.next_slot = hdr end
       first = hdr
     end
-    hdr.variant = #hdr.variants
-    table.insert(hdr.variants, hdr)
+    hdr.form = #hdr.forms
+    table.insert(hdr.forms, hdr)
   end
   if first.index >= C.NEAP_LAYER_HEADERS then
     errors.raise("%s: too many built-in headers; the maximum is %d, and each run of custom headers "
@@ -462,9 +462,9 @@ function header.build(layer, options)
   local is_single = definition.id or is_field_list(layer, definition, needs_kinds)
     or type(definition[1]) == "string" and type(definition[2]) == "table"
   local list = is_single and { definition } or definition
-  if #list == 0 or #list > C.NEAP_VARIANTS_MAX then
+  if #list == 0 or #list > C.NEAP_FORMS_MAX then
     errors.raise("%s: 'headers' must be one header or a list of 1 to %d, such as "
-      .. '{ { "ping", "round" }, { "pong" } }, got %s', layer, C.NEAP_VARIANTS_MAX,
+      .. '{ { "ping", "round" }, { "pong" } }, got %s', layer, C.NEAP_FORMS_MAX,
       #list == 0 and next(list) and "a table with names as keys" or #list .. " entries")
   end
   argument.list(layer, "'headers'", list)
@@ -511,7 +511,7 @@ end
 ---@return table? carried
 function header.in_slot(hdr, layer, m)
   if bit.band(bit.rshift(m.present, layer.slots[hdr.index]), 1ULL) == 0 then return nil end
-  return hdr.variants[ffi.cast("uint8_t *", m)[layer.at[hdr.index] - C.NEAP_SLOT_PREFIX] + 1]
+  return hdr.forms[ffi.cast("uint8_t *", m)[layer.at[hdr.index] - C.NEAP_SLOT_PREFIX] + 1]
 end
 
 --- Returns the first of a layer's headers that a message carries, with one test per slot.
@@ -548,7 +548,7 @@ function header.put(hdr, layer, m, values)
   end
   hdr.put(m, at, values)
   m.present = bit.bor(m.present, bit.lshift(1ULL, layer.slots[hdr.index]))
-  ffi.cast("uint8_t *", m)[at - C.NEAP_SLOT_PREFIX] = hdr.variant
+  ffi.cast("uint8_t *", m)[at - C.NEAP_SLOT_PREFIX] = hdr.form
 end
 
 return header

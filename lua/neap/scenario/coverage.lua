@@ -287,7 +287,7 @@ function Coverage:summary(seconds, ended_by)
   local is_done = keys.copy(total.hits)
   for _, point in ipairs(self.points) do
     if point.list and not is_done[point.name] then table.insert(summary[point.list], point.name) end
-    is_done[point.name] = true -- The variants of a header have the same names.
+    is_done[point.name] = true -- The forms of a header have the same names.
   end
   return setmetatable(summary, Summary)
 end

@@ -23,8 +23,8 @@ end
 local SETTINGS_HINT =
   [[expected "LAYER.PARAMETER", "net.SETTING", "workload.OPTION", "stack" or "members"]]
 
--- A variant is a value that names several settings: { "label", ["layer.parameter"] = value }.
-local function read_variant(axis, given)
+-- A preset is a value that names several settings: { "label", ["layer.parameter"] = value }.
+local function read_preset(axis, given)
   local changes = keys.copy(given)
   changes[1] = nil
   for _, name in ipairs(keys.sorted(changes)) do
@@ -38,7 +38,7 @@ end
 
 -- Returns one value of an axis as { value, changes }, where `changes` are settings by name.
 local function read_value(axis, given)
-  if type(given) == "table" and type(given[1]) == "string" then return read_variant(axis, given) end
+  if type(given) == "table" and type(given[1]) == "string" then return read_preset(axis, given) end
   if not is_setting(axis) then
     errors.raise("compare: unknown axis '%s'; %s, or values such as { \"label\", stack = \"tcp\" }",
       axis, SETTINGS_HINT)

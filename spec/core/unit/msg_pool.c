@@ -25,7 +25,7 @@ static void test_slots_do_not_overlap(struct neap_msg_pool **pools)
     NEAP_ASSERT((uintptr_t)msgs[i] % NEAP_CACHE_LINE == 0);
     memset(msgs[i], i, sizeof *msgs[i]);
     for (const struct neap_slot *slot = registry.slots; slot->count; slot++) {
-      memset(neap_slot_variant(slot, msgs[i]), i, NEAP_SLOT_MIN_ROOM);
+      memset(neap_slot_form(slot, msgs[i]), i, NEAP_SLOT_MIN_ROOM);
       memset(neap_slot_at(slot, msgs[i]), i, slot->size);
     }
   }
@@ -33,7 +33,7 @@ static void test_slots_do_not_overlap(struct neap_msg_pool **pools)
     NEAP_ASSERT(*(uint8_t *)msgs[i] == i);
     for (const struct neap_slot *slot = registry.slots; slot->count; slot++)
       for (int at = 0; at < NEAP_SLOT_PREFIX + slot->size; at++)
-        NEAP_ASSERT(neap_slot_variant(slot, msgs[i])[at] == i);
+        NEAP_ASSERT(neap_slot_form(slot, msgs[i])[at] == i);
     neap_msg_pool_put(pool, msgs[i]);
   }
 }

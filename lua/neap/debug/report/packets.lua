@@ -344,12 +344,12 @@ end
 -- Returns the number of a packet's kind. Each header type of a user's layer is a kind of its own,
 -- unless it declares a purpose, or has no types and merely accompanies the application's data.
 function Reader:kind_number(kind, header)
-  local variant = header and (header.type_name or header.label)
-  if not (header and kinds.is_custom(header) and (variant or kind == "other"))
+  local label = header and (header.type_name or header.label)
+  if not (header and kinds.is_custom(header) and (label or kind == "other"))
     or kinds.rules(header) then
     return kind_number[kind]
   end
-  local name = ("%s %s"):format(header.name, variant or "message")
+  local name = ("%s %s"):format(header.name, label or "message")
   if not self.custom_numbers[name] and #self.custom_kinds < MAX_CUSTOM_KINDS then
     table.insert(self.custom_kinds, name)
     self.custom_numbers[name] = #kinds.list + #self.custom_kinds - 1

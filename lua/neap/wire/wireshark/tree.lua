@@ -75,7 +75,7 @@ local undeclared = ProtoExpert.new("neap.undeclared",
 
 local number_fields = { i8 = "int8", u8 = "uint8", i16 = "int16", u16 = "uint16", i32 = "int32",
   u32 = "uint32", i64 = "int64", cint = "uint32", clong = "uint64" }
--- Wireshark field objects. Variants of a header reuse a field with the same name and type.
+-- Wireshark field objects. Forms of a header reuse a field with the same name and type.
 local header_fields = {}
 local registered = { common.version, common.list, common.multicast, common.dest, common.src,
   common.cluster, common.kind, common.peer, common.len, common.message, common.message_type,
