@@ -19,8 +19,8 @@
  * A state requester closes the barrier with unicasts_only. It buffers the multicasts itself, above
  * flow control, and has its own way to wait for the application.
  *
- * Multicasts that nakack replays for a state transfer are older than the other buffered messages
- * and are delivered first. A replay of a message that is still buffered is dropped.
+ * Multicasts that nakack redelivers for a state transfer are older than the other buffered messages
+ * and are delivered first. A redelivered copy of a message that is still buffered is dropped.
  *
  * Views pass a closed barrier, because a state transfer must learn that its provider has left. So
  * do the events about unicast connections, since some unicasts pass too.
@@ -154,16 +154,17 @@ static bool is_buffered(const struct barrier *b, const struct neap_msg *m)
  * of m. */
 static void buffer_message(struct barrier *b, struct neap_msg *m)
 {
-  bool is_replay = m->marks & NEAP_REPLAYED;
-  struct peer *p = m->to || neap_oob(m) || is_replay ? NULL : neap_peer_state(&b->layer, m->from);
-  if (is_replay && is_buffered(b, m)) {
+  bool is_redelivered = m->marks & NEAP_REPLAYED;
+  struct peer *p =
+    m->to || neap_oob(m) || is_redelivered ? NULL : neap_peer_state(&b->layer, m->from);
+  if (is_redelivered && is_buffered(b, m)) {
     b->duplicates++;
     neap_msg_free(m);
     return;
   }
   if (p && !p->has_buffered) *p = (struct peer){true, m->seqno};
   b->delayed++;
-  if (is_replay)
+  if (is_redelivered)
     neap_queue_push_ahead(&b->queue, m);
   else
     neap_queue_push(&b->queue, m);

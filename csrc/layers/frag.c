@@ -58,7 +58,7 @@ enum { MESSAGE_MAX = 64 << 20 };
 
 /* Limits on the partial messages of one member, as a defence against forged fragments. A Neap
  * member cannot reach the size with any settings: nakack and unicast each admit at most half a
- * window and one message (96 MiB), and a replay adds one message. The number exceeds both
+ * window and one message (96 MiB), and a redelivery adds one message. The number exceeds both
  * default windows. */
 enum { MEMBER_BYTES_MAX = 4 * MESSAGE_MAX, MEMBER_PARTIALS_MAX = 32768 };
 
@@ -70,9 +70,9 @@ enum { MEMBER_BYTES_MAX = 4 * MESSAGE_MAX, MEMBER_PARTIALS_MAX = 32768 };
 #define UNRELIABLE_TIMEOUT NEAP_S(10)
 
 /* Flags that classify a message being reassembled (partial.kind). Two messages from one sender can
- * be assumed to arrive in order only if their flags are equal. KIND_REPLAYED marks a multicast that
- * is delivered a second time (NEAP_REPLAYED). */
-enum { KIND_MCAST = 1, KIND_OOB = 2, KIND_UNRELIABLE = 4, KIND_REPLAYED = 8 };
+ * be assumed to arrive in order only if their flags are equal. KIND_REDELIVERED marks a multicast
+ * that is delivered a second time (NEAP_REPLAYED). */
+enum { KIND_MCAST = 1, KIND_OOB = 2, KIND_UNRELIABLE = 4, KIND_REDELIVERED = 8 };
 
 /* Values of the `protocol` parameter. */
 enum { FRAG2, FRAG3, FRAG4 };
@@ -325,7 +325,7 @@ static uint8_t kind_of(const struct neap_msg *m)
   unsigned kind = m->to ? 0 : KIND_MCAST;
   if (neap_oob(m)) kind |= KIND_OOB;
   if (m->flags & NEAP_NO_RELIABILITY) kind |= KIND_UNRELIABLE;
-  if (m->marks & NEAP_REPLAYED) kind |= KIND_REPLAYED;
+  if (m->marks & NEAP_REPLAYED) kind |= KIND_REDELIVERED;
   return (uint8_t)kind;
 }
 
@@ -450,15 +450,15 @@ static void on_skipped(struct frag *f, struct neap_peer *sender, uint64_t seqno,
   }
 }
 
-/* Discards the replayed fragments that do not form a complete message. No message is lost, because
- * the original copies of those fragments are reassembled separately. */
-static void on_replay_end(struct frag *f)
+/* Discards the redelivered fragments that do not form a complete message. No message is lost,
+ * because the original copies of those fragments are reassembled separately. */
+static void on_redelivery_end(struct frag *f)
 {
   struct peer *p;
   neap_each_peer (&f->layer, p)
     for (struct partial *t = p->first, *next; t; t = next) {
       next = t->next;
-      if (t->kind & KIND_REPLAYED) partial_free(f, t);
+      if (t->kind & KIND_REDELIVERED) partial_free(f, t);
     }
 }
 
@@ -829,7 +829,7 @@ static enum neap_verdict frag_event(struct neap_layer *layer, struct neap_event 
     on_connection_ended(f, event->connection_changed.peer);
     break;
   case NEAP_EVENT_REPLAY_STATUS:
-    if (event->replay_status.phase == NEAP_REPLAY_ENDED) on_replay_end(f);
+    if (event->replay_status.phase == NEAP_REPLAY_ENDED) on_redelivery_end(f);
     break;
   default:
     break;

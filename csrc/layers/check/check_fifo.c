@@ -12,8 +12,8 @@
  * comparing the counters of senders and receivers.
  *
  * The layer belongs above those that provide mcast_fifo and ucast_fifo, and below state_transfer.
- * It ignores the multicasts that are replayed for a transfer. It reports violations to the oracle
- * (debug/oracle.h). */
+ * It ignores the multicasts that are redelivered for a transfer. It reports violations to the
+ * oracle (debug/oracle.h). */
 
 #include "debug/oracle.h"
 #include "reliable/archive.h"

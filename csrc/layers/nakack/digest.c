@@ -8,14 +8,15 @@
  *     SET_DIGEST    opens the streams that do not exist yet
  *     MERGE_DIGEST  also advances the streams of reunited members
  *
- * A state transfer uses REPLAY, which unlike OVERWRITE_DIGEST leaves the streams where they are. A
- * higher layer queues messages until it commits or aborts the replay, and omits those that the
- * state covers. Messages already delivered that the state does not cover are replayed (delivered
- * again). The replay has caught up when all of them have arrived. With virtual synchrony, it is
- * then extended to the multicasts that the state includes, and catches up a second time.
+ * A state transfer uses the `replay` event, which unlike OVERWRITE_DIGEST leaves the streams where
+ * they are. It starts a *redelivery* of the messages that were delivered already but are not in the
+ * state. A higher layer queues messages until it commits or aborts the redelivery, and omits those
+ * that the state covers. The redelivery has caught up when all its messages have arrived. With
+ * virtual synchrony, it is then extended to the multicasts that the state includes, and catches up
+ * a second time.
  *
- * The state provider's hold (holds.c) protects the messages to be replayed. It ends with the
- * transfer, so the transfer must not complete before the replay has caught up.
+ * The state provider's hold (holds.c) protects the messages to be redelivered. It ends with the
+ * transfer, so the transfer must not complete before the redelivery has caught up.
  *
  * Invariant: a digest never has a lower seqno than an earlier ack or digest of this member. */
 
@@ -24,7 +25,7 @@
 #include "core/guarantee.h"
 #include "layers/nakack/nakack.h"
 
-/* ---- Replay ----
+/* ---- Redelivery ----
  *
  * A transferred state replaces everything that the application has applied, so messages delivered
  * beyond the state's digest must be applied again. A temporary second stream fetches them with NAKs
@@ -32,16 +33,16 @@
  *
  *                 digest       win.hd
  *     stream   ... 4 | 5   6   7 | [ ]  9     continues as usual; 9 is OOB and was delivered
- *     replay         | 5   6   7        9     5 to 7 are requested; 9 is cloned from the window
+ *     redelivery     | 5   6   7        9     5 to 7 are requested; 9 is cloned from the window
  *
- * If the state is installed, the stream's progress is the lower of the two until the replay has
- * been applied. If the transfer is aborted, the replay is discarded.
+ * If the state is installed, the stream's progress is the lower of the two until the redelivery has
+ * been applied. If the transfer is aborted, the redelivery is discarded.
  *
  * Rewinding the stream itself would not survive an abort. Some delivered messages are still in
  * callbacks, in reassembly or behind a barrier, so the position to return to would be unknown.
  *
- * Invariant: a replay covers exactly the messages beyond the digest that had been passed up when
- * it started. */
+ * Invariant: a redelivery covers exactly the messages beyond the digest that had been passed up
+ * when it started. */
 
 /* Returns the highest seqno passed up so far, including OOB messages beyond a gap. */
 static uint64_t highest_passed_up(const struct nakack *n, const struct stream *s)
@@ -52,50 +53,50 @@ static uint64_t highest_passed_up(const struct nakack *n, const struct stream *s
 }
 
 static void redeliver(
-  struct stream *replay, struct neap_msg *m, uint64_t seqno, struct neap_batch *out)
+  struct stream *redelivery, struct neap_msg *m, uint64_t seqno, struct neap_batch *out)
 {
   /* An empty message from a layer has no payload that a state could lack. */
-  if (m->type == NEAP_TYPE_EMPTY && peer_can(replay->peer, RESERVE_EMPTY_TYPE)) {
-    neap_receipt_release(replay->receipts, seqno);
+  if (m->type == NEAP_TYPE_EMPTY && peer_can(redelivery->peer, RESERVE_EMPTY_TYPE)) {
+    neap_receipt_release(redelivery->receipts, seqno);
     neap_msg_free(m);
     return;
   }
   m->marks |= NEAP_REPLAYED;
-  neap_receipt_attach(replay->receipts, m, seqno);
+  neap_receipt_attach(redelivery->receipts, m, seqno);
   neap_batch_push(out, m);
 }
 
 /* Passes up copies of delivered messages after seqno `from`, because the state being transferred
  * lacks them. Covers only messages that are still in the local window: this member's own
  * multicasts, and OOB messages that were delivered ahead of a gap. */
-static void replay_stored(struct nakack *n, struct stream *s, uint64_t from)
+static void redeliver_stored(struct nakack *n, struct stream *s, uint64_t from)
 {
-  struct stream *replay = s->replay;
+  struct stream *redelivery = s->redelivery;
   struct neap_batch out = {0};
-  for (uint64_t seqno = from + 1; !neap_seqno_after(seqno, replay->replay_last); seqno++) {
+  for (uint64_t seqno = from + 1; !neap_seqno_after(seqno, redelivery->redelivery_last); seqno++) {
     const struct neap_msg *m = neap_window_get(&s->win, seqno);
     bool delivered = s == n->own ? !(m->marks & (NEAP_INTERNAL | NEAP_NO_LOOPBACK))
                                  : nakack_is_placeholder(n, &s->win, seqno);
     if (!delivered) {
-      neap_receipt_release(replay->receipts, seqno);
+      neap_receipt_release(redelivery->receipts, seqno);
       continue;
     }
     struct neap_msg *copy = neap_msg_clone(m);
     nakack_set_type(n, copy, NEAP_NAK_MSG);
-    redeliver(replay, copy, seqno, &out);
+    redeliver(redelivery, copy, seqno, &out);
   }
   neap_pass_up(&n->layer, &out);
 }
 
 /* Starts delivering the messages after seqno `from` a second time, because the state being fetched
  * does not include them. Cancels any redelivery already in progress for this sender. */
-static void start_replay(struct nakack *n, struct stream *s, uint64_t from)
+static void start_redelivery(struct nakack *n, struct stream *s, uint64_t from)
 {
   bool own = s == n->own;
   uint64_t last = highest_passed_up(n, s);
-  nakack_end_replay(n, s, true);
+  nakack_end_redelivery(n, s, true);
   if (own && from < s->win.low) { /* The provider's hold has ended before its digest arrived. */
-    nakack_report_replay(n, NEAP_REPLAY_FAILED);
+    nakack_report_redelivery(n, NEAP_REPLAY_FAILED);
     return;
   }
   /* `from` comes from the network and can have any value. Use a plain comparison, because
@@ -108,64 +109,65 @@ static void start_replay(struct nakack *n, struct stream *s, uint64_t from)
     n->metrics.malformed++;
     from = last - (NEAP_RECEIPTS_SPAN - 1);
   }
-  struct stream *replay = s->replay = calloc(1, sizeof *replay);
-  NEAP_ASSERT(replay);
-  nakack_stream_open(n, replay, s->peer, from);
-  replay->replay_last = last;
-  replay->mode = s->mode;
-  replay->gaps.rtt = s->gaps.rtt;
-  replay_stored(n, s, own ? from : neap_max(from, s->win.hd));
-  if (!own && neap_seqno_after(s->win.hd, from)) nakack_learn_seqno(replay, s->win.hd, true);
+  struct stream *redelivery = s->redelivery = calloc(1, sizeof *redelivery);
+  NEAP_ASSERT(redelivery);
+  nakack_stream_open(n, redelivery, s->peer, from);
+  redelivery->redelivery_last = last;
+  redelivery->mode = s->mode;
+  redelivery->gaps.rtt = s->gaps.rtt;
+  redeliver_stored(n, s, own ? from : neap_max(from, s->win.hd));
+  if (!own && neap_seqno_after(s->win.hd, from)) nakack_learn_seqno(redelivery, s->win.hd, true);
 }
 
 /* Accepts the duplicate multicast `m` if it must be delivered again because the state being
  * transferred lacks it. In that case, takes ownership of `m`, appends the messages that are now in
  * order to `out` and returns true. Otherwise returns false, and the caller keeps `m`. */
-bool nakack_replay_accept(
+bool nakack_accept_redelivery(
   struct nakack *n, struct stream *s, struct neap_msg *m, bool is_xmit, struct neap_batch *out)
 {
-  struct stream *replay = s->replay;
-  uint64_t seqno = neap_nak_hdr_get(m, &n->layer)->seqno, before = replay ? replay->win.hd : 0;
-  if (!replay || !neap_seqno_after(seqno, before) ||
-      neap_seqno_after(seqno, replay->gaps.highest_known))
+  struct stream *redelivery = s->redelivery;
+  uint64_t seqno = neap_nak_hdr_get(m, &n->layer)->seqno,
+           before = redelivery ? redelivery->win.hd : 0;
+  if (!redelivery || !neap_seqno_after(seqno, before) ||
+      neap_seqno_after(seqno, redelivery->gaps.highest_known))
     return false;
-  if (neap_window_get(&replay->win, seqno)) return false;
-  enum neap_add_result added = neap_window_add(&replay->win, seqno, m);
+  if (neap_window_get(&redelivery->win, seqno)) return false;
+  enum neap_add_result added = neap_window_add(&redelivery->win, seqno, m);
   NEAP_ASSERT(added == NEAP_ADDED);
-  n->replay_advanced = true;
+  n->redelivery_advanced = true;
   n->metrics.buffered++;
-  while ((m = neap_window_pop(&replay->win))) {
+  while ((m = neap_window_pop(&redelivery->win))) {
     n->metrics.buffered--;
     if (neap_nak_ext_hdr_get(m, &n->layer)) {
       /* Do not redeliver a mode change message; it took effect when it first arrived. */
-      neap_receipt_release(replay->receipts, replay->win.hd);
+      neap_receipt_release(redelivery->receipts, redelivery->win.hd);
       neap_msg_free(m);
     } else {
-      redeliver(replay, m, replay->win.hd, out);
+      redeliver(redelivery, m, redelivery->win.hd, out);
     }
   }
-  neap_window_end_pop(&replay->win, replay->win.hd - before);
-  neap_gaps_on_data(&replay->gaps, seqno, is_xmit);
+  neap_window_end_pop(&redelivery->win, redelivery->win.hd - before);
+  neap_gaps_on_data(&redelivery->gaps, seqno, is_xmit);
   return true;
 }
 
-/* Frees s->replay, if it exists. That temporary stream delivers multicasts a second time because a
- * transferred state lacks them. Unless the transfer was `aborted`, acks to the sender do not
- * advance until the application has processed those multicasts again. */
-void nakack_end_replay(struct nakack *n, struct stream *s, bool aborted)
+/* Frees s->redelivery, if it exists. That temporary stream delivers multicasts a second time
+ * because a transferred state lacks them. Unless the transfer was `aborted`, acks to the sender do
+ * not advance until the application has processed those multicasts again. */
+void nakack_end_redelivery(struct nakack *n, struct stream *s, bool aborted)
 {
-  struct stream *replay = s->replay;
-  if (!replay) return;
-  s->replay = NULL;
+  struct stream *redelivery = s->redelivery;
+  if (!redelivery) return;
+  s->redelivery = NULL;
   if (!aborted) {
     /* Stop tracking the messages that were redelivered for an earlier state transfer. */
-    if (s->replay_receipts) neap_receipts_close(s->replay_receipts);
-    s->replay_receipts = replay->receipts;
-    s->replay_last = replay->replay_last;
-    replay->receipts = NULL;
+    if (s->redelivery_receipts) neap_receipts_close(s->redelivery_receipts);
+    s->redelivery_receipts = redelivery->receipts;
+    s->redelivery_last = redelivery->redelivery_last;
+    redelivery->receipts = NULL;
   }
-  nakack_stream_close(n, replay);
-  free(replay);
+  nakack_stream_close(n, redelivery);
+  free(redelivery);
 }
 
 /* ---- Reading the digest ---- */
@@ -440,12 +442,13 @@ void nakack_on_start(struct nakack *n, struct stream *s, const struct neap_nak_e
 /* ---- State transfer ---- */
 
 /* Sends a replay_status event up. */
-void nakack_report_replay(struct nakack *n, enum neap_replay_phase phase)
+void nakack_report_redelivery(struct nakack *n, enum neap_replay_phase phase)
 {
-  neap_event_up(&n->layer, &NEAP_EVENT(replay_status, .replay_id = n->replay_id, .phase = phase));
+  neap_event_up(
+    &n->layer, &NEAP_EVENT(replay_status, .replay_id = n->redelivery_id, .phase = phase));
 }
 
-/* Returns the number of multicasts for which an extended replay still waits. */
+/* Returns the number of multicasts for which an extended redelivery still waits. */
 static uint64_t count_awaited(struct nakack *n)
 {
   struct stream *s;
@@ -461,40 +464,41 @@ static uint64_t count_awaited(struct nakack *n)
 void nakack_notify_if_caught_up(struct nakack *n)
 {
   struct stream *s;
-  if (!n->awaiting_state || n->replay_caught_up || count_awaited(n)) return;
+  if (!n->awaiting_state || n->redelivery_caught_up || count_awaited(n)) return;
   neap_each_peer (&n->layer, s)
-    if (s->is_open && s->replay && neap_gaps_exist(&s->replay->gaps)) return;
-  n->replay_caught_up = true;
-  nakack_report_replay(n, NEAP_REPLAY_CAUGHT_UP);
+    if (s->is_open && s->redelivery && neap_gaps_exist(&s->redelivery->gaps)) return;
+  n->redelivery_caught_up = true;
+  nakack_report_redelivery(n, NEAP_REPLAY_CAUGHT_UP);
 }
 
-/* Called after messages were passed up during a state transfer. Reports how far the replay has
+/* Called after messages were passed up during a state transfer. Reports how far the redelivery has
  * come. */
 void nakack_on_transfer_progress(struct nakack *n)
 {
   uint64_t awaited = n->awaited ? count_awaited(n) : 0;
-  if (n->replay_advanced || awaited < n->awaited) nakack_report_replay(n, NEAP_REPLAY_ADVANCED);
+  if (n->redelivery_advanced || awaited < n->awaited)
+    nakack_report_redelivery(n, NEAP_REPLAY_ADVANCED);
   n->awaited = awaited;
-  n->replay_advanced = false;
+  n->redelivery_advanced = false;
   nakack_notify_if_caught_up(n);
 }
 
 static void begin_state_transfer(struct nakack *n, uint32_t id, const struct neap_digest *digest)
 {
   struct stream *s;
-  n->replay_id = id;
-  nakack_report_replay(n, NEAP_REPLAY_BEGUN);
+  n->redelivery_id = id;
+  nakack_report_redelivery(n, NEAP_REPLAY_BEGUN);
   for (uint32_t i = 0; i < digest->count; i++) {
     s = neap_peer_state(&n->layer, digest->entries[i].peer);
-    if (s->is_open) start_replay(n, s, digest->entries[i].delivered);
+    if (s->is_open) start_redelivery(n, s, digest->entries[i].delivered);
     install_entry(n, &digest->entries[i]);
   }
   n->awaiting_state = true;
-  n->replay_caught_up = false;
+  n->redelivery_caught_up = false;
   nakack_notify_if_caught_up(n);
 }
 
-static void extend_replay(struct nakack *n, const struct neap_digest *digest)
+static void extend_redelivery(struct nakack *n, const struct neap_digest *digest)
 {
   if (!n->awaiting_state) return;
   for (uint32_t i = 0; i < digest->count; i++) {
@@ -502,7 +506,7 @@ static void extend_replay(struct nakack *n, const struct neap_digest *digest)
     if (s && s != n->own) s->awaited_seqno = digest->entries[i].delivered;
   }
   n->awaited = count_awaited(n);
-  n->replay_caught_up = false;
+  n->redelivery_caught_up = false;
   nakack_notify_if_caught_up(n);
 }
 
@@ -515,15 +519,15 @@ static void end_state_transfer(struct nakack *n, bool aborted)
   neap_each_peer (&n->layer, s) {
     s->awaited_seqno = 0;
     if (!s->is_open) continue;
-    nakack_end_replay(n, s, aborted);
+    nakack_end_redelivery(n, s, aborted);
     s->unrecoverable = false;
     if (s != n->own) neap_gaps_update(&s->gaps);
     nakack_on_progress(n, s);
   }
-  nakack_report_replay(n, NEAP_REPLAY_ENDED);
+  nakack_report_redelivery(n, NEAP_REPLAY_ENDED);
 }
 
-/* Starts, extends, commits or aborts the replay for a state transfer to this member. */
+/* Starts, extends, commits or aborts the redelivery for a state transfer to this member. */
 void nakack_on_replay(struct nakack *n, const struct neap_replay_event *event)
 {
   if (event->action == NEAP_REPLAY_COMMIT || event->action == NEAP_REPLAY_ABORT)
@@ -531,5 +535,5 @@ void nakack_on_replay(struct nakack *n, const struct neap_replay_event *event)
   else if (event->action == NEAP_REPLAY_START && event->digest)
     begin_state_transfer(n, event->replay_id, event->digest);
   else if (event->action == NEAP_REPLAY_EXTEND && event->digest)
-    extend_replay(n, event->digest);
+    extend_redelivery(n, event->digest);
 }

@@ -326,7 +326,7 @@ void nakack_stream_open(struct nakack *n, struct stream *s, struct neap_peer *pe
 void nakack_stream_close(struct nakack *n, struct stream *s)
 {
   if (!s->is_open) return;
-  nakack_end_replay(n, s, true);
+  nakack_end_redelivery(n, s, true);
   neap_pacer_set_path(&n->pacer, &s->path, NULL);
   n->metrics.buffered -= s->win.waiting;
   neap_gaps_reset(&s->gaps);
@@ -337,9 +337,9 @@ void nakack_stream_close(struct nakack *n, struct stream *s)
   free(s->ack.report);
   neap_window_deinit(&s->win);
   /* `receipts` is NULL in a temporary stream that redelivered messages for a completed state
-   * transfer. nakack_end_replay() has passed ownership of it to the sender's regular stream. */
+   * transfer. nakack_end_redelivery() has passed ownership of it to the sender's regular stream. */
   if (s->receipts) neap_receipts_abandon(s->receipts);
-  if (s->replay_receipts) neap_receipts_abandon(s->replay_receipts);
+  if (s->redelivery_receipts) neap_receipts_abandon(s->redelivery_receipts);
   *s = (struct stream){0};
 }
 
@@ -791,7 +791,7 @@ static void check_window(const struct nakack *n, const struct neap_window *w)
 static void check_remote(const struct nakack *n, const struct stream *s)
 {
   bool notified = !s->receipts->completion.queued &&
-                  !(s->replay_receipts && s->replay_receipts->completion.queued);
+                  !(s->redelivery_receipts && s->redelivery_receipts->completion.queued);
   NEAP_ASSERT(!neap_window_get(&s->win, s->win.hd + 1));
   NEAP_ASSERT(s->win.low == s->win.hd);
   NEAP_ASSERT(!neap_seqno_after(s->receipts->applied, s->win.hd));
@@ -821,12 +821,13 @@ static void check_own(const struct nakack *n)
     NEAP_ASSERT(n->announcer.timer.armed);
 }
 
-/* Checks s->replay, the stream that delivers messages a second time for a state transfer. It must
- * request only messages that were delivered before. A NAK timer must run while any is missing. */
-static void check_replay(const struct nakack *n, const struct stream *s)
+/* Checks s->redelivery, the stream that delivers messages a second time for a state transfer. It
+ * must request only messages that were delivered before. A NAK timer must run while any is
+ * missing. */
+static void check_redelivery(const struct nakack *n, const struct stream *s)
 {
-  const struct stream *r = s->replay;
-  NEAP_ASSERT(n->awaiting_state && !r->replay && !r->replay_receipts);
+  const struct stream *r = s->redelivery;
+  NEAP_ASSERT(n->awaiting_state && !r->redelivery && !r->redelivery_receipts);
   NEAP_ASSERT(!neap_gaps_exist(&r->gaps) || !neap_seqno_after(r->gaps.highest_known, s->win.hd));
   NEAP_ASSERT(!neap_seqno_after(r->win.high, r->gaps.highest_known));
   neap_gaps_check(&r->gaps);
@@ -843,8 +844,8 @@ static void nakack_check(const struct neap_layer *layer)
       continue;
     }
     check_window(n, &s->win);
-    if (s->replay) check_replay(n, s);
-    if (s->replay) waiting += s->replay->win.waiting;
+    if (s->redelivery) check_redelivery(n, s);
+    if (s->redelivery) waiting += s->redelivery->win.waiting;
     if (s == n->own) continue;
     check_remote(n, s);
     waiting += s->win.waiting;

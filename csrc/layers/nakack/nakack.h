@@ -4,7 +4,7 @@
  *     sender.c     send window, pacing, announcements, incoming acks, retransmission
  *     receiver.c   ordering, delivery, outgoing NAKs and acks
  *     parity.c     repair by parity
- *     digest.c     digests, replay during a state transfer
+ *     digest.c     digests, redelivery during a state transfer
  *     holds.c      requests not to purge the messages that follow a digest
  *     laggard.c    naming the receiver that holds back the sender
  *     jgroups.c    the capabilities of each member, and workarounds for those that run JGroups
@@ -174,13 +174,13 @@ struct stream {
 
   /* A state transfer overwrites the application's state, so delivered multicasts that the new state
    * lacks must be delivered again. This temporary second stream fetches them. Owned, or NULL. */
-  struct stream *replay;
+  struct stream *redelivery;
   /* Some multicasts are delivered a second time because a transferred state lacks them. This tracks
    * which of them the application has processed, so that acks do not run ahead. Owned, or NULL. */
-  struct neap_receipts *replay_receipts;
+  struct neap_receipts *redelivery_receipts;
   /* Last seqno that must be delivered a second time because a transferred state lacks it. */
-  uint64_t replay_last;
-  /* An extended replay has not caught up until this seqno has been passed up. Otherwise 0. */
+  uint64_t redelivery_last;
+  /* An extended redelivery has not caught up until this seqno has been passed up. Otherwise 0. */
   uint64_t awaited_seqno;
 
   /* The sender's entry in the latest merge digest. Purged messages up to it may be skipped. */
@@ -321,10 +321,10 @@ struct nakack {
   /* During a state transfer, delivered multicasts that the new state lacks are passed up again.
    * This flag is set once a replay_status event has reported that all of them were passed up, so
    * that the event is not repeated. */
-  bool replay_caught_up;
-  bool replay_advanced; /* A replay_status event is due at the end of the current batch. */
-  uint64_t awaited;     /* Multicasts that an extended replay lacked after the last batch. */
-  uint32_t replay_id;   /* From the replay event that started the transfer. */
+  bool redelivery_caught_up;
+  bool redelivery_advanced; /* A replay_status event is due at the end of the current batch. */
+  uint64_t awaited;       /* Multicasts that an extended redelivery lacked after the last batch. */
+  uint32_t redelivery_id; /* From the replay event that started the transfer. */
 
   struct nakack_sender sender;
   struct neap_pacer pacer;
@@ -366,7 +366,7 @@ static inline void nakack_set_type(struct nakack *n, struct neap_msg *m, int8_t 
 static inline uint64_t nakack_highest_applied(const struct stream *s)
 {
   uint64_t applied = s->receipts->applied;
-  return s->replay_receipts ? neap_min(applied, s->replay_receipts->applied) : applied;
+  return s->redelivery_receipts ? neap_min(applied, s->redelivery_receipts->applied) : applied;
 }
 
 /* Returns the highest seqno that this member may ack to the sender of `s`. This is normally the
@@ -496,13 +496,13 @@ void nakack_offer_start(struct nakack *n, const struct stream *s);
 void nakack_on_start(struct nakack *n, struct stream *s, const struct neap_nak_ext_hdr *ext);
 void nakack_skip_with_warning(struct nakack *n, struct stream *s, uint64_t low, const char *when);
 bool nakack_can_provide_state(const struct nakack *n);
-bool nakack_replay_accept(
+bool nakack_accept_redelivery(
   struct nakack *n, struct stream *s, struct neap_msg *m, bool is_xmit, struct neap_batch *out);
-void nakack_end_replay(struct nakack *n, struct stream *s, bool aborted);
+void nakack_end_redelivery(struct nakack *n, struct stream *s, bool aborted);
 void nakack_notify_if_caught_up(struct nakack *n);
 void nakack_on_transfer_progress(struct nakack *n);
 void nakack_on_replay(struct nakack *n, const struct neap_replay_event *event);
-void nakack_report_replay(struct nakack *n, enum neap_replay_phase phase);
+void nakack_report_redelivery(struct nakack *n, enum neap_replay_phase phase);
 
 /* ---- jgroups.c ---- */
 

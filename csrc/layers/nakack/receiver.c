@@ -139,7 +139,7 @@ void nakack_update_naks(struct nakack *n)
   n->repair.omits_echo = n->repair.multicasts_naks && !n->all_can[USE_EXTENSION];
   neap_each_peer (&n->layer, s) {
     if (s->is_open) neap_gaps_update(&s->gaps);
-    if (s->replay) neap_gaps_update(&s->replay->gaps);
+    if (s->redelivery) neap_gaps_update(&s->redelivery->gaps);
   }
 }
 
@@ -161,8 +161,9 @@ static void on_purged(struct nakack *n, struct stream *s, uint64_t low, bool exc
   n->metrics.purge_notices_received++;
   /* A state transfer must redeliver the multicasts that the state does not include. If the sender
    * has purged some of them, the transfer has to restart. */
-  if (s->replay && neap_gaps_exist(&s->replay->gaps) && mark_unrecoverable(s->replay, low))
-    nakack_report_replay(n, NEAP_REPLAY_FAILED);
+  if (s->redelivery && neap_gaps_exist(&s->redelivery->gaps) &&
+      mark_unrecoverable(s->redelivery, low))
+    nakack_report_redelivery(n, NEAP_REPLAY_FAILED);
   /* Messages from before a merge may be skipped; see digest.c. */
   if (!excluded && low > s->win.hd && low <= s->merge_seqno)
     nakack_skip_with_warning(n, s, low, "the groups merged");
@@ -295,7 +296,7 @@ static void on_data(
   struct neap_window *w = &s->win;
 
   if (!neap_seqno_after(seqno, w->hd) || neap_window_get(w, seqno)) {
-    if (nakack_replay_accept(n, s, m, is_xmit, out)) return;
+    if (nakack_accept_redelivery(n, s, m, is_xmit, out)) return;
     if (seqno && seqno < n->params.first_seqno && !s->warned_first_seqno) {
       s->warned_first_seqno = true;
       neap_warn(&n->layer, s->peer, "discarding multicasts of %s, whose first_seqno is lower",
@@ -380,7 +381,8 @@ static void on_notice(
   if (ext->type == NEAP_NAK_CHECKPOINT) {
     struct neap_checkpoint checkpoint = {ext->time, ext->repairs, ext->deferred, ext->spacing};
     if (is_remote) neap_gaps_on_checkpoint(&s->gaps, &checkpoint, !m->to);
-    if (is_remote && s->replay) neap_gaps_on_checkpoint(&s->replay->gaps, &checkpoint, !m->to);
+    if (is_remote && s->redelivery)
+      neap_gaps_on_checkpoint(&s->redelivery->gaps, &checkpoint, !m->to);
   } else if (ext->type == NEAP_NAK_PARITY_OFFER) {
     if (is_remote) nakack_parity_on_offer(n, s);
   } else if (ext->type == NEAP_NAK_PARITY_END) {
@@ -671,9 +673,10 @@ static uint64_t staggered_ack_delay(const struct nakack *n)
  * for example after the application has processed messages. */
 void nakack_on_progress(struct nakack *n, struct stream *s)
 {
-  if (s->replay_receipts && !neap_seqno_after(s->replay_last, s->replay_receipts->applied)) {
-    neap_receipts_close(s->replay_receipts);
-    s->replay_receipts = NULL;
+  if (s->redelivery_receipts &&
+      !neap_seqno_after(s->redelivery_last, s->redelivery_receipts->applied)) {
+    neap_receipts_close(s->redelivery_receipts);
+    s->redelivery_receipts = NULL;
   }
   uint64_t ackable = nakack_ackable(s);
   bool sender_may_block = s->ack.unacked_bytes >= n->sender.in_flight_limit / 4;

@@ -10,8 +10,8 @@
  * A JGroups provider lets multicasts be purged as soon as it has sent the state. A Neap requester
  * therefore protects them itself: it takes its own digest H when it sends the request, and reports
  * nothing beyond H in its acks or stability votes. It repeats the request until D is at least H.
- * It then replays the multicasts after H rather than after D, since D can lie between two fragments
- * of a message.
+ * It then redelivers the multicasts after H rather than after D, since D can lie between two
+ * fragments of a message.
  *
  * The provider reads its state after it has taken D, so the state can include later multicasts.
  * The requester cannot tell which. It flags all that arrive before the state is installed as
@@ -250,13 +250,14 @@ const char *state_jgroups_describe_stall(const struct requester *r)
   return "sent no state within stall_timeout; it is slow or lacks STATE_TRANSFER";
 }
 
-/* Returns the digest after which the replay starts: H with a JGroups provider, and otherwise D. */
-struct neap_digest *state_jgroups_replay_start(const struct requester *r)
+/* Returns the digest after which the redelivery starts: H with a JGroups provider, otherwise D. */
+struct neap_digest *state_jgroups_redelivery_start(const struct requester *r)
 {
   return r->workarounds.held_digest ? r->workarounds.held_digest : r->start_digest;
 }
 
-/* Ends the hold with which this member protects the replay for the state of a JGroups provider. */
+/* Ends the hold with which this member protects the redelivery for the state of a JGroups
+ * provider. */
 void state_jgroups_release_own_hold(struct requester *r)
 {
   if (neap_peer_is_jgroups(r->provider))

@@ -7,9 +7,9 @@
  * view. CLOSING is used in barrier mode; it also suspends delivery until the application starts to
  * read, so a backlog of undelivered messages neither delays the transfer nor counts in the digest.
  *
- * DRAINING is used after a departure or a merge. Nobody can replay the multicasts of a member that
- * has left, or the earlier ones of a reunited member, so the application must process them before
- * it reads its state. The same holds for those that this member has buffered for a transfer
+ * DRAINING is used after a departure or a merge. Nobody can redeliver the multicasts of a member
+ * that has left, or the earlier ones of a reunited member, so the application must process them
+ * before it reads its state. The same holds for those that this member has buffered for a transfer
  * (buffer.c). DRAINING also waits for a view that has reached only some of the layers.
  *
  * With virtual synchrony, AWAIT_DRAINED replaces DRAINING and follows every view. A request in mode

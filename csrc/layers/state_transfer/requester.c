@@ -11,16 +11,16 @@
  * flush is in progress.
  *
  * AWAIT_VIEW is used if the provider has a newer view, and CLOSING in barrier mode. INSTALLING
- * begins when END has arrived, all multicasts to be replayed have arrived, and the application has
- * processed the messages that preceded the transfer.
+ * begins when END has arrived, all multicasts to be redelivered have arrived, and the application
+ * has processed the messages that preceded the transfer.
  *
  * The last condition avoids a deadlock. A message callback may be blocked in a send, because the
  * multicasts buffered for the transfer fill the send window. The transfer must then remain
  * abortable, since an abort releases those multicasts.
  *
  * Before INSTALLING, the transfer is rolled back and restarted if the provider leaves, if its
- * digest expires or belongs to an older view, if a member leaves before the replay is complete, or
- * if the unicast connection is reset or expires, because chunks are not numbered.
+ * digest expires or belongs to an older view, if a member leaves before the redelivery is complete,
+ * or if the unicast connection is reset or expires, because chunks are not numbered.
  * A provider that refuses, stalls or sends a malformed digest is skipped while there is another
  * candidate. The transfer fails when none is left, unless the last one refused only temporarily.
  * The application can cancel at any step.
@@ -67,8 +67,8 @@ bool state_is_fetching(const struct state_transfer *s)
  *   state installed    dropped | delivered as replayed | delivered
  *   transfer aborted   delivered, unless they were delivered before the transfer
  *
- * nakack replays the multicasts after the start digest that it had already passed up. They precede
- * the new ones, so they go to the front of the buffer. */
+ * nakack redelivers the multicasts after the start digest that it had already passed up. They
+ * precede the new ones, so they go to the front of the buffer. */
 
 /* Returns true if the installed state certainly includes the multicast `m`, so that `m` must be
  * dropped. Otherwise returns false. If it is uncertain whether the state includes `m`, also sets
@@ -146,7 +146,7 @@ void state_deliver(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct requester *r = ((struct state_transfer *)layer)->requester;
   if (!r->rewound) {
-    if ((r->filtered_senders || r->replaying) && !batch->first->to)
+    if ((r->filtered_senders || r->redelivering) && !batch->first->to)
       filter_and_pass_up(layer, batch);
     else
       neap_pass_up(r->layer, batch);
@@ -593,9 +593,9 @@ void state_fetch_cancel(struct requester *r, uint32_t request_id)
 static void rewind_streams(struct requester *r)
 {
   r->step = FETCH_REWIND;
-  r->replaying = true;
+  r->redelivering = true;
   neap_event_down(r->layer, &NEAP_EVENT(replay, .replay_id = r->number, .action = NEAP_REPLAY_START,
-                              .digest = neap_digest_ref(state_jgroups_replay_start(r))));
+                              .digest = neap_digest_ref(state_jgroups_redelivery_start(r))));
 }
 
 /* Counts the unprocessed multicasts that the start digest covers although the state may lack them.
@@ -777,7 +777,7 @@ static void begin_reading(struct requester *r)
 
 /* Starts passing chunks of state to the application. Restarts the transfer instead if the view has
  * changed since the provider began to read its state. */
-static void on_replay_begun(struct requester *r)
+static void on_redelivery_begun(struct requester *r)
 {
   if (r->step != FETCH_REWIND) return;
   if (r->layer->view->number > r->provider_view) {
@@ -810,7 +810,7 @@ static void renew_hold(struct requester *r)
   notify_provider(r, NEAP_STATE_RENEW);
 }
 
-static void on_replay_advanced(struct requester *r)
+static void on_redelivery_advanced(struct requester *r)
 {
   record_progress(r);
   renew_hold(r);
@@ -819,13 +819,13 @@ static void on_replay_advanced(struct requester *r)
 static void on_drain_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct requester *r = ((struct state_transfer *)layer)->requester;
-  if (count_undrained(r) < r->undrained) on_replay_advanced(r);
+  if (count_undrained(r) < r->undrained) on_redelivery_advanced(r);
   if (*r->own_service) renew_hold(r);
   prepare_rewind(r);
 }
 
-/* Sends STORED, so that the provider lets the senders purge the replayed multicasts. */
-static void on_replay_caught_up(struct requester *r)
+/* Sends STORED, so that the provider lets the senders purge the redelivered multicasts. */
+static void on_redelivery_caught_up(struct requester *r)
 {
   r->caught_up = true;
   state_jgroups_release_own_hold(r);
@@ -833,15 +833,15 @@ static void on_replay_caught_up(struct requester *r)
   install_if_complete(r);
 }
 
-/* Follows nakack's replay of the multicasts that the provider's state lacks. */
+/* Follows nakack's redelivery of the multicasts that the provider's state lacks. */
 void state_fetch_on_replay_status(struct requester *r, const struct neap_replay_status_event *event)
 {
-  if (event->phase == NEAP_REPLAY_ENDED) r->replaying = r->aborted = false;
+  if (event->phase == NEAP_REPLAY_ENDED) r->redelivering = r->aborted = false;
   if (event->replay_id != r->number) return;
-  if (event->phase == NEAP_REPLAY_BEGUN) on_replay_begun(r);
+  if (event->phase == NEAP_REPLAY_BEGUN) on_redelivery_begun(r);
   if (r->step != FETCH_READING || !r->rewound) return;
-  if (event->phase == NEAP_REPLAY_ADVANCED) on_replay_advanced(r);
-  if (event->phase == NEAP_REPLAY_CAUGHT_UP) on_replay_caught_up(r);
+  if (event->phase == NEAP_REPLAY_ADVANCED) on_redelivery_advanced(r);
+  if (event->phase == NEAP_REPLAY_CAUGHT_UP) on_redelivery_caught_up(r);
   if (event->phase == NEAP_REPLAY_FAILED)
     restart(r, "multicasts that follow the state are no longer available", NEAP_RESET);
 }
@@ -1044,7 +1044,7 @@ void state_fetch_check(const struct requester *r)
   neap_each_peer (r->layer, p) filtered_senders += p->filtering;
   neap_queue_check(&r->buffer);
   NEAP_ASSERT(filtered_senders == r->filtered_senders);
-  NEAP_ASSERT((r->rewound || !r->buffer.first) && (r->replaying || !r->aborted));
+  NEAP_ASSERT((r->rewound || !r->buffer.first) && (r->redelivering || !r->aborted));
   NEAP_ASSERT(r->rewound == (r->step >= FETCH_READING && r->mode != STATE_FLUSH));
   NEAP_ASSERT(r->step != FETCH_BLOCKED || r->shared->pause.in_flush);
   NEAP_ASSERT(!r->provider == !is_fetching(r));

@@ -86,7 +86,7 @@ struct requester {
 
   struct { /* With a JGroups provider; see jgroups.c. */
     /* This member's digest when it made the request. It holds the later multicasts until they have
-     * been replayed. Owned; NULL until nakack has supplied it. */
+     * been redelivered. Owned; NULL until nakack has supplied it. */
     struct neap_digest *held_digest;
     struct neap_msg *response;     /* Owned; the state, until all of it has been passed up. */
     bool provider_is_behind;       /* The provider has sent a state older than held_digest. */
@@ -99,7 +99,7 @@ struct requester {
   struct neap_queue buffer;
   /* True while nakack may still redeliver old multicasts for a state transfer. Such copies can
    * arrive even after the transfer has ended. */
-  bool replaying;
+  bool redelivering;
   /* True if a transfer was aborted while nakack was redelivering old multicasts for it. The
    * remaining copies are dropped, because the application keeps its old state and already got the
    * originals. */

@@ -31,8 +31,8 @@
  *    reach_point_applied() takes the hold, which keeps the senders from purging multicasts.
  * 3. When the application starts to read, start_digest() (channel/state.c) gets D from nakack.
  *    provider.c: record_point() moves the hold to D, and start_sending() sends D.
- * 4. requester.c: on_start_digest() leads to rewind_streams(), which has nakack replay what follows
- *    D. state_deliver() buffers the multicasts, and on_replay_caught_up() sends STORED.
+ * 4. requester.c: on_start_digest() leads to rewind_streams(), which has nakack redeliver what
+ *    follows D. state_deliver() buffers the multicasts, and on_redelivery_caught_up() sends STORED.
  * 5. provider.c: send_chunk() sends the state, record_end_digest() builds E, send_end() sends it.
  * 6. requester.c: install_if_complete() has the application install the state. Then
  *    state_fetch_on_installed() releases the buffer, and in_state() compares it with D and E.
@@ -41,7 +41,7 @@
  * the state consistent by pausing. In mode barrier, the provider closes the `barrier` layer while
  * it takes D, and the requester closes it to unicasts until the state is installed.
  *
- * Mode flush needs virtual synchrony, and uses no digests, holds or replays. The requester puts its
+ * Mode flush needs virtual synchrony, and no digests, holds or redelivery. The requester puts its
  * request into a flush as an annotation, so both members find it in the same view W. Both pass W up
  * and then pause (pause.c): the provider until its application has processed everything up to W and
  * has read the state, and the requester until the state is installed. The state therefore includes

@@ -170,7 +170,7 @@ void state_jgroups_start_fetch(struct requester *r);
 void state_jgroups_on_own_digest(struct requester *r, const struct neap_get_digest_event *answer);
 neap_timer_fn state_jgroups_on_retry_timer;
 const char *state_jgroups_describe_stall(const struct requester *r);
-struct neap_digest *state_jgroups_replay_start(const struct requester *r);
+struct neap_digest *state_jgroups_redelivery_start(const struct requester *r);
 void state_jgroups_release_own_hold(struct requester *r);
 bool state_jgroups_deliver_response(struct requester *r);
 void state_jgroups_estimate_end_digest(struct requester *r);

@@ -181,7 +181,7 @@ end
 
 -- Runs those steps of a trace that are still possible. Removing steps changes what is sent, so a
 -- delivery without an equal message takes the latest of its kind.
-function Walk:replay(setup, seed, trace)
+function Walk:run_trace(setup, seed, trace)
   return Model.run(setup, seed, function(run)
     for _, step in ipairs(trace) do
       if run.failure then return end
@@ -211,7 +211,7 @@ end
 function Walk:reduce(run, seed)
   local function get_trace() return run.trace end
   local function try(trace)
-    local other = self:replay(run.setup, seed, trace)
+    local other = self:run_trace(run.setup, seed, trace)
     local is_same = other.failure and other.failure.signature == run.failure.signature
     if is_same then run = other end
     return is_same

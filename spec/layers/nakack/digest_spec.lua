@@ -11,7 +11,7 @@ local function run(command)
 end
 
 describe("nakack digest events", function()
-  it("open, advance or replay streams according to their kind", function()
+  it("open, advance or redeliver streams according to their kind", function()
     local dir, program = build.dir, build.dir .. "/digest_events"
     -- The list comes from the sources, because the build keeps the objects of files that are gone.
     local sources = ("base schema core config reliable wire channel debug layers/nakack")

@@ -1,4 +1,4 @@
--- After a state is installed, nakack delivers again (replays) the multicasts that are newer than
+-- After a state is installed, nakack redelivers the multicasts that are newer than
 -- that state. A transfer that fails must leave delivery unaffected.
 
 local counters = require "support.counters"
@@ -62,7 +62,7 @@ local function assert_exactly_once(received, name, count)
   end
 end
 
-describe("nakack replay", function()
+describe("nakack redelivery", function()
   for _, mode in ipairs { "applied", "barrier" } do
     it("delivers each message once if the transfer times out, mode " .. mode .. " #slow", function()
       seeds.each(20, function(seed)
@@ -197,7 +197,7 @@ describe("nakack replay", function()
     end
   end)
 
-  it("counts a replayed message in digests only after it is applied again", function()
+  it("counts a redelivered message in digests only after it is applied again", function()
     counters.each_seed(20, function(seed)
       local c = counters.new { seed = seed, names = { "ann", "bob", "cho", "dee" },
         delivery_delay = { ann = "10ms", cho = "15ms" },
@@ -216,7 +216,7 @@ describe("nakack replay", function()
     end)
   end)
 
-  it("counts replayed messages beyond max_buffered_bytes only when they are applied", function()
+  it("counts redelivered messages beyond max_buffered_bytes only when they are applied", function()
     local c = counters.new { names = ALL, delivery_delay = { cho = "15ms" },
       with = { state_transfer = { max_buffered_bytes = "64kB" } } }
     c.sim:drop { from = "bob", to = "ann", layer = "nakack" } -- The state lacks all messages.
@@ -274,7 +274,7 @@ describe("nakack replay", function()
       end)
   end
 
-  it("restarts the transfer if the messages to replay were purged #slow", function()
+  it("restarts the transfer if the messages to redeliver were purged #slow", function()
     local c = counters.new { names = ALL, delivery_delay = { ann = "3ms" },
       with = { state_transfer = { hold_timeout = "50ms" }, stable = { interval = "20ms" },
         nakack = { retransmission = "ack" } } }

@@ -443,7 +443,7 @@ describe("state request", function()
     end)
   end)
 
-  it("restarts if the provider crashes before the replay is complete", function()
+  it("restarts if the provider crashes before the redelivery is complete", function()
     counters.each_seed(20, function(seed)
       local c = counters.new { seed = seed, names = ALL, delivery_delay = { ann = "4ms" },
         with = { nakack = { retransmission = "ack" },

@@ -296,7 +296,7 @@ describe("a scenario with a model #once", function()
     local trace = {}
     for index = 1, 16 do trace[index] = { index < 16 and "fire" or "send", "ann", "m" } end
     watchdog.enable(function()
-      local run = walk:replay(walk:setup(runner.DEFAULT_MEMBERS, {}), 1, trace)
+      local run = walk:run_trace(walk:setup(runner.DEFAULT_MEMBERS, {}), 1, trace)
       assert.equal(2, #walk:reduce(run, 1).trace)
     end)
   end)
