@@ -203,8 +203,8 @@ struct neap_done_info {
    * empty. For a send and neap_flush_sent(), it also lists the members that left or were cut off
    * before they acknowledged, even if `code` is 0. Never NULL. */
   const char *detail;
-  /** On a `raft` stack, the index of the entry for which a send or a barrier has waited. 0 on other
-   * stacks, and after a failure. */
+  /** On a `raft` stack, the index of the entry for which a send or a read barrier has waited. 0 on
+   * other stacks, and after a failure. */
   uint64_t index;
   /** Non-zero if a send on a `raft` stack has timed out before it left this member, and so is never
    * delivered. Any other failed send may be committed, even later. */

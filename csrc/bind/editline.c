@@ -2,7 +2,8 @@
  *
  * The event loop must keep running while the user types, so libedit is fed one key at a time.
  * lua/neap/repl/editor.lua reads input with core.line_bytes and splits it into keys. It handles
- * completion, history search and pasted text itself, and passes the other keys to core.line_key.
+ * completion, searching the input history and pasted text itself, and passes the other keys to
+ * core.line_key.
  *
  * Output appears above the line being edited, or above the frame that `watch` redraws in place. At
  * most one of the two is on the screen, and it is erased and drawn again around each output.
@@ -242,7 +243,7 @@ static void end_frame(void)
   frame.text = NULL;
 }
 
-/* core.line_end(): frees the editor and its history, and restores the signal handlers. */
+/* core.line_end(): frees the editor and its input history, and restores the signal handlers. */
 static int line_end(lua_State *L)
 {
   line_stop(L);
@@ -295,7 +296,7 @@ static int line_text(lua_State *L)
   return 2;
 }
 
-/* core.line_history(text): adds an entry to the history. */
+/* core.line_history(text): adds an entry to the input history. */
 static int line_history(lua_State *L)
 {
   HistEvent event;

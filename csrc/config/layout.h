@@ -1,6 +1,6 @@
 /* Layouts: descriptions of the layers on which a group has agreed.
  *
- * A layout is state, not a history of edits. A member can therefore reach it from its stack file,
+ * A layout is state, not a list of edits. A member can therefore reach it from its stack file,
  * from an older layout, or from the layout of another partition. The settings layer creates
  * layouts, and the flush layer chooses one for each view and applies it.
  *

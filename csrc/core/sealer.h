@@ -45,10 +45,11 @@ enum neap_expect { NEAP_EXPECT_PACKET, NEAP_EXPECT_BARE };
 
 enum neap_unseal_result {
   NEAP_UNSEAL_ACCEPTED, /* Authentic, and not accepted before. */
-  /* A challenge, a reply, or a packet of a session that is not confirmed yet. It may be a replay,
-   * so it proves nothing about the connection on which it came. */
+  /* A challenge, a reply, or a packet of a session that is not confirmed yet. It may be a replay
+   * attack, so it proves nothing about the connection on which it came. */
   NEAP_UNSEAL_HANDSHAKE,
-  /* Plaintext, forged, replayed or this member's own. The sealer has counted and reported it. */
+  /* Plaintext, forged, replayed by an attacker or this member's own. The sealer has counted and
+   * reported it. */
   NEAP_UNSEAL_REJECTED,
   NEAP_UNSEAL_CONFIRMED, /* A reply that has confirmed its session. */
 };

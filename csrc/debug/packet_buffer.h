@@ -1,5 +1,5 @@
 /* The packet buffer: a bounded record of one member's recent packets, deliveries and drops, from
- * which lua/neap/debug/live.lua draws ladder diagrams, message histories and reports.
+ * which lua/neap/debug/live.lua draws ladder diagrams, the paths of messages and reports.
  *
  * A capture (capture.h) has the bytes on the wire. This buffer has the plaintext, abridged so that
  * it can stay on under load: it keeps all headers, the payloads of the protocols and structured

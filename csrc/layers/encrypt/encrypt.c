@@ -425,7 +425,7 @@ static void encrypt_check(const struct neap_layer *layer)
 
 const struct neap_class neap_encrypt = {
   .name = "encrypt",
-  .doc = "Encrypts and authenticates all packets with a shared key, and rejects replays.",
+  .doc = "Encrypts and authenticates all packets with a shared key, and rejects replay attacks.",
   .requires = "unicast",
   .provides = "sealed",
   .breaks = "jgroups5",

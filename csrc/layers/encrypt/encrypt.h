@@ -1,8 +1,8 @@
-/* Encrypts and authenticates whole packets with a shared key, and rejects replayed ones.
+/* Encrypts and authenticates whole packets with a shared key, and rejects replay attacks.
  *
  *   encrypt.c   sealing and unsealing, and the layer's handlers
  *   choice.c    the choice of the keys that seal
- *   session.c   replay windows, challenges and replies
+ *   session.c   anti-replay windows, challenges and replies
  *   keys.c      key files
  *
  * Messages pass the layer untouched. It works through stack->sealer (core/sealer.h), which the
@@ -10,8 +10,8 @@
  *
  * Each time the layer opens, it draws a random session id. The nonce of a packet is that id and a
  * counter, so no nonce is used twice with one key. Multicasts and unicasts count separately,
- * because a receiver sees only some of the unicasts. A receiver keeps a replay window for each
- * session and counter.
+ * because a receiver sees only some of the unicasts. A receiver keeps an anti-replay window for
+ * each session and counter.
  *
  * A packet of an unknown session may be a recording. The receiver drops it and sends a challenge
  * with a random value. The reply echoes the value and gives the sender's counters, and only later
@@ -38,10 +38,10 @@
  * not depend on the key, so a change of keys loses nothing. Any key holder can impersonate any
  * member, and there is no forward secrecy.
  *
- * The holder of a leaked key can advance a replay window so far that it rejects the real sender.
- * Each window therefore records the key that last advanced it. If a window rejects a packet after
- * that key was removed, the session is forgotten and challenged again. In a normal rotation this
- * does not happen, because the packets with the new key have the higher counters.
+ * The holder of a leaked key can advance an anti-replay window so far that it rejects the real
+ * sender. Each window therefore records the key that last advanced it. If a window rejects a packet
+ * after that key was removed, the session is forgotten and challenged again. In a normal rotation
+ * this does not happen, because the packets with the new key have the higher counters.
  *
  * Source: the replay protection of Babel (RFC 8967 and RFC 9467), with the window of RFC 6479.
  *

@@ -1,4 +1,4 @@
-/* The sessions of other members: replay windows, challenges and replies. See encrypt.h.
+/* The sessions of other members: anti-replay windows, challenges and replies. See encrypt.h.
  *
  * The plaintext of a handshake packet starts with these fields, of which the unused are zero:
  *
@@ -342,8 +342,8 @@ enum neap_unseal_result encrypt_on_packet(
   e->dropped_unconfirmed++;
   /* The transport may hold what is not rejected, so each packet gets past here only once. */
   if (!s || !window_add(&s->dropped[is_multicast], counter, 0)) return NEAP_UNSEAL_REJECTED;
-  /* An older packet may be a replay from a forged address. A challenge sent there would be wasted,
-   * and would delay the one that the real sender needs. */
+  /* An older packet may be a replay attack from a forged address. A challenge sent there would be
+   * wasted, and would delay the one that the real sender needs. */
   if (counter < s->dropped[is_multicast].highest) return NEAP_UNSEAL_HANDSHAKE;
   s->needs_event = true;
   if (neap_now(&e->layer) >= s->challenge_due) *answer = new_handshake(e, s, packet, NULL, 0);

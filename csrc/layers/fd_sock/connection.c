@@ -15,10 +15,11 @@
  * address is not authenticated: a host that knows one can keep connections open and evict
  * those of members.
  *
- * That does not apply if the stack has a sealer. Frames are then sealed and cannot be replayed, and
- * the greeting, which only JGroups needs, is left out. The sealer's challenges and replies travel
- * as frames, and CONNECT is repeated after them. While keys are rotated, a frame is followed by
- * copies with other keys. The sealer accepts at most one, and the others are skipped. */
+ * That does not apply if the stack has a sealer. Frames are then sealed and safe from replay
+ * attacks, and the greeting, which only JGroups needs, is left out. The sealer's challenges and
+ * replies travel as frames, and CONNECT is repeated after them. While keys are rotated, a frame is
+ * followed by copies with other keys. The sealer accepts at most one, and the others are
+ * skipped. */
 
 #include "layers/fd_sock/fd_sock.h"
 

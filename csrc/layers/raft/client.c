@@ -12,7 +12,8 @@
  * grows more slowly than a new congestion window, so until a commit is late (slow start), the
  * window is at least what the stream sends in two round trips.
  *
- * One READ is outstanding at a time. It serves all barriers that began before it was first sent. */
+ * One READ is outstanding at a time. It serves all read barriers that began before it was first
+ * sent. */
 
 #include "layers/raft/raft.h"
 
@@ -26,7 +27,7 @@ enum {
   /* A blocked sender continues when this part of the window is free. Half would leave gaps. */
   WAKE_DIVISOR = 8,
   MAX_PROPOSED_ENTRIES = 16384,
-  MAX_REQUESTS = 4096, /* Synchronous sends and barriers in progress. */
+  MAX_REQUESTS = 4096, /* Synchronous sends and read barriers in progress. */
 };
 /* A follower's commit takes two round trips, and three more if both transfers need repairs. */
 #define COMMIT_TRIPS 5
@@ -37,7 +38,7 @@ struct request {
   struct neap_link link;
   uint32_t id;
   struct neap_progress_timer limit;
-  uint64_t awaited; /* The counter of a send's last entry, or a barrier's read id, or 0. */
+  uint64_t awaited; /* The counter of a send's last entry, the read id, or 0. */
   uint64_t index;   /* The request ends when the log is applied up to here; 0 if not known yet. */
   int code;         /* Its result at that time. */
   uint32_t entries; /* The number of a send's own; 0 for flush_sent. */
@@ -139,7 +140,7 @@ static uint64_t current_window(const struct raft *r)
 
 /* ---- Requests ---- */
 
-/* Returns true if a proposal is uncommitted, or a barrier is in progress. */
+/* Returns true if a proposal is uncommitted, or a read barrier is in progress. */
 bool raft_client_is_waiting(const struct raft *r)
 {
   return r->client.committed < last_counter(&r->client) || first_of(&r->client.reads);

@@ -205,7 +205,7 @@ struct raft_client {
   struct {
     uint64_t counter, bytes, proposed_at;
   } timed;
-  /* When the proposals and barriers began to wait, or last came closer to their end. */
+  /* When the proposals and read barriers began to wait, or last came closer to their end. */
   uint64_t progress_at;
   uint64_t advanced_at; /* When an entry was last applied or, with none left, data arrived. */
   /* Requests of the application, oldest first: sends whose message a layer above still has, those

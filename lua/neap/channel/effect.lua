@@ -1,4 +1,4 @@
--- The history of a member's metrics (csrc/channel/samples.h), and stack:effect, which compares the
+-- The samples of a member's metrics (csrc/channel/samples.h), and stack:effect, which compares the
 -- periods before and after a change.
 --
 -- A period ends at the neighbouring change of a setting or of the view's members, or after
@@ -166,7 +166,7 @@ local function add_period(result, side, samples, at)
   if view then table.insert(result.notes, describe_view(side, view, duration < MIN_PERIOD)) end
   if duration < MIN_PERIOD and view then return first, last end
   if duration < MIN_PERIOD then
-    table.insert(result.notes, side == "before" and "The history begins with this change."
+    table.insert(result.notes, side == "before" and "The samples begin with this change."
       or "The change has only just been made; ask again when the group has run for a while.")
     return first, last
   end
@@ -216,7 +216,7 @@ function effect.of(channel, n)
   while samples[at].set < entry.set do at = at + 1 end
   if samples[at].time > entry.time and at == 1 then
     local age = math.floor((samples[#samples].time - samples[1].time) / 1e9)
-    return nil, "refused", ("the change is older than the history of %s, which covers the last %s")
+    return nil, "refused", ("the change is older than the samples of %s, which cover the last %s")
       :format(channel.name, tostring(quantity.time(age * 1e9)))
   end
   local result = setmetatable({ entry = entry, member = channel.name, notes = {} }, Effect)

@@ -3,7 +3,7 @@
 --
 -- A busy member overwrites its buffer in a fraction of a second, and the buffer holds more than the
 -- tools can show. A reader therefore copies the buffer at once and keeps a few blocks of it. So
--- that all members keep the same excerpt of the history without comparing clocks, it is given
+-- that all members keep the same excerpt of their buffers without comparing clocks, it is given
 -- by an anchor: a message, which each member looks up in its own records.
 --
 --              |<------------------ the buffer ------------------>|

@@ -435,7 +435,7 @@ local function list_named_members(channel, entry)
   end
 end
 
---- Returns the history of changes. Parameters that were set together form one entry.
+--- Returns the journal of changes. Parameters that were set together form one entry.
 ---@param channel neap.Channel
 ---@return neap.JournalEntry[] entries oldest first
 function reconfig.journal(channel)

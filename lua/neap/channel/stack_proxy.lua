@@ -466,7 +466,7 @@ function methods:journal() return reconfig.journal(channel_of(self, "journal")) 
 
 --- Compares this member's traffic, memory and latencies before and after a change in its journal.
 --- Each period ends at the neighbouring change, and lasts at most 30 s. Every member keeps the
---- necessary history for about 8 minutes.
+--- necessary samples for about 8 minutes.
 ---
 ---     print(ann.stack:effect())
 ---     print(ann.stack:effect().retained.after)

@@ -7,7 +7,7 @@
 -- sequence of them likely. There are three forms of run:
 --
 --   chain   Faults follow each other at about one per period, mostly partitions. This builds up
---           histories that diverge over several rounds of the protocol.
+--           runs that diverge over several rounds of the protocol.
 --   burst   A short run of three members, in which any change may bring a fault. One member is
 --           restarted, mostly just after the packet that tells the others of the change, and the
 --           rest are held up. This finds races within a round, and state that is not durable.

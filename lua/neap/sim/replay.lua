@@ -264,7 +264,7 @@ function actions.edit(self, entry)
   require("neap.channel.layer_edit").replay(channel_of(self, entry), entry, layer)
 end
 
--- Flags a parameter change as reverted in the channel's history, as stack:undo did in the recorded
+-- Flags a parameter change as reverted in the channel's journal, as stack:undo did in the recorded
 -- run.
 function actions.undone(self, entry)
   local _, private = channel_of(self, entry)

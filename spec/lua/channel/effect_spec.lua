@@ -203,7 +203,7 @@ describe("stack:effect", function()
     assert.matches("ann sent and received no messages after", tostring(stack:effect()))
     g:run "60min"
     assert.equal(1025, #effect.samples(g.ann))
-    assert.matches("older than the history of ann, which covers", select(3, stack:effect()))
+    assert.matches("older than the samples of ann, which cover", select(3, stack:effect()))
     g.ann:close()
     assert.equal("closed", select(2, stack:effect()))
   end)

@@ -217,7 +217,7 @@ local function add_voters(answer, snapshot, channel, status, missing)
   end
 end
 
--- Describes the proposals and barriers that wait, or returns nil if there are none.
+-- Describes the proposals and read barriers that wait, or returns nil if there are none.
 local function describe_waits(snapshot, channel, status)
   local waits, barriers = {}, snapshot:pending_reads(channel)
   if status.proposals > 0 then waits[1] = text.count(status.proposals, "proposal") end
