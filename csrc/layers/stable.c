@@ -24,7 +24,8 @@
  * what nakack's holds allow to be purged.
  *
  * Source: STABLE of JGroups. WANTED and COLLECT are Neap extensions. To make JGroups members vote,
- * a blocked sender multicasts filler instead. */
+ * a blocked sender instead multicasts *filler*: messages without effect, which count towards their
+ * max_bytes. */
 
 #include <stdlib.h>
 
