@@ -57,7 +57,7 @@ int neap_addr_compare(const struct neap_addr *a, const struct neap_addr *b)
   return order ? (order < 0 ? -1 : 1) : compare_unsigned(a->raw.len, b->raw.len);
 }
 
-enum { GENERATION_BITS = 0x3f, HAS_METADATA = 0x40 }; /* In the generation byte. */
+enum { VERSION_BITS = 0x3f, HAS_METADATA = 0x40 }; /* In the version byte. */
 
 struct neap_addr neap_addr_new(struct neap_random *random, uint32_t stack_hash, bool has_metadata)
 {
@@ -65,7 +65,7 @@ struct neap_addr neap_addr_new(struct neap_random *random, uint32_t stack_hash, 
   uint64_t bits[2] = {neap_random_next(random), neap_random_next(random)};
   for (unsigned i = 0; i < 16; i++) a.bytes[i] = (uint8_t)(bits[i / 8] >> (8 * (i % 8)));
   memcpy(a.bytes, "neap", 4);
-  a.bytes[4] = NEAP_GENERATION | (has_metadata ? HAS_METADATA : 0);
+  a.bytes[4] = NEAP_PROTOCOL_VERSION | (has_metadata ? HAS_METADATA : 0);
   struct neap_writer w = {a.bytes + NEAP_ADDR_STACK_HASH_AT, a.bytes + sizeof a.bytes, false};
   neap_write_u32(&w, stack_hash);
   return a;
@@ -77,15 +77,15 @@ uint32_t neap_addr_stack_hash(const struct neap_addr *a)
   return neap_read_u32(&r);
 }
 
-unsigned neap_addr_generation(const struct neap_addr *a)
+unsigned neap_addr_protocol_version(const struct neap_addr *a)
 {
   if (a->kind != NEAP_ADDR_UUID || memcmp(a->bytes, "neap", 4)) return 0;
-  return a->bytes[4] & GENERATION_BITS;
+  return a->bytes[4] & VERSION_BITS;
 }
 
 bool neap_addr_has_metadata(const struct neap_addr *a)
 {
-  return neap_addr_generation(a) && a->bytes[4] & HAS_METADATA;
+  return neap_addr_protocol_version(a) && a->bytes[4] & HAS_METADATA;
 }
 
 /* ---- text ---- */

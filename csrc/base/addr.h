@@ -1,11 +1,11 @@
 /* Member addresses and physical addresses, in the JGroups 5 encoding.
  *
  * A member address is a UUID, stored in the order in which it is printed. Neap members recognize
- * each other by its layout: the four bytes "neap", one byte for the generation (the version of the
- * protocol extensions that the member supports), seven random bytes, and a u32 hash of the member's
- * layers (core/signature.h). Every packet thus tells whether its sender can be admitted, without a
- * header that a JGroups member could not parse. One bit of the generation byte is set if the
- * member has metadata, so that no message is needed to learn that it has none.
+ * each other by its layout: the four bytes "neap", one byte for the protocol version, seven random
+ * bytes, and a u32 hash of the member's layers (core/signature.h). Every packet thus tells whether
+ * its sender can be admitted, without a header that a JGroups member could not parse. One bit of
+ * the version byte is set if the member has metadata, so that no message is needed to learn that it
+ * has none.
  *
  * A physical address is an IP address and a port.
  *
@@ -28,11 +28,10 @@ enum neap_addr_kind {
   NEAP_ADDR_IP = 16,
 };
 
-/* The version of Neap's protocols, which users know as the protocol version; the low six bits of
- * byte 4 of a member address. Members of different generations exchange only discovery messages,
- * whose format must therefore never change. Generations 1 and 2 are Neap 0.1, 3 is Neap 0.2, and
- * 4 is Neap 0.3. */
-enum { NEAP_GENERATION = 4 };
+/* The version of Neap's protocols. It is stored in the low six bits of byte 4 of a member address.
+ * Members of different protocol versions exchange only discovery messages, whose format must
+ * therefore never change. Versions 1 and 2 are Neap 0.1, 3 is Neap 0.2, and 4 is Neap 0.3. */
+enum { NEAP_PROTOCOL_VERSION = 4 };
 
 /* The offset of the hash of the layers in a Neap member's address. Random bytes precede it. */
 enum { NEAP_ADDR_STACK_HASH_AT = 12 };
@@ -96,19 +95,18 @@ static inline bool neap_addr_is_loopback(const struct neap_addr *a)
  * halves, as in JGroups, so that all members of a mixed group elect the same leader. */
 int neap_addr_compare(const struct neap_addr *a, const struct neap_addr *b);
 
-/* Returns a new random member address that identifies its owner as a Neap member with protocol
- * extension version NEAP_GENERATION, and records the other arguments. */
+/* Returns a new random member address that identifies its owner as a Neap member of version
+ * NEAP_PROTOCOL_VERSION, and records the other arguments. */
 struct neap_addr neap_addr_new(struct neap_random *random, uint32_t stack_hash, bool has_metadata);
 
-/* Returns the hash of the layers in the address of a Neap member of this generation. */
+/* Returns the hash of the layers in the address of a Neap member of this protocol version. */
 uint32_t neap_addr_stack_hash(const struct neap_addr *a);
 
 /* Returns true if `a` is the address of a Neap member that has joined with metadata. */
 bool neap_addr_has_metadata(const struct neap_addr *a);
 
-/* Returns the protocol extension version (generation) embedded in a Neap member's address, or 0 for
- * any other address. */
-unsigned neap_addr_generation(const struct neap_addr *a);
+/* Returns the protocol version embedded in a Neap member's address, or 0 for any other address. */
+unsigned neap_addr_protocol_version(const struct neap_addr *a);
 
 /* Formats an address into `text`, a buffer of NEAP_ADDR_TEXT bytes, and returns `text`. Examples:
  * "01020304-0506-0708-1112-131415161718", "127.0.0.1:7600", "[::1]:7600", "none". */

@@ -40,7 +40,7 @@ enum neap_fault {
   NEAP_FAULT_SHORT,    /* The input ends inside a field. */
   NEAP_FAULT_LENGTH,   /* A length, count or nesting depth is negative or too large. */
   NEAP_FAULT_VALUE,    /* A value is out of range, for example a boolean of 2. */
-  NEAP_FAULT_VERSION,  /* The wire version or the generation differs from ours. */
+  NEAP_FAULT_VERSION,  /* The wire version or the protocol version differs from ours. */
   NEAP_FAULT_CLUSTER,  /* The packet belongs to another cluster on the same port. */
   NEAP_FAULT_HEADER,   /* A header is unknown and has no length by which to skip it. */
   NEAP_FAULT_TYPE,     /* The message type is unknown. */

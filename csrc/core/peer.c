@@ -123,8 +123,8 @@ struct neap_peer *neap_peer_intern(struct neap_stack *stack, const struct neap_a
   entry->peer.addr = *addr;
   entry->peer.stack = stack;
   entry->peer.slot = slot;
-  entry->peer.generation = (uint8_t)neap_addr_generation(addr);
-  if (stack->self && entry->peer.generation == NEAP_GENERATION)
+  entry->peer.protocol_version = (uint8_t)neap_addr_protocol_version(addr);
+  if (stack->self && entry->peer.protocol_version == NEAP_PROTOCOL_VERSION)
     entry->peer.has_other_stack =
       neap_addr_stack_hash(addr) != neap_addr_stack_hash(&stack->self->addr);
   NEAP_ARRAY_RESERVE(peers->slots, peers->capacity, slot + 1);

@@ -51,7 +51,7 @@ struct neap_peer {
   uint32_t slot;
   uint32_t refs; /* References from messages, events, views, digests and layers. */
   /* Version of Neap's protocol extensions that the peer supports; 0 for a JGroups member. */
-  uint8_t generation;
+  uint8_t protocol_version;
   bool self;           /* True for the local member. */
   bool is_placeholder; /* Stands for a name whose address is unknown; see core/names.h. */
   bool was_member;     /* Private to peer.c: the peer was in a view at the last collection. */
@@ -78,8 +78,8 @@ struct neap_peer {
    * caused a warning, and the id of one that rules out a common group, or 0. */
   uint64_t protocols_seen, protocols_reported;
   uint16_t mismatch;
-  bool has_other_stack;          /* It has this generation, but its address shows other layers. */
-  bool incompatibility_reported; /* A warning has said that it has another generation or stack. */
+  bool has_other_stack; /* It has this protocol version, but its address shows other layers. */
+  bool incompatibility_reported; /* A warning has said that it has another version or stack. */
   char *stack_difference;        /* Owned; explains how its layers differ. NULL if unknown. */
   uint16_t metadata_len;
   char *metadata; /* Owned; NULL if there is none or it is unknown. See neap_peer_metadata(). */
@@ -101,25 +101,25 @@ struct neap_peer {
 /* Returns true if `peer` runs Neap, and so understands its protocol extensions. */
 static inline bool neap_peer_is_neap(const struct neap_peer *peer)
 {
-  return peer->generation != 0;
+  return peer->protocol_version != 0;
 }
 
 /* Returns true if `peer` runs JGroups. */
 static inline bool neap_peer_is_jgroups(const struct neap_peer *peer)
 {
-  return peer->generation == 0;
+  return peer->protocol_version == 0;
 }
 
-/* Returns true for a Neap member with another protocol version; see NEAP_GENERATION. */
-static inline bool neap_peer_is_other_generation(const struct neap_peer *peer)
+/* Returns true for a Neap member with another protocol version; see NEAP_PROTOCOL_VERSION. */
+static inline bool neap_peer_is_other_version(const struct neap_peer *peer)
 {
-  return peer->generation != 0 && peer->generation != NEAP_GENERATION;
+  return peer->protocol_version != 0 && peer->protocol_version != NEAP_PROTOCOL_VERSION;
 }
 
 /* Returns true for a Neap member with which this one exchanges only discovery messages. */
 static inline bool neap_peer_is_incompatible(const struct neap_peer *peer)
 {
-  return peer->has_other_stack || neap_peer_is_other_generation(peer);
+  return peer->has_other_stack || neap_peer_is_other_version(peer);
 }
 
 /* Sets peer->stack_difference to a copy of `text`. */

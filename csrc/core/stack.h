@@ -188,9 +188,9 @@ struct neap_sweep {
 
 /* What a stack knows about the stacks of other members; see wire/compat.h. */
 struct neap_compat {
-  uint16_t sent[NEAP_ROLES];               /* Protocol ids from neap_compat_set_protocol(), or 0. */
-  struct neap_rate_limit warning_limit;    /* For senders outside the view. */
-  struct neap_rate_limit generation_limit; /* For Neap members of other generations. */
+  uint16_t sent[NEAP_ROLES];            /* Protocol ids from neap_compat_set_protocol(), or 0. */
+  struct neap_rate_limit warning_limit; /* For senders outside the view. */
+  struct neap_rate_limit version_limit; /* For Neap members of other protocol versions. */
   /* Why this member must not found a group: a JGroups member of the cluster was heard whose
    * version, discovery protocol or address type does not fit. Empty if none was. */
   char founding_error[NEAP_EVENT_TEXT];

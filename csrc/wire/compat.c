@@ -206,22 +206,23 @@ void neap_compat_observe_version(
       from, major, minor, transport->name, major, minor, micro);
 }
 
-static void describe_generation(const char *member, unsigned generation, char text[NEAP_EVENT_TEXT])
+static void describe_protocol_version(
+  const char *member, unsigned version, char text[NEAP_EVENT_TEXT])
 {
   snprintf(text, NEAP_EVENT_TEXT,
     "%.47s runs an incompatible, %s version of Neap (protocol %u); this is " NEAP_BUILD_VERSION
     " (protocol %u)",
-    member, generation < NEAP_GENERATION ? "older" : "newer", generation, NEAP_GENERATION);
+    member, version < NEAP_PROTOCOL_VERSION ? "older" : "newer", version, NEAP_PROTOCOL_VERSION);
 }
 
-void neap_compat_observe_generation(
+void neap_compat_observe_protocol_version(
   struct neap_layer *layer, struct neap_peer *peer, const struct neap_addr *source)
 {
   char from[NEAP_ADDR_TEXT], text[NEAP_EVENT_TEXT];
-  if (!neap_peer_is_other_generation(peer) || peer->incompatibility_reported) return;
-  if (!neap_may_warn(&layer->stack->compat.generation_limit, neap_now(layer))) return;
+  if (!neap_peer_is_other_version(peer) || peer->incompatibility_reported) return;
+  if (!neap_may_warn(&layer->stack->compat.version_limit, neap_now(layer))) return;
   peer->incompatibility_reported = true;
-  describe_generation(neap_addr_text(source, from), peer->generation, text);
+  describe_protocol_version(neap_addr_text(source, from), peer->protocol_version, text);
   neap_warn(layer, NULL, "%s", text);
   neap_stack_ready(layer->stack);
 }
@@ -267,8 +268,8 @@ bool neap_compat_is_incompatible(const struct neap_peer *peer, char reason[NEAP_
   char name[NEAP_ADDR_TEXT];
   const struct neap_stack *stack = peer->stack;
   neap_peer_text(peer, name);
-  if (neap_peer_is_other_generation(peer)) {
-    describe_generation(name, peer->generation, reason);
+  if (neap_peer_is_other_version(peer)) {
+    describe_protocol_version(name, peer->protocol_version, reason);
     return true;
   }
   if (peer->has_other_stack) {

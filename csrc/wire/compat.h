@@ -49,8 +49,8 @@ void neap_compat_observe_version(
   struct neap_layer *transport, uint16_t version, const struct neap_addr *source);
 
 /* Records a message from `peer` at the physical address `source`. Warns if it has another
- * generation: once per peer, and at a limited rate. */
-void neap_compat_observe_generation(
+ * protocol version: once per peer, and at a limited rate. */
+void neap_compat_observe_protocol_version(
   struct neap_layer *layer, struct neap_peer *peer, const struct neap_addr *source);
 
 /* Copies peer->stack_difference, which must be set, to the transport's status. Also warns about it,

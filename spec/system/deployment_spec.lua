@@ -86,7 +86,8 @@ local function assert_no_plaintext(capture)
   assert.is_true(#bytes > 500000)
   assert.truthy(bytes:find("\7members\4test", 1, true)) -- DNS is not encrypted.
   assert.is_nil(bytes:find("classified", 1, true)) -- The group's name and the payloads.
-  assert.is_nil(bytes:find("neap" .. string.char(C.NEAP_GENERATION), 1, true)) -- A member address.
+  -- A member address.
+  assert.is_nil(bytes:find("neap" .. string.char(C.NEAP_PROTOCOL_VERSION), 1, true))
 end
 
 local function dropped_replays(members)

@@ -60,10 +60,10 @@ function Host:member(host, group, stack, name)
 end
 
 -- Makes bob multicast what JGroups members have sent.
-function Host:replay(capture, generation)
+function Host:replay(capture, version)
   return self:start("bob",
     ("spec/support/fixtures/resend_multicasts.lua spec/support/golden/%s.pcap 10.77.0.2 "
-    .. "239.8.8.8 45588 %s"):format(capture, generation or ""), "ready")
+    .. "239.8.8.8 45588 %s"):format(capture, version or ""), "ready")
 end
 
 function Host:firewall(hook, rule)

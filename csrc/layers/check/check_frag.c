@@ -46,7 +46,7 @@ static void check_frag_down(struct neap_layer *layer, struct neap_batch *batch)
   struct check_frag *c = (struct check_frag *)layer;
   bool all_neap = layer->view && neap_view_all_neap(layer->view);
   for (struct neap_msg *m = batch->first; m; m = m->next) {
-    /* Skip messages that reach a JGroups member (generation 0), which cannot decode the header. */
+    /* Skip messages that reach a JGroups member (version 0), which cannot decode the header. */
     if (m->to ? neap_peer_is_jgroups(m->to) : !all_neap) continue;
     *neap_check_frag_hdr_put(m, layer) =
       (struct neap_check_frag_hdr){.len = m->len, .sum = checksum(m), .bare = has_null_body(m)};

@@ -225,7 +225,7 @@ static bool has_expired(const struct neap_file *file, const struct neap_file *ow
   struct neap_addr owner;
   if (!own || file->modified_at >= own->modified_at - FILE_LIFETIME_SECONDS) return false;
   snprintf(uuid, sizeof uuid, "%.*s", (int)strcspn(file->name, "."), file->name);
-  return neap_addr_parse(uuid, &owner) && neap_addr_generation(&owner);
+  return neap_addr_parse(uuid, &owner) && neap_addr_protocol_version(&owner);
 }
 
 static void on_read(struct neap_layer *layer, struct neap_timer *timer)

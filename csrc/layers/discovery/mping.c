@@ -121,7 +121,7 @@ static void read_datagram(
   } else {
     struct neap_peer *from = neap_peer_intern(stack, &info.src);
     if (from && !from->self) {
-      neap_compat_observe_generation(&d->layer, from, source);
+      neap_compat_observe_protocol_version(&d->layer, from, source);
       neap_msg_set_from(m, from);
       discovery_read_message(d, m, hdr);
     }

@@ -45,7 +45,8 @@ void gms_release_join_rsp(struct gms *g, bool should_handle)
 /* Like peer_can() for the leader of the current merge, of which only the address is known. */
 bool gms_leader_can(const struct gms *g, enum gms_capability capability)
 {
-  return neap_addr_generation(&g->merge.id.leader) || gms_jgroups_capabilities >> capability & 1;
+  return neap_addr_protocol_version(&g->merge.id.leader) ||
+         gms_jgroups_capabilities >> capability & 1;
 }
 
 /* Chooses the delegate of the leader's new candidate `c`. JGroups members multicast the merge view
@@ -63,7 +64,7 @@ void gms_choose_delegate(struct gms *g, struct gms_candidate *c)
  * them. Sorts them by descending size, and then by the address of their first member. */
 void gms_rank_unranked_parts(const struct gms *g, struct neap_view *view)
 {
-  if (neap_addr_generation(&g->merge.id.leader)) return;
+  if (neap_addr_protocol_version(&g->merge.id.leader)) return;
   for (uint32_t i = 1; i < view->part_count; i++) {
     struct neap_view_part part = view->parts[i], *at = &view->parts[i];
     for (; at > view->parts && at[-1].count <= part.count; at--) {
@@ -78,7 +79,7 @@ void gms_rank_unranked_parts(const struct gms *g, struct neap_view *view)
 
 /* Leaves the group and returns true if this member must give way to an incompatible Neap member of
  * `view`, which only a JGroups merge leader permits. The two would wait for each other's acks. If
- * generations differ, the newer member leaves, because the older one may not check. If stacks
+ * protocol versions differ, the newer member leaves, because the older one may not check. If stacks
  * differ, members leave if their stack differs from that of the view's first Neap member. */
 bool gms_leave_mixed_view(struct gms *g, const struct neap_view *view)
 {
@@ -86,8 +87,9 @@ bool gms_leave_mixed_view(struct gms *g, const struct neap_view *view)
   bool is_first_neap = true;
   for (uint32_t i = 0; i < view->count; i++) {
     const struct neap_peer *peer = view->members[i];
-    if (!neap_peer_is_neap(peer) || peer->generation > NEAP_GENERATION) continue;
-    bool gives_way = peer->generation < NEAP_GENERATION || (is_first_neap && peer->has_other_stack);
+    if (!neap_peer_is_neap(peer) || peer->protocol_version > NEAP_PROTOCOL_VERSION) continue;
+    bool gives_way =
+      peer->protocol_version < NEAP_PROTOCOL_VERSION || (is_first_neap && peer->has_other_stack);
     is_first_neap = false;
     if (!gives_way) continue;
     neap_compat_is_incompatible(peer, reason);

@@ -12,8 +12,8 @@
  * coordinator from a broken link to it, so attempts that find only the other members start to count
  * when failure detection has had time to replace the coordinator.
  *
- * The join fails if the only group has another generation or other layers (core/signature.h), or if
- * the messages of a JGroups member show that its stack is incompatible.
+ * The join fails if the only group has another protocol version or other layers (core/signature.h),
+ * or if the messages of a JGroups member show that its stack is incompatible.
  *
  * An address asks only one coordinator; a joiner that turns to another takes a new address. The
  * first may have admitted it in a view that only some members have installed. They would expect it
@@ -153,13 +153,13 @@ void gms_on_join_timer(struct neap_layer *layer, struct neap_timer *timer)
 }
 
 /* Fails the join and returns true if this member cannot share a group with `peer`. The joiner must
- * check too, because coordinators of JGroups and of generation 1 admit every member. */
+ * check too, because coordinators of JGroups and of version 1 admit every member. */
 static bool fail_if_incompatible(struct gms *g, struct neap_peer *peer)
 {
   char reason[NEAP_EVENT_TEXT];
   if (!neap_compat_is_incompatible(peer, reason)) return false;
-  /* Generation 2 logs the refusal only on a request, and generation 1 would grant one. */
-  if (peer->generation == 2)
+  /* Version 2 logs the refusal only on a request, and version 1 would grant one. */
+  if (peer->protocol_version == 2)
     gms_send(g, gms_msg_new(g, peer, NEAP_OOB, NEAP_GMS_JOIN_REQ, &gms_self(g)->addr));
   fail_join(g, reason);
   return true;
@@ -178,7 +178,7 @@ static bool is_preferred(const struct neap_member_info *a, const struct neap_mem
 
 /* Returns the coordinator with the largest view among the discovery responses, or NULL if no
  * coordinator responded. Returns the coordinator `avoid` only if there is no other. Ignores Neap
- * members of another generation or with other layers. */
+ * members of another protocol version or with other layers. */
 static const struct neap_member_info *choose_coordinator(
   const struct neap_member_list *found, const struct neap_peer *avoid)
 {
@@ -194,9 +194,9 @@ static const struct neap_member_info *choose_coordinator(
   return best ? best : fallback;
 }
 
-/* Returns a member of a group with another generation or other layers, preferably its coordinator.
- * Returns NULL if there is none, or if a compatible group exists too. A member that cannot show
- * its stack may be in either. */
+/* Returns a member of a group with another protocol version or other layers, preferably its
+ * coordinator. Returns NULL if there is none, or if a compatible group exists too. A member that
+ * cannot show its stack may be in either. */
 static struct neap_peer *find_incompatible_group(const struct neap_member_list *found)
 {
   struct neap_peer *member = NULL;

@@ -4,8 +4,8 @@
  * whole packet; an invalid message drops the rest of the packet. Payloads and variable-length
  * fields point into the packet, so each message holds a reference to its slab.
  *
- * No layer but discovery receives a message from a Neap member of another generation, or from one
- * with other layers (mismatch.c). */
+ * No layer but discovery receives a message from a Neap member of another protocol version, or from
+ * one with other layers (mismatch.c). */
 
 #include "layers/transport/transport.h"
 
@@ -225,7 +225,7 @@ static bool is_discovery(
   return false;
 }
 
-/* Warns about the sender of `m`, which has another generation or stack, and drops the message
+/* Warns about the sender of `m`, which has another protocol version or stack, and drops the message
  * unless it is for discovery. From that, a joiner learns of a group that it cannot join. */
 static __attribute__((cold, noinline)) void on_incompatible(struct neap_transport *t,
   struct neap_batch *batch, struct neap_msg *m, const struct neap_decode_info *arrival)
@@ -233,7 +233,7 @@ static __attribute__((cold, noinline)) void on_incompatible(struct neap_transpor
   if (m->from->has_other_stack)
     neap_transport_on_other_stack(t, m, arrival);
   else
-    neap_compat_observe_generation(&t->layer, m->from, t->source);
+    neap_compat_observe_protocol_version(&t->layer, m->from, t->source);
   if (is_discovery(t, m, arrival))
     accept_msg(t, batch, m);
   else if (m->from->has_other_stack)
@@ -253,12 +253,13 @@ static void warn_peer_limit(struct neap_transport *t)
   neap_stack_ready(t->layer.stack);
 }
 
-/* Returns why a message could not be decoded. That of another generation need not be malformed. */
+/* Returns why a message could not be decoded. That of another protocol version need not be
+ * malformed. */
 static enum neap_fault decoding_fault(
   const struct neap_packet *p, const struct neap_decode_info *arrival)
 {
-  unsigned generation = neap_addr_generation(&arrival->src);
-  return generation && generation != NEAP_GENERATION ? NEAP_FAULT_VERSION : p->r.fault;
+  unsigned version = neap_addr_protocol_version(&arrival->src);
+  return version && version != NEAP_PROTOCOL_VERSION ? NEAP_FAULT_VERSION : p->r.fault;
 }
 
 /* Decodes the packet's next message into `m`, then adds `m` to `batch` or frees it. Returns false
@@ -396,7 +397,7 @@ static bool is_from_jgroups(struct neap_transport *t, uint16_t version, struct n
   if (version < NEAP_OLDEST_VERSION) return is_list || has_transport_header(t, packet);
   struct neap_msg *m = neap_msg_new(stack);
   bool is_jgroups = neap_packet_next(&p, m, &arrival) && !validate_msg(t, &p, m, &arrival) &&
-                    !neap_addr_generation(&arrival.src) && has_cluster_name(t, &p, m);
+                    !neap_addr_protocol_version(&arrival.src) && has_cluster_name(t, &p, m);
   neap_msg_free(m);
   return is_jgroups;
 }

@@ -19,7 +19,8 @@ local PLUGIN = [=[
 #include "variant.h"
 
 /* The sources in src/ would still compile against a Neap that speaks another protocol. */
-_Static_assert(NEAP_GENERATION == VERSION, "this copy of ORIGINAL is outdated; make a new one");
+_Static_assert(NEAP_PROTOCOL_VERSION == REVISION,
+  "this copy of ORIGINAL is outdated; make a new one");
 
 static const struct neap_header added_headers[] = {
 #ifdef ADDED_FIELDS
@@ -250,7 +251,7 @@ function variant.read_sources(original, root, values)
     files[index] = { path = "src" .. path:sub(#root + 1), text = assert(fs.read_file(path)) }
   end
   values.ORIGINAL, values.BASE, values.INDEX = original, base, count_headers(class.class)
-  values.VERSION, values.UNICAST = C.NEAP_GENERATION, tostring(original == "unicast")
+  values.REVISION, values.UNICAST = C.NEAP_PROTOCOL_VERSION, tostring(original == "unicast")
   values.TRANSFER = base == "lan" and "" or TRANSFER
   values.FETCH = base == "lan" and "" or FETCH
   values.MODES = base == "state" and MODES or ""

@@ -986,7 +986,7 @@ end
 ---@return boolean is_neap False for a JGroups member or an unknown member.
 function Layer:is_neap(member)
   local peer = find_peer(instance_of(self), member, true)
-  return peer ~= nil and peer.generation ~= 0
+  return peer ~= nil and peer.protocol_version ~= 0
 end
 
 --- Returns the name of a member.

@@ -50,7 +50,8 @@ void test_addr(void)
     int ab = sign(neap_addr_compare(&a, &b)), bc = sign(neap_addr_compare(&b, &c));
     NEAP_ASSERT(ab == -sign(neap_addr_compare(&b, &a)) && !neap_addr_compare(&a, &a));
     if (ab == bc) NEAP_ASSERT(sign(neap_addr_compare(&a, &c)) == ab);
-    NEAP_ASSERT(neap_addr_generation(&a) == (a.kind == NEAP_ADDR_UUID ? NEAP_GENERATION : 0));
+    NEAP_ASSERT(
+      neap_addr_protocol_version(&a) == (a.kind == NEAP_ADDR_UUID ? NEAP_PROTOCOL_VERSION : 0));
   }
   static const char *const invalid[] = {"1.2.3:4", "1.2.3.4", "1.2.3.256:1", "[::1]:70000",
     "[1::2::3]:1", "[:1]:2", "[::1:]:2", "", "neap", "01020304-0506-0708-1112-1311516171"};

@@ -71,7 +71,8 @@ void fixture_run_turns(struct fixture *fixture)
 
 struct neap_peer *fixture_peer(struct fixture *fixture, unsigned number)
 {
-  struct neap_addr addr = {.kind = NEAP_ADDR_UUID, .bytes = {'n', 'e', 'a', 'p', NEAP_GENERATION}};
+  struct neap_addr addr = {
+    .kind = NEAP_ADDR_UUID, .bytes = {'n', 'e', 'a', 'p', NEAP_PROTOCOL_VERSION}};
   addr.bytes[14] = (uint8_t)(number >> 8);
   addr.bytes[15] = (uint8_t)number;
   return neap_peer_intern(fixture->stack, &addr);

@@ -87,12 +87,12 @@ describe("gms merge with JGroups", function()
     assert.same({}, fay.unknown)
   end)
 
-  for generation, stays in pairs { [2] = false, [5] = true } do
+  for version, stays in pairs { [2] = false, [5] = true } do
     local verb = stays and "stays in" or "leaves"
-    it(("%s a merge view with a Neap member of generation %d"):format(verb, generation), function()
+    it(("%s a merge view with a Neap member of version %d"):format(verb, version), function()
       local g, fay, send = start()
       local ann, bob = g.ann.address, g.bob.address
-      local other = ("6e656170-%02x00-0000-0000-000000000001"):format(generation)
+      local other = ("6e656170-%02x00-0000-0000-000000000001"):format(version)
       fay:start()
       send(g.ann, { type = MERGE_REQ, merge = 1 }, "addrs", { ann, bob })
       local response = fay.inbox[MERGE_RSP].payload

@@ -77,7 +77,7 @@ describe("gms with view_ack = rsvp", function()
   it("falls back to view acks when the view has a JGroups member", function()
     local g = group.new { with = RSVP }
     local gms = g.ann.stack.gms
-    g.ann[PRIVATE].by_address[g.cho.address].generation = 0 -- Pretend that cho runs JGroups.
+    g.ann[PRIVATE].by_address[g.cho.address].protocol_version = 0 -- As if cho ran JGroups.
     local before, refused = gms.views_acked, g.ann.stack.rsvp.refused
     g:join "dee"
     g.sim:run "3s"

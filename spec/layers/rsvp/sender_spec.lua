@@ -23,7 +23,7 @@ local function internals(g, name) return g[name][PRIVATE] end
 -- Makes member `name` treat `other` as a JGroups member. `other` then gets no extension headers
 -- and acks according to its own ack_on setting.
 local function treat_as_jgroups(g, name, other)
-  internals(g, name).by_address[g[other].address].generation = 0
+  internals(g, name).by_address[g[other].address].protocol_version = 0
 end
 
 describe("rsvp requests", function()

@@ -136,12 +136,13 @@ end
 local function report_incompatible_group(exam, group)
   exam:report("warning", "group",
     ("'%s' at %s: another version of Neap (protocol %d, not %d); heard %s")
-      :format(group.name, group.at, group.generation, C.NEAP_GENERATION, senders_text(group)),
+      :format(group.name, group.at, group.protocol_version, C.NEAP_PROTOCOL_VERSION,
+        senders_text(group)),
     "to join it, install the same version on all hosts")
 end
 
 local function report_group(exam, group)
-  if group.generation then return report_incompatible_group(exam, group) end
+  if group.protocol_version then return report_incompatible_group(exam, group) end
   if group.key_id then return report_sealed_group(exam, group) end
   if group.name then return report_named_group(exam, group) end
   exam:report(group.at == exam.group and "warning" or "ok", "group",

@@ -23,7 +23,7 @@ int neap_doctor_close(int fd) asm("close");
 ---@field version? string the wire version, which the requests of mping do not have
 ---@field key_id? string the key with which the packets are sealed
 ---@field senders table[] each has `from`, and perhaps `name`, `is_neap` and `stack_hash`
----@field generation? integer that of a Neap member with which this version cannot work
+---@field protocol_version? integer that of a Neap member with which this version cannot work
 ---@field headers? table<integer, string> the names of the headers that were seen, by protocol id
 
 local traffic = {}
@@ -79,9 +79,11 @@ local function note_packet(groups, at, item)
   local sender = group and intern(group.senders, item.from, { from = item.from }, MAX_SENDERS)
   if not (sender and name) then return end
   if address then
-    local generation, stack_hash = core.member_traits(address)
-    sender.is_neap, sender.stack_hash = generation > 0, stack_hash
-    if sender.is_neap and generation ~= C.NEAP_GENERATION then group.generation = generation end
+    local version, stack_hash = core.member_traits(address)
+    sender.is_neap, sender.stack_hash = version > 0, stack_hash
+    if sender.is_neap and version ~= C.NEAP_PROTOCOL_VERSION then
+      group.protocol_version = version
+    end
   end
   for _, message in ipairs(packet.messages) do note_message(group, sender, address, message) end
 end

@@ -98,7 +98,7 @@ end
 --- Returns true if a name or address belongs to a JGroups member in the view of `channel`.
 function Snapshot.is_jgroups(_, channel, name)
   local peer = channel[PRIVATE].sender:peer(name)
-  return peer ~= nil and peer.generation == 0
+  return peer ~= nil and peer.protocol_version == 0
 end
 
 local function find_layer(channel, class)

@@ -1,4 +1,4 @@
--- Neap members with different protocol versions (generations) must not share a group.
+-- Neap members with different protocol versions must not share a group.
 
 local dissect = require "neap.wire.dissect"
 local expect = require "support.expect"
@@ -6,7 +6,7 @@ local foreign = require "support.fixtures.jgroups_member"
 local neap = require "neap"
 local why = require "neap.why"
 
--- Returns the bytes of an encoded address that begin with "neap" and the generation.
+-- Returns the bytes of an encoded address that begin with "neap" and the version.
 local function prefix_of(channel)
   return (channel.address:gsub("-", ""):sub(1, 16):gsub("..", function(hex)
     return string.char(tonumber(hex, 16))
@@ -16,12 +16,12 @@ end
 local OTHER = { ann = "bob", bob = "ann" }
 
 -- Carries the packets between ann and bob across a partition for `seconds`, translating addresses
--- so that each channel in `disguises` appears to have that generation.
+-- so that each channel in `disguises` appears to have that version.
 local function relay(sim, disguises, seconds)
   local translation, seen = {}, sim:now() - 1
-  for channel, generation in pairs(disguises) do
+  for channel, version in pairs(disguises) do
     local real = prefix_of(channel)
-    local fake = "neap" .. string.char(generation) .. real:sub(6)
+    local fake = "neap" .. string.char(version) .. real:sub(6)
     translation[real], translation[fake] = fake, real
   end
   for _ = 1, seconds * 100 do
@@ -86,10 +86,10 @@ describe("a member of another protocol version", function()
     expect.has((tostring(why.not_joined(bob)):gsub("%s+", " ")), "ann runs an incompatible")
   end)
 
-  for generation, count in pairs { [1] = 0, [2] = 1, [5] = 0 } do
-    it(("of generation %d gets %d join requests"):format(generation, count), function()
+  for version, count in pairs { [1] = 0, [2] = 1, [5] = 0 } do
+    it(("of version %d gets %d join requests"):format(version, count), function()
       start "lan"
-      relay(sim, { [ann] = generation }, 2)
+      relay(sim, { [ann] = version }, 2)
       local requests = 0
       for _, packet in ipairs(sim:log()) do
         for _, header in ipairs(dissect.packet(packet.bytes).messages[1].headers) do
@@ -155,12 +155,12 @@ describe("a member of another protocol version", function()
     local direct = neap.layer "direct" { doc = "Sends to ann.", fixed_members = true,
       headers = { { "data", "body" } }, on = { data = function() end },
       each_down = function(self, m) self:send("ann", "data", { body = m.body }) end }
-    for generation, is_sent in pairs { [4] = true, [3] = false } do
+    for version, is_sent in pairs { [4] = true, [3] = false } do
       start(neap.stack(function(s)
         return s.stack "t" { "S.", direct { members = "ann,bob" }, s.ping {}, s.udp {} }
       end))
       bob:send "for ann"
-      relay(sim, { [ann] = generation }, 2)
+      relay(sim, { [ann] = version }, 2)
       local found = false
       for _, packet in ipairs(sim:log()) do found = found or packet.bytes:find "for ann" ~= nil end
       assert.equal(is_sent, found)
@@ -176,11 +176,11 @@ describe("a member of another protocol version", function()
     expect_warnings("newer", "older")
   end)
 
-  for generation, count in pairs { [4] = 100, [5] = 0 } do
+  for version, count in pairs { [4] = 100, [5] = 0 } do
     it(("delivers %d of 100 bundled messages without gms"):format(count), function()
       start "bare"
       for _ = 1, 100 do ann:send "x" end
-      relay(sim, { [ann] = generation }, 1)
+      relay(sim, { [ann] = version }, 1)
       assert.same({ count, 100 - count }, { #received, bob.udp.bad_version })
     end)
   end
