@@ -113,9 +113,12 @@ end
 --- Sends a signal to the program.
 function Pty:signal(number) ffi.C.kill(self.pid, number) end
 
---- Waits for the program to end. Returns its exit code, or the negated signal number.
+--- Waits for the program to end, and kills it if it stays silent for 20 s. Returns its exit code,
+--- or the negated signal number.
 function Pty:wait()
-  while read_output(self, TIMEOUT_MS) do end
+  local more
+  repeat more = read_output(self, TIMEOUT_MS) until not more
+  if more == false then self:signal(9) end
   local status = ffi.new "int[1]"
   ffi.C.waitpid(self.pid, status, 0)
   self.pid = nil

@@ -285,7 +285,8 @@ describe("neap repl --live #real", function()
     t:type "\3"
     t:expect "interrupted"
     t:expect "42!\n" -- The other coroutine is not stuck.
-    t:expect "neap> "
+    -- Ctrl-C also ends the input line. A terminal swallows a Ctrl-D that comes between two lines.
+    t:expect "neap> \nneap> "
     t:type "\4"
     assert.equal(0, t:wait())
     t:close()
