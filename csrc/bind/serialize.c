@@ -17,7 +17,8 @@
 
 /* ---- Encoding ---- */
 
-/* The Lua stack of core.serialize: its arguments, and then two objects of the encoder. */
+/* Positions on the Lua stack of core.serialize. Its arguments are followed by the output buffer and
+ * the list of keys; see struct encoder. */
 enum { VALUE = 1, NAME, LIMIT, PREFIX, MAKE_SUFFIX, STRING_FORMAT, FORMAT_CDATA, BUFFER, KEYS };
 
 /* The output and the keys of a table stay on the C stack up to these sizes. */
@@ -38,7 +39,7 @@ struct encoder {
 };
 
 struct key {
-  int type;      /* The Lua type. In LuaJIT's numbering, boolean < number < string. */
+  int type;      /* The Lua type. LuaJIT's type codes have the order that value.h requires. */
   int index;     /* In the list at KEYS. */
   double number; /* For a boolean, 0 or 1. */
   const char *text;
@@ -85,8 +86,9 @@ static bool append_result(struct encoder *e)
   return text != NULL;
 }
 
-/* All but small integers go through string.format. snprintf() depends on the locale, and rounds
- * ties differently, which would change the bytes of stored values. */
+/* Numbers other than small integers are formatted by Lua's string.format. snprintf() depends on the
+ * locale and rounds ties differently, so it could give other bytes for a value already in a
+ * store. */
 static void append_number(struct encoder *e, double number)
 {
   bool is_negative_zero = number == 0 && signbit(number);
@@ -135,8 +137,9 @@ static void sort_keys(struct encoder *e, struct key *keys, int count)
 /* Pushes the text of a problem, and returns false. */
 #define FAIL(L, ...) (lua_pushfstring(L, ": " __VA_ARGS__), false)
 
-/* Puts a key before the path and the problem that are on top of the stack. Returns false. The
- * slots of the failed levels stay on the stack, which LuaJIT grows as they are pushed. */
+/* Called when the value at `key` cannot be encoded. Pushes the error text from the top of the stack
+ * again, with ".key" in front, and returns false. The slots that the enclosing tables use are not
+ * popped; this is safe because LuaJIT grows the stack on each push. */
 static bool fail_at(lua_State *L, const struct key *key)
 {
   lua_pushliteral(L, ".");
@@ -271,6 +274,7 @@ static void decode(lua_State *L, struct neap_reader *r, bool is_key, int depth);
 static void decode_table(lua_State *L, struct neap_reader *r, uint32_t count, int depth)
 {
   int size = (int)neap_min(count, (uint32_t)MAX_PRESIZE);
+  /* Keys are sorted, so a table whose first key is 1 is probably a list. */
   bool is_list = neap_reader_remaining(r) >= 3 && !memcmp(r->at, "d1;", 3);
   if (depth == NEAP_FIELD_DEPTH_MAX) neap_fault(r, NEAP_FAULT_VALUE);
   luaL_checkstack(L, LUA_MINSTACK, NULL);
@@ -279,7 +283,8 @@ static void decode_table(lua_State *L, struct neap_reader *r, uint32_t count, in
     decode(L, r, true, depth + 1);
     decode(L, r, false, depth + 1);
     if (r->fault) return;
-    /* Assigning nil can make LuaJIT rehash a table without growing it, in quadratic time. */
+    /* Untrusted input may have entries whose value is nil. Assigning one can make LuaJIT rehash the
+     * table without growing it, so many of them would take quadratic time. */
     if (lua_isnil(L, -1))
       lua_pop(L, 2);
     else

@@ -7,6 +7,7 @@
 
 #include <stdio.h>
 
+/* Returns the number of the period that contains `time`; see neap_activity.lags. */
 static uint64_t period_of(uint64_t time)
 {
   return time / NEAP_S(NEAP_RECENT_SECONDS / 2);
@@ -28,7 +29,8 @@ void neap_activity_note_lag(struct neap_world *world, uint64_t now, uint64_t lag
   for (struct neap_link *l = world->channels.next; l != &world->channels; l = l->next) {
     struct neap_channel *channel = NEAP_CONTAINER_OF(l, struct neap_channel, link);
     struct neap_activity *activity = &channel->activity;
-    /* A program may prepare for as long as it likes before it has joined. */
+    /* A program may block the loop while it starts up. That is harmless until it has joined, and
+     * the part of a lag before the channel was opened does not count either. */
     if (channel->state != NEAP_CHANNEL_JOINED) continue;
     uint64_t own_lag = neap_min(lag, now - activity->opened_at);
     struct neap_lag *worst = &activity->lags[period_of(now) % 2];

@@ -14,7 +14,8 @@ struct neap_channel;
  * and well below the timeouts of the failure detectors. */
 enum { NEAP_BLOCKED_LAG = NEAP_MS(500) };
 
-/* For how long a past fault is reported: enough to notice an alert and attach a REPL. */
+/* The diagnostics report a blocked loop, an error or an exclusion for this long afterwards. That is
+ * enough for an operator to notice an alert and attach a REPL. */
 enum { NEAP_RECENT_SECONDS = 300 };
 
 /* A time for which the event loop was kept from running. Times are in ns. */
@@ -27,7 +28,8 @@ struct neap_activity {
   uint64_t opened_at;
   double handler_time; /* In ns. A double, because Lua adds to it. */
   uint64_t handler_errors;
-  /* The time and the messages of the C API's callbacks, until channel/activity.lua takes them. */
+  /* The time in ns that the C API's callbacks have taken, and the number of messages that they got.
+   * lua/neap/channel/activity.lua periodically moves both into its own records. */
   double c_time;
   uint32_t c_messages;
   /* The worst lag in each of the last two periods, which last half of NEAP_RECENT_SECONDS. */
@@ -35,8 +37,8 @@ struct neap_activity {
   struct neap_rate_limit log_limit;
 };
 
-/* Tells the channels of a real world that its loop runs `lag` late at the time `now`. Each member
- * of a group logs a blocked loop, at a limited rate. Clears world->blocked_by. */
+/* Records in each joined channel of a real world that the loop, at the time `now`, runs `lag` ns
+ * late. From NEAP_BLOCKED_LAG on, also logs a rate-limited warning. Clears world->blocked_by. */
 void neap_activity_note_lag(struct neap_world *world, uint64_t now, uint64_t lag);
 
 /* Returns the worst recent lag, whose length is 0 if there is none. */

@@ -11,6 +11,8 @@
 
 #define INTERVAL NEAP_MS(500)
 
+/* A metric of a layer that contributes to the samples. The growth of a counter is added to a total.
+ * A gauge holds retained bytes, which are integrated over time instead. */
 struct neap_samples_source {
   const uint64_t *value; /* Borrowed from a layer. */
   uint64_t *total;       /* NULL for a gauge. */
@@ -25,6 +27,7 @@ static void integrate_retained(struct neap_samples *samples, uint64_t now)
   samples->totals.time = now;
 }
 
+/* Adds to the totals what the layers have counted since the last call, and returns a copy. */
 static struct neap_sampled_totals current_totals(struct neap_channel *channel)
 {
   struct neap_samples *samples = &channel->samples;
@@ -74,8 +77,8 @@ static void add_source(struct neap_samples *samples, const uint64_t *value, uint
   samples->sources[samples->source_count++] = (struct neap_samples_source){value, total, *value};
 }
 
-/* Follows the metrics whose `adds_to` is `name`. `total` is NULL for a gauge. The sum of a
- * histogram goes to `total`, and its count to the field after it. */
+/* Adds a source for each metric of the stack whose `adds_to` is `name`. `total` is NULL for gauges.
+ * For a histogram, the sum goes to `total` and the count to the field that follows `total`. */
 static void add_sources(struct neap_channel *channel, const char *name, uint64_t *total)
 {
   for (uint32_t i = 0; channel->stack && i < channel->stack->count; i++) {

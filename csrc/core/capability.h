@@ -1,12 +1,14 @@
 /* Capabilities: what a member can do, where Neap and JGroups differ.
  *
- * A Neap member has them all. A layer documents its own in `enum layer_capability`, each with what
- * JGroups does instead. Its jgroups.c defines layer_jgroups_capabilities, with one bit for each
- * that JGroups has. NEAP_CAPABILITY_TESTS(layer) defines the functions that the algorithm calls:
+ * A Neap member has all capabilities. A layer such as rsvp lists those that it depends on in
+ * `enum rsvp_capability`, and says for each what JGroups does instead. The layer's jgroups.c
+ * defines the mask rsvp_jgroups_capabilities, in which bit `c` is set if JGroups has capability
+ * `c`. NEAP_CAPABILITY_TESTS(rsvp) then defines these functions for the layer:
  *
  *   peer_can(peer, c)          Returns true if `peer` has the capability `c`.
  *   all_can(view, c)           The same for all members of `view`.
- *   non_members_can(stack, c)  The same for recently heard non-members, which get multicasts. */
+ *   non_members_can(stack, c)  The same for the recently heard processes outside the view. They
+ *                              matter because they receive the group's multicasts too. */
 
 #ifndef NEAP_CORE_CAPABILITY_H
 #define NEAP_CORE_CAPABILITY_H

@@ -35,10 +35,11 @@ uint32_t neap_signature_hash_class(const struct neap_class *class)
   uint32_t hash = NEAP_FNV32_BASIS;
   for (const struct neap_header *header = class->headers; header->name; header++) {
     hash = hash_number(hash, (uint32_t)header->protocol << 16 | header->class);
-    /* The protocol version determines the fields of the built-in headers. */
+    /* Members with the same protocol version agree on the fields of a built-in header. A user's
+     * header can have other fields under the same ids, so its fields are hashed too. */
     if (!neap_known_header(header->protocol, header->class)) hash = hash_fields(hash, header);
   }
-  return hash ? hash : 1;
+  return hash ? hash : 1; /* 0 would mean that the layer is left out. */
 }
 
 void neap_signature_add(struct neap_signature *signature, const char *name, uint32_t hash)
@@ -79,7 +80,8 @@ static bool has_name(const struct neap_signature *signature, const char *name)
   return false;
 }
 
-/* Appends the layers that `other` has and the signature `own` of `member` lacks, if any. */
+/* Appends a text such as "bob lacks frag, rsvp" if `other` has layers that are missing from `own`,
+ * which is the signature of `member`. */
 static void list_missing(const struct neap_signature *own, const char *member,
   const struct neap_signature *other, struct neap_text *text)
 {
@@ -110,6 +112,7 @@ bool neap_signature_differs(const struct neap_signature *a, const char *a_name,
     if (!has_headers(b, entry) && has_name(b, entry->name))
       neap_text_add(&details, "%s%s and %s have different headers for %s", details.len ? "; " : "",
         a_name, b_name, entry->name);
+  /* If both stacks have the same layers, they differ in their order. */
   if (!details.len && same < a->count && same < b->count)
     neap_text_add(&details, "%s has %s above %s, but %s has it below", a_name,
       a->entries[same].name, b->entries[same].name, b_name);

@@ -9,8 +9,9 @@
  *
  *   - The layers that cannot change while the stack runs are hashed into the member's address.
  *     Every packet thus shows whether its sender is compatible; see layers/transport/mismatch.c.
- *   - The layers above flush can change. The flush of each view compares them, after a joiner or a
- *     merged part has adopted the group's changes; see config/layout.h. */
+ *   - The layers above the flush layer can change while the stack runs. Members compare these in
+ *     the flush that precedes each view. A member that joins or merges first adopts the changes
+ *     that the group has made to its layers; see config/layout.h. */
 
 #ifndef NEAP_CORE_SIGNATURE_H
 #define NEAP_CORE_SIGNATURE_H
@@ -37,7 +38,7 @@ void neap_signature_add(struct neap_signature *signature, const char *name, uint
 uint32_t neap_signature_hash_fixed(const struct neap_stack_spec *spec);
 
 /* Returns true if two signatures differ, and then appends an explanation to `text`, such as
- * "incompatible stacks: bob lacks frag". The names say whose signatures they are. */
+ * "incompatible stacks: bob lacks frag". `a_name` and `b_name` are the names of the members. */
 bool neap_signature_differs(const struct neap_signature *a, const char *a_name,
   const struct neap_signature *b, const char *b_name, struct neap_text *text);
 

@@ -1,5 +1,8 @@
-/* The packets that a rule with NEAP_RULE_HOLD has taken off the network, for manual mode. Each has
- * one message. The packet log shows it as never delivered, until it is released. */
+/* Packets that wait until a step of manual mode delivers them.
+ *
+ * A fault rule with the action NEAP_RULE_HOLD puts each matching message into a packet of its own,
+ * which is stored here instead of being scheduled. The packet log shows the packet as lost until it
+ * is released. It stays here after that, so that a step can deliver it again as a duplicate. */
 
 #include "sim/net.h"
 
@@ -7,7 +10,7 @@
 
 #include <stdlib.h>
 
-/* Far more than steps can deliver. Further packets are lost. */
+/* Packets beyond this number are lost. It is far more than a test can deliver step by step. */
 enum { HELD_MAX = 100000 };
 
 struct held_packet {
@@ -21,7 +24,7 @@ void neap_sim_hold(struct sim *sim, struct packet packet, struct endpoint *to)
 {
   uint64_t now = sim->world.now;
   packet.modified = false;
-  packet.sealer = NULL;
+  packet.sealer = NULL; /* The sender may be gone when the packet is released. */
   if (sim->log) packet.log_id = neap_sim_log_add(sim, &packet, to->host, NEAP_LOST_HELD, now);
   if (sim->held_count == HELD_MAX) return;
   neap_slab_ref(packet.slab);
@@ -48,6 +51,8 @@ void neap_sim_release(struct neap_world *world, uint32_t index)
   struct held_packet *held = &sim->held[index];
   held->packet.src = &held->src;
   neap_sim_schedule(sim, &held->packet, held->to, world->now + 1);
+  /* The first release updates the packet's log entry. A later one has just added an entry for a
+   * duplicate, which should show the original time of sending. */
   if (sim->log && !held->packet.log_id)
     sim->log[(sim->logged - 1) % sim->log_size].sent = held->sent;
   held->packet.duplicate = true;

@@ -19,8 +19,8 @@
 #include "core/signature.h"
 #include "wire/compat.h"
 
-/* Minimum time between signatures for one member. A refused joiner runs discovery for about a
- * second, which leaves several attempts. */
+/* Minimum time between two signatures sent to the same member. An incompatible joiner runs
+ * discovery for about a second, so there is time to repeat a failed exchange several times. */
 #define SEND_INTERVAL NEAP_MS(100)
 
 static void get_own_signature(const struct neap_stack *stack, struct neap_signature *signature)
@@ -46,8 +46,8 @@ static void read_name(struct neap_reader *r, char name[NEAP_NAME_MAX])
   neap_text_add_printable(&text, bytes.at, bytes.len);
 }
 
-/* Sends the local signature at a limited rate. It goes to the source of the current packet, because
- * a stack need not have discovery. */
+/* Sends the local signature at a limited rate. In a stack without discovery, the physical address
+ * of `to` may be unknown, so the signature goes to the source of the packet being received. */
 static void send_signature(struct neap_transport *t, struct neap_peer *to, uint8_t type)
 {
   struct neap_stack *stack = t->layer.stack;
@@ -67,7 +67,8 @@ static void send_signature(struct neap_transport *t, struct neap_peer *to, uint8
     (struct neap_slice){bytes, neap_written(&w, bytes)}, stack->world->background);
 }
 
-/* Stores how the signature in `m` differs from the local one. Returns false if it is invalid. */
+/* Compares the signature in `m` with the local one, and stores a description of the difference in
+ * the sender's peer. Returns false if the signature is malformed or does not differ. */
 static bool store_difference(struct neap_transport *t, const struct neap_msg *m)
 {
   struct neap_reader r = neap_reader_of(m->body, m->len);
@@ -91,7 +92,8 @@ static bool store_difference(struct neap_transport *t, const struct neap_msg *m)
   return true;
 }
 
-/* Warns of a header that this stack lacks. Nothing more is known until the signature arrives. */
+/* Warns if the received message has a header for which this stack has no layer. Until the sender's
+ * signature arrives, that is the only clue to how the stacks differ. */
 static void warn_missing_header(
   struct neap_transport *t, struct neap_peer *from, const struct neap_decode_info *arrival)
 {

@@ -1,11 +1,13 @@
-/* What a peer that runs JGroups cannot do, and how much it can be sent. */
+/* The parts of unicast that exist only for JGroups members: their capabilities (core/capability.h)
+ * and the limit on unacked messages to them. */
 
 #include "layers/unicast/unicast.h"
 
 const uint32_t unicast_jgroups_capabilities = 0; /* JGroups has none of them. */
 
-/* UNICAST4 has a fixed capacity, in which each fragment takes a place. JGroups 5.5 drops a message
- * beyond it. In 5.4 the receiving thread blocks, and so never repairs a gap (JGRP-2906). */
+/* The receive window of JGroups' UNICAST4 has a fixed number of slots, and each fragment takes one.
+ * JGroups 5.5 drops a message that does not fit. In 5.4, the receiving thread blocks instead, and
+ * so never repairs a gap (JGRP-2906). The parameter window_messages gives the number of slots. */
 uint64_t neap_unicast_jgroups_window(const struct neap_pacer *pacer)
 {
   const struct unicast *u = (const struct unicast *)pacer->layer;

@@ -2,8 +2,9 @@
 -- channel:status, why and the log. The totals are metrics; see csrc/channel/activity.h.
 --
 -- The time of a callback counts only if other deliveries have to wait for it. A callback that does
--- not yield holds up the whole event loop. A message callback that yields holds up its sender, or
--- all senders if delivery is ordered. A service or another handler that yields holds up nothing.
+-- not yield holds up the whole event loop. A message callback that yields holds up the later
+-- messages of its sender, or of all senders if delivery is ordered. Any other callback that yields,
+-- such as an RPC service, counts as holding up nothing.
 
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
@@ -15,8 +16,8 @@ local quantity = require "neap.base.quantity"
 local Activity = {}
 Activity.__index = Activity
 
---- The period, in ns, over which rates and the share of handler time are taken. A callback that
---- stays suspended for all of it is logged.
+--- The length, in ns, of the sliding window over which rates and the share of handler time are
+--- measured. A callback that makes no progress for this long is logged.
 Activity.PERIOD = 5e9
 
 local PERIOD, BLOCKED_LAG = Activity.PERIOD, C.NEAP_BLOCKED_LAG
@@ -25,7 +26,8 @@ local BUSY_SHARE = 0.5 -- Handlers that take this share of the time cannot absor
 local MAX_ERROR_BYTES = 200
 local C_CALL = { name = "C callback" } -- Stands for the message and request callbacks of the C API.
 
---- A callback that has started. A run of messages is one Call: the sender's worker in deliver.lua.
+--- A callback that has started. Consecutive messages of one sender are timed together as one Call,
+--- and the sender's worker in deliver.lua serves as that Call.
 ---@class Call
 ---@field name string for example '"view" handler'
 ---@field f function the application's function
@@ -33,13 +35,14 @@ local C_CALL = { name = "C callback" } -- Stands for the message and request cal
 ---@field is_transfer? boolean it is a handler of a state transfer
 ---@field co? thread
 ---@field since? number when it started, in ns
----@field idle_since? number when it last made progress; math.huge while it is waiting for Neap
+---@field idle_since? number when it started or last wrote state; math.huge while it waits for Neap
+---  to accept more state, or after its transfer has stopped
 ---@field is_logged? boolean
 
 -- ---- Handler time -------------------------------------------------------------------------------
 
--- Adds to the time of `key` in the current step. The key is a Call's slot if the time has held up
--- only that sender, and otherwise its name.
+-- Adds the `time` of `count` messages or calls to the record for `key` in the current step. If only
+-- one sender had to wait, `key` is that sender's slot. If all had to, it is the callback's name.
 local function add_time(self, key, call, time, count, now)
   local records, totals = self.records, self.totals
   totals.handler_time = totals.handler_time + time
@@ -55,6 +58,7 @@ local function add_time(self, key, call, time, count, now)
   record.time, record.count = record.time + time, record.count + count
 end
 
+-- Moves the time that the C API has measured for its callbacks into the records.
 local function take_c_time(self)
   local totals = self.totals
   if totals.c_messages == 0 then return end
@@ -65,7 +69,7 @@ end
 --- Measures the callbacks that have returned in the last Activity.PERIOD.
 ---@return number share the part of the time, from 0 to 1, for which they have held up the event
 ---  loop or the busiest sender
----@return Call? busiest the callback that has the largest part in that
+---@return Call? busiest the callback that contributes most to `share`
 ---@return number? mean its time per message or call, in ns
 function Activity:load()
   local now, busiest = self.world:now(), nil
@@ -112,7 +116,8 @@ local function log(self, event, text)
   self.next_log_at = self.world:now() + C.NEAP_WARNING_INTERVAL_SECONDS * 1e9
 end
 
--- Logs handlers that are too busy, and the oldest of the callbacks that have become overdue.
+-- Logs a warning if the handlers are too busy, and one if callbacks have made no progress for
+-- PERIOD. The second warning names only the oldest such callback that is new since the last check.
 local function check(self)
   local now, oldest = self.world:now(), nil
   if now < self.next_log_at then return end
@@ -180,6 +185,7 @@ function Activity:leave(call, count)
   local time = now - call.since
   local key = has_yielded and not pointer.stack_is_ordered and call.slot or call.name
   add_time(self, key, call, time, count, now)
+  -- The loop is about to notice that it was blocked. Leave it the callback's name for its warning.
   if time >= BLOCKED_LAG and not has_yielded then
     ffi.copy(world.pointer.blocked_by, describe(call):sub(1, C.NEAP_BLOCKED_BY_SIZE - 1))
   end

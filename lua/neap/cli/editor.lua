@@ -20,8 +20,9 @@ local SETTINGS = [[
 
 local HEADER = "---@meta _\n-- Written by `neap editor`. Run it again when the layer changes.\n\n"
 
--- Returns the directories with Neap's modules and definitions.lua, as a JSON array. The definitions
--- are installed among the modules. In the source tree they are built beside the C module.
+-- Returns, as a JSON array, the directories in which the language server finds Neap's modules and
+-- definitions.lua, the output of luals.built_in. An installation has that file among the modules.
+-- In the source tree, the build puts it beside the C module.
 local function library()
   local modules = errors.source_prefix:sub(2)
   local directories = { (fs.real_path(modules .. "..")) }
@@ -42,6 +43,7 @@ function editor.main(args)
   local files = {}
   for _, layer in ipairs(layers) do
     local class = layer.class
+    -- A variant has the name of its original, which definitions.lua already defines.
     if classes.is_users(class) and not class.variant then
       files[class.name .. ".d.lua"] = HEADER .. luals.layer(class)
     end

@@ -14,11 +14,14 @@ local stack = require "neap.stack"
 
 local luals = {}
 
--- A program may assign a table with only some parameters to a layer. "(partial)" allows that, by
--- making the inherited fields optional there.
+-- The annotations for one layer. Channels and stacks get separate classes for the layer's fields.
 --
--- neap.Stack allows unknown keys, which turns off the server's field check for its layers.
--- NeapStrict turns it on again. neap.Channel has only known layers, so it does not need that.
+-- A program may assign a table with only some of the parameters to a layer. The language server
+-- accepts that because "(partial)" makes the inherited fields of a class optional.
+--
+-- A class that inherits from NeapStrict (base/options.lua) rejects undeclared keys. neap.Stack
+-- allows any key, so the server would not report a misspelt field of its layers without NeapStrict.
+-- neap.Channel allows only declared keys, so its layers do not need it.
 local LAYER = [[
 ---@class NeapParameters.${name}: NeapStrict
 ${parameters}
@@ -52,7 +55,8 @@ function ${name}(parameters) end
 
 local QUANTITIES = { ns = "neap.Duration", bytes = "neap.Size" }
 local LUA_TYPES = { number = "number", real = "number", bool = "boolean", text = "string" }
-local SYNONYMS = { on = "true", off = "false" } -- A parameter converts a boolean to such a word.
+-- A parameter that accepts "on" or "off" also accepts the corresponding boolean.
+local SYNONYMS = { on = "true", off = "false" }
 
 local function comment(text) return "--- " .. text:gsub("\n", "\n--- ") .. "\n" end
 
@@ -84,8 +88,9 @@ function luals.layer(class, as)
       local help = ("%s\n\n- Default: %s\n- Values: %s%s\n- Change: %s"):format(attr.doc,
         attr.default == "" and "empty" or "`" .. attr.default .. "`", attr.range, unit,
         attribute.effect(attr.name, attr.live))
-      -- A plain number may be assigned as text, but is read as a number. A field has one type for
-      -- both, and with "number|string" the server would complain about the uses of the value.
+      -- A numeric parameter accepts a number or a string, but always reads as a number. A field has
+      -- one type for both directions. With "number|string", the server would warn wherever a
+      -- program computes with the value, so the readable field gets the type "any".
       local type = parameter_type(attr)
       table.insert(parameters, field(attr.name .. "?", type:gsub("^number$", "%0|string"), help))
       table.insert(fields, field(attr.name, type:gsub("^number$", "any"), help))

@@ -2,7 +2,8 @@
 -- in csrc/plugin/plugin.h. The sources are copied unchanged and keep their paths below csrc/, so a
 -- diff of the variant applies to Neap itself.
 --
--- The templates have the placeholders of new.lua, and those that variant.read_sources sets.
+-- new.lua replaces the upper-case placeholders in the templates. It supplies NAME, ID and INCLUDES
+-- itself, and variant.read_sources supplies the others, such as ORIGINAL and BASE.
 
 local C = require "neap.base.cdef"
 local classes = require "neap.stack.classes"
@@ -149,7 +150,8 @@ local function send_steadily(channel)
   end
 end
 
--- Once the faults have ended, every message must be purged. One for a former member takes minutes.
+-- Once the faults have ended, the members must purge every message that they have sent. They keep a
+-- message to a former member for minutes, which is why the scenario allows so much time.
 local function has_drained(members)
   for _, name in ipairs { "ann", "bob", "cho" } do
     local member = members[name]
@@ -182,7 +184,8 @@ FETCH  },
 })
 ]=]
 
--- The parts of SPEC for a stack with state_transfer, and for one on which it has both modes.
+-- Optional lines of SPEC. TRANSFER and FETCH need a stack with state_transfer. MODES has the modes
+-- of state_transfer that the stack "state" allows, and is used only for that stack.
 local TRANSFER = '    { "get_state", member },\n'
 local FETCH = '    at "3s" { "get_state", "cho" },\n'
 local MODES = '  ["state_transfer.mode"] = { "applied", "barrier" },\n'
@@ -207,7 +210,8 @@ local function find_base(original)
   end
 end
 
--- Counts the headers of a class as NEAP_HEADER_ACCESSORS does.
+-- Returns the number of a class's headers, which is the index that an added header gets in
+-- NEAP_HEADER_ACCESSORS. Adjacent entries with the same fields are forms of one header.
 local function count_headers(class)
   local count, header = 0, class.headers
   while header ~= nil and header.name ~= nil do
@@ -221,7 +225,7 @@ end
 local function list_sources(original, root)
   local stem = root .. "/layers/" .. original
   local paths = fs.type(stem .. ".c") and { stem .. ".c" } or fs.find(stem, "%.[ch]$")
-  -- Their NAKs, announcements and pacing are decided in reliable/.
+  -- These two layers keep their NAKs, announcements and pacing in reliable/, so copy that too.
   if original == "nakack" or original == "unicast" then
     for _, path in ipairs(fs.find(root .. "/reliable", "%.[ch]$")) do table.insert(paths, path) end
   end

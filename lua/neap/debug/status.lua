@@ -1,7 +1,8 @@
 -- channel:status: one row of figures for each member of a group.
 --
--- The members of this process, and so all simulated ones, are read directly. The others are asked
--- for their row at the same time, and their replies are untrusted.
+-- The figures of the members in this process, which in a simulation are all members, are read
+-- directly. Members in other processes are asked for their rows by concurrent RPCs. Their replies
+-- are untrusted, so read_row validates them.
 
 local Activity = require "neap.channel.activity"
 local Snapshot = require "neap.debug.why.snapshot"
@@ -15,7 +16,8 @@ local quantity = require "neap.base.quantity"
 
 local status = {}
 
--- Per second. A guess: more than a join or a late ack causes on a network without loss.
+-- More retransmissions per second than this give a warning. A guess: it is more than a join or a
+-- late ack causes on a network without loss.
 local MAX_RETRANSMISSIONS = 2
 
 --- A member in the result of channel:status. Rates and handler times cover the last 5 s.
@@ -25,22 +27,23 @@ local MAX_RETRANSMISSIONS = 2
 ---@field problem? string Why the member has no figures, for example "no answer within 2s".
 ---@field view? string The id of its view, if it has one.
 ---@field view_size? integer The number of members in that view.
----@field sent_per_second? number The application's messages.
----@field received_per_second? number Likewise, without its own.
+---@field sent_per_second? number Messages that its application has sent.
+---@field received_per_second? number Messages that it has received from other members.
 ---@field retransmissions_per_second? number Messages that it has sent again.
 ---@field queue_bytes? integer The received messages that wait for the application.
 ---@field handler_share? number The part of the time, from 0 to 1, for which callbacks have held up
 ---  the event loop or the messages of one sender.
 ---@field handler_seconds? number The time per message or call of the busiest handler or service.
----@field handler_errors? integer Those of callbacks and other coroutines, since it has joined.
----@field loop_lag_seconds? number The worst of up to five minutes; nil in a simulation.
+---@field handler_errors? integer Errors raised by its callbacks and coroutines since it joined.
+---@field loop_lag_seconds? number The longest delay of its event loop in up to the last five
+---  minutes; nil in a simulation.
 ---@field heap_bytes? integer The Lua heap of its process, with garbage; nil in a simulation.
----@field warnings string[] The lines below the table.
+---@field warnings string[] Its warnings, which are printed below the table.
 
 -- ---- Rows ---------------------------------------------------------------------------------------
 
--- Returns a row with the rates since the oldest sample in the period. An idle stack takes no
--- samples, but then its counters have not changed either.
+-- Returns a row with the rates since the oldest sample (csrc/channel/samples.h) of the last
+-- Activity.PERIOD. An idle stack takes no samples, but then its counters do not change either.
 local function read_rates(snapshot, channel)
   local last = snapshot:sampled_totals(channel, 0)
   local first = last
@@ -76,7 +79,8 @@ local function local_row(snapshot, channel)
   row.queue_bytes = snapshot:undelivered_bytes(channel)
   local activity = snapshot:activity(channel)
   local share, _, mean = activity:load()
-  for _, call in ipairs(activity.calls) do -- A message callback counts before it has returned.
+  -- load() covers only callbacks that have returned, and would miss a message callback that hangs.
+  for _, call in ipairs(activity.calls) do
     if call.slot then share = math.max(share, (snapshot.now - call.since) / Activity.PERIOD) end
   end
   row.handler_share, row.handler_seconds = math.min(share, 1), mean and mean / 1e9
@@ -105,7 +109,7 @@ local read_row = read.record {
   loop_lag_seconds = figure, heap_bytes = figure, warnings = read.optional(read.lines),
 }
 
--- Explains why a member that has no running channel here has no figures.
+-- Explains why a member of this process or simulation has no open channel, and so no figures.
 local function explain_absence(snapshot, name)
   local has_program = snapshot.sim and snapshot.sim.programs[name]
   local program = snapshot.world.processes[name] and "has no open channel" or "has ended"
@@ -188,6 +192,7 @@ function status.of(world, group, expected)
     end
   end
   snapshot.channels = channels -- Only this group is asked.
+  -- A raft stack also has configured members, which get a row even though they cannot be asked.
   for _, channel in ipairs(channels) do
     for _, other in ipairs(snapshot:inspect(channel, "raft", "status").members or {}) do
       if not is_listed[other.name] then

@@ -1,8 +1,9 @@
 -- Lists the application's suspended coroutines, for the REPL command `tasks`.
 --
--- The scheduler notes only when a coroutine was suspended. What it waits for is read from its call
--- stack: it is the function that the application's innermost frame has called, such as `sleep`.
--- Idle delivery workers and Neap's own coroutines have no such frame.
+-- The scheduler records when a coroutine was suspended, but not what it waits for. This module
+-- reads that from the call stack: the innermost frame of the application's code is calling the
+-- function that waits, such as `sleep`. Idle delivery workers and Neap's own coroutines have no
+-- frame of the application, and are left out.
 
 local Snapshot = require "neap.debug.why.snapshot"
 local Survey = require "neap.debug.why.survey"
@@ -16,7 +17,8 @@ local tasks = {}
 -- These limits keep the answer to another member below the size limit of an RPC.
 local MAX_TASKS, MAX_TEXT_BYTES = 100, 200
 
--- Returns `{ channel, task }` by coroutine for the handlers and services that have not returned.
+-- Returns a table that maps the coroutine of each running handler or RPC service to `{ channel,
+-- task, is_callback }`, where `task` describes the callback.
 local function find_handlers(world)
   local handlers, snapshot = {}, Snapshot.of(world)
   for _, channel in ipairs(snapshot.channels) do
@@ -45,7 +47,8 @@ local function describe(world, co, handler)
   if coroutine.status(co) ~= "suspended" then return nil end
   if owner.dead or owner.cancelled and is_spawned then return nil end
   local frames = errors.frames(co)
-  -- A function that has ended with a tail call, as in `return neap.sleep "1s"`, has no frame.
+  -- After a tail call such as `return neap.sleep "1s"`, the application's function has no frame.
+  -- Its coroutine is still listed if the application has spawned it, or if it runs a callback.
   if not (frames[1] or is_spawned or handler.is_callback) then return nil end
   local member = handler.channel or world:member_of(world.owners[co])
   return { member = member and member.name or "", task = handler.task or "coroutine",
@@ -59,8 +62,8 @@ local function precedes(a, b)
   return a.member .. a.task .. a.where .. a.waits_in < b.member .. b.task .. b.where .. b.waits_in
 end
 
---- Lists the coroutines that have waited longest. Those of a real process count for all its
---- members, unless they run a handler.
+--- Lists the coroutines that have waited longest. A real process can have several members. A
+--- coroutine that cannot be attributed to one of them is listed for each `name`.
 ---@param world World
 ---@param name? string selects the coroutines of one member
 ---@return table list `rows` as in read_row, and a `total` that includes those left out

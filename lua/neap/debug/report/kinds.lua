@@ -1,8 +1,10 @@
 -- Classifies messages by purpose. Each kind has its own line style in the space-time diagram.
 --
--- Among the purposes that a message's headers declare, the topmost other than "data" wins. A
--- message without any is "data", unless it has no body and its layer declares no purposes: it is
--- then "other".
+-- A layer can declare what a message with its header is for, such as "ack"; see
+-- runtime/meaning.lua. A message has the headers of several layers, and its kind is the topmost
+-- purpose other than "data". If its only purpose is "data", it is "data" or a "retransmission". A
+-- message without any purpose is "data" too, unless it has no body and has a header for which no
+-- purposes are declared. It is then "other".
 
 local C = require "neap.base.cdef"
 local bit = require "bit"
@@ -54,7 +56,7 @@ function kinds.classify(message)
     local rules = kinds.rules(header)
     local kind = rules and header_kind(header, rules)
     if kind == "data" then
-      data_header = header -- The lowest one has the seqno by which a loss is repaired.
+      data_header = header -- Keep the lowest such header, whose seqno a retransmission repeats.
     elseif kind then
       return kind, header
     elseif not rules then
@@ -75,8 +77,8 @@ function kinds.is_custom(header)
   return header.protocol >= C.NEAP_USER_HEADERS and not header.unknown
 end
 
---- Tests whether a packet has only messages that members send periodically, even when idle. The
---- simulator knows this from the timer that caused a packet; a real network does not tell.
+--- Tests whether a packet has only heartbeats, which members send even when idle. The simulator
+--- marks such packets as background traffic, but on a real network only the content shows it.
 ---@param packet wire.Packet
 ---@return boolean
 function kinds.is_periodic(packet)

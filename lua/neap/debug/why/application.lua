@@ -1,6 +1,6 @@
 -- Finds what is wrong with a member's application: callbacks that are suspended, fail or are slow,
--- an event loop that was blocked, and members that were excluded. why and channel:status share
--- these texts.
+-- an event loop that was blocked, and members that were excluded. Both `why` and channel:status
+-- report these findings; member.lua defines the class Finding.
 
 local Activity = require "neap.channel.activity"
 local C = require "neap.base.cdef"
@@ -14,10 +14,10 @@ local application = {}
 
 local RECENT_NS = C.NEAP_RECENT_SECONDS * 1e9
 
---- Reports the callbacks that have been running for too long. Those of one handler that are
---- suspended at the same place share a finding.
----@param limit? number in ns; replaces Activity.PERIOD for those that hold up messages or a state
----  transfer
+--- Reports the callbacks that have made no progress for Activity.PERIOD. Calls of the same handler
+--- that are suspended at the same line share one finding.
+---@param limit? number in ns; replaces Activity.PERIOD for message callbacks and for the handlers
+---  of a state transfer
 ---@return Finding[] findings
 function application.suspended(snapshot, channel, limit)
   local findings, by_place = {}, {}
@@ -59,7 +59,8 @@ local function find_errors(snapshot, channel)
     text.elapsed(snapshot.now - last.at), last.text) }
 end
 
--- The finding has no `cause`, because the loop is running again.
+-- Reports the worst recent block of the event loop. The loop is running again, so the block cannot
+-- explain a current stall, and the finding has no `cause`.
 local function find_blocked_loop(snapshot, channel)
   local lag = snapshot:worst_lag(channel)
   if lag.length < C.NEAP_BLOCKED_LAG then return nil end
@@ -78,7 +79,8 @@ function application.findings(snapshot, channel)
   local findings = { find_overload(snapshot, channel) }
   findings[#findings + 1] = find_errors(snapshot, channel)
   local block = find_blocked_loop(snapshot, channel)
-  -- One long callback also makes the handlers look busy for a while, so a fresh block comes first.
+  -- A single callback that blocks the loop also makes the handlers look busy for Activity.PERIOD.
+  -- During that time the block is the better explanation, so it comes first.
   if block and block.age < Activity.PERIOD then
     table.insert(findings, 1, block)
   else

@@ -1,6 +1,7 @@
--- Names the links that lose messages, as their receivers measure it in csrc/reliable/repair.c.
+-- Tells `why` which network links lose messages. Each receiver measures the loss from each sender;
+-- see "Measuring loss" in csrc/reliable/repair.c.
 --
--- Retransmission hides the loss from the application, so it does not count as a stall.
+-- Retransmission hides the loss from the application, so a lossy link does not count as a stall.
 
 local Answer = require "neap.debug.why.answer"
 
@@ -8,7 +9,8 @@ local loss = {}
 
 local MAX_LINKS = 6 -- Links that are named; a lossy network has one for each pair of members.
 
--- Returns the higher loss of the multicasts and unicasts from `address`, or 0.
+-- Returns the percentage of the multicasts or of the unicasts from `address` that the member of
+-- `report` loses, whichever is higher. Returns 0 if the link does not count as lossy.
 local function percent_from(report, address)
   local multicasts = report.nakack[address] or {}
   local unicasts = (report.unicast[address] or {}).receive or {}
