@@ -6,7 +6,9 @@
  *  1. Each member keeps its hashes in its hard state, and sends them to the leader in HASHES.
  *  2. For each member, the leader looks for the latest index at which the member has a hash and a
  *     majority of the voters shares one hash. The member is *outvoted* if its own hash differs.
- *  3. The leader sends each member a VERDICT, which also describes all known differences.
+ *     That index becomes the member's judged_index, and earlier hashes no longer count.
+ *  3. The leader sends a VERDICT to each member from which it has received HASHES. The VERDICT also
+ *     describes all known differences.
  *
  * Both messages are repeated every election timeout, and nothing is written to the log.
  *
@@ -279,8 +281,8 @@ void raft_compare_advance(struct raft *r)
   }
   bool is_outvoted = r->state.hashes.is_outvoted;
   if (is_outvoted == r->metrics.outvoted) return;
-  /* The leader's snapshot ends the verdict when it arrives. The member stays outvoted until the
-   * application has installed that snapshot. */
+  /* Receiving the leader's snapshot resets this member's hashes, which clears is_outvoted. The
+   * application still has the wrong state until it installs the snapshot, so the metric waits. */
   if (!is_outvoted && r->snapshot.needs_install) return;
   r->metrics.outvoted = is_outvoted;
   neap_warn(&r->layer, NULL, "the state of %s is %s outvoted", r->state.name,

@@ -32,9 +32,10 @@ const char *const raft_health_texts[] = {
 
 /* Tests whether a member's `position` keeps up with a `target` index that keeps moving.
  *
- * The member catches up in laps (the "rounds" of 4.2.1). The goal of a lap is the value that the
- * target had when the lap began. The member keeps up if each lap takes at most an election timeout.
- * An entry may just miss one lap and wait for the next, so a healthy member can lag by two. */
+ * The member catches up in laps (the "rounds" of Ongaro, 4.2.1). The goal of a lap is the value
+ * that the target had when the lap began. The member keeps up if each lap takes at most an election
+ * timeout. An entry that is added just after a lap has begun belongs to the next lap, so a healthy
+ * member can lag by two election timeouts. */
 static void update_lap(
   const struct raft *r, struct raft_lap *lap, uint64_t position, uint64_t target)
 {

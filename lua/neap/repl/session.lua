@@ -578,7 +578,8 @@ local function set_deadline(self, co)
     -- Once the handler has yielded, the hook is running in unrelated code, and removes itself.
     if co and coroutine.status(co) == "suspended" then return debug.sethook() end
     if self.world:now() < deadline then return end
-    debug.sethook(hook, "", 1) -- A pcall in the loop must not keep it running.
+    -- The handler may catch the error with pcall, so raise it again at every instruction.
+    debug.sethook(hook, "", 1)
     if getfenv(2) == self.env then error(stopped_text(self, "timeout"), 0) end
   end
   debug.sethook(hook, "", DEADLINE_CHECK_INTERVAL)

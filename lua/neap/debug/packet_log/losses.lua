@@ -143,7 +143,8 @@ local function is_inconsistent(segment, source, sent_counts)
   return false
 end
 
--- Judges all packets of a path. Returns a table that maps each observation in `sent` to:
+-- Judges all packets of a path. If the sender has not recorded them, `sent` holds their receptions
+-- at another vantage instead. Returns a table that maps each observation in `sent` to:
 --   false      if the packet was lost
 --   a string   which says why its fate is unknown
 --   nil        if the receiver has recorded this packet or an identical one
