@@ -1,6 +1,13 @@
--- What a layer declares about its metrics and headers for stack:effect, comparisons and diagrams:
--- `adds_to` in struct neap_attr, and `purpose` in struct neap_header. C and Lua layers fill in the
--- same structs. The guide "Writing a layer" describes the values.
+-- Reads and validates the declarations that tell generic tools, such as stack:effect and diagrams,
+-- what a layer's metrics and headers mean. C and Lua layers fill in the same two fields:
+--
+--   * `adds_to` in struct neap_attr names a *total*, such as "retransmissions". The tools sum all
+--     metrics that name the same total.
+--   * `purpose` in struct neap_header is a list of *rules*, such as "ack(type=2,3) data". The first
+--     rule that applies to a message says what the message is for. "ack" always applies, "ack(f)"
+--     if the field f is set and not 0, and "ack(f=2,3)" if f has one of these values.
+--
+-- The guide "Writing a layer" describes the totals.
 
 local C = require "neap.base.cdef"
 local ffi = require "ffi"
@@ -53,7 +60,8 @@ end
 
 local KINDS = { [C.NEAP_GAUGE] = "gauge", [C.NEAP_COUNTER] = "counter" }
 
--- Finds a value in a rule that its field, a struct neap_field of a user's header, cannot have.
+-- Returns a value that `rule` lists but `field`, a struct neap_field, can never have, or nil. Only
+-- flags and integers, which are the types up to clong, are checked.
 local function find_impossible_value(rule, field)
   for value in (rule.values or ""):gmatch "[^,]+" do
     if field.type == C.NEAP_FIELD_flag then
@@ -80,7 +88,8 @@ function meaning.problem(class)
   while header ~= nil and header.name ~= nil do
     for _, rule in ipairs(meaning.rules(header) or {}) do
       local field = rule.field and C.neap_header_field(header, rule.field)
-      local is_users = header.protocol >= C.NEAP_USER_HEADERS -- Built-in types have names.
+      -- The rules of built-in headers give message types by name, so their values are not checked.
+      local is_users = header.protocol >= C.NEAP_USER_HEADERS
       local value = is_users and field ~= nil and find_impossible_value(rule, field)
       if not keys.set(meaning.PURPOSES)[rule.purpose] then
         return ("%s: header: unknown purpose '%s'%s"):format(layer, rule.purpose,

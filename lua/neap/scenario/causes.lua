@@ -1,7 +1,8 @@
--- Describes what a Lua layer is about to handle, for the rows of a timeline (states.lua).
+-- Describes the causes of a Lua layer's changes of state, such as "timer 'retry' fires". The report
+-- of a failed scenario shows them in its timeline (states.lua).
 --
--- A layer cannot tell a copy from its original, and never sees a lost message. Both are found
--- afterwards in the packet log.
+-- The layer cannot tell a duplicated message from its original, and never sees a lost one.
+-- causes.read_log therefore finds duplicates and losses afterwards, in the packet log.
 
 local Timers = require "neap.layer.timer"
 local dissect = require "neap.wire.dissect"
@@ -12,8 +13,11 @@ local wire_format = require "neap.wire.format"
 
 local causes = {}
 
---- The ranks of rows, for a timeline that is too long: first a fault, a message that a rule has
---- hit or a delivery, then the change of a gauge, then any other change, and last other losses.
+--- If a timeline is too long to print, rows with a lower rank are kept first (explain.lua):
+---   DECISIVE  a fault, a duplicate, a message that a fault rule has dropped, or a delivery
+---   GAUGE     a change of a gauge
+---   OTHER     any other change of a layer's state
+---   LOSS      any other lost message
 causes.DECISIVE, causes.GAUGE, causes.OTHER, causes.LOSS = 1, 2, 3, 4
 
 local MAX_HEADER_BYTES, MAX_BODY_BYTES = 100, 30
@@ -40,13 +44,15 @@ function causes.describe(instance, item, names)
   return "gets " .. message_text(names, decoded, from)
 end
 
---- Reads the packet log, for the messages with a header of the given layers.
+--- Finds the arrivals and losses of messages that have a header of a watched layer.
 ---@param sim neap.Sim
 ---@param is_watched table<string, true> by the name of a layer
 ---@param names table<string, string> the members' names by address
----@return table<string, boolean[]> arrivals For each key "TIME MEMBER CAUSE", a list with one
----  boolean per arrival, true for a copy.
----@return table[] losses Rows of a timeline. Consecutive losses of one kind on one link give one.
+---@return table<string, boolean[]> arrivals The keys are "TIME MEMBER CAUSE", where CAUSE is as
+---  from causes.describe. Each list has one boolean per arrival: originals first, as false, and
+---  then duplicates, as true.
+---@return table[] losses Rows of a timeline. If a link loses one kind of message several times in a
+---  row for the same reason, only the first loss gets a row, unless a fault rule is the reason.
 function causes.read_log(sim, is_watched, names)
   local arrivals, losses, last_fates = {}, {}, {}
   local function add(packet, hdr)

@@ -1,14 +1,18 @@
--- An untimed model of the engine for one layer with `fixed_members`, on which walk.lua runs.
+-- A fast stand-in for the engine, in Lua, on which walk.lua tries random orders of events. It runs
+-- a single Lua layer that has `fixed_members`, without packets, other layers or a common clock.
 --
--- It calls the layer's own callbacks with a stand-in for `self`, and its steps are those of manual
--- mode (sim/manual.lua). It must agree with that in every detail, which walk_spec.lua tests:
+-- The model calls the layer's real callbacks, but gives them its own version of `self`. A sent
+-- message waits in an *inbox* of its receiver until a step delivers it. The steps are those of
+-- manual mode (sim/manual.lua), so that the engine can repeat a run of the model. The two must
+-- therefore behave alike in every detail, which walk_spec.lua tests. In particular:
 --
 --   * A member's messages to itself arrive right after the callback.
 --   * A restart discards the messages to the member, but not those from it.
 --   * Each member has a clock that only its timers advance, and a generator for self:random.
 --
--- Whatever the model lacks makes it "decline" the scenario. It validates little, because the engine
--- does that in the timed search.
+-- If a scenario uses a feature that the model lacks, the model *declines* it: the walks end, and
+-- only the search on the engine (search.lua) continues. The model hardly validates the layer's
+-- calls, because that search reports invalid ones.
 
 local Layer = require("neap.layer.instance").Layer
 local Sim = require "neap.sim"
@@ -30,19 +34,20 @@ local workloads = require "neap.scenario.workloads"
 ---@class scenario.Model
 ---@field members table by rank and by name; a member's `inboxes` are by the sender's rank
 ---@field trace neap.Step[] the steps so far
----@field failure? table as from runner.new_failure; its `signature` compares runs while reducing
+---@field failure? table as from runner.new_failure; two runs fail alike if its `signature` is equal
 local Model = {}
 Model.__index = Model
 
--- A member that sends itself more messages than this in one step fails with a storm.
+-- A member that sends itself more messages than this in one step is taken to loop forever.
 local MAX_SELF_MESSAGES = 10000
-local MEMBER = {} -- A unique key, which cannot collide with the layer's own fields.
+-- self[MEMBER] is the model's record of the member. This key cannot collide with a layer's fields.
+local MEMBER = {}
 
 --- Ends the walk, because the scenario uses something that the model lacks.
 ---@param what string for example "self:now"
 function Model.decline(what) error({ declined = what }) end
 
--- Returns a metatable that declines any absent field.
+-- Returns a metatable that declines the scenario when an absent field is read.
 local function declining(prefix)
   return { __index = function(_, key) Model.decline(prefix .. tostring(key)) end }
 end
@@ -57,6 +62,7 @@ end
 
 -- ---- The methods of `self` ----
 
+-- Each method of a real layer declines the scenario, unless it is redefined below.
 local Self = {}
 for _, name in ipairs(keys.sorted(Layer)) do
   Self[name] = function() Model.decline("self:" .. name) end
@@ -115,8 +121,9 @@ function Self:send(to, kind, fields, options)
   local member = self[MEMBER]
   local run = member.run
   local header = complete_fields(run.setup.kinds[kind], fields or {})
+  -- Handlers get `header`. `fields` and `is_in_flight` let manual.select find this message.
   local sent = { from = member.name, kind = kind, body = options and options.body, header = header,
-    fields = header, is_in_flight = true } -- It also serves as a neap.ManualMessage.
+    fields = header, is_in_flight = true }
   if header.body == nil and (sent.body or "") ~= "" then
     sent.fields = keys.copy(header)
     sent.fields.body = sent.body
@@ -133,16 +140,18 @@ end
 
 -- ---- Steps ----
 
--- Each action returns false if it is refused.
+-- An action returns false if it cannot be performed, as when no timer is running.
 local actions = {}
 
--- Returns what conditions and workloads see of a member. As on the engine, they get copies.
+-- Returns a stand-in for the member's channel, for the scenario's conditions and workload. As on
+-- the engine, reading a table of the layer gives a copy. run.copies caches these copies.
 local function new_channel(member, instance)
   local run, object = member.run, instance.object
   local layer = setmetatable({}, { __index = function(_, name)
     local operation, value = instance.class.ops[name], rawget(object, name)
     if operation then return function(_, ...) return operation(object, ...) end end
-    if name == "members" then return run.setup.attributes.members end -- It hides the field.
+    -- As on the engine, channel.LAYER.members is the parameter's text, not the list self.members.
+    if name == "members" then return run.setup.attributes.members end
     if type(value) ~= "table" then return value end
     local key = member.name .. " " .. name
     run.copies[key] = run.copies[key] or layer_state.copy(instance, name)
@@ -202,7 +211,8 @@ local function check_conditions(run, kind)
   end
 end
 
--- Delivers a member's messages to itself, and checks the state before and after each.
+-- Delivers a member's messages to itself. Tests the scenario's conditions before and after each
+-- message, and calls the layer's `check` at the end.
 local function deliver_self_messages(member)
   local run = member.run
   local check = run.setup.class.definition.check
@@ -220,7 +230,8 @@ end
 ---@param member table
 ---@param argument? string|table the body of a send, or a message from one of the member's inboxes
 function Model:perform(action, member, argument)
-  self.copies = {} -- The workload may have read fields.
+  -- Copies that the workload has read since the last step are about to become stale.
+  self.copies = {}
   local step = { action, member.name, argument, is_generated = true }
   if action == "deliver" then
     step[3], step[4] = argument.kind, argument.from
@@ -233,7 +244,8 @@ end
 
 -- ---- Runs ----
 
--- Returns the initial values of the attributes. The engine parses the parameters.
+-- Returns the initial values of the layer's attributes. To get the parameters as the engine parses
+-- them, it opens one channel in a temporary simulation.
 local function read_attributes(spec, layer, names, varied)
   local sim, attributes = Sim.new { seed = 1 }, {}
   local with = stacks.with_members(spec.stack, runner.overrides(spec, names, varied), names)

@@ -1,20 +1,24 @@
--- Replaces the random faults of a case's network by steps that each hit one message.
+-- Prepares a failing case for the shrinker (shrink.lua), by replacing random network faults with
+-- steps that each drop, duplicate or delay one message. runner.lua defines *case*.
 --
--- The network draws its faults packet by packet, so removing any step changes which messages they
--- hit, and the shrinker gets stuck. Rules can be removed one by one, and tell what has happened.
--- The messages of all layers get steps, since the shrinker removes those that do not matter.
+-- With a setting such as loss = 0.1, the network draws a random number for each packet. When the
+-- shrinker removes a step, other packets are sent, the faults hit other messages, and the failure
+-- often disappears. This module therefore runs the case once more, reads from the packet log what
+-- the network did, and adds a step with a fault rule for each affected message. The shrinker can
+-- remove these steps one by one, and those that remain show the user which faults matter.
 
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
 local runner = require "neap.scenario.runner"
 local schedule = require "neap.sim.schedule"
 
-local MAX_STEPS, LOG_PACKETS = 200, 20000 -- A simulation allows only a few more rules.
--- Delays are rounded to microseconds, so a message may be sent slightly earlier in the rerun. Its
--- rule starts this much before it.
+-- A simulation allows 256 fault rules, and the case's own steps may need some of them.
+local MAX_STEPS, LOG_PACKETS = 200, 20000
+-- Delays are rounded to microseconds, so a message may be sent slightly earlier in the rerun. The
+-- rule for a message is therefore added about this long before the message was sent.
 local LEAD_NS = 10e3
 local SETTINGS = { "loss", "loss_burst", "duplicate", "reorder", "jitter" }
--- A rule cannot match a header field with one of these names.
+-- These names are options of a rule, so a rule cannot match header fields that have them.
 local IS_RESERVED = keys.set { "from", "to", "layer", "type", "body", "times", "probability", "by" }
 
 local function without_faults(settings)
@@ -25,8 +29,9 @@ end
 
 local function microseconds(ns) return math.ceil(ns / 1e3) end
 
--- Returns a rule for a message. It matches fields only if the packet has several messages, because
--- seqnos change when earlier steps are removed.
+-- Returns a rule that hits `message` once. Fields such as seqnos change when the shrinker removes
+-- earlier steps, so the rule normally names only the link, the layer and the type. It also names
+-- the header's fields if the packet has several messages, which must be told apart.
 local function new_rule(packet, message)
   local header = message.headers[1] or {}
   for _, other in ipairs(message.headers) do header = other.label and other or header end
@@ -40,7 +45,8 @@ local function new_rule(packet, message)
   return rule
 end
 
--- Adds the steps that repeat what the network, and not a rule, has done to a packet.
+-- Adds steps that repeat the random loss, duplication or delay of a packet. A packet that a fault
+-- rule has dropped or modified needs none, because the case keeps that rule.
 local function add_steps(steps, run, packet, with_delay)
   local latency = microseconds(quantity.ns(run.case.net.latency or runner.LATENCY))
   local delay = with_delay
@@ -52,14 +58,16 @@ local function add_steps(steps, run, packet, with_delay)
   for _, message in ipairs(action and not packet.modified and packet.messages or {}) do
     local rule = new_rule(packet, message)
     rule.by = delay > 0 and ("%.10gms"):format(delay / 1e3) or nil
-    -- The rule for a copy must precede the one that delays its original.
+    -- The oldest matching rule fires first. A duplicated message can still be delayed, but a
+    -- delayed one is not duplicated (csrc/sim/faults.c), so the rules for duplicates go first.
     local position = packet.duplicate and 1 or #steps + 1
     table.insert(steps, position, { action, rule, at = at, is_generated = true })
   end
 end
 
---- Runs a failing case, and returns changes that the shrinker should try in this order. Each has
---- `net` and `steps`. There are none if the network has no random faults, or too many.
+--- Runs a failing case, and returns a list of replacements for its `net` and `steps`, in the order
+--- in which the shrinker should try them. The list is empty if the network has no random faults, or
+--- if they need more than MAX_STEPS steps.
 return function(spec, case)
   local net, kept, changes = without_faults(case.net), keys.copy(case.steps), {}
   for index, step in ipairs(kept) do
@@ -70,15 +78,18 @@ return function(spec, case)
   local failure, run = runner.run_case(spec, case, { log = LOG_PACKETS })
   local log = failure and run.start and run.sim:log() or {}
   run.sim:close()
-  local earliest, is_overtaken = {}, {} -- By link, the first arrival of the later packets.
+  -- Find the packets that a later packet on the same link has overtaken. The loop runs backwards,
+  -- and `earliest` holds, by link, the first arrival among the packets that were sent later.
+  local earliest, is_overtaken = {}, {}
   for index = #log, 1, -1 do
     local link, arrives = log[index].from .. " " .. tostring(log[index].to), log[index].arrives
     is_overtaken[index] = arrives and arrives > (earliest[link] or math.huge) or nil
     if arrives and not is_overtaken[index] then earliest[link] = arrives end
   end
   local reorders = next(is_overtaken) and true
-  -- Jitter needs a step for each message, and rarely matters. Removing some of these steps reorders
-  -- the link, which would not explain a failure on FIFO links.
+  -- Jitter needs a step for every message and rarely matters, so the first replacement omits it. A
+  -- second one includes it, but only if the run has reordered packets. Removing some of the delays
+  -- reorders a link, and must not introduce that fault into a case whose links were FIFO.
   for _, with_jitter in ipairs { false, reorders } do
     local steps = {}
     for index, packet in ipairs(log) do

@@ -1,7 +1,9 @@
--- Saves the reduced case of a failure, and loads it again if NEAP_CASE names its file.
+-- Saves the shrunk case (see runner.lua) of a failed scenario to a file. If the environment
+-- variable NEAP_CASE names such a file, the scenario runs that case instead of its seeds.
 --
--- The file is one line in the syntax of a recording, so it holds only data. A step that contains
--- code is saved as its index in the scenario's schedule.
+-- The file is one line in the syntax of a recording (runtime/recorder.lua), so it cannot hold
+-- functions. A step that contains one is saved as its index in the scenario's schedule, and is
+-- taken from there again when the case runs.
 
 local Coverage = require "neap.scenario.coverage"
 local Recorder = require "neap.runtime.recorder"
@@ -17,7 +19,8 @@ local schedule = require "neap.sim.schedule"
 local saved_case = {}
 
 local PATH = os.getenv "NEAP_CASE"
---- True until a scenario has the title of the case. `neap run` then fails at its end.
+--- True while NEAP_CASE is set but no scenario has had the title that the file names. If it is
+--- still true when the program ends, `neap run` fails.
 saved_case.is_unused = PATH ~= nil
 
 local function is_data(value)
@@ -30,13 +33,15 @@ local function is_data(value)
 end
 
 --- Writes a case to a file.
----@return boolean? is_saved false also if a step has code that is not from the schedule
+---@return boolean? is_saved not true if the write fails, or if a step contains a function and does
+---  not come from the scenario's schedule
 function saved_case.save(spec, case, path)
   local saved, given = { steps = {} }, runner.new_case(spec, case.seed).steps
   for _, name in ipairs(keys.sorted(case)) do
     if name ~= "steps" and is_data(case[name]) then saved[name] = case[name] end
   end
-  saved.faults = nil -- They are those of the run before it was shrunk.
+  -- `faults` lists what the search injected before shrinking, and would distort the summary.
+  saved.faults = nil
   for index, step in ipairs(case.steps) do
     saved.steps[index] = is_data(step) and step or { at = step.at, index = step.index }
     if not is_data(step) and is_data(given[step.index]) then return false end
@@ -72,7 +77,9 @@ function saved_case.run(spec, case)
       case.steps[index] = keys.copy(given[step.index])
       case.steps[index].at = step.at
     end
-    -- Refused steps are listed individually only if they do not count as generated.
+    -- After a change to the code, a step may be refused. The summary names each such step only if
+    -- it is not marked as generated. In a shrunk case, a refusal does not fail the run
+    -- (activity.lua).
     if case.is_reduction then case.steps[index].is_generated = false end
   end
   schedule.read(case.steps)

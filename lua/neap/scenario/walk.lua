@@ -1,12 +1,16 @@
--- The walk: random steps on an untimed model of the engine (model.lua), which is many times faster.
+-- Searches for bugs in a Lua layer by *walks*. A walk is a random sequence of steps (deliver a
+-- message, fire a timer, send, restart) on a model of the engine (model.lua). The model is many
+-- times faster than the simulator.
 --
--- The walk only proposes. It reduces the trace of a failure, and the engine runs that in manual
--- mode. Only a failure that the engine shows within those steps is reported.
+-- The model may differ from the engine, so a failed walk is only a candidate. Its *trace*, the list
+-- of its steps, is reduced, and the engine then repeats it in manual mode. A failure is reported
+-- only if that run fails too.
 --
--- Uniformly random steps rarely let one part of the group get far ahead. So only some members are
--- "active" and take steps, mostly a majority, and they change now and then (compare Burckhardt et
--- al., "A Randomized Scheduler with Probabilistic Guarantees of Finding Bugs", 2010). Each walk has
--- its own "mix" of probabilities, as in search.lua. `make long WHAT=search` measures the constants.
+-- Uniformly random steps rarely let one part of the group get far ahead. Therefore only the
+-- *active* members take steps. They are usually a majority, and are drawn again now and then
+-- (compare Burckhardt et al., "A Randomized Scheduler with Probabilistic Guarantees of Finding
+-- Bugs", 2010). Each walk also draws its own probabilities for the kinds of step and fault, called
+-- its *mix*. `make long WHAT=search` measures the effect of the constants in this file.
 
 local Model = require "neap.scenario.model"
 local Random = require "neap.sim.random"
@@ -24,12 +28,16 @@ local Walk = {}
 Walk.__index = Walk
 
 local WALKS_PER_SEED = 20 -- Together they cost about as much as one timed run.
--- The first walks of a seed use three members, which show most bugs in fewer steps; the rest, five.
+-- Unless the scenario names its members, this many walks of a seed use three members, with which
+-- most bugs take fewer steps. The remaining walks use five.
 local SMALL_WALKS = 16
-local MAJORITY_SHARE = 0.6 -- Otherwise, any number of members is active.
--- Often a protocol's round can be removed only whole. Trying all of them is slow in a long trace.
+-- The probability that a bare majority is active. Otherwise, any number of members may be.
+local MAJORITY_SHARE = 0.6
+-- The steps of a protocol's round can often be removed only together. Reduction therefore tries to
+-- remove every block of up to ROUND_STEPS steps. That is slow, so it is done only for traces of at
+-- most SHORT_TRACE steps.
 local ROUND_STEPS, SHORT_TRACE = 12, 64
-local SHORTER_WALKS = 1000 -- About half a second.
+local SHORTER_WALKS = 1000 -- Attempts in find_shorter. They take about half a second.
 local log_uniform = search.log_uniform
 
 -- ---- What the walk can run ----
@@ -89,14 +97,16 @@ function Walk:draw_mix(random)
     duplicate = in_half_of_walks(self.faults.duplicate, 0.02, 0.3),
     reorder = in_half_of_walks(self.faults.reorder, 0.1, 1),
     restart = in_half_of_walks(self.plan.allowed.restart, 0.01, 0.2),
-    switch = log_uniform(random, 0.05, 1), -- Changes of the active members per step of each.
-    -- Probability that a member takes a local step although messages wait.
+    -- How often the active members are drawn again, per N steps in a group of N.
+    switch = log_uniform(random, 0.05, 1),
+    -- Probability that a member takes a local step, a send or a timer, although messages wait.
     local_step_chance = log_uniform(random, 0.02, 0.5),
-    request = log_uniform(random, 0.15, 0.6), -- Probability that this is a request, not a timer.
+    request = log_uniform(random, 0.15, 0.6), -- Probability that a local step is a send.
   }
 end
 
--- Returns the active members. The field `blocked` may name a kind of message that they lose.
+-- Draws the list of active members. If its field `blocked` is set, they lose all messages of that
+-- kind until the next draw.
 local function draw_active(run, mix, random)
   local active, count = {}, #run.members
   for rank, member in ipairs(run.members) do
@@ -107,8 +117,8 @@ local function draw_active(run, mix, random)
   return { blocked = blocked, unpack(active, 1, count) }
 end
 
--- Delivers or loses a message between two active members. Returns false if there is none. An inbox
--- first loses its messages beyond the mix's capacity, mostly old ones.
+-- Delivers or loses one message between two active members. Returns false if no such message waits.
+-- If an inbox holds more than mix.capacity messages, random ones among the oldest are lost first.
 local function deliver_any(run, active, mix, random)
   local count = #active
   local first = random:below(count * count)
@@ -164,7 +174,7 @@ end
 
 --- Draws the parameters and the steps of one walk.
 ---@param seed integer for self:random
----@param number integer counts the walks of the seed
+---@param number integer which walk of the seed this is, from 1
 ---@param random neap.Random
 ---@param max_length? integer in steps
 ---@return scenario.Model run
@@ -179,8 +189,9 @@ end
 
 -- ---- Reducing ----
 
--- Runs those steps of a trace that are still possible. Removing steps changes what is sent, so a
--- delivery without an equal message takes the latest of its kind.
+-- Runs a trace from which steps have been removed. The members may now send other messages than
+-- before. If the message of a "deliver" step no longer exists, the latest message of the same kind
+-- on that link is delivered instead. If there is none, the step is skipped.
 function Walk:run_trace(setup, seed, trace)
   return Model.run(setup, seed, function(run)
     for _, step in ipairs(trace) do
@@ -197,7 +208,8 @@ function Walk:run_trace(setup, seed, trace)
   end)
 end
 
--- Looks for a shorter walk with the same failure. A long one is slow to reduce, and may stay long.
+-- Tries new random walks to find a shorter one with the same failure. Reducing a long trace is
+-- slow, and may leave it long.
 function Walk:find_shorter(run, seed, number, random)
   for _ = 1, SHORTER_WALKS do
     if #run.trace <= SHORT_TRACE then break end
@@ -269,7 +281,7 @@ function Walk:explore(seed)
 end
 
 --- Adds the tally of a seed, which may come from another process, to `total`.
----@return string? declined
+---@return string? declined why the model cannot run the scenario, if that is so
 function Walk:add(tally)
   local total = self.total
   for _, name in ipairs { "walks", "steps", "unconfirmed" } do

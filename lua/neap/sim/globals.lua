@@ -1,6 +1,9 @@
--- The global variables of a simulated program (program.lua): a standard library of its own.
+-- Creates the global variables of a simulated program (program.lua).
 --
--- Each program loads its own copies of Lua modules. Neap and modules in C are shared.
+-- All programs of a simulation run in one Lua state, but must behave like separate processes. Each
+-- therefore gets its own globals, and its own copy of the standard library, in which time, random
+-- numbers and standard output are simulated. It also loads its own copies of Lua modules. Neap's
+-- modules and modules written in C are shared.
 
 local Random = require "neap.sim.random"
 local errors = require "neap.base.errors"
@@ -33,7 +36,9 @@ local function search_files(env, name)
   end
 end
 
-local is_declared = {} -- By text. C types are global, and LuaJIT refuses to define one twice.
+-- All programs share the FFI's C types, and LuaJIT refuses to define a type twice. A program's
+-- ffi.cdef therefore skips a text that any program has already declared.
+local is_declared = {}
 
 local function declare_once(text, ...)
   if not is_declared[text] then ffi.cdef(text, ...) end
@@ -46,8 +51,9 @@ local function set_metatype(...)
     .. "so pass an anonymous struct from ffi.typeof", result)
 end
 
--- All strings have one metatable. A method that a program has added is therefore looked up at each
--- use, in the globals of the function that wants it.
+-- A program may add a function to its copy of `string`, and call it as s:name(). All strings share
+-- one metatable, so Lua looks for that method in the real `string` table. This function is the
+-- __index of that table, and continues the search in the `string` of the calling function.
 local function find_string_method(_, name)
   local library = rawget(getfenv(2), "string")
   if type(library) == "table" then return rawget(library, name) end
@@ -56,7 +62,7 @@ end
 local function add_modules(env, script)
   local loaded, is_loading = { _G = env }, {}
   for _, name in ipairs(LIBRARIES) do
-    -- The original can gain functions, as with require "table.new".
+    -- The real library may gain functions later, as from require "table.new"; hence the __index.
     loaded[name] = setmetatable(keys.copy(require(name)), { __index = require(name) })
     if name ~= "ffi" then env[name] = loaded[name] end
   end

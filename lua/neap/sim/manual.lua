@@ -1,8 +1,9 @@
 -- Manual mode: the messages and timers of one Lua layer wait until a step lets them act.
 --
--- The network holds each message of the layer to another member (csrc/sim/held.c). At each member,
--- the layer has a private clock, which advances only when one of its timers is fired. Everything
--- else runs by itself: the other layers, the disk, and the messages of a member to itself.
+-- A *step* is a call such as sim:deliver or sim:fire, so the user chooses the order of events. The
+-- network holds each message of the layer to another member (csrc/sim/held.c). At each member, the
+-- layer has a private clock, which advances only when one of its timers is fired. Everything else
+-- runs by itself: the other layers, the disk, and the messages of a member to itself.
 --
 -- Invariant: the layer's behaviour depends on the order of the steps, but not on their times,
 -- provided that they are STEP_NS apart.
@@ -28,14 +29,16 @@ local wire_format = require "neap.wire.format"
 
 local manual = {}
 
---- The time between two steps, in which syncs and name lookups finish.
+--- The simulated time between two steps. It lets the work that a step starts, such as a disk sync
+--- or an address lookup, finish before the next step.
 manual.STEP_NS = 100e6
 
 local FAULTS = { loss = "boolean", duplicate = "boolean", reorder = "boolean" }
 local ALL_FAULTS = keys.set(keys.sorted(FAULTS))
 
---- Returns a member's generator for self:random. Other layers also draw from the stack's generator,
---- so its numbers would depend on the times of the steps.
+--- Returns a private generator for a member's self:random. The stack's generator will not do: other
+--- layers draw from it as time passes, so the layer's numbers would depend on the times of the
+--- steps.
 ---@param seed integer
 ---@param name string
 ---@return neap.Random
@@ -92,7 +95,8 @@ end
 
 local function read_packet(mode, index, from, to, bytes)
   local decoded = dissect.messages(bytes)[1]
-  -- A reliable layer retransmits a message for as long as it is held. It is listed only once.
+  -- A reliable layer below gets no ack for a held message, and keeps retransmitting it. Only the
+  -- first packet with each seqno is listed. A message has a `stream` only if it is reliable.
   local reliable, stream = decoded.unicast or decoded.nakack, nil
   if reliable and reliable.seqno then
     stream = Recorder.text { decoded.src, to, reliable.conn_id, decoded.dest }
@@ -135,18 +139,21 @@ function Mode:on_open(instance)
   local sim, name = self.sim, message.name(instance.c.layer.stack.self)
   if not self.rule then -- A rule can name a layer only after it has opened once.
     self.rule = assert(core.sim_rule(sim.handle, C.NEAP_RULE_HOLD, { "layer", self.layer }))
-    sim.rules[self.rule] = { cleared = true } -- Listings and the step "clear" then skip it.
+    -- The rule is internal. Marking it as cleared hides it from listings and the step "clear".
+    sim.rules[self.rule] = { cleared = true }
   end
   local member = self.members[name] or { clock = 0, random = manual.new_random(sim.seed, name) }
   for _, m in ipairs(update_messages(self)) do
-    -- After a restart, the member has a new address.
+    -- A member that has had an instance is restarting. It gets a new address, so the messages that
+    -- were sent to it before can no longer arrive.
     if m.to == name and member.instance then
       m.is_in_flight, m.has_receiver_restarted = false, true
     end
   end
   self.members[name], member.instance = member, instance
-  -- For a while after a restart, a name may stand for the member's old address, and messages to it
-  -- would be lost. This returns the present address, if the sender knows it.
+  -- For a while after `to` has restarted, the sender may resolve its name to the old address, and
+  -- the message would be lost. With `fixed_members`, self:send therefore asks this function first.
+  -- It returns the present address if the sender's stack knows that address.
   function member.address_of(to)
     local other = to ~= name and running_instance(self, to)
     local address = other and message.address(other.c.layer.stack.self)
@@ -276,7 +283,8 @@ local function check_description(class, kind, fields)
   end
 end
 
--- A step may give a table for a field that holds the bytes of that table as a body.
+-- Tests whether `all` includes each of `fields`. A message may carry a serialized table where the
+-- step gives the table itself, so both values are decoded first.
 local function has_fields(all, fields)
   for name, value in keys.each(fields) do -- any order: all must match
     local actual, wanted = serialize.from_body(all[name]), serialize.from_body(value)
@@ -288,12 +296,14 @@ end
 -- Chooses between an older message, if any, and a newer one. The older wins if it is in flight.
 local function prefer(older, newer) return older and older.is_in_flight and older or newer end
 
---- Selects the message that a step means, among those that `faults` allows to arrive now.
+--- Selects the message of `kind` with `fields` that a "deliver" step means. `faults` limits the
+--- choice: overtaking an older message needs `loss` or `reorder`, arriving after a newer one needs
+--- `reorder`, and arriving again needs `duplicate`.
 ---@param link neap.ManualMessage[] all that one member has sent to another, oldest first
 ---@return neap.ManualMessage|nil message
 ---@return neap.ManualMessage|nil latest if nothing matches, the newest deliverable one of its kind
 function manual.select(link, faults, kind, fields)
-  local newest = #link -- The position of the newest message that has arrived.
+  local newest = #link -- The position of the newest message that is no longer in flight, or 0.
   while newest > 0 and link[newest].is_in_flight do newest = newest - 1 end
   local first = faults.reorder and 1 or math.max(newest, 1)
   local last = (faults.reorder or faults.loss) and #link or math.min(newest + 1, #link)
@@ -308,8 +318,8 @@ function manual.select(link, faults, kind, fields)
       if equal and equal.is_in_flight then return equal end
     end
   end
-  -- { a = 1 } also matches a message with a = 1 and b = 2. An exact match is preferred, because no
-  -- step could select it otherwise.
+  -- The fields { a = 1 } match both a message with only a = 1 and one with a = 1 and b = 2. The
+  -- exact match is preferred, because no step could select it otherwise.
   return equal or matching, latest
 end
 

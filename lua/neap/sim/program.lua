@@ -1,7 +1,8 @@
 -- A Lua file that runs in a simulated process as it would under `neap run FILE NAME`.
 --
--- The file has its own globals and modules (globals.lua). It shares the module "neap", whose
--- functions that concern the whole process, such as neap.run, call the methods of World.program().
+-- The file has its own globals and modules (globals.lua), but all programs share the module "neap".
+-- Some functions of that module, such as neap.run, concern the whole process. They find the calling
+-- program with World.program(), and use its methods and fields instead.
 
 local Logger = require "neap.runtime.logger"
 local Process = require "neap.runtime.process"
@@ -19,7 +20,7 @@ local stacks = require "neap.stack"
 ---@field hooks function[] the shutdown hooks that have not been called, oldest first
 ---@field partial_line string output that lacks its newline
 ---@field shutdown? table during neap.run, a waiter that is woken with the reason for its end
----@field raised? { value: any } the error of a main function that neap.run has raised again
+---@field raised? { value: any } the error that neap.run has rethrown; it is already reported
 local Program = {}
 Program.__index = Program
 
@@ -37,7 +38,9 @@ function Program:write(text)
   self.partial_line = text:sub(rest)
 end
 
---- Returns the options of neap.join with the additions of the REPL or scenario, if any.
+--- Returns the options with which this program's neap.join proceeds. The REPL or a scenario may
+--- change the stack, for example to add checkers. Raises an error if `name` is not that of the
+--- process.
 ---@param options neap.JoinOptions valid ones
 ---@return neap.JoinOptions
 function Program:join_options(options)
@@ -68,8 +71,8 @@ local function start(self, f, ...)
   self.world:resume(co, ...)
 end
 
--- Calls a function of the application. If that raises an error, returns it as `{ value }`, and
--- reports it unless it is the one that neap.run has raised again.
+-- Calls a function of the application. If it raises an error, reports it and returns it in the
+-- field `value` of a table. An error that neap.run has rethrown is not reported a second time.
 local function call(self, f, ...)
   local failure = {}
   local ok, text = xpcall(f, function(value)
@@ -132,7 +135,9 @@ function Program:exit(status)
     local text = ("%s: os.exit with status %d"):format(errors.where(), status or 1)
     world:report_error(text, nil, self.process)
   end
-  start(self, end_process, self) -- The caller may be a handler, which cannot wait for a leave.
+  -- The caller may be a handler, which cannot wait for its own channel to leave. Another coroutine
+  -- therefore ends the process, while the caller waits forever.
+  start(self, end_process, self)
   world:wait(world:waiter())
 end
 
@@ -155,7 +160,9 @@ function Program.start(world, name, path, ...)
   process.program, process.has_started = self, true
   start(self, function(...)
     call(self, setfenv(chunk, self.globals), ...)
-    process:run(end_process, self) -- Queued, so that the caller gets a running process.
+    -- A file that never yields gets here before Program.start has returned. The end of the process
+    -- is queued, so that the caller still gets a running process.
+    process:run(end_process, self)
   end, name, ...)
   return self
 end

@@ -1,8 +1,10 @@
 -- REPL commands that debug the user's Lua code: tasks and locals.
 --
--- The frames of an error are gone by the time that the REPL prints it, and a handler's message has
--- been freed. errors.traceback therefore lets the session copy the variables first. A live session
--- does so only for its own input, so that a service's errors cost nothing more.
+-- locals() shows the variables at the latest error. By the time that the user types it, the stack
+-- has been unwound, and the message of a failed handler has been freed. errors.traceback therefore
+-- calls save_error while the error is being raised, to copy the variables. A simulated session does
+-- that for all errors. A live session does it only for errors of its own input, so that it does not
+-- slow down the application.
 
 local World = require "neap.runtime.world"
 local argument = require "neap.base.argument"
@@ -35,7 +37,8 @@ local MAX_VALUE_BYTES = 70 -- Of one variable in the listing.
 
 -- ---- Copying variables --------------------------------------------------------------------------
 
--- Replaces a value that refers to memory which is about to be freed.
+-- Returns a form of `value` that stays valid after its handler has ended. A message becomes a table
+-- of its fields, and a pointer becomes a placeholder.
 local function detach(value)
   if type(value) ~= "cdata" then return value end
   if not ffi.istype(message.box, value) then
@@ -47,7 +50,8 @@ local function detach(value)
     value = serialize.from_body(value.body) }
 end
 
--- Copies only the tables that Neap will invalidate: a batch of messages, and a layer's `self`.
+-- Like detach, but also handles the two kinds of table whose contents Neap may free: a batch of
+-- messages, and a layer's `self`. Other tables are not copied.
 local function copy(value)
   if type(value) ~= "table" then return detach(value) end
   local is_batch = ffi.istype(message.box, rawget(value, 1))
@@ -70,10 +74,12 @@ end
 local function save_error(session, text, thread, frames)
   local world = session.world
   if World.current() and World.current() ~= world then return end -- Another simulation's error.
-  -- If several errors occur in one step of a simulation, the REPL prints the first.
+  -- If several errors occur in one step of a simulation, the REPL prints the first, so keep its
+  -- variables.
   if session.sim and (world.unhandled_count > 0 or world.layer_failures[1]) then return end
   copy_variables(thread, frames)
-  -- A typo at the prompt must not replace the error that the user is examining.
+  -- An error with no frame but the prompt's, and no variables, is probably a typo. It must not
+  -- replace the error that the user is examining.
   if not (errors.is_more_than_prompt(frames) or frames[1] and frames[1].names[1]) then return end
   session.last_error = { text = text:match "[^\n]*", frames = frames }
 end

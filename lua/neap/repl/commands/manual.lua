@@ -1,7 +1,9 @@
 -- REPL commands for manual mode (sim/manual.lua).
 --
--- After each step, time advances until the step has had its effects, and those are printed. The
--- steps so far are read from the session's recording, so it does not matter how they were typed.
+-- A *step* is one action of the user, such as delivering a message, firing a timer or sending.
+-- After each step, the REPL runs the simulation for manual.STEP_NS, and prints the fields that have
+-- changed and the new messages. schedule() and back() find the earlier steps in the simulation's
+-- recording (runtime/recorder.lua), so they also see steps that a loop or a function has taken.
 
 local Recorder = require "neap.runtime.recorder"
 local States = require "neap.scenario.states"
@@ -28,13 +30,15 @@ commands.usage = {
 
 -- ---- The steps so far ---------------------------------------------------------------------------
 
--- The kinds of recording entry that are not the user's changes.
+-- The kinds of recording entry that are not steps, such as the passing of time.
 local IS_PASSIVE = keys.set { "neap run", "manual", "typed", "run", "settle", "idle", "halt",
   "stack", "layer", "guarantee", "takes", "serve", "waits", "returns", "raised" }
 
+-- A recording labels the channels of a member that has restarted "bob", "bob#2" and so on.
 local function name_of_label(label) return label:match "^[^#]*" end
 
--- Returns the step that repeats a recording entry, or nil if no step can.
+-- Converts a recording entry to a step of a schedule (sim/schedule.lua). Returns nil if no step can
+-- express it.
 local function step_of(sim, entry)
   local kind = entry[1]
   if kind == "deliver" and not entry[3] then
@@ -54,8 +58,10 @@ end
 local function is_change(entry) return not (IS_PASSIVE[entry[1]] or entry.has_failed) end
 
 local function needs_step(entry, following)
-  -- A message that no step delivers is lost, and one that two steps deliver is duplicated.
+  -- A schedule needs no step for drop or duplicate. It loses a message by never delivering it, and
+  -- duplicates one by delivering it twice.
   if entry[1] == "drop" or entry[1] == "duplicate" then return false end
+  -- A restart is recorded as a kill and a join. The join alone becomes the step "restart".
   local is_restart = entry[1] == "kill" and following and following.name == entry[2]
   return is_change(entry) and not is_restart
 end
@@ -77,8 +83,8 @@ local function schedule_text(sim)
     :format(sim.world.manual.layer, Recorder.text(members), sim.seed, table.concat(lines))
 end
 
---- Returns the inputs of a session, up to but without the last `count` that have changed the run.
---- Raises an error if there are not that many.
+--- Returns the inputs that back(count) has to repeat in a new simulation: all that precede the last
+--- `count` inputs that have changed the run. Raises an error if fewer inputs have changed it.
 ---@param sim neap.Sim
 ---@param count integer
 ---@return string[] inputs
@@ -112,7 +118,9 @@ function commands.pending(sim)
   return table.concat(lines, "\n")
 end
 
--- Returns a function that lets a step have its effects, and prints them.
+-- Returns a function to call after a step. It runs the simulation for STEP_NS, prints what has
+-- changed, and returns its own arguments. It leaves time alone at a breakpoint, during a replay,
+-- and in coroutines other than that of the REPL input, which cannot run the simulation.
 local function new_finisher(session)
   local sim = session.sim
   local states = States.new(sim)
@@ -138,7 +146,8 @@ local function new_finisher(session)
   end
 end
 
--- Makes each send and restart finish by itself, as it does in a schedule.
+-- Wraps channel:send and sim:restart so that they call `finish`. If one input makes several such
+-- calls, they are then STEP_NS apart, as the steps of a schedule are.
 local function finish_calls(session, finish)
   local sim, restart = session.sim, session.sim.restart
   rawset(sim, "restart", function(...) return finish(restart(...)) end)
@@ -167,7 +176,8 @@ function commands.register(session, define)
   end
   define("schedule", function()
     sim:in_flight() -- Raises an error outside manual mode.
-    session.print(schedule_text(sim)) -- A result would be truncated if it is long.
+    -- The text is printed instead of returned, because the REPL truncates long results.
+    session.print(schedule_text(sim))
   end)
 end
 
