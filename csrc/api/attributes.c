@@ -3,6 +3,7 @@
 
 #include "api/private.h"
 
+#include "base/alloc.h"
 #include "channel/metrics.h"
 #include "config/reconfig.h"
 #include "core/guarantee.h"
@@ -99,8 +100,7 @@ int neap_run_operation(
   if (error_name) {
     code = neap_api_fail(code_of(error_name), "%s: %s", __func__, text);
   } else if (json) {
-    *json = strdup(text);
-    NEAP_ASSERT(*json);
+    *json = neap_strdup(text);
     code = lua_toboolean(L, -1);
   }
   lua_pop(L, 3);

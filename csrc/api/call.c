@@ -2,12 +2,12 @@
 
 #include "api/private.h"
 
+#include "base/alloc.h"
 #include "real/real.h"
 #include "wire/object.h"
 
 #include <limits.h>
 #include <stdio.h>
-#include <stdlib.h>
 
 /* ---- Calling ---- */
 
@@ -94,9 +94,8 @@ void neap_api_report_call(struct neap_member *member, struct neap_call *call)
   static const enum neap_run_status statuses[] = {[NEAP_CALL_NOT_RUN] = NEAP_STATUS_NOT_RUN,
     [NEAP_CALL_UNKNOWN] = NEAP_STATUS_UNKNOWN,
     [NEAP_CALL_RAN] = NEAP_STATUS_RAN};
-  struct neap_reply_info *replies = calloc(call->count + 1, sizeof *replies);
-  const struct neap_reply_info **list = calloc(call->count + 1, sizeof(void *));
-  NEAP_ASSERT(replies && list);
+  struct neap_reply_info *replies = neap_calloc(call->count + 1, sizeof *replies);
+  const struct neap_reply_info **list = neap_calloc(call->count + 1, sizeof(void *));
   for (uint32_t i = 0; i < call->count; i++) {
     const struct neap_call_result *result = &call->results[i];
     list[i] = &replies[i];

@@ -5,12 +5,12 @@
 
 #include "api/private.h"
 
+#include "base/alloc.h"
 #include "base/array.h"
 #include "base/text.h"
 #include "wire/object.h"
 
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 /* ---- Messages ---- */
@@ -135,9 +135,8 @@ static struct neap_view_info *copy_view(const struct neap_view *view)
   size_t bytes = NAMED_SETS * metadata_size(view->members, view->count) +
                  metadata_size(view->left, view->left_count);
   struct neap_view_info *info =
-    malloc(sizeof *info + set_count * sizeof(struct neap_member_set) +
-           view->part_count * sizeof(void *) + count * member_size + ID_SIZE + bytes);
-  NEAP_ASSERT(info);
+    neap_malloc(sizeof *info + set_count * sizeof(struct neap_member_set) +
+                view->part_count * sizeof(void *) + count * member_size + ID_SIZE + bytes);
   struct view_space space = {.sets = (struct neap_member_set *)(info + 1)};
   const struct neap_member_set **parts = (const struct neap_member_set **)(space.sets + set_count);
   space.pointers = (const char **)(parts + view->part_count);
@@ -234,8 +233,7 @@ static char *join_names(const struct neap_member_list *list)
   if (!list || !list->count) return NULL;
   char name[NEAP_ADDR_TEXT];
   size_t size = list->count * sizeof name;
-  char *names = malloc(size);
-  NEAP_ASSERT(names);
+  char *names = neap_malloc(size);
   struct neap_text text = neap_text_of(names, size);
   for (const struct neap_member_info *at = list->entries; at < list->entries + list->count; at++)
     if (!at->ignored_ack_on)

@@ -2,11 +2,11 @@
 
 #include "api/private.h"
 
+#include "base/alloc.h"
 #include "base/array.h"
 #include "real/real.h"
 
 #include <limits.h>
-#include <stdlib.h>
 #include <string.h>
 
 /* ---- Joining and leaving ---- */
@@ -75,8 +75,7 @@ struct neap_member *neap_join_with(
   if (check_join(neap, group, options) < 0) return NULL;
   struct neap_channel *channel = open_channel(neap, group, options);
   if (!channel) return NULL;
-  struct neap_member *member = calloc(1, sizeof *member);
-  NEAP_ASSERT(member);
+  struct neap_member *member = neap_calloc(1, sizeof *member);
   member->neap = neap;
   member->channel = channel;
   if (options->on) member->on = *options->on;

@@ -2,9 +2,9 @@
 
 #include "base/array.h"
 
+#include "base/alloc.h"
 #include "base/assert.h"
 
-#include <stdlib.h>
 #include <string.h>
 
 /* Most arrays have one element per group member, and most groups are small. */
@@ -15,8 +15,7 @@ void *neap_array_grow(void *array, uint32_t *capacity, uint32_t count, size_t el
   NEAP_ASSERT(count <= INT32_MAX);
   uint32_t new_capacity = *capacity ? *capacity : INITIAL_CAPACITY;
   while (new_capacity < count) new_capacity *= 2;
-  char *grown = realloc(array, new_capacity * element_size);
-  NEAP_ASSERT(grown);
+  char *grown = neap_realloc(array, new_capacity * element_size);
   memset(grown + *capacity * element_size, 0, (new_capacity - *capacity) * element_size);
   *capacity = new_capacity;
   return grown;

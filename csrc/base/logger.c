@@ -6,6 +6,7 @@
 
 #include "base/logger.h"
 
+#include "base/alloc.h"
 #include "base/assert.h"
 
 #include <errno.h>
@@ -13,7 +14,6 @@
 #include <poll.h>
 #include <signal.h>
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 
@@ -178,8 +178,7 @@ static void enqueue(struct neap_logger *logger, struct neap_record *record)
     logger->dropped++;
     return;
   }
-  struct neap_queued_record *entry = malloc(sizeof *entry + pack_record(record, NULL));
-  NEAP_ASSERT(entry);
+  struct neap_queued_record *entry = neap_malloc(sizeof *entry + pack_record(record, NULL));
   entry->next = NULL;
   entry->record = *record;
   pack_record(&entry->record, entry->strings);

@@ -3,10 +3,10 @@
 
 #include "bind/trace.h"
 
+#include "base/alloc.h"
 #include "debug/breakpoint.h"
 #include "sim/sim.h"
 
-#include <stdlib.h>
 #include <string.h>
 
 /* ---- Breakpoints ---- */
@@ -60,7 +60,7 @@ static int stop_add(lua_State *L)
   lua_getfield(L, 3, "counter");
   if (!neap_bind_filter(L, world, 2, &bp.filter, error, sizeof error))
     return neap_bind_fail(L, error);
-  if (lua_isstring(L, -1)) bp.counter = strdup(lua_tostring(L, -1));
+  if (lua_isstring(L, -1)) bp.counter = neap_strdup(lua_tostring(L, -1));
   if (lua_isfunction(L, 4)) {
     lua_getfenv(L, 1);
     lua_pushvalue(L, 4);

@@ -6,6 +6,7 @@
 
 #include "bind/bind.h"
 
+#include "base/alloc.h"
 #include "base/text.h"
 #include "config/reconfig.h"
 #include "core/guarantee.h"
@@ -13,7 +14,6 @@
 #include "wire/object.h"
 
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 /* ---- Delivery and sending ---- */
@@ -43,8 +43,7 @@ NEAP_EXPORT struct neap_channel *neap_bind_next_delivery(
  * does not free the list, it is freed with the channel. */
 NEAP_EXPORT struct neap_in_flight *neap_bind_in_flight_new(struct neap_channel *channel)
 {
-  struct neap_in_flight *in_flight = calloc(1, sizeof *in_flight);
-  NEAP_ASSERT(in_flight);
+  struct neap_in_flight *in_flight = neap_calloc(1, sizeof *in_flight);
   in_flight->bind = channel->world->host;
   in_flight->channel = channel;
   in_flight->next = in_flight->bind->in_flight;

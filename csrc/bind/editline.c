@@ -10,6 +10,7 @@
  *
  * The state is static, because a process has only one terminal. */
 
+#include "base/alloc.h"
 #include "bind/bind.h"
 #include "real/real.h"
 
@@ -21,7 +22,6 @@
 #include <poll.h>
 #include <signal.h>
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 #include <sys/ioctl.h>
 #include <termios.h>
@@ -477,8 +477,7 @@ static int line_frame(lua_State *L)
   else
     frame.had_echo = set_echo(false); /* An echo would move the cursor. */
   free(frame.text);
-  frame.text = strdup(text);
-  NEAP_ASSERT(frame.text);
+  frame.text = neap_strdup(text);
   draw();
   return 0;
 }

@@ -13,6 +13,7 @@
  * A Lua error marks the layer as failed and pauses its stack. The messages stay where they are, so
  * that they can be inspected. Other stacks keep running. */
 
+#include "base/alloc.h"
 #include "bind/bind.h"
 #include "base/array.h"
 #include "base/text.h"
@@ -22,7 +23,6 @@
 
 #include <inttypes.h>
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 _Thread_local int neap_bind_in_layer;
@@ -491,8 +491,7 @@ NEAP_EXPORT double neap_bind_timer_start(
 {
   NEAP_ASSERT((uint32_t)number <= l->timer_count);
   if ((uint32_t)number == l->timer_count) {
-    struct neap_bind_timer *created = calloc(1, sizeof *created);
-    NEAP_ASSERT(created);
+    struct neap_bind_timer *created = neap_calloc(1, sizeof *created);
     created->number = l->timer_count;
     neap_timer_init(&l->layer, &created->timer, on_timer);
     NEAP_ARRAY_RESERVE(l->timers, l->timers_capacity, l->timer_count + 1);

@@ -6,6 +6,7 @@
 
 #include "bind/bind.h"
 
+#include "base/alloc.h"
 #include "plugin/plugin.h"
 #include "core/custody.h"
 #include "layers/builtin.h"
@@ -187,8 +188,7 @@ static const struct neap_class *wrap_class(const struct neap_plugin *plugin)
   struct loaded_class *loaded = classes;
   while (loaded && loaded->original != original) loaded = loaded->next;
   if (!loaded) {
-    loaded = malloc(sizeof *loaded);
-    NEAP_ASSERT(loaded);
+    loaded = neap_malloc(sizeof *loaded);
     *loaded = (struct loaded_class){.class = *original, .original = original, .next = classes};
     if (plugin->added_headers)
       init_variant(loaded, plugin->added_headers);

@@ -6,10 +6,10 @@
 #include "bind/trace.h"
 
 #include "debug/coverage.h" /* For ffi.cdef. */
+#include "base/alloc.h"
 #include "debug/oracle.h"
 #include "sim/sim.h"
 
-#include <stdlib.h>
 #include <string.h>
 
 /* core.sim_set(world, name, value, from?, to?) -> true | nil, error
@@ -103,9 +103,8 @@ static int sim_partition(lua_State *L)
 {
   struct neap_world *world = neap_bind_check_world(L);
   uint32_t count = (uint32_t)lua_objlen(L, 2) / 2;
-  const char **names = calloc(count + 1, sizeof *names);
-  uint32_t *groups = calloc(count + 1, sizeof *groups);
-  NEAP_ASSERT(names && groups);
+  const char **names = neap_calloc(count + 1, sizeof *names);
+  uint32_t *groups = neap_calloc(count + 1, sizeof *groups);
   for (uint32_t i = 0; i < count; i++) {
     lua_rawgeti(L, 2, (int)(2 * i + 1));
     lua_rawgeti(L, 2, (int)(2 * i + 2));

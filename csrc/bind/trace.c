@@ -3,12 +3,12 @@
 
 #include "bind/trace.h"
 
+#include "base/alloc.h"
 #include "wire/packet.h"
 #include "schema/protocols.h"
 #include "sim/sim.h"
 
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 /* ---- Trace entries and messages as Lua tables ---- */
@@ -138,8 +138,7 @@ static void push_header(lua_State *L, const struct neap_msg *m, const struct nea
 static void push_packet(lua_State *L, const struct neap_msg *m)
 {
   size_t size = neap_packet_size(&m->stack->registry, m) + NEAP_PACKET_SINGLE_OVERHEAD;
-  uint8_t *buffer = malloc(size);
-  NEAP_ASSERT(buffer);
+  uint8_t *buffer = neap_malloc(size);
   struct neap_writer w = {.at = buffer, .end = buffer + size};
   neap_packet_write_single(
     &w, NEAP_WIRE_VERSION, &m->stack->registry, m, m->to ? &m->to->addr : NULL, &m->from->addr);

@@ -2,10 +2,9 @@
 
 #include "bind/wire.h"
 
+#include "base/alloc.h"
 #include "base/text.h"
 #include "sim/sim.h"
-
-#include <stdlib.h>
 
 NEAP_EXPORT void neap_wire_fill(
   struct neap_wire *wire, int type, int flags, int marks, const char *body, int len);
@@ -13,10 +12,9 @@ NEAP_EXPORT void neap_wire_fill(
 static struct neap_wire *allocate_buffers(struct neap_wire *wire)
 {
   wire->ordered = wire->registry;
-  wire->msg = calloc(1, wire->registry.size);
-  wire->out = malloc(NEAP_WIRE_OUT);
-  wire->arena = malloc(NEAP_WIRE_ARENA);
-  NEAP_ASSERT(wire->msg && wire->out && wire->arena);
+  wire->msg = neap_calloc(1, wire->registry.size);
+  wire->out = neap_malloc(NEAP_WIRE_OUT);
+  wire->arena = neap_malloc(NEAP_WIRE_ARENA);
   neap_wire_begin(wire);
   return wire;
 }
@@ -24,9 +22,8 @@ static struct neap_wire *allocate_buffers(struct neap_wire *wire)
 /* Creates a codec for all built-in headers. Free it with neap_wire_free(). */
 NEAP_EXPORT struct neap_wire *neap_wire_new(void)
 {
-  struct neap_wire *wire = calloc(1, sizeof *wire);
+  struct neap_wire *wire = neap_calloc(1, sizeof *wire);
   char error[128];
-  NEAP_ASSERT(wire);
   neap_registry_init(&wire->registry);
   NEAP_ASSERT(
     !neap_registry_add(&wire->registry, neap_known_headers, 0, NULL, error, sizeof error));
@@ -37,8 +34,7 @@ NEAP_EXPORT struct neap_wire *neap_wire_new(void)
  * be used after the world is freed. */
 NEAP_EXPORT struct neap_wire *neap_wire_world(const struct neap_world *world)
 {
-  struct neap_wire *wire = calloc(1, sizeof *wire);
-  NEAP_ASSERT(wire);
+  struct neap_wire *wire = neap_calloc(1, sizeof *wire);
   wire->registry = *neap_sim_registry(world);
   return allocate_buffers(wire);
 }

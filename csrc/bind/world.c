@@ -5,6 +5,7 @@
 
 #include "bind/bind.h"
 
+#include "base/alloc.h"
 #include "debug/capture.h"
 #include "core/byte_map.h" /* For the FFI declarations. */
 #include "core/guarantee.h"
@@ -18,7 +19,6 @@
 
 #include <errno.h>
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 #include <sys/epoll.h>
 #include <sys/random.h>
@@ -71,8 +71,7 @@ static int channel_open(lua_State *L)
     neap_channel_open(bind->world, spec, cluster, name, metadata, &err);
   neap_bind_leave(bind);
   if (!channel) return neap_bind_fail(L, err.text);
-  struct neap_bind_channel *c = calloc(1, sizeof *c);
-  NEAP_ASSERT(c);
+  struct neap_bind_channel *c = neap_calloc(1, sizeof *c);
   c->channel = channel;
   c->next = bind->channels;
   bind->channels = c;

@@ -1,5 +1,6 @@
 /* The caller's side of a call: the table of pending calls and their results. See call.h. */
 
+#include "base/alloc.h"
 #include "base/minmax.h"
 #include "base/quantity.h"
 #include "base/text.h"
@@ -11,7 +12,6 @@
 #include "wire/object.h"
 
 #include <stdio.h>
-#include <stdlib.h>
 
 /* Limit on the calls in progress, and the further ones allowed for inspection. Guesses. */
 enum { MAX_PENDING = 1024, INSPECTION_RESERVE = 256 };
@@ -29,8 +29,7 @@ static void store_result(
   call->unsettled--;
   if (!code && !call->answered++) call->first = (uint32_t)(result - call->results);
   if (!data.at) return;
-  result->data = malloc((size_t)data.len + 1);
-  NEAP_ASSERT(result->data);
+  result->data = neap_malloc((size_t)data.len + 1);
   memcpy(result->data, data.at, data.len);
   result->data[data.len] = 0;
   result->len = data.len;
@@ -50,8 +49,7 @@ static void describe_failure(struct neap_call *call, int code)
   bool has_quote = false;
   uint32_t not_run = 0;
   size_t size = (size_t)(call->count + 1) * 2 * NEAP_ADDR_TEXT + MAX_QUOTE;
-  call->detail = malloc(size);
-  NEAP_ASSERT(call->detail);
+  call->detail = neap_malloc(size);
   struct neap_text text = neap_text_of(call->detail, size);
   for (uint32_t i = 0; i < call->count; i++) {
     const struct neap_call_result *result = &call->results[i];
@@ -233,8 +231,7 @@ int neap_channel_call(
   uint32_t reserve = args->correlator == NEAP_CORRELATOR_INSPECTION ? INSPECTION_RESERVE : 0;
   if (channel->calls.pending_count >= MAX_PENDING + reserve) return NEAP_WOULD_BLOCK;
   const struct neap_view *view = channel->stack->view;
-  struct neap_call *call = *started = malloc(sizeof *call);
-  NEAP_ASSERT(call);
+  struct neap_call *call = *started = neap_malloc(sizeof *call);
   *call = (struct neap_call){.channel = channel,
     .id = ++channel->calls.last_call_id,
     .timeout = is_default ? NEAP_S(NEAP_CALL_TIMEOUT_SECONDS) : args->timeout,
@@ -243,8 +240,7 @@ int neap_channel_call(
     /* A multicast would wait for a flush or a state transfer. */
     .is_multicast = !args->to && args->correlator != NEAP_CORRELATOR_INSPECTION,
     .code = NEAP_CALL_PENDING,
-    .results = calloc(args->to ? args->to_count + 1 : view->count, sizeof *call->results)};
-  NEAP_ASSERT(call->results);
+    .results = neap_calloc(args->to ? args->to_count + 1 : view->count, sizeof *call->results)};
   neap_link_insert_before(&channel->calls.pending, &call->link);
   channel->calls.pending_count++;
   for (uint32_t i = 0; args->to && i < args->to_count; i++)

@@ -5,6 +5,7 @@
 
 #include "channel/channel.h"
 
+#include "base/alloc.h"
 #include "channel/delivery.h"
 #include "channel/private.h"
 #include "config/spec.h"
@@ -13,7 +14,6 @@
 #include "core/layer.h"
 
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 /* Default limit on the received bytes that wait for the application. It exceeds one sender's
@@ -262,8 +262,8 @@ static bool is_instance_taken(const struct neap_channel *channel)
 struct neap_channel *neap_channel_open(struct neap_world *world, const struct neap_stack_spec *spec,
   const char *cluster, const char *name, struct neap_slice metadata, struct neap_error *error)
 {
-  struct neap_channel *channel = calloc(1, sizeof *channel);
-  NEAP_ASSERT(channel && metadata.len <= sizeof channel->metadata);
+  struct neap_channel *channel = neap_calloc(1, sizeof *channel);
+  NEAP_ASSERT(metadata.len <= sizeof channel->metadata);
   channel->owner = (struct neap_stack_owner){
     &owner_ops, &channel->journal, channel->name, &channel->layouts, &channel->origins};
   if (metadata.len) memcpy(channel->metadata, metadata.at, metadata.len);

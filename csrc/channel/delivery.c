@@ -9,13 +9,13 @@
 
 #include "channel/delivery.h"
 
+#include "base/alloc.h"
 #include "base/array.h"
 #include "base/minmax.h"
 #include "channel/private.h"
 #include "channel/event_log.h"
 #include "core/layer.h"
 
-#include <stdlib.h>
 #include <string.h>
 
 /* Bytes charged per message in addition to its payload, so that rx_limit also bounds the number of
@@ -50,8 +50,7 @@ static struct neap_delivery *append_entry(struct neap_channel *channel)
 {
   struct neap_delivery *entry = channel->spare;
   channel->spare = NULL;
-  if (!entry) entry = malloc(sizeof *entry);
-  NEAP_ASSERT(entry);
+  if (!entry) entry = neap_malloc(sizeof *entry);
   *entry = (struct neap_delivery){0};
   if (channel->queue_last)
     channel->queue_last->next = entry;
@@ -103,8 +102,7 @@ struct queued_event {
 
 static struct neap_event *copy_event(struct neap_channel *channel, const struct neap_event *event)
 {
-  struct queued_event *queued = malloc(sizeof *queued);
-  NEAP_ASSERT(queued);
+  struct queued_event *queued = neap_malloc(sizeof *queued);
   queued->event = neap_event_copy(event);
   queued->stack = channel->stack;
   if (queued->stack) queued->stack->holders++;
@@ -248,8 +246,7 @@ struct neap_inbox *neap_delivery_inbox(struct neap_channel *channel, struct neap
 {
   NEAP_ARRAY_RESERVE(channel->inboxes, channel->inboxes_capacity, peer->slot + 1);
   if (!channel->inboxes[peer->slot]) {
-    channel->inboxes[peer->slot] = calloc(1, sizeof **channel->inboxes);
-    NEAP_ASSERT(channel->inboxes[peer->slot]);
+    channel->inboxes[peer->slot] = neap_calloc(1, sizeof **channel->inboxes);
     channel->inboxes[peer->slot]->peer = peer;
   }
   return channel->inboxes[peer->slot];

@@ -7,6 +7,7 @@
  *
  * Invariant: the warning timer runs only while has_blocked_sender is set. */
 
+#include "base/alloc.h"
 #include "base/text.h"
 #include "channel/delivery.h"
 #include "channel/private.h"
@@ -14,7 +15,6 @@
 #include "core/layer.h"
 
 #include <stdio.h>
-#include <stdlib.h>
 
 /* A multicast that is blocked for this long causes a warning. A flush normally takes a few round
  * trips, and with the default flush.timeout the warning precedes the suspicion of a member. */
@@ -141,8 +141,7 @@ int64_t neap_channel_flush(struct neap_channel *channel, uint64_t timeout, const
   if (*reason) return NEAP_REFUSED;
   int code = neap_channel_check_joined(channel);
   if (code < 0) return code;
-  struct request *request = malloc(sizeof *request);
-  NEAP_ASSERT(request);
+  struct request *request = neap_malloc(sizeof *request);
   *request = (struct request){.channel = channel, .id = neap_channel_new_request_id(channel)};
   neap_link_insert_before(&channel->flush_requests, &request->link);
   channel->flush_request_count++;

@@ -8,6 +8,7 @@
  * Invariant: the timer of a confirmation with a timeout is running while one of its requests waits
  * to start. A request that has started is timed by the rsvp layer. */
 
+#include "base/alloc.h"
 #include "base/minmax.h"
 #include "base/text.h"
 #include "channel/delivery.h"
@@ -16,7 +17,6 @@
 #include "core/layer.h"
 
 #include <stdio.h>
-#include <stdlib.h>
 
 /* A leave waits this many times gms.leave_timeout more for a member that is alive. By default, that
  * is as long as flush_sent waits. With three, a leave at 50 % loss often loses messages. */
@@ -235,8 +235,7 @@ static struct confirmation *confirmation_new(
   struct neap_channel *channel, uint32_t request_id, struct neap_peer *to, uint64_t timeout)
 {
   uint32_t capacity = 1 + channel->stack->view->count;
-  struct confirmation *c = calloc(1, sizeof *c + capacity * sizeof *c->streams);
-  NEAP_ASSERT(c);
+  struct confirmation *c = neap_calloc(1, sizeof *c + capacity * sizeof *c->streams);
   bool follows_progress = timeout == NEAP_TIMEOUT_DEFAULT || !request_id; /* So does a leave. */
   if (timeout == NEAP_TIMEOUT_DEFAULT)
     timeout =

@@ -10,10 +10,10 @@
 
 #include "channel/private.h"
 
+#include "base/alloc.h"
 #include "base/fnv.h"
 
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 /* Time after a view change in which packets from a dead member can still arrive. It is also the
@@ -51,8 +51,7 @@ static void build_index(struct neap_names *names, const struct neap_view *view)
   uint32_t size = 8;
   while (size < 2 * view->count) size *= 2;
   free(names->buckets);
-  names->buckets = calloc(size, sizeof *names->buckets);
-  NEAP_ASSERT(names->buckets);
+  names->buckets = neap_calloc(size, sizeof *names->buckets);
   names->mask = size - 1;
   names->unnamed = 0;
   for (uint32_t rank = 0; rank < view->count; rank++) {

@@ -2,11 +2,11 @@
 
 #include "channel/samples.h"
 
+#include "base/alloc.h"
 #include "base/array.h"
 #include "channel/channel.h"
 #include "core/layer.h"
 
-#include <stdlib.h>
 #include <string.h>
 
 #define INTERVAL NEAP_MS(500)
@@ -47,8 +47,7 @@ static struct neap_sampled_totals current_totals(struct neap_channel *channel)
 static void take_sample(struct neap_channel *channel)
 {
   struct neap_samples *samples = &channel->samples;
-  if (!samples->ring) samples->ring = malloc(NEAP_MAX_SAMPLES * sizeof *samples->ring);
-  NEAP_ASSERT(samples->ring);
+  if (!samples->ring) samples->ring = neap_malloc(NEAP_MAX_SAMPLES * sizeof *samples->ring);
   samples->ring[samples->written++ % NEAP_MAX_SAMPLES] = current_totals(channel);
   samples->totals.set = channel->journal.sets;
   samples->due = channel->world->now + INTERVAL;

@@ -6,6 +6,7 @@
  * Waiting replies and the application's unicasts to the caller take turns at the gate. A series of
  * unicasts would otherwise use all the space before the replies are retried. */
 
+#include "base/alloc.h"
 #include "base/seqno.h"
 #include "base/text.h"
 #include "channel/delivery.h"
@@ -17,7 +18,6 @@
 
 #include <limits.h>
 #include <stdio.h>
-#include <stdlib.h>
 
 /* Limits on the unanswered requests of each service, and on the unsent replies. They
  * are guesses. The last is that of frag.max_message. */
@@ -125,9 +125,8 @@ static int send_reply(struct neap_channel *channel, const struct request *reques
     free_unsent(calls, request_at(calls->unsent.next));
     neap_calls_drop(channel, NULL, "a reply, because too many are waiting to be sent");
   }
-  struct request *copy = malloc(sizeof *copy);
-  void *body = malloc((size_t)reply->len + 1);
-  NEAP_ASSERT(copy && body);
+  struct request *copy = neap_malloc(sizeof *copy);
+  void *body = neap_malloc((size_t)reply->len + 1);
   *copy = *request;
   copy->reply.body = reply->len ? memcpy(body, reply->body, reply->len) : body;
   neap_link_insert_before(&calls->unsent, &copy->link);
@@ -303,8 +302,7 @@ int neap_channel_accept(struct neap_channel *channel, const struct neap_msg *m, 
     return 0;
   }
   request.id = (int)((neap_channel_new_request_id(channel) - 1) % INT_MAX) + 1;
-  struct request *stored = malloc(sizeof *stored);
-  NEAP_ASSERT(stored);
+  struct request *stored = neap_malloc(sizeof *stored);
   *stored = request;
   neap_link_insert_before(&calls->unanswered, &stored->link);
   calls->unanswered_count++;

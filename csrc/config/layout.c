@@ -7,13 +7,13 @@
 
 #include "config/layout.h"
 
+#include "base/alloc.h"
 #include "config/reconfig.h"
 #include "core/guarantee.h"
 #include "core/layer.h"
 #include "core/signature.h"
 
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 enum {
@@ -376,8 +376,7 @@ int neap_layout_edit(const struct neap_stack *stack, const char *request,
   struct neap_layout *layout, struct neap_text *reason)
 {
   struct neap_text text = neap_text_of(layout->text, sizeof layout->text);
-  struct migration *m = calloc(1, sizeof *m);
-  NEAP_ASSERT(m);
+  struct migration *m = neap_calloc(1, sizeof *m);
   parse(&m->from, stack->owner->layouts->applied.text);
   list_group_layers(stack, &m->from.lines, &m->layers);
   struct lines old = m->layers;
@@ -545,8 +544,7 @@ static struct neap_change *plan_reset(
     if (is_affected(m, layer->name)) continue;
     for (const struct neap_attr *attr = layer->class->attrs; attr && attr->kind; attr++) {
       if (!neap_assignment_get(layer, attr, NEAP_SCOPE_GROUP).origin) continue;
-      changes = realloc(changes, (set->count + 1) * sizeof *changes);
-      NEAP_ASSERT(changes);
+      changes = neap_realloc(changes, (set->count + 1) * sizeof *changes);
       changes[set->count++] =
         (struct neap_change){layer, attr, none, neap_assignment_resolve(layer, attr, &none).value};
     }
@@ -559,8 +557,7 @@ static int migrate(struct neap_stack *stack, const struct neap_layout *layout,
   const struct neap_set *changes, bool apply, struct neap_text *reason)
 {
   char name[NEAP_ADDR_TEXT], text[REASON_SIZE] = "";
-  struct migration *m = calloc(1, sizeof *m);
-  NEAP_ASSERT(m);
+  struct migration *m = neap_calloc(1, sizeof *m);
   int code = plan_migration(stack, layout, m, reason);
   if (!code && m->count) {
     struct neap_peer *requester = neap_peer_find(stack, &layout->requester);

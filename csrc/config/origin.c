@@ -2,10 +2,10 @@
 
 #include "config/origin.h"
 
+#include "base/alloc.h"
 #include "base/minmax.h"
 #include "core/layer.h"
 
-#include <stdlib.h>
 #include <string.h>
 
 /* A group or local assignment. It has names instead of pointers, because it outlives the stack. */
@@ -104,9 +104,7 @@ struct neap_assignment neap_assignment_resolve(const struct neap_layer *layer,
 
 static char *copy_text(const char *text)
 {
-  char *copy = strdup(text ? text : "");
-  NEAP_ASSERT(copy);
-  return copy;
+  return neap_strdup(text ? text : "");
 }
 
 void neap_assignment_put(const struct neap_layer *layer, const struct neap_attr *attr,
@@ -116,8 +114,7 @@ void neap_assignment_put(const struct neap_layer *layer, const struct neap_attr 
   struct neap_override **link = find_override(layer, attr, assignment->scope);
   /* Copy first, because `assignment` may point into the override that it replaces. */
   if (assignment->origin) {
-    struct neap_override *o = malloc(sizeof *o);
-    NEAP_ASSERT(o);
+    struct neap_override *o = neap_malloc(sizeof *o);
     *o = (struct neap_override){.next = *link,
       .layer = copy_text(layer->name),
       .attr = copy_text(attr->name),

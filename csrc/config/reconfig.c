@@ -5,6 +5,7 @@
 
 #include "config/reconfig.h"
 
+#include "base/alloc.h"
 #include "base/assert.h"
 #include "base/text.h"
 #include "config/constraint.h"
@@ -13,7 +14,6 @@
 #include "core/layer.h"
 
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 enum { TEXT_SIZE = 256 };
@@ -214,8 +214,7 @@ void neap_stack_restore_settings(struct neap_stack *stack)
         neap_assignment_put(layer, attr, &(struct neap_assignment){.scope = NEAP_SCOPE_LOCAL});
         continue;
       }
-      changes = realloc(changes, (set.count + 1) * sizeof *changes);
-      NEAP_ASSERT(changes);
+      changes = neap_realloc(changes, (set.count + 1) * sizeof *changes);
       changes[set.count++] = (struct neap_change){layer, attr, local, local.value};
     }
   }
@@ -258,8 +257,7 @@ void neap_journal_add(struct neap_journal *journal, const struct neap_journal_en
     if (!*strings[i]) *strings[i] = "";
     size += strlen(*strings[i]) + 1;
   }
-  struct neap_journal_entry *copy = malloc(size);
-  NEAP_ASSERT(copy);
+  struct neap_journal_entry *copy = neap_malloc(size);
   char *cursor = (char *)(copy + 1);
   for (size_t i = 0; i < count; i++) {
     *strings[i] = strcpy(cursor, *strings[i]);

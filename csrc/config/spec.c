@@ -4,13 +4,13 @@
 
 #include "config/spec.h"
 
+#include "base/alloc.h"
 #include "config/constraint.h"
 #include "core/guarantee.h"
 #include "core/layer.h"
 
 #include <stdarg.h>
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 enum { LOCATION_SIZE = 160, REASON_SIZE = 400 };
@@ -107,8 +107,7 @@ static void check_names(const struct neap_stack_spec *spec, struct report *repor
 
 static void check_headers(const struct neap_stack_spec *spec, struct report *report)
 {
-  struct neap_registry *registry = malloc(sizeof *registry);
-  NEAP_ASSERT(registry);
+  struct neap_registry *registry = neap_malloc(sizeof *registry);
   neap_registry_init_stack(registry);
   for (uint32_t i = 0; i < spec->count; i++) {
     char location[LOCATION_SIZE], reason[REASON_SIZE];
@@ -164,8 +163,8 @@ static const char *spec_value(const void *context, const char *name)
 static struct spec_values *build_configs(
   const struct neap_stack_spec *spec, struct neap_layer_config layers[NEAP_LAYERS_MAX])
 {
-  struct spec_values *values = calloc(spec->count, sizeof *values);
-  NEAP_ASSERT(values && spec->count <= NEAP_LAYERS_MAX);
+  struct spec_values *values = neap_calloc(spec->count, sizeof *values);
+  NEAP_ASSERT(spec->count <= NEAP_LAYERS_MAX);
   for (uint32_t i = 0; i < spec->count; i++) {
     values[i].spec = spec;
     values[i].layer = &spec->layers[i];
@@ -232,14 +231,13 @@ unsigned neap_stack_check(const struct neap_stack_spec *spec,
 
 static char *copy_text(const char *text)
 {
-  return text ? strdup(text) : NULL;
+  return text ? neap_strdup(text) : NULL;
 }
 
 struct neap_layer_spec neap_layer_spec_copy(const struct neap_layer_spec *from)
 {
   struct neap_layer_spec copy = *from;
-  struct neap_setting *settings = calloc(from->setting_count + 1, sizeof *settings);
-  NEAP_ASSERT(settings);
+  struct neap_setting *settings = neap_calloc(from->setting_count + 1, sizeof *settings);
   for (uint32_t s = 0; s < from->setting_count; s++) {
     settings[s] = from->settings[s];
     settings[s].attr = copy_text(from->settings[s].attr);
@@ -254,8 +252,7 @@ struct neap_layer_spec neap_layer_spec_copy(const struct neap_layer_spec *from)
 
 void neap_stack_spec_copy(struct neap_stack_spec *to, const struct neap_stack_spec *from)
 {
-  struct neap_layer_spec *layers = calloc(from->count, sizeof *layers);
-  NEAP_ASSERT(layers);
+  struct neap_layer_spec *layers = neap_calloc(from->count, sizeof *layers);
   *to = (struct neap_stack_spec){
     copy_text(from->name), copy_text(from->file), layers, from->count, false};
   for (uint32_t i = 0; i < from->count; i++) layers[i] = neap_layer_spec_copy(&from->layers[i]);

@@ -9,6 +9,7 @@
 
 #include "config/stack_edit.h"
 
+#include "base/alloc.h"
 #include "base/text.h"
 #include "config/reconfig.h"
 #include "config/spec.h"
@@ -19,7 +20,6 @@
 
 #include <stdarg.h>
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 enum { VALUE_SIZE = 256, LINE_SIZE = 1024 };
@@ -71,9 +71,8 @@ static int find_provider(const struct plan *plan, const char *guarantee)
 /* Returns a deep copy of `edit`, to be released with neap_stack_edit_free(). */
 static struct neap_stack_edit *copy_edit(const struct neap_stack_edit *edit)
 {
-  struct neap_stack_edit *copy = malloc(sizeof *copy);
-  NEAP_ASSERT(copy);
-  *copy = (struct neap_stack_edit){edit->op, strdup(edit->target), edit->below, {0}};
+  struct neap_stack_edit *copy = neap_malloc(sizeof *copy);
+  *copy = (struct neap_stack_edit){edit->op, neap_strdup(edit->target), edit->below, {0}};
   if (edit->op != NEAP_EDIT_REMOVE) copy->layer = neap_layer_spec_copy(&edit->layer);
   return copy;
 }
@@ -88,9 +87,8 @@ void neap_stack_edit_free(struct neap_stack_edit *edit)
 
 void neap_stack_spec_edit(struct neap_stack_spec *spec, const struct neap_stack_edit *edit)
 {
-  struct neap_layer_spec *layers = calloc(spec->count + 1, sizeof *layers);
+  struct neap_layer_spec *layers = neap_calloc(spec->count + 1, sizeof *layers);
   uint32_t count = 0;
-  NEAP_ASSERT(layers);
   for (uint32_t i = 0; i < spec->count; i++) {
     const struct neap_layer_spec *old = &spec->layers[i];
     if (strcmp(neap_layer_spec_name(old), edit->target)) {
@@ -114,12 +112,11 @@ static struct neap_layer_spec describe_layer(const struct neap_layer *layer)
   const struct neap_attr *attrs = layer->class->attrs;
   size_t attr_count = 0;
   while (attrs && attrs[attr_count].kind) attr_count++;
-  struct neap_setting *settings = calloc(attr_count + 1, sizeof *settings);
-  NEAP_ASSERT(settings);
+  struct neap_setting *settings = neap_calloc(attr_count + 1, sizeof *settings);
   struct neap_layer_spec spec = {
     .class = layer->class, .settings = settings, .origin = (uint8_t)neap_layer_origin(layer)};
   neap_class_ref(spec.class);
-  if (strcmp(layer->name, layer->class->name)) spec.as = strdup(layer->name);
+  if (strcmp(layer->name, layer->class->name)) spec.as = neap_strdup(layer->name);
   for (size_t i = 0; i < attr_count; i++) {
     const struct neap_attr *attr = &attrs[i];
     if (attr->kind != NEAP_PARAM) continue;
@@ -129,10 +126,10 @@ static struct neap_layer_spec describe_layer(const struct neap_layer *layer)
     neap_attr_text(attr, &initial, initial_text, sizeof initial_text);
     struct neap_assignment assignment = neap_assignment_resolve(layer, attr, NULL);
     if (assignment.origin == NEAP_ORIGIN_DEFAULT && !strcmp(text, initial_text)) continue;
-    settings[spec.setting_count++] = (struct neap_setting){.attr = strdup(attr->name),
-      .text = strdup(attr->type == NEAP_TEXT ? value.text : text),
+    settings[spec.setting_count++] = (struct neap_setting){.attr = neap_strdup(attr->name),
+      .text = neap_strdup(attr->type == NEAP_TEXT ? value.text : text),
       .origin = assignment.origin,
-      .source = assignment.source ? strdup(assignment.source) : NULL};
+      .source = assignment.source ? neap_strdup(assignment.source) : NULL};
   }
   return spec;
 }
@@ -304,8 +301,7 @@ static void plan_headers(struct plan *plan, struct neap_layer *layer)
 static struct plan *plan_new(
   const struct neap_stack *stack, const struct neap_edit_set *set, char *reason, size_t size)
 {
-  struct plan *plan = calloc(1, sizeof *plan);
-  NEAP_ASSERT(plan);
+  struct plan *plan = neap_calloc(1, sizeof *plan);
   plan->stack = stack->layers[0]->stack;
   plan->set = set;
   plan->reason = neap_text_of(reason, size);

@@ -2,6 +2,7 @@
 
 #include "core/attr.h"
 
+#include "base/alloc.h"
 #include "base/assert.h"
 #include "base/error.h"
 #include "base/text.h"
@@ -9,7 +10,6 @@
 
 #include <math.h>
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 #include <strings.h>
 
@@ -402,8 +402,7 @@ void neap_attr_put(
     break;
   case NEAP_TEXT: {
     /* Copy before freeing: the new value may point to the old string. */
-    char *copy = strdup(value->text ? value->text : "");
-    NEAP_ASSERT(copy);
+    char *copy = neap_strdup(value->text ? value->text : "");
     memcpy(&text, at, sizeof text);
     free(text);
     memcpy(at, &copy, sizeof copy);

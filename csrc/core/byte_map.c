@@ -2,11 +2,10 @@
 
 #include "core/byte_map.h"
 
+#include "base/alloc.h"
 #include "base/assert.h"
 #include "base/random.h"
 #include "core/store.h"
-
-#include <stdlib.h>
 
 enum { LEVELS = NEAP_BYTE_MAP_LEVELS };
 
@@ -72,8 +71,7 @@ void neap_byte_map_set(struct neap_byte_map *map, const void *key, uint32_t key_
   size_t levels = 1;
   while (levels < LEVELS && neap_random_next(&random) % 4 == 0) levels++;
   struct neap_byte_entry *entry =
-    malloc(sizeof *entry + levels * sizeof *entry->forward + key_len + value_len);
-  NEAP_ASSERT(entry);
+    neap_malloc(sizeof *entry + levels * sizeof *entry->forward + key_len + value_len);
   *entry = (struct neap_byte_entry){key_len, value_len, (uint8_t *)(entry->forward + levels)};
   memcpy(entry->bytes, key, key_len);
   memcpy(entry->bytes + key_len, value, value_len);

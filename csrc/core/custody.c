@@ -9,6 +9,7 @@
 
 #include "core/custody.h"
 
+#include "base/alloc.h"
 #include "core/guarantee.h"
 #include "core/layer.h"
 #include "core/log.h"
@@ -16,7 +17,6 @@
 
 #include <stdarg.h>
 #include <stdio.h>
-#include <stdlib.h>
 
 /* Output stops waiting for a layer that passes on none of the earlier messages for this long. It is
  * below the default flush.timeout, so that the layer is named before its member is suspected. */
@@ -160,7 +160,7 @@ static __attribute__((format(printf, 2, 3))) void report_broken_rule(
   vsnprintf(text, sizeof text, format, arguments);
   va_end(arguments);
   if (stack->world->checking && !stack->broken_rule.text) {
-    stack->broken_rule.text = strdup(text);
+    stack->broken_rule.text = neap_strdup(text);
     snprintf(stack->broken_rule.layer, sizeof stack->broken_rule.layer, "%s", c->layer->name);
   }
   if (neap_may_warn(&c->warning_limit, neap_now(c->layer))) neap_warn(c->layer, NULL, "%s", text);
@@ -355,8 +355,7 @@ static void on_stall_timer(struct neap_layer *layer, struct neap_timer *timer)
 static void add_deferred(struct neap_custodian *c, const struct deferred *d)
 {
   struct neap_link *list = &c->deferred[d->up], *later = list;
-  struct deferred *copy = malloc(sizeof *copy);
-  NEAP_ASSERT(copy);
+  struct deferred *copy = neap_malloc(sizeof *copy);
   *copy = *d;
   while (later->prev != list && deferred_at(later->prev)->arrival > d->arrival) later = later->prev;
   neap_link_init(&copy->link);
@@ -450,8 +449,7 @@ struct neap_msg *neap_custody_take(struct neap_layer *layer, struct neap_msg *m,
   if (!up && neighbors_of(c)->has_reliable_above[kind_of(m->to)]) m->charge = m->charge_count = 0;
   bool has_credits = up && neighbors_of(c)->has_flow_above && m->len && neap_msg_is_reliable(m);
   struct neap_msg *received = has_credits ? neap_msg_clone(m) : NULL;
-  struct neap_custody *r = m->custody = malloc(sizeof *r);
-  NEAP_ASSERT(r);
+  struct neap_custody *r = m->custody = neap_malloc(sizeof *r);
   *r = (struct neap_custody){.layer = layer,
     .first = m,
     .received = received,
@@ -781,8 +779,7 @@ void neap_custody_pass(struct neap_layer *layer, struct neap_batch *batch, bool 
 
 void neap_custody_open(struct neap_layer *layer, bool is_lazy)
 {
-  struct neap_custodian *c = layer->custodian = calloc(1, sizeof *c);
-  NEAP_ASSERT(c);
+  struct neap_custodian *c = layer->custodian = neap_calloc(1, sizeof *c);
   c->layer = layer;
   c->is_lazy = is_lazy;
   for (unsigned up = 0; up < 2; up++) {

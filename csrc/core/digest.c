@@ -2,15 +2,14 @@
 
 #include "core/digest.h"
 
+#include "base/alloc.h"
 #include "base/assert.h"
 #include "base/seqno.h"
 
-#include <stdlib.h>
-
 struct neap_digest *neap_digest_new(uint32_t capacity)
 {
-  struct neap_digest *digest = calloc(1, sizeof *digest + capacity * sizeof digest->entries[0]);
-  NEAP_ASSERT(digest);
+  struct neap_digest *digest =
+    neap_calloc(1, sizeof *digest + capacity * sizeof digest->entries[0]);
   digest->refs = 1;
   digest->capacity = capacity;
   return digest;

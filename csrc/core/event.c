@@ -5,6 +5,7 @@
 
 #include "core/event.h"
 
+#include "base/alloc.h"
 #include "base/text.h"
 #include "core/attr.h"
 #include "core/peer.h"
@@ -12,15 +13,13 @@
 
 #include <inttypes.h>
 #include <pthread.h>
-#include <stdlib.h>
 #include <string.h>
 
 /* ---- Member lists ---- */
 
 struct neap_member_list *neap_member_list_new(uint32_t capacity)
 {
-  struct neap_member_list *list = calloc(1, sizeof *list + capacity * sizeof list->entries[0]);
-  NEAP_ASSERT(list);
+  struct neap_member_list *list = neap_calloc(1, sizeof *list + capacity * sizeof list->entries[0]);
   list->refs = 1;
   list->capacity = capacity;
   return list;
@@ -199,27 +198,19 @@ static bool defs_match(const struct neap_event_def *a, const struct neap_event_d
   return !f->name && !g->name && a->flags == b->flags;
 }
 
-static const char *copy_string(const char *string)
-{
-  const char *copy = strdup(string);
-  NEAP_ASSERT(copy);
-  return copy;
-}
-
 static const struct neap_event_def *copy_def(const struct neap_event_def *def)
 {
   size_t count = 0;
   while (def->fields[count].name) count++;
-  struct neap_event_def *copy = malloc(sizeof *copy);
-  struct neap_event_field *fields = calloc(count + 1, sizeof *fields);
-  NEAP_ASSERT(copy && fields);
+  struct neap_event_def *copy = neap_malloc(sizeof *copy);
+  struct neap_event_field *fields = neap_calloc(count + 1, sizeof *fields);
   for (size_t i = 0; i < count; i++) {
     fields[i] = def->fields[i];
-    fields[i].name = copy_string(fields[i].name);
-    fields[i].doc = copy_string(fields[i].doc);
+    fields[i].name = neap_strdup(fields[i].name);
+    fields[i].doc = neap_strdup(fields[i].doc);
   }
   *copy =
-    (struct neap_event_def){copy_string(def->name), def->flags, copy_string(def->doc), fields};
+    (struct neap_event_def){neap_strdup(def->name), def->flags, neap_strdup(def->doc), fields};
   return copy;
 }
 

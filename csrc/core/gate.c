@@ -4,19 +4,17 @@
 
 #include "core/gate.h"
 
+#include "base/alloc.h"
 #include "base/array.h"
 #include "base/minmax.h"
 #include "core/custody.h"
 #include "core/layer.h"
 
-#include <stdlib.h>
-
 static __attribute__((noinline)) struct neap_gate_class *class_create(
   struct neap_stack *stack, struct neap_peer *peer, uint32_t at)
 {
   NEAP_ARRAY_RESERVE(stack->gate.classes, stack->gate.capacity, at + 1);
-  struct neap_gate_class *class = stack->gate.classes[at] = calloc(1, sizeof *class);
-  NEAP_ASSERT(class);
+  struct neap_gate_class *class = stack->gate.classes[at] = neap_calloc(1, sizeof *class);
   class->limit = (struct neap_gate_position){UINT64_MAX, UINT64_MAX};
   for (uint32_t i = 0; peer && !stack->closed && i < stack->count; i++) {
     struct neap_layer *layer = stack->layers[i];

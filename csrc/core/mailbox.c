@@ -7,11 +7,10 @@
  * Invariants: every queued batch is a single run; stack->pending and stack->nonempty_mask reflect
  * the contents of the mailboxes. */
 
+#include "base/alloc.h"
 #include "core/cork.h"
 #include "core/custody.h"
 #include "core/layer.h"
-
-#include <stdlib.h>
 
 /* Batches are merged up to this many messages. Larger batches do not improve throughput. */
 enum { BATCH_MAX = 64 };
@@ -29,8 +28,7 @@ static struct neap_item *append_item(struct neap_stack *stack, struct neap_mailb
   if (item)
     stack->pools.items = item->next;
   else
-    item = malloc(sizeof *item);
-  NEAP_ASSERT(item);
+    item = neap_malloc(sizeof *item);
   item->next = NULL;
   if (box->last)
     box->last->next = item;
@@ -129,8 +127,7 @@ void neap_mailbox_push_event(
   if (copy)
     stack->pools.events = copy->next;
   else
-    copy = malloc(sizeof *copy);
-  NEAP_ASSERT(copy);
+    copy = neap_malloc(sizeof *copy);
   stack->pools.events_in_use++;
   *copy = *event;
   copy->next = NULL;

@@ -5,11 +5,10 @@
 
 #include "core/msg.h"
 
+#include "base/alloc.h"
 #include "core/custody.h"
 #include "core/layer.h"
 #include "core/msg_pool.h"
-
-#include <stdlib.h>
 
 /* Limits the free list, so that memory is released after a burst. */
 enum { SLAB_POOL_MAX = 128 };
@@ -28,8 +27,7 @@ struct neap_slab *neap_slab_new_exact(struct neap_world *world, uint32_t size)
     world->slabs = slab->next;
     world->slab_count--;
   }
-  if (!slab) slab = malloc(sizeof *slab + size);
-  NEAP_ASSERT(slab);
+  if (!slab) slab = neap_malloc(sizeof *slab + size);
   slab->refs = 1;
   slab->size = size;
   slab->used = 0;

@@ -2,10 +2,9 @@
 
 #include "core/msg_pool.h"
 
+#include "base/alloc.h"
 #include "base/array.h"
 #include "base/minmax.h"
-
-#include <stdlib.h>
 
 /* A pool keeps this many unused descriptors, so that purging a full send window of the default size
  * frees no memory that the next messages need again. */
@@ -27,16 +26,14 @@ struct neap_msg_pool *neap_msg_pool_find(struct neap_msg_pool **pools, uint32_t 
   struct neap_msg_pool *pool = *pools;
   while (pool && pool->size != size) pool = pool->next;
   if (pool) return pool;
-  pool = calloc(1, sizeof *pool);
-  NEAP_ASSERT(pool);
+  pool = neap_calloc(1, sizeof *pool);
   *pool = (struct neap_msg_pool){.next = *pools, .size = size, .trim_count = MIN_TRIM_COUNT};
   return *pools = pool;
 }
 
 void neap_msg_pool_add_chunk(struct neap_msg_pool *pool)
 {
-  struct chunk *chunk = malloc(NEAP_CACHE_LINE + NEAP_MSG_PLANE_BYTES + pool->size);
-  NEAP_ASSERT(chunk);
+  struct chunk *chunk = neap_malloc(NEAP_CACHE_LINE + NEAP_MSG_PLANE_BYTES + pool->size);
   chunk->unused = 0;
   pool->chunks++;
   NEAP_ARRAY_RESERVE(pool->unused, pool->capacity, pool->chunks * NEAP_MSG_CHUNK_COUNT);

@@ -4,13 +4,13 @@
 
 #include "core/peer.h"
 
+#include "base/alloc.h"
 #include "base/array.h"
 #include "base/minmax.h"
 #include "base/seqno.h"
 #include "core/layer.h"
 
 #include <stdio.h>
-#include <stdlib.h>
 
 /* How long a peer outside the view is retained after it was last seen. This must be longer
  * than a join takes. */
@@ -72,8 +72,7 @@ static uint32_t *find_bucket(struct neap_peers *peers, const struct neap_addr *a
 static void index_build(struct neap_peers *peers, uint32_t size)
 {
   free(peers->index);
-  peers->index = calloc(size, sizeof *peers->index);
-  NEAP_ASSERT(peers->index);
+  peers->index = neap_calloc(size, sizeof *peers->index);
   peers->index_size = size;
   for (uint32_t s = 0; s < peers->used; s++)
     if (peers->slots[s])
@@ -115,8 +114,7 @@ struct neap_peer *neap_peer_intern(struct neap_stack *stack, const struct neap_a
   uint32_t slot = peers->count == peers->used ? peers->used : 0;
   while (slot < peers->used && peers->slots[slot]) slot++;
   if (slot == PEERS_MAX) return NULL;
-  struct entry *entry = calloc(1, sizeof *entry);
-  NEAP_ASSERT(entry);
+  struct entry *entry = neap_calloc(1, sizeof *entry);
   entry->expires_at = stack->world->now + NONMEMBER_TIMEOUT;
   peers->next_expiry = neap_min(peers->next_expiry, entry->expires_at);
   entry->rank = ++peers->last_rank;
@@ -260,8 +258,7 @@ const char *neap_peer_metadata(const struct neap_peer *peer)
 void neap_peer_set_metadata(struct neap_peer *peer, struct neap_slice metadata)
 {
   NEAP_ASSERT(!peer->metadata && metadata.len && metadata.len <= NEAP_METADATA_LEN_MAX);
-  peer->metadata = calloc(1, metadata.len + 1);
-  NEAP_ASSERT(peer->metadata);
+  peer->metadata = neap_calloc(1, metadata.len + 1);
   memcpy(peer->metadata, metadata.at, metadata.len);
   peer->metadata_len = (uint16_t)metadata.len;
 }
@@ -269,13 +266,13 @@ void neap_peer_set_metadata(struct neap_peer *peer, struct neap_slice metadata)
 void neap_peer_set_departure(struct neap_peer *peer, const char *reason)
 {
   free(peer->departure);
-  peer->departure = reason && *reason ? strdup(reason) : NULL;
+  peer->departure = reason && *reason ? neap_strdup(reason) : NULL;
 }
 
 void neap_peer_set_stack_difference(struct neap_peer *peer, const char *text)
 {
   free(peer->stack_difference);
-  peer->stack_difference = strdup(text);
+  peer->stack_difference = neap_strdup(text);
 }
 
 /* ---- Per-peer layer state ---- */
@@ -286,17 +283,15 @@ void *neap_peer_state_create(struct neap_layer *layer, struct neap_peer *peer)
   if (peer->slot >= layer->peers_capacity) {
     uint32_t capacity = layer->peers_capacity ? layer->peers_capacity : 8;
     while (capacity <= peer->slot) capacity *= 2;
-    layer->peers = realloc(layer->peers, capacity * sizeof *layer->peers);
-    layer->held = realloc(layer->held, (capacity + 63) / 64 * sizeof *layer->held);
-    NEAP_ASSERT(layer->peers && layer->held);
+    layer->peers = neap_realloc(layer->peers, capacity * sizeof *layer->peers);
+    layer->held = neap_realloc(layer->held, (capacity + 63) / 64 * sizeof *layer->held);
     for (uint32_t s = layer->peers_capacity; s < capacity; s++) layer->peers[s] = NULL;
     for (uint32_t w = (layer->peers_capacity + 63) / 64; w < (capacity + 63) / 64; w++)
       layer->held[w] = 0;
     layer->peers_capacity = capacity;
   }
   if (!layer->peers[peer->slot]) {
-    layer->peers[peer->slot] = calloc(1, layer->class->peer_size);
-    NEAP_ASSERT(layer->peers[peer->slot]);
+    layer->peers[peer->slot] = neap_calloc(1, layer->class->peer_size);
   }
   return layer->peers[peer->slot];
 }
@@ -330,8 +325,7 @@ void neap_peer_release(struct neap_layer *layer, struct neap_peer *peer)
 
 void neap_peers_open(struct neap_stack *stack)
 {
-  stack->peers = calloc(1, sizeof *stack->peers);
-  NEAP_ASSERT(stack->peers);
+  stack->peers = neap_calloc(1, sizeof *stack->peers);
   index_build(stack->peers, INDEX_MIN);
 }
 

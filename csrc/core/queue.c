@@ -2,9 +2,8 @@
 
 #include "core/queue.h"
 
+#include "base/alloc.h"
 #include "core/layer.h"
-
-#include <stdlib.h>
 
 /* The check runs after every turn, so it does not walk a longer queue than this. A wrong total
  * still shows when the queue has shrunk. */
@@ -14,8 +13,7 @@ enum { MAX_CHECKED = 64 };
 static struct neap_queue_item *insert_item(struct neap_queue *q, struct neap_queue_item *previous)
 {
   struct neap_queue_item **link = previous ? &previous->next : &q->first;
-  struct neap_queue_item *item = calloc(1, sizeof *item);
-  NEAP_ASSERT(item);
+  struct neap_queue_item *item = neap_calloc(1, sizeof *item);
   item->next = *link;
   *link = item;
   if (!item->next) q->last = item;

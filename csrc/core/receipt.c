@@ -7,10 +7,9 @@
 
 #include "core/receipt.h"
 
+#include "base/alloc.h"
 #include "base/seqno.h"
 #include "core/layer.h"
-
-#include <stdlib.h>
 
 /* Initial size, in bits, of the bitmap of seqnos that were processed out of order. */
 enum { BITS_MIN = 256 };
@@ -82,8 +81,7 @@ static inline void tracker_detach(
 struct neap_receipts *neap_receipts_new(
   struct neap_layer *layer, struct neap_peer *peer, uint64_t applied)
 {
-  struct neap_receipts *receipts = calloc(1, sizeof *receipts);
-  NEAP_ASSERT(receipts);
+  struct neap_receipts *receipts = neap_calloc(1, sizeof *receipts);
   tracker_init(&receipts->completion, layer, peer, NEAP_EVENT_APPLIED);
   receipts->start = receipts->applied = receipts->highest = applied;
   receipts->advanced_at = neap_now(layer);
@@ -117,8 +115,7 @@ static void bits_grow(struct neap_receipts *receipts, uint64_t ahead)
   uint32_t size = receipts->size ? receipts->size : BITS_MIN;
   while (size <= ahead) size *= 2;
   if (size == receipts->size) return;
-  uint64_t *bits = calloc(size / 64, sizeof *bits);
-  NEAP_ASSERT(bits);
+  uint64_t *bits = neap_calloc(size / 64, sizeof *bits);
   /* Copy the marks of the seqnos processed out of order to the new bitmap. Stop at the highest such
    * seqno or at the end of the old bitmap, whichever comes first. */
   for (uint64_t s = receipts->applied + 1;
@@ -175,8 +172,7 @@ void neap_receipt_release_slow(struct neap_receipts *receipts, uint64_t seqno)
 
 struct neap_byte_counter *neap_byte_counter_new(struct neap_layer *layer, struct neap_peer *peer)
 {
-  struct neap_byte_counter *counter = calloc(1, sizeof *counter);
-  NEAP_ASSERT(counter);
+  struct neap_byte_counter *counter = neap_calloc(1, sizeof *counter);
   tracker_init(&counter->completion, layer, peer, NEAP_EVENT_BYTES_CONSUMED);
   return counter;
 }
@@ -201,8 +197,7 @@ void neap_byte_counter_detach(struct neap_msg *m)
 
 void neap_msg_watch(struct neap_layer *layer, struct neap_msg *m, uint64_t tag, uint64_t seqno)
 {
-  struct neap_msg_watch *watch = calloc(1, sizeof *watch);
-  NEAP_ASSERT(watch);
+  struct neap_msg_watch *watch = neap_calloc(1, sizeof *watch);
   tracker_init(&watch->completion, layer, neap_peer_ref(m->from), NEAP_EVENT_MSG_CONSUMED);
   watch->tag = tag;
   watch->seqno = seqno;

@@ -2,10 +2,10 @@
 
 #include "core/result.h"
 
+#include "base/alloc.h"
 #include "base/assert.h"
 #include "core/peer.h"
 
-#include <stdlib.h>
 #include <string.h>
 
 /* Appends an item. If `bytes` is not NULL, `number` is its length. */
@@ -16,8 +16,7 @@ static void append(struct neap_result *result, const char *name, enum neap_resul
   if (size > NEAP_RESULT_MAX_BYTES - result->bytes) result->truncated = true;
   if (result->truncated) return;
 
-  struct neap_result_item *item = malloc(size);
-  NEAP_ASSERT(item);
+  struct neap_result_item *item = neap_malloc(size);
   *item = (struct neap_result_item){.name = name, .type = type, .number = number};
   if (bytes) memcpy(item->string, bytes, number);
   if (result->last)

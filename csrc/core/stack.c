@@ -6,6 +6,7 @@
 
 #include "core/stack.h"
 
+#include "base/alloc.h"
 #include "core/custody.h"
 #include "core/guarantee.h"
 #include "core/layer.h"
@@ -13,7 +14,6 @@
 #include "core/signature.h"
 
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 const char *neap_layer_spec_name(const struct neap_layer_spec *layer)
@@ -50,8 +50,7 @@ static void set_attributes(struct neap_layer *layer, const struct neap_layer_spe
 static char *name_copy(const char *name)
 {
   size_t len = strlen(name) + 1;
-  char *copy = calloc(1, len < NEAP_LAYER_NAME ? NEAP_LAYER_NAME : len);
-  NEAP_ASSERT(copy);
+  char *copy = neap_calloc(1, len < NEAP_LAYER_NAME ? NEAP_LAYER_NAME : len);
   return memcpy(copy, name, len);
 }
 
@@ -69,8 +68,7 @@ void neap_class_unref(const struct neap_class *class)
 
 struct neap_layer *neap_layer_new(struct neap_stack *stack, const struct neap_layer_spec *spec)
 {
-  struct neap_layer *layer = calloc(1, spec->class->size);
-  NEAP_ASSERT(layer);
+  struct neap_layer *layer = neap_calloc(1, spec->class->size);
   neap_class_ref(spec->class);
   layer->class = spec->class;
   layer->stack = stack;
@@ -152,8 +150,8 @@ static struct neap_layer *layer_in_close_order(const struct neap_stack *stack, u
 struct neap_stack *neap_stack_open(struct neap_world *world, const struct neap_stack_spec *spec,
   struct neap_stack_owner *owner, const char *cluster, const char *name, struct neap_error *err)
 {
-  struct neap_stack *stack = calloc(1, sizeof *stack);
-  NEAP_ASSERT(stack && spec->count <= NEAP_LAYERS_MAX);
+  struct neap_stack *stack = neap_calloc(1, sizeof *stack);
+  NEAP_ASSERT(spec->count <= NEAP_LAYERS_MAX);
   stack->world = world;
   stack->owner = owner;
   stack->rx_space = stack->max_body = UINT64_MAX;

@@ -2,12 +2,12 @@
 
 #include "core/view.h"
 
+#include "base/alloc.h"
 #include "core/stack.h"
 
 #include "base/assert.h"
 #include "base/text.h"
 
-#include <stdlib.h>
 #include <string.h>
 
 /* Returns the length of a table indexed by peer->slot that covers all `members`. */
@@ -27,9 +27,8 @@ struct neap_view *neap_view_new(struct neap_stack *stack, const struct neap_addr
   uint32_t slots = slots_for(members, count), previous_count = previous ? previous->count : 0;
   /* A single allocation holds the view and its members, joined, left and ranks arrays. */
   struct neap_view *view =
-    calloc(1, sizeof *view + (2 * (size_t)count + previous_count) * sizeof view->members[0] +
-                slots * sizeof view->ranks[0]);
-  NEAP_ASSERT(view);
+    neap_calloc(1, sizeof *view + (2 * (size_t)count + previous_count) * sizeof view->members[0] +
+                     slots * sizeof view->ranks[0]);
   view->refs = 1;
   view->stack = stack;
   view->creator = *creator;
@@ -58,8 +57,7 @@ void neap_view_set_merged(struct neap_view *view)
 {
   NEAP_ASSERT(!view->merged);
   /* A single allocation holds the parts, the reunited members and the members of the parts. */
-  view->parts = calloc(view->count, sizeof view->parts[0] + 2 * sizeof view->members[0]);
-  NEAP_ASSERT(view->parts);
+  view->parts = neap_calloc(view->count, sizeof view->parts[0] + 2 * sizeof view->members[0]);
   view->reunited = (struct neap_peer **)(void *)(view->parts + view->count);
   view->merged = true;
 }
@@ -67,8 +65,7 @@ void neap_view_set_merged(struct neap_view *view)
 void neap_view_annotate(
   struct neap_view *view, struct neap_peer *member, uint32_t topic, struct neap_slice data)
 {
-  struct neap_annotation *a = malloc(sizeof *a + data.len);
-  NEAP_ASSERT(a);
+  struct neap_annotation *a = neap_malloc(sizeof *a + data.len);
   *a = (struct neap_annotation){view->annotations, member, topic, data.len};
   if (data.len) memcpy(a->data, data.at, data.len);
   view->annotations = a;

@@ -3,12 +3,12 @@
 
 #include "core/world.h"
 
+#include "base/alloc.h"
 #include "core/layer.h"
 #include "core/msg_pool.h"
 
 #include <inttypes.h>
 #include <stdio.h>
-#include <stdlib.h>
 
 /* Prints the seed, the time and the recent trace after a failed assertion. */
 static void print_crash_context(void *context)
@@ -115,8 +115,7 @@ void neap_world_fire(struct neap_world *world)
 
 struct neap_file *neap_file_new(const char *name, uint32_t len)
 {
-  struct neap_file *file = calloc(1, sizeof *file + len + 1);
-  NEAP_ASSERT(file);
+  struct neap_file *file = neap_calloc(1, sizeof *file + len + 1);
   snprintf(file->name, sizeof file->name, "%s", name);
   file->len = len;
   return file;

@@ -2,6 +2,7 @@
 
 #include "debug/breakpoint.h"
 
+#include "base/alloc.h"
 #include "base/text.h"
 #include "core/layer.h"
 #include "debug/oracle.h"
@@ -10,15 +11,13 @@
 
 #include <math.h>
 #include <stdio.h>
-#include <stdlib.h>
 
 /* ---- Adding and removing breakpoints ---- */
 
 struct neap_breakpoints *neap_breakpoints_of(struct neap_world *world)
 {
   if (world->breakpoints) return world->breakpoints;
-  world->breakpoints = calloc(1, sizeof *world->breakpoints);
-  NEAP_ASSERT(world->breakpoints);
+  world->breakpoints = neap_calloc(1, sizeof *world->breakpoints);
   world->breakpoints->steps = UINT64_MAX;
   return world->breakpoints;
 }
@@ -350,8 +349,7 @@ int neap_held_delay(
   if (!m) return NEAP_REFUSED;
   struct neap_halt *halt = &world->breakpoints->halt;
   struct neap_layer *layer = halt->layer ? halt->layer : halt->stack->layers[0];
-  struct neap_delayed_msg *delayed = calloc(1, sizeof *delayed);
-  NEAP_ASSERT(delayed);
+  struct neap_delayed_msg *delayed = neap_calloc(1, sizeof *delayed);
   *link = m->next;
   m->next = NULL;
   recount(neap_held(world));

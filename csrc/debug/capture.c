@@ -2,13 +2,13 @@
 
 #include "debug/capture.h"
 
+#include "base/alloc.h"
 #include "base/assert.h"
 #include "wire/sealed.h"
 
 #include <errno.h>
 #include <fcntl.h>
 #include <stdio.h>
-#include <stdlib.h>
 
 enum {
   BLOCK_SECTION = 0x0a0d0d0a,
@@ -197,8 +197,8 @@ int neap_capture_start(struct neap_world *world, const struct neap_capture_optio
   int fd = open(options->path, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0600);
   if (fd < 0) return errno;
   FILE *file = fdopen(fd, "wb");
-  struct neap_capture *c = calloc(1, sizeof *c);
-  NEAP_ASSERT(file && c);
+  struct neap_capture *c = neap_calloc(1, sizeof *c);
+  NEAP_ASSERT(file);
   c->file = file;
   c->limit = options->bytes;
   c->epoch = options->seconds ? options->seconds * NEAP_S(1) - world->now : 0;

@@ -2,6 +2,7 @@
 
 #include "debug/match.h"
 
+#include "base/alloc.h"
 #include "base/text.h"
 #include "core/stack.h"
 #include "core/attr.h"
@@ -13,7 +14,6 @@
 
 #include <ctype.h>
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 enum { TYPES_MAX = 31 }; /* Highest message type number that can have a name. */
@@ -271,8 +271,7 @@ static int validate_type(const struct neap_registry *registry, const char *layer
 
 static char *copy_value(const struct neap_rule_term *term)
 {
-  char *text = malloc(term->len + 1);
-  NEAP_ASSERT(text);
+  char *text = neap_malloc(term->len + 1);
   memcpy(text, term->text, term->len);
   text[term->len] = 0;
   return text;
@@ -359,7 +358,7 @@ static int add_terms(struct neap_rule *rule, const struct neap_registry *registr
     if (code > 0) continue;
     struct neap_rule_term *field = &rule->fields[rule->field_count++];
     *field = *term;
-    field->name = strdup(term->name);
+    field->name = neap_strdup(term->name);
     field->text = term->text ? copy_value(term) : NULL;
     read_range(field);
     field->is_seqno = !strcmp(field->name, "seqno");
@@ -383,8 +382,7 @@ int neap_rule_init(struct neap_rule *rule, const struct neap_registry *registry,
   const struct neap_rule_term *terms, uint32_t count, char *error, size_t size)
 {
   *rule = (struct neap_rule){.times = UINT64_MAX, .probability = 1};
-  rule->fields = calloc(count + 1, sizeof *rule->fields);
-  NEAP_ASSERT(rule->fields);
+  rule->fields = neap_calloc(count + 1, sizeof *rule->fields);
   int code = add_terms(rule, registry, terms, count, error, size);
   if (code < 0) neap_rule_free(rule);
   return code;

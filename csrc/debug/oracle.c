@@ -3,12 +3,12 @@
 
 #include "debug/oracle.h"
 
+#include "base/alloc.h"
 #include "base/array.h"
 #include "base/fnv.h"
 
 #include <stdarg.h>
 #include <stdio.h>
-#include <stdlib.h>
 
 /* Maximum number of guarantee violations whose text is stored. Later ones are only counted, because
  * they usually follow from the first ones. */
@@ -43,8 +43,7 @@ struct neap_oracle {
 static struct neap_oracle *oracle_of(struct neap_world *world)
 {
   if (!world->oracle) {
-    world->oracle = calloc(1, sizeof *world->oracle);
-    NEAP_ASSERT(world->oracle);
+    world->oracle = neap_calloc(1, sizeof *world->oracle);
     neap_link_init(&world->oracle->checkers);
   }
   return world->oracle;
@@ -110,9 +109,8 @@ void *neap_checker_shared(const struct neap_layer *layer, size_t size, void (*re
   struct neap_oracle *oracle = oracle_of(neap_world_of(layer));
   for (struct shared *shared = oracle->shared; shared; shared = shared->next)
     if (shared->class == layer->class) return shared->data;
-  struct shared *shared = malloc(sizeof *shared);
-  void *data = calloc(1, size);
-  NEAP_ASSERT(shared && data);
+  struct shared *shared = neap_malloc(sizeof *shared);
+  void *data = neap_calloc(1, size);
   *shared = (struct shared){oracle->shared, layer->class, data, release};
   oracle->shared = shared;
   return data;
@@ -171,8 +169,7 @@ bool neap_checker_record_view(const struct neap_layer *layer, const struct neap_
   for (const struct view_seen *seen = oracle->views; seen; seen = seen->next)
     if (!neap_view_compare(view, seen->number, &seen->creator) && seen->is_flushed == is_flushed)
       return seen->members == members;
-  struct view_seen *seen = calloc(1, sizeof *seen);
-  NEAP_ASSERT(seen);
+  struct view_seen *seen = neap_calloc(1, sizeof *seen);
   *seen = (struct view_seen){oracle->views, view->creator, view->number, members, is_flushed};
   oracle->views = seen;
   return true;

@@ -2,6 +2,7 @@
 
 #include "debug/trace.h"
 
+#include "base/alloc.h"
 #include "base/array.h"
 #include "base/text.h"
 #include "core/layer.h"
@@ -11,7 +12,6 @@
 #include "wire/packet.h"
 
 #include <stdio.h>
-#include <stdlib.h>
 
 /* Buffer size for one formatted trace entry. Longer lines are truncated. */
 enum { LINE_MAX_LEN = 320 };
@@ -38,8 +38,7 @@ void neap_trace_start(struct neap_world *world, uint32_t max_entries, bool detai
   if (!max_entries) return;
   uint32_t size = 16;
   while (size < max_entries && size < 1u << 24) size *= 2;
-  world->trace = calloc(1, sizeof *world->trace + size * sizeof world->trace->entries[0]);
-  NEAP_ASSERT(world->trace);
+  world->trace = neap_calloc(1, sizeof *world->trace + size * sizeof world->trace->entries[0]);
   world->trace->size = size;
   world->trace->detailed = detailed;
 }
@@ -410,8 +409,7 @@ void neap_trace_packet(struct neap_world *world, const struct neap_trace_packet 
 
 static struct neap_taps *taps_of(struct neap_world *world)
 {
-  if (!world->taps) world->taps = calloc(1, sizeof *world->taps);
-  NEAP_ASSERT(world->taps);
+  if (!world->taps) world->taps = neap_calloc(1, sizeof *world->taps);
   return world->taps;
 }
 
@@ -501,8 +499,7 @@ char *neap_trace_text(const struct neap_world *world, uint32_t max_entries)
   uint64_t available = !trace ? 0 : trace->written < trace->size ? trace->written : trace->size;
   if (max_entries > available) max_entries = (uint32_t)available;
   size_t size = (size_t)max_entries * LINE_MAX_LEN + 1;
-  char *at = malloc(size), line[LINE_MAX_LEN - 8];
-  NEAP_ASSERT(at);
+  char *at = neap_malloc(size), line[LINE_MAX_LEN - 8];
   struct neap_text text = neap_text_of(at, size);
   for (uint64_t i = available ? trace->written - max_entries : 0; trace && i < trace->written; i++)
     neap_text_add(

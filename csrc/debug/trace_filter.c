@@ -5,6 +5,7 @@
 
 #include "debug/trace_filter.h"
 
+#include "base/alloc.h"
 #include "base/text.h"
 #include "base/error.h"
 #include "core/event.h"
@@ -12,7 +13,6 @@
 #include "wire/packet.h"
 
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 enum {
@@ -104,8 +104,7 @@ static int set_name(char **to, const struct neap_rule_term *term, char *error, s
     return NEAP_CONFIG;
   }
   free(*to);
-  *to = strdup(term->text);
-  NEAP_ASSERT(*to);
+  *to = neap_strdup(term->text);
   return 1;
 }
 

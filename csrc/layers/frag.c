@@ -44,8 +44,7 @@
  *   FRAG3    also total length and offset    the same
  *   FRAG4    as FRAG2                        lacks its type; its fragments have type FRAGMENT */
 
-#include <stdlib.h>
-
+#include "base/alloc.h"
 #include "base/minmax.h"
 #include "base/seqno.h"
 #include "core/layer.h"
@@ -365,8 +364,7 @@ static struct partial *get_partial(
   for (struct partial *t = p->first; t; t = t->next)
     if (t->id == hdr->id && t->kind == kind_of(m)) return t->count == hdr->count ? t : NULL;
 
-  struct partial *t = calloc(1, sizeof *t);
-  NEAP_ASSERT(t);
+  struct partial *t = neap_calloc(1, sizeof *t);
   f->entries++;
   p->entries++;
   neap_link_insert_before(&f->in_use, &t->link);

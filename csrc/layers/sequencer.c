@@ -30,8 +30,7 @@
  * SEQUENCER in JGroups instead relays every message through the coordinator. Here, retransmission,
  * flow control and RSVP stay with the real sender. */
 
-#include <stdlib.h>
-
+#include "base/alloc.h"
 #include "base/minmax.h"
 #include "core/layer.h"
 #include "schema/protocols.h"
@@ -342,8 +341,7 @@ static enum neap_verdict sequencer_event(
   } else if (event->kind == NEAP_EVENT_VIEW) {
     end_view(q);
     q->view = neap_view_ref(layer->view);
-    q->senders = calloc(q->view->count, sizeof *q->senders);
-    NEAP_ASSERT(q->senders);
+    q->senders = neap_calloc(q->view->count, sizeof *q->senders);
   } else if (event->kind == NEAP_EVENT_UNBLOCK) {
     q->is_blocked = false;
   }

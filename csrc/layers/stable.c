@@ -27,8 +27,7 @@
  * a blocked sender instead multicasts *filler*: messages without effect, which count towards their
  * max_bytes. */
 
-#include <stdlib.h>
-
+#include "base/alloc.h"
 #include "base/minmax.h"
 #include "base/seqno.h"
 #include "core/layer.h"
@@ -269,12 +268,10 @@ static void set_view(struct stable *s, struct neap_view *view)
   s->combined = s->result = s->input = NULL;
   s->voted = s->voted_at = s->slowest = s->result_slowest = s->stalled_since = NULL;
   if (!view) return;
-  s->input = calloc(view->count, sizeof *s->input);
-  NEAP_ASSERT(s->input);
+  s->input = neap_calloc(view->count, sizeof *s->input);
   if (!is_coordinator(s)) return;
-  s->combined = calloc(2 * (size_t)view->count, sizeof *s->combined);
-  s->voted = calloc(5 * (size_t)view->count, sizeof *s->voted);
-  NEAP_ASSERT(s->combined && s->voted);
+  s->combined = neap_calloc(2 * (size_t)view->count, sizeof *s->combined);
+  s->voted = neap_calloc(5 * (size_t)view->count, sizeof *s->voted);
   s->result = s->combined + view->count;
   s->voted_at = s->voted + view->count;
   s->slowest = s->voted_at + view->count;

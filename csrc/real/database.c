@@ -15,6 +15,7 @@
 
 #include "real/database.h"
 
+#include "base/alloc.h"
 #include "real/private.h"
 
 #include <errno.h>
@@ -23,7 +24,6 @@
 #include <sodium.h>
 #include <sqlite3.h>
 #include <stdio.h>
-#include <stdlib.h>
 #include <sys/file.h>
 #include <sys/stat.h>
 #include <unistd.h>
@@ -189,8 +189,7 @@ int neap_database_seek(struct database *db, struct neap_slice key, bool before,
   bind_bytes(statement, 1, before ? upper_bound(db, key) : key);
   int found = read_entry(db, statement, entry, err);
   if (found > 0) {
-    uint8_t *copy = malloc((size_t)entry->key.len + entry->value.len);
-    NEAP_ASSERT(copy);
+    uint8_t *copy = neap_malloc((size_t)entry->key.len + entry->value.len);
     entry->key.at = memcpy(copy, entry->key.at, entry->key.len);
     if (entry->value.len) memcpy(copy + entry->key.len, entry->value.at, entry->value.len);
     entry->value.at = copy + entry->key.len;
@@ -447,8 +446,7 @@ static void free_database(struct database *db)
 int neap_database_open(const char *directory, const char *name, bool is_read_only,
   struct database **result, struct neap_error *err)
 {
-  struct database *db = calloc(1, sizeof *db);
-  NEAP_ASSERT(db);
+  struct database *db = neap_calloc(1, sizeof *db);
   db->lock_fd = -1;
   memset(db->end, 0xff, sizeof db->end);
   db->is_read_only = is_read_only;

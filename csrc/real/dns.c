@@ -12,13 +12,13 @@
  * The timeout, the search and the server are set in `_res`, which glibc keeps for each thread.
  * Other C libraries ignore it, so they keep their own timeouts and cannot use a given server. */
 
+#include "base/alloc.h"
 #include "real/private.h"
 
 #include <arpa/nameser.h>
 #include <netdb.h>
 #include <resolv.h>
 #include <stdio.h>
-#include <stdlib.h>
 #include <strings.h>
 
 /* A query is slow after this time. It allows for a few round trips to a distant server. */
@@ -83,8 +83,7 @@ static const char *use_server(const struct neap_addr *server)
     memcpy(_res.nsaddr_list, &name, sizeof *_res.nsaddr_list);
     return NULL;
   }
-  struct sockaddr_in6 *ipv6 = malloc(sizeof *ipv6);
-  NEAP_ASSERT(ipv6);
+  struct sockaddr_in6 *ipv6 = neap_malloc(sizeof *ipv6);
   _res.nsaddr_list[0].sin_family = AF_UNSPEC;
   _res._u._ext.nsaddrs[0] = memcpy(ipv6, &name, sizeof *ipv6);
   return NULL;
@@ -189,8 +188,7 @@ static void add_addr(struct neap_dns_query *query, struct neap_addr addr, uint16
 static void start_lookup(struct resolver *r, enum lookup_kind kind, const char *name, uint16_t port)
 {
   struct neap_dns_query *query = r->query;
-  struct lookup *l = calloc(1, sizeof *l);
-  NEAP_ASSERT(l);
+  struct lookup *l = neap_calloc(1, sizeof *l);
   l->job.run = run_lookup;
   l->job.done = on_lookup_done;
   l->resolver = r;
@@ -301,8 +299,7 @@ void neap_real_dns_start(struct neap_dns_query *query)
     neap_timer_start(layer, &query->done, 0);
     return;
   }
-  struct resolver *r = query->pending = malloc(sizeof *r);
-  NEAP_ASSERT(r);
+  struct resolver *r = query->pending = neap_malloc(sizeof *r);
   *r = (struct resolver){.query = query};
   neap_link_init(&r->lookups);
   neap_timer_init(layer, &r->slow_timer, on_slow_timer);

@@ -3,13 +3,13 @@
  * A job owns copies of its arguments, so it can outlive its request. The jobs of a world run one at
  * a time, in order. The worker thread touches nothing but its job. */
 
+#include "base/alloc.h"
 #include "real/private.h"
 
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <stdio.h>
-#include <stdlib.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -79,9 +79,8 @@ static int read_all(struct job *job)
 {
   DIR *dir = opendir(job->directory);
   if (!dir) return errno == ENOENT ? 0 : errno;
-  struct entry *entries = malloc((NEAP_FILES_MAX + 1) * sizeof *entries);
-  char *buffer = malloc(NEAP_FILE_MAX_BYTES + 1);
-  NEAP_ASSERT(entries && buffer);
+  struct entry *entries = neap_malloc((NEAP_FILES_MAX + 1) * sizeof *entries);
+  char *buffer = neap_malloc(NEAP_FILE_MAX_BYTES + 1);
   struct neap_file **tail = &job->files;
   uint32_t count = list_newest(dir, job->argument->name, entries), bytes = 0;
   for (uint32_t i = 0; i < count && bytes < NEAP_FILES_MAX_BYTES; i++) {
@@ -199,15 +198,14 @@ static void on_job_done(struct real_job *work)
 void neap_real_file_start(struct neap_file_request *request)
 {
   struct real *real = (struct real *)neap_world_of(request->done.layer);
-  struct job *job = malloc(sizeof *job);
-  NEAP_ASSERT(job && !request->pending && !request->files);
+  struct job *job = neap_malloc(sizeof *job);
+  NEAP_ASSERT(!request->pending && !request->files);
   *job = (struct job){.work = {.run = run_job, .done = on_job_done},
     .real = real,
     .request = request,
     .op = request->op,
-    .directory = strdup(request->directory),
+    .directory = neap_strdup(request->directory),
     .argument = neap_file_new(request->name, request->content.len)};
-  NEAP_ASSERT(job->directory);
   if (request->content.len) memcpy(job->argument->bytes, request->content.at, request->content.len);
   request->pending = job;
   bool is_idle = neap_list_empty(&real->file_jobs);

@@ -6,11 +6,11 @@
  * The thread touches nothing but its job and the notifier. A world that is freed leaves its running
  * jobs to their threads. The library is linked with `-z nodelete`, so their code stays loaded. */
 
+#include "base/alloc.h"
 #include "real/private.h"
 
 #include <errno.h>
 #include <signal.h>
-#include <stdlib.h>
 #include <sys/eventfd.h>
 #include <unistd.h>
 
@@ -65,8 +65,7 @@ static int open_notifier(struct real *real)
     close(fd);
     return error;
   }
-  real->notifier = malloc(sizeof *real->notifier);
-  NEAP_ASSERT(real->notifier);
+  real->notifier = neap_malloc(sizeof *real->notifier);
   *real->notifier = (struct notifier){1, fd};
   real->notifier_poll.data = real;
   uv_poll_start(&real->notifier_poll, UV_READABLE, on_notified);

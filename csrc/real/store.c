@@ -9,13 +9,13 @@
  *
  * The event loop waits for the disk only to open, to close, and to read what is not cached. */
 
+#include "base/alloc.h"
 #include "core/byte_map.h"
 #include "real/database.h"
 #include "real/private.h"
 
 #include <errno.h>
 #include <stdio.h>
-#include <stdlib.h>
 #include <sys/eventfd.h>
 #include <unistd.h>
 
@@ -222,8 +222,7 @@ static struct neap_slice copy_to(uint8_t *at, struct neap_slice bytes)
 static void append(
   struct real_store *s, enum write_kind kind, struct neap_slice key, struct neap_slice value)
 {
-  struct write *w = malloc(sizeof *w + key.len + value.len);
-  NEAP_ASSERT(w);
+  struct write *w = neap_malloc(sizeof *w + key.len + value.len);
   uint8_t *bytes = (uint8_t *)(w + 1);
   w->next = NULL;
   w->kind = kind;
@@ -350,8 +349,7 @@ static const struct neap_store_class store_class = {
 static int start_thread(struct real_store *s)
 {
   if ((s->wake_fd = eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC)) < 0) return errno;
-  uv_poll_t *poll = malloc(sizeof *poll);
-  NEAP_ASSERT(poll);
+  uv_poll_t *poll = neap_malloc(sizeof *poll);
   int error = -uv_poll_init(&s->real->loop, poll, s->wake_fd);
   if (error) {
     free(poll);
@@ -375,8 +373,7 @@ int neap_real_store_open(struct neap_world *world, const char *member,
   struct database *db;
   int code = neap_database_open(directory, spec->name, spec->is_read_only, &db, err);
   if (code) return code;
-  struct real_store *s = malloc(sizeof *s);
-  NEAP_ASSERT(s);
+  struct real_store *s = neap_malloc(sizeof *s);
   *s = (struct real_store){.store = {.class = &store_class, .poll_at = UINT64_MAX},
     .real = (struct real *)world,
     .db = db,

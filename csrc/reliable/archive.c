@@ -2,9 +2,9 @@
 
 #include "reliable/archive.h"
 
+#include "base/alloc.h"
 #include "base/assert.h"
 
-#include <stdlib.h>
 #include <string.h>
 
 struct neap_archive_record {
@@ -31,8 +31,7 @@ void neap_archive_put(
     remove_record(link);
     break;
   }
-  struct neap_archive_record *record = malloc(sizeof *record + size);
-  NEAP_ASSERT(record);
+  struct neap_archive_record *record = neap_malloc(sizeof *record + size);
   *record = (struct neap_archive_record){archive->newest, peer->addr, size};
   memcpy(record->data, data, size);
   archive->newest = record;

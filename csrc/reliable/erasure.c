@@ -2,9 +2,9 @@
 
 #include "reliable/erasure.h"
 
+#include "base/alloc.h"
 #include "base/assert.h"
 
-#include <stdlib.h>
 #include <string.h>
 
 /* The unit of the XOR loop, which compilers do not vectorize by themselves at -O2. */
@@ -12,8 +12,7 @@ typedef uint8_t chunk __attribute__((vector_size(16), aligned(1), may_alias));
 
 struct neap_symbol *neap_symbol_new(uint32_t len)
 {
-  struct neap_symbol *symbol = calloc(1, sizeof *symbol + len);
-  NEAP_ASSERT(symbol);
+  struct neap_symbol *symbol = neap_calloc(1, sizeof *symbol + len);
   symbol->len = len;
   return symbol;
 }
@@ -23,8 +22,7 @@ static struct neap_symbol *add_term(struct neap_symbol *sum, const struct neap_s
 {
   size_t at = 0, len = term->len;
   if (len > sum->len) {
-    sum = realloc(sum, sizeof *sum + len);
-    NEAP_ASSERT(sum);
+    sum = neap_realloc(sum, sizeof *sum + len);
     memset(sum->bytes + sum->len, 0, len - sum->len);
     sum->len = term->len;
   }

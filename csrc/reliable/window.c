@@ -3,9 +3,8 @@
 
 #include "reliable/window.h"
 
+#include "base/alloc.h"
 #include "base/seqno.h"
-
-#include <stdlib.h>
 
 /* Initial ring size. It is small because a member has a window per peer, and most are idle. */
 enum { RING_MIN = 32 };
@@ -34,8 +33,7 @@ void neap_window_deinit(struct neap_window *w)
 static void resize(struct neap_window *w, uint32_t size)
 {
   NEAP_ASSERT(w->high - w->low <= size);
-  struct neap_msg **ring = calloc(size, sizeof *ring);
-  NEAP_ASSERT(ring);
+  struct neap_msg **ring = neap_calloc(size, sizeof *ring);
   for (uint64_t s = w->low + 1; w->size && !neap_seqno_after(s, w->high); s++)
     ring[s & (size - 1)] = *ring_entry(w, s);
   free(w->ring);

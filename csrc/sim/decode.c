@@ -6,6 +6,7 @@
 
 #include "sim/net.h"
 
+#include "base/alloc.h"
 #include "base/text.h"
 #include "core/result.h"
 #include "debug/header_text.h"
@@ -14,7 +15,6 @@
 #include "wire/sealed.h"
 
 #include <inttypes.h>
-#include <stdlib.h>
 
 void neap_sim_register_headers(struct neap_world *world, const struct neap_header *headers)
 {
@@ -40,8 +40,7 @@ static struct neap_slice unseal(
   struct sim *sim, struct neap_slice packet, uint16_t marker, struct neap_sealed_header *header)
 {
   if (!neap_sealed_read(packet, header) || header->marker != marker) return (struct neap_slice){0};
-  sim->plain = realloc(sim->plain, packet.len);
-  NEAP_ASSERT(sim->plain);
+  sim->plain = neap_realloc(sim->plain, packet.len);
   neap_sealed_peek(packet, header->key_id, sim->plain);
   return (struct neap_slice){sim->plain, packet.len - NEAP_SEAL_OVERHEAD};
 }
@@ -88,8 +87,7 @@ bool neap_sim_decode_begin(
   if (sim->scratch_size >= sim->registry.size) return true;
   free(sim->scratch);
   sim->scratch_size = sim->registry.size;
-  sim->scratch = calloc(1, sim->scratch_size);
-  NEAP_ASSERT(sim->scratch);
+  sim->scratch = neap_calloc(1, sim->scratch_size);
   return true;
 }
 

@@ -1,9 +1,8 @@
 /* The simulated name server. It is reachable from every host, whatever the state of the links, and
  * computes each answer when the query starts. */
 
+#include "base/alloc.h"
 #include "sim/net.h"
-
-#include <stdlib.h>
 
 #define RESOLVER_TIMEOUT NEAP_S(10) /* The default of the C library: two tries of 5 s. */
 
@@ -102,15 +101,13 @@ bool neap_sim_set_dns(struct neap_world *world, const char *name, const struct n
   struct dns_name *entry = find_name(sim, name);
   if (!add_records(sim, NULL, dns->records)) return false;
   if (!entry) {
-    entry = calloc(1, sizeof *entry);
-    NEAP_ASSERT(entry);
-    *entry = (struct dns_name){.next = sim->dns_names, .name = strdup(name)};
+    entry = neap_calloc(1, sizeof *entry);
+    *entry = (struct dns_name){.next = sim->dns_names, .name = neap_strdup(name)};
     sim->dns_names = entry;
   }
   free(entry->records);
-  entry->records = strdup(dns->records);
+  entry->records = neap_strdup(dns->records);
   entry->delay = dns->delay;
-  NEAP_ASSERT(entry->name && entry->records);
   neap_sim_hash_event(sim, SIM_DNS, NULL, neap_sim_checksum(dns->records, strlen(dns->records)));
   return true;
 }

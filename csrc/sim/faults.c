@@ -3,10 +3,10 @@
  * A rule matches on sender, receiver, headers and payload (debug/match.h). A matching rule fires
  * with its configured probability, until it has fired `times` times. */
 
+#include "base/alloc.h"
 #include "sim/net.h"
 
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 /* Mixed into the random seed of each fault rule, so that it differs from the seeds of links. */
@@ -89,8 +89,7 @@ uint32_t neap_sim_rule(
     return 0;
   }
   neap_random_seed(&rule.rule.random, sim->world.seed ^ ((uint64_t)rule.id << 56) ^ RULE_SALT);
-  sim->rules = realloc(sim->rules, rule.id * sizeof *sim->rules);
-  NEAP_ASSERT(sim->rules);
+  sim->rules = neap_realloc(sim->rules, rule.id * sizeof *sim->rules);
   sim->rules[sim->rule_count++] = rule;
   sim->active_rules++;
   neap_sim_hash_event(sim, SIM_RULE, NULL, rule.id);

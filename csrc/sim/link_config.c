@@ -2,10 +2,10 @@
 
 #include "sim/net.h"
 
+#include "base/alloc.h"
 #include "base/text.h"
 
 #include <stdio.h>
-#include <stdlib.h>
 
 #define AT(member) offsetof(struct net_config, member)
 /* Add new settings at the end. Their indexes are included in the hash that verifies the replay of a
@@ -108,8 +108,7 @@ static void set_override(struct sim *sim, const struct neap_sim_setting *setting
   struct host *from = neap_sim_host(sim, setting->from);
   struct link *link = neap_sim_link(sim, from, neap_sim_host(sim, setting->to));
   if (!link->config) {
-    link->config = malloc(sizeof *link->config);
-    NEAP_ASSERT(link->config);
+    link->config = neap_malloc(sizeof *link->config);
     *link->config = sim->defaults;
   }
   link->overrides |= 1u << index;

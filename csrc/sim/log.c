@@ -1,9 +1,8 @@
 /* The packet log: a ring buffer of recent simulated packets, for sequence diagrams and reports.
  * Entries are decoded on demand. */
 
+#include "base/alloc.h"
 #include "sim/net.h"
-
-#include <stdlib.h>
 
 const char *neap_lost_text(unsigned lost)
 {
@@ -119,6 +118,5 @@ void neap_sim_log_start(struct neap_world *world, uint32_t packets)
   sim->log_size = packets;
   sim->logged = 0;
   if (!packets) return;
-  sim->log = calloc(packets, sizeof *sim->log);
-  NEAP_ASSERT(sim->log);
+  sim->log = neap_calloc(packets, sizeof *sim->log);
 }

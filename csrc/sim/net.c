@@ -10,6 +10,7 @@
 
 #include "sim/net.h"
 
+#include "base/alloc.h"
 #include "base/array.h"
 #include "base/minmax.h"
 #include "debug/capture.h"
@@ -19,7 +20,6 @@
 
 #include <errno.h>
 #include <stdio.h>
-#include <stdlib.h>
 
 /* Ephemeral port numbers start above this value. */
 enum { FIRST_PORT = 40000 };
@@ -53,8 +53,7 @@ struct host *neap_sim_host(struct sim *sim, const char *name)
   struct host *host = neap_sim_host_find(sim, name);
   if (host) return host;
   NEAP_ARRAY_RESERVE(sim->hosts, sim->host_capacity, sim->host_count + 1);
-  host = calloc(1, sizeof *host);
-  NEAP_ASSERT(host);
+  host = neap_calloc(1, sizeof *host);
   snprintf(host->name, sizeof host->name, "%s", name);
   host->index = sim->host_count;
   host->next_port = FIRST_PORT;
@@ -73,15 +72,13 @@ struct host *neap_sim_host_at(const struct sim *sim, const struct neap_addr *add
 struct link *neap_sim_link(struct sim *sim, struct host *from, struct host *to)
 {
   if (to->index >= from->link_count) {
-    from->links = realloc(from->links, sim->host_capacity * sizeof *from->links);
-    NEAP_ASSERT(from->links);
+    from->links = neap_realloc(from->links, sim->host_capacity * sizeof *from->links);
     for (; from->link_count < sim->host_capacity; from->link_count++)
       from->links[from->link_count] = NULL;
   }
   struct link *link = from->links[to->index];
   if (link) return link;
-  link = calloc(1, sizeof *link);
-  NEAP_ASSERT(link);
+  link = neap_calloc(1, sizeof *link);
   neap_random_seed(&link->random,
     sim->world.seed ^ ((uint64_t)(from->index + 1) << 40) ^ ((uint64_t)(to->index + 1) << 16));
   return from->links[to->index] = link;
@@ -106,8 +103,7 @@ static struct endpoint *endpoint_get(struct sim *sim, const struct neap_addr *ad
 {
   struct endpoint *endpoint = endpoint_find(sim, addr);
   if (endpoint) return endpoint;
-  endpoint = calloc(1, sizeof *endpoint);
-  NEAP_ASSERT(endpoint);
+  endpoint = neap_calloc(1, sizeof *endpoint);
   endpoint->addr = *addr;
   endpoint->next = *bucket(sim, addr);
   return *bucket(sim, addr) = endpoint;
@@ -117,9 +113,8 @@ static struct group *group_of(struct sim *sim, const struct neap_addr *addr)
 {
   for (uint32_t g = 0; g < sim->group_count; g++)
     if (neap_addr_equal(&sim->groups[g]->addr, addr)) return sim->groups[g];
-  struct group *group = calloc(1, sizeof *group);
-  sim->groups = realloc(sim->groups, (sim->group_count + 1) * sizeof *sim->groups);
-  NEAP_ASSERT(group && sim->groups);
+  struct group *group = neap_calloc(1, sizeof *group);
+  sim->groups = neap_realloc(sim->groups, (sim->group_count + 1) * sizeof *sim->groups);
   group->addr = *addr;
   return sim->groups[sim->group_count++] = group;
 }
@@ -203,8 +198,7 @@ int neap_sim_port_open(struct neap_world *world, struct neap_layer *layer,
     neap_error(err, NEAP_ADDRESS, "address in use");
     return neap_error(err, NEAP_ADDRESS, "bind %s", neap_addr_text(&addr, text));
   }
-  struct port *p = calloc(1, sizeof *p);
-  NEAP_ASSERT(p);
+  struct port *p = neap_calloc(1, sizeof *p);
   layer->stack->host = host;
   if (host->clock.rate > 0) layer->stack->clock = &host->clock;
   host->member = layer->stack->self->addr;

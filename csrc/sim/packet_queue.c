@@ -9,18 +9,16 @@
  * Invariant: only the newest chain grows, so each chain holds consecutive ids and ordering the
  * chains orders all packets. */
 
+#include "base/alloc.h"
 #include "sim/net.h"
-
-#include <stdlib.h>
 
 /* ---- Datagram pool ---- */
 
 static struct datagram *datagram_new(struct sim *sim)
 {
   if (!sim->pool) {
-    struct datagram *block = calloc(DATAGRAMS_PER_BLOCK, sizeof *block);
-    sim->blocks = realloc(sim->blocks, (sim->block_count + 1) * sizeof *sim->blocks);
-    NEAP_ASSERT(block && sim->blocks);
+    struct datagram *block = neap_calloc(DATAGRAMS_PER_BLOCK, sizeof *block);
+    sim->blocks = neap_realloc(sim->blocks, (sim->block_count + 1) * sizeof *sim->blocks);
     sim->blocks[sim->block_count++] = block;
     for (unsigned i = DATAGRAMS_PER_BLOCK; i--;) {
       block[i].next = sim->pool;

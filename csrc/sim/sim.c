@@ -9,11 +9,11 @@
  * A run can stop after any turn, packet or timer, or within a turn. All scheduler state is in
  * struct sim, so stopping and resuming never changes the order of events. */
 
+#include "base/alloc.h"
 #include "sim/net.h"
 #include "debug/observer.h"
 
 #include <stdio.h>
-#include <stdlib.h>
 
 enum {
   /* Maximum number of times that stacks run before the application gets a chance to run. */
@@ -323,8 +323,7 @@ static const struct neap_world_class sim_class = {
 
 struct neap_world *neap_sim_new(const struct neap_sim_options *options)
 {
-  struct sim *sim = calloc(1, sizeof *sim);
-  NEAP_ASSERT(sim);
+  struct sim *sim = neap_calloc(1, sizeof *sim);
   neap_world_init(&sim->world, &sim_class, &neap_debug_observer, options->seed);
   sim->hash = fold(options->seed ^ SALT_A, SALT_B);
   neap_random_seed(&sim->entropy, options->seed ^ SALT_B);

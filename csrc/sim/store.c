@@ -10,11 +10,11 @@
 
 #include "sim/net.h"
 
+#include "base/alloc.h"
 #include "base/array.h"
 #include "base/minmax.h"
 
 #include <stdio.h>
-#include <stdlib.h>
 
 struct entry {
   uint32_t key_len, value_len;
@@ -88,8 +88,7 @@ static struct change *change_at(const struct neap_link *link)
 
 static struct change *add_change(struct handle *h, uint32_t removed)
 {
-  struct change *change = calloc(1, sizeof *change + removed * sizeof *change->entries);
-  NEAP_ASSERT(change);
+  struct change *change = neap_calloc(1, sizeof *change + removed * sizeof *change->entries);
   change->removed = removed;
   neap_link_insert_before(&h->undo, &change->link);
   return change;
@@ -183,8 +182,7 @@ static void detach(struct handle *h, bool crashed)
 static void store_put(struct neap_store *store, struct neap_slice key, struct neap_slice value)
 {
   struct handle *h = (struct handle *)store;
-  struct entry *entry = malloc(sizeof *entry + key.len + value.len);
-  NEAP_ASSERT(entry);
+  struct entry *entry = neap_malloc(sizeof *entry + key.len + value.len);
   *entry = (struct entry){key.len, value.len};
   memcpy(entry->bytes, key.at, key.len);
   if (value.len) memcpy(entry->bytes + key.len, value.at, value.len);
@@ -246,8 +244,7 @@ int neap_sim_store_open(struct neap_world *world, const char *member,
     disk = disk->next;
   if (disk && disk->handle) return neap_error(err, NEAP_REFUSED, "it is already open");
   if (!disk) {
-    disk = calloc(1, sizeof *disk);
-    NEAP_ASSERT(disk);
+    disk = neap_calloc(1, sizeof *disk);
     snprintf(disk->member, sizeof disk->member, "%s", member);
     snprintf(disk->name, sizeof disk->name, "%s", spec->name);
     neap_random_seed(&disk->random, world->seed + 3 * neap_sim_checksum(member, strlen(member)) +
@@ -255,8 +252,7 @@ int neap_sim_store_open(struct neap_world *world, const char *member,
     disk->next = sim->stores;
     sim->stores = disk;
   }
-  struct handle *h = disk->handle = calloc(1, sizeof *h);
-  NEAP_ASSERT(h);
+  struct handle *h = disk->handle = neap_calloc(1, sizeof *h);
   *h = (struct handle){.store.class = &store_class, .sim = sim, .disk = disk};
   neap_link_init(&h->undo);
   *store = &h->store;

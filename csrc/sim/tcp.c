@@ -30,11 +30,11 @@
 
 #include "sim/net.h"
 
+#include "base/alloc.h"
 #include "base/array.h"
 #include "base/minmax.h"
 
 #include <errno.h>
-#include <stdlib.h>
 
 enum { BUFFER_BYTES = 65536 }; /* Unread bytes per direction, unless `tcp_window` is set. */
 enum { PIPELINE_SEGMENT_BYTES = 8192 }; /* Several IP packets, to save events. */
@@ -265,8 +265,7 @@ static void fill_pipeline(struct end *e)
   bool had_passed = !e->in_transit;
   if (!e->pipeline) e->sent = e->arrived;
   while (e->sent.bytes < e->written.bytes) {
-    struct segment *segment = calloc(1, sizeof *segment);
-    NEAP_ASSERT(segment);
+    struct segment *segment = neap_calloc(1, sizeof *segment);
     segment->len = (uint32_t)neap_min(e->written.bytes - e->sent.bytes, PIPELINE_SEGMENT_BYTES);
     segment->sent_at = sim->world.now;
     segment->times = neap_sim_transmit_segment(sim, e->host, e->other->host, segment->len);
@@ -478,8 +477,7 @@ static void on_segment_timer(struct neap_layer *layer, struct neap_timer *timer)
 static struct connection *connection_new(
   struct sim *sim, struct neap_link *list, const struct neap_addr *addr)
 {
-  struct connection *c = calloc(1, sizeof *c);
-  NEAP_ASSERT(c);
+  struct connection *c = neap_calloc(1, sizeof *c);
   struct neap_timer timer = {.world = &sim->world, .fire = on_segment_timer};
   c->sim = sim;
   c->addr = *addr;

@@ -21,7 +21,7 @@ local MAY_ALLOCATE = {
   ["flush/report.c"] = "each report and cut",
   ["flush/stream.c"] = "the ring of copies, and the bodies that cannot share a slab",
   ["frag.c"] = "a buffer, when the layer is opened",
-  ["nakack/digest.c"] = "each stream that is replayed after a state transfer",
+  ["nakack/digest.c"] = "each stream that is redelivered after a state transfer",
   ["nakack/holds.c"] = "each hold",
   ["nakack/jgroups.c"] = "each stream that waits for a JGroups member after a join or merge",
   ["nakack/parity.c"] = "each stream and block that is repaired by parity",
@@ -67,7 +67,8 @@ end)
 describe("layer code #once #slow", function()
   it("neither prints nor reads the environment", forbid_calls(LAYERS, "printf getenv"))
 
-  it("allocates from pools", forbid_calls(LAYERS, "malloc calloc realloc",
+  it("allocates from pools", forbid_calls(LAYERS,
+    "malloc calloc realloc neap_malloc neap_calloc neap_realloc",
     function(path) return MAY_ALLOCATE[path:match "^csrc/layers/(.*)"] end))
 
   -- Messages are pooled, so a new header still contains the fields of an earlier message. Assigning

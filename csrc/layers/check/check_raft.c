@@ -15,12 +15,12 @@
  * The layer has no header. It belongs directly above raft, and reports violations to the oracle
  * (debug/oracle.h). */
 
+#include "base/alloc.h"
 #include "base/array.h"
 #include "base/fnv.h"
 #include "debug/oracle.h"
 
 #include <inttypes.h>
-#include <stdlib.h>
 
 enum {
   MAX_RECORDS =
@@ -231,9 +231,8 @@ static int check_raft_open(struct neap_layer *layer, struct neap_error *err)
   neap_checker_open(&c->checker, layer);
   struct group **at = neap_checker_shared(layer, sizeof *at, free_groups);
   while (*at && strcmp((*at)->name, layer->stack->cluster)) at = &(*at)->next;
-  c->group = *at = *at ? *at : calloc(1, sizeof **at);
-  c->proposer = calloc(1, sizeof *c->proposer);
-  NEAP_ASSERT(c->group && c->proposer);
+  c->group = *at = *at ? *at : neap_calloc(1, sizeof **at);
+  c->proposer = neap_calloc(1, sizeof *c->proposer);
   strcpy(c->group->name, layer->stack->cluster);
   strcpy(c->proposer->name, neap_self(layer)->name);
   c->proposer->next = c->group->proposers;

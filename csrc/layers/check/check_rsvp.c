@@ -18,11 +18,10 @@
  *
  * The layer belongs above rsvp. It reports violations to the oracle (debug/oracle.h). */
 
+#include "base/alloc.h"
 #include "schema/protocols.h"
 #include "core/guarantee.h"
 #include "debug/oracle.h"
-
-#include <stdlib.h>
 
 NEAP_HEADER_ACCESSORS(neap_check_rsvp_hdr, 0);
 
@@ -142,8 +141,7 @@ static uint32_t rsvp_param(const struct neap_layer *layer, const char *name, uin
 
 static void on_request(struct check_rsvp *c, const struct neap_rsvp_request_event *event)
 {
-  struct request *req = calloc(1, sizeof *req);
-  NEAP_ASSERT(req);
+  struct request *req = neap_calloc(1, sizeof *req);
   req->next = c->requests;
   req->request_id = event->request_id;
   req->ack_on = (uint8_t)event->ack_on;
@@ -344,8 +342,7 @@ static struct record *get_record(struct check_rsvp *c, const struct neap_msg *m)
   const struct neap_check_rsvp_hdr *hdr = neap_check_rsvp_hdr_get(m, &c->layer);
   struct record *rec = lookup_record(c, m);
   if (rec || !hdr) return rec;
-  rec = calloc(1, sizeof *rec);
-  NEAP_ASSERT(rec);
+  rec = neap_calloc(1, sizeof *rec);
   *rec = (struct record){.next = c->records, .from = m->from->addr, .request_id = hdr->request_id};
   return c->records = rec;
 }

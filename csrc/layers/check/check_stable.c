@@ -16,11 +16,11 @@
  * The layer belongs between stable and nakack. It reports violations to the oracle, a record that
  * all members' checkers share (debug/oracle.h). */
 
+#include "base/alloc.h"
 #include "base/minmax.h"
 #include "debug/oracle.h"
 #include "layers/check/pending.h"
 
-#include <stdlib.h>
 #include <string.h>
 
 struct peer {
@@ -197,8 +197,7 @@ static void add_hold(struct check_stable *c, const struct neap_event *event)
   for (const struct hold *p = c->first; p && !event->hold.digest; p = p->next)
     if (p->origin == event->origin && p->hold_id == event->hold.hold_id) return; /* A renewal. */
   remove_hold(c, event->origin, event->hold.hold_id);
-  struct hold *p = calloc(1, sizeof *p);
-  NEAP_ASSERT(p);
+  struct hold *p = neap_calloc(1, sizeof *p);
   *p = (struct hold){
     c->first, event->origin, event->hold.hold_id, neap_digest_ref(event->hold.digest)};
   c->first = p;

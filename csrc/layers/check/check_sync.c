@@ -23,12 +23,11 @@
  *
  * Source: Chockler, Keidar and Vitenberg, "Group communication specifications", 2001. */
 
+#include "base/alloc.h"
 #include "base/array.h"
 #include "base/fnv.h"
 #include "base/minmax.h"
 #include "debug/oracle.h"
-
-#include <stdlib.h>
 
 enum {
   /* Fingerprints kept per sender and view; a power of two. It matches the default send window, so a
@@ -108,13 +107,6 @@ static const struct neap_attr check_sync_attrs[] = {
 
 /* ---- The shared logs ---- */
 
-static void *allocate(size_t count, size_t size)
-{
-  void *memory = calloc(count, size);
-  NEAP_ASSERT(memory);
-  return memory;
-}
-
 static struct view_id id_of(const struct neap_view *view)
 {
   return view ? (struct view_id){view->creator, view->number} : (struct view_id){0};
@@ -156,7 +148,7 @@ static struct view_log *get_log(struct shared *shared, const struct neap_view *v
     else
       at = &(*at)->next;
   }
-  struct view_log *log = allocate(1, sizeof *log + view->count * sizeof *log->members);
+  struct view_log *log = neap_calloc(1, sizeof *log + view->count * sizeof *log->members);
   log->next = shared->newest;
   log->id = id;
   log->count = view->count;
@@ -335,11 +327,11 @@ static void check_transitional(struct check_sync *c, const struct stay *stay)
 
 static void begin_stay(struct check_sync *c, struct neap_view *view)
 {
-  struct stay *stay = allocate(1, sizeof *stay);
+  struct stay *stay = neap_calloc(1, sizeof *stay);
   *stay = (struct stay){.view = neap_view_ref(view),
     .log = get_log(c->shared, view),
     .serial = ++c->stays,
-    .positions = allocate(view->count, sizeof *stay->positions)};
+    .positions = neap_calloc(view->count, sizeof *stay->positions)};
   stay->log->users++;
   if (c->current)
     c->current->next = stay;
@@ -351,7 +343,7 @@ static void begin_stay(struct check_sync *c, struct neap_view *view)
   own->has_entered = true;
   own->came_from = id_of(c->previous);
   free(own->is_transitional);
-  own->is_transitional = allocate(view->count, sizeof *own->is_transitional);
+  own->is_transitional = neap_calloc(view->count, sizeof *own->is_transitional);
   for (uint32_t i = 0; i < view->transitional_count; i++) {
     int rank = neap_rank(view, view->transitional[i]);
     NEAP_ASSERT(rank >= 0);

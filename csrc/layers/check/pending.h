@@ -4,9 +4,8 @@
 #ifndef NEAP_LAYERS_CHECK_PENDING_H
 #define NEAP_LAYERS_CHECK_PENDING_H
 
+#include "base/alloc.h"
 #include "core/layer.h"
-
-#include <stdlib.h>
 
 struct pending {
   struct pending *next; /* Owned. */
@@ -16,8 +15,7 @@ struct pending {
 /* Adds `m` to the list, and requests a msg_consumed event whose tag is its seqno. */
 static inline void pending_add(struct neap_layer *layer, struct pending **list, struct neap_msg *m)
 {
-  struct pending *entry = malloc(sizeof *entry);
-  NEAP_ASSERT(entry);
+  struct pending *entry = neap_malloc(sizeof *entry);
   *entry = (struct pending){.next = *list, .seqno = m->seqno};
   *list = entry;
   neap_msg_watch(layer, m, m->seqno, 0);

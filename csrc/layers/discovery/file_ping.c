@@ -17,11 +17,11 @@
 
 #include "layers/discovery/discovery.h"
 
+#include "base/alloc.h"
 #include "base/text.h"
 
 #include <ctype.h>
 #include <stdio.h>
-#include <stdlib.h>
 
 static const char SUFFIX[] = ".list";
 static const char WHITESPACE[] = " \t\r\n";
@@ -108,8 +108,7 @@ static char *make_content(struct file_ping *f)
   const struct neap_view *view = f->d.layer.view;
   if (*f->observed_group || f->d.leaving || (view && !view->members[0]->self)) return NULL;
   uint32_t count = view ? view->count : 1;
-  char *content = malloc(count * MAX_LINE);
-  NEAP_ASSERT(content);
+  char *content = neap_malloc(count * MAX_LINE);
   struct neap_text text = neap_text_of(content, count * MAX_LINE);
   for (uint32_t i = 0; i < count; i++)
     add_line(f, &text, view ? view->members[i] : neap_self(&f->d.layer));

@@ -2,7 +2,7 @@
 
 #include "layers/discovery/hosts.h"
 
-#include <stdlib.h>
+#include "base/alloc.h"
 
 enum { MAX_HOSTS = 256 };
 
@@ -160,8 +160,7 @@ void discovery_hosts_open(struct discovery_hosts *h)
   static const struct discovery_source source = {
     .refresh = refresh, .time_out = time_out, .close = close_hosts};
   h->count = (uint32_t)parse_list(h->list, NULL);
-  h->hosts = calloc(h->count, sizeof *h->hosts);
-  NEAP_ASSERT(h->hosts || !h->count);
+  h->hosts = neap_calloc(h->count, sizeof *h->hosts);
   parse_list(h->list, h->hosts);
   for (uint32_t i = 0; i < h->count; i++) {
     struct neap_dns_query *query = &h->hosts[i].query;

@@ -11,10 +11,10 @@
 
 #include "layers/encrypt/encrypt.h"
 
+#include "base/alloc.h"
 #include "base/minmax.h"
 
 #include <sodium.h>
-#include <stdlib.h>
 
 enum {
   WINDOW_PACKETS = 8192,
@@ -128,8 +128,7 @@ static struct encrypt_session *get_session(struct encrypt *e, const uint8_t *id)
     remove_session(e, s);
     e->evictions++;
   }
-  s = *find_link(e, id) = calloc(1, sizeof *s);
-  NEAP_ASSERT(s);
+  s = *find_link(e, id) = neap_calloc(1, sizeof *s);
   memcpy(s->id, id, sizeof s->id);
   s->created_at = neap_now(&e->layer);
   neap_link_insert_before(&e->unconfirmed_list, &s->link);
@@ -152,8 +151,7 @@ static void confirm(struct encrypt *e, struct encrypt_session *s, const uint64_t
   uint32_t key_id, const struct encrypt_holder *holder)
 {
   if (e->confirmed == ENCRYPT_MAX_CONFIRMED) evict_confirmed(e);
-  s->windows = calloc(2, sizeof *s->windows);
-  NEAP_ASSERT(s->windows);
+  s->windows = neap_calloc(2, sizeof *s->windows);
   for (int i = 0; i < 2; i++) {
     s->windows[i].floor = s->windows[i].highest = counters[i];
     s->windows[i].key_id = key_id;

@@ -2,8 +2,9 @@
 
 #include "layers/fault/selector.h"
 
+#include "base/alloc.h"
+
 #include <stdio.h>
-#include <stdlib.h>
 
 enum { REASON_MAX = 256 };
 
@@ -63,8 +64,7 @@ int neap_selector_parse(struct neap_layer *layer, struct neap_selector *selector
   char *reason, size_t size)
 {
   struct neap_rule_term terms[NEAP_RULE_TERMS_MAX];
-  char *copy = strdup(text);
-  NEAP_ASSERT(copy);
+  char *copy = neap_strdup(text);
   *selector = (struct neap_selector){.up = true, .down = true};
   int count = neap_rule_parse(copy, terms, reason, size), code = count;
   selector->all = count == 0;
@@ -112,8 +112,7 @@ int neap_selector_validate(const struct neap_layer *layer, const struct neap_att
   struct neap_selector candidate;
   struct neap_rule_term terms[NEAP_RULE_TERMS_MAX];
   if (strcmp(attr->name, "when") != 0) return 0;
-  char *copy = strdup(value->text);
-  NEAP_ASSERT(copy);
+  char *copy = neap_strdup(value->text);
   int code = neap_rule_parse(copy, terms, reason, size);
   if (code > 0) code = extract_direction(&candidate, terms, code, reason, size);
   if (code >= 0) {

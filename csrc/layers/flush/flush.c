@@ -50,8 +50,7 @@
 
 #include "layers/flush/flush.h"
 
-#include <stdlib.h>
-
+#include "base/alloc.h"
 #include "base/minmax.h"
 #include "base/seqno.h"
 #include "wire/nested.h"
@@ -157,8 +156,7 @@ void flush_set_installed(struct flush *f, struct neap_view *view)
   neap_view_unref(f->installed);
   neap_timer_stop(&f->stable_timer);
   f->installed = view;
-  f->streams = view ? calloc(view->count, sizeof *f->streams) : NULL;
-  NEAP_ASSERT(f->streams || !view);
+  f->streams = view ? neap_calloc(view->count, sizeof *f->streams) : NULL;
   f->sent = f->unannounced_bytes = 0;
   f->upper_headers = NEAP_CALL_HEADERS;
   for (unsigned i = 0; view && i < f->layer.position; i++)
@@ -332,8 +330,7 @@ static void on_fetch(struct flush *f, struct neap_peer *from, struct neap_flush_
     f->malformed++;
     return;
   }
-  if (!s->forwarded) s->forwarded = calloc(f->installed->count, sizeof *s->forwarded);
-  NEAP_ASSERT(s->forwarded);
+  if (!s->forwarded) s->forwarded = neap_calloc(f->installed->count, sizeof *s->forwarded);
   uint64_t *forwarded = &s->forwarded[neap_rank(f->installed, from)];
   uint64_t last = neap_min(hdr.last, s->stored), skipped = neap_max(s->stable, *forwarded);
   hdr.type = NEAP_FLUSH_FORWARD;
@@ -374,8 +371,7 @@ static void on_forward(
   struct flush_stream *s = find_stream(f, hdr);
   struct neap_msg **slot = NULL;
   if (s && f->phase != FLUSH_IDLE && hdr->count - (s->stored + 1) < FLUSH_FETCH_COUNT) {
-    if (!s->forwards) s->forwards = calloc(FLUSH_FETCH_COUNT, sizeof *s->forwards);
-    NEAP_ASSERT(s->forwards);
+    if (!s->forwards) s->forwards = neap_calloc(FLUSH_FETCH_COUNT, sizeof *s->forwards);
     slot = &s->forwards[hdr->count % FLUSH_FETCH_COUNT];
   }
   if (!slot) {

@@ -14,9 +14,9 @@
  * All members see the same reports for a proposed view, so they derive the same parts and
  * annotations, and the members of one part derive the same cut. */
 
-#include <stdlib.h>
 #include <string.h>
 
+#include "base/alloc.h"
 #include "layers/flush/flush.h"
 
 /* Upper bounds on the encoded size of a clong, and of the fields that precede the counts. */
@@ -91,8 +91,7 @@ struct flush_report *flush_report_decode(
   const struct neap_msg *m, const struct neap_flush_control_hdr *hdr)
 {
   if (!m->len) return NULL;
-  struct flush_report *report = malloc(sizeof *report + m->len);
-  NEAP_ASSERT(report);
+  struct flush_report *report = neap_malloc(sizeof *report + m->len);
   memcpy(report->body, m->body, m->len);
   struct neap_reader r = neap_reader_of(report->body, m->len);
   report->proposed = (struct flush_view_id){hdr->creator, hdr->view, true};
@@ -213,12 +212,11 @@ struct flush_transition *flush_transition_new(const struct flush *f)
 {
   const struct neap_view *proposed = f->layer.view;
   uint32_t sender_count = f->installed ? f->installed->count : 0;
-  struct flush_transition *t = calloc(1, sizeof *t + sender_count * sizeof t->cut[0]);
-  struct origin *origins = calloc(proposed->count, sizeof *origins);
+  struct flush_transition *t = neap_calloc(1, sizeof *t + sender_count * sizeof t->cut[0]);
+  struct origin *origins = neap_calloc(proposed->count, sizeof *origins);
   struct neap_view *view = neap_view_new(proposed->stack, &proposed->creator, proposed->number,
     proposed->members, proposed->count, f->installed);
-  view->transitional = calloc(view->count, sizeof view->transitional[0]);
-  NEAP_ASSERT(t && origins && view->transitional);
+  view->transitional = neap_calloc(view->count, sizeof view->transitional[0]);
   t->view = view;
 
   bool is_merge = false;

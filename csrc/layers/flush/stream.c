@@ -4,9 +4,9 @@
  * traffic, so a few small multicasts could keep much memory allocated. When the stream moves on to
  * another slab and has used little of the previous one, the bodies in that one are compacted. */
 
-#include <stdlib.h>
 #include <string.h>
 
+#include "base/alloc.h"
 #include "base/minmax.h"
 #include "layers/flush/flush.h"
 #include "wire/nested.h"
@@ -52,8 +52,7 @@ static __attribute__((noinline)) void end_sharing(struct flush *f, struct flush_
 static __attribute__((noinline)) void grow(struct flush_stream *s)
 {
   uint64_t capacity = neap_max(2 * s->capacity, MIN_CAPACITY);
-  struct flush_copy *copies = malloc(capacity * sizeof *copies);
-  NEAP_ASSERT(copies);
+  struct flush_copy *copies = neap_malloc(capacity * sizeof *copies);
   for (uint64_t position = s->stable + 1; position <= s->stored; position++)
     copies[position & (capacity - 1)] = *flush_stream_at(s, position);
   free(s->copies);

@@ -20,8 +20,7 @@
  *
  * Invariant: a digest never has a lower seqno than an earlier ack or digest of this member. */
 
-#include <stdlib.h>
-
+#include "base/alloc.h"
 #include "core/guarantee.h"
 #include "layers/nakack/nakack.h"
 
@@ -109,8 +108,7 @@ static void start_redelivery(struct nakack *n, struct stream *s, uint64_t from)
     n->metrics.malformed++;
     from = last - (NEAP_RECEIPTS_SPAN - 1);
   }
-  struct stream *redelivery = s->redelivery = calloc(1, sizeof *redelivery);
-  NEAP_ASSERT(redelivery);
+  struct stream *redelivery = s->redelivery = neap_calloc(1, sizeof *redelivery);
   nakack_stream_open(n, redelivery, s->peer, from);
   redelivery->redelivery_last = last;
   redelivery->mode = s->mode;

@@ -17,10 +17,10 @@
 
 #include "layers/nakack/nakack.h"
 
+#include "base/alloc.h"
 #include "base/text.h"
 
 #include <stdio.h>
-#include <stdlib.h>
 
 #define NEVER UINT64_MAX
 
@@ -118,8 +118,7 @@ void nakack_hold(struct nakack *n, const struct neap_layer *origin, uint64_t id,
   struct hold **link = find_hold(n, origin, id), *h = *link;
   uint64_t now = neap_now(&n->layer);
   if (!h) {
-    h = *link = calloc(1, sizeof *h);
-    NEAP_ASSERT(h);
+    h = *link = neap_calloc(1, sizeof *h);
     *h = (struct hold){.origin = origin, .id = id, .since = now};
     snprintf(h->origin_name, sizeof h->origin_name, "%s", origin ? origin->name : "the channel");
     if (!n->metrics.holds++)

@@ -4,9 +4,8 @@
  * further steps, they are here. Most make up for two facts: JGroups does not report that it has
  * purged a message, and NAKACK4 acks even the multicasts that a joiner still needs. */
 
+#include "base/alloc.h"
 #include "layers/nakack/nakack.h"
-
-#include <stdlib.h>
 
 const uint32_t nakack_jgroups_capabilities = 0; /* JGroups has none of them. */
 
@@ -15,8 +14,7 @@ static neap_timer_fn on_merge_timer, on_late_start_timer;
 static struct stream_workarounds *need_workarounds(struct nakack *n, struct stream *s)
 {
   if (s->workarounds) return s->workarounds;
-  s->workarounds = calloc(1, sizeof *s->workarounds);
-  NEAP_ASSERT(s->workarounds);
+  s->workarounds = neap_calloc(1, sizeof *s->workarounds);
   s->workarounds->stream = s;
   neap_timer_init_background(&n->layer, &s->workarounds->merge.timer, on_merge_timer);
   neap_timer_init_background(&n->layer, &s->workarounds->late.timer, on_late_start_timer);

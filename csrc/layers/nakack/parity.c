@@ -28,13 +28,13 @@
  * Source: NORM (RFC 5740, section 5.4), and Nonnenmacher et al., "Parity-Based Loss Recovery for
  * Reliable Multicast Transmission", 1998. */
 
+#include "base/alloc.h"
 #include "layers/nakack/nakack.h"
 #include "reliable/erasure.h"
 #include "wire/nested.h"
 
 #include <math.h>
 #include <sodium.h>
-#include <stdlib.h>
 
 /* Parity must save this many repairs per message. With less, some are unicasts that cost the other
  * receivers nothing, and simulations show a longer delay but hardly any gain. */
@@ -165,8 +165,7 @@ static void add_source(struct nakack *n, struct stream *s, struct block *b, uint
 
 static void activate(const struct nakack *n, struct stream *s, uint64_t duration)
 {
-  if (!s->parity) s->parity = calloc(1, sizeof *s->parity);
-  NEAP_ASSERT(s->parity);
+  if (!s->parity) s->parity = neap_calloc(1, sizeof *s->parity);
   s->parity->active_until = neap_now(&n->layer) + duration;
 }
 
@@ -187,8 +186,7 @@ static struct block *find_block(struct nakack *n, struct stream *s, uint64_t seq
   if (*link && (*link)->first == first) return (*link)->has_failed ? NULL : *link;
   if (!is_active(n, s) || (s != n->own && first <= s->win.hd)) return NULL;
   if (p->count == MAX_BLOCKS) return NULL;
-  struct block *b = calloc(1, sizeof *b + (s == n->own ? MAX_PARITY : 0) * sizeof *b->repairs);
-  NEAP_ASSERT(b);
+  struct block *b = neap_calloc(1, sizeof *b + (s == n->own ? MAX_PARITY : 0) * sizeof *b->repairs);
   b->first = b->end = first;
   b->next = *link;
   p->count++;

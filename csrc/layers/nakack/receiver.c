@@ -13,10 +13,9 @@
  * Invariant: the next message to deliver (win.hd + 1) is never left in the window when the stack
  * stops running. */
 
+#include "base/alloc.h"
 #include "core/guarantee.h"
 #include "layers/nakack/nakack.h"
-
-#include <stdlib.h>
 
 /* An OOB message is passed up on arrival. A copy with this header type stays in the receive window,
  * so that the message is neither requested nor delivered again. The type is never sent. */
@@ -103,8 +102,7 @@ static void send_report(struct neap_gaps *gaps, const struct neap_probe *report)
 {
   struct nakack *n = (struct nakack *)gaps->repair->layer;
   struct stream *s = stream_of_gaps(gaps);
-  if (!s->ack.report) s->ack.report = malloc(sizeof *report);
-  NEAP_ASSERT(s->ack.report);
+  if (!s->ack.report) s->ack.report = neap_malloc(sizeof *report);
   *s->ack.report = *report;
   s->ack.probed_at = neap_now(&n->layer);
   s->ack.has_report = true;

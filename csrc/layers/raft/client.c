@@ -15,9 +15,8 @@
  * One READ is outstanding at a time. It serves all read barriers that began before it was first
  * sent. */
 
+#include "base/alloc.h"
 #include "layers/raft/raft.h"
-
-#include <stdlib.h>
 
 enum {
   INITIAL_WINDOW = 64 << 10, /* Half a second at 1 Mbit/s. */
@@ -203,8 +202,7 @@ static uint64_t request_progress_at(struct neap_layer *layer, struct neap_timer 
 static struct request *add_request(
   struct raft *r, struct neap_link *list, uint32_t id, uint64_t timeout)
 {
-  struct request *request = malloc(sizeof *request);
-  NEAP_ASSERT(request);
+  struct request *request = neap_malloc(sizeof *request);
   *request = (struct request){.id = id};
   neap_link_insert_before(list, &request->link);
   bool is_default = timeout == UINT64_MAX;

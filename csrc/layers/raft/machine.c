@@ -7,10 +7,9 @@
  * In a snapshot: u64 jump and log_bytes, voters, u8 count, the u64 hashes of the lists, u16 count;
  * for each session: u64 id, nonce, counter and used_at, name, u32 length, parts. */
 
+#include "base/alloc.h"
 #include "base/array.h"
 #include "layers/raft/raft.h"
-
-#include <stdlib.h>
 
 /* Entries that may be on their way to the application, or waiting for it. */
 enum { MAX_UNAPPLIED = 4096 };
@@ -69,8 +68,7 @@ static void open_session(struct raft_machine *machine, const struct raft_entry *
 static void add_part(struct raft_session *session, struct neap_slice part)
 {
   if (!part.len || session->parts_len + part.len > RAFT_MAX_PROPOSAL) return;
-  session->parts = realloc(session->parts, session->parts_len + part.len);
-  NEAP_ASSERT(session->parts);
+  session->parts = neap_realloc(session->parts, session->parts_len + part.len);
   memcpy(session->parts + session->parts_len, part.at, part.len);
   session->parts_len += part.len;
 }
@@ -84,8 +82,7 @@ struct neap_slice raft_machine_encode(const struct raft_machine *machine)
   size_t size = 24 + RAFT_MAX_VOTERS_BYTES + sizeof machine->lists;
   for (uint32_t i = 0; i < machine->session_count; i++)
     size += 40 + NEAP_NAME_MAX + sessions[i].parts_len;
-  uint8_t *bytes = malloc(size);
-  NEAP_ASSERT(bytes);
+  uint8_t *bytes = neap_malloc(size);
   struct neap_writer out = {bytes + 4, bytes + size, false};
   neap_write_u64(&out, machine->jump);
   neap_write_u64(&out, machine->log_bytes);

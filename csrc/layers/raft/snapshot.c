@@ -12,11 +12,11 @@
  * checksum therefore identifies a snapshot, and any leader that has it can resume its transfer.
  * The receiver only compares it with the checksum that earlier chunks have stated. */
 
+#include "base/alloc.h"
 #include "base/fnv.h"
 #include "layers/raft/raft.h"
 
 #include <stdio.h>
-#include <stdlib.h>
 
 enum {
   CHUNK_BYTES = 16384,    /* A leader reads a whole chunk for each packet that it sends. */
@@ -76,8 +76,7 @@ static bool load_machine(struct raft *r, uint64_t index, uint64_t size)
   uint64_t len = neap_read_u32(&in);
   if (!len || sizeof field + len > size) return false;
   struct raft_machine machine = {.index = index};
-  uint8_t *bytes = malloc(len);
-  NEAP_ASSERT(bytes);
+  uint8_t *bytes = neap_malloc(len);
   bool is_valid = copy_bytes(r, index, sizeof field, bytes, len) &&
                   raft_machine_decode(&machine, (struct neap_slice){bytes, (uint32_t)len});
   free(bytes);

@@ -19,13 +19,13 @@
  * majority. The leader therefore first waits until such a majority has answered a new round.
  */
 
+#include "base/alloc.h"
 #include "base/text.h"
 #include "layers/raft/raft.h"
 
 #include <inttypes.h>
 #include <stdarg.h>
 #include <stdio.h>
-#include <stdlib.h>
 
 enum {
   LEARNER_TIMEOUTS = 10, /* A learner is forgotten after this many silent election timeouts. */
@@ -73,8 +73,7 @@ static struct raft_member *find_member(const struct raft *r, const char *name, u
 
 static struct raft_member *add_member(struct raft *r, const char *name, uint64_t storage)
 {
-  struct raft_member *member = calloc(1, sizeof *member);
-  NEAP_ASSERT(member);
+  struct raft_member *member = neap_calloc(1, sizeof *member);
   strcpy(member->name, name);
   member->storage = storage;
   raft_leader_reset_progress(r, member);

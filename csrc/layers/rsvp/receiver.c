@@ -34,8 +34,7 @@
 
 #include "layers/rsvp/rsvp.h"
 
-#include <stdlib.h>
-
+#include "base/alloc.h"
 #include "base/minmax.h"
 
 /* When the application has processed a message, the stack returns a tag that this layer attached to
@@ -122,8 +121,7 @@ static void add_record(
   if (!p->peer) neap_link_init(&p->records);
   p->peer = peer;
   if (neap_list_empty(&p->records)) neap_peer_hold(&r->layer, peer);
-  struct ack_record *record = calloc(1, sizeof *record);
-  NEAP_ASSERT(record);
+  struct ack_record *record = neap_calloc(1, sizeof *record);
   *record = (struct ack_record){.number = info->number, .id = info->id, .state = (uint8_t)state};
   neap_link_init(&record->link);
   neap_link_insert_before(&p->records, &record->link);

@@ -27,8 +27,7 @@
  * Invariant: the send gate admits a request only if fewer than max_pending are pending and an id is
  * free. This also bounds sends whose result the application never waits for. */
 
-#include <stdlib.h>
-
+#include "base/alloc.h"
 #include "base/minmax.h"
 #include "base/text.h"
 #include "layers/rsvp/rsvp.h"
@@ -342,8 +341,7 @@ static bool allocate_id(struct rsvp *r, struct request *req)
 
 static struct request *request_new(struct rsvp *r, const struct neap_rsvp_request_event *event)
 {
-  struct request *req = calloc(1, sizeof *req);
-  NEAP_ASSERT(req);
+  struct request *req = neap_calloc(1, sizeof *req);
   bool is_default = event->timeout == UINT64_MAX;
   req->number = ++r->next_number;
   req->request_id = event->request_id;
@@ -382,8 +380,7 @@ static void set_targets(const struct rsvp *r, struct request *req, const struct 
   req->to = neap_peer_ref(to);
   req->view_number = view ? view->number : 0;
   uint32_t capacity = (to || !view ? 1 : view->count) + (earlier ? earlier->count : 0);
-  req->targets = calloc(capacity, sizeof *req->targets);
-  NEAP_ASSERT(req->targets);
+  req->targets = neap_calloc(capacity, sizeof *req->targets);
   if (to && !(to->self && without_self))
     add_target(req, to, !view || neap_in_view(view, to) ? WAITING : LEFT);
   for (uint32_t i = 0; !to && view && i < view->count; i++) {

@@ -14,10 +14,10 @@
 
 #include "layers/settings/settings.h"
 
+#include "base/alloc.h"
 #include "base/minmax.h"
 
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 /* With NAK-based retransmission, the loss of a sender's last multicast can go unnoticed for a long
@@ -82,8 +82,7 @@ static const char *settings_of(const struct request *r)
 static struct request *enqueue_request(struct settings *s, struct neap_peer *requester,
   const struct neap_settings_ext_hdr *hdr, struct neap_slice text)
 {
-  struct request *r = calloc(1, sizeof *r + text.len + 1);
-  NEAP_ASSERT(r);
+  struct request *r = neap_calloc(1, sizeof *r + text.len + 1);
   r->requester = neap_peer_ref(requester);
   r->request_id = hdr->request_id;
   r->undo = hdr->bits & NEAP_SETTINGS_UNDO;

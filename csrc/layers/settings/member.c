@@ -7,12 +7,12 @@
  * change. If it has voted for the change but has not seen it committed, the outcome is unknown: the
  * old coordinator may have committed it beyond a partition, and a merge can still bring it here. */
 
+#include "base/alloc.h"
 #include "config/reconfig.h"
 #include "layers/settings/settings.h"
 
 #include "base/minmax.h"
 
-#include <stdlib.h>
 #include <string.h>
 
 /* A member waits this much longer than the coordinator before it gives up on a settings change. The
@@ -234,8 +234,7 @@ int settings_prepare(struct settings *s, const struct table *table,
   s->validated++;
   s->merging = false;
   neap_origins_precede(s->layer.stack->owner->origins, table->epoch);
-  if (!s->prepared.plan) s->prepared.plan = calloc(1, sizeof *s->prepared.plan);
-  NEAP_ASSERT(s->prepared.plan);
+  if (!s->prepared.plan) s->prepared.plan = neap_calloc(1, sizeof *s->prepared.plan);
   settings_make_plan(s, table->text, s->prepared.plan);
   if (s->prepared.plan->problems.len) {
     neap_text_add(reason, "%s", s->prepared.plan->problems_text);

@@ -7,9 +7,8 @@
 
 #include "layers/transport/transport.h"
 
+#include "base/alloc.h"
 #include "base/text.h"
-
-#include <stdlib.h>
 
 /* Time from founding a group to the warning. Members that start together have met by then. */
 #define REPORT_DELAY NEAP_S(3)
@@ -74,8 +73,7 @@ static int compare_hosts(const void *left, const void *right)
 /* Returns the other hosts that have seeds, highest state first. The caller frees the array. */
 static struct host *collect_hosts(struct neap_transport *t, uint32_t *count)
 {
-  struct host *hosts = calloc(t->seeds.count + 1, sizeof *hosts);
-  NEAP_ASSERT(hosts);
+  struct host *hosts = neap_calloc(t->seeds.count + 1, sizeof *hosts);
   *count = 0;
   for (uint32_t n = 0; n < t->seeds.count; n++) {
     const struct neap_seed *seed = &t->seeds.seeds[n];

@@ -5,12 +5,12 @@
 
 #include "layers/transport/tcp.h"
 
+#include "base/alloc.h"
 #include "base/minmax.h"
 #include "debug/capture.h"
 
 #include <errno.h>
 #include <stdio.h>
-#include <stdlib.h>
 
 /* A slab is used for further frames only if this many bytes are free, so that reads stay large. */
 enum { MIN_READ = 8192 };
@@ -355,8 +355,7 @@ static void on_data(struct tcp *tcp, struct tcp_connection *c, uint32_t len)
 static struct tcp_connection *connection_new(struct tcp *tcp, struct neap_tcp_socket *socket)
 {
   struct neap_layer *layer = &tcp->t.layer;
-  struct tcp_connection *c = socket->context = calloc(1, sizeof *c);
-  NEAP_ASSERT(c);
+  struct tcp_connection *c = socket->context = neap_calloc(1, sizeof *c);
   c->socket = socket;
   c->opened_at = c->heard_at = neap_now(layer);
   socket->get_buffer = get_buffer;

@@ -2,11 +2,11 @@
 
 #include "layers/transport/tcp.h"
 
+#include "base/alloc.h"
 #include "base/array.h"
 #include "base/minmax.h"
 
 #include <errno.h>
-#include <stdlib.h>
 
 enum {
   /* Enough for every seed and cached address. Only members get a route beyond this number. */
@@ -93,8 +93,7 @@ static struct tcp_route *route_to(struct tcp *tcp, const struct neap_addr *addr)
 {
   struct tcp_route **link = find_link(tcp, addr);
   if (*link || (tcp->route_count >= MAX_ROUTES && !tcp_member_at(tcp, addr))) return *link;
-  struct tcp_route *r = *link = calloc(1, sizeof *r);
-  NEAP_ASSERT(r);
+  struct tcp_route *r = *link = neap_calloc(1, sizeof *r);
   r->addr = *addr;
   neap_link_init(&r->dirty);
   neap_link_init(&r->queued);
