@@ -57,7 +57,7 @@ struct state_peer {
    * delivered. */
   uint64_t start_seqno;
   /* The last fetched state may or may not include this peer's multicasts in (start_seqno,
-   * end_seqno]. They are delivered with the NEAP_REPLAYED mark, as possible duplicates. */
+   * end_seqno]. They are delivered with the NEAP_IN_DOUBT mark, as possible duplicates. */
   uint64_t end_seqno;
   /* The local state may lack this peer's multicasts up to here, whatever a digest says: they
    * preceded a join or a merge, of this member or of a provider whose state it has requested. */

@@ -207,7 +207,7 @@ end
 --- Starts or ends manual mode. In it, the messages of a Lua layer to other members wait for
 --- sim:deliver, and its timers for sim:fire. Its self:now advances only when a timer fires. A
 --- restart discards the messages to that member. After each step, run the simulation for 100 ms.
---- A reliable layer below delivers in order, and takes a large backlog for congestion. Raises an
+--- A reliable layer below it delivers in order, and slows down if many messages wait. Raises an
 --- error if a member has already joined.
 ---@api sim:manual
 ---@param layer string|false The layer's name. With false, the messages in flight are lost, and the
@@ -349,7 +349,8 @@ end
 ---     sim:deliver("bob", "accept", "ann", { value = "x" })
 ---
 --- That selects the oldest such message in flight. If there is none, the latest one arrives again.
---- Raises an error for an unknown number, member, kind or field.
+--- A message with exactly these fields is preferred to one that has more. Raises an error for an
+--- unknown number, member, kind or field.
 ---@api sim:deliver
 ---@param to integer|string|neap.Channel the message's number, or its receiver
 ---@param kind? string the name of its header, or of the layer if the header has none

@@ -49,8 +49,7 @@ end
 --- Opens layers. The caller closes the channel.
 ---@param layers table[] from top to bottom
 ---@return neap.Channel? channel
----@return string[]|neap.ErrorCode warnings a list that grows while the channel is open, or the
----  error
+---@return string[]|string warnings a list that grows while the channel is open, or an error text
 function trial.open(layers)
   local description = stack.describe(function(s) return s.stack "doctor" { "", unpack(layers) } end)
   local warnings = {}
