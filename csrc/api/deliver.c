@@ -1,7 +1,9 @@
 /* Passes the messages and events in the delivery queues to the callbacks of libneap, or to Lua.
  *
- * A callback may close its member. The channel stays allocated until its closed event is handled
- * here, but its stack and inboxes are gone at once. */
+ * A program that embeds libneap also runs a Lua state, which opens the channels and serves the
+ * REPL. Many events therefore go to both Lua and a C callback. A callback may close its member. The
+ * channel then stays allocated until its closed event is handled here, but its stack and inboxes
+ * are freed at once. */
 
 #include "api/private.h"
 
@@ -30,7 +32,8 @@ static void deliver_inbox(struct neap_member *member, struct neap_inbox *inbox)
 {
   struct neap *neap = member->neap;
   struct neap_channel *channel = member->channel;
-  /* Taking a message would confirm its delivery to the sender, although no callback has seen it. */
+  /* neap_free() runs no callbacks. Leave the messages in the inbox, because taking one would
+   * confirm its delivery to the sender. */
   if (neap->is_freeing) return;
   struct neap_message message = {.from_address = sender_address(member, inbox->peer)};
   message.from = inbox->peer->name[0] ? inbox->peer->name : message.from_address;
@@ -131,7 +134,8 @@ static struct neap_view_info *copy_view(const struct neap_view *view)
   for (uint32_t i = 0; i < view->part_count; i++) count += view->parts[i].count;
   size_t member_size =
     POINTERS_PER_MEMBER * sizeof(char *) + sizeof(size_t) + TEXTS_PER_MEMBER * NEAP_ADDR_TEXT;
-  /* Every set but `left`, and the parts together, are subsets of the members. */
+  /* An upper bound for the metadata. Four of the named sets are subsets of the members, and so are
+   * all parts together. Only `left` has other peers. */
   size_t bytes = NAMED_SETS * metadata_size(view->members, view->count) +
                  metadata_size(view->left, view->left_count);
   struct neap_view_info *info =
@@ -167,7 +171,8 @@ static void pass_to_lua(struct neap *neap, struct neap_channel *channel, struct 
   neap_api_call_or_log(neap, "on_event", 2);
 }
 
-/* Disposes of an event that may concern a send that was made from the REPL. */
+/* Handles an event for which no C request is waiting. A send from the REPL may be waiting for it,
+ * so it goes to Lua if there is a REPL. */
 static void pass_to_lua_sender(struct neap_member *member, struct neap_event *event)
 {
   if (member->neap->has_repl)
@@ -195,7 +200,8 @@ static void on_view(struct neap_member *member, struct neap_event *event)
   member->neap->should_return = true;
   if (member->on.view)
     member->on.view(member, info->id, info->members->names, info->members->count, member->context);
-  if (was_blocked) report_writable(member); /* The destination of that send may have left. */
+  /* A send may have been blocked by a member that has now left, so let the application retry. */
+  if (was_blocked) report_writable(member);
 }
 
 static void on_block_or_unblock(struct neap_member *member, struct neap_event *event)
@@ -227,7 +233,8 @@ static void on_leader(struct neap_member *member, struct neap_event *event)
   neap_channel_free_event(event);
 }
 
-/* Returns the names in `list`, one per line, or NULL if there are none. The caller frees them. */
+/* Returns the names in `list`, one per line, or NULL if the list is empty. Omits the members that
+ * have acked but ignored the option `ack_on`. The caller frees the string. */
 static char *join_names(const struct neap_member_list *list)
 {
   if (!list || !list->count) return NULL;
@@ -280,11 +287,13 @@ static void on_settings_done(struct neap_member *member, struct neap_event *even
   free(detail);
 }
 
-/* Fails the requests of a stack that has closed, but not those that `done` makes meanwhile. */
+/* Fails the pending requests with `code`, because their stack has closed. The `done` callback may
+ * make new requests meanwhile. Those are left alone, so the requests are counted first. */
 static void fail_requests(struct neap_member *member, int code)
 {
   bool is_fetching = member->fetch.id && !member->fetch.is_snapshot;
-  uint32_t count = member->request_count - is_fetching; /* A fetch ends first. */
+  /* neap_api_end_state_transfers() finishes the request of a fetch, so that one is not counted. */
+  uint32_t count = member->request_count - is_fetching;
   neap_api_end_state_transfers(member, code);
   for (; count; count--)
     neap_api_finish_request(member, member->requests[0], (struct neap_done_info){.code = code});
@@ -373,7 +382,7 @@ static void deliver_call_entry(struct neap *neap, struct neap_channel *channel,
 {
   if (entry->call && entry->call->is_for_c_api) {
     neap_api_report_call(member, entry->call);
-    /* The limit on pending calls may have been what blocked. */
+    /* The application may have been blocked by the limit on pending calls. One has now ended. */
     if (member->was_blocked) report_writable(member);
     return;
   }

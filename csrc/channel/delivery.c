@@ -1,11 +1,12 @@
 /* The delivery queue and the per-sender inboxes of a channel; channel.h describes the scheme.
  *
- * Nothing slows the sender of unreliable messages, so they must not slow reliable ones in turn.
- * They take no space from those, and are dropped if they delay them for long.
+ * Flow control does not slow a sender of unreliable messages, so it can fill the inboxes. To keep
+ * it from blocking reliable traffic, its messages do not count against the space for reliable ones,
+ * and are dropped if they delay those for long.
  *
- * Invariants: rx_bytes - rx_unreliable and rx_exempt are the sums over the inboxes, and the channel
- * is in the world's busy list whenever its queue is not empty, an inbox is interrupted or a
- * deferred entry is due. */
+ * Invariants: rx_bytes - rx_unreliable is the sum of the inboxes' `bytes`, and rx_exempt that of
+ * their `exempt`. The channel is in the world's busy list whenever its queue is not empty, an inbox
+ * is interrupted or a deferred entry is due. */
 
 #include "channel/delivery.h"
 
@@ -22,10 +23,12 @@
  * empty messages. This is roughly the size of a message descriptor. */
 enum { MSG_OVERHEAD = 256 };
 
-/* On a long path, a sender's window is several times rx_limit. If that did not fit, a pause of the
- * application would stop the other senders, and lose the messages of a member that leaves. What a
- * Neap member has queued beyond NEAP_RX_PER_SENDER is therefore exempt from the limit. The maximum
- * for all senders together is the largest default multicast and unicast windows. */
+/* On a path with a long RTT, a sender's window grows to several times rx_limit. If the application
+ * paused, that one sender could fill the queue. The messages of all senders would then be dropped,
+ * and a member that leaves would never retransmit its own. The bytes that a Neap member has queued
+ * beyond NEAP_RX_PER_SENDER are therefore "exempt": they do not count against the limit. The exempt
+ * bytes of all senders together are limited to the size of one multicast window and one unicast
+ * window at their largest default. */
 enum {
   MAX_EXEMPT = 2 * (NEAP_MAX_AUTO_WINDOW_BYTES + NEAP_MAX_AUTO_WINDOW_MESSAGES * MSG_OVERHEAD)
 };
@@ -34,7 +37,9 @@ enum {
  * guess: enough for a burst, and well below the timeouts of calls and RSVP sends. */
 enum { MAX_UNRELIABLE_DELAY_MS = 1000 };
 
-/* Further requests for inspection wait in their inboxes, whose size is limited. */
+/* An inspection is a call with which another member reads this one's settings or status. It
+ * normally bypasses the sender's inbox. Beyond this number, it waits in the inbox, so that rx_limit
+ * bounds the memory. */
 enum { MAX_QUEUED_INSPECTIONS = 256 };
 
 /* ---- Queue ---- */
@@ -146,7 +151,9 @@ void neap_delivery_add_call(struct neap_channel *channel, struct neap_call *call
 
 /* ---- Dequeuing ---- */
 
-/* Returns true if `entry` cannot be handed over yet, although no earlier entry is deferred. */
+/* Returns true if ordered delivery makes `entry` wait until the application has taken all
+ * deliverable messages and its callbacks have returned. If the stack stops asking for ordered
+ * delivery, the first entry after that must still wait for the ordered ones. */
 static bool must_wait(const struct neap_channel *channel, const struct neap_delivery *entry)
 {
   return (entry->is_ordered || channel->last_was_ordered) &&
@@ -164,7 +171,8 @@ void neap_channel_set_running(struct neap_channel *channel, uint32_t callbacks)
   if (is_deferred_due(channel)) mark_busy(channel);
 }
 
-/* Appends `entry` to the deferred list, and stores the application's notice of that in `notice`. */
+/* Appends `entry` to the deferred list. The application gets `notice` in its place: a
+ * delivery_deferred event for an event, or the inbox with a count of 0 for messages. */
 static void defer_entry(
   struct neap_channel *channel, struct neap_delivery *entry, struct neap_delivery *notice)
 {
@@ -229,6 +237,7 @@ bool neap_channel_next(struct neap_channel *channel, struct neap_delivery *entry
   }
   if (!channel->queue) {
     neap_link_remove(&channel->busy);
+    /* A leave may have been waiting for the deliveries that the time slice had postponed. */
     if (channel->leave_timer.armed) neap_channel_leave_now(channel);
     return false;
   }
@@ -263,7 +272,8 @@ static inline bool is_unreliable(const struct neap_msg *m)
   return m->flags & NEAP_NO_RELIABILITY && !neap_msg_is_reliable(m);
 }
 
-/* The stack must be open, which it is while an inbox has messages. */
+/* Recomputes stack->rx_space, the number of bytes that the reliable layers may still pass up. The
+ * stack must be open, which it is while an inbox has messages. */
 static inline void update_space(struct neap_channel *channel)
 {
   uint64_t counted =
@@ -283,8 +293,10 @@ static void update_exemption(struct neap_channel *channel, struct neap_inbox *in
 void neap_delivery_update_space(struct neap_channel *channel)
 {
   if (!channel->stack) return;
-  /* The messages of a flush follow their senders' multicasts. Unless every sender's window fits
-   * into the queue, a slow application would hold up each view change for the whole group. */
+  /* With virtual synchrony (a view with a transitional set), each view change needs a flush, whose
+   * messages arrive behind their senders' multicasts. If a full queue refused those multicasts, a
+   * slow application would hold up the view change for the whole group. The capacity is therefore
+   * rx_limit per member, so that every sender's window fits. */
   const struct neap_view *view = channel->stack->view;
   channel->rx_capacity = channel->rx_limit * (view && view->transitional ? view->count : 1);
   update_space(channel);
@@ -295,7 +307,8 @@ static void add_messages(struct neap_channel *channel, struct neap_inbox *inbox,
 {
   if (!count) return;
   if (!inbox->peer->self) channel->samples.totals.received += count;
-  /* raft has no window towards the application: it applies entries while the queue has space. */
+  /* With consensus, nothing is exempt. raft passes entries up for as long as the queue has space,
+   * so only that space limits it. */
   if (inbox->bytes > NEAP_RX_PER_SENDER && !channel->has_consensus &&
       neap_window_may_grow(channel->stack, inbox->peer))
     update_exemption(channel, inbox, UINT64_MAX);
@@ -311,8 +324,9 @@ static void add_messages(struct neap_channel *channel, struct neap_inbox *inbox,
   entry->is_ordered = channel->stack_is_ordered;
 }
 
-/* Takes ownership of a unicast with a call header and returns true, unless it must wait for the
- * sender's earlier messages. */
+/* Handles a unicast with a call header that need not wait for the sender's earlier messages: a
+ * reply, or a request for inspection. Returns true if it has taken ownership of `m`, or false if
+ * `m` belongs in the inbox. */
 static bool bypass_inbox(struct neap_channel *channel, struct neap_msg *m)
 {
   struct neap_correlator_many_hdr hdr = neap_calls_header(m);
@@ -344,11 +358,16 @@ void neap_delivery_add_batch(struct neap_stack_owner *owner, struct neap_batch *
       inbox = neap_delivery_inbox(channel, m->from);
       if (m->marks & NEAP_REPLAYED)
         inbox->highest_repeated = neap_max(inbox->highest_repeated, m->seqno);
-      m->marks &= (uint16_t)~NEAP_REPLAYED; /* The new state has replaced the first delivery. */
+      /* In the stack, NEAP_REPLAYED means that the message was passed up before. That delivery no
+       * longer matters, because a fetched state has replaced its effect. For the application, the
+       * mark means instead that the fetched state may already include the message. */
+      m->marks &= (uint16_t)~NEAP_REPLAYED;
       if (m->marks & NEAP_IN_DOUBT) m->marks |= NEAP_REPLAYED;
     }
     if (neap_msg_is_call(m) && m->to) {
-      add_messages(channel, inbox, count); /* A call ends after the messages before its reply. */
+      /* A reply can end a call, which adds an entry to the queue. The messages that arrived before
+       * the reply must precede that entry. */
+      add_messages(channel, inbox, count);
       count = 0;
       if (bypass_inbox(channel, m)) continue;
     }
@@ -367,7 +386,9 @@ void neap_delivery_add_batch(struct neap_stack_owner *owner, struct neap_batch *
     if (is_unreliable(m)) {
       channel->rx_unreliable += m->len + MSG_OVERHEAD;
       m->queued_at_ms = now_ms(channel);
-      neap_byte_counter_detach(m); /* A JGroups sender may have spent credits on it. */
+      /* A JGroups sender may have spent flow control credits on the message. Count it as processed
+       * now, so that the credits do not wait for the application. */
+      neap_byte_counter_detach(m);
     } else {
       inbox->bytes += m->len + MSG_OVERHEAD;
     }
@@ -421,7 +442,8 @@ static void drop_overdue(struct neap_channel *channel, struct neap_inbox *inbox)
 {
   while (inbox->deliverable && is_unreliable(inbox->first) &&
          now_ms(channel) - inbox->first->queued_at_ms >= MAX_UNRELIABLE_DELAY_MS) {
-    if (neap_msg_is_call(inbox->first)) break; /* The caller may have peeked at the request. */
+    /* Lua may have seen a request with neap_bind_inbox_peek(), and expect to take it next. */
+    if (neap_msg_is_call(inbox->first)) break;
     channel->rx_dropped++;
     neap_msg_free(take_deliverable(channel, inbox));
   }
@@ -475,6 +497,9 @@ static void discard_entry(struct neap_channel *channel, struct neap_delivery *en
   free(entry);
 }
 
+/* Discards the entries for messages and inspections, and the deferred list. With ordered delivery,
+ * also discards the views, block and unblock events, because the application must not see them
+ * without the messages that preceded them. The other entries stay in the queue. */
 static void discard_entries(struct neap_channel *channel)
 {
   bool after_ordered = channel->last_was_ordered || channel->deferred;

@@ -27,11 +27,11 @@ struct neap_sample {
   const char *help;  /* The description of the attribute. */
   const char *layer; /* The instance name of the layer; NULL for a metric of the channel. */
   const char *attr;  /* The name of the attribute, for example "sent". */
-  /* The alternative of a choice, or the value of a text parameter; otherwise NULL. */
+  /* The alternative of a choice, or the member's name in an _info sample; otherwise NULL. */
   const char *text;
   uint8_t kind;                           /* enum neap_attr_kind */
   double value;                           /* Durations are in seconds. */
-  const struct neap_histogram *histogram; /* Of which `value` is the moving average, or NULL. */
+  const struct neap_histogram *histogram; /* Or NULL. If set, `value` is its moving average. */
 };
 
 /* Converts the value of a numeric or boolean attribute. Durations are in seconds, and a keyword

@@ -19,7 +19,8 @@
 enum { TEXT_SIZE = 256 };
 
 /* Context for reading a layer's parameters as if the changes in `set` had been applied. A
- * group-wide change that awaits its commit (stack->prepared) also counts as applied. */
+ * group-wide change is first prepared at each member and then committed. One that is between these
+ * steps (stack->prepared) also counts as applied. */
 struct planned {
   const struct neap_layer *layer;
   const struct neap_set *set;
@@ -210,6 +211,7 @@ void neap_stack_restore_settings(struct neap_stack *stack)
     for (const struct neap_attr *attr = layer->class->attrs; attr && attr->kind; attr++) {
       struct neap_assignment local = neap_assignment_get(layer, attr, NEAP_SCOPE_LOCAL);
       if (!local.origin) continue;
+      /* A group setting was in force instead of this local assignment, so forget the assignment. */
       if (neap_assignment_resolve(layer, attr, NULL).scope != NEAP_SCOPE_LOCAL) {
         neap_assignment_put(layer, attr, &(struct neap_assignment){.scope = NEAP_SCOPE_LOCAL});
         continue;
@@ -240,6 +242,8 @@ static void free_entry(struct neap_journal_entry *entry)
 void neap_journal_start_set(struct neap_journal *journal, uint64_t epoch, bool is_edit)
 {
   const struct neap_journal_entry *last = neap_journal_at(journal, journal->written - 1);
+  /* An edit is a change of layers, and only its entries have an `inverse`. The parameters and the
+   * edits of one group-wide change have the same epoch, and share one set. */
   bool follows_edit = last && last->inverse;
   if (!epoch || !last || last->epoch != epoch || follows_edit == is_edit) journal->sets++;
 }

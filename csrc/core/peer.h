@@ -31,16 +31,18 @@ enum { NEAP_NO_RANK = -1 };
 struct neap_layer;
 struct neap_stack;
 
-/* When data last moved between this member and a peer, in the reliable multicasts or unicasts; 0 if
- * it never has. A request or its answer can wait behind any amount of such data. A timeout that
- * waits for the peer therefore counts from the progress of the streams that carry them.
+/* When reliable data last moved between this member and a peer, or 0 if it never has. A peer has
+ * one record for multicasts and one for unicasts. A request or its answer can be queued behind any
+ * amount of such data, so a timeout for the answer is measured from the latest progress, and not
+ * from the time of the request.
  *
  * Heartbeats, duplicates, empty messages and messages that a full application queue refuses do not
  * advance received_at. A stuck peer stops advancing sent_at once the send windows are full. */
 struct neap_progress {
   uint64_t received_at; /* A new message or fragment from the peer arrived, in any order. */
-  /* Further data was waiting, and the peer received or acked more, or answered a probe while the
-   * pacer held the data back for another reason. */
+  /* This member had more data to send, and the peer received or acked further data. Its answer to a
+   * congestion probe also counts while the pacer holds the data back for another receiver, whose
+   * own answer is overdue. */
   uint64_t sent_at;
 };
 
@@ -55,9 +57,14 @@ struct neap_peer {
   bool self;           /* True for the local member. */
   bool is_placeholder; /* Stands for a name whose address is unknown; see core/names.h. */
   bool was_member;     /* Private to peer.c: the peer was in a view at the last collection. */
-  /* How the peer first entered a view of this stack; see neap_view_note_arrivals. */
+  /* This member saw the peer join, rather than finding it in its first view or in a merge. Also
+   * true for the local member. */
   bool was_admitted;
-  bool is_foreign; /* It belongs to another installation, so a namesake takes precedence. */
+  /* Set by raft if the peer belongs to another raft cluster. If another peer has the same name, the
+   * name then stands for that one. */
+  bool is_foreign;
+  /* Numbers the peers from 1, in the order in which they entered this stack's views. 0 if the peer
+   * has never been in one, or only through a merge. See neap_peer_is_newer(). */
   uint64_t arrival;
   /* For the log: why the peer is expected to leave the view. Owned; NULL if unknown. */
   char *departure;
@@ -67,33 +74,41 @@ struct neap_peer {
    * `tcp` also sets it while a frame arrives slowly. */
   uint64_t alive_at;
   struct neap_progress mcast_progress, ucast_progress; /* Set by the layers that move the data. */
-  /* Measured by a pacer, in ns, or 0: the round trip without queues, the same with the retries
-   * that loss requires, and the recent maximum with both queues and retries. */
+  /* Round-trip times in ns, or 0 until a pacer has measured them. `base_rtt` excludes the time in
+   * queues. `base_reply_time` adds the retries that packet loss requires. `reply_time` is the
+   * recent maximum, with both queues and retries. */
   uint64_t base_rtt, base_reply_time, reply_time;
   /* When a stall of `tcp` on the way to the peer last ended, or 0. Not authenticated. */
   uint64_t resumed_at;
-  /* When the peer's transport last answered a ping of fd_all because it lacks that layer, or 0. */
+  /* If the peer's stack has no fd_all, its transport answers that layer's pings. This is the time
+   * of the last such answer, or 0. */
   uint64_t transport_replied_at;
-  /* For a JGroups member, see wire/compat.h: the sets of protocols that it was seen to use and that
-   * caused a warning, and the id of one that rules out a common group, or 0. */
+  /* For a JGroups member; see wire/compat.h. Bit sets of the protocols whose headers it has sent,
+   * and of those that a warning has reported. `mismatch` is the id of a protocol in its stack that
+   * prevents a common group with this member, or 0. */
   uint64_t protocols_seen, protocols_reported;
   uint16_t mismatch;
-  bool has_other_stack; /* It has this protocol version, but its address shows other layers. */
+  bool has_other_stack; /* Same protocol version, but its address has another stack hash. */
   bool incompatibility_reported; /* A warning has said that it has another version or stack. */
   char *stack_difference;        /* Owned; explains how its layers differ. NULL if unknown. */
   uint16_t metadata_len;
   char *metadata; /* Owned; NULL if there is none or it is unknown. See neap_peer_metadata(). */
-  /* The last known one, or zeroed; for views. The transport sends to the address in its cache. */
+  /* The peer's last known physical address, or zeroed. It is for display in views; the transport
+   * sends to the address in its own cache. */
   struct neap_addr physical_addr;
 
   /* The remaining fields belong to the channel. */
   /* A reply to the peer may be waiting at the gate, and another unicast has passed it; see
    * channel/serve.c. */
   bool has_blocked_reply, reply_was_overtaken;
-  bool name_reported;   /* A warning has said that a newer member has the same name. */
-  int8_t sent_loss;     /* NEAP_RESET or NEAP_SPLIT until flush_sent has reported it; or 0. */
-  bool missed_mcasts;   /* Like NEAP_SPLIT there, until a flush_sent to all has reported it. */
-  uint64_t shadowed_at; /* When that member appeared, or 0. */
+  bool name_reported; /* A warning has said that a newer member has the same name. */
+  /* Why unconfirmed messages to the peer may have been lost: NEAP_RESET after a connection reset,
+   * NEAP_SPLIT after a merge, or 0. The next flush_sent that covers the peer reports it. */
+  int8_t sent_loss;
+  /* The peer may have missed multicasts before a merge. Unlike sent_loss, this stays set until a
+   * flush_sent to all members has reported it. */
+  bool missed_mcasts;
+  uint64_t shadowed_at; /* When a newer member with the same name appeared, or 0. */
   /* The application's unicasts to the peer, and how many of them flush_sent has confirmed. */
   uint64_t unicasts_sent, unicasts_confirmed;
 };
@@ -131,9 +146,10 @@ static inline uint64_t neap_progress_at(struct neap_progress progress)
   return progress.received_at > progress.sent_at ? progress.received_at : progress.sent_at;
 }
 
-/* Returns the time by which this member's multicasts or unicasts to `peer` should have shown
- * further progress, or 0 if they have shown none. None shows while a flight is being repaired and
- * confirmed. At 20 % loss, the unluckiest of a thousand packets needs about five round trips. */
+/* Returns the time by which this member's multicasts or unicasts to `peer` should have made further
+ * progress, or 0 if they have never made any. While lost packets are being retransmitted and acked,
+ * no progress is visible, so the result allows several round trips. At 20 % loss, the unluckiest of
+ * a thousand packets needs about five. */
 static inline uint64_t neap_progress_due(const struct neap_peer *peer, bool is_multicast)
 {
   const unsigned round_trips = 8;
@@ -143,15 +159,16 @@ static inline uint64_t neap_progress_due(const struct neap_peer *peer, bool is_m
 
 /* How far an outgoing message has come on its way to one member. */
 struct neap_transit {
-  uint64_t position; /* The seqno that the member had processed at the last look for progress. */
-  bool was_reached;  /* The message has arrived, so that further data is no progress for it. */
+  uint64_t position; /* The seqno that the member had acked at the last neap_transit_update(). */
+  bool was_reached;  /* The message has arrived, so later data no longer counts as its progress. */
 };
 
 struct neap_get_send_status_event;
 
-/* Updates `t`, and returns the latest progress of the message `seqno` (0 if unknown) towards
- * `peer`, or 0. Until it arrives, any data of its stream counts; with `until_acked`, until it is
- * acked. After that, only the processing of earlier messages does. */
+/* Updates `t`, and returns the time from which a timeout for the outgoing message `seqno` should
+ * count, or 0 if the message has made no progress towards `peer`. `seqno` is 0 if it is not known.
+ * Until the message has arrived (with `until_acked`, until it is acked), any data that moves in its
+ * stream is progress, as in neap_progress_due(). After that, only acks for earlier messages are. */
 uint64_t neap_transit_update(struct neap_transit *t, const struct neap_peer *peer, uint64_t seqno,
   const struct neap_get_send_status_event *status, bool until_acked);
 
@@ -183,7 +200,8 @@ void neap_peers_note_jgroups(struct neap_stack *stack);
  * also need such a multicast, and could never get past it. */
 bool neap_peers_heard_jgroups(const struct neap_stack *stack);
 
-/* Returns true if a compatible Neap member has been heard, for which `layer` has no state. */
+/* Returns true if a packet has arrived from a compatible Neap member for which `layer` has no
+ * per-peer state yet. */
 bool neap_peers_heard_stranger(const struct neap_layer *layer);
 
 /* Adds a reference and returns `peer`, which may be NULL. */

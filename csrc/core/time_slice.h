@@ -19,7 +19,7 @@ struct neap_time_slice {
   bool expired;
 };
 
-/* Allows deliveries again. */
+/* Allows deliveries again. The next one starts a new slice. */
 static inline void neap_time_slice_reset(struct neap_time_slice *slice, uint64_t (*clock)(void))
 {
   *slice = (struct neap_time_slice){.clock = clock, .countdown = 1};

@@ -130,12 +130,12 @@ void neap_sim_rules_free(struct sim *sim)
  *
  *     [header, count 1][A]   [header, count 1][copy of B]   [header, count 2][B][C]
  *
- * One rule fires per message, the oldest first, but a message that has been duplicated can also be
- * delayed. An undecodable packet is treated as one message without headers. An undecodable tail
+ * Only the oldest rule that fires applies to a message, except that a duplicated message can also
+ * be delayed. An undecodable packet is treated as one message without headers. An undecodable tail
  * stays with the messages that arrive on time.
  *
- * The parts of a sealed packet are sealed again by its sender. An injected packet has no sender
- * that could vouch for it, so if it is sealed, it counts as undecodable. */
+ * If the packet was sealed (encrypted), each new packet is sealed again with the sender's sealer. A
+ * packet that a test has injected has no sealer, so if it is sealed, it counts as undecodable. */
 
 struct rewrite {
   struct sim *sim;
@@ -149,9 +149,11 @@ struct rewrite {
    * delay. NULL until a rule removes the first message. */
   struct neap_slab *slab;
   struct neap_writer w;
-  uint32_t kept;    /* Messages written to `slab`. */
-  bool split_off;   /* A delayed or duplicated message was scheduled as a separate packet. */
-  bool copies_each; /* The link duplicates the packet, which is a bundle. */
+  uint32_t kept;  /* Messages written to `slab`. */
+  bool split_off; /* A delayed or duplicated message was scheduled as a separate packet. */
+  /* The simulated link duplicates this packet, but must not reorder. A copy of the whole packet
+   * would repeat its first message after its last, so each message is copied separately. */
+  bool copies_each;
 };
 
 static size_t bytes_between(const uint8_t *from, const uint8_t *to)
@@ -188,7 +190,8 @@ static void finish_packet(struct sim *sim, struct packet *packet, const struct d
   packet->modified = true;
 }
 
-/* Schedules the current message as a packet of its own. `rule` is NULL for the link's copy. */
+/* Schedules the current message as a packet of its own, or holds it if `rule` says so. `rule` is
+ * NULL if the link has duplicated the message (see copies_each). */
 static void schedule_separately(struct rewrite *s, const struct rule *rule)
 {
   struct packet alone = *s->packet;
@@ -219,8 +222,9 @@ static void begin_rewrite(struct rewrite *s)
   s->kept = s->examined;
 }
 
-/* Schedules a copy of the current message. If it has no delay, the earlier messages go first. A TCP
- * frame stays whole, because it is delivered at once, before any scheduled packet. */
+/* Schedules a copy of the current message. A copy without a delay must not overtake the earlier
+ * messages of the packet, so those are first scheduled as a packet of their own. A TCP frame is not
+ * split, because it is delivered at once, before any scheduled packet. */
 static void schedule_copy(struct rewrite *s, const struct rule *rule)
 {
   uint32_t earlier = s->slab ? s->kept : s->examined;
@@ -268,7 +272,8 @@ enum rule_verdict neap_sim_apply_rules(
       (!s.decoder.is_sealed || packet->sealer)) {
     end = s.decoder.packet.r.end;
     uint32_t count = s.decoder.list ? (uint32_t)s.decoder.packet.left : 1;
-    /* The receiver discards the whole copy of a sealed packet, so that cannot reorder. */
+    /* The receiver discards a repeated sealed packet as a whole, so such a copy cannot reorder
+     * messages and need not be split. */
     s.copies_each = copy_at && count > 1 && !s.decoder.is_sealed;
     if (s.copies_each) *copy_at = 0;
     for (const struct neap_msg *m; (m = neap_sim_decode_next(sim, &s.decoder));)

@@ -11,7 +11,7 @@ NEAP_HEADER_ACCESSORS(neap_check_frag_hdr, 0);
 
 struct check_frag {
   struct neap_layer layer;
-  uint64_t marked, checked; /* counters */
+  uint64_t marked, checked;
   struct neap_checker checker;
 };
 

@@ -10,9 +10,11 @@
  * and delivery pauses from REQUESTED on. In the other modes, BLOCKED precedes REQUESTED while a
  * flush is in progress.
  *
- * AWAIT_VIEW is used if the provider has a newer view, and CLOSING in barrier mode. INSTALLING
- * begins when END has arrived, all multicasts to be redelivered have arrived, and the application
- * has processed the messages that preceded the transfer.
+ * AWAIT_VIEW is used if the provider has a newer view, and CLOSING in barrier mode. DRAINING lets
+ * the application process multicasts that the state may lack, and finish its running services (the
+ * handlers of calls from other members). REWIND asks nakack to redeliver the multicasts after the
+ * provider's start digest. INSTALLING begins when END has arrived, all multicasts to be redelivered
+ * have arrived, and the application has processed the messages that preceded the transfer.
  *
  * The last condition avoids a deadlock. A message callback may be blocked in a send, because the
  * multicasts buffered for the transfer fill the send window. The transfer must then remain
@@ -25,8 +27,9 @@
  * candidate. The transfer fails when none is left, unless the last one refused only temporarily.
  * The application can cancel at any step.
  *
- * A provider is also skipped if its link with the requester stays silent. Unless that link
- * recovers, gms excludes one of its ends. If that is the requester, an unfinished transfer fails.
+ * A provider is also skipped if the failure detector keeps reporting that its link with the
+ * requester is silent. Unless that link recovers, gms excludes one of the two members. If gms
+ * excludes the requester, an unfinished transfer fails.
  *
  * Invariants: `provider` is set in all steps but IDLE; `rewound` is set exactly in READING and
  * INSTALLING, except in mode flush; multicasts are buffered only while `rewound` is set. */
@@ -77,9 +80,11 @@ static bool in_state(struct requester *r, struct neap_msg *m)
 {
   struct state_peer *p = neap_peer_state_find(r->layer, m->from);
   if (!p || !p->filtering) return false;
+  /* A JGroups digest can end between two fragments. The state then lacks the whole message. */
   uint64_t seqno = p->start_may_split ? neap_msg_last_seqno(m) : m->seqno;
   if (!neap_seqno_after(seqno, p->start_seqno)) {
     r->shared->metrics.skipped++;
+    /* The application will never see this request, but its caller waits. Let the channel answer. */
     if (m->present & NEAP_CALL_HEADERS && !(m->marks & NEAP_REPLAYED))
       state_notify(r->shared, NEAP_EVENT(request_skipped, .msg = neap_msg_clone(m)));
     return true;
@@ -249,6 +254,8 @@ static void set_waiting_for(struct requester *r, const void *reason, size_t len)
   state_notify(r->shared, event);
 }
 
+/* True if the transfer waits for a service that is running at this member. In the earlier steps,
+ * `waiting_for` describes a service at the provider instead. */
 static bool awaits_own_service(const struct requester *r)
 {
   return *r->waiting_for && (r->begin_sent || r->step == FETCH_DRAINING);
@@ -402,7 +409,7 @@ void state_fetch_fail_over(struct requester *r, int code, const char *reason)
   p->declined = true;
   if (code == NEAP_RESET || (!r->fixed_provider && first_candidate(r)))
     restart(r, reason, code);
-  else if (awaits_own_service(r)) /* The provider has lost patience with this member. */
+  else if (awaits_own_service(r)) /* The delay was this member's, so report its cause. */
     fail(r, NEAP_TIMEOUT, r->waiting_for);
   else
     fail(r, code, reason);
@@ -430,10 +437,12 @@ static void record_progress(struct requester *r)
   renew_barrier(r);
 }
 
-/* Returns the time for which neither the transfer nor anything ahead of it has advanced. */
+/* Returns how long the transfer has been stuck. Its messages can be queued behind other unicasts or
+ * a flush, so the progress of those counts as progress of the transfer. */
 static uint64_t idle_time(const struct requester *r)
 {
-  /* If the provider cannot send STALLED, its other unicasts could prolong the wait for ever. */
+  /* A provider whose application is stuck says so with STALLED, after which other traffic no longer
+   * counts. A JGroups provider cannot, so its other unicasts would prolong the wait for ever. */
   bool may_be_delayed =
     !r->provider_has_stalled && !r->end_received && peer_can(r->provider, USE_EXTENSION);
   uint64_t delayed_at = may_be_delayed ? state_delayed_at(r->shared, r->provider) : 0;
@@ -448,7 +457,9 @@ bool state_fetch_awaits_application(const struct requester *r)
          awaits_own_service(r);
 }
 
-/* Notes for which local service the rewind or the answer to state_begin must wait. */
+/* Called when the channel reports that the transfer must wait for a service that is running at this
+ * member. `reason` names the service, and is empty when the wait has ended. Such a wait delays the
+ * rewind, or the application's answer to state_begin. */
 void state_fetch_on_waiting(struct requester *r, const char *reason)
 {
   snprintf(r->own_service, sizeof r->own_service, "%s", reason);
@@ -511,8 +522,9 @@ static bool lists_link(const struct requester *r, const struct neap_silent_links
   return report->peer == peer && neap_member_list_contains(report->members, neap_self(r->layer));
 }
 
-/* Turns to another provider if the transfer is stuck and the link with the current one stays
- * silent. */
+/* Handles the failure detector's list of the members that do not answer one member's pings.
+ * Switches to another provider if the transfer is stuck and the link with the current one stays on
+ * that list. "The timeout" below is that of the failure detector. */
 void state_fetch_on_silent_links(struct requester *r, const struct neap_silent_links_event *report)
 {
   const struct neap_view *view = r->layer->view;
@@ -521,16 +533,18 @@ void state_fetch_on_silent_links(struct requester *r, const struct neap_silent_l
   bool involves_self = report->peer->self
                          ? report->members->count > 0
                          : neap_member_list_contains(report->members, neap_self(r->layer));
-  /* Reports are repeated several times within this period. */
+  /* While a link stays silent, the report is repeated several times within half a timeout. */
   if (involves_self) r->silent_link_until = now + report->timeout / 2;
   if (!lists_link(r, report, r->provider)) return;
-  /* Over TCP, the provider's reports can end half a timeout before this member's begin. */
+  /* A long pause between reports starts a new outage. It must be well over half a timeout, because
+   * over TCP the provider's reports can end that long before this member's begin. */
   if (!r->outage.reported_at || now - r->outage.reported_at > report->timeout / 4 * 3)
     r->outage.first_reported_at = now;
   r->outage.reported_at = now;
-  /* Reports begin after a quarter of the timeout without an answer, and a link is bad one timeout
-   * later. Half of that outlasts an outage of three quarters of the timeout, and leaves the other
-   * half for a new transfer. */
+  /* Reports begin after a quarter of the timeout without an answer. One timeout later, the link
+   * counts as failed, and gms excludes one of its ends. Wait for half of that time. The transfer
+   * then survives an outage of three quarters of the timeout, and the other half remains for a
+   * transfer from another provider. */
   if (now - r->outage.first_reported_at < report->timeout / 2) return;
   /* A congested link can lose pings and still carry the state. */
   if (r->fixed_provider || state_fetch_awaits_application(r) || idle_time(r) < report->timeout / 4)
@@ -598,8 +612,11 @@ static void rewind_streams(struct requester *r)
                               .digest = neap_digest_ref(state_jgroups_redelivery_start(r))));
 }
 
-/* Counts the unprocessed multicasts that the start digest covers although the state may lack them.
- * With virtual synchrony, those belong to earlier views, which precede the state anyway. */
+/* Returns how many multicasts the application must still process before the rewind. The start
+ * digest can cover multicasts that the state lacks, because they preceded a join or a merge
+ * (missed_seqno). After the rewind they would be dropped as part of the state. With virtual
+ * synchrony they belong to earlier views, which the application processes before the state
+ * anyway. */
 static uint64_t count_undrained(struct requester *r)
 {
   if (state_has_virtual_synchrony(r->layer->view)) return 0;
@@ -630,7 +647,8 @@ static void prepare_rewind(struct requester *r)
   } else if (local_view < r->provider_view) {
     r->step = FETCH_AWAIT_VIEW;
     neap_event_down(r->layer, &NEAP_EVENT(fetch_view, .peer = neap_peer_ref(r->provider)));
-  } else if (r->undrained || *r->own_service) { /* The service may need further multicasts. */
+  } else if (r->undrained || *r->own_service) {
+    /* A running service may be waiting for a multicast, which the rewind would buffer. */
     if (r->step != FETCH_DRAINING) set_waiting_for(r, r->own_service, strlen(r->own_service));
     r->step = FETCH_DRAINING;
     neap_timer_start(r->layer, &r->drain_timer, DRAIN_POLL_INTERVAL);
@@ -683,7 +701,8 @@ bool state_fetch_needs_pause(const struct requester *r)
 {
   if (r->mode == STATE_FLUSH)
     return r->step >= FETCH_REQUESTED && r->shared->pause.delivered_view == r->provider_view;
-  /* It is too late to restart, and the next view must not overtake the buffered multicasts. */
+  /* A flush has begun while the application installs the state. It is too late to restart the
+   * transfer, so pause, or the next view would overtake the buffered multicasts. */
   return r->step == FETCH_INSTALLING && r->shared->pause.app_blocked;
 }
 
@@ -710,8 +729,9 @@ void state_fetch_on_flush(struct requester *r)
     restart(r, "a flush interrupted the state transfer", NEAP_RESET);
 }
 
-/* Starts the pause if the new view carries the current request. If it carries an abandoned one,
- * cancels that again, because the provider may have been unreachable the first time. */
+/* In mode flush, a request travels as an annotation of a view. If the new view carries the current
+ * request, moves to REQUESTED, which pauses delivery. If it carries a request that this member has
+ * abandoned, sends CANCEL again, because the provider may have been unreachable the first time. */
 static void find_own_request(struct requester *r)
 {
   for (const struct neap_annotation *a = r->layer->view->annotations; a; a = a->next) {
@@ -788,8 +808,9 @@ static void on_redelivery_begun(struct requester *r)
   begin_reading(r);
 }
 
-/* Handles DIGEST in mode flush. The two members can have found the request in different views, if
- * they were separated in between. */
+/* Handles DIGEST in mode flush, which names the view in which the provider read its state. If the
+ * two members were separated for a while, they may have found the request in different views. The
+ * state then does not match what this member has delivered, so the transfer restarts. */
 static void on_state_read(struct requester *r, const struct neap_state_ext_hdr *hdr)
 {
   if (!state_fetch_needs_pause(r) || hdr->mode != STATE_FLUSH || hdr->view != r->provider_view) {
@@ -800,7 +821,8 @@ static void on_state_read(struct requester *r, const struct neap_state_ext_hdr *
   begin_reading(r);
 }
 
-/* Asks the provider to renew its hold. */
+/* Sends RENEW if that is due. The provider's hold, which keeps the senders from purging the
+ * multicasts that this member still needs, would otherwise expire after hold_timeout. */
 static void renew_hold(struct requester *r)
 {
   uint64_t now = neap_now(r->layer);
@@ -851,6 +873,7 @@ void state_fetch_on_replay_status(struct requester *r, const struct neap_replay_
 void state_fetch_on_consumed(struct requester *r, const struct neap_state_consumed_event *event)
 {
   if (!r->begin_sent || event->request_id != r->request_id) return;
+  /* A count of 0 means that the application has processed the earlier messages. */
   if (!event->bytes) {
     struct neap_msg *m;
     r->app_ready = true;
@@ -1036,7 +1059,6 @@ void state_fetch_close(struct requester *r)
   neap_peer_unref(r->provider);
 }
 
-/* Asserts the role's invariants. */
 void state_fetch_check(const struct requester *r)
 {
   const struct state_peer *p;

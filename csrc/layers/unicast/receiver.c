@@ -4,16 +4,18 @@
  *     -------+----------------+--[ ][8][ ][10]
  *             being processed    buffered or missing
  *
- * Messages are passed up in order, each with a receipt. A message is applied once it and everything
- * derived from it have been freed.
+ * Messages are passed up in order, each with a receipt; `hd` is the highest seqno that has been
+ * passed up in order. A message is applied once it and everything derived from it have been freed.
  *
  * reliable/repair.h decides when to send a NAK, and what to drop if the application's queue is
  * full.
  *
- * Acks carry the applied seqno. They are delayed by ack_delay, or in nak mode by stable_interval,
- * unless a threshold is reached, a MODE message was applied or the sender has asked for one.
+ * Acks carry the applied seqno. They are delayed by ack_delay, or in nak mode by stable_interval.
+ * An ack goes out at once if a threshold is reached, if the sender has asked for one, or if a MODE
+ * message (which announces ack mode or nak mode) was applied.
  *
- * Acks, NAKs and reports describe the peer's data, so they overtake this member's in a TCP queue.
+ * Acks, NAKs and the answers to congestion probes are marked NEAP_EXPEDITED. The peer's data waits
+ * for them, so they overtake this member's own data in a TCP send queue.
  *
  * Invariant: no buffered seqno exceeds highest_known. */
 
@@ -166,6 +168,9 @@ void neap_unicast_on_data(
   uint16_t conn = (uint16_t)hdr->conn;
   uint64_t seqno = hdr->seqno;
   bool first = hdr->first;
+  /* In a stack with names instead of views, the message may come from an old address of a member
+   * that has restarted. Drop data until a challenge has shown that the address is current (link.c).
+   * The challenge itself is a MODE message, so those must pass. */
   if (uses_link(p->peer) && !p->is_current_address) {
     neap_unicast_challenge(u, p->peer);
     if (!neap_unicast_is_mode(u, m)) {
@@ -177,7 +182,8 @@ void neap_unicast_on_data(
   p->in.gaps.received_size += neap_pacer_size(neap_pacer_len(&p->pacer, m), 1);
   in->last_used = neap_now(&u->layer);
   in->nak_deadline = in->last_used + u->params.max_retransmit_time;
-  if (!p->is_member) neap_gaps_update(&in->gaps); /* The previous deadline may have passed. */
+  /* NAKs to a non-member stop at nak_deadline. It has just been extended, so resume them. */
+  if (!p->is_member) neap_gaps_update(&in->gaps);
   if (!is_current_conn(in, conn) && neap_unicast_is_stale_conn(in, conn)) {
     u->metrics.stale++;
     neap_msg_free(m);
@@ -262,7 +268,8 @@ static struct neap_msg *new_nak(struct neap_gaps *gaps, const struct neap_checkp
   return m;
 }
 
-/* A message beyond the receive window would be dropped on arrival. */
+/* Returns the highest seqno that a NAK may request. A message beyond the receive window would be
+ * dropped on arrival. Nothing is requested from a non-member that is probably gone. */
 static uint64_t max_requestable(const struct neap_gaps *gaps)
 {
   const struct unicast *u = (const struct unicast *)gaps->repair->layer;
@@ -373,8 +380,10 @@ void neap_unicast_on_applied(struct unicast *u, struct peer *p)
   struct recv_conn *in = &p->in;
   bool urgent = in->ack_at_seqno && !neap_seqno_after(in->ack_at_seqno, in->receipts->applied);
   if (in->receipts->applied != in->highest_acked) {
-    /* The ack would otherwise inherit the class of the whole turn. A foreground ack that arrives
-     * together with a periodic message would then cause another foreground ack, and so on. */
+    /* An ack for background messages, such as heartbeats, must be background too, even if this turn
+     * also does foreground work. Otherwise a foreground ack that arrives together with a periodic
+     * message would cause another foreground ack, and so on, and the simulator would never find the
+     * group idle. */
     struct neap_world *world = neap_world_of(&u->layer);
     bool was_background = world->background;
     if (!neap_seqno_after(in->last_foreground, in->highest_acked)) world->background = true;
