@@ -1,12 +1,13 @@
 -- The samples of a member's metrics (csrc/channel/samples.h), and stack:effect, which compares the
 -- periods before and after a change.
 --
--- A period ends at the neighbouring change of a setting or of the view's members, or after
--- MAX_PERIOD. Time without messages at its far end is left out, so that a load which has only just
--- started or has ended is not diluted.
+-- Each period extends from the change to the nearest other change of a setting or of the view's
+-- members, but for at most MAX_PERIOD. Idle time at the end that is away from the change is left
+-- out. It would otherwise lower the rates of a load that started shortly before the change, or
+-- ended soon after it.
 --
--- All measures are those of one member. Acks are counted where they relate to messages: those that
--- arrive against the messages sent, and those that are sent against the messages received.
+-- All measures are those of one member. The acks that it receives are divided by the messages that
+-- it has sent, and the acks that it sends by the messages that it has received.
 
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
@@ -20,7 +21,7 @@ local reconfig = require "neap.channel.reconfig"
 local effect = {}
 
 local MAX_PERIOD = 30e9 -- In ns. It is longer than a stability round at the default interval.
--- A shorter period, in ns, says nothing. Changes that are this close together count as one.
+-- In ns. A shorter period is not measured, and changes that are closer together count as one.
 local MIN_PERIOD = 100e6
 
 local TOTALS = { "time", "set", "sent", "received", "packets", "acks_sent", "acks_received",
@@ -121,6 +122,8 @@ local function find_period(samples, at, step)
       and samples[a].blocked_time == samples[b].blocked_time
   end
   local function is_other_view(i) return samples[i].view_changes ~= samples[at].view_changes end
+  -- `far` moves away from the change, one sample at a time. `near` is the end at the change; it
+  -- moves past other changes that are within MIN_PERIOD.
   local near, far, view = at, at, nil
   while samples[far + step] do
     view = is_other_view(math.min(far, far + step)) and samples[far]
@@ -129,6 +132,7 @@ local function find_period(samples, at, step)
     if is_change(far) and distance(far, near) >= MIN_PERIOD then break end
     if is_change(far) then near = far end
   end
+  -- Trim the idle time at the far end, unless the whole period is idle.
   while not is_idle(near, far) and is_idle(far - step, far)
     and distance(far - step, near) >= MIN_PERIOD do
     far = far - step

@@ -1,5 +1,7 @@
 -- The sources of a member's settings: the stack files that it has loaded, their inputs, and its
--- join options. Other members can ask for a report, which has neither inputs nor secrets.
+-- join options. The inputs of a file are what it has read from the host, such as environment
+-- variables (stack/host.lua). A "configuration" is a stack's layers and values as plain data
+-- (stack/config.lua). Other members can ask for a report, which has neither inputs nor secrets.
 
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
@@ -13,8 +15,9 @@ local sources = {}
 
 local MAX_LOADED = 16 -- Files that a member remembers for stack:save. The value is a guess.
 
---- Returns the stacks that a member has joined with, applied or saved over, without the join option
---- `with`. The first is the one of the join, as it was last loaded.
+--- Returns the stacks that a member has joined with, applied, or overwritten with stack:save. The
+--- overrides of the join option `with` are not included. The first item is the stack of the join,
+--- in the version that was loaded last.
 ---@param channel neap.Channel
 ---@return neap.StackDescription[] descriptions
 function sources.loaded(channel)
@@ -22,6 +25,7 @@ function sources.loaded(channel)
   if not private.loaded then
     local joined = private.description.is_override and private.description.base
       or private.description
+    -- `unchecked` is the description before checker layers were added to it automatically.
     private.loaded, private.inputs = { joined.unchecked or joined }, keys.copy(joined.inputs)
   end
   return private.loaded
@@ -38,7 +42,7 @@ function sources.remember(channel, description)
   if not description.path then return end
   for index, old in ipairs(loaded) do
     if old.path and fs.real_path(old.path) == fs.real_path(description.path) then
-      description.path, description.source = old.path, old.source -- These may name a link.
+      description.path, description.source = old.path, old.source -- Keep a symlink's name.
       loaded[index] = description
       return
     end
@@ -70,7 +74,7 @@ local function remove_secrets(values)
   end
 end
 
---- Like sources.report, for another member.
+--- Returns sources.report without the secret values, as the answer to another member's request.
 ---@param channel neap.Channel
 ---@return table member
 function sources.answer(channel)
@@ -114,8 +118,8 @@ function sources.is_report(reply)
     and is_map_of(is_values, reply.with) and type(reply.incarnation) == "number"
 end
 
---- Returns the configuration of a stack with a member's join options. Each layer also has
---- `in_file`, which is the layer without them.
+--- Returns the configuration of `description`, with the member's join option `with` applied. Each
+--- layer also has `in_file.values`, which are its values without that option.
 ---@param member table from sources.report
 ---@param description neap.StackDescription
 ---@return table[] configuration
@@ -137,7 +141,7 @@ end
 ---@return table[] configuration as from sources.configure
 ---@return neap.StackDescription description without the member's join options
 function sources.evaluate(channel, source)
-  sources.loaded(channel)
+  sources.loaded(channel) -- Initializes `inputs`.
   local description = host.substitute(channel[PRIVATE].inputs, stacks.describe, source)
   local member = sources.report(channel)
   local layers, with = sources.configure(member, description), {}

@@ -1,4 +1,5 @@
--- Declarations of `list` and `map` header fields; see csrc/schema/items.h.
+-- Checks the `list` and `map` header fields that a Lua layer declares, and converts their item
+-- types to the text that the C codec parses; see csrc/schema/items.h.
 
 local C = require "neap.base.cdef"
 local errors = require "neap.base.errors"
@@ -26,6 +27,7 @@ local function check_type(what, name)
     tostring(name), suggest.nearest(tostring(name), TYPE_NAMES), items.VALUE_HINT)
 end
 
+-- Returns the text for a type name, or for a record (a list of fields), such as "member:addr,n:u8".
 local function value_text(what, value)
   if type(value) ~= "table" then return check_type(what, value) end
   if #value == 0 or #value > MAX_RECORD_FIELDS then

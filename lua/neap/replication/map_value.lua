@@ -1,7 +1,8 @@
--- The keys, values and watchers of both kinds of map.
+-- The keys, values and watchers of eventual maps and linearizable maps.
 --
--- A map keeps a value in its canonical serialized form, followed by a tag (byte_map.lua). Equal
--- values therefore have equal bytes before the tag, and every reader gets a copy of its own.
+-- A map keeps each value serialized, so every reader gets a copy of its own. The serialization is
+-- canonical: equal values have equal bytes. A short tag follows those bytes, to keep LuaJIT's
+-- hashes of similar long strings apart (byte_map.lua).
 
 local ByteMap = require "neap.replication.byte_map"
 local C = require "neap.base.cdef"
@@ -25,7 +26,7 @@ function map_value.check_present(value)
   if type(value) == "nil" then errors.raise "put: the value must not be nil; use remove" end
 end
 
---- Serializes a value, or raises a usage error. The send limits its size.
+--- Serializes a value, or raises a usage error. The size is checked only when the value is sent.
 ---@param name string names the value in the error
 ---@param make_tag? fun(bytes: lightuserdata, len: integer): string see serialize.write
 ---@return string|false bytes false for nil

@@ -20,6 +20,9 @@ local serialize = require "neap.base.serialize"
 
 local NO_MACHINE = "other members have a state machine, but neap.replicate got no 'apply' here"
 
+-- Adapts the application's `apply`, `snapshot` and `restore` to the interface of a state machine in
+-- replica_log.lua. A snapshot starts with a boolean, which tells whether the application has a
+-- state.
 local function user_machine(log, options)
   local apply, snapshot, restore = options.apply, options.snapshot, options.restore
   if apply and log.world.wrap_apply then apply = log.world.wrap_apply(log.channel, options) end
@@ -74,7 +77,8 @@ function Replica:submit(command, options)
   local limit = Log.limit("submit", options)
   if not self.has_machine then errors.raise "submit: neap.replicate got no option 'apply'" end
   if command == nil then errors.raise "submit: the command must not be nil" end
-  local bytes, problem = serialize.write(command, "command", math.huge) -- The send limits it.
+  -- The size is checked when the command is sent.
+  local bytes, problem = serialize.write(command, "command", math.huge)
   if not bytes then errors.raise("submit: %s", problem) end
   return self.log:propose("submit", limit, { "user", bytes })
 end

@@ -1,4 +1,6 @@
--- Checks of the local host: the interface, ports, MTU, socket buffers and keys.
+-- The checks of `neap doctor` that concern the local host: the interface, ports, MTU, socket
+-- buffers and keys. Most use a "trial", which opens a few layers of the stack on the real network
+-- without joining a group (trial.lua). `exam` holds the state of the run and collects the findings.
 
 local C = require "neap.base.cdef"
 local fs = require "neap.base.fs"
@@ -11,7 +13,8 @@ local stack = require "neap.stack"
 local host = {}
 
 local ETHERNET_MTU = 1500
--- A layer warns within a few turns of the event loop. The second wait usually runs out.
+-- How long to wait for a layer's warning, in ns. One comes within a few turns of the event loop. A
+-- good key file causes none, so that wait usually lasts its full time and is kept short.
 local WARNING_TIMEOUT, KEY_WARNING_TIMEOUT = 1e9, 50e6
 
 local function size_text(bytes) return tostring(quantity.size(bytes)) end
@@ -82,7 +85,8 @@ function host.check_interface(exam)
   end
 end
 
---- Reports the variables of the shipped stacks that are set, but have no effect on this one.
+--- Reports the environment variables that are set and that the shipped stacks would read, but that
+--- have no effect on the stack under examination.
 ---@param exam doctor.Exam
 function host.check_environment(exam)
   local interface, hosts = os.getenv "NEAP_INTERFACE" or "", os.getenv "NEAP_HOSTS" or ""
@@ -185,7 +189,8 @@ end
 ---@param encrypt table the layer in the stack description
 function host.check_keys(exam, encrypt)
   local transport = trial.on_free_port(exam.transport)
-  -- The layer would warn about the packets of real groups, which it cannot open.
+  -- With multicast, encrypt would receive the packets of real groups, and warn that it cannot
+  -- decrypt them.
   if transport.class.name == "udp" then transport = trial.with(transport, { multicast = false }) end
   local channel, warnings = trial.open { encrypt, transport }
   if not channel then

@@ -2,8 +2,9 @@
 --
 -- For each stream, the sender's highest seqno is compared with the highest one that the receiver
 -- has applied. A message counts as applied only when it is freed, so this covers losses as well as
--- messages that wait in a higher layer or for a callback. If only one end of a stream is visible,
--- the sender's acks or the receiver's gaps are used instead.
+-- messages that wait in a higher layer or for a callback. A member is "visible" if its
+-- DeliveryReport is available. If only one end of a stream is visible, the sender's acks or the
+-- receiver's gaps are used instead.
 --
 -- A receiver that lags is normal under load. It is stalled only if it has neither applied nor
 -- acknowledged anything for a while.
@@ -16,8 +17,8 @@ local text = require "neap.debug.why.text"
 
 local delivery = {}
 
---- The windows of one member. Members send this to each other, so it has only plain data.
---- survey.lua lists the fields that may be used of another process's report.
+--- The send and receive windows of one member. Members send this report to each other, so it has
+--- only plain data. Of a report from another process, use only the fields that survey.lua lists.
 ---@class DeliveryReport
 ---@field name string
 ---@field address string
@@ -27,7 +28,7 @@ local delivery = {}
 ---@field unicast table<string, table> records of unicast:windows() by address
 ---@field departed table[] the result of departed.positions
 ---@field is_pacing? boolean its multicasts wait for congestion control, and the queue is draining
----@field blocked_by? string the silent member for which they wait otherwise
+---@field blocked_by? string its multicasts wait for this member, which ignores congestion probes
 
 --- Describes the windows of a local member.
 ---@return DeliveryReport report
@@ -77,7 +78,8 @@ local function multicast_lag(sender, address, receiver)
   local has_gap = waits_for_gap(window)
   if sender.is_pacing and not has_gap and not (lag.path or {}).silent_for then return lag end
   if has_gap then
-    lag.age = ns(window.idle_for) -- A stability round may still acknowledge what precedes the gap.
+    -- Use only the receiver's time, because acks for the messages before the gap can still arrive.
+    lag.age = ns(window.idle_for)
   elseif window then
     -- Both ends are visible, and progress at either one counts.
     lag.age = math.min(ns(window.idle_for), ns(acks.stalled_for) or math.huge)
@@ -137,7 +139,9 @@ end
 -- Returns nil if the stream is not stalled.
 local function explain_lag(snapshot, lag, from, to, focus)
   local is_stalled = lag.age and member.is_stalled(lag.age, ns((lag.path or {}).rtt))
-  -- A stream in nak mode awaits no answer. A live survey would time out on such a receiver.
+  -- In nak mode the sender expects no ack, so a stream to a dead receiver may never look stalled.
+  -- On a real network, the query to that receiver would time out. In a simulation, ask the
+  -- simulator.
   local is_dead = snapshot:stopped(to.name) == "killed"
   if not (is_stalled or is_dead) then return nil end
   local line = describe(lag, from.name, to.name, to.nakack ~= nil)
@@ -186,7 +190,8 @@ function delivery.compare(snapshot, reports, focus, earlier)
         local peer = other or { name = report.names[index], address = address }
         local sender = earlier and not earlier[address] and earlier[report.address] or report
         local lag = multicast_lag(sender, address, other)
-        -- JGroups members acknowledge only in stability rounds.
+        -- A JGroups member acknowledges only in the periodic stability rounds, so a long time
+        -- without an ack is no sign of a stall.
         local channel = lag and not other and snapshot.by_address[report.address]
         if channel and snapshot:is_jgroups(channel, address) then lag.age = nil end
         add(lag, report, peer)
