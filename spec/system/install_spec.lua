@@ -77,6 +77,12 @@ describe("make install", function()
       "^neap " .. version:match "%d+%.%d+%.%d+" .. " ")
   end)
 
+  it("reports the lines of the shipped stack files #once", function()
+    local function lines_of(text) return (text:gsub("%S*/lan%.lua:", ""):gsub(" +", " ")) end
+    assert.equal(lines_of(output(".", build.neap .. " show lan")),
+      lines_of(output(root, "usr/bin/neap show lan")))
+  end)
+
   it("runs a project's specs with busted and the documented paths #once #slow", function()
     run_documented_spec(root, ("PREFIX=%s\n%s"):format(prefix, documented_paths "PREFIX"))
   end)

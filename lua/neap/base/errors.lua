@@ -25,6 +25,7 @@ errors.source_prefix = debug.getinfo(1, "S").source:match "^(.*/)base/errors%.lu
 errors.rethrown = nil
 
 local PREFIX, LAYERS_PREFIX = errors.source_prefix, errors.source_prefix .. "layer/builtin/"
+local STACKS_PREFIX = PREFIX .. "stacks/" -- Where `make install` puts the shipped stack files.
 local MAX_FRAMES = 60 -- Limit on the call stack walk; deeper than any call chain inside Neap.
 
 -- For neap_bind_is_user_code in csrc/bind/interrupt.c.
@@ -36,6 +37,7 @@ debug.getregistry()["neap.layers_prefix"] = LAYERS_PREFIX
 ---@return boolean
 function errors.is_internal(source)
   return source:sub(1, #PREFIX) == PREFIX and source:sub(1, #LAYERS_PREFIX) ~= LAYERS_PREFIX
+    and source:sub(1, #STACKS_PREFIX) ~= STACKS_PREFIX
 end
 
 --- Finds the innermost Lua call frame that belongs to the application rather than to Neap.
