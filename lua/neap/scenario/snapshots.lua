@@ -7,11 +7,15 @@
 
 local Random = require "neap.sim.random"
 local argument = require "neap.base.argument"
-local encoding = require "neap.replication.replica_snapshot"
 local errors = require "neap.base.errors"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local message = require "neap.runtime.message"
+local require_lazily = require "neap.base.lazy"
+
+-- This module needs string.buffer, which an old LuaJIT lacks.
+---@module "neap.replication.replica_snapshot"
+local encoding = require_lazily "neap.replication.replica_snapshot"
 
 local SHORT_LOG = "1kB"
 -- The bytes of state that a group may encode, so that a large state does not take quadratic time.

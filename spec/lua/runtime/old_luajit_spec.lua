@@ -14,6 +14,11 @@ describe("a LuaJIT without string.buffer", function()
     assert.same({ "done\n", 0 }, { run [[neap.run(function() neap.sleep "1ms" print "done" end)]] })
   end)
 
+  it("runs a scenario", function()
+    local text, code = run [[require "neap.scenario" { "test", seeds = 1, schedule = {} }]]
+    assert.equal(0, code, text)
+  end)
+
   it("gets an error with advice from neap.replicate", function()
     local text, code = run [[neap.run(function() neap.replicate "group" end)]]
     assert.matches("old_luajit.lua:%d+: replicate: this LuaJIT has no string.buffer; install", text)
