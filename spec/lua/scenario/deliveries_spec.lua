@@ -1,5 +1,7 @@
 -- A scenario checks at the end that reliable messages have reached the application.
 
+local buffer = require "string.buffer"
+local ffi = require "ffi"
 local neap = require "neap"
 local scenario = require "neap.scenario"
 local seeds = require "support.seeds"
@@ -52,6 +54,27 @@ describe("the delivery check of a scenario", function()
     local failure = assert(try { stack = stalling, shrink = 0, within = "2s", schedule = STEPS,
       on = function() return { state = function() end } end })
     assert.equal("a reliable multicast was not delivered", failure.summary)
+  end)
+
+  for _, case in ipairs {
+    { "send_batch", function(ann) ann:send_batch { { 1 }, "stop" } end },
+    { "a pointer", function(ann) ann:send(ffi.new("char[6]", "stop!"), 4, { to = "bob" }) end },
+    { "a string.buffer", function(ann) ann:send(buffer.new():put "stop") end },
+  } do
+    it("covers messages that are sent with " .. case[1], function()
+      local schedule = { function(members) case[2](members.ann) end }
+      assert.is_nil(try { schedule = schedule })
+      local failure = assert(try { stack = stalling, shrink = 0, within = "2s",
+        schedule = schedule })
+      assert.matches("bob has not received ann's %a+ 'stop'", failure.text)
+    end)
+  end
+
+  it("expects only the part of a batch that was accepted", function()
+    assert.is_nil(try { schedule = { function(members)
+      local _, code, _, sent = members.ann:send_batch { "a", ("x"):rep(17 * 2 ^ 20), "b" }
+      assert.same({ "too big", 1 }, { code, sent })
+    end } })
   end)
 
   it("can be turned off", function()
