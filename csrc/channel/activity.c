@@ -26,8 +26,7 @@ static void log_blocked_loop(const struct neap_channel *channel, uint64_t lag)
 
 void neap_activity_note_lag(struct neap_world *world, uint64_t now, uint64_t lag)
 {
-  for (struct neap_link *l = world->channels.next; l != &world->channels; l = l->next) {
-    struct neap_channel *channel = NEAP_CONTAINER_OF(l, struct neap_channel, link);
+  neap_list_each (struct neap_channel, channel, &world->channels) {
     struct neap_activity *activity = &channel->activity;
     /* A program may block the loop while it starts up. That is harmless until it has joined, and
      * the part of a lag before the channel was opened does not count either. */

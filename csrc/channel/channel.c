@@ -249,9 +249,7 @@ static const struct neap_stack_owner_ops owner_ops = {
 /* Returns true if an open channel has the same cluster, name and `instance` number. */
 static bool is_instance_taken(const struct neap_channel *channel)
 {
-  const struct neap_link *channels = &channel->world->channels;
-  for (const struct neap_link *l = channels->next; l != channels; l = l->next) {
-    const struct neap_channel *other = NEAP_CONTAINER_OF(l, struct neap_channel, link);
+  neap_list_each (const struct neap_channel, other, &channel->world->channels) {
     if (other->state != NEAP_CHANNEL_CLOSED && other->instance == channel->instance &&
         !strcmp(other->name, channel->name) && !strcmp(other->cluster, channel->cluster))
       return true;

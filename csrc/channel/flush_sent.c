@@ -105,12 +105,10 @@ static bool add_loss(struct confirmation *c, struct neap_peer *peer)
  * by the confirmations in progress, and then forgotten. */
 static void report_losses(struct confirmation *c)
 {
-  struct neap_link *all = &c->channel->confirmations;
   for (uint32_t i = 0; i < c->view->count; i++) {
     struct neap_peer *peer = c->view->members[i];
     if (!add_loss(c, peer) || !c->request_id) continue; /* A leave may confirm again. */
-    for (struct neap_link *at = all->next; at != all; at = at->next)
-      add_loss(confirmation_of(at), peer);
+    neap_list_each (struct confirmation, other, &c->channel->confirmations) add_loss(other, peer);
     peer->sent_loss = 0;
     if (!c->streams[0].to) peer->missed_mcasts = false;
   }
@@ -168,9 +166,7 @@ static void on_timeout(struct neap_layer *layer, struct neap_timer *timer)
 
 bool neap_flush_sent_on_done(struct neap_channel *channel, const struct neap_rsvp_done_event *done)
 {
-  for (struct neap_link *at = channel->confirmations.next; at != &channel->confirmations;
-    at = at->next) {
-    struct confirmation *c = confirmation_of(at);
+  neap_list_each (struct confirmation, c, &channel->confirmations) {
     for (struct stream_request *stream = c->streams; stream < c->streams + c->started; stream++) {
       if (stream->request_id != done->request_id) continue;
       stream->request_id = 0;

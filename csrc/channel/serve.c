@@ -164,11 +164,8 @@ static void send_error(
 
 void neap_serve_on_ping(struct neap_channel *channel, const struct neap_peer *caller, uint64_t id)
 {
-  struct neap_link *unsent = &channel->calls.unsent;
-  for (struct neap_link *at = unsent->next; at != unsent; at = at->next) {
-    const struct request *request = request_at(at);
+  neap_list_each (const struct request, request, &channel->calls.unsent)
     if (request->reply.call_id == id && neap_addr_equal(&request->caller, &caller->addr)) return;
-  }
   struct neap_send echo = {.flags = NEAP_SKIP_BARRIER,
     .correlator = NEAP_CORRELATOR_NAMED,
     .call_type = NEAP_CALL_ECHO,
@@ -179,16 +176,14 @@ void neap_serve_on_ping(struct neap_channel *channel, const struct neap_peer *ca
 /* Retries the unsent replies to `only`, or all if that is NULL. */
 static void retry_unsent(struct neap_channel *channel, const struct neap_peer *only)
 {
-  struct neap_link *unsent = &channel->calls.unsent;
-  for (struct neap_link *at = unsent->next, *next; at != unsent; at = next) {
-    struct neap_peer *caller = neap_peer_find(channel->stack, &request_at(at)->caller);
-    next = at->next;
+  neap_list_each (struct request, request, &channel->calls.unsent) {
+    struct neap_peer *caller = neap_peer_find(channel->stack, &request->caller);
     if (only && caller != only) continue;
-    int code = try_send(channel, request_at(at));
+    int code = try_send(channel, request);
     if (code == NEAP_WOULD_BLOCK && only) return;
     if (code == NEAP_WOULD_BLOCK || code == NEAP_NOT_A_MEMBER) continue;
     caller->reply_was_overtaken = false;
-    free_unsent(&channel->calls, request_at(at));
+    free_unsent(&channel->calls, request);
   }
 }
 
@@ -218,8 +213,8 @@ static bool is_excluded(const struct neap_correlator_many_hdr *hdr, const struct
 
 static struct request *find_unanswered(struct neap_calls *calls, int id)
 {
-  for (struct neap_link *at = calls->unanswered.next; at != &calls->unanswered; at = at->next)
-    if (request_at(at)->id == id) return request_at(at);
+  neap_list_each (struct request, request, &calls->unanswered)
+    if (request->id == id) return request;
   return NULL;
 }
 
@@ -273,8 +268,8 @@ void neap_serve_on_skipped(struct neap_channel *channel, const struct neap_msg *
 static uint32_t count_running(struct neap_calls *calls, const char *service)
 {
   uint32_t count = 0;
-  for (struct neap_link *at = calls->unanswered.next; at != &calls->unanswered; at = at->next)
-    if (!strcmp(request_at(at)->service, service)) count++;
+  neap_list_each (struct request, request, &calls->unanswered)
+    if (!strcmp(request->service, service)) count++;
   return count;
 }
 
@@ -330,8 +325,7 @@ static void report_awaited(struct neap_channel *channel)
 void neap_serve_await_running(struct neap_channel *channel)
 {
   struct neap_calls *calls = &channel->calls;
-  for (struct neap_link *at = calls->unanswered.next; at != &calls->unanswered; at = at->next) {
-    struct request *request = request_at(at);
+  neap_list_each (struct request, request, &calls->unanswered) {
     if (request->is_awaited || request->reply.correlator == NEAP_CORRELATOR_INSPECTION) continue;
     request->is_awaited = true;
     calls->awaited_count++;
@@ -342,9 +336,7 @@ void neap_serve_await_running(struct neap_channel *channel)
 uint64_t neap_serve_finished_seqno(
   struct neap_channel *channel, const struct neap_peer *peer, uint64_t seqno)
 {
-  struct neap_link *unanswered = &channel->calls.unanswered;
-  for (struct neap_link *at = unanswered->next; at != unanswered; at = at->next) {
-    const struct request *request = request_at(at);
+  neap_list_each (const struct request, request, &channel->calls.unanswered) {
     if (!request->seqno || !neap_addr_equal(&request->caller, &peer->addr)) continue;
     if (!neap_seqno_after(request->seqno, seqno)) seqno = request->seqno - 1;
   }
@@ -403,12 +395,10 @@ void neap_serve_on_view(struct neap_channel *channel)
 {
   /* The transport has the views that a state transfer still withholds from the channel. */
   const struct neap_view *newest = channel->stack->layers[channel->stack->count - 1]->view;
-  struct neap_link *unsent = &channel->calls.unsent;
-  for (struct neap_link *at = unsent->next, *next; at != unsent; at = next) {
-    const struct neap_peer *caller = neap_peer_find(channel->stack, &request_at(at)->caller);
-    next = at->next;
-    if (!caller || (request_at(at)->is_from_member && !neap_in_view(newest, caller)))
-      free_unsent(&channel->calls, request_at(at));
+  neap_list_each (struct request, request, &channel->calls.unsent) {
+    const struct neap_peer *caller = neap_peer_find(channel->stack, &request->caller);
+    if (!caller || (request->is_from_member && !neap_in_view(newest, caller)))
+      free_unsent(&channel->calls, request);
   }
   neap_serve_on_writable(channel);
 }
@@ -428,8 +418,7 @@ void neap_serve_clear(struct neap_channel *channel)
 {
   struct neap_calls *calls = &channel->calls;
   while (calls->unsent_count) free_unsent(calls, request_at(calls->unsent.next));
-  for (struct neap_link *at = calls->unanswered.next; at != &calls->unanswered; at = at->next)
-    request_at(at)->is_orphan = true;
+  neap_list_each (struct request, request, &calls->unanswered) request->is_orphan = true;
   neap_timer_stop(&calls->retry_timer);
 }
 

@@ -315,10 +315,9 @@ static void forward(struct neap_custodian *c, struct deferred *d)
 static void forward_deferred(struct neap_custodian *c, bool all)
 {
   for (unsigned up = 0; up < 2; up++) {
-    for (struct neap_link *at = c->deferred[up].next, *next; at != &c->deferred[up]; at = next) {
-      next = at->next;
-      if (all || !must_wait(c, deferred_at(at)))
-        forward(c, deferred_at(at));
+    neap_list_each (struct deferred, d, &c->deferred[up]) {
+      if (all || !must_wait(c, d))
+        forward(c, d);
       else if (up)
         break;
     }

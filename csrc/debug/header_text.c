@@ -23,9 +23,8 @@ static void add_address(const struct printer *p, const struct neap_addr *addr)
 {
   char text[NEAP_ADDR_TEXT];
   if (p->world && addr->kind == NEAP_ADDR_UUID) {
-    for (struct neap_link *at = p->world->stacks.next; at != &p->world->stacks; at = at->next) {
-      const struct neap_peer *peer =
-        neap_peer_find(NEAP_CONTAINER_OF(at, struct neap_stack, link), addr);
+    neap_list_each (struct neap_stack, stack, &p->world->stacks) {
+      const struct neap_peer *peer = neap_peer_find(stack, addr);
       if (!peer || !*peer->name) continue;
       neap_text_add(p->text, "%s", peer->name);
       return;

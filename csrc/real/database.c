@@ -102,8 +102,7 @@ static void unlock_list(void)
 
 static void on_fork_in_child(void)
 {
-  for (struct neap_link *at = databases.next; at != &databases; at = at->next) {
-    struct database *db = (struct database *)at;
+  neap_list_each (struct database, db, &databases) {
     if (!db->is_inherited && db->lock_fd >= 0) close(db->lock_fd);
     db->is_inherited = true;
   }
@@ -269,8 +268,7 @@ static int lock(
   snprintf(db->path, sizeof db->path, "%s/%s.db", absolute, name);
   snprintf(lock_path, sizeof lock_path, "%s-lock", db->path);
   /* SQLite would go on with the parent's record of the file's locks and log. */
-  for (struct neap_link *at = databases.next; at != &databases; at = at->next) {
-    const struct database *other = (struct database *)at;
+  neap_list_each (const struct database, other, &databases) {
     if (other->is_inherited && !strcmp(other->path, db->path))
       return neap_error(err, NEAP_REFUSED,
         "%s is already open through fork; fork before you open it, or call exec", db->path);

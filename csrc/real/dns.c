@@ -209,12 +209,10 @@ static void start_lookup(struct resolver *r, enum lookup_kind kind, const char *
 
 static void cancel_lookups(struct resolver *r, enum lookup_kind kind)
 {
-  for (struct neap_link *link = r->lookups.next, *next; link != &r->lookups; link = next) {
-    struct lookup *l = NEAP_CONTAINER_OF(link, struct lookup, link);
-    next = link->next;
+  neap_list_each (struct lookup, l, &r->lookups) {
     if (l->kind != kind) continue;
     l->job.done = NULL;
-    neap_link_remove(link);
+    neap_link_remove(&l->link);
   }
 }
 

@@ -181,10 +181,8 @@ void neap_real_unwatch(struct neap_watch *watch)
  * if there is none. */
 static struct neap_watch *find_file_watcher(struct real *real)
 {
-  for (struct neap_link *l = real->watches.next; l != &real->watches; l = l->next) {
-    struct neap_watch *watch = NEAP_CONTAINER_OF(l, struct neap_watch, link);
+  neap_list_each (struct neap_watch, watch, &real->watches)
     if (watch->is_file) return watch;
-  }
   return NULL;
 }
 

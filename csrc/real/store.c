@@ -287,10 +287,8 @@ static void on_committed(uv_poll_t *poll, int status, int events)
 
 bool neap_real_is_syncing(const struct real *real)
 {
-  for (const struct neap_link *l = real->stores.next; l != &real->stores; l = l->next) {
-    const struct real_store *s = NEAP_CONTAINER_OF(l, struct real_store, link);
+  neap_list_each (const struct real_store, s, &real->stores)
     if (!s->store.code && s->synced < s->store.batches) return true;
-  }
   return false;
 }
 

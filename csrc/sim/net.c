@@ -258,8 +258,7 @@ int neap_sim_set_interface(
   struct host *host = neap_sim_host(sim, name);
   struct neap_sim_interface previous = host->interface;
   host->interface = *interface;
-  for (struct neap_link *link = host->ports.next; link != &host->ports; link = link->next) {
-    const struct port *p = NEAP_CONTAINER_OF(link, struct port, link);
+  neap_list_each (const struct port, p, &host->ports) {
     struct neap_addr addr = current_address(p);
     const struct endpoint *endpoint = endpoint_find(sim, &addr);
     if (addr.size != p->port.local.size || (endpoint && endpoint->port && endpoint->port != p)) {
@@ -267,8 +266,7 @@ int neap_sim_set_interface(
       return NEAP_ADDRESS;
     }
   }
-  for (struct neap_link *link = host->ports.next; link != &host->ports; link = link->next) {
-    struct port *p = NEAP_CONTAINER_OF(link, struct port, link);
+  neap_list_each (struct port, p, &host->ports) {
     host->addr = p->port.local = current_address(p);
     p->endpoint->port = NULL;
     p->endpoint->removed = true;
@@ -524,10 +522,8 @@ const struct neap_addr *neap_sim_inject(
     .multicast = !to};
   neap_sim_hash_event(sim, SIM_INJECTED, host, packet.checksum);
   for (uint32_t h = 0; h < sim->host_count; h++) {
-    struct neap_link *ports = &sim->hosts[h]->ports;
     if (to ? strcmp(sim->hosts[h]->name, to) != 0 : sim->hosts[h] == host) continue;
-    for (struct neap_link *link = ports->next; link != ports; link = link->next) {
-      const struct port *port = NEAP_CONTAINER_OF(link, struct port, link);
+    neap_list_each (const struct port, port, &sim->hosts[h]->ports) {
       neap_capture_sent(world, &endpoint->addr, &port->port.local, at, len);
       transmit(sim, packet, port->endpoint);
     }

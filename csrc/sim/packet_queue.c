@@ -206,8 +206,7 @@ bool neap_sim_deliver_next(struct sim *sim, uint64_t last)
 
 bool neap_sim_read_buffer(struct sim *sim, struct host *host)
 {
-  for (struct neap_link *link = host->ports.next; link != &host->ports; link = link->next) {
-    struct port *port = NEAP_CONTAINER_OF(link, struct port, link);
+  neap_list_each (struct port, port, &host->ports) {
     struct datagram *datagram = port->first;
     if (!datagram) continue;
     port->first = datagram->next;
@@ -235,8 +234,7 @@ static void drain(struct sim *sim, struct port *port)
 
 void neap_sim_drain(struct sim *sim, struct host *host)
 {
-  for (struct neap_link *link = host->ports.next; link != &host->ports; link = link->next)
-    drain(sim, NEAP_CONTAINER_OF(link, struct port, link));
+  neap_list_each (struct port, port, &host->ports) drain(sim, port);
 }
 
 void neap_sim_queue_clear(struct sim *sim)

@@ -121,8 +121,8 @@ static void keep_batch(struct handle *h)
 /* Returns the end of the oldest batch that is not durable, or NULL if no sync is running. */
 static struct change *oldest_sync(const struct handle *h)
 {
-  for (const struct neap_link *link = h->undo.next; link != &h->undo; link = link->next)
-    if (change_at(link)->ends_batch) return change_at(link);
+  neap_list_each (struct change, change, &h->undo)
+    if (change->ends_batch) return change;
   return NULL;
 }
 
@@ -158,8 +158,7 @@ static void detach(struct handle *h, bool crashed)
 {
   uint64_t running = 0;
   store_synced(&h->store);
-  for (const struct neap_link *link = h->undo.next; link != &h->undo; link = link->next)
-    running += change_at(link)->ends_batch;
+  neap_list_each (struct change, change, &h->undo) running += change->ends_batch;
   if (crashed || h->store.code || h->fault == NEAP_DISK_FAIL_SYNC)
     running = neap_random_below(&h->disk->random, running + 1);
   while (running--) keep_batch(h);

@@ -108,24 +108,19 @@ struct connection {
   bool is_forgotten;
 };
 
-#define CONNECTION_OF(node) NEAP_CONTAINER_OF(node, struct connection, link)
-
 /* Returns true if the host of `e` still has the IP address that `e` is bound to. */
 static bool has_address(const struct end *e)
 {
   if (!e->host) return false;
-  for (struct neap_link *l = e->host->ports.next; l != &e->host->ports; l = l->next)
-    if (neap_addr_same_host(&NEAP_CONTAINER_OF(l, struct port, link)->port.local, &e->host_addr))
-      return true;
+  neap_list_each (struct port, port, &e->host->ports)
+    if (neap_addr_same_host(&port->port.local, &e->host_addr)) return true;
   return neap_addr_same_host(&e->host->addr, &e->host_addr);
 }
 
 static struct end *find_listener(struct sim *sim, const struct neap_addr *addr)
 {
-  for (struct neap_link *l = sim->listeners.next; l != &sim->listeners; l = l->next) {
-    struct connection *c = CONNECTION_OF(l);
+  neap_list_each (struct connection, c, &sim->listeners)
     if (neap_addr_equal(&c->addr, addr) && has_address(&c->client)) return &c->client;
-  }
   return NULL;
 }
 
@@ -580,9 +575,7 @@ void neap_sim_port_deliver(struct neap_port *port, struct neap_tcp_socket *socke
 /* Closes the connections to `addr` that the listening layer has not seen yet. */
 static void close_queued(struct sim *sim, const struct neap_addr *addr)
 {
-  for (struct neap_link *l = sim->connections.next, *next; l != &sim->connections; l = next) {
-    struct connection *c = CONNECTION_OF(l);
-    next = l->next;
+  neap_list_each (struct connection, c, &sim->connections) {
     if (c->server.state == QUEUED && neap_addr_equal(&c->addr, addr))
       neap_sim_tcp_close(&c->server.socket);
   }
@@ -617,8 +610,7 @@ uint32_t neap_sim_reset(struct neap_world *world, const char *from, const char *
   struct sim *sim = neap_sim_of(world);
   const struct host *client = neap_sim_host_find(sim, from), *server = neap_sim_host_find(sim, to);
   uint32_t count = 0;
-  for (struct neap_link *l = sim->connections.next; l != &sim->connections; l = l->next) {
-    struct connection *c = CONNECTION_OF(l);
+  neap_list_each (struct connection, c, &sim->connections) {
     if (c->client.host != client || c->server.host != server) continue;
     if (c->client.state != ESTABLISHED || c->client.socket.end_code) continue;
     count++;

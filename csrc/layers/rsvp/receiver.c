@@ -70,9 +70,8 @@ static void free_record(struct rsvp *r, struct peer *p, struct ack_record *recor
 static void free_matching(struct rsvp *r, struct peer *p, unsigned states, uint32_t max_count)
 {
   if (!p->peer) return;
-  for (struct neap_link *at = p->records.next, *next; at != &p->records && max_count; at = next) {
-    struct ack_record *record = NEAP_CONTAINER_OF(at, struct ack_record, link);
-    next = at->next;
+  neap_list_each (struct ack_record, record, &p->records) {
+    if (!max_count) return;
     if (!(record->state & states)) continue;
     free_record(r, p, record);
     max_count--;

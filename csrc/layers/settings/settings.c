@@ -312,11 +312,10 @@ static void update_timer(struct settings *s)
   if (s->round.active) due = s->round.deadline;
   if (s->round.active && s->round.resend_at) due = neap_min(due, s->round.resend_at);
   if (s->prepared.deadline) due = neap_min(due, s->prepared.deadline);
-  for (struct neap_link *at = s->queue.next; at != &s->queue; at = at->next) {
-    const struct request *r = NEAP_CONTAINER_OF(at, struct request, link);
+  neap_list_each (const struct request, r, &s->queue) {
     /* Skip the first change request while its two-phase commit is running: round.deadline then
      * replaces the request's own deadline. */
-    if (s->round.active && at == s->queue.next) continue;
+    if (s->round.active && &r->link == s->queue.next) continue;
     due = neap_min(due, r->deadline);
   }
   for (unsigned i = 0; i < SETTINGS_MAX_PENDING; i++)
