@@ -392,6 +392,7 @@ void neap_transport_down(struct neap_layer *layer, struct neap_batch *batch)
     neap_msg_free(m);
   }
   neap_pass_up(layer, &up);
+  if (t->bundler.urgent) t->send_queued(t);
 }
 
 /* ---- Lifecycle ---- */

@@ -177,13 +177,6 @@ static int tcp_open(struct neap_layer *layer, struct neap_error *err)
   return 0;
 }
 
-static void tcp_down(struct neap_layer *layer, struct neap_batch *batch)
-{
-  struct neap_transport *t = (struct neap_transport *)layer;
-  neap_transport_down(layer, batch);
-  if (t->bundler.urgent) tcp_send_queued(t);
-}
-
 static enum neap_verdict tcp_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct tcp *tcp = (struct tcp *)layer;
@@ -268,7 +261,7 @@ const struct neap_class neap_tcp = {
   .ops = tcp_ops,
   .readonly = "list_addresses list_connections list_seed_hosts list_seeds status",
   .open = tcp_open,
-  .down = tcp_down,
+  .down = neap_transport_down,
   .event = tcp_event,
   .end_turn = tcp_end_turn,
   .changed = tcp_changed,

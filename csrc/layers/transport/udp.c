@@ -273,13 +273,6 @@ static int udp_open(struct neap_layer *layer, struct neap_error *err)
   return 0;
 }
 
-static void udp_down(struct neap_layer *layer, struct neap_batch *batch)
-{
-  struct udp *u = (struct udp *)layer;
-  neap_transport_down(layer, batch);
-  if (u->t.bundler.urgent) udp_send_queued(&u->t);
-}
-
 static void udp_end_turn(struct neap_layer *layer)
 {
   struct udp *u = (struct udp *)layer;
@@ -352,7 +345,7 @@ const struct neap_class neap_udp = {
   .ops = udp_ops,
   .readonly = "list_addresses list_seed_hosts list_seeds status",
   .open = udp_open,
-  .down = udp_down,
+  .down = neap_transport_down,
   .event = udp_event,
   .end_turn = udp_end_turn,
   .changed = udp_changed,
