@@ -17,8 +17,7 @@ struct delay {
   uint64_t up, down; /* params */
   uint64_t randomize, ordered, max_queued, declare_breaks;
   char *when;
-  uint64_t buffered_up, buffered_down; /* gauges */
-  uint64_t delayed, released_early;    /* counters */
+  uint64_t delayed, released_early; /* counters */
   struct neap_selector selector;
   struct neap_delay_queue up_queue, down_queue;
 };
@@ -43,9 +42,9 @@ static const struct neap_attr delay_attrs[] = {
            "message that is due next is released early."},
   NEAP_FAULT_ATTR_WHEN(struct delay),
   NEAP_FAULT_ATTR_DECLARE_BREAKS(struct delay),
-  {NEAP_GAUGE, "buffered_up", AT(buffered_up), "messages",
+  {NEAP_GAUGE, "buffered_up", AT(up_queue.buffered), "messages",
     .doc = "Number of incoming messages currently being delayed."},
-  {NEAP_GAUGE, "buffered_down", AT(buffered_down), "messages",
+  {NEAP_GAUGE, "buffered_down", AT(down_queue.buffered), "messages",
     .doc = "Number of outgoing messages currently being delayed."},
   {NEAP_COUNTER, "delayed", AT(delayed), "messages",
     .doc = "Number of messages that this layer has delayed."},
@@ -54,12 +53,6 @@ static const struct neap_attr delay_attrs[] = {
            "`max_queued`."},
   {NEAP_END},
 };
-
-static void update_gauges(struct delay *d)
-{
-  d->buffered_up = d->up_queue.heap.count;
-  d->buffered_down = d->down_queue.heap.count;
-}
 
 /* Passes on the messages that are due and schedules the timer for the next one. */
 static void release_due(struct neap_delay_queue *queue)
@@ -70,7 +63,6 @@ static void release_due(struct neap_delay_queue *queue)
   neap_delay_queue_pop(queue, now, UINT32_MAX, &out);
   neap_delay_queue_pass(queue, &out);
   neap_delay_queue_schedule(queue, neap_delay_queue_min_key(queue) - now);
-  update_gauges(d);
 }
 
 static void resize(struct delay *d, struct neap_delay_queue *queue)
@@ -127,7 +119,6 @@ static void delay_batch(
     enqueue(d, queue, m, delay);
   }
   neap_delay_queue_pass(queue, &out);
-  update_gauges(d);
 }
 
 static void delay_down(struct neap_layer *layer, struct neap_batch *batch)
@@ -147,7 +138,6 @@ static enum neap_verdict delay_event(struct neap_layer *layer, struct neap_event
   struct delay *d = (struct delay *)layer;
   if (event->kind == NEAP_EVENT_VIEW)
     neap_delay_queue_release_all(up ? &d->up_queue : &d->down_queue);
-  update_gauges(d);
   return NEAP_PASS;
 }
 
@@ -158,7 +148,6 @@ static void delay_changed(struct neap_layer *layer, const struct neap_attr *attr
   if (attr->at != AT(max_queued)) return;
   resize(d, &d->up_queue);
   resize(d, &d->down_queue);
-  update_gauges(d);
 }
 
 static void delay_removing(struct neap_layer *layer)
@@ -181,8 +170,6 @@ static void delay_check(const struct neap_layer *layer)
   const struct delay *d = (const struct delay *)layer;
   neap_delay_queue_check(&d->up_queue);
   neap_delay_queue_check(&d->down_queue);
-  NEAP_ASSERT(
-    d->buffered_up == d->up_queue.heap.count && d->buffered_down == d->down_queue.heap.count);
 }
 
 const struct neap_class neap_delay = {

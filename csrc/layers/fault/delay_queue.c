@@ -48,6 +48,7 @@ void neap_delay_queue_push(
 {
   NEAP_ASSERT(queue->heap.count < queue->capacity);
   neap_heap_push(&queue->heap, (struct neap_heap_entry){key, queue->next_id++, m}, NULL);
+  queue->buffered = queue->heap.count;
   if (key > queue->max_key) queue->max_key = key;
   neap_delay_queue_schedule(queue, delay);
 }
@@ -66,6 +67,7 @@ void neap_delay_queue_pop(
 {
   for (; max_count && queue->heap.count && queue->heap.entries[1].key <= until; max_count--)
     neap_batch_push(out, neap_heap_remove(&queue->heap, 1, NULL));
+  queue->buffered = queue->heap.count;
 }
 
 /* Passes the messages of `out` up the stack if the queue is for incoming messages, or else down. */
@@ -107,7 +109,7 @@ void neap_delay_queue_close(struct neap_delay_queue *queue)
 /* Asserts the heap order, the capacity and that a timer runs if messages are queued. */
 void neap_delay_queue_check(const struct neap_delay_queue *queue)
 {
-  NEAP_ASSERT(queue->heap.count <= queue->capacity);
+  NEAP_ASSERT(queue->heap.count <= queue->capacity && queue->buffered == queue->heap.count);
   NEAP_ASSERT(!queue->heap.count || queue->timer.armed || queue->background_timer.armed);
   for (uint32_t i = 2; i <= queue->heap.count; i++)
     NEAP_ASSERT(!neap_heap_before(&queue->heap.entries[i], &queue->heap.entries[i / 2]));

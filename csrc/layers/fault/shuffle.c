@@ -13,8 +13,7 @@ struct shuffle {
   struct neap_layer layer;
   uint64_t up, down, max_time, declare_breaks; /* params */
   char *when;
-  uint64_t buffered_up, buffered_down; /* gauges */
-  uint64_t shuffled, batches;          /* counters */
+  uint64_t shuffled, batches; /* counters */
   struct neap_selector selector;
   struct neap_delay_queue up_queue, down_queue;
 };
@@ -33,21 +32,15 @@ static const struct neap_attr shuffle_attrs[] = {
            "released even if there are fewer than the `up` or `down` parameter asks for."},
   NEAP_FAULT_ATTR_WHEN(struct shuffle),
   NEAP_FAULT_ATTR_DECLARE_BREAKS(struct shuffle),
-  {NEAP_GAUGE, "buffered_up", AT(buffered_up), "messages",
+  {NEAP_GAUGE, "buffered_up", AT(up_queue.buffered), "messages",
     .doc = "Number of incoming messages collected for the next shuffled batch."},
-  {NEAP_GAUGE, "buffered_down", AT(buffered_down), "messages",
+  {NEAP_GAUGE, "buffered_down", AT(down_queue.buffered), "messages",
     .doc = "Number of outgoing messages collected for the next shuffled batch."},
   {NEAP_COUNTER, "shuffled", AT(shuffled), "messages",
     .doc = "Number of messages released in random order."},
   {NEAP_COUNTER, "batches", AT(batches), "batches", .doc = "Number of shuffled batches released."},
   {NEAP_END},
 };
-
-static void update_gauges(struct shuffle *s)
-{
-  s->buffered_up = s->up_queue.heap.count;
-  s->buffered_down = s->down_queue.heap.count;
-}
 
 /* Passes all queued messages to the next layer. They leave in random order, because each was queued
  * with a random sort key. */
@@ -57,7 +50,6 @@ static void release_shuffled(struct neap_delay_queue *queue)
   s->shuffled += queue->heap.count;
   s->batches += queue->heap.count != 0;
   neap_delay_queue_release_all(queue);
-  update_gauges(s);
 }
 
 /* Sets how many messages are shuffled together. If that many are queued, passes them on first. */
@@ -97,7 +89,6 @@ static void collect(
     release_shuffled(queue);
   }
   neap_delay_queue_pass(queue, &out);
-  update_gauges(s);
 }
 
 static void shuffle_down(struct neap_layer *layer, struct neap_batch *batch)
@@ -147,9 +138,7 @@ static void shuffle_check(const struct neap_layer *layer)
   const struct shuffle *s = (const struct shuffle *)layer;
   neap_delay_queue_check(&s->up_queue);
   neap_delay_queue_check(&s->down_queue);
-  NEAP_ASSERT(
-    s->buffered_up == s->up_queue.heap.count && s->buffered_down == s->down_queue.heap.count);
-  NEAP_ASSERT(s->up ? s->buffered_up < s->up : !s->buffered_up);
+  NEAP_ASSERT(s->up ? s->up_queue.buffered < s->up : !s->up_queue.buffered);
 }
 
 const struct neap_class neap_shuffle = {
