@@ -303,17 +303,3 @@ NEAP_EXPORT void neap_wire_object_read(struct neap_wire_cursor *cursor, int dial
   value->second = object.ascii;
   value->kind = object.class;
 }
-
-/* Serializes a JGroups object into the output buffer. The inverse of neap_wire_object_read(). */
-NEAP_EXPORT void neap_wire_object_write(
-  struct neap_wire *wire, int dialect, int type, const struct neap_wire_value *value)
-{
-  struct neap_object object = {
-    .type = (uint8_t)type,
-    .ascii = value->second != 0,
-    .class = (uint16_t)value->kind,
-    .number = value->number,
-    .bytes = {value->at, (uint32_t)value->len},
-  };
-  neap_object_write(&wire->w, (enum neap_dialect)dialect, &object);
-}

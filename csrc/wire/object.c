@@ -1,4 +1,4 @@
-/* Codec for serialized Java values. Objects carry no length, so finding the end of one requires
+/* Decoder for serialized Java values. Objects carry no length, so finding the end of one requires
  * parsing it. object.h describes the format. */
 
 #include "wire/object.h"
@@ -89,61 +89,6 @@ static void read_value(
 void neap_object_read(struct neap_reader *r, enum neap_dialect dialect, struct neap_object *object)
 {
   read_value(r, dialect, object, 0);
-}
-
-void neap_object_write(
-  struct neap_writer *w, enum neap_dialect dialect, const struct neap_object *object)
-{
-  bool buffer = dialect == NEAP_DIALECT_BUFFER;
-  uint64_t number = (uint64_t)object->number;
-  neap_write_u8(w, object->type);
-  switch (unboxed_type(object->type)) {
-  case NEAP_VALUE_NULL:
-    break;
-  case NEAP_VALUE_BOOL:
-  case NEAP_VALUE_BYTE:
-  case NEAP_VALUE_CLASS:
-    neap_write_u8(w, (uint8_t)number);
-    break;
-  case NEAP_VALUE_CHAR:
-  case NEAP_VALUE_SHORT:
-    neap_write_u16(w, (uint16_t)number);
-    break;
-  case NEAP_VALUE_FLOAT:
-    neap_write_u32(w, (uint32_t)number);
-    break;
-  case NEAP_VALUE_DOUBLE:
-    neap_write_u64(w, number);
-    break;
-  case NEAP_VALUE_INT:
-    if (buffer)
-      neap_write_cint(w, (uint32_t)number);
-    else
-      neap_write_u32(w, (uint32_t)number);
-    break;
-  case NEAP_VALUE_LONG:
-    if (buffer)
-      neap_write_clong(w, number);
-    else
-      neap_write_u64(w, number);
-    break;
-  case NEAP_VALUE_STRING:
-    neap_write_u8(w, object->ascii);
-    neap_write_be(w, object->bytes.len, object->ascii ? 4 : 2);
-    neap_write_bytes(w, object->bytes.at, object->bytes.len);
-    break;
-  case NEAP_VALUE_BYTES:
-    if (!buffer) neap_write_u32(w, object->bytes.len);
-    neap_write_bytes(w, object->bytes.at, object->bytes.len);
-    break;
-  case NEAP_VALUE_OBJECT:
-    neap_write_u8(w, 1);
-    neap_write_u16(w, object->class);
-    neap_write_bytes(w, object->bytes.at, object->bytes.len);
-    break;
-  default:
-    NEAP_ASSERT(unboxed_type(object->type) <= NEAP_VALUE_OBJECT);
-  }
 }
 
 double neap_object_real(const struct neap_object *object)

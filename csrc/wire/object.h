@@ -79,10 +79,6 @@ struct neap_object {
 /* Decodes a type byte and its value. `object->bytes` points into the input. */
 void neap_object_read(struct neap_reader *r, enum neap_dialect dialect, struct neap_object *object);
 
-/* Encodes a type byte and its value. */
-void neap_object_write(
-  struct neap_writer *w, enum neap_dialect dialect, const struct neap_object *object);
-
 /* Returns the value of a float or double object. */
 double neap_object_real(const struct neap_object *object);
 

@@ -3,6 +3,7 @@
 
 local C = require "neap.base.cdef"
 local Field = require "neap.wire.field"
+local bit = require "bit"
 local build = require "support.build"
 local dissect = require "neap.wire.dissect"
 local ffi = require "ffi"
@@ -13,11 +14,43 @@ local codec = {}
 
 -- ---- Java values ----
 
-local DIALECTS = { buffer = C.NEAP_DIALECT_BUFFER, stream = C.NEAP_DIALECT_STREAM }
+local WIDTHS = { [C.NEAP_VALUE_BOOL] = 1, [C.NEAP_VALUE_BYTE] = 1, [C.NEAP_VALUE_CLASS] = 1,
+  [C.NEAP_VALUE_CHAR] = 2, [C.NEAP_VALUE_SHORT] = 2, [C.NEAP_VALUE_INT] = 4,
+  [C.NEAP_VALUE_FLOAT] = 4, [C.NEAP_VALUE_LONG] = 8, [C.NEAP_VALUE_DOUBLE] = 8 }
 
-local function bits_of(kind, real)
-  if kind == "float" then return ffi.cast("uint32_t *", ffi.new("float[1]", real))[0] end
-  return ffi.cast("int64_t *", ffi.new("double[1]", real))[0]
+local function big_endian(number, width)
+  return ffi.string(ffi.new("int64_t[1]", bit.bswap(ffi.cast("int64_t", number))), 8):sub(-width)
+end
+
+local function bits_of(type_code, value)
+  if type_code == C.NEAP_VALUE_BOOL then return value and 1 or 0 end
+  if type_code == C.NEAP_VALUE_FLOAT then
+    return ffi.cast("uint32_t *", ffi.new("float[1]", value))[0]
+  elseif type_code == C.NEAP_VALUE_DOUBLE then
+    return ffi.cast("int64_t *", ffi.new("double[1]", value))[0]
+  end
+  return value
+end
+
+-- Encodes what follows the type byte; see csrc/wire/object.h.
+local function write_value(input, is_buffer)
+  local code, value = input.code, input.value
+  if code == C.NEAP_VALUE_NULL then return "" end
+  if code < C.NEAP_VALUE_STRING and code % 2 == 0 then code = code - 1 end -- A boxed primitive.
+  if code == C.NEAP_VALUE_STRING then
+    if input.ascii then return "\1" .. big_endian(#value, 4) .. value end
+    local bytes = mutf8.write(value)
+    return "\0" .. big_endian(#bytes, 2) .. bytes
+  elseif code == C.NEAP_VALUE_BYTES then
+    return is_buffer and value or big_endian(#value, 4) .. value
+  elseif code == C.NEAP_VALUE_OBJECT then
+    return "\1" .. big_endian(input.class, 2) .. value
+  elseif is_buffer and code == C.NEAP_VALUE_INT then
+    return (Field.write("cint", value))
+  elseif is_buffer and code == C.NEAP_VALUE_LONG then
+    return (Field.write("clong", value))
+  end
+  return big_endian(bits_of(code, value), WIDTHS[code])
 end
 
 --- Encodes a Java value as JGroups does: a type byte followed by the value.
@@ -25,21 +58,7 @@ end
 ---@param dialect "buffer"|"stream" "buffer" for a whole payload, "stream" inside other data
 ---@return string bytes
 function codec.write_object(input, dialect)
-  local value, bytes = ffi.new "struct neap_wire_value", nil
-  if input.kind == "double" or input.kind == "float" then
-    value.number = bits_of(input.kind, input.value)
-  elseif type(input.value) == "boolean" then
-    value.number = input.value and 1 or 0
-  elseif type(input.value) == "string" then
-    bytes = input.kind == "string" and not input.ascii and mutf8.write(input.value) or input.value
-    value.at, value.len = ffi.cast("const uint8_t *", bytes), #bytes
-    value.second, value.kind = input.ascii and 1 or 0, input.class or 0
-  elseif input.value ~= nil then
-    value.number = input.value
-  end
-  C.neap_wire_begin(Field.scratch)
-  C.neap_wire_object_write(Field.scratch, DIALECTS[dialect], input.code, value)
-  return Field.written(Field.scratch), bytes
+  return string.char(input.code) .. write_value(input, dialect == "buffer")
 end
 
 -- ---- Payloads ----

@@ -46,7 +46,6 @@ end
 
 -- One codec context for all encoders. Each copies its output from it before returning.
 local scratch = Field.wire()
-Field.scratch = scratch
 
 --- Returns the name of a decoding error, such as "short" or "length".
 ---@param number integer error code of the C codec
