@@ -4,10 +4,8 @@
 
 #include "base/alloc.h"
 #include "real/real.h"
-#include "wire/object.h"
 
 #include <limits.h>
-#include <stdio.h>
 
 /* ---- Calling ---- */
 

@@ -7,9 +7,6 @@
 
 #include "debug/packet_buffer.h"
 
-#include <stdlib.h>
-#include <string.h>
-
 int neap_bind_push_result(lua_State *L, int code, struct neap_result *result)
 {
   lua_pushinteger(L, code);

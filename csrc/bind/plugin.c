@@ -13,7 +13,6 @@
 
 #include <dlfcn.h>
 #include <pthread.h>
-#include <stdio.h>
 #include <string.h>
 
 /* Writes a message to `error` for the first invalid attribute or operation, if any. */

@@ -17,8 +17,6 @@
 #include "channel/event_log.h"
 #include "core/layer.h"
 
-#include <string.h>
-
 /* Bytes charged per message in addition to its payload, so that rx_limit also bounds the number of
  * empty messages. This is roughly the size of a message descriptor. */
 enum { MSG_OVERHEAD = 256 };

@@ -14,8 +14,6 @@
 #include "core/guarantee.h"
 #include "core/layer.h"
 
-#include <stdio.h>
-
 /* A multicast that is blocked for this long causes a warning. A flush normally takes a few round
  * trips, and with the default flush.timeout the warning precedes the suspicion of a member. */
 #define BLOCKED_WARNING_TIME NEAP_S(5)

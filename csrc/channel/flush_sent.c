@@ -16,8 +16,6 @@
 #include "core/guarantee.h"
 #include "core/layer.h"
 
-#include <stdio.h>
-
 /* A leave waits this many times gms.leave_timeout more for a member that is alive. By default, that
  * is as long as flush_sent waits. With three, a leave at 50 % loss often loses messages. */
 enum { LIVE_MEMBER_TIMEOUTS = 10 };

@@ -6,8 +6,6 @@
 #include "base/minmax.h"
 #include "core/layer.h"
 
-#include <stdlib.h>
-
 static void set_heap_index(void *item, uint32_t index)
 {
   struct neap_timer *timer = item;

@@ -6,7 +6,6 @@
 #include "base/text.h"
 #include "core/layer.h"
 #include "debug/oracle.h"
-#include "wire/packet.h"
 #include "schema/protocols.h"
 
 #include <math.h>

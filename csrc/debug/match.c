@@ -6,8 +6,6 @@
 #include "base/text.h"
 #include "core/stack.h"
 #include "core/attr.h"
-#include "base/error.h"
-#include "wire/packet.h"
 #include "schema/items.h"
 #include "schema/protocols.h"
 #include "schema/value.h"

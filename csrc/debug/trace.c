@@ -9,7 +9,6 @@
 #include "debug/breakpoint.h"
 #include "debug/header_text.h"
 #include "schema/protocols.h"
-#include "wire/packet.h"
 
 #include <stdio.h>
 

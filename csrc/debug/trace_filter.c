@@ -7,10 +7,8 @@
 
 #include "base/alloc.h"
 #include "base/text.h"
-#include "base/error.h"
 #include "core/event.h"
 #include "core/layer.h"
-#include "wire/packet.h"
 
 #include <stdio.h>
 #include <string.h>

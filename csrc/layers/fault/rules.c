@@ -25,8 +25,6 @@
 
 #include "layers/fault/selector.h"
 
-#include "base/text.h"
-
 #include <stdio.h>
 #include <stdlib.h>
 

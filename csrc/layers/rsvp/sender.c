@@ -29,7 +29,6 @@
 
 #include "base/alloc.h"
 #include "base/minmax.h"
-#include "base/text.h"
 #include "layers/rsvp/rsvp.h"
 
 /* Backoff range for beacons (reminders to ack) when resend = auto and the reliability layer is in
