@@ -37,7 +37,8 @@ static inline void *neap_list_after(
 }
 
 /* Runs a statement for each `type *item` of the list `head`, whose elements have a field `link`.
- * The statement may remove and free `item`, but must not add or remove other elements. */
+ * The successor is read first, so the statement may remove and free `item`. If it adds or removes
+ * any other element, it must then leave the loop. */
 #define neap_list_each(type, item, head)                                                           \
   for (type *item = neap_list_after(head, head, offsetof(type, link)), *next_##item;               \
     item && (next_##item = neap_list_after(head, &item->link, offsetof(type, link)), true);        \

@@ -97,8 +97,8 @@ NEAP_EXPORT void neap_bind_in_flight_free(struct neap_in_flight *in_flight)
   free(in_flight);
 }
 
-/* Returns a record from the channel's journal, or NULL. `back` is 0 for the
- * newest change, 1 for the one before, and so on. */
+/* Returns a record from the channel's journal, or NULL. `back` is 0 for the newest change, 1 for
+ * the one before, and so on. */
 NEAP_EXPORT struct neap_journal_entry *neap_bind_journal(struct neap_channel *channel, int back)
 {
   struct neap_journal *journal = &channel->journal;

@@ -65,7 +65,8 @@ enum neap_mark {
   NEAP_INTERNAL = 32,
   NEAP_RETRANSMITTED = 64, /* The message was transmitted before. */
   /* The multicast has been passed up before, and is repeated because a transferred state lacks it.
-   * For the application, the channel sets this mark to the value of NEAP_IN_DOUBT. */
+   * Above the stack, the mark means something else: the channel overwrites it with NEAP_IN_DOUBT,
+   * and the application reads it as msg.replayed. */
   NEAP_REPLAYED = 128,
   /* The multicast is meant for members outside the view too. Without IP multicast, the transport
    * sends it to every address that it knows; see the add_seed event. */

@@ -366,8 +366,8 @@ void neap_stack_event_down(struct neap_stack *stack, struct neap_event *event);
 /* Like neap_ask_down(), for the stack's owner: the top layer is asked first. */
 bool neap_stack_ask_down(struct neap_stack *stack, struct neap_event *query);
 
-/* Returns the next open stack of the member with this name, or NULL. The search starts behind
- * `after`, or with the oldest stack if that is NULL. */
+/* Returns the oldest open stack of the member with this name, or NULL. A member can have several
+ * stacks; to get the next one, pass the previous result as `after` instead of NULL. */
 struct neap_stack *neap_stack_find(
   const struct neap_world *world, const struct neap_stack *after, const char *member);
 

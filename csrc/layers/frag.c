@@ -22,7 +22,7 @@
  * A partial message is discarded when an event says that the rest will never arrive. When a sender
  * has left the view, its partial multicasts are discarded after the fragments that are still on
  * their way up. Its partial unicasts are kept until their connection expires, because it continues
- * if the sender returns. Fragments marked as replayed are reassembled apart from the originals.
+ * if the sender returns. Redelivered fragments are reassembled apart from the originals.
  * An unreliable message is also discarded when its fragments have stopped arriving.
  *
  * Reassembly does not depend on the order of arrival. FIFO order is required only to detect that a

@@ -63,7 +63,7 @@ enum {
   ENCRYPT_MAX_CONFIRMED = 2 * NEAP_MEMBERS_MAX,
   ENCRYPT_MAX_UNCONFIRMED = NEAP_MEMBERS_MAX,
   ENCRYPT_BUCKETS = 512,
-  ENCRYPT_SEAL_TIMES = 1024, /* A reply goes back by at most this many packets of each counter. */
+  ENCRYPT_SEAL_TIMES = 1024, /* Packets per counter whose time of sealing is remembered. */
 };
 
 /* The reasons for rejecting a packet that point to a wrong configuration or an attack. */

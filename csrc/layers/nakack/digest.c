@@ -8,12 +8,11 @@
  *     SET_DIGEST    opens the streams that do not exist yet
  *     MERGE_DIGEST  also advances the streams of reunited members
  *
- * A state transfer uses the `replay` event, which unlike OVERWRITE_DIGEST leaves the streams where
- * they are. It starts a *redelivery* of the messages that were delivered already but are not in the
- * state. A higher layer queues messages until it commits or aborts the redelivery, and omits those
- * that the state covers. The redelivery has caught up when all its messages have arrived. With
- * virtual synchrony, it is then extended to the multicasts that the state includes, and catches up
- * a second time.
+ * A fetched state may lack multicasts that this member has already delivered. The `replay` event
+ * starts a *redelivery* of those. Unlike OVERWRITE_DIGEST, it leaves the streams where they are. A
+ * higher layer queues messages until it commits or aborts the redelivery, and omits those that the
+ * state covers. The redelivery has caught up when all its messages have arrived. With virtual
+ * synchrony, it is then extended to the multicasts that the state includes, and catches up again.
  *
  * The state provider's hold (holds.c) protects the messages to be redelivered. It ends with the
  * transfer, so the transfer must not complete before the redelivery has caught up.

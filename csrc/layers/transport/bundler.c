@@ -370,7 +370,7 @@ static void send_batch_fast(struct neap_transport *t, struct neap_batch *batch)
 }
 
 /* Encodes the messages of `batch` into outgoing packets and frees them. Messages addressed to this
- * member are passed back up the stack instead of being sent. */
+ * member are passed back up the stack instead of being sent. Urgent packets leave at once. */
 void neap_transport_down(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct neap_transport *t = (struct neap_transport *)layer;

@@ -253,8 +253,8 @@ static void warn_peer_limit(struct neap_transport *t)
   neap_stack_ready(t->layer.stack);
 }
 
-/* Returns why a message could not be decoded. That of another protocol version need not be
- * malformed. */
+/* Returns why a message could not be decoded. If its sender has another protocol version, that is
+ * the reason, because the message may be valid in that version. */
 static enum neap_fault decoding_fault(
   const struct neap_packet *p, const struct neap_decode_info *arrival)
 {

@@ -187,7 +187,7 @@ end
 function App:add_member(name)
   local member = { name = name, applied = {}, latest = {}, separated = {}, view_log = {},
     served = {},
-    had = {} } -- Like `applied`, but a state does not remove what it causes to be redelivered.
+    had = {} } -- Like `applied`, but installing a state never removes an entry.
   self.members[name] = member
   return {
     message = function(msg) on_message(self, member, msg) end,

@@ -23,7 +23,7 @@ int neap_doctor_close(int fd) asm("close");
 ---@field version? string the wire version, which the requests of mping do not have
 ---@field key_id? string the key with which the packets are sealed
 ---@field senders table[] each has `from`, and perhaps `name`, `is_neap` and `stack_hash`
----@field protocol_version? integer that of a Neap member with which this version cannot work
+---@field protocol_version? integer a Neap sender's protocol version, if it differs from ours
 ---@field headers? table<integer, string> the names of the headers that were seen, by protocol id
 
 local traffic = {}
