@@ -84,7 +84,7 @@ end
 -- io.write buffers an incomplete line until it has this many bytes, and then prints it anyway.
 local MAX_PARTIAL_LINE = 8000
 
--- Defines print, session.write (a line-buffered io.write) and session.flush.
+-- Defines print, session.write (a line-buffered io.write) and session.end_line.
 local function add_output(lib, session)
   local partial = ""
   function lib.print(...)
@@ -93,7 +93,7 @@ local function add_output(lib, session)
     session.print(partial .. table.concat(parts, "\t"))
     partial = ""
   end
-  function session.flush()
+  function session.end_line()
     if partial ~= "" then session.write "\n" end
   end
   function session.write(...)

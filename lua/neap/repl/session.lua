@@ -431,7 +431,7 @@ end
 -- Prints the results or the error of one REPL input. `outcome` holds the results of xpcall.
 -- Results and errors may contain text from another member, so control characters are escaped.
 local function print_outcome(self, text, outcome)
-  self.flush()
+  self.end_line()
   print_unknown_members(self, outcome[3])
   -- Report a breakpoint even if the chunk discarded the result of run() or step().
   if self.breakpoint_hit and not rawequal(outcome[2], self.breakpoint_hit) then
