@@ -13,8 +13,8 @@
 
 #include "core/layer.h"
 
-/* Embedded in the state of each checker (a layer that verifies a guarantee in tests), so that the
- * checkers of other members can find it. */
+/* Embedded in the state of a checker (a layer that verifies a guarantee in tests) if the checkers
+ * of other members must find it. */
 struct neap_checker {
   struct neap_link link;
   struct neap_layer *layer;
@@ -22,8 +22,7 @@ struct neap_checker {
 
 struct neap_oracle;
 
-/* Registers `layer` as a checker (a layer that verifies a guarantee such as FIFO order), so that
- * the checkers of other members can find it and compare state. Call it from the `open` handler. */
+/* Lets the checkers of other members find `layer`. Call it from the `open` handler. */
 void neap_checker_open(struct neap_checker *checker, struct neap_layer *layer);
 /* Removes a checker layer from the list in which the checkers of other members look it up. Call it
  * from the layer's `close` handler. */

@@ -12,7 +12,6 @@ NEAP_HEADER_ACCESSORS(neap_check_frag_hdr, 0);
 struct check_frag {
   struct neap_layer layer;
   uint64_t marked, checked;
-  struct neap_checker checker;
 };
 
 #define AT(member) offsetof(struct check_frag, member)
@@ -33,12 +32,6 @@ static uint32_t checksum(const struct neap_msg *m)
 static bool has_null_body(const struct neap_msg *m)
 {
   return m->type == NEAP_TYPE_BYTES && m->marks & NEAP_NULL_BODY;
-}
-
-static int check_frag_open(struct neap_layer *layer, struct neap_error *err)
-{
-  neap_checker_open(&((struct check_frag *)layer)->checker, layer);
-  return 0;
 }
 
 static void check_frag_down(struct neap_layer *layer, struct neap_batch *batch)
@@ -78,11 +71,6 @@ static void check_frag_up(struct neap_layer *layer, struct neap_batch *batch)
   neap_pass_up(layer, batch);
 }
 
-static void check_frag_close(struct neap_layer *layer)
-{
-  neap_checker_close(&((struct check_frag *)layer)->checker);
-}
-
 const struct neap_class neap_check_frag = {
   .name = "check_frag",
   .doc = "Checks that fragmentation and reassembly preserve payloads.",
@@ -92,8 +80,6 @@ const struct neap_class neap_check_frag = {
   .headers = neap_check_frag_headers,
   .traits = NEAP_OPTIONAL,
   .attrs = check_frag_attrs,
-  .open = check_frag_open,
   .down = check_frag_down,
   .up = check_frag_up,
-  .close = check_frag_close,
 };

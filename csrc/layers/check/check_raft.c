@@ -57,8 +57,7 @@ struct group {
 
 struct check_raft {
   struct neap_layer layer;
-  uint64_t delivered; /* counter */
-  struct neap_checker checker;
+  uint64_t delivered;        /* counter */
   struct group *group;       /* Borrowed. */
   struct proposer *proposer; /* Borrowed. */
   uint32_t position;         /* The number of the group's entries that this member has passed. */
@@ -228,7 +227,6 @@ static void free_groups(void *shared)
 static int check_raft_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct check_raft *c = (struct check_raft *)layer;
-  neap_checker_open(&c->checker, layer);
   struct group **at = neap_checker_shared(layer, sizeof *at, free_groups);
   while (*at && strcmp((*at)->name, layer->stack->cluster)) at = &(*at)->next;
   c->group = *at = *at ? *at : neap_calloc(1, sizeof **at);
@@ -267,11 +265,6 @@ static enum neap_verdict check_raft_event(
   return NEAP_PASS;
 }
 
-static void check_raft_close(struct neap_layer *layer)
-{
-  neap_checker_close(&((struct check_raft *)layer)->checker);
-}
-
 const struct neap_class neap_check_raft = {
   .name = "check_raft",
   .doc = "Checks that all members deliver one log, with each proposal at most once and in order.",
@@ -282,5 +275,4 @@ const struct neap_class neap_check_raft = {
   .down = check_raft_down,
   .up = check_raft_up,
   .event = check_raft_event,
-  .close = check_raft_close,
 };

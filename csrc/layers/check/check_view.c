@@ -15,8 +15,7 @@
 
 struct check_view {
   struct neap_layer layer;
-  uint64_t views, messages; /* counters */
-  struct neap_checker checker;
+  uint64_t views, messages;   /* counters */
   struct neap_view *previous; /* Owned reference; NULL before the first view. */
 };
 
@@ -105,7 +104,6 @@ static void verify_view(struct check_view *c, struct neap_view *view)
 static int check_view_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct check_view *c = (struct check_view *)layer;
-  neap_checker_open(&c->checker, layer);
   c->previous = neap_view_ref(layer->view); /* Set if the layer is inserted at run time. */
   return 0;
 }
@@ -134,7 +132,6 @@ static enum neap_verdict check_view_event(
 static void check_view_close(struct neap_layer *layer)
 {
   struct check_view *c = (struct check_view *)layer;
-  neap_checker_close(&c->checker);
   neap_view_unref(c->previous);
 }
 
