@@ -110,6 +110,7 @@ describe("the REPL at a terminal #real", function()
       "while true do pcall(function() while true do end end) end",
       "loadstring 'while true do end' ()", "coroutine.wrap(function() while true do end end)()",
       "setmetatable({}, { __tostring = function() while true do end end })", "run '2000h'",
+      "sim:stop_when(function() while true do end end); run '1s'",
     } do
       t:type(line .. "\r")
       t:expect "\n"
@@ -118,6 +119,7 @@ describe("the REPL at a terminal #real", function()
       t:expect "interrupted"
       t:expect "neap> "
     end
+    t:eval "stop.clear()"
     t:type "for i = 1, 2 do\rzzz\3"
     t:expect "neap> "
     assert.equal("42\n", t:eval "6 * 7")

@@ -59,13 +59,15 @@ local function register_stop(session, define)
     local list = sim:stops()
     return list[1] and list or "no breakpoints; set one with stop.when { ... }"
   end)
-  local stop = session.globals.stop
-  stop.when = function(options)
+  -- Ctrl-C can abort a condition only if it is guarded, so the method itself is replaced.
+  local stop, stop_when = session.globals.stop, sim.stop_when
+  rawset(sim, "stop_when", function(self, options)
     if type(options) == "table" and type(options.where) == "function" then
       options.where = session.guarded(options.where)
     end
-    return sim:stop_when(session.guarded(options))
-  end
+    return stop_when(self, session.guarded(options))
+  end)
+  stop.when = function(options) return sim:stop_when(options) end
   stop.clear = function(id)
     if not sim:stop_clear(id) and id ~= nil then
       errors.raise("stop.clear: no breakpoint has id %s; see stop()", tostring(id))
