@@ -161,6 +161,19 @@ local function has_drained(members)
   return true
 end
 
+-- The search below only counts a step that fails, because a fault may be the reason.
+scenario {
+  "NAME without faults", stack = stack, seeds = 1, on = slow_handlers, eventually = has_drained,
+  -- Without announcements, which ask for acks, only a stability round purges the last multicast.
+  with = { stable = short_timers.stable, nakack = { resend_last_seqno = false } },
+  schedule = {
+    at "0s" { "send", "ann", "synchronous", { rsvp = true } },
+    at "1s" { "send", "bob", "synchronous", { rsvp = true, to = "cho" } },
+FETCH    at "4s" { "flush_sent", "bob" },
+    at "5s" { "send", "cho", "last" },
+BARRIER  },
+}
+
 scenario {
   "NAME", stack = stack, with = short_timers, seeds = runs,
   on = slow_handlers, program = send_steadily, eventually = has_drained, within = "5min",
@@ -184,11 +197,19 @@ FETCH  },
 })
 ]=]
 
--- Optional lines of SPEC. TRANSFER and FETCH need a stack with state_transfer. MODES has the modes
--- of state_transfer that the stack "state" allows, and is used only for that stack.
+-- Optional lines of SPEC. TRANSFER and FETCH need a stack with state_transfer. MODES and BARRIER
+-- use the modes of state_transfer that the stack "state" allows, and are only for that stack.
 local TRANSFER = '    { "get_state", member },\n'
 local FETCH = '    at "3s" { "get_state", "cho" },\n'
 local MODES = '  ["state_transfer.mode"] = { "applied", "barrier" },\n'
+local BARRIER = [[
+    at "5s" { "set", "bob", { state_transfer = { mode = "barrier" } } },
+    at "6s" { "get_state", "bob" },
+    at "7s" { "op", "cho", "barrier", "close" },
+    at "8s" { "send", "ann", "held back" },
+    at "9s" (function(members) assert(members.cho.barrier.delayed > 0, "nothing is held back") end),
+    at "9s" { "op", "cho", "barrier", "open" },
+]]
 
 --- The generated files, as in new.lua. Some have a fixed `path` instead of a `suffix`.
 variant.TEMPLATES = {
@@ -259,6 +280,7 @@ function variant.read_sources(original, root, values)
   values.TRANSFER = base == "lan" and "" or TRANSFER
   values.FETCH = base == "lan" and "" or FETCH
   values.MODES = base == "state" and MODES or ""
+  values.BARRIER = base == "state" and BARRIER or ""
   return files
 end
 

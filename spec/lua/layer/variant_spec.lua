@@ -180,6 +180,23 @@ describe("a variant #slow", function()
       has(text, case[3])
     end
   end)
+
+  it("has a test that requires each step to succeed without faults", function()
+    for _, case in ipairs {
+      { "rsvp", "layers/rsvp/receiver.c", "if (peer->self) { /* A local ack",
+        "return;\n  if (peer->self) { /* A local ack", '"timeout"' },
+      { "barrier", "layers/barrier.c", "if (!(b->barrier_id & MANUAL_CLOSE))", "if (0)",
+        "eventually" },
+      { "barrier", "layers/barrier.c", "if (!b->closed) {", "if (1) {", "nothing is held back" },
+      { "stable", STABLE, "const struct progress *entries)\n{",
+        "const struct progress *entries)\n{\n  return;", "eventually" },
+    } do
+      local dir = new_variant(case[1], { { unpack(case, 2, 4) } })
+      local text, code = shell(dir, "neap run mine_spec.lua 5")
+      assert.equal(1, code, text)
+      has(text, "mine without faults", case[5])
+    end
+  end)
 end)
 
 describe("neap new layer --from", function()
