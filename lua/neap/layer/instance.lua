@@ -53,7 +53,8 @@ local view_of = require "neap.runtime.view"
 ---@field boxes_used integer number of `boxes` that the current callback has used
 ---@field callback_count integer tells observers whether the state may have changed
 ---@field watcher? table Only while states are recorded. `handling(item)` is told of each message
----  and timer before the layer handles it, and of nil afterwards; `passing_up(m)` of each delivery.
+---  and timer before the layer handles it, and of nil afterwards; `passing_up(m)` of each delivery,
+---  and `sending(kind)` of each message of self:send and self:broadcast.
 ---@field pending integer number of those that have not been passed on, freed or held
 ---@field held neap.Message[] messages retained by self:hold()
 ---@field held_count integer Their number. In Debian 12's luajit, a compiled `#held` misses a change
@@ -687,6 +688,7 @@ local function send(instance, operation, to, kind, fields, options)
       argument.describe(kind), suggest.choices(kind, instance.class.kinds))
   end
   if fields ~= nil then argument.typed(operation, "the fields", fields, "table") end
+  if instance.watcher then instance.watcher.sending(kind) end
   local self = instance.object
   options.to = instance.manual and instance.ranks and instance.manual.address_of(to) or to
   local box = Layer.new(self, options)

@@ -44,6 +44,18 @@ function causes.describe(instance, item, names)
   return "gets " .. message_text(names, decoded, from)
 end
 
+-- In manual mode, a reliable layer below gets no ack for a held message, and retransmits it. Only
+-- the first packet with each seqno can be delivered (sim/manual.lua), so the others are no losses.
+local function is_held_retransmission(seen, packet, message)
+  local reliable = message.unicast or message.nakack
+  if not (reliable and reliable.seqno) then return false end
+  local key = ("%s %s %s %s %s")
+    :format(message.src, packet.to, message.dest, reliable.conn_id, reliable.seqno)
+  local was_seen = seen[key]
+  seen[key] = true
+  return was_seen and packet.lost == "not delivered"
+end
+
 --- Finds the arrivals and losses of messages that have a header of a watched layer.
 ---@param sim neap.Sim
 ---@param is_watched table<string, true> by the name of a layer
@@ -54,7 +66,7 @@ end
 ---@return table[] losses Rows of a timeline. If a link loses one kind of message several times in a
 ---  row for the same reason, only the first loss gets a row, unless a fault rule is the reason.
 function causes.read_log(sim, is_watched, names)
-  local arrivals, losses, last_fates = {}, {}, {}
+  local arrivals, losses, last_fates, seen = {}, {}, {}, {}
   local function add(packet, hdr)
     local text = message_text(names, hdr, packet.from)
     local flow = table.concat({ packet.from, packet.to, hdr.name, hdr.label }, " ")
@@ -72,8 +84,9 @@ function causes.read_log(sim, is_watched, names)
   end
   for _, packet in ipairs(next(is_watched) and sim:log() or {}) do
     for _, message in ipairs(packet.to and packet.messages or {}) do
+      local is_ignored = is_held_retransmission(seen, packet, message)
       for _, hdr in ipairs(message.headers) do
-        if is_watched[hdr.name] then add(packet, hdr) end
+        if is_watched[hdr.name] and not is_ignored then add(packet, hdr) end
       end
     end
   end

@@ -27,7 +27,9 @@ local MAX_CHANGES = 20000 -- Then the older half is reduced to the values at its
 local COPY_LIMITS = { values = 20000, bytes = 60 }
 local MAX_ENTRIES = 6 -- The last entries of a table that are shown, and those in one change.
 local MAX_ENTRY_BYTES = 80
+local MAX_REPEATS = 3 -- See record_sending. The value is a guess.
 local DELIVERY = { id = "passes up", label = "passes up" } -- Stands for the field of a change.
+local SENDING = { id = "sends", label = "sends" } -- The same, if a handler has done nothing else.
 
 -- ---- Values -------------------------------------------------------------------------------------
 
@@ -92,6 +94,7 @@ end
 local function add_change(self, member, change)
   change.time, change.marks_before = self.collector.world:now(), #self.collector.marks
   change.member, change.cause = member.name, member.cause
+  if member.cause then member.cause.has_change = true end
   table.insert(self.changes, change)
   if #self.changes >= MAX_CHANGES then drop_old_changes(self) end
 end
@@ -112,6 +115,18 @@ local function record(self, member, field, value)
     text = value_text(self, value, series.skipped or 0),
     differences = is_shown and differences(self, series.value, value, is_restart) or nil })
   member.series[id], series.value = series, value
+end
+
+-- Records a handler that has only sent. Heartbeats would fill the timeline, so of the causes that
+-- differ only in numbers, just the latest MAX_REPEATS keep their rows.
+local function record_sending(self, member, cause)
+  local shape = cause.text:gsub("%d+", "0")
+  local list = member.sendings[shape] or {}
+  member.sendings[shape] = list
+  table.insert(list, { field = SENDING, series = SENDING, text = "",
+    differences = { " " .. table.concat(keys.sorted(cause.sent), ", ") } })
+  add_change(self, member, list[#list])
+  if #list > MAX_REPEATS then table.remove(list, 1).differences = nil end
 end
 
 local function poll_layer(self, member, layer, name, is_whole)
@@ -155,11 +170,18 @@ local function new_watcher(self, member, instance, watched)
     if not pcall(lua_layer.publish_metrics, instance) then return end
     self.polled[instance] = nil
     poll_layer(self, member, instance.c.layer, watched.name, watched.is_whole)
+    local ended = member.cause
+    if ended and ended.sent and not ended.has_change then record_sending(self, member, ended) end
     member.cause = item and { text = causes.describe(instance, item, self.names) }
     if not item then return end
     local key = ("%d %s %s"):format(self.collector.world:now(), member.name, member.cause.text)
     member.cause.key, member.cause.number = key, (self.cause_counts[key] or 0) + 1
     self.cause_counts[key] = member.cause.number
+  end
+  function watcher.sending(kind)
+    if not (member.cause and watched.is_whole) then return end
+    member.cause.sent = member.cause.sent or {}
+    member.cause.sent[kind] = true
   end
   function watcher.passing_up(m)
     if self.has_choice or not watched.is_top then return end
@@ -230,7 +252,8 @@ function States:poll()
   for _, entry in ipairs(self.collector.members) do
     local name, channel = entry.name, entry.channel
     if channel and introspect.has_stack(channel) then
-      self.members[name] = self.members[name] or { name = name, series = {}, field_names = {} }
+      self.members[name] = self.members[name]
+        or { name = name, series = {}, field_names = {}, sendings = {} }
       self.names[channel.address] = name
       poll_member(self, self.members[name], channel)
     end
@@ -277,7 +300,7 @@ function States:rows(first, is_omitted)
         rows[#rows + 1], row_cause = row, cause
       end
       if field.kind == "gauge" then row.rank = math.min(row.rank, causes.GAUGE) end
-      if not field.layer then row.rank = causes.DECISIVE end
+      if not field.layer and field ~= SENDING then row.rank = causes.DECISIVE end
     end
   end
   return rows

@@ -159,6 +159,38 @@ describe("the timeline of a failure #once", function()
     has(text, "bob timer 'greeter' fires: is_up=true")
   end)
 
+  local echo = neap.layer "story_echo" { doc = "Answers a request.", fixed_members = true,
+    headers = { { "request" }, { "reply" } },
+    each_down = function(self) self:send("bob", "request") end,
+    on = {
+      request = function(self, from) self:send(from, "reply") end,
+      reply = function(self) self.is_answered = true end,
+    } }
+
+  local function fail_echo(options)
+    options.seeds, options.shrink = 1, 0
+    function options.stack(s)
+      return s.stack "echo" { "A test.", echo {}, s.unicast {}, s.ping {}, s.udp {} }
+    end
+    function options.never(members) return members.ann and members.ann.story_echo.is_answered end
+    return select(2, fail(options))
+  end
+
+  it("has a row for a handler that only sends", function()
+    local text = fail_echo { schedule = { { "send", "ann", "a" } } }
+    has(text, "bob gets request from ann: sends reply")
+    assert.matches("ann gets reply from bob: is_answered=true [%d.]+ %* ", text)
+  end)
+
+  it("says in manual mode that a reliable message is missed only if no step delivers it", function()
+    local text = fail_echo { manual = "story_echo", schedule = {
+      { "send", "ann", "a" }, { "deliver", "bob", "request", "ann" },
+      { "send", "ann", "b" }, { "deliver", "ann", "reply", "bob" } } }
+    assert.not_matches("misses reply", text)
+    assert.matches('"b": sends request [%d.]+ bob %* misses request from ann', text)
+    assert.equal(1, select(2, text:gsub("misses request", "")))
+  end)
+
   it("keeps an early delivery rather than later routine changes #slow", function()
     local steps = { { "send", "bob", "early" }, at "1ms" { "cut", { from = "ann", to = "bob" } } }
     steps[3] = at "2ms" (function(members)
