@@ -185,7 +185,7 @@ end
 
 -- Returns the declaration of the counter "layer.attribute". At least one cell must have it.
 local function find_counter(name, path, specs)
-  local known = {}
+  local known, is_gauge = {}, {}
   for _, spec in ipairs(specs) do
     local descriptions = { spec.stack }
     for _, member in ipairs(keys.sorted(spec.stacks)) do
@@ -195,10 +195,15 @@ local function find_counter(name, path, specs)
       for _, layer in ipairs(stacks.describe(description).layers) do
         for _, attr in ipairs(reference.attributes(layer.class.class)) do
           if attr.kind == "counter" then known[layer.name .. "." .. attr.name] = attr end
+          if attr.kind == "gauge" then is_gauge[layer.name .. "." .. attr.name] = true end
         end
       end
     end
     if known[path] then return known[path] end
+  end
+  if is_gauge[path] then
+    errors.raise("compare: measure '%s': '%s' is a gauge, not a counter; read it in a function, "
+      .. "such as function(members) return members.ann.%s end", name, path, path)
   end
   errors.raise("compare: measure '%s': no stack has the counter '%s'%s", name, path,
     suggest.nearest(path, keys.sorted(known)))

@@ -189,6 +189,14 @@ describe("the measurements of a comparison", function()
     assert.matches("\nkeeping +%-\nlan +20s$", result:text { "interval" })
   end)
 
+  it("cannot be the name of a gauge, and the error shows a function instead", function()
+    local ok, err = pcall(compare, { grid = { { "stack", { "lan" } } },
+      measures = { lat = "rsvp.latency" } })
+    assert.is_false(ok)
+    assert.matches("'rsvp.latency' is a gauge.*function%(members%) return members.ann.rsvp.latency",
+      tostring(err))
+  end)
+
   it("do not change the run", function()
     local function hash_of(run, options)
       local hash
