@@ -171,6 +171,7 @@ local function new_query(channel, name, limit)
     if code == "timeout" then
       errors.raise("timed out after %s", tostring(quantity.time(quantity.ns(limit))))
     end
+    if code == "left" then errors.raise("%s left the view before it answered", name) end
     errors.raise("%s", format.printable(tostring(detail or code), MAX_ERROR_BYTES))
   end
 end

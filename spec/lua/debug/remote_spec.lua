@@ -49,6 +49,16 @@ describe("a remote member", function()
     assert.is_true(#text < 1000 and not text:find "\27")
   end)
 
+  it("is named if it is excluded before it answers", function()
+    local g, problem = group.new {}, nil
+    g.sim:kill "bob"
+    g.sim:spawn(function()
+      problem = select(2, pcall(remote.ask, g.ann, "bob", { "tasks" }, "5min"))
+    end)
+    g.sim:run "2min"
+    assert.matches("bob left the view before it answered", tostring(problem))
+  end)
+
   it("gives no way to send a request of one's own", function()
     local g = group.new {}
     g:call(function()
