@@ -311,7 +311,7 @@ end
 
 -- Input such as `ann:send "x"; run "1s"` is two statements, and would print no result. Compiles
 -- `text` with a `return` before its final expression. Returns nil if no expression follows a
--- semicolon. `text` must be valid Lua.
+-- semicolon.
 local function compile_chain(text, env)
   for at in text:gmatch "();" do
     local head, tail = text:sub(1, at), text:sub(at + 1)
@@ -329,7 +329,7 @@ local function compile(text, env)
   local err
   if not chunk then
     chunk, err = load(text, "=prompt", "t", env)
-    chunk = chunk and compile_chain(text, env) or chunk
+    chunk = compile_chain(text, env) or chunk
   end
   -- Input such as `1 +` is invalid as a statement, but the next line may complete the expression.
   if not chunk and expression_err:find "near '<eof>'$" then err = expression_err end

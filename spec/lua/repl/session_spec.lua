@@ -16,6 +16,13 @@ local function completions(t, text)
 end
 
 describe("input", function()
+  it("prints an expression after its last semicolon", function()
+    local t = repl_session.new { "ann" }
+    assert.equal("42", t:eval 'run "1s"; x = 6; x * 7')
+    assert.equal("0", t:eval 'run "1s"; ann.nakack.retained')
+    t:close()
+  end)
+
   it("prints the results of the call after its last semicolon", function()
     local t = repl_session.new { "ann" }
     assert.equal("nothing is stuck", t:eval 'run "1s"; x = ";"; why()')
