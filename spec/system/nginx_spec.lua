@@ -99,10 +99,10 @@ describe("neap.nginx #real #slow #once", function()
         return member:await(hold_next)
       end,
       closure = function(user)
-        local result
+        local result = ""
         member:await(function()
-          hold(user)
-          result = user
+          local released = hold(user)
+          result = result .. released -- Appends, so that a write by another request shows.
         end)
         return result
       end,
