@@ -10,12 +10,10 @@
 -- which may take its place.
 
 local C = require "neap.base.cdef"
-local Sender = require "neap.channel.send"
 local argument = require "neap.base.argument"
-local ffi = require "ffi"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
-local serialize = require "neap.base.serialize"
+local sends = require "neap.scenario.sends"
 local wire_format = require "neap.wire.format"
 
 local Deliveries = {}
@@ -67,58 +65,18 @@ local function expect(self, sender, body, to)
   return entries
 end
 
-local function record_result(entries, is_accepted)
-  for _, entry in ipairs(entries) do
-    entry.is_accepted, entry.is_settled = is_accepted, entry.is_settled or not is_accepted
-  end
-end
-
-local function after_send(entries, ok, ...)
-  record_result(entries, ok)
-  return ok, ...
-end
-
--- `batch` has the entries of each message.
-local function after_send_batch(batch, ok, ...)
-  local sent = ok and #batch or select(3, ...) or 0
-  for index, entries in ipairs(batch) do record_result(entries, index <= sent) end
-  return ok, ...
-end
-
--- Returns the bytes and the options that these arguments of channel:send stand for.
-local function read_arguments(body, options, options_after_len)
-  if type(body) == "cdata" then
-    return ffi.string(body, Sender.check_pointer(body, options)), options_after_len
-  end
-  if type(body) == "number" or getmetatable(body) == "buffer" then body = tostring(body) end
-  return serialize.to_body(body or ""), options
-end
-
-local function is_reliable_send(bytes, options)
-  return type(bytes) == "string" and type(options) == "table" and options.reliable ~= false
-end
-
 --- Starts observing the sends of a channel that has just been opened.
 function Deliveries:on_join(channel)
   self.members[channel.name] = { channel = channel, due = {} }
-  local send, send_batch = channel.send, channel.send_batch
-
-  function channel.send(sender, ...)
-    if sender ~= channel then return send(sender, ...) end
-    local bytes, options = read_arguments(...)
-    options = options or {}
-    if not is_reliable_send(bytes, options) then return send(sender, ...) end
-    return after_send(expect(self, channel, bytes, options.to), send(sender, ...))
-  end
-
-  function channel.send_batch(sender, bodies, options)
-    local given, batch = options or {}, {}
-    for index, body in ipairs(sender == channel and type(bodies) == "table" and bodies or {}) do
-      local bytes = serialize.to_body(body)
-      batch[index] = is_reliable_send(bytes, given) and expect(self, channel, bytes, given.to) or {}
+  sends.observe(channel, function(body, options)
+    if options.reliable == false then return nil end
+    local entries = expect(self, channel, body, options.to)
+    return function(ok)
+      for _, entry in ipairs(entries) do
+        entry.is_accepted, entry.is_settled = ok, entry.is_settled or not ok
+      end
     end
-    return after_send_batch(batch, send_batch(sender, bodies, options))
-  end
+  end)
 end
 
 --- Settles the oldest matching message that is due at the member `name`.

@@ -17,7 +17,7 @@ local ffi = require "ffi"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local meaning = require "neap.runtime.meaning"
-local serialize = require "neap.base.serialize"
+local sends = require "neap.scenario.sends"
 
 local Meter = {}
 Meter.__index = Meter
@@ -141,10 +141,7 @@ local function add_pending(meter, member, count)
 end
 
 -- Records that a send starts now. Returns the message, which lists its receivers.
-local function begin_send(meter, sender, body, options)
-  local to = type(options) == "table" and options.to or nil
-  body = serialize.to_body(body)
-  body = type(body) == "number" and tostring(body) or type(body) == "string" and body or ""
+local function begin_send(meter, sender, body, to)
   local message = { time = meter.sim:now(), bytes = #body,
     key = key_of(sender.channel.address, to, body), is_local = to and is_addressed(sender, to) }
   for _, member in ipairs(meter.members) do
@@ -182,36 +179,15 @@ end
 
 -- Makes the send methods of a member's channel report to the meter.
 local function observe_sends(meter, member)
-  local channel = member.channel
-  local send, send_batch = channel.send, channel.send_batch
-  local function after_send(message, ok, ...)
-    local code, detail = ...
-    if not ok then meter.failed_sends = meter.failed_sends + 1 end
-    -- A synchronous send can time out after its message has been sent.
-    end_send(meter, message, ok or code == "timeout" and not (detail and detail.sent == false))
-    return ok, ...
-  end
-  local function after_batch(messages, ok, ...)
-    local sent = ok and #messages or select(3, ...) or 0
-    meter.failed_sends = meter.failed_sends + #messages - sent
-    for index, message in ipairs(messages) do end_send(meter, message, index <= sent) end
-    return ok, ...
-  end
-  function channel.send(self, body, options)
-    if not meter.is_running then return send(self, body, options) end
-    local message = begin_send(meter, member, body, options)
-    return after_send(message, send(self, body, options))
-  end
-  function channel.send_batch(self, bodies, options)
-    if not meter.is_running or type(bodies) ~= "table" then
-      return send_batch(self, bodies, options)
+  sends.observe(member.channel, function(body, options)
+    if not meter.is_running then return nil end
+    local message = begin_send(meter, member, body, options.to)
+    return function(ok, code, detail)
+      if not ok then meter.failed_sends = meter.failed_sends + 1 end
+      -- A synchronous send can time out after its message has been sent.
+      end_send(meter, message, ok or code == "timeout" and not (detail and detail.sent == false))
     end
-    local messages = {}
-    for index, body in ipairs(bodies) do
-      messages[index] = begin_send(meter, member, body, options)
-    end
-    return after_batch(messages, send_batch(self, bodies, options))
-  end
+  end)
 end
 
 --- Records the latency of a message that the member `name` has received.

@@ -168,6 +168,13 @@ describe("the measurements of a comparison", function()
     assert.same({ 3, 6, 0 }, pick(result.cells[1].median, "sent delivered undelivered"))
   end)
 
+  it("follow a pointer, and keep its options", function()
+    local bytes = require("ffi").new("char[4]", "abc")
+    local result = compare { workload = false,
+      schedule = { function(members) members.ann:send(bytes, 3, { to = "bob" }) end } }
+    assert.same({ 1, 1, 0 }, pick(result.cells[1].median, "sent delivered undelivered"))
+  end)
+
   it("include the user's functions and counters, and the metrics of a Lua layer", function()
     local keeper = neap.layer "compare_keeper" { doc = "Pretends to keep every message.",
       attrs = { neap.gauge { "retained_bytes", adds_to = "retained_bytes", doc = "Bytes kept." } },

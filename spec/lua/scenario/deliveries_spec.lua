@@ -77,6 +77,24 @@ describe("the delivery check of a scenario", function()
     end } })
   end)
 
+  it("covers an empty message that is forwarded as msg.data and msg.len", function()
+    local drops = neap.layer "drops_all" { doc = "Delivers nothing.", each_up = function() end }
+    local failure = assert(try { shrink = 0, within = "2s",
+      stack = function(s) return s.extend("lan", { s.before("rsvp", drops {}) }) end,
+      schedule = { function(members) members.ann:send(nil, 0, { to = "bob" }) end } })
+    assert.equal("a reliable unicast was not delivered", failure.summary)
+  end)
+
+  it("does not expect a message whose send has raised an error", function()
+    assert.is_nil(try { schedule = { function(members)
+      local ann = members.ann
+      local _, err = pcall(function() ann:send("a", { too = "bob" }) end)
+      assert.matches("deliveries_spec.lua:%d+: send: unknown option 'too'", err)
+      assert.is_false(pcall(ann.send_batch, ann, { "a", true }))
+      ann:send "a"
+    end } })
+  end)
+
   it("can be turned off", function()
     assert.is_nil(try { stack = stalling, schedule = STEPS, check_delivery = false })
     assert.is_nil(try { stack = stalling, schedule = STEPS, checkers = false })

@@ -1,0 +1,62 @@
+-- Reports each message that the application sends on a channel, for deliveries.lua and meter.lua.
+--
+-- A message is reported before it is sent, because it can be delivered before `send` returns.
+
+local Sender = require "neap.channel.send"
+local ffi = require "ffi"
+local serialize = require "neap.base.serialize"
+
+local sends = {}
+
+-- Returns the body and the options that these arguments of channel:send stand for.
+local function read_arguments(body, options, options_after_len)
+  if type(body) == "cdata" then
+    return ffi.string(body, Sender.check_pointer(body, options)), options_after_len
+  end
+  if body == nil and options == 0 then return nil, options_after_len end
+  return body, options
+end
+
+-- `has_returned` and `...` are the results of pcall, here and in after_batch.
+local function after_send(on_result, has_returned, ...)
+  on_result(has_returned and ..., select(2, ...))
+  if not has_returned then error(..., 0) end
+  return ...
+end
+
+local function after_batch(on_results, has_returned, ...)
+  local ok, _, _, sent = ...
+  for index, on_result in ipairs(on_results) do
+    on_result(has_returned and (ok or index <= sent))
+  end
+  if not has_returned then error(..., 0) end
+  return ...
+end
+
+--- Replaces the methods `send` and `send_batch` of a channel with ones that call `on_send`.
+---@param channel neap.Channel
+---@param on_send fun(bytes: string, options: table): function? If it returns a function, that is
+---  later called with the message's `ok, code, detail`. `ok` is false if the send raised an error.
+function sends.observe(channel, on_send)
+  local send, send_batch = channel.send, channel.send_batch
+
+  local function report(body, options)
+    local bytes = tostring(serialize.to_body(body or ""))
+    return on_send(bytes, type(options) == "table" and options or {}) or function() end
+  end
+
+  function channel.send(sender, ...)
+    if sender ~= channel then return send(sender, ...) end
+    return after_send(report(read_arguments(...)), pcall(send, sender, ...))
+  end
+
+  function channel.send_batch(sender, bodies, options)
+    local on_results = {}
+    if sender == channel and type(bodies) == "table" then
+      for index, body in ipairs(bodies) do on_results[index] = report(body, options) end
+    end
+    return after_batch(on_results, pcall(send_batch, sender, bodies, options))
+  end
+end
+
+return sends
