@@ -110,6 +110,7 @@ describe("the REPL at a terminal #real", function()
       "while true do pcall(function() while true do end end) end",
       "loadstring 'while true do end' ()", "coroutine.wrap(function() while true do end end)()",
       "setmetatable({}, { __tostring = function() while true do end end })", "run '2000h'",
+      "sim:run_until(function() while true do end end)",
       "sim:stop_when(function() while true do end end); run '1s'",
     } do
       t:type(line .. "\r")

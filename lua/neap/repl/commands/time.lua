@@ -6,6 +6,7 @@
 local argument = require "neap.base.argument"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
+local keys = require "neap.base.keys"
 local manual = require "neap.repl.commands.manual"
 local quantity = require "neap.base.quantity"
 
@@ -59,14 +60,7 @@ local function register_stop(session, define)
     local list = sim:stops()
     return list[1] and list or "no breakpoints; set one with stop.when { ... }"
   end)
-  -- Ctrl-C can abort a condition only if it is guarded, so the method itself is replaced.
-  local stop, stop_when = session.globals.stop, sim.stop_when
-  rawset(sim, "stop_when", function(self, options)
-    if type(options) == "table" and type(options.where) == "function" then
-      options.where = session.guarded(options.where)
-    end
-    return stop_when(self, session.guarded(options))
-  end)
+  local stop = session.globals.stop
   stop.when = function(options) return sim:stop_when(options) end
   stop.clear = function(id)
     if not sim:stop_clear(id) and id ~= nil then
@@ -116,11 +110,27 @@ local function allow_sim_methods(session)
   end
 end
 
+-- The simulator calls conditions on the main thread, where Ctrl-C cannot abort them. The wrapper
+-- from session.guarded runs them in a coroutine.
+local function guard_conditions(session)
+  local run_until, stop_when = session.sim.run_until, session.sim.stop_when
+  rawset(session.sim, "run_until", function(sim, f, limit)
+    return run_until(sim, session.guarded(f), limit)
+  end)
+  rawset(session.sim, "stop_when", function(sim, options)
+    if type(options) ~= "table" then return stop_when(sim, session.guarded(options)) end
+    options = keys.copy(options)
+    options.where = session.guarded(options.where)
+    return stop_when(sim, options)
+  end)
+end
+
 --- Defines the REPL commands for time and breakpoints by calling `define(name, f)` for each.
 function time.register(session, define)
   local sim = session.sim
   respect_breakpoints(session)
   allow_sim_methods(session)
+  guard_conditions(session)
   sim:stop_when { violation = true }
   define("run", function(duration)
     local result = advance(session, function() return sim:run(duration) end)
@@ -131,7 +141,7 @@ function time.register(session, define)
     if result ~= true then return result end
   end)
   define("run_until", function(f, limit)
-    return advance(session, function() return sim:run_until(session.guarded(f), limit) end)
+    return advance(session, function() return sim:run_until(f, limit) end)
   end)
   define("step", function(member)
     return advance(session, function() return sim:step(member) end)
