@@ -44,13 +44,14 @@ function causes.describe(instance, item, names)
   return "gets " .. message_text(names, decoded, from)
 end
 
--- In manual mode, a reliable layer below gets no ack for a held message, and retransmits it. Only
--- the first packet with each seqno can be delivered (sim/manual.lua), so the others are no losses.
-local function is_held_retransmission(seen, packet, message)
+-- Manual mode holds each packet until a step delivers it, so a reliable layer below gets no ack and
+-- retransmits. Steps can deliver only the first packet with each seqno (sim/manual.lua). The log
+-- has the others as "not delivered", although the receiver has not missed a message.
+local function is_held_retransmission(seen, packet, message, hdr)
   local reliable = message.unicast or message.nakack
   if not (reliable and reliable.seqno) then return false end
-  local key = ("%s %s %s %s %s")
-    :format(message.src, packet.to, message.dest, reliable.conn_id, reliable.seqno)
+  local key = ("%s %s %s %s %s %s")
+    :format(hdr.name, message.src, packet.to, message.dest, reliable.conn_id, reliable.seqno)
   local was_seen = seen[key]
   seen[key] = true
   return was_seen and packet.lost == "not delivered"
@@ -84,9 +85,10 @@ function causes.read_log(sim, is_watched, names)
   end
   for _, packet in ipairs(next(is_watched) and sim:log() or {}) do
     for _, message in ipairs(packet.to and packet.messages or {}) do
-      local is_ignored = is_held_retransmission(seen, packet, message)
       for _, hdr in ipairs(message.headers) do
-        if is_watched[hdr.name] and not is_ignored then add(packet, hdr) end
+        if is_watched[hdr.name] and not is_held_retransmission(seen, packet, message, hdr) then
+          add(packet, hdr)
+        end
       end
     end
   end

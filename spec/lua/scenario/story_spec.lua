@@ -160,9 +160,10 @@ describe("the timeline of a failure #once", function()
   end)
 
   local echo = neap.layer "story_echo" { doc = "Answers a request.", fixed_members = true,
-    headers = { { "request" }, { "reply" } },
-    each_down = function(self) self:send("bob", "request") end,
+    headers = { { "request" }, { "reply" }, { "note" } },
+    each_down = function(self, m) self:send("bob", m.body == "note" and "note" or "request") end,
     on = {
+      note = function() end,
       request = function(self, from) self:send(from, "reply") end,
       reply = function(self) self.is_answered = true end,
     } }
@@ -189,6 +190,14 @@ describe("the timeline of a failure #once", function()
     assert.not_matches("misses reply", text)
     assert.matches('"b": sends request [%d.]+ bob %* misses request from ann', text)
     assert.equal(1, select(2, text:gsub("misses request", "")))
+  end)
+
+  it("says in manual mode that a message is missed although an ack had the same seqno", function()
+    local text = fail_echo { manual = "story_echo", schedule = {
+      { "send", "ann", "note" }, { "deliver", "bob", "note", "ann" },
+      at "1s" { "send", "ann", "a" }, at "1100ms" { "deliver", "bob", "request", "ann" },
+      at "2s" (function() error "the end" end) } }
+    has(text, "misses reply from bob")
   end)
 
   it("keeps an early delivery rather than later routine changes #slow", function()
