@@ -1,7 +1,8 @@
 /* Allocation that aborts if memory is exhausted, so that callers need no check.
  *
  * Each function behaves like the one of the same name in libc, and the caller releases the result
- * with free(). A size that comes from the network must be bounded first. */
+ * with free(). A size that comes from the network must be bounded first. Never pass the size 0 to
+ * neap_realloc: realloc then frees the memory and returns NULL. */
 
 #ifndef NEAP_BASE_ALLOC_H
 #define NEAP_BASE_ALLOC_H

@@ -53,7 +53,7 @@ struct neap_delay_queue {
   /* The layer that this queue belongs to. Borrowed. */
   struct neap_layer *layer;
   struct neap_heap heap; /* Of owned messages. */
-  uint64_t buffered;     /* heap.count, with the type of a gauge. */
+  uint64_t buffered;     /* A copy of heap.count, because a gauge must be a uint64_t. */
   uint32_t capacity;
   uint64_t next_id;
   uint64_t max_key; /* Highest sort key, such as a due time, of any message queued so far. */

@@ -161,10 +161,12 @@ local function has_drained(members)
   return true
 end
 
--- The search below only counts a step that fails, because a fault may be the reason.
+-- Here every step must succeed. The search below allows a step to fail, because a fault may be the
+-- reason.
 scenario {
   "NAME without faults", stack = stack, seeds = 1, on = slow_handlers, eventually = has_drained,
-  -- Without announcements, which ask for acks, only a stability round purges the last multicast.
+  -- An announcement of the last seqno asks for acks, which would purge the last multicast even if
+  -- the stable layer did not work. Announcements are therefore off.
   with = { stable = short_timers.stable, nakack = { resend_last_seqno = false } },
   schedule = {
     at "0s" { "send", "ann", "synchronous", { rsvp = true } },

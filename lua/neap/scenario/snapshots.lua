@@ -13,7 +13,7 @@ local keys = require "neap.base.keys"
 local message = require "neap.runtime.message"
 local require_lazily = require "neap.base.lazy"
 
--- This module needs string.buffer, which an old LuaJIT lacks.
+-- Loaded on first use, because it needs string.buffer, which an old LuaJIT lacks.
 ---@module "neap.replication.replica_snapshot"
 local encoding = require_lazily "neap.replication.replica_snapshot"
 

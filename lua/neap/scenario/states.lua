@@ -27,9 +27,10 @@ local MAX_CHANGES = 20000 -- Then the older half is reduced to the values at its
 local COPY_LIMITS = { values = 20000, bytes = 60 }
 local MAX_ENTRIES = 6 -- The last entries of a table that are shown, and those in one change.
 local MAX_ENTRY_BYTES = 80
-local MAX_REPEATS = 3 -- See record_sending. The value is a guess.
-local DELIVERY = { id = "passes up", label = "passes up" } -- Stands for the field of a change.
-local SENDING = { id = "sends", label = "sends" } -- The same, if a handler has done nothing else.
+local MAX_REPEATS = 3 -- Rows for similar handlers that only send. The value is a guess.
+-- These take the place of the field in a change that records an action instead of a new value.
+local DELIVERY = { id = "passes up", label = "passes up" }
+local SENDING = { id = "sends", label = "sends" }
 
 -- ---- Values -------------------------------------------------------------------------------------
 
@@ -117,8 +118,9 @@ local function record(self, member, field, value)
   member.series[id], series.value = series, value
 end
 
--- Records a handler that has only sent. Heartbeats would fill the timeline, so of the causes that
--- differ only in numbers, just the latest MAX_REPEATS keep their rows.
+-- Adds a row for a handler that has sent messages but changed no field. Heartbeats would fill the
+-- timeline with such rows. Causes whose texts differ only in numbers therefore count as repeats,
+-- and only the latest MAX_REPEATS are shown. A change without `differences` gets no row.
 local function record_sending(self, member, cause)
   local shape = cause.text:gsub("%d+", "0")
   local list = member.sendings[shape] or {}
