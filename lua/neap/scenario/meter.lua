@@ -164,8 +164,10 @@ local function dequeue(meter, member, key, index)
 end
 
 -- Records the outcome of a send. A message that was never sent is no longer expected anywhere.
-local function end_send(meter, message, was_sent)
-  if was_sent then
+local function end_send(meter, message, ok, code, detail)
+  if not ok then meter.failed_sends = meter.failed_sends + 1 end
+  -- A synchronous send can time out after its message has been sent.
+  if ok or code == "timeout" and not (detail and detail.sent == false) then
     if message.is_local then return end
     meter.sent, meter.payload = meter.sent + 1, meter.payload + message.bytes
     return
@@ -175,19 +177,6 @@ local function end_send(meter, message, was_sent)
       if other == message then dequeue(meter, member, message.key, index) end
     end
   end
-end
-
--- Makes the send methods of a member's channel report to the meter.
-local function observe_sends(meter, member)
-  sends.observe(member.channel, function(body, options)
-    if not meter.is_running then return nil end
-    local message = begin_send(meter, member, body, options.to)
-    return function(ok, code, detail)
-      if not ok then meter.failed_sends = meter.failed_sends + 1 end
-      -- A synchronous send can time out after its message has been sent.
-      end_send(meter, message, ok or code == "timeout" and not (detail and detail.sent == false))
-    end
-  end)
 end
 
 --- Records the latency of a message that the member `name` has received.
@@ -205,7 +194,11 @@ function Meter:on_join(channel)
     pending = 0, is_initial = not self.sim }
   table.insert(self.members, member)
   self.latest[channel.name] = member
-  observe_sends(self, member)
+  sends.observe(member.channel, function(body, options)
+    if not self.is_running then return nil end
+    local message = begin_send(self, member, body, options.to)
+    return function(...) end_send(self, message, ...) end
+  end)
 end
 
 --- Starts the measured period.

@@ -17,17 +17,11 @@ local function read_arguments(body, options, options_after_len)
   return body, options
 end
 
--- `has_returned` and `...` are the results of pcall, here and in after_batch.
-local function after_send(on_result, has_returned, ...)
-  on_result(has_returned and ..., select(2, ...))
-  if not has_returned then error(..., 0) end
-  return ...
-end
-
-local function after_batch(on_results, has_returned, ...)
-  local ok, _, _, sent = ...
+-- `has_returned` and `...` are the results of pcall. Only a failed batch returns `sent`.
+local function finish(on_results, has_returned, ...)
+  local ok, code, detail, sent = ...
   for index, on_result in ipairs(on_results) do
-    on_result(has_returned and (ok or index <= sent))
+    on_result(has_returned and (ok or index <= (sent or 0)), code, detail)
   end
   if not has_returned then error(..., 0) end
   return ...
@@ -47,7 +41,7 @@ function sends.observe(channel, on_send)
 
   function channel.send(sender, ...)
     if sender ~= channel then return send(sender, ...) end
-    return after_send(report(read_arguments(...)), pcall(send, sender, ...))
+    return finish({ report(read_arguments(...)) }, pcall(send, sender, ...))
   end
 
   function channel.send_batch(sender, bodies, options)
@@ -55,7 +49,7 @@ function sends.observe(channel, on_send)
     if sender == channel and type(bodies) == "table" then
       for index, body in ipairs(bodies) do on_results[index] = report(body, options) end
     end
-    return after_batch(on_results, pcall(send_batch, sender, bodies, options))
+    return finish(on_results, pcall(send_batch, sender, bodies, options))
   end
 end
 
