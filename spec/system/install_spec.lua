@@ -78,7 +78,7 @@ describe("make install", function()
   end)
 
   it("reports the lines of the shipped stack files #once", function()
-    local function lines_of(text) return (text:gsub("%S*/lan%.lua:", ""):gsub(" +", " ")) end
+    local function lines_of(text) return (text:gsub("/[^\n]*/lan%.lua:", ""):gsub(" +", " ")) end
     assert.equal(lines_of(output(".", build.neap .. " show lan")),
       lines_of(output(root, "usr/bin/neap show lan")))
   end)

@@ -38,11 +38,13 @@ describe("neap editor", function()
   after_each(function() build.run("rm -r " .. dir) end)
 
   local function editor(arguments)
-    return build.run(("cd %s && %s editor %s"):format(dir, fs.real_path(build.neap), arguments))
+    local neap = build.quote(fs.real_path(build.neap))
+    return build.run(("cd %s && %s editor %s"):format(dir, neap, arguments))
   end
 
   it("writes settings, and definitions for the layers of a stack that are not Neap's", function()
-    local output = editor("--stack " .. fs.real_path "examples/layers/flow-control/stack.lua")
+    local stack = fs.real_path "examples/layers/flow-control/stack.lua"
+    local output = editor("--stack " .. build.quote(stack))
     assert.equal("wrote .luarc.json\nwrote window.d.lua\n", output)
     has(build.read(dir .. "/window.d.lua"), "---@field size? number|string\n")
     assert.same({ fs.real_path "lua", (fs.real_path(build.lib .. "/neap")) },
