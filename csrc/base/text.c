@@ -5,8 +5,10 @@
 #include "base/assert.h"
 #include "base/minmax.h"
 
+#include <math.h>
 #include <stdarg.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 struct neap_text neap_text_of(char *at, size_t size)
@@ -26,6 +28,17 @@ void neap_text_add(struct neap_text *text, const char *format, ...)
   if (needed < 0) return; /* vsnprintf reported an encoding error. */
   text->truncated |= (size_t)needed >= available;
   text->len += neap_min((size_t)needed, available - 1);
+}
+
+const char *neap_text_number(double number, char *text, size_t size)
+{
+  bool is_exact_integer = number == floor(number) && fabs(number) <= 0x1p53;
+  /* 17 digits suffice for any double, and "%g" drops trailing zeros. */
+  for (int digits = is_exact_integer ? 17 : 14; digits <= 17; digits++) {
+    snprintf(text, size, "%.*g", digits, number);
+    if (strtod(text, NULL) == number) break;
+  }
+  return text;
 }
 
 void neap_text_add_printable(struct neap_text *text, const uint8_t *bytes, size_t size)

@@ -31,6 +31,12 @@ void neap_text_add_printable(struct neap_text *text, const uint8_t *bytes, size_
  * in bytes, or 0 if it is invalid. */
 size_t neap_text_decode_utf8(const char *text, uint32_t *code);
 
+enum { NEAP_NUMBER_TEXT = 32 }; /* Buffer size for any result of neap_text_number(). */
+
+/* Writes `number` with as many digits as strtod() needs to return it, and an integer of up to 2^53
+ * without an exponent, like lua/neap/base/to_text.lua. Returns `text`. */
+const char *neap_text_number(double number, char *text, size_t size);
+
 enum { NEAP_WORD_MAX = 63 };
 
 /* Returns the case-insensitive edit distance (optimal string alignment) between two strings, or

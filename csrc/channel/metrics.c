@@ -322,8 +322,13 @@ static void add_line(struct buffer *out, const char *name, const char *suffix, c
   if (le) add_label(out, ",le", le);
   add(out, "}");
   bool is_integer = value >= 0 && value <= 0x1p64 && value == floor(value);
-  snprintf(text, sizeof text, is_integer ? " %.0f\n" : " %.15g\n", value);
-  add(out, isnan(value) ? " NaN\n" : text);
+  if (is_integer)
+    snprintf(text, sizeof text, "%.0f", value);
+  else
+    neap_text_number(value, text, sizeof text);
+  add(out, " ");
+  add(out, isnan(value) ? "NaN" : text);
+  add(out, "\n");
 }
 
 static void add_histogram(

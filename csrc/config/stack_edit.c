@@ -437,6 +437,7 @@ static void take_out(struct neap_layer *layer, bool replaced)
 /* Writes a layer as in a stack file. */
 static void format_layer(const struct neap_layer_spec *layer, char *buffer, size_t size)
 {
+  char number[NEAP_NUMBER_TEXT];
   struct neap_text text = neap_text_of(buffer, size);
   neap_text_add(&text, "%s {", layer->class->name);
   if (layer->as) neap_text_add(&text, " as = \"%s\"", layer->as);
@@ -446,7 +447,7 @@ static void format_layer(const struct neap_layer_spec *layer, char *buffer, size
     if (neap_attr_find(layer->class, setting->attr)->secret)
       neap_text_add(&text, "%s", neap_attr_mask());
     else if (setting->is_number)
-      neap_text_add(&text, "%.14g", setting->number);
+      neap_text_add(&text, "%s", neap_text_number(setting->number, number, sizeof number));
     else
       neap_text_add(&text, "\"%s\"", setting->text);
   }

@@ -23,16 +23,6 @@ static const char *next_token(const char **list, size_t *len)
   return *len ? word : NULL;
 }
 
-/* Formats `real` with just enough digits to parse back to the same value. */
-static const char *format_real(double real, char *text, size_t size)
-{
-  for (int digits = 6; digits <= 17; digits++) { /* 17 digits suffice for any double. */
-    snprintf(text, size, "%.*g", digits, real);
-    if (strtod(text, NULL) == real) break;
-  }
-  return text;
-}
-
 /* ---- Lookup ---- */
 
 const struct neap_attr *neap_attr_find(const struct neap_class *class, const char *name)
@@ -182,7 +172,9 @@ static int check_real_range(const struct neap_attr *attr, double real, char *rea
 {
   double min = (double)attr->min / 1e6, max = attr->max ? (double)attr->max / 1e6 : INFINITY;
   if (isfinite(real) && real >= min && real <= max) return 0;
-  snprintf(reason, size, "%g is outside %g .. %g", real, min, max);
+  char text[NEAP_NUMBER_TEXT];
+  neap_text_number(real, text, sizeof text);
+  snprintf(reason, size, "%s is outside %.14g .. %.14g", text, min, max);
   return NEAP_CONFIG;
 }
 
@@ -288,7 +280,7 @@ static int convert_number(
     return check_real_range(attr, number, reason, size);
   }
   char text[32];
-  format_real(number, text, sizeof text);
+  neap_text_number(number, text, sizeof text);
   if (attr->type == NEAP_TEXT) {
     snprintf(reason, size, "expected a string, got the number %s", text);
     return NEAP_CONFIG;
@@ -356,7 +348,7 @@ const char *neap_attr_text(
     len = strlen(word);
     break;
   case NEAP_REAL:
-    return format_real(value->real, text, size);
+    return neap_text_number(value->real, text, size);
   }
   snprintf(text, size, "%.*s", (int)len, word);
   return text;

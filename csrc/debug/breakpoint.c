@@ -180,8 +180,10 @@ static bool counter_hits(struct neap_world *world, struct neap_breakpoint *bp, c
   bp->previous = now;
   if (isnan(now) || !(bp->test == NEAP_BREAK_IF_CHANGED ? changed : beyond && !was_beyond))
     return false;
-  snprintf(reason, NEAP_HALT_REASON_SIZE, "%s.%s.%s is %.16g, was %.16g", bp->filter.member,
-    bp->filter.layer, bp->counter, now, isnan(before) ? 0 : before);
+  char new_text[NEAP_NUMBER_TEXT], old_text[NEAP_NUMBER_TEXT];
+  snprintf(reason, NEAP_HALT_REASON_SIZE, "%s.%s.%s is %s, was %s", bp->filter.member,
+    bp->filter.layer, bp->counter, neap_text_number(now, new_text, sizeof new_text),
+    neap_text_number(isnan(before) ? 0 : before, old_text, sizeof old_text));
   return true;
 }
 

@@ -16,6 +16,7 @@ local log = require "neap.runtime.log"
 local metrics = require "neap.runtime.metrics"
 local quantity = require "neap.base.quantity"
 local real = require "neap.runtime.real"
+local to_text = require "neap.base.to_text"
 
 require "neap.debug" -- Adds channel methods, and lets other members inspect this process.
 
@@ -205,9 +206,6 @@ end
 ---@param name string
 function embed.remove_layer(id, name) return edit_failure(world.channels[id].stack:remove(name)) end
 
--- Enough for the nanoseconds of a duration of days, without showing binary rounding errors.
-local JSON_DIGITS = 15
-
 -- Returns a copy in which durations are numbers of seconds, and sizes numbers of bytes.
 local function without_units(value)
   if quantity.is(value) then
@@ -235,13 +233,13 @@ function embed.run_operation(id, path, argument, wants_value)
     error(("'%s' is not an operation"):format(path), 0)
   end
   local value, code, detail = layer[name](layer, argument)
-  if not value and code then return tostring(code), tostring(detail or code) end
+  if not value and code then return to_text(code), to_text(detail or code) end
   if not wants_value then return nil end
   if value == nil then value = true end
   value = without_units(value)
   local is_truncated = type(value) == "table" and value.truncated == true
   if is_truncated then value.truncated = nil end
-  return nil, json.encode(value, JSON_DIGITS), is_truncated
+  return nil, json.encode(value), is_truncated
 end
 
 -- ---- Stack files --------------------------------------------------------------------------------

@@ -6,6 +6,7 @@
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
+local to_text = require "neap.base.to_text"
 
 local argument = {}
 
@@ -22,7 +23,7 @@ function argument.describe(value)
   end
   local is_printable = type(value) == "number" or type(value) == "boolean"
     or ffi.istype(signed, value) or ffi.istype(unsigned, value)
-  return is_printable and tostring(value) or type(value)
+  return is_printable and to_text(value) or type(value)
 end
 
 --- Tests whether a value is an integer in a range. It may be a Lua number or a 64-bit integer.

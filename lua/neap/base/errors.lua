@@ -9,9 +9,10 @@ local core = require "neap.core"
 local coroutine = require "neap.base.coroutine"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
+local to_text = require "neap.base.to_text"
 
 -- Reporting an error must work even if the application reuses the names of these globals.
-local debug, getfenv, pcall, rawget, tostring, type = debug, getfenv, pcall, rawget, tostring, type
+local debug, getfenv, pcall, rawget, select, type = debug, getfenv, pcall, rawget, select, type
 local error, ipairs, math, table, unpack, xpcall = error, ipairs, math, table, unpack, xpcall
 
 local errors = {}
@@ -70,10 +71,15 @@ end
 local location_override -- While errors.at() runs: the "file:line" that usage errors report.
 
 --- Raises a usage error, prefixed with the application's file and line.
----@param format string as for string.format
+---@param format string as for string.format, but "%s" keeps all digits of a number
 ---@param ... any
 function errors.raise(format, ...)
-  error(("%s: " .. format):format(location_override or errors.where(), ...), 0)
+  local values, count = { ... }, select("#", ...)
+  for index = 1, count do
+    if type(values[index]) == "number" then values[index] = to_text(values[index]) end
+  end
+  local location = location_override or errors.where()
+  error(("%s: " .. format):format(location, unpack(values, 1, count)), 0)
 end
 
 --- Raises the result of a failed test, to which `neap run` adds no traceback.
@@ -148,7 +154,7 @@ function errors.failure(code, detail)
 end
 
 --- The `__concat` of a table that has a `__tostring`.
-function errors.concat(a, b) return tostring(a) .. tostring(b) end
+function errors.concat(a, b) return to_text(a) .. to_text(b) end
 
 --- Returns the table `fields` as the detail of a failure, which prints and concatenates as `text`.
 ---@param text? string by default, it names the members in `fields.missing`
@@ -164,7 +170,7 @@ local MAX_TABLE_BYTES, MAX_TABLE_DEPTH = 500, 2 -- Of the text for a table's con
 local function contents(value, depth)
   local kind, meta = type(value), debug.getmetatable(value)
   if kind == "function" or kind == "thread" or kind == "userdata" then return kind end
-  if kind ~= "table" or meta and rawget(meta, "__tostring") then return tostring(value) end
+  if kind ~= "table" or meta and rawget(meta, "__tostring") then return to_text(value) end
   if depth > MAX_TABLE_DEPTH then return "{...}" end
   local fields = {}
   for key, field in keys.each(value) do -- any order: sorted below

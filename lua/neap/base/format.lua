@@ -3,6 +3,7 @@
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
+local to_text = require "neap.base.to_text"
 
 local format = {}
 
@@ -130,8 +131,7 @@ end
 function format.printable_lines(text) return (text:gsub("[^\n\t]+", format.printable)) end
 
 local function format_value(name, value)
-  if type(value) == "boolean" then return tostring(value) end
-  if type(value) == "number" then return ("%.17g"):format(value) end
+  if type(value) == "boolean" or type(value) == "number" then return to_text(value) end
   if quantity.is(value) then value = tostring(value) end
   if type(value) ~= "string" then
     errors.raise("field '%s' must be a string, number, boolean, duration or size, got %s", name,

@@ -7,6 +7,7 @@
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
 local time_slice = require "neap.base.time_slice"
+local to_text = require "neap.base.to_text"
 
 local json = {}
 
@@ -61,8 +62,7 @@ end
 
 local function format_number(value, float_format)
   if value ~= value or value == math.huge or value == -math.huge then return "null" end
-  if value == math.floor(value) and math.abs(value) < 2 ^ 53 then return ("%d"):format(value) end
-  return float_format:format(value)
+  return float_format and value % 1 ~= 0 and float_format:format(value) or to_text(value)
 end
 
 local write
@@ -80,7 +80,7 @@ end
 local function write_object(out, object)
   out[#out + 1] = "{"
   for index, name in ipairs(keys.sorted(object)) do
-    out[#out + 1] = (index > 1 and "," or "") .. quote(tostring(name)) .. ":"
+    out[#out + 1] = (index > 1 and "," or "") .. quote(to_text(name)) .. ":"
     write(out, object[name])
   end
   out[#out + 1] = "}"
@@ -107,10 +107,10 @@ end
 --- Lua array cannot hold nil, `false` in an array is written as null, as are NaN and infinities.
 --- Values without a JSON type are converted with tostring().
 ---@param value any must not contain cycles
----@param digits? integer significant digits of non-integers (default 6)
+---@param digits? integer round non-integers to this many significant digits (default: exact)
 ---@return string
 function json.encode(value, digits)
-  local out = { float_format = ("%%.%dg"):format(digits or 6) }
+  local out = { float_format = digits and ("%%.%dg"):format(digits) }
   write(out, value)
   return table.concat(out)
 end

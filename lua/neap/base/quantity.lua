@@ -32,6 +32,7 @@
 local C = require "neap.base.cdef"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
+local to_text = require "neap.base.to_text"
 
 if not pcall(ffi.typeof, "struct neap_time") or not pcall(ffi.sizeof, "struct neap_time") then
   ffi.cdef "struct neap_time { uint64_t number; }; struct neap_size { uint64_t number; };"
@@ -102,8 +103,8 @@ local function read(kind, value)
   if actual == kind then return value.number end
   if value == 0 then return 0ULL end
   if type(value) == "number" then
-    return nil, ("%s %s needs a unit, as in \"%s\"%s"):format(kind.name, value, kind.example,
-      kind == kinds.ns and "; neap.duration converts a number" or "")
+    return nil, ("%s %s needs a unit, as in \"%s\"%s"):format(kind.name, to_text(value),
+      kind.example, kind == kinds.ns and "; neap.duration converts a number" or "")
   end
   return nil, ("expected a %s such as \"%s\", got %s"):format(kind.name, kind.example,
     actual and actual.name .. " " .. tostring(value) or type(value))
@@ -132,7 +133,7 @@ end
 -- A positive number is never rounded to 0, which often means "no limit" or "off".
 local function new_rounded(kind, number)
   if not (number >= 0 and number < 2 ^ 63) then
-    errors.raise("resulting %s is %s: %g %s", kind.name,
+    errors.raise("resulting %s is %s: %s %s", kind.name,
       number < 0 and "negative" or number > 0 and "too large" or "not a number", number, kind.unit)
   end
   if number > 0 and number < 1 then return kind.type(1) end

@@ -28,6 +28,7 @@ local origin = require "neap.runtime.origin"
 local quantity = require "neap.base.quantity"
 local require_lazily = require "neap.base.lazy"
 local suggest = require "neap.base.suggest"
+local to_text = require "neap.base.to_text"
 
 ---@module "neap.runtime.recorder"
 local Recorder = require_lazily "neap.runtime.recorder"
@@ -94,7 +95,7 @@ function reconfig.plan(channel, layer_name, name, assignment, member)
     layer = layer_name, name = name, pointer = layer, attr = attr, value = value,
     assignment = assignment, member = member,
     -- C will point into this string without copying it, so keep a reference to it here.
-    text = value.type == C.NEAP_TEXT and tostring(given) or nil,
+    text = value.type == C.NEAP_TEXT and to_text(given) or nil,
   }
 end
 
@@ -311,7 +312,7 @@ end
 local Entry, Journal = {}, {}
 
 local function format_value(given)
-  return quantity.is(given) and quantity.short(given) or tostring(given)
+  return quantity.is(given) and quantity.short(given) or to_text(given)
 end
 
 local MS = 1e6 -- One millisecond, in nanoseconds.

@@ -21,6 +21,7 @@ local keys = require "neap.base.keys"
 local origin = require "neap.runtime.origin"
 local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
+local to_text = require "neap.base.to_text"
 local reject_self = require("neap.base.argument").reject_self
 local require_lazily = require "neap.base.lazy"
 local suggest = require "neap.base.suggest"
@@ -167,7 +168,7 @@ function LayerProxy.__tostring(self)
   if variant then title = ("%s\n(%s)"):format(title, classes.describe_code(variant)) end
   for attr, name in each_attribute(layer.class) do
     local value = read(layer, attr)
-    value = quantity.is(value) and quantity.short(value) or tostring(value)
+    value = quantity.is(value) and quantity.short(value) or to_text(value)
     lines[#lines + 1] = { name, (" "):rep(10 - #value) .. value,
       attr.doc ~= nil and ffi.string(attr.doc) or "" }
   end
@@ -228,7 +229,7 @@ function Stack.run_operation(channel, layer, name, argument)
   local class = live_layer(channel, layer).class
   if type(argument) == "table" then argument = format.arguments(argument) end
   record_operation(private, layer, name, argument)
-  argument = argument ~= nil and tostring(argument) or ""
+  argument = argument ~= nil and to_text(argument) or ""
   local code, items = core.op(private.world.handle, private.id, layer, name, argument)
   local outcome = name .. "_outcome"
   if code < 0 or not (private.world:can_wait() and find_operation(class, outcome)) then

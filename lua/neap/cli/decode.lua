@@ -3,6 +3,7 @@
 local Field = require "neap.wire.field"
 local capture_log = require "neap.debug.capture_log"
 local capture_reader = require "neap.wire.capture_reader"
+local to_text = require "neap.base.to_text"
 local count_of = require("neap.base.format").count
 local declarations = require "neap.cli.declarations"
 local dissect = require "neap.wire.dissect"
@@ -17,7 +18,6 @@ local wire_format = require "neap.wire.format"
 local decode = {}
 
 local INDENT = (" "):rep(7) -- Indents message lines past the column of frame numbers.
-local JSON_DIGITS = 14 -- Significant digits in JSON: enough for timestamps with microseconds.
 local MAX_LADDER_ENTRIES = 400000 -- Copies of packets; each takes about 500 bytes of memory.
 
 local function add_messages(lines, names, messages, indent)
@@ -74,7 +74,7 @@ local function to_json_value(value)
   local map_keys = (getmetatable(value) or {}).wire_keys
   if map_keys then -- A map field. Its keys need not be strings.
     for _, key in ipairs(map_keys) do
-      object[tostring(to_json_value(key))] = to_json_value(value[key])
+      object[to_text(to_json_value(key))] = to_json_value(value[key])
     end
     return object
   end
@@ -109,7 +109,7 @@ local function item_json(item)
     record.packet = { version = packet.version, list = packet.list, multicast = packet.multicast,
       dest = packet.dest, src = packet.src, cluster = packet.cluster, messages = messages }
   end
-  local text = json.encode(to_json_value(record), JSON_DIGITS)
+  local text = json.encode(to_json_value(record))
   -- JSON allows the C1 controls in strings, but a terminal would interpret them.
   return (text:gsub("\194([\128-\159])", function(c) return ("\\u%04x"):format(c:byte()) end))
 end

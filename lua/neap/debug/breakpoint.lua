@@ -23,6 +23,7 @@ local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local ladder = require "neap.debug.ladder"
 local quantity = require "neap.base.quantity"
+local to_text = require "neap.base.to_text"
 local trace = require "neap.debug.trace"
 local wire_format = require "neap.wire.format"
 
@@ -112,7 +113,7 @@ local function format_condition(options)
     if type(value) == "function" then value = "function" end
     if type(value) == "table" then value = value.name or table.concat(value, "..") end
     parts[#parts + 1] = ("%s = %s"):format(tostring(name),
-      type(value) == "string" and ("%q"):format(value) or tostring(value))
+      type(value) == "string" and ("%q"):format(value) or to_text(value))
   end
   return table.concat(parts, ", ")
 end
@@ -237,8 +238,8 @@ function StopLocation:__tostring()
       or EVENT_PHRASES[self.kind] or self.kind
     text = ("%s: %s, %s %s: %s"):format(text, self.member, phrase, self.layer or "",
       self.label or "")
-    if self.seqno then text = text .. " #" .. tostring(self.seqno) end
-    if self.last and self.last ~= self.seqno then text = text .. ".." .. tostring(self.last) end
+    if self.seqno then text = text .. " #" .. to_text(self.seqno) end
+    if self.last and self.last ~= self.seqno then text = text .. ".." .. to_text(self.last) end
     if self.from then text = text .. " from " .. self.from end
     if self.to then text = text .. " to " .. self.to end
     if self.index then text = ("%s (message %d of %d)"):format(text, self.index, self.count) end

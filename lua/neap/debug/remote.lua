@@ -37,6 +37,7 @@ local rpc = require "neap.channel.rpc"
 local sources = require "neap.channel.sources"
 local stack_proxy = require "neap.channel.stack_proxy"
 local suggest = require "neap.base.suggest"
+local to_text = require "neap.base.to_text"
 
 local remote = {}
 
@@ -73,7 +74,7 @@ function handlers.params(channel)
   for _, name in ipairs(channel.stack:layers()) do
     for _, attr in ipairs(reference.attributes(attribute.layer(channel, name).class)) do
       if attr.kind == "param" then
-        all[name .. "." .. attr.name] = tostring(channel.stack[name][attr.name])
+        all[name .. "." .. attr.name] = to_text(channel.stack[name][attr.name])
       end
     end
   end
@@ -172,7 +173,7 @@ local function new_query(channel, name, limit)
       errors.raise("timed out after %s", tostring(quantity.time(quantity.ns(limit))))
     end
     if code == "left" then errors.raise("%s left the view before it answered", name) end
-    errors.raise("%s", format.printable(tostring(detail or code), MAX_ERROR_BYTES))
+    errors.raise("%s", format.printable(to_text(detail or code), MAX_ERROR_BYTES))
   end
 end
 
@@ -202,7 +203,7 @@ function Layer.__index(self, key)
   for _, op in ipairs(cache.ops) do
     if op == key then
       return function(_, argument)
-        local reply = queries[self](("%s:%s %s"):format(cache.name, op, tostring(argument or "")))
+        local reply = queries[self](("%s:%s %s"):format(cache.name, op, to_text(argument or "")))
         if reply.code then return reply.value, reply.code, reply.detail end
         return result.wrap(reply.value, reply.order)
       end

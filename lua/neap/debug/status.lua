@@ -171,7 +171,7 @@ function Status:__tostring()
 end
 
 --- Returns the rows as a JSON array.
-function Status:json() return json.encode(self) end
+function Status:json() return json.encode(self, 6) end
 
 --- Returns the status of a group. Yields if it has members in other processes.
 ---@param world World

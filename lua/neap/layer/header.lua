@@ -15,6 +15,7 @@ local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
 local serialize = require "neap.base.serialize"
 local suggest = require "neap.base.suggest"
+local to_text = require "neap.base.to_text"
 local validators = require "neap.layer.validators"
 
 --- The declaration of a layer's header. The list part contains the fields in wire order, each as
@@ -264,7 +265,7 @@ local function build_accessors(layer, fields, struct, c_fields)
   end
   function Header.__tostring(hdr)
     local values = {}
-    for index, name in ipairs(names) do values[index] = name .. " = " .. tostring(hdr[name]) end
+    for index, name in ipairs(names) do values[index] = name .. " = " .. to_text(hdr[name]) end
     return ("{ %s }"):format(table.concat(values, ", "))
   end
   -- Headers with identical fields share an FFI type. Setting its metatable again fails harmlessly.

@@ -11,6 +11,7 @@ local layers = require "neap.repl.layers"
 local reference = require "neap.stack.reference"
 local result = require "neap.runtime.result"
 local show = require "neap.repl.show"
+local to_text = require "neap.base.to_text"
 
 local Rates = {}
 Rates.__index = Rates
@@ -123,7 +124,7 @@ local function annotate(self, value, path, name, depth, is_result)
       and (rawget(field, "member") or rawget(field, "name")) or key
     local field_name = (key == "value" or type(key) ~= "string") and name
       or name:match "[^.]*$" .. "." .. key
-    copy[key] = annotate(self, field, path .. "\0" .. tostring(id), field_name, depth + 1, order)
+    copy[key] = annotate(self, field, path .. "\0" .. to_text(id), field_name, depth + 1, order)
   end
   return order and not is_result and result.wrap(copy, order) or copy
 end

@@ -11,6 +11,7 @@ local format = require "neap.base.format"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
 local serialize = require "neap.base.serialize"
+local to_text = require "neap.base.to_text"
 
 local show = {}
 
@@ -67,22 +68,10 @@ local function quoted(value, limits)
   return ("%s... (%d bytes; full(...) shows all)"):format(text, #value)
 end
 
--- Formats a number with just enough digits to convert back to the same value.
-local function number_text(value)
-  for digits = 14, 17 do
-    local text = ("%." .. digits .. "g"):format(value)
-    if tonumber(text) == value then return text end
-  end
-  return tostring(value)
-end
-
 local function scalar(value, limits)
   if type(value) == "string" then return quoted(value, limits or LIMITS) end
   if quantity.is(value) then return quantity.short(value) end
-  if type(value) == "number" and value == math.floor(value) and math.abs(value) < 2 ^ 53 then
-    return ("%d"):format(value)
-  end
-  if type(value) == "number" then return number_text(value) end
+  if type(value) == "number" then return to_text(value) end
   return (text_of(value):gsub("^(-?%d+)U?LL$", "%1"))
 end
 

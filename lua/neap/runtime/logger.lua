@@ -7,6 +7,7 @@ local core = require "neap.core"
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
 local luajit = require "neap.base.luajit"
+local to_text = require "neap.base.to_text"
 
 local Logger = {}
 Logger.__index = Logger
@@ -93,7 +94,7 @@ local function encode(value)
   if type(value) ~= "number" or value ~= value or math.abs(value) == math.huge then
     return without_nul(tostring(value)), type(value) == "boolean"
   end
-  return (value % 1 == 0 and math.abs(value) <= 2 ^ 53 and "%.0f" or "%.14g"):format(value), true
+  return to_text(value), true
 end
 
 -- The keys that every record has, or that Neap fills in.

@@ -47,7 +47,7 @@ function metrics.serve(world, options)
   local port = options.port
   if port and not (port >= 0 and port <= MAX_PORT and port % 1 == 0) then
     errors.raise("metrics.serve: option 'port' must be an integer from 0 to %d, got %s", MAX_PORT,
-      tostring(port))
+      port)
   end
   if world.owner and world.owner.program then
     world.owner.program:write "(metrics.serve is skipped in a simulation)\n"

@@ -29,6 +29,7 @@ local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
 local serialize = require "neap.base.serialize"
+local to_text = require "neap.base.to_text"
 
 local Recorder = {}
 Recorder.__index = Recorder
@@ -51,10 +52,7 @@ end
 local function number_text(number)
   if number ~= number then return "0/0" end
   if math.abs(number) == math.huge then return number > 0 and "1/0" or "-1/0" end
-  local whole = number == math.floor(number) and math.abs(number) < 2 ^ 53
-  if 1 / number == -math.huge and whole then return "-0" end
-  local text = (whole and "%d" or "%.15g"):format(number)
-  return tonumber(text) == number and text or ("%.17g"):format(number)
+  return to_text(number)
 end
 
 -- Returns the nesting depth of a table's values, given that of the table.

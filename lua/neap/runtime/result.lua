@@ -15,6 +15,7 @@ local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
+local to_text = require "neap.base.to_text"
 
 local result = {}
 
@@ -33,11 +34,10 @@ local MAX_DEPTH, MAX_VALUES = 4, 20000
 local function format_scalar(value)
   if quantity.is(value) then return quantity.short(value) end
   if type(value) == "cdata" then return (tostring(value):gsub("U?LL$", "")) end
-  if type(value) == "number" and value % 1 == 0 then return ("%.0f"):format(value) end
   if type(value) == "string" and not value:find "^[^%s%c]+$" then
     return "'" .. value:gsub("%c", function(c) return "\\" .. c:byte() end) .. "'"
   end
-  return tostring(value)
+  return to_text(value)
 end
 
 -- Returns the keys of a table: list indices, then the fields in `order`, then the rest sorted.
@@ -76,9 +76,9 @@ local function format(root, order)
       elseif key == index then
         parts[#parts + 1] = visit(value[key], depth + 1)
       elseif value[key] == true then
-        parts[#parts + 1] = tostring(key)
+        parts[#parts + 1] = to_text(key)
       elseif value[key] and (show_addresses or key ~= "member_address") then
-        parts[#parts + 1] = tostring(key) .. "=" .. visit(value[key], depth + 1)
+        parts[#parts + 1] = to_text(key) .. "=" .. visit(value[key], depth + 1)
       end
     end
     local line_depth = #root > 0 and 1 or 0

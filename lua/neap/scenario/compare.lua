@@ -120,12 +120,12 @@ local function read_seeds(given)
   local count = type(given) == "table" and #given or given or DEFAULT_SEEDS
   if type(count) ~= "number" or not argument.is_integer(count, 1, MAX_SEEDS + 1) then
     errors.raise("compare: option 'seeds' must be a count or list of 1 to %d seeds, got %s",
-      MAX_SEEDS, tostring(count))
+      MAX_SEEDS, count)
   end
   local seeds, seen = keys.copy(runner.seeds_of(given or count)), {}
   for _, seed in ipairs(seeds) do
     if type(seed) ~= "number" or not argument.is_integer(seed, 0, math.huge) or seen[seed] then
-      errors.raise("compare: seeds must be distinct non-negative integers, got %s", tostring(seed))
+      errors.raise("compare: seeds must be distinct non-negative integers, got %s", seed)
     end
     seen[seed] = true
   end

@@ -7,6 +7,7 @@ local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
+local to_text = require "neap.base.to_text"
 
 local grid = {}
 
@@ -62,7 +63,7 @@ local function read_axis(given, index)
   local axis, seen = { name = name }, {}
   for i, value in ipairs(list) do
     axis[i] = read_value(name, value)
-    local label = tostring(axis[i].value)
+    local label = to_text(axis[i].value)
     if seen[label] then errors.raise("compare: axis '%s' has '%s' twice", name, label) end
     seen[label] = true
   end
@@ -109,7 +110,7 @@ function grid.cells(given)
       stride = stride / #axis
       local chosen = axis[math.floor((number - 1) / stride) % #axis + 1]
       names[index], cell.settings[axis.name] = axis.name, chosen.value
-      labels[index] = ("%s = %s"):format(axis.name, tostring(chosen.value))
+      labels[index] = ("%s = %s"):format(axis.name, to_text(chosen.value))
       for name, value in keys.each(chosen.changes) do cell.changes[name] = value end -- any order
     end
     cell.label = table.concat(labels, ", ")
@@ -145,7 +146,7 @@ function grid.apply(options, changes)
   if copy.members ~= nil and type(copy.members) ~= "table" then
     local count = copy.members
     if not argument.is_integer(count, 1, MAX_MEMBERS + 1) then
-      errors.raise("members must be an integer from 1 to %d, got %s", MAX_MEMBERS, tostring(count))
+      errors.raise("members must be an integer from 1 to %d, got %s", MAX_MEMBERS, count)
     end
     copy.members = {}
     for index = 1, tonumber(count) do copy.members[index] = "m" .. index end

@@ -5,6 +5,7 @@
 local Sender = require "neap.channel.send"
 local ffi = require "ffi"
 local serialize = require "neap.base.serialize"
+local to_text = require "neap.base.to_text"
 
 local sends = {}
 
@@ -35,7 +36,7 @@ function sends.observe(channel, on_send)
   local send, send_batch = channel.send, channel.send_batch
 
   local function report(body, options)
-    local bytes = tostring(serialize.to_body(body or ""))
+    local bytes = to_text(serialize.to_body(body or ""))
     return on_send(bytes, type(options) == "table" and options or {}) or function() end
   end
 

@@ -12,6 +12,7 @@ local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local message = require "neap.runtime.message"
 local require_lazily = require "neap.base.lazy"
+local to_text = require "neap.base.to_text"
 
 -- Loaded on first use, because it needs string.buffer, which an old LuaJIT lacks.
 ---@module "neap.replication.replica_snapshot"
@@ -52,7 +53,7 @@ local function find_difference(theirs, ours)
       seen[a] = true
       local left, right = keys.sorted(a), keys.sorted(b)
       for _, key in ipairs(#left > #right and left or right) do
-        table.insert(queue, { path .. "." .. tostring(key), a[key], b[key] })
+        table.insert(queue, { path .. "." .. to_text(key), a[key], b[key] })
       end
     end
   end

@@ -41,7 +41,7 @@ function traffic.read(given, members)
     math.floor(MAX_DELIVERIES / #members))
   if not (count >= 1 and count <= max) then
     errors.raise("workload: senders * rate * duration must be from 1 to %d messages for this size "
-      .. "and group, got %s", max, tostring(count))
+      .. "and group, got %s", max, count)
   end
   return function(steps)
     local padding = ("."):rep(size - ID_BYTES)

@@ -199,7 +199,7 @@ function Sim.new(options)
   local seed, settings = options.seed or argument.default_seed "sim", {}
   local log = options.log or (options.report or options.follow) and DEFAULT_LOG or 0
   if type(seed) ~= "number" or not argument.is_integer(seed, 0, 2 ^ 63) then
-    errors.raise("sim: option 'seed' must be a non-negative integer, got %s", tostring(seed))
+    errors.raise("sim: option 'seed' must be a non-negative integer, got %s", seed)
   end
   log = tonumber(argument.integer("sim", "option 'log'", log, 0, MAX_LOG + 1))
   if options.record ~= nil and options.record ~= true and type(options.record) ~= "string" then

@@ -11,6 +11,7 @@ local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local native = require "neap.stack.native"
 local origin = require "neap.runtime.origin"
+local to_text = require "neap.base.to_text"
 
 local config = {}
 
@@ -115,7 +116,7 @@ function config.of_description(description)
     for _, setting in ipairs(layer.settings) do
       local attr, given = C.neap_attr_find(layer.class.class, setting.name), setting.value
       if attr ~= nil and not attribute.parse(attr, given, value) then
-        local text = tostring(given) -- The string that was parsed may have been a temporary one.
+        local text = to_text(given) -- The string that was parsed may have been a temporary one.
         value.text = text
         local assignment = new_assignment(setting.origin or "file", attr, value)
         assignment.code, assignment.source = setting.code, native.source_of(setting)

@@ -9,6 +9,7 @@
 
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
+local to_text = require "neap.base.to_text"
 
 local host = {}
 
@@ -90,7 +91,7 @@ end
 ---@param at string "file:line"
 ---@return any value
 function host.getenv(name, default, at)
-  local literal = type(default) == "string" and ("%q"):format(default) or tostring(default)
+  local literal = type(default) == "string" and ("%q"):format(default) or to_text(default)
   return host.read { key = name, input = os.getenv(name), default = default, argument = default,
     code = ("env(%q%s)"):format(name, default == nil and "" or ", " .. literal), at = at }
 end
@@ -119,7 +120,7 @@ local function values_of(description)
   local values = {}
   for _, layer in ipairs(description and description.layers or {}) do
     for _, setting in ipairs(layer.settings) do
-      values[layer.name .. "." .. setting.name] = tostring(setting.value)
+      values[layer.name .. "." .. setting.name] = to_text(setting.value)
     end
   end
   return values
@@ -138,7 +139,7 @@ end
 -- Returns the values of the stack without one input or, if it needs one, with another. If the file
 -- rejects that, only what it inherits is known not to depend on the input.
 local function values_without(description, read, evaluate)
-  local is_optional = read.default ~= nil and tostring(read.default) ~= read.input
+  local is_optional = read.default ~= nil and to_text(read.default) ~= read.input
   local input = not is_optional and "1" .. read.input
   return values_of(run_trial(description, read.key, input, evaluate) or description.base)
 end
@@ -152,7 +153,7 @@ function host.attribute_computed(description, own_reads, evaluate)
     local others = read.input and not read.is_used and values_without(description, read, evaluate)
     for _, layer in ipairs(others and description.layers or {}) do
       for index, setting in ipairs(layer.settings) do
-        if others[layer.name .. "." .. setting.name] ~= tostring(setting.value) then
+        if others[layer.name .. "." .. setting.name] ~= to_text(setting.value) then
           local copy = keys.copy(setting) -- The base may share it.
           layer.settings[index], copy.origin, copy.source = copy, "environment", read.key
         end

@@ -7,6 +7,7 @@ local attribute = require "neap.runtime.attribute"
 local classes = require "neap.stack.classes"
 local ffi = require "ffi"
 local guarantees = require "neap.runtime.guarantees"
+local to_text = require "neap.base.to_text"
 
 local reference = {}
 
@@ -60,7 +61,7 @@ local function range_of(decl)
   end
   if decl.type == C.NEAP_TEXT then return "text" end
   if decl.type == C.NEAP_REAL then
-    return ("%g .. %g"):format(tonumber(decl.min) / 1e6, tonumber(decl.max) / 1e6)
+    return ("%s .. %s"):format(to_text(tonumber(decl.min) / 1e6), to_text(tonumber(decl.max) / 1e6))
   end
   local range
   if decl.max ~= 0 and decl.max ~= UINT64_MAX then
@@ -207,7 +208,7 @@ function reference.setting(layer, name)
   local mask = attr ~= nil and attr.secret and attribute.MASK
   for index = #layer.settings, 1, -1 do
     local setting = layer.settings[index]
-    if setting.name == name then return mask or tostring(setting.value), setting.at end
+    if setting.name == name then return mask or to_text(setting.value), setting.at end
   end
 end
 

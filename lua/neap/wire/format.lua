@@ -5,6 +5,7 @@
 
 local C = require "neap.base.cdef"
 local keys = require "neap.base.keys"
+local to_text = require "neap.base.to_text"
 local printable = require("neap.base.format").printable
 local serialize = require "neap.base.serialize"
 local value_names = require "neap.wire.value_names"
@@ -59,7 +60,7 @@ end
 ---@param number any
 ---@return string
 local function number_text(number)
-  return (tostring(number):gsub("U?LL$", ""))
+  return (to_text(number):gsub("U?LL$", ""))
 end
 
 local KEY_ORDER = { "class", "kind", "bits", "creator", "number", "old_creator", "old_number",

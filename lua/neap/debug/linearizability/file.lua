@@ -18,7 +18,6 @@ local file = {}
 local FIELDS = { "time", "type", "id", "client", "op", "key", "value", "expect", "result" }
 local IS_FIELD = keys.set(FIELDS)
 local IS_TYPE = keys.set { "invoke", "ok", "fail", "unknown" }
-local EXACT_DIGITS = 17
 
 --- Formats a record.
 ---@param event table
@@ -28,7 +27,7 @@ function file.format(event)
   local parts = {}
   for _, name in ipairs(FIELDS) do
     if event[name] ~= nil then
-      local text = json.encode(values.normalize(event[name]), EXACT_DIGITS)
+      local text = json.encode(values.normalize(event[name]))
       table.insert(parts, ('"%s":%s'):format(name, text))
     end
   end

@@ -25,6 +25,7 @@
 local Recorder = require "neap.runtime.recorder"
 local format = require "neap.base.format"
 local search = require "neap.debug.linearizability.search"
+local to_text = require "neap.base.to_text"
 local values = require "neap.debug.linearizability.values"
 
 local verdict = {}
@@ -59,7 +60,7 @@ end
 function verdict.describe(operation)
   local has_ended = operation.status ~= "unknown" or nil
   local text, call = operation_text(operation)
-  return { client = format.printable(tostring(operation.client)), text = text, call = call,
+  return { client = format.printable(to_text(operation.client)), text = text, call = call,
     invoked = operation.invoked, completed = has_ended and operation.completed,
     index = operation.invoke_order, end_index = has_ended and operation.complete_order }
 end

@@ -26,7 +26,7 @@ function assets.page(template, scripts, title, data)
     title = escape_html(title),
     style = read "style.css",
     script = "(() => {\n\"use strict\";\n" .. table.concat(sources, "\n") .. "})();",
-    data = json.encode(data),
+    data = json.encode(data, 6),
   }))
 end
 

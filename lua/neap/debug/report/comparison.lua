@@ -6,6 +6,7 @@ local assets = require "neap.debug.report.assets"
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
 local suggest = require "neap.base.suggest"
+local to_text = require "neap.base.to_text"
 
 local Comparison = {}
 Comparison.__index = Comparison
@@ -55,7 +56,7 @@ end
 
 local function labels_of(result, cell)
   local labels = {}
-  for index, axis in ipairs(result.axes) do labels[index] = tostring(cell.settings[axis]) end
+  for index, axis in ipairs(result.axes) do labels[index] = to_text(cell.settings[axis]) end
   return labels
 end
 
@@ -173,7 +174,7 @@ function Comparison:csv()
       local row = labels_of(self, cell)
       table.insert(row, ("%d"):format(run.seed))
       for _, measure in ipairs(self.measures) do
-        table.insert(row, tostring(run.values[measure.name] or ""))
+        table.insert(row, to_text(run.values[measure.name] or ""))
       end
       table.insert(row, run.failure or "")
       table.insert(lines, csv_line(row))

@@ -21,6 +21,7 @@ local keys = require "neap.base.keys"
 local kinds = require "neap.debug.report.kinds"
 local sealed = require "neap.wire.sealed"
 local time_slice = require "neap.base.time_slice"
+local to_text = require "neap.base.to_text"
 local wire_format = require "neap.wire.format"
 local wire_payload = require "neap.wire.payload"
 
@@ -272,7 +273,7 @@ function Reader:classify(entry, message, packet)
     stream, seqno = stream_position(message, packet, header)
   end
   if not stream then return kind, header end
-  local key = self.key(("%s#%.17g"):format(stream, seqno)) -- tostring keeps only 14 digits.
+  local key = self.key(stream .. "#" .. to_text(seqno))
   local first, to = self.seen[key], entry.multicast or entry.to
   -- A multicast is logged twice at one time if a rule has changed it for some receivers.
   local is_copy = first and (entry.sent == first.time or packets.is_fan_out(first.receiver, to))
@@ -314,7 +315,7 @@ local function requested_keys(self, message, packet, header)
     local stream = multicast and ("%s>nakack"):format(multicast)
       or ("%s>%sunicast %s"):format(message.dest or packet.dest or "", message.src or "?",
         tostring(header.fields.conn or 0))
-    list[#list + 1] = self.key(stream .. "#" .. tostring(seqno))
+    list[#list + 1] = self.key(stream .. "#" .. to_text(seqno))
   end
   return list
 end

@@ -101,7 +101,7 @@ function why.settings(channel) return query("why.settings", settings.explain, ch
 ---@return neap.Answer answer
 function why.message(channel, seqno)
   if type(seqno) ~= "number" or seqno < 1 or seqno > 2 ^ 53 or seqno % 1 ~= 0 then
-    errors.raise("why.message: seqno must be an integer from 1 to 2^53, got %s", tostring(seqno))
+    errors.raise("why.message: seqno must be an integer from 1 to 2^53, got %s", seqno)
   end
   return query("why.message", message.explain, channel, seqno)
 end

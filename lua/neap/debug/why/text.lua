@@ -2,6 +2,7 @@
 
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
+local to_text = require "neap.base.to_text"
 
 local text = {}
 
@@ -21,7 +22,7 @@ text.count = require("neap.base.format").count
 --- Formats a seqno, which may be a 64-bit integer.
 ---@param seqno integer
 ---@return string text
-function text.seqno(seqno) return (tostring(seqno):gsub("U?LL$", "")) end
+function text.seqno(seqno) return (to_text(seqno):gsub("U?LL$", "")) end
 
 --- Formats a range of seqnos, such as "#3" or "#3..#5".
 ---@param first integer

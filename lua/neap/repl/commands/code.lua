@@ -22,6 +22,7 @@ local serialize = require "neap.base.serialize"
 local show = require "neap.repl.show"
 local task = require "neap.repl.task"
 local tasks = require "neap.debug.tasks"
+local to_text = require "neap.base.to_text"
 
 local code = { title = "Debug Lua code" }
 
@@ -45,7 +46,7 @@ local function detach(value)
     local is_pointer = tostring(ffi.typeof(value)):find "[*&]" -- Such as msg.data.
     return is_pointer and "(a pointer)" or value
   end
-  if value.m == nil then return tostring(value) end
+  if value.m == nil then return to_text(value) end
   return { from = value.from, to = value.to, seqno = value.seqno, body = value.body,
     value = serialize.from_body(value.body) }
 end

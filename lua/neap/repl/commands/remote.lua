@@ -17,6 +17,7 @@ local quantity = require "neap.base.quantity"
 local readonly = require "neap.repl.readonly"
 local show = require "neap.repl.show"
 local suggest = require "neap.base.suggest"
+local to_text = require "neap.base.to_text"
 
 local remote = { title = "Query the group" }
 
@@ -184,7 +185,7 @@ local function cells(result)
   local fields = {}
   for key, value in keys.each(result.value) do -- any order: only copies the fields
     local plain = type(value) ~= "table" and value or show.value(value):gsub("\n *", " ")
-    if key ~= "name" then fields[tostring(key)] = plain end
+    if key ~= "name" then fields[to_text(key)] = plain end
   end
   return fields
 end
@@ -194,7 +195,7 @@ local function format_blocks(list)
   local lines = {}
   for _, row in ipairs(list) do
     lines[#lines + 1] = row.name .. ":"
-    for line in (tostring(row.value or "") .. (row.error or "")):gmatch "[^\n]+" do
+    for line in (to_text(row.value or "") .. (row.error or "")):gmatch "[^\n]+" do
       lines[#lines + 1] = "  " .. show.body(line)
     end
   end
@@ -255,7 +256,7 @@ function remote.read(session, layer, name)
   results.is_uniform = true
   for _, result in ipairs(results) do
     result.text = result.ok and show.value(result.value) or "(" .. first_line(result.value) .. ")"
-    if not result.ok or tostring(result.value) ~= tostring(results[1].value) then
+    if not result.ok or to_text(result.value) ~= to_text(results[1].value) then
       results.is_uniform = false
     end
   end
