@@ -12,7 +12,7 @@ long:
 	@exit 2
 endif
 
-## swarm: run randomized simulations (SEEDS=1..1000, STACKS=lan, flush, tcp, secure, joins or raft)
+## swarm: run random simulations (SEEDS=1..1000, STACKS=lan, flush, tcp, secure, joins, edges, raft)
 long-swarm: built-for-tests
 	@$(BUILD)/neap run spec/long/swarm/main.lua $(or $(SEEDS),$(SEED),1..1000) --jobs=$(JOBS) \
 	  --stacks="$(or $(STACKS),$(STACK),lan)"

@@ -6,6 +6,7 @@
 -- The default scenarios (swarm.lua) use lan and state; those of flush.lua use vsync and total.
 -- transports.lua runs both kinds without IP multicast (tcp) or with encryption (secure).
 -- joins.lua has short runs on all of these. raft.lua has its own faults and checks.
+-- edges.lua compares what the API reports with what arrives, under default settings.
 --
 -- For a range, it prints one line per failing seed, and then how often each fault and each kind of
 -- merge occurred. The seeds run in child processes, so that a failed assertion or an endless loop
@@ -33,6 +34,7 @@ local MAX_CPU_SECONDS = 120 -- Per process; a typical seed takes less than a sec
 -- a large part of the time.
 local SWARMS = {
   lan = { plan = swarm.plan, seeds_per_process = 5 },
+  edges = { module = require "long.swarm.edges", seeds_per_process = 20 },
   flush = { plan = require("long.swarm.flush").plan, seeds_per_process = 50 },
   joins = { plan = require("long.swarm.joins").plan, seeds_per_process = 50 },
   tcp = { plan = transports.tcp_plan, seeds_per_process = 5 },
