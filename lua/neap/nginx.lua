@@ -4,9 +4,10 @@
 -- neap.step and a wait for neap.fd in a thread pool. A request hands its work to a coroutine of
 -- Neap and waits on a semaphore, so a request that is aborted leaves nothing half done.
 --
--- nginx reuses the Lua thread of a request that has ended, without closing its upvalues. A closure
--- over the locals of a waiting request would then use those of the next request. Code that runs in
--- a request therefore creates no closures.
+-- With its thread cache, nginx reuses the Lua thread of a request that has ended, without closing
+-- its upvalues. A closure that has outlived the request, such as the function of member:await or a
+-- handler that it has registered, then uses the locals of the next request. Lua code can neither
+-- close upvalues nor keep a thread from the cache, so no member starts while the cache does that.
 --
 -- A worker that was told to quit exits once it has no timer left. A light thread keeps one running,
 -- and stops the runs when it is the only one: the worker stays a member while it serves requests.
@@ -44,11 +45,15 @@ local LONG_WAIT = 60 -- A semaphore needs a time limit, in seconds.
 
 local WAIT_ADVICE = "cannot be called directly in a request; "
   .. "use the methods of the result of neap.nginx.start"
+local THREAD_CACHE_REFUSAL = "nginx.start: nginx.conf needs `lua_thread_cache_max_entries 0;` in "
+  .. "its http block; with the thread cache, a function that outlives its request uses the local "
+  .. "variables of another request"
 
 ---@class NeapNginx
 local nginx = {}
 
 local has_checked_environment = false
+local keeps_upvalues = false -- A closure keeps its variables when its request ends.
 
 -- Unlike the other functions of ngx, these two crash the worker if the caller has no request.
 local function require_request(functions, name)
@@ -96,7 +101,8 @@ local function wait_for_work(timeout_ms)
   return problem
 end
 
-local function drive()
+local function drive(_, is_intact)
+  keeps_upvalues = is_intact()
   local exit_watcher = ngx.thread.spawn(stop_at_exit)
   local problem = wait_for_work(0)
   for _, run in ipairs(problem and list_runs() or {}) do
@@ -106,6 +112,14 @@ local function drive()
   while step_without_request() do wait_for_work(TICK_MS) end
   loop.has_nginx_timer = false
   ngx.thread.kill(exit_watcher)
+end
+
+-- Ends its timer as ngx.exit ends a request, so that `drive` can see what becomes of an upvalue.
+-- The new timer takes a thread from the cache, which therefore has room for this one.
+local function probe_and_drive()
+  local marker = STATE
+  neap.assert(ngx.timer.at(0, drive, function() return marker == STATE end))
+  ngx.exit(ngx.OK) -- Not a tail call, which would close the upvalue.
 end
 
 -- nginx empties the environment of its workers, except for the variables of `env` directives. The
@@ -182,8 +196,7 @@ end
 
 --- Calls a function in a coroutine of Neap, where it may wait, and returns its results. An error is
 --- raised again in the request. The function has no access to the request.
---- It keeps running if the request ends. nginx.conf needs `lua_thread_cache_max_entries 0;`, or the
---- local variables that it uses can then turn into those of another request.
+--- It keeps running if the request ends.
 ---
 ---     local value = member:await(function(map) return map:get "tea" end)
 ---@api member:await
@@ -258,7 +271,8 @@ local function log_failure(problem)
 end
 
 --- Like neap.start, in a worker of nginx. Call it from init_worker_by_lua; nginx.conf needs
---- `thread_pool neap threads=1;` and `lua_thread_cache_max_entries 0;`. The module is `neap.nginx`.
+--- `thread_pool neap threads=1;` and `lua_thread_cache_max_entries 0;`, or else the run fails
+--- before it calls `f`. The module is `neap.nginx`.
 --- When nginx reloads or quits, the run stops with the reason "exit" after the worker's last
 --- request. In `f` and in handlers, a function of `ngx` that needs a request raises an error.
 ---@api nginx.start
@@ -279,9 +293,10 @@ function nginx.start(f, options)
   end
   if not has_checked_environment then warn_of_removed_variables() end
   has_checked_environment = true
-  if not loop.has_nginx_timer then neap.assert(ngx.timer.at(0, drive)) end
+  if not loop.has_nginx_timer then neap.assert(ngx.timer.at(0, probe_and_drive)) end
   loop.has_nginx_timer = true
   state.run = neap.start(function()
+    if not keeps_upvalues then return nil, "config", THREAD_CACHE_REFUSAL end
     local value, code, detail = f()
     if value == nil and code then return nil, code, detail end
     state.value, state.is_started = value, true

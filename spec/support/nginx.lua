@@ -30,6 +30,7 @@ http {
   uwsgi_temp_path tmp; scgi_temp_path tmp;
   lua_package_path "$prefix/?.lua;$tree/lua/?.lua;$tree/lua/?/init.lua;$tree/spec/?.lua;;";
   lua_package_cpath "$lib/?.so;;";
+  $cache
   $http
   init_worker_by_lua_block { $init }
   server {
@@ -41,6 +42,7 @@ http {
 ]]
 
 local DEFAULTS = { workers = 1, http = "", init = "", handler = "", server = "", environment = "",
+  cache = "lua_thread_cache_max_entries 0;",
   main = "env NEAP_INTERFACE; env NEAP_LOG; env XDG_RUNTIME_DIR; thread_pool neap threads=1;" }
 
 --- Returns the reason why nginx cannot be tested here, or nil if it can.

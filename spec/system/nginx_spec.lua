@@ -128,10 +128,7 @@ describe("neap.nginx #real #slow #once", function()
     for ending, query in pairs { ["is aborted"] = "", ["calls ngx.exit"] = "&limit=0.1" } do
       it(("keeps a request that %s during %s from affecting the next"):format(ending, how),
         function()
-          -- Only the user's own closure needs the directive.
-          local server = start { joined = HOLD,
-            http = "lua_check_client_abort on;"
-              .. (how == "closure" and "lua_thread_cache_max_entries 0;" or "") }
+          local server = start { joined = HOLD, http = "lua_check_client_abort on;" }
           local function await_body(path, text)
             net:await(10, function() return server:get(path) == text end, "no result of " .. path)
           end
@@ -147,6 +144,21 @@ describe("neap.nginx #real #slow #once", function()
           assert.same({ "bob\n", "" }, { bob:output(), server:log() })
         end)
     end
+  end
+
+  for _, cache in ipairs { "", "lua_thread_cache_max_entries 1;" } do
+    it(("refuses the thread cache before any request or join (%q)"):format(cache), function()
+      -- The timers fill a small cache.
+      local server = start { cache = cache, init = [[
+        for _ = 1, 4 do ngx.timer.at(0, function() end) end
+        require "app"
+        require("neap.nginx").start(function() io.stderr:write "has started\n" end)
+        for _ = 1, 4 do ngx.timer.at(0, function() end) end]] }
+      await_log(server, "nginx.conf needs `lua_thread_cache_max_entries 0;`")
+      expect.has(server:get "/size", "nil closed", "lua_thread_cache_max_entries 0;")
+      assert.falsy(server:log():find "has started")
+      server:reload()
+    end)
   end
 
   it("says what to do instead of what cannot work", function()
