@@ -24,6 +24,8 @@
 #include <stdio.h>
 #include <string.h>
 #include <sys/ioctl.h>
+#include <sys/socket.h>
+#include <sys/stat.h>
 #include <termios.h>
 #include <unistd.h>
 #include <wchar.h>
@@ -58,6 +60,49 @@ static struct winsize terminal_size(void)
   if (!size.ws_col) size.ws_col = 80;
   if (!size.ws_row) size.ws_row = 24;
   return size;
+}
+
+/* ---- Standard input ---- */
+
+/* Borrowed. While an event loop watches stdin, no read of it may block. */
+static struct neap_watch *stdin_watch;
+
+static bool poll_stdin(int timeout_ms)
+{
+  return poll(&(struct pollfd){.fd = STDIN_FILENO, .events = POLLIN}, 1, timeout_ms) > 0;
+}
+
+/* Opens the pipe or terminal of stdin again, which gives it flags of its own. Returns -1 for other
+ * files, and if that is not permitted. */
+static int reopen_stdin(void)
+{
+  struct stat status;
+  unsigned number;
+  bool is_pipe = fstat(STDIN_FILENO, &status) == 0 && S_ISFIFO(status.st_mode);
+  bool is_master = ioctl(STDIN_FILENO, TIOCGPTN, &number) == 0; /* It would be a new terminal. */
+  if (!is_pipe && (!isatty(STDIN_FILENO) || is_master)) return -1;
+  return open("/proc/self/fd/0", O_RDONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC);
+}
+
+/* Like read(). Fails with EAGAIN instead of blocking an event loop, although stdin stays blocking.
+ * A poll alone does not ensure that: another process, or Ctrl-C, can take the input after it. */
+static ssize_t read_stdin(void *bytes, size_t size)
+{
+  if (!poll_stdin(stdin_watch ? 0 : -1)) {
+    errno = EAGAIN;
+    return -1;
+  }
+  if (!stdin_watch) return read(STDIN_FILENO, bytes, size);
+  int fd = reopen_stdin();
+  if (fd < 0) {
+    ssize_t nread = recv(STDIN_FILENO, bytes, size, MSG_DONTWAIT);
+    return nread < 0 && errno == ENOTSOCK ? read(STDIN_FILENO, bytes, size) : nread;
+  }
+  ssize_t nread = read(fd, bytes, size);
+  int error = errno;
+  close(fd);
+  errno = error;
+  return nread;
 }
 
 /* ---- Signals during editing ---- */
@@ -129,8 +174,8 @@ static int next_byte(unsigned char *byte)
     return 1;
   }
   ssize_t nread;
-  do nread = read(STDIN_FILENO, byte, 1);
-  while (nread < 0 && errno == EINTR);
+  do nread = read_stdin(byte, 1);
+  while (nread < 0 && errno == EAGAIN && !stdin_watch);
   return nread == 1;
 }
 
@@ -491,14 +536,16 @@ static int line_width(lua_State *L)
 
 /* ---- Input ---- */
 
-/* Pushes the result of one read(): the bytes, "" on EINTR, or false on end of file or error. */
+/* Pushes the result of one read: the bytes, "" if there are none yet, or false on end of file or
+ * error. */
 static int read_bytes(lua_State *L, int fd)
 {
   char *bytes = malloc(CHUNK);
-  ssize_t nread = bytes ? read(fd, bytes, CHUNK) : -1;
+  ssize_t nread = -1;
+  if (bytes) nread = fd == STDIN_FILENO ? read_stdin(bytes, CHUNK) : read(fd, bytes, CHUNK);
   if (nread > 0)
     lua_pushlstring(L, bytes, (size_t)nread);
-  else if (nread == 0 || errno != EINTR)
+  else if (nread == 0 || (errno != EINTR && errno != EAGAIN))
     lua_pushboolean(L, 0);
   else
     lua_pushliteral(L, "");
@@ -507,7 +554,7 @@ static int read_bytes(lua_State *L, int fd)
 }
 
 /* core.line_read(fd) -> string | false
- * Calls read() once on `fd`. Returns the bytes, "" on EINTR, or false on end of file or error. */
+ * Reads once. Returns the bytes, "" if there are none yet, or false on end of file or error. */
 static int line_read(lua_State *L)
 {
   return read_bytes(L, luaL_checkint(L, 1));
@@ -515,7 +562,8 @@ static int line_read(lua_State *L)
 
 /* core.line_bytes(other_fd?) -> string | boolean | nothing
  * Blocks until stdin has input and returns it. Returns false at end of file, true on Ctrl-C, and
- * nothing if `other_fd` becomes readable first. Returns "" after handling a resize. */
+ * nothing if `other_fd` becomes readable first. Returns "" after handling a resize, and in place of
+ * blocking while an event loop watches stdin. */
 static int line_bytes(lua_State *L)
 {
   int other = luaL_optint(L, 1, -1);
@@ -524,7 +572,7 @@ static int line_bytes(lua_State *L)
     {.fd = signal_pipe[0], .events = POLLIN},
     {.fd = other, .events = POLLIN},
   };
-  while (poll(fds, 3, -1) < 0 && errno == EINTR) continue;
+  while (poll(fds, 3, stdin_watch ? 0 : -1) < 0 && errno == EINTR) continue;
   if (handle_signals()) {
     lua_pushboolean(L, 1);
     return 1;
@@ -590,6 +638,7 @@ static int line_watch(lua_State *L)
   struct neap_watch *watch = real ? neap_real_watch(bind->world, fd, on_input, NULL) : NULL;
   neap_bind_leave(bind);
   if (!watch) return 0;
+  if (fd == STDIN_FILENO) stdin_watch = watch;
   lua_pushlightuserdata(L, watch);
   return 1;
 }
@@ -598,7 +647,9 @@ static int line_watch(lua_State *L)
  * Stops and frees a descriptor watcher that core.line_watch returned. */
 static int line_unwatch(lua_State *L)
 {
-  neap_real_unwatch(lua_touserdata(L, 1));
+  struct neap_watch *watch = lua_touserdata(L, 1);
+  if (watch == stdin_watch) stdin_watch = NULL;
+  neap_real_unwatch(watch);
   return 0;
 }
 

@@ -13,6 +13,7 @@
 #include <pthread.h>
 #include <sodium.h>
 #include <stdlib.h>
+#include <sys/epoll.h>
 #include <sys/timerfd.h>
 #include <time.h>
 #include <unistd.h>
@@ -89,6 +90,7 @@ struct neap_watch {
   neap_real_ready *ready;
   void *context;
   int fd;
+  int proxy_fd; /* Owned; see watch_init_poll(). -1 if there is none. */
   bool is_file; /* A regular file is always readable, and epoll rejects it. */
   bool closed;
   bool background; /* See neap_real_watch_set_background(). */
@@ -123,6 +125,7 @@ static struct neap_watch *watch_new(
   watch->ready = ready;
   watch->context = context;
   watch->fd = fd;
+  watch->proxy_fd = -1;
   neap_link_insert_before(&real->watches, &watch->link);
   return watch;
 }
@@ -131,7 +134,27 @@ static void watch_free(uv_handle_t *handle)
 {
   struct neap_watch *watch = handle->data;
   watch->real->closing--;
+  if (watch->proxy_fd >= 0) close(watch->proxy_fd);
   free(watch);
+}
+
+/* libuv makes each descriptor that it polls non-blocking. A standard descriptor shares that flag
+ * with other processes, and on a terminal with stdout, whose writes would then fail. libuv gets an
+ * epoll descriptor in its place, which is readable whenever that one is. Returns a code of libuv. */
+static int watch_init_poll(struct neap_watch *watch)
+{
+  uv_loop_t *loop = &watch->real->loop;
+  if (watch->fd > STDERR_FILENO) return uv_poll_init(loop, &watch->poll, watch->fd);
+  int proxy_fd = epoll_create1(EPOLL_CLOEXEC);
+  if (proxy_fd < 0) return -errno;
+  struct epoll_event readable = {.events = EPOLLIN};
+  int error = epoll_ctl(proxy_fd, EPOLL_CTL_ADD, watch->fd, &readable) ? -errno : 0;
+  if (!error) error = uv_poll_init(loop, &watch->poll, proxy_fd);
+  if (error)
+    close(proxy_fd);
+  else
+    watch->proxy_fd = proxy_fd;
+  return error;
 }
 
 struct neap_watch *neap_real_watch(
@@ -139,7 +162,7 @@ struct neap_watch *neap_real_watch(
 {
   struct neap_watch *watch = watch_new(world, fd, ready, context);
   if (!watch) return NULL;
-  int error = uv_poll_init(&watch->real->loop, &watch->poll, fd);
+  int error = watch_init_poll(watch);
   watch->handle.data = watch;
   if (error == UV_EPERM) {
     watch->is_file = true;
@@ -156,7 +179,7 @@ struct neap_watch *neap_real_watch(
 
 void neap_real_watch_set_writable(struct neap_watch *watch, bool writable)
 {
-  NEAP_ASSERT(!watch->is_file);
+  NEAP_ASSERT(!watch->is_file && watch->proxy_fd < 0);
   uv_poll_start(&watch->poll, writable ? UV_WRITABLE : UV_READABLE, watch_ready);
 }
 

@@ -33,7 +33,8 @@ struct neap_watch;
 /* Called from the event loop when a watched descriptor is readable. */
 typedef void neap_real_ready(void *context, int fd);
 
-/* Calls `ready` while `fd` is readable or at end of file. The caller keeps ownership of `fd`.
+/* Calls `ready` while `fd` is readable or at end of file. The caller keeps ownership of `fd`,
+ * which becomes non-blocking unless it is a standard descriptor.
  * Returns a watcher that the world owns, or NULL on failure. */
 struct neap_watch *neap_real_watch(
   struct neap_world *world, int fd, neap_real_ready *ready, void *context);
