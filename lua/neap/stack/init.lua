@@ -477,6 +477,10 @@ local function apply_encrypted(layers, edit, problems)
   table.insert(layers, bottom, encrypt)
 end
 
+local function is_second_variant(old, new)
+  return old.variant and new.variant and old.variant.file ~= new.variant.file
+end
+
 local function apply_edit(description, edit, problems)
   local layers = description.layers
   begin_change(description, edit.at)
@@ -485,6 +489,10 @@ local function apply_edit(description, edit, problems)
     if index and layer.class.name ~= edit.class.name then
       report(problems, edit.at, "the layer called '%s' is a %s, not a %s; use replace()", edit.name,
         layer.class.name, edit.class.name)
+    elseif index and is_second_variant(layer.class, edit.class) then
+      report(problems, edit.at, "%s already runs the variant %s, and a layer can run only one; "
+        .. "merge the two, or to run %s alone, use replace()", edit.name, layer.class.file,
+        edit.class.file)
     elseif index then
       set_parameters(layers, index, edit.settings)
       if edit.class.variant then layers[index].class = edit.class end
@@ -860,7 +868,8 @@ local function environment(file, problems, locate, unhooked, stack_dir, is_inter
   --- In a build of your own, use the flags from `pkg-config --cflags neap-plugin`.
   ---
   --- In the list given to `extend`, a variant from `neap new layer --from` takes the place and the
-  --- settings of its original: `extend("lan", { plugin "my_nakack.so" {} })`.
+  --- settings of its original: `extend("lan", { plugin "my_nakack.so" {} })`. Only `replace` puts it
+  --- in the place of another variant.
   ---@api stackfile.plugin
   ---@param path string Absolute, or relative to the stack file's directory.
   ---@return neap.LayerConstructor constructor Used like a built-in layer: `third {}`.

@@ -104,6 +104,27 @@ describe("a variant with a parameter of its own #slow", function()
     sim:close()
   end)
 
+  it("is refused after another variant of its layer, except by replace", function()
+    succeed(dir, "cp mine.so other.so")
+    local function write(name, code)
+      assert(fs.write_file(dir .. "/" .. name, "return " .. code))
+      return dir .. "/" .. name
+    end
+    local sim, _, bob = mixed_group(stack)
+    for _, code in ipairs { 'extend("lan", { plugin "mine.so" {}, plugin "other.so" {} })',
+      'extend("mine_stack.lua", { plugin "other.so" {} })' } do
+      local path = write("two.lua", code)
+      has(shell(dir, "neap check two.lua"), "two.lua:1: stable already runs the variant mine.so")
+      has(select(2, pcall(neap.stack, path)), "use replace()")
+      has(select(2, pcall(bob.stack.apply, bob.stack, path)), "use replace()")
+    end
+    sim:close()
+    write("same.lua", 'extend("mine_stack.lua", { plugin "mine.so" { patience = 1 } })')
+    succeed(dir, "neap check same.lua")
+    write("replaced.lua", 'extend("mine_stack.lua", { replace(plugin "other.so" {}) })')
+    has(succeed(dir, "neap show replaced.lua"), "other.so")
+  end)
+
   it("is named by stack, help and show, only where it runs", function()
     for _, input in ipairs { "stack(bob)", 'help "stable"', "help(bob.stable)", "bob.stable" } do
       has(repl(input), "/mine.so")
