@@ -69,7 +69,7 @@ Replica.__index = Replica
 ---@api replica:submit
 ---@param command any a boolean, number, string or table of these, up to 1 MiB
 ---@param options? neap.WriteOptions
----@return any result the results of `apply`, at most three; true if it has returned nothing
+---@return any result copies of the results of `apply`, at most three; true if it has none
 ---@return neap.ErrorCode? code "unknown" if the command may have been applied, or may still be.
 ---  With "timeout", "closed", "too big" or "refused", it is never applied.
 ---@return string? detail names the members that have not answered
@@ -88,7 +88,7 @@ end
 ---@api replica:read
 ---@param f (fun(): ...) must not change the state
 ---@param options? neap.ReadOptions
----@return any result the results of `f`, or nil after a failure
+---@return any result the results of `f` itself, not copies, or nil after a failure
 ---@return neap.ErrorCode? code "timeout", "closed", or "would block" if thousands of reads are
 ---  waiting; "refused" if this member's state differs from that of a majority
 ---@return string? detail names the members that have not answered

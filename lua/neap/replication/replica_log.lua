@@ -18,6 +18,7 @@
 local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
 local buffer = require "string.buffer"
+local copy_results = require "neap.replication.copy_results"
 local core = require "neap.core"
 local encoding = require "neap.replication.replica_snapshot"
 local errors = require "neap.base.errors"
@@ -218,7 +219,8 @@ local function apply(self, msg)
   local a, b, c = self.machines[command[1]]:apply(msg.index, command[2], command[3],
     command[4], command[5], command[6])
   if entry[2] == self.id and self.results[entry[3]] == false then
-    self.results[entry[3]] = { a, b, c }
+    local has_table = type(a) == "table" or type(b) == "table" or type(c) == "table"
+    self.results[entry[3]] = has_table and copy_results { a, b, c } or { a, b, c }
   end
 end
 

@@ -45,6 +45,29 @@ describe("a replicated state machine", function()
     assert.equal(2, (g:call(function() return g.cho:read(function() return g.counts.cho end) end)))
   end)
 
+  it("returns tables as they were when the command was applied", function()
+    local sim, class, results = neap.sim {}, {}, {}
+    sim:start("ann", function()
+      local account = { balance = 0 }
+      account.self = account
+      local replica = neap.assert(neap.replicate("g", { with = { raft = { voters = "ann" } },
+        snapshot = function() return account end, restore = function(state) account = state end,
+        apply = function(amount)
+          account.balance = account.balance + amount
+          return account, setmetatable({ account }, class)
+        end }))
+      for n = 1, 3 do neap.spawn(function() results[n] = { replica:submit(10) } end) end
+    end)
+    sim:run "10s"
+    for n = 1, 3 do
+      local account, wrapper = unpack(results[n])
+      assert.equal(10 * n, account.balance)
+      assert.equal(account, account.self)
+      assert.equal(account, wrapper[1])
+      assert.equal(class, getmetatable(wrapper))
+    end
+  end)
+
   case("does not take a replayed result for that of a new command", {}, function(g)
     g:call(function() return g.ann:submit(1) end)
     restart_all(g)
