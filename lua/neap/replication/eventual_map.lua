@@ -45,12 +45,14 @@ local function call_watcher(replica, f, key, value, previous)
   end
 end
 
-local function notify(replica, key, entry, before)
-  local watchers = replica.watchers
-  if not watchers[1] or Store.have_same_value(entry, before) then return end
-  for index = 1, #watchers do -- A watcher that is added meanwhile has seen the new value.
-    call_watcher(replica, watchers[index], key, entry.value, before and before.value)
-  end
+-- Watchers run in the channel's handlers, and never inside a put. A local change therefore waits,
+-- at the longest until its multicast is delivered, so flow control bounds the queue.
+local function queue_change(replica, key, entry, before)
+  local changes = replica.changes
+  if not replica.watchers[1] or Store.have_same_value(entry, before) then return end
+  changes.last = changes.last + 1
+  changes[changes.last] = { key = key, value = entry.value, previous = before and before.value,
+    watcher_count = #replica.watchers } -- A watcher that is added later has seen the new value.
 end
 
 -- Reports the errors of watchers, which were saved so as not to interrupt an update.
@@ -58,6 +60,20 @@ local function report_errors(replica)
   while #replica.problems > 0 do
     replica.channel[PRIVATE].dispatcher:report(table.remove(replica.problems, 1), false)
   end
+end
+
+local function notify(replica)
+  local changes = replica.changes
+  local last = changes.last -- What the watchers write waits for a later message.
+  while changes.first <= math.min(last, changes.last) do
+    local change = changes[changes.first]
+    changes[changes.first], changes.first = nil, changes.first + 1
+    if changes.first > changes.last then changes.first, changes.last = 1, 0 end
+    for index = 1, change.watcher_count do
+      call_watcher(replica, replica.watchers[index], change.key, change.value, change.previous)
+    end
+  end
+  report_errors(replica)
 end
 
 -- ---- Public methods -----------------------------------------------------------------------------
@@ -68,8 +84,7 @@ end
 ---  the write or has left the view, as in neap.SendOptions. The results are then those of
 ---  channel:send, and the write can succeed with no copy but the local one. A member that has no
 ---  map acknowledges too.
----@field wait_for? "all"|"majority"|integer As in neap.SendOptions. Unless it is "all", the write
----  can succeed before the local copy has it.
+---@field wait_for? "all"|"majority"|integer As in neap.SendOptions.
 ---@field timeout? neap.DurationLike As in neap.SendOptions.
 ---@field wait? boolean If false, return a neap.Handle, whose `acked` lists the acknowledgements.
 ---@field block? boolean If false, return "would block" instead of waiting for capacity.
@@ -83,7 +98,6 @@ local WRITE_OPTIONS = { rsvp = "any", wait_for = "any", timeout = "any", wait = 
   block = "boolean" }
 local READ_OPTIONS = { timeout = "any", stale = "boolean" }
 
--- Multicasts an update. The local copy changes only when that message is delivered.
 local function write(map, operation, options, key, value)
   map_value.check_key(operation, key)
   if options ~= nil then
@@ -112,8 +126,7 @@ local function store_for(map, operation, options)
 end
 
 --- Sets a key at all members. Of concurrent writes to a key, the latest wins.
---- Without `rsvp`, it yields only for capacity, and is asynchronous even at the writer: an
---- immediate eventual_map:get returns the old value.
+--- The local copy has the write when this returns. Without `rsvp`, it yields only for capacity.
 ---@api eventual_map:put
 ---@param key string
 ---@param value any not nil
@@ -126,7 +139,7 @@ function Map:put(key, value, options)
   return write(self, "put", options, key, value)
 end
 
---- Removes a key at all members, asynchronously like eventual_map:put.
+--- Removes a key at all members, like eventual_map:put.
 --- Members remember the removal, so that an older put that arrives late cannot restore the key.
 --- They remember every removal for ten minutes, and the last 1024 indefinitely. If a partition
 --- outlasts that, the merge can restore the key, and causes a warning.
@@ -138,7 +151,7 @@ end
 ---@return string|neap.SendResult|nil detail
 function Map:remove(key, options) return write(self, "remove", options, key, nil) end
 
---- Returns the value of a key in the local copy, which can miss any number of writes. Does not
+--- Returns the value of a key in the local copy, which can miss other members' writes. Does not
 --- yield. Check `code`: the value is nil both for an absent key and after a failure.
 ---@api eventual_map:get
 ---@param key string
@@ -193,7 +206,9 @@ function Map:watch(f)
   local replica = self[REPLICA]
   if not replica.channel:is_open() then return errors.failure "closed" end
   table.insert(replica.watchers, errors.with_repl_limit(f))
-  for key, value in replica.store:each() do call_watcher(replica, f, key, value, nil) end
+  local names, values = {}, {} -- Copied first, because `f` may write.
+  for key, value in replica.store:each() do names[#names + 1], values[#values + 1] = key, value end
+  for index, key in ipairs(names) do call_watcher(replica, f, key, values[index], nil) end
   report_errors(replica)
   return true
 end
@@ -232,12 +247,12 @@ local function handlers_of(map, given)
   function on.message(msg)
     local body, from = msg.body or "", msg.from_address
     if not replica.loader:on_message(body, from) then replica.sync:on_message(body, from) end
-    report_errors(replica)
+    notify(replica)
   end
   function on.state(text)
     replica.store:merge_snapshot(text)
     replica.sync:push_to_neighbors()
-    report_errors(replica)
+    notify(replica)
   end
   for _, event in ipairs(keys.sorted(given)) do
     if on[event] or event == "batch" or event == "state_request" then
@@ -274,11 +289,12 @@ return function(join, group, options)
       .. "clocks, or an earlier write may win"):format(name or writer, key:sub(1, 40), seconds),
       name)
   end
-  local store = Store.new(world, function(...) notify(map[REPLICA], ...) end, on_skew,
+  local store = Store.new(world, function(...) queue_change(map[REPLICA], ...) end, on_skew,
     map_value.drop_counter(world, warn))
   local replica = {
     store = store, sync = Sync.new(world, store), loader = Loader.new(world, warn),
     watchers = {},
+    changes = { first = 1, last = 0 }, -- the queue of those that the watchers have yet to see
     problems = {}, -- errors that have not been reported yet
   }
   map[REPLICA] = replica

@@ -184,7 +184,7 @@ function Store:may_restore(key, entry)
   return entry.value and not self:find(key) and entry.written_at <= self.forgotten_until
 end
 
---- Stores an entry unless it is outdated or its value is malformed. Yields if `on_change` does.
+--- Stores an entry unless it is outdated or its value is malformed.
 ---@return boolean stored
 function Store:apply(key, entry)
   if entry.value and not map_value.is_valid(entry.value) then

@@ -62,6 +62,7 @@ function Sync.new(world, store)
     has_early_entry = false, -- an entry of the current view arrived by push, before its multicast
     neighbors = {}, -- by address
     neighbor_list = {},
+    applied = {}, -- the set of own updates of this view whose multicast need not be decoded
     last_request_id = 0,
     deferred = {}, -- by address: the last request that arrived before Sync:start
   }, Sync)
@@ -69,21 +70,6 @@ end
 
 -- All messages have a header of the same size, so an entry that fitted a "put" also fits an "add".
 local function message(kind, id, text) return ("%s%06x "):format(kind, id) .. text end
-
--- Passes on the results of channel:send. After other errors, the update may still be delivered.
-local function finish_write(self, key, entry, ...)
-  local ok, code = ...
-  if not ok and code == "would block" then self.store:abandon(key, entry) end
-  return ...
-end
-
---- Multicasts an update; `value` is serialized, or false for a removal.
---- Returns the results of channel:send.
-function Sync:write(key, value, options)
-  local entry = self.store:new_entry(key, self.channel.address, self.view_number, value)
-  return finish_write(self, key, entry,
-    self.channel:send(message("put", 0, self.store:encode(key, entry)), options))
-end
 
 -- ---- Pushing ------------------------------------------------------------------------------------
 
@@ -239,11 +225,14 @@ end
 
 -- ---- Receiving ----------------------------------------------------------------------------------
 
+-- Returns whether the entry was new.
 local function apply(self, key, entry, from, is_multicast)
-  if not self.store:apply(key, entry) or is_multicast and self.is_synchronous then return end
+  if not self.store:apply(key, entry) then return false end
+  if is_multicast and self.is_synchronous then return true end
   local is_current = entry.view == self.view_number and self.members[entry.writer]
-  if not is_current then return self:push_to_neighbors { [from] = true } end
-  self.has_early_entry = self.has_early_entry or not is_multicast
+  if not is_current then self:push_to_neighbors { [from] = true } end
+  if is_current and not is_multicast then self.has_early_entry = true end
+  return true
 end
 
 local function warn_restored(self, key, from)
@@ -297,6 +286,10 @@ end
 
 --- Handles a message from the member with the address `from`. Ignores a malformed one.
 function Sync:on_message(body, from)
+  if self.applied[body] then
+    self.applied[body] = nil
+    return
+  end
   local kind, id, text = body:match "^(%l%l%l)(%x%x%x%x%x%x) (.*)$"
   if kind == "put" then return on_put(self, text, from) end
   if kind == "ack" then return on_reply(self, tonumber(id, 16), text, from) end
@@ -309,6 +302,28 @@ function Sync:on_message(body, from)
     -- A joiner that answered now would get the whole map twice, by push and by state transfer.
     self.deferred[from] = body
   end
+end
+
+-- ---- Writing ------------------------------------------------------------------------------------
+
+-- Passes on the results of channel:send. After other errors, the update may still be delivered.
+local function finish_write(self, key, entry, body, ...)
+  local ok, code = ...
+  if ok and self.store.pending[key] and apply(self, key, entry, entry.writer, true) then
+    self.applied[body] = true
+    if not entry.value then self.store:count_removal() end
+  elseif not ok and code == "would block" then
+    self.store:abandon(key, entry)
+  end
+  return ...
+end
+
+--- Multicasts an update, and applies it once channel:send has accepted it. Returns the results of
+--- channel:send. `value` is serialized, or false for a removal.
+function Sync:write(key, value, options)
+  local entry = self.store:new_entry(key, self.channel.address, self.view_number, value)
+  local body = message("put", 0, self.store:encode(key, entry))
+  return finish_write(self, key, entry, body, self.channel:send(body, options))
 end
 
 -- ---- Views --------------------------------------------------------------------------------------
@@ -357,7 +372,7 @@ function Sync:on_view(delivered)
   local addresses = view.addresses
   self.view_number, self.members = tonumber(view.number), {}
   for index, address in ipairs(addresses) do self.members[address] = view.members[index] end
-  self.addresses = addresses
+  self.addresses, self.applied = addresses, {}
   -- Tombstones that only some members have expired would count as differences. A merge, however,
   -- needs all that are left, until its pushes have finished.
   if not view.merged and not is_pushing(self) then self.store:expire_tombstones() end

@@ -252,11 +252,13 @@ describe("neap.eventual_map after a merge", function()
   end)
 
   it("spreads an update from before the merge that is applied after the exchange", function()
-    local g = new(1, 2)
-    g:split({ "ann" }, { "bob" })
+    local g = new(1, 3)
+    g:split({ "ann" }, { "bob", "cho" })
     g.maps.bob:watch(function(key) if key == "slow" then neap.sleep "1min" end end)
-    g.maps.bob:put("slow", "1")
-    g.maps.bob:put("late", "2")
+    g.maps.cho:put("slow", "1")
+    g.maps.cho:put("late", "2")
+    g.sim:run "1s"
+    g:kill "cho"
     g:merge()
     g.sim:run "5s"
     assert.same({ slow = "1" }, contents(g.maps.ann))

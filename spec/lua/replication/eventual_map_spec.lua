@@ -48,6 +48,42 @@ describe("neap.eventual_map", function()
     assert.equal(contents(maps.ann), contents(maps.cho))
   end)
 
+  it("lets a member read its own writes at once, and reports each to a watcher once", function()
+    local sim, maps = pair()
+    local ann, seen = maps.ann, {}
+    ann:watch(function(_, value, old) table.insert(seen, ("%s>%s"):format(old, value)) end)
+    for _ = 1, 3 do assert(ann:put("n", (ann:get "n" or 0) + 1)) end
+    assert(ann:put("n", ann:get "n" + 1, { rsvp = true, wait = false }))
+    assert.same({ 4, 1, { "n" } }, { ann:get "n", ann:size(), ann:keys() })
+    sim:run "1s"
+    assert.equal(4, maps.bob:get "n")
+    assert(ann:remove "n")
+    assert.same({ nil, 0 }, { ann:get "n", ann:size() })
+    sim:run "1s"
+    assert.equal("nil>1 1>2 2>3 3>4 4>nil", table.concat(seen, " "))
+  end)
+
+  it("reports the writes of a watcher once, and in order", function()
+    local sim, maps = pair()
+    local ann, seen = maps.ann, {}
+    ann:put("a", 1)
+    ann:watch(function(key, value)
+      if key == "a" then ann:put("b", value) end
+      table.insert(seen, key .. value)
+    end)
+    sim:run "1s"
+    ann:put("a", 2)
+    sim:run "1s"
+    assert.equal("a1 b1 a2 b2", table.concat(seen, " "))
+  end)
+
+  it("does not apply a write that was refused", function()
+    local _, maps = pair()
+    local n = 0
+    repeat n = n + 1 until not maps.ann:put("n", { n, ("x"):rep(50000) }, { block = false })
+    assert.equal(n - 1, maps.ann:get("n")[1])
+  end)
+
   it("returns from a synchronous put after all replicas have applied it", function()
     local sim, maps = pair()
     local done
