@@ -7,7 +7,9 @@ local time_slice = {}
 
 local SLICE = 5e6 -- Nanoseconds of work between two pauses; short against any protocol timeout.
 
-local tasks = setmetatable({}, { __mode = "k" }) -- { world, deadline, waiter } by coroutine.
+-- { world, deadline, waiter } by coroutine. A task refers to its coroutine, so only the frame of
+-- time_slice.run keeps it alive, in case it is never resumed.
+local tasks = setmetatable({}, { __mode = "kv" })
 local running = 0 -- The number of tasks. Without any, pause() costs nothing in compiled code.
 
 local cancelled = setmetatable({}, { __mode = "k" }) -- A set of coroutines.
@@ -41,7 +43,7 @@ function time_slice.pause()
   task.deadline = task.world:now() + SLICE
 end
 
-local function finish(co, outer, ok, ...)
+local function finish(co, outer, _task, ok, ...)
   tasks[co], running = outer, running - 1
   if not ok then error((...), 0) end
   return ...
@@ -52,9 +54,9 @@ end
 ---@param f function
 function time_slice.run(world, f, ...)
   local co = coroutine.running()
-  local outer = tasks[co]
-  tasks[co], running = { world = world, deadline = world:now() + SLICE }, running + 1
-  return finish(co, outer, pcall(f, ...))
+  local outer, task = tasks[co], { world = world, deadline = world:now() + SLICE }
+  tasks[co], running = task, running + 1
+  return finish(co, outer, task, pcall(f, ...))
 end
 
 return time_slice

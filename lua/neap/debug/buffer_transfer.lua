@@ -35,8 +35,9 @@ local handlers = {}
 buffer_transfer.handlers = handlers
 
 -- By channel, the copies that clients have yet to read: a list of `{ id, bytes, freed }`, oldest
--- first. `freed` is a waiter.
-local copies_of = setmetatable({}, { __mode = "k" })
+-- first. `freed` is a waiter. It leads back to the channel, so only the coroutines that wait for
+--- it keep a list alive.
+local copies_of = setmetatable({}, { __mode = "kv" })
 local last_id = 0
 
 local function free_copy(copies, copy)

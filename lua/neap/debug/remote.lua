@@ -152,12 +152,15 @@ end
 -- ---- Client -------------------------------------------------------------------------------------
 
 -- The RPC query function and the cached replies of each proxy. They are not fields of the proxy,
--- whose keys are the names of layers and attributes.
-local queries, caches = setmetatable({}, { __mode = "k" }), setmetatable({}, { __mode = "k" })
+-- whose keys are the names of layers and attributes. They may lead back to the proxy, so only its
+-- metatable keeps them alive.
+local queries, caches = setmetatable({}, { __mode = "kv" }), setmetatable({}, { __mode = "kv" })
 
 local function new_proxy(fields, class, query, cache)
   queries[fields], caches[fields] = query, cache
-  return setmetatable(fields, class)
+  local meta = keys.copy(class)
+  meta.class, meta.query, meta.cache = class, query, cache
+  return setmetatable(fields, meta)
 end
 
 -- Returns a function that sends an inspection request to member `name` and waits for the reply. All
@@ -222,7 +225,7 @@ function Layer.__tostring(self) return caches[self].text end
 ---@param value any
 ---@return string|nil class
 function remote.class_of(value)
-  return debug.getmetatable(value) == Layer and caches[value].class or nil
+  return caches[value] and getmetatable(value).class == Layer and caches[value].class or nil
 end
 
 local stack_methods = {}

@@ -91,8 +91,9 @@ local Trace = {}
 Trace.__index = Trace
 
 -- Maps each trace object to its event loop. The loop is not stored in the trace object, because any
--- code with that object could then reach all channels of the loop.
-local worlds = setmetatable({}, { __mode = "k" })
+-- code with that object could then reach all channels of the loop. The values are weak too, because
+-- a loop refers to its running traces.
+local worlds = setmetatable({}, { __mode = "kv" })
 
 -- ---- Filters ------------------------------------------------------------------------------------
 
@@ -264,6 +265,7 @@ end
 function Trace:stop()
   local world = worlds[self]
   self.ended = true
+  if not world then return end -- It has been collected.
   if not world.finished then core.tap_close(world.handle, self.tap) end
   for index, other in ipairs(world.traces) do
     if other == self then table.remove(world.traces, index) break end

@@ -29,8 +29,10 @@ local function provide_only_to_repls(channel, provide)
   channel:serve(inspect, function(query)
     return query == IS_REPL or Rpc.default_services[inspect](channel, query)
   end)
+  -- The test lives as long as `provide`, which the channel holds, so it must not hold the channel.
+  local weak = setmetatable({ channel = channel }, { __mode = "v" })
   State.restrict(provide, function(requester)
-    return channel:call(requester, inspect, IS_REPL) == true
+    return weak.channel:call(requester, inspect, IS_REPL) == true
   end)
 end
 

@@ -19,7 +19,8 @@ function readonly.refuse(action, reason)
     reason or "this REPL is read-only; attach with --write to make changes")
 end
 
-local targets = setmetatable({}, { __mode = "k" }) -- Maps each proxy to the object that it wraps.
+-- Maps each proxy to the object that it wraps, which the proxy's metatable keeps alive.
+local targets = setmetatable({}, { __mode = "kv" })
 
 local function new_proxy(value, label, reason, index, class)
   local proxy = setmetatable({}, {

@@ -54,6 +54,7 @@ local suggest = require "neap.base.suggest"
 ---@field limit number seconds that user code may run without yielding, or 0 for no limit
 ---@field exiting? boolean quit() was called
 ---@field is_detached? boolean the client of an attached session has gone
+---@field guard? function resumes the session's coroutines; see world.guards
 ---@field sequential? boolean the caller waits for each chunk to finish before running the next
 ---@field max_lines number lines that one input may print
 ---@field report_error function reports an error that no input has caught; never raises one
@@ -524,19 +525,19 @@ local function report_stop(self, co, reason)
   self.print(self.paint("error", stopped_text(self, reason)))
 end
 
--- Applies Ctrl-C and the session's time limit to `co` each time the event loop resumes it. The
--- world calls world.guards[co] in place of coroutine.resume. That function reports errors to the
--- session and always returns true, so that the application does not take them for its own.
-function guard_coroutine(self, co)
-  local function resume_guarded(...)
-    if core.guard_active() then return coroutine.resume(...) end -- The outer guard covers it.
-    local _, stopped, ok, err = call_guarded(self, coroutine.resume, ...)
+-- Returns the function that the world calls in place of coroutine.resume, to apply Ctrl-C and the
+-- session's time limit. It reports errors to the session and always returns true, so that the
+-- application does not take them for its own.
+local function new_guard(self)
+  local function resume_guarded(co, ...)
+    if core.guard_active() then return coroutine.resume(co, ...) end -- The outer guard covers it.
+    local _, stopped, ok, err = call_guarded(self, coroutine.resume, co, ...)
     if not stopped then return ok, err end
     report_stop(self, co, stopped)
     return true
   end
-  self.world.guards[co] = function(...)
-    local is_resumed, ok, err = pcall(resume_guarded, ...)
+  return function(co, ...)
+    local is_resumed, ok, err = pcall(resume_guarded, co, ...)
     if not is_resumed then
       self.report_error(ok)
       if co == self.last_chunk then self.last_chunk = nil end -- Nothing will resume it.
@@ -545,6 +546,12 @@ function guard_coroutine(self, co)
     end
     return true
   end
+end
+
+-- world.guards does not keep the guard alive, so `co` or its error handler must refer to `self`.
+function guard_coroutine(self, co)
+  self.guard = self.guard or new_guard(self)
+  self.world.guards[co] = self.guard
 end
 
 -- Wraps a user callback, such as a trace filter, that can outlive the REPL input that defined it.

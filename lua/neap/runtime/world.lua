@@ -86,8 +86,6 @@ local current
 -- which cannot yield to the scheduler.
 local current_coroutine
 
-local failure_handlers = setmetatable({}, { __mode = "k" }) -- by coroutine
-
 --- Returns the world (event loop or simulation) that resumed the running coroutine.
 ---@return table|nil world
 function World.current() return current end
@@ -226,8 +224,10 @@ function World.new(handle, env, is_sim)
     observers = {}, -- by method name, the list of observers that have it; nil if there is none
     traces = {}, last_trace = 0, -- active traces and the id of the newest (debug/trace.lua)
     rules = {}, -- on a real network, the fault rules by id (repl/live_rules.lua)
-    -- By coroutine of REPL input, the function that resumes it with a time limit.
-    guards = setmetatable({}, { __mode = "k" }),
+    -- By coroutine of REPL input, the function that resumes it with a time limit. LuaJIT never
+    -- collects a weak key that its own value leads to, so the values are weak too.
+    guards = setmetatable({}, { __mode = "kv" }),
+    failure_handlers = setmetatable({}, { __mode = "k" }), -- by coroutine, until it ends
   }, World)
   world.finalizer = new_finalizer(world)
   worlds[address_of(world.pointer)] = world
@@ -396,10 +396,15 @@ end
 --- What a coroutine yields that waits for nothing, such as a delivery worker without messages.
 World.IDLE = {}
 
--- Notes when a coroutine has yielded. The latest reading of the clock is accurate enough.
+-- Notes that a coroutine has ended, or when it has yielded. The latest reading of the clock is
+-- accurate enough.
 local function note_suspension(world, co, yielded)
-  if yielded == World.IDLE or not world.pointer or coroutine.status(co) == "dead" then return end
-  world.suspended_since[co] = tonumber(world.pointer.now)
+  if yielded == World.IDLE or not world.pointer then return end
+  if coroutine.status(co) ~= "dead" then
+    world.suspended_since[co] = tonumber(world.pointer.now)
+  elseif world.failure_handlers[co] then
+    world.failure_handlers[co] = nil
+  end
 end
 
 --- Resumes a coroutine immediately. An error goes to its error handler, or to World:report_error.
@@ -418,7 +423,8 @@ function World:resume(co, ...)
   current, current_coroutine, self.owner = outer_world, outer_coroutine, outer_owner
   if recorder then recorder:after_resume(delivery) end
   if ok then return note_suspension(self, co, result) end
-  local text, on_failure = errors.traceback(result, co), failure_handlers[co]
+  local text, on_failure = errors.traceback(result, co), self.failure_handlers[co]
+  self.failure_handlers[co] = nil
   if not on_failure then return self:report_error(text, nil, self.owners[co]) end
   on_failure(result, errors.prefix_member(self:member_of(owner), text))
 end
@@ -426,7 +432,7 @@ end
 --- Makes sure that a suspended coroutine is neither resumed nor listed any more.
 ---@param co thread
 function World:abandon(co)
-  self.owners[co] = { dead = true }
+  self.owners[co], self.failure_handlers[co] = { dead = true }, nil
   for _, waiter in ipairs(keys.copy(self.sleepers)) do
     if waiter.co == co then self.sleepers:remove(waiter) end
   end
@@ -439,7 +445,7 @@ end
 ---@return thread co
 function World:spawn(f, on_failure, ...)
   local co = errors.new_coroutine(f)
-  if on_failure then failure_handlers[co] = on_failure end
+  if on_failure then self.failure_handlers[co] = on_failure end
   if self.owner then self.owners[co] = self.owner end
   push(self, { co = co, n = select("#", ...), ... })
   return co

@@ -93,10 +93,11 @@ function Activity:start_program(channel)
   Process.named(world, channel.name):run(function()
     local call = begin_call(self, { kind = "program", channel = channel, resumed = world:now(),
       source = ("%s:%d"):format(info.short_src, info.linedefined) })
-    world.guards[call.coroutine] = function(...)
+    function call.guard(...)
       call.resumed = world:now()
       return coroutine.resume(...)
     end
+    world.guards[call.coroutine] = call.guard
     program(channel)
     end_call(self, call)
     add(self.run.counts.live_programs, call.source)

@@ -83,6 +83,27 @@ describe("a service with an attached REPL #real", function()
     end
   end)
 
+  it("collects the sessions that have ended #slow", function()
+    attach "package.loaded._G.sessions = setmetatable({}, { __mode = 'k' })"
+    for _, input in ipairs { "status()", "why()", "error 'x'", "neap.sleep '1ms'", "trace()",
+      "ann.stable.interval = '7s'", "diff(ann, 'lan')", "all(function(m) return m.name end)",
+      "neap.spawn(function() co = coroutine.running() end)",
+      "neap.spawn(function() co = coroutine.running() error 'x' end)" } do
+      attach("sessions[_G] = true\n" .. input)
+    end
+    for _, input in ipairs { "watch(view)", "neap.await(function() end)" } do
+      local client = pty.start(("%s repl --write --attach %s/neap/%d"):format(build.neap, home,
+        service.pid), { HOME = home })
+      client:expect "neap> "
+      client:type("sessions[_G] = true; print(6 * 7); " .. input .. "\r")
+      client:expect "42"
+      client:close()
+    end
+    -- A closed session may still have a timer, for up to a second.
+    has(attach("for _ = 1, 100 do jit.flush(); collectgarbage(); "
+      .. "if not next(sessions) then return 'none left' end neap.sleep '50ms' end"), "none left")
+  end)
+
   it("says how to change a global variable of the program", function()
     has(attach "package.loaded._G.MODE = 'old'\nMODE = 'new'", "MODE is set only in this session")
     has(attach "print(MODE)", "old")

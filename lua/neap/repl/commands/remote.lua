@@ -122,7 +122,7 @@ local function gather(session, names, f, timeout)
     if channel then
       result.ok, result.value = pcall(f, channel)
     else
-      table.insert(remotes, { result = result, via = via })
+      table.insert(remotes, { result = result, via = via, session = session }) -- Keeps the guard.
     end
   end
   local done, coroutines = world:spawn_each(remotes, function(query)
