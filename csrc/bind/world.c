@@ -382,11 +382,11 @@ static int pid(lua_State *L)
   return 1;
 }
 
-/* core.host() -> string: returns the host name, or "member" if it is unavailable or too long. */
-static int host(lua_State *L)
+/* core.generate_name(world) -> string: see neap_real_generate_name(). */
+static int generate_name(lua_State *L)
 {
-  char name[32] = "";
-  if (gethostname(name, sizeof name - 1) < 0 || !name[0]) strcpy(name, "member");
+  char name[NEAP_NAME_MAX];
+  neap_real_generate_name(neap_bind_check_world(L), name);
   lua_pushstring(L, name);
   return 1;
 }
@@ -476,7 +476,7 @@ const luaL_Reg neap_bind_world_functions[] = {
   {"boot_clock", boot_clock},
   {"wall_clock", wall_clock},
   {"pid", pid},
-  {"host", host},
+  {"generate_name", generate_name},
   {"step", world_step},
   {"finish", world_close},
   {"capture", world_capture},

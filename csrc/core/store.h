@@ -14,6 +14,8 @@
  * a crash of the process or its host, the store has all batches that were reported as durable, and
  * possibly some of the next, but never a part of one. What an open finds is durable.
  *
+ * A sync fails if a file of the store has been deleted, moved or replaced since the open.
+ *
  * A failed read, write or sync is permanent: `code` is set, the callback runs, and no further batch
  * is reported. Writes are then ignored and reads find nothing, so test `code` before acting on an
  * absent key. Retrying would be unsafe, because a failed fsync can discard the data (Rebello et
@@ -65,7 +67,8 @@ struct neap_store {
 
 /* Opens or creates a store of the layer's member. The layer must close it, at the latest in its
  * `close`. Returns 0, or a negative code with a message in `err`: NEAP_REFUSED if the store is open
- * already, NEAP_CONFIG for an invalid name, or NEAP_SYSTEM. */
+ * already, or if a real member has neither a directory nor a name that survives a restart;
+ * NEAP_CONFIG for an invalid name; or NEAP_SYSTEM. */
 int neap_store_open(struct neap_layer *layer, const struct neap_store_spec *spec,
   struct neap_store **store, struct neap_error *err);
 

@@ -10,6 +10,9 @@
  * or damaged log for one that ends early. To notice that, the database and the lock file both count
  * the commits. The lock file is written after each commit, so it can lag but never lead.
  *
+ * Writes to an open file succeed even if it has been deleted, renamed or replaced, but the next open
+ * would not find them. Each sync therefore checks that the paths still name the open files.
+ *
  * A forked child shares the lock, so it closes its descriptor at once. It would not inherit a lock
  * of fcntl(), but a process loses such a lock when any of its code opens and closes the file. */
 
@@ -71,6 +74,16 @@ static const char *const STATEMENTS[] = {
   [ALL] = SELECT_ENTRIES,
 };
 
+/* An open file, and the path by which the next open would look for it. */
+struct named_file {
+  char *path; /* Owned. */
+  dev_t device;
+  ino_t inode; /* Not reused while the file is open. */
+};
+
+/* NAME.db-shm is not among them, because SQLite rebuilds it from the log. */
+enum { DATABASE_FILE, LOG_FILE, LOCK_FILE, FILE_COUNT };
+
 struct database {
   struct neap_link link; /* In `databases`. */
   bool is_read_only, is_inherited;
@@ -81,6 +94,7 @@ struct database {
   uint8_t end[NEAP_STORE_KEY_MAX + 1]; /* Higher than any key. */
   bool has_failed;                     /* A write has failed, as `failure` describes. */
   struct neap_error failure;
+  struct named_file files[FILE_COUNT]; /* Unused if `is_read_only`. */
   char path[PATH_MAX + NEAP_STORE_NAME_MAX + sizeof "/.db"];
 };
 
@@ -250,6 +264,21 @@ int neap_database_commit(struct database *db, struct neap_error *err)
   int len = snprintf(count, sizeof count, "%019lld\n", (long long)++db->commits);
   if (pwrite(db->lock_fd, count, (size_t)len, 0) < 0)
     return neap_real_error(err, errno, "%s-lock", db->path);
+  return 0;
+}
+
+int neap_database_check_paths(struct database *db, struct neap_error *err)
+{
+  if (db->is_read_only) return 0;
+  for (const struct named_file *file = db->files; file < db->files + FILE_COUNT; file++) {
+    struct stat found;
+    int error = stat(file->path, &found) ? errno : 0;
+    if (!error && found.st_dev == file->device && found.st_ino == file->inode) continue;
+    db->has_failed = true; /* A checkpoint at the close could delete another file's log. */
+    if (error && error != ENOENT) return neap_real_error(err, error, "%s", file->path);
+    return neap_error(err, NEAP_SYSTEM, "the open file was %s: %s",
+      error ? "deleted or moved" : "replaced", file->path);
+  }
   return 0;
 }
 
@@ -426,8 +455,39 @@ static int verify_entries(struct database *db, struct neap_error *err)
   return found;
 }
 
+static int note_file(
+  struct named_file *file, const char *stem, const char *suffix, struct neap_error *err)
+{
+  struct stat found;
+  file->path = neap_malloc(strlen(stem) + strlen(suffix) + 1);
+  strcpy(stpcpy(file->path, stem), suffix);
+  if (stat(file->path, &found)) return neap_real_error(err, errno, "%s", file->path);
+  file->device = found.st_dev;
+  file->inode = found.st_ino;
+  return 0;
+}
+
+/* Sets db->files. Only the dots and slashes at the start of `directory` are resolved, so that the
+ * paths do not depend on the working directory, but a changed symbolic link is noticed. */
+static int note_files(
+  struct database *db, const char *directory, const char *name, struct neap_error *err)
+{
+  char start[PATH_MAX], base[PATH_MAX], stem[PATH_MAX + sizeof db->path];
+  int len = (int)strspn(directory, "./");
+  while (len && directory[len] && directory[len - 1] != '/') len--;
+  snprintf(start, sizeof start, "%.*s", len, directory);
+  if (!realpath(len ? start : ".", base)) return neap_real_error(err, errno, "%s", directory);
+  snprintf(stem, sizeof stem, "%s/%s/%s.db", base[1] ? base : "", directory + len, name);
+  /* If the database is a symbolic link, SQLite keeps the log beside its target. */
+  const char *target = sqlite3_db_filename(db->writer, "main");
+  int code = note_file(&db->files[DATABASE_FILE], stem, "", err);
+  if (!code) code = note_file(&db->files[LOG_FILE], target, "-wal", err);
+  return code ? code : note_file(&db->files[LOCK_FILE], stem, "-lock", err);
+}
+
 static void free_database(struct database *db)
 {
+  for (int i = 0; i < FILE_COUNT; i++) free(db->files[i].path);
   for (int i = 0; i <= ALL; i++) sqlite3_finalize(db->statements[i]);
   sqlite3_close(db->reader);
   sqlite3_close(db->writer);
@@ -462,6 +522,7 @@ int neap_database_open(const char *directory, const char *name, bool is_read_onl
   if (!code && !is_read_only)
     code = query(db, "SELECT count FROM commits; PRAGMA wal_checkpoint", NULL, err);
   if (!code && !is_read_only) code = neap_database_commit(db, err);
+  if (!code && !is_read_only) code = note_files(db, directory, name, err);
   if (code)
     free_database(db);
   else

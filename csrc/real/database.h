@@ -30,4 +30,8 @@ void neap_database_remove(struct database *db, struct neap_slice from, struct ne
 /* Makes the writes durable, with one sync. Returns 0, or NEAP_SYSTEM with `err` set. */
 int neap_database_commit(struct database *db, struct neap_error *err);
 
+/* Returns 0 if the paths of the store still name its open files, or else NEAP_SYSTEM with `err`
+ * set. Call it after a commit, and before reporting that anything is durable. */
+int neap_database_check_paths(struct database *db, struct neap_error *err);
+
 #endif

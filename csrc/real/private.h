@@ -61,6 +61,8 @@ struct real {
   struct neap_link file_jobs; /* FIFO queue of file operations; the first one is running. */
   struct neap_link jobs;      /* The jobs that have a thread. */
   struct neap_link stores;
+  char name_prefix[48]; /* Of the generated names. It leaves space for their number. */
+  uint32_t generated_names;
   struct notifier *notifier; /* Owned reference; NULL until the first job. */
   uv_poll_t notifier_poll;
 };
@@ -223,6 +225,9 @@ void neap_real_file_cancel(struct neap_file_request *request);
 int neap_real_make_directories(char *path);
 
 /* ---- store.c ---- */
+
+/* Tests whether `name` is a result of neap_real_generate_name(). */
+bool neap_real_is_generated_name(const struct real *real, const char *name);
 
 /* The method store_open of struct neap_world_class. */
 int neap_real_store_open(struct neap_world *world, const char *member,

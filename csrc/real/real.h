@@ -25,6 +25,9 @@ bool neap_real_reserve_stdio(void);
  * failure. */
 struct neap_world *neap_real_new(uint64_t seed, struct neap_error *err);
 
+/* Makes a new name for a member that has none. It differs at each start of the process. */
+void neap_real_generate_name(struct neap_world *world, char name[NEAP_NAME_MAX]);
+
 /* Increases in the child of each fork(). Comparing it is cheaper than calling getpid(). */
 extern unsigned neap_real_fork_depth;
 

@@ -71,7 +71,8 @@ static uint64_t commit(
     else
       writes++;
   }
-  return writes && neap_database_commit(db, err) ? 0 : batches;
+  if (writes && neap_database_commit(db, err)) return 0;
+  return neap_database_check_paths(db, err) ? 0 : batches;
 }
 
 static void *run_thread(void *context)
@@ -368,6 +369,10 @@ int neap_real_store_open(struct neap_world *world, const char *member,
   const char *directory = spec->directory;
   if (!directory || !*directory) directory = getenv("NEAP_DATA_DIR");
   if (!directory || !*directory) directory = fallback;
+  if (directory == fallback && neap_real_is_generated_name((struct real *)world, member))
+    return neap_error(err, NEAP_REFUSED,
+      "this member's name is generated, so its data would be lost at the next start; join with the "
+      "option 'name', or set NEAP_DATA_DIR");
   struct database *db;
   int code = neap_database_open(directory, spec->name, spec->is_read_only, &db, err);
   if (code) return code;

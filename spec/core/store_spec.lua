@@ -339,6 +339,50 @@ describe("a store on a real disk #real #once #slow", function()
     check_log(100)
   end)
 
+  local MOVES = {
+    { "its directory is deleted", "rm -r a", "deleted or moved" },
+    { "its directory is renamed", "mv a/b a/c", "deleted or moved" },
+    { "its directory is replaced by a copy", "mv a c && cp -r c a", "replaced" },
+    { "its file is replaced", "cp a/b/test.db copy && mv copy a/b/test.db", "replaced" },
+    { "its log is deleted", "rm a/b/test.db-wal", "deleted or moved" },
+    { "its lock file is deleted", "rm a/b/test.db-lock", "deleted or moved" },
+    { "a link in its path is changed", "cp -r c d && ln -sfn d a", "replaced",
+      before = "mkdir c && ln -s c a" },
+  }
+  for _, move in ipairs(MOVES) do
+    it("fails the next sync after " .. move[1], function()
+      shell(("cd %s && %s"):format(directory, move.before or "true"))
+      run_real(function()
+        local store = assert(open())
+        store:put("x", "1")
+        assert(store:sync())
+        shell(("cd %s && %s"):format(directory, move[2]))
+        store:put("x", "2")
+        local ok, code, detail = store:sync()
+        assert.same({ nil, "system" }, { ok, code })
+        expect.has(detail, "the open file was " .. move[3], "test.db")
+        assert.equal("system", (select(2, store:get "x")))
+      end)
+    end)
+  end
+
+  it("does not depend on the working directory once it is open", function()
+    local program = build.write("store/chdir.lua", [[
+      local ffi, neap = require "ffi", require "neap"
+      ffi.cdef "int chdir(const char *);"
+      neap.run(function()
+        assert(ffi.C.chdir(arg[1] .. "/start") == 0)
+        local store = neap.assert(neap.open_store("test", { directory = "../.data" }))
+        assert(ffi.C.chdir "/" == 0 and os.remove(arg[1] .. "/start"))
+        store:put("x", "1")
+        neap.assert(store:sync())
+        assert(os.remove(arg[1] .. "/.data/test.db"))
+        io.write((select(2, store:sync())))
+      end)]])
+    shell(("mkdir %s/start"):format(directory))
+    assert.same({ "system", 0 }, { build.run(("%s run %s %s"):format(build.neap, program, directory)) })
+  end)
+
   it("says why it cannot create its directory", function()
     shell(("touch %s/a"):format(directory))
     run_real(function() expect.has(select(3, open()), "cannot create the directory") end)

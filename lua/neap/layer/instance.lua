@@ -822,7 +822,7 @@ end
 ---@param options? { failed?: fun(self: neap.Layer, text: string), directory?: string }
 ---  `failed(self, text)` is called once if a write or sync fails. By default, that is an error of
 ---  the layer, which stops the stack. `directory` defaults to `$NEAP_DATA_DIR`, or else to
----  `neap-data/MEMBER`.
+---  `neap-data/MEMBER`, which is refused if the member's name is generated.
 ---@return neap.Store store
 function Layer:open_store(name, options)
   return store.open_for_layer(instance_of(self), name, options)

@@ -12,10 +12,7 @@ function real.new()
   World.check_not_in_stack_file()
   local handle, env = core.real()
   local world = World.new(handle, env)
-  function world:default_name()
-    self.generated_names = (self.generated_names or 0) + 1
-    return ("%s-%d-%d"):format(core.host(), core.pid(), self.generated_names)
-  end
+  function world:default_name() return core.generate_name(self.handle) end
   world.wall_clock = core.wall_clock -- For captures and map versions; layers never see it.
   return world
 end
