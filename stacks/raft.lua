@@ -2,7 +2,8 @@
 -- restarts. It makes progress while a majority of the voters can reach each other.
 --
 -- NEAP_VOTERS lists the names of the initial voters, as in "ann,bob,cho", and NEAP_DATA_DIR is this
--- member's directory. There are no views: other members appear in raft:status().
+-- member's directory. The list is required until that directory has a cluster, even for a single
+-- voter. There are no views: other members appear in raft:status().
 
 return stack "raft" {
   "A replicated log on disk that is safe in partitions.",

@@ -1,5 +1,6 @@
 -- A scheduler: each job runs once per period, at one member, through crashes and partitions.
--- Start it alone, or as three members; see examples/guides/07-consensus.md.
+-- Start it as three members, or alone with NEAP_VOTERS=ann; see
+-- examples/guides/07-consensus.md.
 --
 --     NEAP_VOTERS=ann,bob,cho NEAP_DATA_DIR=data/ann neap run examples/services/scheduler.lua ann
 

@@ -52,7 +52,8 @@ describe("examples", function()
     local dir, seen, count = build.temp_dir(), {}, 0
     for _ = 1, 2 do -- It is stopped when it has run a job.
       local text = build.run(([[dir=%s; : >$dir/out
-        NEAP_DATA_DIR=$dir/data timeout 60 %s run examples/services/scheduler.lua >$dir/out 2>&1 &
+        NEAP_VOTERS=ann NEAP_DATA_DIR=$dir/data \
+          timeout 60 %s run examples/services/scheduler.lua >$dir/out 2>&1 &
         until grep -q "runs report" $dir/out || ! kill -0 $!; do sleep 0.05; done
         kill $!; wait; cat $dir/out]])
         :format(dir, build.neap))

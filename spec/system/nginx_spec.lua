@@ -273,7 +273,7 @@ describe("neap.nginx #real #slow #once", function()
       { "timeout: too late", joined = "do return nil, 'timeout', 'too late' end" },
     ["it would be a voter"] = { "an nginx worker cannot be a raft voter: at a reload", joined = [[
       neap.replicate("r", { name = "bob", with = { raft = { voters = "ann, bob" } } })]] },
-    ["it would be the only voter"] = { "cannot be a raft voter", joined = "neap.replicate 'r'" },
+    ["it lists no voters"] = { "cannot be a raft voter", joined = "neap.replicate 'r'" },
   } do
     it("gives the log and requests the reason if " .. name, function()
       local server = start(case)
@@ -310,8 +310,8 @@ describe("neap.nginx #real #slow #once", function()
   end)
 
   it("lets a worker be a raft learner, also after a reload", function()
-    net:spawn("ann", ("env NEAP_INTERFACE=eth0 NEAP_DATA_DIR=%s/ann %s run %s"):format(net.dir,
-      build.neap, build.write("voter.lua", [[local neap = require "neap"
+    net:spawn("ann", ("env NEAP_INTERFACE=eth0 NEAP_VOTERS=ann NEAP_DATA_DIR=%s/ann %s run %s")
+      :format(net.dir, build.neap, build.write("voter.lua", [[local neap = require "neap"
         neap.run(function() neap.assert(neap.replicate("r", { name = "ann" })) end)]])))
     local server = start { joined = [[
       local name = "w" .. ngx.worker.pid()

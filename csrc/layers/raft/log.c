@@ -334,6 +334,12 @@ int raft_log_open(struct raft *r, neap_store_fn *callback, struct neap_error *er
   is_valid = is_valid && load_log(r);
   if (r->log.store->code)
     return neap_error(err, r->log.store->code, "%s", r->log.store->error.text);
+  if (is_valid && !r->state.cluster && !r->listed.count)
+    return neap_error(err, NEAP_CONFIG,
+      "there is no list of voters, and no cluster in the data directory; set NEAP_VOTERS "
+      "(raft.voters) to the same names at all members, as in ann,bob,cho, or to %s for a cluster "
+      "of one",
+      name);
   if (is_valid) return 0;
   return neap_error(err, NEAP_SYSTEM,
     "the storage is corrupt or from another version; keep it, because it may be the last copy; "

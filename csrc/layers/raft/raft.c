@@ -28,8 +28,9 @@ static const struct neap_attr raft_attrs[] = {
     .visibility = NEAP_COMMON, .validate_text = raft_voters_validate, .is_list = true,
     .doc = "Names of the initial voters, separated by commas, and the same at all members. They "
            "found the cluster once all of them run. Other members are learners. A new member "
-           "joins only a cluster that has had exactly these voters. If empty, this "
-           "member is the only voter. Three voters survive the failure of one, and five that of "
+           "joins only a cluster that has had exactly these voters. A member whose "
+           "directory has no cluster is refused without a list, even if it is the only voter. "
+           "Three voters survive the failure of one, and five that of "
            "two. `neap help recover` covers replacing a voter, backup and recovery."},
   {NEAP_PARAM, "directory", AT(directory), "", .type = NEAP_TEXT, .text = "", .is_path = true,
     .visibility = NEAP_COMMON,
@@ -142,9 +143,15 @@ static const struct neap_op raft_ops[] = {
     "`excess_loss` is set while loss above `loss_tolerance` makes data for a member wait.",
     raft_op_status},
   {"add_voter",
-    "At the leader, starts to make the learner with this name a voter. The field `changing` of "
-    "`status` is true until that is committed.",
+    "At the leader, starts to make the learner with this name a voter, once it and a majority of "
+    "the new voters have answered after this call. A coroutine waits for those answers, and is "
+    "refused if a member that is needed stays silent. Other callers use `add_voter_outcome`. The "
+    "field `changing` of `status` is true until the change is committed or refused.",
     raft_op_add_voter, .takes_argument = true},
+  {"add_voter_outcome",
+    "Succeeds if the member with this name is a voter. Fails with \"would block\" while "
+    "`add_voter` waits for answers, and otherwise with its refusal.",
+    raft_op_add_voter_outcome, .takes_argument = true},
   {"remove_voter",
     "At the leader, starts to make the voter with this name a learner, once a majority of the "
     "other voters has answered after this call. A coroutine waits for those answers, and is "
@@ -440,7 +447,8 @@ static const struct raft_voters *presumed_voters(const struct raft *r)
 static void ask_for_leader(struct raft *r)
 {
   const struct raft_voters *voters = presumed_voters(r);
-  if (!r->layer.stack->transport.fan_out || raft_voters_find(voters, r->state.name)) {
+  bool is_learner = voters->count && !raft_voters_find(voters, r->state.name);
+  if (!r->layer.stack->transport.fan_out || !is_learner) {
     raft_send_hello(r, NULL);
     return;
   }
@@ -530,7 +538,7 @@ static void raft_end_turn(struct neap_layer *layer)
   raft_stream_advance(r);
   if (raft_is_stopped(r)) return;
   raft_election_advance(r);
-  raft_removal_advance(r);
+  raft_change_advance(r);
   announce_leader(r);
   raft_machine_advance(r);
   raft_snapshot_advance(r);
@@ -664,7 +672,7 @@ const struct neap_class neap_raft = {
   .attrs = raft_attrs,
   .constraints = raft_constraints,
   .ops = raft_ops,
-  .readonly = "status remove_voter_outcome",
+  .readonly = "status add_voter_outcome remove_voter_outcome",
   .open = raft_open,
   .down = raft_down,
   .up = raft_up,

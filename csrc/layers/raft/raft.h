@@ -293,10 +293,11 @@ struct raft {
     bool is_successor_told;
   } leading;
   struct {
-    char name[NEAP_NAME_MAX]; /* Of the latest voter that was to be removed. */
-    uint64_t round;           /* The others must answer this round; 0 if the wait is over. */
+    enum raft_change_kind { RAFT_ADDITION, RAFT_REMOVAL } kind;
+    char name[NEAP_NAME_MAX]; /* Of the latest member that was to be added or removed. */
+    uint64_t round;           /* The new voters must answer this round; 0 if the wait is over. */
     char refusal[NEAP_RESULT_ERROR_SIZE]; /* Empty unless the wait has failed. */
-  } removal;
+  } change;
   struct {
     enum raft_health verdict, own; /* The leader's, and that with what only this member knows. */
     uint64_t judged_at;
@@ -394,9 +395,11 @@ void raft_founding_receive(struct raft *r, struct neap_peer *from, const struct 
 void raft_founding_on_cluster(struct raft *r, const struct neap_peer *from,
   const struct neap_raft_hdr *hdr, struct neap_slice body);
 void raft_founding_advance(struct raft *r);
-void raft_removal_advance(struct raft *r);
+void raft_change_advance(struct raft *r);
 int raft_op_status(struct neap_layer *layer, const char *argument, struct neap_result *result);
 int raft_op_add_voter(struct neap_layer *layer, const char *name, struct neap_result *result);
+int raft_op_add_voter_outcome(
+  struct neap_layer *layer, const char *name, struct neap_result *result);
 int raft_op_remove_voter(struct neap_layer *layer, const char *name, struct neap_result *result);
 int raft_op_remove_voter_outcome(
   struct neap_layer *layer, const char *name, struct neap_result *result);

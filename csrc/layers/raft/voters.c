@@ -1,13 +1,14 @@
 /* The members that raft knows, and which of them vote.
  *
- * Founding. The listed voters tell each other their storage ids in HELLO. One that knows them all
- * durably accepts that set, once, and its hash is the id of the cluster. It joins the cluster when
- * all have accepted the same set, or another member has joined. A voter that has joined never
- * accepts a set again, so voters that have lost their disks cannot found a second cluster while one
- * of the list has not. Nor do they if another member answers their HELLO within FOUNDING_TICKS.
- * Those ticks do not count while another member has been heard, but has not answered HELLO.
- * A member that a cluster has named as a voter founds no other, whatever its own list is. It stores
- * that fact, because the cluster may be silent later.
+ * Founding. A member that has no cluster needs a list of voters, even for a cluster of one, because
+ * silence cannot show that it is alone. The listed voters tell each other their storage ids in
+ * HELLO. One that knows them all durably accepts that set, once, and its hash is the id of the
+ * cluster. It joins the cluster when all have accepted the same set, or another member has joined.
+ * A voter that has joined never accepts a set again, so voters that have lost their disks cannot
+ * found a second cluster while one of the list has not. Nor do they if another member answers their
+ * HELLO within FOUNDING_TICKS. Those ticks do not count while another member has been heard, but
+ * has not answered HELLO. A member that a cluster has named as a voter founds no other, whatever
+ * its own list is. It stores that fact, because the cluster may be silent later.
  *
  * Joining. A cluster answers the HELLO of any other member with CLUSTER, which says whether it has
  * ever had the voters that the member lists. Only then does the member follow its leader.
@@ -15,7 +16,7 @@
  * Changes. The leader adds or removes one voter at a time, so that the majorities of consecutive
  * configurations overlap (4.1). It first commits an entry of its own term, which rules out a
  * competing change by an earlier leader (Ongaro, "bug in single-server membership changes", 2015).
- * A removal takes effect when it is appended, and stops the cluster if the remaining voters have no
+ * A change takes effect when it is appended, and stops the cluster if the new voters have no
  * majority. The leader therefore first waits until such a majority has answered a new round.
  */
 
@@ -30,8 +31,8 @@
 enum {
   LEARNER_TIMEOUTS = 10, /* A learner is forgotten after this many silent election timeouts. */
   ELECTION_TIMEOUTS = 3, /* An election takes fewer, even with a split vote. */
-  /* A founder first sends HELLO at this many ticks, in case its cluster exists already. A guess,
-   * which allows for loss without a noticeable delay. */
+  /* A founder first sends HELLO at this many ticks, in case its list is outdated and the cluster has
+   * other voters by now. A guess, which allows for loss without a noticeable delay. */
   FOUNDING_TICKS = 5,
   NAMES_TEXT = RAFT_MAX_VOTERS * NEAP_NAME_MAX,
 };
@@ -133,7 +134,6 @@ uint64_t raft_quorum(const struct raft *r, uint64_t (*value)(const struct raft_m
 void raft_voters_open(struct raft *r)
 {
   parse_names(r->voters_text, &r->listed);
-  if (!r->listed.count) raft_voters_add(&r->listed, r->state.name, 0);
   bool has_new_list = raft_names_hash(&r->state.founders) != raft_names_hash(&r->listed);
   if (!r->state.cluster && r->state.founders.count && has_new_list)
     raft_log_new_identity(r); /* It has no entries, but one id may accept only one set. */
@@ -206,6 +206,7 @@ static void check_voters(struct raft *r)
   char actual[NAMES_TEXT], listed[NAMES_TEXT];
   r->is_voters_checked = true;
   if (!r->self->is_voter && raft_voters_find(&r->voters, r->state.name)) warn_of_new_storage(r);
+  if (!r->listed.count) return;
   if (strcmp(format_names(&r->voters, actual), format_names(&r->listed, listed)))
     neap_warn(&r->layer, NULL,
       "the voters are %s, but NEAP_VOTERS (raft.voters) lists %s; update it after the last "
@@ -440,7 +441,7 @@ __attribute__((format(printf, 2, 3))) static int refuse(
 
 static bool is_changing(const struct raft *r)
 {
-  return r->commit < r->voters_index || r->leading.successor || r->removal.round;
+  return r->commit < r->voters_index || r->leading.successor || r->change.round;
 }
 
 /* Returns 0 if this member may change the voters or the leader now. */
@@ -469,15 +470,20 @@ static const char *describe_unfit(const struct raft *r, const struct raft_member
   return raft_health_texts[health];
 }
 
-int raft_op_add_voter(struct neap_layer *layer, const char *name, struct neap_result *result)
+/* Returns 0 if `name` can join the voters, as far as the answers so far show, and adds it to
+ * `voters`. */
+static int plan_addition(
+  const struct raft *r, const char *name, struct raft_voters *voters, struct neap_result *result)
 {
-  struct raft *r = (struct raft *)layer;
-  struct raft_member *learner = NULL;
-  struct raft_voters voters = r->voters;
-  if (check_can_change(r, result)) return NEAP_REFUSED;
-  if (raft_voters_find(&voters, name))
+  const struct raft_member *learner = NULL, *useless = NULL;
+  uint32_t useful_count = 1; /* The learner. */
+  if (raft_voters_find(voters, name))
     return refuse(result, "'%s' is a voter already; if its storage is new, remove it first", name);
   raft_each_member (r, member) {
+    if (raft_member_is_useful(r, member))
+      useful_count++;
+    else if (member->is_voter)
+      useless = member;
     if (strcmp(member->name, name) || !raft_member_is_responsive(r, member)) continue;
     if (learner) return refuse(result, "two processes have the name '%s'", name);
     learner = member;
@@ -490,9 +496,12 @@ int raft_op_add_voter(struct neap_layer *layer, const char *name, struct neap_re
   if (raft_member_health(r, learner) != RAFT_HEALTHY || learner->progress.has_minority_state)
     return refuse(result, "'%s' %s; it has %" PRIu64 " of %" PRIu64 " entries", name,
       describe_unfit(r, learner), learner->progress.match, r->commit);
-  if (!raft_voters_add(&voters, name, learner->storage))
+  if (!raft_voters_add(voters, name, learner->storage))
     return refuse(result, "a cluster has at most %d voters", RAFT_MAX_VOTERS);
-  append_voters(r, &voters);
+  if (useful_count <= voters->count / 2)
+    return refuse(result,
+      "with '%s', no majority of the voters would be useful; first repair or remove '%s', which %s",
+      name, useless->name, describe_unfit(r, useless));
   return 0;
 }
 
@@ -534,55 +543,101 @@ static int check_can_remove(const struct raft *r, const char *name, struct neap_
   return 0;
 }
 
-int raft_op_remove_voter(struct neap_layer *layer, const char *name, struct neap_result *result)
+/* Returns 0 if a change is possible so far, and sets `voters` to its result. */
+static int plan_change(const struct raft *r, enum raft_change_kind kind, const char *name,
+  struct raft_voters *voters, struct neap_result *result)
 {
-  struct raft *r = (struct raft *)layer;
-  if (check_can_change(r, result) || check_can_remove(r, name, result)) return NEAP_REFUSED;
-  strcpy(r->removal.name, name);
-  r->removal.refusal[0] = 0;
-  r->removal.round = r->leading.broadcast_round = ++r->leading.round;
+  *voters = r->voters;
+  if (kind == RAFT_ADDITION) return plan_addition(r, name, voters, result);
+  voters->count = 0;
+  for (const struct raft_voter *v = r->voters.list; v < r->voters.list + r->voters.count; v++)
+    if (strcmp(v->name, name)) raft_voters_add(voters, v->name, v->storage);
+  return check_can_remove(r, name, result);
+}
+
+/* Starts the round that the new voters must answer; see raft_change_advance(). */
+static int start_change(
+  struct raft *r, enum raft_change_kind kind, const char *name, struct neap_result *result)
+{
+  struct raft_voters voters;
+  if (check_can_change(r, result) || plan_change(r, kind, name, &voters, result))
+    return NEAP_REFUSED;
+  r->change.kind = kind;
+  strcpy(r->change.name, name);
+  r->change.refusal[0] = 0;
+  r->change.round = r->leading.broadcast_round = ++r->leading.round;
   return 0;
 }
 
-/* Appends the requested removal once a majority of the remaining voters has answered. The wait
- * needs no timer: a voter that does not answer ceases to be useful after election_timeout. */
-void raft_removal_advance(struct raft *r)
+/* Returns true if a healthy majority of `voters` has answered the round of the change. A learner
+ * among them must have answered, because a dead one would use up a failure that they tolerate. */
+static bool has_fresh_majority(const struct raft *r, const struct raft_voters *voters)
 {
-  if (!r->removal.round) return;
+  uint32_t answers = 0;
+  for (const struct raft_voter *v = voters->list; v < voters->list + voters->count; v++) {
+    const struct raft_member *member = find_member(r, v->name, v->storage);
+    bool has_answered = member == r->self || member->progress.acked_round >= r->change.round;
+    if (!has_answered && !member->is_voter) return false;
+    if (has_answered && raft_member_health(r, member) == RAFT_HEALTHY) answers++;
+  }
+  return answers > voters->count / 2;
+}
+
+/* Appends the requested change once a majority of the new voters has answered. The wait needs no
+ * timer: a member that does not answer ceases to be healthy after election_timeout. */
+void raft_change_advance(struct raft *r)
+{
+  if (!r->change.round) return;
   struct neap_result result = {0};
-  int code = check_can_remove(r, r->removal.name, &result);
+  struct raft_voters voters;
+  int code = plan_change(r, r->change.kind, r->change.name, &voters, &result);
   if (!code && (r->role != RAFT_LEADER || r->leading.successor))
     code = refuse(&result, "the leader is changing; try again");
   if (code) {
-    r->removal.round = 0;
-    strcpy(r->removal.refusal, result.error);
-    neap_warn(&r->layer, NULL, "not removing the voter '%s': %s", r->removal.name, result.error);
-    return;
+    r->change.round = 0;
+    strcpy(r->change.refusal, result.error);
+    neap_warn(&r->layer, NULL, "not %s the voter '%s': %s",
+      r->change.kind == RAFT_ADDITION ? "adding" : "removing", r->change.name, result.error);
+  } else if (has_fresh_majority(r, &voters)) {
+    r->change.round = 0;
+    append_voters(r, &voters);
   }
-  struct raft_voters voters = {0};
-  uint32_t answers = 0;
-  raft_each_member (r, member) {
-    if (!member->is_voter || !strcmp(member->name, r->removal.name)) continue;
-    raft_voters_add(&voters, member->name, member->storage);
-    bool has_answered = member == r->self || member->progress.acked_round >= r->removal.round;
-    if (has_answered && raft_member_is_useful(r, member)) answers++;
+}
+
+static int report_outcome(
+  const struct raft *r, enum raft_change_kind kind, const char *name, struct neap_result *result)
+{
+  bool is_latest = kind == r->change.kind && !strcmp(name, r->change.name);
+  if (is_latest && r->change.round) {
+    snprintf(result->error, sizeof result->error, "the new voters have not answered yet");
+    return NEAP_WOULD_BLOCK;
   }
-  if (answers <= voters.count / 2) return;
-  r->removal.round = 0;
-  append_voters(r, &voters);
+  if (is_latest && r->change.refusal[0]) return refuse(result, "%s", r->change.refusal);
+  bool is_voter = raft_voters_find(&r->voters, name);
+  if (is_voter == (kind == RAFT_ADDITION)) return 0;
+  return refuse(result, "'%s' is %s a voter", name, is_voter ? "still" : "not");
+}
+
+int raft_op_add_voter(struct neap_layer *layer, const char *name, struct neap_result *result)
+{
+  return start_change((struct raft *)layer, RAFT_ADDITION, name, result);
+}
+
+int raft_op_add_voter_outcome(
+  struct neap_layer *layer, const char *name, struct neap_result *result)
+{
+  return report_outcome((struct raft *)layer, RAFT_ADDITION, name, result);
+}
+
+int raft_op_remove_voter(struct neap_layer *layer, const char *name, struct neap_result *result)
+{
+  return start_change((struct raft *)layer, RAFT_REMOVAL, name, result);
 }
 
 int raft_op_remove_voter_outcome(
   struct neap_layer *layer, const char *name, struct neap_result *result)
 {
-  struct raft *r = (struct raft *)layer;
-  bool is_latest = !strcmp(name, r->removal.name);
-  if (is_latest && r->removal.round) {
-    snprintf(result->error, sizeof result->error, "the other voters have not answered yet");
-    return NEAP_WOULD_BLOCK;
-  }
-  if (is_latest && r->removal.refusal[0]) return refuse(result, "%s", r->removal.refusal);
-  return raft_voters_find(&r->voters, name) ? refuse(result, "'%s' is still a voter", name) : 0;
+  return report_outcome((struct raft *)layer, RAFT_REMOVAL, name, result);
 }
 
 int raft_op_transfer(struct neap_layer *layer, const char *name, struct neap_result *result)

@@ -112,7 +112,8 @@ local function check_rules(name, description, problems)
   end
   if not next(overrides) then return end
   local sim = neap.sim {}
-  local member = sim:join("check", { stack = name, with = overrides })
+  local member = sim:join("check",
+    { stack = name, name = "ann", with = stack.with_members(name, overrides, { "ann" }) })
   for _, layer in ipairs(member and description.layers or {}) do
     if overrides[layer.name] then
       local rule, location = reference.setting(layer, "when")

@@ -97,6 +97,7 @@ static void join_raft(void)
   char directory[256];
   snprintf(directory, sizeof directory, "%s/%s", getenv("HOME"), group);
   setenv("NEAP_DATA_DIR", directory, 1);
+  setenv("NEAP_VOTERS", "ann", 1);
   CHECK(ann.member = neap_join(neap, group, "raft", "ann", &spy_callbacks, &ann));
 }
 

@@ -43,8 +43,19 @@ CASE(a_raft_member_proposes_reads_and_changes_the_voters)
     "only the leader");
   RUN_UNTIL(number(&bob, "raft.ready") == 1);
   RUN_UNTIL(!neap_run_operation(ann.member, "raft.add_voter", "bob", NULL));
+  RUN_UNTIL(!neap_run_operation(ann.member, "raft.add_voter_outcome", "bob", NULL));
   RUN_UNTIL(
     !strcmp(leader, "bob") || (neap_run_operation(ann.member, "raft.transfer", "bob", NULL), 0));
+}
+
+CASE(a_raft_member_is_refused_without_a_list_of_voters)
+{
+  char setting[512];
+  snprintf(setting, sizeof setting, "raft.directory=%s/%s-none", getenv("HOME"), group);
+  const char *const overrides[] = {setting, NULL};
+  struct neap_join_options options = {.name = "ann", .stack = "raft", .overrides = overrides};
+  CHECK(!neap_join_with(neap, group, &options));
+  CONTAINS(neap_last_error(), "set NEAP_VOTERS");
 }
 
 CASE(an_operation_gives_its_value_as_json)

@@ -50,8 +50,9 @@ describe("a raft voter with a new disk #slow", function()
     assert(c[leader].raft:remove_voter(name))
     stays_unready(c, name, 200)
     expect.has(why(c[name]).summary, "until add_voter")
-    local rule = c:drop "ack"
     assert(c[leader].raft:add_voter(name))
+    c:run_until("the entry", function() return c:voters(leader):find(name) end, "10us")
+    local rule = c:drop "ack"
     stays_unready(c, name, 200)
     assert.equal(0, c[leader].raft.spare_voters)
     c.sim:clear(rule)

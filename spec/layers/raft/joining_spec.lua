@@ -76,7 +76,7 @@ describe("a raft member with empty storage", function()
       assert.same({ "learner", false }, { c.ann.raft.role, c.ann.raft.ready })
     end))
 
-  for _, list in ipairs { "", "cho", "cho,dan" } do
+  for _, list in ipairs { "cho", "cho,dan" } do
     it(("founds nothing with the list '%s' once a cluster has named it as a voter"):format(list),
       test({}, function(c)
         assert(c:write("ann", "x=1"))
@@ -100,7 +100,7 @@ describe("a raft member with empty storage", function()
   it("waits for the answer of a member that it has heard", test({}, function(c)
     c.sim:wipe "cho"
     local rule = c:drop("cluster", { to = "cho" })
-    assert.equal("founding", start(c, "cho", ""):run "2s".cho.raft.role)
+    assert.equal("founding", start(c, "cho", "cho"):run "2s".cho.raft.role)
     c.sim:clear(rule)
     assert.is_string(c:run "1s".cho.raft:status().named_by)
   end))
@@ -110,7 +110,7 @@ describe("a raft member with empty storage", function()
     start(c, "eve", "eve"):run "5s"
     c.sim:wipe "cho"
     for _, name in ipairs { "ann", "bob" } do c:drop("cluster", { from = name, to = "cho" }) end
-    assert.equal("founding", start(c, "cho", ""):run "2s".cho.raft.role)
+    assert.equal("founding", start(c, "cho", "cho"):run "2s".cho.raft.role)
   end))
 
   it("waits for that answer together with another founder", test({}, function(c, _, a, b)

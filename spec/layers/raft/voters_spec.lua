@@ -1,5 +1,6 @@
 -- Founding a cluster, learners, and changing the voters.
 
+local expect = require "support.expect"
 local raft = require "support.raft"
 
 local test = raft.test
@@ -20,8 +21,37 @@ local function refusal(c, leader, operation, name)
 end
 
 describe("founding a raft cluster", function()
-  it("needs no set-up for one voter", test({ empty = true, voters = {} }, function(c)
-    assert(c:start "ann":run "1ms":write("ann", "x=1", "400ms"))
+  for _, list in ipairs { "", " , " } do
+    it(("is refused with the list '%s', even for one voter"):format(list), test(EMPTY, function(c)
+      c:start("ann", { raft = { voters = list } }):run "1s"
+      assert.is_false(c:is_up "ann")
+      expect.has(table.remove(c.errors), "no list of voters", "NEAP_VOTERS", "to ann for")
+      c.sim:kill "ann"
+      c:start("ann", { raft = { voters = "ann" } })
+      assert(c:run "1ms":write("ann", "x=1", "400ms"))
+    end))
+  end
+
+  for _, tcp in ipairs { false, true } do
+    it("needs no list again once the directories have it" .. (tcp and ", over TCP" or ""),
+      test({ learners = { "dan" }, tcp = tcp }, function(c, leader)
+        assert(c:write(leader, "x=1"))
+        c:run "100ms"
+        for _, name in ipairs { "ann", "bob", "cho", "dan" } do
+          c.sim:kill(name)
+          c:start(name, { raft = { voters = "" } })
+        end
+        assert.equal(1, c:run "1ms":converge())
+        assert.is_true(c:run "1s".dan.raft.ready)
+        assert.is_false(c:has_warned "NEAP_VOTERS")
+      end))
+  end
+
+  it("is not repeated by a voter that has lost its disk and its list", test({}, function(c)
+    c.sim:wipe "cho"
+    c:split { "cho" }
+    assert.is_false(c:start("cho", { raft = { voters = "" } }):run "5s":is_up "cho")
+    expect.has(table.remove(c.errors), "cho: ", "no list of voters")
   end))
 
   it("waits for all listed voters, and says so", test(EMPTY, function(c)
@@ -60,8 +90,13 @@ end)
 describe("a raft learner", function()
   it("campaigns if a voter with an older log needs its vote", test(WITH_DAN, function(c, old, a, b)
     assert(c:write(old, "x=1"))
-    c:run "100ms":split { old }
-    assert(c[old].raft:add_voter "dan") -- No other member gets this entry.
+    c.sim:set { latency = "10ms" }
+    assert(c:run "100ms"[old].raft:add_voter "dan")
+    c:run "15ms" -- The answers that the addition needs are on their way.
+    local rule = c:drop("append", { from = old }) -- No other member gets its entry.
+    assert.matches("dan", c:run "10ms":voters(old))
+    c:split { old }
+    c.sim:clear(rule)
     c:drop("append", { from = a, to = b })
     c:nominate(a)
     c:run_until("dan to get an entry of the next term", function()
@@ -139,6 +174,47 @@ describe("the voters of raft", function()
         assert.is_true(remove(c, leader, a))
       end))
   end
+
+  local function add(c, leader, name)
+    return c:call(function() return c[leader].raft:add_voter(name) end)
+  end
+
+  for _, voters in ipairs { { "ann" }, { "ann", "bob", "cho" } } do
+    for _, delay in ipairs { "0ms", "800ms" } do
+      it(("do not add to %d a learner that crashed %s before"):format(#voters, delay),
+        test({ voters = voters, learners = { "dan" } }, function(c, leader)
+          c.sim:kill "dan"
+          local ok, code, detail = add(c:run(delay), leader, "dan")
+          assert.same({ nil, "refused", table.concat(voters, " ") }, { ok, code, c:voters(leader) })
+          assert.matches("no learner called 'dan' is responding", detail)
+          assert(c:write(leader, "x=1", "100ms"))
+          c.sim:restart "dan"
+          assert.is_true(add(c:run "3s", leader, "dan"))
+          assert.matches("dan", c:voters(leader))
+        end))
+    end
+  end
+
+  it("need a fresh majority for an addition, but not all", test(WITH_DAN, function(c, leader, a, b)
+    c.sim:kill(a)
+    c.sim:pause(b)
+    assert.equal("refused", (select(2, add(c, leader, "dan"))))
+    assert.equal("ann bob cho", c:voters(leader))
+    c.sim:resume(b)
+    assert.is_true(add(c, c:run "5s":leader { leader, b }, "dan"))
+  end))
+
+  it("report an addition to a caller that cannot wait", test(WITH_DAN, function(c, leader)
+    local layer = c[leader].raft
+    c.sim:pause "dan"
+    assert.is_true(layer:add_voter "dan" and layer:status().changing)
+    assert.equal("would block", (select(2, layer:add_voter_outcome "dan")))
+    assert.matches("no learner", refusal(c:run "1100ms", leader, "add_voter_outcome", "dan"))
+    assert.is_true(c:has_warned "not adding the voter 'dan'")
+    c.sim:resume "dan"
+    change(c:run "2s", leader, "add_voter", "dan")
+    assert.is_true(layer:add_voter_outcome "dan")
+  end))
 
   it("need a fresh majority of five, but not all",
     test({ voters = { "ann", "bob", "cho", "dan", "eve" } }, function(c, leader, a, b, d)

@@ -27,8 +27,8 @@ local shapes = require "long.swarm.shapes"
 local swarm = {}
 
 local NAMES = { "ann", "bob", "cho", "dan", "eve", "fay" }
--- The voters of a second cluster. Without a list, its process is a cluster of its own.
-local NEIGHBOURS = { "", "", "xan", "xan,abe", "xan,abe,zoe" }
+-- The voters of a second cluster. Without a list, its process must be refused.
+local NEIGHBOURS = { "", "xan", "xan", "xan,abe", "xan,abe,zoe" }
 local TIMEOUT_MS = 100 -- The election timeout.
 local LEASE_MS = 300
 -- Without IP multicast, a member that has a leader searches only every 30 s, and that can be lost.
@@ -241,6 +241,10 @@ function Run:start_neighbour()
       program = function(_, state) state.replica:submit("neighbour=1", { timeout = 0 }) end })
   end
   self.sim:run(ms(plan.neighbour_lead))
+  if plan.neighbour ~= "" then return end
+  local refusal = table.remove(self.neighbour.errors) or ""
+  assert(refusal:find "no list of voters", "a process without a list of voters has started")
+  self.coverage["refused a stray"] = 1
 end
 
 function Run:check_separation()
@@ -253,9 +257,7 @@ function Run:check_separation()
         assert(self.owners[status.cluster] == cluster, name .. " shares the other cluster's id")
         assert(state.count == 0 or (cluster == self.c) == not state.values.neighbour,
           name .. " has the other cluster's data")
-        if cluster[name].raft.foreign > 0 then
-          self.coverage[self.plan.neighbour == "" and "met a stray" or "met a second cluster"] = 1
-        end
+        if cluster[name].raft.foreign > 0 then self.coverage["met a second cluster"] = 1 end
       end
     end
   end

@@ -24,7 +24,9 @@ local function with(options)
   return options
 end
 
-local function replica() return assert(neap.replicate("r", { name = "dan" })) end
+local function replica()
+  return assert(neap.replicate("r", { name = "dan", with = { raft = { voters = "dan" } } }))
+end
 
 -- These run in a coroutine of a simulation. None is a tail call, which would hide the caller.
 local CALLS = {

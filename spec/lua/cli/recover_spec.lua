@@ -10,7 +10,7 @@ local MEMBER = [[
   local state = ""
   neap.run(function()
     local channel = neap.assert(neap.join("recover", { stack = "raft", name = "ann",
-      with = { raft = { snapshot_bytes = arg[2] } },
+      with = { raft = { voters = "ann", snapshot_bytes = arg[2] } },
       on = { message = function(msg) state = state .. msg.body end,
         state_request = function() return state end, state = function(s) state = s end } }))
     local _, index = neap.assert(channel:send(arg[1], { rsvp = true }))

@@ -173,7 +173,8 @@ describe("a replica", function()
     g.errors = {}
     g.sim:start("ann", function()
       g.state = new_state()
-      g.ann = neap.assert(neap.replicate("group", { with = { raft = { snapshot_bytes = "200B" } },
+      g.ann = neap.assert(neap.replicate("group", {
+        with = { raft = { voters = "ann", snapshot_bytes = "200B" } },
         on = { error = function(text) table.insert(g.errors, text) end, warning = function() end },
         apply = function() return apply(g.state) end,
         snapshot = function() return g.state end,

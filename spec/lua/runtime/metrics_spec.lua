@@ -172,7 +172,8 @@ describe("neap.metrics.text", function()
   end)
 
   it("has a distinct, valid metric for every attribute of every built-in layer #slow", function()
-    local CHECKED_STACKS = { check_fifo = "lan", check_sealed = "secure", check_raft = "raft" }
+    local raft = neap.stack(function(s) return s.extend("raft", { s.raft { voters = "ann" } }) end)
+    local CHECKED_STACKS = { check_fifo = "lan", check_sealed = "secure", check_raft = raft }
     local DISCOVERY = { tcpping = { initial_hosts = "localhost" }, mping = {},
       dns_ping = { dns_query = "members.test" }, file_ping = { location = "/members" } }
     local expected, index = 0, 0
@@ -187,7 +188,7 @@ describe("neap.metrics.text", function()
       local name = ffi.string(class.name)
       index = index + 1
       local stack = name:find "^check_" and checkers.add_to(CHECKED_STACKS[name] or "total")
-        or name == "raft" and name
+        or name == "raft" and raft
       join(name, stack or neap.stack(function(s)
         if name == "fifo" then return s.stack "t" { "Test.", s.fifo {}, s.udp {} } end
         if DISCOVERY[name] then

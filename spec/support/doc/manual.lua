@@ -51,7 +51,8 @@ local ENVIRONMENT = {
   { "NEAP_REPL", "1 has the effect of `neap run --repl`. 0 is the default." },
   { "NEAP_ROOT", "The directory in which libneap finds neap/init.lua." },
   { "NEAP_SEED", "The only seed with which scenarios run, and the default seed of neap.sim." },
-  { "NEAP_VOTERS", "The initial voters of the stack raft, separated by commas." },
+  { "NEAP_VOTERS", "The initial voters of the stack raft, separated by commas. A new member "
+    .. "needs it." },
   { "NO_COLOR, TERM, XTERM_VERSION", "Control colours and line editing." },
   { "TMPDIR", "The directory of temporary files." },
   { "XDG_RUNTIME_DIR", "Its subdirectory neap holds the sockets for `neap repl --attach`." },
