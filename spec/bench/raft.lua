@@ -148,18 +148,20 @@ local function long_log(voters)
   return result
 end
 
--- Each key is written twice, so that a snapshot has all of them. Returns the worst voter's figures.
+-- Each key is written three times, so that a snapshot has all of them, and writes go on until the
+-- previous one is removed. Returns the worst voter's figures.
 local function large_map(voters)
-  local result = { peak_rss = 0 }
-  local first = propose(voters, voters.leader, OUTSTANDING, 0, MAP_KEYS)
-  local second = propose(voters, voters.leader, OUTSTANDING, 0, MAP_KEYS)
-  for rank = 1, 3 do
-    for name, value in pairs(propose(voters, rank, 0, 0, 0)) do
-      result[name] = math.max(result[name] or 0, value)
-    end
-    result.peak_rss = math.max(result.peak_rss, voters:peak_rss(rank))
+  local result, seconds, passes = {}, 0, 3
+  for _ = 1, passes do
+    seconds = seconds + MAP_KEYS / propose(voters, voters.leader, OUTSTANDING, 0, MAP_KEYS).rate
   end
-  result.rate = 2 / (1 / first.rate + 1 / second.rate)
+  for rank = 1, 3 do
+    local figures = propose(voters, rank, 0, 0, 0)
+    figures.peak_rss = voters:peak_rss(rank)
+    figures.growth = figures.peak_rss / figures.rss_before
+    for name, value in pairs(figures) do result[name] = math.max(result[name] or 0, value) end
+  end
+  result.rate = passes * MAP_KEYS / seconds
   result.restart = time_restart(voters)
   result.peak_rss = math.max(result.peak_rss, voters:peak_rss(voters.follower))
   return result
@@ -216,8 +218,9 @@ add(("long log, %g million entries"):format(ENTRIES / 1e6), { case("c", long_log
 add(("large map, %d values"):format(MAP_KEYS), { case("map", large_map, 1) }, function(runs)
   return { { "k/s", runs:max "rate" / 1e3 },
     { "memory_vs_data", runs:max "peak_rss" / runs:max "bytes" },
+    { "memory_vs_before_snapshot", runs:max "growth" },
     { "loop_pause_ms", runs:max "loop_pause" * 1e3 }, { "elections", runs:max "elections" },
-    { "apply_pause_s", runs:max "apply_pause" }, { "lost_locks", runs:max "lost_locks" },
+    { "longest_write_ms", runs:max "longest_write" * 1e3 }, { "lost_locks", runs:max "lost_locks" },
     { "restart_s", runs:max "restart" } }
 end)
 

@@ -55,7 +55,7 @@ void raft_compare_reset(struct raft *r)
 static void record_hash(struct raft *r, uint64_t hash)
 {
   r->state.hashes.levels[r->snapshot.level % RAFT_LEVELS] =
-    (struct raft_hash){r->machine.index + r->machine.jump, hash};
+    (struct raft_hash){r->snapshot.index + r->snapshot.jump, hash};
   r->log.is_state_changed = true;
   r->compare.due = 0;
 }
@@ -66,7 +66,7 @@ int raft_op_set_hash(struct neap_layer *layer, const char *text, struct neap_res
   struct raft *r = (struct raft *)layer;
   char *end;
   uint64_t hash = strtoull(text, &end, 10);
-  if (*end || !*text || (hash && r->snapshot.phase != RAFT_SNAPSHOT_READING)) {
+  if (*end || !*text || (hash && !raft_snapshot_is_taking(r))) {
     snprintf(result->error, sizeof result->error,
       "set_hash: expected 0, or a positive integer during a snapshot, got '%.32s'", text);
     return NEAP_REFUSED;

@@ -5,10 +5,10 @@
  *
  *   "h"                 The hard state: struct raft_state. It ends before `named_by` if that is 0.
  *   "l" INDEX           A row of the log: consecutive entries, of which the first has INDEX. The
- *                       rows have no gaps. The first may begin with entries up to state.base_index,
+ *                       rows have no gaps. The first ones may have entries up to state.base_index,
  *                       which no longer count.
  *   "s" INDEX OFFSET    A chunk of the snapshot that ends with the entry INDEX. Chunks with another
- *                       INDEX than state.snapshot_index are left over from an unfinished one.
+ *                       INDEX than state.snapshot_index belong to an old or an unfinished one.
  *
  *   entry      u8 kind, clong term, clong session, clong counter, cint length, payload
  *   voters     u8 count; for each, in the order of names: u8 length, name, u64 storage id

@@ -135,7 +135,7 @@ void raft_health_update(struct raft *r)
   if (raft_now(r) - r->health.judged_at > r->election_timeout) r->health.verdict = RAFT_UNKNOWN;
   if (r->health.verdict == RAFT_UNKNOWN || !r->leader) r->metrics.spare_voters = 0;
 
-  /* The application applies nothing while it takes a snapshot, and all members take theirs at the
+  /* The application may apply nothing while it takes a snapshot, and all members take theirs at the
    * same entry. They would all stop being ready together, so the time does not count as lag while
    * the snapshot is growing. */
   bool is_growing = raft_now(r) - r->snapshot.grown_at <= STALL_TIMEOUTS * r->election_timeout;

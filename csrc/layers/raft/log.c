@@ -2,14 +2,19 @@
  *
  * New entries collect in memory, and are written as rows when a sync begins. One sync runs at a
  * time, so each covers all that has happened during the previous one. The latest entries stay in
- * memory, and older ones are read back a row at a time. */
+ * memory, and older ones are read back a row at a time.
+ *
+ * The store takes time in proportion to what it removes, and new entries wait for that. Compacted
+ * rows are therefore removed in steps, one with each sync. */
 
+#include "base/array.h"
 #include "layers/raft/raft.h"
 
 #include <inttypes.h>
 
 enum {
   ROW_BYTES = 65536,
+  ROW_COST = 1024,   /* Removing a row takes about as long as removing this many further bytes. */
   PEAK_SYNCS = 16,   /* A slow sync is remembered for about this many further ones. A guess. */
   IDLE_TIMEOUTS = 3, /* Election timeouts between the syncs of an idle member. A guess. */
   /* The tail is cut back to half of this, which still covers a leader's unsettled entries. */
@@ -28,6 +33,30 @@ static void remove_rows(struct raft_log *log, uint64_t from, uint64_t to)
   neap_store_remove_range(log->store, raft_key_slice(&low), raft_key_slice(&high));
   raft_segment_keep_through(&log->row, 0);
   log->has_writes = true;
+}
+
+/* Adds a row of the store to the last step of removal, and ends that step if it is full. */
+static void count_row(struct raft_log *log, uint64_t first, uint32_t len)
+{
+  log->step_bytes += ROW_COST + len;
+  if (log->step_bytes < RAFT_MAX_UNSETTLED) return;
+  log->step_bytes = 0;
+  NEAP_ARRAY_RESERVE(log->steps, log->steps_capacity, log->step_count + 1);
+  log->steps[log->step_count++] = first;
+}
+
+/* Removes one step of the rows that have been compacted. */
+static void remove_obsolete_rows(struct raft_log *log)
+{
+  if (!log->obsolete_before) return;
+  if (log->step_count && log->steps[0] < log->obsolete_before) {
+    remove_rows(log, 0, log->steps[0]);
+    log->step_count--;
+    memmove(log->steps, log->steps + 1, log->step_count * sizeof *log->steps);
+  } else {
+    remove_rows(log, 0, log->obsolete_before);
+    log->obsolete_before = 0;
+  }
 }
 
 /* Finds the last row that begins at or before `index`. */
@@ -113,6 +142,7 @@ static void put_row(struct raft_log *log, uint64_t first, struct neap_slice entr
 {
   struct raft_key key = row_key(first);
   neap_store_put(log->store, raft_key_slice(&key), entries);
+  count_row(log, first, entries.len);
   log->has_writes = true;
 }
 
@@ -169,7 +199,7 @@ void raft_log_compact(struct raft *r, uint64_t index, uint64_t term)
   write_tail(&r->log);
   set_base(r, index, term);
   if (find_row(&r->log, index + 1, &row))
-    remove_rows(&r->log, 0, raft_key_number(row.key, RAFT_KEY_LOG));
+    r->log.obsolete_before = raft_key_number(row.key, RAFT_KEY_LOG);
 }
 
 /* Replaces the log by an empty one that follows a snapshot. */
@@ -178,6 +208,8 @@ void raft_log_reset(struct raft *r, uint64_t index, uint64_t term)
   struct raft_log *log = &r->log;
   set_base(r, index, term);
   remove_rows(log, 0, UINT64_MAX);
+  log->obsolete_before = 0;
+  log->step_count = 0;
   raft_segment_keep_through(&log->tail, 0);
   log->tail.first = index + 1;
   log->last = log->written = index;
@@ -206,6 +238,7 @@ void raft_log_sync(struct raft *r)
   struct raft_log *log = &r->log;
   if (log->batch || raft_is_stopped(r)) return;
   write_tail(log);
+  remove_obsolete_rows(log);
   if (log->is_state_changed) {
     raft_put_state(log->store, &r->state);
   } else if (!log->has_writes) {
@@ -276,6 +309,7 @@ static bool scan_log(struct raft *r)
   for (; found; found = neap_store_next(log->store, raft_key_slice(&high), &row)) {
     if (!decode_row(log, &row)) return false;
     if (neap_max(log->row.first, r->state.base_index + 1) != log->last + 1) return false;
+    count_row(log, log->row.first, row.value.len);
     while (raft_segment_has(&log->row, log->last + 1)) {
       struct raft_entry entry;
       raft_log_entry(r, ++log->last, &entry);
@@ -351,4 +385,5 @@ void raft_log_close(struct raft *r)
   neap_store_close(r->log.store);
   raft_segment_free(&r->log.tail);
   raft_segment_free(&r->log.row);
+  free(r->log.steps);
 }

@@ -51,8 +51,8 @@ static const struct neap_attr raft_attrs[] = {
       "down after this long without a majority. It should be several times a round trip plus "
       "a usual sync."},
   {NEAP_PARAM, "snapshot_bytes", AT(snapshot_bytes), "bytes", 16u << 20, 1, 0, .live = NEAP_NOW,
-    .doc = "Bytes of log between snapshots. The interval is this or the size of the last snapshot, "
-           "whichever is larger, rounded up to a power of two. "
+    .doc = "Bytes of log between snapshots. The interval is the largest of this, the size of the "
+           "last snapshot and the log's growth during it, rounded up to a power of two. "
            "The log keeps the entries since the last but one."},
   NEAP_CONGESTION_ATTRS(AT(congestion),
     "It covers entries, snapshots and proposals. Over TCP, it only keeps the queue ahead of "
@@ -164,7 +164,7 @@ static const struct neap_op raft_ops[] = {
   {"transfer", "At the leader, starts to pass its role to the voter with this name, or to any.",
     raft_op_transfer, .takes_argument = true},
   {"set_hash",
-    "While the application reads its state for a snapshot, gives a positive hash of it, to be "
+    "While the application writes a snapshot, gives a positive hash of the state in it, to be "
     "compared with those of other members. 0 withdraws all hashes. neap.replicate calls this.",
     raft_op_set_hash, .takes_argument = true},
   {0},

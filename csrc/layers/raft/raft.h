@@ -136,6 +136,10 @@ struct raft_log {
   uint64_t overdue_sync;             /* Its age, if that is above election_timeout; otherwise 0. */
   struct raft_marks syncing, durable;
   uint64_t last_sync_time, peak_sync_time; /* The latter is a maximum that decays. */
+  uint64_t obsolete_before; /* Rows that begin before this index await their removal; 0 if none. */
+  uint64_t *steps; /* Owned. The indexes that divide the rows into steps of that removal. */
+  uint32_t step_count, steps_capacity;
+  uint64_t step_bytes; /* Of the rows after the last of those. */
 };
 
 struct raft_session {
@@ -173,6 +177,9 @@ struct raft_snapshot {
   uint64_t stored_checksum;    /* Of the current snapshot. */
   uint64_t credit;             /* The limit in the last state_credit event. */
   uint64_t log_bytes;          /* machine.log_bytes at the last snapshot, even a failed one. */
+  uint64_t overlap_bytes;      /* Of the entries that were applied while that one was written. */
+  uint64_t jump;               /* machine.jump at `index`. */
+  bool has_obsolete_chunks;    /* The store may have chunks of other snapshots than those two. */
   bool needs_install;          /* The application lacks the stored snapshot. */
   bool awaits_processing;      /* One is due, but delivered messages are unprocessed. */
   uint64_t state_offset;       /* Where the application's state begins in that. */

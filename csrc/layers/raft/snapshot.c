@@ -2,7 +2,11 @@
  *
  * A snapshot goes into the store chunk by chunk, whether it comes from the application or from the
  * leader. One batch then makes it the current one and cuts the log. The log keeps the entries since
- * the previous snapshot, so that a follower that is slightly behind does not need this one.
+ * the previous snapshot, so that a follower that is slightly behind does not need this one. The
+ * chunks of the previous one are removed in steps, so that no entry waits for the removal of all.
+ *
+ * A snapshot that this member takes gets its index and the layer's state at once. Deliveries wait
+ * only until the application reports with state_read_end that it has a copy of its own state.
  *
  * After a restart, or when the leader's snapshot has arrived, the layer takes its own state from it
  * at once. The application gets its part when it has processed all earlier deliveries. Only one
@@ -25,13 +29,41 @@ enum {
 
 /* ---- Chunks ---- */
 
-/* Removes the chunks of the snapshots with an index in [from, to). */
-static void remove_snapshots(struct raft *r, uint64_t from, uint64_t to)
+static void remove_chunks(struct raft *r, struct raft_key low, struct raft_key high)
+{
+  neap_store_remove_range(r->log.store, raft_key_slice(&low), raft_key_slice(&high));
+  r->log.has_writes = true;
+}
+
+/* Removes the first chunks of the snapshots with an index in [from, to), as many as a sync may add.
+ * Returns false if there are none. */
+static bool remove_first_chunks(struct raft *r, uint64_t from, uint64_t to)
 {
   struct raft_key low = raft_key(RAFT_KEY_SNAPSHOT, from, 0);
   struct raft_key high = raft_key(RAFT_KEY_SNAPSHOT, to, 0);
-  neap_store_remove_range(r->log.store, raft_key_slice(&low), raft_key_slice(&high));
-  r->log.has_writes = true;
+  struct neap_store_entry chunk;
+  if (from >= to) return false;
+  if (!neap_store_first(r->log.store, raft_key_slice(&low), raft_key_slice(&high), &chunk))
+    return false;
+  uint64_t offset = raft_key_number(chunk.key, RAFT_KEY_SNAPSHOT);
+  if (offset < RAFT_NUMBER_LIMIT) { /* Otherwise the key is malformed, and the whole range goes. */
+    struct neap_reader in = neap_reader_of(chunk.key.at + 1, chunk.key.len - 1);
+    high = raft_key(RAFT_KEY_SNAPSHOT, neap_read_u64(&in), offset + RAFT_MAX_UNSETTLED);
+  }
+  remove_chunks(r, low, high);
+  return true;
+}
+
+/* Removes some chunks that belong to neither the current nor the unfinished snapshot. */
+static void remove_obsolete_chunks(struct raft *r)
+{
+  struct raft_snapshot *s = &r->snapshot;
+  uint64_t current = r->state.snapshot_index;
+  bool has_unfinished = raft_snapshot_is_taking(r) || s->phase == RAFT_SNAPSHOT_RECEIVING;
+  uint64_t latest = has_unfinished ? s->index : current;
+  s->has_obsolete_chunks = remove_first_chunks(r, 0, current) ||
+                           remove_first_chunks(r, current + 1, latest) ||
+                           remove_first_chunks(r, latest + 1, UINT64_MAX);
 }
 
 /* Returns the bytes from `offset` to the end of their chunk, which are none if that is missing. */
@@ -94,6 +126,7 @@ static bool load_machine(struct raft *r, uint64_t index, uint64_t size)
 bool raft_snapshot_open(struct raft *r)
 {
   uint64_t index = r->state.snapshot_index, size = 0;
+  r->snapshot.has_obsolete_chunks = true;
   if (!index) return true;
   r->snapshot.stored_checksum = NEAP_FNV64_BASIS ^ index;
   for (struct neap_slice bytes; (bytes = find_bytes(r, index, size)).len; size += bytes.len)
@@ -109,7 +142,9 @@ static void begin(struct raft *r, enum raft_snapshot_phase phase, uint64_t index
 {
   struct raft_snapshot *s = &r->snapshot;
   NEAP_ASSERT(index > r->state.snapshot_index);
-  remove_snapshots(r, r->state.snapshot_index + 1, UINT64_MAX);
+  remove_chunks(
+    r, raft_key(RAFT_KEY_SNAPSHOT, index, 0), raft_key(RAFT_KEY_SNAPSHOT, index + 1, 0));
+  s->has_obsolete_chunks = true;
   s->phase = phase;
   s->index = index;
   s->term = term;
@@ -141,7 +176,7 @@ static void finish(struct raft *r)
   r->state.snapshot_size = s->bytes;
   s->stored_checksum = s->checksum;
   s->error[0] = '\0';
-  remove_snapshots(r, 0, s->index);
+  s->has_obsolete_chunks = true;
 }
 
 /* ---- Receiving ---- */
@@ -193,12 +228,17 @@ static unsigned passed_level(const struct raft *r)
 /* A snapshot that is larger than the log since the last one would cost more than it saves.
  *
  * Intervals are powers of two, and count from the first entry. So wherever a member takes a
- * snapshot, all members with the same or a shorter interval do too, whatever their past. */
+ * snapshot, all members with the same or a shorter interval do too, whatever their past.
+ *
+ * A member that is still writing one snapshot skips the next. Two members could then take turns,
+ * and never have an index to compare, so the interval also covers the entries during a snapshot. */
 static bool is_due(const struct raft *r)
 {
+  const struct raft_snapshot *s = &r->snapshot;
   unsigned level = passed_level(r);
-  return r->snapshot.phase != RAFT_SNAPSHOT_RECEIVING && level &&
-         (uint64_t)1 << level >= neap_max(r->snapshot_bytes, r->state.snapshot_size);
+  if (!level || s->phase == RAFT_SNAPSHOT_RECEIVING || raft_snapshot_is_taking(r)) return false;
+  uint64_t interval = neap_max(r->snapshot_bytes, r->state.snapshot_size);
+  return (uint64_t)1 << level >= neap_max(interval, s->overlap_bytes);
 }
 
 /* Returns true if the application must not get further entries now. */
@@ -223,6 +263,7 @@ static void begin_taking(struct raft *r)
   s->state_offset = s->bytes;
   s->level = passed_level(r);
   s->has_hash = false;
+  s->jump = r->machine.jump;
   s->log_bytes = r->machine.log_bytes;
   s->credit = 0;
   neap_event_up(&r->layer, &NEAP_EVENT(state_request, .request_id = ++s->request_id,
@@ -239,9 +280,17 @@ static void grant_credit(struct raft *r)
     &r->layer, &NEAP_EVENT(state_credit, .request_id = s->request_id, .max_bytes = s->credit));
 }
 
+/* Skips the snapshots that were due while this one was written; see is_due(). */
+static void skip_overlapped(struct raft *r)
+{
+  r->snapshot.overlap_bytes = r->machine.log_bytes - r->snapshot.log_bytes;
+  r->snapshot.log_bytes = r->machine.log_bytes;
+}
+
 static void finish_taking(struct raft *r)
 {
   uint64_t previous_index = r->state.snapshot_index, previous_term = r->state.snapshot_term;
+  skip_overlapped(r);
   finish(r);
   raft_log_compact(r, previous_index, previous_term);
   if (!r->snapshot.has_hash) raft_compare_reset(r);
@@ -260,6 +309,8 @@ static void on_taking_event(struct raft *r, const struct neap_event *event)
     r->snapshot.phase = RAFT_SNAPSHOT_WRITING;
   } else if (event->kind == NEAP_EVENT_STATE_STOP) {
     r->snapshot.phase = RAFT_SNAPSHOT_IDLE;
+    r->snapshot.has_obsolete_chunks = true;
+    skip_overlapped(r);
     r->metrics.snapshots_failed++;
     snprintf(r->snapshot.error, sizeof r->snapshot.error, "%s", event->state_stop.reason);
     if (neap_may_warn(&r->snapshot_warnings, raft_now(r)))
@@ -347,4 +398,5 @@ void raft_snapshot_advance(struct raft *r)
       begin_taking(r);
   }
   if (raft_snapshot_is_taking(r)) grant_credit(r);
+  if (s->has_obsolete_chunks && !r->log.batch) remove_obsolete_chunks(r); /* Once per sync. */
 }

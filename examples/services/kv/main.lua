@@ -11,7 +11,7 @@ local uv = require "luv"
 local NAME = os.getenv "KV_NAME" or uv.os_gethostname()
 local ADDRESS = os.getenv "KV_ADDRESS" or "127.0.0.1"
 local PORT = assert(tonumber(os.getenv "KV_PORT" or 8080), "KV_PORT must be a number")
-local QUOTA = os.getenv "KV_QUOTA" or "128MB" -- Keeps the pause for a snapshot to about 2 s.
+local QUOTA = os.getenv "KV_QUOTA" or "128MB" -- At most 30 % of the memory limit.
 local STACK = arg[0]:gsub("[^/]*$", os.getenv "KV_PEERS" and "stack_dns.lua" or "stack.lua", 1)
 local REQUEST = { timeout = "4s" } -- Outlasts an election.
 

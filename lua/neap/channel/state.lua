@@ -166,6 +166,10 @@ local function digest(self, kind, request_id)
     request_id)
 end
 
+--- Tells the layer that the running "state_request" handler has a copy of the state, so that a raft
+--- layer delivers further entries. Otherwise that happens when the handler returns.
+function State:end_reading() digest(self, "state_read_end", self.session.request_id) end
+
 local restrictions = setmetatable({}, { __mode = "k" }) -- See State.restrict.
 
 --- Limits a "state_request" handler to some requesters. The others are told that there is none.

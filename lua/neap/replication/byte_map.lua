@@ -9,7 +9,8 @@ local C = require "neap.base.cdef"
 local bit = require "bit"
 local ffi = require "ffi"
 
-local remove_first = C.neap_byte_map_remove_first -- The last finalizers cannot look up symbols.
+-- The last finalizers cannot look up symbols.
+local remove_first, thaw = C.neap_byte_map_remove_first, C.neap_byte_map_thaw
 
 local ByteMap = { TAG_BYTES = 6 }
 ByteMap.__index = ByteMap
@@ -32,6 +33,7 @@ function ByteMap.advance_collector(text)
 end
 
 local function clear(map, pause)
+  thaw(map)
   while remove_first(map) do
     if pause then pause() end
   end
@@ -45,7 +47,7 @@ function ByteMap.new(suffix_len)
   return setmetatable({ map = map }, ByteMap)
 end
 
---- Removes all entries, and calls the optional function `pause` after each.
+--- Removes the frozen copy and all entries, and calls the optional function `pause` after each.
 function ByteMap:clear(pause) clear(self.map, pause) end
 
 --- Returns the number of entries, and the size of their keys and values.
@@ -79,5 +81,19 @@ function ByteMap:each(prefix)
     if key:sub(1, #prefix) == prefix then return key, value_of(entry) end
   end
 end
+
+--- Makes a frozen copy, which takes memory only for the entries that change before they are read.
+--- The map must have no other; see ByteMap:thaw.
+---@return fun(): string?, string? iterator over the keys and values that the map has now
+function ByteMap:freeze()
+  C.neap_byte_map_freeze(self.map)
+  return function()
+    local entry = C.neap_byte_map_read_frozen(self.map)
+    if entry ~= nil then return ffi.string(entry.bytes, entry.key_len), value_of(entry) end
+  end
+end
+
+--- Frees the frozen copy, if there is one, and so ends its iterator.
+function ByteMap:thaw() thaw(self.map) end
 
 return ByteMap

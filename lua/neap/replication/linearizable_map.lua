@@ -124,14 +124,19 @@ end
 
 function Maps:apply(_, command, a, b, c, d) return commands[command](self, a, b, c, d) end
 
-function Maps:snapshot(writer)
-  writer:put(self.quota)
-  writer:put((self.entries:size()))
-  for key, value in self.entries:each "" do
-    writer:put(key)
-    writer:put(value)
+function Maps:freeze()
+  local quota, count, each_entry = self.quota, self.entries:size(), self.entries:freeze()
+  return function(writer)
+    writer:put(quota)
+    writer:put(count)
+    for key, value in each_entry do
+      writer:put(key)
+      writer:put(value)
+    end
   end
 end
+
+function Maps:thaw() self.entries:thaw() end
 
 -- Frees entries in the background, or at once if the member may never run again.
 local function discard(self, entries)

@@ -4,11 +4,13 @@
 -- (linearizable_map.lua) and the locks (replica_lock.lua). Every replica runs the last two from its
 -- first entry, so a member can begin to use a map or a lock at any time.
 
+local ByteMap = require "neap.replication.byte_map"
 local Locks = require "neap.replication.replica_lock"
 local Log = require "neap.replication.replica_log"
 local Maps = require "neap.replication.linearizable_map"
 local Options = require "neap.base.options"
 local argument = require "neap.base.argument"
+local encoding = require "neap.replication.replica_snapshot"
 local errors = require "neap.base.errors"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
@@ -20,23 +22,43 @@ local serialize = require "neap.base.serialize"
 
 local NO_MACHINE = "other members have a state machine, but neap.replicate got no 'apply' here"
 
+-- Returns a function that calls `f`, and raises an error if that returns nil or false and a reason.
+local function raising(name, f)
+  local function check(...)
+    local result, reason, detail = ...
+    if result or reason == nil then return ... end
+    local suffix = detail ~= nil and ": " .. tostring(detail) or ""
+    error(("%s() has failed: %s%s"):format(name, tostring(reason), suffix), 0)
+  end
+  return f and function(...) return check(f(...)) end
+end
+
 -- Adapts the application's `apply`, `snapshot` and `restore` to the interface of a state machine in
 -- replica_log.lua. A snapshot starts with a boolean, which tells whether the application has a
 -- state.
 local function user_machine(log, options)
-  local apply, snapshot, restore = options.apply, options.snapshot, options.restore
-  if apply and log.world.wrap_apply then apply = log.world.wrap_apply(log.channel, options) end
-  local machine = {}
+  local apply = options.apply
+  local snapshot = raising("snapshot", options.snapshot)
+  local restore = raising("restore", options.restore)
+  if apply and log.world.wrap_apply then
+    apply = log.world.wrap_apply(log.channel,
+      { apply = apply, snapshot = snapshot, restore = restore, compare = options.compare })
+  end
+  local machine, chunks = {}, ByteMap.new()
   function machine.apply(_, index, bytes)
     if not apply then error(NO_MACHINE, 0) end
     local a, b, c = apply(serialize.read(bytes), index)
     if a == nil and b == nil then return true end
     return a, b, c
   end
-  function machine.snapshot(_, writer)
-    writer:put(snapshot ~= nil)
-    if snapshot then writer:put(snapshot()) end
+  function machine.freeze(_, pause)
+    local put_state = snapshot and encoding.freeze(chunks, pause, snapshot())
+    return function(writer)
+      writer:put(snapshot ~= nil)
+      if put_state then put_state(writer) end
+    end
   end
+  function machine.thaw() chunks:clear() end
   function machine.load(_, reader) return reader:get() and { state = reader:get() } end
   function machine.restore(_, loaded)
     if not loaded then return end
@@ -94,7 +116,7 @@ end
 ---@return string? detail names the members that have not answered
 function Replica:read(f, options)
   argument.typed("read", "the first argument", f, "function")
-  local ok, code, detail = self.log:read_barrier("read", options)
+  local ok, code, detail = self.log:read_barrier("read", options, "user")
   if not ok then return nil, code, detail end
   return f()
 end
@@ -194,8 +216,11 @@ function Replica.__tostring(replica) return "replica at " .. tostring(replica.ch
 ---  the state and its arguments, have no other effects, and not yield. If it raises an error, the
 ---  replica stops and closes its channel.
 ---@field snapshot? fun(): any Returns the whole state, as a plain value. Tables may be shared or
----  cyclic, but have no metatables. The result is read later, so only `apply` may change it.
----@field restore? fun(state: any) Replaces the whole state with a copy of a result of `snapshot`.
+---  cyclic, but have no metatables. The result is read later, so only `apply` may change it. Until
+---  it is encoded, commands wait, while maps and locks go on. If it raises an error or returns
+---  `nil, reason`, no snapshot is stored and the log is kept.
+---@field restore? fun(state: any): any Replaces the whole state with a copy of a result of
+---  `snapshot`. If it raises an error or returns `nil, reason`, the replica stops.
 ---@field compare? boolean Compare the state with the other members at snapshots (default true). A
 ---  difference is an error, and a member that is outvoted by a majority refuses requests.
 

@@ -111,15 +111,15 @@ function Locks:apply(index, action, name, id, number, member)
   return true
 end
 
---- Writes a list of `{ name, id, member, lease, renewal, token }`.
-function Locks:snapshot(writer)
+--- Its part of a snapshot is a list of `{ name, id, member, lease, renewal, token }`.
+function Locks:freeze()
   local list = {}
   for _, name in ipairs(keys.sorted(self.queues)) do
     for _, claim in ipairs(self.queues[name]) do
       list[#list + 1] = { name, claim.id, claim.member, claim.lease, claim.renewal, claim.token }
     end
   end
-  writer:put(list)
+  return function(writer) writer:put(list) end
 end
 
 function Locks.load(_, reader) return reader:get() end

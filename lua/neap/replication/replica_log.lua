@@ -5,12 +5,18 @@
 -- and up to five arguments for its `apply`. These tables are lists, whose encoding is the same in
 -- every process. The number is last, so that it serves as a tag (byte_map.lua).
 --
--- A snapshot (replica_snapshot.lua) has a part for each machine. No entry is applied while one is
--- written or read, but the event loop runs. A machine has these methods for it:
+-- A snapshot (replica_snapshot.lua) has a part for each machine. It is written from frozen copies,
+-- while further entries are applied. A machine has these methods for it:
 --
---     snapshot(writer)   writes the state
---     load(reader)       returns the state that `snapshot` has written, and changes nothing
+--     freeze(pause)      returns a function(writer) that writes the state as it is now
+--     thaw()             if it exists, frees the copy, whether or not that has been written
+--     load(reader)       returns the state that has been written, and changes nothing
 --     restore(loaded)    replaces the state, once all machines have loaded theirs
+--
+-- Only the application's machine yields in `freeze`, because it has to encode its whole state. Its
+-- commands wait in a backlog meanwhile, and those of maps and locks overtake them. The machines do
+-- not read each other, so each still goes through the same states. The raft layer takes the backlog
+-- for applied, so submit and read also wait for it here.
 --
 -- An error in a machine stops the replica. Skipping the entry instead would let replicas differ,
 -- because the error need not occur at all of them.
@@ -34,8 +40,15 @@ Log.RESERVED = { "message", "batch", "state", "state_request" }
 local PREFIX = "\0R1"
 local MACHINES = { "map", "lock", "user" } -- In the order of a snapshot.
 local SIMULATED_CHUNK_TIME = 1e6 -- Nanoseconds; about what encoding a chunk takes on a real host.
+-- In ns. A commit waits for several slices. With much shorter ones, a busy member would leave
+-- little time to its snapshot, and save many old values for it.
+local SLICE = 5e6
+-- Beyond this many bytes in the backlog, all entries wait. That is four default intervals between
+-- snapshots. A command also counts with the approximate size of its tables.
+local MAX_BACKLOG, COMMAND_OVERHEAD = 64 * 2 ^ 20, 256
 local REFUSAL_DELAY = 1e7 -- In ns. A caller that retries at once must not block the event loop.
 local OUTVOTED = "%s refuses requests, because its state differed from the majority's at index %.0f"
+local ENCODING = "commands wait at %s, which is encoding its state for a snapshot"
 local WRITE_OPTIONS, READ_OPTIONS = { timeout = "any" }, { timeout = "any", stale = "boolean" }
 
 --- Creates the log of a channel. The caller fills in `machines`, and then calls Log:attach.
@@ -52,7 +65,9 @@ function Log.new(channel, compares)
     request_count = 0,
     results = {}, -- by request number: false while its caller waits, and then the list of results
     is_leader = false, is_leaving = false,
-    restorer = nil, -- the coroutine that is restoring a snapshot
+    applier = nil, -- the coroutine that is restoring a snapshot or applying the backlog
+    backlog = nil, -- a list of entries, with `space` in bytes and the `waiters` for its end
+    slice_end = 0, -- see share_loop
     failure = nil, -- why a machine has stopped the replica
     compares = compares,
     difference = nil, -- which replicas differ, according to the raft layer
@@ -115,7 +130,7 @@ end
 --- Raises a usage error unless the caller may wait for later entries.
 function Log:check_can_wait(operation)
   self.world:check_can_wait(operation)
-  if self.dispatcher:current() or self.restorer and self.restorer == coroutine.running() then
+  if self.dispatcher:current() or self.applier and self.applier == coroutine.running() then
     errors.raise("%s: cannot wait for the log in apply or watch; use neap.spawn", operation)
   end
 end
@@ -146,11 +161,29 @@ function Log:describe_wait(is_unsent)
 end
 
 local function explain(self, code, detail)
+  if detail == ENCODING then return ENCODING:format(self.channel.name) end
   local is_unsent = type(detail) == "table" and detail.sent == false
   if code == "timeout" and self.channel:is_open() then return self:describe_wait(is_unsent) end
   if code == "reset" then return "this member has fallen behind, and has missed the result" end
   if code == "closed" then return self.failure or "the channel is closed" end
   return tostring(detail or "the entry is committed, but this member has missed its result")
+end
+
+-- Yields until the backlog has ended. Returns false after `limit` nanoseconds, unless that is nil.
+local function await_backlog(self, limit)
+  local waiter, waiters = self.world:waiter(), self.backlog.waiters
+  table.insert(waiters, waiter)
+  return self.world:wait(waiter, limit) == true
+end
+
+-- Like await_backlog, for a request that began at the time `began`, with a `limit` as in `send`.
+-- Returns true, or nil and the arguments of `explain`.
+local function finish_request(self, limit, began)
+  if not limit then limit, began = quantity.ns(self.channel.raft.timeout), self:now() end
+  local remaining = limit > 0 and math.max(math.ceil(began + limit - self:now()), 0) or nil
+  if not await_backlog(self, remaining) then return nil, "timeout", ENCODING end
+  if not self.channel:is_open() then return nil, "closed" end
+  return true
 end
 
 -- Sends an entry synchronously. `limit` is in nanoseconds, or nil for the default.
@@ -171,7 +204,11 @@ function Log:propose(operation, limit, command, is_urgent)
   if not self:is_running() then return self:refuse() end
   local number = self.request_count + 1
   self.request_count, self.results[number] = number, false
+  local began = limit and self:now()
   local ok, code, detail = send(self, { command, self.id, number }, limit, is_urgent)
+  if ok and self.backlog and not self.results[number] then
+    code, detail = select(2, finish_request(self, limit, began))
+  end
   local results = self.results[number]
   self.results[number] = nil
   if results and self.outvoted then return nil, "unknown", self.outvoted end
@@ -192,13 +229,19 @@ function Log:post(command, is_urgent)
 end
 
 --- Yields until this member has applied every entry that was committed before the call.
+---@param machine? string "user" if the caller will read the application's state
 ---@return any ... true, or as for replica:read
-function Log:read_barrier(operation, options)
+function Log:read_barrier(operation, options, machine)
   options = Options.check(operation, options, READ_OPTIONS)
   local ok, code, detail = self:is_running(), "closed", nil
   if ok and not options.stale then
     self:check_can_wait(operation)
+    local began = options.timeout and self:now()
     ok, code, detail = self.channel:read_barrier { timeout = options.timeout }
+    if ok and self.backlog and machine == "user" then
+      local limit = options.timeout and quantity.ns(options.timeout)
+      ok, code, detail = finish_request(self, limit, began)
+    end
   end
   if self.outvoted then return self:refuse(options.stale) end
   if ok and not self.failure then return true end
@@ -208,32 +251,93 @@ end
 
 -- ---- Entries and snapshots ----------------------------------------------------------------------
 
-local function apply(self, msg)
-  local body = msg.body
-  if body:sub(1, #PREFIX) ~= PREFIX then
-    return self.dispatcher:warn { peer = msg.from,
-      text = ("replicate: ignoring a message of %s that is not a command"):format(msg.from) }
-  end
-  local entry = buffer.decode(body:sub(#PREFIX + 1))
+local function stop(self, what, problem)
+  self.failure = ("the replica has stopped, because it cannot %s: %s")
+    :format(what, problem:match "[^\n]*")
+  self.dispatcher:report(self.failure .. problem:match "^[^\n]*(.*)")
+  self.channel:close()
+end
+
+local function apply(self, index, entry)
   local command = entry[1]
-  local a, b, c = self.machines[command[1]]:apply(msg.index, command[2], command[3],
-    command[4], command[5], command[6])
+  local a, b, c = self.machines[command[1]]:apply(index, command[2], command[3], command[4],
+    command[5], command[6])
   if entry[2] == self.id and self.results[entry[3]] == false then
     local has_table = type(a) == "table" or type(b) == "table" or type(c) == "table"
     self.results[entry[3]] = has_table and copy_results { a, b, c } or { a, b, c }
   end
 end
 
-local function snapshot(self, out)
+local function receive(self, msg)
+  local body, backlog = msg.body, self.backlog
+  if body:sub(1, #PREFIX) ~= PREFIX then
+    return self.dispatcher:warn { peer = msg.from,
+      text = ("replicate: ignoring a message of %s that is not a command"):format(msg.from) }
+  end
+  local entry = buffer.decode(body:sub(#PREFIX + 1))
+  if not backlog or entry[1][1] ~= "user" then return apply(self, msg.index, entry) end
+  if backlog.space > 0 then
+    backlog.space, entry.index = backlog.space - #body - COMMAND_OVERHEAD, msg.index
+    return table.insert(backlog, entry)
+  end
+  await_backlog(self)
+  if self.channel:is_open() then apply(self, msg.index, entry) end
+end
+
+local function end_backlog(self)
+  local waiters = self.backlog and self.backlog.waiters or {}
+  self.backlog = nil
+  for _, waiter in ipairs(waiters) do waiter.wake(true) end
+end
+
+-- Lets the event loop run after a slice of work. time_slice.run could also interrupt `apply`.
+local function share_loop(self)
+  if self.world.is_sim or self:now() < self.slice_end then return end
+  self:sleep(1)
+  self.slice_end = self:now() + SLICE
+end
+
+local function apply_backlog(self)
+  local backlog = self.backlog
+  if not backlog then return end
+  backlog.space = 0 -- New commands could otherwise arrive as fast as these are applied.
+  self.applier = coroutine.running()
+  for _, entry in ipairs(backlog) do
+    if not self.channel:is_open() then break end
+    local ok, problem = xpcall(apply, errors.traceback, self, entry.index, entry)
+    if not ok then stop(self, ("apply entry %.0f"):format(entry.index), problem) end
+    share_loop(self)
+  end
+  self.applier = nil
+  end_backlog(self)
+end
+
+local function write_snapshot(self, out)
   local function write(chunk) assert(out:write(chunk)) end
   local function pause()
-    self:sleep(self.world.is_sim and SIMULATED_CHUNK_TIME or 1)
-    assert(self.channel:is_open())
+    if self.world.is_sim then self:sleep(SIMULATED_CHUNK_TIME) else share_loop(self) end
+    write "" -- Shows that the handler makes progress, and fails if the channel has closed.
   end
+  local machines = self.machines
+  local parts = { map = machines.map:freeze(), lock = machines.lock:freeze() }
+  self.backlog = { space = MAX_BACKLOG, waiters = {} }
+  self.channel[PRIVATE].state:end_reading()
+  parts.user = machines.user:freeze(pause)
+  apply_backlog(self)
   local writer = encoding.writer(write, pause)
-  for _, name in ipairs(MACHINES) do self.machines[name]:snapshot(writer) end
+  for _, name in ipairs(MACHINES) do parts[name](writer) end
   local hash = writer:finish()
+  write ""
   if self.compares then self.channel.raft:set_hash(("%.0f"):format(hash + 1)) end
+end
+
+-- The raft layer neither takes nor installs another snapshot until this has returned.
+local function snapshot(self, out)
+  local ok, problem = errors.pcall(write_snapshot, self, out)
+  self.machines.map:thaw()
+  self.machines.user:thaw()
+  apply_backlog(self)
+  if not ok then error(problem, 0) end
 end
 
 local function load(self, reader)
@@ -249,19 +353,12 @@ local function restore(self, reader)
   end
 end
 
-local function stop(self, what, problem)
-  self.failure = ("the replica has stopped, because it cannot %s: %s")
-    :format(what, problem:match "[^\n]*")
-  self.dispatcher:report(self.failure .. problem:match "^[^\n]*(.*)")
-  self.channel:close()
-end
-
 local function state_handler(self)
   local handler, reader = {}, nil
   local function try(...)
-    self.restorer = coroutine.running()
+    self.applier = coroutine.running()
     local ok, problem = errors.pcall(...)
-    self.restorer = nil
+    self.applier = nil
     if not ok then stop(self, "restore a snapshot", problem) end
   end
   function handler.begin() reader = encoding.reader(function() return load(self, reader) end) end
@@ -304,7 +401,7 @@ function Log:attach()
   channel:on("state_request", function(out) snapshot(self, out) end)
   channel:on("state", state_handler(self))
   channel:on("message", function(msg)
-    local ok, problem = xpcall(apply, errors.traceback, self, msg)
+    local ok, problem = xpcall(receive, errors.traceback, self, msg)
     if not ok then stop(self, ("apply entry %.0f"):format(msg.index), problem) end
   end)
   if self.compares then
@@ -322,6 +419,8 @@ function Log:attach()
     self.is_leader = false
     self:spawn(locks.close, locks)
     self.machines.map:close()
+    self.machines.user:thaw()
+    end_backlog(self)
   end
 end
 

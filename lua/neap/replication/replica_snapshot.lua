@@ -19,6 +19,7 @@
 -- the constant and its copy. A table from which a cycle can be reached has no such hash; see
 -- hash_cyclic_tables.
 
+local ByteMap = require "neap.replication.byte_map"
 local C = require "neap.base.cdef"
 local buffer = require "string.buffer"
 local clear_table = require "table.clear"
@@ -219,25 +220,30 @@ local function hash_reference(self, graph, frame, id)
   table.insert(graph.targets, id)
 end
 
--- Hashes a table whose entries have all been written, and returns the frame of its parent.
+-- Hashes a table whose entries have all been written, and returns the frame of its parent. The hash
+-- of an outermost table does not depend on the values before it, and is kept for snapshot.freeze.
 local function end_table(self, graph, frame)
   graph.hashes[frame.id], self.hash = self.hash, frame.parent_hash
   if frame.parent then
     hash_reference(self, graph, frame.parent, frame.id)
-  elseif graph.is_cyclic[frame.id] then
-    add_to_hash(self, hash_cyclic_tables(graph.hashes, graph.sources, graph.targets, self.pause))
-  else
-    add_to_hash(self, graph.hashes[frame.id])
+    return frame.parent
   end
-  return frame.parent
+  self.table_hash = graph.is_cyclic[frame.id]
+    and hash_cyclic_tables(graph.hashes, graph.sources, graph.targets, self.pause)
+    or graph.hashes[frame.id]
+  add_to_hash(self, self.table_hash)
+end
+
+local function check_single(...)
+  if select("#", ...) > 0 and next { ... } then
+    error("snapshot() returns several values; return one table instead", 0)
+  end
 end
 
 --- Writes a value, which must not change meanwhile. Raises an error with the path of any part that
 --- has no encoding, or if there is a further value.
 function Writer:put(value, ...)
-  if select("#", ...) > 0 and next { ... } then
-    error("snapshot() returns several values; return one table instead", 0)
-  end
+  check_single(...)
   if type(value) ~= "table" and put_scalar(self, value) then return end
   local ids, count, frame = {}, 0, nil
   local graph = { hashes = {}, is_cyclic = {}, sources = {}, targets = {} } -- The first two by id.
@@ -263,11 +269,32 @@ function Writer:put(value, ...)
   end
 end
 
---- Writes the last chunk.
+--- Writes the last chunk of the values so far.
 ---@return integer hash of all the values, below 2^52
 function Writer:finish()
   if #self.buffer > 0 then self.write(self.buffer:get()) end
   return self.hash
+end
+
+--- Encodes a value now, so that it may change before it is written. Raises errors like Writer:put.
+---@param chunks table an empty ByteMap, which keeps the encoding until it is written
+---@param pause fun() lets the event loop run
+---@return fun(writer: table) put has the effect that `writer:put(value)` has now; call it once
+function snapshot.freeze(chunks, pause, value, ...)
+  check_single(...)
+  if type(value) ~= "table" then return function(writer) writer:put(value) end end
+  local function keep(chunk) chunks:set(ByteMap.tag((chunks:size())), chunk) end
+  local encoder = snapshot.writer(keep, pause)
+  encoder:put(value)
+  encoder:finish()
+  return function(writer)
+    writer:finish()
+    for key, chunk in chunks:each "" do
+      chunks:set(key, nil)
+      writer.write(chunk)
+    end
+    add_to_hash(writer, encoder.table_hash)
+  end
 end
 
 -- ---- Reading ------------------------------------------------------------------------------------

@@ -103,6 +103,8 @@ local function checked_apply(run, member, machine)
   end
 
   return function(command, index)
+    local is_proposer = member.proposed[index]
+    member.proposed[index] = nil
     if not member.is_early then return machine.apply(command, index) end
     if not entries then
       local cluster = member.channel.raft:status().cluster
@@ -111,7 +113,7 @@ local function checked_apply(run, member, machine)
     end
     local entry = entries[index]
     if not entry then return after_apply(index, machine.apply(command, index)) end
-    if skips_next and entry.state and member.proposer ~= name then -- A proposer needs the result.
+    if skips_next and entry.state and not is_proposer then -- A proposer needs the result.
       skips_next = false
       run.note = run.note or NOTE:format(name, index)
       return restore(entry)
@@ -147,12 +149,14 @@ return function(run)
     local group = groups[channel.group] or { channels = {}, clusters = {}, machines = 0,
       commands = 0, credit = INITIAL_CREDIT, random = Random.new(run.case.seed) }
     groups[channel.group], group.channels[channel.name] = group, channel
-    members[channel] = { channel = channel, group = group, default = channel.raft.snapshot_bytes }
+    members[channel] = { channel = channel, group = group, default = channel.raft.snapshot_bytes,
+      proposed = {} } -- A set of the indexes of its own entries, which may be applied later.
   end
   function observer.on_deliver(_, channel, m)
     local member = members[channel]
     if not member then return end
-    member.proposer = message.box(m, 0).from
+    local msg = message.box(m, 0)
+    member.proposed[msg.index] = msg.from == channel.name or nil
     if member.is_early ~= nil then return end
     -- At its first delivery, a program has set its handlers and parameters.
     member.is_early = channel.raft.snapshot_bytes == member.default

@@ -42,6 +42,26 @@ describe("a byte map", function()
     end
     assert.equal("abde", seen)
   end)
+
+  it("has a frozen copy that no change affects", function()
+    local r, map = random.new(1), ByteMap.new(1)
+    local function change()
+      local suffix = r:below(10) -- Comparisons ignore it, but the copy must keep it.
+      map:set(r:below(40) .. suffix, r:below(3) > 0 and ("v"):rep(r:below(9)))
+    end
+    for round = 1, 300 do
+      local expected, found = {}, {}
+      for key, value in map:each "" do table.insert(expected, key .. "=" .. value) end
+      local each_entry = map:freeze()
+      for _ = 1, r:below(30) do change() end
+      for key, value in each_entry do
+        table.insert(found, key .. "=" .. value)
+        for _ = 1, r:below(round % 20 + 1) do change() end
+      end
+      map:thaw()
+      assert.same(expected, found)
+    end
+  end)
 end)
 
 describe("neap.eventual_map", function()
@@ -97,7 +117,7 @@ describe("the maps of a replica", function()
         local other = replica:linearizable_map(order)
         other:watch(function() end)
         assert(other:put("key", 1) and other:remove "key")
-        replica.log.machines.map:snapshot(writer)
+        replica.log.machines.map:freeze()(writer)
       end)
       return writer:finish()
     end
