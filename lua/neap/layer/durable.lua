@@ -36,6 +36,23 @@ Durable.__index = Durable
 
 local deep_copy, deep_equal = keys.deep_copy, keys.deep_equal
 
+local HAS_METATABLE = "%s has a metatable, which a restart would lose; keep it in plain tables"
+
+-- Returns the path from a value without cycles to a table with a metatable, or nil. The metatable
+-- of a received header only reports misspelt fields, so it may be lost.
+local function find_metatable(value)
+  if type(value) ~= "table" then return nil end
+  local metatable = debug.getmetatable(value)
+  if metatable and not rawget(metatable, "is_header") then return "" end
+  local first
+  for key, item in keys.each(value) do -- any order: the first path is the same in every order
+    local rest = find_metatable(item)
+    local path = rest and (keys.is_name(key) and ".%s%s" or "[%s]%s"):format(key, rest)
+    if path and (not first or path < first) then first = path end
+  end
+  return first
+end
+
 --- Raises a usage error unless `fields` is a valid value of `durable` in a layer's definition.
 ---@param class LayerClass
 ---@param fields table
@@ -50,6 +67,8 @@ function Durable.check(class, fields)
       errors.raise("%s: self.%s is set by Neap and cannot be durable; rename it", class.name, name)
     end
     local _, problem = serialize.write(fields[name], "durable." .. name)
+    local path = not problem and find_metatable(fields[name])
+    if path then problem = HAS_METATABLE:format("durable." .. name .. path) end
     if problem then errors.raise("%s: %s", class.name, problem) end
   end
 end
@@ -116,6 +135,8 @@ local function write_field(self, name, value)
     self.saved[name], self.records[name] = {}, {}
   end
   write_entries(self, name, value)
+  local path = find_metatable(value)
+  if path then error(HAS_METATABLE:format("self." .. name .. path), 0) end
 end
 
 --- Opens the store of this layer and group, and sets the durable fields of `self`.

@@ -60,6 +60,7 @@ describe("a protocol layer", function()
     fails("initial values by name", define, { durable = { "term" } })
     fails("self.members is set by Neap", define, { durable = { members = {} } })
     fails("durable.f: cannot serialize a function", define, { durable = { f = print } })
+    fails("durable.t has a metatable", define, { durable = { t = setmetatable({}, {}) } })
   end)
 
   it("rejects invalid members, and a stack without discovery", function()
@@ -271,6 +272,16 @@ describe("a protocol layer", function()
       end
     end)
 
+    it("stores the fields of a received header", function()
+      local ann = pair { durable = { last = false },
+        on = { note = function(self, _, fields) self.last = fields end } }
+      ann.subject:call(function(self) self:send("bob", "note", { n = 7 }) end)
+      sim:run "1s"
+      sim:restart "bob"
+      sim:run "1s"
+      assert.equal(7, layers.bob.last.n)
+    end)
+
     it("keeps all changes of a callback or none in a crash", function()
       durable_pair()
       local lost = 0
@@ -288,6 +299,7 @@ describe("a protocol layer", function()
     for _, case in ipairs {
       { "No space left", 1, fault = "write" }, { "Input/output error", 1, fault = "sync" },
       { "self.x.f: cannot serialize a function", { f = print } },
+      { "self.x.log[1] has a metatable", { log = { setmetatable({}, {}) } } },
       { "wait for the disk", 1, count = 100001, tag = " #slow" },
     } do
       it("stops and sends nothing after: " .. case[1] .. (case.tag or ""), function()
