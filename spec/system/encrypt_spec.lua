@@ -45,7 +45,7 @@ describe("encrypt on a real network #real", function()
     end
   end)
 
-  it("is missed by a member that has a key file but a plain stack", function()
+  it("is required of a member that has a key file", function()
     local path = build.write("encrypt/plain.lua", [[
       local neap = require "neap"
       neap.run(function()
@@ -53,11 +53,13 @@ describe("encrypt on a real network #real", function()
         neap.stop()
       end)]])
     local function run(file)
-      return (build.run(("NEAP_LOG=warning NEAP_KEY_FILE=%s timeout 60 %s run %s")
-        :format(file, build.neap, path)))
+      return build.run(("NEAP_LOG=warning NEAP_KEY_FILE=%s timeout 60 %s run %s")
+        :format(file, build.neap, path))
     end
-    expect.has(run "group.key", "NEAP_KEY_FILE is set, but the stack has no encrypt layer")
-    assert.equal("", run "")
+    local text, status = run "group.key"
+    expect.has(text, "join: NEAP_KEY_FILE is set, but the stack has no encrypt layer")
+    assert.equal(1, status)
+    assert.same({ "", 0 }, { run "" })
   end)
 
   it("seals with the key of the file, and draws a new session at each start (E3) #slow", function()

@@ -1237,7 +1237,7 @@ function stack.with_members(source, changes, names)
   return changes
 end
 
---- The warning for a stack of which stack.ignores_key_file is true.
+--- The problem of a stack of which stack.ignores_key_file is true.
 stack.KEY_FILE_IGNORED =
   "NEAP_KEY_FILE is set, but the stack has no encrypt layer, so its traffic is not encrypted"
 

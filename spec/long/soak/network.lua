@@ -31,8 +31,8 @@ local function start(net, host)
   local addresses = {}
   for index, other in ipairs(HOSTS) do addresses[index] = net:address(other) .. ":7800" end
   -- Any line from the logger is a violation, and suspicions are logged as warnings.
-  local variables = ("NEAP_LOG=error NEAP_INTERFACE=eth0 NEAP_HOSTS=%s NEAP_KEY_FILE=%s/key")
-    :format(table.concat(addresses, ","), net.dir)
+  local variables = ("NEAP_LOG=error NEAP_INTERFACE=eth0 NEAP_HOSTS=%s NEAP_KEY_FILE=%s")
+    :format(table.concat(addresses, ","), stack:find "secure" and net.dir .. "/key" or "")
   members[host] = net:spawn(host, ("env %s %s run spec/long/soak/member.lua %s %s %d %s/stop")
     :format(variables, build.neap, stack, host, seed + #net.processes, net.dir))
 end
