@@ -388,3 +388,28 @@ describe("a store on a real disk #real #once #slow", function()
     run_real(function() expect.has(select(3, open()), "cannot create the directory") end)
   end)
 end)
+
+describe("an application's writes without a sync", function()
+  with_directory()
+
+  it("make close fail", function()
+    run_real(function()
+      for _, method in ipairs { "put", "remove", "remove_range" } do
+        local store = assert(open())
+        store[method](store, unpack(method == "put" and { "a", "b" } or { "a" }))
+        local ok, code, detail = store:close()
+        assert.same({ nil, "closed" }, { ok, code })
+        expect.has(detail, "'test' has lost the writes since its last sync")
+        assert.is_true(store:close())
+      end
+      local store = assert(open())
+      store:put("a", "b")
+      assert(store:sync())
+      assert.is_true(store:close())
+    end)
+  end)
+
+  it("make neap.run fail if it has to close the store", function()
+    expect.fails("'test' has lost the writes", neap.run, function() open():put("a", "b") end)
+  end)
+end)

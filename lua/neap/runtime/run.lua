@@ -22,6 +22,10 @@
 
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
+local require_lazily = require "neap.base.lazy"
+
+---@module "neap.runtime.store"
+local store = require_lazily "neap.runtime.store"
 
 ---@class Run
 local Run = {}
@@ -233,9 +237,6 @@ end
 local function close_own(self)
   local world = self.world
   for _, channel in ipairs(list_channels(self)) do channel:close() end
-  for index = #world.stores, 1, -1 do
-    if world.owners[world.stores[index]] == self then world.stores[index]:close() end
-  end
   for _, waiter in ipairs(keys.copy(world.sleepers)) do
     if world.cancellable[waiter.co] and world.owners[waiter.co] == self then waiter.wake() end
   end
@@ -247,6 +248,7 @@ end
 function Run:close()
   local world = self.world
   for _ in take_hook, self do end -- luacheck: ignore 563
+  if world.stores[1] and not world:is_inherited() then store.close_with(self) end
   if world.runs[2] and not world:is_inherited() then close_own(self) end
   for index, run in ipairs(world.runs) do
     if run == self then table.remove(world.runs, index) end

@@ -64,6 +64,7 @@ function Store:put(key, value)
   argument.integer("put", "the length of the key", #key, 1, C.NEAP_STORE_KEY_MAX + 1)
   argument.integer("put", "the length of the value", #value, 0, C.NEAP_STORE_VALUE_MAX + 1)
   C.neap_store_put(c, key_bytes, value_bytes)
+  self.has_unsynced = true
 end
 
 --- Removes a key, if it exists.
@@ -71,6 +72,7 @@ end
 ---@param key string
 function Store:remove(key)
   C.neap_store_remove(pointer(self, "remove"), slice("remove", "the key", key))
+  self.has_unsynced = true
 end
 
 --- Removes the keys that are at least `from` and less than `to`.
@@ -79,6 +81,7 @@ end
 ---@param to? string default: up to and including the last key
 function Store:remove_range(from, to)
   C.neap_store_remove_range(pointer(self, "remove_range"), bounds("remove_range", from, to))
+  self.has_unsynced = true
 end
 
 --- Returns the value of a key.
@@ -144,11 +147,13 @@ function Store:sync(f)
   if not world then
     if f ~= nil then argument.typed("sync", "the callback", f, "function") end
     self.callbacks[tonumber(C.neap_store_sync(c))] = f
+    self.has_unsynced = false
     return
   end
   if f ~= nil then errors.raise "sync: an application's sync yields, and takes no callback" end
   world:check_can_wait "sync"
   local batch = C.neap_store_sync(c)
+  self.has_unsynced = false
   while C.neap_store_synced(c) < batch do
     if c.code ~= 0 then return failure(self) end
     local waiter = world:waiter()
@@ -159,17 +164,24 @@ function Store:sync(f)
   return true
 end
 
---- Closes the store, and discards the writes since the last sync. Does nothing if it is closed.
---- A layer's stores are closed with the layer, and an application's when its process ends.
+--- Closes the store, unless it is closed. Fails if that discards writes since the last sync.
+--- A layer's stores are closed with the layer, and an application's at the end of neap.run, which
+--- then fails likewise.
 ---@api store:close
+---@return true|nil ok
+---@return neap.ErrorCode? code "closed"
+---@return string? detail
 function Store:close()
-  if not self.c then return end
+  if not self.c then return true end
   C.neap_store_close(ffi.gc(pointer(self, "close"), nil))
   self.c = false
   wake_waiters(self)
   for index, other in ipairs(self.siblings) do
     if other == self then table.remove(self.siblings, index) end
   end
+  if not self.has_unsynced then return true end
+  return nil, "closed",
+    ("the store '%s' has lost the writes since its last sync; call store:sync"):format(self.name)
 end
 
 public.class(Store, "store", "use store:put(key, value)")
@@ -249,6 +261,18 @@ function store.wake_all(stores)
     local synced = tonumber(C.neap_store_synced(self.c))
     if synced > self.reported or self.c.code ~= 0 then wake_waiters(self) end
     self.reported = synced
+  end
+end
+
+--- Closes the stores that end with a run, and gives the run an error for each that loses writes.
+---@param run Run
+function store.close_with(run)
+  local world = run.world
+  for _, self in ipairs { unpack(world.stores) } do
+    if world.owners[self] == run or not world.runs[2] then
+      local ok, _, detail = self:close()
+      if not ok then world:report_error(detail, nil, run) end
+    end
   end
 end
 
