@@ -27,6 +27,7 @@ local keys = require "neap.base.keys"
 local origin = require "neap.runtime.origin"
 local quantity = require "neap.base.quantity"
 local require_lazily = require "neap.base.lazy"
+local secrets = require "neap.runtime.secrets"
 local suggest = require "neap.base.suggest"
 local to_text = require "neap.base.to_text"
 
@@ -231,9 +232,11 @@ local function record_step(private, plans, options)
       below_epoch = options.below_epoch, more = index < #plans.edits or #plans > 0 or nil }
   end
   if #plans == 0 then return end
+  local known = private.world.recorder and private.world.recorder.secrets or {}
   for index, item in ipairs(plans) do
     local new = item.assignment
-    items[index] = { item.layer, item.name, Recorder.plain(new.secret_text or new.text),
+    local value = Recorder.plain(new.secret_text or new.text)
+    items[index] = { item.layer, item.name, secrets.hide(known, item.attr, value, new.source),
       member = item.member, origin = new.origin, source = new.source, epoch = new.epoch,
       incarnation = new.incarnation }
   end

@@ -96,8 +96,8 @@ end
 ---  default, the parameter cannot be changed at run time.
 ---@field visibility? "common"|"advanced"|"hidden" Help lists "common" parameters first, and omits
 ---  "hidden" ones, which are for tests. Default: "advanced".
----@field secret? boolean Only the layer can read the value. It is shown as `<secret>`, is neither
----  sent nor saved, and cannot be changed for the group. A recording of a simulation keeps it.
+---@field secret? boolean Only the layer can read the value. It is shown as `<secret>`, is not sent,
+---  saved or recorded, and cannot be changed for the group.
 
 --- Declares a parameter in a layer's `attrs`. The layer reads its value as `self.NAME`.
 ---

@@ -69,6 +69,7 @@ local function await(conn, wanted, ms)
       if kind == "print" then print_output(conn, text) end
       if kind == "lost" then report_incomplete(conn, text) end
       if kind == "frame" then core.line_frame(text) end
+      if kind == "secret" then conn.is_secret = true end
       if kind == "watching" then conn.is_watching = true end
       if kind == "data" then conn.data = { table.concat(conn.data or {}), text } end
       if kind == "file" then write_file(conn, text) end
@@ -219,7 +220,7 @@ end
 -- ---- Input loop ---------------------------------------------------------------------------------
 
 local function run(conn, text)
-  conn.is_watching = false
+  conn.is_watching, conn.is_secret = false, false
   if text:find "report" then
     conn.quoted = {}
     for _, quoted in text:gmatch "([\"'])(.-)%1" do conn.quoted[quoted] = true end
@@ -262,7 +263,7 @@ local function terminal(conn)
   local editor
   local function handle_status(result)
     if result == "quit" or conn.closed then editor.exiting = true end
-    return result == "more" and "more" or "done"
+    return result == "more" and "more" or conn.is_secret and "secret" or "done"
   end
   editor = Editor.new {
     run = function(text) return handle_status(run(conn, text)) end,

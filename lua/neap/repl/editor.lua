@@ -24,7 +24,8 @@ local LIST_MAX = 60 -- Maximum number of completion candidates to list.
 
 --- Creates an editor. Call start() and feed() in a loop until its field `exiting` is true.
 ---@param options table
----  `run(text)`: evaluates input; returns "done", or "more" if it is incomplete.
+---  `run(text)`: evaluates input; returns "done", "more" if it is incomplete, or "secret" if it
+---  must not be saved.
 ---  `complete(text)`: returns ReplCandidates or nil.
 ---  `should_exit()`: checked after each key.
 ---  `history`, `paint`: results of input_history.open and session.painter.
@@ -66,10 +67,11 @@ local function submit(self, line)
   local text = self.pending and self.pending .. "\n" .. line or line
   self.pending = nil
   if text:match "^%s*$" then return end
-  if self.run(text) == "more" then
+  local status = self.run(text)
+  if status == "more" then
     self.pending = text
   else
-    self.history:add(text)
+    if status ~= "secret" then self.history:add(text) end
     core.line_history(text)
   end
 end

@@ -11,7 +11,7 @@
 -- A `run` that starts a watch is acknowledged with `watching`, and is done when the watch ends or
 -- the client sends `interrupt`. If the client has appended " redraw" to its hello, the watch
 -- sends `frame` with each text to show, and with "" at its end. " width=N" then gives the
--- width of the terminal.
+-- width of the terminal. A `secret` frame before `done` keeps the input out of the history.
 --
 -- The server may send output in `print` frames at any time. The client may append " colour" and
 -- " piped" to its hello; " piped" delays `done` until a suspended chunk has finished. The server

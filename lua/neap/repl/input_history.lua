@@ -4,7 +4,7 @@
 --
 -- Each line holds one chunk, with newlines and backslashes escaped. Entries are appended one at a
 -- time, so they survive a crash and concurrent REPLs can share the file. Input that starts with
--- whitespace is not saved, which lets the user keep secrets out. I/O errors are ignored.
+-- whitespace is not saved, which lets the user keep any line out. I/O errors are ignored.
 
 local fs = require "neap.base.fs"
 

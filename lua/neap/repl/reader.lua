@@ -5,6 +5,7 @@ local Editor = require "neap.repl.editor"
 local complete = require "neap.repl.complete"
 local core = require "neap.core"
 local input_history = require "neap.repl.input_history"
+local secrets = require "neap.runtime.secrets"
 local session = require "neap.repl.session"
 
 local reader = {}
@@ -40,7 +41,7 @@ local function terminal(self, wait, run_until)
     run = function(text)
       local status = session.run(self, text)
       if run_until and session.is_busy(self) then run_until(finished) end
-      return status
+      return status == "done" and secrets.may_assign(text) and "secret" or status
     end,
     complete = function(text)
       local ok, found = pcall(complete.at, self, text)

@@ -15,6 +15,7 @@ local errors = require "neap.base.errors"
 local frames = require "neap.repl.frames"
 local introspect = require "neap.runtime.introspect"
 local live_rules = require "neap.repl.live_rules"
+local secrets = require "neap.runtime.secrets"
 local session = require "neap.repl.session"
 local show = require "neap.repl.show"
 
@@ -167,6 +168,7 @@ function handlers.run(server, client, text)
   session.interrupt(client.session) -- A session has at most one watch.
   if client.awaiting_done then send_done(client, "done") end
   local result = session.run(client.session, text)
+  if secrets.may_assign(text) then send(client, "secret", "") end
   if result == "done" and client.session.sequential then
     -- The client may exit on `done`, so first start the coroutines that the input has spawned.
     client.awaiting_done = true

@@ -28,6 +28,7 @@ local guarantees = require "neap.runtime.guarantees"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
+local secrets = require "neap.runtime.secrets"
 local serialize = require "neap.base.serialize"
 local to_text = require "neap.base.to_text"
 
@@ -185,7 +186,9 @@ local function recorded_layer(self, layer)
   add_class(self, layer.class)
   local given, origins = { as = layer.as }, {}
   for _, setting in ipairs(layer.settings) do
-    given[setting.name], origins[setting.name] = plain(setting.value), setting.origin
+    local attr = C.neap_attr_find(layer.class.class, setting.name)
+    given[setting.name] = secrets.hide(self.secrets, attr, plain(setting.value), setting.source)
+    origins[setting.name] = setting.origin
   end
   return { recorded_name(layer.class), given, origin = layer.origin,
     origins = next(origins) and origins }
@@ -224,7 +227,7 @@ end
 ---@return table recorder
 function Recorder.new(world)
   local self = setmetatable({ world = world, entries = {}, written = 0, layers = {}, stacks = {},
-    guarantees = {}, stack_count = 0, names = {}, delivery = nil }, Recorder)
+    guarantees = {}, stack_count = 0, names = {}, secrets = {}, delivery = nil }, Recorder)
   self.entries[1] = { "neap run", Recorder.VERSION, seed = world.seed,
     checking = world.pointer.checking, direct = world.pointer.direct or nil }
   world.recorder, world.tracks_input = self, true
@@ -377,12 +380,20 @@ end
 
 local FILE_HEADER = "-- Neap recording, one Lua table per line. Replay it with: neap replay FILE\n"
 
+local function line_of(entry)
+  if entry[1] == "typed" and secrets.may_assign(tostring(entry[2])) then
+    entry = keys.copy(entry) -- The REPL's `back` needs the text.
+    entry[2] = "-- an input that may hold a secret"
+  end
+  return literal(entry) .. "\n"
+end
+
 --- Appends new entries to the file, if there is one. A write error is printed and closes the file.
 function Recorder:write_new_entries()
   if not self.file or #self.entries == self.written then return end
   local problem
   for index = self.written + 1, #self.entries do
-    problem = problem or select(2, self.file:write(literal(self.entries[index]), "\n"))
+    problem = problem or select(2, self.file:write(line_of(self.entries[index])))
   end
   self.written = #self.entries
   problem = problem or select(2, self.file:flush())
@@ -401,7 +412,7 @@ end
 ---@return string text
 function Recorder:contents()
   local lines = { FILE_HEADER }
-  for index, entry in ipairs(self.entries) do lines[index + 1] = literal(entry) .. "\n" end
+  for index, entry in ipairs(self.entries) do lines[index + 1] = line_of(entry) end
   lines[#lines + 1] = literal(end_entry(self)) .. "\n"
   return table.concat(lines)
 end

@@ -23,6 +23,7 @@ local PRIVATE = require "neap.runtime.private"
 local Recorder = require "neap.runtime.recorder"
 local Sim = require "neap.sim"
 local argument = require "neap.base.argument"
+local attribute = require "neap.runtime.attribute"
 local classes = require "neap.stack.classes"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
@@ -34,6 +35,7 @@ local keys = require "neap.base.keys"
 local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
 local recording = require "neap.sim.recording"
+local secrets = require "neap.runtime.secrets"
 local stacks = require "neap.stack"
 local suggest = require "neap.base.suggest"
 
@@ -145,13 +147,22 @@ function actions.reload(self, entry)
   end
 end
 
+local function reveal(self, class, name, value)
+  local recorder = self.world and self.world.recorder -- check_is_data has no world.
+  return secrets.reveal(recorder and recorder.secrets or {}, C.neap_attr_find(class, name), value)
+end
+
 -- Converts a recorded { class name, parameters } to a layer of a stack description. Unlike a stack
 -- file, a recording cannot name a layer that has to be searched for.
 local function layer_of(self, recorded)
   local name = recorded[1]
   local class = self.classes[name] or classes.find(name)
     or errors.raise("no layer called '%s'%s", name, suggest.nearest(name, classes.names()))
-  local layer = stacks.layer(class, recorded[2])
+  local given = keys.copy(recorded[2])
+  for _, key in ipairs(keys.sorted(given)) do
+    given[key] = reveal(self, class.class, tostring(key), given[key])
+  end
+  local layer = stacks.layer(class, given)
   for _, setting in ipairs(layer.settings) do
     setting.origin = (recorded.origins or {})[setting.name]
   end
@@ -256,7 +267,11 @@ end
 function actions.close(self, entry) channel_of(self, entry):close() end
 
 function actions.change(self, entry)
-  require("neap.channel.reconfig").replay(channel_of(self, entry), entry)
+  local channel, copy = channel_of(self, entry), keys.deep_copy(entry)
+  for _, item in ipairs(copy[3]) do
+    item[3] = reveal(self, attribute.layer(channel, item[1]).class, tostring(item[2]), item[3])
+  end
+  require("neap.channel.reconfig").replay(channel, copy)
 end
 
 function actions.edit(self, entry)

@@ -23,6 +23,7 @@ local readable = require("neap.stack.loader").readable
 local host = require "neap.stack.host"
 local keys = require "neap.base.keys"
 local require_lazily = require "neap.base.lazy"
+local secrets = require "neap.runtime.secrets"
 local suggest = require "neap.base.suggest"
 
 ---@module "neap.runtime.meaning"
@@ -66,6 +67,7 @@ function classes.add(class)
   defined[class] = true
   if not by_name[class.name] then names[#names + 1] = class.name end
   by_name[class.name] = class
+  secrets.declare(class.class)
   if class.process then class.process.classes[class.name] = class end
   if class.file or class.definition then user_headers.declare(class) end
   return class

@@ -193,6 +193,7 @@ require "neap.scenario" { "fails", seeds = 1, stack = %q, always = function() en
         local report = assert(text:match "report: (%S+)", text)
         local html = fs.read_file(report)
         os.remove(report)
+        assert.not_matches("S3CRET%-[fw]i", fs.read_file(text:match "neap replay (%S+)"))
         os.remove(text:match "neap replay (%S+)")
         return text, (html:gsub("\\u003[cC]", "<"):gsub("\\u003[eE]", ">"))
       end },
@@ -273,14 +274,38 @@ require "neap.scenario" { "fails", seeds = 1, stack = %q, always = function() en
       assert.not_matches("<secret>", text)
     end)
 
-    it("is kept in a recording #slow", function()
+    -- The recorded source of the layer has its default.
+    local function recorded()
+      return (fs.read_file(dir .. "/vault.run"):gsub('\n{ "layer",[^\n]*', ""))
+    end
+
+    it("is left out of a recording, and read from the environment in a replay #slow", function()
+      ffi.C.setenv("SECRETS_SPEC", "S3CRET-env", 1)
       local sim = neap.sim { record = dir .. "/vault.run" }
-      local ann = sim:join("g", { stack = file, name = "ann" })
+      local ann = sim:join("g", { name = "ann",
+        stack = write("env.lua", 'password = env "SECRETS_SPEC", pin = 4815161') })
       sim:run "2s"
-      assert(ann.stack:apply(write("new.lua", 'password = "S3CRET-new"')))
+      assert(ann.stack:apply(write("new.lua", 'password = "S3CRET-new", pin = 4815161')))
+      assert(ann.stack:insert({ class, as = "other", pin = 4815161 }, { above = "rsvp" }))
       sim:close()
-      has(fs.read_file(dir .. "/vault.run"), "S3CRET-new")
-      has(command(("replay %s/vault.run --trust"):format(dir)), "with the same hash")
+      assert_masked(recorded())
+      ffi.C.unsetenv "SECRETS_SPEC"
+      local function replay(variables)
+        return (build.run(("env %s %s replay %s/vault.run --trust")
+          :format(variables, build.neap, dir)))
+      end
+      has(replay "", "'password'; set the environment variable SECRETS_SPEC")
+      local variables = "SECRETS_SPEC=S3CRET-env NEAP_SECRET_1=4815161"
+      has(replay(variables), "'password'; set the environment variable NEAP_SECRET_2")
+      has(replay(variables .. " NEAP_SECRET_2=S3CRET-new"), "with the same hash")
+    end)
+
+    it("is left out of a recording when it is typed #slow", function()
+      assert(fs.write_file(dir .. "/input", ('ann.vault.password = "S3CRET-typed"\n'
+        .. "ann.vault.limit = 5000000\nrecord %q\n"):format(dir .. "/vault.run")))
+      command(("repl %s <%s/input"):format(file, dir))
+      has(recorded(), "ann.vault.limit = 5000000")
+      assert_masked(recorded())
     end)
   end)
 end

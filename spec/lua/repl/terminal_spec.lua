@@ -50,6 +50,25 @@ describe("a REPL with its own group #real", function()
     bob:signal(18) -- SIGCONT
   end)
 
+  it("keeps the assignment of a secret out of the history, also if attached #slow", function()
+    local stack = build.write("terminal_vault.lua", [[
+      return extend("lan", { before("rsvp", require "neap".layer "vault" { doc = "Has a secret.",
+        attrs = { require "neap".param { "password", default = "", secret = true, live = "now",
+          doc = "A secret." } } } {}) })]])
+    start("run --repl " .. build.write("terminal.lua", ([[
+      local neap = require "neap"
+      neap.run(function()
+        neap.join(%q, { stack = %q, name = "ann" })
+        print "ready"
+      end)]]):format(home:match "%w+$", stack)), "ready")
+    for index, args in ipairs { "repl " .. stack, "repl --attach ann --write" } do
+      local t = start(args)
+      t:eval "ann.vault.password = 'S3CRET'"
+      t:eval("x = " .. index)
+    end
+    assert.equal("x = 1\nx = 2\n", (build.run(("cat %s/.local/state/neap/history/*"):format(home))))
+  end)
+
   it("attaches without waiting for a stopped process, and detects a namesake #slow", function()
     local run = "run --repl " .. build.write("terminal.lua", [[
       local neap = require "neap"
