@@ -10,8 +10,8 @@
  * or damaged log for one that ends early. To notice that, the database and the lock file both count
  * the commits. The lock file is written after each commit, so it can lag but never lead.
  *
- * Writes to an open file succeed even if it has been deleted, renamed or replaced, but the next open
- * would not find them. Each sync therefore checks that the paths still name the open files.
+ * Writes to an open file succeed even if it has been deleted, renamed or replaced, but the next
+ * open would not find them. Each sync therefore checks that the paths still name the open files.
  *
  * A forked child shares the lock, so it closes its descriptor at once. It would not inherit a lock
  * of fcntl(), but a process loses such a lock when any of its code opens and closes the file. */

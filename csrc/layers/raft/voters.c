@@ -31,8 +31,8 @@
 enum {
   LEARNER_TIMEOUTS = 10, /* A learner is forgotten after this many silent election timeouts. */
   ELECTION_TIMEOUTS = 3, /* An election takes fewer, even with a split vote. */
-  /* A founder first sends HELLO at this many ticks, in case its list is outdated and the cluster has
-   * other voters by now. A guess, which allows for loss without a noticeable delay. */
+  /* A founder first sends HELLO at this many ticks, in case its list is outdated and the cluster
+   * has other voters now. A guess, which allows for loss without a noticeable delay. */
   FOUNDING_TICKS = 5,
   NAMES_TEXT = RAFT_MAX_VOTERS * NEAP_NAME_MAX,
 };

@@ -13,7 +13,7 @@ local public = require "neap.base.public"
 --- store:sync form a batch, and batches become durable atomically and in order.
 ---
 --- A failure of the disk is permanent. Writes are then ignored, and reads return
---- `nil, code, detail`. So is a sync after a file of the store was deleted, moved or replaced.
+--- `nil, code, detail`. A sync also fails if a file of the store was deleted, moved or replaced.
 ---@class neap.Store
 local Store = {}
 Store.__index = Store

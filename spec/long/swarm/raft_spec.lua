@@ -33,7 +33,8 @@ describe("the swarm on raft", function()
     reaches({ "slow_disks", "write on slow disks" }, function(plan) return plan.slow_sync end))
 
   it("meets other clusters #slow #once",
-    reaches({ "refused a stray", "met a second cluster" }, function(plan) return plan.neighbour end))
+    reaches({ "refused a stray", "met a second cluster" },
+      function(plan) return plan.neighbour end))
 
   it("restores every shape of state #slow #once", reaches({ "restored shared table",
     "restored cycle", "restored deep nesting", "restored mixed keys", "restored hole",

@@ -43,7 +43,7 @@ describe("a layer that stores data #real", function()
   local REFUSED = {
     { "with durable fields", 'join("g", layers.durable)' },
     { "with a store", 'join("g", layers.store)' },
-    { "under a name that another channel has generated", 'join("g", layers.store, join("h").name)' },
+    { "under another channel's generated name", 'join("g", layers.store, join("h").name)' },
     { "at run time",
       'neap.assert(join("g").stack:insert(layers.durable {}, { above = "udp" }))' },
   }
