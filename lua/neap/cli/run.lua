@@ -68,6 +68,10 @@ function run.main(args)
   if ok and saved_case and saved_case.is_unused then
     return 1, "NEAP_CASE: no scenario has the title of the saved case"
   end
+  if ok and World.unread_violation then
+    return 1, ("a checker has reported a violation: %s\nif that is intended, read sim:violations()")
+      :format(World.unread_violation)
+  end
   return ok and has_left and 0 or 1
 end
 

@@ -84,7 +84,7 @@ end
 local function parse_condition(sim, options)
   local stop = { kind = C.NEAP_BREAK_ON_TRACE, times = options.times }
   if options.violation then
-    stop.kind = C.NEAP_BREAK_ON_VIOLATION
+    stop.kind, sim.world.are_violations_read = C.NEAP_BREAK_ON_VIOLATION, true
     return stop, {}
   end
   if not options.counter then

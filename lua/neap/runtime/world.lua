@@ -115,6 +115,16 @@ end
 -- table as soon as it schedules the finalizer, whereas the world's table stays in `worlds`.
 local finalizers, finalizers_created = setmetatable({}, { __mode = "v" }), 0
 
+--- A checker's violation in a simulation that has ended without anyone asking for its violations.
+---@type string?
+World.unread_violation = nil
+
+local function note_unread_violation(world)
+  if not world.is_sim or world.finished or world.are_violations_read then return end
+  local first = core.sim_violations(world.handle)[1]
+  World.unread_violation = World.unread_violation or first and first.text
+end
+
 -- A world that is not finished is freed by the finalizer of its handle, but the application may
 -- still hold a message, or reach a channel in a later finalizer of its own. Finalizers run in
 -- reverse order of creation, so this one runs before that of the handle.
@@ -122,6 +132,7 @@ local function new_finalizer(world)
   local proxy = newproxy(true)
   getmetatable(proxy).world = world
   getmetatable(proxy).__gc = function()
+    note_unread_violation(world)
     world.finished, world.ended_at = true, world:now()
     for _, channel in ipairs(world:list_channels()) do channel:detach() end
     world.pointer, world.armed = nil, false
@@ -284,6 +295,7 @@ function World:finish()
   if self.driving then errors.raise("close: the world is still running; call neap.stop()") end
   if self.finished then return end
   if core.in_finalizer() then errors.raise "close: not allowed in a finalizer" end
+  note_unread_violation(self)
   if self.recorder then self.recorder:finish() end
   if self:is_debugged() then errors.debugger = nil end
   self.finished, self.ended_at = true, self:now()

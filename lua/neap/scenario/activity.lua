@@ -18,7 +18,8 @@ Activity.__index = Activity
 function Activity.new(run)
   -- A call has a `kind` ("step", "program" or "send"), a `coroutine`, and a `channel` or a `step`.
   -- `step_faults` lists, by the index of a function step, the faults that it has applied, as steps.
-  local self = setmetatable({ run = run, calls = {}, call_count = 0, step_faults = {} }, Activity)
+  local self = setmetatable({ run = run, calls = {}, call_count = 0, step_faults = {},
+    rule_ids = {} }, Activity) -- The ids are those of the rules that the user has written, by step.
   function run.sim.world.on_fault(action, target)
     for _, call in keys.each(self.calls) do -- any order: a coroutine runs only one step
       local step = call.coroutine == coroutine.running() and call.step
@@ -79,6 +80,7 @@ function Activity:start_step(step, start)
     local ok, code, detail = schedule.perform(step, run)
     end_call(self, call)
     if ok then code = nil end
+    if schedule.IS_RULE[step[1]] and not step.is_generated then self.rule_ids[step] = ok end
     judge_step(run, step, code, detail)
   end)
 end
@@ -167,6 +169,15 @@ function Activity:count_unfinished_programs()
         add(counts.stuck_programs[call.source], errors.suspended_at(call.coroutine) or call.source)
       end
     end
+  end
+end
+
+--- Counts the messages that each written fault rule has matched. In manual mode there are no rules.
+function Activity:count_rule_hits()
+  local sim, hits = self.run.sim, self.run.counts.rule_hits
+  for step, id in keys.each(self.rule_ids) do -- any order: only sums
+    local label = step_text(step)
+    if sim.rules[id] then hits[label] = (hits[label] or 0) + sim:hits(id) end
   end
 end
 

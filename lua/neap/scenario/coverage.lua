@@ -198,6 +198,11 @@ local function find_untested(self)
       return "a step never had its effect: " .. label, counts_text(total.refused[label])
     end
   end
+  for _, label in ipairs(keys.sorted(total.rule_hits)) do
+    if total.rule_hits[label] == 0 then
+      return "a fault rule never matched a message: " .. label, "correct its fields or its time"
+    end
+  end
   local absent = type(spec.program) == "table" and keys.unknown(spec.program, total.joined)
   if absent then return ("'%s' has a program, but never joined"):format(absent) end
   local stuck = keys.unknown(total.stuck_programs, total.live_programs)

@@ -622,6 +622,7 @@ function Sim:now() return self.world:now() end
 function Sim:hash() return core.sim_hash(self.handle) end
 
 --- Returns the violations that the checker layers (check_fifo and others) have reported.
+--- `neap run` fails if a simulation has violations that the program has not read.
 ---@api sim:violations
 ---@return string[] descriptions
 function Sim:violations()
@@ -634,7 +635,11 @@ end
 ---@package
 ---@return { member: string, layer: string, text: string, time: number }[] violations the time is
 ---  in nanoseconds
-function Sim:violation_records() return core.sim_violations(self.handle) end
+function Sim:violation_records()
+  local records = core.sim_violations(self.handle)
+  if records[1] then self.world.are_violations_read = true end
+  return records
+end
 
 --- The numbers of packets of a simulated network.
 ---@class neap.PacketCounts

@@ -125,7 +125,7 @@ describe("a step #once", function()
     for _, step in ipairs { { "partition", { "ann" }, { "bbo" } }, { "drop", { to = "bbo" } },
       { "drift", "bbo", 2 }, { "cut", { from = "ann", to = "bbo" } } } do
       has(try { schedule = { step } }.summary, "no member 'bbo' has joined")
-      assert.is_nil(try { schedule = { step, { "join", "bbo" } } })
+      assert.is_nil(try { schedule = { step, { "join", "bbo" }, at "1s" { "send", "ann", "x" } } })
     end
   end)
 

@@ -238,3 +238,52 @@ describe("a search", function()
     assert.is_nil(try { stack = hole, never = nothing })
   end)
 end)
+
+describe("a written fault rule", function()
+  local function try_rule(action, rule)
+    return try { seeds = 2, stack = "lan",
+      schedule = { { action, rule }, at "10ms" { "send", "ann", "hello" } } }
+  end
+
+  it("fails the scenario if it never matches", function()
+    for _, action in ipairs { "drop", "duplicate" } do
+      local failure = try_rule(action, { to = "bob", body = "helo" })
+      assert.equal("untested", failure.kind)
+      has(failure.text, "a fault rule never matched a message")
+      has(failure.text, "helo")
+    end
+  end)
+
+  it("passes if it matches", function()
+    assert.is_nil((try_rule("drop", { to = "bob", body = "hello", times = 1 })))
+  end)
+end)
+
+describe("a violation in a plain simulation", function()
+  it("fails neap run, unless the program reads it", function()
+    local function run(ending)
+      local path = build.write("violation.lua", [[
+        local neap = require "neap"
+        local bad = neap.layer "bad" { doc = "Fails.",
+          each_down = function(self) self:violation "broken" end }
+        local function simulate()
+          local sim = neap.sim {}
+          local function stack(s) return s.stack "test" { "A test.", bad {}, s.udp {} } end
+          local ann = sim:join("g", { name = "ann", stack = stack })
+          sim:run "1s"
+          ann:send "x"
+          sim:run "1s"
+          return sim
+        end
+      ]] .. ending)
+      return build.run(("%s run %s"):format(build.neap, path))
+    end
+    for _, ending in ipairs { "simulate()", "simulate():close()",
+      "simulate(); neap.sim {}:run '1s'; collectgarbage(); collectgarbage()" } do
+      local text, status = run(ending)
+      has(text, "broken")
+      assert.equal(1, status)
+    end
+    assert.equal(0, (select(2, run "assert(simulate():violations()[1])")))
+  end)
+end)
