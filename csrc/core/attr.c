@@ -69,6 +69,13 @@ static const struct neap_attr *find_by_choice(const struct neap_class *class, co
   return NULL;
 }
 
+static bool has_secret(const struct neap_class *class)
+{
+  for (const struct neap_attr *a = class->attrs; a && a->kind != NEAP_END; a++)
+    if (a->secret) return true;
+  return false;
+}
+
 /* Returns true if `name` is a parameter that can be set to `text`. */
 static bool accepts(const struct neap_class *class, const char *name, const char *text)
 {
@@ -101,6 +108,7 @@ void neap_attr_unknown(const struct neap_class *class, const char *layer, const 
   }
   const char *nearest = nearest_parameter(class, name);
   const struct neap_attr *by_name = find_by_choice(class, name);
+  if (has_secret(class)) value = NULL; /* `name` may be a misspelled secret. */
   const struct neap_attr *by_value = value ? find_by_choice(class, value) : NULL;
   neap_text_add(&text, "%s has no parameter '%s'", layer, name);
   if (by_name)
@@ -240,7 +248,9 @@ static int parse_real(
 static int check_text(const struct neap_attr *attr, const char *text, char *reason, size_t size)
 {
   const char *expected = attr->validate_text ? attr->validate_text(text) : NULL;
-  if (strstr(text, "${"))
+  if (expected && attr->hides_invalid)
+    snprintf(reason, size, "expected %s", expected);
+  else if (strstr(text, "${"))
     snprintf(
       reason, size, "${} is not expanded in \"%.40s\"; use env(\"NAME\", default) instead", text);
   else if (expected)

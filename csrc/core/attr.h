@@ -78,6 +78,9 @@ struct neap_attr {
   /* NEAP_PARAM: the value stays in this process. It is shown as neap_attr_mask(), is neither saved
    * nor sent, and cannot be changed for the group. */
   bool secret;
+  /* NEAP_TEXT: the value is no secret, but is easily confused with one, as a key's id is with the
+   * key. An error therefore does not quote what `validate_text` rejects. */
+  bool hides_invalid;
   /* A metric, optional: the total in stack:effect, comparisons and reports that includes it, such
    * as "retransmissions". The guide "Writing a layer" lists the totals. */
   const char *adds_to;

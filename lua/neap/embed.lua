@@ -16,6 +16,7 @@ local log = require "neap.runtime.log"
 local metrics = require "neap.runtime.metrics"
 local quantity = require "neap.base.quantity"
 local real = require "neap.runtime.real"
+local redact = require "neap.base.redact"
 local to_text = require "neap.base.to_text"
 
 require "neap.debug" -- Adds channel methods, and lets other members inspect this process.
@@ -74,8 +75,8 @@ end
 
 local function split(path)
   local layer, name = path:match "^([%w_]+)%.([%w_]+)$"
-  if not layer then error(("invalid attribute '%s': expected layer.attribute"):format(path), 0) end
-  return layer, name
+  if layer then return layer, name end
+  error(("invalid attribute '%s': expected layer.attribute"):format(redact.name(path)), 0)
 end
 
 -- Adds the parameter `path` to a table of changes by layer, and returns that table.
@@ -88,10 +89,10 @@ end
 
 local function parse_overrides(list)
   local changes = {}
-  for _, text in ipairs(list) do
+  for index, text in ipairs(list) do
     local path, value = text:match "^(.-)%s*=%s*(.*)$"
     if not path then
-      error(("invalid override '%s': expected layer.parameter=value"):format(text), 0)
+      error(("invalid override at index %d: expected layer.parameter=value"):format(index - 1), 0)
     end
     add_change(changes, path, value)
   end
@@ -100,7 +101,7 @@ end
 
 local function compile_stack(text)
   local chunk, problem = load(text, "=stack_text", "t")
-  return chunk or error(problem, 0)
+  return chunk or error(redact.syntax_error(problem, text), 0)
 end
 
 local function handled_in_c() end
@@ -182,7 +183,7 @@ local LAYER_NAMES = setmetatable({}, { __index = function(_, name)
   return setmetatable({ name }, { __call = function(_, params)
     params[1] = name
     return params
-  end })
+  end, __index = function() error("a layer has no fields; a string needs quotes", 2) end })
 end })
 
 local function edit_failure(ok, code, detail)
@@ -196,9 +197,12 @@ end
 ---@return neap.ErrorCode? code an error code of stack:insert
 ---@return string|nil error
 function embed.insert_layer(id, above, text)
-  local chunk, problem = load("return " .. text, "=layer", "t", LAYER_NAMES)
-  if not chunk then error(problem, 0) end
-  return edit_failure(world.channels[id].stack:insert(chunk(), { above = above }))
+  local source = "return " .. text
+  local chunk, problem = load(source, "=layer", "t", LAYER_NAMES)
+  if not chunk then error(redact.syntax_error(problem, source), 0) end
+  local ok, layer = pcall(chunk)
+  if not ok then error(redact.runtime_error(layer), 0) end
+  return edit_failure(world.channels[id].stack:insert(layer, { above = above }))
 end
 
 --- Removes a layer at this member. The results are those of embed.insert_layer.

@@ -21,15 +21,27 @@ static const char *validate_key_id(const char *text)
   return valid ? NULL : "a key id in quotes such as \"3f2a9c1e\", or \"auto\"";
 }
 
+/* Rejects the contents of a key file, which errors and tools would show if they were a path. */
+static const char *validate_key_file(const char *text)
+{
+  for (const char *word = text; *word; word += strspn(word, " \t\r\n")) {
+    size_t len = strcspn(word, " \t\r\n");
+    bool is_key = len == 2 * NEAP_KEY_BYTES && strspn(word, "0123456789abcdefABCDEF") == len;
+    if (is_key) return "the path of a key file, not a key";
+    word += len;
+  }
+  return NULL;
+}
+
 #define AT(member) offsetof(struct encrypt, member)
 #define DROPPED(fault) (AT(dropped) + sizeof(uint64_t) * (fault))
 static const struct neap_attr encrypt_attrs[] = {
   {NEAP_PARAM, "key_file", AT(key_file), "", .type = NEAP_TEXT, .text = "", .is_path = true,
-    .visibility = NEAP_COMMON,
+    .validate_text = validate_key_file, .hides_invalid = true, .visibility = NEAP_COMMON,
     .doc = "Path of the file with the group's keys, as written by `neap keygen`. It is read at "
            "each join and by the `reload` operation. Only a simulation can run without one."},
   {NEAP_PARAM, "key_id", AT(key_id), "", .type = NEAP_TEXT, .text = "auto", .live = NEAP_NOW,
-    .validate_text = validate_key_id,
+    .validate_text = validate_key_id, .hides_invalid = true,
     .doc = "Id of the key that seals outgoing packets; all keys of the file are accepted. "
            "`auto` is the first key of the file that all members have. With an id, a process that "
            "lacks the key is cut off. A member refuses an id that it has not loaded."},

@@ -12,6 +12,7 @@ local introspect = require "neap.runtime.introspect"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local reconfig = require "neap.channel.reconfig"
+local redact = require "neap.base.redact"
 local stacks = require "neap.stack"
 local suggest = require "neap.base.suggest"
 
@@ -35,7 +36,8 @@ local INSERT_OPTIONS = { all = "boolean", timeout = "any", wait = "boolean", abo
 
 local function find_class(op, name)
   return classes.find(name) or classes.find_file(name, false)
-    or errors.raise("%s: no layer called '%s'%s", op, name, suggest.nearest(name, classes.names()))
+    or errors.raise("%s: no layer called '%s'%s", op, redact.name(name),
+      suggest.nearest(name, classes.names()))
 end
 
 --- Converts any of the forms of a layer that stack:insert accepts to a layer of a description.

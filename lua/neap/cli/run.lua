@@ -3,6 +3,7 @@
 local World = require "neap.runtime.world"
 local errors = require "neap.base.errors"
 local loop = require "neap.runtime.loop"
+local redact = require "neap.base.redact"
 
 local run = {}
 
@@ -27,7 +28,7 @@ end
 
 -- Runs a script, prints its error, if any, to standard error, and closes its simulations.
 local function run_script(path, arguments)
-  local chunk, load_error = loadfile(path)
+  local chunk, load_error = redact.loadfile(path)
   if not chunk then
     io.stderr:write("neap: ", load_error, "\n")
     return false

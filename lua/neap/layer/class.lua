@@ -204,6 +204,7 @@ local function to_number(layer, def, value, label)
   if value == nil then return 0 end
   if def.unit == "ns" or def.unit == "bytes" then
     local number, err = quantity.read(value, def.unit)
+    if def.secret and not number then err = "the secret value is invalid" end
     if not number then errors.raise("%s.%s: %s: %s", layer, def.name, label, err) end
     return number
   end
@@ -229,8 +230,8 @@ local function default_choice_index(layer, def)
     if name == def.default then return index end
     index = index + 1
   end
-  errors.raise("%s.%s: default '%s' is not one of: %s", layer, def.name, tostring(def.default),
-    def.choices)
+  errors.raise("%s.%s: default '%s' is not one of: %s", layer, def.name,
+    def.secret and ffi.string(C.neap_attr_mask()) or tostring(def.default), def.choices)
 end
 
 -- Validates the attribute with the given 0-based index and fills in its struct neap_attr, `c`.

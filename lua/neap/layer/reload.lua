@@ -15,6 +15,7 @@ local classes = require "neap.stack.classes"
 local errors = require "neap.base.errors"
 local instances = require("neap.layer").instances
 local keys = require "neap.base.keys"
+local redact = require "neap.base.redact"
 local suggest = require "neap.base.suggest"
 
 local MAX_UPVALUES = 60 -- LuaJIT's limit per function.
@@ -111,7 +112,7 @@ local reload = {}
 function reload.compile(class)
   local path = class.source:match "^@(.*)"
   if not path then return nil end
-  local chunk, err = loadfile(path)
+  local chunk, err = redact.loadfile(path)
   return chunk or errors.raise("reload: cannot load layer %s: %s", class.name, err)
 end
 

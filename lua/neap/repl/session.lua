@@ -24,7 +24,9 @@
 -- terminal, the guard reacts to Ctrl-C. An attached session runs inside an application, whose event
 -- loop it must not block, so there the guard enforces a time limit instead.
 
+local attribute = require "neap.runtime.attribute"
 local changes = require "neap.repl.changes"
+local classes = require "neap.stack.classes"
 local complete = require "neap.repl.complete"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
@@ -34,6 +36,7 @@ local keys = require "neap.base.keys"
 local layers = require "neap.repl.layers"
 local quantity = require "neap.base.quantity"
 local readonly = require "neap.repl.readonly"
+local redact = require "neap.base.redact"
 local sandbox = require "neap.repl.sandbox"
 local show = require "neap.repl.show"
 local suggest = require "neap.base.suggest"
@@ -132,6 +135,22 @@ local function resolve_member(self, member)
     or errors.raise("unknown member '%s'%s", member, suggest.nearest(member, names))
 end
 
+-- Tests whether a word of the current input may be a secret, so that no error may quote it. That
+-- takes a layer that declares one, and that is running or is named in the input.
+local function may_hold_secret(self)
+  for word in (self.input or ""):gmatch "[%a_][%w_]*" do
+    local class = classes.find(word)
+    if class and attribute.has_secret(class.class) then return true end
+  end
+  for _, name in ipairs(self.order) do
+    local member = self.members[name]
+    for _, layer in ipairs(introspect.has_stack(member) and member.stack:layers() or {}) do
+      if attribute.has_secret(attribute.layer(member, layer).class) then return true end
+    end
+  end
+  return false
+end
+
 -- Functions that exist only in stack files. Using one at the REPL gets an explanation.
 local STACK_EDITS = keys.set { "extend", "before", "after", "insert", "remove", "replace",
   "encrypted", "over_tcp" }
@@ -217,7 +236,8 @@ local function environment(self)
     if is_indexed(input, name) or is_passed(input, name) then check_has_joined(self, name) end
     local hint = suggest.typo(name, list_names(self))
     if hint ~= "" or not assigned[key] and is_passed(input, name) then
-      errors.raise("'%s' is not defined%s", name, expired_local_hint(self, key)
+      local subject = may_hold_secret(self) and "a name" or "'" .. name .. "'"
+      errors.raise("%s is not defined%s", subject, expired_local_hint(self, key)
         or hint ~= "" and hint or "; a string needs quotes, and status() lists the members")
     end
     return nil
@@ -413,6 +433,7 @@ local function format_error(self, text, err)
   if trace and not trace:find "^\nstack traceback:\n\tprompt:" then return err end -- In a file.
   local name = (first_part or err):match "attempt to [%a ]+ '([%w_]+)' %(a nil value%)$"
   first_part = (first_part or err) .. (name and hint_for(self, name) or "")
+  if may_hold_secret(self) then first_part = redact.runtime_error(first_part) end
   return first_part .. (trace or "")
 end
 
@@ -732,6 +753,7 @@ local function run(self, text)
   local chunk, err = compile(expand_shorthand(self, text), self.env)
   if not chunk then
     if err == "more" then return "more" end
+    if may_hold_secret(self) then err = redact.syntax_error(err, text) end
     self.print(self.paint("error", format_error(self, text, err) .. syntax_hint(self, text, err)))
     self.failed = true
     return "done"

@@ -121,12 +121,30 @@ function attribute.secret_text(attr, value)
   return attr.secret and format_value(attr, value) or nil
 end
 
+--- Tests whether a layer declares a secret parameter.
+---@param class ffi.cdata* struct neap_class
+---@return boolean
+function attribute.has_secret(class)
+  local attr = class.attrs
+  while attr ~= nil and attr.kind ~= 0 do
+    if attr.secret then return true end
+    attr = attr + 1
+  end
+  return false
+end
+
+--- Tests whether an error may quote the value given for an attribute. An unknown one may be a
+--- misspelled secret.
+---@param attr ffi.cdata* struct neap_attr; may be NULL
+---@return boolean
+function attribute.is_public(attr) return attr ~= nil and not attr.secret end
+
 --- Quotes an invalid value for an error message.
 ---@param attr ffi.cdata* struct neap_attr; may be NULL
 ---@param text string
 ---@return string quoted
 function attribute.quote(attr, text)
-  return attr ~= nil and attr.secret and attribute.MASK or ("%q"):format(text)
+  return attribute.is_public(attr) and ("%q"):format(text) or attribute.MASK
 end
 
 --- Converts a boolean to "on" or "off" if the attribute has that choice, else to "true" or "false".

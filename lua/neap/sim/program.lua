@@ -10,6 +10,7 @@ local coroutine = require "neap.base.coroutine"
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
 local new_globals = require "neap.sim.globals"
+local redact = require "neap.base.redact"
 local stacks = require "neap.stack"
 
 ---@class Program
@@ -149,7 +150,7 @@ end
 ---@param ... any further arguments for the file, after the name
 ---@return Program program
 function Program.start(world, name, path, ...)
-  local chunk, problem = loadfile(path)
+  local chunk, problem = redact.loadfile(path)
   if not chunk then errors.raise("cannot start %s: %s", name, problem) end
   local process = Process.named(world, name)
   if process.program then errors.raise("cannot start %s: it is running already", name) end

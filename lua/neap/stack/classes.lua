@@ -22,6 +22,7 @@ local fs = require "neap.base.fs"
 local readable = require("neap.stack.loader").readable
 local host = require "neap.stack.host"
 local keys = require "neap.base.keys"
+local redact = require "neap.base.redact"
 local require_lazily = require "neap.base.lazy"
 local secrets = require "neap.runtime.secrets"
 local suggest = require "neap.base.suggest"
@@ -238,7 +239,7 @@ end
 -- If `name` is given, the file must define the layer of that name.
 local function load_lua(path, name)
   host.check_load(path)
-  local chunk, err = loadfile(path)
+  local chunk, err = redact.loadfile(path)
   if not chunk then raise("%s", err) end
   local layer = chunk()
   local class = type(layer) == "table" and rawget(layer, "class")

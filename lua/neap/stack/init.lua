@@ -10,6 +10,7 @@
 
 local C = require "neap.base.cdef"
 local World = require "neap.runtime.world"
+local attribute = require "neap.runtime.attribute"
 local classes = require "neap.stack.classes"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
@@ -20,6 +21,7 @@ local host = require "neap.stack.host"
 local keys = require "neap.base.keys"
 local loader = require "neap.stack.loader"
 local native = require "neap.stack.native"
+local redact = require "neap.base.redact"
 local require_lazily = require "neap.base.lazy"
 local suggest = require "neap.base.suggest"
 
@@ -109,6 +111,37 @@ local function raise_all(problems, subject)
   if #problems == 0 then return end
   if #problems == 1 then error(problems[1], 0) end
   error(("%s has %d problems:\n  %s"):format(subject, #problems, table.concat(problems, "\n  ")), 0)
+end
+
+-- ---- Undefined names ----
+
+-- An undefined global may be a secret without its quotes. Its problem therefore omits the name,
+-- until its use shows that it is a layer, or the value of a parameter that is not secret.
+local UNDEFINED = "a name is undefined; a string needs quotes"
+
+-- The placeholder for such a global. `word` has its `name`, its `index` in `problems`, and the
+-- `problem` that names it. `is_whole` is false for the result of an operator or a call.
+local Undefined = {}
+
+local function undefined(word, is_whole)
+  return setmetatable({ invalid = true, word = word, is_whole = is_whole }, Undefined)
+end
+
+local function is_undefined(value) return getmetatable(value) == Undefined end
+
+local function name_undefined(value)
+  if is_undefined(value) then value.word.problems[value.word.index] = value.word.problem end
+end
+
+for _, operator in ipairs { "index", "concat", "add", "sub", "mul", "div", "mod", "pow", "unm" } do
+  Undefined["__" .. operator] = function(a, b)
+    return undefined((is_undefined(a) and a or b).word, false)
+  end
+end
+
+function Undefined.__call(value, argument)
+  if value.is_whole and type(argument) == "table" then name_undefined(value) end
+  return undefined(value.word, false)
 end
 
 -- ---- Unused values ----
@@ -211,6 +244,23 @@ local function join_items(label, list, at, problems)
   return table.concat(items, ",")
 end
 
+-- Reports the value of a parameter that is a layer's name or an undefined word, without quotes.
+local function report_unquoted(class, name, value, at, problems)
+  local label, word = class.name .. "." .. name, is_undefined(value) and value.word
+  local text = word and word.name or constructor_names[value]
+  local is_public = attribute.is_public(C.neap_attr_find(class.class, name))
+  if not word then
+    return report(problems, at, "%s: a string needs quotes; write %s = %q", label, name,
+      is_public and text or "...")
+  elseif not is_public then
+    word.problem = ("%s: %s: %s"):format(at, label, UNDEFINED)
+  elseif value.is_whole then
+    word.problem = ("%s: %s: '%s' is undefined; for a string, write %s = %q")
+      :format(at, label, text, name, text)
+  end
+  name_undefined(value)
+end
+
 -- Converts the table in `udp { ... }` to a list of parameter settings, sorted by name. Also returns
 -- the value of its key `as`, which gives the layer another name.
 local function parse_settings(class, params, at, problems)
@@ -224,16 +274,12 @@ local function parse_settings(class, params, at, problems)
       report(problems, at, "as = %s: a layer name must be an identifier of at most %d characters",
         type(value) == "string" and ("%q"):format(value) or tostring(value), C.NEAP_NAME_MAX - 1)
     elseif type(name) ~= "string" then
-      report(problems, at, "%s: expected name = value, got %s", class.name, tostring(value))
+      report(problems, at, "%s: expected name = value, got %s", class.name,
+        attribute.has_secret(class.class) and "a value without a name" or tostring(value))
     elseif name:find "%z" then
       report(problems, at, "parameter name %q contains a NUL byte", name)
-    elseif constructor_names[value] then
-      report(problems, at, "%s.%s: a string needs quotes; write %s = %q", class.name, name, name,
-        constructor_names[value])
-    elseif type(value) == "table" and rawget(value, "unknown_global") then
-      -- The global was not meant as a layer, so replace the message which says that there is none.
-      problems[value.problem_index] = ("%s: %s.%s: '%s' is undefined; for a string, write %s = %q")
-        :format(at, class.name, name, value.unknown_global, name, value.unknown_global)
+    elseif constructor_names[value] or is_undefined(value) then
+      report_unquoted(class, name, value, at, problems)
     else
       if is_plain_table(value) and takes_list(class, name) then
         value = join_items(class.name .. "." .. name, value, at, problems)
@@ -300,6 +346,7 @@ local function flatten(list, at, problems, entries)
       flatten(entry, at, problems, entries)
     elseif entry then
       if type(entry) == "table" then used[entry] = true end
+      name_undefined(entry)
       table.insert(entries, entry)
     end
   end
@@ -318,9 +365,10 @@ local function read_list(op, description, list, problems)
           .. "as in remove(\"a\", \"b\")", op, entry, entry)
       elseif entry:find "^[%w_.:]+%s*[={]" or entry:find "^%-[%w_]+$" then
         report(problems, at, "%s: the string %q has no effect; write layer { name = value } or "
-          .. "remove \"layer\"", op, entry)
+          .. "remove \"layer\"", op, redact.name(entry))
       elseif index > 1 then
-        report(problems, at, "the stack's summary must be its first entry: %q", entry)
+        report(problems, at, "the stack's summary must be its first entry, but entry %d is a "
+          .. "string", index)
       end
       description.summary = entry
     elseif not is_placeholder(entry) and not report_missing_braces(entry, at, problems) then
@@ -755,8 +803,11 @@ local function named_constructor(name, construct)
     __call = function(_, ...) return construct(...) end,
     __newindex = function(_, key) stack.reject_assignment({ name = name }, key) end,
     __index = function(_, key)
-      errors.raise("a stack file cannot read %s.%s; set a parameter with %s { name = value }, and "
-        .. "share a value through a local variable", name, tostring(key), name)
+      local class = classes.find(name)
+      local is_attribute = class and C.neap_attr_find(class.class, tostring(key)) ~= nil
+      errors.raise("a stack file cannot read %s; set a parameter with layer { name = value }, and "
+        .. "share a value through a local variable", is_attribute and name .. "." .. key
+        or "a field of a layer") -- Anything else may be a secret without its quotes.
     end,
     __tostring = function() return name end,
   })
@@ -835,6 +886,7 @@ local function environment(file, problems, locate, unhooked, stack_dir, is_inter
   end
   function globals.extend(base, list)
     local where = locate()
+    name_undefined(base)
     if constructor_names[base] or is_plain_table(base) or is_placeholder(base) then
       report(problems, where, "extend: the first argument must be a name in quotes, as in "
         .. "extend(%q, { ... })", constructor_names[base] or "lan")
@@ -902,9 +954,11 @@ local function environment(file, problems, locate, unhooked, stack_dir, is_inter
       if class then return constructor(class, locate, problems) end
       if failed then return placeholder() end
       report(problems, locate(), "%s", describe_unknown_global(name))
-      local dummy = placeholder()
-      dummy.unknown_global, dummy.problem_index = name, #problems
-      return dummy
+      local word = { name = name, problems = problems, index = #problems }
+      word.problem = problems[word.index]
+      local is_library = rawget(_G, name) ~= nil or package.searchpath(name, package.path)
+      if not is_library then problems[word.index] = locate() .. ": " .. UNDEFINED end
+      return undefined(word, true)
     end,
     __newindex = function(_, name)
       local remedy = globals[name] and "call %s without '='"
@@ -963,9 +1017,10 @@ local function evaluate(chunk, file, problems)
   local inputs, reads = finish_inputs(getmetatable(result) == Description and result.inputs or nil)
   if not ok then
     -- Report the Lua error only if it is the first problem; otherwise it is probably a consequence.
-    if #problems == previous_count then problems[#problems + 1] = result end
+    if #problems == previous_count then problems[#problems + 1] = redact.runtime_error(result) end
     return nil
   end
+  name_undefined(result)
   if is_placeholder(result) then return nil end
   if getmetatable(result) ~= Description then
     report(problems, file, "a stack file must return stack \"name\" { ... } or extend(...), got %s",
@@ -1006,7 +1061,7 @@ local function load_file(path, at, problems)
     report(problems, at or errors.where(), "%s extends itself", loader.short_path(path))
     return nil
   end
-  local chunk, problem = loadfile(path)
+  local chunk, problem = redact.loadfile(path)
   if not chunk then
     problems[#problems + 1] = problem
     return nil
@@ -1046,7 +1101,11 @@ function stack.load(source, problems, at)
     return nil
   end
   local path = loader.path(source)
-  if path and not loader.readable(path) then
+  if source:find "[={]" and not (path and loader.readable(path)) then
+    report(problems, at or errors.where(), "expected the name or path of a stack, got the text %q",
+      redact.name(source))
+    return nil
+  elseif path and not loader.readable(path) then
     report(problems, at or errors.where(), "cannot read stack file %s", path)
     return nil
   elseif not path then

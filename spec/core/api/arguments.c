@@ -124,6 +124,8 @@ CASE(explains_why_it_cannot_join)
   REJECTS_NULL(JOIN_WITH(.stack_text = "\nreturn stack 's' { udq {} }"), "stack_text:2: no layer");
   REJECTS_NULL(JOIN_WITH(.stack_text = "while true do end"), "infinite loop");
   REJECTS_NULL(OVERRIDE("gms.join_timeout"), "expected layer.parameter=value");
+  REJECTS_NULL(OVERRIDE("v.pin S3CRET"), "invalid override at index 0: expected");
+  REJECTS_NULL(JOIN_WITH(.stack_text = "v { pin = 1S3CRET }"), "malformed number after 'pin ='");
   REJECTS_NULL(OVERRIDE("timeout=1s"), "expected layer.attribute");
   REJECTS_NULL(OVERRIDE("gms.join_timeot=1s"), "did you mean 'join_timeout'");
   FAILS_NULL(OVERRIDE("udp.interface=nosuch0"), NEAP_E_SYSTEM, "nosuch0");

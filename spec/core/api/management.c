@@ -68,6 +68,12 @@ CASE(inserts_and_removes_layers)
   FAILS(neap_insert_layer(bob.member, "drop", "udp"), NEAP_E_REFUSED, "two layers called 'drop'");
   FAILS(neap_insert_layer(bob.member, "dupl { up = 7 }", "udp"), NEAP_E_INVALID, "dupl.up");
   FAILS(neap_insert_layer(bob.member, "dupl {", "udp"), NEAP_E_INVALID, "neap_insert_layer: ");
+  const char *unquoted[] = {"v { pin = S3CRET.x }", "v { pin = S3CRET-1 }", "v { pin = 1S3CRET }"};
+  for (size_t i = 0; i < sizeof unquoted / sizeof *unquoted; i++) {
+    FAILS(neap_insert_layer(bob.member, unquoted[i], "udp"), NEAP_E_INVALID, "layer:1: ");
+    CHECK(!strstr(neap_last_error(), "S3CRET"));
+  }
+  FAILS(neap_set(bob.member, "v.pin=S3CRET", ""), NEAP_E_INVALID, "'v.pin...'");
   FAILS(neap_insert_layer(bob.member, NULL, "udp"), NEAP_E_INVALID, "'layer'");
   FAILS(neap_remove_layer(bob.member, "rsvp"), NEAP_E_REFUSED, "rsvp has a wire header");
   FAILS(neap_remove_layer(bob.member, NULL), NEAP_E_INVALID, "'name'");

@@ -224,6 +224,57 @@ require "neap.scenario" { "fails", seeds = 1, stack = %q, always = function() en
       end)
     end
 
+    for _, value in ipairs { "S3CRET", "S3CRET.x", "x.S3CRET.y", "S3CRET-x", "x-S3CRET", "S3CRET()",
+      'S3CRET"x"', '"x" .. S3CRET', "x,S3CRET", "4815162x", '"S3CRET', '"S3CRET\\q"', "x S3CRET",
+      '"x"S3CRET"', "x:S3CRET()", "[[S3CRET", "S3CRET!" } do
+      it("does not appear in the error for password = " .. value, function()
+        local text = error_of(neap.stack, write("bad.lua", "pin = 1, password = " .. value))
+        has(text, "bad.lua:1: ")
+        if not value:find "^%[" then has(text, "password") end
+        assert_masked(text)
+      end)
+    end
+
+    it("does not appear in the error for a value without its parameter", function()
+      for _, fields in ipairs { '"S3CRET"', "4815162", "S3CRET", "pasword = S3CRET",
+        'pasword = "S3CRET${x}"', 'pasword = "S3CRET\\0"', "password = drop.S3CRET",
+        'password = env("X", S3CRET)', "password = { S3CRET }", 'password = ("x").S3CRET.y',
+        '}, atuh { password = S3CRET', '}), "S3CRET", remove({',
+        '}), "vault.password = S3CRET", remove({' } do
+        local text = error_of(g.ann.stack.apply, g.ann.stack, write("bad.lua", fields))
+        has(text, "bad.lua:1: ")
+        assert_masked(text)
+      end
+      for _, params in ipairs { { "S3CRET" }, { pasword = "S3CRET${x}" } } do
+        local stack = g.ann.stack
+        assert_masked(error_of(g.join, g, "cho", { with = { vault = params } }))
+        assert_masked(error_of(stack.set, stack, { vault = params }))
+        assert_masked(error_of(stack.replace, stack, "vault", { class, params[1],
+          pasword = params.pasword }))
+      end
+      assert_masked(error_of(neap.stack, 'extend("lan", { vault { password = "S3CRET" } })'))
+      assert_masked(error_of(g.ann.stack.replace, g.ann.stack, "vault", 'v { pin = "S3CRET" }'))
+    end)
+
+    it("does not appear in the errors of the REPL #slow", function()
+      local text = repl("ann.vault.password = S3CRET", "vault.password = S3CRET.x",
+        "ann.vault.pin = 4815162x", 'ann.vault.password = "S3CRET\\q"', "vault.password S3CRET",
+        "set { vault { password = S3CRET } }", 'set { vault { "S3CRET" } }',
+        "ann.vault.password = S3CRET-1", "ann.vault.password = S3CRET()", "journal(ann)")
+      has(text, "a name is not defined", "malformed number after 'pin ='")
+      assert_masked(text)
+    end)
+
+    it("does not appear in the syntax error of a program or a layer #slow", function()
+      local path = dir .. "/broken.lua"
+      assert(fs.write_file(path, 'local with = {\n  vault = { password = "S3CRET } }\n'))
+      local text = command("run " .. path) .. error_of(neap.stack, function(s)
+        return s.plugin(path)
+      end)
+      assert.equal(2, select(2, text:gsub("broken.lua:2: unfinished string after 'password ='", "")))
+      assert_masked(text)
+    end)
+
     it("reaches the layer, also after an undo, an apply and a rejoin", function()
       assert.is_true(g.bob.vault:has "S3CRET-file")
       assert.is_true(g.ann.vault:has "S3CRET-set")
@@ -309,3 +360,14 @@ require "neap.scenario" { "fails", seeds = 1, stack = %q, always = function() en
     end)
   end)
 end
+
+describe("a key in place of its file or its id", function()
+  it("does not appear in the error", function()
+    local key = "3f2a9c1e " .. ("481516ab"):rep(8)
+    for name, expected in pairs { key_file = "the path of a key file", key_id = "a key id" } do
+      local problems = require("neap.stack").problems("secure", { encrypt = { [name] = key } })
+      has(problems[1], ("encrypt.%s: expected %s"):format(name, expected))
+      assert_masked(problems[1])
+    end
+  end)
+end)
