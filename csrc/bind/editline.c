@@ -24,8 +24,6 @@
 #include <stdio.h>
 #include <string.h>
 #include <sys/ioctl.h>
-#include <sys/socket.h>
-#include <sys/stat.h>
 #include <termios.h>
 #include <unistd.h>
 #include <wchar.h>
@@ -62,48 +60,8 @@ static struct winsize terminal_size(void)
   return size;
 }
 
-/* ---- Standard input ---- */
-
 /* Borrowed. While an event loop watches stdin, no read of it may block. */
 static struct neap_watch *stdin_watch;
-
-static bool poll_stdin(int timeout_ms)
-{
-  return poll(&(struct pollfd){.fd = STDIN_FILENO, .events = POLLIN}, 1, timeout_ms) > 0;
-}
-
-/* Opens the pipe or terminal of stdin again, which gives it flags of its own. Returns -1 for other
- * files, and if that is not permitted. */
-static int reopen_stdin(void)
-{
-  struct stat status;
-  unsigned number;
-  bool is_pipe = fstat(STDIN_FILENO, &status) == 0 && S_ISFIFO(status.st_mode);
-  bool is_master = ioctl(STDIN_FILENO, TIOCGPTN, &number) == 0; /* It would be a new terminal. */
-  if (!is_pipe && (!isatty(STDIN_FILENO) || is_master)) return -1;
-  return open("/proc/self/fd/0", O_RDONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC);
-}
-
-/* Like read(). Fails with EAGAIN instead of blocking an event loop, although stdin stays blocking.
- * A poll alone does not ensure that: another process, or Ctrl-C, can take the input after it. */
-static ssize_t read_stdin(void *bytes, size_t size)
-{
-  if (!poll_stdin(stdin_watch ? 0 : -1)) {
-    errno = EAGAIN;
-    return -1;
-  }
-  if (!stdin_watch) return read(STDIN_FILENO, bytes, size);
-  int fd = reopen_stdin();
-  if (fd < 0) {
-    ssize_t nread = recv(STDIN_FILENO, bytes, size, MSG_DONTWAIT);
-    return nread < 0 && errno == ENOTSOCK ? read(STDIN_FILENO, bytes, size) : nread;
-  }
-  ssize_t nread = read(fd, bytes, size);
-  int error = errno;
-  close(fd);
-  errno = error;
-  return nread;
-}
 
 /* ---- Signals during editing ---- */
 
@@ -174,7 +132,7 @@ static int next_byte(unsigned char *byte)
     return 1;
   }
   ssize_t nread;
-  do nread = read_stdin(byte, 1);
+  do nread = neap_real_read_stdin(byte, 1, !stdin_watch);
   while (nread < 0 && errno == EAGAIN && !stdin_watch);
   return nread == 1;
 }
@@ -542,7 +500,10 @@ static int read_bytes(lua_State *L, int fd)
 {
   char *bytes = malloc(CHUNK);
   ssize_t nread = -1;
-  if (bytes) nread = fd == STDIN_FILENO ? read_stdin(bytes, CHUNK) : read(fd, bytes, CHUNK);
+  if (bytes && fd == STDIN_FILENO)
+    nread = neap_real_read_stdin(bytes, CHUNK, !stdin_watch);
+  else if (bytes)
+    nread = read(fd, bytes, CHUNK);
   if (nread > 0)
     lua_pushlstring(L, bytes, (size_t)nread);
   else if (nread == 0 || (errno != EINTR && errno != EAGAIN))

@@ -15,6 +15,8 @@
 #include "base/error.h"
 #include "core/world.h"
 
+#include <sys/types.h>
+
 /* Opens /dev/null on each of the descriptors 0 to 2 that is closed. A socket or an epoll descriptor
  * would otherwise get that number: log output could go to it, and libuv aborts when it closes one.
  * Returns false and sets errno on failure. neap_real_new() calls this. */
@@ -50,6 +52,10 @@ void neap_real_watch_set_background(struct neap_watch *watch);
 
 /* Stops and frees a watcher. May be called from the watcher's own callback. */
 void neap_real_unwatch(struct neap_watch *watch);
+
+/* Like read() on standard input, whether or not that is non-blocking. Fails with EAGAIN if a signal
+ * ends the wait, or if there is no input and `may_block` is false. */
+ssize_t neap_real_read_stdin(void *bytes, size_t size, bool may_block);
 
 /* Returns CLOCK_MONOTONIC in nanoseconds. */
 uint64_t neap_real_clock(void);
