@@ -1017,7 +1017,7 @@ local function evaluate(chunk, file, problems)
   local inputs, reads = finish_inputs(getmetatable(result) == Description and result.inputs or nil)
   if not ok then
     -- Report the Lua error only if it is the first problem; otherwise it is probably a consequence.
-    if #problems == previous_count then problems[#problems + 1] = redact.runtime_error(result) end
+    if #problems == previous_count then table.insert(problems, redact.runtime_error(result)) end
     return nil
   end
   name_undefined(result)

@@ -271,7 +271,8 @@ require "neap.scenario" { "fails", seeds = 1, stack = %q, always = function() en
       local text = command("run " .. path) .. error_of(neap.stack, function(s)
         return s.plugin(path)
       end)
-      assert.equal(2, select(2, text:gsub("broken.lua:2: unfinished string after 'password ='", "")))
+      local _, count = text:gsub("broken.lua:2: unfinished string after 'password ='", "")
+      assert.equal(2, count)
       assert_masked(text)
     end)
 
