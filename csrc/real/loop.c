@@ -140,7 +140,7 @@ static void watch_free(uv_handle_t *handle)
 
 /* libuv makes each descriptor that it polls non-blocking. A standard descriptor shares that flag
  * with other processes, and on a terminal with stdout, whose writes would then fail. libuv gets an
- * epoll descriptor in its place, which is readable whenever that one is. Returns a code of libuv. */
+ * epoll descriptor in its place, which is readable whenever that one is. Returns libuv's code. */
 static int watch_init_poll(struct neap_watch *watch)
 {
   uv_loop_t *loop = &watch->real->loop;

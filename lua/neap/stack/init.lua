@@ -920,8 +920,8 @@ local function environment(file, problems, locate, unhooked, stack_dir, is_inter
   --- In a build of your own, use the flags from `pkg-config --cflags neap-plugin`.
   ---
   --- In the list given to `extend`, a variant from `neap new layer --from` takes the place and the
-  --- settings of its original: `extend("lan", { plugin "my_nakack.so" {} })`. Only `replace` puts it
-  --- in the place of another variant.
+  --- settings of its original: `extend("lan", { plugin "my_nakack.so" {} })`. Only `replace` puts
+  --- it in the place of another variant.
   ---@api stackfile.plugin
   ---@param path string Absolute, or relative to the stack file's directory.
   ---@return neap.LayerConstructor constructor Used like a built-in layer: `third {}`.
