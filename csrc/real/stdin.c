@@ -1,6 +1,6 @@
 /* Reads standard input without changing its flags, which other processes share. */
 
-#include "real/real.h"
+#include "real/private.h"
 
 #include <errno.h>
 #include <fcntl.h>
