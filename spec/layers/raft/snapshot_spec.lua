@@ -98,6 +98,44 @@ describe("a raft snapshot", function()
     assert.same({ 20, 1 }, { c:run "1ms":converge(), c.ann.raft.snapshots_installed })
   end))
 
+  it("delays no entry once the handler has returned #slow", test({ voters = { "ann" },
+    raft = SMALL_LOG, padding = 4e6 }, function(c)
+    c.sim:set { sync_time = "100ms" } -- The snapshot then takes three syncs.
+    for n = 1, 20 do c.ann:send(n .. ("."):rep(300)) end
+    while c.states.ann.count < 20 do c:run "1ms" end
+    assert.equal(0, c.ann.raft.snapshots_taken)
+    c:run "2s".sim:restart "ann"
+    assert.same({ 20, 1 }, { c:run "1ms":converge(), c.ann.raft.snapshots_installed })
+  end))
+
+  it("removes what it replaces in steps, also after a restart #slow", test({ empty = true,
+    voters = { "ann" }, raft = { snapshot_bytes = "16MiB" }, padding = 4e6 }, function(c)
+    local megabytes -- By the first letter of the keys.
+    c:start("ann", { prepare = function()
+      local store = assert(neap.open_store "raft")
+      megabytes = { h = 0, l = 0, s = 0 }
+      for key, value in store:each() do
+        megabytes[key:sub(1, 1)] = megabytes[key:sub(1, 1)] + #value / 1e6
+      end
+      store:close()
+    end })
+    c:leader()
+    local function restart_after_snapshot(count, time)
+      fill(c, "ann", 16, 1e6)
+      c:spawn(function() c.ann:send(("."):rep(1e6)) end)
+      while c.ann.raft.snapshots_taken < count do c:run "100us" end
+      c:run(time).sim:restart "ann"
+      c:run "1ms":leader()
+    end
+    c.sim:set { sync_time = "10ms" }
+    fill(c, "ann", 17, 1e6)
+    restart_after_snapshot(2, "25ms") -- One to four steps have begun, of eight.
+    assert.is_true(megabytes.l > 18 and megabytes.l < 33, megabytes.l)
+    restart_after_snapshot(1, "1s")
+    assert.same({ 12, 17 }, { math.floor(megabytes.s), math.floor(megabytes.l) })
+    assert.equal(51, c:converge())
+  end))
+
   it("ends no barrier while it is half installed", test({ raft = SMALL_LOG }, function(c, leader)
     local is_installing
     c:start("dan", { on = { state = function()
