@@ -23,7 +23,9 @@ end
 
 --- Implements channel:read_barrier, which documents the options and results.
 ---@param private table the channel's private state
-function read_barrier.run(private, options)
+---@param skips_backlog? boolean do not call `private.await_backlog(limit, began)`, with which a
+---  replica waits for the entries that it has received but not yet applied
+function read_barrier.run(private, options, skips_backlog)
   options = Options.check("read_barrier", options, OPTIONS)
   local limit = options.timeout and tonumber(quantity.ns(options.timeout))
   if not private.has_consensus then return nil, "refused", "the stack has no raft layer" end
@@ -33,7 +35,13 @@ function read_barrier.run(private, options)
   local id = read_barrier.start(private, limit)
   if id < 0 then return errors.failure(id) end
   private.pending_reads[id] = private.world:waiter()
-  return private.world:wait(private.pending_reads[id])
+  local began = limit and private.world:now()
+  local ok, result, detail = private.world:wait(private.pending_reads[id])
+  if not ok then return nil, result, detail end
+  if skips_backlog or not private.await_backlog then return true, result end
+  local has_ended, code, reason = private.await_backlog(limit, began)
+  if not has_ended then return nil, code, reason end
+  return true, result
 end
 
 --- Wakes the caller of channel:read_barrier. The event must be for a pending read barrier.

@@ -16,7 +16,7 @@
 -- Only the application's machine yields in `freeze`, because it has to encode its whole state. Its
 -- commands wait in a backlog meanwhile, and those of maps and locks overtake them. The machines do
 -- not read each other, so each still goes through the same states. The raft layer takes the backlog
--- for applied, so submit and read also wait for it here.
+-- for applied, so submit and read barriers also wait for it here.
 --
 -- An error in a machine stops the replica. Skipping the entry instead would let replicas differ,
 -- because the error need not occur at all of them.
@@ -30,6 +30,7 @@ local encoding = require "neap.replication.replica_snapshot"
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
+local read_barrier = require "neap.channel.read_barrier"
 
 local Log = {}
 Log.__index = Log
@@ -161,7 +162,7 @@ function Log:describe_wait(is_unsent)
 end
 
 local function explain(self, code, detail)
-  if detail == ENCODING then return ENCODING:format(self.channel.name) end
+  if detail == ENCODING:format(self.channel.name) then return detail end
   local is_unsent = type(detail) == "table" and detail.sent == false
   if code == "timeout" and self.channel:is_open() then return self:describe_wait(is_unsent) end
   if code == "reset" then return "this member has fallen behind, and has missed the result" end
@@ -177,13 +178,16 @@ local function await_backlog(self, limit)
 end
 
 -- Like await_backlog, for a request that began at the time `began`, with a `limit` as in `send`.
--- Returns true, or nil and the arguments of `explain`.
+-- Returns true, or nil, a code and a detail.
 local function finish_request(self, limit, began)
-  if not limit then limit, began = quantity.ns(self.channel.raft.timeout), self:now() end
-  local remaining = limit > 0 and math.max(math.ceil(began + limit - self:now()), 0) or nil
-  if not await_backlog(self, remaining) then return nil, "timeout", ENCODING end
-  if not self.channel:is_open() then return nil, "closed" end
-  return true
+  if not self.backlog then return true end
+  local channel, now = self.channel, self.world:now()
+  if not channel:is_open() then return nil, "closed", "the channel is closed" end
+  if not limit then limit, began = quantity.ns(channel.raft.timeout), now end
+  local remaining = limit > 0 and math.max(began + limit - now, 0) or nil
+  if await_backlog(self, remaining) and channel:is_open() then return true end
+  if not channel:is_open() then return nil, "closed", "the channel is closed" end
+  return nil, "timeout", ENCODING:format(channel.name)
 end
 
 -- Sends an entry synchronously. `limit` is in nanoseconds, or nil for the default.
@@ -204,9 +208,9 @@ function Log:propose(operation, limit, command, is_urgent)
   if not self:is_running() then return self:refuse() end
   local number = self.request_count + 1
   self.request_count, self.results[number] = number, false
-  local began = limit and self:now()
+  local began = limit and self.world:now()
   local ok, code, detail = send(self, { command, self.id, number }, limit, is_urgent)
-  if ok and self.backlog and not self.results[number] then
+  if ok and not self.results[number] then
     code, detail = select(2, finish_request(self, limit, began))
   end
   local results = self.results[number]
@@ -236,12 +240,8 @@ function Log:read_barrier(operation, options, machine)
   local ok, code, detail = self:is_running(), "closed", nil
   if ok and not options.stale then
     self:check_can_wait(operation)
-    local began = options.timeout and self:now()
-    ok, code, detail = self.channel:read_barrier { timeout = options.timeout }
-    if ok and self.backlog and machine == "user" then
-      local limit = options.timeout and quantity.ns(options.timeout)
-      ok, code, detail = finish_request(self, limit, began)
-    end
+    ok, code, detail = read_barrier.run(self.channel[PRIVATE], { timeout = options.timeout },
+      machine ~= "user")
   end
   if self.outvoted then return self:refuse(options.stale) end
   if ok and not self.failure then return true end
@@ -284,9 +284,10 @@ local function receive(self, msg)
   if self.channel:is_open() then apply(self, msg.index, entry) end
 end
 
+-- A closed replica keeps its backlog, which tells a read that has yet to resume to fail.
 local function end_backlog(self)
   local waiters = self.backlog and self.backlog.waiters or {}
-  self.backlog = nil
+  if self.channel:is_open() then self.backlog = nil end
   for _, waiter in ipairs(waiters) do waiter.wake(true) end
 end
 
@@ -410,6 +411,7 @@ function Log:attach()
   else
     channel.raft:set_hash "0"
   end
+  function private.await_backlog(limit, began) return finish_request(self, limit, began) end
   private.reserved = keys.set(Log.RESERVED)
   function private.on_leave()
     self.is_leaving = true
