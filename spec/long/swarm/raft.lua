@@ -211,7 +211,10 @@ function Run:add_graph(machine, state)
     self.model.count = state.count
     shapes.apply(self.model.graph, self.plan.seed + state.digest)
   end
-  function machine.snapshot() return { rest = snapshot(), graph = state.graph } end
+  function machine.snapshot()
+    neap.sleep(1 + state.count % 7 * 40 .. "ms") -- Like a large state, it makes commands wait.
+    return { rest = snapshot(), graph = state.graph }
+  end
   function machine.restore(saved)
     restore(saved.rest)
     state.graph = saved.graph
