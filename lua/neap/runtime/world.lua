@@ -213,6 +213,7 @@ function World.new(handle, env, is_sim)
     -- True if application calls such as sends must be reported to World:input. That is the case
     -- while a simulation is recorded or replayed, and while a breakpoint condition runs.
     tracks_input = false,
+    are_violations_read = false, -- see World.unread_violation
     open_channels = {}, -- in order of creation
     max_leave_extension = 0, -- during a shutdown, the longest second wait of a leave, in ns
     ready = {}, first = 1, last = 0, -- queue of coroutines to resume and functions to call
