@@ -168,7 +168,16 @@ void neap_channel_handle_event(struct neap_channel *channel, struct neap_event *
 
 static void on_event(struct neap_stack_owner *owner, struct neap_event *event)
 {
-  neap_channel_handle_event(CHANNEL_OF(owner), event);
+  struct neap_channel *channel = CHANNEL_OF(owner);
+  if (!neap_join_defer_event(channel, event)) neap_channel_handle_event(channel, event);
+}
+
+static void on_batch(struct neap_stack_owner *owner, struct neap_batch *batch)
+{
+  if (CHANNEL_OF(owner)->is_join_deferred)
+    neap_join_defer_batch(CHANNEL_OF(owner), batch);
+  else
+    neap_delivery_add_batch(owner, batch);
 }
 
 static void on_writable(struct neap_stack_owner *owner, struct neap_peer *peer)
@@ -189,6 +198,7 @@ static void on_stack_closed(struct neap_stack_owner *owner, struct neap_stack *s
   /* Freeing the last message of a closed stack would free the stack too. Hold a reference to
    * prevent that, because the caller still uses the stack. */
   stack->holders++;
+  neap_join_clear(channel);
   neap_delivery_free_inboxes(channel);
   neap_view_unref(channel->delivered_view);
   channel->delivered_view = NULL;
@@ -234,7 +244,7 @@ static void on_sample(struct neap_stack_owner *owner)
 }
 
 static const struct neap_stack_owner_ops owner_ops = {
-  .up = neap_delivery_add_batch,
+  .up = on_batch,
   .event = on_event,
   .writable = on_writable,
   .peer_freed = neap_delivery_remove_peer,

@@ -40,6 +40,7 @@
 #include "channel/samples.h"
 #include "config/layout.h"
 #include "config/reconfig.h"
+#include "core/queue.h"
 #include "core/stack.h"
 
 #include <string.h>
@@ -138,6 +139,9 @@ struct neap_channel {
   struct neap_origins origins; /* Where the values of the parameters come from. */
   struct neap_layouts layouts; /* The layers agreed with the group. */
   struct neap_stack_spec spec; /* Deep copy of the configuration, used again to rejoin. */
+
+  bool is_join_deferred;         /* See join.c. */
+  struct neap_queue before_join; /* What the stack has passed up since then. */
 
   struct neap_delivery *queue, *queue_last;
   struct neap_delivery *deferred, *deferred_last; /* See ordered delivery above. */

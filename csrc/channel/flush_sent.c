@@ -434,7 +434,7 @@ void neap_channel_leave_after_wait(struct neap_channel *channel, uint64_t waited
   channel->leave_requested = true;
   channel->leave_started_at = channel->world->now;
   if (channel->state == NEAP_CHANNEL_JOINING && channel->stack &&
-      neap_stack_provides(channel->stack, "sync")) {
+      (channel->is_join_deferred || neap_stack_provides(channel->stack, "sync"))) {
     disconnect(channel); /* The group may have admitted this member, and be waiting for it. */
   } else if (channel->state != NEAP_CHANNEL_JOINED ||
              !(channel->has_membership || channel->has_consensus)) {

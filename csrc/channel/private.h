@@ -7,6 +7,17 @@
 #include "channel/channel.h"
 #include "schema/protocols.h"
 
+/* ---- join.c ---- */
+
+/* Returns true if the event from the stack needs no further handling now. Borrows it. */
+bool neap_join_defer_event(struct neap_channel *channel, const struct neap_event *event);
+
+/* Takes the messages of a batch that arrives while channel->is_join_deferred. */
+void neap_join_defer_batch(struct neap_channel *channel, struct neap_batch *batch);
+
+/* Discards what was deferred, because the stack has closed. */
+void neap_join_clear(struct neap_channel *channel);
+
 /* ---- names.c ---- */
 
 /* Initializes channel->names, which must be zeroed. */

@@ -95,6 +95,14 @@ struct neap_event neap_queue_take_event(struct neap_queue *q)
   return event;
 }
 
+struct neap_batch neap_queue_take_batch(struct neap_queue *q)
+{
+  struct neap_queue_item *item = pop(q);
+  struct neap_batch batch = item->batch;
+  free(item);
+  return batch;
+}
+
 void neap_queue_pass_all(
   struct neap_queue *q, struct neap_layer *layer, neap_queue_deliver_fn *deliver)
 {

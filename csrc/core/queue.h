@@ -50,6 +50,9 @@ void neap_queue_pass_first(
 /* Removes the first item, which must be an event. The caller owns the references of the result. */
 struct neap_event neap_queue_take_event(struct neap_queue *q);
 
+/* Removes the first item, which must have messages. The caller owns them. */
+struct neap_batch neap_queue_take_batch(struct neap_queue *q);
+
 /* Calls neap_queue_pass_first() until the queue is empty. */
 void neap_queue_pass_all(
   struct neap_queue *q, struct neap_layer *layer, neap_queue_deliver_fn *deliver);

@@ -8,10 +8,12 @@
 
 package.path = "spec/?.lua;" .. package.path
 
+local C = require "neap.base.cdef"
 local Field = require "neap.wire.field"
 local core = require "neap.core"
 local dissect = require "neap.wire.dissect"
 local fs = require "neap.base.fs"
+local jgroups_member = require "support.fixtures.jgroups_member"
 local neap = require "neap"
 local sealing = require "support.sealing"
 local tcp_peer = require "support.tcp_peer"
@@ -241,6 +243,25 @@ function release.read_packets(name)
   return packets
 end
 
+-- The recorded bob did not ask whether the group has settings, so no recorded packet answers that.
+-- Adds the answer "none" to a join response, which keeps the times and seqnos of the recording.
+-- Returns true if the packet has changed.
+local function answer_settings_probe(decoded)
+  for _, message in ipairs(decoded.messages) do
+    local gms = message.headers[1]
+    if gms.name == "gms" and gms.type_name == "join_rsp" then
+      if not decoded.list then
+        decoded.list, decoded.cluster = true, "g"
+        decoded.dest, decoded.src = message.dest, message.src
+      end
+      table.insert(decoded.messages, { type = "empty", flags = C.NEAP_NO_RELIABILITY,
+        dest = message.dest, src = message.src,
+        headers = { jgroups_member.header("settings", { type = C.NEAP_SETTINGS_RESULT }) } })
+      return true
+    end
+  end
+end
+
 -- Returns a recorded packet of ann, in which the values of own_ids() replace the `recorded` ones.
 local function readdress(sim, bytes, recorded, own_ids)
   local plain = unseal(bytes)
@@ -252,6 +273,7 @@ local function readdress(sim, bytes, recorded, own_ids)
   end
   local function own_storage() return own_ids().storage end
   local decoded = dissect.packet(plain)
+  if answer_settings_probe(decoded) then plain = dissect.encode(decoded) end
   each_raft_header(decoded, function(raft)
     if raft.target ~= recorded.storage then return end
     assert(sim:run_until(own_storage))

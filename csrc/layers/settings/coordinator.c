@@ -456,6 +456,7 @@ void settings_on_status(struct settings *s, struct neap_peer *from,
     send_table(s, from, false);
   }
   if (!s->missing_statuses) on_all_statuses(s);
+  settings_update_join(s);
   settings_process_queue(s);
 }
 

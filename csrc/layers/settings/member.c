@@ -25,6 +25,14 @@
 
 /* ---- Local requests ---- */
 
+/* Returns the serial for a new REQUEST. It follows the clock, so that it keeps increasing if this
+ * layer is replaced. */
+uint64_t settings_next_serial(struct settings *s)
+{
+  s->serial = neap_max(s->serial + 1, neap_now(&s->layer));
+  return s->serial;
+}
+
 static void report_failure(
   struct settings *s, const struct neap_settings_request_event *request, int code, const char *text)
 {
@@ -72,10 +80,8 @@ void settings_submit(struct settings *s, struct neap_settings_request_event *eve
   /* The coordinator ends earlier, so that its report arrives in time. A tenth is a guess. */
   uint64_t report_time = coordinator->self ? 0 : neap_min(event->timeout / 10, GRACE_PERIOD);
   struct neap_slice text = {event->msg->body, event->msg->len};
-  /* A serial from the clock keeps increasing if this layer is replaced. */
-  s->serial = neap_max(s->serial + 1, neap_now(&s->layer));
   struct neap_settings_ext_hdr hdr = {.type = NEAP_SETTINGS_REQUEST,
-    .serial = s->serial,
+    .serial = settings_next_serial(s),
     .epoch = event->below_epoch,
     .request_id = event->request_id,
     .bits = (event->is_undo ? NEAP_SETTINGS_UNDO : 0) | (event->is_edit ? NEAP_SETTINGS_LAYERS : 0),
@@ -143,9 +149,14 @@ void settings_complete(struct settings *s, const struct outcome *outcome)
 /* Handles RESULT. The coordinator reports success after it has removed the members that missed the
  * change. RESULT can overtake that view, and the request then waits for it. */
 void settings_on_result(
-  struct settings *s, const struct neap_settings_ext_hdr *hdr, struct neap_slice text)
+  struct settings *s, const struct neap_msg *m, const struct neap_settings_ext_hdr *hdr)
 {
+  struct neap_slice text = {m->body, m->len};
   struct local_request *request = find_by_id(s, hdr->request_id);
+  if (!request && s->join.is_waiting) {
+    settings_on_probe_result(s, m, hdr);
+    return;
+  }
   if (request && !hdr->code && hdr->view > s->layer.view->number) {
     request->awaited_view = hdr->view;
     request->epoch = hdr->epoch;
@@ -280,14 +291,16 @@ void settings_send_status(struct settings *s)
   struct neap_settings_ext_hdr hdr = settings_table_hdr(NEAP_SETTINGS_STATUS, &s->current);
   for (unsigned i = 0; i < SETTINGS_MAX_PENDING; i++)
     if (s->requests[i].request_id && s->requests[i].orphaned) hdr.bits |= NEAP_SETTINGS_HAS_ORPHANS;
-  if (coordinator->self)
+  if (coordinator->self) {
     settings_on_status(s, coordinator, &hdr, &s->current);
-  else if (neap_peer_is_neap(coordinator))
+  } else if (neap_peer_is_neap(coordinator)) {
     settings_send(s, coordinator, &hdr, settings_table_body(&s->current));
-  else
+    settings_send_probe(s, coordinator);
+  } else {
     /* A JGroups coordinator never sends the group settings. Use the local copy to decide whether
      * the changes that this member requested from an earlier coordinator were committed. */
     settings_resolve_orphans(s);
+  }
 }
 
 /* Call this after a view change. Discards any uncommitted settings change and reports this member's

@@ -17,7 +17,7 @@
  * current table. The table with the highest (epoch, creator) wins, and the coordinator unicasts it
  * in a TABLE message to the members that lack it. This updates joiners, and completes a commit that
  * reached only some members before its coordinator crashed. Without packet loss, all members have
- * the same settings one round trip after the view.
+ * the same settings one round trip after the view. A join completes only then; see join.c.
  *
  * The same exchange follows a merge. The winning table replaces the others as a whole, and a member
  * whose values change names them in a warning. If the group has ever changed its layers, the first
@@ -48,7 +48,8 @@
 static const struct neap_attr settings_attrs[] = {
   {NEAP_PARAM, "timeout", AT(timeout), "ns", NEAP_S(5), NEAP_MS(1), NEAP_S(3600), .live = NEAP_NOW,
     .doc = "Default time that the coordinator waits for all members in each phase of a change "
-           "of group-wide settings."},
+           "of group-wide settings. A joiner waits for the settings this much longer than it can "
+           "take to detect a crash."},
   {NEAP_PARAM, "max_queued", AT(max_queued), "changes", 16, 1, SETTINGS_MAX_QUEUED,
     .live = NEAP_NOW,
     .doc = "Maximum number of changes of group-wide settings queued at the coordinator, "
@@ -108,7 +109,7 @@ static const struct neap_attr settings_attrs[] = {
 
 static int op_group(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
-  const struct settings *s = (const struct settings *)layer;
+  struct settings *s = (struct settings *)layer;
   char name[NEAP_ADDR_TEXT];
   struct neap_peer *creator = neap_peer_find(layer->stack, &s->current.creator);
   neap_result_record(result, NULL);
@@ -116,6 +117,8 @@ static int op_group(struct neap_layer *layer, const char *argument, struct neap_
   if (s->epoch)
     neap_result_string(result, "coordinator",
       creator ? neap_peer_text(creator, name) : neap_addr_text(&s->current.creator, name));
+  if (s->join.is_waiting)
+    neap_result_string(result, "awaited", neap_peer_text(settings_find_awaited(s), name));
   neap_result_list(result, "settings");
   settings_describe(s->current.text, result);
   neap_result_end(result);
@@ -132,7 +135,7 @@ static const struct neap_op settings_ops[] = {
     "the epoch) and settings (a list of name, value, origin and epoch). If the group has changed "
     "its layers, layers_epoch is the epoch of the latest such change, and pending_layers_epoch "
     "that of one "
-    "which waits for its flush.",
+    "which waits for its flush. During a join, awaited is the member whose settings are missing.",
     op_group},
   {0},
 };
@@ -285,12 +288,14 @@ static void dispatch(struct settings *s, struct neap_msg *m)
     s->malformed++;
   else if (rank < 0 || m->from->self)
     s->stale++;
+  else if (hdr->type == NEAP_SETTINGS_REQUEST && settings_is_probe(body))
+    settings_on_probe(s, m->from, hdr);
   else if (hdr->type == NEAP_SETTINGS_REQUEST)
     settings_on_request(s, m->from, hdr, body);
   else if (hdr->type == NEAP_SETTINGS_ABORT && s->is_coordinator)
     settings_on_withdrawal(s, m->from, hdr->request_id);
   else if (hdr->type == NEAP_SETTINGS_RESULT)
-    settings_on_result(s, hdr, body);
+    settings_on_result(s, m, hdr);
   else if (hdr->type == NEAP_SETTINGS_VOTE)
     settings_on_vote(s, m->from, hdr, body);
   else if (hdr->type == NEAP_SETTINGS_DONE)
@@ -361,6 +366,7 @@ static int settings_open(struct neap_layer *layer, struct neap_error *err)
   struct settings *s = (struct settings *)layer;
   neap_link_init(&s->queue);
   neap_timer_init(layer, &s->timer, on_timer);
+  neap_timer_init(layer, &s->join.timer, settings_on_join_timer);
   s->max_payload = (uint32_t)neap_min(layer->stack->max_body, SETTINGS_TEXT_SIZE - 1);
   return 0;
 }
@@ -422,6 +428,7 @@ static enum neap_verdict settings_event(struct neap_layer *layer, struct neap_ev
   if (event->kind == NEAP_EVENT_CONNECTION_RESET)
     on_connection_reset(s, event->connection_reset.peer);
   if (event->kind != NEAP_EVENT_VIEW || !up) return NEAP_PASS;
+  settings_join_on_view(s);
   pass_view(layer, event);
   bool is_flushed = neap_find_provider(layer->stack->layers, layer->position, "sync") >= 0;
   neap_view_unref(s->unflushed);
@@ -429,6 +436,7 @@ static enum neap_verdict settings_event(struct neap_layer *layer, struct neap_ev
   s->awaits_first_part |= is_flushed && layer->view->merged;
   settings_coordinator_on_view(s);
   settings_member_on_view(s);
+  settings_update_join(s);
   settings_process_queue(s);
   update_timer(s);
   return NEAP_STOP;

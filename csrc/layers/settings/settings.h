@@ -3,6 +3,7 @@
  *   settings.c     attributes, message and event dispatch, the timer, invariants
  *   coordinator.c  the request queue and the two-phase commit
  *   member.c       requesting changes and voting on them
+ *   join.c         deferring a join until the member has the group settings
  *   layers.c       changes of layers, which the flush layer applies
  *   table.c        parsing, merging and applying settings tables
  *
@@ -156,6 +157,14 @@ struct settings {
     struct neap_addr coordinator;
   } unconfirmed;
 
+  struct {
+    bool has_view;
+    bool is_waiting;              /* The join is deferred until the settings have arrived. */
+    struct neap_addr coordinator; /* That of the current view. */
+    uint64_t waited;              /* The time since it became coordinator. */
+    struct neap_timer timer;
+  } join;
+
   bool is_coordinator;
   struct neap_link queue; /* Owned. Members' requests to change settings, oldest first. */
   /* Number of members that have not reported their settings to this coordinator in the current
@@ -178,7 +187,7 @@ struct settings {
     char reasons_text[SETTINGS_REASON_SIZE];
   } round;
 
-  /* One timer serves all timeouts and resends of this layer. It is set to the earliest one. */
+  /* One timer serves all timeouts and resends of changes. It is set to the earliest one. */
   struct neap_timer timer;
 };
 
@@ -234,12 +243,26 @@ void settings_commit_layout(
   struct settings *s, const struct table *table, const struct neap_layout *layout, uint64_t round);
 void settings_on_layout_applied(struct settings *s, const struct neap_layout_applied_event *event);
 
+/* ---- join.c ---- */
+
+struct neap_peer *settings_find_awaited(struct settings *s);
+void settings_join_on_view(struct settings *s);
+void settings_update_join(struct settings *s);
+void settings_send_probe(struct settings *s, struct neap_peer *coordinator);
+void settings_on_probe_result(
+  struct settings *s, const struct neap_msg *m, const struct neap_settings_ext_hdr *hdr);
+void settings_on_join_timer(struct neap_layer *layer, struct neap_timer *timer);
+bool settings_is_probe(struct neap_slice text);
+void settings_on_probe(
+  struct settings *s, struct neap_peer *from, const struct neap_settings_ext_hdr *hdr);
+
 /* ---- member.c ---- */
 
+uint64_t settings_next_serial(struct settings *s);
 void settings_submit(struct settings *s, struct neap_settings_request_event *event);
 void settings_complete(struct settings *s, const struct outcome *outcome);
 void settings_on_result(
-  struct settings *s, const struct neap_settings_ext_hdr *hdr, struct neap_slice text);
+  struct settings *s, const struct neap_msg *m, const struct neap_settings_ext_hdr *hdr);
 void settings_resolve_orphans(struct settings *s);
 void settings_resolve_orphan(struct settings *s, const struct local_request *request);
 struct local_request *settings_find_request(struct settings *s, const struct table *table);

@@ -22,12 +22,15 @@ describe("a connection that is reset while a member joins", function()
         local rule = g.sim:drop { from = from, to = to, layer = "settings" }
         g:join("dee", { stack = "lan" })
         table.insert(g.names, "dee")
-        settings_group.await_view(g)
+        g:run_until(function() return #g.ann:view().members == 4 end)
+        g.sim:run "1100ms"
         assert.equal(0, g.dee.settings.epoch)
 
         g[from].unicast:drop_sender(to)
         g.sim:clear(rule)
         g.sim:run "100ms"
+        assert.equal("5s", tostring(g.dee.stable.interval))
+        settings_group.await_view(g)
         assert.equal("stable.interval=5s\n", settings_group.assert_consistent(g))
         assert(set_interval(g, "7s"))
         g.sim:close()

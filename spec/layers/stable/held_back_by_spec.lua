@@ -108,7 +108,7 @@ describe("stable held_back_by", function()
     g:join("dee", { stack = "state" })
     g.sim:run "500ms"
     coord.barrier:close()
-    g.dee:send(("x"):rep(2000))
+    g[coord:view().members[2]]:send(("x"):rep(2000))
     g.sim:run "500ms"
     assert.equal("gms, barrier", blocker(coord, coord.name, "hold").layers)
   end)

@@ -409,7 +409,7 @@ return neap.layer "replay_third" { doc = "Drops a third.", peer = function() ret
       sim:run "100ms"
       assert.same({ "x", "y" }, received)
     end)
-    write "not m.body"
+    write "m.body ~= 'x' and m.body ~= 'y'"
     require "neap.layer.reload" "replay_picky"
     local delivered = {}
     local observers = { ann = { message = function(m) delivered[#delivered + 1] = m.body end } }
@@ -419,7 +419,7 @@ return neap.layer "replay_third" { doc = "Drops a third.", peer = function() ret
       player.notes[1])
     assert.same({ "x", "y" }, delivered)
     assert_replays(entries, { handlers = observers, now = true })
-    -- The second replay used the edited layer, which drops every message, so it delivered nothing
+    -- The second replay used the edited layer, which drops both messages, so it delivered nothing
     -- new. The hash still matches because the packets are the same.
     assert.same({ "x", "y" }, delivered)
     classes.remove "replay_picky"

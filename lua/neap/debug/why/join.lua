@@ -140,6 +140,8 @@ local function summary(snapshot, channel)
   append(status.coordinator, " from %s", status.coordinator)
   append(status.attempt, " (attempt %d)", status.attempt)
   append(status.awaiting_names, "; waiting for member names")
+  local awaited = snapshot:inspect(channel, "settings", "group").awaited
+  append(awaited, "; waiting for the group settings from %s", awaited)
   append(status.awaiting_digest, "; waiting for a digest")
   append(status.awaiting_view_acks, "; waiting for view acks")
   append(status.retry_in, "; next join attempt in %s", text.elapsed(status.retry_in or 0))
