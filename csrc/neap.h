@@ -153,7 +153,7 @@ struct neap_message {
   const void *body;         /**< Payload, or NULL if there is none. An empty payload is not NULL. */
   size_t len;               /**< Size of the payload in bytes. */
   int oob;                  /**< Non-zero if the message was sent with NEAP_SEND_OOB. */
-  int replayed;             /**< Non-zero if the fetched state may already include its effect. */
+  int replayed;             /**< Non-zero if a state from JGroups may include its effect. */
   const char *from_address; /**< Address of the sender. Unlike a name, it is unique. */
   const char *to_address;   /**< Address of the destination, or NULL for a multicast. */
   uint64_t seqno;           /**< Position in the sender's multicasts, or in its unicasts to us. */
@@ -687,6 +687,10 @@ NEAP_API int neap_flush_group(struct neap_member *member, int timeout_ms);
  * Multicasts are held back in the meantime. Those that the state does not include are delivered
  * afterwards. If the provider fails, `state_abort` is called and the transfer restarts with another
  * member, unless `from` was given.
+ *
+ * The requests of calls wait until the state is installed, so a joiner should call this in its
+ * first `view` callback. If the transfer fails, they are refused, except that those to all members
+ * are delivered and their replies are discarded.
  * @param member     The requester.
  * @param from       Name or address of the provider, or NULL for any other member.
  * @param timeout_ms Deadline, or NEAP_NO_TIMEOUT, which is also the default (0). In any case, the
@@ -714,13 +718,11 @@ NEAP_API int neap_get_state(struct neap_member *member, const char *from, int ti
 NEAP_API int64_t neap_state_write(
   struct neap_member *member, const void *data, size_t len, uint64_t total_bytes);
 
-/** Call this once you have a snapshot of the state. Later multicasts are then known not to be
- * in it.
+/** Call this once you have a snapshot of the state, so that multicasts are delivered again.
  *
- * Multicasts that the provider receives between `state_request` and this call, or
- * else neap_state_end(), may or may not be part of the state. The requester gets them with
- * `replayed` set and must detect duplicates. To avoid that, copy the state in `state_request`.
- * If state_transfer.mode is `flush`, the provider instead gets no multicasts or views in that time.
+ * The provider gets no multicasts between `state_request` and this call, or else neap_state_end().
+ * If state_transfer.mode is `flush`, it gets no views either. To keep that pause short, copy the
+ * state in `state_request`.
  * @param member The provider.
  * @return 0, or `NEAP_E_CLOSED` if the transfer has ended. */
 NEAP_API int neap_state_copied(struct neap_member *member);

@@ -1,10 +1,11 @@
 -- Lets a member fetch the application state from another member with channel:get_state().
 --
--- state_transfer holds back multicasts at the requester while a transfer is in progress. barrier
--- is used only with mode = "barrier", where it briefly blocks delivery at both members.
+-- The provider reads its state while no handler for a multicast runs or starts. The requester holds
+-- back multicasts and calls until the state is installed, and then gets the multicasts that the
+-- state does not include, even those that it had before.
 --
--- The two layers send nothing until the state is requested. If the requester was ahead of the
--- provider, the multicasts that the state does not include are delivered to it again.
+-- The two layers send nothing until the state is requested. barrier is needed for mode = "barrier",
+-- which is also the fallback if a provider of Neap 0.3 has sent an inexact state.
 
 return extend("lan", {
   "The lan stack with state transfer; no multicast is missed or applied twice.",

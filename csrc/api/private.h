@@ -61,7 +61,7 @@ struct neap_api_fetch {
 struct neap_api_provide {
   uint32_t id;
   bool is_active;       /* The application has been asked for the state, and has not finished. */
-  bool is_reading;      /* Messages that are delivered now may still affect that state. */
+  bool is_reading;      /* It has not copied that state yet, so it gets no multicasts. */
   bool is_blocked;      /* The last write was short. */
   bool awaits_services; /* `state_request` is due when the running services have replied. */
   char requester[NEAP_ADDR_TEXT];

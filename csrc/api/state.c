@@ -214,8 +214,9 @@ static void stop_providing(struct neap_member *member)
 
 static void begin_providing(struct neap_member *member)
 {
-  member->provide.awaits_services = false;
-  if (reply_as_provider(member, NEAP_EVENT_STATE_READ_BEGIN) < 0) return;
+  int code = reply_as_provider(member, NEAP_EVENT_STATE_READ_BEGIN);
+  member->provide.awaits_services = code == NEAP_WOULD_BLOCK;
+  if (code < 0) return;
   member->provide.is_active = true;
   member->on.state_request(member, member->provide.requester, member->context);
 }
@@ -225,8 +226,7 @@ static void on_request(struct neap_member *member, uint32_t id, const struct nea
   stop_providing(member);
   member->provide = (struct neap_api_provide){.id = id, .is_reading = true};
   neap_peer_text(requester, member->provide.requester);
-  member->provide.awaits_services = await_services(member);
-  if (!member->provide.awaits_services) begin_providing(member);
+  begin_providing(member);
 }
 
 static void on_credit(struct neap_member *member)

@@ -77,7 +77,7 @@ NEAP_EXPORT struct neap_msg *neap_bind_in_flight_take(struct neap_in_flight *in_
 NEAP_EXPORT const struct neap_msg *neap_bind_inbox_peek(struct neap_channel *channel, int slot)
 {
   struct neap_inbox *inbox = inbox_at(channel, slot);
-  return inbox && inbox->deliverable && !channel->suspended ? inbox->first : NULL;
+  return inbox ? neap_inbox_peek(channel, inbox) : NULL;
 }
 
 /* Frees the messages that an application callback has finished processing. This tells the layers
@@ -275,8 +275,8 @@ NEAP_EXPORT const char *neap_bind_guarantee(int index, const char **doc)
 /* ---- Digests ---- */
 
 /* core.state_digest(world, channel_id, event_kind, request_id) -> code
- * Reports that the application starts or has finished reading its state for a transfer. The event
- * carries the current digest, which is queried from the layers. */
+ * Reports that the application starts or has finished reading its state for a transfer. At the
+ * start, the channel queries the layers for a digest. */
 static int state_digest(lua_State *L)
 {
   unsigned kind = (unsigned)luaL_checkinteger(L, 3);

@@ -296,7 +296,7 @@ static void store_exception(
     result->status = NEAP_CALL_NOT_RUN;
   else if (code == NEAP_RAISED || code == NEAP_TOO_BIG || code == NEAP_MEMORY)
     result->status = NEAP_CALL_RAN;
-  else
+  else if (code != NEAP_RESET) /* The status remains unknown. */
     code = NEAP_RAISED;
   uint32_t len = m->len < sizeof detail ? m->len : sizeof detail;
   store_result(call, result, code, (struct neap_slice){m->body + 1, len - 1});

@@ -18,7 +18,7 @@
  * Both also pass a closed barrier and, up to a limit, a full gate.
  *
  * To the layers, a request is applied once it has been accepted. Otherwise a stuck service would
- * fill the caller's send window. State transfers account for running services; see state.c.
+ * fill the caller's send window. State transfers account for running services; see pause.c.
  *
  * An error reply to a JGroups member is a serialized Java exception. To a Neap member, it is the
  * negated error code in one byte, followed by a text. The code implies whether the service has run.
@@ -97,6 +97,14 @@ struct neap_call {
   struct neap_call_result *results; /* Owned; `count` entries. */
 };
 
+/* What happens to requests because this member fetches its state; see serve.c. */
+enum neap_call_hold {
+  NEAP_HOLD_NONE,
+  NEAP_HOLD_ALL,       /* The fetch is running. */
+  NEAP_HOLD_INSTALLED, /* It has succeeded, and the multicasts that it held back are arriving. */
+  NEAP_HOLD_FAILED,    /* It has failed, and those multicasts are arriving. */
+};
+
 /* A channel's calls in both directions. */
 struct neap_calls {
   struct neap_link pending;    /* Owned struct neap_call, oldest first. */
@@ -106,6 +114,10 @@ struct neap_calls {
   uint32_t awaited_count; /* Unanswered requests for which a state transfer waits or has waited. */
   uint32_t queued_inspections; /* Requests for inspection in the delivery queue. */
   uint64_t unsent_bytes;
+  uint8_t hold; /* enum neap_call_hold */
+  /* The requests that wait: those that were taken from an inbox, newest first, and the unicasts
+   * that have arrived since the fetch began, oldest first. */
+  struct neap_batch held_from_inbox, held_on_arrival;
   uint64_t last_call_id;
   uint64_t dropped; /* Requests and replies that were malformed, or exceeded a limit. */
   struct neap_rate_limit warning_limit;
@@ -151,7 +163,8 @@ static inline bool neap_msg_is_call(const struct neap_msg *m)
 
 /* Takes up the request `m`, which is borrowed. Returns a positive id that the caller must pass to
  * neap_channel_reply once, and stores the request's enum neap_correlator. Returns 0 if there is
- * nothing to do, because the request is for other members, malformed or has been refused. */
+ * nothing to do, because the request is for other members, malformed or has been refused. It also
+ * does so during a fetch. The request then comes out of its inbox again if it is to run. */
 NEAP_EXPORT int neap_channel_accept(
   struct neap_channel *channel, const struct neap_msg *m, int *correlator);
 

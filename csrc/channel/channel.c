@@ -287,6 +287,7 @@ struct neap_channel *neap_channel_open(struct neap_world *world, const struct ne
   channel->reopen = (struct neap_timer){.world = world, .fire = reopen};
   neap_link_init(&channel->calls.pending);
   neap_serve_init(channel);
+  neap_pause_init(channel);
   neap_names_init(channel);
   snprintf(channel->name, sizeof channel->name, "%s", name);
   snprintf(channel->cluster, sizeof channel->cluster, "%s", cluster);

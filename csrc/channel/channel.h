@@ -37,6 +37,7 @@
 
 #include "channel/activity.h"
 #include "channel/call.h"
+#include "channel/pause.h"
 #include "channel/samples.h"
 #include "config/layout.h"
 #include "config/reconfig.h"
@@ -69,6 +70,8 @@ struct neap_inbox {
   uint64_t highest_replied;  /* Highest id of the sender's calls that has got a reply; 0 if none. */
   uint64_t highest_repeated; /* Highest seqno that a state transfer has delivered again. */
   bool is_interrupted;       /* The time slice expired while the application was taking messages. */
+  bool is_awaited;           /* A pause waits until the multicasts that were taken are finished. */
+  bool is_all_held;          /* It holds back every message in the list. */
 };
 
 /* An entry of the application's delivery queue. It has exactly one of `event`, `inbox`, `call` and
@@ -107,7 +110,9 @@ enum neap_fetch_phase {
 struct neap_state_fetch {
   uint32_t request_id; /* Of the current or last fetch. */
   enum neap_fetch_phase phase;
-  bool has_begun; /* A state_begin event has not been followed by state_aborted. */
+  bool has_begun;             /* A state_begin event has not been followed by state_aborted. */
+  bool is_loading;            /* The application has answered that event. */
+  struct neap_digest *digest; /* Owned, or NULL; that of the last state_begin event. */
   char waiting_for[NEAP_EVENT_TEXT]; /* The reason of the last state_waiting event. */
   struct neap_timer timer;
 };
@@ -116,6 +121,7 @@ struct neap_state_fetch {
 struct neap_state_provide {
   uint32_t request_id;
   bool is_active;
+  bool at_view;                      /* From the state_request event. */
   uint64_t written, consumed, limit; /* In bytes, from the start of the state. */
   uint64_t window;                   /* 0 until the first state_credit event. */
 };
@@ -180,6 +186,7 @@ struct neap_channel {
   struct neap_calls calls;
   struct neap_state_fetch fetch;
   struct neap_state_provide provide;
+  struct neap_pause pause;
 
   uint32_t last_request_id;
   uint64_t sent, confirmed;       /* Messages, and how many of them flush_sent has confirmed. */
@@ -362,6 +369,9 @@ NEAP_EXPORT void neap_channel_free_event(struct neap_event *event);
 NEAP_EXPORT struct neap_inbox *neap_channel_next_inbox(
   struct neap_channel *channel, uint32_t *slot);
 
+/* Returns the message that the application can take next (borrowed), or NULL if there is none. */
+const struct neap_msg *neap_inbox_peek(struct neap_channel *channel, struct neap_inbox *inbox);
+
 /* Removes and returns the oldest deliverable message. The caller frees it after processing it,
  * which tells the layers that the application has finished with it. First drops the unreliable
  * messages that have delayed reliable ones for too long.
@@ -412,9 +422,9 @@ NEAP_EXPORT int neap_channel_order_view(
  * may also follow state_read_end. A state_stop event in either direction cancels the transfer.
  * A rejoin or closed event ends the transfers in both directions.
  *
- * Before either member answers state_begin or state_request, it sends state_waiting to wait for the
- * services that are running. If calls.awaited_count is then not 0, a state_waiting event follows
- * once it is.
+ * Before the requester answers state_begin, it sends state_waiting to wait for the services that
+ * are running. If calls.awaited_count is then not 0, a state_waiting event follows once it is.
+ * New calls wait until the fetch has ended; see serve.c.
  *
  * With consensus, these events write and install snapshots. A fetch then begins unasked. */
 
@@ -452,9 +462,9 @@ struct neap_state_args {
 
 /* Sends one of the replies listed above down the stack; `kind` is its event kind.
  *
- * state_read_begin and state_read_end carry a digest of the messages processed so far, which is
- * taken during this call. After sending state_read_begin, the application must therefore start
- * reading its state before it processes another message.
+ * state_read_begin fails with NEAP_WOULD_BLOCK while handlers or services are running; repeat it
+ * after the next state_waiting event. Once it has succeeded, the application gets no multicasts
+ * until state_read_end or the end of the transfer; see pause.c.
  *
  * Returns 0, NEAP_CLOSED if the transfer has ended, or NEAP_REFUSED for any other `kind`. */
 NEAP_EXPORT int neap_channel_send_state(

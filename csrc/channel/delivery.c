@@ -294,9 +294,11 @@ void neap_delivery_update_space(struct neap_channel *channel)
   /* With virtual synchrony (a view with a transitional set), each view change needs a flush, whose
    * messages arrive behind their senders' multicasts. If a full queue refused those multicasts, a
    * slow application would hold up the view change for the whole group. The capacity is therefore
-   * rx_limit per member, so that every sender's window fits. */
+   * rx_limit per member, so that every sender's window fits. The same holds during a pause, which
+   * ends only if the acks for the chunks of state can arrive. */
   const struct neap_view *view = channel->stack->view;
-  channel->rx_capacity = channel->rx_limit * (view && view->transitional ? view->count : 1);
+  bool is_per_member = view && (view->transitional || channel->pause.scope);
+  channel->rx_capacity = channel->rx_limit * (is_per_member ? view->count : 1);
   update_space(channel);
 }
 
@@ -340,13 +342,30 @@ static bool bypass_inbox(struct neap_channel *channel, struct neap_msg *m)
   return true;
 }
 
-void neap_delivery_add_batch(struct neap_stack_owner *owner, struct neap_batch *batch)
+/* Accounts for a message that has been linked into `inbox`. */
+static inline void count_message(
+  struct neap_channel *channel, struct neap_inbox *inbox, struct neap_msg *m)
 {
-  struct neap_channel *channel = CHANNEL_OF(owner);
+  inbox->count++;
+  if (inbox->is_all_held && neap_pause_exempts(inbox, m)) inbox->is_all_held = false;
+  if (is_unreliable(m)) {
+    channel->rx_unreliable += m->len + MSG_OVERHEAD;
+    m->queued_at_ms = now_ms(channel);
+    /* A JGroups sender may have spent flow control credits on the message. Count it as processed
+     * now, so that the credits do not wait for the application. */
+    neap_byte_counter_detach(m);
+  } else {
+    inbox->bytes += m->len + MSG_OVERHEAD;
+  }
+  channel->rx_bytes += m->len + MSG_OVERHEAD;
+}
+
+/* Takes ownership of a batch from one sender, and adds it to that sender's inbox. */
+static void add_batch(struct neap_channel *channel, struct neap_batch *batch)
+{
   struct neap_inbox *inbox = NULL;
   uint32_t count = 0;
   struct neap_msg *m;
-  if (NEAP_BUFFERED(channel->stack)) channel->world->observer->delivered(batch);
   while ((m = neap_batch_pop(batch))) {
     if (m->marks & NEAP_INTERNAL || m->flags & NEAP_FROM_OPTIONAL) {
       neap_msg_free(m); /* A protocol message that no layer consumed. */
@@ -369,6 +388,10 @@ void neap_delivery_add_batch(struct neap_stack_owner *owner, struct neap_batch *
       count = 0;
       if (bypass_inbox(channel, m)) continue;
     }
+    if (neap_msg_is_call(m) && neap_serve_on_arrival(channel, m)) {
+      neap_msg_free(m);
+      continue;
+    }
     if (!neap_msg_is_reliable(m) && channel->rx_bytes > channel->rx_limit) {
       channel->rx_dropped++;
       neap_msg_free(m);
@@ -380,20 +403,37 @@ void neap_delivery_add_batch(struct neap_stack_owner *owner, struct neap_batch *
     else
       inbox->first = m;
     inbox->last = m;
-    inbox->count++;
-    if (is_unreliable(m)) {
-      channel->rx_unreliable += m->len + MSG_OVERHEAD;
-      m->queued_at_ms = now_ms(channel);
-      /* A JGroups sender may have spent flow control credits on the message. Count it as processed
-       * now, so that the credits do not wait for the application. */
-      neap_byte_counter_detach(m);
-    } else {
-      inbox->bytes += m->len + MSG_OVERHEAD;
-    }
-    channel->rx_bytes += m->len + MSG_OVERHEAD;
+    count_message(channel, inbox, m);
     count++;
   }
   add_messages(channel, inbox, count);
+}
+
+void neap_delivery_add_batch(struct neap_stack_owner *owner, struct neap_batch *batch)
+{
+  struct neap_channel *channel = CHANNEL_OF(owner);
+  if (NEAP_BUFFERED(channel->stack)) channel->world->observer->delivered(batch);
+  add_batch(channel, batch);
+}
+
+void neap_delivery_add_request(struct neap_channel *channel, struct neap_msg *m)
+{
+  struct neap_batch batch = {0};
+  neap_batch_push(&batch, m);
+  add_batch(channel, &batch);
+}
+
+void neap_delivery_put_back(struct neap_channel *channel, struct neap_msg *m)
+{
+  struct neap_inbox *inbox = neap_delivery_inbox(channel, m->from);
+  m->next = inbox->first;
+  inbox->first = m;
+  if (!inbox->last) inbox->last = m;
+  count_message(channel, inbox, m);
+  inbox->deliverable++;
+  channel->deliverable++;
+  update_space(channel);
+  neap_delivery_interrupt(channel, inbox);
 }
 
 /* Removes the first message from the inbox and returns it. */
@@ -448,14 +488,29 @@ static void drop_overdue(struct neap_channel *channel, struct neap_inbox *inbox)
   if (is_deferred_due(channel)) mark_busy(channel);
 }
 
+void neap_delivery_interrupt(struct neap_channel *channel, struct neap_inbox *inbox)
+{
+  inbox->is_interrupted = channel->has_interrupted = true;
+  mark_busy(channel);
+}
+
+static inline bool can_take(const struct neap_channel *channel, struct neap_inbox *inbox)
+{
+  return inbox->deliverable && (!channel->pause.scope || neap_pause_select(channel, inbox));
+}
+
+const struct neap_msg *neap_inbox_peek(struct neap_channel *channel, struct neap_inbox *inbox)
+{
+  return !channel->suspended && can_take(channel, inbox) ? inbox->first : NULL;
+}
+
 struct neap_msg *neap_inbox_take_in_slice(struct neap_channel *channel, struct neap_inbox *inbox)
 {
   if (channel->suspended) return NULL;
   if (channel->rx_unreliable && delays_others(channel, inbox)) drop_overdue(channel, inbox);
-  if (!inbox->deliverable) return NULL;
+  if (!can_take(channel, inbox)) return NULL;
   if (neap_time_slice_admit(&channel->world->time_slice)) return take_deliverable(channel, inbox);
-  inbox->is_interrupted = channel->has_interrupted = true;
-  mark_busy(channel);
+  neap_delivery_interrupt(channel, inbox);
   return NULL;
 }
 

@@ -17,6 +17,15 @@ void neap_delivery_add_call(struct neap_channel *channel, struct neap_call *call
 /* Returns the inbox of `peer`, which it creates if necessary. */
 struct neap_inbox *neap_delivery_inbox(struct neap_channel *channel, struct neap_peer *peer);
 
+/* Appends the request `m`, which has waited for a state, to its inbox. Takes ownership of it. */
+void neap_delivery_add_request(struct neap_channel *channel, struct neap_msg *m);
+
+/* Returns a message that was taken from its inbox to the front of that. Takes ownership of it. */
+void neap_delivery_put_back(struct neap_channel *channel, struct neap_msg *m);
+
+/* Makes neap_channel_next return `inbox` before any entry of the queue. */
+void neap_delivery_interrupt(struct neap_channel *channel, struct neap_inbox *inbox);
+
 /* Frees what an entry of the queue owns. */
 void neap_delivery_release(struct neap_delivery *entry);
 

@@ -96,9 +96,26 @@ void neap_serve_on_skipped(struct neap_channel *channel, const struct neap_msg *
 /* Makes a state transfer wait for the services that are running now. */
 void neap_serve_await_running(struct neap_channel *channel);
 
-/* Returns `seqno`, or less, so that it precedes the multicasts of `peer` whose services run. */
-uint64_t neap_serve_finished_seqno(
-  struct neap_channel *channel, const struct neap_peer *peer, uint64_t seqno);
+/* Makes it wait for the running services of multicasts. Returns true if another member has called
+ * one of the awaited services. */
+bool neap_serve_await_multicasts(struct neap_channel *channel);
+
+/* Tells the stack for which service or message handler a state transfer waits. */
+void neap_serve_report_awaited(struct neap_channel *channel);
+
+/* Applies a fetch, if there is one, to a request that has arrived. Returns true if `m` must not go
+ * to its inbox, because a copy waits or it has been refused. `m` is borrowed. */
+bool neap_serve_on_arrival(struct neap_channel *channel, struct neap_msg *m);
+
+/* Disposes of the waiting multicast requests, because a state has been installed. `digest` lists
+ * the multicasts that it includes, and is NULL if it includes all that have been delivered. */
+void neap_serve_on_installed(struct neap_channel *channel, const struct neap_digest *digest);
+
+/* Answers the waiting requests, because the fetch has failed or has been cancelled. */
+void neap_serve_on_fetch_failed(struct neap_channel *channel);
+
+/* Lets the remaining requests run, because the multicasts that the fetch held back have arrived. */
+void neap_serve_release(struct neap_channel *channel);
 
 /* Discards all replies, because the stack has closed. Unanswered requests remain, because their
  * services can still change the state after a rejoin. */

@@ -4,9 +4,19 @@
  * member yet, because a member that joins or merges can be several views ahead of this one.
  *
  * Waiting replies and the application's unicasts to the caller take turns at the gate. A series of
- * unicasts would otherwise use all the space before the replies are retried. */
+ * unicasts would otherwise use all the space before the replies are retried.
+ *
+ * While this member fetches its state, requests wait outside the inboxes, so that they hold up
+ * neither other messages nor the transfer. Once the state is installed, the unicast requests follow
+ * the multicasts that the transfer has held back. A multicast request is dropped, because the state
+ * includes it or the transfer delivers it again.
+ *
+ * If the fetch fails, the unicast requests are refused. The multicast ones must still run, like
+ * other multicasts, or a member that keeps its old state would lack their updates. Their callers
+ * get an error instead of the results. */
 
 #include "base/alloc.h"
+#include "base/minmax.h"
 #include "base/seqno.h"
 #include "base/text.h"
 #include "channel/delivery.h"
@@ -22,6 +32,12 @@
 /* Limits on the unanswered requests of each service, and on the unsent replies. They
  * are guesses. The last is that of frag.max_message. */
 enum { MAX_UNANSWERED = 256, MAX_UNSENT = 4096, MAX_UNSENT_BYTES = 64 << 20 };
+
+/* Limits on the requests that wait for a state. The first is what one caller can have pending. Each
+ * request is admitted while the second, a guess, has not been reached. */
+enum { MAX_HELD = 1024, MAX_HELD_BYTES = 16 << 20 };
+
+#define FETCH_FAILED_REASON "the member has failed to fetch the state"
 
 /* Space for the class descriptors around the message of a Java exception. */
 enum { EXCEPTION_OVERHEAD = 256 };
@@ -265,6 +281,127 @@ void neap_serve_on_skipped(struct neap_channel *channel, const struct neap_msg *
     neap_text_slice("a transferred state already includes the request"));
 }
 
+static void refuse(
+  struct neap_channel *channel, const struct neap_msg *m, int code, const char *reason)
+{
+  struct request request;
+  if (!read_request(channel, m, &request)) return;
+  char text[NEAP_EVENT_TEXT];
+  snprintf(text, sizeof text, "a request, because %s", reason);
+  if (!request.reply.call_id) neap_calls_drop(channel, m->from, text);
+  send_error(channel, request, code, neap_text_slice(reason));
+}
+
+/* ---- Requests during a fetch ---- */
+
+static bool must_wait(const struct neap_channel *channel, const struct neap_msg *m)
+{
+  const struct neap_calls *calls = &channel->calls;
+  if (calls->hold != NEAP_HOLD_ALL && !(calls->hold == NEAP_HOLD_INSTALLED && m->to)) return false;
+  if (m->stack != channel->stack) return false;
+  if (neap_calls_header(m).correlator == NEAP_CORRELATOR_INSPECTION) return false;
+  /* Before it loads the state, the fetch waits for running handlers, which may be the caller. */
+  bool is_awaiting_handlers = calls->hold == NEAP_HOLD_ALL && !channel->fetch.is_loading &&
+                              (calls->awaited_count || channel->running_callbacks);
+  return !(m->from->self && is_awaiting_handlers);
+}
+
+/* Keeps a copy of the request `m`, or refuses it. The caller frees the original, which would
+ * otherwise occupy the window that the chunks of state need. */
+static void hold(struct neap_channel *channel, const struct neap_msg *m, bool is_from_inbox)
+{
+  struct neap_calls *calls = &channel->calls;
+  if (calls->held_from_inbox.count + calls->held_on_arrival.count >= MAX_HELD ||
+      (uint64_t)calls->held_from_inbox.bytes + calls->held_on_arrival.bytes >= MAX_HELD_BYTES) {
+    refuse(channel, m, NEAP_WOULD_BLOCK, "too many requests are waiting for the state");
+    return;
+  }
+  struct neap_batch copy = {0};
+  neap_batch_push(&copy, neap_msg_clone(m));
+  neap_msg_compact(copy.first);
+  if (is_from_inbox) neap_batch_append(&copy, &calls->held_from_inbox);
+  neap_batch_append(is_from_inbox ? &calls->held_from_inbox : &calls->held_on_arrival, &copy);
+}
+
+/* Answers the multicast request `m` with an error, and turns it into one that expects no reply. */
+static void withhold_result(struct neap_channel *channel, struct neap_msg *m)
+{
+  struct request request;
+  if (m->to || !neap_msg_is_call(m) || !neap_calls_header(m).id) return;
+  if (neap_calls_header(m).correlator == NEAP_CORRELATOR_INSPECTION) return;
+  if (!read_request(channel, m, &request)) return;
+  send_error(channel, request, NEAP_RESET, neap_text_slice(FETCH_FAILED_REASON));
+  m->present &= ~(uint64_t)NEAP_CALL_HEADERS;
+  neap_calls_put_header(m, &(struct neap_send){.correlator = request.reply.correlator}, false);
+  struct neap_inbox *inbox = neap_delivery_inbox(channel, m->from);
+  inbox->highest_repeated = neap_max(inbox->highest_repeated, request.seqno);
+}
+
+bool neap_serve_on_arrival(struct neap_channel *channel, struct neap_msg *m)
+{
+  if (channel->calls.hold == NEAP_HOLD_FAILED) withhold_result(channel, m);
+  /* A multicast keeps its place in the order of delivery, and waits only once it is taken. */
+  if (!m->to || !must_wait(channel, m)) return false;
+  hold(channel, m, false);
+  return true;
+}
+
+void neap_serve_on_installed(struct neap_channel *channel, const struct neap_digest *digest)
+{
+  struct neap_batch *held = &channel->calls.held_from_inbox;
+  if (channel->calls.hold != NEAP_HOLD_ALL) return; /* It was a snapshot. */
+  channel->calls.hold = NEAP_HOLD_INSTALLED;
+  for (uint32_t left = held->count; left; left--) {
+    struct neap_msg *m = neap_batch_pop(held);
+    if (m->to || !neap_msg_is_reliable(m)) {
+      neap_batch_push(held, m);
+      continue;
+    }
+    const struct neap_digest_entry *included = neap_digest_find(digest, m->from);
+    if (!included || !neap_seqno_after(m->seqno, included->delivered))
+      neap_serve_on_skipped(channel, m);
+    neap_msg_free(m);
+  }
+}
+
+static void release_list(struct neap_channel *channel, struct neap_batch *held,
+  void (*deliver)(struct neap_channel *, struct neap_msg *))
+{
+  for (struct neap_msg *m; (m = neap_batch_pop(held));) {
+    if (channel->calls.hold == NEAP_HOLD_FAILED && m->to) {
+      refuse(channel, m, NEAP_REFUSED, FETCH_FAILED_REASON);
+      neap_msg_free(m);
+    } else {
+      deliver(channel, m);
+    }
+  }
+}
+
+static void release_held(struct neap_channel *channel, enum neap_call_hold next)
+{
+  channel->calls.hold = (uint8_t)next;
+  release_list(channel, &channel->calls.held_from_inbox, neap_delivery_put_back);
+  release_list(channel, &channel->calls.held_on_arrival, neap_delivery_add_request);
+}
+
+void neap_serve_on_fetch_failed(struct neap_channel *channel)
+{
+  if (channel->calls.hold != NEAP_HOLD_ALL) return;
+  release_held(channel, NEAP_HOLD_FAILED);
+  for (uint32_t slot = 0; slot < channel->inboxes_capacity; slot++) {
+    const struct neap_inbox *inbox = channel->inboxes[slot];
+    for (struct neap_msg *m = inbox ? inbox->first : NULL; m; m = m->next)
+      withhold_result(channel, m);
+  }
+}
+
+void neap_serve_release(struct neap_channel *channel)
+{
+  release_held(channel, NEAP_HOLD_NONE);
+}
+
+/* ---- Running services ---- */
+
 static uint32_t count_running(struct neap_calls *calls, const char *service)
 {
   uint32_t count = 0;
@@ -284,16 +421,17 @@ int neap_channel_accept(struct neap_channel *channel, const struct neap_msg *m, 
 {
   struct neap_calls *calls = &channel->calls;
   struct request request;
+  if (must_wait(channel, m)) {
+    hold(channel, m, true);
+    return 0;
+  }
   if (!read_request(channel, m, &request)) return 0;
   /* The caller of a repeated request may have its answer already, and would not learn of a
    * rejection. The send windows limit the number of these. */
   bool is_repeated =
     request.seqno && request.seqno <= neap_delivery_inbox(channel, m->from)->highest_repeated;
   if (!is_repeated && count_running(calls, request.service) >= MAX_UNANSWERED) {
-    if (!request.reply.call_id)
-      neap_calls_drop(channel, m->from, "a request, because too many are in progress");
-    send_error(
-      channel, request, NEAP_WOULD_BLOCK, neap_text_slice("too many requests are in progress"));
+    refuse(channel, m, NEAP_WOULD_BLOCK, "too many requests are in progress");
     return 0;
   }
   request.id = (int)((neap_channel_new_request_id(channel) - 1) % INT_MAX) + 1;
@@ -306,41 +444,47 @@ int neap_channel_accept(struct neap_channel *channel, const struct neap_msg *m, 
   return request.id;
 }
 
-/* Tells the stack for which service a state transfer waits, and the application if none is left. */
-static void report_awaited(struct neap_channel *channel)
+void neap_serve_report_awaited(struct neap_channel *channel)
 {
   struct neap_event event = NEAP_EVENT(state_waiting);
+  char *reason = event.state_waiting.reason;
+  if (!channel->stack) return;
   if (channel->calls.awaited_count) {
     struct request *oldest = request_at(channel->calls.unanswered.next);
     while (!oldest->is_awaited) oldest = request_at(oldest->link.next);
-    snprintf(event.state_waiting.reason, sizeof event.state_waiting.reason,
-      "the service '%s' at %s has not finished", *oldest->service ? oldest->service : "(unnamed)",
-      channel->name);
-  } else if (channel->stack) {
-    neap_delivery_add_event(channel, &event);
+    snprintf(reason, NEAP_EVENT_TEXT, "the service '%s' at %s has not finished",
+      *oldest->service ? oldest->service : "(unnamed)", channel->name);
+  } else if (channel->pause.busy_senders) {
+    snprintf(reason, NEAP_EVENT_TEXT,
+      "the message handler at %s has not finished with the multicasts of %s", channel->name,
+      channel->pause.sender);
   }
-  if (channel->stack) neap_stack_event_down(channel->stack, &event);
+  neap_stack_event_down(channel->stack, &event);
+}
+
+static void await_request(struct neap_calls *calls, struct request *request)
+{
+  if (request->is_awaited || request->reply.correlator == NEAP_CORRELATOR_INSPECTION) return;
+  request->is_awaited = true;
+  calls->awaited_count++;
 }
 
 void neap_serve_await_running(struct neap_channel *channel)
 {
   struct neap_calls *calls = &channel->calls;
-  neap_list_each (struct request, request, &calls->unanswered) {
-    if (request->is_awaited || request->reply.correlator == NEAP_CORRELATOR_INSPECTION) continue;
-    request->is_awaited = true;
-    calls->awaited_count++;
-  }
-  if (calls->awaited_count) report_awaited(channel);
+  neap_list_each (struct request, request, &calls->unanswered) await_request(calls, request);
+  if (calls->awaited_count) neap_serve_report_awaited(channel);
 }
 
-uint64_t neap_serve_finished_seqno(
-  struct neap_channel *channel, const struct neap_peer *peer, uint64_t seqno)
+bool neap_serve_await_multicasts(struct neap_channel *channel)
 {
-  neap_list_each (const struct request, request, &channel->calls.unanswered) {
-    if (!request->seqno || !neap_addr_equal(&request->caller, &peer->addr)) continue;
-    if (!neap_seqno_after(request->seqno, seqno)) seqno = request->seqno - 1;
+  bool has_other_caller = false;
+  neap_list_each (struct request, request, &channel->calls.unanswered) {
+    if (request->seqno) await_request(&channel->calls, request);
+    if (request->is_awaited && !neap_addr_equal(&request->caller, &channel->stack->self->addr))
+      has_other_caller = true;
   }
-  return seqno;
+  return has_other_caller;
 }
 
 static void free_unanswered(struct neap_calls *calls, struct request *request)
@@ -359,7 +503,9 @@ int neap_channel_reply(
   struct request request = *stored;
   struct neap_slice bytes = {body, len < UINT32_MAX ? (uint32_t)len : UINT32_MAX};
   free_unanswered(&channel->calls, stored);
-  if (request.is_awaited) report_awaited(channel);
+  if (request.is_awaited) neap_serve_report_awaited(channel);
+  if (request.is_awaited && !channel->calls.awaited_count && channel->stack)
+    neap_delivery_add_event(channel, &NEAP_EVENT(state_waiting));
   await_before_pause(channel);
   if (request.is_orphan) return NEAP_CLOSED;
   if (code < 0) send_error(channel, request, code, bytes);
@@ -420,6 +566,9 @@ void neap_serve_clear(struct neap_channel *channel)
   while (calls->unsent_count) free_unsent(calls, request_at(calls->unsent.next));
   neap_list_each (struct request, request, &calls->unanswered) request->is_orphan = true;
   neap_timer_stop(&calls->retry_timer);
+  neap_batch_free(&calls->held_from_inbox);
+  neap_batch_free(&calls->held_on_arrival);
+  calls->hold = NEAP_HOLD_NONE;
 }
 
 void neap_serve_free(struct neap_channel *channel)

@@ -7,7 +7,6 @@
  * Invariant: the timer runs only while a fetch is in the phase NEAP_FETCH_RUNNING. */
 
 #include "base/minmax.h"
-#include "base/seqno.h"
 #include "channel/delivery.h"
 #include "channel/private.h"
 #include "core/guarantee.h"
@@ -21,18 +20,6 @@ enum { MAX_CHUNK_BYTES = 65536 };
 
 #define TIMEOUT_REASON "the state transfer timed out"
 
-/* ---- Digests ----
- *
- * Messages are still delivered while the provider reads its state, so two digests describe it. The
- * state certainly includes the messages that had been applied when reading began, and may include
- * any that had been passed to a callback when reading ended. For example, if seqno 5 is applied and
- * the callback for 6 is suspended, the bounds are 5 and 6.
- *
- * A request counts as applied when its service starts, so its sender may have purged it by the time
- * of a state_request. The provider therefore waits for the services that are running then. Later
- * requests are kept by the transfer's hold, and count like suspended callbacks. Delaying them
- * instead would block an earlier service that makes a call. */
-
 struct neap_digest *neap_channel_get_digest(struct neap_channel *channel, bool for_state)
 {
   struct neap_event query = NEAP_EVENT(get_digest);
@@ -41,40 +28,6 @@ struct neap_digest *neap_channel_get_digest(struct neap_channel *channel, bool f
     return query.get_digest.digest;
   neap_event_release(&query);
   return NULL;
-}
-
-/* Returns the highest seqno of the multicasts from `peer` that the application has taken from the
- * delivery queue, or 0 if none. The application may still be processing that message. */
-static uint64_t highest_taken(const struct neap_channel *channel, const struct neap_peer *peer)
-{
-  const struct neap_inbox *inbox =
-    peer->slot < channel->inboxes_capacity ? channel->inboxes[peer->slot] : NULL;
-  return inbox ? inbox->highest_taken : 0;
-}
-
-/* `applied` is a digest of the multicasts that the application has finished processing, or NULL.
- * Raises its seqnos in place to cover the multicasts still being processed, and returns it. */
-static struct neap_digest *include_taken(
-  const struct neap_channel *channel, struct neap_digest *applied)
-{
-  for (uint32_t i = 0; applied && i < applied->count; i++) {
-    struct neap_digest_entry *entry = &applied->entries[i];
-    uint64_t seqno = highest_taken(channel, entry->peer);
-    if (neap_seqno_after(seqno, entry->delivered)) entry->delivered = seqno;
-    if (neap_seqno_after(entry->delivered, entry->received)) entry->received = entry->delivered;
-  }
-  return applied;
-}
-
-/* Returns a digest of the multicasts whose callbacks and services have finished, or NULL. */
-static struct neap_digest *start_digest(struct neap_channel *channel)
-{
-  struct neap_digest *digest = neap_channel_get_digest(channel, true);
-  for (uint32_t i = 0; digest && i < digest->count; i++) {
-    struct neap_digest_entry *entry = &digest->entries[i];
-    entry->delivered = neap_serve_finished_seqno(channel, entry->peer, entry->delivered);
-  }
-  return digest;
 }
 
 /* ---- Requester ---- */
@@ -86,9 +39,16 @@ static bool is_fetching(const struct neap_channel *channel, uint32_t request_id)
          (fetch->phase == NEAP_FETCH_RUNNING || fetch->phase == NEAP_FETCH_COMPLETE);
 }
 
+static void set_fetch_digest(struct neap_channel *channel, struct neap_digest *digest)
+{
+  neap_digest_unref(channel->fetch.digest);
+  channel->fetch.digest = neap_digest_ref(digest);
+}
+
 static void set_fetch_phase(struct neap_channel *channel, enum neap_fetch_phase phase)
 {
   channel->fetch.phase = phase;
+  if (phase == NEAP_FETCH_IDLE) set_fetch_digest(channel, NULL);
   neap_timer_stop(&channel->fetch.timer);
 }
 
@@ -140,7 +100,8 @@ int64_t neap_channel_get_state(
 
   fetch->request_id = neap_channel_new_request_id(channel);
   fetch->phase = NEAP_FETCH_RUNNING;
-  fetch->has_begun = false;
+  fetch->has_begun = fetch->is_loading = false;
+  channel->calls.hold = NEAP_HOLD_ALL;
   fetch->waiting_for[0] = 0;
   fetch->timer = (struct neap_timer){.world = world, .fire = on_fetch_timeout};
   if (timeout && timeout < UINT64_MAX - world->now)
@@ -159,10 +120,17 @@ static bool on_fetch_event(struct neap_channel *channel, const struct neap_event
     channel->fetch.phase = NEAP_FETCH_RUNNING;
   }
   if (!is_fetching(channel, (uint32_t)neap_event_key(event))) return false;
-  if (event->kind == NEAP_EVENT_STATE_BEGIN) channel->fetch.has_begun = true;
-  if (event->kind == NEAP_EVENT_STATE_ABORTED) channel->fetch.has_begun = false;
+  if (event->kind == NEAP_EVENT_STATE_BEGIN) {
+    channel->fetch.has_begun = true;
+    set_fetch_digest(channel, event->state_begin.digest);
+  }
+  if (event->kind == NEAP_EVENT_STATE_ABORTED)
+    channel->fetch.has_begun = channel->fetch.is_loading = false;
   if (event->kind == NEAP_EVENT_STATE_END) set_fetch_phase(channel, NEAP_FETCH_COMPLETE);
-  if (event->kind == NEAP_EVENT_STATE_FAILED) set_fetch_phase(channel, NEAP_FETCH_FAILED);
+  if (event->kind == NEAP_EVENT_STATE_FAILED) {
+    set_fetch_phase(channel, NEAP_FETCH_FAILED);
+    neap_serve_on_fetch_failed(channel);
+  }
   return true;
 }
 
@@ -178,10 +146,19 @@ static bool is_providing(const struct neap_channel *channel, uint32_t request_id
   return channel->provide.is_active && channel->provide.request_id == request_id;
 }
 
+static void stop_providing(struct neap_channel *channel)
+{
+  channel->provide.is_active = false;
+  neap_pause_end(channel);
+}
+
 static void on_request(struct neap_channel *channel, const struct neap_state_request_event *event)
 {
-  channel->provide = (struct neap_state_provide){
-    .request_id = event->request_id, .is_active = true, .limit = event->max_bytes};
+  stop_providing(channel);
+  channel->provide = (struct neap_state_provide){.request_id = event->request_id,
+    .is_active = true,
+    .at_view = event->at_view,
+    .limit = event->max_bytes};
 }
 
 static void on_credit(struct neap_state_provide *provide, uint64_t limit)
@@ -230,6 +207,14 @@ bool neap_state_on_event(struct neap_channel *channel, const struct neap_event *
   case NEAP_EVENT_STATE_WAITING:
     memcpy(channel->fetch.waiting_for, event->state_waiting.reason, NEAP_EVENT_TEXT);
     return false;
+  case NEAP_EVENT_STATE_RELEASED:
+    if (event->state_released.request_id == channel->fetch.request_id) neap_serve_release(channel);
+    return false;
+  case NEAP_EVENT_DRAIN: /* The application may refuse the transfer from here on. */
+    if (event->drain.peer)
+      on_request(
+        channel, &(struct neap_state_request_event){.request_id = event->drain.request_id});
+    return true;
   case NEAP_EVENT_STATE_REQUEST:
     on_request(channel, &event->state_request);
     return true;
@@ -238,7 +223,7 @@ bool neap_state_on_event(struct neap_channel *channel, const struct neap_event *
       on_credit(&channel->provide, event->state_credit.max_bytes);
     return true;
   case NEAP_EVENT_STATE_STOP:
-    if (is_providing(channel, event->state_stop.request_id)) channel->provide.is_active = false;
+    if (is_providing(channel, event->state_stop.request_id)) stop_providing(channel);
     return true;
   default:
     return true;
@@ -249,28 +234,45 @@ void neap_state_clear(struct neap_channel *channel)
 {
   set_fetch_phase(channel, NEAP_FETCH_IDLE);
   channel->provide.is_active = false;
+  neap_timer_stop(&channel->pause.timer);
+  neap_pause_init(channel);
 }
 
 /* Sends the requester's reply `event` if its fetch is still in progress. */
 static int reply_as_requester(struct neap_channel *channel, struct neap_event *event)
 {
   if (!is_fetching(channel, (uint32_t)neap_event_key(event))) return NEAP_CLOSED;
+  if (event->kind == NEAP_EVENT_STATE_CONSUMED)
+    channel->fetch.is_loading = channel->fetch.has_begun;
+  if (event->kind == NEAP_EVENT_STATE_CANCEL) neap_serve_on_fetch_failed(channel);
+  if (event->kind == NEAP_EVENT_STATE_INSTALLED)
+    neap_serve_on_installed(channel, channel->fetch.digest);
   if (event->kind == NEAP_EVENT_STATE_CANCEL || event->kind == NEAP_EVENT_STATE_INSTALLED)
     set_fetch_phase(channel, NEAP_FETCH_IDLE);
   neap_stack_event_down(channel->stack, event);
   return 0;
 }
 
-/* Sends the provider's reply `event` if its transfer is still in progress, or else releases it. */
+/* Sends the provider's reply `event` if its transfer is still in progress. */
 static int reply_as_provider(struct neap_channel *channel, struct neap_event *event)
 {
-  if (!is_providing(channel, (uint32_t)neap_event_key(event))) {
-    neap_event_release(event);
-    return NEAP_CLOSED;
-  }
-  if (event->kind == NEAP_EVENT_STATE_WRITE || event->kind == NEAP_EVENT_STATE_STOP)
-    channel->provide.is_active = false;
+  if (!is_providing(channel, (uint32_t)neap_event_key(event))) return NEAP_CLOSED;
   neap_stack_event_down(channel->stack, event);
+  if (event->kind == NEAP_EVENT_STATE_READ_END)
+    neap_pause_end(channel);
+  else
+    stop_providing(channel);
+  return 0;
+}
+
+static int begin_reading(struct neap_channel *channel, uint32_t request_id)
+{
+  if (!is_providing(channel, request_id)) return NEAP_CLOSED;
+  /* A consensus layer itself delivers no entries while a snapshot is read. */
+  if (!channel->has_consensus && !neap_pause_try(channel)) return NEAP_WOULD_BLOCK;
+  struct neap_digest *digest = neap_channel_get_digest(channel, true);
+  neap_stack_event_down(
+    channel->stack, &NEAP_EVENT(state_read_begin, .request_id = request_id, .digest = digest));
   return 0;
 }
 
@@ -292,12 +294,9 @@ int neap_channel_send_state(
   case NEAP_EVENT_STATE_INSTALLED:
     return reply_as_requester(channel, &NEAP_EVENT(state_installed, .request_id = id));
   case NEAP_EVENT_STATE_READ_BEGIN:
-    return reply_as_provider(
-      channel, &NEAP_EVENT(state_read_begin, .request_id = id, .digest = start_digest(channel)));
+    return begin_reading(channel, id);
   case NEAP_EVENT_STATE_READ_END:
-    return reply_as_provider(
-      channel, &NEAP_EVENT(state_read_end, .request_id = id,
-                 .digest = include_taken(channel, neap_channel_get_digest(channel, false))));
+    return reply_as_provider(channel, &NEAP_EVENT(state_read_end, .request_id = id));
   case NEAP_EVENT_STATE_WRITE:
     return reply_as_provider(channel, &NEAP_EVENT(state_write, .request_id = id));
   case NEAP_EVENT_STATE_STOP:

@@ -2,7 +2,7 @@
 --
 -- Each message increments the counter of its sender. Increments are not idempotent, so a lost or
 -- duplicated message makes the replicas differ. The state also holds the last applied seqno of
--- each sender, which is used to skip replayed messages.
+-- each sender, which reveals a duplicate.
 --
 --     local c = counters.new { seed = 3, names = { "ann", "bob" } }
 --     c:start_sender("ann", 100, "2ms")
@@ -57,16 +57,12 @@ function Counters:problem(text, ...)
   self.problems[#self.problems + 1] = text:format(...)
 end
 
---- Increments the sender's counter at member `name`. Skips a message that is delivered again after
---- a state transfer (msg.replayed) if the state already includes it. Records a failure for any
---- other duplicate.
+--- Increments the sender's counter at member `name`. Records a failure for a duplicate.
 function Counters:apply(name, msg)
   local entry = self.states[name][msg.from] or { n = 0, last = 0 }
   self.states[name][msg.from] = entry
-  if msg.replayed then
-    self.replayed = self.replayed + 1
-    if msg.seqno <= entry.last then return end
-  elseif msg.seqno <= entry.last then
+  if msg.replayed then self.replayed = self.replayed + 1 end
+  if msg.seqno <= entry.last then
     self:problem("%s: message from %s has seqno %d after %d", name, msg.from, msg.seqno, entry.last)
   end
   entry.n, entry.last = entry.n + 1, msg.seqno
@@ -74,7 +70,7 @@ end
 
 --- Provides the counters of member `name`, followed by padding, as the state for a transfer.
 --- Normally returns the state as a string. With options.write_delay, writes it to `out` in pieces
---- and sleeps between them, so that messages are delivered during the transfer.
+--- and sleeps between them, so that messages arrive during the transfer.
 function Counters:provide_state(name, out)
   local options = self.options
   local filler = ("."):rep(options.filler or 0)

@@ -61,9 +61,7 @@ for _, mode in ipairs { "applied", "barrier" } do
       local ok, bytes, count, replayed = transfer(mode)
       assert.is_true(ok)
       assert.equal(#CHUNK * CHUNKS + 20, bytes)
-      -- Installing the state overwrites bob's count, so the messages that the state does not
-      -- include are delivered to bob again. Those are counted separately, in `replayed`.
-      assert.equal(count.ann, count.bob + replayed)
+      assert.same({ count.ann, 0 }, { count.bob, replayed })
     end)
   end)
 end

@@ -48,6 +48,7 @@ struct check_state {
   /* Owned digests of the state now being fetched. They replace start_digest and end_digest when the
    * application has installed that state. */
   struct neap_digest *next_start, *next_end;
+  struct neap_digest *provided; /* Owned digest of the state that this member last read. */
   struct neap_checker checker;
 };
 
@@ -170,7 +171,7 @@ static void check_digest(struct check_state *c, const struct neap_digest *digest
     const struct peer *p = neap_peer_state_find(&c->layer, entry->peer);
     if (p && !is_start && p->applied_last_turn > entry->delivered)
       neap_checker_violation(&c->layer,
-        "state includes %s's multicast #%llu, but the digest sent after the state stops at #%llu",
+        "state includes %s's multicast #%llu, but its digest stops at #%llu",
         neap_peer_text(entry->peer, name), (unsigned long long)p->applied_last_turn,
         (unsigned long long)entry->delivered);
     for (const struct pending *b = p && is_start ? p->pending : NULL; b; b = b->next)
@@ -185,8 +186,8 @@ static void check_digest(struct check_state *c, const struct neap_digest *digest
 static void on_read(struct check_state *c, const struct neap_event *event, bool is_start)
 {
   if (!c->providing_at_view || neap_event_key(event) != c->request_id) {
-    check_digest(
-      c, is_start ? event->state_read_begin.digest : event->state_read_end.digest, is_start);
+    if (is_start) replace(&c->provided, event->state_read_begin.digest);
+    check_digest(c, c->provided, is_start);
     return;
   }
   c->states_sent++;
@@ -266,6 +267,7 @@ static void check_state_close(struct neap_layer *layer)
   neap_digest_unref(c->end_digest);
   neap_digest_unref(c->next_start);
   neap_digest_unref(c->next_end);
+  neap_digest_unref(c->provided);
   neap_checker_close(&c->checker);
 }
 

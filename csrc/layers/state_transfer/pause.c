@@ -1,4 +1,5 @@
-/* Pauses delivery at a view boundary, on a stack with virtual synchrony.
+/* Pauses delivery at a view boundary, on a stack with virtual synchrony. On any stack, also defers
+ * the multicasts that arrive while the provider reads its state.
  *
  * During a pause, reliable multicasts, views and the events that depend on their order are deferred
  * in one queue. The member still takes part in flushes, so a pause does not delay the views of

@@ -21,6 +21,10 @@
  * the seqnos that it confirms in acks and stability votes. In AWAIT_APP the digest is not known
  * yet, so the hold freezes those seqnos. In READING they may advance up to the start digest.
  *
+ * AWAIT_APP lasts until the application's running handlers have returned (channel/pause.c). The
+ * hold then follows its progress, so that a slow handler does not block the other senders. Like
+ * DRAINING and AWAIT_DRAINED, the step fails after drain_timeout without progress.
+ *
  * If the hold is not renewed for hold_timeout, the requester is told to restart. A requester that
  * consumes no chunk for stall_timeout is aborted if others are waiting, or if it prolongs a pause.
  *
@@ -57,6 +61,17 @@ static void record_progress(struct provider *p)
   p->requester_has_stalled = p->stalled_sent = false;
 }
 
+/* True while the application waits for its handlers before it reads its state. */
+static bool awaits_handlers(const struct provider *p)
+{
+  return p->step == PROVIDE_AWAIT_APP && *p->waiting_for;
+}
+
+static void restart_drain_timeout(struct provider *p)
+{
+  p->drain_deadline = neap_now(p->layer) + p->shared->params.drain_timeout;
+}
+
 /* Returns the latest progress of what is ahead of the messages to or from the requester. */
 static uint64_t backlog_progress_at(struct neap_layer *layer, struct neap_timer *timer)
 {
@@ -80,6 +95,15 @@ void state_provide_renew_hold(struct provider *p)
 {
   neap_progress_timer_start(&p->hold_timer, p->shared->params.hold_timeout);
   set_hold(p, NULL);
+}
+
+/* Takes a hold at the current seqnos, which replaces the transfer's earlier one. */
+static void take_hold(struct provider *p)
+{
+  uint64_t earlier_id = p->hold_id;
+  p->hold_id = STATE_FIRST_PROVIDER_HOLD + p->holds_taken++;
+  state_provide_renew_hold(p);
+  if (earlier_id) neap_event_down(p->layer, &NEAP_EVENT(release, .hold_id = earlier_id));
 }
 
 static void release_hold(struct provider *p)
@@ -155,6 +179,10 @@ void state_provide_refuse(struct provider *p, int code, const char *reason)
 static uint64_t hold_progress_at(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct provider *p = ((struct state_transfer *)layer)->provider;
+  if (awaits_handlers(p)) {
+    set_hold(p, NULL);
+    return neap_now(layer);
+  }
   /* Without the extension, the requester is sent nothing until the state is complete. */
   if (p->step < (peer_can(p->current.peer, USE_EXTENSION) ? PROVIDE_READING : PROVIDE_ENDED))
     return 0;
@@ -166,10 +194,7 @@ static void on_hold_timeout(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct provider *p = ((struct state_transfer *)layer)->provider;
   p->shared->metrics.hold_timeouts++;
-  if (*p->waiting_for) /* Another attempt would wait for the same service. */
-    state_provide_refuse(p, NEAP_TIMEOUT, p->waiting_for);
-  else
-    state_provide_refuse(p, NEAP_RESET, "the state provider's hold_timeout expired");
+  state_provide_refuse(p, NEAP_RESET, "the state provider's hold_timeout expired");
   state_update(p->shared);
 }
 
@@ -189,8 +214,7 @@ static void ask_application(struct provider *p, bool at_view)
 /* Mode applied: the point is wherever the application starts to read, and a digest describes it. */
 static void reach_point_applied(struct provider *p)
 {
-  p->hold_id = STATE_FIRST_PROVIDER_HOLD + p->holds_taken++;
-  state_provide_renew_hold(p);
+  take_hold(p);
   ask_application(p, false);
 }
 
@@ -229,8 +253,6 @@ void state_provide_on_barrier(struct provider *p, int code)
   if (p->step != PROVIDE_CLOSING && !(p->step == PROVIDE_AWAIT_APP && code < 0)) return;
   if (code >= 0)
     reach_point_applied(p);
-  else if (*p->waiting_for)
-    state_provide_refuse(p, code, p->waiting_for);
   else
     state_provide_refuse(p, code,
       code == NEAP_REFUSED ? "the state provider's barrier layer is missing or already closed"
@@ -267,49 +289,26 @@ static bool record_point(struct provider *p, struct neap_digest *digest)
     state_provide_refuse(p, NEAP_RESET, VIEW_REASON);
     return false;
   }
-  state_advance_digest(p->shared, digest, true);
+  state_advance_digest(p->shared, digest);
   set_hold(p, digest);
   p->provided_digest = neap_digest_ref(digest);
   return true;
 }
 
-/* Builds the end digest, an upper bound on the multicasts that the state may include. `seen` is the
- * digest taken after the application finished reading its state. A sender that left during the read
- * is missing from `seen`, so its bound is unknown and is set to INT64_MAX. */
-static void record_end_digest(struct provider *p, const struct neap_digest *seen)
-{
-  struct neap_digest *start_digest = p->provided_digest;
-  struct neap_digest *end_digest = neap_digest_new(start_digest->count + seen->count);
-  for (uint32_t i = 0; i < seen->count; i++) neap_digest_add(end_digest, seen->entries[i]);
-  for (uint32_t i = 0; i < start_digest->count; i++) {
-    struct neap_digest_entry entry = start_digest->entries[i];
-    if (neap_digest_find(seen, entry.peer)) continue;
-    entry.delivered = entry.received = INT64_MAX;
-    neap_digest_add(end_digest, entry);
-  }
-  state_advance_digest(p->shared, end_digest, false);
-  neap_digest_unref(start_digest);
-  p->provided_digest = end_digest;
-}
-
 /* ---- Catching up ---- */
 
-static bool is_view_in_transit(const struct provider *p)
-{
-  struct neap_event query = NEAP_EVENT(get_digest);
-  bool has_digest = neap_ask_down(p->layer, &query) && query.get_digest.digest;
-  bool is_in_transit = has_digest && is_of_other_view(p, query.get_digest.digest);
-  neap_event_release(&query);
-  return is_in_transit;
-}
-
 /* Counts the deliveries for which PROVIDE_DRAINING waits: the unprocessed multicasts that a digest
- * would count as processed, and a view that has reached only some of the layers. */
+ * would count as processed, those that a state from a JGroups member may include, and a view that
+ * has reached only some of the layers. */
 static uint64_t count_undrained(const struct provider *p)
 {
   if (p->current.mode == STATE_FLUSH) return 0;
   uint64_t deliveries = p->shared->unprocessed + p->layer->stack->abandoned_receipts;
-  if (is_view_in_transit(p)) deliveries++;
+  struct neap_event query = NEAP_EVENT(get_digest);
+  const struct neap_digest *digest =
+    neap_ask_down(p->layer, &query) ? query.get_digest.digest : NULL;
+  if (digest) deliveries += state_count_in_doubt(p->shared, digest) + is_of_other_view(p, digest);
+  neap_event_release(&query);
   return deliveries;
 }
 
@@ -327,10 +326,11 @@ static void catch_up(struct provider *p)
   } else if (p->must_drain) {
     p->step = PROVIDE_AWAIT_DRAINED;
     p->barrier_id = ++p->shared->last_barrier_id;
-    state_notify(p->shared, NEAP_EVENT(drain, .barrier_id = p->barrier_id));
+    restart_drain_timeout(p);
+    state_notify(p->shared, NEAP_EVENT(drain, .barrier_id = p->barrier_id,
+                              .peer = neap_peer_ref(p->current.peer), .request_id = p->provide_id));
   } else if (undrained) {
-    if (p->step != PROVIDE_DRAINING || undrained < p->undrained)
-      p->drain_deadline = neap_now(p->layer) + p->shared->params.drain_timeout;
+    if (p->step != PROVIDE_DRAINING || undrained < p->undrained) restart_drain_timeout(p);
     p->undrained = undrained;
     p->step = PROVIDE_DRAINING;
     neap_timer_start(p->layer, &p->drain_timer, DRAIN_POLL_INTERVAL);
@@ -498,7 +498,7 @@ static bool has_unacked_chunks(const struct provider *p)
 }
 
 /* Starts or stops the timer that aborts an outgoing state transfer after stall_timeout. The timer
- * runs only while chunks are unacknowledged and another requester is waiting. */
+ * runs only while chunks are unacknowledged, and another requester or a pause is waiting. */
 void state_update_stall_timer(struct provider *p)
 {
   if (!has_unacked_chunks(p) || (next_request(p) == p->queued && !p->shared->pause.paused))
@@ -524,6 +524,8 @@ void state_provide_on_waiting(struct provider *p, const char *reason)
   if (p->step != PROVIDE_AWAIT_APP) return;
   snprintf(p->waiting_for, sizeof p->waiting_for, "%s", reason);
   record_progress(p);
+  restart_drain_timeout(p);
+  reopen_barrier(p); /* It may hold a multicast without which the wait cannot end. */
   if (p->current.mode != STATE_FLUSH) state_provide_renew_hold(p);
   if (!peer_can(p->current.peer, USE_EXTENSION)) return;
   struct neap_msg *m = state_msg_new(p->shared, p->current.peer,
@@ -557,10 +559,27 @@ static uint64_t read_catch_up_mark(struct provider *p)
 static bool is_catching_up(struct provider *p)
 {
   if (p->step == PROVIDE_AWAIT_VIEW) return is_receiving_view(p);
-  if (p->step != PROVIDE_AWAIT_DRAINED) return p->step == PROVIDE_DRAINING; /* Has its own limit. */
-  uint64_t before = p->catch_up_mark;
-  p->catch_up_mark = read_catch_up_mark(p);
-  return p->catch_up_mark != before;
+  return p->step == PROVIDE_DRAINING || p->step == PROVIDE_AWAIT_DRAINED || awaits_handlers(p);
+}
+
+/* Refuses the request if the application's handlers have made no progress for drain_timeout. */
+static void check_handlers(struct provider *p)
+{
+  if (p->step == PROVIDE_AWAIT_DRAINED) {
+    uint64_t before = p->catch_up_mark;
+    p->catch_up_mark = read_catch_up_mark(p);
+    if (p->catch_up_mark != before) restart_drain_timeout(p);
+  } else if (!awaits_handlers(p)) {
+    return;
+  }
+  if (neap_now(p->layer) < p->drain_deadline) {
+    if (p->hold_id) take_hold(p);
+    return;
+  }
+  state_provide_refuse(p, NEAP_TIMEOUT,
+    awaits_handlers(p) ? p->waiting_for
+                       : "the state provider's message or view handler has not returned");
+  state_update(p->shared);
 }
 
 /* Tells the current requester if this member is catching up, flushing or causing a stall. */
@@ -584,6 +603,7 @@ static void notify_requester(struct provider *p)
 static void on_notice_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct provider *p = ((struct state_transfer *)layer)->provider;
+  check_handlers(p);
   if (p->step && p->step < PROVIDE_ENDED) notify_requester(p);
   for (const struct request *r = p->queue; r < p->queue + p->queued; r++) {
     struct neap_state_ext_hdr hdr = {.type = NEAP_STATE_QUEUED, .number = r->number};
@@ -600,9 +620,12 @@ static bool needs_pause(const struct provider *p, const struct request *r)
   return r->mode == STATE_FLUSH && r->view == p->shared->pause.delivered_view;
 }
 
-/* Returns true if a request in mode flush needs the state as of the view last passed up. */
+/* Returns true if a request in mode flush needs the state as of the view last passed up, or if the
+ * application is reading its state. The channel then holds back the multicasts anyway, but only
+ * those that are deferred here let their senders continue (buffer.c). */
 bool state_provide_needs_pause(const struct provider *p)
 {
+  if (p->step == PROVIDE_READING && !p->state_was_read) return true;
   for (uint64_t i = 0; i < p->queued; i++)
     if (needs_pause(p, &p->queue[i])) return true;
   return needs_pause(p, &p->current) && !p->state_was_read;
@@ -631,8 +654,8 @@ void state_provide_on_block(struct provider *p)
     state_provide_refuse(p, NEAP_RESET, "a flush interrupted the state transfer");
 }
 
-/* Returns true if a member has just left that neither digest would name. The state could lack its
- * multicasts or, if it has also joined during the read, include some that are delivered again. */
+/* Returns true if a member has just left that the digest would not name. The state could lack its
+ * multicasts, and nobody can deliver them again. */
 static bool misses_sender(const struct provider *p)
 {
   const struct neap_view *view = p->layer->view;
@@ -754,8 +777,6 @@ void state_provide_on_event(struct provider *p, struct neap_event *event)
     if (event->kind == NEAP_EVENT_STATE_WRITE) state_jgroups_write(p, event->state_write.msg);
   } else if (event->kind == NEAP_EVENT_STATE_READ_END) {
     p->state_was_read = true;
-    if (p->provided_digest && event->state_read_end.digest)
-      record_end_digest(p, event->state_read_end.digest);
   } else if (event->kind == NEAP_EVENT_STATE_WRITE) {
     if (event->state_write.msg)
       send_chunk(p, &event->state_write);

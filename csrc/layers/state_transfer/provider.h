@@ -60,9 +60,7 @@ struct provider {
   /* Flow control limit: the total number of bytes of state that the application may write. It rises
    * as the requester acks chunks. */
   uint64_t send_limit;
-  /* Owned digest of the state being sent. At first it lists the multicasts that the state certainly
-   * includes. When the application has finished reading its state, it is replaced by a digest of
-   * all multicasts that the state may include. */
+  /* Owned digest of the multicasts that the state being sent includes. */
   struct neap_digest *provided_digest;
   /* Aborts the transfer if the requester receives none of the multicasts that the state lacks
    * for hold_timeout. This limits how long a stuck transfer keeps senders from purging them. */
@@ -79,7 +77,7 @@ struct provider {
   /* With virtual synchrony: multicasts from before the last view may be unprocessed. */
   bool must_drain;
   uint64_t undrained;            /* The number of deliveries for which PROVIDE_DRAINING waits. */
-  uint64_t drain_deadline;       /* When that step fails, unless the number falls. */
+  uint64_t drain_deadline;       /* When a wait for the application fails, unless it advances. */
   struct neap_timer drain_timer; /* Runs in PROVIDE_DRAINING. */
 
   struct {                       /* With a JGroups requester; see jgroups.c. */

@@ -46,6 +46,10 @@
  * restart forever. The value is a guess. */
 enum { CONNECTION_RESETS_MAX = 8 };
 
+/* get_state fails after this many states that may include later multicasts than their digest lists.
+ * The value is a guess. */
+enum { INEXACT_STATES_MAX = 8 };
+
 static void send_request(struct requester *r);
 static void record_progress(struct requester *r);
 static void prepare_rewind(struct requester *r);
@@ -64,7 +68,7 @@ bool state_is_fetching(const struct state_transfer *s)
 
 /* ---- Multicasts during and after a transfer ----
  *
- * For a sender with seqno 5 in the start digest and 8 in the end digest:
+ * For a sender with seqno 5 in the start digest and, from a JGroups provider, 8 in the end digest:
  *
  *   seqno              3 4 5   | 6 7 8                 | 9 10
  *   state installed    dropped | delivered as replayed | delivered
@@ -110,25 +114,30 @@ void state_stop_filtering(struct requester *r, struct state_peer *p)
 
 /* Corrects `digest` before this member sends it with its state. If this member once fetched a state
  * itself, that state may include multicasts that have not arrived here yet. Raises the seqnos of
- * `digest` to cover them: those certainly included if `is_start` is true, or else all that may be
- * included. */
-void state_advance_digest(const struct state_transfer *s, struct neap_digest *digest, bool is_start)
+ * `digest` to cover them. */
+void state_advance_digest(const struct state_transfer *s, struct neap_digest *digest)
 {
   for (struct neap_digest_entry *entry = digest->entries; entry < digest->entries + digest->count;
     entry++) {
     const struct state_peer *p = neap_peer_state_find(&s->layer, entry->peer);
-    if (!p) continue;
-    uint64_t seqno = is_start ? p->start_seqno : p->end_seqno;
-    if (!seqno || !neap_seqno_after(seqno, entry->delivered)) continue;
-    entry->delivered = seqno;
-    if (neap_seqno_after(seqno, entry->received)) entry->received = seqno;
+    if (!p || !p->start_seqno || !neap_seqno_after(p->start_seqno, entry->delivered)) continue;
+    entry->delivered = p->start_seqno;
+    if (neap_seqno_after(entry->delivered, entry->received)) entry->received = entry->delivered;
   }
 }
 
-void state_fetch_on_skipped(struct requester *r, const struct neap_skipped_event *event)
+/* Returns the number of multicasts after the digest `applied` that the local state may or may not
+ * include. No digest describes that state exactly until the application has processed them. */
+uint64_t state_count_in_doubt(const struct state_transfer *s, const struct neap_digest *applied)
 {
-  struct state_peer *p = neap_peer_state_find(r->layer, event->peer);
-  if (p && p->end_seqno == INT64_MAX) p->end_seqno = event->seqno;
+  uint64_t count = 0;
+  for (uint32_t i = 0; i < applied->count; i++) {
+    const struct state_peer *p = neap_peer_state_find(&s->layer, applied->entries[i].peer);
+    if (!p) continue;
+    uint64_t included = neap_max(p->start_seqno, applied->entries[i].delivered);
+    if (p->end_seqno > included) count += p->end_seqno - included;
+  }
+  return count;
 }
 
 /* Passes a batch up after dropping two kinds of multicast: those that the fetched state already
@@ -285,19 +294,25 @@ static void send_cancel(struct requester *r, struct neap_peer *to, uint32_t numb
     r->shared, to, (struct neap_state_ext_hdr){.type = NEAP_STATE_CANCEL, .number = number});
 }
 
-/* Abandons the current attempt to fetch the state, and reopens the barrier. Tells the provider to
- * stop. If the application has begun to receive the state, it gets a state_aborted event. */
+/* Sends a state_aborted event, if the application has begun to receive the state. */
+static void notify_aborted(struct requester *r, const char *reason)
+{
+  if (!r->begin_sent) return;
+  struct neap_event notification = NEAP_EVENT(state_aborted, .request_id = r->request_id);
+  snprintf(
+    notification.state_aborted.reason, sizeof notification.state_aborted.reason, "%s", reason);
+  r->shared->metrics.aborts++;
+  r->begin_sent = false;
+  state_notify(r->shared, notification);
+}
+
+/* Abandons the current attempt to fetch the state, and reopens the barrier. Tells the provider and
+ * the application. */
 static void abort_attempt(struct requester *r, const char *reason)
 {
   if (r->provider && neap_in_view(r->layer->view, r->provider))
     send_cancel(r, r->provider, r->number);
-  if (r->begin_sent) {
-    struct neap_event notification = NEAP_EVENT(state_aborted, .request_id = r->request_id);
-    snprintf(
-      notification.state_aborted.reason, sizeof notification.state_aborted.reason, "%s", reason);
-    r->shared->metrics.aborts++;
-    state_notify(r->shared, notification);
-  }
+  notify_aborted(r, reason);
   if (r->step >= FETCH_REWIND && r->mode != STATE_FLUSH) abort_rewind(r);
   reopen_barrier(r);
   reset_fetch(r);
@@ -308,8 +323,11 @@ static void fail(struct requester *r, int code, const char *reason)
   struct neap_event notification =
     NEAP_EVENT(state_failed, .request_id = r->request_id, .code = code);
   snprintf(notification.state_failed.reason, sizeof notification.state_failed.reason, "%s", reason);
-  if (is_fetching(r)) abort_attempt(r, reason);
+  /* The events precede the buffered multicasts, so that the requests among those do not wait. */
+  notify_aborted(r, reason);
   state_notify(r->shared, notification);
+  if (is_fetching(r)) abort_attempt(r, reason);
+  r->ended_id = r->request_id;
 }
 
 /* Aborts the current attempt because of `reason` and requests the state again. If the application
@@ -376,6 +394,10 @@ static void send_request(struct requester *r)
   struct state_peer *p = neap_peer_state(r->layer, r->provider);
   bool can_use_extension = peer_can(r->provider, USE_EXTENSION); /* It carries the mode. */
   r->mode = can_use_extension ? (uint8_t)r->shared->params.mode : STATE_APPLIED;
+  /* A provider that does not pause by itself at least waits for its handlers in mode barrier. */
+  if (can_use_extension && r->inexact_states && r->mode == STATE_APPLIED &&
+      neap_stack_provides(r->layer->stack, "barrier"))
+    r->mode = STATE_BARRIER;
   p->last_request_sent = ++r->number;
   record_progress(r);
   if (r->shared->pause.in_flush && r->mode != STATE_FLUSH) {
@@ -397,7 +419,7 @@ static void send_request(struct requester *r)
   state_send(r->shared, r->provider,
     (struct neap_state_ext_hdr){.type = NEAP_STATE_REQUEST,
       .number = r->number,
-      .mode = (uint8_t)r->shared->params.mode,
+      .mode = r->mode,
       .view = r->layer->view->number});
 }
 
@@ -497,7 +519,8 @@ static void on_progress_timer(struct neap_layer *layer, struct neap_timer *timer
   neap_timer_start(layer, timer, interval);
   /* A flush has its own timeout, after which it suspects the members that hold it up. */
   if (r->step < FETCH_REQUESTED) return;
-  if (awaits_own_service(r) && neap_now(layer) - r->progress_at >= timeout) {
+  if (awaits_own_service(r) &&
+      neap_now(layer) - r->progress_at >= r->shared->params.drain_timeout) {
     fail(r, NEAP_TIMEOUT, r->waiting_for);
     state_update(r->shared);
   } else if (state_fetch_awaits_application(r)) {
@@ -580,11 +603,12 @@ void state_fetch_start(struct requester *r, const struct neap_get_state_event *e
     snprintf(
       notification.state_failed.reason, sizeof notification.state_failed.reason, "%s", reason);
     state_notify(r->shared, notification);
+    r->ended_id = event->request_id;
     return;
   }
   r->request_id = event->request_id;
   r->fixed_provider = event->peer != NULL;
-  r->connection_resets = 0;
+  r->connection_resets = r->inexact_states = 0;
   clear_refusals(r);
   if (event->peer && !neap_in_view(r->layer->view, event->peer)) {
     fail(r, NEAP_NOT_A_MEMBER, "the state provider is not in the view");
@@ -598,8 +622,9 @@ void state_fetch_start(struct requester *r, const struct neap_get_state_event *e
  * stop sending. Does nothing unless `request_id` identifies the current get_state call. */
 void state_fetch_cancel(struct requester *r, uint32_t request_id)
 {
-  if (is_fetching(r) && request_id == r->request_id)
-    abort_attempt(r, "the application cancelled the state transfer");
+  if (!is_fetching(r) || request_id != r->request_id) return;
+  abort_attempt(r, "the application cancelled the state transfer");
+  r->ended_id = request_id;
 }
 
 /* ---- Start digest ---- */
@@ -844,6 +869,7 @@ static void on_drain_timer(struct neap_layer *layer, struct neap_timer *timer)
   if (count_undrained(r) < r->undrained) on_redelivery_advanced(r);
   if (*r->own_service) renew_hold(r);
   prepare_rewind(r);
+  state_update(r->shared);
 }
 
 /* Sends STORED, so that the provider lets the senders purge the redelivered multicasts. */
@@ -899,6 +925,7 @@ void state_fetch_on_installed(struct requester *r, uint32_t request_id)
 {
   if (r->step != FETCH_INSTALLING || request_id != r->request_id) return;
   r->shared->metrics.states_received++;
+  r->ended_id = request_id;
   if (r->mode != STATE_FLUSH) {
     commit_rewind(r);
     reopen_barrier(r);
@@ -920,6 +947,37 @@ static void on_refusal(
   struct neap_text text = neap_text_of(reason, sizeof reason);
   neap_text_add_printable(&text, m->body, m->len);
   state_fetch_fail_over(r, code < 0 ? code : NEAP_REFUSED, reason);
+}
+
+/* Returns true if the state includes no multicast beyond its start digest. */
+static bool is_exact(const struct requester *r)
+{
+  for (uint32_t i = 0; r->end_digest && i < r->end_digest->count; i++) {
+    const struct neap_digest_entry *end = &r->end_digest->entries[i];
+    const struct neap_digest_entry *start = neap_digest_find(r->start_digest, end->peer);
+    if (end->delivered > (start ? start->delivered : 0)) return false;
+  }
+  return true;
+}
+
+/* Handles END. A provider of Neap 0.3 keeps delivering while it reads, so its state may include
+ * multicasts that this member would then apply again. Such a state is never installed. */
+static void on_end(struct requester *r, const struct neap_msg *m)
+{
+  char name[NEAP_ADDR_TEXT], reason[NEAP_EVENT_TEXT];
+  if (r->mode != STATE_FLUSH && !(r->end_digest = state_read_digest(r->shared, m))) {
+    state_fetch_fail_over(r, NEAP_NO_ANSWER, "the state provider sent a malformed digest");
+  } else if (!is_exact(r)) {
+    snprintf(reason, sizeof reason, "%s processed multicasts while it read its state",
+      neap_peer_text(r->provider, name));
+    if (++r->inexact_states < INEXACT_STATES_MAX)
+      state_fetch_fail_over(r, NEAP_RESET, reason);
+    else
+      fail(r, NEAP_REFUSED, reason);
+  } else {
+    r->end_received = true;
+    install_if_complete(r);
+  }
 }
 
 /* Processes a message from the state provider, and takes ownership of `m`. DIGEST starts the
@@ -951,12 +1009,7 @@ void state_fetch_on_msg(
   } else if (begins && r->step == FETCH_REQUESTED) {
     on_start_digest(r, m, hdr);
   } else if (reading && hdr->type == NEAP_STATE_END) {
-    if (r->mode != STATE_FLUSH) r->end_digest = state_read_digest(r->shared, m);
-    r->end_received = r->end_digest || r->mode == STATE_FLUSH;
-    if (r->end_received)
-      install_if_complete(r);
-    else
-      state_fetch_fail_over(r, NEAP_NO_ANSWER, "the state provider sent a malformed digest");
+    on_end(r, m);
   } else if (is_current && r->step < FETCH_INSTALLING && hdr->type == NEAP_STATE_REFUSE) {
     on_refusal(r, m, hdr);
   } else if (!is_current || hdr->type != NEAP_STATE_QUEUED) {

@@ -6,9 +6,10 @@
  * an update that the state lacks. BARRIER avoids that by stopping delivery until all callbacks have
  * returned, but then one blocked callback fails the transfer.
  *
- * The cure: the provider keeps delivering, and sends two digests. The start digest D lists the
- * multicasts that it had applied (their callbacks had returned) when it began to read its state.
- * The end digest E lists those that had reached a callback when it finished.
+ * The cure: the start digest D lists the multicasts that the provider has applied (their callbacks
+ * have returned). Its channel reads the state only when no other multicast has reached a callback,
+ * and delivers none until the state has been read (channel/pause.c). Multicasts that wait behind a
+ * callback are simply not in D, and the other senders continue while a slow one is awaited.
  *
  *   requester                 provider
  *     |------- REQUEST --------->|  stops advancing its acks and stability votes (a hold)
@@ -22,24 +23,24 @@
  *     | installs the state and   |  At any time, the provider can abort with REFUSE and the
  *     | delivers its buffer      |  requester can cancel with CANCEL.
  *
- * After installing the state, the requester discards the multicasts up to D, delivers those in (D,
- * E] marked NEAP_IN_DOUBT (msg.replayed to the application), and delivers later ones normally. E
- * equals D if the application reads its state without yielding and no message callback is running.
+ * After installing the state, the requester discards the multicasts up to D and delivers the later
+ * ones. The end digest E is an upper bound on what the state includes, and repeats D. A provider of
+ * Neap 0.3 can send a higher one, which makes the requester start again.
  *
  * 1. requester.c: state_fetch_start() calls send_request().
  * 2. provider.c: state_provide_add_request() queues the request. After catch_up(),
  *    reach_point_applied() takes the hold, which keeps the senders from purging multicasts.
- * 3. When the application starts to read, start_digest() (channel/state.c) gets D from nakack.
+ * 3. When the application starts to read, begin_reading() (channel/state.c) gets D from nakack.
  *    provider.c: record_point() moves the hold to D, and start_sending() sends D.
  * 4. requester.c: on_start_digest() leads to rewind_streams(), which has nakack redeliver what
  *    follows D. state_deliver() buffers the multicasts, and on_redelivery_caught_up() sends STORED.
- * 5. provider.c: send_chunk() sends the state, record_end_digest() builds E, send_end() sends it.
+ * 5. provider.c: send_chunk() sends the state, and send_end() sends E.
  * 6. requester.c: install_if_complete() has the application install the state. Then
- *    state_fetch_on_installed() releases the buffer, and in_state() compares it with D and E.
+ *    state_fetch_on_installed() releases the buffer, and in_state() compares it with D.
  *
- * The requester's parameter `mode` selects this method (applied, the default), or one that keeps
- * the state consistent by pausing. In mode barrier, the provider closes the `barrier` layer while
- * it takes D, and the requester closes it to unicasts until the state is installed.
+ * The requester's parameter `mode` selects this method (applied, the default), or one that pauses
+ * more than the provider's multicasts. In mode barrier, the provider closes the `barrier` layer
+ * while it takes D, and the requester closes it to unicasts until the state is installed.
  *
  * Mode flush needs virtual synchrony, and no digests, holds or redelivery. The requester puts its
  * request into a flush as an annotation, so both members find it in the same view W. Both pass W up
@@ -58,7 +59,7 @@
  * that is still refetching sends RENEW to keep the hold, and a provider sends QUEUED to the
  * requesters that wait for their turn, or for it to catch up. A flush can hold back unicasts and
  * has its own timeout, so a member that is in one keeps waiting, and sends RENEW or QUEUED too.
- * The payload of QUEUED, if any, names a service for which the provider is waiting.
+ * The payload of QUEUED, if any, names a handler for which the provider is waiting.
  *
  * Each message of the protocol can wait behind any amount of other unicasts, so their progress
  * (core/peer.h) counts too. They must not hide a stuck application, however. A member that is
@@ -88,10 +89,10 @@ static const struct neap_attr state_transfer_attrs[] = {
   {NEAP_PARAM, "mode", AT(shared.params.mode), "", STATE_APPLIED, STATE_APPLIED, STATE_FLUSH,
     .type = NEAP_CHOICE, .live = NEAP_NOW, .choices = "applied barrier flush",
     .doc = "How the state that this member fetches is kept consistent with concurrent "
-           "multicasts. With the value `applied`, the member that provides the state keeps "
-           "delivering messages and reports which ones the state includes. With `barrier`, both "
-           "members pause delivery, which requires the `barrier` layer. With `flush`, both "
-           "pause at the start of a new view, so that no multicast is ever in doubt; this requires "
+           "multicasts. With the value `applied`, the member that provides the state delivers no "
+           "multicasts while it reads the state, and reports which ones that includes. With "
+           "`barrier`, both members also pause unicasts, which requires the `barrier` layer. With "
+           "`flush`, both pause at the start of a new view; this requires "
            "the `flush` layer, and is the only mode allowed with total order. A transfer from "
            "a JGroups member always uses `applied`. A change applies to the next transfer."},
   {NEAP_PARAM, "hold_timeout", AT(shared.params.hold_timeout), "ns", NEAP_S(30), NEAP_MS(10),
@@ -105,16 +106,17 @@ static const struct neap_attr state_transfer_attrs[] = {
            "state. The provider prevents their purging for one to two times this long after the "
            "state has arrived. It should cover the Java application's `setState` and two "
            "retransmission intervals. Senders whose windows fill up meanwhile are blocked."},
-  {NEAP_PARAM, "drain_timeout", AT(shared.params.drain_timeout), "ns", NEAP_S(5), NEAP_MS(1),
+  {NEAP_PARAM, "drain_timeout", AT(shared.params.drain_timeout), "ns", NEAP_S(180), NEAP_MS(1),
     NEAP_S(3600), .live = NEAP_NOW,
-    .doc = "A provider refuses a request if it must first let its application process messages, "
-           "and none is finished for this long. That is necessary after a merge, after a transfer "
-           "to the provider itself, and if the `mode` parameter is `barrier`."},
+    .doc = "A transfer waits for the provider's running handlers and services, and for the "
+           "requester's services. If none of them returns for this long, it turns to the next "
+           "provider or fails. A change applies to the next wait."},
   {NEAP_PARAM, "stall_timeout", AT(shared.params.stall_timeout), "ns", NEAP_S(60), NEAP_MS(10),
     NEAP_S(86400), .live = NEAP_TICK, .visibility = NEAP_COMMON,
     .doc = "Time without progress after which a requester turns to the next provider, or fails "
            "if none is left. A provider aborts a stalled transfer after this time if other "
-           "requesters are waiting. Other unicasts between the two members count as progress, "
+           "requesters or its own deliveries are waiting. Other unicasts between the two members "
+           "count as progress, "
            "because the transfer may be waiting behind them, until one reports that its "
            "application has been stuck for this time. A JGroups provider cannot report that, so "
            "its whole state must arrive within this time."},
@@ -122,7 +124,7 @@ static const struct neap_attr state_transfer_attrs[] = {
     (uint64_t)1 << 40, .live = NEAP_NOW,
     .doc = "Number of multicast bytes that the requester buffers during a transfer without "
            "slowing down the senders; a message counts as at least 64 bytes. Beyond it, each "
-           "sender blocks when its window or its credits are used up. In mode `flush`, it also "
+           "sender blocks when its window or its credits are used up. It also "
            "applies to the provider while that reads its state."},
   {NEAP_PARAM, "window_bytes", AT(shared.params.window_bytes), "bytes", 0, 1000, STATE_MAX_WINDOW,
     .words = "auto=0", .live = NEAP_NOW,
@@ -147,7 +149,7 @@ static const struct neap_attr state_transfer_attrs[] = {
     .doc = "True while more than `max_buffered_bytes` are buffered or deferred."},
   {NEAP_GAUGE, "paused", AT(shared.pause.paused), "", .type = NEAP_BOOL,
     .doc = "True while multicasts and views are deferred until a state has been read or "
-           "installed. This happens only with virtual synchrony."},
+           "installed. Without virtual synchrony, only a provider pauses, and views pass."},
   {NEAP_GAUGE, "deferred", AT(shared.pause.deferred.messages), "messages",
     .doc = "Number of multicasts that wait for the end of the pause."},
   {NEAP_GAUGE, "deferred_bytes", AT(shared.pause.deferred.bytes), "bytes",
@@ -180,7 +182,7 @@ static const struct neap_attr state_transfer_attrs[] = {
     .doc = "Number of multicasts not delivered because the received state already includes them."},
   {NEAP_COUNTER, "replayed", AT(shared.metrics.replayed), "messages",
     .doc = "Number of multicasts delivered to the application with the `replayed` flag set, "
-           "because the received state may already include them."},
+           "because the state from a JGroups member may already include them."},
   {NEAP_COUNTER, "total_buffered", AT(shared.metrics.total_buffered), "messages",
     .doc = "Number of times a multicast was buffered or deferred because of a transfer."},
   {NEAP_COUNTER, "backpressure_events", AT(shared.metrics.backpressure_events), "times",
@@ -283,6 +285,9 @@ void state_update(struct state_transfer *s)
 {
   state_update_pause(s);
   state_update_backpressure(s);
+  if (s->requester->ended_id)
+    state_notify(s, NEAP_EVENT(state_released, .request_id = s->requester->ended_id));
+  s->requester->ended_id = 0;
   s->metrics.fetching = state_is_fetching(s);
   s->metrics.providing = s->provider->step != PROVIDE_IDLE;
   state_update_stall_timer(s->provider);
@@ -544,7 +549,6 @@ static enum neap_verdict state_transfer_event(
     break;
   case NEAP_EVENT_SKIPPED:
     record_missed(s, event->skipped.peer, event->skipped.seqno);
-    state_fetch_on_skipped(s->requester, &event->skipped);
     return NEAP_PASS;
   case NEAP_EVENT_REPLAY_STATUS:
     state_fetch_on_replay_status(s->requester, &event->replay_status);
@@ -634,7 +638,7 @@ static const struct neap_op state_transfer_ops[] = {
     "progress. `awaits_flush` is set while its request waits for a "
     "flush, and `awaits_callbacks` while it must process earlier views before it reads its state. "
     "`awaits_application` is set while its own application holds up the state that it fetches. "
-    "`waiting_for` names a service, at either member, for which its fetch waits. "
+    "`waiting_for` names a handler or service, at either member, for which its fetch waits. "
     "`from_jgroups` is set if the provider runs JGroups, and `provider_is_behind` if it has to be "
     "asked again because it lags behind this member.",
     op_status},

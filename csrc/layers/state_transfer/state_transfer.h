@@ -4,7 +4,7 @@
  *   requester.c        fetches a state and buffers the multicasts that arrive meanwhile
  *   provider.c         queues requests and serves them one at a time
  *   buffer.c           limits the multicasts that wait for a transfer
- *   pause.c            defers multicasts and views, on a stack with virtual synchrony
+ *   pause.c            defers multicasts, and views on a stack with virtual synchrony
  *   jgroups.c          the protocol with a requester or provider that runs JGroups
  *
  * Each role's state is declared in its own header, which the other role does not include.
@@ -22,8 +22,8 @@
 NEAP_HEADER_ACCESSORS(neap_state_ext_hdr, 0);
 NEAP_HEADER_ACCESSORS(neap_state_hdr, 1);
 
-/* Values of the `mode` parameter. With STATE_APPLIED, the provider keeps delivering messages during
- * a transfer. With STATE_BARRIER, both sides pause delivery briefly. With STATE_FLUSH, both pause
+/* Values of the `mode` parameter. With STATE_APPLIED, only the provider's channel pauses the
+ * multicasts. With STATE_BARRIER, both sides also close their barrier. With STATE_FLUSH, both pause
  * at the start of the same view. */
 enum { STATE_APPLIED, STATE_BARRIER, STATE_FLUSH };
 
@@ -56,7 +56,7 @@ struct state_peer {
   /* The last fetched state includes this peer's multicasts up to this seqno, so they are not
    * delivered. */
   uint64_t start_seqno;
-  /* The last fetched state may or may not include this peer's multicasts in (start_seqno,
+  /* A state from a JGroups member may or may not include this peer's multicasts in (start_seqno,
    * end_seqno]. They are delivered with the NEAP_IN_DOUBT mark, as possible duplicates. */
   uint64_t end_seqno;
   /* The local state may lack this peer's multicasts up to here, whatever a digest says: they
@@ -191,7 +191,7 @@ void state_update_pause(struct state_transfer *s);
 
 bool state_is_fetching(const struct state_transfer *s);
 bool state_is_providing(const struct state_transfer *s);
-void state_advance_digest(
-  const struct state_transfer *s, struct neap_digest *digest, bool is_start);
+void state_advance_digest(const struct state_transfer *s, struct neap_digest *digest);
+uint64_t state_count_in_doubt(const struct state_transfer *s, const struct neap_digest *applied);
 
 #endif

@@ -325,16 +325,11 @@ function Rpc:reply(id, code, body)
   C.neap_channel_reply(private.pointer, id, code, body, body and #body or 0)
 end
 
--- Counts and logs the error of a service, unless it is one of Neap's own. Returns only the first
--- line, because the traceback is of no use to a remote caller.
+-- Reports the error of a service like that of a handler, unless it is one of Neap's own services.
+-- Returns only the first line, because the traceback is of no use to a remote caller.
 local function report_failure(self, call, text)
   if not errors.is_internal(debug.getinfo(call.f, "S").source) then
-    self.private.activity:note_error(text)
-    if self.world:is_debugged() then
-      self.world:report_error(text, self.channel)
-    else
-      self.world:log_caught_error("service_failed", text, self.channel)
-    end
+    self.private.dispatcher:report(text, call.f)
   end
   return text:match "^[^\n%z]*"
 end

@@ -9,12 +9,13 @@
 --     state_end       `commit`                                      state_installed
 --     state_aborted   `abort`; the transfer restarts or fails
 --
--- On state_request, the provider takes a digest and calls its handler without yielding in between,
--- so that the digest describes exactly the messages that the state reflects.
+-- On state_request, the provider waits until the C channel has paused the multicasts and no handler
+-- is running for one (csrc/channel/pause.c). The pause lasts until its own handler has returned.
 
 local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
+local StateWatch = require "neap.channel.state_watch"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local events = require "neap.runtime.events"
@@ -32,10 +33,11 @@ local HANDLER_FIELDS = { begin = "function", chunk = "function", commit = "funct
 --- The stream to which a "state_request" handler writes the state.
 ---@class neap.StateWriter
 ---@field write fun(self: neap.StateWriter, chunk: string): ... Sends a chunk, and yields for flow
----  control.
+---  control. The member gets no multicasts meanwhile.
 ---@field size fun(self: neap.StateWriter, bytes: integer) Announces the total size.
 
 --- A "state" handler that receives the state in chunks. All of its functions may yield.
+--- `begin`, `chunk` and `commit` fail the transfer by raising an error or returning nil, reason.
 ---@class neap.StateReceiver
 ---@field begin? fun(from: string) Called first, with the provider's name.
 ---@field chunk? fun(text: string, done: integer, total: integer)
@@ -61,7 +63,7 @@ function State.new(channel)
     -- Events of an incoming transfer that await processing; `busy` while a coroutine handles them.
     queue = {}, busy = false,
     loading = nil, -- The name of the requester's handler that has not returned.
-    service_waiters = {}, -- Woken by every event; see await_services.
+    event_waiters = {}, -- Woken by every event; see wait_for_event.
     args = ffi.new "struct neap_state_args",
   }, State)
 end
@@ -93,6 +95,12 @@ function State:send_event(name, request_id, reason, bytes)
   return C.neap_channel_send_state(self.private.pointer, events.describe(name).kind, args)
 end
 
+local function wait_for_event(self)
+  local waiter = self.world:waiter()
+  table.insert(self.event_waiters, waiter)
+  self.world:wait(waiter)
+end
+
 -- Yields until the services that are running now have finished, or `has_ended()` is true.
 local function await_services(self, has_ended)
   local private = self.private
@@ -100,14 +108,22 @@ local function await_services(self, has_ended)
   self:send_event("state_waiting", 0)
   private.sender:release_services()
   while not private.closed and not has_ended() and private.pointer.calls.awaited_count > 0 do
-    local waiter = self.world:waiter()
-    table.insert(self.service_waiters, waiter)
-    self.world:wait(waiter)
+    wait_for_event(self)
   end
 end
 
-local function wake_service_waiters(self)
-  for _ = 1, #self.service_waiters do table.remove(self.service_waiters, 1).wake(true) end
+local function wake_event_waiters(self)
+  for _ = 1, #self.event_waiters do table.remove(self.event_waiters, 1).wake(true) end
+end
+
+-- Takes the results of Activity:call for a handler that provides or installs state. Reports a
+-- failure, and returns nil and its description for get_state. Else returns true and the result.
+local function check_results(self, call, ok, result, reason)
+  local text = ok and not result and reason ~= nil
+    and ("the %s has failed: %s"):format(call.name, errors.describe(reason))
+  if ok and not text then return true, result end
+  self.private.dispatcher:report(text or result, call.f)
+  return nil, text or nil
 end
 
 -- ---- Provider -----------------------------------------------------------------------------------
@@ -177,20 +193,47 @@ local restrictions = setmetatable({}, { __mode = "k" }) -- See State.restrict.
 ---@param is_allowed fun(address: string): boolean may yield
 function State.restrict(handler, is_allowed) restrictions[handler] = is_allowed end
 
+-- Ends the transfer `request_id` if a callback that `is_awaited` accepts waits for the requester.
+local function watch(self, request_id, requester, is_awaited, holds_multicasts)
+  return StateWatch.start(self.channel, requester, is_awaited, holds_multicasts, function(reason)
+    self:send_event("state_stop", request_id, reason)
+  end)
+end
+
+-- Yields until the state may be read. Returns false if the transfer has ended instead.
+local function begin_reading(self, session)
+  local private, timer, code = self.private, nil, nil
+  local function is_awaited(call) return call.slot or private.rpc.running[call.co] end
+  while not private.closed and not session.stopped do
+    code = digest(self, "state_read_begin", session.request_id)
+    if code ~= C.NEAP_WOULD_BLOCK then break end
+    timer = timer or watch(self, session.request_id, session.requester, is_awaited, session.at_view)
+    private.sender:release_services()
+    wait_for_event(self)
+  end
+  if timer then timer.wake() end
+  return code == 0
+end
+
 local function serve(self, session, handler)
   local is_allowed = not restrictions[handler] or restrictions[handler](session.requester)
-  if is_allowed then await_services(self, function() return session.stopped end) end
   if self.private.closed or session.stopped then return end
   if not is_allowed then
     self:send_event("state_stop", session.request_id, State.no_handler_reason(self.channel.name))
     return
   end
-  if digest(self, "state_read_begin", session.request_id) < 0 then return end
-  local ok, result = self.private.activity:call(session.call, new_writer(self, session))
+  if not begin_reading(self, session) then return end
+  local timer = watch(self, session.request_id, session.requester,
+    function(call) return call == session.call end, true)
+  local ok, result, reason = self.private.activity:call(session.call, new_writer(self, session))
+  timer.wake()
   if self.private.closed or session.stopped then return end
+  -- out:write can learn that the transfer has ended before state_stop arrives here.
+  if ok and reason ~= nil and self.private.pointer.provide.is_active == false then return end
+  ok, result = check_results(self, session.call, ok, result, reason)
   if not ok then
-    self.private.dispatcher:report(result, handler)
-    self:send_event("state_stop", session.request_id, "the state_request handler raised an error")
+    self:send_event("state_stop", session.request_id,
+      result or "the state_request handler raised an error")
     return
   end
   if result ~= nil and type(result) ~= "string" then
@@ -226,7 +269,7 @@ local function on_request(self, payload)
     self:send_event("state_stop", payload.request_id, refusal)
     return
   end
-  local session = { request_id = payload.request_id, total = 0,
+  local session = { request_id = payload.request_id, total = 0, at_view = payload.at_view,
     call = new_call("state_request", handler),
     requester = payload.peer ~= nil and message.address(payload.peer) or nil }
   self.session = session
@@ -248,14 +291,15 @@ end
 
 -- ---- Requester ----------------------------------------------------------------------------------
 
--- Calls an optional application function. Reports its error and returns false if it raises.
+-- Calls an optional application function. Has the results of check_results.
 local function try(self, name, f, ...)
   if not f then return true end
+  local call = new_call(name, f)
   self.loading = name
-  local ok, text = self.private.activity:call(new_call(name, f), ...)
+  local ok, result, reason = self.private.activity:call(call, ...)
   self.loading = nil
-  if not ok then self.private.dispatcher:report(text, f) end
-  return ok
+  if name == "progress" or name == "abort" then reason = nil end -- They install no state.
+  return check_results(self, call, ok, result, reason)
 end
 
 local function call(self, name, ...)
@@ -308,15 +352,17 @@ function steps.state_begin(self, fetch, item)
   end
   self:send_event("state_consumed", fetch.request_id, nil, 0)
   fetch.begun = true
-  if not call(self, "begin", item.from) then fail_fetch(self, fetch) end
+  local ok, reason = call(self, "begin", item.from)
+  if not ok then fail_fetch(self, fetch, reason) end
 end
 
 function steps.state_chunk(self, fetch, item)
   fetch.bytes = fetch.bytes + #item.body
   if type(self.private.handlers.state) == "function" then
     fetch.chunks[#fetch.chunks + 1] = item.body
-  elseif not call(self, "chunk", item.body, fetch.bytes, item.total) then
-    return fail_fetch(self, fetch)
+  else
+    local ok, reason = call(self, "chunk", item.body, fetch.bytes, item.total)
+    if not ok then return fail_fetch(self, fetch, reason) end
   end
   if not try(self, "progress", fetch.progress, fetch.bytes, item.total) then
     fetch.progress = nil
@@ -334,7 +380,8 @@ end
 
 function steps.state_end(self, fetch)
   fetch.is_committing = true
-  if not commit(self, fetch) then return fail_fetch(self, fetch) end
+  local ok, reason = commit(self, fetch)
+  if not ok then return fail_fetch(self, fetch, reason) end
   if fetch.cancelled then return end -- The stack closed or restarted during the commit.
   self:send_event("state_installed", fetch.request_id)
   if self.fetch == fetch then self.fetch = nil end
@@ -421,15 +468,19 @@ function State:on_event(kind, payload)
   if self.world.player then return end
   local f = provider_events[kind] or on_requester_event
   if kind ~= "state_waiting" then f(self, payload, kind) end
-  wake_service_waiters(self)
+  wake_event_waiters(self)
 end
 
---- Notifies the barrier layer once the callbacks have processed all deliverable messages.
----@param barrier_id integer
-function State:on_drain(barrier_id)
+--- Answers a drain event once the callbacks have processed all deliverable messages.
+---@param payload ffi.cdata* borrowed
+function State:on_drain(payload)
   if self.world.player then return end
+  local barrier_id = payload.barrier_id
+  local timer = payload.peer ~= nil and watch(self, payload.request_id,
+    message.address(payload.peer), function(it) return not it.is_transfer end, true)
   self.world:start(function()
     local ok = self.private.dispatcher:drain()
+    if timer then timer.wake() end
     if self.private.closed then return end
     local code = ok and 0 or C.NEAP_TIMEOUT
     self.world:input { "drained", self.private.label, tonumber(barrier_id), code }
@@ -550,7 +601,7 @@ function State:fail_pending(code, detail)
     if fetch.begun then enqueue(self, fetch, { kind = "state_aborted", text = code }) end
     fetch.waiter.wake(nil, code, detail)
   end
-  wake_service_waiters(self)
+  wake_event_waiters(self)
 end
 
 return State

@@ -125,7 +125,7 @@ local function on_message(self, member, msg, is_request)
   local number, stream = message.number, message.from .. (message.to or "")
   local is_fifo = provides(self, message, "fifo")
   self.counts.delivered = self.counts.delivered + 1
-  if is_fifo and member.applied[number] and not msg.replayed then
+  if is_fifo and member.applied[number] then
     fail("%s delivered %s twice", member.name, describe(message))
   elseif is_fifo and not message.oob and number < (member.latest[stream] or 0) then
     fail("%s delivered %s after %d", member.name, describe(message), member.latest[stream])
@@ -201,7 +201,7 @@ end
 ---@param name string
 function App:serve(name)
   self.channels[name]:serve(nil, function(body, from, request)
-    on_message(self, self.members[name], { body = body, from = from, replayed = request.replayed,
+    on_message(self, self.members[name], { body = body, from = from,
       from_address = request.from_address }, true)
     return body
   end)

@@ -106,8 +106,10 @@ static void fetch_during_request(struct spy *requester, int callback)
   EQUAL(outcome(requester, neap_get_state(requester->member, NULL, 500)), NEAP_E_TIMEOUT);
   CONTAINS(requester->detail, "at bob has not finished");
   int id = neap_get_state(requester->member, NULL, 0);
-  for (int i = 0; i < 2; i++)
+  for (int i = 0; i < 2 && requester != &bob; i++)
     SAME_TEXT(CALL("tea", .to = (const char *[]){"bob", NULL}), "bob=tea");
+  if (requester == &bob)
+    CONTAINS(CALL("tea", .to = (const char *[]){"bob", NULL}, .timeout_ms = 200), "bob=timeout");
   EQUAL(bob.calls[callback], 0);
   EQUAL(neap_reply(bob.member, held_request, NULL, 0), 0);
   EQUAL(outcome(requester, id), 0);
@@ -122,6 +124,37 @@ CASE(provides_the_state_after_a_late_reply)
 CASE(installs_the_state_after_a_late_reply)
 {
   fetch_during_request(&bob, ON_STATE_BEGIN);
+}
+
+/* Calls bob while it waits for ann's state, and returns the id of the call. */
+static int call_during_fetch(void)
+{
+  ann.holds_state = true;
+  join_both(true);
+  CHECK(neap_get_state(bob.member, NULL, 0) > 0);
+  RUN_UNTIL(bob.calls[ON_STATE_BEGIN]);
+  int id = START("hold", .to = (const char *[]){"bob", NULL});
+  EQUAL(outcome(&ann, neap_flush_sent(ann.member, "bob", 0)), 0);
+  EQUAL(held_request, 0);
+  return id;
+}
+
+CASE(serves_a_call_only_after_the_state_is_installed)
+{
+  int id = call_during_fetch();
+  EQUAL(neap_state_end(ann.member), 0);
+  RUN_UNTIL(held_request);
+  EQUAL(bob.calls[ON_STATE_COMMIT], 1);
+  EQUAL(neap_reply(bob.member, held_request, "tea", 3), 0);
+  SAME_TEXT(await_call(id), "bob=tea");
+}
+
+CASE(refuses_a_waiting_call_if_the_transfer_fails)
+{
+  int id = call_during_fetch();
+  EQUAL(neap_state_refuse(ann.member, "no"), 0);
+  CONTAINS(await_call(id), "bob=refused: the member has failed to fetch the state");
+  EQUAL(held_request, 0);
 }
 
 CASE(ends_a_call_with_a_late_reply_a_departure_or_its_own_closing)

@@ -36,33 +36,41 @@ CASE(resumes_delivery_after_a_transfer_in_barrier_mode)
   CHECK(ann.calls[ON_MESSAGE] == 1 && bob.calls[ON_MESSAGE] == 1);
 }
 
-/* Returns whether a multicast that the provider receives during the transfer is marked. */
-static bool is_replayed(bool has_copied)
+/* Sends a multicast while ann holds the state that bob has requested. Returns the request id. */
+static int send_during_transfer(void)
 {
   ann.holds_state = true;
   join_pair(&ann, &bob, "state");
   int id = neap_get_state(bob.member, "ann", NEAP_NO_TIMEOUT);
   FAILS(neap_get_state(bob.member, NULL, 0), NEAP_E_REFUSED, "already in progress");
   RUN_UNTIL(bob.calls[ON_STATE_BEGIN]);
-  if (has_copied) EQUAL(neap_state_copied(ann.member), 0);
   EQUAL(send_text(&ann, "during", 0), 0);
-  RUN_UNTIL(ann.calls[ON_MESSAGE]);
+  RUN_UNTIL(number(&bob, "state_transfer.buffered") == 1);
+  EQUAL(ann.calls[ON_MESSAGE], 0);
   FAILS(neap_state_write(ann.member, NULL, 1, 0), NEAP_E_INVALID, "'data' must not be NULL");
   FAILS(neap_state_refuse(ann.member, NULL), NEAP_E_INVALID, "'reason' must not be NULL");
+  return id;
+}
+
+static void end_transfer(int id)
+{
   EQUAL(neap_state_end(ann.member), 0);
   EQUAL(outcome(&bob, id), 0);
-  RUN_UNTIL(bob.calls[ON_MESSAGE]);
-  return bob.message.replayed;
+  RUN_UNTIL(ann.calls[ON_MESSAGE] && bob.calls[ON_MESSAGE]);
+  CHECK(!bob.message.replayed);
 }
 
-CASE(marks_messages_that_the_state_may_include)
+CASE(delivers_no_multicast_to_a_provider_until_its_state_ends)
 {
-  CHECK(is_replayed(false));
+  end_transfer(send_during_transfer());
 }
 
-CASE(does_not_mark_messages_that_follow_a_copy_of_the_state)
+CASE(resumes_delivery_once_the_state_is_copied)
 {
-  CHECK(!is_replayed(true));
+  int id = send_during_transfer();
+  EQUAL(neap_state_copied(ann.member), 0);
+  RUN_UNTIL(ann.calls[ON_MESSAGE]);
+  end_transfer(id);
 }
 
 CASE(pauses_both_members_until_the_state_is_read_in_flush_mode)

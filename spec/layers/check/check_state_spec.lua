@@ -21,10 +21,6 @@ faulty_layer("remembers", function(self, m)
   end
   self:pass_up(m)
 end)
-faulty_layer("unmarks", function(self, m)
-  m.m.marks = bit.band(m.m.marks, bit.bnot(2048))
-  self:pass_up(m)
-end)
 faulty_layer("marks", function(self, m)
   m.m.marks = bit.bor(m.m.marks, 2048)
   self:pass_up(m)
@@ -82,8 +78,6 @@ describe("check_state", function()
     function()
     assert.matches("bob's multicast #1 was delivered although the state includes it",
       violations_of "remembers")
-    assert.matches("bob's multicast #2 may be in the state but is not flagged as replayed",
-      violations_of "unmarks")
     assert.matches("bob's multicast #%d is flagged as replayed but cannot be in the state",
       violations_of "marks")
   end)

@@ -334,6 +334,7 @@ describe("a state transfer across a merge", function()
 
   it("fails if the provider never finishes that backlog", group.seeds(function()
     local g = with_backlog "cho"
+    g.ann.state_transfer.drain_timeout = "5s"
     local ok, _, detail = g:call(function() return g.cho:get_state { from = "ann" } end)
     assert.is_nil(ok)
     assert.matches("callbacks did not return in time", detail)

@@ -188,9 +188,8 @@ describe("an rsvp receiver", function()
     for _, rule in ipairs(lost) do g.sim:clear(rule) end
     handles[2] = g.bob:send("y", { rsvp = ack_on, wait = false })
     g.sim:run "600ms"
-    for _, handle in ipairs(handles) do
-      assert.same(ack_on == "delivery" and { "cho" } or {}, handle.missing)
-    end
+    assert.same(ack_on == "delivery" and { "cho" } or {}, handles[1].missing)
+    assert.same(ack_on == "delivery" and { "ann", "cho" } or {}, handles[2].missing)
     assert.is_true(g:call(function() return g.bob:flush_sent { timeout = "20ms" } end))
     end_transfer(g)
     for _, handle in ipairs(handles) do assert.same({}, handle.missing) end

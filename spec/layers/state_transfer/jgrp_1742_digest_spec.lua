@@ -1,8 +1,8 @@
 -- The digest that accompanies a state must describe what the application has applied (JGRP-1742).
 --
 -- If it counted a message whose callback is still running, the requester would skip an update that
--- the state lacks. Messages applied after the digest was taken may already be in the state, so the
--- requester gets them marked as replayed. The seqnos are those of the examples in the issue.
+-- the state lacks. If the state included a message after the digest, the requester would apply that
+-- twice. The seqnos are those of the examples in the issue.
 
 local group = require "support.group"
 local neap = require "neap"
@@ -31,17 +31,15 @@ local function send_messages(channel, count)
   for i = 1, count do channel:send(tostring(i)) end
 end
 
--- Tests a state that is newer than its digest: the provider takes the digest after processing 5
--- messages, but reads the application state after 8.
-local function check_replay(seed, mode)
+-- The provider takes the digest after processing 5 messages, and 3 more arrive before it has read
+-- the application state.
+local function check_late_read(seed, mode)
   local state, fresh, replayed = 0, {}, {}
   local sim = neap.sim { seed = seed, latency = "1ms", jitter = "1ms" }
   local with = { state_transfer = { mode = mode } }
   sim:join("state", { stack = "state", name = "dee", with = with, on = {
     message = function() state = state + 1 end,
     state_request = function()
-      -- Messages that the provider processes during this sleep are included in its state. The
-      -- digest was taken earlier and does not cover them.
       neap.sleep "50ms"
       return tostring(state)
     end,
@@ -64,12 +62,12 @@ local function check_replay(seed, mode)
   sim:run "20ms"
   send_messages(bob, 3)
   sim:run "1s"
-  assert.equal("8", state)
-  assert.same({ 6, 7, 8 }, replayed)
-  assert.same({}, fresh)
+  assert.equal("5", state)
+  assert.same({}, replayed)
+  assert.same({ 6, 7, 8 }, fresh)
   send_messages(bob, 1)
   sim:run "1s"
-  assert.same({ 9 }, fresh)
+  assert.same({ 6, 7, 8, 9 }, fresh)
   sim:close()
 end
 
@@ -132,8 +130,8 @@ describe("the digest for state transfer (JGRP-1742)", function()
   end)
 
   for _, mode in ipairs { "barrier", "applied" } do
-    it("causes messages applied after it was taken to be replayed, mode " .. mode, function()
-      group.each_seed(20, function(seed) check_replay(seed, mode) end)
+    it("describes the state even if that is read later, mode " .. mode, function()
+      group.each_seed(20, function(seed) check_late_read(seed, mode) end)
     end)
   end
 

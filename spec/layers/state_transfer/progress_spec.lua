@@ -302,11 +302,7 @@ describe("a state transfer behind other data", function()
     -- Makes the state of ann include a multicast that takes 12 s to reach the others.
     local function fetch_ahead_of_network()
       local g = new("vsync", mode)
-      g.ann:on("state_request", function()
-        g.ann:send(("x"):rep(1500000))
-        repeat neap.sleep "1ms" until g.bodies.ann[1]
-        return state_group.STATE
-      end)
+      g.ann:send(("x"):rep(1500000))
       return g, state_group.get(g, "cho")
     end
 
@@ -331,7 +327,6 @@ describe("a state transfer behind other data", function()
       function()
       local g, result = fetch_ahead_of_network()
       g.ann:on("message", function()
-        g.bodies.ann[1] = true
         neap.sleep "1s"
       end)
       g:run "5s":kill "ann"

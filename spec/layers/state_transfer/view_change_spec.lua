@@ -76,9 +76,9 @@ describe("a state transfer during view changes", function()
   end)
 
   for _, mode in ipairs { "applied", "barrier" } do
-    it("marks possible duplicates as replayed if the provider yields, mode " .. mode .. " #slow",
+    it("marks nothing as replayed if the provider yields, mode " .. mode .. " #slow",
       function()
-        counters.each_seed(20, function(seed) assert(check(seed, mode, "20ms").replayed > 0) end)
+        counters.each_seed(20, function(seed) assert(check(seed, mode, "20ms").replayed == 0) end)
       end)
   end
 end)

@@ -4,7 +4,7 @@
 -- which may be long after it has started. A state transfer replaces that state.
 --
 --   once       A request runs at most once at a member. An update may run again if the member has
---              installed a state that lacks it, or if it is marked as replayed.
+--              installed a state that lacks it.
 --   order      A caller's updates start in order, and so do its other requests.
 --   status     "ran" means that the service has ended. "not run" means that it never starts.
 --   replicas   A survivor has every update that is owed to it like a multicast (see oracle.lua),
@@ -47,7 +47,7 @@ function CallOracle:on_call(address, name, request)
 end
 
 --- Records that a service starts.
-function CallOracle:on_start(address, request, is_replayed)
+function CallOracle:on_start(address, request)
   local replica, from = replica_of(self, address), request.stream.from
   local last = request.is_update and replica.last_update or replica.last_unicast
   local has_run = request.started[address]
@@ -56,7 +56,7 @@ function CallOracle:on_start(address, request, is_replayed)
   local may_repeat = not request.is_update and self.oracle:stream(from, address).losses
   if request.denied[address] or request.is_unsent then
     report(self, "status", request, address, "was reported as not run, but starts")
-  elseif has_run and not is_replayed and not may_repeat then
+  elseif has_run and not may_repeat then
     report(self, "once", request, address, "starts again")
   elseif request.index <= (last[from] or 0) and not may_repeat then
     report(self, "order", request, address, "starts after request " .. last[from])
@@ -68,9 +68,9 @@ function CallOracle:on_start(address, request, is_replayed)
 end
 
 --- Records that a service ends, and applies its update.
-function CallOracle:on_end(address, request, is_replayed)
+function CallOracle:on_end(address, request)
   local applied = replica_of(self, address).applied
-  if applied[request.index] and not is_replayed then
+  if applied[request.index] then
     report(self, "once", request, address, "is applied twice")
   end
   request.ended[address], applied[request.index] = true, request.is_update or nil

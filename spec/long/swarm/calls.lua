@@ -3,20 +3,22 @@
 local calls = {}
 
 local SERVICE, FAILURE, RAISED = "work", "overdrawn", "deliberate error in a service"
+calls.RAISED = RAISED
 local SERVICE_MS = { false, false, 0, 5, 100, 100, 400 } -- With false, a service does not yield.
-local STUCK_MS = 8000 -- Longer than a transfer waits for a service.
+local STUCK_MS = 8000 -- Longer than the default timeout of a call.
 
 local function run_service(scenario, channel, index, context)
   local request, address = scenario.call_oracle.requests[index], channel.address
-  scenario:log("%s starts request %d%s", channel.name, index, context.replayed and " again" or "")
-  scenario:count(context.replayed and "services replayed" or "services started")
+  scenario:log("%s starts request %d", channel.name, index)
+  scenario:count "services started"
+  if context.replayed then scenario.oracle:fail("state: %s got a replay", channel.name) end
   if context.from_address ~= request.stream.from then
     scenario.oracle:fail("call: request %d has the wrong caller at %s", index, channel.name)
   end
-  scenario.call_oracle:on_start(address, request, context.replayed)
+  scenario.call_oracle:on_start(address, request)
   if request.ms then scenario:sleep(request.ms * (0.5 + scenario.api_rng:real())) end
   scenario:log("%s ends request %d", channel.name, index)
-  scenario.call_oracle:on_end(address, request, context.replayed)
+  scenario.call_oracle:on_end(address, request)
   if request.outcomes[address] == "error" then error(RAISED) end
   if request.outcomes[address] == FAILURE then return nil, FAILURE, "by " .. index end
   return ("%d at %s"):format(index, address)

@@ -69,7 +69,7 @@ function flush.plan(seed)
     or has.lossy_member
     or has.small_inboxes and has.stalled_callbacks -- A full inbox can hold up a flush for long.
   plan.always_total = stack == "total" and not has.sequencer_changes
-  -- A sequencer allows only the mode in which no multicast is replayed.
+  -- A sequencer allows only the mode flush.
   plan.state_modes = (stack == "total" or has.sequencer_changes) and { "flush" }
     or { "flush", "applied", "barrier" }
   if plan.always_total then has.oob, has.no_loopback = false, false end

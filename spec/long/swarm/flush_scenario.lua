@@ -87,11 +87,7 @@ end
 
 function FlushScenario:on_message(name, message)
   if not message.to then
-    self.synchrony:on_receive(self.channels[name].address, name, message.body, message.replayed)
-  end
-  if message.replayed then
-    self:count "multicasts replayed after a state"
-    if #self.plan.state_modes == 1 then self.oracle:fail("state: %s got a replay", name) end
+    self.synchrony:on_receive(self.channels[name].address, name, message.body)
   end
   callback(self, name, "message", Scenario.on_message, self, name, message)
 end

@@ -72,10 +72,10 @@ describe("the oracle for calls", function()
     second = o:on_call("a", "a", { is_update = true })
   end)
 
-  local function run(addresses, request, is_replayed)
+  local function run(addresses, request)
     for address in addresses:gmatch "%a" do
-      o:on_start(address, request, is_replayed)
-      o:on_end(address, request, is_replayed)
+      o:on_start(address, request)
+      o:on_end(address, request)
     end
   end
 
@@ -92,12 +92,10 @@ describe("the oracle for calls", function()
     assert.matches("starts after request 2 at a.*request 2 of a starts again at b", verdict())
   end)
 
-  it("lets an update that a state contains run again only as a replay", function()
+  it("detects that an update that a state contains runs again", function()
     run("a", first)
     o:on_state("b", o:state_of "a")
-    run("b", first, true)
     assert.equal("", verdict())
-    o:on_state("b", o:state_of "a")
     run("b", first)
     assert.matches("is applied twice at b", verdict())
   end)

@@ -251,31 +251,28 @@ end
 local function history_of(member, key)
   local received = member.received[key]
   if not received then
-    received = { bodies = {}, done = 0, finished = {}, seqnos = {}, has = {}, views = {} }
+    received = { bodies = {}, done = 0, finished = {}, seqnos = {}, views = {} }
     member.received[key] = received
   end
   return received
 end
 
---- Records the start of a message callback, and returns a token to pass to on_done. A state
---- transfer can deliver a message that the transferred state already includes. Such a message is
---- not recorded, and the result is nil.
+--- Records the start of a message callback, and returns a token to pass to on_done.
 function Oracle:on_receive(address, name, message)
   local member = self:member(address, name)
   local key = key_of(message.from_address, message.to and address, message.oob)
   local received = history_of(member, key)
-  if message.replayed and received.has[message.seqno] then return nil end
+  if message.replayed then self:fail("state: %s got a replay", name) end
   received.bodies[#received.bodies + 1] = message.body or ""
   received.views[#received.bodies] = view_of(member)
   if not message.to and message.seqno then
-    received.seqnos[#received.bodies], received.has[message.seqno] = message.seqno, true
+    received.seqnos[#received.bodies] = message.seqno
   end
   return { received = received, index = #received.bodies }
 end
 
---- Records that the callback identified by `token` has returned. Accepts nil.
+--- Records that the callback identified by `token` has returned.
 function Oracle:on_done(token)
-  if not token then return end
   local received = token.received
   received.finished[token.index] = true
   while received.finished[received.done + 1] do received.done = received.done + 1 end
@@ -310,7 +307,7 @@ function Oracle:on_state(address, state)
       received.sent, received.providers = #stream.sent, state.providers
       for index, body in ipairs(provided and provided.bodies or {}) do
         received.bodies[index], received.finished[index] = body, true
-        received.seqnos[index], received.has[provided.seqnos[index]] = provided.seqnos[index], true
+        received.seqnos[index] = provided.seqnos[index]
         received.done = index
       end
     end

@@ -562,7 +562,7 @@ function Scenario:join(name)
       view = function(view) self:on_view(name, channel.address, view) end,
       decision = function(decision) self:log("%s: %s %s", name, decision.peer, decision.text) end,
       error = function(text)
-        if not text:find(DELIBERATE_ERROR, 1, true) then
+        if not text:find(DELIBERATE_ERROR, 1, true) and not text:find(calls.RAISED, 1, true) then
           self.oracle:fail("callback: %s: %s", name, text)
         end
       end,

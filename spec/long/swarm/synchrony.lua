@@ -108,14 +108,11 @@ end
 function Synchrony.on_sent(_, message, view) message.latest = tonumber(view.id:match "|(%d+)$") end
 
 --- Records the delivery of a multicast.
-function Synchrony:on_receive(address, name, body, is_replayed)
+function Synchrony:on_receive(address, name, body)
   local stay, message = member_of(self, address, name).stay, self.messages[body]
   if not stay or not message then
     return self.fail("same view: %s delivered a multicast %s", name,
       stay and "that was never sent" or "before its first view")
-  end
-  for _, known in ipairs(is_replayed and stay.log or {}) do
-    if known == message then return end
   end
   message.view = message.view or stay.view
   if message.view ~= stay.view then

@@ -16,11 +16,9 @@ local function replicas(stack, mode)
     g[name]:serve("echo", function(value) return value end)
     g[name]:serve("add", function(id, _, request)
       assert(request.from_address == g.bob.address and request.seqno > 0)
-      assert(mode == "applied" or not request.replayed)
+      assert(not request.replayed)
       if g.delays[name] then neap.sleep(g.delays[name]) end
-      local item = ("<%d>"):format(id)
-      if request.replayed and g.lists[name]:find(item) then return end
-      g.lists[name] = g.lists[name] .. item
+      g.lists[name] = g.lists[name] .. ("<%d>"):format(id)
     end)
   end
   return g
@@ -55,7 +53,7 @@ for _, setting in ipairs { "state applied", "state barrier", "total flush", "tcp
       it("name a stuck service, and release the group: " .. slow, function()
         local g = replicas(stack, mode)
         local cause = ("the service 'add' at %s has not finished"):format(slow)
-        g.delays[slow] = "1h"
+        g.delays[slow], g[slow].state_transfer.drain_timeout = "1h", "30s"
         g:call(function() g.bob:call({ slow }, "add", 1, { timeout = "1s" }) end)
         for _, timeout in ipairs { "3s", 0 } do
           local explanation
@@ -154,7 +152,7 @@ describe("a state transfer in mode applied", function()
       g[name]:serve("nested", function()
         neap.sleep "100ms"
         neap.assert(g[name]:send("x", { rsvp = true }))
-        return g[name]:call(nil, "echo", 1).bob.value
+        return g[name]:call(name == "ann" and { "ann", "bob" } or nil, "echo", 1).bob.value
       end)
       g.sim:set { from = "ann", to = "cho", latency = "20ms" }
       g.sim:spawn(function()
@@ -171,8 +169,7 @@ describe("a state transfer in mode applied", function()
 
   it("may run a request that the member has refused, which is therefore unknown", function()
     local g, runs = replicas("state", "applied"), 0
-    g.ann:on("message", function() neap.sleep "3s" end)
-    g.bob:send "holds up the request at ann"
+    g.sim:set { from = "bob", to = "ann", latency = "3s" }
     local results = select(4, g:call(function()
       return g.bob:call(nil, "late", 1, { timeout = "200ms" })
     end))
@@ -196,8 +193,7 @@ describe("a state transfer in mode applied", function()
   it("repeats more requests than a service otherwise accepts", function()
     local g = replicas("state", "applied")
     g.delays = { cho = "1ms" }
-    g.ann:on("message", function() neap.sleep "4s" end)
-    g.bob:send "holds up the requests at ann"
+    g.sim:set { from = "bob", to = "ann", latency = "4s" }
     g:call(function()
       for id = 1, 300 do
         g.bob:call(nil, "add", id, { mode = "majority" })

@@ -22,9 +22,9 @@ jgroups.MECHANISMS = {
   { issue = "JGRP-1742", title = "State transfer without BARRIER", layer = "state_transfer",
     params = { "mode" }, messages = keys.set { "digest" }, replaces = "barrier",
     text = "A state comes with a digest, which says what multicasts it includes. In mode barrier, "
-      .. "the provider takes the digest when all callbacks have returned, so one slow callback "
-      .. "fails the transfer. In mode applied, the digest counts only finished callbacks, and "
-      .. "nothing has to wait." },
+      .. "the provider stops all delivery until its callbacks have returned, so one slow callback "
+      .. "stalls the group. In mode applied, the digest counts only finished callbacks, and only "
+      .. "the sender of a slow message has to wait." },
   { issue = "JGRP-1875", title = "Unicast resynchronization", layer = "unicast",
     params = { "sync" }, messages = keys.set { "send_first", "sync", "sync_ok", "sync_ack" },
     text = "A receiver that has lost its window asks the sender where to resume, and the sender "

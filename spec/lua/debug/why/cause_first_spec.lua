@@ -30,7 +30,9 @@ local function assert_first(cause, answer)
   end
   assert(answer.stuck and is_found, text)
   assert(not text:find "not visible" and not text:find "admitted", text)
-  assert(select(2, text:gsub("last heard", "")) <= 1, text)
+  for name in text:gmatch "(%a+): last heard" do
+    assert(select(2, text:gsub(name .. ": last heard", "")) == 1, text)
+  end
 end
 
 -- Checks why(), why(ann) and the given query, both simulated and live.

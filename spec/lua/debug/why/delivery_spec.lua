@@ -201,6 +201,7 @@ end)
 describe("why.group with a hostile member", function()
   -- Makes cho reply with the result of `forge`, or with the report that it has changed.
   local function ask(g, forge, options)
+    g.cho:on("error", function() end)
     g.cho:serve("neap.look", function()
       local report = serialize.read(assert(serialize.write(why_group.report(g.cho))), 1)
       return forge(report) or report

@@ -1,0 +1,341 @@
+-- A transferred state is exact, whatever the provider's handlers do, and calls wait for it.
+
+local group = require "support.group"
+local neap = require "neap"
+
+local STACKS = { "state", "tcp #slow", "vsync", "total #slow", "jgroups_udp_new #slow" }
+
+-- Returns a group in which each multicast, and each call of "add", increments g.totals[name] twice.
+-- Between the two, the handler runs g.work(name, body).
+local function new(stack, with)
+  local g = group.new { stack = stack:match "^%S+", with = with }
+  g.totals, g.work = {}, function() end
+  for _, name in ipairs(g.names) do
+    local function add(body)
+      g.totals[name] = g.totals[name] + 1
+      g.work(name, body)
+      g.totals[name] = g.totals[name] + 1
+    end
+    g.totals[name] = 0
+    g[name]:on("message", function(msg)
+      assert(not msg.replayed)
+      if not msg.to then add(msg.body) end
+    end)
+    g[name]:serve("add", add)
+    g[name]:serve("total", function() return g.totals[name] end)
+    g[name]:on("state_request", function() return tostring(g.totals[name]) end)
+    g[name]:on("state", function(text) g.totals[name] = tonumber(text) end)
+  end
+  return g
+end
+
+local function start(g, f)
+  local result = {}
+  g.sim:spawn(function()
+    result.value, result.code, result.detail, result.results = f()
+    result.is_done = true
+  end)
+  return result
+end
+
+local function fetch(g, timeout)
+  return start(g, function() return g.cho:get_state { from = "ann", timeout = timeout } end)
+end
+
+local function expect_totals(g, count)
+  assert.same({ ann = 2 * count, bob = 2 * count, cho = 2 * count }, g.totals)
+  assert.equal(0, g.ann.nakack.holds)
+  g:close()
+end
+
+local function read_slowly(g, time)
+  g.ann:on("state_request", function()
+    neap.sleep(time)
+    return tostring(g.totals.ann)
+  end)
+end
+
+for _, stack in ipairs(STACKS) do
+  describe("a transferred state, on " .. stack, function()
+    it("is exact under constant load if all handlers yield", group.seeds(function()
+      local g, count = new(stack), 0
+      function g.work(name) neap.sleep(name == "ann" and "300ms" or "20ms") end
+      read_slowly(g, "400ms")
+      g.sim:set { loss = 0.05 }
+      local result = {}
+      for _, name in ipairs { "ann", "bob" } do
+        g.sim:spawn(function()
+          while not result.is_done do
+            count = count + 2
+            assert(g[name]:send("x", { oob = stack == "state" and count % 3 == 0 }))
+            neap.spawn(function() g[name]:call(nil, "add", "x", { timeout = 0 }) end)
+            neap.sleep "170ms"
+          end
+        end)
+      end
+      result = fetch(g:run "1s")
+      g:run "20s"
+      assert(result.value, result.detail)
+      expect_totals(g:run "1min", count)
+    end))
+
+    for _, kind in ipairs { "message handler", "service" } do
+      local function send(g)
+        if kind == "service" then return g.bob:call(nil, "add", "slow", { timeout = 0 }) end
+        return g.bob:send "slow"
+      end
+
+      it("is only delayed by a slow " .. kind, function()
+        local g = new(stack)
+        function g.work(name) if name == "ann" then neap.sleep "2min" end end
+        start(g, function() return send(g) end)
+        local result = fetch(g:run "100ms")
+        g:run "119s"
+        assert.is_nil(result.is_done)
+        g:run "2s"
+        assert(result.value, result.detail)
+        expect_totals(g, 1)
+      end)
+
+      it("fails and names a " .. kind .. " that calls the requester", function()
+        local g, call = new(stack), {}
+        function g.work(name)
+          if name ~= "ann" then return end
+          neap.sleep "200ms"
+          call = { g.ann:call("cho", "total", nil, { timeout = "1h" }) }
+        end
+        start(g, function() return send(g) end)
+        local result = fetch(g:run "100ms")
+        g:run "4s"
+        assert.matches(kind == "service" and "service 'add'" or '"message" handler', result.detail)
+        assert.matches("at ann waits for cho", result.detail)
+        assert.same({ "refused", "not run" }, { call[2], call[4].status })
+        expect_totals(g, 1)
+      end)
+    end
+
+    it("precedes the calls that arrive during the transfer, except inspections", function()
+      local g = new(stack)
+      g.totals.ann, g.totals.bob = 100, 100
+      read_slowly(g, "1s")
+      fetch(g)
+      local total = start(g, function() return g.bob:call("cho", "total") end)
+      local all = start(g, function() return g.bob:call(nil, "add") end)
+      g:run "100ms"
+      local look = start(g, function() return g.bob:call("cho", "neap.look", "name") end)
+      g:run "500ms"
+      assert.same({ true, 0 }, { look.value ~= nil, g.totals.cho })
+      g:run "1s"
+      assert(total.value >= 100 and all.is_done)
+      expect_totals(g, 51)
+    end)
+
+    it("gives no result to those calls if the transfer fails, but loses no update", function()
+      for _, timeout in ipairs { "500ms", 0 } do
+        local g = new(stack)
+        g.ann:on("error", function() end)
+        g.ann:on("state_request", function() return nil, "no state", neap.sleep "1s" end)
+        local result = fetch(g, timeout)
+        local one = start(g, function() return g.bob:call("cho", "add") end)
+        local early = start(g, function() return g.bob:call(nil, "add") end)
+        local late = start(g:run "200ms", function() return g.bob:call(nil, "add") end)
+        g:run "2s"
+        assert.same({ true, "not run" }, { result.value == nil, one.results.status })
+        for _, call in ipairs { early, late } do
+          assert.same({ "reset", "unknown" }, { call.results.cho.code, call.results.cho.status })
+        end
+        expect_totals(g, 2)
+      end
+    end)
+  end)
+end
+
+describe("a provider that waits for its handlers", function()
+  it("keeps delivering the multicasts of other senders, and acks them", function()
+    local g = new("state", { nakack = { window_messages = 64, retransmission = "ack" } })
+    function g.work(name, body) if name == "ann" and body == "slow" then neap.sleep "20s" end end
+    g.bob:send "slow"
+    local result = fetch(g:run "100ms")
+    start(g, function() for _ = 1, 500 do g.cho:send "x" end end)
+    g:run "15s"
+    assert.equal(1001, g.totals.ann)
+    g:run "6s"
+    assert(result.value, result.detail)
+    expect_totals(g, 501)
+  end)
+
+  it("lets them make synchronous multicasts", group.seeds(function()
+    local g, count = new "state", 0
+    function g.work(name, body)
+      if name ~= "ann" or body ~= "relay" then return end
+      neap.sleep "30ms"
+      count = count + 1
+      neap.assert(g.ann:send("x", { rsvp = true, timeout = "1s" }))
+    end
+    for _, name in ipairs { "bob", "cho" } do
+      for _ = 1, 50 do g[name]:send "relay" end
+      g:run "10ms"
+    end
+    local result = fetch(g)
+    g:run "200ms"
+    assert(result.value, result.detail)
+    g:run "5s"
+    expect_totals(g, 100 + count)
+  end))
+
+  it("lets them wait for a later multicast", function()
+    local g, has_arrived = new "state", false
+    function g.work(name, body)
+      has_arrived = has_arrived or name == "ann" and body == "later"
+      while name == "ann" and not has_arrived do neap.sleep "10ms" end
+    end
+    g.bob:send "first"
+    local result = fetch(g:run "100ms")
+    g:run "100ms".cho:send "later"
+    g:run "1s"
+    assert(result.value, result.detail)
+    expect_totals(g, 2)
+  end)
+
+  it("first fills the gap below an OOB multicast", function()
+    local g = new "state"
+    local loss = g.sim:drop { from = "bob", to = "ann", layer = "nakack", body = "lost" }
+    g.bob:send "lost"
+    g.bob:send("ahead", { oob = true })
+    local result = fetch(g:run "100ms")
+    g:run "100ms".bob:send("further ahead", { oob = true })
+    g:run "1s".sim:clear(loss)
+    g:run "3s"
+    assert(result.value, result.detail)
+    expect_totals(g, 3)
+  end)
+
+  it("gives up after drain_timeout, and names the handler", function()
+    local g = new "state"
+    function g.work(name) if name == "ann" then neap.sleep "10min" end end
+    g.bob:send "stuck"
+    local result = fetch(g:run "100ms")
+    g:run "4min"
+    assert.equal("the message handler at ann has not finished with the multicasts of bob",
+      result.detail)
+    expect_totals(g:run "7min", 1)
+  end)
+end)
+
+describe("a provider that reads its state", function()
+  it("serves a call that is queued behind a multicast", function()
+    local g = new "state"
+    function g.work(name) if name == "ann" then neap.sleep "100ms" end end
+    read_slowly(g, "3s")
+    for _ = 1, 3 do g.bob:send "x" end
+    fetch(g:run "10ms")
+    local total = start(g:run "500ms", function() return g.bob:call("ann", "total") end)
+    g:run "100ms"
+    assert.equal(2, total.value)
+    expect_totals(g:run "5s", 3)
+  end)
+
+  it("streams it although its receive queue is full #slow", function()
+    local g, count = new "state", 0
+    function g.work(name) if name == "ann" and not g.is_reading then neap.sleep "3s" end end
+    g.ann:on("state_request", function(out)
+      g.is_reading = true
+      out:write(tostring(g.totals.ann))
+      for _ = 1, 100 do assert(out:write((" "):rep(50000))) end
+    end)
+    for _, name in ipairs(g.names) do
+      start(g, function()
+        for _ = 1, 300 do count = g[name]:send(("x"):rep(50000)) and count + 1 end
+      end)
+    end
+    local result = fetch(g:run "2s")
+    g:run "10s"
+    assert(result.value, result.detail)
+    expect_totals(g:run "10s", 900)
+  end)
+
+  it("fails the transfer if state_request waits for a multicast of its own", function()
+    local g = new "state"
+    g.ann:on("state_request", function() g.ann:send("x", { rsvp = true, timeout = 0 }) end)
+    local result = fetch(g)
+    g:run "4s"
+    assert.matches('the "state_request" handler at ann waits for cho', result.detail)
+    expect_totals(g, 1)
+  end)
+end)
+
+describe("a requester", function()
+  it("limits the calls that wait for its state", function()
+    local g, refused = new "state", 0
+    read_slowly(g, "1s")
+    fetch(g)
+    for index = 1, 1100 do
+      start(g, function()
+        local _, code = g[index % 2 == 0 and "ann" or "bob"]:call("cho", "total")
+        if code then refused = refused + 1 end
+        assert(not code or code == "would block")
+      end)
+    end
+    g:run "3s"
+    assert.equal(76, refused)
+    g:close()
+  end)
+
+  it("installs no state that includes multicasts beyond its digest", function()
+    -- ann's first DIGEST replaces the next `outdated` ones, so that END lists later multicasts.
+    local first, outdated, is_start = nil, 0, false
+    local outdater = neap.layer "outdater" { doc = "Repeats an old start digest.",
+      each_down = function(self, m)
+        if m.to == "cho" and (m.body or ""):find "^%z\3" then
+          first, is_start = first or m.body, not is_start
+          if is_start and outdated > 0 then
+            outdated = outdated - 1
+            self:set_body(m, first)
+          end
+        end
+        self:pass_down(m)
+      end }
+    local g = new("state", { nakack = { retransmission = "nak" }, stable = { interval = "1h" } })
+    assert(g.ann.stack:insert(outdater {}, { above = "gms" }))
+    fetch(g)
+    g:run "100ms".bob:send "x"
+    outdated = 2
+    local result = fetch(g:run "100ms")
+    g:run "1s"
+    assert.same({ true, 2 }, { result.value, g.cho.state_transfer.restarts })
+    outdated = math.huge
+    result = fetch(g)
+    g:run "1s"
+    assert.equal("ann processed multicasts while it read its state", result.detail)
+    expect_totals(g, 1)
+  end)
+end)
+
+describe("a state callback that returns nil, reason", function()
+  local function fail() return nil, "disk full" end
+
+  for name, handlers in pairs { state_request = { state_request = fail }, state = { state = fail },
+    begin = { state = { begin = fail } }, chunk = { state = { chunk = fail } },
+    commit = { state = { commit = fail } } } do
+    it("fails the transfer, and is reported: " .. name, function()
+      local g, reported = new "state", nil
+      local channel = handlers.state and g.cho or g.ann
+      channel:on(next(handlers))
+      channel:on("error", function(text) reported = text end)
+      local result = fetch(g)
+      g:run "1s"
+      local text = ('the "%s" handler has failed: disk full'):format(name)
+      assert.same({ "refused", text }, { result.code, result.detail })
+      assert.matches(text, reported)
+      g:close()
+    end)
+  end
+end)
+
+it("a service that raises fails the run, like a message handler", function()
+  local g = new "state"
+  g.ann:serve("total", function() error "no total" end)
+  start(g, function() return g.bob:call("ann", "total") end)
+  assert.error_matches(function() g:run "1s" end, "no total")
+  g:close()
+end)
