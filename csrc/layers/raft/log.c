@@ -11,6 +11,7 @@
 #include "layers/raft/raft.h"
 
 #include <inttypes.h>
+#include <stdlib.h>
 
 enum {
   ROW_BYTES = 65536,
