@@ -164,6 +164,29 @@ describe("a raft snapshot", function()
     assert.is_true(c:has_warned "cannot take a snapshot, so the log keeps growing")
   end))
 
+  it("is not stored if the handler returns nil and a reason", test({ voters = { "ann" },
+    raft = SMALL_LOG, on = { state_request = function() return nil, "no index" end } }, function(c)
+    fill(c, "ann", 20)
+    assert.same({ 0, true }, { c.ann.raft.snapshots_taken, c.ann.raft.snapshots_failed > 0 })
+    assert.matches("no index", c.errors[1])
+    c.sim:restart "ann"
+    assert.equal(20, c:run "1s":converge())
+    c.errors = {}
+  end))
+
+  it("stops a member whose handler returns nil and a reason", test({ raft = SMALL_LOG },
+    function(c, leader)
+      local function fail() return nil, "no index" end
+      fill(c, leader, 20)
+      for index, handler in ipairs { fail, { chunk = fail }, { commit = fail } } do
+        local name = ({ "dan", "eve", "fay" })[index]
+        c:start(name, { on = { state = handler } }):run "1s"
+        assert.same({ false, 0 }, { c:is_up(name), c.states[name].count })
+        assert.matches("no index", c.errors[1])
+        c.errors = {}
+      end
+    end))
+
   it("stops a member that cannot install it", test({ raft = SMALL_LOG }, function(c, leader)
     fill(c, leader, 20)
     c:start("dan", { on = { state = function() error "cannot parse" end } }):run "1s"
