@@ -271,9 +271,9 @@ struct neap_callbacks {
    * called once for each request id that these have returned, at the latest before `closed`. */
   void (*done)(struct neap_member *member, const struct neap_done_info *done, void *context);
 
-  /** Reports that the member is closed. `reason` is the error message if the join or a Lua layer
-   * failed, "left" after neap_leave(), and otherwise "closed". This is the last callback; `member`
-   * is freed when it returns. */
+  /** Reports that the member is closed. `reason` is the error message if the join, the leave or a
+   * Lua layer failed, "left" after neap_leave(), and otherwise "closed". This is the last callback;
+   * `member` is freed when it returns. */
   void (*closed)(struct neap_member *member, const char *reason, void *context);
 
   /** Reports a problem that may need an operator's attention, such as a network outage. `peer` is
@@ -482,11 +482,13 @@ NEAP_API struct neap *neap_new(void);
  * @param options The options, or NULL for the defaults. */
 NEAP_API struct neap *neap_new_with(const struct neap_options *options);
 
-/** Frees an instance and all its member handles. Members that are still open leave their groups
- * first, for which the call waits at most one second; earlier messages get half of that to arrive.
- * No member callback runs.
+/** Frees an instance and all its member handles. Members that are still open first leave their
+ * groups as with neap_leave(), for which the call waits. No member callback runs.
  * @param neap The instance, or NULL to do nothing.
- * @return 0, or `NEAP_E_INVALID` if called from a callback; nothing is freed then. */
+ * @return 0, or a negative code if a member's messages may be lost, and no `closed` callback has
+ *   said so: `NEAP_E_TIMEOUT`, `NEAP_E_NO_ANSWER` after an exclusion, `NEAP_E_RESET` or
+ *   `NEAP_E_CLOSED`. neap_last_error() names the destinations, and the instance is freed all the
+ *   same. `NEAP_E_INVALID` if called from a callback; nothing is freed then. */
 NEAP_API int neap_free(struct neap *neap);
 
 /** Replaces the log settings of an instance.
@@ -850,17 +852,21 @@ NEAP_API char *neap_prometheus_text(struct neap *neap);
 NEAP_API int neap_prometheus_serve(struct neap *neap, const char *address, int port);
 
 /** Starts leaving the group gracefully, so that the others install a new view without waiting for
- * failure detection. The member first waits for its messages to arrive: up to gms.leave_timeout,
- * and longer while a slow link or receiver makes progress. A member whose packets still arrive
- * gets ten times that timeout in addition. If the leave gives up, the `warning` callback names
- * the members that have not confirmed. Further sends fail with `NEAP_E_CLOSED`.
- * Keep calling neap_step() until the `closed` callback has run.
+ * failure detection. The member first waits until each destination has confirmed its messages or,
+ * with `raft`, until they are committed. That outlasts an outage which excludes nobody: by default,
+ * it gives up after 25 s without progress. Further sends fail with `NEAP_E_CLOSED`.
+ *
+ * Keep calling neap_step() until the `closed` callback has run. Its reason is "left" only if no
+ * message may be lost. Otherwise it names the destinations that have not confirmed, including those
+ * that were excluded earlier. One that has itself left does not count.
  * @param member The member that leaves.
  * @return 0, also if the member is already leaving or closed. */
 NEAP_API int neap_leave(struct neap_member *member);
 
-/** Closes a member immediately. To the rest of the group this looks like a crash. The `closed`
- * callback follows from neap_step(); until then, further calls to neap_close() have no effect.
+/** Closes a member immediately. To the rest of the group this looks like a crash. Accepted messages
+ * are transmitted once, and the `warning` callback names the members that have not confirmed them.
+ * Use neap_leave() to be sure that they arrive. The `closed` callback follows from neap_step();
+ * until then, further calls to neap_close() have no effect.
  * @param member The member to close.
  * @return 0, also if the member is already closed. */
 NEAP_API int neap_close(struct neap_member *member);

@@ -33,8 +33,9 @@ static void deliver_inbox(struct neap_member *member, struct neap_inbox *inbox)
   struct neap *neap = member->neap;
   struct neap_channel *channel = member->channel;
   /* neap_free() runs no callbacks. Leave the messages in the inbox, because taking one would
-   * confirm its delivery to the sender. */
-  if (neap->is_freeing) return;
+   * confirm its delivery to a synchronous send. Without rsvp, a sender that is leaving too would
+   * wait for them in vain. */
+  if (neap->is_freeing && channel->has_rsvp) return;
   struct neap_message message = {.from_address = sender_address(member, inbox->peer)};
   message.from = inbox->peer->name[0] ? inbox->peer->name : message.from_address;
   const struct neap_stack *stack = channel->stack;
@@ -299,6 +300,18 @@ static void fail_requests(struct neap_member *member, int code)
     neap_api_finish_request(member, member->requests[0], (struct neap_done_info){.code = code});
 }
 
+/* Writes why a member's leave has failed into `reason`. Keeps that for neap_free(), if no callback
+ * is going to report it. */
+static void explain_failed_leave(struct neap_member *member, char reason[NEAP_ERROR_MAX])
+{
+  struct neap *neap = member->neap;
+  neap_channel_describe_losses(member->channel, reason, NEAP_ERROR_MAX);
+  if (member->on.closed || neap->loss_code) return;
+  neap->loss_code = member->channel->losses.code;
+  struct neap_text text = neap_text_of(neap->loss, sizeof neap->loss);
+  neap_text_add(&text, "%s/%s: %s", member->channel->cluster, member->channel->name, reason);
+}
+
 static void on_closed(struct neap_member *member, struct neap_event *event)
 {
   struct neap *neap = member->neap;
@@ -306,6 +319,8 @@ static void on_closed(struct neap_member *member, struct neap_event *event)
   pass_to_lua(neap, member->channel, event);
   char reason[NEAP_ERROR_MAX];
   strcpy(reason, member->channel->leave_requested ? "left" : "closed");
+  if (member->channel->leave_requested && member->channel->losses.code)
+    explain_failed_leave(member, reason);
   lua_pushinteger(neap->L, id);
   if (neap_api_call(neap, "failure", 1, 1, "neap_step") == 0) {
     if (lua_isstring(neap->L, -1)) snprintf(reason, sizeof reason, "%s", lua_tostring(neap->L, -1));

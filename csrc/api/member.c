@@ -111,7 +111,7 @@ int neap_leave(struct neap_member *member)
   if (code < 0) return code;
   neap_real_update_time(member->neap->world);
   neap_api_enter_engine(member->neap);
-  neap_channel_leave(member->channel);
+  neap_channel_leave(member->channel, NEAP_TIMEOUT_DEFAULT);
   neap_api_exit_engine(member->neap);
   return 0;
 }
@@ -120,8 +120,9 @@ int neap_close(struct neap_member *member)
 {
   int code = neap_api_check_member(member, __func__);
   if (code < 0) return code;
+  neap_real_update_time(member->neap->world);
   neap_api_enter_engine(member->neap);
-  neap_channel_close(member->channel);
+  neap_channel_abort(member->channel, true);
   neap_api_exit_engine(member->neap);
   return 0;
 }

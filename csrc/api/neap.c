@@ -11,10 +11,6 @@
 #include <sys/eventfd.h>
 #include <unistd.h>
 
-/* How long neap_free() waits for earlier messages to arrive, and then for the members to leave.
- * Each normally takes a few round trips. */
-#define FREE_TIMEOUT NEAP_MS(500)
-
 const char *neap_version(void)
 {
   return NEAP_VERSION;
@@ -153,12 +149,6 @@ struct neap *neap_new(void)
   return neap_new_with(NULL);
 }
 
-static void wait_for_leaves(struct neap *neap)
-{
-  uint64_t deadline = neap_real_clock() + FREE_TIMEOUT;
-  while (neap->members && neap->world->now < deadline) run(neap, deadline);
-}
-
 int neap_free(struct neap *neap)
 {
   if (!neap || neap_api_is_inherited(neap)) return 0;
@@ -170,10 +160,10 @@ int neap_free(struct neap *neap)
     member->on = (struct neap_callbacks){0};
     neap_leave(member);
   }
-  wait_for_leaves(neap);
-  for (struct neap_member *member = neap->members; member; member = member->next)
-    neap_channel_leave_now(member->channel);
-  wait_for_leaves(neap);
+  while (neap->members) run(neap, UINT64_MAX);
+  code = neap->loss_code;
+  char loss[sizeof neap->loss];
+  memcpy(loss, neap->loss, sizeof loss);
   destroy(neap);
-  return 0;
+  return code ? neap_api_fail(code, "neap_free: %s", loss) : 0;
 }

@@ -39,6 +39,9 @@ struct neap {
   /* Lua or the engine is running. A log or metric callback must not call back into them. */
   bool in_engine;
   bool is_freeing; /* The members are leaving in neap_free(), without callbacks. */
+  /* The first failed leave that no `closed` callback has reported, for neap_free(); or 0. */
+  int loss_code;
+  char loss[NEAP_ERROR_MAX];
 };
 
 /* The address of a sender as text, which is too slow to format for every message. */

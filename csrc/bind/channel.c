@@ -328,7 +328,18 @@ static int stall_time(lua_State *L)
   return 1;
 }
 
+/* core.stall_limit(world, channel_id) -> ns: see neap_channel_stall_limit(). */
+static int stall_limit(lua_State *L)
+{
+  struct neap_bind *bind = neap_bind_enter(L);
+  uint64_t limit = neap_channel_stall_limit(neap_bind_check_channel(bind));
+  neap_bind_leave(bind);
+  lua_pushnumber(L, (double)limit);
+  return 1;
+}
+
 const luaL_Reg neap_bind_state_functions[] = {
+  {"stall_limit", stall_limit},
   {"stall_time", stall_time},
   {"state_digest", state_digest},
   {"applied", applied},

@@ -82,12 +82,12 @@ static int channel_open(lua_State *L)
   return 2;
 }
 
-/* core.leave(world, channel_id, waited?): see neap_channel_leave_after_wait. */
+/* core.leave(world, channel_id, timeout?): see neap_channel_leave. */
 static int channel_leave(lua_State *L)
 {
-  uint64_t waited = (uint64_t)luaL_optnumber(L, 3, 0);
+  uint64_t timeout = lua_isnoneornil(L, 3) ? NEAP_TIMEOUT_DEFAULT : (uint64_t)lua_tonumber(L, 3);
   struct neap_bind *bind = neap_bind_enter(L);
-  neap_channel_leave_after_wait(neap_bind_check_channel(bind), waited);
+  neap_channel_leave(neap_bind_check_channel(bind), timeout);
   neap_bind_leave(bind);
   return 0;
 }
@@ -96,7 +96,7 @@ static int channel_leave(lua_State *L)
 static int channel_close(lua_State *L)
 {
   struct neap_bind *bind = neap_bind_enter(L);
-  neap_channel_close(neap_bind_check_channel(bind));
+  neap_channel_abort(neap_bind_check_channel(bind), !neap_bind_in_layer);
   neap_bind_leave(bind);
   return 0;
 }

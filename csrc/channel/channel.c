@@ -70,6 +70,7 @@ static int open_stack(struct neap_channel *channel, struct neap_error *error)
 static void finish_close(struct neap_channel *channel)
 {
   channel->state = NEAP_CHANNEL_CLOSED;
+  neap_leave_on_closed(channel);
   neap_delivery_add_event(channel, &NEAP_EVENT(closed));
 }
 
@@ -126,7 +127,7 @@ static void leave_if_views_pile_up(struct neap_channel *channel)
   snprintf(event.warning.text, sizeof event.warning.text,
     "leaving the group: %d views are waiting for a callback to return", MAX_QUEUED_VIEWS);
   neap_delivery_add_event(channel, &event);
-  neap_channel_leave(channel);
+  neap_channel_leave(channel, NEAP_TIMEOUT_DEFAULT);
 }
 
 void neap_channel_handle_event(struct neap_channel *channel, struct neap_event *event)
@@ -135,6 +136,7 @@ void neap_channel_handle_event(struct neap_channel *channel, struct neap_event *
   if (!neap_state_on_event(channel, event)) return;
   neap_flush_sent_note_losses(channel, event);
   if (kind == NEAP_EVENT_RSVP_DONE && neap_flush_sent_on_done(channel, &event->rsvp_done)) return;
+  neap_leave_note_losses(channel, event);
   if (kind == NEAP_EVENT_FLUSH_DONE) {
     neap_flush_on_done(channel, event->flush_done.request_id);
     return;
@@ -327,6 +329,7 @@ void neap_channel_free(struct neap_channel *channel)
   neap_journal_free(&channel->journal);
   neap_samples_free(&channel->samples);
   free(channel->owner.packet_buffer);
+  free(channel->losses.members);
   free(channel->spare);
   free(channel);
 }

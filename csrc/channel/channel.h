@@ -126,6 +126,32 @@ struct neap_state_provide {
   uint64_t window;                   /* 0 until the first state_credit event. */
 };
 
+/* A graceful leave in progress; see leave.c. */
+struct neap_leave_state {
+  uint64_t started_at;
+  uint64_t deadline;     /* Of the wait for confirmations; UINT64_MAX if there is none. */
+  bool follows_progress; /* That wait ends after neap_channel_stall_limit() without progress. */
+  bool awaits_rsvp;      /* A confirmation of flush_sent.c is in progress. */
+  bool has_reconfirmed;  /* It has been repeated for a joiner. */
+  bool is_delivering;    /* The leave waits for deliveries that the time slice has postponed. */
+  struct neap_timer timer;
+};
+
+struct neap_lost_member {
+  struct neap_addr addr;
+  char name[NEAP_NAME_MAX];
+  bool was_excluded;
+};
+
+/* The members that may lack messages which the channel has accepted. It outlives the stacks. */
+struct neap_losses {
+  /* 0 if there is no such message. Otherwise NEAP_TIMEOUT if a leave has given up, or the first
+   * cause: NEAP_NO_ANSWER for an exclusion, NEAP_RESET for a reset or a rejoin, or NEAP_CLOSED. */
+  int code;
+  uint32_t count, capacity;         /* With consensus, no members are listed. */
+  struct neap_lost_member *members; /* Owned; at most NEAP_MEMBERS_MAX. */
+};
+
 struct neap_channel {
   struct neap_stack_owner owner; /* Receives the callbacks of the stack. */
   /* Link in world->busy, the list of channels whose delivery queue must be polled. */
@@ -191,14 +217,12 @@ struct neap_channel {
   uint32_t last_request_id;
   uint64_t sent, confirmed;       /* Messages, and how many of them flush_sent has confirmed. */
   struct neap_link confirmations; /* Those in progress, oldest first; owned. See flush_sent.c. */
+  /* Owned, or NULL. The members that were excluded with unconfirmed messages since the last
+   * flush_sent to all. */
+  struct neap_member_list *excluded;
   bool leave_requested;
-  uint64_t leave_started_at;
-  bool sent_before_leave;  /* If false, a failed confirmation before the leave has lost nothing. */
-  bool has_reconfirmed;    /* That confirmation has been repeated for a joiner. */
-  bool has_extended_leave; /* It has been repeated with a longer timeout. */
-  uint64_t max_leave_extension; /* A limit for that timeout during a shutdown, or 0. */
-  /* Runs while a leave waits for deliveries that the time slice has postponed. */
-  struct neap_timer leave_timer;
+  struct neap_leave_state leave;
+  struct neap_losses losses;
   bool has_membership;   /* The stack provides views, so a destination must be a member. */
   bool has_rsvp;         /* The stack supports synchronous sends. */
   bool stack_is_ordered; /* The stack asks for ordered delivery. */
@@ -223,28 +247,28 @@ struct neap_channel {
 struct neap_channel *neap_channel_open(struct neap_world *world, const struct neap_stack_spec *spec,
   const char *cluster, const char *name, struct neap_slice metadata, struct neap_error *error);
 
-/* Replaces gms.leave_timeout if the stack has another membership layer. In ns. */
-enum { NEAP_LEAVE_TIMEOUT = NEAP_S(1) };
-
-/* Starts to leave the group gracefully; a closed event follows. Closes the channel at once if it
- * has neither views nor consensus, or has not joined, except that a joiner with virtual synchrony
- * first tells the group. Further calls have no effect.
+/* Starts to leave the group gracefully. A closed event follows, and channel->losses then has the
+ * result, with a warning. Closes the channel at once if it has neither views nor consensus, or
+ * has not joined, except that a joiner with virtual synchrony first tells the group. Further calls
+ * have no effect.
  *
- * First waits up to gms.leave_timeout for earlier messages to arrive, and longer while a slow link
- * or receiver makes progress. Until then the state remains JOINED: messages are delivered, but
- * only those of remote calls can be sent. If the leave gives up, it queues a warning, and an
- * rsvp_done event with request id 0 that lists the members that have not confirmed. If a member
- * joins during the wait, the wait is repeated once. If it times out for a member from which packets
- * have arrived meanwhile, it is repeated with ten times the timeout. */
-void neap_channel_leave(struct neap_channel *channel);
+ * First waits until each member has confirmed the earlier messages or is out of the view. Until
+ * then the state remains JOINED: messages are delivered, but only those of remote calls can be
+ * sent. `timeout` limits that wait. It is in ns, or NEAP_TIMEOUT_NONE, or NEAP_TIMEOUT_DEFAULT for
+ * neap_channel_stall_limit() without progress. */
+void neap_channel_leave(struct neap_channel *channel, uint64_t timeout);
 
-/* Like neap_channel_leave, for a caller that has already spent `waited` ns of gms.leave_timeout on
- * sends of its own that were blocked. */
-void neap_channel_leave_after_wait(struct neap_channel *channel, uint64_t waited);
+/* Returns a time in ns within which an outage either ends or leads to an exclusion. */
+uint64_t neap_channel_stall_limit(struct neap_channel *channel);
 
-/* Makes a leave that is still waiting for earlier messages proceed without them. Has no effect on
- * any other channel. */
-void neap_channel_leave_now(struct neap_channel *channel);
+/* Writes a sentence about channel->losses, whose code must not be 0, into `buffer`. */
+NEAP_EXPORT void neap_channel_describe_losses(
+  const struct neap_channel *channel, char *buffer, size_t size);
+
+/* Like neap_channel_close, for the application. First adds what is unconfirmed to channel->losses,
+ * and warns of it. With `may_run_stack`, which must be false inside a layer's handler, it also
+ * transmits the accepted messages once, regardless of congestion control. */
+void neap_channel_abort(struct neap_channel *channel, bool may_run_stack);
 
 /* Closes the channel without notifying the group, discards undelivered messages and queues a closed
  * event. Has no effect on a closed channel. The pointer stays valid until neap_channel_free. */

@@ -236,7 +236,7 @@ bool neap_channel_next(struct neap_channel *channel, struct neap_delivery *entry
   if (!channel->queue) {
     neap_link_remove(&channel->busy);
     /* A leave may have been waiting for the deliveries that the time slice had postponed. */
-    if (channel->leave_timer.armed) neap_channel_leave_now(channel);
+    if (channel->leave.is_delivering) neap_leave_disconnect(channel);
     return false;
   }
   struct neap_delivery *first = pop_entry(&channel->queue, &channel->queue_last);

@@ -10,15 +10,12 @@
 
 #include "base/alloc.h"
 #include "base/minmax.h"
-#include "base/text.h"
 #include "channel/delivery.h"
 #include "channel/private.h"
-#include "core/guarantee.h"
 #include "core/layer.h"
 
-/* A leave waits this many times gms.leave_timeout more for a member that is alive. By default, that
- * is as long as flush_sent waits. With three, a leave at 50 % loss often loses messages. */
-enum { LIVE_MEMBER_TIMEOUTS = 10 };
+/* Bounds channel->excluded, whose references keep slots of the peer table in use. */
+enum { MAX_EXCLUDED = NEAP_NONMEMBERS_MAX / 8 };
 
 struct stream_request {
   struct neap_peer *to; /* Owned; NULL for the multicasts. */
@@ -38,8 +35,6 @@ struct confirmation {
   uint32_t count, started, finished;
   struct stream_request streams[];
 };
-
-static void continue_leave(struct confirmation *c, const struct neap_event *done);
 
 static struct confirmation *confirmation_of(struct neap_link *link)
 {
@@ -75,6 +70,12 @@ void neap_flush_sent_note_losses(struct neap_channel *channel, const struct neap
   if (event->kind == NEAP_EVENT_CONNECTION_RESET) {
     struct neap_peer *peer = event->connection_reset.peer;
     if (peer->unicasts_sent != peer->unicasts_confirmed) peer->sent_loss = NEAP_RESET;
+  } else if (event->kind == NEAP_EVENT_UNCONFIRMED) {
+    if (!channel->excluded) channel->excluded = neap_member_list_new(MAX_EXCLUDED);
+    struct neap_member_info entry = {.peer = event->unconfirmed.peer, .left = true};
+    if (channel->excluded->count < MAX_EXCLUDED &&
+        !neap_member_list_contains(channel->excluded, entry.peer))
+      neap_member_list_add(channel->excluded, entry);
   } else if (event->kind == NEAP_EVENT_VIEW && channel->sent != channel->confirmed) {
     const struct neap_view *view = event->view.view;
     for (uint32_t i = 0; i < view->reunited_count; i++) {
@@ -84,15 +85,13 @@ void neap_flush_sent_note_losses(struct neap_channel *channel, const struct neap
   }
 }
 
-/* Adds the loss at `peer` to the result of `c`, if it concerns that. A leave ignores a merge, which
- * the views have reported. */
+/* Adds the loss at `peer` to the result of `c`, if it concerns that. */
 static bool add_loss(struct confirmation *c, struct neap_peer *peer)
 {
   const struct neap_peer *to = c->streams[0].to;
   int loss = !peer->sent_loss && !to && peer->missed_mcasts ? NEAP_SPLIT : peer->sent_loss;
   bool is_split = loss == NEAP_SPLIT;
   if (!loss || (to && to != peer)) return false;
-  if (is_split && !c->request_id) return false;
   if (c->code && c->code != loss) return false; /* A retry must still report it. */
   if (!is_split) c->code = NEAP_RESET;
   add_member(c, (struct neap_member_info){.peer = peer, .split = is_split});
@@ -105,27 +104,35 @@ static void report_losses(struct confirmation *c)
 {
   for (uint32_t i = 0; i < c->view->count; i++) {
     struct neap_peer *peer = c->view->members[i];
-    if (!add_loss(c, peer) || !c->request_id) continue; /* A leave may confirm again. */
+    if (!add_loss(c, peer)) continue;
     neap_list_each (struct confirmation, other, &c->channel->confirmations) add_loss(other, peer);
     peer->sent_loss = 0;
     if (!c->streams[0].to) peer->missed_mcasts = false;
   }
   if (!c->code) c->channel->confirmed = neap_max(c->channel->confirmed, c->sent);
+  struct neap_member_list *excluded = c->channel->excluded;
+  if (!excluded || c->streams[0].to) return;
+  for (uint32_t i = 0; i < excluded->count; i++)
+    if (!neap_in_view(c->view, excluded->entries[i].peer)) add_member(c, excluded->entries[i]);
+  neap_member_list_unref(excluded);
+  c->channel->excluded = NULL;
 }
 
 /* Records the result of one stream. After the last, reports the merged result and frees `c`. */
 static void finish_stream(struct confirmation *c, int code)
 {
   struct neap_channel *channel = c->channel;
-  if (!c->code) c->code = code;
+  if (!c->code || (code == NEAP_TIMEOUT && !c->request_id)) c->code = code;
   if (++c->finished < c->count) return;
-  report_losses(c);
-  struct neap_event done =
-    NEAP_EVENT(rsvp_done, .request_id = c->request_id, .code = c->code, .members = c->members);
-  if (c->request_id)
+  if (c->request_id) {
+    report_losses(c);
+    struct neap_event done =
+      NEAP_EVENT(rsvp_done, .request_id = c->request_id, .code = c->code, .members = c->members);
+    neap_leave_on_reported(channel, &done.rsvp_done);
     neap_delivery_add_event(channel, &done);
-  else
-    continue_leave(c, &done);
+  } else {
+    neap_leave_on_confirmed(channel, c->code, c->members, c->view);
+  }
   confirmation_free(c);
 }
 
@@ -224,13 +231,12 @@ void neap_flush_sent_on_writable(struct neap_channel *channel)
 }
 
 /* Creates a confirmation whose first stream is for `to`, with space for one more stream per
- * member. */
-static struct confirmation *confirmation_new(
-  struct neap_channel *channel, uint32_t request_id, struct neap_peer *to, uint64_t timeout)
+ * member. With `follows_progress`, `timeout` limits the time without progress. */
+static struct confirmation *confirmation_new(struct neap_channel *channel, uint32_t request_id,
+  struct neap_peer *to, uint64_t timeout, bool follows_progress)
 {
   uint32_t capacity = 1 + channel->stack->view->count;
   struct confirmation *c = neap_calloc(1, sizeof *c + capacity * sizeof *c->streams);
-  bool follows_progress = timeout == NEAP_TIMEOUT_DEFAULT || !request_id; /* So does a leave. */
   if (timeout == NEAP_TIMEOUT_DEFAULT)
     timeout =
       neap_requests_param(channel, channel->has_consensus ? "consensus" : "rsvp", "timeout", 0);
@@ -246,11 +252,11 @@ static struct confirmation *confirmation_new(
   return c;
 }
 
-static struct confirmation *confirm_all(
-  struct neap_channel *channel, uint32_t request_id, uint64_t timeout)
+static void confirm_all(
+  struct neap_channel *channel, uint32_t request_id, uint64_t timeout, bool follows_progress)
 {
   const struct neap_view *view = channel->stack->view;
-  struct confirmation *c = confirmation_new(channel, request_id, NULL, timeout);
+  struct confirmation *c = confirmation_new(channel, request_id, NULL, timeout, follows_progress);
   c->sent = channel->sent;
   for (uint32_t i = 0; i < view->count; i++) {
     struct neap_peer *peer = view->members[i];
@@ -258,7 +264,12 @@ static struct confirmation *confirm_all(
       c->streams[c->count++].to = neap_peer_ref(peer);
   }
   start_streams(c);
-  return c;
+}
+
+void neap_flush_sent_before_leave(
+  struct neap_channel *channel, uint64_t timeout, bool follows_progress)
+{
+  confirm_all(channel, 0, timeout, follows_progress);
 }
 
 /* Returns a request id if a confirmation can start now, and otherwise a negative code. Requiring
@@ -275,14 +286,15 @@ int64_t neap_channel_flush_sent(
   struct neap_channel *channel, struct neap_peer *to, uint64_t timeout)
 {
   int64_t id = admit_confirmation(channel, to);
-  if (id > 0) start_streams(confirmation_new(channel, (uint32_t)id, to, timeout));
+  bool follows_progress = timeout == NEAP_TIMEOUT_DEFAULT;
+  if (id > 0) start_streams(confirmation_new(channel, (uint32_t)id, to, timeout, follows_progress));
   return id;
 }
 
 int64_t neap_channel_flush_sent_all(struct neap_channel *channel, uint64_t timeout)
 {
   int64_t id = admit_confirmation(channel, NULL);
-  if (id > 0) confirm_all(channel, (uint32_t)id, timeout);
+  if (id > 0) confirm_all(channel, (uint32_t)id, timeout, timeout == NEAP_TIMEOUT_DEFAULT);
   return id;
 }
 
@@ -298,163 +310,6 @@ void neap_flush_sent_clear(struct neap_channel *channel)
 {
   while (!neap_list_empty(&channel->confirmations))
     confirmation_free(confirmation_of(channel->confirmations.next));
-  neap_timer_stop(&channel->leave_timer);
-}
-
-/* ---- Leaving ---- */
-
-static uint64_t leave_timeout(const struct neap_channel *channel)
-{
-  return neap_requests_param(channel, "view", "leave_timeout", NEAP_LEAVE_TIMEOUT);
-}
-
-static void confirm_before_leave(struct neap_channel *channel, uint64_t waited)
-{
-  uint64_t limit = leave_timeout(channel);
-  if (channel->has_extended_leave) limit *= LIVE_MEMBER_TIMEOUTS;
-  if (channel->has_extended_leave && channel->max_leave_extension)
-    limit = neap_min(limit, channel->max_leave_extension);
-  confirm_all(channel, 0, limit > waited ? limit - waited : 1);
-}
-
-static void disconnect(struct neap_channel *channel)
-{
-  neap_timer_stop(&channel->leave_timer);
-  channel->state = NEAP_CHANNEL_LEAVING;
-  neap_stack_event_down(channel->stack, &NEAP_EVENT(disconnect));
-}
-
-static void on_leave_timer(struct neap_layer *layer, struct neap_timer *timer)
-{
-  disconnect(NEAP_CONTAINER_OF(timer, struct neap_channel, leave_timer));
-}
-
-/* Closing discards undelivered messages, so this first waits up to gms.leave_timeout for those that
- * the time slice has postponed. neap_channel_next ends the wait. */
-static void disconnect_after_deliveries(struct neap_channel *channel)
-{
-  struct neap_world *world = channel->world;
-  if (!world->time_slice.expired || neap_list_empty(&channel->busy)) {
-    disconnect(channel);
-    return;
-  }
-  channel->leave_timer = (struct neap_timer){.world = world, .fire = on_leave_timer};
-  neap_timers_start(&world->timers, &channel->leave_timer, world->now + leave_timeout(channel));
-}
-
-/* Returns true if the application has sent anything to the current members. */
-static bool has_sent(const struct neap_stack *stack)
-{
-  for (uint32_t i = 0; i < stack->gate.capacity; i++)
-    if (stack->gate.classes[i] && stack->gate.classes[i]->admitted.messages) return true;
-  return false;
-}
-
-/* Warns that the leave proceeds without a confirmation. `members` is NULL if they are unknown. */
-static void warn_unconfirmed(struct neap_channel *channel, const struct neap_member_list *members)
-{
-  char name[NEAP_ADDR_TEXT];
-  struct neap_event event = NEAP_EVENT(warning);
-  struct neap_text text = neap_text_of(event.warning.text, sizeof event.warning.text);
-  neap_text_add(&text, "leave: sent messages may be lost; not confirmed by");
-  for (uint32_t i = 0; members && i < members->count; i++) {
-    struct neap_peer *peer = members->entries[i].peer;
-    if (members->entries[i].left) continue;
-    neap_text_add(&text, "%s %s", event.warning.peer ? "," : "", neap_peer_text(peer, name));
-    if (!event.warning.peer) event.warning.peer = peer;
-  }
-  if (!event.warning.peer)
-    neap_text_add(&text, channel->has_consensus ? " a majority" : " all members");
-  neap_delivery_add_event(channel, &event);
-}
-
-/* Returns true if a confirmation has failed for a member that is still there. A refusal means that
- * a JGroups member cannot be asked, which is no sign of a loss. */
-static bool is_unconfirmed(const struct neap_rsvp_done_event *done)
-{
-  if (done->code >= 0 || done->code == NEAP_REFUSED) return false;
-  for (uint32_t i = 0; i < done->members->count; i++)
-    if (!done->members->entries[i].left) return true;
-  return done->code == NEAP_TIMEOUT;
-}
-
-/* Returns true if a member has not confirmed `c`, but has sent some packet since the leave began.
- * It may be about to confirm, because repairs, TCP's buffers and acks in transit show no
- * progress. */
-static bool awaits_live_member(const struct confirmation *c)
-{
-  for (uint32_t i = 0; i < c->members->count; i++) {
-    const struct neap_member_info *entry = &c->members->entries[i];
-    if (!entry->left && entry->peer->heard_at > c->channel->leave_started_at) return true;
-  }
-  return false;
-}
-
-/* Returns true if a member has joined during `c`. Without virtual synchrony, it can need multicasts
- * that were sent before it joined. */
-static bool omits_joiner(const struct confirmation *c)
-{
-  const struct neap_stack *stack = c->channel->stack;
-  for (uint32_t i = 0; i < stack->view->count; i++)
-    if (!neap_in_view(c->view, stack->view->members[i])) return !neap_stack_provides(stack, "sync");
-  return false;
-}
-
-/* Leaves after the confirmation `c`, which has the result `done`. */
-static void continue_leave(struct confirmation *c, const struct neap_event *done)
-{
-  struct neap_channel *channel = c->channel;
-  const struct neap_rsvp_done_event *result = &done->rsvp_done;
-  if (channel->state != NEAP_CHANNEL_JOINED) return; /* neap_channel_leave_now was called. */
-  if (is_unconfirmed(result) && channel->sent_before_leave) {
-    if (!channel->has_extended_leave && awaits_live_member(c)) {
-      channel->has_extended_leave = true;
-      confirm_before_leave(channel, 0);
-      return;
-    }
-    warn_unconfirmed(channel, result->members);
-    neap_delivery_add_event(channel, done);
-  } else if (channel->sent_before_leave && !channel->has_reconfirmed && omits_joiner(c)) {
-    /* Once is enough: every state provider of a later joiner has all the multicasts. */
-    channel->has_reconfirmed = true;
-    confirm_before_leave(channel, 0);
-    return;
-  }
-  disconnect_after_deliveries(channel);
-}
-
-void neap_channel_leave(struct neap_channel *channel)
-{
-  neap_channel_leave_after_wait(channel, 0);
-}
-
-void neap_channel_leave_after_wait(struct neap_channel *channel, uint64_t waited)
-{
-  if (channel->state == NEAP_CHANNEL_CLOSED || channel->leave_requested) return;
-  channel->leave_requested = true;
-  channel->leave_started_at = channel->world->now;
-  if (channel->state == NEAP_CHANNEL_JOINING && channel->stack &&
-      (channel->is_join_deferred || neap_stack_provides(channel->stack, "sync"))) {
-    disconnect(channel); /* The group may have admitted this member, and be waiting for it. */
-  } else if (channel->state != NEAP_CHANNEL_JOINED ||
-             !(channel->has_membership || channel->has_consensus)) {
-    bool has_unsent = channel->state == NEAP_CHANNEL_JOINED && channel->stack->pending;
-    channel->state = NEAP_CHANNEL_LEAVING;
-    if (has_unsent && !channel->stack->paused)
-      channel->stack->closes_when_idle = true;
-    else
-      neap_channel_close(channel);
-  } else if (channel->has_rsvp) {
-    channel->sent_before_leave = has_sent(channel->stack); /* A confirmation is a send too. */
-    confirm_before_leave(channel, waited);
-  } else {
-    disconnect_after_deliveries(channel);
-  }
-}
-
-void neap_channel_leave_now(struct neap_channel *channel)
-{
-  if (!channel->leave_requested || channel->state != NEAP_CHANNEL_JOINED) return;
-  if (!channel->leave_timer.armed && channel->sent_before_leave) warn_unconfirmed(channel, NULL);
-  disconnect(channel);
+  neap_member_list_unref(channel->excluded);
+  channel->excluded = NULL;
 }

@@ -146,7 +146,12 @@ uint64_t neap_flush_progress_at(struct neap_stack *stack);
 /* Consumes the result of an RSVP request and returns true, if it belongs to a confirmation. */
 bool neap_flush_sent_on_done(struct neap_channel *channel, const struct neap_rsvp_done_event *done);
 
-/* Marks the members that may lack unconfirmed messages, if `event` is a merge or a reset. */
+/* Confirms all streams, and passes the result to neap_leave_on_confirmed(). `timeout` is a deadline
+ * or NEAP_TIMEOUT_NONE, or with `follows_progress` a limit on the time without progress. */
+void neap_flush_sent_before_leave(
+  struct neap_channel *channel, uint64_t timeout, bool follows_progress);
+
+/* Marks the members that may lack messages, if `event` is an exclusion, a merge or a reset. */
 void neap_flush_sent_note_losses(struct neap_channel *channel, const struct neap_event *event);
 
 /* Continues the confirmations that wait because of rsvp.max_pending. */
@@ -154,6 +159,25 @@ void neap_flush_sent_on_writable(struct neap_channel *channel);
 
 /* Discards all confirmations without a result, because the stack has closed. */
 void neap_flush_sent_clear(struct neap_channel *channel);
+
+/* ---- leave.c ---- */
+
+/* Adds to channel->losses or removes from it, according to an event for the application. Call it
+ * after neap_flush_sent_note_losses(). */
+void neap_leave_note_losses(struct neap_channel *channel, const struct neap_event *event);
+
+/* Removes from channel->losses the members that `done` tells the application about. */
+void neap_leave_on_reported(struct neap_channel *channel, const struct neap_rsvp_done_event *done);
+
+/* Continues a leave after its confirmation, which began in `view`. `members` have not acked. */
+void neap_leave_on_confirmed(struct neap_channel *channel, int code,
+  const struct neap_member_list *members, const struct neap_view *view);
+
+/* Asks the stack to leave the group, without waiting for anything else. */
+void neap_leave_disconnect(struct neap_channel *channel);
+
+/* Ends a leave in progress and warns of its losses. Call it before queuing the closed event. */
+void neap_leave_on_closed(struct neap_channel *channel);
 
 /* ---- state.c ---- */
 

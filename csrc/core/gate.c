@@ -147,6 +147,17 @@ struct neap_gate_position neap_gate_admitted(struct neap_layer *layer, struct ne
     admitted.messages - neap_min(unseen->messages, admitted.messages)};
 }
 
+uint64_t neap_gate_count_sends(
+  const struct neap_stack *stack, const struct neap_layer *layer, const struct neap_peer *peer)
+{
+  uint32_t index = peer ? peer->slot + 1 : 0;
+  if (index >= stack->gate.capacity || !stack->gate.classes[index]) return 0;
+  const struct neap_gate_class *class = stack->gate.classes[index];
+  uint64_t others = class->admitted.messages == class->charged_until ? class->charged_count : 0;
+  if (layer && layer->gate_owner) others += class->unseen[layer->gate_owner - 1].messages;
+  return class->admitted.messages - neap_min(others, class->admitted.messages);
+}
+
 bool neap_gate_has_waiter(struct neap_layer *layer, struct neap_peer *peer)
 {
   return class_of(layer->stack, peer)->has_waiter;
@@ -199,6 +210,9 @@ bool neap_gate_charge(struct neap_layer *layer, struct neap_msg *m)
   m->charge = m->len;
   m->charge_count = 1;
   struct neap_gate_class *class = class_of(stack, m->to);
+  if (class->admitted.messages != class->charged_until + 1) class->charged_count = 0;
+  class->charged_count++;
+  class->charged_until = class->admitted.messages;
   for (unsigned i = 0; i < NEAP_GATE_OWNERS; i++) {
     if (!stack->gate.owners[i] || stack->gate.owners[i]->position >= layer->position) continue;
     class->unseen[i] = add(class->unseen[i], (struct neap_gate_position){m->len, 1});

@@ -67,10 +67,13 @@ struct neap_gate_class {
   bool owned[NEAP_GATE_OWNERS];
   struct neap_gate_position limit; /* Cached minimum of the limits that the layers have set. */
   uint64_t overdraft;              /* See neap_gate_overdraw(). */
-  unsigned blockers;               /* While has_waiter: bit i is set if owner i refused a send. */
-  bool has_waiter;                 /* A send was refused; notify the channel when there is space. */
-  bool awaits_backlog;             /* A send was refused because of stack->gate.backlog. */
-  struct neap_peer *peer;          /* While awaits_backlog: the destination. Borrowed. */
+  /* Layers have charged `charged_count` messages in a row, up to admitted.messages ==
+   * `charged_until`; see neap_gate_count_sends(). */
+  uint64_t charged_count, charged_until;
+  unsigned blockers;      /* While has_waiter: bit i is set if owner i refused a send. */
+  bool has_waiter;        /* A send was refused; notify the channel when there is space. */
+  bool awaits_backlog;    /* A send was refused because of stack->gate.backlog. */
+  struct neap_peer *peer; /* While awaits_backlog: the destination. Borrowed. */
 };
 
 /* The send limits of a stack. */
@@ -104,6 +107,11 @@ void neap_gate_clear_limit(struct neap_layer *layer, struct neap_peer *peer);
  * multicasts). Send limits apply to these totals. For example, to allow 1 MB more, a layer sets its
  * limit to the returned bytes plus 1 MB. */
 struct neap_gate_position neap_gate_admitted(struct neap_layer *layer, struct neap_peer *peer);
+
+/* Returns the number of messages that the gate had admitted to `peer` (NULL for multicasts) at the
+ * application's latest send. `layer` may be NULL; if not, it counts as in neap_gate_admitted(). */
+uint64_t neap_gate_count_sends(
+  const struct neap_stack *stack, const struct neap_layer *layer, const struct neap_peer *peer);
 
 /* Returns true if a send to `peer` (NULL for multicasts) is blocked by a limit.
  * NEAP_EVENT_SEND_BLOCKED is sent down when this becomes true. */

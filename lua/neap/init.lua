@@ -61,8 +61,9 @@ end
 ---  SIGPIPE, and SIGHUP applies each channel's stack file again at that member.
 ---  On by default only under `neap run`.
 ---@field shutdown_timeout? neap.DurationLike Time limit for the shutdown hooks, and then again
----  for leaving the groups (default "5s"; 0 for none). If it expires, the remaining hooks are
----  skipped or the channels are closed, and neap.run raises an error. It is not simulated.
+---  for leaving the groups; 0 for none. By default the hooks have 5 s, and each group is left as by
+---  channel:leave. If it expires, the remaining hooks are skipped or the channels are closed, and
+---  neap.run raises an error. It is not simulated.
 ---@field done? fun(problem: any) Only for neap.start: called at the end, with the error that
 ---  neap.run would raise, or nil. Without it, the error is logged; only `neap run` then exits, with
 ---  status 1.
@@ -76,10 +77,20 @@ local function check_arguments(operation, f, options, schema)
   end
   options = Options.check(operation, options, schema)
   local repl = repl_setting(options)
-  local timeout = math.min(quantity.limit(options.shutdown_timeout or "5s"), quantity.LONGEST)
+  local timeout = options.shutdown_timeout
+    and math.min(quantity.limit(options.shutdown_timeout), quantity.LONGEST)
   return { signals = options.signals, shutdown_timeout = timeout, done = options.done,
     reload = function(channel) return require("neap.channel.apply").reload(channel) end,
     open_server = repl and function(world) require("neap.repl.server").open(world, repl) end }
+end
+
+-- Returns a function that calls `main`, and raises an error if that returns `nil, code, detail`.
+local function raising_failures(main)
+  return function()
+    local result, code, detail = main()
+    if result ~= nil or not code then return end
+    error(detail and ("%s: %s"):format(code, detail) or code, 0)
+  end
 end
 
 --- Runs a function in a coroutine, with the real network and clock. Also runs luv's event loop, if
@@ -87,21 +98,22 @@ end
 --- Returns when the function has returned, all channels are closed and no luv handle is active, or
 --- after neap.stop(). An error in the function ends the run and is raised again. Unhandled errors
 --- of callbacks and other coroutines are logged at once, and the first is raised at the end. In
---- every case, the shutdown hooks are called and open channels leave. Calls cannot be nested.
+--- every case, the shutdown hooks are called and open channels leave. If such a leave fails, that
+--- is raised too. Calls cannot be nested.
 --- A forked child may exit without affecting its parent's members, but cannot use them.
 ---@api neap.run
----@param f fun()
+---@param f (fun(): ...) The main function. Returning `nil, code, detail` counts as an error.
 ---@param options? neap.RunOptions
 ---@return true ok
 function neap.run(f, options)
   options = check_arguments("run", f, options, RUN_OPTIONS)
-  if World.program() then return World.program():run(f) end
+  if World.program() then return World.program():run(raising_failures(f)) end
   if package.loaded.ngx then errors.raise("run: this would block the worker; %s", NGINX_ADVICE) end
   loop.drop_inherited()
   if World.current() or loop.active then
     errors.raise "run: cannot be called inside neap.run, neap.start or a simulation"
   end
-  loop.run(f, options)
+  loop.run(raising_failures(f), options)
   return true
 end
 
@@ -153,12 +165,7 @@ function neap.start(f, options)
   if active and active.is_blocking or world and not world.runs[1] then
     errors.raise "start: cannot be called inside neap.run or a simulation"
   end
-  local function main()
-    local result, code, detail = f()
-    if result ~= nil or not code then return end
-    error(detail and ("%s: %s"):format(code, detail) or code, 0)
-  end
-  return setmetatable({ [RUN] = loop.start(main, options) }, RunHandle)
+  return setmetatable({ [RUN] = loop.start(raising_failures(f), options) }, RunHandle)
 end
 
 --- Returns a descriptor that is readable whenever neap.step has work, including timers. Watch it

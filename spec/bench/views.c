@@ -62,7 +62,7 @@ static double join(struct bench_cluster *c)
 
 static double leave(struct bench_cluster *c, unsigned i)
 {
-  neap_channel_leave(c->channels[i]);
+  neap_channel_leave(c->channels[i], NEAP_TIMEOUT_DEFAULT);
   c->present--;
   c->leaving = c->channels[i];
   double elapsed = round_trips_to_agree(c);
@@ -115,7 +115,8 @@ static double leave_bytes(
   double result = 0;
   if (form_group(&c, load, members)) {
     bench_cluster_run(&c, NEAP_S(30));
-    for (unsigned i = members - leavers; i < members; i++) neap_channel_leave(c.channels[i]);
+    for (unsigned i = members - leavers; i < members; i++)
+      neap_channel_leave(c.channels[i], NEAP_TIMEOUT_DEFAULT);
     bench_cluster_run(&c, RTT); /* The leavers first flush their messages. */
     double before = bytes_sent(&c, 0);
     bench_cluster_run(&c, RTT + LATENCY / 2);

@@ -40,7 +40,7 @@ local PAGES = {
   ["03-tuning.md"] = { lua_blocks = 3, sessions = 5, real = true, check = check_effects },
   ["04-first-protocol.md"] =
     { lua_blocks = 4, commands = 7, sessions = 1, real = true, reports = { "bug.html" } },
-  ["05-applications.md"] = { lua_blocks = 2, commands = 3 },
+  ["05-applications.md"] = { lua_blocks = 3, commands = 4 },
   ["06-replication.md"] = { lua_blocks = 4, commands = 2 },
   ["07-consensus.md"] = { lua_blocks = 4, commands = 4, real = true },
   ["09-services.md"] = { lua_blocks = 1, commands = 1, real = true },

@@ -239,8 +239,8 @@ function Group:leave(name)
   local channel, sim = self[name], self.sim
   sim:spawn(function()
     local since = sim:now()
-    local ok, code = channel:leave()
-    self.left[name] = { ok = ok, code = code, time = sim:now() - since }
+    local ok, code, detail = channel:leave()
+    self.left[name] = { ok = ok, code = code, detail = detail, time = sim:now() - since }
   end)
   return self
 end

@@ -241,17 +241,34 @@ describe("shutdown #real #slow", function()
     assert.same({ 1, true }, { status, left })
   end)
 
-  it("leaves in time although a live member cannot confirm its messages", function()
-    local output, status, left = run([[neap.run(function()
-      local channel = join()
-      local drop = { "drop", when = "layer=rsvp direction=up" }
-      assert(channel.stack:insert(drop, { above = "udp" }))
-      channel.gms.leave_timeout = "500ms"
-      channel:send "unconfirmed"
-      print "ready"
-    end, { shutdown_timeout = "3s" })]], send "TERM")
-    expect.has(output, "not confirmed by ann")
-    assert.same({ 0, true }, { status, left })
+  -- Loses the multicasts of the member under test, but not its heartbeats.
+  local LOSE_MULTICASTS = [[
+    local channel = join()
+    local drop = { "drop", when = "layer=nakack direction=down", as = "outage" }
+    assert(channel.stack:insert(drop, { above = "udp" }))
+    channel:send "last"
+    print "ready"
+  ]]
+
+  for _, case in ipairs { { "SIGTERM", "", send "TERM" }, { "os.exit", "os.exit(0)" },
+    { "a leave in the background", "channel:leave { wait = false, timeout = '1s' }" },
+    { "a leave whose result is returned", "return channel:leave { timeout = '1s' }" } } do
+    it("leaves in time, but fails, if a member does not confirm: " .. case[1], function()
+      local source = "neap.run(function() %s %s end, { shutdown_timeout = '2s' })"
+      local output, status, left = run(source:format(LOSE_MULTICASTS, case[2]), case[3])
+      expect.has(output, "sent messages may be lost; not confirmed by ann")
+      assert.same({ 1, true }, { status, left })
+    end)
+  end
+
+  it("outlasts an outage that is longer than the limit of the hooks", function()
+    local bodies = {}
+    local _, status, left = run(([[neap.run(function() %s
+      local uv = require "luv"
+      uv.new_timer():start(6000, 0, function() assert(channel.stack:remove "outage") end)
+    end)]]):format(LOSE_MULTICASTS), send "TERM",
+      { on_message = function(msg) table.insert(bodies, msg.body) end })
+    assert.same({ 0, true, { "last" } }, { status, left, bodies })
   end)
 
   it("gives up a leave that the group does not answer", function()

@@ -618,6 +618,7 @@ static void multicast_view(struct gms *g, const struct neap_view *previous)
   if (!previous) gms_put_lineage(g, m);
   if (all_can(view, USE_EXTENSION) && non_members_can(g->layer.stack, USE_EXTENSION)) {
     gms_announce_details(g, NULL, view->joined, view->joined_count);
+    gms_announce_leavers(g);
     gms_put_names(g, m);
   }
   g->metrics.views_sent++;

@@ -60,10 +60,8 @@ static const struct neap_attr gms_attrs[] = {
     .doc =
       "Time to wait for the response to a leave request before leaving anyway. It starts again "
       "when the request goes to another coordinator. Before it sends the request, a leaving member "
-      "also waits up to this long for the others to receive its messages, and longer while a slow "
-      "link or receiver makes progress. After the last progress it allows for eight round trips, "
-      "with their queues and retries, up to 16 s. If a member has not confirmed by then, but its "
-      "packets have arrived meanwhile, it waits again with ten times this timeout."},
+      "waits for the others to confirm its messages. It waits only this long for one that is "
+      "silent, but has acked them all earlier."},
   {NEAP_PARAM, "view_ack_collection_timeout", AT(params.ack_timeout), "ns", NEAP_S(2), NEAP_MS(1),
     NEAP_S(600), .live = NEAP_NOW,
     .doc = "Time the coordinator waits for view acks before it allows the next view change. "
@@ -639,6 +637,8 @@ static void gms_up(struct neap_layer *layer, struct neap_batch *batch)
       gms_on_excluded(g, m, ext);
     else if (ext->type == NEAP_GMS_LINEAGE || ext->type == NEAP_GMS_LINEAGE_REQ)
       gms_on_lineage(g, m, ext);
+    else if (ext->type == NEAP_GMS_LEAVERS)
+      gms_on_leavers(g, m, ext);
     else if (ext->type == NEAP_GMS_DETAILS)
       gms_on_details(g, m, ext);
     else if (ext->type == NEAP_GMS_DETAILS_REQ)

@@ -224,6 +224,7 @@ struct gms_leave {
   struct neap_timer timer;
   /* Why this member cannot stay in the group. Empty if the application has asked it to leave. */
   char failure[NEAP_EVENT_TEXT];
+  uint64_t announced_view; /* The view number in the last LEAVERS message. */
 };
 
 /* The view changes that this member makes as coordinator. */
@@ -461,6 +462,10 @@ void gms_on_leave_rsp(struct gms *g, struct neap_msg *m);
 void gms_on_leave_timer(struct neap_layer *layer, struct neap_timer *timer);
 const char *gms_departure_reason(const struct gms_peer *p);
 void gms_notify_departing(struct gms *g, const struct neap_view *next);
+void gms_announce_leavers(struct gms *g);
+void gms_on_leavers(struct gms *g, const struct neap_msg *m, const struct neap_gms_ext_hdr *ext);
+void gms_infer_leavers(struct gms *g, const struct neap_view *view);
+void gms_report_unconfirmed(struct gms *g, const struct neap_view *next);
 
 /* ---- view.c ---- */
 

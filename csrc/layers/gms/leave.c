@@ -18,6 +18,8 @@
 
 #include "layers/gms/gms.h"
 
+#include "reliable/unconfirmed.h"
+
 #include <stdio.h>
 
 /* Asks `to` to remove `leaver` from its view. */
@@ -179,7 +181,7 @@ void gms_on_leave_req(struct gms *g, struct neap_msg *m, const struct neap_gms_h
   }
   struct gms_peer *p = gms_peer_state(g, leaver);
   bool is_new = !p->leaving;
-  p->leaving = true;
+  p->leaving = leaver->is_leaving = true;
   struct neap_peer *acting = gms_acting_coordinator(g);
   gms_check_acks(g); /* The leaver's view ack is no longer required. */
   if (g->state == GMS_LEAVING) {
@@ -229,5 +231,70 @@ void gms_notify_departing(struct gms *g, const struct neap_view *next)
       gms_log_decision(g, peer, "excluded", gms_departure_reason(p));
       gms_send_excluded(g, peer, next);
     }
+  }
+}
+
+/* ---- Telling leaves from exclusions ----
+ *
+ * A view does not say why it lacks a member, but a sender must know: its unconfirmed messages are
+ * lost if the member was excluded, and unwanted if it has left. The coordinator therefore
+ * multicasts LEAVERS before such a view. */
+
+/* Multicasts LEAVERS for the view that this member has just installed, and is about to send. */
+void gms_announce_leavers(struct gms *g)
+{
+  const struct neap_view *view = gms_view(g);
+  struct neap_peer *leavers[NEAP_MEMBERS_MAX];
+  uint32_t count = 0;
+  if (!view->left_count) return;
+  for (uint32_t i = 0; i < view->left_count; i++)
+    if (view->left[i]->is_leaving) leavers[count++] = view->left[i];
+  uint8_t bytes[NEAP_SLAB_BYTES / 2];
+  struct neap_writer w = {bytes, bytes + sizeof bytes, false};
+  neap_write_peers(&w, leavers, count);
+  struct neap_msg *m = neap_msg_new_internal(&g->layer, NULL, NEAP_NO_FC);
+  m->marks |= NEAP_NO_LOOPBACK;
+  neap_msg_init_body(m, bytes, neap_written(&w, bytes));
+  *neap_gms_ext_hdr_put(m, &g->layer) = (struct neap_gms_ext_hdr){
+    .type = NEAP_GMS_LEAVERS, .number = view->number, .leavers = neap_msg_split_body(m, 0)};
+  gms_send(g, m);
+}
+
+/* Marks the members that the LEAVERS message `m` lists. */
+void gms_on_leavers(struct gms *g, const struct neap_msg *m, const struct neap_gms_ext_hdr *ext)
+{
+  if (!neap_in_view(gms_view(g), m->from)) return;
+  g->leave.announced_view = ext->number;
+  struct neap_addrs leavers = neap_addrs_of(ext->leavers);
+  for (struct neap_addr addr; neap_addrs_next(&leavers, &addr);) {
+    struct neap_peer *peer = neap_peer_find(g->layer.stack, &addr);
+    if (peer && !peer->self) peer->is_leaving = true;
+  }
+}
+
+/* Call this before installing a view that has come as a multicast. If no LEAVERS has preceded it,
+ * as in a group with JGroups members, this member's own suspicions are all the evidence. */
+void gms_infer_leavers(struct gms *g, const struct neap_view *view)
+{
+  if (g->leave.announced_view == view->number) return;
+  for (uint32_t i = 0; i < view->left_count; i++)
+    if (!view->left[i]->departure) view->left[i]->is_leaving = true;
+}
+
+static void report_if_unconfirmed(struct gms *g, struct neap_peer *peer)
+{
+  if (!peer->is_leaving && neap_has_unconfirmed(&g->layer, peer, NEAP_COUNT_UNKNOWN))
+    neap_event_up(&g->layer, &NEAP_EVENT(unconfirmed, .peer = neap_peer_ref(peer)));
+}
+
+/* Reports the members that `next` separates from unconfirmed messages. Call this before the lower
+ * layers get that view, because they then forget what those members have acked. */
+void gms_report_unconfirmed(struct gms *g, const struct neap_view *next)
+{
+  for (uint32_t i = 0; i < next->joined_count; i++) next->joined[i]->is_leaving = false;
+  for (uint32_t i = 0; i < next->left_count; i++) report_if_unconfirmed(g, next->left[i]);
+  for (uint32_t i = 0; i < next->reunited_count; i++) {
+    next->reunited[i]->is_leaving = false;
+    if (neap_in_view(gms_view(g), next->reunited[i])) report_if_unconfirmed(g, next->reunited[i]);
   }
 }

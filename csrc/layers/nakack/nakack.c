@@ -46,6 +46,7 @@
 
 #include "config/reconfig.h"
 #include "core/guarantee.h"
+#include "reliable/unconfirmed.h"
 #include "wire/compat.h"
 
 #define AT(member) offsetof(struct nakack, member)
@@ -611,6 +612,15 @@ static void get_send_status(const struct nakack *n, struct neap_get_send_status_
   }
 }
 
+static void answer_unconfirmed(struct nakack *n, struct neap_unconfirmed_event *query)
+{
+  const struct stream *s = neap_peer_state_find(&n->layer, query->peer);
+  struct neap_send_stream stream = {.window = &n->own->win,
+    .highest_acked = s ? s->remote.highest_acked : n->own->win.low,
+    .released_count = n->sender.released.messages};
+  neap_answer_unconfirmed(&n->layer, query, stream);
+}
+
 /* ---- Layer callbacks ---- */
 
 static int nakack_open(struct neap_layer *layer, struct neap_error *err)
@@ -699,6 +709,13 @@ static enum neap_verdict nakack_event(struct neap_layer *layer, struct neap_even
   case NEAP_EVENT_REQUEST_ACKS:
     nakack_request_acks(n);
     return NEAP_PASS;
+  case NEAP_EVENT_CLOSING:
+    neap_pacer_drain(&n->pacer);
+    return NEAP_PASS;
+  case NEAP_EVENT_UNCONFIRMED:
+    if (up || !event->unconfirmed.is_multicast) return NEAP_PASS;
+    answer_unconfirmed(n, &event->unconfirmed);
+    return NEAP_ANSWER;
   case NEAP_EVENT_GET_SEND_STATUS:
     if (event->get_send_status.peer) return NEAP_PASS;
     get_send_status(n, &event->get_send_status);

@@ -145,6 +145,13 @@ bool raft_client_is_waiting(const struct raft *r)
   return r->client.committed < last_counter(&r->client) || first_of(&r->client.reads);
 }
 
+/* Returns true if a multicast that the channel has accepted is not known to be committed. */
+bool raft_client_has_uncommitted(const struct raft *r)
+{
+  return r->client.committed < last_counter(&r->client) ||
+         r->client.charge_count < neap_gate_count_sends(r->layer.stack, &r->layer, NULL);
+}
+
 /* Returns NULL if the send is not synchronous, has timed out, or has been proposed already. */
 static struct request *find_announced(struct raft_client *c, uint32_t id)
 {
@@ -244,6 +251,7 @@ void raft_client_propose(struct raft *r, const struct neap_msg *m)
   struct raft_client *c = &r->client;
   uint32_t done = 0, max_len = raft_body_limit(r) - RAFT_ENTRY_OVERHEAD;
   struct request *request = find_announced(c, m->request_id);
+  c->charge_count += m->charge_count;
   if (m->len > RAFT_MAX_PROPOSAL) { /* The channel refuses those of the application. */
     neap_warn(&r->layer, NULL,
       "dropping a multicast of %u bytes from a layer above; an entry has at most %d",

@@ -424,6 +424,10 @@ static enum neap_verdict raft_event(struct neap_layer *layer, struct neap_event 
   if (up) return NEAP_PASS;
   if (event->kind == NEAP_EVENT_GET_AWAITED && raft_client_is_waiting(r))
     event->get_awaited.progress_at = r->client.advanced_at;
+  if (event->kind == NEAP_EVENT_UNCONFIRMED) {
+    event->unconfirmed.has_any = raft_client_has_uncommitted(r);
+    return NEAP_ANSWER;
+  }
   if (event->kind == NEAP_EVENT_DISCONNECT) r->is_leaving = true;
   return raft_client_on_event(r, event) || raft_snapshot_on_event(r, event) ? NEAP_STOP : NEAP_PASS;
 }

@@ -220,6 +220,7 @@ struct raft_client {
   struct neap_link announced, sends, applying, reads;
   uint64_t finished_requests;
   uint64_t read_id;        /* Of the latest READ. */
+  uint64_t charge_count;   /* Of all multicasts that have reached this layer. */
   bool has_lost_proposals; /* Since the last flush_sent. */
   bool awaits_read, is_read_sent, has_new_reads;
 };
@@ -501,6 +502,7 @@ void raft_client_on_committed(struct raft *r, uint64_t counter);
 void raft_client_on_sessions(struct raft *r, bool may_repeat);
 void raft_client_receive(struct raft *r, const struct neap_raft_hdr *hdr);
 bool raft_client_is_waiting(const struct raft *r);
+bool raft_client_has_uncommitted(const struct raft *r);
 bool raft_client_has_unsent(const struct raft *r);
 void raft_client_send(struct raft *r);
 void raft_client_finish(struct raft *r);

@@ -81,14 +81,15 @@ void neap_transport_add_seed(struct neap_transport *t, const struct neap_add_see
   add_to_table(t, &t->seeds, NEAP_SEEDS_MAX, key, event->lifetime);
 }
 
-/* Tells the other Neap members that they need not look for this one once it is out of their view.
- * If the notice is lost, they only search in vain. */
+/* Tells the other Neap members that they need neither wait for this one, nor look for it once it is
+ * out of their view. If the notice is lost, gms tells them, or they search in vain. */
 void neap_transport_announce_leave(struct neap_transport *t)
 {
   const struct neap_tp_ext_hdr hdr = {.type = NEAP_TP_LEAVING};
-  for (uint32_t i = 0; t->fan_out_view && i < t->fan_out_view->count; i++) {
-    const struct neap_addr_entry *p = neap_peer_state_find(&t->layer, t->fan_out_view->members[i]);
-    if (p && p->known && neap_peer_is_neap(p->peer))
+  const struct neap_view *view = t->layer.view;
+  for (uint32_t i = 0; view && i < view->count; i++) {
+    const struct neap_addr_entry *p = neap_peer_state_find(&t->layer, view->members[i]);
+    if (p && p->known && neap_peer_is_neap(p->peer) && !p->peer->self)
       neap_transport_send_control(t, p, &hdr, (struct neap_slice){0}, false);
   }
 }
@@ -96,7 +97,7 @@ void neap_transport_announce_leave(struct neap_transport *t)
 /* Handles that notice, which may arrive after the view. */
 void neap_transport_on_leaving(struct neap_transport *t, struct neap_addr_entry *p)
 {
-  p->is_leaving = true;
+  p->peer->is_leaving = true;
   for (uint32_t i = 0; i < t->former_members.count; i++) {
     struct neap_seed *seed = &t->former_members.seeds[i];
     if (neap_addr_equal(&seed->member, &p->peer->addr)) seed->expires_at = 0;
@@ -156,7 +157,7 @@ static void collect_search(struct neap_transport *t)
   const struct neap_addr_entry *p;
   collect_seeds(t);
   neap_each_peer (&t->layer, p) {
-    if (!p->known || (p->is_leaving && !neap_in_view(t->fan_out_view, p->peer))) continue;
+    if (!p->known || (p->peer->is_leaving && !neap_in_view(t->fan_out_view, p->peer))) continue;
     bool is_named = t->layer.stack->names.scope && p->peer->name[0];
     struct neap_addr member =
       is_named ? neap_name_address(t->layer.stack, p->peer->name) : p->peer->addr;
@@ -330,7 +331,7 @@ void neap_transport_fan_out_view(struct neap_transport *t, struct neap_view *vie
   neap_transport_send_bundles(t);
   for (uint32_t i = 0; i < view->left_count; i++) {
     const struct neap_addr_entry *p = neap_peer_state_find(&t->layer, view->left[i]);
-    if (p && p->known && !p->is_leaving)
+    if (p && p->known && !p->peer->is_leaving)
       add_to_table(t, &t->former_members, NEAP_FORMER_MEMBERS_MAX,
         (struct neap_seed){p->physical_addr, p->peer->addr}, FORMER_MEMBER_LIFETIME);
   }

@@ -45,6 +45,7 @@
 
 #include "base/text.h"
 #include "layers/unicast/unicast.h"
+#include "reliable/unconfirmed.h"
 #include "wire/compat.h"
 
 #define AT(member) offsetof(struct unicast, member)
@@ -835,6 +836,16 @@ static void get_send_status(const struct peer *p, struct neap_get_send_status_ev
                         .stalled_for = elapsed(p->pacer.layer, out->unacked_since)});
 }
 
+static void answer_unconfirmed(struct unicast *u, struct neap_unconfirmed_event *query)
+{
+  const struct peer *p = neap_unicast_peer(u, query->peer);
+  struct neap_send_stream stream = {.window = p->out.open ? &p->out.window : NULL,
+    .highest_acked = p->out.window.low,
+    .queue = p->pacer.queue.first,
+    .released_count = p->out.freed.messages};
+  neap_answer_unconfirmed(&u->layer, query, stream);
+}
+
 static enum neap_verdict unicast_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct unicast *u = (struct unicast *)layer;
@@ -853,6 +864,12 @@ static enum neap_verdict unicast_event(struct neap_layer *layer, struct neap_eve
   } else if (event->kind == NEAP_EVENT_REQUEST_ACKS) {
     struct peer *p;
     neap_each_peer (layer, p) neap_unicast_request_ack(u, p);
+  } else if (event->kind == NEAP_EVENT_CLOSING) {
+    struct peer *p;
+    neap_each_peer (layer, p) neap_pacer_drain(&p->pacer);
+  } else if (event->kind == NEAP_EVENT_UNCONFIRMED && !up && !event->unconfirmed.is_multicast) {
+    answer_unconfirmed(u, &event->unconfirmed);
+    return NEAP_ANSWER;
   } else if (event->kind == NEAP_EVENT_GET_SEND_STATUS && event->get_send_status.peer) {
     get_send_status(neap_unicast_peer(u, event->get_send_status.peer), &event->get_send_status);
     return NEAP_ANSWER;

@@ -116,7 +116,7 @@ end
 ---| "left" # The other member has left the view during the operation.
 ---| "memory" # There is not enough memory.
 ---| "mismatch" # linearizable_map:cas has found another value, and has changed nothing.
----| "no answer" # The mode of a call did not wait for this member.
+---| "no answer" # The mode of a call did not wait for this member, or it never confirmed a message.
 ---| "not a member" # The other member is not in the view, or is not running in the simulation.
 ---| "not joined" # This member has no view, because it is joining or rejoining.
 ---| "not linearizable" # history:check has found operations that cannot be ordered.

@@ -129,7 +129,7 @@ end
 --- The options of a run.
 ---@class LoopOptions
 ---@field signals? boolean
----@field shutdown_timeout number in nanoseconds
+---@field shutdown_timeout? number in nanoseconds
 ---@field open_server? fun(world: World) opens the REPL server
 ---@field reload fun(channel: neap.Channel): string, string Called for each channel on SIGHUP.
 ---  Returns the level and text of a log record.
@@ -315,7 +315,7 @@ end
 --- next: the caller may be anywhere inside the event loop, which is run again here, on top of it.
 --- Does nothing if there is no run, in a forked child, or in a layer callback, where the engine
 --- cannot be entered.
----@return boolean ok false if the shutdown has timed out
+---@return boolean ok false if the shutdown has timed out, or may have lost data
 function loop.leave_before_exit()
   local self, is_complete = loop.active, true
   if not self or self.world:is_inherited() or core.in_layer() then return true end
@@ -329,8 +329,9 @@ function loop.leave_before_exit()
   while not self.is_closed do
     local run = self.world.runs[1]
     leave_now(self, run)
+    local error_count = run.unhandled_count -- Closing reports the stores with unsynced writes.
     close_run(self, run)
-    is_complete = is_complete and not run.timeout_error
+    is_complete = is_complete and not run.shutdown_error and run.unhandled_count == error_count
   end
   return is_complete
 end
@@ -342,8 +343,11 @@ function loop.own_process()
   owns_process = true
   function os.exit(...) -- luacheck: ignore 122
     arguments = arguments or { ... } -- A callback may call os.exit again while the channels leave.
-    local ok, problem = pcall(loop.leave_before_exit)
-    if not ok then io.stderr:write("neap: cannot leave: ", errors.text(problem), "\n") end
+    local ok, result = pcall(loop.leave_before_exit)
+    if not ok then io.stderr:write("neap: cannot leave: ", errors.text(result), "\n") end
+    local status = arguments[1]
+    local claims_success = status == nil or status == true or status == 0
+    if claims_success and not (ok and result) then arguments[1] = 1 end
     exit(unpack(arguments, 1, 2))
   end
 end

@@ -10,8 +10,9 @@
 -- leaving  All channels leave. The application's coroutines are no longer resumed: a loop that
 --          sends would otherwise keep the flush from ending, and then spin on "closed".
 --
--- The phases hooks and leaving each end after the shutdown timeout at the latest. Run:advance makes
--- the transitions, and is called after every iteration of the event loop (loop.lua).
+-- The phases hooks and leaving each end after the shutdown timeout at the latest. Without one, the
+-- hooks have HOOKS_TIMEOUT, and each leave has its own limit. Run:advance makes the transitions,
+-- and is called after every iteration of the event loop (loop.lua).
 --
 -- Several runs can share a world. Each owns the coroutines, channels, stores and hooks that its
 -- code creates; see world.owner. Those that a callback of the host creates have no owner, and end
@@ -22,6 +23,7 @@
 
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
+local quantity = require "neap.base.quantity"
 local require_lazily = require "neap.base.lazy"
 
 ---@module "neap.runtime.store"
@@ -35,6 +37,10 @@ local DEADLOCK = "neap.run: deadlock: the main function is waiting, but no timer
 local FORKED = "a forked child cannot use the event loop of its parent process; "
   .. "fork before neap.run or neap.start"
 
+local HOOKS_TIMEOUT = 5e9
+-- A leave gets this part of the shutdown timeout, or half if that is less, to notify the group.
+local NOTIFY_TIME = 1e9
+
 local hooks = {} -- `{ f, owner }` for each shutdown hook that has not been called, oldest first.
 
 --- Implements neap.on_shutdown.
@@ -45,7 +51,7 @@ function Run.add_hook(f, owner) table.insert(hooks, { f = f, owner = owner }) en
 --- Adds a run to a real world, and queues its main function.
 ---@param world World
 ---@param main function
----@param timeout number the limit for each phase of the shutdown, in nanoseconds
+---@param timeout? number the limit for each phase of the shutdown, in nanoseconds
 ---@return Run run
 function Run.new(world, main, timeout)
   local self = setmetatable({
@@ -56,7 +62,7 @@ function Run.new(world, main, timeout)
     failure = nil, -- `{ value }` if the main function has raised an error or is deadlocked
     unhandled = {}, unhandled_count = 0, -- see World:report_error
     current_hook = nil, -- the shutdown hook that was called last
-    timeout_error = nil, -- text, if a phase of the shutdown has timed out
+    shutdown_error = nil, -- text, if a phase of the shutdown has timed out or a leave has failed
     deadline = nil, -- the time at which the current phase of the shutdown ends
     asked_to_leave = {}, -- set of channels
   }, Run)
@@ -124,13 +130,13 @@ end
 
 -- ---- Shutdown -----------------------------------------------------------------------------------
 
-local function enter_phase(self, phase)
+local function enter_phase(self, phase, timeout)
   local world = self.world
-  self.phase, self.deadline = phase, world:now() + self.timeout
+  self.phase, self.deadline = phase, world:now() + timeout
   if self.alarm then self.alarm.wake() end
   local alarm = world:waiter() -- Wakes the event loop at the deadline.
   self.alarm = alarm
-  world:spawn(function() world:wait(alarm, self.timeout) end)
+  world:spawn(function() world:wait(alarm, timeout) end)
 end
 
 --- Skips the remaining hooks, and stops the application's coroutines. Idempotent.
@@ -138,9 +144,7 @@ function Run:start_leaving()
   if self.cancelled then return end
   self.cancelled = true
   self.world.cancelled = is_last(self)
-  -- The rest of the time is for a leave's first wait for acks, and for its request.
-  self.world.max_leave_extension = self.timeout / 2
-  enter_phase(self, "leaving")
+  enter_phase(self, "leaving", self.timeout or quantity.LONGEST)
 end
 
 local function call_hooks(self, reason)
@@ -157,7 +161,7 @@ end
 function Run:stop(reason)
   if self.phase ~= "running" then return end
   if not find_hook(self) then return self:start_leaving() end
-  enter_phase(self, "hooks")
+  enter_phase(self, "hooks", self.timeout or HOOKS_TIMEOUT)
   self:spawn(call_hooks, nil, self, reason or "stop")
 end
 
@@ -170,11 +174,25 @@ end
 
 -- Makes every open channel leave, including any that a callback has opened during the shutdown.
 local function leave_channels(self)
+  local timeout = self.timeout and self.timeout - math.min(self.timeout / 2, NOTIFY_TIME)
   for _, channel in ipairs(list_channels(self)) do
     if not self.asked_to_leave[channel] then
       self.asked_to_leave[channel] = true
-      channel:leave { wait = false }
+      channel:leave { wait = false, timeout = timeout and quantity.time(math.ceil(timeout)) }
     end
+  end
+end
+
+--- Makes the run that owns a channel fail at its end, because no caller has learned that the
+--- channel's leave has failed. Does nothing in a simulation, which has no runs.
+---@param world World
+---@param channel neap.Channel
+---@param losses neap.Losses
+function Run.note_failed_leave(world, channel, losses)
+  local text = ("incomplete shutdown: %s/%s: %s"):format(channel.group, channel.name, losses)
+  for _, run in ipairs(world.runs) do
+    local owner = world.owners[channel]
+    if ends_with(run, owner) then run.shutdown_error = run.shutdown_error or text end
   end
 end
 
@@ -187,7 +205,7 @@ end
 local function report_timeout(self, text)
   self.world.logger:write("error", "shutdown", text)
   self.world.logger:dispatch()
-  self.timeout_error = self.timeout_error or "incomplete shutdown: " .. text
+  self.shutdown_error = self.shutdown_error or "incomplete shutdown: " .. text
 end
 
 local function report_hook_timeout(self)
@@ -241,7 +259,6 @@ local function close_own(self)
     if world.cancellable[waiter.co] and world.owners[waiter.co] == self then waiter.wake() end
   end
   self.alarm.wake()
-  world.max_leave_extension = 0
 end
 
 --- Removes the run from its world. If it was the last one, the caller finishes the world.
@@ -263,7 +280,7 @@ function Run:raise_error()
   if self.failure then error(self.failure.value, 0) end
   self.world:raise_errors(self)
   if not self.world.runs[1] then self.world:raise_errors() end
-  if self.timeout_error then error(self.timeout_error, 0) end
+  if self.shutdown_error then error(self.shutdown_error, 0) end
 end
 
 return Run

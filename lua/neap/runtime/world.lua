@@ -215,7 +215,6 @@ function World.new(handle, env, is_sim)
     tracks_input = false,
     are_violations_read = false, -- see World.unread_violation
     open_channels = {}, -- in order of creation
-    max_leave_extension = 0, -- during a shutdown, the longest second wait of a leave, in ns
     ready = {}, first = 1, last = 0, -- queue of coroutines to resume and functions to call
     cancellable = setmetatable({}, { __mode = "k" }), -- set of coroutines; see spawn_cancellable
     suspended_since = setmetatable({}, { __mode = "k" }), -- by coroutine, its latest yield

@@ -92,7 +92,10 @@ local function leave(self)
   for co in keys.each(world.cancellable) do -- any order: the coroutines are independent
     if world.owners[co] == self.process and co ~= coroutine.running() then world:abandon(co) end
   end
-  for _, channel in ipairs(self:channels()) do channel:leave() end
+  for _, channel in ipairs(self:channels()) do
+    local ok, _, detail = channel:leave()
+    if not ok then world:report_error("incomplete shutdown: " .. detail, nil, self.process) end
+  end
 end
 
 local function end_process(self)

@@ -382,13 +382,13 @@ describe("flush_sent", function()
     end)
   end)
 
-  it("delays leave by at most leave_timeout", function()
+  it("delays leave by at most its timeout", function()
     local g = group.new { with = { fd_all = SLOW_FD, nakack = { window_bytes = "20KB" },
       gms = { leave_timeout = "1s" } } }
     g.sim:pause "cho"
     g.sim:spawn(function() for _ = 1, 100 do g.ann:send(("x"):rep(1000)) end end)
     g.sim:run "100ms"
-    local elapsed = timed(g, function() return g.ann:leave() end)
-    assert(elapsed <= 2000, elapsed) -- One leave_timeout each for the flush and the leave.
+    local elapsed = timed(g, function() return g.ann:leave { timeout = "1s" } end)
+    assert(elapsed <= 2000, elapsed) -- The leave itself has gms.leave_timeout.
   end)
 end)

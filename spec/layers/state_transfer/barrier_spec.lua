@@ -54,9 +54,14 @@ describe("barrier", function()
     return g
   end
 
+  local function leave_unconfirmed(g)
+    local _, _, detail = g:call(function() return g.cho:leave { timeout = "2s" } end)
+    assert.same({ "bob" }, detail.missing)
+  end
+
   it("completes a fragmented multicast whose sender leaves while it is closed", function()
     local g = close_within_message()
-    assert(g:call(function() return g.cho:leave() end))
+    leave_unconfirmed(g)
     g.sim:run "5min"
     g.bob.barrier:open()
     g.sim:run "1s"
@@ -74,7 +79,7 @@ describe("barrier", function()
     local g = close_within_message(neap.stack(function(s)
       return s.extend("state", { "Test.", s.before("barrier", layer {}) })
     end))
-    assert(g:call(function() return g.cho:leave() end))
+    leave_unconfirmed(g)
     g.sim:run "5s"
     g.bob.slow_above_barrier.slow = true
     g.bob.barrier:open()

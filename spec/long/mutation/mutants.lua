@@ -114,12 +114,16 @@ return {
       from = "channel->in_flush && event->kind == NEAP_EVENT_VIEW",
       to = "false" },
   },
-  ["csrc/channel/flush_sent.c"] = {
+  ["csrc/channel/leave.c"] = {
     { name = "flush-sent-ignores-joiner",
       specs = { "layers/state_transfer/state_transfer_spec" },
       doc = "A leave does not wait for a member that joins during the confirmation.",
-      from = "!channel->has_reconfirmed && omits_joiner(c)",
-      to = "omits_joiner(c) && false" },
+      from = "!leave->has_reconfirmed && has_joiner(channel->stack, view)",
+      to = "has_joiner(channel->stack, view) && false" },
+    { name = "leave-forgets-exclusions", specs = { "lua/channel/leave_spec" },
+      doc = "A leave succeeds although a member was excluded without confirming.",
+      from = "if (event->kind == NEAP_EVENT_UNCONFIRMED)",
+      to = "if (false)" },
   },
   ["csrc/channel/serve.c"] = {
     { name = "later-service-counts-as-applied",

@@ -157,29 +157,6 @@ describe("callbacks", function()
     assert.equal("1 2 3 4 5 6 7 8 9 10", table.concat(received, " "))
   end)
 
-  it("can send into a bounded queue when the send window is full", function()
-    local results = {}
-    m.bob:on("message", function(msg)
-      if msg.from == "ann" then
-        for _ = 1, 300 do
-          local ok, code = m.bob:send(("x"):rep(60000))
-          results[#results + 1] = ok or code
-          if not ok then break end
-        end
-      end
-    end)
-    m.ann:send "go"
-    sim:run "10s"
-    -- Sends succeed until both the send window and the 64-message queue are full.
-    assert.equal("would block", results[#results])
-    assert.is_true(#results > 65)
-    local count = 0
-    for _, body in ipairs(m.bodies.cho) do
-      if #body == 60000 then count = count + 1 end
-    end
-    assert.equal(#results - 1, count)
-  end)
-
   it("require a known event name and a function", function()
     fails("unknown event 'mesage' (did you mean 'message'?)", m.ann.on, m.ann, "mesage",
       print)

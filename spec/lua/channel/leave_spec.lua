@@ -1,8 +1,9 @@
--- What channel:leave does if the receivers do not confirm the earlier messages in time.
+-- How channel:leave and channel:close treat messages that their receivers have not confirmed.
 
 local PRIVATE = require "neap.runtime.private"
 local group = require "support.group"
 local neap = require "neap"
+local raft = require "support.raft"
 
 describe("channel:leave", function()
   local sim, m, warnings
@@ -21,28 +22,41 @@ describe("channel:leave", function()
       for _ = 1, count do assert(m.bob:send("x", options)) end
       result = { m.bob:leave() }
     end)
-    sim:run "30s"
+    sim:run "1min"
     return result
   end
 
-  it("reports the members that have not confirmed", function()
+  it("fails, and names the members that are excluded without confirming", function()
     sim:pause "cho"
     sim:pause "dee"
-    assert.same({ true, { missing = { "cho", "dee" } } }, send_and_leave(1))
-    assert.same({ "leave: sent messages may be lost; not confirmed by cho, dee" }, warnings)
+    local result = send_and_leave(1)
+    local text = "sent messages may be lost; not confirmed by cho (excluded), dee (excluded)"
+    assert.same({ nil, "no answer", { missing = { "cho", "dee" } } }, result)
+    assert.same({ text, { "leave: " .. text } }, { tostring(result[3]), warnings })
+    assert.same(result, { m.bob:leave() })
   end)
 
-  it("gives up later on a member that is alive but takes nothing", function()
+  it("gives up on a member that is alive but takes nothing", function()
     m.cho[PRIVATE].pointer.rx_limit = 20000
     m.cho:on("message", function() neap.sleep "1h" end)
     m:send("bob", 1, 500):leave "bob":run "30s"
-    assert.same({ missing = { "cho" } }, m.left.bob.code)
-    assert.near(11e9, m.left.bob.time, 0.5e9)
+    assert.same({ "timeout", { missing = { "cho" } } }, { m.left.bob.code, m.left.bob.detail })
+    assert.near(25e9, m.left.bob.time, 0.5e9)
   end)
 
-  it("gives up on a silent member after gms.leave_timeout", function()
+  it("gives up at its timeout", function()
     sim:pause "cho"
-    m:run "10ms":send("bob", 1, 1):leave "bob":run "30s"
+    m:send("bob", 1, 1)
+    local ms, _, code, detail = m:timed(function() return m.bob:leave { timeout = "3s" } end)
+    assert.same({ "timeout", { "cho" } }, { code, detail.missing })
+    assert.near(3000, ms, 100)
+  end)
+
+  it("waits only gms.leave_timeout for a silent member that lacks nothing", function()
+    m:send("bob", 1, 1):run "1s"
+    sim:pause "cho"
+    m:leave "bob":run "30s"
+    assert.is_true(m.left.bob.ok)
     assert.near(1e9, m.left.bob.time, 0.1e9)
   end)
 
@@ -52,9 +66,10 @@ describe("channel:leave", function()
       for _ = 1, msg.to and 60 or 0 do assert(m.bob:send(("x"):rep(200000), { to = "cho" })) end
     end)
     m.ann:send("go", { to = "bob" })
-    sim:run "1s"
-    local unsent = send_and_leave(0)[2].unsent
-    assert.equal(("leave: %d queued messages were not sent"):format(unsent), warnings[#warnings])
+    sim:run "3s"
+    local _, code, detail = unpack(send_and_leave(0), 1, 3)
+    assert.same({ "closed", { "cho" } }, { code, detail.missing })
+    assert.equal(("leave: %d queued messages were not sent"):format(detail.unsent), warnings[1])
   end)
 
   it("reports nothing if all have confirmed", function()
@@ -75,6 +90,142 @@ describe("channel:leave", function()
         assert.equal(500, count)
       end)
   end
+end)
+
+for _, stack in ipairs { "lan", "tcp", "total", "jgroups_udp" } do
+  describe("channel:leave on " .. stack .. (stack == "lan" and "" or " #slow"), function()
+    local g
+    before_each(function()
+      g = group.new { stack = stack, with = { fd_all = { timeout = "8s" } } }
+    end)
+    after_each(function() g:close() end)
+
+    local function isolate_cho() g.sim:partition({ "ann", "bob" }, { "cho" }) end
+
+    for _, to in ipairs { false, "cho" } do
+      local kind = to and "unicasts" or "multicasts"
+      local function send() for n = 1, 3 do assert(g.bob:send(n, { to = to or nil })) end end
+
+      it("outlasts an outage for " .. kind, function()
+        isolate_cho()
+        send()
+        g:leave "bob":run "6s".sim:heal()
+        g:run "20s"
+        assert.same({ true, "1 2 3" }, { g.left.bob.ok, g:received "cho" })
+      end)
+
+      it("fails after an earlier exclusion with unconfirmed " .. kind, function()
+        isolate_cho()
+        send()
+        g:run "1min":leave "bob":run "5s"
+        assert.same({ "no answer", { "cho" } }, { g.left.bob.code, g.left.bob.detail.missing })
+      end)
+
+      it("succeeds if a member has crashed after confirming " .. kind, function()
+        send()
+        g:run "1s":kill "cho":run "1min":leave "bob":run "5s"
+        assert.is_true(g.left.bob.ok)
+      end)
+
+      it("succeeds if a member leaves without confirming " .. kind, function()
+        g.sim:cut { from = "bob", to = "cho" }
+        g.sim:cut { from = "cho", to = "bob" } -- Only the coordinator can tell bob why.
+        send()
+        g:leave "bob":leave "cho":run "20s"
+        assert.is_true(g.left.bob.ok)
+      end)
+    end
+
+    it("does not report a call to a member that has crashed", function()
+      g:kill "cho"
+      local options = { timeout = "1s" }
+      assert.is_nil((g:call(function() return g.bob:call("cho", "any", nil, options) end)))
+      g:run "1min":leave "bob":run "5s"
+      assert.is_true(g.left.bob.ok)
+    end)
+  end)
+end
+
+describe("an exclusion with unconfirmed messages", function()
+  it("is reported once, by flush_sent or by leave", function()
+    local g = group.new { stack = "lan" }
+    g:kill "cho":send("bob", 1, 1):run "1min"
+    assert.same({ "cho" }, select(2, g:call(function() return g.bob:flush_sent() end)).left)
+    assert.same({}, select(2, g:call(function() return g.bob:flush_sent() end)).left)
+    assert.is_true(g:leave "bob":run "5s".left.bob.ok)
+  end)
+
+  it("is reported after a merge has brought the member back", function()
+    local g = group.new { stack = "lan" }
+    g.sim:partition({ "ann", "bob" }, { "cho" })
+    g:send("bob", 1, 1):run "30s".sim:heal()
+    g:run "1min":leave "bob":run "5s"
+    assert.same({ "", { "cho" } }, { g:received "cho", g.left.bob.detail.missing })
+  end)
+end)
+
+describe("channel:leave on raft", function()
+  -- Returns the results of bob's leave, and the entries that ann has applied.
+  local function leave_in_outage(length)
+    local c, result = raft.new {}, nil
+    c:write("ann", "x=0")
+    c.sim:partition({ "ann", "cho" }, { "bob" })
+    c.sim:spawn(function()
+      assert(c.bob:send "x=1")
+      result = { c.bob:leave() }
+    end)
+    c.sim:run(length)
+    c.sim:heal()
+    c.sim:run "30s"
+    return result, c.states.ann.values
+  end
+
+  it("waits until the entries are committed", function()
+    assert.same({ { true }, { x = "1" } }, { leave_in_outage "15s" })
+  end)
+
+  it("fails without a majority", function()
+    local result, values = leave_in_outage "1min"
+    assert.same({ "timeout", { x = "0" } }, { result[2], values })
+    assert.equal("sent messages may be lost; not confirmed by a majority", tostring(result[3]))
+  end)
+end)
+
+describe("channel:close", function()
+  for _, case in ipairs { { "lan", 2000 }, { "total", 2000 }, { "tcp", 300 } } do
+    it("transmits what it has accepted on " .. case[1], function()
+      local g, count = group.new { stack = case[1], mtu = "1472B" }, case[2]
+      for _ = 1, count do assert(g.bob:send(("x"):rep(100))) end
+      assert.same({ true, { missing = { "ann", "cho" } } }, { g.bob:close() })
+      g:run "1min"
+      assert.same({ count, count }, { #g.bodies.ann, #g.bodies.cho })
+    end)
+  end
+
+  it("transmits on a stack without views, where nothing is confirmed", function()
+    local sim, bodies = neap.sim {}, {}
+    local on = { message = function(msg) table.insert(bodies, msg.body) end }
+    sim:join("g", { stack = "bare", name = "ann", on = on })
+    local bob = sim:join("g", { stack = "bare", name = "bob" })
+    assert(bob:send "x")
+    assert.same({ true }, { bob:close() })
+    sim:run "1s"
+    assert.same({ "x" }, bodies)
+  end)
+
+  it("transmits unicasts that wait for the congestion window", function()
+    local g = group.new { stack = "lan", mtu = "1472B", latency = "50ms" }
+    local accepted = 0
+    while g.bob:send(("x"):rep(1000), { to = "cho" }) do accepted = accepted + 1 end
+    g:run "1ms"
+    assert.same({ true, { missing = { "cho" } } }, { g.bob:close() })
+    assert.equal(accepted, #g:run "1min".bodies.cho)
+  end)
+
+  it("reports nothing once all have confirmed", function()
+    local g = group.new { stack = "lan" }
+    assert.same({ true }, { g:send("bob", 1, 3):run "1s".bob:close() })
+  end)
 end)
 
 describe("channel:leave, right after sending,", function()
@@ -151,7 +302,7 @@ describe("channel:leave while members join", function()
     local g = group.new { names = { "ann", "bob" } }
     g.sim:drop { from = "ann", to = "bob", layer = "gms" }
     g:join "cho":run_until(function() return g.cho:view() end, "1ms")
-    g:send("bob", 1, 1):leave "bob":run "3s"
+    g:send("bob", 1, 1):leave "bob":run "30s"
     assert.same({ true }, { g.left.bob.ok, g.left.bob.code })
     g:close()
   end)

@@ -195,29 +195,28 @@ describe("ordered delivery", function()
     end
   end)
 
-  it("queues a callback's blocked sends up to a limit, in order with later ones", function()
-    local sent, code, handle, writable = 0, nil, nil, 0
-    local padding = ("x"):rep(10000)
+  it("queues a callback's blocked sends up to a limit, in order with later ones #slow", function()
+    local sent, problem, handle = 0, nil, nil
+    local padding = ("x"):rep(100000)
     local g = new_group(function(g, text)
       if text ~= "go" then return end
-      repeat
-        sent = sent + 1
-        if sent == 500 then
-          handle = assert(g.cho:send(sent .. padding, { rsvp = true, wait = false }))
-        else
-          code = select(2, g.cho:send(sent .. padding))
+      problem = select(2, pcall(function()
+        while true do
+          sent = sent + 1
+          local result = assert(g.cho:send(sent .. padding, { rsvp = sent == 500, wait = false }))
+          if sent == 500 then handle = result end
         end
-      until code
+      end))
     end, { with = { mfc = { max_credits = "2MB" } } })
-    g.cho:on("writable", function() writable = writable + 1 end)
     g.ann:send "go"
-    g.sim:run_until(function() return code end, "1s")
-    assert.same({ "would block", "go ." }, { code, log_of(g) })
-    assert(sent > 500 and sent < 620, sent)
+    g.sim:run_until(function() return problem end, "1s")
+    assert.equal("go .", log_of(g))
+    assert.matches("send: callbacks have queued 64 MiB, which is the limit", problem)
+    assert(sent > 670 and sent < 700, sent)
     assert(g:call(function() return g.cho:send(sent .. padding) end))
     assert(g:call(function() return handle:wait() end))
     g:quiesce()
-    assert.same({ 1, sent + 1 }, { writable, #g.bodies.bob })
+    assert.equal(sent + 1, #g.bodies.bob)
     for n = 1, sent do assert.equal(n .. padding, g.bodies.bob[n + 1]) end
   end)
 

@@ -88,6 +88,20 @@ describe("a table as a message", function()
     assert.equal("ann -> bob: {count=12}", shown)
   end)
 
+  it("is refused without options if it looks like them", function()
+    local m, sim = group.together()
+    local values = collect(m.bob)
+    for key, body in pairs { to = { to = "bob", text = "x" }, rsvp = { "x", rsvp = false } } do
+      local problem = "the body has a field '" .. key .. "', but options are a second argument"
+      assert.error_matches(function() m.ann:send(body) end, "send: " .. problem)
+      assert.error_matches(function() m.ann:send_batch { "x", body } end, problem)
+    end
+    assert(m.ann:send({ to = "bob" }, {}))
+    assert(m.ann:send_batch({ { rsvp = true } }, {}))
+    sim:settle()
+    assert.same({ { to = "bob" }, { rsvp = true } }, values)
+  end)
+
   it("is not mistaken for a string, or for no body", function()
     local m, sim = group.together()
     local seen = {}
