@@ -261,6 +261,11 @@ void neap_channel_leave(struct neap_channel *channel, uint64_t timeout);
 /* Returns a time in ns within which an outage either ends or leads to an exclusion. */
 uint64_t neap_channel_stall_limit(struct neap_channel *channel);
 
+/* Removes `peer` from channel->losses, because the application knows of that loss or repairs it.
+ * Has no effect once a leave has begun. */
+NEAP_EXPORT void neap_channel_forget_loss(
+  struct neap_channel *channel, const struct neap_peer *peer);
+
 /* Writes a sentence about channel->losses, whose code must not be 0, into `buffer`. */
 NEAP_EXPORT void neap_channel_describe_losses(
   const struct neap_channel *channel, char *buffer, size_t size);

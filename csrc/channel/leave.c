@@ -83,19 +83,23 @@ static void add_unconfirmed(
   }
 }
 
-void neap_leave_on_reported(struct neap_channel *channel, const struct neap_rsvp_done_event *done)
+void neap_channel_forget_loss(struct neap_channel *channel, const struct neap_peer *peer)
 {
   struct neap_losses *losses = &channel->losses;
-  if (!losses->count || !done->members || channel->leave_requested) return;
-  for (uint32_t i = 0; i < done->members->count; i++) {
-    const struct neap_member_info *entry = &done->members->entries[i];
-    if (!entry->left && !entry->split && done->code != NEAP_RESET) continue;
-    struct neap_lost_member *member = find_loss(losses, entry->peer);
-    if (!member) continue;
-    struct neap_lost_member *end = losses->members + --losses->count;
-    memmove(member, member + 1, (size_t)(end - member) * sizeof *member);
-  }
+  struct neap_lost_member *member = find_loss(losses, peer);
+  if (!member || channel->leave_requested) return;
+  struct neap_lost_member *end = losses->members + --losses->count;
+  memmove(member, member + 1, (size_t)(end - member) * sizeof *member);
   if (!losses->count) losses->code = 0;
+}
+
+void neap_leave_on_reported(struct neap_channel *channel, const struct neap_rsvp_done_event *done)
+{
+  for (uint32_t i = 0; done->members && i < done->members->count; i++) {
+    const struct neap_member_info *entry = &done->members->entries[i];
+    if (entry->left || entry->split || done->code == NEAP_RESET)
+      neap_channel_forget_loss(channel, entry->peer);
+  }
 }
 
 void neap_leave_note_losses(struct neap_channel *channel, const struct neap_event *event)

@@ -50,13 +50,15 @@ describe("examples", function()
 
   it("scheduler.lua runs each job once, also across a restart #real #slow", function()
     local dir, seen, count = build.temp_dir(), {}, 0
-    for _ = 1, 2 do -- It is stopped when it has run a job.
+    for _, job in ipairs { "backup", "report" } do -- It is stopped when it has run these jobs.
       local text = build.run(([[dir=%s; : >$dir/out
         NEAP_VOTERS=ann NEAP_DATA_DIR=$dir/data \
           timeout 60 %s run examples/services/scheduler.lua >$dir/out 2>&1 &
-        until grep -q "runs report" $dir/out || ! kill -0 $!; do sleep 0.05; done
+        until grep -q "runs report" $dir/out && grep -q "runs %s" $dir/out || ! kill -0 $!; do
+          sleep 0.05
+        done
         kill $!; wait; cat $dir/out]])
-        :format(dir, build.neap))
+        :format(dir, build.neap, job))
       for run in text:gmatch "ann runs (%a+ %d+)" do
         assert(not seen[run], run)
         seen[run], count = true, count + 1

@@ -48,15 +48,13 @@ function redact.runtime_error(problem)
     :gsub(" method '[^']*'", " a method"))
 end
 
---- Like loadfile, with redact.syntax_error.
+--- Like redact.syntax_error, for an error of loadfile.
+---@param problem string
 ---@param path string
----@return function? chunk
----@return string? problem
-function redact.loadfile(path)
-  local chunk, problem = loadfile(path)
-  if chunk then return chunk end
+---@return string problem
+function redact.file_error(problem, path)
   local text = fs.type(path) == "file" and fs.read_file(path) or ""
-  return nil, redact.syntax_error(tostring(problem), text)
+  return redact.syntax_error(tostring(problem), text)
 end
 
 --- Shortens a text that should be a name, such as "auth.password", to the part that can be one.

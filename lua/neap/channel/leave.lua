@@ -26,7 +26,7 @@ local LAST_WAIT = 1e9
 function leave.read_losses(channel)
   local private = channel[PRIVATE]
   local losses, unsent = private.pointer.losses, private.sender.unsent
-  if losses.code == 0 and not unsent then return end
+  if losses.code == 0 and not unsent or private.accepts_losses then return end
   local missing, is_listed, parts = {}, {}, {}
   local function add_missing(name)
     if not is_listed[name] then table.insert(missing, name) end
@@ -76,8 +76,10 @@ end
 function leave.run(channel, timeout)
   local private = channel[PRIVATE]
   local world = private.world
+  -- A building block returns a time limit if none of its unconfirmed messages has to arrive.
+  local limit = private.on_leave and private.on_leave()
+  if limit then private.accepts_losses, timeout = true, math.min(timeout or limit, limit) end
   local deadline = timeout and world:now() + timeout
-  if private.on_leave then private.on_leave() end
   private.is_leaving = true
   local has_stalled = channel:is_open() and not send_queued(private, deadline)
   if private.layer_error then

@@ -3,7 +3,10 @@
 local World = require "neap.runtime.world"
 local errors = require "neap.base.errors"
 local loop = require "neap.runtime.loop"
-local redact = require "neap.base.redact"
+local require_lazily = require "neap.base.lazy"
+
+---@module "neap.base.redact"
+local redact = require_lazily "neap.base.redact"
 
 local run = {}
 
@@ -28,9 +31,9 @@ end
 
 -- Runs a script, prints its error, if any, to standard error, and closes its simulations.
 local function run_script(path, arguments)
-  local chunk, load_error = redact.loadfile(path)
+  local chunk, load_error = loadfile(path)
   if not chunk then
-    io.stderr:write("neap: ", load_error, "\n")
+    io.stderr:write("neap: ", redact.file_error(load_error, path), "\n")
     return false
   end
   require "neap"

@@ -112,8 +112,9 @@ local reload = {}
 function reload.compile(class)
   local path = class.source:match "^@(.*)"
   if not path then return nil end
-  local chunk, err = redact.loadfile(path)
-  return chunk or errors.raise("reload: cannot load layer %s: %s", class.name, err)
+  local chunk, err = loadfile(path)
+  if chunk then return chunk end
+  errors.raise("reload: cannot load layer %s: %s", class.name, redact.file_error(err, path))
 end
 
 -- Executes the layer's file again, and updates package.loaded so that `require` returns the result.

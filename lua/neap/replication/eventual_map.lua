@@ -215,17 +215,21 @@ end
 
 --- Leaves the group gracefully. Unless `wait` is false, first yields while this member is handing
 --- over entries that others lack, for example just after a merge. If the handover makes no progress
---- for 8 s, leaves anyway, with a warning that names the member. Other unicasts from that member
---- can extend this to a minute or two.
+--- for 8 s, leaves anyway, and fails with "timeout". Other unicasts from that member can extend
+--- this to a minute or two.
 ---@api eventual_map:leave
----@param options? { wait?: boolean, [string]: "unknown option" }
----  as for channel:leave
+---@param options? { wait?: boolean, timeout?: neap.DurationLike, [string]: "unknown option" }
+---  as for channel:leave; the timeout starts after the handover
 ---@return any ... the results of channel:leave
 function Map:leave(options)
   local replica = self[REPLICA]
-  if type(options) ~= "table" or options.wait ~= false then replica.sync:drain() end
+  local waits = type(options) ~= "table" or options.wait ~= false
+  local unfinished = waits and replica.sync:drain() or {}
   replica.sync:stop()
-  return replica.channel:leave(options)
+  local ok, code, detail = replica.channel:leave(options)
+  if not ok then return nil, code, detail end
+  if unfinished[1] then return nil, "timeout", errors.detail { missing = unfinished } end
+  return true
 end
 
 public.refuse(Map, "cas", "an eventual map cannot do this safely, because two members could both "

@@ -32,6 +32,7 @@
 --
 -- Source: anti-entropy (Demers et al. 1987) with hash trees, as in Dynamo (DeCandia et al. 2007).
 
+local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
 local Store = require "neap.replication.eventual_map_store"
 local keys = require "neap.base.keys"
@@ -381,6 +382,12 @@ function Sync:on_view(delivered)
     and #delivered.transitional + #delivered.joined == #delivered.members
     and not self.has_early_entry
   self.has_early_entry = false
+  -- The handover repairs what a member has missed in a partition, and a leave waits for it.
+  local private = self.channel[PRIVATE]
+  for _, address in ipairs(delivered and delivered.merged and addresses or {}) do
+    local peer = private.by_address[address]
+    if peer then C.neap_channel_forget_loss(private.pointer, peer) end
+  end
   self:choose_neighbors(is_in_sync and self.neighbors or nil)
 end
 
@@ -403,27 +410,31 @@ local function is_progressing(self)
 end
 
 local function warn_unfinished(self)
+  local names = {}
   for _, neighbor in ipairs(self.neighbor_list) do
     -- A mute neighbor that has acked the request has no map, or is still fetching it.
     local in_transit = neighbor.pushing and poll(self, neighbor)
     if in_transit or neighbor.pushing and not neighbor.is_mute then
       local name = self.members[neighbor.address]
+      table.insert(names, name)
       self.channel[PRIVATE].dispatcher:warn { peer = name,
         text = ("map: leaving before the handover to %s is complete; entries that only this "
           .. "member has may be lost"):format(name) }
     end
   end
+  return names
 end
 
 --- Yields until all pushes have finished or stalled, and warns about those that have not finished.
 --- Does not wait if the caller cannot yield.
+---@return string[] unfinished the names of their receivers
 function Sync:drain()
   while self.world:can_wait() and is_pushing(self) do
     self.drain_waiter = self.world:waiter()
     local is_woken = self.world:wait(self.drain_waiter, DRAIN_INTERVAL)
     if not is_woken and not is_progressing(self) then break end
   end
-  warn_unfinished(self)
+  return warn_unfinished(self)
 end
 
 --- Ends all pushes.

@@ -47,6 +47,7 @@ local SLICE = 5e6
 -- Beyond this many bytes in the backlog, all entries wait. That is four default intervals between
 -- snapshots. A command also counts with the approximate size of its tables.
 local MAX_BACKLOG, COMMAND_OVERHEAD = 64 * 2 ^ 20, 256
+local ELECTION_TIMEOUTS = 3 -- For a leave; an election starts within two.
 local REFUSAL_DELAY = 1e7 -- In ns. A caller that retries at once must not block the event loop.
 local OUTVOTED = "%s refuses requests, because its state differed from the majority's at index %.0f"
 local ENCODING = "commands wait at %s, which is encoding its state for a snapshot"
@@ -64,6 +65,7 @@ function Log.new(channel, compares)
     id = channel.address:sub(-17), -- Random, so it differs from that of this member's past lives.
     machines = {}, -- by name
     request_count = 0,
+    open_writes = 0, -- the proposals in progress, except those of locks
     results = {}, -- by request number: false while its caller waits, and then the list of results
     is_leader = false, is_leaving = false,
     applier = nil, -- the coroutine that is restoring a snapshot or applying the backlog
@@ -209,7 +211,10 @@ function Log:propose(operation, limit, command, is_urgent)
   local number = self.request_count + 1
   self.request_count, self.results[number] = number, false
   local began = limit and self.world:now()
+  local writes = command[1] == "lock" and 0 or 1
+  self.open_writes = self.open_writes + writes
   local ok, code, detail = send(self, { command, self.id, number }, limit, is_urgent)
+  self.open_writes = self.open_writes - writes
   if ok and not self.results[number] then
     code, detail = select(2, finish_request(self, limit, began))
   end
@@ -416,6 +421,10 @@ function Log:attach()
   function private.on_leave()
     self.is_leaving = true
     locks:close()
+    -- A lock whose release is lost expires. When a whole cluster stops, the last voters therefore
+    -- need not wait for a majority, but only for as long as an election may take.
+    if self.open_writes > 0 or not channel:is_open() then return nil end
+    return ELECTION_TIMEOUTS * quantity.ns(channel.raft.election_timeout)
   end
   function private.on_close()
     self.is_leader = false

@@ -12,15 +12,9 @@ local secrets = {}
 
 local names = {} -- The set of the names of all secret parameters.
 
---- Notes the secret parameters of a class, for secrets.may_assign.
----@param class ffi.cdata* struct neap_class
-function secrets.declare(class)
-  local attr = class.attrs
-  while attr ~= nil and attr.kind ~= 0 do
-    if attr.secret then names[ffi.string(attr.name)] = true end
-    attr = attr + 1
-  end
-end
+--- Notes the name of a secret parameter, for secrets.may_assign.
+---@param name string
+function secrets.declare(name) names[name] = true end
 
 --- Tests whether Lua source has the name of a secret parameter, and later an equals sign.
 ---@param text string

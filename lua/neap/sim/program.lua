@@ -153,8 +153,10 @@ end
 ---@param ... any further arguments for the file, after the name
 ---@return Program program
 function Program.start(world, name, path, ...)
-  local chunk, problem = redact.loadfile(path)
-  if not chunk then errors.raise("cannot start %s: %s", name, problem) end
+  local chunk, problem = loadfile(path)
+  if not chunk then
+    errors.raise("cannot start %s: %s", name, redact.file_error(problem, path))
+  end
   local process = Process.named(world, name)
   if process.program then errors.raise("cannot start %s: it is running already", name) end
   local self = setmetatable({ process = process, world = world, hooks = {}, partial_line = "" },

@@ -22,15 +22,17 @@ local fs = require "neap.base.fs"
 local readable = require("neap.stack.loader").readable
 local host = require "neap.stack.host"
 local keys = require "neap.base.keys"
-local redact = require "neap.base.redact"
 local require_lazily = require "neap.base.lazy"
-local secrets = require "neap.runtime.secrets"
 local suggest = require "neap.base.suggest"
 
 ---@module "neap.runtime.meaning"
 local meaning = require_lazily "neap.runtime.meaning"
+---@module "neap.base.redact"
+local redact = require_lazily "neap.base.redact"
 ---@module "neap.stack.scan"
 local scan = require_lazily "neap.stack.scan"
+---@module "neap.runtime.secrets"
+local secrets = require_lazily "neap.runtime.secrets"
 ---@module "neap.wire.user_headers"
 local user_headers = require_lazily "neap.wire.user_headers"
 
@@ -68,7 +70,11 @@ function classes.add(class)
   defined[class] = true
   if not by_name[class.name] then names[#names + 1] = class.name end
   by_name[class.name] = class
-  secrets.declare(class.class)
+  local attr = class.class.attrs
+  while attr ~= nil and attr.kind ~= 0 do
+    if attr.secret then secrets.declare(ffi.string(attr.name)) end
+    attr = attr + 1
+  end
   if class.process then class.process.classes[class.name] = class end
   if class.file or class.definition then user_headers.declare(class) end
   return class
@@ -239,8 +245,8 @@ end
 -- If `name` is given, the file must define the layer of that name.
 local function load_lua(path, name)
   host.check_load(path)
-  local chunk, err = redact.loadfile(path)
-  if not chunk then raise("%s", err) end
+  local chunk, err = loadfile(path)
+  if not chunk then raise("%s", redact.file_error(err, path)) end
   local layer = chunk()
   local class = type(layer) == "table" and rawget(layer, "class")
   if not class or name and class.name ~= name then

@@ -21,12 +21,13 @@ local host = require "neap.stack.host"
 local keys = require "neap.base.keys"
 local loader = require "neap.stack.loader"
 local native = require "neap.stack.native"
-local redact = require "neap.base.redact"
 local require_lazily = require "neap.base.lazy"
 local suggest = require "neap.base.suggest"
 
 ---@module "neap.base.netif"
 local netif = require_lazily "neap.base.netif"
+---@module "neap.base.redact"
+local redact = require_lazily "neap.base.redact"
 ---@module "neap.stack.scan"
 local scan = require_lazily "neap.stack.scan"
 
@@ -1061,9 +1062,9 @@ local function load_file(path, at, problems)
     report(problems, at or errors.where(), "%s extends itself", loader.short_path(path))
     return nil
   end
-  local chunk, problem = redact.loadfile(path)
+  local chunk, problem = loadfile(path)
   if not chunk then
-    problems[#problems + 1] = problem
+    problems[#problems + 1] = redact.file_error(problem, path)
     return nil
   end
   local outer_file = World.stack_file

@@ -66,16 +66,33 @@ CASE(returns_from_a_step_between_slow_callbacks)
   }
 }
 
-CASE(warns_if_a_leave_gives_up_on_a_member)
+/* Makes bob send a message that ann never gets. He excludes her after about a second. */
+static void send_into_outage(void)
 {
-  join_pair(&ann, &bob,
-    "return extend('lan', { before('udp', discard {}), gms { leave_timeout = '100ms' } })");
+  join_pair(&ann, &bob, "return extend('lan', { before('udp', discard {}) })");
   EQUAL(neap_set(ann.member, "discard.up", "1"), 0);
+  EQUAL(neap_set(ann.member, "discard.down", "1"), 0);
+  EQUAL(neap_set(bob.member, "fd_all.interval", "100ms"), 0);
+  EQUAL(neap_set(bob.member, "fd_all.timeout", "500ms"), 0);
   EQUAL(send_text(&bob, "x", 0), 0);
+}
+
+CASE(gives_the_failure_of_a_leave_as_the_reason)
+{
+  send_into_outage();
   EQUAL(neap_leave(bob.member), 0);
   RUN_UNTIL(bob.calls[ON_CLOSED]);
   CONTAINS(bob.warning, "not confirmed by ann");
-  SAME_TEXT(bob.reason, "left");
+  SAME_TEXT(bob.reason, "sent messages may be lost; not confirmed by ann (excluded)");
+}
+
+CASE(transmits_accepted_messages_when_a_member_is_closed)
+{
+  join_pair(&ann, &bob, "lan");
+  for (int i = 0; i < 3; i++) EQUAL(send_text(&bob, "x", 0), 0);
+  EQUAL(neap_close(bob.member), 0);
+  RUN_UNTIL(bob.calls[ON_CLOSED] && ann.calls[ON_MESSAGE] == 3);
+  SAME_TEXT(bob.warning, "close: sent messages may be lost; not confirmed by ann");
 }
 
 static atomic_int wakeups_seen;
@@ -252,12 +269,12 @@ static void *join_as_cho_and_free(void *unused)
   struct neap *second = neap_new();
   struct neap_join_options options = {.stack_text = SLOW_DETECTION,
     .name = "cho",
-    .overrides = (const char *[]){"gms.leave_timeout=5s", NULL},
+    .overrides = (const char *[]){"gms.leave_timeout=2s", NULL},
     .on = &spy_callbacks,
     .context = &cho};
   CHECK(cho.member = neap_join_with(second, group, &options));
   while (cho.view_size < 3) neap_step(second, 100);
-  EQUAL(send_text(&cho, "bye", 0), 0);
+  EQUAL(neap_send(cho.member, "ann", "bye", 3, 0), 0);
   EQUAL(neap_free(second), 0);
   return unused;
 }
@@ -274,16 +291,12 @@ CASE(leaves_when_the_instance_is_freed_although_a_member_is_unresponsive)
   SAME_TEXT(ann.body, "bye");
 }
 
-CASE(bounds_the_time_to_free_an_instance)
+CASE(fails_to_free_an_instance_whose_messages_may_be_lost)
 {
-  join_pair(&ann, &bob,
-    "return extend('lan', { before('udp', discard {}), gms { leave_timeout = '60s' } })");
-  EQUAL(neap_set(ann.member, "discard.up", "1"), 0);
-  EQUAL(send_text(&bob, "x", 0), 0);
-  double began = now();
-  EQUAL(neap_free(neap), 0);
+  send_into_outage();
+  EQUAL(neap_free(neap), NEAP_E_NO_ANSWER);
   neap = NULL;
-  CHECK(now() - began < 10);
+  CONTAINS(neap_last_error(), "/bob: sent messages may be lost; not confirmed by ann");
 }
 
 CASE(does_not_tell_the_group_when_a_member_is_closed)

@@ -119,6 +119,17 @@ describe("neap.eventual_map after a merge", function()
     g:expect { k1 = "late", k3 = "latest" }
   end)
 
+  it("leaves without failure once it has repaired what a member had missed", function()
+    local g, result = new(1, 2), nil
+    g.sim:partition({ "ann" }, { "bob" })
+    g:fill("ann", 3, "unconfirmed")
+    g.sim:run "15s"
+    g:merge()
+    g.sim:spawn(function() result = { g.maps.ann:leave() } end)
+    g.sim:run "10s"
+    assert.same({ { true }, 3 }, { result, g.maps.bob:size() })
+  end)
+
   it("stays writable after an entry with the highest valid timestamp", function()
     local g = new(1, 2)
     local highest = 2 ^ 52 + math.floor(tonumber(g.sim:now()) / 1e3)
@@ -343,10 +354,11 @@ describe("neap.eventual_map after a merge over a slow link", function()
     g:merge()
   end
 
-  local function leave(name, limit)
-    local has_left
-    g.sim:spawn(function() has_left = g.maps[name]:leave() end)
-    assert(g.sim:run_until(function() return has_left end, limit), "leave has not returned")
+  local function leave(name, limit, expected)
+    local result
+    g.sim:spawn(function() result = { g.maps[name]:leave() } end)
+    assert(g.sim:run_until(function() return result end, limit), "leave has not returned")
+    assert.same(expected or { true }, result)
   end
 
   after_each(function() g.sim:close() end)
@@ -420,7 +432,7 @@ describe("neap.eventual_map after a merge over a slow link", function()
     g.sim:spawn(function()
       while ann:send("x", { to = "bob" }) do neap.sleep "100ms" end
     end)
-    leave("bob", "3min")
+    leave("bob", "3min", { nil, "timeout", { missing = { "ann" } } })
     assert.matches("leaving before the handover to ann", g.warning)
   end)
 

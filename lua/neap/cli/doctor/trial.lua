@@ -57,11 +57,9 @@ function trial.open(layers)
     stack = description,
     on = {
       message = function() end,
-      warning = function(warning)
-        if warning.text ~= stack.KEY_FILE_IGNORED then table.insert(warnings, warning.text) end
-      end,
+      warning = function(warning) table.insert(warnings, warning.text) end,
     },
-  })
+  }, true)
   return channel, channel and warnings or problem
 end
 
