@@ -135,7 +135,10 @@ end
 function group.new(options)
   options = Options.check("group.new", options, NEW_OPTIONS)
   local g = create(options, options.names or { "ann", "bob", "cho" }, "lan")
-  for _, name in ipairs(g.names) do g:join(name, options):run "2s" end
+  for _, name in ipairs(g.names) do
+    g:join(name, options):run "2s"
+    if not g[name]:view() then g:run "2s" end -- A long path.
+  end
   for _, name in ipairs(g.names) do
     if #g[name]:view().members ~= #g.names then
       error("the members did not reach a common view\n" .. table.concat(g.sim:violations(), "\n"))

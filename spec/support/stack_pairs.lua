@@ -61,7 +61,8 @@ end
 -- A layer can refuse a position when it opens.
 local function can_open(description)
   local sim = neap.sim {}
-  local ok, channel = pcall(sim.join, sim, "g", { stack = description })
+  local with = stacks.with_members(description, nil, { "ann" })
+  local ok, channel = pcall(sim.join, sim, "g", { stack = description, name = "ann", with = with })
   sim:close()
   return ok and channel
 end

@@ -325,11 +325,20 @@ function Rpc:reply(id, code, body)
   C.neap_channel_reply(private.pointer, id, code, body, body and #body or 0)
 end
 
--- Reports the error of a service like that of a handler, unless it is one of Neap's own services.
--- Returns only the first line, because the traceback is of no use to a remote caller.
+-- Counts and logs the error of a service, unless it is one of Neap's own. It fails only a test, so
+-- that a caller's bad request cannot fail a member's run. Returns only the first line, because the
+-- traceback is of no use to a remote caller.
 local function report_failure(self, call, text)
-  if not errors.is_internal(debug.getinfo(call.f, "S").source) then
+  local is_internal = errors.is_internal(debug.getinfo(call.f, "S").source)
+  if not is_internal and self.world.is_test then
     self.private.dispatcher:report(text, call.f)
+  elseif not is_internal then
+    self.private.activity:note_error(text)
+    if self.world:is_debugged() then
+      self.world:report_error(text, self.channel)
+    else
+      self.world:log_caught_error("service_failed", text, self.channel)
+    end
   end
   return text:match "^[^\n%z]*"
 end

@@ -219,6 +219,7 @@ function World.new(handle, env, is_sim)
     cancellable = setmetatable({}, { __mode = "k" }), -- set of coroutines; see spawn_cancellable
     suspended_since = setmetatable({}, { __mode = "k" }), -- by coroutine, its latest yield
     processes = {}, -- in a simulation, the live processes by member name (process.lua)
+    is_test = false, -- a scenario runs in this world, so the error of a service fails it
     runs = {}, -- on a real network, the runs that are not closed, oldest first (run.lua)
     owners = setmetatable({}, { __mode = "k" }), -- by coroutine, channel or store; see `owner`
     adopted = setmetatable({}, { __mode = "k" }), -- see World:adopt; false if it was disowned

@@ -294,6 +294,7 @@ CASE(leaves_when_the_instance_is_freed_although_a_member_is_unresponsive)
 CASE(fails_to_free_an_instance_whose_messages_may_be_lost)
 {
   send_into_outage();
+  neap_close(ann.member); /* Her leave would be no failure. */
   EQUAL(neap_free(neap), NEAP_E_NO_ANSWER);
   neap = NULL;
   CONTAINS(neap_last_error(), "/bob: sent messages may be lost; not confirmed by ann");

@@ -364,8 +364,9 @@ for _, layer in ipairs { "nakack", "unicast" } do
       assert(members.bob:send(("x"):rep(4e6), { to = to }))
       sim:set { loss = 1 }
       members.bob:leave { wait = false }
-      sim:run "3100ms"
+      sim:run "30s"
       assert.is_false(members.bob:is_open())
+      assert.is_nil((members.bob:leave()))
     end)
 
     it("lets `why` name a receiver that ignores probes", function()

@@ -331,11 +331,3 @@ describe("a state callback that returns nil, reason", function()
     end)
   end
 end)
-
-it("a service that raises fails the run, like a message handler", function()
-  local g = new "state"
-  g.ann:serve("total", function() error "no total" end)
-  start(g, function() return g.bob:call("ann", "total") end)
-  assert.error_matches(function() g:run "1s" end, "no total")
-  g:close()
-end)

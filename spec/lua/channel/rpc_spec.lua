@@ -113,7 +113,6 @@ describe("channel:call", function()
     local function call_bob(name, args)
       return in_sim(sim, function() return m.ann:call("bob", name, args) end)
     end
-    m.bob:on("error", function() end)
     m.bob:serve("bad", function(args) error(args) end)
     m.bob:serve("odd", function() return { at = { print } } end)
     local _, code, detail = call_bob("bad", "no tea")
@@ -255,7 +254,6 @@ describe("channel:call", function()
 
   it("returns at the first answer, which an error is not", function()
     sim:pause "bob"
-    m.ann:on("error", function() end)
     m.ann:serve("slow", function() error "no stock" end)
     local started = sim:now()
     local responses, code = in_sim(sim, function()
@@ -282,7 +280,6 @@ describe("channel:call", function()
       "no answer from cho (refused: cho does not serve 'slow'); 1 of 2 may have run it" },
       majority { "bob", "cho" })
     assert.same({ "", "no answer", "there is no member to call" }, majority {})
-    m.cho:on("error", function() end)
     m.cho:serve("slow", function() error("not found", 0) end)
     assert.equal("no answer from cho (error: not found)", majority({ "bob", "cho" })[3])
   end)
@@ -292,7 +289,6 @@ describe("channel:call", function()
       local _, code, _, result = in_sim(sim, function() return m.ann:call(to, name, args) end)
       return code .. ", " .. result.status
     end
-    m.bob:on("error", function() end)
     m.bob:serve("bad", error)
     m.bob:serve("text", function(n) return ("x"):rep(n) end)
     m.bob:serve("nested", function() return m.bob:call("cho", "missing") end)

@@ -169,9 +169,8 @@ describe("an error in the user's code", function()
     ann:serve("price", load_app().apply)
     neap.log.configure { level = "error", sink = function(_, r) table.insert(records, r) end }
     sim:spawn(function() records.detail = select(3, ann:call("ann", "price", "x")) end)
-    assert.is_false(pcall(sim.run, sim, "1s"))
     sim:run "1s"
-    assert.same({ "unhandled_error", "ann" }, { records[1].event, records[1].member })
+    assert.same({ "service_failed", "ann" }, { records[1].event, records[1].member })
     has(records[1].text, FRAMES)
     assert.is_nil(records.detail:find "traceback")
   end)
@@ -195,7 +194,7 @@ describe("an error in the user's code", function()
       ann:serve("price", function() error { code = 7 } end)
       sim:spawn(ann.call, ann, "ann", "price")
       sim:spawn(ann.stack.insert, ann.stack, ]] .. LAYER_FILE .. [[ {}, { above = "nakack" })
-      sim:run "1s"]]), "g/ann open_failed: " .. TRACEBACK .. ".*neap: ann: " .. TRACEBACK)
+      sim:run "1s"]]), ("g/ann %w+_failed: " .. TRACEBACK .. ".*"):rep(2))
     check("run " .. build.write("code/luv.lua", [[
       local neap, uv = require "neap", require "luv"
       neap.run(function()

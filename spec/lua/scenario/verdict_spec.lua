@@ -287,3 +287,21 @@ describe("a violation in a plain simulation", function()
     assert.equal(0, (select(2, run "assert(simulate():violations()[1])")))
   end)
 end)
+
+describe("a scenario in which a service fails", function()
+  local function call(service)
+    return try { stack = "lan", seeds = 1, schedule = {}, shrink = 0, program = function(channel)
+      channel:serve("price", service)
+      neap.sleep "100ms"
+      channel:call("bob", "price")
+    end }
+  end
+
+  it("fails if the service raises an error", function()
+    has(tostring(call(function() error "no prices" end).text), "no prices")
+  end)
+
+  it("passes if the service returns the failure", function()
+    assert.is_nil((call(function() return nil, "unknown", "no such item" end)))
+  end)
+end)
