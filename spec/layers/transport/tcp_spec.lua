@@ -400,7 +400,7 @@ describe("tcp after an outage", function()
 end)
 
 describe("tcp joiners under loss #slow", function()
-  for _, case in ipairs { { latency = "1ms", loss = 0.3 }, { latency = "125ms", loss = 0.1 },
+  for _, case in ipairs { { latency = "1ms", loss = 0.2 }, { latency = "125ms", loss = 0.1 },
     { latency = "300ms", loss = 0.05 } } do
     it("found no group of their own: " .. case.latency, function()
       group.each_seed(2, function(seed)

@@ -685,7 +685,8 @@ return extend("lan", {
   for _, name in ipairs(loader.names()) do
     it("reproduces random changes to the stack " .. name .. " #slow", function()
       seeds.each(10, function(seed)
-        local g = group.empty { seed = seed, stack = name }:join("ann"):run "3s"
+        local with = name == "raft" and { raft = { voters = "ann" } } or nil
+        local g = group.empty { seed = seed, stack = name, with = with }:join("ann"):run "3s"
         local state = seed * 7919 + #name
         local function random(n)
           state = state * 16807 % 2147483647
