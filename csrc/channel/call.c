@@ -292,8 +292,8 @@ static void store_exception(
     call->is_multicast && !call->channel->is_total && neap_stack_provides(m->stack, "state");
   if (code == NEAP_REFUSED || code == NEAP_WOULD_BLOCK)
     result->status = may_repeat ? NEAP_CALL_UNKNOWN : NEAP_CALL_NOT_RUN;
-  else if (code == NEAP_SKIPPED)
-    result->status = NEAP_CALL_NOT_RUN;
+  else if (code == NEAP_SKIPPED) /* With ordered delivery, the member may skip only the result. */
+    result->status = call->channel->stack_is_ordered ? NEAP_CALL_UNKNOWN : NEAP_CALL_NOT_RUN;
   else if (code == NEAP_RAISED || code == NEAP_TOO_BIG || code == NEAP_MEMORY)
     result->status = NEAP_CALL_RAN;
   else if (code != NEAP_RESET) /* The status remains unknown. */

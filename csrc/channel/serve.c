@@ -13,7 +13,11 @@
  *
  * If the fetch fails, the unicast requests are refused. The multicast ones must still run, like
  * other multicasts, or a member that keeps its old state would lack their updates. Their callers
- * get an error instead of the results. */
+ * get an error instead of the results.
+ *
+ * With ordered delivery, a multicast request never waits here: later multicasts and views would
+ * overtake it, and the fetch may yet fail. Those that follow the state wait in the layer. One that
+ * precedes the state runs in its place, and its caller gets an error as well. */
 
 #include "base/alloc.h"
 #include "base/minmax.h"
@@ -38,6 +42,7 @@ enum { MAX_UNANSWERED = 256, MAX_UNSENT = 4096, MAX_UNSENT_BYTES = 64 << 20 };
 enum { MAX_HELD = 1024, MAX_HELD_BYTES = 16 << 20 };
 
 #define FETCH_FAILED_REASON "the member has failed to fetch the state"
+#define BEFORE_STATE_REASON "the request precedes the state that the member is fetching"
 
 /* Space for the class descriptors around the message of a Java exception. */
 enum { EXCEPTION_OVERHEAD = 256 };
@@ -421,7 +426,8 @@ int neap_channel_accept(struct neap_channel *channel, const struct neap_msg *m, 
 {
   struct neap_calls *calls = &channel->calls;
   struct request request;
-  if (must_wait(channel, m)) {
+  bool is_before_state = must_wait(channel, m);
+  if (is_before_state && (m->to || !channel->stack_is_ordered)) {
     hold(channel, m, true);
     return 0;
   }
@@ -433,6 +439,10 @@ int neap_channel_accept(struct neap_channel *channel, const struct neap_msg *m, 
   if (!is_repeated && count_running(calls, request.service) >= MAX_UNANSWERED) {
     refuse(channel, m, NEAP_WOULD_BLOCK, "too many requests are in progress");
     return 0;
+  }
+  if (is_before_state) {
+    send_error(channel, request, NEAP_SKIPPED, neap_text_slice(BEFORE_STATE_REASON));
+    request.reply.call_id = 0;
   }
   request.id = (int)((neap_channel_new_request_id(channel) - 1) % INT_MAX) + 1;
   struct request *stored = neap_malloc(sizeof *stored);

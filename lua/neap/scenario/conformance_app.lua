@@ -140,34 +140,18 @@ local function on_message(self, member, msg, is_request)
   member.applied[number], member.had[number] = true, true
 end
 
--- Compares a list of message numbers with the first one that has had the same `key`. Returns true
--- if that is of another member.
-local function compare_log(self, member, key, numbers)
-  local log = table.concat(numbers, " ")
+-- With virtual synchrony, compares the multicasts of the view that a member is leaving with those
+-- of the other members that go to the same next view.
+local function compare_view_logs(self, member, next_view)
+  if not self.provides.total then table.sort(member.view_log) end
+  local key, log = member.view.id .. " " .. next_view.id, table.concat(member.view_log, " ")
   local other = self.view_logs[key] or { name = member.name, log = log }
   self.view_logs[key] = other
+  if other.name ~= member.name then self.counts.views_compared = self.counts.views_compared + 1 end
   if other.log ~= log then
     fail("in view %s, %s delivered the multicasts %s, but %s delivered %s", member.view.id,
       member.name, log, other.name, other.log)
   end
-  return other.name ~= member.name
-end
-
--- With virtual synchrony, compares the multicasts of the view that a member is leaving with those
--- of the other members that go to the same next view. Calls are left out for a member that is
--- fetching the state, because it gets their effects with that state instead of running them.
-local function compare_view_logs(self, member, next_view)
-  if not self.provides.total then table.sort(member.view_log) end
-  local key, messages = member.view.id .. " " .. next_view.id, {}
-  for _, number in ipairs(member.view_log) do
-    if not member.served[number] then table.insert(messages, number) end
-  end
-  if compare_log(self, member, key, messages) then
-    self.counts.views_compared = self.counts.views_compared + 1
-  end
-  local layer = self.channels[member.name].stack.state_transfer
-  if layer and layer.fetching then return end
-  compare_log(self, member, key .. " with calls", member.view_log)
 end
 
 local function on_view(self, member, view)

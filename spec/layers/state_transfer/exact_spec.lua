@@ -120,6 +120,7 @@ for _, stack in ipairs(STACKS) do
       read_slowly(g, "1s")
       fetch(g)
       local total = start(g, function() return g.bob:call("cho", "total") end)
+      if g.cho.flush then g:run "50ms" end -- A multicast before the flush precedes the state.
       local all = start(g, function() return g.bob:call(nil, "add") end)
       g:run "100ms"
       local look = start(g, function() return g.bob:call("cho", "neap.look", "name") end)
@@ -142,7 +143,8 @@ for _, stack in ipairs(STACKS) do
         g:run "2s"
         assert.same({ true, "not run" }, { result.value == nil, one.results.status })
         for _, call in ipairs { early, late } do
-          assert.same({ "reset", "unknown" }, { call.results.cho.code, call.results.cho.status })
+          local code = call == early and g.cho.flush and "skipped" or "reset"
+          assert.same({ code, "unknown" }, { call.results.cho.code, call.results.cho.status })
         end
         expect_totals(g, 2)
       end
@@ -265,6 +267,28 @@ describe("a provider that reads its state", function()
 end)
 
 describe("a requester", function()
+  for _, stack in ipairs { "vsync", "total" } do
+    for _, outcome in ipairs { "succeeds", "fails" } do
+      it(("keeps a call to all in order on %s if its fetch %s"):format(stack, outcome), function()
+        local g, logs = new(stack), { bob = {}, cho = {} }
+        function g.work(name, body) table.insert(logs[name] or {}, body) end
+        for name, log in pairs(logs) do
+          g[name]:on("view", function() table.insert(log, "view") end)
+        end
+        if outcome == "fails" then g.ann:on("state_request", nil) end
+        local call = start(g, function() return g.bob:call(nil, "add", "call") end)
+        start(g, function() return g.bob:send "message" end)
+        local result = fetch(g)
+        g:run "3s"
+        assert.equal(outcome == "succeeds", result.value == true)
+        assert.same({ "call", "message", "view" }, logs.bob)
+        assert.same(logs.bob, logs.cho)
+        assert.same({ "skipped", "unknown" }, { call.results.cho.code, call.results.cho.status })
+        expect_totals(g, 2)
+      end)
+    end
+  end
+
   it("limits the calls that wait for its state", function()
     local g, refused = new "state", 0
     read_slowly(g, "1s")
