@@ -106,8 +106,12 @@ enum neap_fetch_phase {
   NEAP_FETCH_FAILED,   /* The state_failed event is in the delivery queue. */
 };
 
+/* What the channel knows about the application's state; see state.c. */
+enum neap_local_state { NEAP_LOCAL_UNKNOWN, NEAP_LOCAL_MISSING, NEAP_LOCAL_PRESENT };
+
 /* The state transfer in which this member is the requester. */
 struct neap_state_fetch {
+  enum neap_local_state local_state;
   uint32_t request_id; /* Of the current or last fetch. */
   enum neap_fetch_phase phase;
   bool has_begun;             /* A state_begin event has not been followed by state_aborted. */
@@ -468,8 +472,9 @@ struct neap_digest *neap_channel_get_digest(struct neap_channel *channel, bool f
  * time until the last chunk, in ns; 0 for no limit. It is reported as state_failed.
  *
  * Returns the positive request id that the events carry, or 0 if there is nothing to fetch because
- * this member is alone or is `provider`. The errors are NEAP_NOT_JOINED, NEAP_CLOSED,
- * NEAP_NOT_A_MEMBER and NEAP_REFUSED. `*reason` is a static text for these two, and else NULL. */
+ * this member is `provider`, or is alone and not known to lack the state. The errors are
+ * NEAP_NOT_JOINED, NEAP_CLOSED, NEAP_NOT_A_MEMBER and NEAP_REFUSED. `*reason` is a static text for
+ * these two, and else NULL. */
 NEAP_EXPORT int64_t neap_channel_get_state(
   struct neap_channel *channel, struct neap_peer *provider, uint64_t timeout, const char **reason);
 

@@ -4,6 +4,11 @@
  * The application sees events later than this file does, so it may act on a transfer that has
  * already ended here. Every call therefore names its transfer, and fails if that is over.
  *
+ * A joiner that asks for the state lacks it until a fetch succeeds, or it names itself as provider.
+ * Until then it provides no state, and being alone does not make a fetch succeed. A member that has
+ * been alone, has merged or has provided a state before its first fetch keeps the one it has. One
+ * that never fetches is trusted, because it may have its state from elsewhere.
+ *
  * Invariant: the timer runs only while a fetch is in the phase NEAP_FETCH_RUNNING. */
 
 #include "base/minmax.h"
@@ -19,6 +24,7 @@
 enum { MAX_CHUNK_BYTES = 65536 };
 
 #define TIMEOUT_REASON "the state transfer timed out"
+#define MISSING_REASON "the state provider has failed to fetch the state itself"
 
 struct neap_digest *neap_channel_get_digest(struct neap_channel *channel, bool for_state)
 {
@@ -96,8 +102,13 @@ int64_t neap_channel_get_state(
     *reason = "the state provider is not in the view";
     return NEAP_NOT_A_MEMBER;
   }
-  if (provider ? provider->self : stack->view->count == 1) return 0;
+  bool is_missing = fetch->local_state == NEAP_LOCAL_MISSING;
+  if (provider ? provider->self : stack->view->count == 1 && !is_missing) {
+    fetch->local_state = NEAP_LOCAL_PRESENT;
+    return 0;
+  }
 
+  if (fetch->local_state == NEAP_LOCAL_UNKNOWN) fetch->local_state = NEAP_LOCAL_MISSING;
   fetch->request_id = neap_channel_new_request_id(channel);
   fetch->phase = NEAP_FETCH_RUNNING;
   fetch->has_begun = fetch->is_loading = false;
@@ -204,6 +215,11 @@ bool neap_state_on_event(struct neap_channel *channel, const struct neap_event *
   case NEAP_EVENT_STATE_ABORTED:
   case NEAP_EVENT_STATE_FAILED:
     return on_fetch_event(channel, event);
+  case NEAP_EVENT_VIEW:
+    if (channel->fetch.local_state == NEAP_LOCAL_UNKNOWN &&
+        (event->view.view->count == 1 || event->view.view->merged))
+      channel->fetch.local_state = NEAP_LOCAL_PRESENT;
+    return true;
   case NEAP_EVENT_STATE_WAITING:
     memcpy(channel->fetch.waiting_for, event->state_waiting.reason, NEAP_EVENT_TEXT);
     return false;
@@ -245,8 +261,10 @@ static int reply_as_requester(struct neap_channel *channel, struct neap_event *e
   if (event->kind == NEAP_EVENT_STATE_CONSUMED)
     channel->fetch.is_loading = channel->fetch.has_begun;
   if (event->kind == NEAP_EVENT_STATE_CANCEL) neap_serve_on_fetch_failed(channel);
-  if (event->kind == NEAP_EVENT_STATE_INSTALLED)
+  if (event->kind == NEAP_EVENT_STATE_INSTALLED) {
+    channel->fetch.local_state = NEAP_LOCAL_PRESENT;
     neap_serve_on_installed(channel, channel->fetch.digest);
+  }
   if (event->kind == NEAP_EVENT_STATE_CANCEL || event->kind == NEAP_EVENT_STATE_INSTALLED)
     set_fetch_phase(channel, NEAP_FETCH_IDLE);
   neap_stack_event_down(channel->stack, event);
@@ -268,8 +286,14 @@ static int reply_as_provider(struct neap_channel *channel, struct neap_event *ev
 static int begin_reading(struct neap_channel *channel, uint32_t request_id)
 {
   if (!is_providing(channel, request_id)) return NEAP_CLOSED;
+  if (channel->fetch.local_state == NEAP_LOCAL_MISSING) {
+    reply_as_provider(
+      channel, &NEAP_EVENT(state_stop, .request_id = request_id, .reason = MISSING_REASON));
+    return NEAP_CLOSED;
+  }
   /* A consensus layer itself delivers no entries while a snapshot is read. */
   if (!channel->has_consensus && !neap_pause_try(channel)) return NEAP_WOULD_BLOCK;
+  channel->fetch.local_state = NEAP_LOCAL_PRESENT;
   struct neap_digest *digest = neap_channel_get_digest(channel, true);
   neap_stack_event_down(
     channel->stack, &NEAP_EVENT(state_read_begin, .request_id = request_id, .digest = digest));

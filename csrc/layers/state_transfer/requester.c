@@ -388,7 +388,9 @@ static void send_request(struct requester *r)
 {
   if (!r->provider) r->provider = neap_peer_ref(choose_provider(r));
   if (!r->provider) {
-    fail(r, NEAP_NO_ANSWER, "no other member is available to provide the state");
+    fail(r, NEAP_NO_ANSWER,
+      "no other member is available to provide the state; to continue with the local state, name "
+      "this member as the provider");
     return;
   }
   struct state_peer *p = neap_peer_state(r->layer, r->provider);

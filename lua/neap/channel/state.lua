@@ -27,6 +27,9 @@ local State = {}
 State.__index = State
 
 local NO_HANDLER_DELAY = 1e9 -- A snapshot waits this long (ns) for a handler without a warning.
+-- A member that is alone fails a fetch only after this time (ns, a guess). A loop of retries would
+-- otherwise stop the clock of a simulation, and with it the merge that brings a provider back.
+local ALONE_DELAY = 100e6
 local HANDLER_FIELDS = { begin = "function", chunk = "function", commit = "function",
   abort = "function" }
 
@@ -47,6 +50,7 @@ local HANDLER_FIELDS = { begin = "function", chunk = "function", commit = "funct
 --- Options of channel:get_state.
 ---@class neap.StateOptions: NeapStrict
 ---@field from? string Name or address of the provider. Default: the first other member of the view.
+---  This member's own name keeps the local state, and declares it valid after a failed fetch.
 ---@field timeout? neap.DurationLike Time limit for the whole transfer, including the handlers. A
 ---  `commit` that has been called by then still installs the state. By default, or with 0, only the
 ---  time without progress at the provider is limited, by state_transfer.stall_timeout.
@@ -510,7 +514,7 @@ end
 function State:start(provider)
   local reason = ffi.new "const char *[1]"
   local id = tonumber(C.neap_channel_get_state(self.private.pointer, provider, 0, reason))
-  if id > 0 then
+  if id >= 0 then
     self.world:input { "state", self.private.label, "get_state", id,
       to = provider and message.address(provider) }
   end
@@ -558,10 +562,14 @@ function State:get(options)
   if id == 0 then return true, { from = peer and self.channel.name, bytes = 0 } end
   local fetch = { request_id = id, chunks = {}, bytes = 0, attempt = 1,
     progress = options.progress, waiter = self.world:waiter() }
+  local is_alone = self.private.pointer.stack.view.count == 1
   self.fetch = fetch
   self.private.sender:release_services()
   local ok, result, text = self.world:wait(fetch.waiter, limit > 0 and limit or nil)
   if ok then return ok, result end
+  if is_alone then
+    self.world:wait(self.world:waiter(), math.min(ALONE_DELAY, limit > 0 and limit or math.huge))
+  end
   if result == "timeout" and not text then text = time_out(self, fetch) end
   return errors.failure(result, text)
 end

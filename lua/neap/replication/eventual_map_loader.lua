@@ -171,7 +171,7 @@ local function search(self, progress)
       end
     elseif not awaited and not awaits_merge(self) then
       self.warn "map: no member has the map any more; starting with an empty one"
-      return true
+      return fetch(self, nil, self.channel.address)
     elseif awaited and self.world:now() >= warn_at then
       warn_at = math.huge
       self.warn(("map: still waiting for %s to find out whether any member has the map"):format(

@@ -235,6 +235,7 @@ describe("nakack redelivery", function()
     seeds.each(20, function(seed)
       local c = counters.new { seed = seed, names = { "ann", "bob", "cho", "dee" },
         delivery_delay = { ann = "20ms", cho = "50ms" }, filler = 100000, write_delay = "30ms" }
+      c:get("cho", { from = "cho" }) -- It has had the state from the start.
       c:start_sender("bob", 20, "2ms")
       c.sim:run "70ms"
       c:get("cho", { from = "ann", timeout = "20ms" })

@@ -135,6 +135,7 @@ end)
 describe("a state provider", function()
   it("refuses until the abort handler of its own transfer has returned", function()
     local g = state_group.new {}
+    state_group.assert_transferred(g, state_group.get(g, "bob"))
     g.bob:on("state", { chunk = function() neap.sleep "20ms" end,
       abort = function() neap.sleep "2s" end })
     state_group.get(g, "bob", { from = "ann", timeout = "100ms" })

@@ -1,0 +1,107 @@
+-- A joiner that has failed to fetch the state does not pass its empty one off as the group's.
+
+local group = require "support.group"
+local neap = require "neap"
+
+-- Returns a group in which only the founder ann has the state, which takes a second to read.
+local function new(stack)
+  local g = group.new { stack = stack }
+  g.states = { ann = "full", bob = "empty", cho = "empty" }
+  for _, name in ipairs(g.names) do
+    g[name]:on("state", function(text) g.states[name] = text end)
+    g[name]:on("state_request", function()
+      if name == "ann" then neap.sleep "1s" end
+      return g.states[name]
+    end)
+  end
+  return g
+end
+
+local function fetch(g, name, options)
+  return g:call(function() return g[name]:get_state(options) end)
+end
+
+for _, stack in ipairs { "state", "total" } do
+  describe("a member whose fetch has failed, on " .. stack, function()
+    local g
+    before_each(function() g = new(stack) end)
+    after_each(function() g:close() end)
+
+    local function time_out(name)
+      assert.equal("timeout", select(2, fetch(g, name, { timeout = "100ms" })))
+      g:run "2s"
+    end
+
+    it("provides no state to another joiner when the provider crashes", function()
+      local codes = {}
+      for _, name in ipairs { "bob", "cho" } do
+        g.sim:spawn(function() codes[name] = select(2, g[name]:get_state()) end)
+      end
+      g:run "500ms".sim:kill "ann"
+      g:run "1min"
+      assert.same({ bob = "refused", cho = "refused" }, codes)
+      assert.same({ nil, "refused", "the state provider has failed to fetch the state itself" },
+        { fetch(g, "cho") })
+    end)
+
+    it("provides the state once a retry has succeeded", function()
+      time_out "bob"
+      assert.is_nil((fetch(g, "cho", { from = "bob" })))
+      assert(fetch(g, "bob"))
+      assert(fetch(g, "cho", { from = "bob" }))
+      assert.equal("full", g.states.cho)
+    end)
+
+    it("fails when it is alone, until it names itself as the provider", function()
+      time_out "bob"
+      g.sim:kill "ann"
+      g.sim:kill "cho"
+      local ok, code, detail = fetch(g:run "1min", "bob")
+      assert.same({ nil, "no answer" }, { ok, code })
+      assert.matches("name this member as the provider", detail)
+      assert(fetch(g, "bob", { from = g.bob.address }))
+      assert(fetch(g, "bob"))
+    end)
+
+    it("gets the state after a merge if it retries without a pause", function()
+      time_out "bob"
+      g.sim:partition({ "ann", "cho" }, { "bob" })
+      g:run "2min".sim:spawn(function()
+        for _ = 1, 1000 do
+          if g.bob:get_state() then return end
+        end
+      end)
+      g:run "1s".sim:heal()
+      g:run "1min"
+      assert.equal("full", g.states.bob)
+    end)
+
+    it("provides a state that it has declared valid", function()
+      time_out "bob"
+      g.states.bob = "from disk"
+      assert(fetch(g, "bob", { from = "bob" }))
+      assert(fetch(g, "cho", { from = "bob" }))
+      assert.equal("from disk", g.states.cho)
+    end)
+
+    it("still provides a state that it has founded, fetched or provided before", function()
+      assert(fetch(g, "cho", { from = "bob" }))
+      for _, name in ipairs(g.names) do
+        local other = name == "cho" and "bob" or "cho"
+        local handler = function() return g.states[other] end
+        g[other]:on("state_request", nil)
+        assert.is_nil((fetch(g, name, { from = other })))
+        g[other]:on("state_request", handler)
+        assert(fetch(g, other, { from = name }))
+      end
+    end)
+
+    it("still provides the state with which it has merged", function()
+      g.sim:partition({ "ann" }, { "bob", "cho" })
+      g:run "2min".sim:heal()
+      g:run "1min"
+      assert.equal("timeout", select(2, fetch(g, "bob", { from = "ann", timeout = "100ms" })))
+      assert(fetch(g:run "2s", "cho", { from = "bob" }))
+    end)
+  end)
+end
