@@ -692,7 +692,11 @@ NEAP_API int neap_flush_group(struct neap_member *member, int timeout_ms);
  *
  * The requests of calls wait until the state is installed, so a joiner should call this in its
  * first `view` callback. If the transfer fails, they are refused, except that those to all members
- * are delivered and their replies are discarded.
+ * are delivered and their replies are discarded. With ordered delivery, a request to all members
+ * that precedes the state is delivered in its place, and its reply is discarded too.
+ *
+ * A joiner whose fetches have all failed refuses to provide a state, and its fetches fail even if
+ * it is alone. To continue with its local state, it passes its own name as `from`.
  * @param member     The requester.
  * @param from       Name or address of the provider, or NULL for any other member.
  * @param timeout_ms Deadline, or NEAP_NO_TIMEOUT, which is also the default (0). In any case, the

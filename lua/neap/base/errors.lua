@@ -123,7 +123,7 @@ end
 ---| "over quota" # The write would exceed the quota of the maps, and has changed nothing.
 ---| "refused" # The operation is not possible with this stack, in this state or in this callback.
 ---| "reset" # A rejoin, a view change or a lost connection has interrupted the operation.
----| "skipped" # The member has not run the request, because a state that it fetched includes it.
+---| "skipped" # The member gives no result, because the request precedes a state that it fetches.
 ---| "split" # The other member is in another partition, or has returned from one.
 ---| "stopped" # The simulation has reached a breakpoint.
 ---| "system" # The operating system has reported an error, for example of a file or a socket.
