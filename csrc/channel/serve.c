@@ -54,6 +54,7 @@ struct request {
   struct neap_addr caller;
   bool is_from_jgroups;
   bool is_from_member; /* The caller was in the view when the request was accepted. */
+  bool has_no_result;  /* It precedes the state, and its caller has been told so. */
   bool is_awaited;     /* A state transfer waits for the reply. */
   bool is_orphan;      /* The stack that delivered the request has closed. */
   uint64_t seqno;      /* Of a reliable multicast, or else 0. */
@@ -299,16 +300,27 @@ static void refuse(
 
 /* ---- Requests during a fetch ---- */
 
-static bool must_wait(const struct neap_channel *channel, const struct neap_msg *m)
+/* True if the request `m` would run before the state that this member is fetching is complete. */
+static bool precedes_state(const struct neap_channel *channel, const struct neap_msg *m)
 {
   const struct neap_calls *calls = &channel->calls;
   if (calls->hold != NEAP_HOLD_ALL && !(calls->hold == NEAP_HOLD_INSTALLED && m->to)) return false;
   if (m->stack != channel->stack) return false;
-  if (neap_calls_header(m).correlator == NEAP_CORRELATOR_INSPECTION) return false;
-  /* Before it loads the state, the fetch waits for running handlers, which may be the caller. */
-  bool is_awaiting_handlers = calls->hold == NEAP_HOLD_ALL && !channel->fetch.is_loading &&
-                              (calls->awaited_count || channel->running_callbacks);
-  return !(m->from->self && is_awaiting_handlers);
+  return neap_calls_header(m).correlator != NEAP_CORRELATOR_INSPECTION;
+}
+
+/* Before it loads the state, the fetch waits for running handlers. Returns true if one of them may
+ * be the caller of `m`, which therefore cannot wait. */
+static bool may_block_fetch(const struct neap_channel *channel, const struct neap_msg *m)
+{
+  return m->from->self && channel->calls.hold == NEAP_HOLD_ALL && !channel->fetch.is_loading &&
+         (channel->calls.awaited_count || channel->running_callbacks);
+}
+
+static bool must_wait(const struct neap_channel *channel, const struct neap_msg *m)
+{
+  if (!m->to && channel->stack_is_ordered) return false;
+  return precedes_state(channel, m) && !may_block_fetch(channel, m);
 }
 
 /* Keeps a copy of the request `m`, or refuses it. The caller frees the original, which would
@@ -422,13 +434,27 @@ static void await_before_pause(struct neap_channel *channel)
   if (!channel->calls.awaited_count) neap_serve_await_running(channel);
 }
 
+/* True if a callback is running, or a service other than those that run without a result. */
+static bool has_ordinary_handler(struct neap_channel *channel)
+{
+  neap_list_each (struct request, request, &channel->calls.unanswered)
+    if (!request->has_no_result) return true;
+  return channel->running_callbacks > 0;
+}
+
 int neap_channel_accept(struct neap_channel *channel, const struct neap_msg *m, int *correlator)
 {
   struct neap_calls *calls = &channel->calls;
   struct request request;
-  bool is_before_state = must_wait(channel, m);
-  if (is_before_state && (m->to || !channel->stack_is_ordered)) {
+  if (must_wait(channel, m)) {
     hold(channel, m, true);
+    return 0;
+  }
+  /* The old state answers only this member's own handlers, so that they can finish. */
+  bool has_no_result =
+    precedes_state(channel, m) && !(may_block_fetch(channel, m) && has_ordinary_handler(channel));
+  if (has_no_result && m->to) {
+    refuse(channel, m, NEAP_REFUSED, BEFORE_STATE_REASON);
     return 0;
   }
   if (!read_request(channel, m, &request)) return 0;
@@ -440,9 +466,11 @@ int neap_channel_accept(struct neap_channel *channel, const struct neap_msg *m, 
     refuse(channel, m, NEAP_WOULD_BLOCK, "too many requests are in progress");
     return 0;
   }
-  if (is_before_state) {
-    send_error(channel, request, NEAP_SKIPPED, neap_text_slice(BEFORE_STATE_REASON));
+  if (has_no_result) {
+    int code = channel->stack_is_ordered ? NEAP_SKIPPED : NEAP_RESET;
+    send_error(channel, request, code, neap_text_slice(BEFORE_STATE_REASON));
     request.reply.call_id = 0;
+    request.has_no_result = true;
   }
   request.id = (int)((neap_channel_new_request_id(channel) - 1) % INT_MAX) + 1;
   struct request *stored = neap_malloc(sizeof *stored);

@@ -289,6 +289,17 @@ describe("a requester", function()
     end
   end
 
+  it("does not answer its own call from the old state while a call to all is running", function()
+    local g = new "total"
+    function g.work() neap.sleep "1s" end
+    start(g, function() return g.bob:call(nil, "add") end)
+    fetch(g)
+    local own = start(g:run "100ms", function() return g.cho:call("cho", "total") end)
+    g:run "3s"
+    assert.same({ "refused", "not run" }, { own.code, own.results.status })
+    expect_totals(g, 1)
+  end)
+
   it("limits the calls that wait for its state", function()
     local g, refused = new "state", 0
     read_slowly(g, "1s")

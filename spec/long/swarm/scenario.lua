@@ -492,6 +492,10 @@ end
 
 --- Checks that after recovery every member can fetch the state in each transfer mode.
 function Scenario:check_final_transfers()
+  -- A joiner whose fetches have all failed provides no state until it has declared its own valid.
+  for _, name in ipairs(self:alive()) do
+    self.sim:spawn(function() self.channels[name]:get_state { from = name } end)
+  end
   for _, name in ipairs(self:alive()) do
     for _, mode in ipairs(self.plan.state_modes) do
       local stack = self.channels[name].stack
