@@ -317,10 +317,21 @@ static bool may_block_fetch(const struct neap_channel *channel, const struct nea
          (channel->calls.awaited_count || channel->running_callbacks);
 }
 
+/* True if `held` has a request of the same caller as `m`, and both are multicasts or unicasts. */
+static bool has_same_stream(const struct neap_batch *held, const struct neap_msg *m)
+{
+  for (const struct neap_msg *other = held->first; other; other = other->next)
+    if (other->from == m->from && !other->to == !m->to) return true;
+  return false;
+}
+
 static bool must_wait(const struct neap_channel *channel, const struct neap_msg *m)
 {
   if (!m->to && channel->stack_is_ordered) return false;
-  return precedes_state(channel, m) && !may_block_fetch(channel, m);
+  if (!precedes_state(channel, m)) return false;
+  /* Even a handler's call must not overtake this member's earlier ones. */
+  return !may_block_fetch(channel, m) || has_same_stream(&channel->calls.held_from_inbox, m) ||
+         has_same_stream(&channel->calls.held_on_arrival, m);
 }
 
 /* Keeps a copy of the request `m`, or refuses it. The caller frees the original, which would

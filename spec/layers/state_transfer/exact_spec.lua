@@ -300,6 +300,21 @@ describe("a requester", function()
     expect_totals(g, 1)
   end)
 
+  it("runs its own calls in order, although a handler starts between them", function()
+    local g, order = new "state", {}
+    g.cho:serve("log", function(text) table.insert(order, text) end)
+    g.cho:on("message", function() neap.sleep "200ms" end)
+    read_slowly(g, "1s")
+    g.sim:set { from = "cho", to = "ann", latency = "300ms" }
+    fetch(g)
+    start(g, function() return g.cho:call("cho", "log", "first") end)
+    g:run "10ms".bob:send("slow", { to = "cho" })
+    start(g:run "10ms", function() return g.cho:call("cho", "log", "second") end)
+    g:run "4s"
+    assert.same({ "first", "second" }, order)
+    g:close()
+  end)
+
   it("limits the calls that wait for its state", function()
     local g, refused = new "state", 0
     read_slowly(g, "1s")
