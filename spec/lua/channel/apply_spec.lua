@@ -697,7 +697,8 @@ return extend("lan", {
         end)
         assert(#g.ann.stack:journal() > 0)
         save(g, "saved.lua", { overwrite = true })
-        local twin = g.sim:join("other", { stack = dir .. "/saved.lua", name = "twin" })
+        local twin =
+          assert(g.sim:join("other", { stack = dir .. "/saved.lua", name = "twin", with = with }))
         assert.equal(running(g.ann), running(twin))
         g.sim:close()
       end)
