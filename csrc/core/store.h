@@ -67,8 +67,8 @@ struct neap_store {
 
 /* Opens or creates a store of the layer's member. The layer must close it, at the latest in its
  * `close`. Returns 0, or a negative code with a message in `err`: NEAP_REFUSED if the store is open
- * already or another named member has written it, or if a real member has neither a directory nor a
- * name that survives a restart; NEAP_CONFIG for an invalid name; or NEAP_SYSTEM. */
+ * already, or if a real member has neither a directory nor a name that survives a restart;
+ * NEAP_CONFIG for an invalid name; or NEAP_SYSTEM. */
 int neap_store_open(struct neap_layer *layer, const struct neap_store_spec *spec,
   struct neap_store **store, struct neap_error *err);
 

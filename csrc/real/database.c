@@ -94,7 +94,6 @@ struct database {
   uint8_t end[NEAP_STORE_KEY_MAX + 1]; /* Higher than any key. */
   bool has_failed;                     /* A write has failed, as `failure` describes. */
   struct neap_error failure;
-  char *claim; /* Owned. SQL by which the next commit records the store's owner, or NULL. */
   struct named_file files[FILE_COUNT]; /* Unused if `is_read_only`. */
   char path[PATH_MAX + NEAP_STORE_NAME_MAX + sizeof "/.db"];
 };
@@ -259,12 +258,6 @@ void neap_database_put(struct database *db, struct neap_slice key, struct neap_s
 int neap_database_commit(struct database *db, struct neap_error *err)
 {
   execute(db, COUNT);
-  if (db->claim && !db->has_failed && sqlite3_exec(db->writer, db->claim, NULL, NULL, NULL)) {
-    db->has_failed = true;
-    sql_error(db, db->writer, &db->failure);
-  }
-  sqlite3_free(db->claim);
-  db->claim = NULL;
   execute(db, COMMIT);
   if (db->has_failed) return neap_error(err, NEAP_SYSTEM, "%s", db->failure.text);
   char count[32];
@@ -462,32 +455,6 @@ static int verify_entries(struct database *db, struct neap_error *err)
   return found;
 }
 
-static int store_name(void *name, int count, char **values, char **names)
-{
-  snprintf(name, NEAP_NAME_MAX, "%s", values[0] ? values[0] : "");
-  return 0;
-}
-
-/* The optional table `owner` names the first member that has written. An open alone claims nothing,
- * so that a start under a wrong name cannot lock out the right one. */
-static int check_owner(struct database *db, const char *owner, struct neap_error *err)
-{
-  int64_t has_owner = 0;
-  char found[NEAP_NAME_MAX] = "";
-  if (query(db, "SELECT count(*) FROM sqlite_master WHERE name = 'owner'", &has_owner, err))
-    return NEAP_SYSTEM;
-  if (!has_owner) {
-    db->claim = sqlite3_mprintf("CREATE TABLE owner AS SELECT %Q AS name", owner);
-    return db->claim ? 0 : neap_real_error(err, ENOMEM, "%s", db->path);
-  }
-  if (sqlite3_exec(db->writer, "SELECT name FROM owner", store_name, found, NULL))
-    return sql_error(db, db->writer, err);
-  if (!strcmp(found, owner)) return 0;
-  return neap_error(err, NEAP_REFUSED,
-    "%s belongs to '%s', not to '%s'; each member needs its own data directory (NEAP_DATA_DIR)",
-    db->path, found, owner);
-}
-
 static int note_file(
   struct named_file *file, const char *stem, const char *suffix, struct neap_error *err)
 {
@@ -522,7 +489,6 @@ static void free_database(struct database *db)
 {
   for (int i = 0; i < FILE_COUNT; i++) free(db->files[i].path);
   for (int i = 0; i <= ALL; i++) sqlite3_finalize(db->statements[i]);
-  sqlite3_free(db->claim);
   sqlite3_close(db->reader);
   sqlite3_close(db->writer);
   lock_list();
@@ -535,8 +501,8 @@ static void free_database(struct database *db)
   free(db);
 }
 
-int neap_database_open(const char *directory, const char *name, const char *owner,
-  bool is_read_only, struct database **result, struct neap_error *err)
+int neap_database_open(const char *directory, const char *name, bool is_read_only,
+  struct database **result, struct neap_error *err)
 {
   struct database *db = neap_calloc(1, sizeof *db);
   db->lock_fd = -1;
@@ -556,7 +522,6 @@ int neap_database_open(const char *directory, const char *name, const char *owne
   if (!code && !is_read_only)
     code = query(db, "SELECT count FROM commits; PRAGMA wal_checkpoint", NULL, err);
   if (!code && !is_read_only) code = neap_database_commit(db, err);
-  if (!code && !is_read_only && owner) code = check_owner(db, owner, err);
   if (!code && !is_read_only) code = note_files(db, directory, name, err);
   if (code)
     free_database(db);

@@ -9,9 +9,9 @@ struct database;
 
 /* Opens or creates the store `name` in `directory`, locks it and verifies all its entries. Returns
  * 0, or NEAP_REFUSED or NEAP_SYSTEM with `err` set. With `is_read_only`, it changes no file, and
- * accepts a backup. If `owner` is not NULL, it refuses a store that another owner has written. */
-int neap_database_open(const char *directory, const char *name, const char *owner,
-  bool is_read_only, struct database **db, struct neap_error *err);
+ * accepts a backup. */
+int neap_database_open(const char *directory, const char *name, bool is_read_only,
+  struct database **db, struct neap_error *err);
 void neap_database_close(struct database *db);
 
 /* Tests whether this process got `db` through fork(). It must then neither use nor close it. */

@@ -369,14 +369,12 @@ int neap_real_store_open(struct neap_world *world, const char *member,
   const char *directory = spec->directory;
   if (!directory || !*directory) directory = getenv("NEAP_DATA_DIR");
   if (!directory || !*directory) directory = fallback;
-  bool is_generated = neap_real_is_generated_name((struct real *)world, member);
-  if (directory == fallback && is_generated)
+  if (directory == fallback && neap_real_is_generated_name((struct real *)world, member))
     return neap_error(err, NEAP_REFUSED,
       "this member's name is generated, so its data would be lost at the next start; join with the "
       "option 'name', or set NEAP_DATA_DIR");
   struct database *db;
-  const char *owner = *member && !is_generated ? member : NULL;
-  int code = neap_database_open(directory, spec->name, owner, spec->is_read_only, &db, err);
+  int code = neap_database_open(directory, spec->name, spec->is_read_only, &db, err);
   if (code) return code;
   struct real_store *s = neap_malloc(sizeof *s);
   *s = (struct real_store){.store = {.class = &store_class, .poll_at = UINT64_MAX},

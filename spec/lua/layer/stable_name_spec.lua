@@ -56,23 +56,6 @@ describe("a layer that stores data #real", function()
     end)
   end
 
-  it("is refused a store that a member with another name has written", function()
-    local function start(name) return run(('join("g", layers.store, %s)'):format(name), "data") end
-    expect.has(start "nil", "start 1")
-    expect.has(start '"ann"', "start 2")
-    local text, status = start '"bob"'
-    assert.equal(1, status)
-    expect.has(text, "belongs to 'ann', not to 'bob'", "NEAP_DATA_DIR")
-    expect.has(start '"ann"', "start 3")
-    expect.has(start "nil", "start 4")
-  end)
-
-  it("does not claim a store by opening it", function()
-    for _, name in ipairs { "ann", "bob" } do
-      assert.equal(0, (select(2, run(('join("g", layers.durable, %q)'):format(name), "data"))))
-    end
-  end)
-
   local ACCEPTED = {
     { "a name", 'join("g", layers.store, "ann")' },
     { "NEAP_DATA_DIR", 'join("g", layers.store)', "data" },
