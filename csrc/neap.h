@@ -483,7 +483,8 @@ NEAP_API struct neap *neap_new(void);
 NEAP_API struct neap *neap_new_with(const struct neap_options *options);
 
 /** Frees an instance and all its member handles. Members that are still open first leave their
- * groups as with neap_leave(), for which the call waits. No member callback runs.
+ * groups as with neap_leave(), for which the call waits. In an outage that can take 25 s or more;
+ * close the members first to avoid it. No member callback runs.
  * @param neap The instance, or NULL to do nothing.
  * @return 0, or a negative code if a member's messages may be lost, and no `closed` callback has
  *   said so: `NEAP_E_TIMEOUT`, `NEAP_E_NO_ANSWER` after an exclusion, `NEAP_E_RESET` or

@@ -137,14 +137,15 @@ struct neap_leave_state {
   bool follows_progress; /* That wait ends after neap_channel_stall_limit() without progress. */
   bool awaits_rsvp;      /* A confirmation of flush_sent.c is in progress. */
   bool has_reconfirmed;  /* It has been repeated for a joiner. */
-  bool is_delivering;    /* The leave waits for deliveries that the time slice has postponed. */
+  bool has_logged_wait;
+  bool is_delivering; /* The leave waits for deliveries that the time slice has postponed. */
   struct neap_timer timer;
 };
 
 struct neap_lost_member {
   struct neap_addr addr;
   char name[NEAP_NAME_MAX];
-  bool was_excluded;
+  uint64_t excluded_at; /* 0 if the loss has another cause. */
 };
 
 /* The members that may lack messages which the channel has accepted. It outlives the stacks. */
@@ -259,14 +260,19 @@ struct neap_channel *neap_channel_open(struct neap_world *world, const struct ne
  * First waits until each member has confirmed the earlier messages or is out of the view. Until
  * then the state remains JOINED: messages are delivered, but only those of remote calls can be
  * sent. `timeout` limits that wait. It is in ns, or NEAP_TIMEOUT_NONE, or NEAP_TIMEOUT_DEFAULT for
- * neap_channel_stall_limit() without progress. */
+ * neap_channel_stall_limit() without progress. Must not be called from a layer's handler, unless the
+ * stack has views. */
 void neap_channel_leave(struct neap_channel *channel, uint64_t timeout);
 
 /* Returns a time in ns within which an outage either ends or leads to an exclusion. */
 uint64_t neap_channel_stall_limit(struct neap_channel *channel);
 
-/* Removes `peer` from channel->losses, because the application knows of that loss or repairs it.
- * Has no effect once a leave has begun. */
+/* Records in channel->losses that `peer` may lack messages. With consensus, `peer` is NULL. */
+NEAP_EXPORT void neap_channel_add_loss(
+  struct neap_channel *channel, const struct neap_peer *peer, int code);
+
+/* Removes `peer`, or all members if that is NULL, from channel->losses. Call it if the application
+ * knows of the loss or repairs it. Has no effect once a leave has begun. */
 NEAP_EXPORT void neap_channel_forget_loss(
   struct neap_channel *channel, const struct neap_peer *peer);
 

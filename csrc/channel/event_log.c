@@ -19,8 +19,7 @@ static void log_record(const struct neap_channel *channel, struct neap_record *r
   neap_logger_write(channel->world->logger, record);
 }
 
-/* `peer` may be NULL. */
-static void log_text(const struct neap_channel *channel, enum neap_level level, const char *event,
+void neap_channel_log(const struct neap_channel *channel, enum neap_level level, const char *event,
   const char *text, const struct neap_peer *peer)
 {
   char name[NEAP_ADDR_TEXT];
@@ -122,38 +121,39 @@ void neap_channel_log_event(const struct neap_channel *channel, const struct nea
   case NEAP_EVENT_CONNECT_FAILED:
     /* A member that has a view was not joining. The layer that made it leave has logged why. */
     if (channel->stack && channel->stack->view) break;
-    log_text(channel, NEAP_LEVEL_ERROR, "join_failed", event->connect_failed.reason, NULL);
+    neap_channel_log(channel, NEAP_LEVEL_ERROR, "join_failed", event->connect_failed.reason, NULL);
     break;
   case NEAP_EVENT_REJOIN:
-    log_text(channel, NEAP_LEVEL_WARNING, "rejoin", event->rejoin.reason, NULL);
+    neap_channel_log(channel, NEAP_LEVEL_WARNING, "rejoin", event->rejoin.reason, NULL);
     break;
   case NEAP_EVENT_DISCONNECTED:
-    log_text(channel, NEAP_LEVEL_INFO, "leave", "left the group", NULL);
+    neap_channel_log(channel, NEAP_LEVEL_INFO, "leave", "left the group", NULL);
     break;
   case NEAP_EVENT_CLOSED:
-    log_text(channel, NEAP_LEVEL_INFO, "close", "the channel is closed", NULL);
+    neap_channel_log(channel, NEAP_LEVEL_INFO, "close", "the channel is closed", NULL);
     break;
   case NEAP_EVENT_WARNING:
-    log_text(channel, NEAP_LEVEL_WARNING, "warning", event->warning.text, event->warning.peer);
+    neap_channel_log(
+      channel, NEAP_LEVEL_WARNING, "warning", event->warning.text, event->warning.peer);
     break;
   case NEAP_EVENT_STATE_REQUEST:
-    log_text(channel, NEAP_LEVEL_INFO, "state_request",
+    neap_channel_log(channel, NEAP_LEVEL_INFO, "state_request",
       channel->has_consensus ? "taking a snapshot" : "a member requests the state",
       event->state_request.peer);
     break;
   case NEAP_EVENT_STATE_BEGIN:
-    log_text(channel, NEAP_LEVEL_INFO, "state_begin",
+    neap_channel_log(channel, NEAP_LEVEL_INFO, "state_begin",
       channel->has_consensus ? "installing a snapshot" : "receiving the state",
       event->state_begin.peer);
     break;
   case NEAP_EVENT_STATE_END:
-    log_text(channel, NEAP_LEVEL_INFO, "state_end", "received the state", NULL);
+    neap_channel_log(channel, NEAP_LEVEL_INFO, "state_end", "received the state", NULL);
     break;
   case NEAP_EVENT_STATE_ABORTED:
-    log_text(channel, NEAP_LEVEL_INFO, "state_aborted", event->state_aborted.reason, NULL);
+    neap_channel_log(channel, NEAP_LEVEL_INFO, "state_aborted", event->state_aborted.reason, NULL);
     break;
   case NEAP_EVENT_STATE_FAILED:
-    log_text(channel, NEAP_LEVEL_WARNING, "state_failed", event->state_failed.reason, NULL);
+    neap_channel_log(channel, NEAP_LEVEL_WARNING, "state_failed", event->state_failed.reason, NULL);
     break;
   default:
     break;

@@ -3,7 +3,12 @@
 #ifndef NEAP_CHANNEL_EVENT_LOG_H
 #define NEAP_CHANNEL_EVENT_LOG_H
 
+#include "base/logger.h"
 #include "channel/channel.h"
+
+/* Writes a record for this member. `peer` may be NULL. */
+void neap_channel_log(const struct neap_channel *channel, enum neap_level level, const char *event,
+  const char *text, const struct neap_peer *peer);
 
 /* Logs `event` (borrowed) if it is of interest to an operator. */
 void neap_channel_log_event(const struct neap_channel *channel, const struct neap_event *event);

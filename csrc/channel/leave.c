@@ -18,6 +18,7 @@
 #include "base/array.h"
 #include "base/minmax.h"
 #include "channel/delivery.h"
+#include "channel/event_log.h"
 #include "channel/private.h"
 #include "core/guarantee.h"
 #include "core/layer.h"
@@ -48,8 +49,7 @@ static struct neap_lost_member *find_loss(struct neap_losses *losses, const stru
   return NULL;
 }
 
-/* Records that messages may be lost. `peer` lacks them, or is NULL with consensus. */
-static void add_loss(struct neap_channel *channel, const struct neap_peer *peer, int code)
+void neap_channel_add_loss(struct neap_channel *channel, const struct neap_peer *peer, int code)
 {
   struct neap_losses *losses = &channel->losses;
   char text[NEAP_ADDR_TEXT];
@@ -57,7 +57,8 @@ static void add_loss(struct neap_channel *channel, const struct neap_peer *peer,
   if (!peer || losses->count == NEAP_MEMBERS_MAX || find_loss(losses, peer)) return;
   NEAP_ARRAY_RESERVE(losses->members, losses->capacity, losses->count + 1);
   struct neap_lost_member *member = &losses->members[losses->count++];
-  *member = (struct neap_lost_member){.addr = peer->addr, .was_excluded = code == NEAP_NO_ANSWER};
+  *member = (struct neap_lost_member){.addr = peer->addr};
+  if (code == NEAP_NO_ANSWER) member->excluded_at = channel->world->now;
   snprintf(member->name, sizeof member->name, "%s", neap_peer_text(peer, text));
 }
 
@@ -79,18 +80,37 @@ static void add_unconfirmed(
     struct neap_peer *peer = view->members[i];
     if (awaited && !peer->self && !neap_member_list_contains(awaited, peer)) continue;
     if (is_lacking(channel, peer, NEAP_COUNT_UNKNOWN))
-      add_loss(channel, peer->self ? NULL : peer, code);
+      neap_channel_add_loss(channel, peer->self ? NULL : peer, code);
   }
+}
+
+static void remove_loss(struct neap_losses *losses, const struct neap_peer *peer)
+{
+  struct neap_lost_member *member = find_loss(losses, peer);
+  if (!member) return;
+  struct neap_lost_member *end = losses->members + --losses->count;
+  memmove(member, member + 1, (size_t)(end - member) * sizeof *member);
+  if (!losses->count) losses->code = 0;
+}
+
+/* The news that a member has asked to leave can arrive after the view that removes it. */
+static void remove_leavers(struct neap_channel *channel)
+{
+  const struct neap_member_list *excluded = channel->excluded;
+  for (uint32_t i = 0; excluded && i < excluded->count; i++)
+    if (excluded->entries[i].peer->is_leaving)
+      remove_loss(&channel->losses, excluded->entries[i].peer);
 }
 
 void neap_channel_forget_loss(struct neap_channel *channel, const struct neap_peer *peer)
 {
-  struct neap_losses *losses = &channel->losses;
-  struct neap_lost_member *member = find_loss(losses, peer);
-  if (!member || channel->leave_requested) return;
-  struct neap_lost_member *end = losses->members + --losses->count;
-  memmove(member, member + 1, (size_t)(end - member) * sizeof *member);
-  if (!losses->count) losses->code = 0;
+  if (channel->leave_requested) return;
+  if (peer) {
+    remove_loss(&channel->losses, peer);
+  } else {
+    channel->losses.code = 0;
+    channel->losses.count = 0;
+  }
 }
 
 void neap_leave_on_reported(struct neap_channel *channel, const struct neap_rsvp_done_event *done)
@@ -105,11 +125,12 @@ void neap_leave_on_reported(struct neap_channel *channel, const struct neap_rsvp
 void neap_leave_note_losses(struct neap_channel *channel, const struct neap_event *event)
 {
   if (event->kind == NEAP_EVENT_UNCONFIRMED)
-    add_loss(channel, event->unconfirmed.peer, NEAP_NO_ANSWER);
+    neap_channel_add_loss(channel, event->unconfirmed.peer, NEAP_NO_ANSWER);
   if (event->kind == NEAP_EVENT_CONNECTION_RESET) {
     struct neap_peer *peer = event->connection_reset.peer;
     bool is_member = neap_in_view(channel->stack->view, peer) && !peer->is_leaving;
-    if (is_member && peer->sent_loss == NEAP_RESET) add_loss(channel, peer, NEAP_RESET);
+    if (is_member && peer->sent_loss == NEAP_RESET)
+      neap_channel_add_loss(channel, peer, NEAP_RESET);
   }
   if (event->kind == NEAP_EVENT_RSVP_DONE) neap_leave_on_reported(channel, &event->rsvp_done);
   bool ends_stack = event->kind == NEAP_EVENT_REJOIN || event->kind == NEAP_EVENT_CONNECT_FAILED;
@@ -122,9 +143,13 @@ void neap_channel_describe_losses(const struct neap_channel *channel, char *buff
   const struct neap_losses *losses = &channel->losses;
   struct neap_text text = neap_text_of(buffer, size);
   neap_text_add(&text, "sent messages may be lost; not confirmed by");
-  for (uint32_t i = 0; i < losses->count; i++)
-    neap_text_add(&text, "%s %s%s", i ? "," : "", losses->members[i].name,
-      losses->members[i].was_excluded ? " (excluded)" : "");
+  for (uint32_t i = 0; i < losses->count; i++) {
+    const struct neap_lost_member *member = &losses->members[i];
+    uint64_t seconds = (channel->world->now - member->excluded_at) / NEAP_S(1);
+    neap_text_add(&text, "%s %s", i ? "," : "", member->name);
+    if (member->excluded_at)
+      neap_text_add(&text, " (excluded %llu s ago)", (unsigned long long)seconds);
+  }
   if (!losses->count) neap_text_add(&text, " a majority");
 }
 
@@ -185,6 +210,7 @@ static void on_delivery_timer(struct neap_layer *layer, struct neap_timer *timer
  * the time slice has postponed. neap_channel_next ends the wait. */
 static void finish_confirming(struct neap_channel *channel)
 {
+  remove_leavers(channel);
   if (!channel->world->time_slice.expired || neap_list_empty(&channel->busy)) {
     neap_leave_disconnect(channel);
     return;
@@ -209,8 +235,8 @@ static void give_up(struct neap_channel *channel, const struct neap_member_list 
   finish_confirming(channel);
 }
 
-/* Returns the latest time by which data to a member that lacks messages has moved, or should have.
- * That is at least the start of the leave. Returns 0 if no member lacks any. */
+/* Returns the latest neap_progress_due() of the members that lack messages, but at least the start
+ * of the leave. Returns 0 if there are none. */
 static uint64_t lacking_progress(struct neap_channel *channel, unsigned options)
 {
   const struct neap_view *view = channel->stack->view;
@@ -224,6 +250,21 @@ static uint64_t lacking_progress(struct neap_channel *channel, unsigned options)
   return latest;
 }
 
+static void log_wait(struct neap_channel *channel, unsigned options)
+{
+  char buffer[NEAP_EVENT_TEXT], name[NEAP_ADDR_TEXT];
+  struct neap_text text = neap_text_of(buffer, sizeof buffer);
+  const struct neap_view *view = channel->stack->view;
+  neap_text_add(&text, "waiting for the confirmation of");
+  for (uint32_t i = 0; i < view->count; i++) {
+    struct neap_peer *peer = view->members[i];
+    if (is_lacking(channel, peer, options))
+      neap_text_add(&text, " %s", peer->self ? "a majority" : neap_peer_text(peer, name));
+  }
+  neap_channel_log(channel, NEAP_LEVEL_INFO, "leave", buffer, NULL);
+  channel->leave.has_logged_wait = true;
+}
+
 static neap_timer_fn on_check_timer;
 
 /* Ends the wait if no member lacks messages, or at its limit. Otherwise asks for acks. */
@@ -233,8 +274,8 @@ static void check_members(struct neap_channel *channel)
   uint64_t now = channel->world->now, elapsed = now - leave->started_at;
   /* While rsvp is at work, this is only a shortcut, and must be certain. Without rsvp, calls cannot
    * count, because the member keeps answering new ones. */
-  uint64_t progress =
-    lacking_progress(channel, leave->awaits_rsvp ? NEAP_COUNT_CALLS | NEAP_COUNT_UNKNOWN : 0);
+  unsigned options = leave->awaits_rsvp ? NEAP_COUNT_CALLS | NEAP_COUNT_UNKNOWN : 0;
+  uint64_t progress = lacking_progress(channel, options);
   if (!progress) {
     finish_confirming(channel);
     return;
@@ -246,6 +287,7 @@ static void check_members(struct neap_channel *channel)
     give_up(channel, NULL);
     return;
   }
+  if (!leave->has_logged_wait && elapsed >= leave_timeout(channel)) log_wait(channel, options);
   neap_stack_event_down(channel->stack, &NEAP_EVENT(request_acks));
   if (!leave->awaits_rsvp && elapsed >= STABILITY_DELAY) /* NAKACK2 of JGroups never acks. */
     neap_stack_event_down(channel->stack, &NEAP_EVENT(request_stable));
@@ -300,7 +342,7 @@ void neap_leave_on_confirmed(struct neap_channel *channel, int code,
   struct neap_leave_state *leave = &channel->leave;
   if (channel->state != NEAP_CHANNEL_JOINED || leave->is_delivering) return;
   leave->awaits_rsvp = false;
-  if (code == NEAP_RESET && channel->has_consensus) add_loss(channel, NULL, code);
+  if (code == NEAP_RESET && channel->has_consensus) neap_channel_add_loss(channel, NULL, code);
   if (code == NEAP_TIMEOUT) {
     give_up(channel, has_awaited(members) ? members : NULL);
   } else if (code == NEAP_REFUSED || has_awaited(members)) {
@@ -321,6 +363,7 @@ static void start_confirming(struct neap_channel *channel, uint64_t timeout)
   leave->follows_progress = timeout == NEAP_TIMEOUT_DEFAULT;
   bool has_deadline = timeout != NEAP_TIMEOUT_NONE && !leave->follows_progress;
   leave->deadline = has_deadline ? leave->started_at + timeout : UINT64_MAX;
+  neap_delivery_update_space(channel);
   if (channel->has_rsvp)
     confirm_with_rsvp(channel);
   else
@@ -328,26 +371,6 @@ static void start_confirming(struct neap_channel *channel, uint64_t timeout)
 }
 
 /* ---- The application's requests ---- */
-
-void neap_channel_leave(struct neap_channel *channel, uint64_t timeout)
-{
-  if (channel->state == NEAP_CHANNEL_CLOSED || channel->leave_requested) return;
-  channel->leave_requested = true;
-  if (channel->state == NEAP_CHANNEL_JOINING && channel->stack &&
-      (channel->is_join_deferred || neap_stack_provides(channel->stack, "sync"))) {
-    neap_leave_disconnect(channel); /* The group may have admitted this member, and wait for it. */
-  } else if (channel->state != NEAP_CHANNEL_JOINED ||
-             !(channel->has_membership || channel->has_consensus)) {
-    bool has_unsent = channel->state == NEAP_CHANNEL_JOINED && channel->stack->pending;
-    channel->state = NEAP_CHANNEL_LEAVING;
-    if (has_unsent && !channel->stack->paused)
-      channel->stack->closes_when_idle = true;
-    else
-      neap_channel_close(channel);
-  } else {
-    start_confirming(channel, timeout);
-  }
-}
 
 /* Runs the stack until the accepted messages have reached the network. */
 static void transmit_accepted(struct neap_channel *channel)
@@ -359,10 +382,28 @@ static void transmit_accepted(struct neap_channel *channel)
   }
 }
 
+void neap_channel_leave(struct neap_channel *channel, uint64_t timeout)
+{
+  if (channel->state == NEAP_CHANNEL_CLOSED || channel->leave_requested) return;
+  channel->leave_requested = true;
+  if (channel->state == NEAP_CHANNEL_JOINING && channel->stack &&
+      (channel->is_join_deferred || neap_stack_provides(channel->stack, "sync"))) {
+    neap_leave_disconnect(channel); /* The group may have admitted this member, and wait for it. */
+  } else if (channel->state != NEAP_CHANNEL_JOINED ||
+             !(channel->has_membership || channel->has_consensus)) {
+    if (channel->state == NEAP_CHANNEL_JOINED && channel->stack->pending)
+      transmit_accepted(channel);
+    neap_channel_close(channel);
+  } else {
+    start_confirming(channel, timeout);
+  }
+}
+
 void neap_channel_abort(struct neap_channel *channel, bool may_run_stack)
 {
   if (channel->state == NEAP_CHANNEL_CLOSED) return;
   if (channel->state == NEAP_CHANNEL_JOINED && !channel->leave.is_delivering) {
+    remove_leavers(channel);
     add_unconfirmed(channel, NULL, NEAP_CLOSED);
     bool may_have_unsent = channel->losses.code || channel->stack->gate.backlog;
     if (may_have_unsent && may_run_stack) transmit_accepted(channel);

@@ -69,7 +69,7 @@ static const struct neap_attr *find_by_choice(const struct neap_class *class, co
   return NULL;
 }
 
-static bool has_secret(const struct neap_class *class)
+bool neap_class_has_secret(const struct neap_class *class)
 {
   for (const struct neap_attr *a = class->attrs; a && a->kind != NEAP_END; a++)
     if (a->secret) return true;
@@ -108,7 +108,7 @@ void neap_attr_unknown(const struct neap_class *class, const char *layer, const 
   }
   const char *nearest = nearest_parameter(class, name);
   const struct neap_attr *by_name = find_by_choice(class, name);
-  if (has_secret(class)) value = NULL; /* `name` may be a misspelled secret. */
+  if (neap_class_has_secret(class)) value = NULL; /* `name` may be a misspelled secret. */
   const struct neap_attr *by_value = value ? find_by_choice(class, value) : NULL;
   neap_text_add(&text, "%s has no parameter '%s'", layer, name);
   if (by_name)

@@ -98,6 +98,9 @@ struct neap_value {
 NEAP_EXPORT const struct neap_attr *neap_attr_find(
   const struct neap_class *class, const char *name);
 
+/* Returns true if the class declares a secret parameter. */
+NEAP_EXPORT bool neap_class_has_secret(const struct neap_class *class);
+
 /* Writes an error message to `reason` after an attempt to set `name`. The message says either that
  * `name` is a read-only metric, or that the layer has no such parameter. `value` is the text
  * that was to be set, or NULL; it helps to suggest the parameter that was meant. */

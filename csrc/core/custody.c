@@ -29,6 +29,8 @@ enum { MCAST, UCAST, KINDS };
 
 struct neap_custody {
   struct neap_link link; /* In neap_custodian.pending, while it is pending and reliable. */
+  /* In neap_custodian.sent, while the layer holds a copy of a reliable message of the application. */
+  struct neap_link sent_link;
   struct neap_layer *layer;
   struct neap_msg *first;    /* Borrowed; the message as it arrived, until it is cloned. */
   struct neap_msg *origin;   /* The holder of the trackers, once the message has been cloned. */
@@ -42,7 +44,7 @@ struct neap_custody {
   uint32_t piece_request_id;    /* Of a synchronous send whose first piece has been. */
   uint32_t len;                 /* Of the body that arrived. */
   uint8_t charge_count;
-  bool up, is_pending, is_reliable;
+  bool up, is_pending, is_reliable, is_call;
   bool has_continued; /* A copy has been passed on in the direction of travel. */
   bool has_companion; /* The layer has sent a new message of the same stream while it held this. */
   bool has_new_body;  /* The layer has replaced the body of a copy. */
@@ -83,6 +85,8 @@ struct neap_custodian {
   struct neap_link pending[2][KINDS]; /* The pending records of reliable messages, oldest first. */
   struct neap_link deferred[2];       /* Owned, oldest first. */
   uint32_t deferred_count;
+  struct neap_link sent; /* The records that have a sent_link. */
+  bool retains[KINDS];   /* The layer has kept a copy of such a message after passing it down. */
   struct neap_timer due_timer, stall_timer;
   struct neap_rate_limit warning_limit;
 };
@@ -462,9 +466,13 @@ struct neap_msg *neap_custody_take(struct neap_layer *layer, struct neap_msg *m,
     .request_id = !up && m->flags & NEAP_RSVP ? m->request_id : 0,
     .up = up,
     .is_pending = true,
+    .is_call = m->present & NEAP_CALL_HEADERS,
     .is_reliable = up ? neap_msg_is_reliable(m) : neap_custody_reliable_below(layer, m) != NULL};
   neap_link_init(&r->link);
   if (r->is_reliable) neap_link_insert_before(&c->pending[up][kind_of(m->to)], &r->link);
+  neap_link_init(&r->sent_link);
+  if (!up && !(m->marks & NEAP_INTERNAL) && !(m->flags & NEAP_NO_RELIABILITY))
+    neap_link_insert_before(&c->sent, &r->sent_link);
   c->copies++;
   layer->trackers++;
   return m;
@@ -619,9 +627,28 @@ static void remove_copy(struct neap_msg *m)
   if (r->copies == 1 && r->received) neap_msg_free(r->received);
   m->custody = NULL;
   r->first = NULL;
+  if (r->copies == 1) neap_link_remove(&r->sent_link);
   r->copies--;
   r->layer->custodian->copies--;
   free_if_unused(r);
+}
+
+bool neap_custody_answer_unconfirmed(struct neap_stack *stack, struct neap_unconfirmed_event *query)
+{
+  const struct neap_peer *to = query->is_multicast ? NULL : query->peer;
+  bool has_retainer = false;
+  query->has_any = true;
+  for (uint32_t i = 0; i < stack->count; i++) {
+    const struct neap_custodian *c = stack->layers[i]->custodian;
+    if (!c) continue;
+    has_retainer |= c->retains[kind_of(to)];
+    for (const struct neap_link *at = c->sent.next; at != &c->sent; at = at->next) {
+      const struct neap_custody *r = NEAP_CONTAINER_OF(at, struct neap_custody, sent_link);
+      if (r->to == to && (query->counts_calls || !r->is_call)) return true;
+    }
+  }
+  query->has_any = stack->gate.backlog > 0; /* A message is still in the top mailbox. */
+  return has_retainer || query->has_any;
 }
 
 void neap_custody_on_destroy(struct neap_msg *m)
@@ -744,6 +771,7 @@ void neap_custody_release(struct neap_layer *layer, struct neap_msg *m, bool up)
   const bool *above = neighbors_of(c)->has_reliable_above;
   if (up && m->receipts && (above[MCAST] || above[UCAST])) m->origin = move_trackers(m);
   if (!r) return;
+  if (!up && r->copies > 1 && !neap_list_empty(&r->sent_link)) c->retains[kind_of(r->to)] = true;
   r->is_forwarded = true;
   remove_copy(m);
 }
@@ -781,6 +809,7 @@ void neap_custody_open(struct neap_layer *layer, bool is_lazy)
   struct neap_custodian *c = layer->custodian = neap_calloc(1, sizeof *c);
   c->layer = layer;
   c->is_lazy = is_lazy;
+  neap_link_init(&c->sent);
   for (unsigned up = 0; up < 2; up++) {
     neap_link_init(&c->deferred[up]);
     for (unsigned kind = 0; kind < KINDS; kind++) neap_link_init(&c->pending[up][kind]);

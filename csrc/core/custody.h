@@ -80,6 +80,11 @@ NEAP_EXPORT const char *neap_custody_reliable_below(
  * that layer. Borrows `m`. */
 void neap_custody_on_too_big(struct neap_stack *stack, const struct neap_msg *m, int64_t excess);
 
+/* Answers `query` for a reliable layer that does not: a message is unconfirmed while a layer holds
+ * a copy of it. Returns false if no layer is known to keep its messages in that way. */
+bool neap_custody_answer_unconfirmed(
+  struct neap_stack *stack, struct neap_unconfirmed_event *query);
+
 /* ---- Called by the engine ---- */
 
 /* Releases the messages of `batch`, and passes them on or defers them. Leaves the batch empty. */

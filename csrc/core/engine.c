@@ -283,7 +283,6 @@ static bool finish_turn(struct neap_stack *stack, bool work_left)
   stack->in_turn = false;
   if (work_left && !world->background) stack->foreground = true;
   world->background = false;
-  if (stack->closes_when_idle && !work_left) stack->closing = true;
   if (!stack->closing) return work_left;
   neap_stack_close(stack);
   return false;

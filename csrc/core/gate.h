@@ -108,8 +108,9 @@ void neap_gate_clear_limit(struct neap_layer *layer, struct neap_peer *peer);
  * limit to the returned bytes plus 1 MB. */
 struct neap_gate_position neap_gate_admitted(struct neap_layer *layer, struct neap_peer *peer);
 
-/* Returns the number of messages that the gate had admitted to `peer` (NULL for multicasts) at the
- * application's latest send. `layer` may be NULL; if not, it counts as in neap_gate_admitted(). */
+/* Returns the number of messages admitted to `peer` (NULL for multicasts) up to the application's
+ * last send, without those that layers have charged since. `layer` may be NULL; otherwise the count
+ * is relative to it, as in neap_gate_admitted(). */
 uint64_t neap_gate_count_sends(
   const struct neap_stack *stack, const struct neap_layer *layer, const struct neap_peer *peer);
 

@@ -63,7 +63,7 @@ struct neap_peer {
   /* Set by raft if the peer belongs to another raft cluster. If another peer has the same name, the
    * name then stands for that one. */
   bool is_foreign;
-  bool is_leaving; /* The member has asked to leave, and will not return once it is out. */
+  bool is_leaving; /* The member is known or assumed to have asked to leave. */
   /* Numbers the peers from 1, in the order in which they entered this stack's views. 0 if the peer
    * has never been in one, or only through a merge. See neap_peer_is_newer(). */
   uint64_t arrival;

@@ -276,7 +276,8 @@ struct neap_world_class {
     struct neap_tcp_socket **socket, struct neap_error *err);
   /* Copies as many bytes of `pieces` as fit into the socket's bounded send buffer, and returns
    * their number. NEAP_TCP_WRITABLE or NEAP_TCP_ENDED follows a short write. Returns 0 if the
-   * connection is not established. A real socket holds little beyond the data in flight. */
+   * connection is not established. A real socket holds little beyond the data in flight, unless its
+   * stack is closing. */
   uint32_t (*tcp_write)(
     struct neap_tcp_socket *socket, const struct neap_slice *pieces, uint32_t count);
   /* Makes an established connection end with NEAP_TIMEOUT once its output or a keepalive has

@@ -6,6 +6,7 @@
 #include "real/private.h"
 
 #include <errno.h>
+#include <limits.h>
 #include <netinet/tcp.h>
 #include <stdlib.h>
 #include <unistd.h>
@@ -233,6 +234,8 @@ uint32_t neap_real_tcp_write(
 {
   struct real_socket *s = (struct real_socket *)socket;
   if (s->state != ESTABLISHED) return 0;
+  if (socket->layer->stack->closing) /* These are the last bytes, and nothing will overtake them. */
+    setsockopt(s->fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, &(int){INT_MAX}, sizeof(int));
   struct iovec iovs[NEAP_TCP_PIECES];
   size_t len = 0;
   NEAP_ASSERT(count <= NEAP_TCP_PIECES);

@@ -2,6 +2,7 @@
 
 #include "reliable/unconfirmed.h"
 
+#include "core/custody.h"
 #include "core/stack.h"
 
 static bool is_stream_unconfirmed(
@@ -12,6 +13,7 @@ static bool is_stream_unconfirmed(
   struct neap_event query = NEAP_EVENT(unconfirmed, .peer = peer, .is_multicast = is_multicast,
     .counts_calls = options & NEAP_COUNT_CALLS);
   bool is_answered = layer ? neap_ask_down(layer, &query) : neap_stack_ask_down(stack, &query);
+  if (!is_answered) is_answered = neap_custody_answer_unconfirmed(stack, &query.unconfirmed);
   return is_answered ? query.unconfirmed.has_any : options & NEAP_COUNT_UNKNOWN;
 }
 

@@ -2,7 +2,8 @@
  *
  * Only the reliable layers know what each member has acked. They answer the query `unconfirmed`,
  * for a channel that leaves or closes, and for a membership layer that removes a member. Protocol
- * messages do not count: their loss is no concern of the application. */
+ * messages do not count: their loss is no concern of the application. For a user's
+ * layer that does not answer, the copies that it holds are the evidence (core/custody.h). */
 
 #ifndef NEAP_RELIABLE_UNCONFIRMED_H
 #define NEAP_RELIABLE_UNCONFIRMED_H

@@ -209,7 +209,7 @@ enum { NEAP_GMS_HAS_MERGE_ID = 4, NEAP_GMS_MERGE_REJECTED = 16 };
  * member that was removed from the view. MERGE accompanies a merge response or merge view. LINEAGE
  * confirms a merge view; LINEAGE_REQ also wants a reply. NAMES accompanies a view with joiners.
  * DETAILS describes one member, on its own or with a join request. DETAILS_REQ asks for that.
- * LEAVERS is multicast on its own, just before a view that removes members. */
+ * LEAVERS is multicast on its own, just before a view that removes leavers. */
 #define NEAP_GMS_EXT_HDR(FIELD, WHEN)                                                              \
   FIELD(u8, type,                                                                                  \
     "1 epochs, 2 installed, 3 excluded, 4 merge, 5 lineage, 6 lineage request, 7 names, "          \
@@ -217,8 +217,7 @@ enum { NEAP_GMS_HAS_MERGE_ID = 4, NEAP_GMS_MERGE_REJECTED = 16 };
   WHEN(bytes, epochs, type, NEAP_IN(1) | NEAP_IN(4), "u32 epoch and u8 mode per digest entry")     \
   WHEN(bytes, names, type, NEAP_IN(1) | NEAP_IN(7),                                                \
     "u8 length (0 if omitted) and name of each of the view's last members")                        \
-  WHEN(clong, number, type, NEAP_IN(2) | NEAP_IN(3) | NEAP_IN(10),                                 \
-    "number of the installed or excluding view")                                                   \
+  WHEN(clong, number, type, NEAP_IN(2) | NEAP_IN(3), "number of the installed or excluding view")  \
   WHEN(addr, creator, type, NEAP_IN(3), "creator of the excluding view")                           \
   WHEN(addrs, members, type, NEAP_IN(3), "members of the excluding view")                          \
   WHEN(clong, lineage, type, NEAP_IN(1) | NEAP_IN(4) | NEAP_IN(5) | NEAP_IN(6),                    \

@@ -61,9 +61,9 @@ end
 ---  SIGPIPE, and SIGHUP applies each channel's stack file again at that member.
 ---  On by default only under `neap run`.
 ---@field shutdown_timeout? neap.DurationLike Time limit for the shutdown hooks, and then again
----  for leaving the groups; 0 for none. By default the hooks have 5 s, and each group is left as by
----  channel:leave. If it expires, the remaining hooks are skipped or the channels are closed, and
----  neap.run raises an error. It is not simulated.
+---  for leaving the groups; 0 for none. By default the hooks have 5 s, not counting a leave, and
+---  each leave has its own limit. If it expires, the remaining hooks are skipped or the channels
+---  are closed, and neap.run raises an error. It is not simulated.
 ---@field done? fun(problem: any) Only for neap.start: called at the end, with the error that
 ---  neap.run would raise, or nil. Without it, the error is logged; only `neap run` then exits, with
 ---  status 1.

@@ -261,15 +261,18 @@ describe("shutdown #real #slow", function()
     end)
   end
 
-  it("outlasts an outage that is longer than the limit of the hooks", function()
-    local bodies = {}
-    local _, status, left = run(([[neap.run(function() %s
-      local uv = require "luv"
-      uv.new_timer():start(6000, 0, function() assert(channel.stack:remove "outage") end)
-    end)]]):format(LOSE_MULTICASTS), send "TERM",
-      { on_message = function(msg) table.insert(bodies, msg.body) end })
-    assert.same({ 0, true, { "last" } }, { status, left, bodies })
-  end)
+  for _, case in ipairs { { "after the hooks", "" },
+    { "in a hook", "neap.on_shutdown(function() assert(channel:leave()) end)" } } do
+    it("outlasts an outage of over 5 s with a leave " .. case[1], function()
+      local bodies = {}
+      local _, status, left = run(([[neap.run(function() %s %s
+        local uv = require "luv"
+        uv.new_timer():start(6000, 0, function() assert(channel.stack:remove "outage") end)
+      end)]]):format(LOSE_MULTICASTS, case[2]), send "TERM",
+        { on_message = function(msg) table.insert(bodies, msg.body) end })
+      assert.same({ 0, true, { "last" } }, { status, left, bodies })
+    end)
+  end
 
   it("gives up a leave that the group does not answer", function()
     local output, status = run([[neap.run(function()

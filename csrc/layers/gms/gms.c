@@ -60,8 +60,8 @@ static const struct neap_attr gms_attrs[] = {
     .doc =
       "Time to wait for the response to a leave request before leaving anyway. It starts again "
       "when the request goes to another coordinator. Before it sends the request, a leaving member "
-      "waits for the others to confirm its messages. It waits only this long for one that is "
-      "silent, but has acked them all earlier."},
+      "waits for the others to confirm its messages. If a member has acked them all but does not "
+      "answer the final confirmation, the leave waits only this long for it."},
   {NEAP_PARAM, "view_ack_collection_timeout", AT(params.ack_timeout), "ns", NEAP_S(2), NEAP_MS(1),
     NEAP_S(600), .live = NEAP_NOW,
     .doc = "Time the coordinator waits for view acks before it allows the next view change. "

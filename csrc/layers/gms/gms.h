@@ -224,7 +224,6 @@ struct gms_leave {
   struct neap_timer timer;
   /* Why this member cannot stay in the group. Empty if the application has asked it to leave. */
   char failure[NEAP_EVENT_TEXT];
-  uint64_t announced_view; /* The view number in the last LEAVERS message. */
 };
 
 /* The view changes that this member makes as coordinator. */

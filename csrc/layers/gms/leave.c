@@ -172,6 +172,7 @@ void gms_on_leave_req(struct gms *g, struct neap_msg *m, const struct neap_gms_h
   if (!leaver || !neap_in_view(view, leaver)) {
     /* The leaver is no longer in the view but may have missed its LEAVE_RSP, so send another. */
     if (leaver == m->from) send_leave_rsp(g, leaver);
+    if (leaver && (leaver == m->from || neap_in_view(view, m->from))) leaver->is_leaving = true;
     return;
   }
   /* Ignore a LEAVE_REQ that names this member. Only the local application can make it leave. */
@@ -246,17 +247,17 @@ void gms_announce_leavers(struct gms *g)
   const struct neap_view *view = gms_view(g);
   struct neap_peer *leavers[NEAP_MEMBERS_MAX];
   uint32_t count = 0;
-  if (!view->left_count) return;
   for (uint32_t i = 0; i < view->left_count; i++)
     if (view->left[i]->is_leaving) leavers[count++] = view->left[i];
+  if (!count) return;
   uint8_t bytes[NEAP_SLAB_BYTES / 2];
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
   neap_write_peers(&w, leavers, count);
   struct neap_msg *m = neap_msg_new_internal(&g->layer, NULL, NEAP_NO_FC);
   m->marks |= NEAP_NO_LOOPBACK;
   neap_msg_init_body(m, bytes, neap_written(&w, bytes));
-  *neap_gms_ext_hdr_put(m, &g->layer) = (struct neap_gms_ext_hdr){
-    .type = NEAP_GMS_LEAVERS, .number = view->number, .leavers = neap_msg_split_body(m, 0)};
+  *neap_gms_ext_hdr_put(m, &g->layer) =
+    (struct neap_gms_ext_hdr){.type = NEAP_GMS_LEAVERS, .leavers = neap_msg_split_body(m, 0)};
   gms_send(g, m);
 }
 
@@ -264,7 +265,6 @@ void gms_announce_leavers(struct gms *g)
 void gms_on_leavers(struct gms *g, const struct neap_msg *m, const struct neap_gms_ext_hdr *ext)
 {
   if (!neap_in_view(gms_view(g), m->from)) return;
-  g->leave.announced_view = ext->number;
   struct neap_addrs leavers = neap_addrs_of(ext->leavers);
   for (struct neap_addr addr; neap_addrs_next(&leavers, &addr);) {
     struct neap_peer *peer = neap_peer_find(g->layer.stack, &addr);
@@ -272,11 +272,11 @@ void gms_on_leavers(struct gms *g, const struct neap_msg *m, const struct neap_g
   }
 }
 
-/* Call this before installing a view that has come as a multicast. If no LEAVERS has preceded it,
- * as in a group with JGroups members, this member's own suspicions are all the evidence. */
+/* Call this before installing another member's view. A group with JGroups members has no LEAVERS,
+ * so this member's own suspicions are all the evidence. */
 void gms_infer_leavers(struct gms *g, const struct neap_view *view)
 {
-  if (g->leave.announced_view == view->number) return;
+  if (all_can(gms_view(g), USE_EXTENSION)) return;
   for (uint32_t i = 0; i < view->left_count; i++)
     if (!view->left[i]->departure) view->left[i]->is_leaving = true;
 }

@@ -97,7 +97,7 @@ void neap_transport_announce_leave(struct neap_transport *t)
 /* Handles that notice, which may arrive after the view. */
 void neap_transport_on_leaving(struct neap_transport *t, struct neap_addr_entry *p)
 {
-  p->peer->is_leaving = true;
+  p->is_leaving = p->peer->is_leaving = true;
   for (uint32_t i = 0; i < t->former_members.count; i++) {
     struct neap_seed *seed = &t->former_members.seeds[i];
     if (neap_addr_equal(&seed->member, &p->peer->addr)) seed->expires_at = 0;
@@ -157,7 +157,7 @@ static void collect_search(struct neap_transport *t)
   const struct neap_addr_entry *p;
   collect_seeds(t);
   neap_each_peer (&t->layer, p) {
-    if (!p->known || (p->peer->is_leaving && !neap_in_view(t->fan_out_view, p->peer))) continue;
+    if (!p->known || (p->is_leaving && !neap_in_view(t->fan_out_view, p->peer))) continue;
     bool is_named = t->layer.stack->names.scope && p->peer->name[0];
     struct neap_addr member =
       is_named ? neap_name_address(t->layer.stack, p->peer->name) : p->peer->addr;
@@ -331,7 +331,7 @@ void neap_transport_fan_out_view(struct neap_transport *t, struct neap_view *vie
   neap_transport_send_bundles(t);
   for (uint32_t i = 0; i < view->left_count; i++) {
     const struct neap_addr_entry *p = neap_peer_state_find(&t->layer, view->left[i]);
-    if (p && p->known && !p->peer->is_leaving)
+    if (p && p->known && !p->is_leaving)
       add_to_table(t, &t->former_members, NEAP_FORMER_MEMBERS_MAX,
         (struct neap_seed){p->physical_addr, p->peer->addr}, FORMER_MEMBER_LIFETIME);
   }

@@ -327,6 +327,7 @@ void tcp_free_routes(struct tcp *tcp)
 {
   while (!neap_list_empty(&tcp->routes)) {
     struct tcp_route *r = NEAP_CONTAINER_OF(tcp->routes.next, struct tcp_route, link);
+    if (r->active) r->active->blocked = false; /* The socket of a closing stack takes more. */
     while (r->end && is_writable(r)) write_frames(tcp, r);
     route_free(tcp, r);
   }

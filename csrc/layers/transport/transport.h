@@ -168,7 +168,8 @@ struct neap_addr_entry {
    * its address is cached. */
   struct neap_peer *peer;
   struct neap_addr physical_addr;
-  bool known; /* physical_addr is valid. */
+  bool known;      /* physical_addr is valid. */
+  bool is_leaving; /* The member has said so, and will not return once it is out of the view. */
   /* Index in neap_transport.bundles of the packet being filled for this peer, or 0 if there is
    * none. */
   uint8_t bundle;

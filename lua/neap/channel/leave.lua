@@ -76,6 +76,11 @@ end
 function leave.run(channel, timeout)
   local private = channel[PRIVATE]
   local world = private.world
+  if private.is_leaving and timeout and not private.closed then
+    local ok, code, detail = channel:wait_for_close(timeout)
+    if ok then return true end
+    return nil, code, detail or "an earlier leave is still in progress"
+  end
   -- A building block returns a time limit if none of its unconfirmed messages has to arrive.
   local limit = private.on_leave and private.on_leave()
   if limit then private.accepts_losses, timeout = true, math.min(timeout or limit, limit) end

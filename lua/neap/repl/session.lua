@@ -24,6 +24,7 @@
 -- terminal, the guard reacts to Ctrl-C. An attached session runs inside an application, whose event
 -- loop it must not block, so there the guard enforces a time limit instead.
 
+local C = require "neap.base.cdef"
 local attribute = require "neap.runtime.attribute"
 local changes = require "neap.repl.changes"
 local classes = require "neap.stack.classes"
@@ -140,12 +141,12 @@ end
 local function may_hold_secret(self)
   for word in (self.input or ""):gmatch "[%a_][%w_]*" do
     local class = classes.find(word)
-    if class and attribute.has_secret(class.class) then return true end
+    if class and C.neap_class_has_secret(class.class) then return true end
   end
   for _, name in ipairs(self.order) do
     local member = self.members[name]
     for _, layer in ipairs(introspect.has_stack(member) and member.stack:layers() or {}) do
-      if attribute.has_secret(attribute.layer(member, layer).class) then return true end
+      if C.neap_class_has_secret(attribute.layer(member, layer).class) then return true end
     end
   end
   return false

@@ -382,12 +382,6 @@ function Sync:on_view(delivered)
     and #delivered.transitional + #delivered.joined == #delivered.members
     and not self.has_early_entry
   self.has_early_entry = false
-  -- The handover repairs what a member has missed in a partition, and a leave waits for it.
-  local private = self.channel[PRIVATE]
-  for _, address in ipairs(delivered and delivered.merged and addresses or {}) do
-    local peer = private.by_address[address]
-    if peer then C.neap_channel_forget_loss(private.pointer, peer) end
-  end
   self:choose_neighbors(is_in_sync and self.neighbors or nil)
 end
 
@@ -395,6 +389,14 @@ end
 function Sync:start()
   local deferred = self.deferred
   self.running, self.deferred = true, {}
+  -- What excluded members have missed is not lost while another member has it: they get it from
+  -- there when they return.
+  self.channel[PRIVATE].on_leave = function()
+    local pointer = self.channel[PRIVATE].pointer
+    if pointer and self.addresses[2] and not is_pushing(self) then
+      C.neap_channel_forget_loss(pointer, nil)
+    end
+  end
   self:on_view()
   for _, from in ipairs(keys.sorted(deferred)) do self:on_message(deferred[from], from) end
 end

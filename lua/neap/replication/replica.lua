@@ -194,7 +194,7 @@ end
 
 --- Releases this member's locks, and leaves the group. So does channel:leave, and the end of
 --- neap.run. A voter remains a voter, and can return with its data directory. Without a majority,
---- the leave fails only if a write is in progress; the locks then expire.
+--- the leave fails only if a caller waits for a write; the locks then expire.
 ---@api replica:leave
 ---@return any ... the results of channel:leave
 function Replica:leave() return self.channel:leave() end

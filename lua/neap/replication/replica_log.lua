@@ -423,7 +423,9 @@ function Log:attach()
     locks:close()
     -- A lock whose release is lost expires. When a whole cluster stops, the last voters therefore
     -- need not wait for a majority, but only for as long as an election may take.
-    if self.open_writes > 0 or not channel:is_open() then return nil end
+    -- The same goes for a write whose caller a shutdown has ended, and which nobody was promised.
+    local has_callers = self.open_writes > 0 and not (self.owner and self.owner.cancelled)
+    if has_callers or not channel:is_open() then return nil end
     return ELECTION_TIMEOUTS * quantity.ns(channel.raft.election_timeout)
   end
   function private.on_close()

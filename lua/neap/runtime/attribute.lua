@@ -121,18 +121,6 @@ function attribute.secret_text(attr, value)
   return attr.secret and format_value(attr, value) or nil
 end
 
---- Tests whether a layer declares a secret parameter.
----@param class ffi.cdata* struct neap_class
----@return boolean
-function attribute.has_secret(class)
-  local attr = class.attrs
-  while attr ~= nil and attr.kind ~= 0 do
-    if attr.secret then return true end
-    attr = attr + 1
-  end
-  return false
-end
-
 --- Tests whether an error may quote the value given for an attribute. An unknown one may be a
 --- misspelled secret.
 ---@param attr ffi.cdata* struct neap_attr; may be NULL

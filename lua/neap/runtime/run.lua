@@ -21,6 +21,7 @@
 -- A forked child goes straight to closed, and releases nothing. The members, their locks and the
 -- descriptors are still its parent's.
 
+local PRIVATE = require "neap.runtime.private"
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
@@ -64,6 +65,7 @@ function Run.new(world, main, timeout)
     current_hook = nil, -- the shutdown hook that was called last
     shutdown_error = nil, -- text, if a phase of the shutdown has timed out or a leave has failed
     deadline = nil, -- the time at which the current phase of the shutdown ends
+    has_awaited_leave = false, -- a channel has been leaving since the hooks' time last started
     asked_to_leave = {}, -- set of channels
   }, Run)
   table.insert(world.runs, self)
@@ -183,16 +185,20 @@ local function leave_channels(self)
   end
 end
 
+local function add_shutdown_error(self, text)
+  local start = self.shutdown_error and self.shutdown_error .. "; " or "incomplete shutdown: "
+  self.shutdown_error = start .. text
+end
+
 --- Makes the run that owns a channel fail at its end, because no caller has learned that the
 --- channel's leave has failed. Does nothing in a simulation, which has no runs.
 ---@param world World
 ---@param channel neap.Channel
 ---@param losses neap.Losses
 function Run.note_failed_leave(world, channel, losses)
-  local text = ("incomplete shutdown: %s/%s: %s"):format(channel.group, channel.name, losses)
+  local text = ("%s/%s: %s"):format(channel.group, channel.name, losses)
   for _, run in ipairs(world.runs) do
-    local owner = world.owners[channel]
-    if ends_with(run, owner) then run.shutdown_error = run.shutdown_error or text end
+    if ends_with(run, world.owners[channel]) then add_shutdown_error(run, text) end
   end
 end
 
@@ -205,7 +211,7 @@ end
 local function report_timeout(self, text)
   self.world.logger:write("error", "shutdown", text)
   self.world.logger:dispatch()
-  self.shutdown_error = self.shutdown_error or "incomplete shutdown: " .. text
+  add_shutdown_error(self, text)
 end
 
 local function report_hook_timeout(self)
@@ -225,6 +231,13 @@ local function report_leave_timeout(self)
   report_timeout(self, "could not leave within shutdown_timeout: " .. table.concat(names, ", "))
 end
 
+local function is_leaving(self)
+  for _, channel in ipairs(list_channels(self)) do
+    if channel[PRIVATE].is_leaving then return true end
+  end
+  return false
+end
+
 --- Moves to the next phase if the current one has ended.
 ---@param is_luv_idle? function if luv is in use, tests whether it has nothing to wait for
 ---@param is_idle? boolean true if the world has nothing to wait for
@@ -240,7 +253,13 @@ function Run:advance(is_luv_idle, is_idle)
     if self.phase == "running" then return false end
   end
   if self.phase == "hooks" then
+    self.has_awaited_leave = self.has_awaited_leave or not self.timeout and is_leaving(self)
     if world:now() < self.deadline then return false end
+    if self.has_awaited_leave then -- A hook may be waiting for it, and it has its own limit.
+      self.has_awaited_leave = false
+      enter_phase(self, "hooks", HOOKS_TIMEOUT)
+      return false
+    end
     report_hook_timeout(self)
     self:start_leaving()
   end

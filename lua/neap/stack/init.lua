@@ -276,7 +276,7 @@ local function parse_settings(class, params, at, problems)
         type(value) == "string" and ("%q"):format(value) or tostring(value), C.NEAP_NAME_MAX - 1)
     elseif type(name) ~= "string" then
       report(problems, at, "%s: expected name = value, got %s", class.name,
-        attribute.has_secret(class.class) and "a value without a name" or tostring(value))
+        C.neap_class_has_secret(class.class) and "a value without a name" or tostring(value))
     elseif name:find "%z" then
       report(problems, at, "parameter name %q contains a NUL byte", name)
     elseif constructor_names[value] or is_undefined(value) then

@@ -30,7 +30,8 @@ describe("channel:leave", function()
     sim:pause "cho"
     sim:pause "dee"
     local result = send_and_leave(1)
-    local text = "sent messages may be lost; not confirmed by cho (excluded), dee (excluded)"
+    local text = "sent messages may be lost; not confirmed by cho (excluded 0 s ago), "
+      .. "dee (excluded 0 s ago)"
     assert.same({ nil, "no answer", { missing = { "cho", "dee" } } }, result)
     assert.same({ text, { "leave: " .. text } }, { tostring(result[3]), warnings })
     assert.same(result, { m.bob:leave() })
@@ -50,6 +51,21 @@ describe("channel:leave", function()
     local ms, _, code, detail = m:timed(function() return m.bob:leave { timeout = "3s" } end)
     assert.same({ "timeout", { "cho" } }, { code, detail.missing })
     assert.near(3000, ms, 100)
+  end)
+
+  it("returns at its timeout if an earlier leave is still waiting", function()
+    sim:pause "cho"
+    m:send("bob", 1, 1):leave "bob":run "1ms"
+    local ms, _, code = m:timed(function() return m.bob:leave { timeout = "2s" } end)
+    assert.same({ 2000, "timeout" }, { ms, code })
+  end)
+
+  it("succeeds if it learns only after the view that a member had asked to leave", function()
+    sim:partition({ "bob" }, { "ann", "cho", "dee" })
+    m:send("bob", 1, 1):leave "cho":run "3s"
+    sim:heal()
+    m:run "40s":leave "bob":run "5s"
+    assert.same({ true, true }, { m.left.cho.ok, m.left.bob.ok })
   end)
 
   it("waits only gms.leave_timeout for a silent member that lacks nothing", function()
@@ -155,6 +171,17 @@ describe("an exclusion with unconfirmed messages", function()
     assert.is_true(g:leave "bob":run "5s".left.bob.ok)
   end)
 
+  it("is reported once if it also drops the sends that a callback has queued", function()
+    local g = group.new { stack = "lan" }
+    g.bob:on("message", function()
+      for _ = 1, 30 do assert(g.bob:send(("x"):rep(200000), { to = "cho" })) end
+    end)
+    g:kill "cho".ann:send("go", { to = "bob" })
+    g:run "1min"
+    assert.same({ "cho" }, select(2, g:call(function() return g.bob:flush_sent() end)).left)
+    assert.is_true(g:leave "bob":run "5s".left.bob.ok)
+  end)
+
   it("is reported after a merge has brought the member back", function()
     local g = group.new { stack = "lan" }
     g.sim:partition({ "ann", "bob" }, { "cho" })
@@ -162,6 +189,50 @@ describe("an exclusion with unconfirmed messages", function()
     g:run "1min":leave "bob":run "5s"
     assert.same({ "", { "cho" } }, { g:received "cho", g.left.bob.detail.missing })
   end)
+end)
+
+describe("members that all leave with full windows, and take no messages, #slow", function()
+  it("confirm them to each other", function()
+    local names = {}
+    for index = 1, 12 do names[index] = "m" .. index end
+    local g = group.new { names = names, stack = "lan", checking = false }
+    for _, name in ipairs(names) do g[name]:on("message", nil) end
+    for _ = 1, 100 do
+      for _, name in ipairs(names) do repeat until not g[name]:send(("x"):rep(10000)) end
+      g:run "5ms"
+    end
+    for _, name in ipairs(names) do g:leave(name) end
+    g:run "5s"
+    for _, name in ipairs(names) do assert.is_true(g.left[name].ok) end
+  end)
+end)
+
+describe("channel:leave with a user's reliable layer and no rsvp", function()
+  local function new_group()
+    local acked = dofile "examples/layers/acked/acked.lua"
+    return group.new { stack = neap.stack(function(s)
+      return s.stack "acked" { "Test.", s.gms {}, s.stable {}, acked {}, s.nakack {},
+        s.verify_suspect {}, s.fd_all {}, s.ping {}, s.udp {} }
+    end) }
+  end
+
+  it("waits while that layer holds a copy of a message", function()
+    local g = new_group()
+    g.sim:partition({ "ann", "bob" }, { "cho" })
+    assert(g.bob:send("x", { to = "cho" }))
+    g:leave "bob":run "4s".sim:heal()
+    assert.same({ true, "x" }, { g:run "5s".left.bob.ok, g:received "cho" })
+  end)
+
+  for _, case in ipairs { { delay = "1s" }, { delay = "0s", code = "no answer" } } do
+    it("judges an exclusion by those copies: " .. case.delay, function()
+      local g = new_group()
+      assert(g.bob:send("x", { to = "cho" }))
+      if not case.code then g:run(case.delay) end
+      g:kill "cho":run "1min":leave "bob":run "5s"
+      assert.equal(case.code, g.left.bob.code)
+    end)
+  end
 end)
 
 describe("channel:leave on raft", function()

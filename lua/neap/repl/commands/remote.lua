@@ -122,7 +122,8 @@ local function gather(session, names, f, timeout)
     if channel then
       result.ok, result.value = pcall(f, channel)
     else
-      table.insert(remotes, { result = result, via = via, session = session }) -- Keeps the guard.
+      -- world.guards is weak, so the reference to the session keeps its guard alive.
+      table.insert(remotes, { result = result, via = via, session = session })
     end
   end
   local done, coroutines = world:spawn_each(remotes, function(query)
