@@ -156,7 +156,7 @@ describe("a recording", function()
     local swarm = require "long.swarm.swarm"
     local layer, sims = neap.sim, {}
     finally(function() neap.sim = layer end)
-    for _, seed in ipairs { 3, 12 } do
+    for _, seed in ipairs { 2, 12 } do
       local plan = swarm.plan(seed)
       -- Disable the swarm feature that shrinks the receive queues. It writes directly to a C
       -- struct, so it would be missing from the recording.
