@@ -183,7 +183,7 @@ describe("why() after a sender has crashed", function()
     g:join "dee"
     g.sim:run "10s"
     for n = 1, 20 do g.ann:send(tostring(n)) end
-    g:call(function() return g.ann:close() end)
+    g:call(function() return g.ann:leave() end)
     g.sim:run "10s"
     g.sim:set { loss = 0 }
     g.sim:partition({ "bob" }, { "cho", "dee" })
