@@ -82,6 +82,16 @@ void raft_election_on_gone(struct raft *r, struct raft_member *member)
   raft_election_hurry(r);
 }
 
+/* Takes a hint that the process of `peer` has ended. */
+void raft_election_on_port_refused(struct raft *r, const struct neap_peer *peer)
+{
+  raft_each_member (r, member) {
+    if (member->peer != peer) continue;
+    member->progress.is_port_closed = true;
+    raft_election_on_gone(r, member);
+  }
+}
+
 /* Notes that this member has not run for a while, so that it does not blame the others for their
  * silence. All members pause together if the application's snapshots block the event loop. */
 void raft_election_on_pause(struct raft *r, uint64_t length)
@@ -259,11 +269,46 @@ bool raft_election_transfer(struct raft *r, struct raft_member *successor)
   return best;
 }
 
-/* Returns true if this leader is leaving, or is no voter and has committed what only it could. */
+/* Starts to leave. A leader first drains its log, and then transfers its role. */
+void raft_election_on_leave(struct raft *r)
+{
+  r->is_leaving = true;
+  r->drain.until = raft_now(r) + r->election_timeout;
+}
+
+/* Returns true if all reachable followers have the entries up to drain.index, and know that they
+ * are committed. */
+static bool is_commit_known(const struct raft *r)
+{
+  raft_each_member (r, member) {
+    const struct raft_progress *p = &member->progress;
+    if (member == r->self || p->is_port_closed || !raft_member_is_responsive(r, member)) continue;
+    if (p->acked_round < r->drain.round || p->match < r->drain.index) return false;
+  }
+  return true;
+}
+
+/* When a whole cluster stops, no later leader may be there to tell a follower that its proposals
+ * are committed. A leaving leader therefore serves on until its whole log is committed and the
+ * followers know that. Their waiting proposals precede their answers, and so are included. A steady
+ * load never lets the log drain, hence the time limit. */
+static void advance_drain(struct raft *r)
+{
+  if (raft_now(r) >= r->drain.until) r->drain.until = 0;
+  if (!r->drain.until || r->commit < r->log.last) return;
+  if (r->drain.index != r->commit) {
+    r->drain.index = r->commit;
+    r->drain.round = r->leading.broadcast_round = ++r->leading.round;
+  }
+  if (is_commit_known(r)) r->drain.until = 0;
+}
+
+/* Returns true if this leader may leave, or is no voter and has committed what only it could. */
 static bool must_resign(const struct raft *r)
 {
   uint64_t last_needed = neap_max(r->voters_index, r->leading.first_index);
-  return r->is_leaving || (!r->self->is_voter && r->commit >= last_needed);
+  if (r->is_leaving) return !r->drain.until;
+  return !r->self->is_voter && r->commit >= last_needed;
 }
 
 static void advance_transfer(struct raft *r)
@@ -331,5 +376,7 @@ void raft_election_advance(struct raft *r)
     set_role(r, RAFT_LEADER, r->self);
     raft_leader_begin(r);
   }
-  if (r->role == RAFT_LEADER) advance_transfer(r);
+  if (r->role != RAFT_LEADER) return;
+  advance_drain(r);
+  advance_transfer(r);
 }

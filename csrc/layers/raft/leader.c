@@ -72,6 +72,7 @@ static bool on_ack(struct raft *r, struct raft_progress *p, const struct neap_ra
 {
   if (hdr->index > r->log.last || hdr->round > r->leading.round) return false;
   p->acked_at = raft_now(r);
+  p->is_port_closed = false;
   p->overdue_sync = hdr->syncing;
   p->sync_time = hdr->sync_time;
   p->acked_round = neap_max(p->acked_round, hdr->round);

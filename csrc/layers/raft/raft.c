@@ -144,22 +144,24 @@ static const struct neap_op raft_ops[] = {
     raft_op_status},
   {"add_voter",
     "At the leader, starts to make the learner with this name a voter, once it and a majority of "
-    "the new voters have answered after this call. A coroutine waits for those answers, and is "
-    "refused if a member that is needed stays silent. Other callers use `add_voter_outcome`. The "
-    "field `changing` of `status` is true until the change is committed or refused.",
+    "the new voters have answered after this call. A coroutine waits until the change is "
+    "committed. It is refused if a member that is needed stays silent, and fails with \"reset\" if "
+    "the leader loses its role or its majority with the outcome unknown. Other callers use "
+    "`add_voter_outcome`. The field `changing` of `status` is true until the change is committed "
+    "or refused.",
     raft_op_add_voter, .takes_argument = true},
   {"add_voter_outcome",
-    "Succeeds if the member with this name is a voter. Fails with \"would block\" while "
-    "`add_voter` waits for answers, and otherwise with its refusal.",
+    "Succeeds if the member with this name is a voter, and that is committed. Fails with "
+    "\"would block\" while `add_voter` is in progress, and otherwise with its error.",
     raft_op_add_voter_outcome, .takes_argument = true},
   {"remove_voter",
     "At the leader, starts to make the voter with this name a learner, once a majority of the "
-    "other voters has answered after this call. A coroutine waits for those answers, and is "
-    "refused if a voter that is needed stays silent. Other callers use `remove_voter_outcome`.",
+    "other voters has answered after this call. A coroutine waits until the change is committed, "
+    "and fails as in `add_voter`. Other callers use `remove_voter_outcome`.",
     raft_op_remove_voter, .takes_argument = true},
   {"remove_voter_outcome",
-    "Succeeds if the member with this name is no longer a voter. Fails with \"would block\" while "
-    "`remove_voter` waits for answers, and otherwise with its refusal.",
+    "Succeeds if the member with this name is no longer a voter, and that is committed. Fails with "
+    "\"would block\" while `remove_voter` is in progress, and otherwise with its error.",
     raft_op_remove_voter_outcome, .takes_argument = true},
   {"transfer", "At the leader, starts to pass its role to the voter with this name, or to any.",
     raft_op_transfer, .takes_argument = true},
@@ -417,9 +419,8 @@ static void raft_down(struct neap_layer *layer, struct neap_batch *batch)
 static enum neap_verdict raft_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct raft *r = (struct raft *)layer;
-  if (event->kind == NEAP_EVENT_PORT_REFUSED && r->leader &&
-      r->leader->peer == event->port_refused.peer)
-    raft_election_on_gone(r, r->leader);
+  if (event->kind == NEAP_EVENT_PORT_REFUSED)
+    raft_election_on_port_refused(r, event->port_refused.peer);
   if (event->kind == NEAP_EVENT_APPLIED) return NEAP_STOP;
   if (up) return NEAP_PASS;
   if (event->kind == NEAP_EVENT_GET_AWAITED && raft_client_is_waiting(r))
@@ -428,7 +429,7 @@ static enum neap_verdict raft_event(struct neap_layer *layer, struct neap_event 
     event->unconfirmed.has_any = raft_client_has_uncommitted(r);
     return NEAP_ANSWER;
   }
-  if (event->kind == NEAP_EVENT_DISCONNECT) r->is_leaving = true;
+  if (event->kind == NEAP_EVENT_DISCONNECT) raft_election_on_leave(r);
   return raft_client_on_event(r, event) || raft_snapshot_on_event(r, event) ? NEAP_STOP : NEAP_PASS;
 }
 

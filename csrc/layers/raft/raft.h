@@ -89,6 +89,7 @@ struct raft_lap {
 struct raft_progress {
   uint64_t next, match; /* The next entry to send, and the last that is durable there. */
   bool is_retired;      /* It has lost entries that it had acked, and retired this storage id. */
+  bool is_port_closed;  /* Its host has refused a packet since its last ack. */
   uint64_t sent_round, sent_commit;
   uint64_t acked_round, acked_at;
   uint64_t rewound_in;                    /* Rejections of earlier rounds have been dealt with. */
@@ -301,10 +302,16 @@ struct raft {
     bool is_successor_told;
   } leading;
   struct {
+    uint64_t until;        /* The limit of the wait; 0 before a leave, and once the wait is over. */
+    uint64_t index, round; /* Messages of this round or later say that `index` is committed. */
+  } drain;                 /* See advance_drain(). */
+  struct {
     enum raft_change_kind { RAFT_ADDITION, RAFT_REMOVAL } kind;
     char name[NEAP_NAME_MAX]; /* Of the latest member that was to be added or removed. */
     uint64_t round;           /* The new voters must answer this round; 0 if the wait is over. */
-    char refusal[NEAP_RESULT_ERROR_SIZE]; /* Empty unless the wait has failed. */
+    uint64_t index, term;     /* Of its entry; `index` is 0 unless the commit is awaited. */
+    int code;                 /* 0 unless one of these waits has failed. */
+    char error[NEAP_RESULT_ERROR_SIZE];
   } change;
   struct {
     enum raft_health verdict, own; /* The leader's, and that with what only this member knows. */
@@ -421,6 +428,8 @@ void raft_election_hurry(struct raft *r);
 void raft_election_on_term(struct raft *r, uint64_t term);
 void raft_election_on_leader(struct raft *r, struct raft_member *leader);
 void raft_election_on_gone(struct raft *r, struct raft_member *member);
+void raft_election_on_port_refused(struct raft *r, const struct neap_peer *peer);
+void raft_election_on_leave(struct raft *r);
 void raft_election_on_pause(struct raft *r, uint64_t length);
 void raft_election_receive(
   struct raft *r, struct raft_member *from, const struct neap_raft_hdr *hdr);

@@ -18,6 +18,7 @@
  * competing change by an earlier leader (Ongaro, "bug in single-server membership changes", 2015).
  * A change takes effect when it is appended, and stops the cluster if the new voters have no
  * majority. The leader therefore first waits until such a majority has answered a new round.
+ * The next leader can undo an appended change, so only its commit is reported as a success.
  */
 
 #include "base/alloc.h"
@@ -564,7 +565,7 @@ static int start_change(
     return NEAP_REFUSED;
   r->change.kind = kind;
   strcpy(r->change.name, name);
-  r->change.refusal[0] = 0;
+  r->change.code = 0;
   r->change.round = r->leading.broadcast_round = ++r->leading.round;
   return 0;
 }
@@ -583,10 +584,38 @@ static bool has_fresh_majority(const struct raft *r, const struct raft_voters *v
   return answers > voters->count / 2;
 }
 
-/* Appends the requested change once a majority of the new voters has answered. The wait needs no
- * timer: a member that does not answer ceases to be healthy after election_timeout. */
+/* Ends the wait for the commit of a change, which the next leader may still commit or undo. */
+static void abandon_change(struct raft *r, bool is_leading)
+{
+  struct neap_text text = neap_text_of(r->change.error, sizeof r->change.error);
+  r->change.index = 0;
+  r->change.code = NEAP_RESET;
+  neap_text_add(&text, "the outcome is unknown: the leader has lost its %s before the commit",
+    is_leading ? "majority" : "role");
+  raft_each_member (r, member)
+    if (is_leading && member->is_voter && !raft_member_is_useful(r, member))
+      neap_text_add(&text, "; '%s' %s", member->name, describe_unfit(r, member));
+  neap_warn(&r->layer, NULL, "%s the voter '%s': %s",
+    r->change.kind == RAFT_ADDITION ? "adding" : "removing", r->change.name, r->change.error);
+}
+
+static void await_commit(struct raft *r)
+{
+  /* In a later term, another entry may have been committed at that index. */
+  bool is_same_term = r->state.term == r->change.term;
+  bool is_leading = is_same_term && r->role == RAFT_LEADER;
+  if (is_same_term && r->commit >= r->change.index)
+    r->change.index = 0;
+  else if (!is_leading || !r->health.has_majority)
+    abandon_change(r, is_leading);
+}
+
+/* Appends the requested change once a majority of the new voters has answered, and then awaits its
+ * commit. Neither wait needs a timer: a member that does not answer, or does not sync, ceases to be
+ * healthy. */
 void raft_change_advance(struct raft *r)
 {
+  if (r->change.index) await_commit(r);
   if (!r->change.round) return;
   struct neap_result result = {0};
   struct raft_voters voters;
@@ -595,12 +624,15 @@ void raft_change_advance(struct raft *r)
     code = refuse(&result, "the leader is changing; try again");
   if (code) {
     r->change.round = 0;
-    strcpy(r->change.refusal, result.error);
+    r->change.code = code;
+    strcpy(r->change.error, result.error);
     neap_warn(&r->layer, NULL, "not %s the voter '%s': %s",
       r->change.kind == RAFT_ADDITION ? "adding" : "removing", r->change.name, result.error);
   } else if (has_fresh_majority(r, &voters)) {
     r->change.round = 0;
     append_voters(r, &voters);
+    r->change.index = r->log.last;
+    r->change.term = r->state.term;
   }
 }
 
@@ -612,8 +644,16 @@ static int report_outcome(
     snprintf(result->error, sizeof result->error, "the new voters have not answered yet");
     return NEAP_WOULD_BLOCK;
   }
-  if (is_latest && r->change.refusal[0]) return refuse(result, "%s", r->change.refusal);
+  if (is_latest && r->change.code) {
+    strcpy(result->error, r->change.error);
+    return r->change.code;
+  }
   bool is_voter = raft_voters_find(&r->voters, name);
+  bool was_voter = raft_voters_find(&r->machine.voters, name);
+  if ((is_latest && r->change.index) || (r->commit < r->voters_index && is_voter != was_voter)) {
+    snprintf(result->error, sizeof result->error, "the change is not committed yet");
+    return NEAP_WOULD_BLOCK;
+  }
   if (is_voter == (kind == RAFT_ADDITION)) return 0;
   return refuse(result, "'%s' is %s a voter", name, is_voter ? "still" : "not");
 }

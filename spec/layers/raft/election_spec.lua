@@ -1,5 +1,6 @@
 -- Elections, PreVote, stepping down and the transfer of leadership.
 
+local neap = require "neap"
 local raft = require "support.raft"
 
 local test = raft.test
@@ -41,6 +42,50 @@ describe("a raft cluster", function()
     assert.is_true(time_write(c, follower) < 40)
     c:run "50ms"
     assert.same({ false, 0 }, { c:is_up(leader), c.sim:hits(rule) })
+  end))
+
+  for label, options in pairs { ["three voters"] = {}, ["voters over TCP"] = { tcp = true },
+    ["voters and a learner"] = { learners = { "dan" } },
+    ["five voters"] = { voters = { "ann", "bob", "cho", "dan", "eve" } } } do
+    for _, latency in ipairs { "500us", "20ms" } do
+      it(("lets %s send and leave together, at a latency of %s"):format(label, latency),
+        test(options, function(c)
+          c.sim:set { latency = latency }
+          c:run "1s"
+          local leaves = {}
+          for _, name in ipairs(c.names) do
+            leaves[name] = c:spawn(function()
+              assert(c[name]:send("x=" .. name))
+              return c[name]:leave()
+            end)
+          end
+          c:run "900ms"
+          for _, name in ipairs(c.names) do
+            assert.same({ true, done = true }, leaves[name], name)
+          end
+        end))
+    end
+  end
+
+  it("serves while its leaving leader waits for a silent member", test({}, function(c, leader, a, b)
+    c.sim:kill(b, { silent = true })
+    local leave = c:spawn(function() return c[leader]:leave() end)
+    assert.is_true(time_write(c:run "100ms", a) < 40)
+    c:run "1300ms"
+    assert.same({ true, done = true }, leave)
+  end))
+
+  it("lets its leader leave under a steady load", test({}, function(c, leader, a)
+    c:spawn(function()
+      while c:is_up(leader) do
+        assert(c[a]:send "x=1")
+        neap.sleep "500us"
+      end
+    end)
+    local leave = c:run "50ms":spawn(function() return c[leader]:leave() end)
+    c:run "1100ms"
+    assert.same({ true, done = true }, leave)
+    assert.is_true(time_write(c, a) < 40)
   end))
 
   for _, latency in ipairs { "110ms", "300ms" } do

@@ -226,15 +226,59 @@ describe("the voters of raft", function()
     end))
 
   for _, latency_ms in ipairs { 1, 300 } do
-    it(("are removed after one round trip of %d ms"):format(2 * latency_ms),
+    it(("are removed after two round trips of %d ms"):format(2 * latency_ms),
       test({}, function(c, leader, a)
         c.sim:set { latency = latency_ms .. "ms" }
         local began = c:run "2s".sim:now()
-        assert.is_true(remove(c, leader, a))
-        assert.is_true(c.sim:now() - began <= (2 * latency_ms + 4) * 1e6)
-        assert.is_nil(c:voters(leader):find(a))
+        local results = c:spawn(function() return c[leader].raft:remove_voter(a) end)
+        assert.is_nil(c:run(2 * latency_ms + 4 .. "ms"):voters(leader):find(a))
+        c:run_until("the commit", function() return results.done end)
+        assert.same({ true, false }, { results[1], c[leader].raft:status().changing })
+        assert.is_true(c.sim:now() - began <= (4 * latency_ms + 10) * 1e6)
       end))
   end
+
+  for _, operation in ipairs { "add_voter", "remove_voter" } do
+    -- Starts the change, and runs until the answers that it needs are on their way.
+    local function start_change(c, leader, voter)
+      local layer, name = c[leader].raft, operation == "add_voter" and "dan" or voter
+      c.sim:set { latency = "10ms" }
+      local results = c:run "100ms":spawn(function() return layer[operation](layer, name) end)
+      c:run "15ms"
+      return results, function(at) return c[at].raft[operation .. "_outcome"](c[at].raft, name) end
+    end
+
+    it("report no success of " .. operation .. " if it is undone",
+      test(WITH_DAN, function(c, old, a, b)
+        local results, outcome = start_change(c, old, a)
+        local rule = c:drop("append", { from = old })
+        assert.not_equal("ann bob cho", c:run "10ms":voters(old))
+        assert.equal("would block", (select(2, outcome(old))))
+        c:split { old }
+        c.sim:clear(rule)
+        c:leader { a, b }
+        c:run "2s".sim:heal()
+        assert.equal("ann bob cho", c:run "2s":voters(old))
+        assert.same({ true, nil, "reset" }, { results.done, results[1], results[2] })
+        assert.matches("outcome is unknown", results[3])
+      end))
+
+    it("name the disks that keep " .. operation .. " from being committed",
+      test(WITH_DAN, function(c, leader, a, b)
+        local results, outcome = start_change(c, leader, a)
+        for _, name in ipairs { a, b, "dan" } do c:set_sync_time(name, "20s") end
+        c:run "100ms"
+        assert.equal("would block", (select(2, outcome(b))))
+        c:run_until("the call to fail", function() return results.done end, "100ms", 15e9)
+        assert.equal("reset", results[2])
+        assert.matches("outcome is unknown.*'" .. b .. "'", results[3])
+      end))
+  end
+
+  it("report the removal of the leader itself", test({}, function(c, leader, a, b)
+    assert.is_true(remove(c, leader, leader))
+    assert.is_nil(c:voters((c:leader { a, b })):find(leader))
+  end))
 
   it("report a removal to a caller that cannot wait", test({}, function(c, leader, a, b)
     local layer = c[leader].raft
