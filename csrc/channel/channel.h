@@ -260,8 +260,8 @@ struct neap_channel *neap_channel_open(struct neap_world *world, const struct ne
  * First waits until each member has confirmed the earlier messages or is out of the view. Until
  * then the state remains JOINED: messages are delivered, but only those of remote calls can be
  * sent. `timeout` limits that wait. It is in ns, or NEAP_TIMEOUT_NONE, or NEAP_TIMEOUT_DEFAULT for
- * neap_channel_stall_limit() without progress. Must not be called from a layer's handler, unless the
- * stack has views. */
+ * neap_channel_stall_limit() without progress. Must not be called from a layer's handler, unless
+ * the stack has views. */
 void neap_channel_leave(struct neap_channel *channel, uint64_t timeout);
 
 /* Returns a time in ns within which an outage either ends or leads to an exclusion. */

@@ -295,8 +295,8 @@ void neap_delivery_update_space(struct neap_channel *channel)
    * messages arrive behind their senders' multicasts. If a full queue refused those multicasts, a
    * slow application would hold up the view change for the whole group. The capacity is therefore
    * rx_limit per member, so that every sender's window fits. The same holds during a pause, which
-   * ends only if the acks for the chunks of state can arrive, and during a leave, because the others
-   * may be leaving too. */
+   * ends only if the acks for the chunks of state can arrive, and during a leave, because the
+   * others may be leaving too. */
   const struct neap_view *view = channel->stack->view;
   bool is_per_member =
     view && (view->transitional || channel->pause.scope || channel->leave_requested);

@@ -29,7 +29,7 @@ enum { MCAST, UCAST, KINDS };
 
 struct neap_custody {
   struct neap_link link; /* In neap_custodian.pending, while it is pending and reliable. */
-  /* In neap_custodian.sent, while the layer holds a copy of a reliable message of the application. */
+  /* In neap_custodian.sent, while the layer holds a copy of the application's reliable message. */
   struct neap_link sent_link;
   struct neap_layer *layer;
   struct neap_msg *first;    /* Borrowed; the message as it arrived, until it is cloned. */

@@ -58,6 +58,11 @@ function introspect.is_closed(channel)
   return private.closed or private.pointer.state == C.NEAP_CHANNEL_CLOSED
 end
 
+--- Tests whether a channel's leave has begun.
+---@param channel neap.Channel
+---@return boolean
+function introspect.is_leaving(channel) return channel[PRIVATE].is_leaving == true end
+
 --- Tests whether the channel has a stack. It has none once closed, or between attempts to rejoin.
 ---@return boolean
 function introspect.has_stack(channel)

@@ -21,8 +21,8 @@
 -- A forked child goes straight to closed, and releases nothing. The members, their locks and the
 -- descriptors are still its parent's.
 
-local PRIVATE = require "neap.runtime.private"
 local errors = require "neap.base.errors"
+local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
 local require_lazily = require "neap.base.lazy"
@@ -233,7 +233,7 @@ end
 
 local function is_leaving(self)
   for _, channel in ipairs(list_channels(self)) do
-    if channel[PRIVATE].is_leaving then return true end
+    if introspect.is_leaving(channel) then return true end
   end
   return false
 end
