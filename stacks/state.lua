@@ -5,7 +5,8 @@
 -- state does not include, even those that it had before.
 --
 -- The two layers send nothing until the state is requested. barrier is needed for mode = "barrier",
--- which is also the fallback if a provider of Neap 0.3 has sent an inexact state.
+-- which is also the fallback if a provider of Neap 0.3 has sent an inexact state. If the next state
+-- is inexact too, it is installed, and the multicasts that it may include have msg.replayed set.
 
 return extend("lan", {
   "The lan stack with state transfer; no multicast is missed or applied twice.",

@@ -63,10 +63,10 @@ struct neap_api_fetch {
 /* The state transfer in which a member is the provider. */
 struct neap_api_provide {
   uint32_t id;
-  bool is_active;       /* The application has been asked for the state, and has not finished. */
-  bool is_reading;      /* It has not copied that state yet, so it gets no multicasts. */
-  bool is_blocked;      /* The last write was short. */
-  bool awaits_services; /* `state_request` is due when the running services have replied. */
+  bool is_active;    /* The application has been asked for the state, and has not finished. */
+  bool is_reading;   /* It has not copied that state yet, so it gets no multicasts. */
+  bool is_blocked;   /* The last write was short. */
+  bool awaits_pause; /* `state_request` is due when the running handlers have finished. */
   char requester[NEAP_ADDR_TEXT];
 };
 

@@ -206,7 +206,7 @@ int neap_state_refuse(struct neap_member *member, const char *reason)
 
 static void stop_providing(struct neap_member *member)
 {
-  member->provide.awaits_services = false;
+  member->provide.awaits_pause = false;
   if (!member->provide.is_active) return;
   member->provide.is_active = false;
   if (member->on.state_stop) member->on.state_stop(member, member->context);
@@ -215,7 +215,7 @@ static void stop_providing(struct neap_member *member)
 static void begin_providing(struct neap_member *member)
 {
   int code = reply_as_provider(member, NEAP_EVENT_STATE_READ_BEGIN);
-  member->provide.awaits_services = code == NEAP_WOULD_BLOCK;
+  member->provide.awaits_pause = code == NEAP_WOULD_BLOCK;
   if (code < 0) return;
   member->provide.is_active = true;
   member->on.state_request(member, member->provide.requester, member->context);
@@ -261,7 +261,7 @@ bool neap_api_handle_state_event(struct neap_member *member, const struct neap_e
     if (member->channel->calls.awaited_count) return false;
     if (member->fetch.awaits_services)
       begin_fetch(member);
-    else if (member->provide.awaits_services)
+    else if (member->provide.awaits_pause)
       begin_providing(member);
     else
       return false;

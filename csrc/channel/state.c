@@ -123,6 +123,16 @@ int64_t neap_channel_get_state(
   return fetch->request_id;
 }
 
+/* Called after the layer has been told of the end of a fetch, or has reported it. The calls that
+ * wait are released when the query returns, which needs no help from the layer. */
+static void request_release(struct neap_channel *channel)
+{
+  if (channel->calls.hold == NEAP_HOLD_NONE) return;
+  struct neap_event query = NEAP_EVENT(state_released, .request_id = channel->fetch.request_id);
+  query.query = true;
+  neap_stack_event_down(channel->stack, &query);
+}
+
 /* Follows the progress of the fetch. Returns false if the event belongs to one that has ended. */
 static bool on_fetch_event(struct neap_channel *channel, const struct neap_event *event)
 {
@@ -141,6 +151,7 @@ static bool on_fetch_event(struct neap_channel *channel, const struct neap_event
   if (event->kind == NEAP_EVENT_STATE_FAILED) {
     set_fetch_phase(channel, NEAP_FETCH_FAILED);
     neap_serve_on_fetch_failed(channel);
+    request_release(channel);
   }
   return true;
 }
@@ -265,9 +276,10 @@ static int reply_as_requester(struct neap_channel *channel, struct neap_event *e
     channel->fetch.local_state = NEAP_LOCAL_PRESENT;
     neap_serve_on_installed(channel, channel->fetch.digest);
   }
-  if (event->kind == NEAP_EVENT_STATE_CANCEL || event->kind == NEAP_EVENT_STATE_INSTALLED)
-    set_fetch_phase(channel, NEAP_FETCH_IDLE);
+  bool has_ended = event->kind != NEAP_EVENT_STATE_CONSUMED;
+  if (has_ended) set_fetch_phase(channel, NEAP_FETCH_IDLE);
   neap_stack_event_down(channel->stack, event);
+  if (has_ended) request_release(channel);
   return 0;
 }
 

@@ -23,7 +23,8 @@
  *
  * AWAIT_APP lasts until the application's running handlers have returned (channel/pause.c). The
  * hold then follows its progress, so that a slow handler does not block the other senders. Like
- * DRAINING and AWAIT_DRAINED, the step fails after drain_timeout without progress.
+ * DRAINING and AWAIT_DRAINED, the step fails after drain_timeout without progress. So does READING
+ * while it waits for the application to write.
  *
  * If the hold is not renewed for hold_timeout, the requester is told to restart. A requester that
  * consumes no chunk for stall_timeout is aborted if others are waiting, or if it prolongs a pause.
@@ -298,7 +299,7 @@ static bool record_point(struct provider *p, struct neap_digest *digest)
 /* ---- Catching up ---- */
 
 /* Counts the deliveries for which PROVIDE_DRAINING waits: the unprocessed multicasts that a digest
- * would count as processed, those that a state from a JGroups member may include, and a view that
+ * would count as processed, those that an inexact fetched state may include, and a view that
  * has reached only some of the layers. */
 static uint64_t count_undrained(const struct provider *p)
 {
@@ -555,11 +556,30 @@ static uint64_t read_catch_up_mark(struct provider *p)
   return mark;
 }
 
+/* True if the requester has acked all chunks, so that the application must write next. */
+static bool awaits_write(const struct provider *p)
+{
+  return p->step == PROVIDE_READING && !has_unacked_chunks(p) &&
+         peer_can(p->current.peer, USE_EXTENSION);
+}
+
 /* Returns true if this member is advancing towards the point at which it can read its state. */
 static bool is_catching_up(struct provider *p)
 {
   if (p->step == PROVIDE_AWAIT_VIEW) return is_receiving_view(p);
-  return p->step == PROVIDE_DRAINING || p->step == PROVIDE_AWAIT_DRAINED || awaits_handlers(p);
+  return p->step == PROVIDE_DRAINING || p->step == PROVIDE_AWAIT_DRAINED ||
+         p->step == PROVIDE_CLOSING || awaits_handlers(p);
+}
+
+/* Refuses the request if the application has written nothing for drain_timeout. */
+static void check_writer(struct provider *p)
+{
+  if (!awaits_write(p) || neap_now(p->layer) < p->drain_deadline) return;
+  char name[NEAP_ADDR_TEXT], reason[NEAP_EVENT_TEXT];
+  snprintf(reason, sizeof reason, "the \"state_request\" handler at %s has not finished",
+    neap_peer_text(neap_self(p->layer), name));
+  state_provide_refuse(p, NEAP_TIMEOUT, reason);
+  state_update(p->shared);
 }
 
 /* Refuses the request if the application's handlers have made no progress for drain_timeout. */
@@ -586,7 +606,7 @@ static void check_handlers(struct provider *p)
 static void notify_requester(struct provider *p)
 {
   struct neap_state_ext_hdr hdr = {.type = NEAP_STATE_QUEUED, .number = p->current.number};
-  if (is_catching_up(p)) {
+  if (is_catching_up(p) || awaits_write(p)) {
     record_progress(p);
   } else if (!p->stalled_sent && !has_unacked_chunks(p) &&
              neap_now(p->layer) - p->progress_at >= p->shared->params.stall_timeout) {
@@ -604,6 +624,7 @@ static void on_notice_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct provider *p = ((struct state_transfer *)layer)->provider;
   check_handlers(p);
+  check_writer(p);
   if (p->step && p->step < PROVIDE_ENDED) notify_requester(p);
   for (const struct request *r = p->queue; r < p->queue + p->queued; r++) {
     struct neap_state_ext_hdr hdr = {.type = NEAP_STATE_QUEUED, .number = r->number};
@@ -720,6 +741,7 @@ static void start_sending(struct provider *p)
   else /* No chunks will be acked. A state that is too large must reach its refusal, not block. */
     p->send_limit = 2 * state_jgroups_max_state(p);
   p->step = PROVIDE_READING;
+  restart_drain_timeout(p);
   reopen_barrier(p);
   state_notify(
     p->shared, NEAP_EVENT(state_credit, .request_id = p->provide_id, .max_bytes = p->send_limit));
@@ -817,6 +839,7 @@ void state_provide_on_msg(
     p->send_limit = neap_max(p->send_limit, p->acked_bytes + send_window(p));
     neap_timer_stop(&p->stall_timer.timer);
     record_progress(p);
+    restart_drain_timeout(p);
     state_notify(
       p->shared, NEAP_EVENT(state_credit, .request_id = p->provide_id, .max_bytes = p->send_limit));
   }

@@ -46,10 +46,6 @@
  * restart forever. The value is a guess. */
 enum { CONNECTION_RESETS_MAX = 8 };
 
-/* get_state fails after this many states that may include later multicasts than their digest lists.
- * The value is a guess. */
-enum { INEXACT_STATES_MAX = 8 };
-
 static void send_request(struct requester *r);
 static void record_progress(struct requester *r);
 static void prepare_rewind(struct requester *r);
@@ -68,7 +64,7 @@ bool state_is_fetching(const struct state_transfer *s)
 
 /* ---- Multicasts during and after a transfer ----
  *
- * For a sender with seqno 5 in the start digest and, from a JGroups provider, 8 in the end digest:
+ * For a sender with seqno 5 in the start digest and 8 in the end digest of an inexact state:
  *
  *   seqno              3 4 5   | 6 7 8                 | 9 10
  *   state installed    dropped | delivered as replayed | delivered
@@ -124,6 +120,12 @@ void state_advance_digest(const struct state_transfer *s, struct neap_digest *di
     entry->delivered = p->start_seqno;
     if (neap_seqno_after(entry->delivered, entry->received)) entry->received = entry->delivered;
   }
+}
+
+void state_fetch_on_skipped(struct requester *r, const struct neap_skipped_event *event)
+{
+  struct state_peer *p = neap_peer_state_find(r->layer, event->peer);
+  if (p && p->end_seqno == INT64_MAX) p->end_seqno = event->seqno;
 }
 
 /* Returns the number of multicasts after the digest `applied` that the local state may or may not
@@ -327,7 +329,6 @@ static void fail(struct requester *r, int code, const char *reason)
   notify_aborted(r, reason);
   state_notify(r->shared, notification);
   if (is_fetching(r)) abort_attempt(r, reason);
-  r->ended_id = r->request_id;
 }
 
 /* Aborts the current attempt because of `reason` and requests the state again. If the application
@@ -397,7 +398,7 @@ static void send_request(struct requester *r)
   bool can_use_extension = peer_can(r->provider, USE_EXTENSION); /* It carries the mode. */
   r->mode = can_use_extension ? (uint8_t)r->shared->params.mode : STATE_APPLIED;
   /* A provider that does not pause by itself at least waits for its handlers in mode barrier. */
-  if (can_use_extension && r->inexact_states && r->mode == STATE_APPLIED &&
+  if (can_use_extension && r->had_inexact_state && r->mode == STATE_APPLIED &&
       neap_stack_provides(r->layer->stack, "barrier"))
     r->mode = STATE_BARRIER;
   p->last_request_sent = ++r->number;
@@ -605,12 +606,12 @@ void state_fetch_start(struct requester *r, const struct neap_get_state_event *e
     snprintf(
       notification.state_failed.reason, sizeof notification.state_failed.reason, "%s", reason);
     state_notify(r->shared, notification);
-    r->ended_id = event->request_id;
     return;
   }
   r->request_id = event->request_id;
   r->fixed_provider = event->peer != NULL;
-  r->connection_resets = r->inexact_states = 0;
+  r->connection_resets = 0;
+  r->had_inexact_state = false;
   clear_refusals(r);
   if (event->peer && !neap_in_view(r->layer->view, event->peer)) {
     fail(r, NEAP_NOT_A_MEMBER, "the state provider is not in the view");
@@ -626,7 +627,6 @@ void state_fetch_cancel(struct requester *r, uint32_t request_id)
 {
   if (!is_fetching(r) || request_id != r->request_id) return;
   abort_attempt(r, "the application cancelled the state transfer");
-  r->ended_id = request_id;
 }
 
 /* ---- Start digest ---- */
@@ -927,7 +927,6 @@ void state_fetch_on_installed(struct requester *r, uint32_t request_id)
 {
   if (r->step != FETCH_INSTALLING || request_id != r->request_id) return;
   r->shared->metrics.states_received++;
-  r->ended_id = request_id;
   if (r->mode != STATE_FLUSH) {
     commit_rewind(r);
     reopen_barrier(r);
@@ -963,19 +962,17 @@ static bool is_exact(const struct requester *r)
 }
 
 /* Handles END. A provider of Neap 0.3 keeps delivering while it reads, so its state may include
- * multicasts that this member would then apply again. Such a state is never installed. */
+ * multicasts that this member would then apply again. The first such state is discarded, because
+ * another provider or mode barrier may give an exact one. If the next is inexact too, in_state()
+ * marks the doubtful multicasts. */
 static void on_end(struct requester *r, const struct neap_msg *m)
 {
-  char name[NEAP_ADDR_TEXT], reason[NEAP_EVENT_TEXT];
   if (r->mode != STATE_FLUSH && !(r->end_digest = state_read_digest(r->shared, m))) {
     state_fetch_fail_over(r, NEAP_NO_ANSWER, "the state provider sent a malformed digest");
-  } else if (!is_exact(r)) {
-    snprintf(reason, sizeof reason, "%s processed multicasts while it read its state",
-      neap_peer_text(r->provider, name));
-    if (++r->inexact_states < INEXACT_STATES_MAX)
-      state_fetch_fail_over(r, NEAP_RESET, reason);
-    else
-      fail(r, NEAP_REFUSED, reason);
+  } else if (!is_exact(r) && !r->had_inexact_state) {
+    r->had_inexact_state = true;
+    state_fetch_fail_over(
+      r, NEAP_RESET, "the provider processed multicasts while it read its state");
   } else {
     r->end_received = true;
     install_if_complete(r);

@@ -56,7 +56,7 @@ struct state_peer {
   /* The last fetched state includes this peer's multicasts up to this seqno, so they are not
    * delivered. */
   uint64_t start_seqno;
-  /* A state from a JGroups member may or may not include this peer's multicasts in (start_seqno,
+  /* An inexact state may or may not include this peer's multicasts in (start_seqno,
    * end_seqno]. They are delivered with the NEAP_IN_DOUBT mark, as possible duplicates. */
   uint64_t end_seqno;
   /* The local state may lack this peer's multicasts up to here, whatever a digest says: they

@@ -202,14 +202,18 @@ local function list_targets(to)
   return names
 end
 
--- Returns an explanation if the caller is an ordered callback that must not wait for this call.
+-- Returns an explanation if the caller is a callback that must not wait for this call.
 local function deadlock_reason(self, args)
   local dispatcher = self.private.dispatcher
   if args.correlator == C.NEAP_CORRELATOR_INSPECTION then return nil end
-  if not args.to then return dispatcher:wait_refusal "a call to all members" end
+  local function refusal(what)
+    local state = self.private.state
+    return dispatcher:wait_refusal(what) or state and state:call_refusal(what)
+  end
+  if not args.to then return refusal "a call to all members" end
   for _, name in ipairs(args.to) do
     local peer = self.private.sender:peer(name)
-    if peer and peer.self then return dispatcher:wait_refusal "a call to itself" end
+    if peer and peer.self then return refusal "a call to itself" end
   end
   return args.timeout == 0 and dispatcher:wait_refusal("a call without a time limit", "a timeout")
 end

@@ -67,6 +67,7 @@ function State.new(channel)
     -- Events of an incoming transfer that await processing; `busy` while a coroutine handles them.
     queue = {}, busy = false,
     loading = nil, -- The name of the requester's handler that has not returned.
+    loader = nil, -- The coroutine that runs it.
     event_waiters = {}, -- Woken by every event; see wait_for_event.
     args = ffi.new "struct neap_state_args",
   }, State)
@@ -110,7 +111,6 @@ local function await_services(self, has_ended)
   local private = self.private
   if private.closed or has_ended() or private.pointer.calls.unanswered_count == 0 then return end
   self:send_event("state_waiting", 0)
-  private.sender:release_services()
   while not private.closed and not has_ended() and private.pointer.calls.awaited_count > 0 do
     wait_for_event(self)
   end
@@ -122,10 +122,11 @@ end
 
 -- Takes the results of Activity:call for a handler that provides or installs state. Reports a
 -- failure, and returns nil and its description for get_state. Else returns true and the result.
-local function check_results(self, call, ok, result, reason)
+local function check_results(self, call, ok, result, reason, detail)
   local text = ok and not result and reason ~= nil
     and ("the %s has failed: %s"):format(call.name, errors.describe(reason))
   if ok and not text then return true, result end
+  if text and detail ~= nil then text = text .. ": " .. errors.describe(detail) end
   self.private.dispatcher:report(text or result, call.f)
   return nil, text or nil
 end
@@ -212,7 +213,6 @@ local function begin_reading(self, session)
     code = digest(self, "state_read_begin", session.request_id)
     if code ~= C.NEAP_WOULD_BLOCK then break end
     timer = timer or watch(self, session.request_id, session.requester, is_awaited, session.at_view)
-    private.sender:release_services()
     wait_for_event(self)
   end
   if timer then timer.wake() end
@@ -229,12 +229,13 @@ local function serve(self, session, handler)
   if not begin_reading(self, session) then return end
   local timer = watch(self, session.request_id, session.requester,
     function(call) return call == session.call end, true)
-  local ok, result, reason = self.private.activity:call(session.call, new_writer(self, session))
+  local ok, result, reason, detail =
+    self.private.activity:call(session.call, new_writer(self, session))
   timer.wake()
   if self.private.closed or session.stopped then return end
   -- out:write can learn that the transfer has ended before state_stop arrives here.
   if ok and reason ~= nil and self.private.pointer.provide.is_active == false then return end
-  ok, result = check_results(self, session.call, ok, result, reason)
+  ok, result = check_results(self, session.call, ok, result, reason, detail)
   if not ok then
     self:send_event("state_stop", session.request_id,
       result or "the state_request handler raised an error")
@@ -299,16 +300,26 @@ end
 local function try(self, name, f, ...)
   if not f then return true end
   local call = new_call(name, f)
-  self.loading = name
-  local ok, result, reason = self.private.activity:call(call, ...)
-  self.loading = nil
+  self.loading, self.loader = name, coroutine.running()
+  local ok, result, reason, detail = self.private.activity:call(call, ...)
+  self.loading, self.loader = nil, nil
   if name == "progress" or name == "abort" then reason = nil end -- They install no state.
-  return check_results(self, call, ok, result, reason)
+  return check_results(self, call, ok, result, reason, detail)
 end
 
 local function call(self, name, ...)
   local handler = self.private.handlers.state
   return try(self, name, type(handler) == "table" and handler[name], ...)
+end
+
+--- Returns an explanation if the caller is a handler that loads the state, for which calls wait.
+---@param what string describes a call that includes this member
+---@return string? reason
+function State:call_refusal(what)
+  if not self.loader or self.loader ~= coroutine.running() then return nil end
+  if not self.fetch or self.fetch.is_snapshot then return nil end
+  return ('%s in the "%s" handler would wait for the state to be installed; use neap.spawn')
+    :format(what, self.loading)
 end
 
 local steps = {}
@@ -564,7 +575,6 @@ function State:get(options)
     progress = options.progress, waiter = self.world:waiter() }
   local is_alone = self.private.pointer.stack.view.count == 1
   self.fetch = fetch
-  self.private.sender:release_services()
   local ok, result, text = self.world:wait(fetch.waiter, limit > 0 and limit or nil)
   if ok then return ok, result end
   if is_alone then

@@ -91,7 +91,7 @@ local address, name = message.address, message.name
 ---@field oob boolean Sent out of band, so it may overtake earlier messages.
 ---@field rsvp boolean The sender waits for an acknowledgement.
 ---@field reliable boolean Retransmitted if lost.
----@field replayed boolean Its effect may already be in a state from a JGroups member. For
+---@field replayed boolean Its effect may already be in a state from JGroups or Neap 0.3. For
 ---  layers: get_state is repeating the multicast, so the layer has seen it before.
 ---@field loopback boolean For layers: a multicast that is also delivered to its sender.
 ---@field background boolean For layers: periodic traffic that sim:settle does not wait for.

@@ -79,6 +79,19 @@ for _, stack in ipairs(STACKS) do
       expect_totals(g:run "1min", count)
     end))
 
+    it("is only delayed by a slow state_request, up to drain_timeout", function()
+      local g = new(stack)
+      read_slowly(g, "170s")
+      local result = fetch(g)
+      g:run "171s"
+      assert(result.value, result.detail)
+      read_slowly(g, "190s")
+      result = fetch(g)
+      g:run "195s"
+      assert.equal('the "state_request" handler at ann has not finished', result.detail)
+      expect_totals(g, 0)
+    end)
+
     for _, kind in ipairs { "message handler", "service" } do
       local function send(g)
         if kind == "service" then return g.bob:call(nil, "add", "slow", { timeout = 0 }) end
@@ -212,6 +225,16 @@ describe("a provider that waits for its handlers", function()
     expect_totals(g, 3)
   end)
 
+  it("blames them, and not silence, in mode barrier", function()
+    local g = new("state", { state_transfer = { mode = "barrier" } })
+    function g.work(name) if name == "ann" then neap.sleep "2min" end end
+    g.bob:send "slow"
+    local result = fetch(g:run "100ms")
+    g:run "121s"
+    assert.equal("the state provider's callbacks did not return in time", result.detail)
+    expect_totals(g, 1)
+  end)
+
   it("gives up after drain_timeout, and names the handler", function()
     local g = new "state"
     function g.work(name) if name == "ann" then neap.sleep "10min" end end
@@ -315,6 +338,35 @@ describe("a requester", function()
     g:close()
   end)
 
+  it("refuses a call to itself from its state handler at once", function()
+    local g, own, other = new "state", nil, nil
+    g.cho:on("state", function()
+      own, other = { g.cho:call("cho", "total") }, g.cho:call("bob", "total")
+    end)
+    local result = fetch(g)
+    g:run "100ms"
+    assert.same({ true, "refused", 0 }, { result.value, own[2], other })
+    assert.matches('a call to itself in the "state" handler would wait', own[3])
+    g:close()
+  end)
+
+  it("serves calls after a fetch from a layer that knows nothing of them", function()
+    local empty = neap.layer "empty_state" { doc = "Fails every fetch.", provides = "state",
+      event = function(self, event)
+        if event.kind ~= "get_state" then return end
+        self:event_up("state_failed", { request_id = event.request_id, reason = "no state",
+          code = require("neap.base.cdef").NEAP_REFUSED })
+        return "stop"
+      end }
+    local g = new "lan"
+    for _, name in ipairs(g.names) do assert(g[name].stack:insert(empty {}, { above = "rsvp" })) end
+    local result = fetch(g)
+    local total = start(g:run "100ms", function() return g.bob:call("cho", "total") end)
+    g:run "100ms"
+    assert.same({ "no state", 0 }, { result.detail, total.value })
+    g:close()
+  end)
+
   it("limits the calls that wait for its state", function()
     local g, refused = new "state", 0
     read_slowly(g, "1s")
@@ -331,38 +383,42 @@ describe("a requester", function()
     g:close()
   end)
 
-  it("installs no state that includes multicasts beyond its digest", function()
-    -- ann's first DIGEST replaces the next `outdated` ones, so that END lists later multicasts.
-    local first, outdated, is_start = nil, 0, false
-    local outdater = neap.layer "outdater" { doc = "Repeats an old start digest.",
-      each_down = function(self, m)
-        if m.to == "cho" and (m.body or ""):find "^%z\3" then
-          first, is_start = first or m.body, not is_start
-          if is_start and outdated > 0 then
-            outdated = outdated - 1
-            self:set_body(m, first)
+  for count, name in ipairs { "asks again after an inexact state",
+    "installs a second inexact state, and marks the doubtful multicasts" } do
+    it(name, function()
+      -- ann's first DIGEST replaces the next `outdated` ones, so that END lists later multicasts.
+      local first, outdated, is_start, replayed = nil, 0, false, {}
+      local outdater = neap.layer "outdater" { doc = "Repeats an old start digest.",
+        each_down = function(self, m)
+          if m.to == "cho" and (m.body or ""):find "^%z\3" then
+            first, is_start = first or m.body, not is_start
+            if is_start and outdated > 0 then
+              outdated = outdated - 1
+              self:set_body(m, first)
+            end
           end
-        end
-        self:pass_down(m)
-      end }
-    local g = new("state", { nakack = { retransmission = "nak" }, stable = { interval = "1h" } })
-    assert(g.ann.stack:insert(outdater {}, { above = "gms" }))
-    fetch(g)
-    g:run "100ms".bob:send "x"
-    outdated = 2
-    local result = fetch(g:run "100ms")
-    g:run "1s"
-    assert.same({ true, 2 }, { result.value, g.cho.state_transfer.restarts })
-    outdated = math.huge
-    result = fetch(g)
-    g:run "1s"
-    assert.equal("ann processed multicasts while it read its state", result.detail)
-    expect_totals(g, 1)
-  end)
+          self:pass_down(m)
+        end }
+      local g = new("state", { nakack = { retransmission = "nak" }, stable = { interval = "1h" } })
+      assert(g.ann.stack:insert(outdater {}, { above = "gms" }))
+      fetch(g)
+      g:run "100ms".sim:drop { from = "ann", to = "bob" } -- bob must not purge "x".
+      g.bob:send "x"
+      outdated = count
+      g:run "100ms".cho:on("message", function(msg) replayed[msg.body] = msg.replayed end)
+      local result = fetch(g)
+      g:run "300ms".bob:send "y"
+      g:run "100ms"
+      assert.same({ true, 1 }, { result.value, g.cho.state_transfer.restarts })
+      assert.same({ x = count == 2 or nil, y = false }, replayed)
+      assert.equal(2, g.totals.cho)
+      g:close()
+    end)
+  end
 end)
 
 describe("a state callback that returns nil, reason", function()
-  local function fail() return nil, "disk full" end
+  local function fail() return nil, "system", "disk full" end
 
   for name, handlers in pairs { state_request = { state_request = fail }, state = { state = fail },
     begin = { state = { begin = fail } }, chunk = { state = { chunk = fail } },
@@ -374,7 +430,7 @@ describe("a state callback that returns nil, reason", function()
       channel:on("error", function(text) reported = text end)
       local result = fetch(g)
       g:run "1s"
-      local text = ('the "%s" handler has failed: disk full'):format(name)
+      local text = ('the "%s" handler has failed: system: disk full'):format(name)
       assert.same({ "refused", text }, { result.code, result.detail })
       assert.matches(text, reported)
       g:close()

@@ -72,7 +72,7 @@ for _, mode in ipairs { "applied", "barrier" } do
       local g = new()
       serve_slowly(g.ann, "1h")
       local result = state_group.get(g, "cho")
-      g.sim:run "55s"
+      g.sim:run "175s"
       assert.is_nil(result.ok)
       state_group.assert_transferred(g, result)
       assert.equal("bob", result.code.from)
@@ -82,8 +82,9 @@ for _, mode in ipairs { "applied", "barrier" } do
       local g = new()
       serve_slowly(g.ann, "1h")
       local result = state_group.get(g, "cho", { from = "ann" })
-      g.sim:run "61s"
-      assert.same({ code = "timeout", detail = "the state transfer from ann has stalled" }, result)
+      g.sim:run "182s"
+      assert.same({ code = "timeout",
+        detail = 'the "state_request" handler at ann has not finished' }, result)
       assert.is_false(g.cho.state_transfer.fetching or g.cho.barrier.closed)
     end)
 
@@ -276,6 +277,7 @@ describe("a state transfer behind other data", function()
 
     it("does not take unicasts for the progress of a stuck provider, in mode " .. mode, function()
       local g = new(stack, mode)
+      g.ann.state_transfer.drain_timeout = "3s"
       serve_slowly(g.ann, "1h")
       g.sim:spawn(function()
         while g.ann:send("chat", { to = "cho" }) do neap.sleep "100ms" end
@@ -385,7 +387,7 @@ describe("a state transfer that stalls for longer than nakack.hold_timeout", fun
     it("keeps the senders from purging what it has buffered, in " .. mode .. " mode", function()
       local g = state_group.new { with = { nakack = { retransmission = mode },
         unicast = { conn_expiry_timeout = "1h" },
-        state_transfer = { stall_timeout = "1h", max_buffered_bytes = "1kB" } } }
+        state_transfer = { drain_timeout = "1h", max_buffered_bytes = "1kB" } } }
       g.ann:on("state_request", function(out)
         neap.sleep "10min"
         out:write(state_group.STATE)

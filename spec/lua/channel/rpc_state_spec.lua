@@ -91,7 +91,7 @@ end
 
 describe("the plain sends of a service that a transfer awaits", function()
   for _, name in ipairs { "ann", "cho" } do
-    it("do not wait for a second flush at " .. name, function()
+    it("wait only 1 s for a second flush at " .. name, function()
       local g = replicas("total", "flush")
       g[name]:serve("send", function()
         neap.sleep "300ms"
@@ -102,7 +102,7 @@ describe("the plain sends of a service that a transfer awaits", function()
         neap.sleep "60ms"
         g.bob:flush_group()
       end)
-      assert(fetch(g:run "10ms", "1s"))
+      assert(fetch(g:run "10ms", "1500ms"))
       assert.matches("x", g:run "1s":received "bob")
       g:close()
     end)
