@@ -133,8 +133,9 @@ struct neap_state_provide {
 /* A graceful leave in progress; see leave.c. */
 struct neap_leave_state {
   uint64_t started_at;
+  uint64_t stall_limit;  /* neap_channel_stall_limit() at that time. */
   uint64_t deadline;     /* Of the wait for confirmations; UINT64_MAX if there is none. */
-  bool follows_progress; /* That wait ends after neap_channel_stall_limit() without progress. */
+  bool follows_progress; /* That wait ends after stall_limit without progress. */
   bool awaits_rsvp;      /* A confirmation of flush_sent.c is in progress. */
   bool has_reconfirmed;  /* It has been repeated for a joiner. */
   bool has_logged_wait;
@@ -264,7 +265,8 @@ struct neap_channel *neap_channel_open(struct neap_world *world, const struct ne
  * the stack has views. */
 void neap_channel_leave(struct neap_channel *channel, uint64_t timeout);
 
-/* Returns a time in ns within which an outage either ends or leads to an exclusion. */
+/* Returns a time in ns within which an outage either ends or leads to an exclusion. This function
+ * calls the layers directly. */
 uint64_t neap_channel_stall_limit(struct neap_channel *channel);
 
 /* Records in channel->losses that `peer` may lack messages. With consensus, `peer` is NULL. */

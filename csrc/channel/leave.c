@@ -196,7 +196,7 @@ void neap_leave_disconnect(struct neap_channel *channel)
 {
   channel->leave.is_delivering = false;
   channel->state = NEAP_CHANNEL_LEAVING;
-  uint64_t limit = neap_channel_stall_limit(channel) + leave_timeout(channel);
+  uint64_t limit = channel->leave.stall_limit + leave_timeout(channel);
   start_timer(channel, on_disconnect_timer, channel->world->now + limit);
   neap_stack_event_down(channel->stack, &NEAP_EVENT(disconnect));
 }
@@ -281,7 +281,7 @@ static void check_members(struct neap_channel *channel)
     return;
   }
   uint64_t deadline = leave->deadline;
-  if (leave->follows_progress) deadline = progress + neap_channel_stall_limit(channel);
+  if (leave->follows_progress) deadline = progress + leave->stall_limit;
   if (leave->awaits_rsvp) deadline = UINT64_MAX; /* It applies the limit itself. */
   if (now >= deadline) {
     give_up(channel, NULL);
@@ -309,7 +309,7 @@ static void confirm_with_rsvp(struct neap_channel *channel)
   struct neap_leave_state *leave = &channel->leave;
   uint64_t now = channel->world->now, timeout = NEAP_TIMEOUT_NONE;
   if (leave->follows_progress)
-    timeout = neap_channel_stall_limit(channel);
+    timeout = leave->stall_limit;
   else if (leave->deadline != UINT64_MAX)
     timeout = leave->deadline > now ? leave->deadline - now : 1;
   leave->awaits_rsvp = true;
@@ -386,6 +386,7 @@ void neap_channel_leave(struct neap_channel *channel, uint64_t timeout)
 {
   if (channel->state == NEAP_CHANNEL_CLOSED || channel->leave_requested) return;
   channel->leave_requested = true;
+  channel->leave.stall_limit = neap_channel_stall_limit(channel);
   if (channel->state == NEAP_CHANNEL_JOINING && channel->stack &&
       (channel->is_join_deferred || neap_stack_provides(channel->stack, "sync"))) {
     neap_leave_disconnect(channel); /* The group may have admitted this member, and wait for it. */

@@ -173,7 +173,7 @@ void neap_leave_on_reported(struct neap_channel *channel, const struct neap_rsvp
 void neap_leave_on_confirmed(struct neap_channel *channel, int code,
   const struct neap_member_list *members, const struct neap_view *view);
 
-/* Asks the stack to leave the group, without waiting for anything else. */
+/* Asks the stack to leave the group, without waiting for anything else. Calls no layer. */
 void neap_leave_disconnect(struct neap_channel *channel);
 
 /* Ends a leave in progress and warns of its losses. Call it before queuing the closed event. */
