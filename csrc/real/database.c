@@ -29,6 +29,7 @@
 #include <stdio.h>
 #include <sys/file.h>
 #include <sys/stat.h>
+#include <sys/sysmacros.h>
 #include <unistd.h>
 
 #define APPLICATION_ID "1315266928" /* "Neap" */
@@ -267,13 +268,33 @@ int neap_database_commit(struct database *db, struct neap_error *err)
   return 0;
 }
 
+/* Stores the device and the inode that file->path names. Returns 0 or the value of errno.
+ *
+ * Once a file's times have been read, Linux 6.13 and later update them at the next write, which
+ * slows the next sync. Unlike stat(), statx() can leave them out. */
+static int identify(struct named_file *file)
+{
+#ifdef STATX_INO
+  struct statx found;
+  if (statx(AT_FDCWD, file->path, 0, STATX_INO, &found)) return errno;
+  file->device = makedev(found.stx_dev_major, found.stx_dev_minor);
+  file->inode = found.stx_ino;
+#else
+  struct stat found;
+  if (stat(file->path, &found)) return errno;
+  file->device = found.st_dev;
+  file->inode = found.st_ino;
+#endif
+  return 0;
+}
+
 int neap_database_check_paths(struct database *db, struct neap_error *err)
 {
   if (db->is_read_only) return 0;
   for (const struct named_file *file = db->files; file < db->files + FILE_COUNT; file++) {
-    struct stat found;
-    int error = stat(file->path, &found) ? errno : 0;
-    if (!error && found.st_dev == file->device && found.st_ino == file->inode) continue;
+    struct named_file found = {.path = file->path};
+    int error = identify(&found);
+    if (!error && found.device == file->device && found.inode == file->inode) continue;
     db->has_failed = true; /* A checkpoint at the close could delete another file's log. */
     if (error && error != ENOENT) return neap_real_error(err, error, "%s", file->path);
     return neap_error(err, NEAP_SYSTEM, "the open file was %s: %s",
@@ -458,13 +479,10 @@ static int verify_entries(struct database *db, struct neap_error *err)
 static int note_file(
   struct named_file *file, const char *stem, const char *suffix, struct neap_error *err)
 {
-  struct stat found;
   file->path = neap_malloc(strlen(stem) + strlen(suffix) + 1);
   strcpy(stpcpy(file->path, stem), suffix);
-  if (stat(file->path, &found)) return neap_real_error(err, errno, "%s", file->path);
-  file->device = found.st_dev;
-  file->inode = found.st_ino;
-  return 0;
+  int error = identify(file);
+  return error ? neap_real_error(err, error, "%s", file->path) : 0;
 }
 
 /* Sets db->files. Only the dots and slashes at the start of `directory` are resolved, so that the
