@@ -151,7 +151,8 @@ local function write(self, session, text)
   local offset = 0
   while not session.stopped and not self.private.closed do
     local accepted = self:try_write(session.request_id, text, offset, session.total)
-    if accepted < 0 then break end
+    session.stopped = accepted < 0 -- The event state_stop may still be on its way.
+    if session.stopped then break end
     offset = offset + accepted
     session.call.idle_since = offset == #text and self.world:now() or math.huge
     if offset == #text then return true end
@@ -233,8 +234,6 @@ local function serve(self, session, handler)
     self.private.activity:call(session.call, new_writer(self, session))
   timer.wake()
   if self.private.closed or session.stopped then return end
-  -- out:write can learn that the transfer has ended before state_stop arrives here.
-  if ok and reason ~= nil and self.private.pointer.provide.is_active == false then return end
   ok, result = check_results(self, session.call, ok, result, reason, detail)
   if not ok then
     self:send_event("state_stop", session.request_id,

@@ -279,6 +279,24 @@ describe("a provider that reads its state", function()
     expect_totals(g:run "10s", 900)
   end)
 
+  it("does not report a state_request that raises because its member is leaving", function()
+    local g, failure = new "state", nil
+    g.ann:on("state_request", function(out)
+      repeat
+        neap.sleep "100us"
+        failure = select(2, out:write "")
+      until failure
+      error(failure)
+    end)
+    local result = fetch(g)
+    g:run "100ms"
+    local left = start(g, function() return g.ann:leave() end)
+    g:run "5s"
+    assert.same({ "closed", true, true }, { failure, left.value, result.is_done })
+    assert.is_nil(result.value)
+    g:close()
+  end)
+
   it("fails the transfer if state_request waits for a multicast of its own", function()
     local g = new "state"
     g.ann:on("state_request", function() g.ann:send("x", { rsvp = true, timeout = 0 }) end)
