@@ -455,7 +455,7 @@ static void renew_barrier(struct requester *r)
 static void record_progress(struct requester *r)
 {
   r->progress_at = neap_now(r->layer);
-  r->outage.reported_at = 0;
+  r->outage.reported_at = r->writer_idle_since = 0;
   r->provider_has_stalled = r->stalled_sent = false;
   neap_timer_start(
     r->layer, &r->progress_timer, state_keepalive_interval(r->shared->params.stall_timeout));
@@ -994,7 +994,10 @@ void state_fetch_on_msg(
     neap_msg_free(m);
     return;
   }
+  uint64_t idle_since = r->writer_idle_since ? r->writer_idle_since : r->progress_at;
   if (is_current) record_progress(r);
+  if (reading && r->begin_sent && hdr->type == NEAP_STATE_QUEUED && !r->shared->pause.in_flush)
+    r->writer_idle_since = idle_since;
   if (reading && hdr->type == NEAP_STATE_CHUNK) {
     if (r->app_ready)
       state_fetch_deliver_chunk(r, m, hdr->total);

@@ -79,6 +79,8 @@ struct requester {
     uint64_t first_reported_at, reported_at;
   } outage;
   uint64_t progress_at; /* When the transfer itself last advanced. */
+  /* While the provider reports that its application has yet to write: since when. Else 0. */
+  uint64_t writer_idle_since;
   /* Since then, STALLED has arrived from the provider, or has been sent to it. */
   bool provider_has_stalled, stalled_sent;
   uint64_t renewed_at;               /* When the digest arrived or RENEW was last sent. */

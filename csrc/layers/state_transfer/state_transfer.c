@@ -618,7 +618,9 @@ static int op_status(struct neap_layer *layer, const char *argument, struct neap
   neap_result_record(result, NULL);
   if (r->provider) {
     neap_result_peer(result, "provider", r->provider);
-    neap_result_duration(result, "stalled_for", neap_now(layer) - r->progress_at);
+    uint64_t idle_since = r->writer_idle_since ? r->writer_idle_since : r->progress_at;
+    neap_result_duration(result, "stalled_for", neap_now(layer) - idle_since);
+    if (r->writer_idle_since) neap_result_bool(result, "awaits_writer", true);
   }
   if (r->provider && neap_peer_is_jgroups(r->provider))
     neap_result_bool(result, "from_jgroups", true);
@@ -639,6 +641,7 @@ static const struct neap_op state_transfer_ops[] = {
     "progress. `awaits_flush` is set while its request waits for a "
     "flush, and `awaits_callbacks` while it must process earlier views before it reads its state. "
     "`awaits_application` is set while its own application holds up the state that it fetches. "
+    "`awaits_writer` is set while the provider's \"state_request\" handler writes nothing. "
     "`waiting_for` names a handler or service, at either member, for which its fetch waits. "
     "`from_jgroups` is set if the provider runs JGroups, and `provider_is_behind` if it has to be "
     "asked again because it lags behind this member.",

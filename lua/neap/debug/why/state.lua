@@ -80,6 +80,9 @@ function state.pending(snapshot, channel)
       provider)
   elseif provider then
     check_provider(answer, snapshot, channel, provider)
+    if status.awaits_writer then
+      answer:blame(provider):add('the "state_request" handler at %s has not finished', provider)
+    end
   end
   local buffered = snapshot:number(channel, "state_transfer", "buffered")
     + snapshot:number(channel, "state_transfer", "deferred")
@@ -99,7 +102,7 @@ function state.pending(snapshot, channel)
     answer.stuck = answer.cause ~= nil or flush.explain(snapshot, channel).stuck
   elseif status.stalled_for and not answer.cause and not status.provider_is_behind then
     answer.stuck = member.is_stalled(status.stalled_for.ns, snapshot:round_trip(channel))
-    if answer.stuck and may_be_queued(snapshot, channel, status) then
+    if answer.stuck and not status.awaits_writer and may_be_queued(snapshot, channel, status) then
       answer.stuck = false
       answer:add("unicasts from %s are arriving, and the state may be among or behind them",
         provider)

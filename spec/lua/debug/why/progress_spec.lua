@@ -193,9 +193,9 @@ describe("why, with the other members in other processes,", function()
         end
       end, stack, "1ms")
       run.sim:run "6s"
-      -- Only the provider can tell that its state is not merely queued behind them.
       local answer = state.pending(seen_by(run, run.members.bob), run.members.bob)
-      assert.matches('on%("ann", "why"%)', tostring(answer))
+      assert.matches('the "state_request" handler at ann has not finished', tostring(answer))
+      assert.is_true(answer.stuck)
       answer = group.explain_member(seen_by(run, run.members.ann), run.members.ann, Survey.NONE)
       assert.same({ true, "slow callback" }, { answer.stuck, answer.cause })
       run.sim:run "12s" -- The unicasts have ended.
