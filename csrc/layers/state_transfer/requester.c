@@ -362,12 +362,15 @@ static bool is_candidate(const struct requester *r, const struct neap_peer *peer
   return !peer->self && !(p && p->declined);
 }
 
-/* Returns the first member of the view that can be asked for the state, or NULL. */
+/* Returns the first member of the view that can be asked for the state, or NULL. A younger member
+ * may never have fetched the state, so it does not stand in for an older one that is only slow. */
 static struct neap_peer *first_candidate(const struct requester *r)
 {
   const struct neap_view *view = r->layer->view;
-  for (uint32_t i = 0; i < view->count; i++)
+  for (uint32_t i = 0; i < view->count; i++) {
+    if (i && view->members[i]->self && r->has_slow_senior) break;
     if (is_candidate(r, view->members[i])) return view->members[i];
+  }
   return NULL;
 }
 
@@ -431,7 +434,10 @@ static void send_request(struct requester *r)
 void state_fetch_fail_over(struct requester *r, int code, const char *reason)
 {
   struct state_peer *p = neap_peer_state(r->layer, r->provider);
+  const struct neap_view *view = r->layer->view;
   p->declined = true;
+  if (code != NEAP_REFUSED && neap_rank(view, r->provider) < neap_rank(view, neap_self(r->layer)))
+    r->has_slow_senior = true;
   if (code == NEAP_RESET || (!r->fixed_provider && first_candidate(r)))
     restart(r, reason, code);
   else if (awaits_own_service(r)) /* The delay was this member's, so report its cause. */
@@ -611,7 +617,7 @@ void state_fetch_start(struct requester *r, const struct neap_get_state_event *e
   r->request_id = event->request_id;
   r->fixed_provider = event->peer != NULL;
   r->connection_resets = 0;
-  r->had_inexact_state = false;
+  r->had_inexact_state = r->has_slow_senior = false;
   clear_refusals(r);
   if (event->peer && !neap_in_view(r->layer->view, event->peer)) {
     fail(r, NEAP_NOT_A_MEMBER, "the state provider is not in the view");

@@ -44,6 +44,15 @@ for _, stack in ipairs { "state", "total" } do
         { fetch(g, "cho") })
     end)
 
+    it("has not taken the state of a later joiner because the provider was slow", function()
+      g.ann.state_transfer.drain_timeout = "2s"
+      g.ann:on("state_request", function() neap.sleep "1h" end)
+      g.states.bob = "old"
+      assert.same({ nil, "timeout", 'the "state_request" handler at ann has not finished' },
+        { fetch(g, "bob") })
+      assert.equal("old", g.states.bob)
+    end)
+
     it("provides the state once a retry has succeeded", function()
       time_out "bob"
       assert.is_nil((fetch(g, "cho", { from = "bob" })))
