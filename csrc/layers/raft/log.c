@@ -5,7 +5,7 @@
  * memory, and older ones are read back a row at a time.
  *
  * The store takes time in proportion to what it removes, and new entries wait for that. Compacted
- * rows are therefore removed in steps, one with each sync. */
+ * rows are therefore removed in steps, a few with each sync. */
 
 #include "base/array.h"
 #include "layers/raft/raft.h"
@@ -15,6 +15,8 @@
 
 enum {
   ROW_BYTES = 65536,
+  /* Of removed rows, or of a snapshot; see raft_log_sync_budget(). */
+  STEP_BYTES = 1 << 20,
   ROW_COST = 1024,   /* Removing a row takes about as long as removing this many further bytes. */
   PEAK_SYNCS = 16,   /* A slow sync is remembered for about this many further ones. A guess. */
   IDLE_TIMEOUTS = 3, /* Election timeouts between the syncs of an idle member. A guess. */
@@ -40,24 +42,33 @@ static void remove_rows(struct raft_log *log, uint64_t from, uint64_t to)
 static void count_row(struct raft_log *log, uint64_t first, uint32_t len)
 {
   log->step_bytes += ROW_COST + len;
-  if (log->step_bytes < RAFT_MAX_UNSETTLED) return;
+  if (log->step_bytes < STEP_BYTES) return;
   log->step_bytes = 0;
   NEAP_ARRAY_RESERVE(log->steps, log->steps_capacity, log->step_count + 1);
   log->steps[log->step_count++] = first;
 }
 
-/* Removes one step of the rows that have been compacted. */
+/* Returns how many bytes of a snapshot, or of obsolete rows, the next sync may write or remove.
+ * Entries wait for that work, so it is small, but it must keep up with the growth of the log. */
+uint64_t raft_log_sync_budget(struct raft_log *log)
+{
+  uint64_t entry_bytes = raft_segment_bytes_after(&log->tail, log->durable.index);
+  return neap_min(STEP_BYTES + entry_bytes, (uint64_t)RAFT_MAX_UNSETTLED);
+}
+
+/* Removes some steps of the rows that have been compacted. */
 static void remove_obsolete_rows(struct raft_log *log)
 {
   if (!log->obsolete_before) return;
-  if (log->step_count && log->steps[0] < log->obsolete_before) {
+  uint64_t count = (raft_log_sync_budget(log) + STEP_BYTES / 2) / STEP_BYTES;
+  for (; count && log->step_count && log->steps[0] < log->obsolete_before; count--) {
     remove_rows(log, 0, log->steps[0]);
     log->step_count--;
     memmove(log->steps, log->steps + 1, log->step_count * sizeof *log->steps);
-  } else {
-    remove_rows(log, 0, log->obsolete_before);
-    log->obsolete_before = 0;
   }
+  if (!count) return;
+  remove_rows(log, 0, log->obsolete_before);
+  log->obsolete_before = 0;
 }
 
 /* Finds the last row that begins at or before `index`. */

@@ -387,6 +387,7 @@ bool raft_log_entry(struct raft *r, uint64_t index, struct raft_entry *entry);
 uint64_t raft_log_term(struct raft *r, uint64_t index);
 void raft_log_append(struct raft *r, const struct raft_entry *entry);
 void raft_log_truncate(struct raft *r, uint64_t last);
+uint64_t raft_log_sync_budget(struct raft_log *log);
 void raft_log_compact(struct raft *r, uint64_t index, uint64_t term);
 void raft_log_reset(struct raft *r, uint64_t index, uint64_t term);
 void raft_log_promise(struct raft *r);

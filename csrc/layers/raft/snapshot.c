@@ -48,7 +48,7 @@ static bool remove_first_chunks(struct raft *r, uint64_t from, uint64_t to)
   uint64_t offset = raft_key_number(chunk.key, RAFT_KEY_SNAPSHOT);
   if (offset < RAFT_NUMBER_LIMIT) { /* Otherwise the key is malformed, and the whole range goes. */
     struct neap_reader in = neap_reader_of(chunk.key.at + 1, chunk.key.len - 1);
-    high = raft_key(RAFT_KEY_SNAPSHOT, neap_read_u64(&in), offset + RAFT_MAX_UNSETTLED);
+    high = raft_key(RAFT_KEY_SNAPSHOT, neap_read_u64(&in), offset + raft_log_sync_budget(&r->log));
   }
   remove_chunks(r, low, high);
   return true;
@@ -274,8 +274,9 @@ static void grant_credit(struct raft *r)
 {
   struct raft_snapshot *s = &r->snapshot;
   uint64_t durable = neap_max(r->log.durable.snapshot_bytes, s->state_offset) - s->state_offset;
-  if (s->credit == durable + RAFT_MAX_UNSETTLED) return;
-  s->credit = durable + RAFT_MAX_UNSETTLED;
+  uint64_t credit = durable + raft_log_sync_budget(&r->log);
+  if (credit <= s->credit) return;
+  s->credit = credit;
   neap_event_up(
     &r->layer, &NEAP_EVENT(state_credit, .request_id = s->request_id, .max_bytes = s->credit));
 }
