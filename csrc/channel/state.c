@@ -117,8 +117,9 @@ int64_t neap_channel_get_state(
   fetch->timer = (struct neap_timer){.world = world, .fire = on_fetch_timeout};
   if (timeout && timeout < UINT64_MAX - world->now)
     neap_timers_start(&world->timers, &fetch->timer, world->now + timeout);
-  neap_stack_event_down(stack,
-    &NEAP_EVENT(get_state, .request_id = fetch->request_id, .peer = neap_peer_ref(provider)));
+  neap_stack_event_down(
+    stack, &NEAP_EVENT(get_state, .request_id = fetch->request_id, .peer = neap_peer_ref(provider),
+             .lacks_state = fetch->local_state == NEAP_LOCAL_MISSING));
   neap_serve_await_running(channel);
   return fetch->request_id;
 }

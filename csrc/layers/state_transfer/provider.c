@@ -464,8 +464,7 @@ void state_provide_add_request(struct provider *p, struct request request)
   remove_requests(p, peer); /* A new request supersedes the member's earlier ones. */
   if (p->step && p->current.peer == peer) abort_transfer(p);
   if (state_is_fetching(p->shared)) {
-    send_refusal(
-      p, peer, request.number, NEAP_REFUSED, "the state provider is fetching the state itself");
+    send_refusal(p, peer, request.number, NEAP_REFUSED, STATE_FETCHING_REASON);
   } else if (p->queued >= capacity) {
     send_refusal(
       p, peer, request.number, NEAP_REFUSED, "the state provider's request queue is full");

@@ -464,6 +464,8 @@ static enum neap_verdict state_transfer_event(
   enum neap_verdict verdict = NEAP_STOP;
   switch (event->kind) {
   case NEAP_EVENT_GET_STATE:
+    while (event->get_state.lacks_state && s->provider->step)
+      state_provide_refuse(s->provider, NEAP_REFUSED, STATE_FETCHING_REASON);
     state_fetch_start(s->requester, &event->get_state);
     break;
   case NEAP_EVENT_STATE_CANCEL:

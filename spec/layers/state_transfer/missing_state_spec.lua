@@ -22,6 +22,17 @@ local function fetch(g, name, options)
 end
 
 for _, stack in ipairs { "state", "total" } do
+  it("lets a joiner fetch although a request waits for its handler, on " .. stack, function()
+    local g, refusal = new(stack), nil
+    g.bob:on("message", function() neap.sleep "2s" end)
+    g.ann:send "x"
+    g:run "100ms".sim:spawn(function() refusal = { g.cho:get_state { from = "bob" } } end)
+    assert(fetch(g:run "500ms", "bob"))
+    assert.same({ nil, "refused", "the state provider is fetching the state itself" }, refusal)
+    assert.same({ ann = "full", bob = "full", cho = "empty" }, g.states)
+    g:close()
+  end)
+
   describe("a member whose fetch has failed, on " .. stack, function()
     local g
     before_each(function() g = new(stack) end)
