@@ -716,6 +716,8 @@ void state_fetch_on_barrier(struct requester *r, int code)
   if (code < 0 && (r->step == FETCH_REWIND || r->step == FETCH_READING)) {
     if (state_fetch_awaits_application(r))
       fail(r, code, "the state requester's barrier was closed for longer than max_close_time");
+    else if (code == NEAP_REFUSED)
+      restart(r, "the state requester's barrier layer was removed", NEAP_RESET);
     else
       on_provider_stalled(r);
     return;
