@@ -95,7 +95,8 @@ function Workload:fetch(joiner, timeout)
   local run = self.run
   for attempt = 1, MAX_ATTEMPTS do
     if joiner:fetch { timeout = attempt == 1 and timeout or nil } then return end
-    run.sleep(run.rng:pick { 0, 1 })
+    -- Retries are refused while the state of an attempt that timed out is still being installed.
+    run.sleep(attempt > MAX_ATTEMPTS / 2 and 2 or run.rng:pick { 0, 1 })
   end
   run:fail("no state", "get_state of %s has failed %d times", joiner.name, MAX_ATTEMPTS)
 end
