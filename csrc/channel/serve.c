@@ -300,6 +300,13 @@ static void refuse(
 
 /* ---- Requests during a fetch ---- */
 
+static void await_request(struct neap_calls *calls, struct request *request)
+{
+  if (request->is_awaited || request->reply.correlator == NEAP_CORRELATOR_INSPECTION) return;
+  request->is_awaited = true;
+  calls->awaited_count++;
+}
+
 /* True if the request `m` would run before the state that this member is fetching is complete. */
 static bool precedes_state(const struct neap_channel *channel, const struct neap_msg *m)
 {
@@ -488,6 +495,7 @@ int neap_channel_accept(struct neap_channel *channel, const struct neap_msg *m, 
   *stored = request;
   neap_link_insert_before(&calls->unanswered, &stored->link);
   calls->unanswered_count++;
+  if (may_block_fetch(channel, m)) await_request(calls, stored);
   await_before_pause(channel);
   *correlator = request.reply.correlator;
   return request.id;
@@ -509,13 +517,6 @@ void neap_serve_report_awaited(struct neap_channel *channel)
       channel->pause.sender);
   }
   neap_stack_event_down(channel->stack, &event);
-}
-
-static void await_request(struct neap_calls *calls, struct request *request)
-{
-  if (request->is_awaited || request->reply.correlator == NEAP_CORRELATOR_INSPECTION) return;
-  request->is_awaited = true;
-  calls->awaited_count++;
 }
 
 void neap_serve_await_running(struct neap_channel *channel)

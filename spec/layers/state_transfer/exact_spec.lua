@@ -308,6 +308,22 @@ describe("a provider that reads its state", function()
 end)
 
 describe("a requester", function()
+  it("loads the state only after the calls to itself that began during its wait", function()
+    local g, log = new "state", {}
+    g.cho:serve("slow", function(name)
+      neap.sleep "1s"
+      table.insert(log, name)
+    end)
+    g.cho:on("state", function() table.insert(log, "state") end)
+    start(g, function() return g.cho:call("cho", "slow", "first") end)
+    local result = fetch(g:run "100ms")
+    start(g:run "500ms", function() return g.cho:call("cho", "slow", "second") end)
+    g:run "5s"
+    assert(result.value, result.detail)
+    assert.same({ "first", "second", "state" }, log)
+    g:close()
+  end)
+
   for _, stack in ipairs { "vsync", "total" } do
     for _, outcome in ipairs { "succeeds", "fails" } do
       it(("keeps a call to all in order on %s if its fetch %s"):format(stack, outcome), function()
