@@ -332,10 +332,19 @@ static bool has_same_stream(const struct neap_batch *held, const struct neap_msg
   return false;
 }
 
-static bool must_wait(const struct neap_channel *channel, const struct neap_msg *m)
+/* True if a callback is running, or a service other than those that run without a result. */
+static bool has_ordinary_handler(struct neap_channel *channel)
+{
+  neap_list_each (struct request, request, &channel->calls.unanswered)
+    if (!request->has_no_result) return true;
+  return channel->running_callbacks > 0;
+}
+
+static bool must_wait(struct neap_channel *channel, const struct neap_msg *m)
 {
   if (!m->to && channel->stack_is_ordered) return false;
   if (!precedes_state(channel, m)) return false;
+  if (m->to && !has_ordinary_handler(channel)) return true;
   /* Even a handler's call must not overtake this member's earlier ones. */
   return !may_block_fetch(channel, m) || has_same_stream(&channel->calls.held_from_inbox, m) ||
          has_same_stream(&channel->calls.held_on_arrival, m);
@@ -452,14 +461,6 @@ static void await_before_pause(struct neap_channel *channel)
   if (!channel->calls.awaited_count) neap_serve_await_running(channel);
 }
 
-/* True if a callback is running, or a service other than those that run without a result. */
-static bool has_ordinary_handler(struct neap_channel *channel)
-{
-  neap_list_each (struct request, request, &channel->calls.unanswered)
-    if (!request->has_no_result) return true;
-  return channel->running_callbacks > 0;
-}
-
 int neap_channel_accept(struct neap_channel *channel, const struct neap_msg *m, int *correlator)
 {
   struct neap_calls *calls = &channel->calls;
@@ -471,10 +472,6 @@ int neap_channel_accept(struct neap_channel *channel, const struct neap_msg *m, 
   /* The old state answers only this member's own handlers, so that they can finish. */
   bool has_no_result =
     precedes_state(channel, m) && !(may_block_fetch(channel, m) && has_ordinary_handler(channel));
-  if (has_no_result && m->to) {
-    refuse(channel, m, NEAP_REFUSED, BEFORE_STATE_REASON);
-    return 0;
-  }
   if (!read_request(channel, m, &request)) return 0;
   /* The caller of a repeated request may have its answer already, and would not learn of a
    * rejection. The send windows limit the number of these. */

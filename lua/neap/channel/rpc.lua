@@ -187,6 +187,10 @@ function Rpc:start(args)
   return errors.failure(code, detail)
 end
 
+local function is_fetching(self)
+  return not self.private.closed and self.private.pointer.calls.hold == C.NEAP_HOLD_ALL
+end
+
 local function is_list(to) return type(to) == "table" and not to.stack end
 
 -- Returns the destinations of a call as a list of strings, or nil for all members.
@@ -213,7 +217,11 @@ local function deadlock_reason(self, args)
   if not args.to then return refusal "a call to all members" end
   for _, name in ipairs(args.to) do
     local peer = self.private.sender:peer(name)
-    if peer and peer.self then return refusal "a call to itself" end
+    if peer and peer.self then
+      local is_early = self.running[coroutine.running()] == "during fetch" and is_fetching(self)
+      return is_early and "the request precedes the state that the member is fetching"
+        or refusal "a call to itself"
+    end
   end
   return args.timeout == 0 and dispatcher:wait_refusal("a call without a time limit", "a timeout")
 end
@@ -417,7 +425,7 @@ end
 function Rpc:in_service() return self.running[coroutine.running()] ~= nil end
 
 local function answer(self, id, run, ...)
-  self.running[coroutine.running()] = true
+  self.running[coroutine.running()] = is_fetching(self) and "during fetch" or true
   local ok, code, reply = pcall(run, self, ...)
   self.running[coroutine.running()] = nil
   if not ok then code, reply = C.NEAP_RAISED, errors.text(code) end

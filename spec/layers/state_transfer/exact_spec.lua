@@ -347,13 +347,16 @@ describe("a requester", function()
   end
 
   it("does not answer its own call from the old state while a call to all is running", function()
-    local g = new "total"
-    function g.work() neap.sleep "1s" end
+    local g, nested = new "total", nil
+    function g.work(name)
+      neap.sleep "1s"
+      if name == "cho" then nested = select(2, g.cho:call("cho", "total")) end
+    end
     start(g, function() return g.bob:call(nil, "add") end)
     fetch(g)
     local own = start(g:run "100ms", function() return g.cho:call("cho", "total") end)
     g:run "3s"
-    assert.same({ "refused", "not run" }, { own.code, own.results.status })
+    assert.same({ 2, "refused" }, { own.value, nested })
     expect_totals(g, 1)
   end)
 
