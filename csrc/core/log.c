@@ -27,6 +27,7 @@ void neap_log_suspicion(const struct neap_layer *layer, struct neap_peer *peer, 
 {
   char name[NEAP_ADDR_TEXT], departure[NEAP_EVENT_TEXT];
   snprintf(departure, sizeof departure, "suspected by %s: %s", layer->name, reason);
+  if (!peer->departure) peer->suspected_at = neap_now(layer);
   neap_peer_set_departure(peer, departure);
   neap_layer_log(layer, &(struct neap_record){NEAP_LEVEL_WARNING, "suspect", reason,
                           .fields = {{"peer", neap_peer_text(peer, name)}}});

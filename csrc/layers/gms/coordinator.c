@@ -618,8 +618,10 @@ static void multicast_view(struct gms *g, const struct neap_view *previous)
   if (!previous) gms_put_lineage(g, m);
   if (all_can(view, USE_EXTENSION) && non_members_can(g->layer.stack, USE_EXTENSION)) {
     gms_announce_details(g, NULL, view->joined, view->joined_count);
-    gms_announce_leavers(g);
+    gms_announce_leavers(g, NULL);
     gms_put_names(g, m);
+  } else {
+    for (uint32_t i = 0; i < view->count; i++) gms_announce_leavers(g, view->members[i]);
   }
   g->metrics.views_sent++;
   gms_send(g, m);

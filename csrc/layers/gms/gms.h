@@ -461,9 +461,10 @@ void gms_on_leave_rsp(struct gms *g, struct neap_msg *m);
 void gms_on_leave_timer(struct neap_layer *layer, struct neap_timer *timer);
 const char *gms_departure_reason(const struct gms_peer *p);
 void gms_notify_departing(struct gms *g, const struct neap_view *next);
-void gms_announce_leavers(struct gms *g);
+void gms_announce_leavers(struct gms *g, struct neap_peer *to);
 void gms_on_leavers(struct gms *g, const struct neap_msg *m, const struct neap_gms_ext_hdr *ext);
-void gms_infer_leavers(struct gms *g, const struct neap_view *view);
+void gms_infer_leavers(
+  struct gms *g, const struct neap_view *view, const struct neap_peer *creator);
 void gms_report_unconfirmed(struct gms *g, const struct neap_view *next);
 
 /* ---- view.c ---- */

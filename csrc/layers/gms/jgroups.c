@@ -152,7 +152,11 @@ void gms_on_polled_digest(struct gms *g, const struct neap_msg *m)
 /* Multicasts at least `total` bytes that the gms of every member discards.
  *
  * Filler is a multicast GET_VIEW with trailing zeros. JGroups answers it only if its view is newer
- * than the one in the request, which therefore has the highest possible number. */
+ * than the one in the request, which therefore has the highest possible number.
+ *
+ * Every other message is OOB, because JGroups up to 5.5.0 takes a batch of regular unreliable
+ * multicasts for unicasts, which its STABLE does not count. The regular ones queue behind the data
+ * at a slow receiver, which therefore votes as soon as it has caught up. */
 void gms_send_filler(struct gms *g, uint64_t total)
 {
   uint8_t bytes[NEAP_SLAB_BYTES / 8] = {0};
@@ -160,9 +164,10 @@ void gms_send_filler(struct gms *g, uint64_t total)
   neap_write_u8(&w, 1); /* Presence flag: a view id follows. */
   neap_write_view_id(&w, &gms_self(g)->addr, INT64_MAX);
   uint32_t len = (uint32_t)neap_min(sizeof bytes, g->layer.stack->transport.packet_body);
+  unsigned flags = NEAP_NO_RELIABILITY | NEAP_NO_FC | NEAP_NO_RELAY;
   for (uint64_t sent = 0; sent < total; sent += len) {
-    struct neap_msg *m = gms_msg_new(
-      g, NULL, NEAP_NO_RELIABILITY | NEAP_NO_FC | NEAP_NO_RELAY, NEAP_GMS_GET_VIEW, NULL);
+    flags ^= NEAP_OOB;
+    struct neap_msg *m = gms_msg_new(g, NULL, flags, NEAP_GMS_GET_VIEW, NULL);
     neap_msg_init_body(m, bytes, len);
     gms_send(g, m);
   }

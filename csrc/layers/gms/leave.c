@@ -239,22 +239,28 @@ void gms_notify_departing(struct gms *g, const struct neap_view *next)
  *
  * A view does not say why it lacks a member, but a sender must know: its unconfirmed messages are
  * lost if the member was excluded, and unwanted if it has left. The coordinator therefore
- * multicasts LEAVERS before such a view. */
+ * sends LEAVERS before such a view. */
 
-/* Multicasts LEAVERS for the view that this member has just installed, and is about to send. */
-void gms_announce_leavers(struct gms *g)
+/* A JGroups coordinator verifies a suspicion for at least 1 s by default. Half of that allows for
+ * the time that the suspicion needs to reach this member. */
+#define MIN_JGROUPS_VERIFICATION NEAP_MS(500)
+
+/* Sends LEAVERS for the view that this member has just installed, and is about to send. If `to` is
+ * NULL, it is a multicast. */
+void gms_announce_leavers(struct gms *g, struct neap_peer *to)
 {
   const struct neap_view *view = gms_view(g);
   struct neap_peer *leavers[NEAP_MEMBERS_MAX];
   uint32_t count = 0;
+  if (to && (to->self || !peer_can(to, USE_EXTENSION))) return;
   for (uint32_t i = 0; i < view->left_count; i++)
     if (view->left[i]->is_leaving) leavers[count++] = view->left[i];
   if (!count) return;
   uint8_t bytes[NEAP_SLAB_BYTES / 2];
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
   neap_write_peers(&w, leavers, count);
-  struct neap_msg *m = neap_msg_new_internal(&g->layer, NULL, NEAP_NO_FC);
-  m->marks |= NEAP_NO_LOOPBACK;
+  struct neap_msg *m = neap_msg_new_internal(&g->layer, to, NEAP_NO_FC);
+  if (!to) m->marks |= NEAP_NO_LOOPBACK;
   neap_msg_init_body(m, bytes, neap_written(&w, bytes));
   *neap_gms_ext_hdr_put(m, &g->layer) =
     (struct neap_gms_ext_hdr){.type = NEAP_GMS_LEAVERS, .leavers = neap_msg_split_body(m, 0)};
@@ -272,13 +278,17 @@ void gms_on_leavers(struct gms *g, const struct neap_msg *m, const struct neap_g
   }
 }
 
-/* Call this before installing another member's view. A group with JGroups members has no LEAVERS,
- * so this member's own suspicions are all the evidence. */
-void gms_infer_leavers(struct gms *g, const struct neap_view *view)
+/* Call this before installing the view of `creator`. A JGroups coordinator sends no LEAVERS, so
+ * this member's own suspicions are all the evidence. A leaver of JGroups 5.4 is suspected too,
+ * because it just closes its connections, but the view then follows without a verification. */
+void gms_infer_leavers(struct gms *g, const struct neap_view *view, const struct neap_peer *creator)
 {
-  if (all_can(gms_view(g), USE_EXTENSION)) return;
-  for (uint32_t i = 0; i < view->left_count; i++)
-    if (!view->left[i]->departure) view->left[i]->is_leaving = true;
+  if (peer_can(creator, USE_EXTENSION)) return;
+  for (uint32_t i = 0; i < view->left_count; i++) {
+    struct neap_peer *peer = view->left[i];
+    if (!peer->departure || neap_now(&g->layer) - peer->suspected_at < MIN_JGROUPS_VERIFICATION)
+      peer->is_leaving = true;
+  }
 }
 
 static void report_if_unconfirmed(struct gms *g, struct neap_peer *peer)

@@ -320,7 +320,7 @@ static void on_newer_view(
   } else if (creator && neap_in_view(gms_view(g), creator)) {
     if (object_to_former_members(g, m->from, view)) return;
     struct neap_peer *old_creator = neap_peer_find(g->layer.stack, &gms_view(g)->creator);
-    gms_infer_leavers(g, view);
+    gms_infer_leavers(g, view, creator);
     gms_install_view(g, neap_view_ref(view), digest);
     gms_send_ack(g, m->from);
     /* Ack to the previous coordinator too if it is still a member. It may be retaining multicasts

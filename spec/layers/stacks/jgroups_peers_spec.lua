@@ -44,6 +44,19 @@ describe("with a JGroups member", function()
     assert.equal(14, #fay.received)
   end)
 
+  for how, code in pairs { leave = false, kill = "no answer" } do
+    it(("a sender learns from the coordinator that a member went by %s"):format(how), function()
+      local g = mixed_group(nil, { "ann", "bob", "cho" })
+      g.sim:cut { from = "bob", to = "cho" }
+      g.sim:cut { from = "cho", to = "bob" }
+      assert(g.bob:send("x", { to = "cho" }))
+      g[how](g, "cho"):run "2min"
+      assert.equal(3, #g.bob:view().members)
+      local left = g:leave "bob":run "5s".left.bob
+      assert.same({ not code, code }, { left.ok or false, left.code or false })
+    end)
+  end
+
   it("a long gap is repaired quickly although the member answers NAKs late #slow", function()
     local g, fay = mixed_group()
     function fay.on_nak(seqnos)
