@@ -63,6 +63,7 @@ int neap_call(
   if (!code && options) code = convert_options(options, &args);
   if (code < 0) return code;
   if (!body && len) return neap_api_fail(NEAP_E_INVALID, "neap_call: no body, but %zu bytes", len);
+  args.is_from_handler = member->is_serving;
   neap_real_update_time(member->neap->world);
   code = neap_channel_call(member->channel, &args, &call);
   if (code == NEAP_WOULD_BLOCK) {
@@ -112,7 +113,9 @@ void neap_api_report_call(struct neap_member *member, struct neap_call *call)
     .count = call->count,
     .first = call->answered ? &replies[call->first] : NULL};
   member->neap->should_return = true;
+  member->is_serving = call->is_from_handler;
   if (member->on.call_done) member->on.call_done(member, &info, member->context);
+  member->is_serving = false;
   free(list);
   free(replies);
   neap_call_free(call);
@@ -128,7 +131,9 @@ void neap_api_serve(
   if (!id) return;
   if (correlator == NEAP_CORRELATOR_BYTES && member->on.request) {
     neap->should_return = true;
+    member->is_serving = true;
     member->on.request(member, id, message, member->context);
+    member->is_serving = false;
     return;
   }
   lua_pushinteger(neap->L, member->channel->id);

@@ -86,6 +86,7 @@ struct neap_member {
   uint32_t request_count, requests_capacity;
   struct neap_api_fetch fetch;
   struct neap_api_provide provide;
+  bool is_serving;  /* In the `request` callback, or in `call_done` for a call made there. */
   bool was_blocked; /* A send has failed with NEAP_WOULD_BLOCK since the last view. */
 };
 

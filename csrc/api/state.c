@@ -63,6 +63,7 @@ static void finish_fetch(struct neap_member *member, int code, const char *detai
   abort_fetch(member, detail);
   member->fetch.id = 0;
   if (member->fetch.is_snapshot) return;
+  if (code < 0) reply(member, NEAP_EVENT_STATE_FAILED, (struct neap_state_args){.request_id = id});
   neap_api_finish_request(member, id, (struct neap_done_info){.code = code, .detail = detail});
 }
 

@@ -237,6 +237,7 @@ int neap_channel_call(
     .timeout = is_default ? NEAP_S(NEAP_CALL_TIMEOUT_SECONDS) : args->timeout,
     .progress_at = neap_stack_now(channel->stack),
     .mode = args->mode,
+    .is_from_handler = args->is_from_handler,
     /* A multicast would wait for a flush or a state transfer. */
     .is_multicast = !args->to && args->correlator != NEAP_CORRELATOR_INSPECTION,
     .code = NEAP_CALL_PENDING,
@@ -327,6 +328,12 @@ static struct neap_call *find_call(struct neap_calls *calls, uint64_t id)
 bool neap_calls_has_ended(struct neap_channel *channel, uint64_t id)
 {
   return id && id <= channel->calls.last_call_id && !find_call(&channel->calls, id);
+}
+
+bool neap_calls_is_from_handler(struct neap_channel *channel, uint64_t id)
+{
+  const struct neap_call *call = find_call(&channel->calls, id);
+  return call && call->is_from_handler;
 }
 
 void neap_calls_on_sent(struct neap_channel *channel, const struct neap_send *send)

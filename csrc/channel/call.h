@@ -87,7 +87,8 @@ struct neap_call {
   uint64_t id, timeout, progress_at;
   uint8_t mode;      /* enum neap_call_mode */
   bool is_multicast; /* One multicast carries the request. Otherwise each member gets a unicast. */
-  bool is_for_c_api; /* For use by libneap, whose Lua state can make calls too. */
+  bool is_from_handler; /* See neap_call_args. */
+  bool is_for_c_api;    /* For use by libneap, whose Lua state can make calls too. */
   uint32_t needed, answered, unsettled;
   uint32_t first; /* Index of the first answer to arrive, if `answered` is not 0. */
   /* NEAP_CALL_PENDING, 0 if enough members have answered, or the code of a member that has not. */
@@ -130,11 +131,12 @@ struct neap_calls {
 struct neap_call_args {
   const char *const *to; /* `to_count` names or addresses, or NULL for all members. */
   uint32_t to_count;
-  bool no_loopback;    /* Omit this member if `to` is NULL. */
-  uint8_t mode;        /* enum neap_call_mode */
-  uint16_t correlator; /* enum neap_correlator */
-  uint32_t len;        /* Size of the request. */
-  uint64_t timeout;    /* In ns, or NEAP_TIMEOUT_NONE or NEAP_TIMEOUT_DEFAULT. */
+  bool no_loopback;     /* Omit this member if `to` is NULL. */
+  bool is_from_handler; /* A service or a message callback is waiting for the call. */
+  uint8_t mode;         /* enum neap_call_mode */
+  uint16_t correlator;  /* enum neap_correlator */
+  uint32_t len;         /* Size of the request. */
+  uint64_t timeout;     /* In ns, or NEAP_TIMEOUT_NONE or NEAP_TIMEOUT_DEFAULT. */
 };
 
 /* Starts a call, and stores it in *call. While its code is NEAP_CALL_PENDING, the caller sends the

@@ -116,6 +116,7 @@ struct neap_state_fetch {
   enum neap_fetch_phase phase;
   bool has_begun;             /* A state_begin event has not been followed by state_aborted. */
   bool is_loading;            /* The application has answered that event. */
+  bool is_unreported;         /* The application has not learned how the fetch has ended. */
   struct neap_digest *digest; /* Owned, or NULL; that of the last state_begin event. */
   char waiting_for[NEAP_EVENT_TEXT]; /* The reason of the last state_waiting event. */
   struct neap_timer timer;
@@ -456,12 +457,14 @@ NEAP_EXPORT int neap_channel_order_view(
  *     state_chunk     state_consumed
  *     state_end       state_installed, which ends the fetch
  *     state_aborted   discard the chunks; state_begin or state_failed follows
- *     state_failed    no reply; the fetch has ended
+ *     state_failed    state_failed, once the application knows; the fetch has ended
  *
- * It can end the fetch early with state_cancel. The provider answers state_request with
- * state_read_begin, neap_channel_write_state, state_read_end and a state_write without data. Chunks
- * may also follow state_read_end. A state_stop event in either direction cancels the transfer.
- * A rejoin or closed event ends the transfers in both directions.
+ * It can end the fetch early with state_cancel, which it also follows with state_failed.
+ *
+ * The provider answers state_request with state_read_begin, neap_channel_write_state,
+ * state_read_end and a state_write without data. Chunks may also follow state_read_end. A
+ * state_stop event in either direction cancels the transfer. A rejoin or closed event ends the
+ * transfers in both directions.
  *
  * Before the requester answers state_begin, it sends state_waiting to wait for the services that
  * are running. If calls.awaited_count is then not 0, a state_waiting event follows once it is.

@@ -44,6 +44,9 @@ uint64_t neap_requests_param(
 /* Returns true if the call `id` has been started and is no longer pending. */
 bool neap_calls_has_ended(struct neap_channel *channel, uint64_t id);
 
+/* Returns true if the call `id` is pending, and a service or a message callback waits for it. */
+bool neap_calls_is_from_handler(struct neap_channel *channel, uint64_t id);
+
 /* Sends an ECHO for the call `id`, unless it could overtake the reply. */
 void neap_serve_on_ping(struct neap_channel *channel, const struct neap_peer *caller, uint64_t id);
 

@@ -13,7 +13,10 @@
  *
  * If the fetch fails, the unicast requests are refused. The multicast ones must still run, like
  * other multicasts, or a member that keeps its old state would lack their updates. Their callers
- * get an error instead of the results.
+ * get an error instead of the results. This lasts until the application knows of the failure.
+ *
+ * The fetch waits for the running handlers, so their calls to this member cannot wait for it. They
+ * are the only ones that the old state answers.
  *
  * With ordered delivery, a multicast request never waits here: later multicasts and views would
  * overtake it, and the fetch may yet fail. Those that follow the state wait in the layer. One that
@@ -54,7 +57,6 @@ struct request {
   struct neap_addr caller;
   bool is_from_jgroups;
   bool is_from_member; /* The caller was in the view when the request was accepted. */
-  bool has_no_result;  /* It precedes the state, and its caller has been told so. */
   bool is_awaited;     /* A state transfer waits for the reply. */
   bool is_orphan;      /* The stack that delivered the request has closed. */
   uint64_t seqno;      /* Of a reliable multicast, or else 0. */
@@ -316,12 +318,19 @@ static bool precedes_state(const struct neap_channel *channel, const struct neap
   return neap_calls_header(m).correlator != NEAP_CORRELATOR_INSPECTION;
 }
 
-/* Before it loads the state, the fetch waits for running handlers. Returns true if one of them may
- * be the caller of `m`, which therefore cannot wait. */
-static bool may_block_fetch(const struct neap_channel *channel, const struct neap_msg *m)
+/* True if a handler for which the fetch waits is the caller of `m`. */
+static bool blocks_fetch(struct neap_channel *channel, const struct neap_msg *m)
 {
   return m->from->self && channel->calls.hold == NEAP_HOLD_ALL && !channel->fetch.is_loading &&
-         (channel->calls.awaited_count || channel->running_callbacks);
+         neap_calls_is_from_handler(channel, neap_calls_header(m).id);
+}
+
+/* True if the request `m` would run after a failed fetch that the application takes for running. */
+static bool precedes_failure(const struct neap_channel *channel, const struct neap_msg *m)
+{
+  if (!channel->fetch.is_unreported || channel->calls.hold == NEAP_HOLD_ALL) return false;
+  return m->stack == channel->stack &&
+         neap_calls_header(m).correlator != NEAP_CORRELATOR_INSPECTION;
 }
 
 /* True if `held` has a request of the same caller as `m`, and both are multicasts or unicasts. */
@@ -332,21 +341,12 @@ static bool has_same_stream(const struct neap_batch *held, const struct neap_msg
   return false;
 }
 
-/* True if a callback is running, or a service other than those that run without a result. */
-static bool has_ordinary_handler(struct neap_channel *channel)
-{
-  neap_list_each (struct request, request, &channel->calls.unanswered)
-    if (!request->has_no_result) return true;
-  return channel->running_callbacks > 0;
-}
-
 static bool must_wait(struct neap_channel *channel, const struct neap_msg *m)
 {
   if (!m->to && channel->stack_is_ordered) return false;
   if (!precedes_state(channel, m)) return false;
-  if (m->to && !has_ordinary_handler(channel)) return true;
   /* Even a handler's call must not overtake this member's earlier ones. */
-  return !may_block_fetch(channel, m) || has_same_stream(&channel->calls.held_from_inbox, m) ||
+  return !blocks_fetch(channel, m) || has_same_stream(&channel->calls.held_from_inbox, m) ||
          has_same_stream(&channel->calls.held_on_arrival, m);
 }
 
@@ -358,6 +358,10 @@ static void hold(struct neap_channel *channel, const struct neap_msg *m, bool is
   if (calls->held_from_inbox.count + calls->held_on_arrival.count >= MAX_HELD ||
       (uint64_t)calls->held_from_inbox.bytes + calls->held_on_arrival.bytes >= MAX_HELD_BYTES) {
     refuse(channel, m, NEAP_WOULD_BLOCK, "too many requests are waiting for the state");
+    return;
+  }
+  if (m->to && blocks_fetch(channel, m)) {
+    refuse(channel, m, NEAP_REFUSED, "an earlier call of the member waits for its state");
     return;
   }
   struct neap_batch copy = {0};
@@ -469,9 +473,10 @@ int neap_channel_accept(struct neap_channel *channel, const struct neap_msg *m, 
     hold(channel, m, true);
     return 0;
   }
-  /* The old state answers only this member's own handlers, so that they can finish. */
-  bool has_no_result =
-    precedes_state(channel, m) && !(may_block_fetch(channel, m) && has_ordinary_handler(channel));
+  if (m->to && precedes_failure(channel, m)) {
+    refuse(channel, m, NEAP_REFUSED, FETCH_FAILED_REASON);
+    return 0;
+  }
   if (!read_request(channel, m, &request)) return 0;
   /* The caller of a repeated request may have its answer already, and would not learn of a
    * rejection. The send windows limit the number of these. */
@@ -481,18 +486,20 @@ int neap_channel_accept(struct neap_channel *channel, const struct neap_msg *m, 
     refuse(channel, m, NEAP_WOULD_BLOCK, "too many requests are in progress");
     return 0;
   }
-  if (has_no_result) {
+  if (precedes_failure(channel, m)) {
+    send_error(channel, request, NEAP_RESET, neap_text_slice(FETCH_FAILED_REASON));
+    request.reply.call_id = 0;
+  } else if (precedes_state(channel, m) && !blocks_fetch(channel, m)) {
     int code = channel->stack_is_ordered ? NEAP_SKIPPED : NEAP_RESET;
     send_error(channel, request, code, neap_text_slice(BEFORE_STATE_REASON));
     request.reply.call_id = 0;
-    request.has_no_result = true;
   }
   request.id = (int)((neap_channel_new_request_id(channel) - 1) % INT_MAX) + 1;
   struct request *stored = neap_malloc(sizeof *stored);
   *stored = request;
   neap_link_insert_before(&calls->unanswered, &stored->link);
   calls->unanswered_count++;
-  if (may_block_fetch(channel, m)) await_request(calls, stored);
+  if (blocks_fetch(channel, m)) await_request(calls, stored);
   await_before_pause(channel);
   *correlator = request.reply.correlator;
   return request.id;

@@ -112,6 +112,7 @@ int64_t neap_channel_get_state(
   fetch->request_id = neap_channel_new_request_id(channel);
   fetch->phase = NEAP_FETCH_RUNNING;
   fetch->has_begun = fetch->is_loading = false;
+  fetch->is_unreported = true;
   channel->calls.hold = NEAP_HOLD_ALL;
   fetch->waiting_for[0] = 0;
   fetch->timer = (struct neap_timer){.world = world, .fire = on_fetch_timeout};
@@ -261,6 +262,7 @@ bool neap_state_on_event(struct neap_channel *channel, const struct neap_event *
 void neap_state_clear(struct neap_channel *channel)
 {
   set_fetch_phase(channel, NEAP_FETCH_IDLE);
+  channel->fetch.is_unreported = false;
   channel->provide.is_active = false;
   neap_timer_stop(&channel->pause.timer);
   neap_pause_init(channel);
@@ -275,6 +277,7 @@ static int reply_as_requester(struct neap_channel *channel, struct neap_event *e
   if (event->kind == NEAP_EVENT_STATE_CANCEL) neap_serve_on_fetch_failed(channel);
   if (event->kind == NEAP_EVENT_STATE_INSTALLED) {
     channel->fetch.local_state = NEAP_LOCAL_PRESENT;
+    channel->fetch.is_unreported = false;
     neap_serve_on_installed(channel, channel->fetch.digest);
   }
   bool has_ended = event->kind != NEAP_EVENT_STATE_CONSUMED;
@@ -322,6 +325,9 @@ int neap_channel_send_state(
   switch (kind) {
   case NEAP_EVENT_STATE_WAITING:
     neap_serve_await_running(channel);
+    return 0;
+  case NEAP_EVENT_STATE_FAILED:
+    if (id == channel->fetch.request_id) channel->fetch.is_unreported = false;
     return 0;
   case NEAP_EVENT_STATE_CANCEL:
     return reply_as_requester(channel, &NEAP_EVENT(state_cancel, .request_id = id));

@@ -175,6 +175,7 @@ function Rpc:start(args)
   c_args.to, c_args.to_count = names, to and #to or 0
   c_args.no_loopback, c_args.mode = args.no_loopback or false, args.mode
   c_args.correlator, c_args.len = args.correlator, args.len
+  c_args.is_from_handler = args.is_from_handler or false
   c_args.timeout = args.timeout or DEFAULT_TIMEOUT
   self.world:now() -- Updates the clock from which the timeout counts.
   local code = C.neap_channel_call(private.pointer, c_args, call)
@@ -185,10 +186,6 @@ function Rpc:start(args)
     or code == C.NEAP_REFUSED and ("%d members are more than a view has"):format(#to)
     or code == C.NEAP_TOO_BIG and private.sender:describe_too_big(args.len) or nil
   return errors.failure(code, detail)
-end
-
-local function is_fetching(self)
-  return not self.private.closed and self.private.pointer.calls.hold == C.NEAP_HOLD_ALL
 end
 
 local function is_list(to) return type(to) == "table" and not to.stack end
@@ -217,11 +214,7 @@ local function deadlock_reason(self, args)
   if not args.to then return refusal "a call to all members" end
   for _, name in ipairs(args.to) do
     local peer = self.private.sender:peer(name)
-    if peer and peer.self then
-      local is_early = self.running[coroutine.running()] == "during fetch" and is_fetching(self)
-      return is_early and "the request precedes the state that the member is fetching"
-        or refusal "a call to itself"
-    end
+    if peer and peer.self then return refusal "a call to itself" end
   end
   return args.timeout == 0 and dispatcher:wait_refusal("a call without a time limit", "a timeout")
 end
@@ -299,6 +292,7 @@ function Rpc:call(to, name, request, options)
   local body, correlator = encode_request(name, request)
   local args = { to = list_targets(to), mode = mode, correlator = correlator,
     no_loopback = options.loopback == false, len = body and #body or 0,
+    is_from_handler = self:in_service() or self.private.dispatcher:current() ~= nil or nil,
     timeout = options.timeout and tonumber(quantity.ns(options.timeout)) }
   self.world:check_can_wait "call"
   local results, code, detail = perform(self, args, body)
@@ -425,7 +419,7 @@ end
 function Rpc:in_service() return self.running[coroutine.running()] ~= nil end
 
 local function answer(self, id, run, ...)
-  self.running[coroutine.running()] = is_fetching(self) and "during fetch" or true
+  self.running[coroutine.running()] = true
   local ok, code, reply = pcall(run, self, ...)
   self.running[coroutine.running()] = nil
   if not ok then code, reply = C.NEAP_RAISED, errors.text(code) end

@@ -580,6 +580,7 @@ function State:get(options)
     self.world:wait(self.world:waiter(), math.min(ALONE_DELAY, limit > 0 and limit or math.huge))
   end
   if result == "timeout" and not text then text = time_out(self, fetch) end
+  self:send_event("state_failed", id)
   return errors.failure(result, text)
 end
 

@@ -308,21 +308,45 @@ describe("a provider that reads its state", function()
 end)
 
 describe("a requester", function()
-  it("loads the state only after the calls to itself that began during its wait", function()
+  it("answers from the old state only the calls of its own running services", function()
     local g, log = new "state", {}
-    g.cho:serve("slow", function(name)
+    g.totals.ann = 40
+    g.cho:serve("slow", function()
       neap.sleep "1s"
-      table.insert(log, name)
+      table.insert(log, (g.cho:call("cho", "total")))
+      neap.sleep "1s"
     end)
-    g.cho:on("state", function() table.insert(log, "state") end)
-    start(g, function() return g.cho:call("cho", "slow", "first") end)
+    start(g, function() return g.bob:call("cho", "slow") end)
     local result = fetch(g:run "100ms")
-    start(g:run "500ms", function() return g.cho:call("cho", "slow", "second") end)
+    start(g:run "1s", function() table.insert(log, (g.cho:call("cho", "total"))) end)
     g:run "5s"
     assert(result.value, result.detail)
-    assert.same({ "first", "second", "state" }, log)
+    assert.same({ 0, 40 }, log)
     g:close()
   end)
+
+  for _, to in ipairs { "cho", false } do
+    it(("gives a call to %s no result before get_state has returned its failure"):format(
+      to or "all"), function()
+      local g = new "state"
+      function g.work(name) neap.sleep(name == "cho" and "3s" or 0) end
+      g.ann:on("state_request", function(out)
+        out:write "1"
+        neap.sleep "100ms"
+        return nil, "broken"
+      end)
+      g.ann:on("error", function() end)
+      assert(g.ann:send "x") -- Its handler delays the return of get_state.
+      local result = fetch(g:run "100ms")
+      local call = start(g:run "1s", function() return g.bob:call(to or nil, "total") end)
+      g:run "1s"
+      assert.same({ nil, to and "refused" or "reset" }, { result.is_done, call.code })
+      g:run "2s"
+      assert.equal("refused", result.code)
+      assert.equal(2, g:call(function() return g.bob:call("cho", "total") end))
+      g:close()
+    end)
+  end
 
   for _, stack in ipairs { "vsync", "total" } do
     for _, outcome in ipairs { "succeeds", "fails" } do
