@@ -694,7 +694,9 @@ NEAP_API int neap_flush_group(struct neap_member *member, int timeout_ms);
  * The requests of calls wait until the state is installed, so a joiner should call this in its
  * first `view` callback. If the transfer fails, they are refused, except that those to all members
  * are delivered and their replies are discarded. With ordered delivery, a request to all members
- * that precedes the state is delivered in its place, and its reply is discarded too.
+ * that precedes the state is delivered in its place, and its reply is discarded too. The fetch
+ * waits for unanswered requests, so the old state answers a call to this member that `request`
+ * makes, or that `call_done` makes after such a call.
  *
  * A joiner whose fetches have all failed refuses to provide a state, and its fetches fail even if
  * it is alone. To continue with its local state, it passes its own name as `from`.

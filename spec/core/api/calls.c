@@ -3,9 +3,17 @@
 #include "harness.h"
 
 static struct spy ann, bob;
-static int held_request, ended_id, ended_code;
+static int held_request, ended_id, ended_code, fetch_id, nested_id;
 static enum neap_run_status last_status;
 static char results[512], ended_detail[256], first[64];
+
+static void fetch_and_call_self(struct neap_member *member, int request_id)
+{
+  held_request = request_id;
+  fetch_id = neap_get_state(member, NULL, 0);
+  nested_id =
+    neap_call(member, "tea", 3, &(struct neap_call_options){.to = (const char *[]){"ann", NULL}});
+}
 
 /* Echoes a request, unless its text asks for something else. */
 static void on_request(
@@ -15,6 +23,8 @@ static void on_request(
   SAME_TEXT(request->from, "ann");
   if (kind == 'h' && context == &bob)
     held_request = id;
+  else if (kind == 'f')
+    fetch_and_call_self(member, id);
   else if (kind == 'e')
     EQUAL(neap_reply_error(member, id, "no tea"), 0);
   else if (kind == 'b')
@@ -155,6 +165,18 @@ CASE(refuses_a_waiting_call_if_the_transfer_fails)
   EQUAL(neap_state_refuse(ann.member, "no"), 0);
   CONTAINS(await_call(id), "bob=refused: the member has failed to fetch the state");
   EQUAL(held_request, 0);
+}
+
+CASE(answers_a_call_to_itself_during_a_fetch_only_if_a_service_waits_for_it)
+{
+  static const char *const only_ann[] = {"ann", NULL};
+  join_both(true);
+  START("fetch", .to = only_ann, .timeout_ms = NEAP_NO_TIMEOUT);
+  RUN_UNTIL(nested_id);
+  SAME_TEXT(await_call(nested_id), "ann=tea");
+  CONTAINS(CALL("tea", .to = only_ann, .timeout_ms = 50), "ann=timeout");
+  EQUAL(neap_reply(ann.member, held_request, NULL, 0), 0);
+  EQUAL(outcome(&ann, fetch_id), 0);
 }
 
 CASE(ends_a_call_with_a_late_reply_a_departure_or_its_own_closing)
