@@ -69,7 +69,7 @@ struct neap_peer {
   uint64_t arrival;
   /* For the log: why the peer is expected to leave the view. Owned; NULL if unknown. */
   char *departure;
-  uint64_t suspected_at; /* When a layer began to suspect it. Valid while `departure` is set. */
+  uint64_t suspected_at; /* When a layer last began to suspect the peer, or 0. */
   uint64_t heard_at;     /* Time of the peer's last packet, or 0. Set by the transport. */
   /* When a message of the peer last reached a layer that detects failures, or 0. Unlike heard_at,
    * it excludes the messages that a lower layer has dropped, for example to imitate a partition.

@@ -18,6 +18,7 @@
 
 #include "layers/gms/gms.h"
 
+#include "core/guarantee.h"
 #include "reliable/unconfirmed.h"
 
 #include <stdio.h>
@@ -284,10 +285,11 @@ void gms_on_leavers(struct gms *g, const struct neap_msg *m, const struct neap_g
 void gms_infer_leavers(struct gms *g, const struct neap_view *view, const struct neap_peer *creator)
 {
   if (peer_can(creator, USE_EXTENSION)) return;
+  bool verifies = neap_stack_provides(g->layer.stack, "verification");
   for (uint32_t i = 0; i < view->left_count; i++) {
     struct neap_peer *peer = view->left[i];
-    if (!peer->departure || neap_now(&g->layer) - peer->suspected_at < MIN_JGROUPS_VERIFICATION)
-      peer->is_leaving = true;
+    uint64_t age = neap_now(&g->layer) - peer->suspected_at;
+    if (!peer->departure || (verifies && age < MIN_JGROUPS_VERIFICATION)) peer->is_leaving = true;
   }
 }
 
