@@ -331,11 +331,11 @@ function Rpc:reply(id, code, body)
   C.neap_channel_reply(private.pointer, id, code, body, body and #body or 0)
 end
 
--- Counts and logs the error of a service, unless it is one of Neap's own. It fails only a test, so
+-- Counts and logs the error of a service other than that for inspection. It fails only a test, so
 -- that a caller's bad request cannot fail a member's run. Returns only the first line, because the
 -- traceback is of no use to a remote caller.
-local function report_failure(self, call, text)
-  local is_internal = errors.is_internal(debug.getinfo(call.f, "S").source)
+local function report_failure(self, name, call, text)
+  local is_internal = name == INSPECT
   if not is_internal and self.world.is_test then
     self.private.dispatcher:report(text, call.f)
   elseif not is_internal then
@@ -382,10 +382,10 @@ local function run_service(self, name, f, encode, ...)
   else
     ok, result, code, detail = self.private.activity:call(call, ...)
   end
-  if not ok then return C.NEAP_RAISED, report_failure(self, call, result) end
+  if not ok then return C.NEAP_RAISED, report_failure(self, name, call, result) end
   if not result and code then return C.NEAP_RAISED, encode_failure(code, detail) end
   local body, problem = encode(result, "result")
-  if problem then return C.NEAP_RAISED, problem end
+  if problem then return C.NEAP_RAISED, report_failure(self, name, call, problem) end
   return 0, body
 end
 

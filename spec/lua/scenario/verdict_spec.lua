@@ -301,6 +301,14 @@ describe("a scenario in which a service fails", function()
     has(tostring(call(function() error "no prices" end).text), "no prices")
   end)
 
+  it("fails if the service is a function of Neap that raises", function()
+    has(tostring(call(neap.sleep).text), "neap.sleep: surplus argument")
+  end)
+
+  it("fails if the result cannot be encoded", function()
+    has(tostring(call(function() return print end).text), "function")
+  end)
+
   it("passes if the service returns the failure", function()
     assert.is_nil((call(function() return nil, "unknown", "no such item" end)))
   end)
