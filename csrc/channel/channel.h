@@ -134,7 +134,7 @@ struct neap_state_provide {
 /* A graceful leave in progress; see leave.c. */
 struct neap_leave_state {
   uint64_t started_at;
-  uint64_t stall_limit;  /* neap_channel_stall_limit() at that time. */
+  uint64_t stall_limit;  /* neap_channel_stall_limit() when the leave started. */
   uint64_t deadline;     /* Of the wait for confirmations; UINT64_MAX if there is none. */
   bool follows_progress; /* That wait ends after stall_limit without progress. */
   bool awaits_rsvp;      /* A confirmation of flush_sent.c is in progress. */

@@ -114,6 +114,9 @@ bool neap_serve_on_arrival(struct neap_channel *channel, struct neap_msg *m);
  * the multicasts that it includes, and is NULL if it includes all that have been delivered. */
 void neap_serve_on_installed(struct neap_channel *channel, const struct neap_digest *digest);
 
+/* Refuses the waiting calls of this member's handlers, for which the next attempt would wait. */
+void neap_serve_on_aborted(struct neap_channel *channel);
+
 /* Answers the waiting requests, because the fetch has failed or has been cancelled. */
 void neap_serve_on_fetch_failed(struct neap_channel *channel);
 

@@ -45,6 +45,7 @@ enum { MAX_UNANSWERED = 256, MAX_UNSENT = 4096, MAX_UNSENT_BYTES = 64 << 20 };
 enum { MAX_HELD = 1024, MAX_HELD_BYTES = 16 << 20 };
 
 #define FETCH_FAILED_REASON "the member has failed to fetch the state"
+#define BLOCKS_FETCH_REASON "the call would wait for the state, whose transfer waits for the caller"
 #define BEFORE_STATE_REASON "the request precedes the state that the member is fetching"
 
 /* Space for the class descriptors around the message of a Java exception. */
@@ -325,7 +326,7 @@ static bool blocks_fetch(struct neap_channel *channel, const struct neap_msg *m)
          neap_calls_is_from_handler(channel, neap_calls_header(m).id);
 }
 
-/* True if the request `m` would run after a failed fetch that the application takes for running. */
+/* True if the fetch has failed, and the request `m` would run before the application knows that. */
 static bool precedes_failure(const struct neap_channel *channel, const struct neap_msg *m)
 {
   if (!channel->fetch.is_unreported || channel->calls.hold == NEAP_HOLD_ALL) return false;
@@ -361,7 +362,7 @@ static void hold(struct neap_channel *channel, const struct neap_msg *m, bool is
     return;
   }
   if (m->to && blocks_fetch(channel, m)) {
-    refuse(channel, m, NEAP_REFUSED, "an earlier call of the member waits for its state");
+    refuse(channel, m, NEAP_REFUSED, BLOCKS_FETCH_REASON);
     return;
   }
   struct neap_batch copy = {0};
@@ -410,6 +411,25 @@ void neap_serve_on_installed(struct neap_channel *channel, const struct neap_dig
       neap_serve_on_skipped(channel, m);
     neap_msg_free(m);
   }
+}
+
+static void refuse_blocking(struct neap_channel *channel, struct neap_batch *held)
+{
+  for (uint32_t left = held->count; left; left--) {
+    struct neap_msg *m = neap_batch_pop(held);
+    if (m->to && blocks_fetch(channel, m)) {
+      refuse(channel, m, NEAP_REFUSED, BLOCKS_FETCH_REASON);
+      neap_msg_free(m);
+    } else {
+      neap_batch_push(held, m);
+    }
+  }
+}
+
+void neap_serve_on_aborted(struct neap_channel *channel)
+{
+  refuse_blocking(channel, &channel->calls.held_from_inbox);
+  refuse_blocking(channel, &channel->calls.held_on_arrival);
 }
 
 static void release_list(struct neap_channel *channel, struct neap_batch *held,

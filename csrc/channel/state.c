@@ -147,8 +147,10 @@ static bool on_fetch_event(struct neap_channel *channel, const struct neap_event
     channel->fetch.has_begun = true;
     set_fetch_digest(channel, event->state_begin.digest);
   }
-  if (event->kind == NEAP_EVENT_STATE_ABORTED)
+  if (event->kind == NEAP_EVENT_STATE_ABORTED) {
     channel->fetch.has_begun = channel->fetch.is_loading = false;
+    neap_serve_on_aborted(channel);
+  }
   if (event->kind == NEAP_EVENT_STATE_END) set_fetch_phase(channel, NEAP_FETCH_COMPLETE);
   if (event->kind == NEAP_EVENT_STATE_FAILED) {
     set_fetch_phase(channel, NEAP_FETCH_FAILED);

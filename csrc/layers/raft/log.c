@@ -15,7 +15,8 @@
 
 enum {
   ROW_BYTES = 65536,
-  /* Of removed rows, or of a snapshot; see raft_log_sync_budget(). */
+  /* Of removed rows, or of a snapshot; see raft_log_sync_budget(). A guess at what a disk
+   * handles in a few milliseconds. */
   STEP_BYTES = 1 << 20,
   ROW_COST = 1024,   /* Removing a row takes about as long as removing this many further bytes. */
   PEAK_SYNCS = 16,   /* A slow sync is remembered for about this many further ones. A guess. */

@@ -51,7 +51,7 @@ struct requester {
    * STATE_APPLIED and STATE_BARRIER. */
   uint8_t mode;
   uint8_t connection_resets; /* Connection resets during the current get_state call. */
-  bool has_slow_senior;      /* An older member has been too slow during that call. */
+  bool has_slow_senior;      /* An older member has failed, but not refused, during that call. */
   bool had_inexact_state;    /* A state was discarded during that call; see on_end(). */
   uint32_t request_id;       /* The application's id for the get_state call. */
   uint32_t number;           /* Transfer number, incremented for each request sent. */

@@ -211,6 +211,7 @@ local function deadlock_reason(self, args)
     local state = self.private.state
     return dispatcher:wait_refusal(what) or state and state:call_refusal(what)
   end
+  if args.no_loopback then return dispatcher:wait_refusal "a call to all members" end
   if not args.to then return refusal "a call to all members" end
   for _, name in ipairs(args.to) do
     local peer = self.private.sender:peer(name)
@@ -292,7 +293,7 @@ function Rpc:call(to, name, request, options)
   local body, correlator = encode_request(name, request)
   local args = { to = list_targets(to), mode = mode, correlator = correlator,
     no_loopback = options.loopback == false, len = body and #body or 0,
-    is_from_handler = self:in_service() or self.private.dispatcher:current() ~= nil or nil,
+    is_from_handler = self:in_service() or self.private.dispatcher:current() ~= nil,
     timeout = options.timeout and tonumber(quantity.ns(options.timeout)) }
   self.world:check_can_wait "call"
   local results, code, detail = perform(self, args, body)

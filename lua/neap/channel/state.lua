@@ -323,6 +323,17 @@ end
 
 local steps = {}
 
+-- Makes get_state fail. Calls are refused until it returns, or for a moment if its caller has been
+-- abandoned, as by Ctrl-C in a REPL.
+local function report_failure(self, fetch, code, detail)
+  fetch.waiter.wake(nil, code, detail)
+  if fetch.is_snapshot then return end
+  self.world:start_timer(2 * ALONE_DELAY, function()
+    self:send_event("state_failed", fetch.request_id)
+    return 0
+  end)
+end
+
 -- Cancels a transfer that the application cannot accept.
 local function fail_fetch(self, fetch, reason)
   reason = reason or "the state handler raised an error"
@@ -331,7 +342,7 @@ local function fail_fetch(self, fetch, reason)
     self.fetch = nil
   end
   fetch.cancelled = true
-  fetch.waiter.wake(nil, "refused", reason)
+  report_failure(self, fetch, "refused", reason)
   steps.state_aborted(self, fetch, { text = reason })
 end
 
@@ -410,8 +421,8 @@ function steps.state_aborted(self, fetch, item)
   fetch.begun, fetch.chunks = false, {}
 end
 
-function steps.state_failed(_, fetch, item)
-  fetch.waiter.wake(nil, item.code, item.text)
+function steps.state_failed(self, fetch, item)
+  report_failure(self, fetch, item.code, item.text)
 end
 
 -- Passes the queued state transfer events to the application's handlers. One coroutine serves all

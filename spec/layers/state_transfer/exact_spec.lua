@@ -1,5 +1,6 @@
 -- A transferred state is exact, whatever the provider's handlers do, and calls wait for it.
 
+local PRIVATE = require "neap.runtime.private"
 local group = require "support.group"
 local neap = require "neap"
 
@@ -322,6 +323,47 @@ describe("a requester", function()
     g:run "5s"
     assert(result.value, result.detail)
     assert.same({ 0, 40 }, log)
+    g:close()
+  end)
+
+  it("refuses a handler's waiting call to itself when the transfer restarts", function()
+    local g, code = new "state", nil
+    g.ann:on("error", function() end)
+    g.ann:on("state_request", function(out)
+      out:write "1"
+      neap.sleep "1s"
+      return nil, "broken"
+    end)
+    g.cho:on("message", function()
+      code = select(2, g.cho:call("cho", "total", nil, { timeout = 0 }))
+    end)
+    local result = start(g, function() return g.cho:get_state() end)
+    assert(g:run "200ms".bob:send("x", { to = "cho" }))
+    g:run "2s"
+    assert.same({ true, "refused" }, { result.value, code })
+    g:close()
+  end)
+
+  it("serves calls again after a failed fetch whose caller was abandoned", function()
+    local g, caller = new "state", nil
+    read_slowly(g, "1s")
+    g.cho:on("error", function() end)
+    g.cho:on("state", function() return nil, "broken" end)
+    start(g, function()
+      caller = coroutine.running()
+      return g.cho:get_state()
+    end)
+    g:run "100ms".cho[PRIVATE].world:abandon(caller)
+    assert.equal(0, g:run "2s":call(function() return g.bob:call("cho", "total") end))
+    g:close()
+  end)
+
+  it("lets its state handler call the other members", function()
+    local g, results = new "state", nil
+    g.cho:on("state", function() results = g.cho:call(nil, "total", nil, { loopback = false }) end)
+    local result = fetch(g)
+    g:run "1s"
+    assert.same({ true, 2 }, { result.value, #results })
     g:close()
   end)
 
