@@ -33,6 +33,7 @@ local TIMEOUT_MS = 100 -- The election timeout.
 local LEASE_MS = 300
 -- Without IP multicast, a member that has a leader searches only every 30 s, and that can be lost.
 local SEARCH_LIMIT_NS = 300e9
+local LEAVE_LIMIT_NS = 60e9 -- A leave gives up after 25 s without progress, on a slow clock.
 local METRICS = { "term", "elections", "commit_index", "snapshots_taken", "snapshots_installed",
   "rewinds", "retransmissions", "follower_lag" }
 local RECEIVED = { "prevote", "vote", "vote", "vote_ok", "vote_ok", "append", "ack", "snapshot",
@@ -361,7 +362,10 @@ function faults.slow_disks(self)
 end
 
 function faults.leave(self, name)
-  if self.c:is_up(name) then self.c[name]:leave { wait = false } end
+  if self.c:is_up(name) then
+    table.insert(self.leavers, self.c[name])
+    self.c[name]:leave { wait = false }
+  end
   self:later(function() self:restart(name) end)
 end
 
@@ -542,7 +546,9 @@ function Run:recover()
     sim:resume(name)
     sim:set { from = name, to = name, sync_time = self.plan.net.sync_time }
   end
-  if self.coverage.leave then sim:run "2500ms" end -- A leave may wait 1 s, on a slow clock.
+  for _, leaver in ipairs(self.leavers) do
+    c:run_until("a leave", function() return not leaver:is_open() end, "100ms", LEAVE_LIMIT_NS)
+  end
   if self.has_disk_faults then
     c:run_until("failing disks to stop their members", function() return self:stop_failing() end,
       "100ms")
@@ -687,7 +693,7 @@ function swarm.try(seed, verbose)
   local run = setmetatable({ plan = plan, rng = plan.rng, c = c, sim = c.sim, coverage = {},
     history = history.new(), values = 0, locks = {}, failing = {}, token = 0, delays = {},
     model = { graph = {}, count = 0 }, owners = {}, -- The cluster of each id.
-    has_disk_faults = kinds:find " disk",
+    has_disk_faults = kinds:find " disk", leavers = {},
     has_voter_changes = kinds:find "voters",
     has_wipes = kinds:find "wipe" and plan.voters >= 3 }, Run)
   local ok, failure = xpcall(run.run, debug.traceback, run)
