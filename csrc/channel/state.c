@@ -312,7 +312,9 @@ static int begin_reading(struct neap_channel *channel, uint32_t request_id)
   /* A consensus layer itself delivers no entries while a snapshot is read. */
   if (!channel->has_consensus && !neap_pause_try(channel)) return NEAP_WOULD_BLOCK;
   channel->fetch.local_state = NEAP_LOCAL_PRESENT;
-  struct neap_digest *digest = neap_channel_get_digest(channel, true);
+  /* After a merge or a departure, a digest can cover multicasts that are still in the inboxes. */
+  struct neap_digest *digest =
+    channel->stack->abandoned_receipts ? NULL : neap_channel_get_digest(channel, true);
   neap_stack_event_down(
     channel->stack, &NEAP_EVENT(state_read_begin, .request_id = request_id, .digest = digest));
   return 0;

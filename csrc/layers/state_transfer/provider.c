@@ -281,6 +281,10 @@ static bool is_of_other_view(const struct provider *p, const struct neap_digest 
 static bool record_point(struct provider *p, struct neap_digest *digest)
 {
   if (p->current.mode == STATE_FLUSH) return true;
+  if (!digest && p->layer->stack->abandoned_receipts) {
+    state_provide_refuse(p, NEAP_RESET, VIEW_REASON);
+    return false;
+  }
   if (!digest) {
     state_provide_refuse(
       p, NEAP_REFUSED, "the state provider has acked multicasts that it has not applied yet");
