@@ -69,6 +69,7 @@ struct neap_inbox {
   uint64_t highest_taken;
   uint64_t highest_replied;  /* Highest id of the sender's calls that has got a reply; 0 if none. */
   uint64_t highest_repeated; /* Highest seqno that a state transfer has delivered again. */
+  uint64_t highest_missed;   /* Highest seqno that a fetched state may lack despite its digest. */
   bool is_interrupted;       /* The time slice expired while the application was taking messages. */
   bool is_awaited;           /* A pause waits until the multicasts that were taken are finished. */
   bool is_all_held;          /* It holds back every message in the list. */

@@ -114,6 +114,9 @@ bool neap_serve_on_arrival(struct neap_channel *channel, struct neap_msg *m);
  * the multicasts that it includes, and is NULL if it includes all that have been delivered. */
 void neap_serve_on_installed(struct neap_channel *channel, const struct neap_digest *digest);
 
+/* Releases the waiting multicast requests up to `missed`, a field of state_begin. */
+void neap_serve_on_begin(struct neap_channel *channel, const struct neap_digest *missed);
+
 /* Refuses the waiting calls of this member's handlers, for which the next attempt would wait. */
 void neap_serve_on_aborted(struct neap_channel *channel);
 

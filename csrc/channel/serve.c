@@ -9,7 +9,8 @@
  * While this member fetches its state, requests wait outside the inboxes, so that they hold up
  * neither other messages nor the transfer. Once the state is installed, the unicast requests follow
  * the multicasts that the transfer has held back. A multicast request is dropped, because the state
- * includes it or the transfer delivers it again.
+ * includes it or the transfer delivers it again. If it preceded the provider's join or merge,
+ * neither may hold. It then runs before the state is loaded, and its caller gets an error.
  *
  * If the fetch fails, the unicast requests are refused. The multicast ones must still run, like
  * other multicasts, or a member that keeps its old state would lack their updates. Their callers
@@ -342,10 +343,16 @@ static bool has_same_stream(const struct neap_batch *held, const struct neap_msg
   return false;
 }
 
+static bool is_missed(struct neap_channel *channel, const struct neap_msg *m)
+{
+  if (m->to || !neap_msg_is_reliable(m)) return false;
+  return m->seqno <= neap_delivery_inbox(channel, m->from)->highest_missed;
+}
+
 static bool must_wait(struct neap_channel *channel, const struct neap_msg *m)
 {
   if (!m->to && channel->stack_is_ordered) return false;
-  if (!precedes_state(channel, m)) return false;
+  if (!precedes_state(channel, m) || is_missed(channel, m)) return false;
   /* Even a handler's call must not overtake this member's earlier ones. */
   return !blocks_fetch(channel, m) || has_same_stream(&channel->calls.held_from_inbox, m) ||
          has_same_stream(&channel->calls.held_on_arrival, m);
@@ -393,6 +400,21 @@ bool neap_serve_on_arrival(struct neap_channel *channel, struct neap_msg *m)
   if (!m->to || !must_wait(channel, m)) return false;
   hold(channel, m, false);
   return true;
+}
+
+void neap_serve_on_begin(struct neap_channel *channel, const struct neap_digest *missed)
+{
+  struct neap_batch *held = &channel->calls.held_from_inbox;
+  for (uint32_t i = 0; missed && i < missed->count; i++)
+    neap_delivery_inbox(channel, missed->entries[i].peer)->highest_missed =
+      missed->entries[i].delivered;
+  for (uint32_t left = held->count; left; left--) {
+    struct neap_msg *m = neap_batch_pop(held);
+    if (is_missed(channel, m))
+      neap_delivery_put_back(channel, m);
+    else
+      neap_batch_push(held, m);
+  }
 }
 
 void neap_serve_on_installed(struct neap_channel *channel, const struct neap_digest *digest)

@@ -146,6 +146,7 @@ static bool on_fetch_event(struct neap_channel *channel, const struct neap_event
   if (event->kind == NEAP_EVENT_STATE_BEGIN) {
     channel->fetch.has_begun = true;
     set_fetch_digest(channel, event->state_begin.digest);
+    neap_serve_on_begin(channel, event->state_begin.missed);
   }
   if (event->kind == NEAP_EVENT_STATE_ABORTED) {
     channel->fetch.has_begun = channel->fetch.is_loading = false;

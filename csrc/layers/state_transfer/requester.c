@@ -645,6 +645,12 @@ static void rewind_streams(struct requester *r)
                               .digest = neap_digest_ref(state_jgroups_redelivery_start(r))));
 }
 
+static uint64_t last_missed(struct requester *r, const struct neap_digest_entry *start)
+{
+  const struct state_peer *p = neap_peer_state(r->layer, start->peer);
+  return neap_min(p->missed_seqno, start->delivered);
+}
+
 /* Returns how many multicasts the application must still process before the rewind. The start
  * digest can cover multicasts that the state lacks, because they preceded a join or a merge
  * (missed_seqno). After the rewind they would be dropped as part of the state. With virtual
@@ -659,8 +665,7 @@ static uint64_t count_undrained(struct requester *r)
   for (uint32_t i = 0; i < r->start_digest->count; i++) {
     const struct neap_digest_entry *start = &r->start_digest->entries[i];
     const struct neap_digest_entry *local = neap_digest_find(query.get_digest.digest, start->peer);
-    const struct state_peer *p = neap_peer_state(r->layer, start->peer);
-    uint64_t last = neap_min(p->missed_seqno, start->delivered);
+    uint64_t last = last_missed(r, start);
     if (local && local->delivered < last) count += last - local->delivered;
   }
   neap_event_release(&query);
@@ -819,15 +824,28 @@ static void install_if_complete(struct requester *r)
     NEAP_EVENT(state_end, .request_id = r->request_id, .digest = neap_digest_ref(r->end_digest)));
 }
 
+/* Returns a new digest for the field `missed` of state_begin, or NULL in mode flush. */
+static struct neap_digest *new_missed_digest(struct requester *r)
+{
+  if (!r->start_digest) return NULL;
+  struct neap_digest *missed = neap_digest_new(r->start_digest->count);
+  for (uint32_t i = 0; i < r->start_digest->count; i++) {
+    struct neap_digest_entry entry = r->start_digest->entries[i];
+    entry.delivered = entry.received = last_missed(r, &entry);
+    neap_digest_add(missed, entry);
+  }
+  return missed;
+}
+
 static void begin_reading(struct requester *r)
 {
   set_waiting_for(r, "", 0);
   r->begin_sent = true;
   r->step = FETCH_READING;
   record_progress(r);
-  state_notify(
-    r->shared, NEAP_EVENT(state_begin, .request_id = r->request_id,
-                 .peer = neap_peer_ref(r->provider), .digest = neap_digest_ref(r->start_digest)));
+  state_notify(r->shared,
+    NEAP_EVENT(state_begin, .request_id = r->request_id, .peer = neap_peer_ref(r->provider),
+      .digest = neap_digest_ref(r->start_digest), .missed = new_missed_digest(r)));
 }
 
 /* Starts passing chunks of state to the application. Restarts the transfer instead if the view has

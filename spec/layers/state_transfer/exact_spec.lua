@@ -358,6 +358,22 @@ describe("a requester", function()
     g:close()
   end)
 
+  it("runs a waiting call to all before the state of a provider that never had it", function()
+    local g, log = new "state", {}
+    function g.work(name) if name == "cho" then table.insert(log, "call") end end
+    g.cho:on("state", function(text) table.insert(log, text) end)
+    g.sim:set { from = "bob", to = "cho", latency = "2s" }
+    local call = start(g, function() return g.bob:call(nil, "add", "x", { timeout = 0 }) end)
+    g:run "100ms".sim:join("chat", { stack = "state", name = "dan",
+      on = { state_request = function() return "dan's state" end } })
+    local result = start(g:run "1s", function() return g.cho:get_state { from = "dan" } end)
+    g:run "5s"
+    assert(result.value, result.detail)
+    assert.same({ "call", "dan's state" }, log)
+    assert.equal("reset", call.results.cho.code)
+    g:close()
+  end)
+
   it("lets its state handler call the other members", function()
     local g, results = new "state", nil
     g.cho:on("state", function() results = g.cho:call(nil, "total", nil, { loopback = false }) end)
