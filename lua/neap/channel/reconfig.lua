@@ -439,6 +439,13 @@ local function list_named_members(channel, entry)
   end
 end
 
+-- A group-wide change sets its parameters at the commit and changes its layers at the flush, so a
+-- local change can come between the two parts. Tests whether `item` ends the first part of `entry`.
+local function is_first_part(item, entry)
+  local starts_with_edit = entry[1] ~= nil and entry[1].op ~= nil
+  return entry.epoch == tonumber(item.epoch) and starts_with_edit ~= (item.inverse ~= nil)
+end
+
 --- Returns the journal of changes. Parameters that were set together form one entry.
 ---@param channel neap.Channel
 ---@return neap.JournalEntry[] entries oldest first
@@ -446,19 +453,22 @@ function reconfig.journal(channel)
   local pointer = channel[PRIVATE].pointer
   local entries, back = {}, 0
   local item = pointer and C.neap_bind_journal(pointer, back) or nil
+  local set, last, last_group_wide
   while item ~= nil do
-    local last = entries[1]
-    if not last or last.set ~= tonumber(item.set) then
+    if set ~= item.set and last_group_wide and is_first_part(item, last_group_wide) then
+      last = last_group_wide
+    elseif set ~= item.set then
       last = entry_of(channel, item)
       table.insert(entries, 1, last)
     end
+    set, last_group_wide = item.set, last.all and last or last_group_wide
     table.insert(item.is_group_setting and last.group_settings or last, 1,
       item.inverse ~= nil and edit_line(item) or parameter_line(channel, item))
     back = back + 1
     item = C.neap_bind_journal(pointer, back)
   end
   -- The oldest entry of a full journal may have lost lines.
-  if back == C.NEAP_JOURNAL_SIZE then entries[1].is_incomplete = true end
+  if back == C.NEAP_JOURNAL_SIZE then last.is_incomplete = true end
   for _, entry in ipairs(entries) do list_named_members(channel, entry) end
   return setmetatable(entries, Journal)
 end

@@ -82,6 +82,20 @@ describe("stack:apply", function()
   local MIXED = [[stable { interval = "5s" }, nakack { retransmission = "ack" },
     before("udp", discard { up = 0.01 }), before("udp", delay { up = "1ms" }), remove "barrier",]]
 
+  it("stays one step if a local change comes before its flush", function()
+    local g = group.new { stack = "vsync" }
+    g.ann:on("block", function() g.ann.gms.leave_timeout = "3s" end)
+    local file = write("new.lua", "vsync",
+      'stable { interval = "5s" }, before("flush", sequencer {})')
+    assert.equal(2, #assert(select(2, call(g, "ann", "apply", file, ALL))))
+    g.ann:on("block", nil)
+    assert(call(g, "ann", "undo"))
+    assert.is_nil(g.bob.sequencer)
+    assert.same({ "20s", "3s" },
+      { tostring(g.bob.stable.interval), tostring(g.ann.gms.leave_timeout) })
+    g:close()
+  end)
+
   it("changes parameters and layers of one member in one undoable step", function()
     local g = group.new { stack = "state" }
     local before, file = running(g.ann), write("new.lua", "state", MIXED)
