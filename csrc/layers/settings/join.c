@@ -15,6 +15,7 @@
 
 #include "layers/settings/settings.h"
 
+#include <stdio.h>
 #include <string.h>
 
 #define PROBE_TEXT "join"
@@ -97,17 +98,20 @@ void settings_on_probe_result(
   if (has_table && m->from == s->layer.view->members[0]) set_joining(s, false);
 }
 
-static void fail_join(struct settings *s)
+/* A member that is suspected is probably in another partition, so a new join may find others. */
+static void give_up(struct settings *s)
 {
   char name[NEAP_ADDR_TEXT];
-  struct neap_event event = NEAP_EVENT(connect_failed, .code = NEAP_TIMEOUT);
-  struct neap_text reason = neap_text_of(event.connect_failed.reason, NEAP_EVENT_TEXT);
-  neap_text_add(&reason, "%s has not sent the group settings within %u s",
-    neap_peer_text(settings_find_awaited(s), name), (unsigned)(s->join.waited / NEAP_S(1)));
+  const struct neap_peer *awaited = settings_find_awaited(s);
+  struct neap_event event =
+    awaited->departure ? NEAP_EVENT(rejoin) : NEAP_EVENT(connect_failed, .code = NEAP_TIMEOUT);
+  char *text = awaited->departure ? event.rejoin.reason : event.connect_failed.reason;
+  snprintf(text, NEAP_EVENT_TEXT, "%s has not sent the group settings within %u s",
+    neap_peer_text(awaited, name), (unsigned)(s->join.waited / NEAP_S(1)));
   neap_event_up(&s->layer, &event);
 }
 
-/* Repeats the probe, or fails the join. The limit lets the group replace a coordinator that has
+/* Repeats the probe, or gives up. The limit lets the group replace a coordinator that has
  * crashed. It counts intervals, so that a pause of this process does not use it up. */
 void settings_on_join_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
@@ -116,7 +120,7 @@ void settings_on_join_timer(struct neap_layer *layer, struct neap_timer *timer)
   neap_ask_down(layer, &query);
   s->join.waited += PROBE_INTERVAL;
   if (s->join.waited > query.get_detection_time.time + s->timeout) {
-    fail_join(s);
+    give_up(s);
     return;
   }
   neap_timer_start(layer, timer, PROBE_INTERVAL);

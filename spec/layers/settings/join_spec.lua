@@ -140,6 +140,18 @@ describe("a joiner", function()
       { channel, code, detail })
   end))
 
+  it("joins again if it cannot reach the coordinator any more #slow", function()
+    local g = tuned_group(nil, "lan")
+    g.sim:drop { from = "ann", to = "dee", layer = "settings" }
+    local dee = g.sim:join("chat", { stack = "lan", name = "dee" })
+    g:run_until(function() return #g.ann:view().members == 4 end)
+    g:run "100ms".sim:cut { from = "ann", to = "dee" }
+    -- dee keeps hearing the older members, which cannot tell it that it has been excluded.
+    for _, name in ipairs { "bob", "cho" } do g.sim:cut { from = "dee", to = name } end
+    g:run "40s"
+    assert.is_true(dee:is_open())
+  end)
+
   it("leaves gracefully while it waits", group.seeds(function()
     local stack = neap.stack(function(s) return s.extend("lan", { s.remove "fd_sock" }) end)
     local g = tuned_group(nil, stack) -- It would take seconds to notice a crash.
