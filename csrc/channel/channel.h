@@ -272,8 +272,11 @@ void neap_channel_leave(struct neap_channel *channel, uint64_t timeout);
 uint64_t neap_channel_stall_limit(struct neap_channel *channel);
 
 /* Records in channel->losses that `peer` may lack messages. With consensus, `peer` is NULL. */
-NEAP_EXPORT void neap_channel_add_loss(
-  struct neap_channel *channel, const struct neap_peer *peer, int code);
+void neap_channel_add_loss(struct neap_channel *channel, const struct neap_peer *peer, int code);
+
+/* Records that a view has removed `peer` before a message for it could be sent. Has no effect if
+ * that member has asked to leave. */
+NEAP_EXPORT void neap_channel_add_exclusion(struct neap_channel *channel, struct neap_peer *peer);
 
 /* Removes `peer`, or all members if that is NULL, from channel->losses. Call it if the application
  * knows of the loss or repairs it. Has no effect once a leave has begun. */

@@ -138,6 +138,14 @@ void neap_leave_note_losses(struct neap_channel *channel, const struct neap_even
     add_unconfirmed(channel, NULL, NEAP_RESET);
 }
 
+void neap_channel_add_exclusion(struct neap_channel *channel, struct neap_peer *peer)
+{
+  if (peer->is_leaving) return;
+  if (peer->stack == channel->stack)
+    neap_flush_sent_note_losses(channel, &NEAP_EVENT(unconfirmed, .peer = peer));
+  neap_channel_add_loss(channel, peer, NEAP_NO_ANSWER);
+}
+
 void neap_channel_describe_losses(const struct neap_channel *channel, char *buffer, size_t size)
 {
   const struct neap_losses *losses = &channel->losses;

@@ -89,6 +89,21 @@ static uint64_t max_overdraft(const struct neap_send *send)
   return send->correlator && send->call_type != NEAP_CALL_REQUEST ? REPLY_OVERDRAFT : 0;
 }
 
+/* While a flush withholds a view from the channel, the application still sends to the members that
+ * the view removes. The layers below have already forgotten them. */
+static void note_exclusions(struct neap_channel *channel, const struct neap_send *send)
+{
+  const struct neap_stack *stack = channel->stack;
+  const struct neap_view *view = stack->view, *newest = stack->layers[stack->count - 1]->view;
+  if (!channel->has_membership || !newest || newest->number == view->number) return;
+  if (send->correlator || send->flags & NEAP_NO_RELIABILITY) return;
+  for (uint32_t i = 0; i < view->count; i++) {
+    struct neap_peer *peer = view->members[i];
+    if ((!send->to || send->to == peer) && !neap_in_view(newest, peer))
+      neap_channel_add_exclusion(channel, peer);
+  }
+}
+
 int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *send)
 {
   int code = validate_send(channel, send);
@@ -118,6 +133,7 @@ int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *
   struct neap_msg *m =
     send->null_body ? neap_msg_new(stack) : neap_msg_new_bytes(stack, send->body, len);
   channel->sent++;
+  note_exclusions(channel, send);
   if (send->to) {
     neap_msg_set_to(m, send->to);
     send->to->unicasts_sent++;

@@ -182,6 +182,22 @@ describe("an exclusion with unconfirmed messages", function()
     assert.is_true(g:leave "bob":run "5s".left.bob.ok)
   end)
 
+  for _, to in ipairs { "cho", false } do
+    it(("is reported if a handler sends to %s during its flush"):format(to or "all"), function()
+      local g = group.new { stack = "vsync" }
+      g.bob:on("message", function()
+        g:kill "cho"
+        repeat neap.sleep "1ms" until g.bob.flush:status().waiting_for[1]
+        assert(g.bob:send("x", { to = to or nil }))
+        g.bob:on("message", function() end)
+      end)
+      g.sim:set { from = "ann", to = "bob", latency = "100ms" }
+      g.ann:send("go", { to = "bob" })
+      g:run "20s":leave "bob":run "5s"
+      assert.same({ "no answer", { "cho" } }, { g.left.bob.code, g.left.bob.detail.missing })
+    end)
+  end
+
   it("is reported after a merge has brought the member back", function()
     local g = group.new { stack = "lan" }
     g.sim:partition({ "ann", "bob" }, { "cho" })
