@@ -178,7 +178,7 @@ static const struct neap_attr gms_attrs[] = {
     .doc = "Number of received views that were not installed because their view number was too "
            "low. Duplicates of the current view are not counted."},
   {NEAP_COUNTER, "dropped_non_member", AT(metrics.dropped_non_member), "messages",
-    .doc = "Number of membership messages (views, responses and exclusion notices) ignored "
+    .doc = "Number of membership messages (views, leaves, responses and exclusions) ignored "
            "because they originated from a member outside the current view."},
   {NEAP_COUNTER, "delta_view_misses", AT(metrics.delta_view_misses), "views",
     .doc = "Number of times a view arrived as a list of changes (a delta) to a view that this "

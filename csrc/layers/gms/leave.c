@@ -176,6 +176,10 @@ void gms_on_leave_req(struct gms *g, struct neap_msg *m, const struct neap_gms_h
     if (leaver && (leaver == m->from || neap_in_view(view, m->from))) leaver->is_leaving = true;
     return;
   }
+  if (!neap_in_view(view, m->from)) { /* Only a member may forward another's request. */
+    g->metrics.dropped_non_member++;
+    return;
+  }
   /* Ignore a LEAVE_REQ that names this member. Only the local application can make it leave. */
   if (leaver->self) {
     g->metrics.conflicts++;

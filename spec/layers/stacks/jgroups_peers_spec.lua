@@ -57,6 +57,14 @@ describe("with a JGroups member", function()
     end)
   end
 
+  it("a member is not removed at the request of a non-member", function()
+    local g = mixed_group(nil, { "ann", "bob" })
+    local gil = foreign.new(g.sim, "gilbert", "chat")
+    gil:unreliable(g.ann.address, { foreign.header("gms", { type = 3, member = g.bob.address }) })
+    g.sim:run "100ms"
+    assert.same({ 3, 1 }, { #g.ann:view().members, g.ann.gms.dropped_non_member })
+  end)
+
   it("a long gap is repaired quickly although the member answers NAKs late #slow", function()
     local g, fay = mixed_group()
     function fay.on_nak(seqnos)
