@@ -56,6 +56,7 @@ void neap_channel_add_loss(struct neap_channel *channel, const struct neap_peer 
   if (!losses->code || code == NEAP_TIMEOUT) losses->code = code;
   if (!peer || losses->count == NEAP_MEMBERS_MAX || find_loss(losses, peer)) return;
   NEAP_ARRAY_RESERVE(losses->members, losses->capacity, losses->count + 1);
+  NEAP_ASSERT(losses->members);
   struct neap_lost_member *member = &losses->members[losses->count++];
   *member = (struct neap_lost_member){.addr = peer->addr};
   if (code == NEAP_NO_ANSWER) member->excluded_at = channel->world->now;

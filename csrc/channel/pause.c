@@ -61,7 +61,7 @@ bool neap_pause_select(const struct neap_channel *channel, struct neap_inbox *in
   uint32_t position = 0;
   for (; m && !neap_pause_exempts(inbox, m); m = m->next, position++) previous = m;
   inbox->is_all_held = !m;
-  if (position >= inbox->deliverable) return false;
+  if (!m || position >= inbox->deliverable) return false;
   if (!previous) return true;
   previous->next = m->next;
   if (inbox->last == m) inbox->last = previous;
@@ -109,8 +109,7 @@ static bool update_senders(struct neap_channel *channel)
     if (!inbox->is_awaited) continue;
     pause->busy_senders++;
     awaits_others |= !inbox->peer->self;
-    char name[NEAP_ADDR_TEXT];
-    strcpy(pause->sender, neap_peer_text(inbox->peer, name));
+    neap_peer_text(inbox->peer, pause->sender);
   }
   neap_digest_unref(applied);
   return awaits_others;

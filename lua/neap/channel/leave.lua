@@ -69,8 +69,12 @@ local function send_queued(private, deadline)
   return not sender:wait_for_queued(core.stall_limit(world.handle, private.id))
 end
 
+--- A channel, with the internal method that a leave needs.
+---@class LeavingChannel: neap.Channel
+---@field wait_for_close fun(self, limit?: number): true|nil, neap.ErrorCode?, any
+
 --- Leaves the group, and yields until the channel has closed.
----@param channel neap.Channel
+---@param channel LeavingChannel
 ---@param timeout? number for the confirmations, in ns; math.huge for none
 ---@return any ... as for channel:leave
 function leave.run(channel, timeout)

@@ -10,6 +10,11 @@ local to_text = require "neap.base.to_text"
 
 local secrets = {}
 
+--- The fields of a struct neap_attr that this module reads.
+---@class SecretsAttr: ffi.cdata*
+---@field name ffi.cdata*
+---@field secret boolean
+
 local names = {} -- The set of the names of all secret parameters.
 
 --- Notes the name of a secret parameter, for secrets.may_assign.
@@ -28,7 +33,7 @@ end
 
 --- Returns what a recording holds for the value of a parameter.
 ---@param known table<string,string> the recording's secrets by variable; gets the new one
----@param attr? ffi.cdata* struct neap_attr
+---@param attr? SecretsAttr
 ---@param value any
 ---@param source? string where the value comes from, which may be a variable
 ---@return any
@@ -45,7 +50,7 @@ end
 --- Reverses secrets.hide, and raises an error if the variable is not set. A recording is untrusted,
 --- so it cannot read the environment into a parameter that is not secret.
 ---@param known table<string,string> as for secrets.hide, in case the replay is recorded too
----@param attr? ffi.cdata* struct neap_attr
+---@param attr? SecretsAttr
 ---@param value any
 ---@return any
 function secrets.reveal(known, attr, value)
