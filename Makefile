@@ -6,6 +6,7 @@ OPT ?= -O2 -g
 PKG_CONFIG ?= pkg-config
 LUAJIT ?= luajit
 CLANG_FORMAT ?= clang-format-19
+CLANG_TIDY ?= clang-tidy-19
 JOBS ?= $(shell nproc 2>/dev/null || echo 2)
 VERSION := $(shell sed -n 's/^.define NEAP_VERSION_[A-Z]* //p' csrc/neap.h | paste -sd.)
 # The commit of the last release, with which this version must stay compatible.
@@ -38,7 +39,8 @@ endif
 
 # Targets that install packages build in a sub-make, because pkg-config must run afterwards.
 SUBMAKE = $(MAKE) --no-print-directory -s $(if $(filter -j%,$(MAKEFLAGS)),,-j$(JOBS))
-DEPS = CC='$(CC)' PKG_CONFIG='$(PKG_CONFIG)' CLANG_FORMAT='$(CLANG_FORMAT)' sh csrc/deps.sh
+DEPS = CC='$(CC)' PKG_CONFIG='$(PKG_CONFIG)' CLANG_FORMAT='$(CLANG_FORMAT)' \
+  CLANG_TIDY='$(CLANG_TIDY)' sh csrc/deps.sh
 WITH_BUILD = NEAP_LIB=$(BUILD)/lib
 
 # ---- Building ----
@@ -292,7 +294,7 @@ test-full: built-for-tests $(if $(filter sanitizers,$(VARIANTS)),built-with-sani
 	@$(DEPS) test-full $(filter valgrind,$(VARIANTS))
 	@SANITIZER_ENV="$(WITH_SANITIZERS)" $(RUN_SPECS) $(VARIANTS)
 
-## lint: check compiler warnings, Lua style and the formatting of C
+## lint: check compiler warnings, Lua style, the formatting of C and the types in new files
 lint: deps $(filter format,$(MAKECMDGOALS))
 	@$(DEPS) lint test
 	@luacheck -q csrc lua spec stacks examples
@@ -302,6 +304,8 @@ lint: deps $(filter format,$(MAKECMDGOALS))
 	@$(CC) $(LANGUAGE) -Ispec -Wall -Wextra -Wno-missing-field-initializers -Wno-unused-parameter \
 	  -Werror -fsyntax-only -DNAME='"lint"' -DBEHAVIOUR=1 \
 	  $(filter-out csrc/% spec/bench/% %.h,$(C_FILES))
+	@CLANG_TIDY='$(CLANG_TIDY)' JOBS=$(JOBS) sh spec/lint/types.sh \
+	  $(BUILD)/lint/lib/neap/definitions.lua $(LANGUAGE) $(CPPFLAGS)
 
 ## format: reformat the C sources with clang-format 19
 format:

@@ -7,7 +7,7 @@
 # Each dependency is tried directly, so a copy that did not come from a package counts too.
 set -eu
 : "${CC:=cc}" "${PKG_CONFIG:=pkg-config}" "${CLANG_FORMAT:=clang-format-19}"
-: "${OS_RELEASE:=/etc/os-release}"
+: "${CLANG_TIDY:=clang-tidy-19}" "${OS_RELEASE:=/etc/os-release}"
 
 # ---- The system ----
 
@@ -80,6 +80,8 @@ test-full  program:lua5.1 -         lua5.1 - = lua51
 test-full  program:man -            man-db = = =
 test-full  program:dnsmasq -        dnsmasq-base dnsmasq dnsmasq dnsmasq
 lint       program:luacheck -       lua-check @luacheck luacheck luacheck
+lint       analyzer:clang-tidy -    clang-tidy-19 clang19-tools-extra clang19-extra-tools clang19
+lint       luals:lua-language-server 3.17 - - lua-language-server lua-language-server
 format     formatter:clang-format 19 clang-format-19 clang19-tools-extra clang19-extra-tools clang19
 cross      program:musl-gcc -       musl-tools musl-gcc - musl
 cross      cross:aarch64 -          gcc-aarch64-linux-gnu,libc6-dev-arm64-cross - - -
@@ -142,6 +144,8 @@ trial_library() { $PKG_CONFIG --modversion "$1"; }
 trial_fuzzer() { find "$(clang -print-resource-dir)/lib/" -name 'libclang_rt.fuzzer*' | grep .; }
 trial_buffer() { luajit -e "print((pcall(require, 'string.buffer')))"; }
 trial_formatter() { $CLANG_FORMAT --version | sed -n 's/.*version \([0-9.]*\).*/\1/p' | grep .; }
+trial_analyzer() { $CLANG_TIDY --version; }
+trial_luals() { lua-language-server --version; }
 trial_busted() {
   command -v busted >/dev/null && luajit -e "print(require 'busted.core'().version)"
 }
@@ -153,6 +157,10 @@ trial_module() {
 
 missing="" packages="" rocks="" problems=""
 NEEDS_BUFFER="the specs need a LuaJIT with string.buffer (2021 or later); 'make run' does not"
+NEEDS_LUALS="lua-language-server is not in PATH, and this system has no package of it. Get it from
+https://luals.github.io, or run:
+  micromamba create -y -p ~/.local/luals -c conda-forge lua-language-server
+  export PATH=\$PATH:~/.local/luals/bin"
 
 # Calls the function $1 for each row of the groups $2, with the columns in variables.
 each_row() {
@@ -188,7 +196,13 @@ add_packages() {
   [ "$column" != = ] || column=$debian
   for package in $(echo "$column" | tr , ' '); do
     case $package in
-    -) echo "neap: no package of $name is known for this system" >&2 ;;
+    -)
+      if [ "$kind" = luals ]; then
+        add_problem "$NEEDS_LUALS"
+      else
+        echo "neap: no package of $name is known for this system" >&2
+      fi
+      ;;
     @*) rocks="$rocks ${package#@}" ;;
     *) contains "$packages" "$package" || packages="$packages $package" ;;
     esac

@@ -98,6 +98,18 @@ describe("deps.sh #once", function()
     assert_refused("is version 20.1.0; set CLANG_FORMAT", check "20.1.0")
   end)
 
+  it("installs the analyzer, and says how to get a language server that has no package", function()
+    local programs = { luacheck = ":", ["clang-format-19"] = "echo x version 19.1.7",
+      ["clang-tidy-19"] = lacking "version" }
+    assert_refused("-c conda-forge lua-language-server\n", run("lint", DEBIAN_13, programs))
+    assert_refused("pacman -S --needed clang19 lua-language-server\n",
+      run("lint", "ID=arch", programs))
+    programs["lua-language-server"] = "echo 3.9.1"
+    assert_refused("lua-language-server 3.9.1 is too old", run("lint", DEBIAN_13, programs))
+    programs["lua-language-server"] = "echo 3.17.1"
+    assert.equal("clang-tidy-19", run("lint", DEBIAN_13, programs).installed)
+  end)
+
   it("installs through sudo, but not with --check", function()
     local programs = { id = "echo 1000", sudo = '[ "$1" != -n ] || shift; "$@"',
       ["pkg-config"] = lacking "libuv" }
