@@ -323,8 +323,7 @@ static void catch_up(struct provider *p)
   uint64_t undrained = count_undrained(p);
   if (state_is_fetching(p->shared)) {
     /* This member began to fetch a state itself while the request was waiting. */
-    send_refusal(p, p->current.peer, p->current.number, NEAP_REFUSED,
-      "the state provider is fetching the state itself");
+    send_refusal(p, p->current.peer, p->current.number, NEAP_REFUSED, STATE_FETCHING_REASON);
     state_provide_finish(p);
   } else if (p->layer->view->number < p->current.view) {
     p->step = PROVIDE_AWAIT_VIEW;
