@@ -159,6 +159,7 @@ static void push_message(lua_State *L, const struct neap_msg *m)
     lua_pushlstring(L, (const char *)m->body, m->len);
     lua_setfield(L, -2, "body");
   }
+  if (m->flags & NEAP_LITERAL) neap_bind_set_boolean(L, "literal", true);
   neap_bind_set_boolean(L, "oob", neap_oob(m));
   neap_bind_set_boolean(L, "internal", (m->marks & NEAP_INTERNAL) != 0);
   neap_bind_put_number(L, "seqno", neap_msg_is_reliable(m) ? m->seqno : 0);

@@ -337,6 +337,7 @@ struct neap_send {
   const void *body;     /* `len` bytes, copied before the call returns. */
   uint32_t len;
   bool null_body;   /* Send no payload, which is distinct from an empty one. */
+  bool is_table;    /* The body is the encoding of a table (schema/value.h), and not a string. */
   unsigned flags;   /* Message flags, such as NEAP_OOB and NEAP_NO_RELIABILITY. */
   bool no_loopback; /* Do not deliver the message to this member. */
   /* The header of a request or a reply (call.h). `correlator` is 0 for any other message. */

@@ -8,6 +8,7 @@
 #include "config/reconfig.h"
 #include "core/guarantee.h"
 #include "core/layer.h"
+#include "schema/value.h"
 
 #include <stdio.h>
 #include <string.h>
@@ -143,6 +144,7 @@ int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *
   m->charge = len;
   m->charge_count = 1;
   m->flags = (uint16_t)(send->flags | (send->rsvp ? NEAP_RSVP : 0u));
+  if (neap_has_table_prefix(send->body, len) && !send->is_table) m->flags |= NEAP_LITERAL;
   bool excludes_self = send->no_loopback && !send->to && channel->is_total;
   if (send->no_loopback && !excludes_self) m->marks |= NEAP_NO_LOOPBACK;
   if (send->correlator) neap_calls_put_header(m, send, excludes_self);

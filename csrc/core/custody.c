@@ -528,6 +528,9 @@ void neap_msg_inherit(struct neap_msg *m, const struct neap_msg *original)
   const uint16_t inherited = NEAP_RELIABLE | NEAP_REPLAYED | NEAP_IN_DOUBT | NEAP_BACKGROUND |
                              NEAP_TO_SEEDS | NEAP_EXPEDITED | NEAP_RETRANSMITTED | NEAP_OWN_PACKET |
                              NEAP_PIECE;
+  if (original->flags & NEAP_LITERAL && m->len && m->len == original->len &&
+      !memcmp(m->body, original->body, m->len))
+    m->flags |= NEAP_LITERAL;
   if (m->custody || !original->custody) return;
   m->seqno = original->seqno;
   m->marks |= original->marks & inherited;

@@ -34,6 +34,7 @@ enum neap_flag {
   NEAP_OOB = 1,             /* Out of band: exempt from ordering. */
   NEAP_DONT_BUNDLE = 2,     /* Send without waiting for more messages. */
   NEAP_NO_FC = 4,           /* Exempt from flow control. */
+  NEAP_LITERAL = 8,         /* Unused in JGroups. The body is not a table; see schema/value.h. */
   NEAP_NO_RELIABILITY = 16, /* Has no seqno and is not retransmitted. */
   NEAP_NO_TOTAL_ORDER = 32, /* Exempt from total ordering in JGroups. */
   NEAP_NO_RELAY = 64,       /* Not relayed to other sites by JGroups. */
@@ -245,7 +246,8 @@ NEAP_EXPORT struct neap_msg *neap_msg_clone(const struct neap_msg *m);
 
 /* Makes `m`, which a Lua layer or plug-in has created, count as a clone of `original`, which it has
  * received and still holds. Use it for a message that is unpacked from another, or replaces it.
- * `m` also gets the marks that tell the transport how to send `original`. */
+ * `m` also gets the marks that tell the transport how to send `original`, and its flag
+ * NEAP_LITERAL if the bodies are equal. */
 NEAP_EXPORT void neap_msg_inherit(struct neap_msg *m, const struct neap_msg *original);
 
 /* Takes ownership of `m` and returns a message whose body and addresses the caller may change. That

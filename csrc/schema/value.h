@@ -18,9 +18,18 @@
 #include "base/export.h"
 
 /* A message whose body starts with these bytes carries a table, and its encoding follows them. The
- * mark is in the body rather than in a header, so that layers need not know about it. Neither UTF-8
- * text nor MessagePack can start with the first byte. */
+ * prefix is in the body rather than in a header, so that layers need not know about it. Neither
+ * UTF-8 text nor MessagePack can start with the first byte.
+ *
+ * The channel sends a string that starts with them unchanged, with the flag NEAP_LITERAL. Neap 0.3
+ * and JGroups ignore that flag, and keep it when they pass the message on. */
 #define NEAP_TABLE_PREFIX "\301Lua"
+
+static inline bool neap_has_table_prefix(const void *body, size_t len)
+{
+  const size_t prefix_len = sizeof NEAP_TABLE_PREFIX - 1;
+  return len >= prefix_len && !memcmp(body, NEAP_TABLE_PREFIX, prefix_len);
+}
 
 /* A scalar, or the start of a table. */
 struct neap_value_token {

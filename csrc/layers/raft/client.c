@@ -261,14 +261,15 @@ void raft_client_propose(struct raft *r, const struct neap_msg *m)
     return;
   }
   if (!raft_client_is_waiting(r)) c->progress_at = raft_now(r);
-  do {
+  for (bool is_last = false; !is_last;) {
     uint32_t len = (uint32_t)neap_min(m->len - done, max_len);
+    is_last = m->flags & NEAP_LITERAL ? !len : done + len == m->len; /* See RAFT_ENTRY_DATA. */
     raft_segment_append(
-      &c->proposals, &(struct raft_entry){done + len < m->len ? RAFT_ENTRY_PART : RAFT_ENTRY_DATA,
+      &c->proposals, &(struct raft_entry){is_last ? RAFT_ENTRY_DATA : RAFT_ENTRY_PART,
                        .payload = {len ? m->body + done : NULL, len}});
     done += len;
     if (request) request->entries++;
-  } while (done < m->len);
+  }
   time_proposal(r);
   if (!request) return;
   request->awaited = last_counter(c);

@@ -50,7 +50,9 @@ enum raft_entry_kind {
    * number of sessions that may exist afterwards. */
   RAFT_ENTRY_OPEN,
   RAFT_ENTRY_PART, /* A part of a proposal, which continues with the session's next counter. */
-  RAFT_ENTRY_DATA, /* A proposal, or its last part. */
+  /* A proposal, or its last part. An empty last part stands for the flag NEAP_LITERAL. Neap 0.3
+   * never proposes one, but stores it and delivers the same body. */
+  RAFT_ENTRY_DATA,
   RAFT_ENTRY_JUMP, /* Adds `counter` to the indexes that the application sees from here on. */
 };
 

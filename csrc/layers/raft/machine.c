@@ -161,6 +161,7 @@ static struct neap_msg *apply_proposal(struct raft *r, const struct raft_entry *
   struct neap_slice body =
     session->parts ? (struct neap_slice){session->parts, session->parts_len} : entry->payload;
   struct neap_msg *m = neap_msg_new_bytes(r->layer.stack, body.at, body.len);
+  if (session->parts && !entry->payload.len) m->flags |= NEAP_LITERAL;
   free(session->parts);
   session->parts = NULL;
   session->parts_len = 0;

@@ -106,9 +106,10 @@ end
 
 --- Returns the table that a body carries, and any other value as it is, even a malformed body.
 ---@param body any
+---@param is_literal? boolean the field `literal` of the body's message
 ---@return any value
-function serialize.from_body(body)
-  return type(body) == "string" and serialize.read_body(body, #body) or body
+function serialize.from_body(body, is_literal)
+  return type(body) == "string" and not is_literal and serialize.read_body(body, #body) or body
 end
 
 --- Like serialize.from_body, but allows for a body from a packet buffer, which has zeros in place

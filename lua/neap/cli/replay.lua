@@ -32,7 +32,7 @@ end
 local function handlers_for(state)
   return setmetatable({}, { __index = function(_, name)
     return { message = function(msg)
-      if state.verbose then print(show.message(name, msg.from, msg.body)) end
+      if state.verbose then print(show.message(name, msg.from, msg)) end
     end }
   end })
 end

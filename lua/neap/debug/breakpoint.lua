@@ -461,7 +461,7 @@ local function format_held(list, names)
     for n, header in ipairs(message.headers) do
       headers[n] = wire_format.header(names, header)
     end
-    local body = message.body and (wire_format.table_body(message.body)
+    local body = message.body and (wire_format.table_body(message.body, message.literal)
       or ("%q"):format(message.body))
     lines[index] = ("%3d  %s -> %s  %s%s"):format(index, message.from, message.to or "all",
       table.concat(headers, ", "), body and "  " .. body or "")
@@ -475,6 +475,7 @@ end
 ---@field from? string
 ---@field to? string
 ---@field body? string
+---@field literal? boolean as for neap.Message
 ---@field oob boolean
 ---@field internal boolean
 ---@field headers table<string, any>[]

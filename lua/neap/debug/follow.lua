@@ -92,7 +92,8 @@ function follow.parse_query(query)
       .. "the message, got %s and %s", type(query.seqno), type(query.body))
   end
   if query.seqno ~= nil then argument.integer("follow", "'seqno'", query.seqno, 0, 2 ^ 53) end
-  return { from = name(query.from), to = name(query.to), seqno = query.seqno, body = body }
+  return { from = name(query.from), to = name(query.to), seqno = query.seqno, body = body,
+    is_table = type(query.body) == "table" }
 end
 
 -- Maps addresses to names, for the channels of the simulation and the members of their views.
@@ -169,8 +170,8 @@ local function format_notes(self)
   return notes[1] and "\n" .. table.concat(notes, "\n") or ""
 end
 
-local function quote(body)
-  local carried = wire_format.table_body(body)
+local function quote(body, is_literal)
+  local carried = wire_format.table_body(body, is_literal)
   if #body > MAX_BODY_SHOWN then body = body:sub(1, MAX_BODY_SHOWN - #"...") .. "..." end
   return carried or ('"%s"'):format(format.printable((body:gsub('["\\]', "\\%0"))))
 end
@@ -541,7 +542,7 @@ local function title(self)
       tostring(self.last))
   end
   if not body then return text end
-  return ("%s, %d B: %s"):format(text, #body, quote(body))
+  return ("%s, %d B: %s"):format(text, #body, quote(body, wire_format.is_literal(self.sample)))
 end
 
 -- Completes the timeline of a body that is in no packet, or raises an error if it was not sent.
@@ -549,10 +550,10 @@ local function describe_unsent(self)
   local target = self.target
   if not add_sender_hold(self) then
     errors.raise("follow: the packet log has no message from %s with the body %s%s", target.from,
-      quote(target.body), format_notes(self))
+      quote(target.body, not target.is_table), format_notes(self))
   end
   self.title = ("%s, to %s, %d B: %s"):format(target.from, target.to or "all", #target.body,
-    quote(target.body))
+    quote(target.body, not target.is_table))
   return self
 end
 

@@ -233,7 +233,7 @@ end
 local function message_text(summary, decoded)
   local text = summary.text:gsub(", 0 B$", "") -- Most control messages have no body.
   local digest = decoded and payload.digest(decoded)
-  local carried = wire_format.table_body(decoded and decoded.body)
+  local carried = decoded and wire_format.table_body(decoded.body, wire_format.is_literal(decoded))
   if not digest then return carried and text .. " " .. carried or text end
   if decoded.payload then text = text:sub(1, summary.headers_len) end
   return text .. ", digest " .. digest_text(digest)

@@ -92,6 +92,7 @@ local FLAGS = {
   { "relay", C.NEAP_NO_RELAY, true },
   { "rsvp", C.NEAP_RSVP },
   { "barrier", C.NEAP_SKIP_BARRIER, true },
+  { "literal", C.NEAP_LITERAL },
 }
 local IN_BATCH, IN_EVENT = -1, event.IN_EVENT
 local CREATED_HERE = 0
@@ -393,6 +394,8 @@ local function find_destination(instance, to) return to and find_peer(instance, 
 ---@field from? string|neap.Message The member to record as the sender. An address need not belong
 ---  to a known member.
 ---@field body? string The payload (self:new and self:clone only).
+---@field literal? boolean The body is a string, even if it starts like a table. For self:new, the
+---  default is that of the message being handled if the bodies are equal, and otherwise false.
 ---@field oob? boolean Out of band: the message may be delivered out of order.
 ---@field bundle? boolean False sends the message in a packet of its own, so that it is not lost
 ---  together with others. It also sets the JGroups flag DONT_BUNDLE.
@@ -528,6 +531,12 @@ function Layer:clone(box, options)
   return wrap_message(instance, m)
 end
 
+local function is_current_literal(instance, body)
+  if not (body and instance.in_batch) then return false end
+  local box = instance.current.m ~= nil and instance.current or instance.detached
+  return box and box.m ~= nil and box.literal and box.body == body
+end
+
 --- Creates a message for the layer's own protocol. It is a multicast unless the option `to` is
 --- given, and send limits do not apply to it. At another member it travels up like any message, so
 --- it reaches the application unless a layer consumes it. Its sender gets it only with the option
@@ -544,6 +553,7 @@ function Layer:new(options)
   local m = C.neap_msg_new_internal(pointer(instance), to, 0)
   if from then C.neap_msg_set_from(m, from) end
   if options.body then C.neap_msg_init_body(m, options.body, #options.body) end
+  if is_current_literal(instance, options.body) then m.flags = bit.bor(m.flags, C.NEAP_LITERAL) end
   if from then inherit(instance, m, true) end
   apply_options(m, options)
   return wrap_message(instance, m)

@@ -103,7 +103,8 @@ local function message_record(copier, box)
         hdr.declaration, ffi.cast("char *", box.m) + layer.at[hdr.index]))
     end
   end
-  return { from = box.from, to = box.to or "all", body = serialize.from_body(box.body) or "",
+  return { from = box.from, to = box.to or "all",
+    body = serialize.from_body(box.body, box.literal) or "",
     header = instance.header[1] and table.concat(texts, ", ") }
 end
 

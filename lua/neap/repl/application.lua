@@ -48,10 +48,11 @@ function application.join(session, name, open)
   local channel, code, detail = open {
     message = function(msg)
       local from = sender_name(session, msg.from)
-      session.notify(show.message(name, from, msg.body))
+      session.notify(show.message(name, from, msg))
       if msg.to then return end
       local separator = state == "" and "" or ", "
-      state = shorten(("%s%s%s: %s"):format(state, separator, from, show.body(msg.body)))
+      local body = show.body(msg.body, msg.literal)
+      state = shorten(("%s%s%s: %s"):format(state, separator, from, body))
     end,
     view = function(view)
       if not session.is_forming then session.notify(show.view(name, view)) end

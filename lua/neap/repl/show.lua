@@ -228,16 +228,17 @@ end
 --- Formats a message body. Escapes control characters, so that a sender cannot inject terminal
 --- sequences or forge lines of output.
 ---@param body string|nil
+---@param is_literal? boolean the field `literal` of its message
 ---@return string
-function show.body(body)
-  local value = serialize.from_body(body)
+function show.body(body, is_literal)
+  local value = serialize.from_body(body, is_literal)
   if value ~= body then return show.line(value) end
   return body and body:find "%c" and quoted(body, LIMITS) or show.value(body)
 end
 
 --- Formats the line that announces a message delivered to the member `name`.
-function show.message(name, from, body)
-  return ("%s < %s: %s"):format(name, from, show.body(body))
+function show.message(name, from, msg)
+  return ("%s < %s: %s"):format(name, from, show.body(msg.body, msg.literal))
 end
 
 --- Formats the line that announces a neap.View installed at the member `name`.

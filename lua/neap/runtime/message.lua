@@ -73,10 +73,12 @@ local address, name = message.address, message.name
 --- A message. It is read-only and valid only until the callback that received it returns.
 ---@class neap.Message
 ---@field value any The table that was sent, or else the same as `body`. Each use of the field
----  decodes a new table, which the application may keep and change. A body that starts like a table
----  but is malformed raises an error, and counts in the channel's metric `malformed_values`.
+---  decodes a new table, which the application may keep and change. A malformed table raises an
+---  error, and counts in the channel's metric `malformed_values`.
 ---@field body string|nil The bytes of the payload; nil if the message has none. For a Java byte
 ---  array or string that a JGroups member sent as an object, its content.
+---@field literal boolean The body is a string that starts like a table. A layer that carries `body`
+---  in a header or a store must carry this too, and pass it to self:new.
 ---@field data ffi.cdata*|nil The payload as a `const uint8_t *` to `len` bytes, without a copy; nil
 ---  if the message has none. The pointer must not be used after the callback has returned.
 ---@field len integer Payload size in bytes.
@@ -106,6 +108,7 @@ function fields.to(m) if m.to ~= nil then return name(m.to) end end
 function fields.from_address(m) return address(m.from) end
 function fields.oob(m) return bit.band(m.flags, C.NEAP_OOB) ~= 0 end
 function fields.rsvp(m) return bit.band(m.flags, C.NEAP_RSVP) ~= 0 end
+function fields.literal(m) return bit.band(m.flags, C.NEAP_LITERAL) ~= 0 end
 function fields.seqno(m) return exact(m.seqno) end
 fields.index = fields.seqno
 function fields.internal(m) return bit.band(m.marks, C.NEAP_INTERNAL) ~= 0 end
@@ -155,6 +158,7 @@ end
 function fields.value(m)
   local at, len = payload(m)
   if not at then return nil end
+  if bit.band(m.flags, C.NEAP_LITERAL) ~= 0 then return ffi.string(at, len) end
   local value, is_malformed = serialize.read_body(at, len)
   if not is_malformed then return value or ffi.string(at, len) end
   C.neap_bind_count_malformed_value(m)
@@ -190,7 +194,7 @@ function Box.__tostring(box)
   if box.m == nil then return "a message that is no longer valid" end
   local body = fields.body(box.m)
   return ("%s -> %s: %s"):format(name(box.m.from), box.m.to ~= nil and name(box.m.to) or "all",
-    wire_format.table_body(body) or tostring(body))
+    wire_format.table_body(body, box.literal) or tostring(body))
 end
 
 message.box = ffi.typeof "struct neap_box"

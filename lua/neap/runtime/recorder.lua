@@ -103,7 +103,8 @@ local function plain(value, depth)
   -- Copying turns durations into text, which would change the message of a schedule's "send" step.
   -- Such a body becomes bytes instead.
   if value[1] == "send" and not keys.deep_equal(copy[3], value[3]) then
-    copy[3] = type(value[3]) == "table" and serialize.to_body(value[3]) or copy[3]
+    local body = serialize.to_body(value[3])
+    if body ~= value[3] then copy[1], copy[3] = "send_encoded", body end
   end
   return copy
 end

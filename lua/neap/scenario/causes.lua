@@ -34,7 +34,7 @@ end
 ---@return string text
 function causes.describe(instance, item, names)
   if Timers.is_timer(item) then return ("timer '%s' fires"):format(Timers.name(item)) end
-  local body = wire_format.table_body(item.body)
+  local body = wire_format.table_body(item.body, item.literal)
     or ('"%s"'):format(format.printable(item.body or "", MAX_BODY_BYTES))
   if instance.direction < 0 then return "is asked to send " .. body end
   local layer, from = instance.c.layer, names[item.from] or item.from

@@ -68,9 +68,10 @@ end
 --- Starts observing the sends of a channel that has just been opened.
 function Deliveries:on_join(channel)
   self.members[channel.name] = { channel = channel, due = {} }
-  sends.observe(channel, function(body, options)
+  sends.observe(channel, function(body, options, is_table)
     if options.reliable == false then return nil end
     local entries = expect(self, channel, body, options.to)
+    for _, entry in ipairs(entries) do entry.is_table = is_table end
     return function(ok)
       for _, entry in ipairs(entries) do
         entry.is_accepted, entry.is_settled = ok, entry.is_settled or not ok
@@ -128,7 +129,8 @@ function Deliveries:first_missing()
       and is_receiving(entry.receiver, entry.kind) then
       return entry.kind, ("%s has not received %s's %s %s, although the stack provides %s"):format(
         entry.receiver.name, entry.sender.name, entry.kind,
-        wire_format.table_body(entry.body) or argument.describe(entry.body), GUARANTEES[entry.kind])
+        entry.is_table and wire_format.table_body(entry.body) or argument.describe(entry.body),
+        GUARANTEES[entry.kind])
     end
   end
 end

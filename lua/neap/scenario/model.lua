@@ -57,7 +57,9 @@ local SIM = setmetatable({}, declining "sim:")
 
 function Message.__index(m, key)
   if key == "value" then return serialize.from_body(m.body) end
-  if key ~= "to" and key ~= "body" then Model.decline("m." .. tostring(key)) end
+  if key ~= "to" and key ~= "body" and key ~= "literal" then
+    Model.decline("m." .. tostring(key))
+  end
 end
 
 -- ---- The methods of `self` ----
@@ -184,6 +186,7 @@ end
 
 function actions.send(member, value)
   local run, body = member.run, serialize.to_body(value, "send")
+  if serialize.from_body(value) ~= value then Model.decline "a string that starts like a table" end
   if run.workload and not run.workload:on_send(member.channel, body) then return false end
   local each_down = run.setup.class.definition.each_down or Self.pass_down
   each_down(member.object, new_message(member.name, nil, body))

@@ -143,7 +143,8 @@ end
 local function sent_bodies(case)
   local bodies = {}
   for _, step in ipairs(case.steps) do
-    if step[1] == "send" and step[3] then bodies[serialize.to_body(step[3])] = true end
+    local is_send = step[1] == "send" or step[1] == "send_encoded"
+    if is_send and step[3] then bodies[serialize.to_body(step[3])] = true end
   end
   return bodies
 end

@@ -30,14 +30,16 @@ end
 
 --- Replaces the methods `send` and `send_batch` of a channel with ones that call `on_send`.
 ---@param channel neap.Channel
----@param on_send fun(bytes: string, options: table): function? If it returns a function, that is
----  later called with the message's `ok, code, detail`. `ok` is false if the send raised an error.
+---@param on_send fun(bytes: string, options: table, is_table: boolean): function? If it returns a
+---  function, that is later called with the message's `ok, code, detail`. `ok` is false if the send
+---  raised an error.
 function sends.observe(channel, on_send)
   local send, send_batch = channel.send, channel.send_batch
 
   local function report(body, options)
     local bytes = to_text(serialize.to_body(body or ""))
-    return on_send(bytes, type(options) == "table" and options or {}) or function() end
+    options = type(options) == "table" and options or {}
+    return on_send(bytes, options, type(body) == "table") or function() end
   end
 
   function channel.send(sender, ...)

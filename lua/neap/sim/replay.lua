@@ -245,7 +245,7 @@ function actions.send(self, entry)
     body = entry.body, flags = entry.flags or 0, stream = entry.to or "all",
     to = peer_of(self, private, entry.to), no_loopback = entry.no_loopback, rsvp = entry.rsvp,
     ack_on = entry.ack_on, wait_for = entry.wait_for, timeout = entry.timeout, flush = entry.flush,
-    correlator = entry.correlator, call_id = entry.call_id,
+    correlator = entry.correlator, call_id = entry.call_id, is_table = entry.is_table,
   }
 end
 

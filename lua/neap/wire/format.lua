@@ -13,7 +13,8 @@ local value_names = require "neap.wire.value_names"
 local format = {}
 
 local flag_names = { { C.NEAP_OOB, "OOB" }, { C.NEAP_DONT_BUNDLE, "DONT_BUNDLE" },
-  { C.NEAP_NO_FC, "NO_FC" }, { C.NEAP_NO_RELIABILITY, "NO_RELIABILITY" },
+  { C.NEAP_NO_FC, "NO_FC" }, { C.NEAP_LITERAL, "LITERAL" },
+  { C.NEAP_NO_RELIABILITY, "NO_RELIABILITY" },
   { C.NEAP_NO_TOTAL_ORDER, "NO_TOTAL_ORDER" }, { C.NEAP_NO_RELAY, "NO_RELAY" },
   { C.NEAP_RSVP, "RSVP" }, { C.NEAP_RSVP_NB, "RSVP_NB" }, { C.NEAP_SKIP_BARRIER, "SKIP_BARRIER" },
   { C.NEAP_SERIALIZED, "SERIALIZED" }, { C.NEAP_REPAIR, "REPAIR" },
@@ -168,10 +169,17 @@ function format.abbreviate(text)
   return text
 end
 
+--- Tests whether a message says that its body is a string, although it starts like a table.
+---@param message wire.Message
+---@return boolean
+function format.is_literal(message) return math.floor(message.flags / C.NEAP_LITERAL) % 2 == 1 end
+
 --- Formats the table that a body carries on one short line, such as "{count=12 item=bolt}".
 ---@param body any
+---@param is_literal? boolean its message says that it is a string
 ---@return string? text nil unless `body` is a string with a table
-function format.table_body(body)
+function format.table_body(body, is_literal)
+  if is_literal then return nil end
   local value, is_partial = serialize.preview_body(body)
   if type(body) ~= "string" or value == body then return nil end
   local text = plain_text({}, value)
@@ -234,8 +242,8 @@ function format.body(names, message)
   if message.type == "empty" then return "empty" end
   if not message.body then return message.type .. " null" end
   local text = message.body:sub(1, 32)
-  text = format.table_body(message.body) or text:find "^[%w%p ]*$" and ("%q"):format(text)
-    or hex(text)
+  text = format.table_body(message.body, format.is_literal(message))
+    or text:find "^[%w%p ]*$" and ("%q"):format(text) or hex(text)
   return ("%s %d%s"):format(message.type, #message.body, #message.body > 0 and " " .. text or "")
 end
 

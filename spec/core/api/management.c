@@ -302,6 +302,17 @@ CASE(exchanges_messages_with_a_lua_member_that_inspects_it)
   EQUAL(ann.calls[ON_MESSAGE], 1); /* No RPC was passed to the callback. */
 }
 
+CASE(sends_a_string_that_starts_like_a_table)
+{
+  join(&ann, "ann", "lan");
+  pid_t peer = spawn("$NEAP run spec/core/api/peer.lua echoed");
+  RUN_UNTIL(ann.calls[ON_MESSAGE]);
+  SAME_TEXT(ann.body, "\301LuaT1:s5:admint");
+  EQUAL(
+    outcome(&ann, neap_send(ann.member, ann.from, ann.body, ann.message.len, NEAP_SEND_RSVP)), 0);
+  await_exit(peer);
+}
+
 static void check_repl(void)
 {
   join(&ann, "ann", "lan");

@@ -29,6 +29,15 @@ function roles.inspect()
   bob:leave()
 end
 
+function roles.echoed()
+  local reply
+  local bob = join("lan", { message = function(msg) reply = msg.value end })
+  assert(bob:send({ admin = true }, { to = "ann" }))
+  while not reply do neap.sleep "10ms" end
+  assert(reply == "\193LuaT1:s5:admint")
+  bob:leave()
+end
+
 function roles.state()
   local state, reply
   local bob = join("state", {

@@ -73,18 +73,19 @@ describe("a table as a message", function()
     for number = 1, 10 do assert.equal(number, values[number].number) end
   end)
 
-  it("has its bytes in msg.body, which can be forwarded", function()
+  it("has its bytes in msg.body, and is forwarded as msg.value", function()
     local m, sim = group.together()
     local values, shown = collect(m.ann), nil
     m.bob:on("message", function(msg)
       assert.equal("\193LuaT1:s5:countd12;", msg.body)
       assert.are_not.equal(msg.value, msg.value)
       shown = tostring(msg)
+      m.bob:send(msg.value, { to = "ann" })
       m.bob:send(msg.body, { to = "ann" })
     end)
     m.ann:send({ count = 12 }, { to = "bob" })
     sim:settle()
-    assert.same({ { count = 12 } }, values)
+    assert.same({ { count = 12 }, "\193LuaT1:s5:countd12;" }, values)
     assert.equal("ann -> bob: {count=12}", shown)
   end)
 
@@ -122,7 +123,9 @@ describe("a table as a message", function()
   end)
 
   it("raises in the handler if it is malformed, and is counted", function()
-    local m, sim = group.together()
+    local damage = neap.layer "damage" { doc = "Makes strings pass for tables.",
+      each_down = function(self, m) self:pass_down(self:mark(m, { literal = false })) end }
+    local m, sim = group.together { stack = group.stack_with(damage {}, "gms") }
     local values, problems = collect(m.bob), {}
     m.bob:on("error", function(text) table.insert(problems, text) end)
     m.ann:send_batch { "\193Lua", "\193LuaT2:tt", "\193LuaT0:x", "\193Luas1:x", { "intact" } }

@@ -1,5 +1,6 @@
 -- The tools show a table that a message carries, and accept one wherever they take a body.
 
+local C = require "neap.base.cdef"
 local build = require "support.build"
 local expect = require "support.expect"
 local generate = require "neap.wire.wireshark.generate"
@@ -54,7 +55,10 @@ describe("the text of a table", function()
     local source = generate.modules() .. 'return require "neap.wire.format"'
     local in_dissector = assert(loadstring(source))()
     for _, format in ipairs { wire_format, in_dissector } do
-      assert.equal("bytes 33 " .. TEXT, format.body({}, { type = "bytes", body = BYTES }))
+      local message = { type = "bytes", flags = 0, body = BYTES }
+      assert.equal("bytes 33 " .. TEXT, format.body({}, message))
+      message.flags = C.NEAP_LITERAL
+      assert.matches("^bytes 33 c14c7561", format.body({}, message))
       for _, body in ipairs { "", "T0:", "\193Lua", "\193Luad1;", BYTES:sub(1, -2),
         BYTES .. "n" } do
         assert.is_nil(format.table_body(body))
@@ -87,6 +91,26 @@ describe("a table as a message #once", function()
     has(build.run(("%s replay %s --repl --stop %s < %s"):format(build.neap, path,
       build.quote 'member = "bob", layer = "nakack", header = "nakack", type = "msg", from = "ann"',
       build.write("tables/input.txt", "run '10ms'\n"))), "bob < ann: " .. AT_REPL)
+  end)
+
+  it("is not what the tools make of a string with the same bytes", function()
+    local path = build.write("tables/literal.run", "")
+    local output = repl("", ([[
+      stop.when { member = "bob", layer = "app", direction = "up", times = 1 }
+      ann:send "\193LuaT1:s5:countd12;"; run "10ms"
+      held()
+      run "10ms"
+      ladder()
+      follow { from = "ann", body = "\193LuaT1:s5:countd12;" }
+      record %q
+    ]]):format(path))
+    assert.is_nil(output:find "count ?= ?12", output)
+    assert.matches("bob < ann: [^\n]*LuaT1:s5:countd12;", output)
+    assert.matches("ann#1, to all, 19 B: [^\n]*LuaT1:s5:countd12;", output)
+    assert.matches("bob < ann: [^\n]*LuaT1:s5:countd12;",
+      build.run(("%s replay %s --repl --stop %s < %s"):format(build.neap, path,
+        build.quote 'member = "bob", layer = "nakack", type = "msg", from = "ann", times = 1',
+        build.write("tables/input.txt", "run '1s'\n"))))
   end)
 
   it("appears among the held messages", function()
@@ -197,7 +221,13 @@ describe("a scenario with tables #once", function()
       local bytes = serialize.to_body(value)
       for _, body in ipairs { value, bytes } do
         local step = assert(loadstring("return " .. schedule.text { "send", "ann", body }))()
-        assert.equal(bytes, serialize.to_body(step[3]))
+        local sim, got = neap.sim {}, nil
+        local ann = sim:join("group", { stack = "bare", name = "ann",
+          on = { message = function(msg) got = { msg.body, type(msg.value) } end } })
+        assert(schedule.perform(step, { sim = sim, channels = { ann = ann }, crashed = {} }))
+        sim:run "1s"
+        assert.same({ bytes, type(body) }, got)
+        sim:close()
       end
     end
   end)

@@ -158,7 +158,8 @@ local function body_preview(names, message)
   if not body then return "" end
   local part = body:sub(1, BODY_PREVIEW_BYTES)
   local text = is_text(part) and part or Field.hex(part:sub(1, BODY_PREVIEW_BYTES / 2))
-  return wire_format.table_body(body) or text .. (#body > #part and "..." or "")
+  return wire_format.table_body(body, wire_format.is_literal(message))
+    or text .. (#body > #part and "..." or "")
 end
 
 -- ---- Packet encoding ----------------------------------------------------------------------------

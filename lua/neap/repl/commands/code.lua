@@ -48,7 +48,7 @@ local function detach(value)
   end
   if value.m == nil then return to_text(value) end
   return { from = value.from, to = value.to, seqno = value.seqno, body = value.body,
-    value = serialize.from_body(value.body) }
+    value = serialize.from_body(value.body, value.literal) }
 end
 
 -- Like detach, but also handles the two kinds of table whose contents Neap may free: a batch of

@@ -14,6 +14,7 @@ local manual = require "neap.sim.manual"
 local quantity = require "neap.base.quantity"
 local recording = require "neap.sim.recording"
 local schedule = require "neap.sim.schedule"
+local serialize = require "neap.base.serialize"
 
 local commands = { title = "Manual mode (neap repl STACK --manual)", simulated = true,
   mutates = true }
@@ -47,7 +48,8 @@ local function step_of(sim, entry)
   elseif kind == "join" then
     return { entry[2] == entry.name and "join" or "restart", entry.name }
   elseif kind == "send" and not entry.flags then
-    return { kind, name_of_label(entry[2]), entry.body,
+    local body = entry.is_table and serialize.from_body(entry.body) or entry.body
+    return { kind, name_of_label(entry[2]), body,
       entry.to and { to = sim.world.collector.states.names[entry.to] } }
   elseif kind == "op" then
     return { kind, name_of_label(entry[2]), entry[3], entry[4], unpack(entry[5]) }
