@@ -568,7 +568,7 @@ NEAP_API const struct neap_view_info *neap_member_view(const struct neap_member 
  * @param member The sender.
  * @param to     Name or address of the destination, or NULL to multicast. If several members have
  *   the name, it means the newest.
- * @param body   The payload, or NULL for none.
+ * @param body   The payload, or NULL for none. Lua members receive it as a string.
  * @param len    Size of the payload in bytes.
  * @param flags  Bitwise OR of `enum neap_send_flags`, or 0.
  * @return 0 if the message was queued; with `NEAP_SEND_RSVP`, a positive request id that is later
