@@ -43,6 +43,28 @@ endif
 long-equivalence: built
 	+@luajit spec/long/equivalence/main.lua $(BUILD) "$(or $(BASE),HEAD)" $(or $(SEEDS),3)
 
+RELEASE_DIR = $(BUILD)/release/$(LAST_RELEASE)
+HAS_RELEASE = $(shell git cat-file -e '$(LAST_RELEASE)^{commit}' 2>/dev/null && echo yes)
+
+# The variables of this make, such as BUILD and SAN, must not reach the release's.
+$(RELEASE_DIR)/built:
+	@rm -rf $(@D) && mkdir -p $(@D) && git archive $(LAST_RELEASE) | tar -x -C $(@D)
+	@echo "neap: building the last release" >&2
+	@env -u MAKEFLAGS -u MAKELEVEL make -s -j$(JOBS) -C $(@D) CC='$(CC)' BUILD=build SAN= WERROR= \
+	  OPT=-O1 all
+	@touch $@
+
+built-release: deps
+	+@$(if $(HAS_RELEASE),$(SUBMAKE) $(RELEASE_DIR)/built)
+
+## release: check compatibility with the last release (ONLY=stores, rolling, programs; STACKS, SHARE)
+long-release: built-for-tests built-release
+	@$(DEPS) test-full
+	@$(if $(HAS_RELEASE),$(WITH_BUILD) luajit spec/long/release/main.lua $(RELEASE_DIR) \
+	  --jobs=$(JOBS) --only="$(ONLY)" --stacks="$(or $(STACKS),$(STACK))" \
+	  $(if $(SHARE),--share=$(SHARE)), \
+	  echo "release: skipped, because there is no git history with commit $(LAST_RELEASE)")
+
 ## variants: run the quick specs of seven layers against copies from `neap new layer --from`
 long-variants: built-for-tests
 	+@sh spec/long/variants/main.sh $(BUILD) $(JOBS)
@@ -134,4 +156,4 @@ long-fuzz-repl: built-with-sanitizers
 	@$(WITH_SANITIZERS) ASAN_OPTIONS=detect_leaks=0:allocator_may_return_null=1 \
 	  luajit spec/long/fuzz/repl.lua $(subst .., ,$(or $(SEEDS),1..50)) 200
 
-.PHONY: long mutant $(LONG_TESTS:%=long-%)
+.PHONY: built-release long mutant $(LONG_TESTS:%=long-%)

@@ -1,0 +1,73 @@
+-- The last release writes every kind of stored data, and is killed. This build must read all of it,
+-- add to it, and read it again. The programs are in stores/.
+--
+--     luajit spec/long/release/stores.lua OLD_NEAP NEW_NEAP
+
+package.path = "spec/?.lua;" .. package.path
+
+local Process = require "long.release.process"
+local build = require "support.build"
+local uv = require "luv"
+
+local OLD, NEW = arg[1], arg[2]
+local PROGRAMS = uv.cwd() .. "/spec/long/release/stores/"
+local OLD_ROUNDS, ALL_ROUNDS = "2", "3" -- See stores/contents.lua.
+
+local directory = build.temp_dir()
+
+local function start(neap, args, on_line)
+  local name = ("the %s build's `neap %s`"):format(neap == OLD and "old" or "new",
+    table.concat(args, " "))
+  return Process.start { name = name, neap = neap, args = args, directory = directory,
+    on_line = on_line or function() end }
+end
+
+local function run(neap, ...)
+  local process = start(neap, { ... })
+  if process:wait() ~= 0 then error(process:describe(), 0) end
+end
+
+-- Runs a program until it is done, and kills it, so that its stores are left as after a crash.
+local function run_and_crash(neap, program, ...)
+  local is_done = false
+  local process = start(neap, { "run", PROGRAMS .. program, ... }, function(line)
+    is_done = is_done or line == "done"
+  end)
+  Process.await(process.name, function() return is_done or process.status end)
+  if not is_done then error(process:describe(), 0) end
+  process:wait "sigkill"
+end
+
+local function read_and_extend(program, ...)
+  run_and_crash(NEW, program, OLD_ROUNDS, ALL_ROUNDS, ...)
+  run_and_crash(NEW, program, ALL_ROUNDS, ALL_ROUNDS, ...)
+end
+
+-- Backs up a copy of a voter, because opening the original would empty its write-ahead log.
+local function back_up(voter, name)
+  local output, status = build.run(([[cd %s && umask 077 && cp -a %s source && mkdir %s &&
+    sqlite3 source/raft.db "VACUUM INTO '%s/raft.db'" && rm -r source]])
+    :format(directory, voter, name, name))
+  assert(status == 0, output)
+end
+
+Process.run(function()
+  local programs = { "raft.lua", "layer.lua", "application.lua" }
+  for _, program in ipairs(programs) do run_and_crash(OLD, program, "0", OLD_ROUNDS) end
+  back_up("ann", "backup")
+  back_up("ann", "recovered")
+  run(OLD, "recover", "recovered", "--force")
+  run(OLD, "run", PROGRAMS .. "stacks.lua", "write")
+  run(OLD, "keygen", "keys")
+
+  for _, program in ipairs(programs) do read_and_extend(program) end
+  run(NEW, "recover", "backup", "--force")
+  read_and_extend("raft.lua", "backup")
+  read_and_extend("raft.lua", "recovered")
+  run(NEW, "run", PROGRAMS .. "stacks.lua", "read")
+  run(NEW, "run", PROGRAMS .. "key.lua", "keys")
+
+  -- A member that goes back to the release keeps its directory.
+  for _, program in ipairs(programs) do run_and_crash(OLD, program, ALL_ROUNDS, ALL_ROUNDS) end
+  print "Raft directories, backups, the stores of layers and programs, saved stacks and keys open"
+end)
