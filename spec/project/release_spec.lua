@@ -1,11 +1,14 @@
--- Holds this build to the promise of examples/guides/compatibility.md. If a fixture fails, undo the
--- change, or increment the version and record new fixtures; see support/release.lua.
+-- Holds this build to the promise of examples/guides/compatibility.md. If a case fails, undo the
+-- change; see support/release.lua for the fixtures. long/release/ runs the last release itself.
 
 local Field = require "neap.wire.field"
 local build = require "support.build"
+local classes = require "neap.stack.classes"
+local core = require "neap.core"
 local dissect = require "neap.wire.dissect"
 local neap = require "neap"
 local release = require "support.release"
+local stack = require "neap.stack"
 
 describe("the version #once", function()
   it("is the same in the header, the module, the command, the library and the rock", function()
@@ -20,6 +23,44 @@ describe("the version #once", function()
       build.run("realpath " .. build.lib .. "/libneap.so"):match "([^/]*)\n")
     assert.equal(version, build.read("neap-" .. version .. "-1.rockspec"):match 'version = "(.-)%-')
     assert.equal(version, build.read("CHANGELOG.md"):match "\n## (%d%S+)")
+  end)
+end)
+
+-- Members share a group only if these numbers are equal. They are those of release 0.3.
+describe("what a member's address says #once", function()
+  local NO_SIGNATURE = "811c9dc5"
+  local LAYERS = { fifo = "6062000f", flush = "acb6a7f3", frag = "8fae3d8e", gms = "6013fc61",
+    merge = "d642ac53", mfc = "6eaa8a88", nakack = "b2997f97", raft = "94935215", rsvp = "b78cad1e",
+    sequencer = "d4bcc4f5", settings = "d4378374", stable = "c99436a6", state_transfer = "c64e1662",
+    tcp = "d6a7f85b", udp = "d6a7f85b", ufc = "df5a8a2b", unicast = "61ed50d7" }
+  local STACKS = { bare = "d6a7f85b", jgroups_tcp = "8e6266a0", jgroups_udp = "8e6266a0",
+    jgroups_udp_new = "f26f4a78", lan = "0bc86814", lossy = "0bc86814", raft = "ae8ed243",
+    secure = "a5ca86bf", secure_tcp = "a5ca86bf", state = "a5ca86bf", tcp = "a5ca86bf",
+    teaching = "3dd71bb5", total = "e4320969", vsync = "e4320969" }
+
+  it("has the signature of each built-in layer", function()
+    local found = {}
+    for _, name in ipairs(classes.names()) do
+      if classes.is_built_in(name) then
+        local spec = stack.prepare_layer(stack.layer(classes.find(name), {})).spec
+        local hash = ("%08x"):format(core.stack_hash(spec))
+        found[name] = hash ~= NO_SIGNATURE and hash or nil
+      end
+    end
+    assert.same(LAYERS, found)
+  end)
+
+  it("has protocol 4 and the hash of each shipped stack", function()
+    local found = {}
+    for name in build.run("ls stacks"):gmatch "(%S+)%.lua" do
+      local sim = neap.sim {}
+      local with = name == "raft" and { raft = { voters = "ann" } } or nil
+      local address = sim:join("g", { name = "ann", stack = name, with = with }).address
+      sim:close()
+      assert.equal(4, (core.member_traits(address)))
+      found[name] = address:sub(-8)
+    end
+    assert.same(STACKS, found)
   end)
 end)
 
