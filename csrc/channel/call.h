@@ -98,7 +98,7 @@ struct neap_call {
   struct neap_call_result *results; /* Owned; `count` entries. */
 };
 
-/* What happens to requests because this member fetches its state; see serve.c. */
+/* What happens to requests because this member fetches its state; see call_hold.c. */
 enum neap_call_hold {
   NEAP_HOLD_NONE,
   NEAP_HOLD_ALL,       /* The fetch is running. */

@@ -6,6 +6,7 @@
 #include "channel/channel.h"
 
 #include "base/alloc.h"
+#include "channel/call_hold.h"
 #include "channel/delivery.h"
 #include "channel/private.h"
 #include "config/spec.h"
@@ -210,6 +211,7 @@ static void on_stack_closed(struct neap_stack_owner *owner, struct neap_stack *s
   neap_state_clear(channel);
   neap_calls_clear(channel);
   neap_serve_clear(channel);
+  neap_call_hold_clear(channel);
   stack->holders--;
   channel->stack = NULL;
   neap_samples_set_blocked(channel, false);

@@ -473,7 +473,7 @@ NEAP_EXPORT int neap_channel_order_view(
  *
  * Before the requester answers state_begin, it sends state_waiting to wait for the services that
  * are running. If calls.awaited_count is then not 0, a state_waiting event follows once it is.
- * New calls wait until the fetch has ended; see serve.c.
+ * New calls wait until the fetch has ended; see call_hold.c.
  *
  * With consensus, these events write and install snapshots. A fetch then begins unasked. */
 

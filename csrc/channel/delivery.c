@@ -13,6 +13,7 @@
 #include "base/alloc.h"
 #include "base/array.h"
 #include "base/minmax.h"
+#include "channel/call_hold.h"
 #include "channel/private.h"
 #include "channel/event_log.h"
 #include "core/layer.h"
@@ -390,7 +391,7 @@ static void add_batch(struct neap_channel *channel, struct neap_batch *batch)
       count = 0;
       if (bypass_inbox(channel, m)) continue;
     }
-    if (neap_msg_is_call(m) && neap_serve_on_arrival(channel, m)) {
+    if (neap_msg_is_call(m) && neap_call_hold_on_arrival(channel, m)) {
       neap_msg_free(m);
       continue;
     }

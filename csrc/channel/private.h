@@ -96,6 +96,25 @@ void neap_serve_on_reset(struct neap_channel *channel, struct neap_peer *peer);
 /* Answers the request `m`, which is borrowed, with NEAP_SKIPPED. */
 void neap_serve_on_skipped(struct neap_channel *channel, const struct neap_msg *m);
 
+/* Declines to run the request `m`, which is borrowed, and answers it with `code` and `reason`. */
+void neap_serve_refuse(
+  struct neap_channel *channel, const struct neap_msg *m, int code, const char *reason);
+
+/* If `m` is a multicast request for a service, answers it with NEAP_RESET and `reason`, and turns
+ * it into one that expects no reply. */
+void neap_serve_withhold_result(
+  struct neap_channel *channel, struct neap_msg *m, const char *reason);
+
+struct neap_accept_options {
+  int error; /* If negative, the caller gets this and `reason` at once, instead of the result. */
+  const char *reason;
+  bool is_awaited; /* A state transfer waits for the service. */
+};
+
+/* Like neap_channel_accept, for a request that does not have to wait for a state. */
+int neap_serve_accept(struct neap_channel *channel, const struct neap_msg *m,
+  struct neap_accept_options options, int *correlator);
+
 /* Makes a state transfer wait for the services that are running now. */
 void neap_serve_await_running(struct neap_channel *channel);
 
@@ -105,26 +124,6 @@ bool neap_serve_await_multicasts(struct neap_channel *channel);
 
 /* Tells the stack for which service or message handler a state transfer waits. */
 void neap_serve_report_awaited(struct neap_channel *channel);
-
-/* Applies a fetch, if there is one, to a request that has arrived. Returns true if `m` must not go
- * to its inbox, because a copy waits or it has been refused. `m` is borrowed. */
-bool neap_serve_on_arrival(struct neap_channel *channel, struct neap_msg *m);
-
-/* Disposes of the waiting multicast requests, because a state has been installed. `digest` lists
- * the multicasts that it includes, and is NULL if it includes all that have been delivered. */
-void neap_serve_on_installed(struct neap_channel *channel, const struct neap_digest *digest);
-
-/* Releases the waiting multicast requests up to `missed`, a field of state_begin. */
-void neap_serve_on_begin(struct neap_channel *channel, const struct neap_digest *missed);
-
-/* Refuses the waiting calls of this member's handlers, for which the next attempt would wait. */
-void neap_serve_on_aborted(struct neap_channel *channel);
-
-/* Answers the waiting requests, because the fetch has failed or has been cancelled. */
-void neap_serve_on_fetch_failed(struct neap_channel *channel);
-
-/* Lets the remaining requests run, because the multicasts that the fetch held back have arrived. */
-void neap_serve_release(struct neap_channel *channel);
 
 /* Discards all replies, because the stack has closed. Unanswered requests remain, because their
  * services can still change the state after a rejoin. */

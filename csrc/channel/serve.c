@@ -6,26 +6,10 @@
  * Waiting replies and the application's unicasts to the caller take turns at the gate. A series of
  * unicasts would otherwise use all the space before the replies are retried.
  *
- * While this member fetches its state, requests wait outside the inboxes, so that they hold up
- * neither other messages nor the transfer. Once the state is installed, the unicast requests follow
- * the multicasts that the transfer has held back. A multicast request is dropped, because the state
- * includes it or the transfer delivers it again. If it preceded the provider's join or merge,
- * neither may hold. It then runs before the state is loaded, and its caller gets an error.
- *
- * If the fetch fails, the unicast requests are refused. The multicast ones must still run, like
- * other multicasts, or a member that keeps its old state would lack their updates. Their callers
- * get an error instead of the results. This lasts until the application knows of the failure.
- *
- * The fetch waits for the running handlers, so their calls to this member cannot wait for it. They
- * are the only ones that the old state answers.
- *
- * With ordered delivery, a multicast request never waits here: later multicasts and views would
- * overtake it, and the fetch may yet fail. Those that follow the state wait in the layer. One that
- * precedes the state runs in its place, and its caller gets an error as well. */
+ * Requests come through call_hold.c, which keeps them back while this member fetches its state. */
 
 #include "base/alloc.h"
 #include "base/minmax.h"
-#include "base/seqno.h"
 #include "base/text.h"
 #include "channel/delivery.h"
 #include "channel/private.h"
@@ -40,14 +24,6 @@
 /* Limits on the unanswered requests of each service, and on the unsent replies. They
  * are guesses. The last is that of frag.max_message. */
 enum { MAX_UNANSWERED = 256, MAX_UNSENT = 4096, MAX_UNSENT_BYTES = 64 << 20 };
-
-/* Limits on the requests that wait for a state. The first is what one caller can have pending. Each
- * request is admitted while the second, a guess, has not been reached. */
-enum { MAX_HELD = 1024, MAX_HELD_BYTES = 16 << 20 };
-
-#define FETCH_FAILED_REASON "the member has failed to fetch the state"
-#define BLOCKS_FETCH_REASON "the call would wait for the state, whose transfer waits for the caller"
-#define BEFORE_STATE_REASON "the request precedes the state that the member is fetching"
 
 /* Space for the class descriptors around the message of a Java exception. */
 enum { EXCEPTION_OVERHEAD = 256 };
@@ -291,7 +267,7 @@ void neap_serve_on_skipped(struct neap_channel *channel, const struct neap_msg *
     neap_text_slice("a transferred state already includes the request"));
 }
 
-static void refuse(
+void neap_serve_refuse(
   struct neap_channel *channel, const struct neap_msg *m, int code, const char *reason)
 {
   struct request request;
@@ -302,7 +278,21 @@ static void refuse(
   send_error(channel, request, code, neap_text_slice(reason));
 }
 
-/* ---- Requests during a fetch ---- */
+void neap_serve_withhold_result(
+  struct neap_channel *channel, struct neap_msg *m, const char *reason)
+{
+  struct request request;
+  if (m->to || !neap_msg_is_call(m) || !neap_calls_header(m).id) return;
+  if (neap_calls_header(m).correlator == NEAP_CORRELATOR_INSPECTION) return;
+  if (!read_request(channel, m, &request)) return;
+  send_error(channel, request, NEAP_RESET, neap_text_slice(reason));
+  m->present &= ~(uint64_t)NEAP_CALL_HEADERS;
+  neap_calls_put_header(m, &(struct neap_send){.correlator = request.reply.correlator}, false);
+  struct neap_inbox *inbox = neap_delivery_inbox(channel, m->from);
+  inbox->highest_repeated = neap_max(inbox->highest_repeated, request.seqno);
+}
+
+/* ---- Running services ---- */
 
 static void await_request(struct neap_calls *calls, struct request *request)
 {
@@ -310,187 +300,6 @@ static void await_request(struct neap_calls *calls, struct request *request)
   request->is_awaited = true;
   calls->awaited_count++;
 }
-
-/* True if the request `m` would run before the state that this member is fetching is complete. */
-static bool precedes_state(const struct neap_channel *channel, const struct neap_msg *m)
-{
-  const struct neap_calls *calls = &channel->calls;
-  if (calls->hold != NEAP_HOLD_ALL && !(calls->hold == NEAP_HOLD_INSTALLED && m->to)) return false;
-  if (m->stack != channel->stack) return false;
-  return neap_calls_header(m).correlator != NEAP_CORRELATOR_INSPECTION;
-}
-
-/* True if a handler for which the fetch waits is the caller of `m`. */
-static bool blocks_fetch(struct neap_channel *channel, const struct neap_msg *m)
-{
-  return m->from->self && channel->calls.hold == NEAP_HOLD_ALL && !channel->fetch.is_loading &&
-         neap_calls_is_from_handler(channel, neap_calls_header(m).id);
-}
-
-/* True if the fetch has failed, and the request `m` would run before the application knows that. */
-static bool precedes_failure(const struct neap_channel *channel, const struct neap_msg *m)
-{
-  if (!channel->fetch.is_unreported || channel->calls.hold == NEAP_HOLD_ALL) return false;
-  return m->stack == channel->stack &&
-         neap_calls_header(m).correlator != NEAP_CORRELATOR_INSPECTION;
-}
-
-/* True if `held` has a request of the same caller as `m`, and both are multicasts or unicasts. */
-static bool has_same_stream(const struct neap_batch *held, const struct neap_msg *m)
-{
-  for (const struct neap_msg *other = held->first; other; other = other->next)
-    if (other->from == m->from && !other->to == !m->to) return true;
-  return false;
-}
-
-static bool is_missed(struct neap_channel *channel, const struct neap_msg *m)
-{
-  if (m->to || !neap_msg_is_reliable(m)) return false;
-  return m->seqno <= neap_delivery_inbox(channel, m->from)->highest_missed;
-}
-
-static bool must_wait(struct neap_channel *channel, const struct neap_msg *m)
-{
-  if (!m->to && channel->stack_is_ordered) return false;
-  if (!precedes_state(channel, m) || is_missed(channel, m)) return false;
-  /* Even a handler's call must not overtake this member's earlier ones. */
-  return !blocks_fetch(channel, m) || has_same_stream(&channel->calls.held_from_inbox, m) ||
-         has_same_stream(&channel->calls.held_on_arrival, m);
-}
-
-/* Keeps a copy of the request `m`, or refuses it. The caller frees the original, which would
- * otherwise occupy the window that the chunks of state need. */
-static void hold(struct neap_channel *channel, const struct neap_msg *m, bool is_from_inbox)
-{
-  struct neap_calls *calls = &channel->calls;
-  if (calls->held_from_inbox.count + calls->held_on_arrival.count >= MAX_HELD ||
-      (uint64_t)calls->held_from_inbox.bytes + calls->held_on_arrival.bytes >= MAX_HELD_BYTES) {
-    refuse(channel, m, NEAP_WOULD_BLOCK, "too many requests are waiting for the state");
-    return;
-  }
-  if (m->to && blocks_fetch(channel, m)) {
-    refuse(channel, m, NEAP_REFUSED, BLOCKS_FETCH_REASON);
-    return;
-  }
-  struct neap_batch copy = {0};
-  neap_batch_push(&copy, neap_msg_clone(m));
-  neap_msg_compact(copy.first);
-  if (is_from_inbox) neap_batch_append(&copy, &calls->held_from_inbox);
-  neap_batch_append(is_from_inbox ? &calls->held_from_inbox : &calls->held_on_arrival, &copy);
-}
-
-/* Answers the multicast request `m` with an error, and turns it into one that expects no reply. */
-static void withhold_result(struct neap_channel *channel, struct neap_msg *m)
-{
-  struct request request;
-  if (m->to || !neap_msg_is_call(m) || !neap_calls_header(m).id) return;
-  if (neap_calls_header(m).correlator == NEAP_CORRELATOR_INSPECTION) return;
-  if (!read_request(channel, m, &request)) return;
-  send_error(channel, request, NEAP_RESET, neap_text_slice(FETCH_FAILED_REASON));
-  m->present &= ~(uint64_t)NEAP_CALL_HEADERS;
-  neap_calls_put_header(m, &(struct neap_send){.correlator = request.reply.correlator}, false);
-  struct neap_inbox *inbox = neap_delivery_inbox(channel, m->from);
-  inbox->highest_repeated = neap_max(inbox->highest_repeated, request.seqno);
-}
-
-bool neap_serve_on_arrival(struct neap_channel *channel, struct neap_msg *m)
-{
-  if (channel->calls.hold == NEAP_HOLD_FAILED) withhold_result(channel, m);
-  /* A multicast keeps its place in the order of delivery, and waits only once it is taken. */
-  if (!m->to || !must_wait(channel, m)) return false;
-  hold(channel, m, false);
-  return true;
-}
-
-void neap_serve_on_begin(struct neap_channel *channel, const struct neap_digest *missed)
-{
-  struct neap_batch *held = &channel->calls.held_from_inbox;
-  for (uint32_t i = 0; missed && i < missed->count; i++)
-    neap_delivery_inbox(channel, missed->entries[i].peer)->highest_missed =
-      missed->entries[i].delivered;
-  for (uint32_t left = held->count; left; left--) {
-    struct neap_msg *m = neap_batch_pop(held);
-    if (is_missed(channel, m))
-      neap_delivery_put_back(channel, m);
-    else
-      neap_batch_push(held, m);
-  }
-}
-
-void neap_serve_on_installed(struct neap_channel *channel, const struct neap_digest *digest)
-{
-  struct neap_batch *held = &channel->calls.held_from_inbox;
-  if (channel->calls.hold != NEAP_HOLD_ALL) return; /* It was a snapshot. */
-  channel->calls.hold = NEAP_HOLD_INSTALLED;
-  for (uint32_t left = held->count; left; left--) {
-    struct neap_msg *m = neap_batch_pop(held);
-    if (m->to || !neap_msg_is_reliable(m)) {
-      neap_batch_push(held, m);
-      continue;
-    }
-    const struct neap_digest_entry *included = neap_digest_find(digest, m->from);
-    if (!included || !neap_seqno_after(m->seqno, included->delivered))
-      neap_serve_on_skipped(channel, m);
-    neap_msg_free(m);
-  }
-}
-
-static void refuse_blocking(struct neap_channel *channel, struct neap_batch *held)
-{
-  for (uint32_t left = held->count; left; left--) {
-    struct neap_msg *m = neap_batch_pop(held);
-    if (m->to && blocks_fetch(channel, m)) {
-      refuse(channel, m, NEAP_REFUSED, BLOCKS_FETCH_REASON);
-      neap_msg_free(m);
-    } else {
-      neap_batch_push(held, m);
-    }
-  }
-}
-
-void neap_serve_on_aborted(struct neap_channel *channel)
-{
-  refuse_blocking(channel, &channel->calls.held_from_inbox);
-  refuse_blocking(channel, &channel->calls.held_on_arrival);
-}
-
-static void release_list(struct neap_channel *channel, struct neap_batch *held,
-  void (*deliver)(struct neap_channel *, struct neap_msg *))
-{
-  for (struct neap_msg *m; (m = neap_batch_pop(held));) {
-    if (channel->calls.hold == NEAP_HOLD_FAILED && m->to) {
-      refuse(channel, m, NEAP_REFUSED, FETCH_FAILED_REASON);
-      neap_msg_free(m);
-    } else {
-      deliver(channel, m);
-    }
-  }
-}
-
-static void release_held(struct neap_channel *channel, enum neap_call_hold next)
-{
-  channel->calls.hold = (uint8_t)next;
-  release_list(channel, &channel->calls.held_from_inbox, neap_delivery_put_back);
-  release_list(channel, &channel->calls.held_on_arrival, neap_delivery_add_request);
-}
-
-void neap_serve_on_fetch_failed(struct neap_channel *channel)
-{
-  if (channel->calls.hold != NEAP_HOLD_ALL) return;
-  release_held(channel, NEAP_HOLD_FAILED);
-  for (uint32_t slot = 0; slot < channel->inboxes_capacity; slot++) {
-    const struct neap_inbox *inbox = channel->inboxes[slot];
-    for (struct neap_msg *m = inbox ? inbox->first : NULL; m; m = m->next)
-      withhold_result(channel, m);
-  }
-}
-
-void neap_serve_release(struct neap_channel *channel)
-{
-  release_held(channel, NEAP_HOLD_NONE);
-}
-
-/* ---- Running services ---- */
 
 static uint32_t count_running(struct neap_calls *calls, const char *service)
 {
@@ -507,33 +316,22 @@ static void await_before_pause(struct neap_channel *channel)
   if (!channel->calls.awaited_count) neap_serve_await_running(channel);
 }
 
-int neap_channel_accept(struct neap_channel *channel, const struct neap_msg *m, int *correlator)
+int neap_serve_accept(struct neap_channel *channel, const struct neap_msg *m,
+  struct neap_accept_options options, int *correlator)
 {
   struct neap_calls *calls = &channel->calls;
   struct request request;
-  if (must_wait(channel, m)) {
-    hold(channel, m, true);
-    return 0;
-  }
-  if (m->to && precedes_failure(channel, m)) {
-    refuse(channel, m, NEAP_REFUSED, FETCH_FAILED_REASON);
-    return 0;
-  }
   if (!read_request(channel, m, &request)) return 0;
   /* The caller of a repeated request may have its answer already, and would not learn of a
    * rejection. The send windows limit the number of these. */
   bool is_repeated =
     request.seqno && request.seqno <= neap_delivery_inbox(channel, m->from)->highest_repeated;
   if (!is_repeated && count_running(calls, request.service) >= MAX_UNANSWERED) {
-    refuse(channel, m, NEAP_WOULD_BLOCK, "too many requests are in progress");
+    neap_serve_refuse(channel, m, NEAP_WOULD_BLOCK, "too many requests are in progress");
     return 0;
   }
-  if (precedes_failure(channel, m)) {
-    send_error(channel, request, NEAP_RESET, neap_text_slice(FETCH_FAILED_REASON));
-    request.reply.call_id = 0;
-  } else if (precedes_state(channel, m) && !blocks_fetch(channel, m)) {
-    int code = channel->stack_is_ordered ? NEAP_SKIPPED : NEAP_RESET;
-    send_error(channel, request, code, neap_text_slice(BEFORE_STATE_REASON));
+  if (options.error) {
+    send_error(channel, request, options.error, neap_text_slice(options.reason));
     request.reply.call_id = 0;
   }
   request.id = (int)((neap_channel_new_request_id(channel) - 1) % INT_MAX) + 1;
@@ -541,7 +339,7 @@ int neap_channel_accept(struct neap_channel *channel, const struct neap_msg *m, 
   *stored = request;
   neap_link_insert_before(&calls->unanswered, &stored->link);
   calls->unanswered_count++;
-  if (blocks_fetch(channel, m)) await_request(calls, stored);
+  if (options.is_awaited) await_request(calls, stored);
   await_before_pause(channel);
   *correlator = request.reply.correlator;
   return request.id;
@@ -662,9 +460,6 @@ void neap_serve_clear(struct neap_channel *channel)
   while (calls->unsent_count) free_unsent(calls, request_at(calls->unsent.next));
   neap_list_each (struct request, request, &calls->unanswered) request->is_orphan = true;
   neap_timer_stop(&calls->retry_timer);
-  neap_batch_free(&calls->held_from_inbox);
-  neap_batch_free(&calls->held_on_arrival);
-  calls->hold = NEAP_HOLD_NONE;
 }
 
 void neap_serve_free(struct neap_channel *channel)

@@ -12,6 +12,7 @@
  * Invariant: the timer runs only while a fetch is in the phase NEAP_FETCH_RUNNING. */
 
 #include "base/minmax.h"
+#include "channel/call_hold.h"
 #include "channel/delivery.h"
 #include "channel/private.h"
 #include "core/guarantee.h"
@@ -146,16 +147,16 @@ static bool on_fetch_event(struct neap_channel *channel, const struct neap_event
   if (event->kind == NEAP_EVENT_STATE_BEGIN) {
     channel->fetch.has_begun = true;
     set_fetch_digest(channel, event->state_begin.digest);
-    neap_serve_on_begin(channel, event->state_begin.missed);
+    neap_call_hold_on_begin(channel, event->state_begin.missed);
   }
   if (event->kind == NEAP_EVENT_STATE_ABORTED) {
     channel->fetch.has_begun = channel->fetch.is_loading = false;
-    neap_serve_on_aborted(channel);
+    neap_call_hold_on_aborted(channel);
   }
   if (event->kind == NEAP_EVENT_STATE_END) set_fetch_phase(channel, NEAP_FETCH_COMPLETE);
   if (event->kind == NEAP_EVENT_STATE_FAILED) {
     set_fetch_phase(channel, NEAP_FETCH_FAILED);
-    neap_serve_on_fetch_failed(channel);
+    neap_call_hold_on_fetch_failed(channel);
     request_release(channel);
   }
   return true;
@@ -240,7 +241,8 @@ bool neap_state_on_event(struct neap_channel *channel, const struct neap_event *
     memcpy(channel->fetch.waiting_for, event->state_waiting.reason, NEAP_EVENT_TEXT);
     return false;
   case NEAP_EVENT_STATE_RELEASED:
-    if (event->state_released.request_id == channel->fetch.request_id) neap_serve_release(channel);
+    if (event->state_released.request_id == channel->fetch.request_id)
+      neap_call_hold_release(channel);
     return false;
   case NEAP_EVENT_DRAIN: /* The application may refuse the transfer from here on. */
     if (event->drain.peer)
@@ -277,11 +279,11 @@ static int reply_as_requester(struct neap_channel *channel, struct neap_event *e
   if (!is_fetching(channel, (uint32_t)neap_event_key(event))) return NEAP_CLOSED;
   if (event->kind == NEAP_EVENT_STATE_CONSUMED)
     channel->fetch.is_loading = channel->fetch.has_begun;
-  if (event->kind == NEAP_EVENT_STATE_CANCEL) neap_serve_on_fetch_failed(channel);
+  if (event->kind == NEAP_EVENT_STATE_CANCEL) neap_call_hold_on_fetch_failed(channel);
   if (event->kind == NEAP_EVENT_STATE_INSTALLED) {
     channel->fetch.local_state = NEAP_LOCAL_PRESENT;
     channel->fetch.is_unreported = false;
-    neap_serve_on_installed(channel, channel->fetch.digest);
+    neap_call_hold_on_installed(channel, channel->fetch.digest);
   }
   bool has_ended = event->kind != NEAP_EVENT_STATE_CONSUMED;
   if (has_ended) set_fetch_phase(channel, NEAP_FETCH_IDLE);
