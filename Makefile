@@ -206,15 +206,8 @@ remove_files = for f in $(2); do rm -f "$(DESTDIR)$(3)/$$f" || exit; done
 check_absolute = $(foreach name,PREFIX LIBDIR INCLUDEDIR LUADIR,$(if $(filter-out /%,$(firstword \
   $($(name)))),$(error $(name) must be an absolute path, got '$($(name))')))
 
-# Modules of Neap 0.2 that have moved. If they stayed installed, cli/doctor.lua would hide
-# cli/doctor/init.lua, and `neap help` would read both the old and the new files.
-OBSOLETE_MODULES = blocks doc doctor history import jgroups nginx report why channel/barrier.lua \
-  cli/doctor.lua cli/import.lua debug/history.lua layers/check_order.lua layers/fifo_lua.lua \
-  repl/history.lua scenario/history.lua
-
 install-lua: all
 	@$(check_absolute)
-	@for f in $(OBSOLETE_MODULES); do rm -rf "$(DESTDIR)$(LUADIR)/neap/$$f" || exit; done
 	$(call brief,INSTALL $(DESTDIR)$(LUADIR)/neap)$(call lua_files,copy_files)
 	@install -d "$(DESTDIR)$(BINDIR)"
 	$(call brief,INSTALL $(DESTDIR)$(BINDIR)/neap)$(call \

@@ -225,20 +225,6 @@ describe("an installation #once #slow", function()
     assert_matches(output("/", dest .. "/b/neap show state"), "state_transfer")
   end)
 
-  it("over Neap 0.2 removes the modules that have moved, and leaves other files alone", function()
-    local modules = root .. "/usr/share/lua/5.1/neap"
-    output(root, "mkdir -p " .. modules)
-    output(modules, "mkdir cli layers why && touch layers/fifo_lua.lua layers/mine.lua")
-    for _, file in ipairs { "cli/doctor.lua", "cli/import.lua", "why/init.lua" } do
-      write_file(modules .. "/" .. file, 'error "a module of 0.2"')
-    end
-    output(".", build.make(("install DESTDIR=%s PREFIX=/usr"):format(root)))
-    assert_matches(output(root, "usr/bin/neap doctor --help"), "Usage: neap doctor")
-    assert_matches(output(root, "usr/bin/neap import --help"), "Usage: neap import")
-    output(modules, "test ! -e why")
-    assert.equal("mine.lua\n", output(modules, "ls layers"))
-  end)
-
   it("is removed by make uninstall, which leaves other files alone", function()
     local variables = (" DESTDIR=%s PREFIX=/usr"):format(root)
     output(".", build.make("install" .. variables))

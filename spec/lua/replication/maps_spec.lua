@@ -222,11 +222,10 @@ describe("what only one map can do", function()
   end)
 end)
 
-describe("a call of `map`", function()
+describe("a call of `replica:map`", function()
   it("names both maps", function()
     with_maps(LINEARIZABLE, function(_, _, t)
       for _, name in ipairs { "neap.eventual_map", "replica:linearizable_map" } do
-        fails(name, neap.map, "g", {})
         fails(name, t.members.ann.map, t.members.ann, "m")
       end
     end)
