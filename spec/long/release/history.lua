@@ -21,6 +21,7 @@
 ---@field confirmed_count integer
 ---@field longest_pause number the most seconds between two confirmations
 ---@field promises? table<string, boolean> set once the member is ready
+---@field has_fetched_state? boolean
 ---@field round? integer the last one that the member has exercised
 ---@field missing string[] the members at which its leave has reported a possible loss
 ---@field problem? string the first error
@@ -61,7 +62,7 @@ function READERS:deliver(label)
   self.counts[sender] = (self.counts[sender] or 0) + 1
 end
 
-function READERS:state() self.labels = {} end
+function READERS:state() self.labels, self.has_fetched_state = {}, true end
 
 function READERS:complete(time) self.complete_at = tonumber(time) end
 

@@ -167,7 +167,7 @@ end
 local function join_cluster()
   local replica = neap.assert(neap.replicate(group, { stack = stack, name = name,
     -- Snapshots are frequent, so that the builds compare them and send them to each other.
-    with = { raft = { snapshot_bytes = "16kB", voters = "ann,bob,cho", directory = name } },
+    with = { raft = { snapshot_bytes = "4kB", voters = "ann,bob,cho", directory = name } },
     apply = function(command)
       assert(command.text == text_of(command.label), "a damaged command")
       deliver(command.label)
@@ -205,7 +205,7 @@ local function join_cluster()
     neap.assert(map:cas("last", previous, { round = round, token = token }))
     neap.assert(lock:release())
     expect("the replicas that differ", 0, replica.channel.raft.diverged)
-    expect("the rows of status()", #NAMES, #replica.channel:status())
+    assert(#replica.channel:status() >= #NAMES, "status() lacks a voter")
     catch_up()
   end
 

@@ -16,8 +16,7 @@ local COMMANDS, stack = { old = arg[1], new = arg[2] }, arg[3]
 
 local NAMES = { "ann", "bob", "cho" }
 -- In this order, each build's coordinator sees another member leave, and hands over to both builds.
-local STEPS = { { "bob", "new" }, { "ann", "new" }, { "cho", "new" },
-  { "cho", "old" }, { "bob", "old" }, { "ann", "old" } }
+local ORDERS = { new = { "bob", "ann", "cho" }, old = { "cho", "bob", "ann" } }
 local MESSAGES_PER_STEP = 100 -- From each member to each member.
 
 local directory, group = build.temp_dir(), "rolling-" .. math.floor(uv.os_getpid())
@@ -108,6 +107,16 @@ local function exercise()
   end
 end
 
+-- A voter that restarts gets only the entries that it has missed. To send a snapshot from one build
+-- to the other, a learner joins with an empty directory while all voters run the other build.
+local function send_snapshot_to(version)
+  local name = version .. "_learner"
+  start(name, version)
+  await_ready(name)
+  assert(members[name].history.has_fetched_state, name .. " has received no snapshot")
+  stop(name)
+end
+
 local function create_key()
   local path = directory .. "/group.key"
   local output, status = build.run(("%s keygen %s"):format(build.quote(COMMANDS.old), path))
@@ -123,12 +132,14 @@ local function replace_members()
   end
   for _, name in ipairs(NAMES) do await_ready(name) end
   exercise()
-  for _, step in ipairs(STEPS) do
-    local name, version = unpack(step)
-    stop(name)
-    start(name, version)
-    await_ready(name)
-    exercise()
+  for _, version in ipairs { "new", "old" } do
+    if stack == "raft" then send_snapshot_to(version) end
+    for _, name in ipairs(ORDERS[version]) do
+      stop(name)
+      start(name, version)
+      await_ready(name)
+      exercise()
+    end
   end
   for _, member in pairs(members) do member.process.handle:kill "sigkill" end
   for _, member in pairs(members) do member.process:wait() end
