@@ -239,7 +239,12 @@ static int report_too_big(struct neap_text *reason)
 void neap_layout_describe(const struct neap_stack *stack, char text[NEAP_LAYOUT_SIZE])
 {
   struct neap_text out = neap_text_of(text, NEAP_LAYOUT_SIZE);
+  const struct neap_layout *newest = &stack->owner->layouts->newest;
   struct lines layers;
+  if (newest->epoch) {
+    neap_text_add(&out, "%s", newest->text);
+    return;
+  }
   list_layers(stack, &layers);
   for (unsigned i = 0; i < layers.count; i++) format_line(&out, &layers.at[i]);
 }
@@ -478,13 +483,14 @@ static int resolve(struct neap_stack *stack, const struct line *line, struct nea
   return NEAP_REFUSED;
 }
 
-/* Lists the layers that all members must have from their stack files. */
+/* Lists the layers that all members must have from their stack files, except those that `layout`
+ * has changed. */
 static void list_shared(
-  const struct migration *m, const struct lines *lines, struct neap_signature *signature)
+  const struct parsed *layout, const struct lines *lines, struct neap_signature *signature)
 {
   signature->count = 0;
   for (const struct line *line = lines->at; line < lines->at + lines->count; line++)
-    if (line->mark == MARK_SHARED && !find_change(&m->to, line->name))
+    if (line->mark == MARK_SHARED && !find_change(layout, line->name))
       neap_signature_add(signature, line->class, line->header_hash);
 }
 
@@ -492,10 +498,23 @@ static int compare_shared(
   const struct neap_stack *stack, const struct migration *m, struct neap_text *reason)
 {
   struct neap_signature own, group;
-  list_shared(m, &m->layers, &own);
-  list_shared(m, &m->to.lines, &group);
+  list_shared(&m->to, &m->layers, &own);
+  list_shared(&m->to, &m->to.lines, &group);
   bool differs = neap_signature_differs(&own, stack->self->name, &group, "the group", reason);
   return differs ? NEAP_REFUSED : 0;
+}
+
+bool neap_layout_conflicts(
+  const struct neap_stack *stack, const char *text, const char *name, struct neap_text *reason)
+{
+  char own_text[NEAP_LAYOUT_SIZE];
+  struct parsed own, other;
+  struct neap_signature own_shared, other_shared;
+  neap_layout_describe(stack, own_text);
+  if (!parse(&own, own_text) || !parse(&other, text)) return false;
+  list_shared(&other, &own.lines, &own_shared);
+  list_shared(&own, &other.lines, &other_shared);
+  return neap_signature_differs(&other_shared, name, &own_shared, stack->self->name, reason);
 }
 
 static int plan_migration(struct neap_stack *stack, const struct neap_layout *layout,

@@ -63,8 +63,14 @@ static inline bool neap_layout_pending(const struct neap_layouts *layouts)
 /* Returns true if `text` has the syntax of a layout. */
 bool neap_layout_is_well_formed(const char *text);
 
-/* Writes the text of epoch 0, which lists the running layers. */
+/* Writes the text of the member's newest layout. That of epoch 0 lists the running layers. */
 void neap_layout_describe(const struct neap_stack *stack, char text[NEAP_LAYOUT_SIZE]);
+
+/* Returns true, and appends an explanation, if neither this member nor the one called `name`, whose
+ * layout is `text`, could run the other's layout. That is so if their stack files differ in a layer
+ * that neither group has changed. Returns false if `text` is malformed. */
+bool neap_layout_conflicts(
+  const struct neap_stack *stack, const char *text, const char *name, struct neap_text *reason);
 
 /* Appends the request for `edit`, which must have passed neap_stack_edit_check(), to `request`. */
 int neap_layout_format_edit(struct neap_stack *stack, const struct neap_stack_edit *edit,

@@ -93,6 +93,10 @@ struct neap_peer {
   bool has_other_stack; /* Same protocol version, but its address has another stack hash. */
   bool incompatibility_reported; /* A warning has said that it has another version or stack. */
   char *stack_difference;        /* Owned; explains how its layers differ. NULL if unknown. */
+  /* A flush has abandoned a merge with the peer, because one side could not run the other's layers.
+   * The merge layer then sets the hash of both layouts, and tries again only if that changes. */
+  bool is_merge_refused;
+  uint32_t refused_layouts_hash;
   uint16_t metadata_len;
   char *metadata; /* Owned; NULL if there is none or it is unknown. See neap_peer_metadata(). */
   /* The peer's last known physical address, or zeroed. It is for display in views; the transport

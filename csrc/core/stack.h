@@ -126,6 +126,15 @@ int neap_setting_parse(const struct neap_attr *attr, const struct neap_setting *
 
 /* ---- Running stacks ---- */
 
+enum { NEAP_JOIN_REFUSALS_MAX = 4 }; /* A guess at how many kinds of stack share a group name. */
+
+/* The groups that a joiner has left because it cannot run their layers above flush. */
+struct neap_join_refusals {
+  uint32_t count;
+  struct neap_addr coordinators[NEAP_JOIN_REFUSALS_MAX];
+  char reason[NEAP_EVENT_TEXT]; /* For the latest. */
+};
+
 /* The interface through which a stack delivers to the object above its top layer. That object,
  * normally a channel, embeds this struct. It must remain valid until its `closed` callback has
  * run. */
@@ -143,6 +152,7 @@ struct neap_stack_owner {
   struct {
     uint64_t attempts;                   /* 0 if the next join is a new one. */
     struct neap_addr silent_coordinator; /* It has not answered the last request. */
+    struct neap_join_refusals refusals;
   } join;
 };
 

@@ -409,7 +409,7 @@ static void on_control(
   } else if (hdr->type == NEAP_FLUSH_FETCH) {
     on_fetch(f, m->from, *hdr);
   } else if (hdr->type == NEAP_FLUSH_REFUSED) {
-    flush_layers_on_refused(f, m);
+    flush_layers_on_refused(f, m, hdr);
   } else if (hdr->type == NEAP_FLUSH_STABLE) {
     struct flush_stream *s = flush_refers_to(hdr, f->installed) ? stream_of(f, m->from) : NULL;
     if (s) flush_stream_purge(f, s, hdr->count);

@@ -102,7 +102,7 @@ struct flush_transition {
 struct flush_peer {
   struct flush_report *report; /* Owned, or NULL. */
   /* From the messages with these names. */
-  struct flush_view_id reported, unreported, ready, quiesced;
+  struct flush_view_id reported, unreported, ready, quiesced, refused;
   struct neap_peer *blocked_peer; /* The member (borrowed) while unicasts to it are blocked. */
   bool suspected;                 /* By this layer's timeout. */
 };
@@ -229,7 +229,8 @@ bool flush_layers_prepare(struct flush *f);
 void flush_layers_send_quiesced(struct flush *f);
 bool flush_layers_await(const struct flush *f, const struct neap_peer *member);
 void flush_layers_install(struct flush *f);
-void flush_layers_on_refused(struct flush *f, const struct neap_msg *m);
+void flush_layers_on_refused(
+  struct flush *f, const struct neap_msg *m, const struct neap_flush_control_hdr *hdr);
 void flush_layers_unblock(struct flush *f);
 bool flush_layers_will_drop(const struct flush *f, const struct neap_msg *m);
 void flush_layers_pass_up(struct flush *f, struct neap_msg *m, struct neap_batch *out);

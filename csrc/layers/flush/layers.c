@@ -4,9 +4,13 @@
  * belongs to the next view: every member applies it after the old view's last multicast has passed
  * the upper layers, and before the view goes up. The same rule serves a commit, a join and a merge.
  * If no layer has ever been changed, the layers of that part's first member count. A member that
- * cannot run the layout multicasts REFUSED with the reason and leaves the group, if possible before
- * it sends READY. The first part has voted for its layout, so neither a joiner nor another part can
- * force it out.
+ * cannot run the layout multicasts REFUSED with the reason, if possible before it sends READY. The
+ * first part has voted for its layout, so neither a joiner nor another part can force it out.
+ *
+ * A joiner that refuses leaves the group, and looks for another (gms/join.c). If a member of a
+ * later part refuses, that part abandons the merge: it suspects all other members, and so continues
+ * alone and with its own layers. The merge layer prevents most such merges, but cannot know the
+ * order of the parts, which layers a member has loaded, or a layout that is not announced.
  *
  * Every message is received by the same version of the stack that sent it:
  *
@@ -63,7 +67,7 @@ void flush_layers_annotate(struct flush *f)
 {
   const struct neap_layout *layout = &layouts_of(f)->newest;
   uint8_t bytes[ANNOTATION_SIZE];
-  char own[NEAP_LAYOUT_SIZE];
+  char text[NEAP_LAYOUT_SIZE];
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
   neap_write_u8(&w, (f->installed ? HAS_VIEW : 0) | (layout->undo ? IS_UNDO : 0));
   neap_write_u32(&w, f->version);
@@ -72,10 +76,8 @@ void flush_layers_annotate(struct flush *f)
     neap_write_addr(&w, &layout->creator);
     neap_write_addr(&w, &layout->requester);
     neap_write_cint(&w, layout->request_id);
-  } else {
-    neap_layout_describe(f->layer.stack, own);
   }
-  const char *text = layout->epoch ? layout->text : own;
+  neap_layout_describe(f->layer.stack, text);
   neap_write_bytes(&w, text, strlen(text));
   struct neap_msg *m = neap_msg_new_bytes(f->layer.stack, bytes, neap_written(&w, bytes));
   flush_annotate(f, NEAP_EXT_FLUSH, m);
@@ -138,10 +140,19 @@ static bool choose_layout(struct flush_transition *t)
   return versions_differ || (has_version && version != version_of(&t->layout));
 }
 
-/* ---- Leaving ---- */
+/* ---- Refusing a layout ---- */
 
+#define REFUSAL "cannot run the group's stack"
+
+/* Logs `reason` and multicasts it. */
 static void send_refused(struct flush *f, const char *reason)
 {
+  const struct neap_stack *stack = f->layer.stack;
+  char line[sizeof REFUSAL ": " + REASON_SIZE];
+  snprintf(line, sizeof line, REFUSAL ": %s", reason);
+  neap_logger_write(
+    stack->world->logger, &(struct neap_record){NEAP_LEVEL_ERROR, "layers_refused", line,
+                            .member = stack->self->name, .group = stack->cluster});
   struct neap_flush_control_hdr hdr = {.type = NEAP_FLUSH_REFUSED};
   struct neap_msg *m = flush_control_new(f, NULL, f->layer.view, hdr);
   neap_msg_init_body(m, reason, (uint32_t)strnlen(reason, NEAP_EVENT_TEXT));
@@ -149,32 +160,87 @@ static void send_refused(struct flush *f, const char *reason)
   neap_pass_down_msg(&f->layer, m);
 }
 
-/* Reports why the sender of `m` leaves. */
-void flush_layers_on_refused(struct flush *f, const struct neap_msg *m)
+/* Returns true if `member` has sent REFUSED for the view of this member's last REPORT. */
+static bool has_refused(const struct flush *f, const struct neap_peer *member)
+{
+  const struct flush_peer *p = neap_peer_state_find(&f->layer, member);
+  return p && flush_same_view(p->refused, f->reported);
+}
+
+/* Returns true if `t` is a merge in which this member has to adopt the layers of another part. */
+static bool is_in_later_part(const struct flush *f, const struct flush_transition *t)
+{
+  return f->installed && !t->in_first_part[neap_rank(t->view, neap_self(&f->layer))];
+}
+
+/* Reports `peer`, and tells the merge layer to keep away from it. */
+static void keep_apart(struct flush *f, struct neap_peer *peer, const char *reason)
+{
+  peer->is_merge_refused = !neap_in_view(f->installed, peer);
+  peer->refused_layouts_hash = 0;
+  neap_peer_set_stack_difference(peer, reason);
+  neap_compat_report_stack(&f->layer, peer);
+}
+
+/* Makes the membership layer remove all members but those of this member's part. */
+static void abandon_merge(struct flush *f, const struct flush_transition *t)
+{
+  struct flush_peer *own = neap_peer_state(&f->layer, neap_self(&f->layer));
+  own->refused = f->reported;
+  for (uint32_t i = 0; i < t->view->count; i++) {
+    struct neap_peer *member = t->view->members[i];
+    if (neap_in_view(f->installed, member) && !t->in_first_part[i]) continue;
+    member->is_leaving = !neap_in_view(f->installed, member); /* No message was meant for it. */
+    neap_event_down(&f->layer, &NEAP_EVENT(suspect, .peer = neap_peer_ref(member),
+                                 .reason = "the layers of the merged subgroups differ"));
+  }
+}
+
+/* Abandons the merge in f->next, whose layers this member cannot run. */
+static void refuse_merge(struct flush *f, const char *reason)
+{
+  send_refused(f, reason);
+  for (uint32_t i = 0; i < f->next->view->count; i++)
+    if (f->next->in_first_part[i]) keep_apart(f, f->next->view->members[i], reason);
+  abandon_merge(f, f->next);
+}
+
+/* Abandons the merge `t` if another member of this part has refused it, so that the part stays
+ * together. */
+static void follow_refusal(struct flush *f, const struct flush_transition *t)
+{
+  if (!is_in_later_part(f, t) || has_refused(f, neap_self(&f->layer))) return;
+  for (uint32_t i = 0; i < t->view->transitional_count; i++) {
+    if (!has_refused(f, t->view->transitional[i])) continue;
+    abandon_merge(f, t);
+    return;
+  }
+}
+
+/* Handles the REFUSED `m`. */
+void flush_layers_on_refused(
+  struct flush *f, const struct neap_msg *m, const struct neap_flush_control_hdr *hdr)
 {
   char reason[NEAP_EVENT_TEXT];
   struct neap_text text = neap_text_of(reason, sizeof reason);
+  struct flush_peer *p = neap_peer_state(&f->layer, m->from);
+  p->refused = (struct flush_view_id){hdr->creator, hdr->view, true};
   neap_text_add_printable(&text, m->body, m->len);
-  neap_peer_set_stack_difference(m->from, reason);
-  neap_compat_report_stack(&f->layer, m->from);
+  /* The sender has refused the first part's layers. It may well fit the other parts. */
+  if (!f->merge_rank) keep_apart(f, m->from, reason);
+  if (f->phase == FLUSH_FETCHING) follow_refusal(f, f->next);
+  if (f->phase == FLUSH_READY) follow_refusal(f, f->pending);
 }
 
 static void leave(struct flush *f, const char *reason)
 {
-  static const char prefix[] = "cannot run the group's stack";
-  const struct neap_stack *stack = f->layer.stack;
-  char line[sizeof prefix + 2 + REASON_SIZE];
-  snprintf(line, sizeof line, "%s: %s", prefix, reason);
-  neap_logger_write(
-    stack->world->logger, &(struct neap_record){NEAP_LEVEL_ERROR, "layers_refused", line,
-                            .member = stack->self->name, .group = stack->cluster});
   /* An event has less room than the log, and the warning adds a prefix. */
-  bool fits = strlen(line) + strlen(f->layer.name) + sizeof ": leaving: " <= sizeof f->failure;
+  size_t len = strlen(f->layer.name) + sizeof ": leaving: " REFUSAL ": " + strlen(reason);
   struct neap_text text = neap_text_of(f->failure, sizeof f->failure);
-  if (fits || !f->installed)
-    neap_text_add(&text, "%s", line);
+  if (len <= sizeof f->failure || !f->installed)
+    neap_text_add(&text, REFUSAL ": %s", reason);
   else
-    neap_text_add(&text, "%s; the log record layers_refused has the reason", prefix);
+    neap_text_add(&text, REFUSAL "; the log record layers_refused has the reason");
   if (f->installed) neap_warn(&f->layer, NULL, "leaving: %s", f->failure);
   send_refused(f, reason);
   flush_transition_free(f->next);
@@ -183,13 +249,26 @@ static void leave(struct flush *f, const char *reason)
   neap_event_down(&f->layer, &NEAP_EVENT(disconnect));
 }
 
-/* Reports the departure as a failure. The multicasts of the last view cannot be confirmed. */
+/* Reports the departure as a failure, or makes a joiner look for another group. */
+static void report_departure(struct flush *f)
+{
+  struct neap_join_refusals *refusals = &f->layer.stack->owner->join.refusals;
+  bool retries = !f->installed && refusals->count < NEAP_JOIN_REFUSALS_MAX;
+  struct neap_event event =
+    retries ? NEAP_EVENT(rejoin) : NEAP_EVENT(connect_failed, .code = NEAP_REFUSED);
+  memcpy(retries ? event.rejoin.reason : event.connect_failed.reason, f->failure, NEAP_EVENT_TEXT);
+  if (retries) {
+    refusals->coordinators[refusals->count++] = f->layer.view->members[0]->addr;
+    memcpy(refusals->reason, f->failure, NEAP_EVENT_TEXT);
+  }
+  neap_event_up(&f->layer, &event);
+}
+
+/* The multicasts of the last view cannot be confirmed. */
 static enum neap_verdict on_event_while_leaving(struct flush *f, const struct neap_event *event)
 {
-  struct neap_event failed = NEAP_EVENT(connect_failed, .code = NEAP_REFUSED);
-  memcpy(failed.connect_failed.reason, f->failure, sizeof f->failure);
   if (event->kind == NEAP_EVENT_DISCONNECTED || event->kind == NEAP_EVENT_REJOIN)
-    neap_event_up(&f->layer, &failed);
+    report_departure(f);
   else if (event->kind == NEAP_EVENT_FLUSH_SENT)
     neap_event_down(&f->layer, &NEAP_EVENT(rsvp_done, .request_id = event->flush_sent.request_id));
   else
@@ -213,10 +292,12 @@ void flush_layers_send_quiesced(struct flush *f)
   for (uint32_t i = 0; i < f->layer.view->count; i++) send_quiesced(f, f->layer.view->members[i]);
 }
 
-/* Returns true if READY must wait for QUIESCED from `member`. */
+/* Returns true if READY must wait for QUIESCED from `member`. A member that has abandoned a merge
+ * waits for itself until the next view. */
 bool flush_layers_await(const struct flush *f, const struct neap_peer *member)
 {
   const struct flush_peer *p = neap_peer_state_find(&f->layer, member);
+  if (member->self && has_refused(f, member)) return true;
   return f->changes_layers && !(p && flush_same_view(p->quiesced, f->reported));
 }
 
@@ -227,7 +308,7 @@ static void block_unicasts(struct flush *f, struct neap_peer *member)
     &f->layer, member, UINT64_MAX, neap_gate_admitted(&f->layer, member).messages);
 }
 
-/* Prepares for the layers of f->next. Returns false if this member leaves instead. */
+/* Prepares for the layers of f->next. Returns false if this member refuses them. */
 bool flush_layers_prepare(struct flush *f)
 {
   struct neap_layouts *layouts = layouts_of(f);
@@ -235,13 +316,19 @@ bool flush_layers_prepare(struct flush *f)
   char text[REASON_SIZE];
   struct neap_text reason = neap_text_of(text, sizeof text);
   const struct neap_layout *layout = &f->next->layout;
+  bool is_merging = is_in_later_part(f, f->next);
   f->changes_layers = choose_layout(f->next);
-  if (neap_layout_compare(layout, &layouts->newest) > 0) layouts->newest = *layout;
   /* The text is empty if no valid annotation has described the layers. */
   if (*layout->text && neap_layout_prepare(f->layer.stack, layout, NULL, &reason) < 0) {
-    leave(f, text);
+    if (is_merging)
+      refuse_merge(f, text);
+    else
+      leave(f, text);
     return false;
   }
+  /* A part that may yet abandon the merge must go on reporting its own layout. */
+  if (!is_merging && neap_layout_compare(layout, &layouts->newest) > 0) layouts->newest = *layout;
+  follow_refusal(f, f->next);
   if (!f->changes_layers) return true;
   for (uint32_t i = 0; i < view->count; i++) block_unicasts(f, view->members[i]);
   if (f->is_quiesced)
@@ -266,6 +353,7 @@ void flush_layers_unblock(struct flush *f)
 
 static void install(struct flush *f, bool changed)
 {
+  f->layer.stack->owner->join.refusals.count = 0;
   neap_event_down(&f->layer,
     &NEAP_EVENT(layout_applied, .view = neap_view_ref(f->pending->view), .changed = changed));
   flush_install_pending(f);
@@ -289,7 +377,10 @@ static void apply(struct neap_layer *layer)
  * current handler has returned. If that fails, this member leaves. */
 void flush_layers_install(struct flush *f)
 {
-  if (neap_layout_compare(&f->pending->layout, &layouts_of(f)->applied) > 0)
+  struct neap_layouts *layouts = layouts_of(f);
+  const struct neap_layout *layout = &f->pending->layout;
+  if (neap_layout_compare(layout, &layouts->newest) > 0) layouts->newest = *layout;
+  if (neap_layout_compare(layout, &layouts->applied) > 0)
     neap_layer_after_sweep(&f->layer, apply);
   else
     install(f, false);

@@ -13,7 +13,9 @@
  * when failure detection has had time to replace the coordinator.
  *
  * The join fails if the only group has another protocol version or other layers (core/signature.h),
- * or if the messages of a JGroups member show that its stack is incompatible.
+ * or if the messages of a JGroups member show that its stack is incompatible. The layers above flush
+ * are compared only after the admission. If they differ, the join starts again, and passes over
+ * that group's coordinator.
  *
  * An address asks only one coordinator; a joiner that turns to another takes a new address. The
  * first may have admitted it in a view that only some members have installed. They would expect it
@@ -40,7 +42,20 @@ static void start_attempt(struct gms *g)
 {
   g->state = GMS_DISCOVERING;
   neap_timer_stop(&g->join.timer);
-  neap_event_down(&g->layer, &NEAP_EVENT(find_members, .timeout = g->params.join_timeout));
+  /* After a refusal there is rarely another group, and the application waits for the error. */
+  uint64_t timeout = g->params.join_timeout / (g->layer.stack->owner->join.refusals.count ? 2 : 1);
+  neap_event_down(&g->layer, &NEAP_EVENT(find_members, .timeout = timeout));
+}
+
+/* Marks the coordinators whose layers this member has refused, so that discovery waits for others. */
+static void mark_refused_coordinators(struct gms *g, const struct neap_join_refusals *refusals)
+{
+  for (uint32_t i = 0; i < refusals->count; i++) {
+    struct neap_peer *peer = neap_peer_intern(g->layer.stack, &refusals->coordinators[i]);
+    if (!peer) continue;
+    peer->has_other_stack = peer->incompatibility_reported = true;
+    neap_peer_set_stack_difference(peer, refusals->reason);
+  }
 }
 
 /* Starts joining the group. Does nothing unless the state is GMS_IDLE. */
@@ -53,6 +68,7 @@ void gms_connect(struct gms *g)
       neap_peer_ref(neap_peer_intern(g->layer.stack, &owner->join.silent_coordinator));
   g->join.attempts = neap_max(owner->join.attempts, 1);
   owner->join.attempts = 0;
+  mark_refused_coordinators(g, &owner->join.refusals);
   start_attempt(g);
 }
 
@@ -264,6 +280,11 @@ void gms_on_members_found(struct gms *g, const struct neap_members_found_event *
   bool group_exists = false, is_lowest = true;
   if (coordinator) {
     if (!fail_if_incompatible(g, coordinator->peer)) send_join_req(g, coordinator->peer);
+    return;
+  }
+  const struct neap_join_refusals *refusals = &g->layer.stack->owner->join.refusals;
+  if (refusals->count) {
+    fail_join(g, refusals->reason);
     return;
   }
   for (uint32_t i = 0; i < found->count; i++) {

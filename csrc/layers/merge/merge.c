@@ -24,17 +24,22 @@
  *     links between them; otherwise failure detection would split them again.
  *   - If a member is lost within max_backoff of a merge with it, the next merge with it waits for
  *     max_interval, and twice as long on each repetition. This damps intermittent links.
- *   - A member with flush does not merge with JGroups members. The messages of Neap members with
- *     other layers never reach this layer.
+ *   - A member with flush does not merge with JGroups members.
+ *   - The body of its INFO is the text of its layout (config/layout.h). An INFO whose layout cannot
+ *     be reconciled with the receiver's is ignored. It gets no ack, so no leader merges the two.
+ *     The messages of members that differ in other layers never reach this layer.
  *
  * Invariants: the INFO timer is running if and only if this member has a view and is not leaving.
  * A stored view includes the peer that reported it, and has the id that the peer last announced. */
 
 #include "layers/merge/merge.h"
 
+#include "base/fnv.h"
 #include "base/minmax.h"
+#include "config/layout.h"
 #include "core/guarantee.h"
 #include "schema/protocols.h"
+#include "wire/compat.h"
 #include "wire/payload.h"
 
 enum {
@@ -154,9 +159,14 @@ static struct merge_peer *record_view_id(
 /* Multicasts INFO, or sends it to `to` as an ack. */
 static void send_info(struct merge *mg, struct neap_peer *to)
 {
-  uint8_t bytes[VIEW_ID_BYTES];
+  char layout[NEAP_LAYOUT_SIZE] = "";
+  uint8_t bytes[sizeof layout + VIEW_ID_BYTES];
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
   const struct neap_peer *self = neap_self(&mg->layer);
+  if (!to && neap_stack_provides(mg->layer.stack, "sync"))
+    neap_layout_describe(mg->layer.stack, layout);
+  uint32_t layout_len = (uint32_t)strlen(layout);
+  neap_write_bytes(&w, layout, layout_len);
   neap_write_view_id(&w, &mg->layer.view->creator, mg->layer.view->number);
   struct neap_event transport = NEAP_EVENT(get_physical_addr, .addr.kind = NEAP_ADDR_NONE);
   neap_ask_down(&mg->layer, &transport);
@@ -165,11 +175,11 @@ static void send_info(struct merge *mg, struct neap_peer *to)
   neap_msg_init_body(m, bytes, neap_written(&w, bytes));
   *neap_merge_hdr_put(m, &mg->layer) = (struct neap_merge_hdr){
     .type = NEAP_MERGE_INFO,
-    .view = neap_msg_split_body(m, 0),
+    .view = neap_msg_split_body(m, layout_len),
     .name = {(const uint8_t *)self->name, (uint32_t)strlen(self->name)},
     .physical_addr = transport.get_physical_addr.addr,
   };
-  m->type = NEAP_TYPE_EMPTY;
+  if (!layout_len) m->type = NEAP_TYPE_EMPTY;
   if (to)
     *neap_merge_ext_hdr_put(m, &mg->layer) = (struct neap_merge_ext_hdr){.type = NEAP_MERGE_ACK};
   else
@@ -234,6 +244,36 @@ static bool is_overtaken(const struct merge *mg, const struct neap_peer *peer, u
          neap_now(&mg->layer) - mg->view_installed_at < mg->min_interval / 2;
 }
 
+/* True if a flush has abandoned a merge with `peer`, whose layout is `layout`, and neither member
+ * has changed its layers since. */
+static bool is_still_refused(struct neap_peer *peer, const char *layout)
+{
+  char own[NEAP_LAYOUT_SIZE];
+  if (!peer->is_merge_refused) return false;
+  neap_layout_describe(peer->stack, own);
+  uint32_t hash = neap_fnv32(NEAP_FNV32_BASIS, own, strlen(own));
+  hash = neap_fnv32(hash, layout, strlen(layout));
+  if (!peer->refused_layouts_hash) peer->refused_layouts_hash = hash;
+  peer->is_merge_refused = hash == peer->refused_layouts_hash;
+  return peer->is_merge_refused;
+}
+
+/* True if the layers of the sender of the INFO `m` rule out a merge. Sets its stack_difference. */
+static bool has_other_layers(const struct merge *mg, const struct neap_msg *m)
+{
+  char layout[NEAP_LAYOUT_SIZE] = "", name[NEAP_ADDR_TEXT], text[NEAP_EVENT_TEXT];
+  struct neap_text difference = neap_text_of(text, sizeof text);
+  if (neap_in_view(mg->layer.view, m->from)) return false;
+  if (m->to) return m->from->is_merge_refused; /* An ack has no layout. */
+  if (m->len && m->len < sizeof layout) memcpy(layout, m->body, m->len);
+  if (is_still_refused(m->from, layout)) return true;
+  if (!*layout) return false;
+  if (!neap_layout_conflicts(mg->layer.stack, layout, neap_peer_text(m->from, name), &difference))
+    return false;
+  neap_peer_set_stack_difference(m->from, text);
+  return true;
+}
+
 static void on_info(struct merge *mg, struct neap_msg *m, const struct neap_merge_hdr *hdr)
 {
   struct neap_addr creator = {0};
@@ -249,6 +289,10 @@ static void on_info(struct merge *mg, struct neap_msg *m, const struct neap_merg
       neap_warn(&mg->layer, m->from,
         "cannot merge with %s: it lacks the flush layer, which this member has", m->from->name);
     mg->warned.flush = true;
+    return;
+  }
+  if (has_other_layers(mg, m)) {
+    neap_compat_report_stack(&mg->layer, m->from);
     return;
   }
   if (hdr->physical_addr.kind == NEAP_ADDR_IP)

@@ -888,7 +888,7 @@ describe("a merge", function()
     assert(change(g, "ann", "insert", "sequencer", ABOVE_FLUSH))
     g.sim:heal()
     g.sim:run "2min"
-    assert.same({ false, { "ann", "bob" } }, { g.cho:is_open(), g.ann:view().members })
+    assert.same({ { "cho" }, { "ann", "bob" } }, { g.cho:view().members, g.ann:view().members })
     assert.same({ 1, "layers_refused", "cho" }, { #errors, errors[1].event, errors[1].member })
     assert.matches("state_transfer conflicts.*remove sequencer$", errors[1].text)
   end)
