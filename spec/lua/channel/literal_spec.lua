@@ -128,6 +128,20 @@ describe("strings and tables with the same bytes", function()
     assert.same({ describe_value(BYTES), describe_value(TABLE) }, g.bodies.cho)
   end)
 
+  it("keep them when they are repeated after a transferred state", function()
+    local g, values = group.new { names = { "ann", "bob" }, stack = "state" }, {}
+    g.ann:on("state_request", function() return "" end)
+    g.bob:on("state", function() values = {} end)
+    g.bob:on("message", function(msg) table.insert(values, msg.value) end)
+    g.sim:drop { from = "bob", to = "ann", layer = "nakack" }
+    assert(g.bob:send_batch { BYTES, TABLE })
+    g:run "1ms"
+    assert.equal(2, #values)
+    g.sim:spawn(function() assert(g.bob:get_state()) end)
+    g:run "10s"
+    assert.same({ BYTES, TABLE }, values)
+  end)
+
   it("keep them in a raft log, also after a restart #slow", function()
     seeds.each(10, function(seed)
       local c, received, sent, r = raft.empty { seed = seed }, {}, {}, random.new(seed)
@@ -190,6 +204,8 @@ describe("a layer keeps strings and tables apart", function()
     { "if it makes new messages of them", headers = { { "copied" } },
       each_down = function(self, m) self:pass_down(copy(self, m, {})) end,
       each_up = function(self, m) self:pass_up(copy(self, m, { from = m })) end },
+    { "if a new message takes the place of one", headers = { { "replaced" } },
+      each_up = function(self, m) self:pass_up(self:set_body(self:new { from = m }, m.body)) end },
     { "if it packs them", headers = { { "inner", "bytes", "The message." } },
       each_down = function(self, m)
         self:pass_down(self:put(self:new {}, { inner = self:pack(m) }))
