@@ -57,7 +57,7 @@ $(RELEASE_DIR)/built:
 built-release: deps
 	+@$(if $(HAS_RELEASE),$(SUBMAKE) $(RELEASE_DIR)/built)
 
-## release: check compatibility with the last release (ONLY=stores, rolling, programs; STACKS, SHARE)
+## release: test against the last release (ONLY=stores, rolling or programs; STACKS, SHARE)
 long-release: built-for-tests built-release
 	@$(DEPS) test-full
 	@$(if $(HAS_RELEASE),$(WITH_BUILD) luajit spec/long/release/main.lua $(RELEASE_DIR) \

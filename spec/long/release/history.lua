@@ -132,6 +132,7 @@ function History.check(histories)
     if history.promises.reliable and check_confirmed(history, histories) == 0 then
       fail("nothing was confirmed while %s was a member", history.id)
     end
+    if history.promises.fifo then check_fifo(history) end
     if history.promises.total then check_same_order(history, histories[#histories]) end
   end
 end

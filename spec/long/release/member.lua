@@ -128,7 +128,7 @@ local function join_group()
     log("left", now(), unpack(missing))
   end)
   log("ready", now(), has.state_transfer and "with_state" or "-",
-    has.sequencer and "total" or "-", has.gms and "reliable" or "-")
+    has.sequencer and "total" or "-", has.gms and "reliable" or "-", has.fifo and "fifo" or "-")
 
   local member, sent = {}, 0
 
