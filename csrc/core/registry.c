@@ -64,6 +64,7 @@ uint32_t neap_headers_size(
     unsigned count;
     const struct neap_field *fields = neap_slot_fields(slot, m, &count);
     size += neap_fields_size(fields, count, neap_slot_at(slot, m));
+    if (slot->is_optional) size += NEAP_FIELDS_TAG_SIZE;
     if (neap_slot_header(slot, m)->has_fingerprint) size += sizeof(uint32_t);
   }
   return size;

@@ -31,6 +31,7 @@ enum {
   NEAP_HDR_RESERVE = 256,
   /* The decoder's fast path writes this many bytes from the start of a slot, even a smaller one. */
   NEAP_SLOT_MIN_ROOM = 64,
+  NEAP_FIELDS_TAG_SIZE = 8, /* See neap_slot.is_optional. */
 };
 
 /* A descriptor consists of parts that are a plane apart; see core/msg_pool.h. */
@@ -58,6 +59,9 @@ struct neap_slot {
   /* 1-based index in `fields` of the u32 field named "count", or 0. Like a seqno, it is expected to
    * change with every message. */
   uint8_t counter;
+  /* The header belongs to a user's optional layer, so other members may declare other fields. Its
+   * fields are followed by a tag that identifies them; see wire/packet.c. */
+  bool is_optional;
   const struct neap_field *fields; /* NULL if the forms differ; see neap_slot_fields(). */
   const struct neap_header *forms; /* Borrowed; consecutive entries of a layer's table. */
 };

@@ -29,6 +29,11 @@ static uint32_t hash_fields(uint32_t hash, const struct neap_header *header)
   return hash;
 }
 
+uint32_t neap_signature_hash_fields(const struct neap_header *header)
+{
+  return hash_fields(NEAP_FNV32_BASIS, header);
+}
+
 uint32_t neap_signature_hash_class(const struct neap_class *class)
 {
   if (!class->headers || !class->headers->name || class->traits & NEAP_OPTIONAL) return 0;

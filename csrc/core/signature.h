@@ -27,6 +27,9 @@ struct neap_signature {
   } entries[NEAP_LAYERS_MAX];
 };
 
+/* Returns a hash of the names, types and order of a header's fields. */
+uint32_t neap_signature_hash_fields(const struct neap_header *header);
+
 /* Returns a hash of a layer's headers, or 0 if signatures leave the layer out. */
 uint32_t neap_signature_hash_class(const struct neap_class *class);
 

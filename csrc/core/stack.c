@@ -12,6 +12,7 @@
 #include "core/layer.h"
 #include "core/msg_pool.h"
 #include "core/signature.h"
+#include "schema/protocols.h"
 
 #include <stdio.h>
 #include <string.h>
@@ -94,6 +95,14 @@ int neap_layer_open(struct neap_layer *layer, struct neap_error *err)
   return code;
 }
 
+static void mark_optional_slots(struct neap_registry *registry, uint64_t mask)
+{
+  for (; mask; mask &= mask - 1) {
+    struct neap_slot *slot = &registry->slots[__builtin_ctzll(mask)];
+    slot->is_optional = slot->forms->protocol >= NEAP_USER_HEADERS;
+  }
+}
+
 void neap_stack_arrange(struct neap_stack *stack, struct neap_layer *const *layers, uint32_t count)
 {
   struct neap_mailbox boxes[2 * NEAP_LAYERS_MAX] = {0};
@@ -112,6 +121,8 @@ void neap_stack_arrange(struct neap_stack *stack, struct neap_layer *const *laye
     layer->down_box = &stack->boxes[2 * i + 1];
     if (layer->class->end_turn) stack->end_turn_mask |= (uint32_t)1 << i;
     hdr_masks[i] = layer->hdr_mask;
+    if (layer->class->traits & NEAP_OPTIONAL)
+      mark_optional_slots(&stack->registry, layer->hdr_mask);
     neap_custody_on_arrange(layer);
   }
   stack->count = count;

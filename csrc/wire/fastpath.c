@@ -428,6 +428,7 @@ static bool learn_header(struct learner *l, const struct neap_registry *registry
   uint16_t len = neap_read_u16(&l->r);
   const uint8_t *start = l->r.at, *seqno = l->number;
   if (!learn_fields(l, slot, word)) return false;
+  if (slot->is_optional) neap_read_slice(&l->r, NEAP_FIELDS_TAG_SIZE);
   if (slot->forms[form].has_fingerprint) {
     require_match(p, word, NEAP_SLOT_PREFIX - sizeof(uint32_t), sizeof(uint32_t));
     neap_read_u32(&l->r);

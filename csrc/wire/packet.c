@@ -6,8 +6,14 @@
 #include "wire/packet.h"
 
 #include "base/assert.h"
+#include "core/signature.h"
 #include "schema/protocols.h"
 #include "wire/payload.h"
+
+/* No signature covers the headers of an optional layer, so their fields can differ between members
+ * although the ids are equal. A tag therefore follows the fields: this u32, and a u32 hash of their
+ * declaration. The value is arbitrary, but unlikely as the content of a field. */
+#define FIELDS_TAG 0xf1e1d5a7u
 
 /* ---- decoding ---- */
 
@@ -84,6 +90,38 @@ static void skip_unregistered_header(struct neap_reader *r, uint16_t protocol, u
   }
 }
 
+/* Removes the tag from the `body` of an optional layer's header. Returns false if it shows other
+ * fields than those of `header`. The tag may be absent. */
+static bool strip_fields_tag(struct neap_slice *body, const struct neap_header *header)
+{
+  if (body->len < NEAP_FIELDS_TAG_SIZE) return true;
+  uint32_t len = body->len - NEAP_FIELDS_TAG_SIZE;
+  struct neap_reader tag = neap_reader_of(body->at + len, NEAP_FIELDS_TAG_SIZE);
+  if (neap_read_u32(&tag) != FIELDS_TAG) return true;
+  body->len = len;
+  return neap_read_u32(&tag) == neap_signature_hash_fields(header);
+}
+
+/* Decodes the `body` of the extension header that `m` has in `slot`. Returns the fault, if any. */
+static enum neap_fault read_extension(
+  struct neap_slice body, const struct neap_slot *slot, struct neap_msg *m)
+{
+  const struct neap_header *header = neap_slot_header(slot, m);
+  if (header->has_fingerprint) {
+    if (body.len < sizeof(uint32_t)) return NEAP_FAULT_LENGTH;
+    body.len -= (uint32_t)sizeof(uint32_t);
+    struct neap_reader trailer = neap_reader_of(body.at + body.len, sizeof(uint32_t));
+    *neap_slot_fingerprint(slot, m) = neap_read_u32(&trailer);
+  }
+  if (slot->is_optional && !strip_fields_tag(&body, header)) return NEAP_FAULT_VALUE;
+  unsigned count;
+  const struct neap_field *fields = neap_slot_fields(slot, m, &count);
+  struct neap_reader r = neap_reader_of(body.at, body.len);
+  neap_fields_read(&r, fields, count, neap_slot_at(slot, m));
+  /* Other headers ignore trailing bytes, so that later versions can append fields. */
+  return slot->is_optional && neap_reader_remaining(&r) ? NEAP_FAULT_TRAILING : r.fault;
+}
+
 static void read_header(struct neap_reader *r, const struct neap_registry *registry,
   struct neap_msg *m, struct neap_decode_info *info)
 {
@@ -107,25 +145,22 @@ static void read_header(struct neap_reader *r, const struct neap_registry *regis
   if ((m->marks & NEAP_STRAY) && m->stray_slot == UINT8_MAX) m->stray_slot = (uint8_t)number;
 
   void *hdr = neap_slot_at(slot, m);
-  unsigned count;
-  const struct neap_field *fields = neap_slot_fields(slot, m, &count);
   memset(hdr, 0, slot->size);
   if (!neap_header_is_extension(protocol, class)) {
+    unsigned count;
+    const struct neap_field *fields = neap_slot_fields(slot, m, &count);
     neap_fields_read(r, fields, count, hdr);
     return;
   }
-  /* Ignore trailing bytes in an extension header, so that later versions can append fields. */
   struct neap_slice body = neap_read_slice(r, neap_read_u16(r));
-  if (slot->forms[form].has_fingerprint) {
-    if (body.len < sizeof(uint32_t)) neap_fault(r, NEAP_FAULT_LENGTH);
-    if (r->fault) return;
-    body.len -= (uint32_t)sizeof(uint32_t);
-    struct neap_reader trailer = neap_reader_of(body.at + body.len, sizeof(uint32_t));
-    *neap_slot_fingerprint(slot, m) = neap_read_u32(&trailer);
+  enum neap_fault fault = r->fault ? NEAP_FAULT_NONE : read_extension(body, slot, m);
+  if (fault && slot->is_optional) { /* The message goes on as if its sender lacked the layer. */
+    m->present &= ~bit;
+    info->order_count--;
+    info->changed = slot;
+  } else if (fault) {
+    neap_fault(r, fault);
   }
-  struct neap_reader body_reader = neap_reader_of(body.at, body.len);
-  neap_fields_read(&body_reader, fields, count, hdr);
-  if (body_reader.fault) neap_fault(r, body_reader.fault);
 }
 
 static void read_payload(struct neap_reader *r, struct neap_msg *m)
@@ -201,6 +236,7 @@ bool neap_packet_next(struct neap_packet *p, struct neap_msg *m, struct neap_dec
   info->dest = p->dest;
   info->src = p->src;
   info->stray_protocol = info->missing_protocol = info->skipped = 0;
+  info->changed = NULL;
   if (p->fastpath && neap_fastpath_read(p->fastpath, &p->r, m, info->order, &info->order_count)) {
     p->own_source = false;
     return true;
@@ -212,7 +248,7 @@ bool neap_packet_next(struct neap_packet *p, struct neap_msg *m, struct neap_dec
   info->order_count = 0;
   bool used_fastpath = read_message(p, m, info);
   if (p->r.fault) return false;
-  if (p->fastpath && !used_fastpath)
+  if (p->fastpath && !used_fastpath && !info->changed)
     neap_fastpath_on_miss(p->fastpath, p->registry, start, (size_t)(p->r.at - start), m, NULL);
   return true;
 }
@@ -262,6 +298,10 @@ static void write_header(
   uint8_t *len_at = neap_writer_reserve(w, 2);
   const uint8_t *start = w->at;
   neap_fields_write(w, fields, count, hdr);
+  if (slot->is_optional) {
+    neap_write_u32(w, FIELDS_TAG);
+    neap_write_u32(w, neap_signature_hash_fields(header));
+  }
   if (header->has_fingerprint) neap_write_u32(w, *neap_slot_fingerprint(slot, m));
   if (w->full) return;
   size_t len = (size_t)(w->at - start);

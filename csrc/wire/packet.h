@@ -75,6 +75,9 @@ struct neap_decode_info {
   uint16_t stray_protocol;
   /* The ids of the last header that no layer of this stack has, known or not; otherwise 0. */
   uint16_t missing_protocol, missing_class;
+  /* The last header of an optional layer that was left out because the sender's has other fields;
+   * otherwise NULL. Borrowed. */
+  const struct neap_slot *changed;
   uint16_t skipped; /* Number of unknown extension headers that were skipped. */
   /* Position of the message's header count in the packet. Only valid if `skipped` is not 0. */
   const uint8_t *headers;

@@ -188,11 +188,24 @@ static void answer_link_ping(struct neap_transport *t, struct neap_peer *from)
   if (p) neap_transport_send_control(t, p, &hdr, (struct neap_slice){0}, true);
 }
 
+/* Counts and reports a header of an optional layer that the decoder has left out. */
+static void on_changed_header(
+  struct neap_transport *t, struct neap_peer *from, const struct neap_slot *slot)
+{
+  char name[NEAP_ADDR_TEXT];
+  t->metrics.changed_headers++;
+  if (!neap_may_warn(&t->changed_header_warnings, neap_now(&t->layer))) return;
+  neap_warn(&t->layer, from,
+    "ignoring the header of the optional layer %s from %s, which declares other fields",
+    slot->forms->name, neap_peer_text(from, name));
+}
+
 /* Counts a stray message, and compares the protocols of a JGroups sender with this stack's. */
 static void observe_headers(
   struct neap_transport *t, const struct neap_msg *m, const struct neap_decode_info *arrival)
 {
   if (arrival->stray_protocol) t->metrics.strays[neap_compat_role(arrival->stray_protocol)]++;
+  if (arrival->changed) on_changed_header(t, m->from, arrival->changed);
   if (neap_peer_is_neap(m->from)) return;
   for (unsigned i = 0; i < arrival->order_count; i++) {
     /* The fast path lists the transport's header, but leaves its slot uninitialized. */

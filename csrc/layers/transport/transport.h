@@ -189,7 +189,7 @@ struct neap_transport_metrics {
   uint64_t local_port, effective_max_packet, cached_addresses;
   uint64_t messages_sent, messages_received, looped_back, single_message_packets, oversize,
     dropped_too_big, dropped_no_address, address_lookups, dropped_own, dropped_peer_limit,
-    dropped_other_stack, rtt_pings_ignored, path_checks, segmented;
+    dropped_other_stack, changed_headers, rtt_pings_ignored, path_checks, segmented;
   uint64_t bad[NEAP_FAULTS];
   uint64_t strays[NEAP_ROLES];
 };
@@ -281,6 +281,7 @@ struct neap_transport {
   struct neap_segments segments[NEAP_SEGMENT_SLOTS];
   struct neap_mismatch mismatches[NEAP_MISMATCHES];
   struct neap_rate_limit header_warnings; /* About headers for which the stack has no layer. */
+  struct neap_rate_limit changed_header_warnings;
   struct neap_slice cluster;
   struct neap_bundler bundler;
   struct neap_first_contact contact;
@@ -394,6 +395,9 @@ NEAP_HEADER_ACCESSORS(neap_tp_ext_hdr, 1);
       "messages",                                                                                  \
       .doc = "Number of messages dropped because their sender is a Neap member with "              \
              "incompatible layers."},                                                              \
+    {NEAP_COUNTER, "changed_headers", NEAP_TRANSPORT_AT(metrics.changed_headers), "messages",      \
+      .doc = "Number of messages that went on without the header of an optional layer, because "   \
+             "their sender declares other fields for it."},                                        \
     {NEAP_COUNTER, "rtt_pings_ignored", NEAP_TRANSPORT_AT(metrics.rtt_pings_ignored), "messages",  \
       .doc = "Number of round-trip time pings received from other programs. Neap does not "        \
              "answer them."},                                                                      \
