@@ -547,6 +547,13 @@ void neap_msg_inherit(struct neap_msg *m, const struct neap_msg *original)
 
 void neap_custody_on_set_body(const struct neap_msg *m)
 {
+  const struct neap_layer *layer = m->custody->layer;
+  bool may_be_lacking = !layer->hdr_mask || layer->class->traits & NEAP_OPTIONAL;
+  /* A Lua layer gets an error before it comes here. */
+  if (may_be_lacking && !layer->custodian->is_lazy && !(m->flags & NEAP_FROM_OPTIONAL))
+    report_broken_rule(layer->custodian,
+      "changed a body, which members that lack the layer would misread; add a header, and drop "
+      "NEAP_OPTIONAL");
   m->custody->has_new_body = true;
 }
 

@@ -19,6 +19,8 @@ local function group_with(base, above, definition, options)
   return group.new(options)
 end
 
+local CHANGED = { { "changed" } } -- The header that a layer needs in order to change bodies.
+
 local function is_comment(m) return (m.body or ""):sub(1, 1) == "#" end
 
 local function filter(pass)
@@ -158,7 +160,7 @@ describe("a received message counts as processed", function()
   }
   for name, way in pairs(WAYS) do
     it("when the application has processed " .. name, function()
-      local g = group_with("lan", "rsvp", { each_up = way }, { message = slow })
+      local g = group_with("lan", "rsvp", { each_up = way, headers = CHANGED }, { message = slow })
       local ok, _, ms = elapsed(g, function() return g.ann:send("slow", { rsvp = "delivery" }) end)
       assert.is_true(ok and ms > 1000 and ms < 1010, ms)
     end)
@@ -255,7 +257,7 @@ describe("a held message", function()
   end)
 
   it("stays in its view with all its pieces", function()
-    local g = group_with("vsync", "rsvp", { each_down = function(self, m)
+    local g = group_with("vsync", "rsvp", { headers = CHANGED, each_down = function(self, m)
       if m.internal then return self:pass_down(m) end
       self:hold(m)
       self:after("300ms", function()
@@ -397,7 +399,8 @@ describe("the simulator names a layer that", function()
         self:pass_down(is_comment(m) and self:set_body(m, m.body .. ("p"):rep(66000)) or m)
       end
       for _, above in ipairs { "ufc", base == "lan" and "udp" or "tcp" } do
-        fails("has made a message too large", group_with(base, above, { each_down = pad }))
+        local definition = { each_down = pad, headers = CHANGED }
+        fails("has made a message too large", group_with(base, above, definition))
       end
     end)
   end
@@ -422,7 +425,7 @@ describe("the simulator names a layer that", function()
     local function layer(name, each_down)
       layers_defined = layers_defined + 1
       return neap.layer("custody" .. layers_defined) { doc = "Enlarges messages.",
-        each_down = each_down } { as = name }
+        headers = CHANGED, each_down = each_down } { as = name }
     end
     return group.new { stack = neap.stack(function(s)
       return s.extend("lan", { s.before(is_swapped and "udp" or "ufc", layer("other", other)),
@@ -461,7 +464,7 @@ describe("the simulator names a layer that", function()
   end)
 
   it("sends too large a message only if that is retransmitted", function()
-    local definition = { each_down = function(self, m)
+    local definition = { headers = CHANGED, each_down = function(self, m)
       if m.body == "#" then self:pass_down(self:new { body = ("p"):rep(70000) }) end
       self:pass_down(m)
     end }

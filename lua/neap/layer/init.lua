@@ -24,6 +24,7 @@ local World = require "neap.runtime.world"
 local argument = require "neap.base.argument"
 local attribute = require "neap.runtime.attribute"
 local build_class = require "neap.layer.class"
+local bodies = require "neap.layer.bodies"
 local classes = require "neap.stack.classes"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
@@ -495,7 +496,7 @@ local function new_instance(class, userdata)
     current = new_box(), boxes = layer_api.preallocate_boxes(strict), boxes_used = 0, pending = 0,
     callback_count = 0,
     held = {}, held_count = 0, has_new_held = false, direction = 1, arrivals = 0,
-    in_batch = false,
+    in_batch = false, created = bodies.new_record(class),
     states = {}, names = {}, peers = {}, max_slot = -1, trackers = {}, stores = {},
   }
   instances_created = instances_created + 1

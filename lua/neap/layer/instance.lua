@@ -25,6 +25,7 @@ local World = require "neap.runtime.world"
 local Logger = require "neap.runtime.logger"
 local Options = require "neap.base.options"
 local argument = require "neap.base.argument"
+local bodies = require "neap.layer.bodies"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local event = require "neap.layer.event"
@@ -68,6 +69,8 @@ local view_of = require "neap.runtime.view"
 ---@field max_slot integer highest slot ever used in `states`, or -1
 ---@field members? string[] with `fixed_members`; `ranks` has their positions by name
 ---@field fingerprint integer see neap_header.has_fingerprint
+---@field created? table<neap.Message,boolean> Only if the layer cannot change bodies; see
+---  bodies.lua. True for the boxes of messages whose body is the layer's own.
 ---@field durable? DurableFields
 ---@field manual? { clock: number, address_of: function } in manual mode; see sim/manual.lua
 ---@field random? neap.Random replaces the stack's generator, from the start of manual mode on
@@ -217,6 +220,7 @@ end
 function Layer:pass_up(box)
   local instance = instance_of(self)
   unbox(instance, box)
+  if instance.created and box.place ~= IN_BATCH then bodies.check_pass(instance, box, true) end
   if instance.watcher then instance.watcher.passing_up(box) end
   local c = instance.c
   if box.place == IN_BATCH and not instance.durable then
@@ -256,6 +260,7 @@ function Layer:pass_down(box)
     box.m, box.place = nil, 0
     c.down_run = c.down_run + 1
   else
+    if instance.created then bodies.check_pass(instance, box, false) end
     local m = take_message(instance, box)
     if box.arrival == CREATED_HERE and instance.packed then inherit(instance, m, false) end
     output(instance, m, false)
@@ -294,7 +299,7 @@ end
 
 -- Takes ownership of the C message `m` and returns a Lua wrapper for it from the pool. If checking
 -- is enabled, wrappers are never reused, so that using a stale one always raises an error.
-local function wrap_message(instance, m)
+local function wrap_message(instance, m, has_own_body)
   local count = instance.boxes_used + 1
   instance.boxes_used, instance.pending = count, instance.pending + 1
   local box = instance.boxes[count]
@@ -303,6 +308,7 @@ local function wrap_message(instance, m)
     instance.boxes[count] = box
   end
   box.m, box.arrival, box.owner = m, CREATED_HERE, instance.number
+  if instance.created then instance.created[box] = has_own_body end
   return box
 end
 
@@ -507,7 +513,8 @@ function Layer:mark(box, options)
   return box
 end
 
---- Copies a message and its headers. The body is shared, unless the option `body` replaces it.
+--- Copies a message and its headers. The body is shared, unless the option `body` replaces it
+--- as self:set_body does.
 --- Clones of a received message can be passed on in its place, now or later. Until one is, they
 --- keep it from being acknowledged, as holding the message does.
 ---
@@ -520,27 +527,31 @@ end
 function Layer:clone(box, options)
   local instance = instance_of(self)
   local original = unbatch(instance, box)
-  if options == nil then return wrap_message(instance, C.neap_msg_clone(original)) end
+  local is_own = instance.created and bodies.is_own(instance, box)
+  if options == nil then return wrap_message(instance, C.neap_msg_clone(original), is_own) end
   options = check_message_options("clone", options)
+  if options.body then bodies.check_change(instance, "clone", box, options.body) end
   local to, from = find_addresses(instance, options)
   local m = C.neap_msg_clone(original)
   if options.to ~= nil then C.neap_bind_msg_redirect(pointer(instance), m, to) end
   if from then C.neap_msg_set_from(m, from) end
   if options.body then C.neap_msg_set_body(m, options.body, #options.body) end
   apply_options(m, options)
-  return wrap_message(instance, m)
+  return wrap_message(instance, m, is_own)
 end
 
-local function is_current_literal(instance, body)
-  if not (body and instance.in_batch) then return false end
+-- Returns the message that is being handled, if it has this body.
+local function current_with_body(instance, body)
+  if not (body and instance.in_batch) then return nil end
   local box = instance.current.m ~= nil and instance.current or instance.detached
-  return box and box.m ~= nil and box.literal and box.body == body
+  return box and box.m ~= nil and box.len == #body and box.body == body and box or nil
 end
 
 --- Creates a message for the layer's own protocol. It is a multicast unless the option `to` is
 --- given, and send limits do not apply to it. At another member it travels up like any message, so
 --- it reaches the application unless a layer consumes it. Its sender gets it only with the option
---- `loopback = true`.
+--- `loopback = true`. If the layer is optional or has no header, passing the message on raises an
+--- error where its body could take the place of another.
 ---
 ---     self:pass_down(self:put(self:new { to = m, oob = true }, { ack = seqno }))
 ---@api self:new
@@ -553,16 +564,18 @@ function Layer:new(options)
   local m = C.neap_msg_new_internal(pointer(instance), to, 0)
   if from then C.neap_msg_set_from(m, from) end
   if options.body then C.neap_msg_init_body(m, options.body, #options.body) end
-  if is_current_literal(instance, options.body) then m.flags = bit.bor(m.flags, C.NEAP_LITERAL) end
+  local source = current_with_body(instance, options.body)
+  if source and source.literal then m.flags = bit.bor(m.flags, C.NEAP_LITERAL) end
   if from then inherit(instance, m, true) end
   apply_options(m, options)
-  return wrap_message(instance, m)
+  return wrap_message(instance, m, not source)
 end
 
 -- ---- Bodies and nested messages ----
 
 --- Replaces the body of a message. It keeps its headers and flags, and retransmission, flow control
---- and synchronous sends are not affected. A Java object becomes plain bytes.
+--- and synchronous sends are not affected. A Java object becomes plain bytes. Raises an error if
+--- the layer is optional or has no header, unless the message is its own or the body is the same.
 ---@api self:set_body
 ---@param m neap.Message
 ---@param body string
@@ -570,6 +583,8 @@ end
 function Layer:set_body(box, body)
   local instance = instance_of(self)
   argument.typed("set_body", "the body", body, "string")
+  unbox(instance, box)
+  bodies.check_change(instance, "set_body", box, body)
   C.neap_msg_set_body(edit_message(instance, box, "set_body"), body, #body)
   return box
 end
@@ -617,7 +632,9 @@ end
 ---@return neap.Message m The same message.
 function Layer:wrap(box)
   local instance = instance_of(self)
-  C.neap_nested_wrap(pointer(instance), edit_message(instance, box, "wrap"))
+  local m = edit_message(instance, box, "wrap")
+  bodies.check_change(instance, "wrap", box)
+  C.neap_nested_wrap(pointer(instance), m)
   return box
 end
 
@@ -628,6 +645,7 @@ end
 function Layer:unwrap(box)
   local instance = instance_of(self)
   local m = edit_message(instance, box, "unwrap")
+  bodies.check_change(instance, "unwrap", box)
   return C.neap_nested_unwrap(pointer(instance), m) and box or nil
 end
 

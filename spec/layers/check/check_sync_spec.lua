@@ -136,6 +136,7 @@ describe("the checkers of a stack with virtual synchrony", function()
   it("accept several messages that a layer has sent in one multicast", function()
     local pairing = neap.layer "pairing" {
       doc = "Sends two messages of one byte in one.",
+      headers = { { "changed" } },
       each_down = function(self, m)
         if not self.first then
           self.first = m.body

@@ -211,6 +211,7 @@ describe("repair by parity", function()
   it("recovers no wrong message at a member whose lower layer changes bodies #slow", function()
     local layer = neap.layer "parity_spec_marker" {
       doc = "Replaces the first comma of incoming bodies.",
+      headers = { { "changed" } },
       each_up = function(self, m)
         if m.len == 1200 then self:set_body(m, (m.body:gsub(",", ";", 1))) end
         self:pass_up(m)

@@ -41,6 +41,7 @@ end
 -- Makes the coordinator refuse a joiner's probe, as one of release 0.3 does.
 local unrecognized_probe = neap.layer "unrecognized_probe" {
   doc = "Changes the text of the probes of the settings layer.",
+  headers = { { "changed" } },
   each_down = function(self, m)
     if m.body == "join" then self:set_body(m, "?") end
     self:pass_down(m)
@@ -163,11 +164,12 @@ describe("a joiner", function()
   end))
 
   it("takes a refusal of its probe for an answer, under loss", group.seeds(function()
-    local g = tuned_group(nil, "lan")
+    local stack = group.stack_with(unrecognized_probe {}, "gms", "lan")
+    local g = tuned_group(nil, stack)
+    local refused = g.ann.settings.refused
     g.sim:set { loss = 0.2 }
-    assert_joins_tuned(g,
-      start_join(g, "dee", group.stack_with(unrecognized_probe {}, "gms", "lan")))
-    assert.is_true(g.ann.settings.refused > 0)
+    assert_joins_tuned(g, start_join(g, "dee", stack))
+    assert.is_true(g.ann.settings.refused > refused)
   end))
 
   it("waits one round trip, even if another member is silent", group.seeds(function()

@@ -9,7 +9,8 @@ local STACKS = { "state", "tcp #slow", "vsync", "total #slow", "jgroups_udp_new 
 -- Returns a group in which each multicast, and each call of "add", increments g.totals[name] twice.
 -- Between the two, the handler runs g.work(name, body).
 local function new(stack, with)
-  local g = group.new { stack = stack:match "^%S+", with = with }
+  local g = group.new { stack = type(stack) == "string" and stack:match "^%S+" or stack,
+    with = with }
   g.totals, g.work = {}, function() end
   for _, name in ipairs(g.names) do
     local function add(body)
@@ -508,8 +509,9 @@ describe("a requester", function()
       -- ann's first DIGEST replaces the next `outdated` ones, so that END lists later multicasts.
       local first, outdated, is_start, replayed = nil, 0, false, {}
       local outdater = neap.layer "outdater" { doc = "Repeats an old start digest.",
+        headers = { { "changed" } },
         each_down = function(self, m)
-          if m.to == "cho" and (m.body or ""):find "^%z\3" then
+          if m.from == "ann" and m.to == "cho" and (m.body or ""):find "^%z\3" then
             first, is_start = first or m.body, not is_start
             if is_start and outdated > 0 then
               outdated = outdated - 1
@@ -518,8 +520,8 @@ describe("a requester", function()
           end
           self:pass_down(m)
         end }
-      local g = new("state", { nakack = { retransmission = "nak" }, stable = { interval = "1h" } })
-      assert(g.ann.stack:insert(outdater {}, { above = "gms" }))
+      local g = new(group.stack_with(outdater {}, "gms", "state"),
+        { nakack = { retransmission = "nak" }, stable = { interval = "1h" } })
       fetch(g)
       g:run "100ms".sim:drop { from = "ann", to = "bob" } -- bob must not purge "x".
       g.bob:send "x"

@@ -90,6 +90,7 @@ describe("udp bundler", function()
   it("drops a message that an upper layer made too large for a datagram", function()
     local grows = neap.layer "grows" {
       doc = "Precedes each message with one of twice the size.",
+      headers = { { "changed" } },
       down = function(self, batch)
         for m in batch:each() do
           self:pass_down(self:new { body = m.body:rep(2) })

@@ -118,7 +118,7 @@ describe("scenario.conformance #once", function()
 
   it("finds a layer that loses, repeats, reorders or changes messages #slow", function()
     local function tenth(act)
-      return { each_up = function(self, m)
+      return { headers = { { "changed" } }, each_up = function(self, m)
         if (m.body or ""):find "^%d+7 " then act(self, m) else self:pass_up(m) end
       end }
     end

@@ -120,6 +120,7 @@ describe("a Lua layer", function()
   it("keeps the upper headers in a clone with another body", function()
     local upper, tags = tagger()
     local m, sim = start { rsvp = upper, frag = layer {
+      headers = { { "changed" } },
       each_up = function(self, msg)
         local copy = self:hold(self:clone(msg, { body = msg.body:upper():sub(1, 3) }))
         self:after("1s", function() self:pass_up(copy) end)
@@ -136,6 +137,7 @@ describe("a Lua layer", function()
     local upper, tags = tagger()
     local packed = {}
     local m, sim = start { rsvp = upper, udp = layer {
+      headers = { { "changed" } },
       each_down = function(self, msg)
         if msg.body == "hello" then packed[#packed + 1] = self:pack(msg) end
         self:pass_down(msg)

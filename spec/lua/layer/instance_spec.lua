@@ -299,6 +299,7 @@ describe("a Lua layer", function()
   it("is not skipped by a unicast that follows a bypassing multicast in one batch", function()
     local seen = {}
     local sender = layer {
+      headers = { { "unused" } },
       down = function(self, batch)
         for m in batch:each() do
           local unicast = self:new { to = self:address(), body = "unicast" }

@@ -24,6 +24,7 @@ describe("misuse of the Lua API", function()
     ann = sim:join("g", { name = "ann", stack = stack,
       on = { message = nothing, error = function(text) problems[#problems + 1] = text end } })
     sim:run "2s"
+    return stack
   end
 
   before_each(function() sim = neap.sim {} end)
@@ -164,14 +165,14 @@ describe("misuse of the Lua API", function()
   end)
 
   it("leaves the copy in a send window unchanged when it tracks and changes a message", function()
-    start({ each_down = function(self, m)
+    local stack = start({ headers = { { "changed" } }, each_down = function(self, m)
       if m.body == "original" then
         self:receipts(m):attach(m, 1)
         self:set_body(m, "changed, and longer")
       end
       self:pass_down(m)
     end }, "verify_suspect")
-    sim:join("g", { name = "bob", stack = "lan", on = { message = nothing } })
+    sim:join("g", { name = "bob", stack = stack, on = { message = nothing } })
     sim:run "2s"
     ann:send("original", { to = "bob" })
     sim:run "1s"

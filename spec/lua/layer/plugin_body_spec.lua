@@ -36,16 +36,17 @@ static void up(struct neap_layer *layer, struct neap_batch *batch)
     if (neap_nested_unwrap(layer, m)) neap_pass_up_msg(layer, m);
   }
 }
-static const struct neap_class class = {.name = NAME, .doc = "Wraps messages.",
+static const struct neap_class class = {.name = NAME, .doc = "Wraps messages.", .traits = TRAITS,
   .size = sizeof(struct neap_layer), .headers = headers, .down = down, .up = up};
 NEAP_PLUGIN(class);
 ]]
 
 -- Compiles the plug-in with the item type `of`, and returns the path of a stack that uses it.
-local function stack_with(name, of)
+local function stack_with(name, of, traits)
   local source = build.write("wrapping/plugin.c", PLUGIN)
   local text, code = build.run(("LD_PRELOAD= cc -w -fPIC -shared -Icsrc -DNAME='\"%s\"' "
-    .. "-DOF='\"%s\"' -o %s/wrapping/%s.so %s"):format(name, of, build.scratch, name, source))
+    .. "-DOF='\"%s\"' -DTRAITS=%s -o %s/wrapping/%s.so %s")
+    :format(name, of, traits or 0, build.scratch, name, source))
   assert(code == 0, text)
   return build.write(("wrapping/%s_stack.lua"):format(name),
     ("return extend('lan', { 'S.', before('udp', %s {}) })"):format(name))
@@ -61,6 +62,11 @@ describe("a plug-in", function()
     assert.same({ "one!", "two" }, m.bodies.bob)
     assert.equal(2, sim:hits(rule))
     sim:close()
+  end)
+
+  it("is named if it changes a body although it is optional #slow", function()
+    local stack = stack_with("lacking", "u8", "NEAP_OPTIONAL")
+    fails("drop NEAP_OPTIONAL", group.together, { stack = stack })
   end)
 
   it("is named in the log if it closes without freeing its messages #slow", function()

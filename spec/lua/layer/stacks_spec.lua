@@ -23,6 +23,13 @@ local function start(base, position, definition, with)
 end
 
 describe("a Lua layer above raft", function()
+  -- Returns a copy of `m` with another body. Above raft, only a layer in C can make one.
+  local function with_body(self, m, body)
+    local copy = self:clone(m)
+    require("neap.base.cdef").neap_msg_set_body(copy.m, body, #body)
+    return copy
+  end
+
   -- Runs action(ann). Returns its results, and the bodies that bob has received.
   local function run(definition, action)
     local sim, members, bodies = start("raft", "raft", definition,
@@ -87,7 +94,7 @@ describe("a Lua layer above raft", function()
       it(("fails only %s send that it makes %d bytes too big"):format(kind, extra), function()
         local warnings = {}
         local results, bodies = run({ each_down = function(self, m)
-          if #m.body > 10 then m = self:clone(m, { body = m.body .. ("y"):rep(extra) }) end
+          if #m.body > 10 then m = with_body(self, m, m.body .. ("y"):rep(extra)) end
           self:pass_down(m)
         end }, function(ann)
           ann:on("warning", function(warning) table.insert(warnings, warning.text) end)
@@ -103,9 +110,18 @@ describe("a Lua layer above raft", function()
     end
   end
 
+  it("is told where bodies can be changed", function()
+    local problem
+    run({ each_down = function(self, m)
+      problem = select(2, pcall(self.set_body, self, m, "other"))
+      self:pass_down(m)
+    end }, function(ann) return ann:send "original" end)
+    expect.has(problem, "cannot change bodies", "change them in the application")
+  end)
+
   it("lets a leave commit the sends that follow one which it has made too big", function()
     local _, bodies = run({ each_down = function(self, m)
-      self:pass_down(#m.body > 1000 and self:clone(m, { body = m.body .. "y" }) or m)
+      self:pass_down(#m.body > 1000 and with_body(self, m, m.body .. "y") or m)
     end }, function(ann)
       if ann.raft.leader == "ann" then assert(ann.raft:transfer "cho") end
       ann:on("warning", function() end)
@@ -135,14 +151,15 @@ describe("a Lua layer above raft", function()
   it("is named if a snapshot waits for a piece that it holds", function()
     expect.fails('conflicts = "state consensus"', count_across_snapshots, {
       each_down = function(self, m)
-        self:pass_down(self:clone(m, { body = m.body:sub(2) }))
-        self:pass_down(self:set_body(m, m.body:sub(1, 1)))
+        self:pass_down(with_body(self, m, m.body:sub(2)))
+        self:pass_down(with_body(self, m, m.body:sub(1, 1)))
       end,
       each_up = function(self, m, p)
         if m.len > 1 then
           p.first = self:hold(m)
         else
-          self:pass_up(self:set_body(p.first, m.body .. p.first.body))
+          self:pass_up(with_body(self, p.first, m.body .. p.first.body))
+          self:free(p.first)
         end
       end,
       peer = function() return {} end,

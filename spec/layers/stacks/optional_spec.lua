@@ -1,0 +1,145 @@
+-- A layer that signatures leave out can neither garble a body nor block a member.
+
+local expect = require "support.expect"
+local group = require "support.group"
+local neap = require "neap"
+
+local has = expect.has
+
+---@param definition table of a layer called "extra"
+---@param base? string
+local function stack_with(definition, base)
+  definition.doc = "A test layer."
+  local layer = neap.layer "extra"(definition)
+  return neap.stack(function(s)
+    return s.extend(base or "lan", { "Extended.", s.before("rsvp", layer {}) })
+  end)
+end
+
+describe("a layer that other members may lack", function()
+  local function set_body(self, m) return self:set_body(m, m.body:reverse()) end
+  local function clone(self, m) return self:clone(m, { body = m.body:reverse() }) end
+  local function new(self, m) return self:new { body = m.body:reverse() } end
+  local function filled(self, m) return self:set_body(self:new { from = m }, m.body:reverse()) end
+  local function copied(self, m) return self:clone(new(self, m)) end
+  local function wrap(self, m) return self:wrap(m) end
+  local CHANGES = { { "set_body", set_body }, { "clone", clone }, { "new", new },
+    { "new", filled }, { "new", copied }, { "wrap", wrap } }
+  local KINDS = {
+    { "without a header", remedy = "add a header" },
+    { "if optional", remedy = "drop 'optional'", optional = true, headers = { { "mark" } } },
+  }
+
+  -- Sends "hello" in both directions. Only ann has the layer.
+  local function exchange(definition)
+    local g = group.new { names = { "ann" }, stack = stack_with(definition) }:join("bob"):run "2s"
+    assert(g.ann:send("hello", { loopback = false }))
+    assert(g.bob:send("hello", { loopback = false }))
+    g:run "1s"
+    return g
+  end
+
+  for _, kind in ipairs(KINDS) do
+    for _, direction in ipairs { "down", "up" } do
+      it(("cannot change a body on its way %s %s"):format(direction, kind[1]), function()
+        for _, change in ipairs(CHANGES) do
+          local problem
+          local g = exchange { optional = kind.optional, headers = kind.headers,
+            ["each_" .. direction] = function(self, m)
+              local pass = self["pass_" .. direction]
+              if m.body == "hello" then
+                problem = select(2, pcall(function() pass(self, change[2](self, m)) end))
+              end
+              pass(self, m)
+            end }
+          has(problem, change[1] .. ": extra cannot change bodies", kind.remedy)
+          assert.same({ "hello", "hello" }, { g:received "ann", g:received "bob" })
+          g:close()
+        end
+      end)
+    end
+  end
+
+  it("cannot send a changed body later", function()
+    local problem
+    local g = exchange { down = function(self, batch)
+      for m in batch:each() do
+        local body = m.body
+        self:pass_down(m)
+        self:after("1ms", function()
+          if body ~= "hello" then return end
+          problem = select(2, pcall(self.pass_down, self, self:new { body = body:reverse() }))
+        end)
+      end
+    end }
+    has(problem, "new: extra cannot change bodies")
+    assert.equal("hello", g:received "bob")
+    g:close()
+  end)
+
+  it("can copy messages, and tell its own application", function()
+    local g = exchange { each_down = function(self, m)
+      if m.body ~= "hello" then return self:pass_down(m) end
+      self:pass_up(self:new { body = "sent" })
+      self:pass_down(self:new { body = m.body })
+      self:pass_down(self:set_body(self:clone(m, { body = m.body }), m.body))
+    end }
+    assert.same({ "sent hello", "hello hello" }, { g:received "ann", g:received "bob" })
+    g:close()
+  end)
+
+  it("can give its own messages any body if it is optional", function()
+    local g = exchange { optional = true, headers = { { "mark" } }, each_down = function(self, m)
+      self:pass_down(self:put(self:set_body(self:new { body = "first" }, "second"), {}))
+      self:pass_down(m)
+    end }
+    assert.equal("hello", g:received "bob")
+    g:close()
+  end)
+end)
+
+describe("an optional layer with an explicit header id", function()
+  local AT, SIZE = { "at", "u32", "The time." }, { "size", "u32", "The size." }
+  local VERSIONS = {
+    ["an added string"] = { AT, SIZE, { "user", "str", "The user." } },
+    ["two added numbers"] = { AT, SIZE, { "a", "u32", "One." }, { "b", "u32", "Another." } },
+    ["a removed field"] = { AT },
+    ["another type"] = { { "at", "i32", "The time." }, SIZE },
+    ["another order"] = { SIZE, AT },
+  }
+
+  -- Returns a stack whose layer stamps every message, and counts in `seen` those of other members.
+  local function stamping(fields, seen, base)
+    return stack_with({ optional = true, headers = { id = 3001, unpack(fields) },
+      each_down = function(self, m) self:pass_down(self:put(m, { at = 1 })) end,
+      each_up = function(self, m)
+        local header = m.from_address ~= self:address() and self:get(m)
+        if header then seen[m.from] = (seen[m.from] or 0) + header.at end
+        self:pass_up(m)
+      end }, base)
+  end
+
+  for title, fields in pairs(VERSIONS) do
+    it("is skipped by name in both directions after " .. title, group.seeds(function()
+      for _, base in ipairs { "lan", "total" } do
+        local at_old, at_new = {}, {}
+        local old = stamping({ AT, SIZE }, at_old, base)
+        local g = group.new { names = { "ann", "cho" }, stack = old, loss = 0.05 }
+        g:join("bob", { stack = stamping(fields, at_new, base) }):run "10s"
+        g:send("ann", 1, 50):run("5s"):send("bob", 51, 100):run "5s"
+        local large = ("x"):rep(100000)
+        assert(g.ann:send(large))
+        g:run "10s"
+        for _, name in ipairs { "ann", "bob", "cho" } do
+          assert.is_true(group.sequence(100) .. " " .. large == g:received(name), name)
+        end
+        assert.is_true(at_old.ann >= 51)
+        assert.same({ {}, nil }, { at_new, at_old.bob })
+        has(table.concat(g.warnings, "\n"), "optional layer extra from ann",
+          "optional layer extra from bob")
+        assert.is_true(g.bob.udp.changed_headers >= 50)
+        g:close()
+      end
+    end))
+  end
+end)
