@@ -13,9 +13,9 @@
  * when failure detection has had time to replace the coordinator.
  *
  * The join fails if the only group has another protocol version or other layers (core/signature.h),
- * or if the messages of a JGroups member show that its stack is incompatible. The layers above flush
- * are compared only after the admission. If they differ, the join starts again, and passes over
- * that group's coordinator.
+ * or if the messages of a JGroups member show that its stack is incompatible. The layers above
+ * flush are compared only after the admission. If they differ, the join starts again, and passes
+ * over that group's coordinator.
  *
  * An address asks only one coordinator; a joiner that turns to another takes a new address. The
  * first may have admitted it in a view that only some members have installed. They would expect it
@@ -47,7 +47,7 @@ static void start_attempt(struct gms *g)
   neap_event_down(&g->layer, &NEAP_EVENT(find_members, .timeout = timeout));
 }
 
-/* Marks the coordinators whose layers this member has refused, so that discovery waits for others. */
+/* Marks the coordinators whose layers this member has refused. Discovery waits for others. */
 static void mark_refused_coordinators(struct gms *g, const struct neap_join_refusals *refusals)
 {
   for (uint32_t i = 0; i < refusals->count; i++) {
