@@ -47,13 +47,15 @@ static void start_attempt(struct gms *g)
   neap_event_down(&g->layer, &NEAP_EVENT(find_members, .timeout = timeout));
 }
 
-/* Marks the coordinators whose layers this member has refused. Discovery waits for others. */
-static void mark_refused_coordinators(struct gms *g, const struct neap_join_refusals *refusals)
+/* Marks the coordinators whose layers this member has refused, so that discovery waits for others.
+ * The marks must end with the join, because those groups can change their layers and merge. */
+static void mark_refused_coordinators(struct gms *g, bool is_marked)
 {
+  const struct neap_join_refusals *refusals = &g->layer.stack->owner->join.refusals;
   for (uint32_t i = 0; i < refusals->count; i++) {
     struct neap_peer *peer = neap_peer_intern(g->layer.stack, &refusals->coordinators[i]);
     if (!peer) continue;
-    peer->has_other_stack = peer->incompatibility_reported = true;
+    peer->has_other_stack = peer->incompatibility_reported = is_marked;
     neap_peer_set_stack_difference(peer, refusals->reason);
   }
 }
@@ -68,7 +70,7 @@ void gms_connect(struct gms *g)
       neap_peer_ref(neap_peer_intern(g->layer.stack, &owner->join.silent_coordinator));
   g->join.attempts = neap_max(owner->join.attempts, 1);
   owner->join.attempts = 0;
-  mark_refused_coordinators(g, &owner->join.refusals);
+  mark_refused_coordinators(g, true);
   start_attempt(g);
 }
 
@@ -118,6 +120,7 @@ static void found_group(struct gms *g, const char *reason)
   g->state = GMS_MEMBER;
   neap_timer_stop(&g->join.timer);
   g->founding = (struct gms_founding){self->addr.words[1], (int64_t)neap_now(&g->layer)};
+  mark_refused_coordinators(g, false);
   gms_log_decision(g, self, "founded", reason);
   gms_install_view(g, neap_view_new(g->layer.stack, &self->addr, 0, &self, 1, NULL), digest);
   neap_digest_unref(digest);
@@ -415,6 +418,7 @@ void gms_on_join_rsp(struct gms *g, struct neap_msg *m)
     neap_view_unref(view);
     return;
   }
+  if (joining) mark_refused_coordinators(g, false);
   for (uint32_t i = 0; joining && i < view->count; i++) {
     if (!fail_if_incompatible(g, view->members[i])) continue;
     decline_join(g, m);

@@ -154,12 +154,15 @@ describe("a joiner", function()
       { "ann", stack = "total" } }
     change(g, "o1", "set", { stable = { interval = "7s" } }, ALL)
     g.sim:heal()
-    g.sim:delay { from = "ann", to = "bob", by = "200ms" }
+    local rule = g.sim:delay { from = "ann", to = "bob", by = "200ms" }
     g:join("bob", { stack = "total" }):run "10s"
     assert_working(g, { "ann", "bob" })
     assert.same({ 1, 0 }, { #g.views.bob, g.ann.gms.merges })
     assert.equal(g.ann.stable.interval, g.bob.stable.interval)
     assert.are_not.equal("7s", tostring(g.bob.stable.interval))
     g:agree({ "o1", "o2", "o3" }):agree { "p1", "p2" }
+    g.sim:clear(rule)
+    change(g, "o1", "insert", "sequencer", { above = "flush", all = true })
+    g:wait({ "o1", "o2", "o3", "ann", "bob" }, 60e9)
   end))
 end)
