@@ -115,7 +115,7 @@ static int channel_release(lua_State *L)
  * Applies the parameter changes in `set`, a cdata struct neap_set, and the changes of layers in
  * `edits`, a struct neap_edit_set, at this member. If `edits` is group-wide, starts applying them
  * at every member instead and returns a positive request id. On failure, returns a negative code
- * and a message. `check_only` just checks the step, which must then have edits. */
+ * and a message. `check_only` just checks the step at this member. */
 static int stack_set(lua_State *L)
 {
   struct neap_bind *bind = neap_bind_enter(L);
@@ -127,7 +127,8 @@ static int stack_set(lua_State *L)
   edits.changes = set->count ? set : NULL;
   edits.undo = set->undo;
   if (channel->stack && lua_toboolean(L, 6))
-    code = neap_stack_edit_check(channel->stack, &edits, error, sizeof error);
+    code = edits.count ? neap_stack_edit_check(channel->stack, &edits, error, sizeof error)
+                       : neap_stack_validate_set(channel->stack, set, error, sizeof error);
   else if (channel->stack && edits.is_group_wide)
     code = neap_channel_set_group(channel, set, &edits, error, sizeof error);
   else if (channel->stack && edits.count)

@@ -16,6 +16,7 @@
 
 #include <stdio.h>
 #include <string.h>
+#include <unistd.h>
 
 /* Default limit on the received bytes that wait for the application. It exceeds one sender's
  * default send window on a LAN. Above the limit, new messages are dropped. */
@@ -280,6 +281,7 @@ struct neap_channel *neap_channel_open(struct neap_world *world, const struct ne
     &owner_ops, &channel->journal, channel->name, &channel->layouts, &channel->origins};
   if (metadata.len) memcpy(channel->metadata, metadata.at, metadata.len);
   channel->owner.metadata = (struct neap_slice){channel->metadata, metadata.len};
+  channel->owner.directory = getcwd(NULL, 0);
   channel->origins =
     (struct neap_origins){&channel->spec, .incarnation = world->now / NEAP_US(1) + 1};
   channel->world = world;
@@ -331,6 +333,7 @@ void neap_channel_free(struct neap_channel *channel)
   neap_journal_free(&channel->journal);
   neap_samples_free(&channel->samples);
   free(channel->owner.packet_buffer);
+  free(channel->owner.directory);
   free(channel->losses.members);
   free(channel->spare);
   free(channel);

@@ -272,10 +272,10 @@ int64_t neap_channel_set_group(struct neap_channel *channel, const struct neap_s
     return code;
   }
   uint32_t request_id = neap_channel_new_request_id(channel);
-  neap_stack_event_down(
-    stack, &NEAP_EVENT(settings_request, .request_id = request_id, .timeout = set->timeout,
-             .below_epoch = set->below_epoch, .is_undo = set->undo, .is_edit = edits->count > 0,
-             .msg = neap_msg_new_bytes(stack, lines, (uint32_t)text.len)));
+  neap_stack_event_down(stack,
+    &NEAP_EVENT(settings_request, .request_id = request_id, .timeout = set->timeout,
+      .below_epoch = set->below_epoch, .is_undo = set->undo, .is_edit = edits->count > 0,
+      .is_dry_run = set->is_dry_run, .msg = neap_msg_new_bytes(stack, lines, (uint32_t)text.len)));
   return request_id;
 }
 

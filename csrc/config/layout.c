@@ -409,6 +409,13 @@ bool neap_layout_ends_layer(const struct neap_layout *layout, const char *name)
   return line && (line->mark == MARK_REMOVED || line->epoch == layout->epoch);
 }
 
+uint64_t neap_layout_added_in(const struct neap_layout *layout, const char *name)
+{
+  struct parsed parsed;
+  const struct line *line = parse(&parsed, layout->text) ? find_change(&parsed, name) : NULL;
+  return line ? line->epoch : 0;
+}
+
 static bool same_change(const struct line *a, const struct line *b)
 {
   char a_text[NEAP_LAYOUT_SIZE], b_text[NEAP_LAYOUT_SIZE];

@@ -82,7 +82,10 @@ int neap_layout_edit(const struct neap_stack *stack, const char *request,
   struct neap_layout *layout, struct neap_text *reason);
 
 /* Returns true if `layout` has removed the layer `name`, or its latest edits have replaced it. */
-bool neap_layout_ends_layer(const struct neap_layout *layout, const char *name);
+NEAP_EXPORT bool neap_layout_ends_layer(const struct neap_layout *layout, const char *name);
+
+/* Returns the epoch in which `layout` has added the layer `name`, or 0 if it has not. */
+NEAP_EXPORT uint64_t neap_layout_added_in(const struct neap_layout *layout, const char *name);
 
 /* Checks that this member can run `layout`, also after the parameter `changes` (which may be NULL),
  * and registers its headers; see neap_stack_edit_prepare(). The layers do not change. */

@@ -37,16 +37,19 @@ static const struct neap_layer_spec *find_spec(const struct neap_layer *layer)
   return NULL;
 }
 
-int neap_layer_origin(const struct neap_layer *layer)
+static uint8_t origin_of(const struct neap_layer_spec *spec)
 {
-  const struct neap_layer_spec *spec = find_spec(layer);
   return spec && spec->origin ? spec->origin : NEAP_ORIGIN_FILE;
 }
 
-static struct neap_assignment get_initial(
-  const struct neap_layer *layer, const struct neap_attr *attr)
+int neap_layer_origin(const struct neap_layer *layer)
 {
-  const struct neap_layer_spec *spec = find_spec(layer);
+  return origin_of(find_spec(layer));
+}
+
+struct neap_assignment neap_assignment_of_spec(
+  const struct neap_layer_spec *spec, const struct neap_attr *attr)
+{
   struct neap_assignment initial = {
     NEAP_SCOPE_INITIAL, NEAP_ORIGIN_DEFAULT, .value = neap_attr_default(attr)};
   for (uint32_t i = 0; spec && i < spec->setting_count; i++) {
@@ -54,7 +57,7 @@ static struct neap_assignment get_initial(
     char reason[NEAP_ERROR_MAX];
     if (strcmp(setting->attr, attr->name)) continue;
     NEAP_ASSERT(neap_setting_parse(attr, setting, &initial.value, reason, sizeof reason) == 0);
-    initial.origin = setting->origin ? setting->origin : (uint8_t)neap_layer_origin(layer);
+    initial.origin = setting->origin ? setting->origin : origin_of(spec);
     initial.source = setting->source;
   }
   return initial;
@@ -86,7 +89,7 @@ static void remove_override(struct neap_override **link)
 struct neap_assignment neap_assignment_get(
   const struct neap_layer *layer, const struct neap_attr *attr, unsigned scope)
 {
-  if (scope == NEAP_SCOPE_INITIAL) return get_initial(layer, attr);
+  if (scope == NEAP_SCOPE_INITIAL) return neap_assignment_of_spec(find_spec(layer), attr);
   const struct neap_override *o = *find_override(layer, attr, scope);
   return o ? o->assignment : (struct neap_assignment){.scope = (uint8_t)scope};
 }
@@ -99,7 +102,7 @@ struct neap_assignment neap_assignment_resolve(const struct neap_layer *layer,
   if (proposed && proposed->scope == NEAP_SCOPE_GROUP) group = *proposed;
   if (proposed && proposed->scope == NEAP_SCOPE_LOCAL) local = *proposed;
   if (local.origin && local.epoch >= group.epoch) return local;
-  return group.origin ? group : get_initial(layer, attr);
+  return group.origin ? group : neap_assignment_of_spec(find_spec(layer), attr);
 }
 
 static char *copy_text(const char *text)

@@ -20,6 +20,8 @@
 
 enum neap_scope { NEAP_SCOPE_INITIAL, NEAP_SCOPE_GROUP, NEAP_SCOPE_LOCAL };
 
+enum { NEAP_FILE_DIGEST_SIZE = 9 }; /* 8 hexadecimal digits and a NUL. */
+
 /* A value and its origin. The strings are borrowed. */
 struct neap_assignment {
   uint8_t scope;      /* enum neap_scope */
@@ -36,6 +38,8 @@ struct neap_origins {
   const struct neap_stack_spec *spec; /* Borrowed; describes the running layers. */
   struct neap_override *overrides;    /* Owned list of the group and local assignments. */
   uint64_t incarnation; /* Tells this member from earlier ones of the same name; never 0. */
+  /* The digest of the stack file that the member has joined with (lua/neap/stack/digest.lua). */
+  char file[NEAP_FILE_DIGEST_SIZE];
 };
 
 /* Returns the name of an enum neap_origin, such as "join option", or NULL if there is none. */
@@ -43,6 +47,11 @@ NEAP_EXPORT const char *neap_origin_name(unsigned origin);
 
 /* Returns the enum neap_origin of a running layer: a stack file or a run-time change. */
 NEAP_EXPORT int neap_layer_origin(const struct neap_layer *layer);
+
+/* Returns the initial assignment of a parameter in a layer that is opened from `spec`, which may be
+ * NULL. Its strings point into `spec`. */
+struct neap_assignment neap_assignment_of_spec(
+  const struct neap_layer_spec *spec, const struct neap_attr *attr);
 
 /* Returns a parameter's assignment in one enum neap_scope. It is valid until the next change. */
 NEAP_EXPORT struct neap_assignment neap_assignment_get(

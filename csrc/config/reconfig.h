@@ -28,6 +28,7 @@ struct neap_set {
   const char *by;   /* Name of the requester, or NULL for the local application. */
   bool mine;        /* The requester named in `by` is the local member. */
   bool undo;        /* This change set reverts an earlier one. */
+  bool is_dry_run;  /* The members only vote on a group-wide change. */
   uint64_t epoch;   /* Version of the group-wide settings, or 0 for a local change. */
   uint64_t timeout; /* Timeout of a group-wide change in ns; 0 selects the stack's default. */
   /* If not 0, a group-wide change fails with NEAP_RESET if the settings have reached this epoch. */

@@ -148,6 +148,9 @@ struct neap_stack_owner {
   /* Owned, and released with free(); NULL while it is off. See debug/packet_buffer.h. */
   struct neap_packet_buffer *packet_buffer;
   struct neap_slice metadata; /* Borrowed; what this member tells the others about itself. */
+  /* Owned; the working directory at the first join, or NULL if it had been deleted. Relative paths
+   * in parameters start there, also after the program has changed its directory. */
+  char *directory;
   /* What the membership layer keeps of an unfinished join when it takes a new address. */
   struct {
     uint64_t attempts;                   /* 0 if the next join is a new one. */

@@ -49,8 +49,10 @@ int neap_store_open(struct neap_layer *layer, const struct neap_store_spec *spec
   struct neap_store **store, struct neap_error *err)
 {
   NEAP_ASSERT(spec->callback);
-  int code =
-    neap_store_open_for_application(neap_world_of(layer), neap_self(layer)->name, spec, store, err);
+  struct neap_store_spec based = *spec;
+  based.base = layer->stack->owner->directory;
+  int code = neap_store_open_for_application(
+    neap_world_of(layer), neap_self(layer)->name, &based, store, err);
   if (code) return code;
   (*store)->callback = spec->callback;
   neap_timer_init(layer, &(*store)->done, on_done);

@@ -44,6 +44,7 @@ struct neap_store_spec {
   const char *directory;
   neap_store_fn *callback; /* Required for a layer. */
   bool is_read_only; /* For `neap recover`: no real file changes, so a sync of writes fails. */
+  const char *base;  /* Where a relative directory starts, or NULL. neap_store_open() sets it. */
 };
 
 /* The result of a read. The bytes are borrowed until the next call for the same store, or until the

@@ -10,6 +10,7 @@
  * The event loop waits for the disk only to open, to close, and to read what is not cached. */
 
 #include "base/alloc.h"
+#include "base/path.h"
 #include "core/byte_map.h"
 #include "real/database.h"
 #include "real/private.h"
@@ -374,7 +375,9 @@ int neap_real_store_open(struct neap_world *world, const char *member,
       "this member's name is generated, so its data would be lost at the next start; join with the "
       "option 'name', or set NEAP_DATA_DIR");
   struct database *db;
-  int code = neap_database_open(directory, spec->name, spec->is_read_only, &db, err);
+  char *resolved = neap_path_resolve(spec->base, directory);
+  int code = neap_database_open(resolved, spec->name, spec->is_read_only, &db, err);
+  free(resolved);
   if (code) return code;
   struct real_store *s = neap_malloc(sizeof *s);
   *s = (struct real_store){.store = {.class = &store_class, .poll_at = UINT64_MAX},

@@ -248,10 +248,21 @@ end
 
 -- ---- Stack files --------------------------------------------------------------------------------
 
+-- Warns of what an apply has left alone, and converts its results with edit_failure.
+local function report_apply(channel, ok, result, detail)
+  if ok and detail then
+    channel[PRIVATE].dispatcher:warn { text = "apply: " .. tostring(detail) }
+  end
+  return edit_failure(ok, result, detail)
+end
+
 --- Applies a stack file at this member. The results are those of embed.insert_layer.
 ---@param id integer
 ---@param source string
-function embed.apply(id, source) return edit_failure(world.channels[id].stack:apply(source)) end
+function embed.apply(id, source)
+  local channel = world.channels[id]
+  return report_apply(channel, channel.stack:apply(source))
+end
 
 --- Starts applying a stack file at all members. Raises an error if the file is invalid.
 ---@param id integer
@@ -263,10 +274,7 @@ function embed.apply_all(id, source, finish)
   world:spawn(function()
     local ok, result, detail = request:wait()
     if not introspect.has_stack(channel) then return end
-    if ok and detail then
-      channel[PRIVATE].dispatcher:warn { text = "apply: " .. tostring(detail) }
-    end
-    finish(edit_failure(ok, result, detail))
+    finish(report_apply(channel, ok, result, detail))
   end)
 end
 

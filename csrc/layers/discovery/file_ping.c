@@ -18,6 +18,7 @@
 #include "layers/discovery/discovery.h"
 
 #include "base/alloc.h"
+#include "base/path.h"
 #include "base/text.h"
 
 #include <ctype.h>
@@ -288,8 +289,11 @@ static int file_ping_open(struct neap_layer *layer, struct neap_error *err)
     .refresh = refresh, .time_out = time_out, .changed = on_changed, .close = close_files};
   struct file_ping *f = (struct file_ping *)layer;
   const char *group = *f->observed_group ? f->observed_group : layer->stack->cluster;
-  if (asprintf(&f->directory, "%s/%s", f->location, group) < 0)
-    return neap_error(err, NEAP_MEMORY, "out of memory");
+  const char *base = world_of(f)->is_simulated ? NULL : layer->stack->owner->directory;
+  char *location = neap_path_resolve(base, f->location);
+  int len = asprintf(&f->directory, "%s/%s", location, group);
+  free(location);
+  if (len < 0) return neap_error(err, NEAP_MEMORY, "out of memory");
   make_file_name(neap_self(layer), f->own_name);
   f->read = (struct neap_file_request){NEAP_FILE_READ_ALL, f->directory, SUFFIX};
   f->write = (struct neap_file_request){NEAP_FILE_WRITE, f->directory, f->own_name};

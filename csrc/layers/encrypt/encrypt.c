@@ -3,10 +3,12 @@
 #include "layers/encrypt/encrypt.h"
 
 #include "base/minmax.h"
+#include "base/path.h"
 #include "config/reconfig.h"
 #include "core/guarantee.h"
 
 #include <stdio.h>
+#include <stdlib.h>
 
 /* The time between warnings with the same reason doubles from the first value to the second. */
 #define MIN_WARNING_DELAY NEAP_S(10)
@@ -39,7 +41,8 @@ static const struct neap_attr encrypt_attrs[] = {
   {NEAP_PARAM, "key_file", AT(key_file), "", .type = NEAP_TEXT, .text = "", .is_path = true,
     .validate_text = validate_key_file, .hides_invalid = true, .visibility = NEAP_COMMON,
     .doc = "Path of the file with the group's keys, as written by `neap keygen`. It is read at "
-           "each join and by the `reload` operation. Only a simulation can run without one."},
+           "each join, by stack:apply and by the `reload` operation. Only a simulation can run "
+           "without one."},
   {NEAP_PARAM, "key_id", AT(key_id), "", .type = NEAP_TEXT, .text = "auto", .live = NEAP_NOW,
     .validate_text = validate_key_id, .hides_invalid = true,
     .doc = "Id of the key that seals outgoing packets; all keys of the file are accepted. "
@@ -259,7 +262,10 @@ static int key_position(struct neap_sealer *sealer, const char *key_id)
 static int load_keyring(struct encrypt *e, struct encrypt_keyring **keyring, struct neap_error *err)
 {
   bool is_simulated = neap_world_of(&e->layer)->class->is_simulated;
-  return encrypt_keyring_load(e->key_file, is_simulated, keyring, err);
+  char *path = neap_path_resolve(e->layer.stack->owner->directory, e->key_file);
+  int code = encrypt_keyring_load(path, is_simulated, keyring, err);
+  free(path);
+  return code;
 }
 
 /* Replaces the keyring. Takes ownership of `keyring`. */
@@ -281,10 +287,11 @@ static void add_key_id(struct neap_result *result, const char *name, uint32_t id
   neap_result_string(result, name, encrypt_id_text(id, text));
 }
 
-static void add_key_ids(struct neap_result *result, const char *name, const struct encrypt *e)
+static void add_key_ids(
+  struct neap_result *result, const char *name, const struct encrypt_keyring *keyring)
 {
   neap_result_list(result, name);
-  for (uint32_t i = 0; i < e->keyring->count; i++) add_key_id(result, NULL, e->keyring->keys[i].id);
+  for (uint32_t i = 0; i < keyring->count; i++) add_key_id(result, NULL, keyring->keys[i].id);
   neap_result_end(result);
 }
 
@@ -329,7 +336,21 @@ static int op_reload(struct neap_layer *layer, const char *argument, struct neap
   }
   if (removes_key(e, keyring)) encrypt_reset_handshakes(e);
   install_keyring(e, keyring);
-  add_key_ids(result, NULL, e);
+  add_key_ids(result, NULL, keyring);
+  return 0;
+}
+
+static int op_check_file(struct neap_layer *layer, const char *argument, struct neap_result *result)
+{
+  struct encrypt *e = (struct encrypt *)layer;
+  struct encrypt_keyring *keyring = NULL;
+  struct neap_error err = {""};
+  int code = load_keyring(e, &keyring, &err);
+  neap_result_record(result, NULL);
+  if (!code) add_key_ids(result, "keys", keyring);
+  if (!code) code = check_needed_keys(e, keyring, &err);
+  if (code) neap_result_string(result, "problem", err.text);
+  encrypt_keyring_free(keyring);
   return 0;
 }
 
@@ -338,7 +359,7 @@ static int op_status(struct neap_layer *layer, const char *argument, struct neap
   const struct encrypt *e = (const struct encrypt *)layer;
   char text[NEAP_ADDR_TEXT];
   neap_result_record(result, NULL);
-  add_key_ids(result, "keys", e);
+  add_key_ids(result, "keys", e->keyring);
   neap_result_list(result, "rejected");
   for (int fault = 0; fault < ENCRYPT_FAULTS; fault++) {
     const struct encrypt_rejection *r = &e->rejections[fault];
@@ -358,6 +379,10 @@ static const struct neap_op encrypt_ops[] = {
     "Reads the key file again and lists the ids of its keys. Fails and changes nothing if the file "
     "is invalid or lacks the key in use.",
     op_reload},
+  {"check_file",
+    "Reads the key file without loading it. Returns the ids of its `keys` if it is valid, and the "
+    "`problem` if a reload would fail.",
+    op_check_file},
   {"status",
     "Returns the ids of all `keys`, and as `rejected` the last packet dropped for each "
     "reason (plaintext, unknown_key or bad_tag), with from, key_id and age.",
@@ -446,7 +471,7 @@ const struct neap_class neap_encrypt = {
   .bypass = NEAP_BYPASS_UP_MCAST | NEAP_BYPASS_UP_UCAST,
   .attrs = encrypt_attrs,
   .ops = encrypt_ops,
-  .readonly = "status",
+  .readonly = "status check_file",
   .open = encrypt_open,
   .event = encrypt_event,
   .validate = encrypt_validate,

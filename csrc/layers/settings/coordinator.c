@@ -60,7 +60,7 @@ static void free_request(struct settings *s, struct request *r)
 static void fail_request(struct settings *s, struct request *r, int code, const char *text)
 {
   if (code == NEAP_TIMEOUT) s->timeouts++;
-  if (code == NEAP_REFUSED) s->refused++;
+  if (code == NEAP_REFUSED && !settings_is_dry_run_vote(neap_text_slice(text))) s->refused++;
   if (code == NEAP_RESET) s->aborted++;
   send_result(s, r, code, 0, text);
   free_request(s, r);
@@ -533,7 +533,7 @@ void settings_expire_queue(struct settings *s, uint64_t now)
     list_members(s, is_response_missing, &missing);
     if (s->round.committed)
       finish_round(s, text);
-    else if (s->round.refused)
+    else if (s->round.refused && !settings_is_dry_run_vote(neap_text_slice(s->round.reasons_text)))
       abort_round(s, NEAP_REFUSED, s->round.reasons_text);
     else
       abort_round(s, NEAP_TIMEOUT, text);

@@ -5,7 +5,11 @@
  * the settings (its status), and sends the newest to the requester before it starts another change.
  * Each version names the request that produced it, so the requester knows when it adopts its own
  * change. If it has voted for the change but has not seen it committed, the outcome is unknown: the
- * old coordinator may have committed it beyond a partition, and a merge can still bring it here. */
+ * old coordinator may have committed it beyond a partition, and a merge can still bring it here.
+ *
+ * A dry run is an ordinary request that its requester votes against. The coordinator collects all
+ * votes before it aborts a round, so the result lists every other objection. A requester also votes
+ * against a request that it has given up, because that may have been a dry run. */
 
 #include "base/alloc.h"
 #include "config/reconfig.h"
@@ -93,6 +97,7 @@ void settings_submit(struct settings *s, struct neap_settings_request_event *eve
   s->requests[slot] = (struct local_request){.request_id = event->request_id,
     .coordinator = coordinator->addr,
     .is_edit = event->is_edit,
+    .is_dry_run = event->is_dry_run,
     .stall_limit = event->timeout ? 0 : limit,
     .deadline = neap_now(&s->layer) + limit};
   s->pending++;
@@ -121,6 +126,29 @@ static struct local_request *find_by_id(struct settings *s, uint32_t request_id)
   return NULL;
 }
 
+/* Returns true if `reasons`, the refusals of a round, are just one line: the vote of a requester
+ * against its dry run. */
+bool settings_is_dry_run_vote(struct neap_slice reasons)
+{
+  const char suffix[] = ": " SETTINGS_DRY_RUN;
+  const size_t len = sizeof suffix - 1;
+  return reasons.len > len && !memchr(reasons.at, '\n', reasons.len) &&
+         !memcmp(reasons.at + reasons.len - len, suffix, len);
+}
+
+/* Appends the lines of `reasons` to `text`, except the vote of a requester against its dry run. */
+static void list_objections(struct neap_slice reasons, struct neap_text *text)
+{
+  for (uint32_t start = 0; start < reasons.len;) {
+    const uint8_t *end = memchr(reasons.at + start, '\n', reasons.len - start);
+    struct neap_slice line = {reasons.at + start, reasons.len - start};
+    if (end) line.len = (uint32_t)(end - line.at);
+    if (!settings_is_dry_run_vote(line))
+      neap_text_add(text, "%s%.*s", text->len ? "\n" : "", (int)line.len, (const char *)line.at);
+    start += line.len + 1;
+  }
+}
+
 /* Ends a settings change that this member requested, and reports `outcome` in a settings_done
  * event. If the request id is unknown, only increments the `stale` counter. */
 void settings_complete(struct settings *s, const struct outcome *outcome)
@@ -130,6 +158,7 @@ void settings_complete(struct settings *s, const struct outcome *outcome)
     s->stale++;
     return;
   }
+  bool is_dry_run = request->is_dry_run;
   *request = (struct local_request){0};
   s->pending--;
   struct neap_event event = NEAP_EVENT(settings_done, .request_id = outcome->request_id,
@@ -141,6 +170,11 @@ void settings_complete(struct settings *s, const struct outcome *outcome)
   if (outcome->code == NEAP_TIMEOUT && outcome->epoch && neap_layout_pending(settings_layouts(s)))
     name_awaited(s, &names);
   struct neap_slice detail = names.len ? neap_text_slice(text) : outcome->text;
+  if (is_dry_run && outcome->code == NEAP_REFUSED && detail.len) {
+    list_objections(outcome->text, &names);
+    detail = neap_text_slice(text);
+    if (!detail.len) event.settings_done.code = 0;
+  }
   if (detail.len)
     event.settings_done.detail = neap_msg_new_bytes(s->layer.stack, detail.at, detail.len);
   neap_event_up(&s->layer, &event);
@@ -165,11 +199,16 @@ void settings_on_result(
   settings_complete(s, &(struct outcome){hdr->request_id, hdr->code, hdr->epoch, text, !hdr->code});
 }
 
+/* Returns true if a request of this member has produced or proposes `table`. */
+bool settings_is_requested_here(const struct settings *s, const struct table *table)
+{
+  return table->request_id && neap_addr_equal(&table->requester, &neap_self(&s->layer)->addr);
+}
+
 /* Returns this member's pending request that produced or proposes `table`, or NULL. */
 struct local_request *settings_find_request(struct settings *s, const struct table *table)
 {
-  bool is_own = neap_addr_equal(&table->requester, &neap_self(&s->layer)->addr);
-  return is_own ? find_by_id(s, table->request_id) : NULL;
+  return settings_is_requested_here(s, table) ? find_by_id(s, table->request_id) : NULL;
 }
 
 /* Like settings_resolve_orphans(), for one request of any kind. */
@@ -246,7 +285,7 @@ int settings_prepare(struct settings *s, const struct table *table,
   s->merging = false;
   neap_origins_precede(s->layer.stack->owner->origins, table->epoch);
   if (!s->prepared.plan) s->prepared.plan = neap_calloc(1, sizeof *s->prepared.plan);
-  settings_make_plan(s, table->text, s->prepared.plan);
+  settings_make_plan(s, table, true, s->prepared.plan);
   if (s->prepared.plan->problems.len) {
     neap_text_add(reason, "%s", s->prepared.plan->problems_text);
     return NEAP_REFUSED;
@@ -258,6 +297,11 @@ int settings_prepare(struct settings *s, const struct table *table,
   if (!code && layout->epoch)
     code = neap_layout_prepare(s->layer.stack, layout, &s->prepared.set, reason);
   if (code < 0) return code;
+  const struct local_request *request = settings_find_request(s, table);
+  if (settings_is_requested_here(s, table) && (!request || request->is_dry_run)) {
+    neap_text_add(reason, "%s", request ? SETTINGS_DRY_RUN : "the request has timed out");
+    return NEAP_REFUSED;
+  }
   s->layer.stack->prepared = &s->prepared.set;
   settings_layouts(s)->voted = layout->epoch > 0;
   return 0;

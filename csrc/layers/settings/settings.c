@@ -61,6 +61,9 @@ static const struct neap_attr settings_attrs[] = {
            "has been set."},
   {NEAP_GAUGE, "entries", AT(entries), "attributes",
     .doc = "Number of parameters that have a group-wide value."},
+  {NEAP_GAUGE, "file", AT(file), "", .type = NEAP_TEXT,
+    .doc = "Digest of the stack file that this member has joined with. Values that the group has "
+           "applied from a file override it only if that file has superseded it."},
   {NEAP_GAUGE, "pending", AT(pending), "changes",
     .doc = "Number of changes of group-wide settings requested by this member that have not "
            "finished."},
@@ -120,7 +123,10 @@ static int op_group(struct neap_layer *layer, const char *argument, struct neap_
   if (s->join.is_waiting)
     neap_result_string(result, "awaited", neap_peer_text(settings_find_awaited(s), name));
   neap_result_list(result, "settings");
-  settings_describe(s->current.text, result);
+  settings_describe(s->current.text, false, result);
+  neap_result_end(result);
+  neap_result_list(result, "files");
+  settings_describe(s->current.text, true, result);
   neap_result_end(result);
   const struct neap_layouts *layouts = settings_layouts(s);
   if (layouts->applied.epoch) neap_result_uint(result, "layers_epoch", layouts->applied.epoch);
@@ -132,7 +138,11 @@ static int op_group(struct neap_layer *layer, const char *argument, struct neap_
 static const struct neap_op settings_ops[] = {
   {"group",
     "Returns the group-wide configuration: epoch (0 if never changed), coordinator (which created "
-    "the epoch) and settings (a list of name, value, origin and epoch). If the group has changed "
+    "the epoch) and settings (a list of name, value, origin and epoch). The list files has the "
+    "same "
+    "form; each value has the digests of an applied stack file and of those that it has "
+    "superseded. "
+    "If the group has changed "
     "its layers, layers_epoch is the epoch of the latest such change, and pending_layers_epoch "
     "that of one "
     "which waits for its flush. During a join, awaited is the member whose settings are missing.",
@@ -364,6 +374,7 @@ static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
 static int settings_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct settings *s = (struct settings *)layer;
+  s->file = layer->stack->owner->origins->file;
   neap_link_init(&s->queue);
   neap_timer_init(layer, &s->timer, on_timer);
   neap_timer_init(layer, &s->join.timer, settings_on_join_timer);

@@ -33,6 +33,8 @@ enum {
 /* Error messages for a failed change of group settings. Both the coordinator and the member that
  * requested the change use them. */
 #define SETTINGS_VIEW_CHANGED "the view changed before all members agreed; nothing was changed"
+/* The reason with which the requester of a dry run votes against it; see member.c. */
+#define SETTINGS_DRY_RUN "only a dry run"
 #define SETTINGS_NOT_NEAP_FORMAT "%s: does not run Neap and cannot apply group settings"
 
 /* One version of the group settings, the parameter values that all members share. The text has one
@@ -85,6 +87,7 @@ struct local_request {
    * coordinator sends will show whether the change was committed. */
   bool orphaned;
   bool is_edit; /* The request changes the layers. */
+  bool is_dry_run;
   bool voted; /* This member has voted for the change. Without that vote it cannot be committed. */
   uint64_t epoch;        /* The version that the change produced, once known; otherwise 0. */
   uint64_t awaited_view; /* The view that an early RESULT waits for, or 0. */
@@ -121,6 +124,7 @@ struct settings {
 
   /* Parameters and metrics, described in settings_attrs. */
   uint64_t timeout, max_queued;
+  char *file; /* Borrowed from the member's origins. */
   uint64_t epoch, entries, queued, pending, missing_responses;
   uint64_t requests_received, commits, refused, timeouts, aborted, xmits, validated, adopted;
   uint64_t statuses_received, apply_failures, stale, malformed;
@@ -219,8 +223,9 @@ bool settings_merge(
 bool settings_is_valid(const char *text);
 bool settings_is_table(const char *text);
 uint32_t settings_count(const char *text);
-void settings_describe(const char *text, struct neap_result *result);
-void settings_make_plan(const struct settings *s, const char *text, struct plan *plan);
+void settings_describe(const char *text, bool records, struct neap_result *result);
+void settings_make_plan(
+  const struct settings *s, const struct table *table, bool is_vote, struct plan *plan);
 void settings_adopt(struct settings *s, const struct table *table);
 bool settings_keep_newest_key(
   const struct settings *s, struct table *winner, const struct table *loser);
@@ -260,11 +265,13 @@ void settings_on_probe(
 
 uint64_t settings_next_serial(struct settings *s);
 void settings_submit(struct settings *s, struct neap_settings_request_event *event);
+bool settings_is_dry_run_vote(struct neap_slice reasons);
 void settings_complete(struct settings *s, const struct outcome *outcome);
 void settings_on_result(
   struct settings *s, const struct neap_msg *m, const struct neap_settings_ext_hdr *hdr);
 void settings_resolve_orphans(struct settings *s);
 void settings_resolve_orphan(struct settings *s, const struct local_request *request);
+bool settings_is_requested_here(const struct settings *s, const struct table *table);
 struct local_request *settings_find_request(struct settings *s, const struct table *table);
 void settings_expire_local_requests(struct settings *s, uint64_t now);
 int settings_prepare(struct settings *s, const struct table *table,

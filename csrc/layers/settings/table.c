@@ -13,6 +13,14 @@
  * entry from a stack file leaves a member the value that it has from its environment or its join
  * options, unless the entry is for that very incarnation.
  *
+ * A change that applies a stack file also adds a "record" (lua/neap/channel/rollout.lua):
+ *
+ *     settings.file@applied-2=4be190c2 77a01f3d   2   2   0
+ *
+ * It has the digests of that file and of those that it supersedes. The entries from a file that
+ * have the record's epoch apply only to the members that have joined with one of these files. A
+ * record has the form of an entry for an absent member, so members of 0.3 keep and ignore it.
+ *
  * A change request has the same format but need not be sorted. In a request, a name without "="
  * removes the entry from the table, and the epoch 0 stands for that of the change.
  *
@@ -28,6 +36,8 @@
 
 /* Buffer size for one formatted parameter value or one error message. */
 enum { VALUE_SIZE = 256 };
+
+#define RECORD_PREFIX "settings.file@"
 
 /* One name=value line of a settings table or request. The slices point into its text. */
 struct entry {
@@ -105,6 +115,36 @@ static bool names_member(struct entry entry)
   return parameter_of(entry).len < entry.name.len;
 }
 
+static bool is_record(struct entry entry)
+{
+  size_t len = strlen(RECORD_PREFIX);
+  return entry.name.len > len && !memcmp(entry.name.at, RECORD_PREFIX, len);
+}
+
+static bool is_from_file(const struct entry *entry)
+{
+  return entry->origin == NEAP_ORIGIN_FILE || entry->origin == NEAP_ORIGIN_DEFAULT;
+}
+
+/* Returns true if the change of `epoch` has applied a file that does not supersede our own. */
+static bool spares_own_file(const struct settings *s, const char *text, uint64_t epoch)
+{
+  struct entry record;
+  while (next_entry(&text, &record))
+    if (record.epoch == epoch && is_record(record))
+      return !memmem(record.value.at, record.value.len, s->file, strlen(s->file));
+  return false;
+}
+
+/* Like find_entry(), but skips an entry that is for another incarnation or for other files. */
+static bool find_applicable(
+  const struct settings *s, const char *text, struct neap_slice name, struct entry *entry)
+{
+  if (!find_entry(text, name, entry)) return false;
+  if (entry->incarnation) return entry->incarnation == s->layer.stack->owner->origins->incarnation;
+  return !is_from_file(entry) || !spares_own_file(s, text, entry->epoch);
+}
+
 /* Finds the entry with the smallest name greater than `after`. Returns false if there is none. */
 static bool find_successor(const char *text, struct neap_slice after, struct entry *found)
 {
@@ -138,10 +178,8 @@ static bool find_own(
   char name[3 * NEAP_NAME_MAX];
   snprintf(
     name, sizeof name, "%.*s@%s", (int)parameter.len, (const char *)parameter.at, owner->name);
-  if (find_entry(text, neap_text_slice(name), entry) &&
-      (!entry->incarnation || entry->incarnation == owner->origins->incarnation))
-    return true;
-  return find_entry(text, parameter, entry);
+  return find_applicable(s, text, neap_text_slice(name), entry) ||
+         find_applicable(s, text, parameter, entry);
 }
 
 /* Like next_entry(), for the entries of `text` that give this member a value. */
@@ -177,25 +215,27 @@ bool settings_is_table(const char *text)
   return settings_is_valid(text);
 }
 
-/* Returns the number of entries in the text of a settings table. */
+/* Returns the number of entries in the text of a settings table, without the records. */
 uint32_t settings_count(const char *text)
 {
   struct entry entry;
   uint32_t count = 0;
-  while (next_entry(&text, &entry)) count++;
+  while (next_entry(&text, &entry)) count += !is_record(entry);
   return count;
 }
 
-/* Appends a record to `result` for each setting in `text`. */
-void settings_describe(const char *text, struct neap_result *result)
+/* Appends an item to `result` for each record in `text`, or else for each other entry. */
+void settings_describe(const char *text, bool records, struct neap_result *result)
 {
   struct entry entry;
   while (next_entry(&text, &entry)) {
+    if (is_record(entry) != records) continue;
     neap_result_record(result, NULL);
     neap_result_bytes(result, "name", entry.name.at, entry.name.len);
     neap_result_bytes(result, "value", entry.value.at, entry.value.len);
     neap_result_string(result, "origin", neap_origin_name((unsigned)entry.origin));
     neap_result_uint(result, "epoch", entry.epoch);
+    if (entry.incarnation) neap_result_uint(result, "incarnation", entry.incarnation);
     neap_result_end(result);
   }
 }
@@ -214,7 +254,7 @@ int settings_compare(const struct table *a, const struct table *b)
 /* Returns true if `entry` is for a named member that is not in the view. */
 static bool is_departed(const struct settings *s, struct entry entry)
 {
-  if (!names_member(entry)) return false;
+  if (!names_member(entry) || is_record(entry)) return false;
   uint32_t prefix = parameter_of(entry).len + 1;
   struct neap_slice name = {entry.name.at + prefix, entry.name.len - prefix};
   for (uint32_t i = 0; i < s->layer.view->count; i++)
@@ -329,10 +369,10 @@ static void store_value(struct plan *plan, struct neap_value *value)
 /* Returns true if `entry` leaves a member its `initial` assignment. */
 static bool keeps_initial(const struct entry *entry, const struct neap_assignment *initial)
 {
-  bool is_from_file = entry->origin == NEAP_ORIGIN_FILE || entry->origin == NEAP_ORIGIN_DEFAULT;
   bool is_own =
     initial->origin == NEAP_ORIGIN_ENVIRONMENT || initial->origin == NEAP_ORIGIN_JOIN_OPTION;
-  return entry->origin == NEAP_ORIGIN_INITIAL || (is_from_file && is_own && !entry->incarnation);
+  return entry->origin == NEAP_ORIGIN_INITIAL ||
+         (is_from_file(entry) && is_own && !entry->incarnation);
 }
 
 /* Sets change->assignment from `entry`. Returns false after adding an error to plan->problems. */
@@ -386,16 +426,25 @@ static bool has_group_assignment(const struct neap_change *change)
   return neap_assignment_get(change->layer, change->attr, NEAP_SCOPE_GROUP).origin;
 }
 
-/* Fills `plan` with the parameter changes that this member must make to adopt the group settings in
- * `text`. Applies nothing. `text` must satisfy settings_is_table(). Settings that are invalid for
- * this stack are omitted and reported in plan->problems. */
-void settings_make_plan(const struct settings *s, const char *text, struct plan *plan)
+/* Returns true if `entry` of the proposed `table` is from an earlier change. A member that has just
+ * joined or merged may not have adopted it yet. An undo restores entries with their old epochs. */
+static bool is_earlier(const struct settings *s, const struct table *table, struct entry entry)
 {
-  const char *current = s->current.text;
+  return entry.epoch < table->epoch && (!table->undo || entry.epoch > s->current.epoch);
+}
+
+/* Fills `plan` with the parameter changes that this member must make to adopt `table`, or for a
+ * vote those of its latest change. Applies nothing. The text must satisfy settings_is_table().
+ * Settings that are invalid for this stack are omitted and reported in plan->problems. */
+void settings_make_plan(
+  const struct settings *s, const struct table *table, bool is_vote, struct plan *plan)
+{
+  const char *current = s->current.text, *text = table->text;
   struct entry new, old;
   start_plan(plan);
   for (const char *at = text; next_own(s, text, &at, &new);) {
     struct neap_change change = {0};
+    if (is_vote && is_earlier(s, table, new)) continue;
     if (find_own(s, current, parameter_of(new), &old) && !compare_slices(old.line, new.line))
       continue;
     if (find_attr(s, parameter_of(new), &change, &plan->problems)) add_change(plan, change, &new);
@@ -409,11 +458,6 @@ void settings_make_plan(const struct settings *s, const char *text, struct plan 
 }
 
 /* ---- Adopting a table ---- */
-
-static bool is_requested_here(const struct settings *s, const struct table *table)
-{
-  return table->request_id && neap_addr_equal(&table->requester, &neap_self(&s->layer)->addr);
-}
 
 static void warn_not_applied(struct settings *s, const char *reason)
 {
@@ -503,6 +547,40 @@ static void warn_replaced(struct settings *s, const struct plan *plan)
   }
 }
 
+/* Adds to `plan` the values that `spec` gives to the live parameters without a group setting. */
+static void plan_file_values(
+  struct plan *plan, struct neap_layer *layer, const struct neap_layer_spec *spec)
+{
+  for (const struct neap_attr *attr = layer->class->attrs; attr && attr->kind; attr++) {
+    char now[VALUE_SIZE], own[VALUE_SIZE];
+    struct neap_change change = {layer, attr};
+    if (attr->kind != NEAP_PARAM || attr->live == NEAP_NEVER || has_group_assignment(&change))
+      continue;
+    change.assignment = neap_assignment_of_spec(spec, attr);
+    struct neap_value initial = neap_assignment_get(layer, attr, NEAP_SCOPE_INITIAL).value;
+    if (strcmp(neap_attr_text(attr, &initial, now, sizeof now),
+          neap_attr_text(attr, &change.assignment.value, own, sizeof own)))
+      add_change(plan, change, NULL);
+  }
+}
+
+/* A layer that the group has added replaces its namesake in a joiner's stack, with all parameters.
+ * If it came from a file that does not supersede the joiner's, restores the joiner's own values. */
+static void restore_file_values(struct settings *s)
+{
+  const struct neap_layouts *layouts = settings_layouts(s);
+  struct plan plan;
+  start_plan(&plan);
+  for (uint32_t i = 0; layouts->applied.epoch && i < layouts->original.count; i++) {
+    const struct neap_layer_spec *spec = &layouts->original.layers[i];
+    struct neap_layer *layer = neap_stack_layer(s->layer.stack, neap_layer_spec_name(spec));
+    if (!layer || layer->class != spec->class) continue;
+    uint64_t epoch = neap_layout_added_in(&layouts->applied, layer->name);
+    if (spares_own_file(s, s->current.text, epoch)) plan_file_values(&plan, layer, spec);
+  }
+  if (plan.count) apply_plan(s, &plan, &s->current, false);
+}
+
 /* Applies the current group settings again after a flush, which may have added layers. */
 void settings_reapply(struct settings *s)
 {
@@ -520,6 +598,7 @@ void settings_reapply(struct settings *s)
     if (plan.problems.len) warn_not_applied(s, plan.problems_text);
   }
   if (plan.count) apply_plan(s, &plan, &s->current, false);
+  restore_file_values(s);
 }
 
 /* Copies `table` into the current group settings, sets this member's parameters accordingly, and
@@ -527,7 +606,7 @@ void settings_reapply(struct settings *s)
 void settings_adopt(struct settings *s, const struct table *table)
 {
   struct plan plan;
-  settings_make_plan(s, table->text, &plan);
+  settings_make_plan(s, table, false, &plan);
   if (plan.problems.len && settings_layers_may_change(s))
     s->has_unapplied = true;
   else if (plan.problems.len)
@@ -536,12 +615,13 @@ void settings_adopt(struct settings *s, const struct table *table)
   struct local_request *request = settings_find_request(s, table);
   if (request && !request->is_edit) request->epoch = table->epoch;
   if (s->merging) warn_replaced(s, &plan);
-  if (plan.count) apply_plan(s, &plan, table, is_requested_here(s, table));
-  if (is_requested_here(s, table)) journal_entries(s, table);
+  if (plan.count) apply_plan(s, &plan, table, settings_is_requested_here(s, table));
+  if (settings_is_requested_here(s, table)) journal_entries(s, table);
   s->current = *table;
   s->epoch = table->epoch;
   s->entries = settings_count(table->text);
   s->adopted++;
+  restore_file_values(s);
   settings_annotate(s);
   neap_event_up(
     &s->layer, &NEAP_EVENT(settings_changed, .epoch = table->epoch, .creator = table->creator,

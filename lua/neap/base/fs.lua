@@ -73,6 +73,15 @@ function fs.real_path(path)
   return ffi.C.neap_fs_realpath(path, buffer) ~= nil and ffi.string(buffer) or nil
 end
 
+--- Returns a path that names the same file after a change of the working directory. Symbolic links
+--- in `path` are kept.
+---@param path string
+---@return string path
+function fs.absolute(path)
+  local directory = not path:find "^/" and fs.real_path "."
+  return directory and directory:gsub("/$", "") .. "/" .. path or path
+end
+
 --- Creates or replaces a file atomically, and keeps the permissions of an existing one.
 ---@param path string
 ---@param contents string

@@ -14,16 +14,15 @@ local classes = require "neap.stack.classes"
 local config = require "neap.stack.config"
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
-local host = require "neap.stack.host"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local layer_edit = require "neap.channel.layer_edit"
 local loader = require "neap.stack.loader"
 local origin = require "neap.runtime.origin"
 local reconfig = require "neap.channel.reconfig"
+local rollout = require "neap.channel.rollout"
 local rpc = require "neap.channel.rpc"
 local sources = require "neap.channel.sources"
-local stacks = require "neap.stack"
 
 local apply = {}
 
@@ -34,7 +33,7 @@ local RESTART = "needs a restart"
 
 -- Returns the reports of the members that `options` selects, each with its member's `name`.
 -- Yields unless that is only this member. On failure, returns nil, a code and a detail.
-local function survey(channel, options)
+local function survey(channel, file, options)
   local names, code, detail = reconfig.targets(channel, options)
   if not names then return nil, code, detail end
   local world, replies = channel[PRIVATE].world, {}
@@ -52,7 +51,7 @@ local function survey(channel, options)
   local members, missing = {}, {}
   for _, name in ipairs(remaining) do
     local _, report, failure, reason = unpack(replies[name] or {}, 1, 4)
-    if name == channel.name then report = sources.report(channel) end
+    if name == channel.name then report = sources.report(channel, file.description) end
     if name == channel.name or sources.is_report(report) then
       report.name = name
       table.insert(members, report)
@@ -74,9 +73,11 @@ end
 --- that it concerns, and `restart`, true if it cannot be made while they run. For a parameter,
 --- `origins` says where the old and the new value come from.
 ---@class neap.StackDiff
----@field refusal? string Why stack:apply would refuse it. The members' votes can find more reasons.
----@field left_alone neap.StackDiff The parameters that a change for the group skips, each with
----  `layer`, `name` and `members`. They need a stack:apply at each member.
+---@field refusal? string Why stack:apply would refuse it, including the members' votes.
+---@field left_alone neap.StackDiff What stack:apply skips, each with `layer` and `members`: the
+---  parameters (with `name`) and keys that need an apply at each member, and new code of layers.
+---@field restart_obstacles string[] Why restarting one member at a time with the file would not
+---  make the group run it. Empty if it would.
 local Diff = {}
 
 function Diff.__tostring(diff)
@@ -87,6 +88,12 @@ function Diff.__tostring(diff)
   end
   lines[1] = lines[1] or "no changes"
   if diff.left_alone and diff.left_alone[1] then table.insert(lines, tostring(diff.left_alone)) end
+  local obstacles = diff.restart_obstacles
+  if obstacles and obstacles[1] then
+    table.insert(lines, "restarts cannot roll this out: " .. table.concat(obstacles, "; "))
+  elseif obstacles and (diff[1] or diff.left_alone[1]) then
+    table.insert(lines, "restarts can roll this out, one member at a time")
+  end
   return table.concat(lines, "\n")
 end
 
@@ -260,6 +267,7 @@ local function settings_for_all(row, settings)
     local new = wanted[name] or {}
     if name:match "^[^@]*" == row.key then
       is_needed = is_needed or new.text ~= setting.value or new.origin ~= setting.origin
+        or rollout.lacks_record(settings, setting)
     end
   end
   return is_needed and wanted or nil
@@ -292,6 +300,22 @@ local function plan_row(row, members, settings, options, add)
   end
 end
 
+-- Adds the lines for a member's changed keys and code. Only its own apply reloads the keys.
+local function add_outdated(diff, member, options)
+  for _, file in ipairs(member.outdated or {}) do
+    local text = quote(file.text)
+    local reason = file.problem and quote(file.problem)
+      or options.all and "keys are secret; apply the file at each member"
+    if reason then
+      add_line(diff.left_alone,
+        { layer = file.layer, text = text .. " is left alone", effect = reason }, member)
+    else
+      add_line(diff,
+        { layer = file.layer, text = text, effect = "applies immediately", is_keys = true }, member)
+    end
+  end
+end
+
 -- Returns the diff of `members` with their wanted configurations, the rows, and the local edits.
 local function compare(channel, members, file, options)
   local diff, rows, own_edits = setmetatable({ is_group_wide = options.all }, Diff), {}, {}
@@ -300,6 +324,7 @@ local function compare(channel, members, file, options)
     local edits, kept = config.edits(member.layers, member.wanted)
     for _, edit in ipairs(edits) do add_line(diff, edit_line(edit), member) end
     if member.name == channel.name then own_edits = edits end
+    add_outdated(diff, member, options)
     for _, layer in ipairs(member.layers) do
       local line = kept[layer] and code_line(layer, kept[layer])
       if line then -- The two may not even have the same parameters.
@@ -364,10 +389,10 @@ local function plan_step(channel, members, file, options)
   return diff, step
 end
 
--- Returns the diff and the step for a result of `evaluate`, or nil, a code and a detail. Yields
--- unless `options` selects only this member.
+-- Returns the diff and the step for a result of sources.evaluate, or nil, a code and a detail.
+-- Yields unless `options` selects only this member.
 local function examine(channel, file, options)
-  local members, code, detail = survey(channel, options)
+  local members, code, detail = survey(channel, file, options)
   if not members then return nil, code, detail end
   local variable = options.all and keys.sorted(file.variables)[1]
   for _, member in ipairs(members) do
@@ -379,15 +404,13 @@ local function examine(channel, file, options)
         .. "apply the file at each member"):format(member.name, edit_line(edit).layer, variable)
     end
   end
-  return plan_step(channel, members, file, options)
-end
-
--- Runs a stack file. Returns its `description` and `variables`, the `layers` that this member aims
--- at and, in a change for the group, `is_dependent` from host.find_dependent.
-local function evaluate(channel, source, options)
-  local layers, description = sources.evaluate(channel, source)
-  return { layers = layers, description = description, variables = description.variables or {},
-    is_dependent = options.all and host.find_dependent(description, stacks.describe) }
+  local diff, step = plan_step(channel, members, file, options)
+  local is_empty = not (step[1] or step.edits[1])
+  if options.all and not is_empty and introspect.layer(channel, "settings") then
+    rollout.add_record(channel, step, file.digest, members, options.members ~= nil)
+  end
+  diff.restart_obstacles = options.is_dry_run and rollout.find_obstacles(channel, file, members)
+  return diff, not is_empty and step or nil
 end
 
 -- ---- Diff and apply -----------------------------------------------------------------------------
@@ -400,50 +423,77 @@ local function check_options(channel, operation, options)
   return options
 end
 
+local function settings_epoch(channel) return (select(2, reconfig.group_settings(channel))) end
+
+-- Compares the members with a file, and submits the step that is needed. With `options.is_dry_run`,
+-- it is only validated or voted on. Returns the diff and the journal entry, if any; a refusal is in
+-- the diff. After any other failure, returns nil, a code and a detail.
+local function submit(channel, file, options, attempt)
+  local epoch = settings_epoch(channel)
+  options.below_epoch = options.all and epoch + 1 or nil
+  local diff, step, detail = examine(channel, file, options)
+  if not diff then return nil, step, detail end
+  if diff.refusal or not step then return diff end
+  if options.is_dry_run and not options.all then
+    diff.refusal = reconfig.check_step(channel, step)
+    return diff
+  end
+  local ok, result
+  ok, result, detail = reconfig.apply_step(channel, step, options)
+  if result == "reset" and settings_epoch(channel) > epoch and attempt < MAX_ATTEMPTS then
+    return submit(channel, file, options, attempt + 1)
+  end
+  if not ok and result ~= "refused" then return nil, result, detail end
+  diff.refusal = not ok and tostring(detail) or nil
+  return diff, ok and not options.is_dry_run and result or nil
+end
+
 --- Implements stack:diff, which documents the parameters and results.
 function apply.diff(channel, source, options)
   options = check_options(channel, "diff", options)
   if options.wait == false then errors.raise "diff: option 'wait' is not supported" end
   if not introspect.has_stack(channel) then return errors.failure "closed" end
-  local diff, code, detail = examine(channel, evaluate(channel, source, options), options)
-  if not diff then return nil, code, detail end
-  return diff
+  options.is_dry_run = true
+  return submit(channel, sources.evaluate(channel, source, options.all), options, 1)
 end
 
-local function settings_epoch(channel) return (select(2, reconfig.group_settings(channel))) end
+-- Reloads the keys that `diff` lists. Returns `entry`, or a new one, with a line for them.
+local function reload_keys(channel, diff, entry)
+  for _, line in ipairs(diff) do
+    if line.is_keys then
+      local ok, _, problem = channel.stack[line.layer]:reload()
+      entry = entry or reconfig.empty_entry(channel)
+      if not ok then line.text, line.effect = line.text .. " is left alone", problem end
+      table.insert(ok and entry or diff.left_alone, line)
+    end
+  end
+  return entry
+end
 
-local function apply_file(channel, file, options, attempt)
-  local epoch = settings_epoch(channel)
-  options.below_epoch = options.all and epoch + 1 or nil
-  local diff, step, detail = examine(channel, file, options)
-  if not diff then return nil, step, detail end
+local function apply_file(channel, file, options)
+  local diff, entry, detail = submit(channel, file, options, 1)
+  if not diff then return nil, entry, detail end
   if diff.refusal then return nil, "refused", diff.refusal end
-  local ok, result = true, nil
-  if step[1] or step.edits[1] then
-    ok, result, detail = reconfig.apply_step(channel, step, options)
-  end
-  if result == "reset" and settings_epoch(channel) > epoch and attempt < MAX_ATTEMPTS then
-    return apply_file(channel, file, options, attempt + 1)
-  end
-  if not ok then return nil, result, detail end
   if not options.members or keys.set(options.members)[channel.name] then
     sources.remember(channel, file.description)
   end
+  if not options.all then rollout.note_local_apply(channel, file.digest, entry) end
+  entry = reload_keys(channel, diff, entry)
   local left_alone = diff.left_alone[1] and diff.left_alone
-  if result then -- The entry has only this member's changes.
-    result.diff, result.remark = diff, left_alone and tostring(left_alone)
+  if entry then -- It has only this member's changes.
+    entry.diff, entry.remark = diff, left_alone and tostring(left_alone)
   end
-  return true, result, left_alone
+  return true, entry, left_alone
 end
 
 --- Implements stack:apply, which documents the parameters and results.
 function apply.apply(channel, source, options)
   options = check_options(channel, "apply", options)
   if not introspect.has_stack(channel) then return errors.failure "closed" end
-  local file = evaluate(channel, source, options)
-  if options.wait ~= false then return apply_file(channel, file, options, 1) end
+  local file = sources.evaluate(channel, source, options.all)
+  if options.wait ~= false then return apply_file(channel, file, options) end
   options.wait = nil
-  return reconfig.start(channel, function() return apply_file(channel, file, options, 1) end)
+  return reconfig.start(channel, function() return apply_file(channel, file, options) end)
 end
 
 --- Applies the file that a channel joined with again, at this member. Raises no error.
@@ -456,6 +506,7 @@ function apply.reload(channel)
     return "info", "it has no stack file of its own to apply"
   end
   local called, ok, result, detail = pcall(apply.apply, channel, source)
+  if called and ok and detail then return "warning", ("%s applied; %s"):format(source, detail) end
   if called and ok then return "info", source .. (result and " applied" or " has no changes") end
   return "error", ("cannot apply %s: %s"):format(source, tostring(detail or result or ok))
 end

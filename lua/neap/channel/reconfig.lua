@@ -62,6 +62,9 @@ end
 
 -- ---- Validation ---------------------------------------------------------------------------------
 
+-- The records of applied files (rollout.lua) are submitted like values of this gauge.
+local function is_record_name(layer, name) return layer == "settings" and name == "file" end
+
 --- Validates a new assignment for one parameter.
 ---@param channel neap.Channel
 ---@param layer_name string
@@ -80,11 +83,13 @@ function reconfig.plan(channel, layer_name, name, assignment, member)
     return nil, ffi.string(error_text)
   end
   name = ffi.string(attr.name)
-  if attr.kind ~= C.NEAP_PARAM then
+  local is_record = member and is_record_name(layer_name, name)
+    and not origin.is_change(assignment.origin)
+  if attr.kind ~= C.NEAP_PARAM and not is_record then
     return nil, ("%s.%s cannot be changed while running: it is a %s"):format(layer_name, name,
       attr.kind == C.NEAP_GAUGE and "gauge" or "counter")
   end
-  if attr.live == C.NEAP_NEVER then
+  if attr.live == C.NEAP_NEVER and not is_record then
     return nil, ("%s.%s cannot be changed while running; set it in the stack file, and restart")
       :format(layer_name, name)
   end
@@ -229,7 +234,8 @@ local function record_step(private, plans, options)
   for index, edit in ipairs(plans.edits or {}) do
     private.world:input { "edit", private.label, edit.op, edit.target, edit.layer,
       below = edit.below, all = options.all, undo = options.undo, timeout = timeout,
-      below_epoch = options.below_epoch, more = index < #plans.edits or #plans > 0 or nil }
+      is_dry_run = options.is_dry_run, below_epoch = options.below_epoch,
+      more = index < #plans.edits or #plans > 0 or nil }
   end
   if #plans == 0 then return end
   local known = private.world.recorder and private.world.recorder.secrets or {}
@@ -241,7 +247,7 @@ local function record_step(private, plans, options)
       incarnation = new.incarnation }
   end
   private.world:input { "change", private.label, items, all = options.all, undo = options.undo,
-    timeout = timeout, below_epoch = options.below_epoch }
+    timeout = timeout, below_epoch = options.below_epoch, is_dry_run = options.is_dry_run }
 end
 
 -- Fills in a struct neap_change, which then points into `item`.
@@ -278,7 +284,7 @@ local function submit(channel, plans, options)
   local list, set = ffi.new("struct neap_change[?]", math.max(1, #plans)), ffi.new "struct neap_set"
   for index, item in ipairs(plans) do fill_change(list[index - 1], item, options.all) end
   set.changes, set.count, set.undo = list, #plans, options.undo or false
-  set.below_epoch = options.below_epoch or 0
+  set.below_epoch, set.is_dry_run = options.below_epoch or 0, options.is_dry_run or false
   set.timeout = options.timeout and math.min(quantity.limit(options.timeout), quantity.LONGEST) or 0
   -- The last arguments keep the memory that `set` points to alive while Lua layers run.
   local code, problem = core.set(private.world.handle, private.id, set, edit_set,
@@ -287,7 +293,7 @@ local function submit(channel, plans, options)
   return code, problem
 end
 
---- Checks whether a step that changes layers could be applied at this member.
+--- Checks whether a step could be applied at this member.
 ---@param channel neap.Channel
 ---@param step table
 ---@param all? boolean as part of a group-wide change
@@ -429,13 +435,16 @@ end
 -- Adds the lines for other members to an entry that concerns only named members.
 local function list_named_members(channel, entry)
   for _, line in ipairs(entry.group_settings) do
+    line.is_record = is_record_name(line.layer, line.name) or nil
+  end
+  for _, line in ipairs(entry.group_settings) do
     if not line.member then
       for _, own in ipairs(entry) do own.member = nil end
       return
     end
   end
   for _, line in ipairs(entry.group_settings) do
-    if line.member ~= channel.name then table.insert(entry, line) end
+    if line.member ~= channel.name and not line.is_record then table.insert(entry, line) end
   end
 end
 
@@ -471,6 +480,15 @@ function reconfig.journal(channel)
   if back == C.NEAP_JOURNAL_SIZE then last.is_incomplete = true end
   for _, entry in ipairs(entries) do list_named_members(channel, entry) end
   return setmetatable(entries, Journal)
+end
+
+--- Returns an entry without lines, for a change that is not in this member's journal.
+---@param channel neap.Channel
+---@param epoch? integer of a group-wide change
+---@return neap.JournalEntry entry
+function reconfig.empty_entry(channel, epoch)
+  return setmetatable({ time = channel[PRIVATE].world:now(), by = channel.name, all = epoch ~= nil,
+    epoch = epoch, where = channel.name }, Entry)
 end
 
 --- Returns the newest journal entry that satisfies a predicate, or nil.
@@ -571,7 +589,11 @@ function reconfig.group_settings(channel)
     return {}, 0
   end
   local group, settings = introspect.inspect(channel, "settings", "group"), {}
-  for _, setting in ipairs(group.settings) do settings[setting.name] = setting end
+  for _, list in ipairs { group.settings, group.files } do
+    for _, setting in ipairs(list) do
+      settings[setting.name], setting.epoch = setting, tonumber(setting.epoch)
+    end
+  end
   return settings, tonumber(group.epoch)
 end
 
@@ -588,9 +610,7 @@ local function finish(channel, request, code, epoch, text)
     return request:finish(errors.failure(code, text))
   end
   local entry = reconfig.last_entry(channel, function(entry) return entry.epoch == epoch end)
-  local private = channel[PRIVATE]
-  request:finish(true, entry or setmetatable({ time = private.world:now(), by = channel.name,
-    all = true, epoch = epoch }, Entry))
+  request:finish(true, entry or reconfig.empty_entry(channel, epoch))
 end
 
 --- Completes a group-wide parameter change with the result that the settings layer reported.
@@ -639,7 +659,7 @@ local function apply_to_group(channel, plans, options)
   channel[PRIVATE].world:check_can_wait(options.undo and "undo"
     or (plans.edits and plans.edits[1] and plans.edits[1].op or "set") .. " with all = true")
   local ok, result, detail = request_change(channel, plans, options)
-  if not ok then return nil, result, detail end
+  if not ok or options.is_dry_run then return ok, result, detail end
   local switched, code, missing = reconfig.await_mode_switch(channel, plans, options.deadline)
   if not switched then return nil, code, missing end
   return true, result
@@ -650,8 +670,9 @@ end
 --- Applies a step that is not empty, and returns the results of stack:set.
 ---@param channel neap.Channel
 ---@param plans table
----@param options table `all`, `timeout`, `wait`, and `below_epoch` as in struct neap_set; for an
----  undo also `undo`, and `undoes`, the number of the journal entry that the step reverts
+---@param options table `all`, `timeout`, `wait`, and `below_epoch` and `is_dry_run` as in struct
+---  neap_set; for an undo also `undo`, and `undoes`, the number of the journal entry that the step
+---  reverts
 function reconfig.apply_step(channel, plans, options)
   if options.all then return apply_to_group(channel, plans, options) end
   local code, problem = submit(channel, plans, options)
@@ -701,7 +722,7 @@ function reconfig.replay(channel, entry, edit)
   private.replayed_step = entry.more and plans or nil
   if entry.more then return end
   submit(channel, plans, { all = entry.all, undo = entry.undo, timeout = entry.timeout,
-    below_epoch = entry.below_epoch })
+    below_epoch = entry.below_epoch, is_dry_run = entry.is_dry_run })
 end
 
 --- Implements stack:set, which documents the parameters and results.

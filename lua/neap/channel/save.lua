@@ -17,6 +17,7 @@ local keys = require "neap.base.keys"
 local loader = require "neap.stack.loader"
 local origin = require "neap.runtime.origin"
 local reconfig = require "neap.channel.reconfig"
+local scan = require "neap.stack.scan"
 local sources = require "neap.channel.sources"
 
 local save = {}
@@ -35,16 +36,6 @@ local function relative_path(file, directory)
   end
   if directory == "/" and up ~= "" then return path end
   return (up == "" and "./" or up) .. path:sub(#directory + 1)
-end
-
--- Lists the descriptions of the stack files that `description` is or extends, nearest first.
-local function files_of(description)
-  local files = {}
-  while description do
-    if description.path then table.insert(files, description) end
-    description = description.base
-  end
-  return files
 end
 
 local function note(out, text, ...) table.insert(out.notes, text:format(...)) end
@@ -82,23 +73,11 @@ end
 
 -- Replaces the literal that gives `old` to a parameter in out.text. Returns false if there is none.
 local function replace_literal(out, layer, name, old, code)
-  local line, start = out.text and is_from(old, out.base), 1
+  local line = out.text and is_from(old, out.base)
   if not line then return false end
-  for _ = 2, line do start = (out.text:find("\n", start, true) or #out.text) + 1 end
-  local first, fields, last =
-    out.text:match("^[^\n]-%f[%w_]" .. layer.class .. " *()(%b{})()", start)
-  if not first or (fields:match '%f[%w_]as%s*=%s*.([%w_]+)' or layer.class) ~= layer.name then
-    return false
-  end
-  for _, literal in ipairs { '"[^"\\]*"', "'[^'\\]*'", "[%d.]+", "true", "false" } do
-    local key = "%f[%w_]" .. name .. "%s*=%s*"
-    local head, tail = fields:match("^(.*" .. key .. ")" .. literal .. "(%s*[,;}].*)$")
-    if head and select(2, fields:gsub(key, "")) == 1 then
-      out.text = out.text:sub(1, first - 1) .. head .. code .. tail .. out.text:sub(last)
-      return true
-    end
-  end
-  return false
+  local first, last = scan.find_literal(out.text, line, layer, name)
+  if first then out.text = out.text:sub(1, first - 1) .. code .. out.text:sub(last + 1) end
+  return first ~= nil
 end
 
 local NO_VALUES = { values = {} }
@@ -212,10 +191,10 @@ end
 -- Returns the loaded files that a file at `path` can extend, best first, or nil and a problem.
 local function list_bases(channel, path)
   local loaded, text = sources.loaded(channel), fs.read_file(path)
-  local bases, known = files_of(loaded[1]), (channel[PRIVATE].saved or {})[path]
+  local bases, known = sources.files_of(loaded[1]), (channel[PRIVATE].saved or {})[path]
   local is_edited = known and text ~= known
   for _, description in ipairs(loaded) do
-    local files = files_of(description)
+    local files = sources.files_of(description)
     for index, file in ipairs(files) do
       local is_target = fs.real_path(file.path) == path
       if is_target and index == 1 and file.text == text then return files end
@@ -245,7 +224,7 @@ local function compose(out, bases, path)
     if is_valid then
       out.base, out.text = base.path, is_target and base.text
       out.is_edited = fs.read_file(base.path) ~= base.text
-      local entries = list_changes(out, config.of_description(base), on_disk)
+      local entries = list_changes(out, config.of_description(base), on_disk.layers)
       local function extend(name)
         return ("%sreturn extend(%s, {\n%s})\n"):format(MARK, name, format_entries(entries))
       end
@@ -320,7 +299,7 @@ function save.write(channel, path, options)
   if not text then return nil, code, detail end
   local private = channel[PRIVATE]
   if is_base or target == fs.real_path(sources.loaded(channel)[1].path or "") then
-    sources.remember(channel, (select(2, sources.evaluate(channel, target))))
+    sources.remember(channel, sources.evaluate(channel, target).description)
   end
   private.saved = private.saved or {}
   private.saved[target] = text

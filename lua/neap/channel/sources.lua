@@ -5,10 +5,17 @@
 
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
+local classes = require "neap.stack.classes"
 local config = require "neap.stack.config"
+local digest = require "neap.stack.digest"
+local ffi = require "ffi"
 local fs = require "neap.base.fs"
 local host = require "neap.stack.host"
+local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
+local loader = require "neap.stack.loader"
+local outdated = require "neap.channel.outdated"
+local rollout = require "neap.channel.rollout"
 local stacks = require "neap.stack"
 
 local sources = {}
@@ -29,6 +36,18 @@ function sources.loaded(channel)
     private.loaded, private.inputs = { joined.unchecked or joined }, keys.copy(joined.inputs)
   end
   return private.loaded
+end
+
+--- Lists the descriptions of the stack files that `description` is or extends, nearest first.
+---@param description neap.StackDescription
+---@return LoadedDescription[] files
+function sources.files_of(description)
+  local files = {}
+  while description do
+    if description.path then table.insert(files, description) end
+    description = description.base
+  end
+  return files
 end
 
 --- Adds a description to sources.loaded, in place of an older version of the same file.
@@ -53,8 +72,11 @@ end
 
 --- Describes a member for a comparison with a stack file.
 ---@param channel neap.Channel
----@return table member `layers` (a configuration), `with` (the join option) and `incarnation`
-function sources.report(channel)
+---@param wanted? neap.StackDescription as for outdated.list
+---@return table member `layers` (a configuration), `with` (the join option), `incarnation`, and
+---  the following, which release 0.3 lacks: the digests `joined_file` and `current_file`, and
+---  `outdated` from outdated.list
+function sources.report(channel, wanted)
   local private, with = channel[PRIVATE], {}
   for _, layer in ipairs(config.of_description(private.description)) do
     for name, value in keys.each(layer.values) do -- any order: copies
@@ -65,7 +87,9 @@ function sources.report(channel)
     end
   end
   return { layers = config.of_channel(channel), with = with,
-    incarnation = tonumber(private.pointer.origins.incarnation) }
+    incarnation = tonumber(private.pointer.origins.incarnation),
+    joined_file = rollout.joined_file(channel), current_file = rollout.current_file(channel),
+    outdated = outdated.list(channel, wanted) }
 end
 
 local function remove_secrets(values)
@@ -111,11 +135,22 @@ local function is_layer(layer)
     and (layer.variant == nil or is_variant(layer.variant))
 end
 
+local function is_digest(value)
+  return value == nil or type(value) == "string" and #value == 8 and not value:find "%X"
+end
+
+local function is_outdated_file(file)
+  return type(file) == "table" and type(file.layer) == "string" and type(file.text) == "string"
+    and type(file.problem or "") == "string"
+end
+
 --- Tests whether another member's reply has the form of a result of sources.answer.
 function sources.is_report(reply)
   return type(reply) == "table" and is_map_of(is_layer, reply.layers) and #reply.layers > 0
     and #reply.layers <= C.NEAP_LAYERS_MAX and #reply.layers == #keys.sorted(reply.layers)
     and is_map_of(is_values, reply.with) and type(reply.incarnation) == "number"
+    and is_digest(reply.joined_file) and is_digest(reply.current_file)
+    and is_map_of(is_outdated_file, reply.outdated or {})
 end
 
 --- Returns the configuration of `description`, with the member's join option `with` applied. Each
@@ -134,15 +169,23 @@ function sources.configure(member, description)
   return layers
 end
 
---- Evaluates and validates a stack as a member of this process would if it restarted. Raises an
---- error if the stack is invalid.
----@param channel neap.Channel
----@param source string|function|neap.StackDescription
----@return table[] configuration as from sources.configure
----@return neap.StackDescription description without the member's join options
-function sources.evaluate(channel, source)
-  sources.loaded(channel) -- Initializes `inputs`.
-  local description = host.substitute(channel[PRIVATE].inputs, stacks.describe, source)
+local function join_directory(channel)
+  local directory = channel[PRIVATE].pointer.owner.directory
+  return directory ~= nil and ffi.string(directory) or nil
+end
+
+-- Returns the stack that `source` stands for. The name by which the member has joined still means
+-- that file, and any other path starts in the present working directory.
+local function resolve(channel, source)
+  local joined = sources.loaded(channel)[1]
+  if type(source) ~= "string" or loader.is_shipped(source) then return source end
+  if join_directory(channel) == fs.real_path "." then return source end
+  if source == joined.source and joined.path then return joined.path end
+  return loader.is_path(source) and fs.absolute(source) or source
+end
+
+local function read_file(channel, source, is_for_group)
+  local description = stacks.describe(source)
   local member = sources.report(channel)
   local layers, with = sources.configure(member, description), {}
   for _, layer in ipairs(layers) do
@@ -151,11 +194,38 @@ function sources.evaluate(channel, source)
       with[layer.name][name] = value.secret_text or value.text
     end
   end
-  for _, described in ipairs(stacks.prepare(description, with).description.layers) do
+  local prepared = stacks.prepare(description, with)
+  for _, described in ipairs(prepared.description.layers) do
     local layer = config.find(layers, described.name)
     if layer then layer.described = described end
   end
-  return layers, description
+  return { layers = layers, description = description, prepared = prepared,
+    digest = digest.of(description), variables = description.variables or {},
+    is_dependent = is_for_group and host.find_dependent(description, stacks.describe) }
+end
+
+--- Evaluates and validates a stack as a member of this process would if it restarted. Raises an
+--- error if the stack is invalid.
+---@param channel neap.Channel
+---@param source string|function|neap.StackDescription
+---@param is_for_group? boolean
+---@return table file `layers` as from sources.configure; the `description` without the member's
+---  join options, with its `digest` and `variables`; `prepared` from stack.prepare; and for the
+---  group, `is_dependent` from host.find_dependent
+function sources.evaluate(channel, source, is_for_group)
+  source = resolve(channel, source)
+  local private, registered = channel[PRIVATE], {}
+  for _, layer in ipairs(introspect.layers(channel)) do
+    registered[#registered + 1] = classes.find(ffi.string(layer.class.name))
+  end
+  local ok, file = pcall(host.reread, private.inputs, join_directory(channel),
+    function() return read_file(channel, source, is_for_group) end)
+  -- The edited file of a running layer has only been examined, so its name keeps its meaning.
+  for _, class in ipairs(registered) do
+    if classes.find(class.name).text ~= class.text then classes.add(class) end
+  end
+  if not ok then error(file, 0) end
+  return file
 end
 
 return sources

@@ -18,7 +18,6 @@ local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
-local origin = require "neap.runtime.origin"
 local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
 local to_text = require "neap.base.to_text"
@@ -32,6 +31,8 @@ local Recorder = require_lazily "neap.runtime.recorder"
 local apply = require_lazily "neap.channel.apply"
 ---@module "neap.stack.config"
 local config = require_lazily "neap.stack.config"
+---@module "neap.channel.credit"
+local credit = require_lazily "neap.channel.credit"
 ---@module "neap.channel.effect"
 local effect = require_lazily "neap.channel.effect"
 ---@module "neap.base.format"
@@ -358,7 +359,8 @@ end
 ---@field value any
 ---@field origin string "default", "file", "environment", "join option", "group change",
 ---  "member change", or "debugging" for a run-time change of a layer that injects faults.
----@field source? string The "file:line", or the name of the environment variable.
+---@field source? string The "file:line", or the name of the environment variable. It is only the
+---  file's name if that line of the member's file now says something else.
 
 --- Returns every parameter with its origin. `tostring` lists those that are not defaults.
 ---
@@ -377,11 +379,12 @@ function methods:show()
     end
     for _, parameter in ipairs(config.parameters(live_layer(channel, layer.name).class)) do
       local name, value = parameter.name, config.value(layer, parameter)
+      local credited, source = credit.describe(channel, layer, parameter)
       all[layer.name][name] =
-        { value = self[layer.name][name], origin = value.origin, source = value.source }
+        { value = self[layer.name][name], origin = value.origin, source = source }
       if value.origin ~= "default" then
         table.insert(rows, { layer.name .. "." .. name, value.text == "" and '""' or value.text,
-          origin.describe(value) })
+          credited })
       end
     end
   end
@@ -390,7 +393,8 @@ function methods:show()
 end
 
 --- Lists what stack:apply would change, and when each change would take effect. Raises an error
---- that lists all problems if the stack is invalid. Yields if `options` names other members.
+--- that lists all problems if the stack is invalid. Yields if `options` names other members, who
+--- vote as they would on the change. The result also says whether restarts could make the change.
 ---
 ---     print(ann.stack:diff "tuned.lua")
 ---@api stack:diff
@@ -411,7 +415,9 @@ end
 ---
 --- Each member gets the settings that a restart with the file would give it: run-time changes are
 --- reset, and its environment and join option `with` still count. Only `encrypt.key_id` stays.
---- Layers change at this member or at all, by the rules of stack:insert.
+--- Layers change at this member or at all, by the rules of stack:insert. The file's modules are
+--- read again, and without `all` so is the key file. New code of a running layer is left alone.
+--- A later joiner gets the values only if its own file is one that the change has superseded.
 ---
 --- With `all` or `members`, the file runs with this process's variables only. The change leaves
 --- alone secrets, parameters that the file takes from `env` or `find_address`, and those that a

@@ -119,7 +119,8 @@ end
 local function drop_departed(channel, plans)
   local members, oldest, min_epoch = keys.set(introspect.newest_view(channel).members), nil, nil
   for index, item in ipairs(plans) do
-    local epoch = item.member and not members[item.member] and item.assignment.origin
+    local epoch = item.member and not members[item.member] and item.attr.kind == C.NEAP_PARAM
+      and item.assignment.origin
       and item.assignment.epoch
     if epoch and (not oldest or epoch < min_epoch) then oldest, min_epoch = index, epoch end
   end

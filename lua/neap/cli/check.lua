@@ -1,11 +1,9 @@
 -- neap check: validates stacks without opening a socket, says what they lack, and compares two.
 
-local core = require "neap.core"
 local errors = require "neap.base.errors"
-local guarantees = require "neap.runtime.guarantees"
-local keys = require "neap.base.keys"
 local neap = require "neap"
 local reference = require "neap.stack.reference"
+local sharing = require "neap.stack.sharing"
 local stack = require "neap.stack"
 
 local check = {}
@@ -36,21 +34,7 @@ local LACKS = {
   { "sealed", "anyone who can reach the port can read and forge messages", always = true },
 }
 
--- Returns the set of guarantees that a result of stack.prepare gives the application.
-local function provided_by(prepared)
-  return keys.set(core.guarantees(prepared.spec, prepared)) -- `spec` points into `prepared`.
-end
-
--- Returns the class names of the layers that declare a guarantee.
-local function providers(description, guarantee)
-  local names = {}
-  for _, layer in ipairs(description.layers) do
-    if guarantees.of(layer.class, "provides")[guarantee] then
-      names[#names + 1] = layer.class.name
-    end
-  end
-  return names
-end
+local provided_by, providers = sharing.provided_by, sharing.providers
 
 local function is_lacking(lack, description, provided)
   if provided.consensus and not lack.always then return false end
@@ -125,37 +109,8 @@ local function check_rules(name, description, problems)
   sim:close()
 end
 
-local function default_group()
-  for _, attr in ipairs(reference.layer("udp").attrs) do
-    if attr.name == "group" then return attr.default end
-  end
-end
-
--- Returns the settings that decide whether the packets of two members reach each other.
-local function describe_network(prepared)
-  local layers, provided = prepared.description.layers, provided_by(prepared)
-  local text = layers[#layers].class.name
-  if provided.open_multicast then
-    text = ("%s multicast to %s"):format(text,
-      reference.setting(layers[#layers], "group") or default_group())
-  end
-  return provided.sealed and "encrypted " .. text or text
-end
-
 local function print_comparison(a_name, b_name)
-  local a, b = stack.prepare(a_name), stack.prepare(b_name)
-  local obstacles = { (core.stack_difference(a.spec, a_name, b.spec, b_name)) }
-  local a_network, b_network = describe_network(a), describe_network(b)
-  if a_network ~= b_network then
-    table.insert(obstacles, ("%s uses %s, and %s uses %s"):format(a_name, a_network, b_name,
-      b_network))
-  end
-  local a_discovery = providers(a.description, "discovery")[1]
-  local b_discovery = providers(b.description, "discovery")[1]
-  local is_different = a_discovery and b_discovery and a_discovery ~= b_discovery
-  if is_different and a_network == b_network and not provided_by(a).merge then
-    table.insert(obstacles, "they have different discovery layers, and no merge")
-  end
+  local obstacles = sharing.obstacles(stack.prepare(a_name), a_name, stack.prepare(b_name), b_name)
   io.write(("%s and %s %s share a group\n"):format(a_name, b_name,
     obstacles[1] and "cannot" or "can"))
   for _, obstacle in ipairs(obstacles) do io.write("  ", obstacle, "\n") end

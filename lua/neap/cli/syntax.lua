@@ -173,7 +173,8 @@ apply:argument("member", "The member that applies it, or its process id or socke
 apply:mutex(apply:flag("--all", "Change every member of the group, instead of only that one."),
   add_option(apply, "--members", "Change the members of these names, separated by commas.",
     member_names()):argname "<names>")
-apply:flag("--dry-run", "List the changes and when each would take effect, but make none.")
+apply:flag("--dry-run", "List the changes and when each would take effect, take the members' "
+  .. "votes, and say whether restarts can roll the file out. Change nothing.")
 
 local status = add_command("status", "Show the state of all members of a running group.", [[
 The process must have been started with `neap run --repl`. It asks the other members of its group.

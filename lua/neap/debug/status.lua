@@ -8,17 +8,21 @@ local Activity = require "neap.channel.activity"
 local Snapshot = require "neap.debug.why.snapshot"
 local Survey = require "neap.debug.why.survey"
 local application = require "neap.debug.why.application"
+local core = require "neap.core"
 local format = require "neap.base.format"
 local introspect = require "neap.runtime.introspect"
 local json = require "neap.base.json"
 local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
+local rollout = require "neap.channel.rollout"
 
 local status = {}
 
 -- More retransmissions per second than this give a warning. A guess: it is more than a join or a
 -- late ack causes on a network without loss.
 local MAX_RETRANSMISSIONS = 2
+
+local CANNOT_ASK_RAFT = "cannot be asked over raft; see why(), or run `neap status` on its host"
 
 --- A member in the result of channel:status. Rates and handler times cover the last 5 s.
 ---@class neap.StatusRow
@@ -38,6 +42,9 @@ local MAX_RETRANSMISSIONS = 2
 ---@field loop_lag_seconds? number The longest delay of its event loop in up to the last five
 ---  minutes; nil in a simulation.
 ---@field heap_bytes? integer The Lua heap of its process, with garbage; nil in a simulation.
+---@field release? string Its version of Neap; nil for 0.3.0, which does not tell.
+---@field file? string A digest of the stack file that it runs: the one that was applied to it last,
+---  or else that of its join. nil for release 0.3.0.
 ---@field warnings string[] Its warnings, which are printed below the table.
 
 -- ---- Rows ---------------------------------------------------------------------------------------
@@ -89,6 +96,8 @@ local function local_row(snapshot, channel)
     row.loop_lag_seconds = tonumber(snapshot:worst_lag(channel).length) / 1e9
     row.heap_bytes = collectgarbage "count" * 1024
   end
+  row.release = core.version
+  row.file = introspect.has_stack(channel) and rollout.current_file(channel) or nil
   row.warnings = list_warnings(snapshot, channel, row)
   return row
 end
@@ -107,6 +116,7 @@ local read_row = read.record {
   sent_per_second = figure, received_per_second = figure, retransmissions_per_second = figure,
   queue_bytes = figure, handler_share = figure, handler_seconds = figure, handler_errors = figure,
   loop_lag_seconds = figure, heap_bytes = figure, warnings = read.optional(read.lines),
+  release = read.optional(read.text), file = read.optional(read.text),
 }
 
 -- Explains why a member of this process or simulation has no open channel, and so no figures.
@@ -156,6 +166,24 @@ local function cells(row)
     size_cell(row.heap_bytes) }
 end
 
+-- Returns a line that lists the members by their value of a field, if they differ. On a raft stack,
+-- each host can only show its own, so that is listed too.
+local function compare_rows(rows, field, plural, default)
+  local values, names, is_incomplete = {}, {}, false
+  for _, row in ipairs(rows) do
+    local value = not row.problem and (row[field] or default)
+    if value and not names[value] then values[#values + 1], names[value] = value, {} end
+    if value then table.insert(names[value], row.name) end
+    is_incomplete = is_incomplete or row.problem == CANNOT_ASK_RAFT
+  end
+  if not (values[2] or values[1] and is_incomplete) then return nil end
+  for index, value in ipairs(values) do
+    values[index] = ("%s at %s"):format(value, format.names(names[value]))
+  end
+  return format.printable((values[2] and "members run different %s: %s" or "known %s: %s")
+    :format(plural, table.concat(values, "; ")))
+end
+
 local Status = {}
 Status.__index = Status
 
@@ -166,6 +194,8 @@ function Status:__tostring()
     table.insert(rows, cells(row))
     for _, line in ipairs(row.warnings) do table.insert(lines, format.printable(line)) end
   end
+  lines[#lines + 1] = compare_rows(self, "release", "releases", "an earlier one")
+  lines[#lines + 1] = compare_rows(self, "file", "stack files")
   table.insert(lines, 1, format.columns(rows))
   return table.concat(lines, "\n")
 end
@@ -197,7 +227,7 @@ function status.of(world, group, expected)
     for _, other in ipairs(snapshot:inspect(channel, "raft", "status").members or {}) do
       if not is_listed[other.name] then
         add(other.name, { problem = snapshot.sim and explain_absence(snapshot, other.name)
-          or "cannot be asked over raft; see why(), or run `neap status` on its host" })
+          or CANNOT_ASK_RAFT })
       end
     end
   end

@@ -13,6 +13,7 @@ local Recorder = require "neap.runtime.recorder"
 local World = require "neap.runtime.world"
 local classes = require "neap.stack.classes"
 local errors = require "neap.base.errors"
+local fs = require "neap.base.fs"
 local instances = require("neap.layer").instances
 local keys = require "neap.base.keys"
 local redact = require "neap.base.redact"
@@ -112,6 +113,7 @@ local reload = {}
 function reload.compile(class)
   local path = class.source:match "^@(.*)"
   if not path then return nil end
+  if fs.real_path(path) ~= fs.real_path(class.path) then path = class.path end -- After a chdir.
   local chunk, err = loadfile(path)
   if chunk then return chunk end
   errors.raise("reload: cannot load layer %s: %s", class.name, redact.file_error(err, path))

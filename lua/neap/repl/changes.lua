@@ -99,7 +99,7 @@ local function list_exceptions(session, member, entry)
   end
   for _, line in ipairs(entry.undo and entry.group_settings or {}) do
     local key = line.layer .. "." .. line.name
-    local results = not seen[key] and query.read(session, line.layer, line.name)
+    local results = not (seen[key] or line.is_record) and query.read(session, line.layer, line.name)
     seen[key] = true
     if results and not results.is_uniform then
       for index, result in ipairs(results) do results[index] = result.name .. " " .. result.text end
@@ -145,7 +145,7 @@ local function change_each(session, members, method, argument)
       if not is_valid then error(ok, 0) end
       return nil, entry, ("%s: %s"):format(member.name, tostring(detail))
     end
-    if entry then table.insert(changed, { member = member, set = entry.set }) end
+    if entry and entry.set then table.insert(changed, { member = member, set = entry.set }) end
     names[index], first = member.name, first or entry
   end
   session.joint_changes = session.joint_changes or {}

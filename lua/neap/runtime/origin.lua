@@ -34,6 +34,7 @@ end
 ---@field source? string the "file:line" or the variable
 ---@field epoch? integer
 ---@field incarnation? number
+---@field initial? Assignment see config.of_layer
 
 --- Converts a struct neap_assignment.
 ---@param c ffi.cdata*

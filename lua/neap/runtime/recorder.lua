@@ -238,11 +238,12 @@ end
 
 -- Builds the recording entry for a join. It assigns the label by which later entries refer to the
 -- channel: the member's name, or "bob#2" for the second channel named bob.
-local function join_entry(self, name, group, description, metadata)
+local function join_entry(self, name, group, description, metadata, file)
   local number = stack_number(self, description)
   self.names[name] = (self.names[name] or 0) + 1
   local label = self.names[name] == 1 and name or ("%s#%d"):format(name, self.names[name])
-  return { "join", label, name = name, group = group, stack = number, metadata = metadata }
+  return { "join", label, name = name, group = group, stack = number, metadata = metadata,
+    file = file }
 end
 
 -- Records a call, such as a send, that a sim:run_until predicate made between two simulator steps.
@@ -262,7 +263,7 @@ end
 ---@return table entry as stored
 function Recorder:add(entry)
   local world, delivery = self.world, self.delivery
-  if entry[1] == "join" and not entry.name then entry = join_entry(self, unpack(entry, 2)) end
+  if entry[1] == "join" and not entry.name then entry = join_entry(self, unpack(entry, 2, 6)) end
   if entry[1] == "edit" and entry[5] and entry[5].class then
     entry[5] = recorded_layer(self, entry[5])
   end

@@ -182,6 +182,7 @@ function actions.join(self, entry)
   if not channel then return end
   self.channels[entry[2]] = channel
   channel[PRIVATE].label = entry[2]
+  channel[PRIVATE].pointer.origins.file = tostring(entry.file):match "^%x?%x?%x?%x?%x?%x?%x?%x?"
 end
 
 -- Returns the channel that a recording entry refers to, and the channel's private state.

@@ -54,6 +54,8 @@ function classes.is_class(value) return defined[value] == true end
 ---@field name string
 ---@field class ffi.cdata* the struct neap_class
 ---@field file? string path of the shared object (plug-ins only)
+---@field path? string absolute path of the file that it was loaded from
+---@field build? string hash of the shared object (plug-ins only)
 ---@field variant? Variant set if the plug-in is a variant
 ---@field source? string name of the chunk that defined the layer (Lua layers only)
 ---@field text? string the source by which members compare the layer (Lua layers only)
@@ -68,6 +70,8 @@ function classes.is_class(value) return defined[value] == true end
 ---@return LayerClass class
 function classes.add(class)
   defined[class] = true
+  local path = class.file or class.source and class.source:match "^@(.*)"
+  class.path = class.path or path and fs.absolute(path)
   if not by_name[class.name] then names[#names + 1] = class.name end
   by_name[class.name] = class
   local attr = class.class.attrs
@@ -221,7 +225,7 @@ local function load_plugin(path, real_path)
   if existing then
     raise("%s: layer '%s' is already defined by %s", path, name, origin(existing))
   end
-  return classes.add { name = name, class = c, file = path }
+  return classes.add { name = name, class = c, file = path, build = classes.identify(path).build }
 end
 
 --- Loads and registers a plug-in, once per path. Raises an error if the file cannot be loaded or
@@ -273,10 +277,20 @@ local function search_path(stack_dir)
     list[#list + 1] = dir:match "/$" and dir or dir .. "/"
   end
   if stack_dir ~= nil then list[#list + 1] = "./" end
+  for index, dir in ipairs(list) do list[index] = host.path(dir) end
   return list
 end
 
 local found_in = setmetatable({}, { __mode = "k" }) -- The real path of each class of find_file.
+
+--- Tests whether classes.find_file has loaded a class from a Lua file that has changed since. In a
+--- trial, which loads nothing, the answer is no.
+---@param class LayerClass
+---@return boolean
+function classes.is_edited(class)
+  if host.is_trial or not (found_in[class] and class.text) then return false end
+  return fs.read_file(class.path) ~= class.text
+end
 
 --- Searches for NAME.lua or NAME.so and loads it. Raises an error if the file is invalid.
 ---@param name string

@@ -8,6 +8,7 @@
 -- once more without that input, and the values that differ get the same origin.
 
 local errors = require "neap.base.errors"
+local fs = require "neap.base.fs"
 local keys = require "neap.base.keys"
 local to_text = require "neap.base.to_text"
 
@@ -55,6 +56,37 @@ function host.substitute(inputs, f, ...)
   substitute = outer
   if not ok then error(result, 0) end
   return result
+end
+
+--- During host.reread, a table that stands for that call. Its `directory` is set if the working
+--- directory has changed.
+---@type { directory: string? }|nil
+host.reading = nil
+
+--- Calls f(), while stack files are read as by a new process that has started in `directory` with
+--- `inputs`. Returns the first result.
+---@param inputs table
+---@param directory string|nil
+---@param f function
+function host.reread(inputs, directory, f)
+  local outer = host.reading
+  host.reading = { directory = directory ~= fs.real_path "." and directory or nil }
+  local ok, result = pcall(host.substitute, inputs, f)
+  host.reading = outer
+  if not ok then error(result, 0) end
+  return result
+end
+
+--- Tests whether host.reread is reading from another directory than the working directory.
+---@return boolean
+function host.has_moved() return host.reading ~= nil and host.reading.directory ~= nil end
+
+--- Returns the path by which to open a file that a stack file names.
+---@param path string
+---@return string path
+function host.path(path)
+  if path:find "^/" or not host.has_moved() then return path end
+  return host.reading.directory .. "/" .. path
 end
 
 --- Tests whether a stack that has read `inputs` would read others under host.substitute.
@@ -119,6 +151,7 @@ end
 local function values_of(description)
   local values = {}
   for _, layer in ipairs(description and description.layers or {}) do
+    values[layer.name] = layer.class.name
     for _, setting in ipairs(layer.settings) do
       values[layer.name .. "." .. setting.name] = to_text(setting.value)
     end
@@ -169,7 +202,7 @@ local TRIAL_INPUTS = { false, "1", "2" }
 --- this covers variables that are unset here, and parameters that the file then leaves out.
 ---@param description neap.StackDescription
 ---@param evaluate fun(description:neap.StackDescription):neap.StackDescription runs its file again
----@return table<string, boolean> is_dependent by "layer.name"
+---@return table<string, boolean> is_dependent by "layer.name", and by "layer" for a whole layer
 function host.find_dependent(description, evaluate)
   local values, is_dependent = values_of(description), {}
   local function compare(a, b)

@@ -24,6 +24,8 @@ local native = require "neap.stack.native"
 local require_lazily = require "neap.base.lazy"
 local suggest = require "neap.base.suggest"
 
+---@module "neap.stack.modules"
+local modules = require_lazily "neap.stack.modules"
 ---@module "neap.base.netif"
 local netif = require_lazily "neap.base.netif"
 ---@module "neap.base.redact"
@@ -67,6 +69,15 @@ local LOCATION_MARK = native.LOCATION_MARK
 ---@field summary string A one-sentence description.
 ---@field layers neap.StackLayer[] From top to bottom.
 local Description = {}
+
+--- A description with the fields that are not for users.
+---@class LoadedDescription: neap.StackDescription
+---@field layers { name: string, class: LayerClass, settings: table[] }[]
+---@field base? LoadedDescription
+---@field unchecked? LoadedDescription
+---@field is_override? boolean
+---@field path? string
+---@field text? string
 
 -- A description also says where it comes from: `source` is the name, path or function that was
 -- evaluated, and `base` is the description that it extends or overrides. `directory` is that of the
@@ -590,13 +601,13 @@ end
 -- effects. This is not a security boundary: `require` is available.
 local STANDARD_GLOBALS = {}
 for _, name in ipairs {
-  "assert", "error", "ipairs", "math", "next", "pairs", "pcall", "print", "require", "select",
+  "assert", "error", "ipairs", "math", "next", "pairs", "pcall", "print", "select",
   "string", "table", "tonumber", "tostring", "type", "unpack",
 } do STANDARD_GLOBALS[name] = _G[name] end
 
 local TRIAL_GLOBALS = { print = function() end }
 
-function TRIAL_GLOBALS.require(name) return package.loaded[name] or host.check_load(name) end
+function STANDARD_GLOBALS.require(name) return modules.require(name) end
 
 --- Inserts layers directly above another one. Use it in the list given to `extend`.
 ---@api stackfile.before
@@ -894,8 +905,8 @@ local function environment(file, problems, locate, unhooked, stack_dir, is_inter
       return placeholder()
     end
     if getmetatable(base) == Description then use_stack(base) end
-    if stack_dir and type(base) == "string" and base:find "^[^/]" and loader.path(base) == base
-      and loader.readable(stack_dir .. base) then
+    if stack_dir and type(base) == "string" and base:find "^[^/]" and loader.is_path(base)
+      and loader.readable(host.path(stack_dir .. base)) then
       base = stack_dir .. base
     end
     local take = list_taker("extend", extend, base, where)
@@ -934,7 +945,7 @@ local function environment(file, problems, locate, unhooked, stack_dir, is_inter
     end
     local class = try_load(where, problems,
       path:find "%.lua$" and classes.load_file or classes.plugin,
-      path:match "^/" and path or (stack_dir or "") .. path)
+      host.path(path:match "^/" and path or (stack_dir or "") .. path))
     return class and constructor(class, locate, problems) or placeholder()
   end
   for name, limit in keys.each(ARGUMENT_LIMITS) do -- any order
@@ -946,7 +957,7 @@ local function environment(file, problems, locate, unhooked, stack_dir, is_inter
       if host.is_trial and TRIAL_GLOBALS[name] then return TRIAL_GLOBALS[name] end
       if STANDARD_GLOBALS[name] ~= nil then return STANDARD_GLOBALS[name] end
       local class, failed = classes.find(name), nil
-      if not class then
+      if not class or host.reading and classes.is_edited(class) then
         class, failed = try_load(locate(), problems, classes.find_file, name, stack_dir)
       elseif not is_internal then
         local problem = unhooked(classes.check_hides_no_file, class, stack_dir)
@@ -1036,6 +1047,9 @@ local function evaluate(chunk, file, problems)
   if #problems == previous_count then check_used(records, problems) end
   if not is_intact(result) and #problems > 0 then return nil end
   if not is_internal then result.directory = stack_dir end
+  for _, layer in ipairs(is_internal and info.what == "main" and result.layers or {}) do
+    for _, setting in ipairs(layer.settings) do setting.is_shipped = true end
+  end
   host.attribute_computed(result, reads, function()
     local others = {}
     local description = evaluate(chunk, file, others)
@@ -1072,7 +1086,7 @@ local function load_file(path, at, problems)
   local description = evaluate(chunk, loader.short_path(path), problems)
   loading[real_path], World.stack_file = nil, outer_file
   if description and not description.source and fs.type(real_path) == "file" then
-    description.path = path:find "^/" and path or fs.real_path "." .. "/" .. path
+    description.path = fs.absolute(path)
     description.text = fs.read_file(path)
   end
   check_dropped_fields(chunk, path, problems)

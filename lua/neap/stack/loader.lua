@@ -7,6 +7,7 @@
 local core = require "neap.core"
 local fs = require "neap.base.fs"
 local errors = require "neap.base.errors"
+local host = require "neap.stack.host"
 
 local loader = {}
 
@@ -67,18 +68,23 @@ end
 ---@return string[] directories each ends in "/"
 function loader.search_path()
   local list, seen = {}, {}
-  for _, dir in ipairs { shipped_dir(), "stacks/" } do
+  for _, dir in ipairs { shipped_dir(), host.path "stacks/" } do
     if not seen[dir] and loader.readable(dir) then list[#list + 1] = dir end
     seen[dir] = true
   end
   return list
 end
 
---- Resolves a stack name. A name that contains "/" or ends in ".lua" is returned unchanged.
+--- Tests whether a stack's name is a path: it contains "/" or ends in ".lua".
+---@param name string
+---@return boolean
+function loader.is_path(name) return (name:find "/" or name:find "%.lua$") ~= nil end
+
+--- Resolves a stack name or path.
 ---@param name string
 ---@return string|nil path nil if the name is not found
 function loader.path(name)
-  if name:find "/" or name:match "%.lua$" then return name end
+  if loader.is_path(name) then return host.path(name) end
   for _, dir in ipairs(loader.search_path()) do
     if loader.readable(dir .. name .. ".lua") then return dir .. name .. ".lua" end
   end

@@ -32,6 +32,32 @@ local function tokenize(text)
   return tokens, positions
 end
 
+--- Returns source without its comments and layout.
+---@param text string
+---@return string code
+function scan.code(text) return table.concat(tokenize((text:gsub("^\239\187\191", ""))), " ") end
+
+--- Finds the literal with which a layer that starts in a line of a stack file sets a parameter.
+---@param text string
+---@param line integer
+---@param layer { name: string, class: string }
+---@param name string of the parameter
+---@return integer|nil first the position of the literal
+---@return integer? last
+function scan.find_literal(text, line, layer, name)
+  local start = 1
+  for _ = 2, line do start = (text:find("\n", start, true) or #text) + 1 end
+  local first, fields = text:match("^[^\n]-%f[%w_]" .. layer.class .. " *()(%b{})", start)
+  if not first or (fields:match '%f[%w_]as%s*=%s*.([%w_]+)' or layer.class) ~= layer.name then
+    return nil
+  end
+  for _, literal in ipairs { '"[^"\\]*"', "'[^'\\]*'", "[%d.]+", "true", "false" } do
+    local key = "%f[%w_]" .. name .. "%s*=%s*"
+    local at, after = fields:match("^.*" .. key .. "()" .. literal .. "()%s*[,;}]")
+    if at and select(2, fields:gsub(key, "")) == 1 then return first + at - 1, first + after - 2 end
+  end
+end
+
 --- Finds the fields of table constructors that Lua drops: repeated names and nil. The rest of
 --- a table is skipped after a function, whose assignments look like fields.
 ---@param text string source that compiles

@@ -93,7 +93,8 @@ describe("a key file", function()
       local path = sealing.write(nil, case[2])
       local channel, _, detail = join { key_file = path }
       assert.is_nil(channel)
-      expect.has(detail, ("encrypt: cannot open: key file %s: %s"):format(path, case[3]))
+      expect.has(detail, ("encrypt: cannot open: key file %s: %s"):format(fs.absolute(path),
+        case[3]))
       assert.is_nil(detail:find(OLD.hex:sub(1, 12), 1, true))
     end)
   end

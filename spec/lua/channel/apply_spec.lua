@@ -71,7 +71,8 @@ describe("stack:diff", function()
     assert.matches("^insert discard { up = 0.1 } above udp %(applies immediately%)\n"
       .. "mfc.max_credits 8MB %-> %w+ %(.-%) %[old.lua:2 %-> default%]\n"
       .. "stable.interval 20s %-> 5s %(reschedules its timer immediately%) %b[]\n"
-      .. "udp.ip_ttl %d+ %-> 3 %(needs a restart%) %[default %-> new.lua:3%]$", tostring(diff))
+      .. "udp.ip_ttl %d+ %-> 3 %(needs a restart%) %[default %-> new.lua:3%]\n"
+      .. "restarts can roll this out, one member at a time$", tostring(diff))
     assert.same({ "stable", "interval", "5s", false, true },
       { diff[3].layer, diff[3].name, tostring(diff[3].to), diff[3].restart, diff[4].restart })
     assert.equal(0, #g.ann.stack:journal())
@@ -528,7 +529,9 @@ end)
 describe("stack:save", function()
   local function save(g, name, options)
     assert(g.ann.stack:save(dir .. "/" .. name, options))
-    assert.equal("no changes", tostring(g.ann.stack:diff(dir .. "/" .. name)))
+    local diff = tostring(g.ann.stack:diff(dir .. "/" .. name))
+    -- A local change may cover a group setting, which a restart would bring back.
+    assert.equal("no changes", (diff:gsub("\nrestarts cannot [^\n]*would [^\n]*$", "")))
     return (assert(fs.read_file(dir .. "/" .. name)))
   end
 

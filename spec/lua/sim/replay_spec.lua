@@ -475,7 +475,7 @@ return neap.layer "replay_third" { doc = "Drops a third.", peer = function() ret
       [{ '"udp"', 'true' }] = ":%d+: malformed recording entry",
       [{ 'body = "x"', 'body = 5' }] = ":%d+: malformed recording entry.*\n  { \"send\"",
       [{ 'body = "x"', 'to = "b"' }] = ":%d+: replay diverged .*: b is not a member\n.*send",
-      [{ '"ann", group', 'group' }] = ":%d+: .*",
+      [{ '"ann", file', 'file' }] = ":%d+: .*",
       [{ '{ "run", to = %d+ }', '{ "run" }' }] = "the run continues past the recorded end time",
       [{ '"send"', '"sent"' }] = ":%d+: unknown entry kind 'sent'",
     } do

@@ -1,0 +1,391 @@
+-- Rolling out a stack file, by stack:apply and by restarts.
+
+local build = require "support.build"
+local classes = require "neap.stack.classes"
+local ffi = require "ffi"
+local fs = require "neap.base.fs"
+local group = require "support.group"
+local has = require("support.expect").has
+local key_file = require "support.key_file"
+local neap = require "neap"
+local replay = require "neap.sim.replay"
+
+ffi.cdef "int setenv(const char *, const char *, int); int unsetenv(const char *);"
+
+local ALL = { all = true }
+local dir, groups
+
+local function write(name, text)
+  assert(fs.write_file(dir .. "/" .. name, text))
+  return dir .. "/" .. name
+end
+
+local function write_stack(body, base, name)
+  return write(name or "app.lua", ("return extend(%q, {\n%s\n})\n"):format(base or "lan", body))
+end
+
+local function with_interval(interval, name)
+  return write_stack(("stable { interval = %q }"):format(interval), "lan", name)
+end
+
+local function call(g, name, method, ...)
+  local arguments, stack = { ... }, g[name].stack
+  return g:call(function() return stack[method](stack, unpack(arguments)) end)
+end
+
+local function start(path, options)
+  options = options or {}
+  options.stack = path
+  table.insert(groups, group.new(options))
+  return groups[#groups]
+end
+
+local function restart(g, name, path)
+  g:call(function() neap.assert(g[name]:leave()) end)
+  g:join(name, { stack = path })
+  g:run_until(function() return g[name]:view() and #g[name]:view().members == #g.names end)
+  g:run "1s"
+end
+
+local function each(g, layer, name)
+  local values = {}
+  for index, member in ipairs(g.names) do values[index] = tostring(g[member][layer][name]) end
+  return table.concat(values, " ")
+end
+
+local function intervals(g) return each(g, "stable", "interval") end
+
+local function shows_different_files(g)
+  return tostring(g.ann:status()):find "members run different stack files" ~= nil
+end
+
+local function write_layer(name, fields)
+  return write(name .. ".lua", ([[
+    local neap = require "neap"
+    return neap.layer %q {
+      doc = "Passes messages.", %s
+      attrs = { neap.param { "level", default = 1, live = "now", doc = "Has no effect." } },
+      each_down = function(self, m) self:pass_down(m) end,
+    }]]):format(name, fields or ""))
+end
+
+local HEADER = 'headers = { { "at", "clong", "The time." } },'
+
+before_each(function() dir, groups = assert(build.run("mktemp -d"):match "^/%S+"), {} end)
+after_each(function()
+  for _, g in ipairs(groups) do g.sim:close() end
+  ffi.C.unsetenv "ROLLOUT_SPEC"
+  classes.remove "rolled"
+  build.run("rm -r " .. dir)
+end)
+
+describe("a value that the group has applied from a file", function()
+  it("gives way to a newer file, one restart at a time", function()
+    group.each_seed(3, function(seed)
+      local g = start(with_interval "20s", { seed = seed, loss = 0.05 })
+      assert(call(g, "ann", "apply", with_interval "1s", ALL))
+      assert.is_false(shows_different_files(g))
+      local path = with_interval "3s"
+      has(tostring(call(g, "ann", "diff", path, ALL)), "restarts can roll this out")
+      restart(g, "ann", path)
+      assert.equal("3s 1s 1s", intervals(g))
+      assert.is_true(shows_different_files(g))
+      restart(g, "bob", path)
+      restart(g, "cho", path)
+      assert.equal("3s 3s 3s", intervals(g))
+      assert.is_false(shows_different_files(g))
+    end)
+  end)
+
+  it("overrides each file that it has superseded, however that is saved", function()
+    local g = start(with_interval "20s")
+    for _, interval in ipairs { "1s", "2s", "4s" } do
+      assert(call(g, "ann", "apply", with_interval(interval), ALL))
+    end
+    restart(g, "bob", with_interval("1s", "other.lua"))
+    restart(g, "cho", write("app.lua",
+      '\239\187\191-- Old.\r\nreturn extend("lan", { stable { interval = "20s" } })\r\n'))
+    assert.equal("4s 4s 4s", intervals(g))
+    assert.is_false(shows_different_files(g))
+    assert.same({ 1, 1 }, { g.ann.settings.entries, #g.ann.settings:group().settings })
+    assert.is_true(#g.ann.settings:group().files <= 2)
+  end)
+
+  it("reaches members that run different files, and an undo restores those", function()
+    local g = start(with_interval "20s")
+    assert(call(g, "ann", "apply", with_interval "1s", ALL))
+    restart(g, "bob", with_interval "3s")
+    assert(call(g, "cho", "apply", with_interval "1s", ALL))
+    assert.equal("1s 1s 1s", intervals(g))
+    assert.is_false(shows_different_files(g))
+    assert(call(g, "cho", "undo"))
+    assert.equal("1s 3s 1s", intervals(g))
+    assert.is_true(shows_different_files(g))
+  end)
+
+  it("follows the same rule at a named member", function()
+    local g = start(with_interval "20s")
+    local _, entry = assert(call(g, "ann", "apply", with_interval "1s", { members = { "bob" } }))
+    assert.equal("stable.interval = 1s at bob", tostring(entry))
+    assert.is_true(shows_different_files(g))
+    restart(g, "bob", with_interval "20s")
+    assert.equal("20s 1s 20s", intervals(g))
+    restart(g, "bob", with_interval "3s")
+    assert.equal("20s 3s 20s", intervals(g))
+  end)
+
+  it("follows the same rule in a layer that the file has added", function()
+    write_layer("rolled", HEADER)
+    local function with_level(level)
+      return write_stack(('before("flush", rolled { level = %d })'):format(level), "vsync")
+    end
+    local g = start(write_stack("", "vsync"))
+    assert(call(g, "ann", "apply", with_level(2), ALL))
+    assert.same({}, call(g, "ann", "diff", with_level(3), ALL).restart_obstacles)
+    restart(g, "bob", with_level(3))
+    restart(g, "cho", write_stack("", "vsync"))
+    assert.equal("2 3 2", each(g, "rolled", "level"))
+    has(tostring(call(g, "ann", "diff", write_stack("", "vsync"), ALL)),
+      "the group would add the layer rolled again")
+  end)
+
+  it("is replayed from a recording", function()
+    local sim = neap.sim { record = true }
+    local function join(name, interval)
+      local channel = sim:join("g", { name = name, stack = with_interval(interval) })
+      sim:run "3s"
+      return channel
+    end
+    local ann = join("ann", "20s")
+    sim:spawn(function()
+      assert(ann.stack:diff(with_interval "1s", ALL))
+      assert(ann.stack:apply(with_interval "1s", ALL))
+    end)
+    sim:run "1s"
+    join("bob", "20s")
+    join("cho", "3s")
+    local again = replay.open(replay.parse(sim.world.recorder:contents(), "a.run"))
+    again:play()
+    assert.same({ "1s", "3s" }, { tostring(again.channels.bob.stable.interval),
+      tostring(again.channels.cho.stable.interval) })
+  end)
+end)
+
+describe("the digest of a stack file", function()
+  local function digest(path, with)
+    return start(path, { names = { "ann" }, with = with }).ann.settings.file
+  end
+
+  it("does not depend on the environment or the join options", function()
+    local path = write_stack [[stable { interval = env("ROLLOUT_SPEC", "2") .. "s" },
+      env("ROLLOUT_SPEC", "") ~= "" and before("udp", discard {})]]
+    local unset = digest(path)
+    ffi.C.setenv("ROLLOUT_SPEC", "7", 1)
+    assert.equal(unset, digest(path, { fd_all = { timeout = "20s" } }))
+    assert.not_equal(unset, digest(with_interval "2s"))
+  end)
+
+  it("does not depend on a secret", function()
+    write("rolled.lua", [[local neap = require "neap"
+      return neap.layer "rolled" { doc = "Has a secret.",
+        attrs = { neap.param { "password", default = "", secret = true, doc = "A secret." } } }]])
+    assert.equal(digest(write_stack 'before("udp", rolled { password = "one" })'),
+      digest(write_stack 'before("udp", rolled { password = "two" })'))
+  end)
+end)
+
+describe("a dry run", function()
+  it("passes the votes without changing anything", function()
+    group.each_seed(3, function(seed)
+      local g = start("lan", { seed = seed, loss = 0.1 })
+      for _, name in ipairs(g.names) do
+        assert.is_nil(call(g, name, "diff", with_interval "1s", ALL).refusal)
+      end
+      assert.same({ "20s 20s 20s", 0, 0 },
+        { intervals(g), g:total("settings", "epoch"), g:total("settings", "refused") })
+    end)
+  end)
+
+  it("is refused for the reason for which the change is", function()
+    local g = group.new { names = { "ann" }, stack = "lan" }
+    g:join("bob", { stack = "lan", with = { fd_all = { interval = "3s" } } })
+    g:run "3s"
+    local path = write_stack 'fd_all { timeout = "2s", interval = "500ms" }'
+    local refusal = call(g, "ann", "diff", path, ALL).refusal
+    assert.matches("^bob: [^\n]*fd_all[^\n]*$", refusal)
+    assert.same({ nil, "refused", refusal }, { call(g, "ann", "apply", path, ALL) })
+  end)
+
+  it("is not committed if the coordinator wakes up after it has timed out", function()
+    local g = start "lan"
+    local outcome
+    g.sim:spawn(function()
+      outcome = { g.bob.stack:diff(with_interval "1s", { all = true, timeout = "1s" }) }
+    end)
+    g.sim:run_until(function() return g.bob.settings.pending == 1 end, "1s")
+    g.sim:pause "ann"
+    g:run "1500ms"
+    g.sim:resume "ann"
+    g:run "10s"
+    assert.same({ "timeout", { "ann" } }, { outcome[2], outcome[3].missing })
+    assert.equal("20s 20s 20s", intervals(g))
+  end)
+
+  it("names a member that does not vote", function()
+    local g = start "lan"
+    local outcome
+    g.sim:spawn(function()
+      outcome = { g.ann.stack:diff(with_interval "1s", { all = true, timeout = "1s" }) }
+    end)
+    g.sim:run_until(function() return g.ann.settings.pending == 1 end, "1s")
+    g.sim:pause "cho"
+    g:run "1500ms"
+    assert.same({ "timeout", { "cho" } }, { outcome[2], outcome[3].missing })
+  end)
+
+  it("says what keeps restarts from rolling a file out", function()
+    local g = start(with_interval "20s")
+    local function obstacles(path)
+      return table.concat(call(g, "ann", "diff", path, ALL).restart_obstacles, "; ")
+    end
+    assert.equal("", obstacles(write_stack "udp { ip_ttl = 3 }"))
+    has(obstacles(write_stack 'udp { group = "239.1.2.3:7600" }'),
+      "the file uses udp multicast to 239.1.2.3")
+    has(obstacles(write_stack("", "state")), "the group lacks state_transfer")
+    assert(call(g, "ann", "apply", with_interval "1s", ALL))
+    has(obstacles(with_interval "20s"), "the group's stable.interval = 1s would override the file")
+    assert(call(g, "ann", "set", { stable = { interval = "2s" } }, ALL))
+    for _, name in ipairs(g.names) do assert(call(g, name, "apply", with_interval "3s")) end
+    assert.equal("no changes\nrestarts cannot roll this out: the group's stable.interval = 2s "
+      .. "would override the file", tostring(call(g, "ann", "diff", with_interval "3s", ALL)))
+  end)
+end)
+
+describe("stack:apply", function()
+  local search_path = package.path
+  before_each(function() package.path = dir .. "/?.lua;" .. search_path end)
+  after_each(function() package.path = search_path end)
+
+  -- Modules stay loaded, so each case has its own.
+  local function module_name(stem) return stem .. "_" .. dir:match "%w+$" end
+
+  it("reads modules again, also indirect ones and the files that they read", function()
+    local site, common = module_name "site", module_name "common"
+    write(common .. ".lua", 'return "5s"')
+    write(site .. ".lua", ("return { interval = require %q, max_bytes = io.open(%q):read '*a' }")
+      :format(common, write("bytes", "1MB")))
+    local path = write_stack(("stable(require %q)"):format(site))
+    local g = start(path)
+    write(common .. ".lua", 'return "9s"')
+    assert(call(g, "ann", "apply", path, ALL))
+    assert.equal("9s 9s 9s", intervals(g))
+    write("bytes", "2MB")
+    assert(call(g, "ann", "apply", path, ALL))
+    assert.equal("2MB 2MB 2MB", each(g, "stable", "max_bytes"))
+    assert.equal("5s", require(site).interval)
+    write(common .. ".lua", "return {")
+    has(select(2, pcall(g.ann.stack.apply, g.ann.stack, path)), common .. ".lua:1:")
+  end)
+
+  it("keeps what the program has stored in an unchanged module", function()
+    local site = module_name "site"
+    write(site .. ".lua", "return {}")
+    require(site).interval = "7s"
+    local path = write_stack(("stable(require %q)"):format(site))
+    assert.equal("no changes", tostring(start(path).ann.stack:diff(path)))
+  end)
+
+  it("names the edited code of a running layer, until that is reloaded", function()
+    write_layer "rolled"
+    local path = write_stack 'before("udp", rolled {})'
+    local g = start(path)
+    write_layer("rolled", "-- A comment.\n")
+    assert.equal("no changes", tostring(g.ann.stack:diff(path)))
+    write_layer("rolled", "open = function(self) self.count = 0 end,")
+    local class = classes.find "rolled"
+    local ok, entry, left_alone = g.ann.stack:apply(path)
+    assert.same({ true, nil, class }, { ok, entry, classes.find "rolled" })
+    has(tostring(left_alone), "rolled: the new code in rolled.lua is left alone", "restart")
+    assert.same(g.names, call(g, "ann", "diff", path, ALL).left_alone[1].members)
+    require "neap.layer.reload" "rolled"
+    assert.equal("no changes", tostring(g.ann.stack:diff(path)))
+  end)
+
+  it("reloads the key file at its own member, and names one that it cannot load", function()
+    local path = write_stack(("encrypted { key_file = %q }"):format(key_file.write(1, 1)))
+    local g = start(path)
+    key_file.write(1, 2)
+    has(tostring(call(g, "ann", "diff", path, ALL)), "ann, bob, cho: encrypt: keys", "left alone")
+    has(tostring(g.ann.stack:diff(path)), "encrypt: keys", "applies immediately")
+    assert.equal("1 1 1", each(g, "encrypt", "keys"))
+    assert.matches("^encrypt: keys %x+ %-> %x+ %x+ at ann$",
+      tostring(select(2, g.ann.stack:apply(path))))
+    assert.equal("2 1 1", each(g, "encrypt", "keys"))
+    key_file.write(3, 3)
+    has(tostring(select(3, g.ann.stack:apply(path))), "left alone", "which is in use")
+    has(tostring(g.ann.stack:diff(path)), "restarts cannot roll this out: ann's key file")
+  end)
+end)
+
+describe("stack:show", function()
+  local function credit(channel)
+    return tostring(channel.stack:show()):match "stable%.interval +%S+ +([^\n]*)",
+      channel.stack:show().stable.interval.source
+  end
+
+  it("credits a line only while it says that value", function()
+    local g = start(with_interval "20s")
+    assert.same({ "app.lua:2", "app.lua:2" }, { credit(g.bob) })
+    with_interval "1s"
+    assert.same({ "an earlier version of app.lua", "app.lua" }, { credit(g.bob) })
+    assert(call(g, "ann", "apply", with_interval "1s", ALL))
+    assert.same({ "app.lua:2", "app.lua:2" }, { credit(g.ann), (credit(g.bob)) })
+    restart(g, "bob", with_interval "20s")
+    assert.same({ "applied from another version of app.lua", "app.lua" }, { credit(g.bob) })
+    assert(call(g, "ann", "apply", with_interval("2s", "tuned.lua"), ALL))
+    assert.same({ "tuned.lua:2, when it was applied", "tuned.lua:2" }, { credit(g.bob) })
+  end)
+end)
+
+describe("channel:status", function()
+  it("shows a file that one member has applied, until that is undone", function()
+    local g = start(with_interval "20s")
+    assert(g.bob.stack:apply(with_interval "1s"))
+    local rows = g.ann:status()
+    has(tostring(rows), ("different stack files: %s at ann cho; %s at bob"):format(rows[1].file,
+      rows[2].file))
+    assert(g.bob.stack:undo())
+    assert.is_false(shows_different_files(g))
+  end)
+
+  it("shows a member whose release does not report itself", function()
+    local rows = start("lan").ann:status()
+    assert.is_nil(tostring(rows):find "releases")
+    rows[2].release = nil
+    has(tostring(rows), ("different releases: %s at ann cho; an earlier one at bob")
+      :format(neap.version))
+  end)
+end)
+
+describe("a setting of a layer that a joiner lacks", function()
+  it("makes neither a change nor an undo fail during the join", function()
+    write_layer("rolled", "optional = true, " .. HEADER)
+    local path = write_stack 'before("rsvp", rolled {})'
+    group.each_seed(10, function(seed)
+      local g = start(path, { names = { "ann", "bob" }, seed = seed, jitter = "2ms" })
+      assert(call(g, "ann", "set", { rolled = { level = 2 } }, ALL))
+      assert(call(g, "ann", "set", { stable = { interval = "2s" } }, ALL))
+      for index, change in ipairs {
+        function() return g.ann.stack:set({ stable = { interval = "1s" } }, ALL) end,
+        function() return g.ann.stack:undo() end,
+      } do
+        local count = #g.ann:view().members
+        g:join("joiner" .. index, { stack = "lan" })
+        g.sim:run_until(function() return #g.ann:view().members > count end, "10s")
+        assert(g:call(change))
+      end
+      has(select(3, call(g, "ann", "set", { rolled = { level = 3 } }, ALL)),
+        "no layer called 'rolled'")
+    end)
+  end)
+end)
