@@ -57,7 +57,8 @@ int neap_addr_compare(const struct neap_addr *a, const struct neap_addr *b)
   return order ? (order < 0 ? -1 : 1) : compare_unsigned(a->raw.len, b->raw.len);
 }
 
-enum { VERSION_BITS = 0x3f, HAS_METADATA = 0x40 }; /* In the version byte. */
+enum { VERSION_BITS = 0x3f, HAS_METADATA = 0x40, HAS_LEVEL = 0x80 }; /* In the version byte. */
+enum { LEVEL_AT = 7 };
 
 struct neap_addr neap_addr_new(struct neap_random *random, uint32_t stack_hash, bool has_metadata)
 {
@@ -65,7 +66,8 @@ struct neap_addr neap_addr_new(struct neap_random *random, uint32_t stack_hash, 
   uint64_t bits[2] = {neap_random_next(random), neap_random_next(random)};
   for (unsigned i = 0; i < 16; i++) a.bytes[i] = (uint8_t)(bits[i / 8] >> (8 * (i % 8)));
   memcpy(a.bytes, "neap", 4);
-  a.bytes[4] = NEAP_PROTOCOL_VERSION | (has_metadata ? HAS_METADATA : 0);
+  a.bytes[4] = NEAP_PROTOCOL_VERSION | HAS_LEVEL | (has_metadata ? HAS_METADATA : 0);
+  a.bytes[LEVEL_AT] = NEAP_FEATURE_LEVEL;
   struct neap_writer w = {a.bytes + NEAP_ADDR_STACK_HASH_AT, a.bytes + sizeof a.bytes, false};
   neap_write_u32(&w, stack_hash);
   return a;
@@ -81,6 +83,11 @@ unsigned neap_addr_protocol_version(const struct neap_addr *a)
 {
   if (a->kind != NEAP_ADDR_UUID || memcmp(a->bytes, "neap", 4)) return 0;
   return a->bytes[4] & VERSION_BITS;
+}
+
+unsigned neap_addr_feature_level(const struct neap_addr *a)
+{
+  return neap_addr_protocol_version(a) && a->bytes[4] & HAS_LEVEL ? a->bytes[LEVEL_AT] : 0;
 }
 
 bool neap_addr_has_metadata(const struct neap_addr *a)

@@ -33,6 +33,13 @@ enum neap_addr_kind {
  * therefore never change. Versions 1 and 2 are Neap 0.1, 3 is Neap 0.2, and 4 is Neap 0.3. */
 enum { NEAP_PROTOCOL_VERSION = 4 };
 
+/* What a member can do beyond the first release of its protocol version. The address has it in
+ * byte 7 if the top bit of byte 4 is set. Release 0.3 ignores both, and has level 0. */
+enum neap_feature_level {
+  NEAP_LEVEL_LEAVERS = 1, /* As coordinator, it says which members have left (gms/leave.c). */
+  NEAP_FEATURE_LEVEL = NEAP_LEVEL_LEAVERS, /* That of this build. */
+};
+
 /* The offset of the hash of the layers in a Neap member's address. Random bytes precede it. */
 enum { NEAP_ADDR_STACK_HASH_AT = 12 };
 
@@ -104,6 +111,9 @@ uint32_t neap_addr_stack_hash(const struct neap_addr *a);
 
 /* Returns true if `a` is the address of a Neap member that has joined with metadata. */
 bool neap_addr_has_metadata(const struct neap_addr *a);
+
+/* Returns the enum neap_feature_level in a Neap member's address, or 0 for any other address. */
+unsigned neap_addr_feature_level(const struct neap_addr *a);
 
 /* Returns the protocol version embedded in a Neap member's address, or 0 for any other address. */
 unsigned neap_addr_protocol_version(const struct neap_addr *a);

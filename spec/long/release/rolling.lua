@@ -44,36 +44,19 @@ local function start(name, version)
     directory = directory,
     on_line = function(line) history:read(line) end,
   }
-  members[name] = { id = id, version = version, rank = #histories, history = history,
-    process = process, may_miss = {} }
+  members[name] = { id = id, history = history, process = process }
 end
 
 local function await_ready(name)
   await(name .. " to be ready", function() return members[name].history.promises end)
 end
 
--- Returns the oldest member.
-local function coordinator()
-  local oldest
-  for _, member in pairs(members) do
-    if not oldest or member.rank < oldest.rank then oldest = member end
-  end
-  return oldest
-end
-
 local function stop(name)
   local member = members[name]
   members[name] = nil
   if member.process:wait "sigterm" ~= 0 then error(member.process:describe(), 0) end
-  for _, missing in ipairs(member.history.missing) do
-    if not member.may_miss[missing] then
-      error(("the leave of %s is not confirmed by %s"):format(member.id, missing), 0)
-    end
-  end
-  -- A coordinator of 0.3 does not tell a leave from an exclusion; see the compatibility guide.
-  if coordinator().version == "old" then
-    for _, other in pairs(members) do other.may_miss[name] = true end
-  end
+  local missing = member.history.missing[1]
+  if missing then error(("the leave of %s is not confirmed by %s"):format(member.id, missing), 0) end
 end
 
 -- Waits until each member has delivered further multicasts of each, and had its own confirmed.
