@@ -284,8 +284,8 @@ void gms_on_leavers(struct gms *g, const struct neap_msg *m, const struct neap_g
 }
 
 /* Call this before installing the view of `creator`. A coordinator of JGroups or of release 0.3
- * sends no LEAVERS, so this member's own suspicions are all the evidence. A leaver of JGroups 5.4 is
- * suspected too, because it just closes its connections, but the view then follows without a
+ * sends no LEAVERS, so this member's own suspicions are all the evidence. A leaver of JGroups 5.4
+ * is suspected too, because it just closes its connections, but the view then follows without a
  * verification. Neap can verify a crash at once, so that proves nothing under its coordinators. */
 void gms_infer_leavers(struct gms *g, const struct neap_view *view, const struct neap_peer *creator)
 {

@@ -9,6 +9,8 @@ local errors = require "neap.base.errors"
 
 local bodies = {}
 
+local FROM_OPTIONAL = C.NEAP_FROM_OPTIONAL --[[@as integer]]
+
 --- Returns the value for LayerInstance.created, which is nil if the layer may change bodies.
 ---@param class LayerClass
 ---@return table<neap.Message,boolean>?
@@ -18,14 +20,22 @@ function bodies.new_record(class)
 end
 
 ---@param instance LayerInstance
+---@return neap.LayerDefinition definition
+---@return table layer its struct neap_layer
+local function definition_of(instance)
+  local c = instance.c --[[@as table]]
+  return assert(instance.class.definition), c.layer
+end
+
+---@param instance LayerInstance
 ---@param operation string
 local function refuse(instance, operation)
-  local definition = instance.class.definition
+  local definition, layer = definition_of(instance)
   local remedy = 'add a header, such as headers = { { "changed" } }'
   if definition.optional then
     remedy = (definition.headers and "keep its header" or remedy) .. ", and drop 'optional'"
   end
-  if C.neap_stack_provides(instance.c.layer.stack, "consensus") then
+  if C.neap_stack_provides(layer.stack, "consensus") then
     remedy = remedy .. "; a layer above raft can have no header, so change them in the application"
   end
   errors.raise("%s: %s cannot change bodies, because members that lack the layer could share its "
@@ -47,7 +57,7 @@ end
 ---@param body? string The new body, if it is known.
 function bodies.check_change(instance, operation, box, body)
   if not instance.created or bodies.is_own(instance, box) then return end
-  local reaches_no_application = bit.band(box.m.flags, C.NEAP_FROM_OPTIONAL) ~= 0
+  local reaches_no_application = bit.band(box.m.flags, FROM_OPTIONAL) ~= 0
   if reaches_no_application and instance.class.definition.optional then return end
   if not body or body ~= box.body then refuse(instance, operation) end
 end
@@ -58,7 +68,7 @@ end
 ---@param up boolean The direction in which the layer passes it on.
 function bodies.check_pass(instance, box, up)
   if not bodies.is_own(instance, box) or box.m.len == 0 then return end
-  local definition, layer = instance.class.definition, instance.c.layer
+  local definition, layer = definition_of(instance)
   local follows_input = instance.in_batch and (instance.direction > 0) == up
   local may_replace
   if up then
