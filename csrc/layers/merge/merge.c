@@ -156,6 +156,12 @@ static struct merge_peer *record_view_id(
 
 /* ---- Announcements ---- */
 
+/* True also if a layer above flush breaks its guarantee, so that the stack does not provide it. */
+static bool has_flush(const struct merge *mg)
+{
+  return neap_find_provider(mg->layer.stack->layers, mg->layer.stack->count, "sync") >= 0;
+}
+
 /* Multicasts INFO, or sends it to `to` as an ack. */
 static void send_info(struct merge *mg, struct neap_peer *to)
 {
@@ -163,8 +169,7 @@ static void send_info(struct merge *mg, struct neap_peer *to)
   uint8_t bytes[sizeof layout + VIEW_ID_BYTES];
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
   const struct neap_peer *self = neap_self(&mg->layer);
-  if (!to && neap_stack_provides(mg->layer.stack, "sync"))
-    neap_layout_describe(mg->layer.stack, layout);
+  if (!to && has_flush(mg)) neap_layout_describe(mg->layer.stack, layout);
   uint32_t layout_len = (uint32_t)strlen(layout);
   neap_write_bytes(&w, layout, layout_len);
   neap_write_view_id(&w, &mg->layer.view->creator, mg->layer.view->number);
@@ -232,7 +237,7 @@ static void on_info_timer(struct neap_layer *layer, struct neap_timer *timer)
 /* True if this member has the flush layer, and `peer` cannot have it. */
 static bool differs_in_flush(const struct merge *mg, const struct neap_peer *peer)
 {
-  return neap_peer_is_jgroups(peer) && neap_stack_provides(mg->layer.stack, "sync");
+  return neap_peer_is_jgroups(peer) && has_flush(mg);
 }
 
 /* True if `peer` is a member that reported view `number` just before it installed the current view.

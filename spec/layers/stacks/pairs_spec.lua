@@ -10,6 +10,13 @@ describe("a stack and another with one more layer #once", function()
   it("refuse each other, and name that layer", function()
     assert.equal("refused", stack_pairs.run("lan", "state", "state_transfer", false, 1))
   end)
+
+  it("stay apart after a partition if that layer breaks the guarantee of flush", function()
+    local other = neap.stack(function(s)
+      return s.extend("vsync", { "With fifo.", s.before("state_transfer", s.fifo {}) })
+    end)
+    assert.equal("refused", stack_pairs.run("vsync", other, "fifo", true, 1))
+  end)
 end)
 
 describe("a stack and one of its variants #slow #once", function()
