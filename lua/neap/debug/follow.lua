@@ -69,10 +69,13 @@ end
 
 -- ---- Input --------------------------------------------------------------------------------------
 
+local Target = {} -- The metatable of a parsed query.
+
 --- Validates the query of sim:follow. Raises an error if it is invalid.
----@param query table|neap.Message
+---@param query table|neap.Message a result of this function is returned as it is
 ---@return table target `from` and `to` as names, and `seqno` or `body`
 function follow.parse_query(query)
+  if getmetatable(query) == Target then return query end
   if ffi.istype(new_box, query) then -- a neap.Message
     return { from = query.from, to = query.to, seqno = query.seqno }
   end
@@ -92,8 +95,8 @@ function follow.parse_query(query)
       .. "the message, got %s and %s", type(query.seqno), type(query.body))
   end
   if query.seqno ~= nil then argument.integer("follow", "'seqno'", query.seqno, 0, 2 ^ 53) end
-  return { from = name(query.from), to = name(query.to), seqno = query.seqno, body = body,
-    is_table = type(query.body) == "table" }
+  return setmetatable({ from = name(query.from), to = name(query.to), seqno = query.seqno,
+    body = body, is_table = type(query.body) == "table" }, Target)
 end
 
 -- Maps addresses to names, for the channels of the simulation and the members of their views.
