@@ -111,7 +111,7 @@ describe("the recorded packets of this protocol version #once", function()
     it("have the payloads that this build sends: " .. name, function()
       local recorded = payloads(release.read_packets(name))
       assert.is_not_nil(next(recorded))
-      assert.same(recorded, payloads(release.run(name)))
+      assert.same(recorded, payloads(release.run_as_recorded(name)))
     end)
   end
 end)

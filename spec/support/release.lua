@@ -10,6 +10,8 @@ package.path = "spec/?.lua;" .. package.path
 
 local C = require "neap.base.cdef"
 local Field = require "neap.wire.field"
+local MapStore = require "neap.replication.eventual_map_store"
+local MapSync = require "neap.replication.eventual_map_sync"
 local core = require "neap.core"
 local dissect = require "neap.wire.dissect"
 local fs = require "neap.base.fs"
@@ -241,6 +243,35 @@ function release.read_packets(name)
     table.insert(packets, { sent = tonumber(sent), from = from, bytes = Field.bytes(hex) })
   end
   return packets
+end
+
+-- Returns the text of ann's address in `packets`.
+local function find_sender(packets)
+  for _, packet in ipairs(packets) do
+    if packet.from == "ann" then
+      local decoded = dissect.packet(packet.bytes)
+      return decoded.src or decoded.messages[1].src
+    end
+  end
+end
+
+--- Like release.run, but ann writes to a map under the address that it has in the recording. An
+--- address depends on the release, and the map's payloads contain it and hashes of it.
+---@return neap.LoggedPacket[] packets
+function release.run_as_recorded(name)
+  local own, recorded = find_sender(release.run(name)), find_sender(release.read_packets(name))
+  local new_entry, on_view = MapStore.new_entry, MapSync.on_view
+  function MapStore.new_entry(store, key, writer, ...)
+    assert(writer == own, "the writer of an entry is not ann's address")
+    return new_entry(store, key, recorded, ...)
+  end
+  function MapSync.on_view(sync, ...) -- The writer must be a member, or its entries are pushed on.
+    on_view(sync, ...)
+    sync.members[recorded] = sync.members[own]
+  end
+  local ok, packets = pcall(release.run, name)
+  MapStore.new_entry, MapSync.on_view = new_entry, on_view
+  return assert(ok and packets, packets)
 end
 
 -- The recorded bob did not ask whether the group has settings, so no recorded packet answers that.
