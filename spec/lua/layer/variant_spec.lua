@@ -92,8 +92,8 @@ describe("a variant with a parameter of its own #slow", function()
   it("differs from its original in diff, and apply refuses to change the code", function()
     local sim, ann, bob = mixed_group(stack)
     assert.equal("no changes", tostring(bob.stack:diff(stack)))
-    assert.matches("^stable: built%-in %-> variant .*/mine.so, build %x+ %(needs a restart%)$",
-      tostring(ann.stack:diff(stack)))
+    assert.matches("^stable: built%-in %-> variant .*/mine.so, build %x+ %(needs a restart%)\n"
+      .. "restarts can roll this out, one member at a time$", tostring(ann.stack:diff(stack)))
     assert.equal("refused", select(2, bob.stack:apply "lan"))
     local diff
     sim:spawn(function() diff = ann.stack:diff("lan", { all = true }) end)
