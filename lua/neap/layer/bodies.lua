@@ -2,7 +2,8 @@
 --
 -- Signatures leave such a layer out (csrc/core/signature.h), so a member that lacks it can share
 -- the group, and would deliver a changed body as it is. The layer may still create messages with
--- bodies of its own, but not pass them on in place of others.
+-- bodies of its own, but not pass them on in place of others. Such a body counts as a replacement
+-- if the layer has kept back messages in that direction, and it equals none of their bodies.
 
 local C = require "neap.base.cdef"
 local errors = require "neap.base.errors"
@@ -11,12 +12,22 @@ local bodies = {}
 
 local FROM_OPTIONAL = C.NEAP_FROM_OPTIONAL --[[@as integer]]
 
---- Returns the value for LayerInstance.created, which is nil if the layer may change bodies.
----@param class LayerClass
----@return table<neap.Message,boolean>?
-function bodies.new_record(class)
-  if class.definition.headers and not class.definition.optional then return nil end
-  return setmetatable({}, { __mode = "k" })
+-- Bounds the memory for a layer that drops messages. A collision can only hide a replacement.
+local HASH_VALUES = 65536
+
+--- The messages that a layer has taken from one direction and not passed on: those that it is
+--- handling, holds or has dropped.
+---@class KeptBodies
+---@field total integer
+---@field counts table<integer,integer> by the hash of the body; 0 if copies have been passed on
+
+--- Sets `created` and `kept` of a new instance, unless its layer may change bodies.
+---@param instance LayerInstance
+function bodies.open(instance)
+  local definition = assert(instance.class.definition)
+  if definition.headers and not definition.optional then return end
+  instance.created = setmetatable({}, { __mode = "k" })
+  instance.kept = { [true] = { total = 0, counts = {} }, [false] = { total = 0, counts = {} } }
 end
 
 ---@param instance LayerInstance
@@ -42,12 +53,25 @@ local function refuse(instance, operation)
     .. "group and misread them; %s", operation, instance.class.name, remedy)
 end
 
---- Tests whether the layer has made the body of a message, or of the one that it is a clone of.
+---@param box table a valid neap.Message
+---@return integer
+local function hash_body(box) return C.neap_bind_hash(0, 0, box.m.body, box.m.len) % HASH_VALUES end
+
+--- Tests whether an optional layer handles a message that reaches no application.
+---@param instance LayerInstance
+---@param box table a valid neap.Message
+---@return boolean?
+local function is_exempt(instance, box)
+  return bit.band(box.m.flags, FROM_OPTIONAL) ~= 0 and instance.class.definition.optional
+end
+
+--- Returns the method with which the layer has made the body of a message, or of the one that it
+--- is a clone of.
 ---@param instance LayerInstance It must have `created`.
 ---@param box table a valid neap.Message
----@return boolean
-function bodies.is_own(instance, box)
-  return box.arrival == 0 and box.place >= 0 and instance.created[box] or false
+---@return "new"|"unpack"|nil
+function bodies.origin(instance, box)
+  return box.arrival == 0 and box.place >= 0 and instance.created[box] or nil
 end
 
 --- Raises a usage error unless the layer may replace the body of a message.
@@ -56,29 +80,41 @@ end
 ---@param box table a valid neap.Message
 ---@param body? string The new body, if it is known.
 function bodies.check_change(instance, operation, box, body)
-  if not instance.created or bodies.is_own(instance, box) then return end
-  local reaches_no_application = bit.band(box.m.flags, FROM_OPTIONAL) ~= 0
-  if reaches_no_application and instance.class.definition.optional then return end
+  if not instance.created or bodies.origin(instance, box) or is_exempt(instance, box) then
+    return
+  end
   if not body or body ~= box.body then refuse(instance, operation) end
 end
 
---- Raises a usage error if a message from self:new could take the place of another.
----@param instance LayerInstance It must have `created`.
+--- Counts a message of the input batch that the layer has not passed straight on.
+---@param instance LayerInstance It must have `kept`.
+---@param box table a valid neap.Message
+function bodies.keep(instance, box)
+  if is_exempt(instance, box) then return end
+  local kept, hash = instance.kept[instance.direction > 0], hash_body(box)
+  kept.total, kept.counts[hash] = kept.total + 1, (kept.counts[hash] or 0) + 1
+end
+
+--- Counts a message that the layer passes on, or raises a usage error if its body could take the
+--- place of another. The message that is being handled must have been given to bodies.keep.
+---@param instance LayerInstance It must have `kept`.
 ---@param box table a valid neap.Message
 ---@param up boolean The direction in which the layer passes it on.
-function bodies.check_pass(instance, box, up)
-  if not bodies.is_own(instance, box) or box.m.len == 0 then return end
+function bodies.pass(instance, box, up)
   local definition, layer = definition_of(instance)
-  local follows_input = instance.in_batch and (instance.direction > 0) == up
-  local may_replace
-  if up then
-    may_replace = follows_input or box.m.from ~= layer.stack.self
-  elseif definition.optional then -- With a header, it is a message of the layer's protocol.
-    may_replace = follows_input and bit.band(box.m.present, layer.hdr_mask) == 0
-  else -- The layer can have stored a body in an earlier callback.
-    may_replace = definition.down or definition.each_down
+  local origin, kept = bodies.origin(instance, box), instance.kept[up]
+  local is_protocol = origin and not up and bit.band(box.m.present, layer.hdr_mask) ~= 0
+  if is_protocol or not origin and is_exempt(instance, box) then return end
+  local hash = hash_body(box)
+  local count = kept.counts[hash]
+  if count and count > 0 then
+    -- A count of 0 lets the layer repeat its copy while it keeps other messages.
+    kept.total, kept.counts[hash] = kept.total - 1, (origin or count > 1) and count - 1 or nil
+  elseif origin and not count then
+    -- An optional layer can also get a body from its own protocol, whose messages are not counted.
+    local is_relayed = origin == "new" and definition.headers and box.m.from ~= layer.stack.self
+    if kept.total > 0 or up and is_relayed then refuse(instance, origin) end
   end
-  if may_replace then refuse(instance, "new") end
 end
 
 return bodies

@@ -248,6 +248,8 @@ local function batch_entry(instance, direction)
     if sign > 0 and instance.next_up then
       repeat until not instance.next_up(instance) -- `up` need not have iterated to the end.
     end
+    local current = instance.current
+    if instance.kept and current.place == IN_BATCH then bodies.keep(instance, current) end
     instance.in_batch = false
     finish_call(instance, instance.discarded)
   end
@@ -496,12 +498,13 @@ local function new_instance(class, userdata)
     current = new_box(), boxes = layer_api.preallocate_boxes(strict), boxes_used = 0, pending = 0,
     callback_count = 0,
     held = {}, held_count = 0, has_new_held = false, direction = 1, arrivals = 0,
-    in_batch = false, created = bodies.new_record(class),
+    in_batch = false,
     states = {}, names = {}, peers = {}, max_slot = -1, trackers = {}, stores = {},
   }
   instances_created = instances_created + 1
   instance.number = instances_created
   instance.timers = Timers.new(instance)
+  bodies.open(instance)
   object[INSTANCE] = instance
   instance.batch = setmetatable({ [INSTANCE] = instance }, Batch)
   running.add(instance)

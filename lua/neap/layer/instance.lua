@@ -69,8 +69,9 @@ local view_of = require "neap.runtime.view"
 ---@field max_slot integer highest slot ever used in `states`, or -1
 ---@field members? string[] with `fixed_members`; `ranks` has their positions by name
 ---@field fingerprint integer see neap_header.has_fingerprint
----@field created? table<neap.Message,boolean> Only if the layer cannot change bodies; see
----  bodies.lua. True for the boxes of messages whose body is the layer's own.
+---@field created? table<neap.Message,"new"|"unpack"> Only if the layer cannot change bodies; see
+---  bodies.lua. The boxes of messages whose body is the layer's own, with the method that made it.
+---@field kept? table<boolean,KeptBodies> Present with `created`. The key is true for upward.
 ---@field durable? DurableFields
 ---@field manual? { clock: number, address_of: function } in manual mode; see sim/manual.lua
 ---@field random? neap.Random replaces the stack's generator, from the start of manual mode on
@@ -165,6 +166,7 @@ local function detach_current(instance, box)
   instance.arrivals = instance.arrivals + 1
   boxes[count], box.place, box.arrival = box, 0, instance.arrivals * instance.direction
   instance.boxes_used, instance.pending = count, instance.pending + 1
+  if instance.kept then bodies.keep(instance, box) end
 end
 
 -- Like unbox, but first takes the message out of the input batch, so that the engine keeps a record
@@ -206,6 +208,14 @@ local function inherit(instance, m, up)
   if up or instance.packed == box.arrival then C.neap_msg_inherit(m, box.m) end
 end
 
+-- Shows bodies.lua a message that is about to be passed on, unless it goes straight on.
+local function check_body(instance, box, up)
+  if box.place == IN_BATCH and not instance.durable then return end
+  unbatch(instance, box)
+  if box.arrival == CREATED_HERE then current_message(instance) end -- It counts as kept back.
+  bodies.pass(instance, box, up)
+end
+
 local function output(instance, m, up)
   if instance.durable then
     instance.durable:add_output(m, up)
@@ -220,7 +230,7 @@ end
 function Layer:pass_up(box)
   local instance = instance_of(self)
   unbox(instance, box)
-  if instance.created and box.place ~= IN_BATCH then bodies.check_pass(instance, box, true) end
+  if instance.kept then check_body(instance, box, true) end
   if instance.watcher then instance.watcher.passing_up(box) end
   local c = instance.c
   if box.place == IN_BATCH and not instance.durable then
@@ -260,7 +270,7 @@ function Layer:pass_down(box)
     box.m, box.place = nil, 0
     c.down_run = c.down_run + 1
   else
-    if instance.created then bodies.check_pass(instance, box, false) end
+    if instance.kept then check_body(instance, box, false) end
     local m = take_message(instance, box)
     if box.arrival == CREATED_HERE and instance.packed then inherit(instance, m, false) end
     output(instance, m, false)
@@ -299,7 +309,7 @@ end
 
 -- Takes ownership of the C message `m` and returns a Lua wrapper for it from the pool. If checking
 -- is enabled, wrappers are never reused, so that using a stale one always raises an error.
-local function wrap_message(instance, m, has_own_body)
+local function wrap_message(instance, m, origin)
   local count = instance.boxes_used + 1
   instance.boxes_used, instance.pending = count, instance.pending + 1
   local box = instance.boxes[count]
@@ -308,7 +318,7 @@ local function wrap_message(instance, m, has_own_body)
     instance.boxes[count] = box
   end
   box.m, box.arrival, box.owner = m, CREATED_HERE, instance.number
-  if instance.created then instance.created[box] = has_own_body end
+  if instance.created then instance.created[box] = origin end
   return box
 end
 
@@ -527,8 +537,8 @@ end
 function Layer:clone(box, options)
   local instance = instance_of(self)
   local original = unbatch(instance, box)
-  local is_own = instance.created and bodies.is_own(instance, box)
-  if options == nil then return wrap_message(instance, C.neap_msg_clone(original), is_own) end
+  local origin = instance.created and bodies.origin(instance, box)
+  if options == nil then return wrap_message(instance, C.neap_msg_clone(original), origin) end
   options = check_message_options("clone", options)
   if options.body then bodies.check_change(instance, "clone", box, options.body) end
   local to, from = find_addresses(instance, options)
@@ -537,7 +547,7 @@ function Layer:clone(box, options)
   if from then C.neap_msg_set_from(m, from) end
   if options.body then C.neap_msg_set_body(m, options.body, #options.body) end
   apply_options(m, options)
-  return wrap_message(instance, m, is_own)
+  return wrap_message(instance, m, origin)
 end
 
 -- Returns the message that is being handled, if it has this body.
@@ -551,7 +561,7 @@ end
 --- given, and send limits do not apply to it. At another member it travels up like any message, so
 --- it reaches the application unless a layer consumes it. Its sender gets it only with the option
 --- `loopback = true`. If the layer is optional or has no header, passing the message on raises an
---- error where its body could take the place of another.
+--- error if the layer has kept back messages in that direction, and none of them has this body.
 ---
 ---     self:pass_down(self:put(self:new { to = m, oob = true }, { ack = seqno }))
 ---@api self:new
@@ -568,7 +578,7 @@ function Layer:new(options)
   if source and source.literal then m.flags = bit.bor(m.flags, C.NEAP_LITERAL) end
   if from then inherit(instance, m, true) end
   apply_options(m, options)
-  return wrap_message(instance, m, not source)
+  return wrap_message(instance, m, not source and "new" or nil)
 end
 
 -- ---- Bodies and nested messages ----
@@ -622,7 +632,7 @@ function Layer:unpack(bytes, options)
   if from then C.neap_msg_set_from(m, from) end
   inherit(instance, m, true)
   apply_options(m, options)
-  return wrap_message(instance, m)
+  return wrap_message(instance, m, "unpack")
 end
 
 --- Moves the headers of the layers above into the body, which becomes self:pack(m). Otherwise like

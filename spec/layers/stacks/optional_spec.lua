@@ -23,8 +23,11 @@ describe("a layer that other members may lack", function()
   local function filled(self, m) return self:set_body(self:new { from = m }, m.body:reverse()) end
   local function copied(self, m) return self:clone(new(self, m)) end
   local function wrap(self, m) return self:wrap(m) end
+  local function emptied(self) return self:new { body = "" } end
+  local function repacked(self, m) return self:unpack((self:pack(m):gsub("hello", "HELLO"))) end
   local CHANGES = { { "set_body", set_body }, { "clone", clone }, { "new", new },
-    { "new", filled }, { "new", copied }, { "wrap", wrap } }
+    { "new", filled }, { "new", copied }, { "wrap", wrap }, { "new", emptied },
+    { "unpack", repacked } }
   local KINDS = {
     { "without a header", remedy = "add a header" },
     { "if optional", remedy = "drop 'optional'", optional = true, headers = { { "mark" } } },
@@ -60,20 +63,93 @@ describe("a layer that other members may lack", function()
     end
   end
 
-  it("cannot send a changed body later", function()
-    local problem
-    local g = exchange { down = function(self, batch)
-      for m in batch:each() do
-        local body = m.body
-        self:pass_down(m)
-        self:after("1ms", function()
-          if body ~= "hello" then return end
-          problem = select(2, pcall(self.pass_down, self, self:new { body = body:reverse() }))
-        end)
+  -- Returns a layer that gives each "hello" in one direction to handle(self, m, pass).
+  local function on_hello(kind, direction, handle)
+    return { optional = kind.optional, headers = kind.headers,
+      ["each_" .. direction] = function(self, m)
+        local pass = self["pass_" .. direction]
+        if m.body == "hello" then handle(self, m, pass) else pass(self, m) end
+      end }
+  end
+
+  for _, direction in ipairs { "down", "up" } do
+    local receiver = direction == "up" and "ann" or "bob"
+
+    it(("cannot pass a changed body %s later"):format(direction), function()
+      for _, kind in ipairs(KINDS) do
+        for _, keep_back in ipairs { "free", "hold", "pack" } do
+          local problem
+          local g = exchange(on_hello(kind, direction, function(self, m, pass)
+            self[keep_back](self, m)
+            self:after("1ms", function()
+              problem = select(2, pcall(pass, self, self:new { body = "olleh" }))
+            end)
+          end))
+          has(problem, "new: extra cannot change bodies")
+          assert.equal("", g:received(receiver))
+          g:close()
+        end
       end
-    end }
+    end)
+
+    it(("can pass the same bodies %s later, also twice"):format(direction), function()
+      local g = group.new { names = { "ann" }, stack = stack_with {
+        ["each_" .. direction] = function(self, m)
+          local pass, body, from = self["pass_" .. direction], m.body, m.from
+          if not tonumber(body) then return pass(self, m) end
+          self:after("10ms", function()
+            for _ = 1, 2 do pass(self, self:new { body = body, from = from }) end
+          end)
+        end } }:join("bob"):run "2s"
+      g:send(direction == "up" and "bob" or "ann", 1, 3):run "1s"
+      assert.equal("1 1 2 2 3 3", g:received(receiver))
+      g:close()
+    end)
+
+    it(("can add messages %s once it has passed on the others"):format(direction), function()
+      local g = exchange(on_hello(KINDS[1], direction, function(self, m, pass)
+        local held = self:hold(self:clone(m))
+        self:after("1ms", function()
+          pass(self, held)
+          pass(self, self:new { body = "own" })
+        end)
+      end))
+      assert.equal("hello own", g:received(receiver))
+      g:close()
+    end)
+  end
+
+  it("can reply to a message, and follow one with its own", function()
+    local g = exchange {
+      each_down = function(self, m)
+        local is_hello = m.body == "hello"
+        self:pass_down(m)
+        if is_hello then self:pass_down(self:new { body = "own" }) end
+      end,
+      each_up = function(self, m)
+        if m.body == "hello" then self:pass_down(self:new { to = m, body = "reply" }) end
+        self:pass_up(m)
+      end }
+    assert.equal("hello own reply", g:received "bob")
+    g:close()
+  end)
+
+  it("can pass up a body for a message of its protocol, but not as the sender's", function()
+    local problem, has_passed
+    local g = group.new { names = { "ann", "bob" }, stack = stack_with {
+      optional = true, headers = { { "mark" } },
+      each_down = function(self, m)
+        if m.body == "hello" then self:send("bob", "mark") end
+        self:pass_down(m)
+      end,
+      on = { mark = function(self, from)
+        problem = select(2, pcall(self.pass_up, self, self:new { from = from, body = "olleh" }))
+        has_passed = pcall(self.pass_up, self, self:new { body = "marked" })
+      end } } }
+    assert(g.ann:send "hello")
+    assert.equal("hello", g:run("1s"):received "bob")
+    assert.is_true(has_passed)
     has(problem, "new: extra cannot change bodies")
-    assert.equal("hello", g:received "bob")
     g:close()
   end)
 
