@@ -59,8 +59,8 @@ struct neap_slot {
   /* 1-based index in `fields` of the u32 field named "count", or 0. Like a seqno, it is expected to
    * change with every message. */
   uint8_t counter;
-  /* The header belongs to a user's optional layer, so other members may declare other fields. Its
-   * fields are followed by a tag that identifies them; see wire/packet.c. */
+  /* The header belongs to a user's optional layer and has an explicit id, under which other members
+   * may declare other fields. A tag that identifies the fields follows them; see wire/packet.c. */
   bool is_optional;
   const struct neap_field *fields; /* NULL if the forms differ; see neap_slot_fields(). */
   const struct neap_header *forms; /* Borrowed; consecutive entries of a layer's table. */

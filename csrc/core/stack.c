@@ -99,7 +99,7 @@ static void mark_optional_slots(struct neap_registry *registry, uint64_t mask)
 {
   for (; mask; mask &= mask - 1) {
     struct neap_slot *slot = &registry->slots[__builtin_ctzll(mask)];
-    slot->is_optional = slot->forms->protocol >= NEAP_USER_HEADERS;
+    slot->is_optional = slot->forms->protocol >= NEAP_USER_HEADERS && !slot->forms->has_derived_id;
   }
 }
 

@@ -188,6 +188,7 @@ struct neap_header {
   /* The encoding ends with a u32, the sender's hash of its Lua layer's declarations and members,
    * which the receiving layer compares with its own. An injected message has 0, which fits all. */
   bool has_fingerprint;
+  bool has_derived_id; /* The class is a hash of the fields, as in a Lua header without `id`. */
   /* Tells the headers of a user-defined layer apart in traces and rules, such as "ping". May be
    * NULL. */
   const char *label;

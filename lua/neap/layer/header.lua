@@ -494,6 +494,7 @@ function header.build(layer, options)
   for index, hdr in ipairs(accessors) do
     local c = headers[index - 1]
     c.has_fingerprint = not hdr.id or hdr.id >= C.NEAP_USER_HEADERS and options.fixed_members or 0
+    c.has_derived_id = not hdr.id
     if not hdr.id then hdr.id, hdr.class, has_derived_ids = id, class + index, true end
     build_header(layer, hdr, options.doc, c)
   end

@@ -219,3 +219,31 @@ describe("an optional layer with an explicit header id", function()
     end))
   end
 end)
+
+describe("an optional layer with a derived header id", function()
+  local function stamping(fields, is_optional)
+    return stack_with { optional = is_optional, headers = { { "stamp", unpack(fields) } },
+      each_down = function(self, m) self:pass_down(self:put(m, { at = 1 })) end }
+  end
+  local AT = { "at", "u32", "The time." }
+
+  it("sends no more bytes than a required layer", function()
+    local function bytes_sent(is_optional)
+      local g = group.new { names = { "ann" }, stack = stamping({ AT }, is_optional) }:run "1s"
+      local before = g.ann.udp.bytes_sent
+      local bytes = g:send("ann", 1, 50):run("1ms").ann.udp.bytes_sent - before
+      g:close()
+      return bytes
+    end
+    assert.is_true(bytes_sent(false) > 0)
+    assert.equal(bytes_sent(false), bytes_sent(true))
+  end)
+
+  it("does not block a member that declares other fields", function()
+    local g = group.new { names = { "ann" }, stack = stamping({ AT }, true) }
+    g:join("bob", { stack = stamping({ { "user", "str", "The user." }, AT }, true) }):run "2s"
+    g:send("ann", 1, 5):run("1s"):send("bob", 6, 10):run "1s"
+    assert.same({ group.sequence(10), group.sequence(10) }, { g:received "ann", g:received "bob" })
+    g:close()
+  end)
+end)
