@@ -240,8 +240,10 @@ function classes.plugin(path)
   end
   host.check_load(path)
   local real_path = fs.real_path(path) or path -- stack:save writes another spelling of the path.
-  loaded[real_path] = loaded[real_path] or load_plugin(path, real_path)
-  return loaded[real_path]
+  local given = fs.absolute(path) -- A symbolic link in it may have changed since the load.
+  local class = loaded[given] or loaded[real_path] or load_plugin(path, real_path)
+  loaded[given], loaded[real_path] = class, loaded[real_path] or class
+  return class
 end
 
 -- ---- Lua files ----

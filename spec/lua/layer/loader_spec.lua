@@ -188,6 +188,23 @@ describe("a plug-in", function()
     assert(code == 0, text)
   end)
 
+  it("stays loaded when a link in its path changes, and a diff names a new build", function()
+    build.write(SUBDIR .. "linked.lua",
+      "return extend('lan', { before('rsvp', plugin 'current/counting.so' {}) })")
+    build.write(SUBDIR .. "flip.lua", [[
+      local sim = require("neap").sim {}
+      local ann = sim:join("g", { name = "ann", stack = "linked.lua" })
+      for _, release in ipairs { "r2", "r3" } do
+        os.execute("ln -sfn " .. release .. " current")
+        print(release .. ": " .. tostring(ann.stack:diff "linked.lua"))
+      end]])
+    local text, code = build.run(("neap=$(realpath %s) && cd %s && for r in r1 r2 r3; do mkdir $r "
+      .. "&& cp counting.so $r; done && echo >>r3/counting.so && ln -s r1 current "
+      .. "&& $neap run flip.lua"):format(build.neap, dir))
+    assert(code == 0, text)
+    has(text, "r2: no changes\nr3: ", "ann: counting: the new code in counting.so")
+  end)
+
   it("is rejected with a reason and a line number if it is invalid", function()
     local lines, cases = {}, {
       { "plugin 'missing.so'", "cannot read plug-in ", "missing.so" },
