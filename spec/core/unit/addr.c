@@ -22,10 +22,30 @@ static int sign(int x)
   return x < 0 ? -1 : x > 0;
 }
 
+static void test_feature_level(struct neap_random *r, bool has_metadata)
+{
+  struct neap_addr a = neap_addr_new(r, 0, has_metadata);
+  NEAP_ASSERT(a.bytes[4] == (has_metadata ? 0xc4 : 0x84) && a.bytes[7] == NEAP_FEATURE_LEVEL);
+  NEAP_ASSERT(neap_addr_feature_level(&a) == NEAP_FEATURE_LEVEL);
+  NEAP_ASSERT(neap_addr_protocol_version(&a) == 4 && neap_addr_has_metadata(&a) == has_metadata);
+
+  struct neap_addr old = a; /* In release 0.3, the top bit is clear and byte 7 is random. */
+  old.bytes[4] &= 0x7f;
+  old.bytes[7] = 0xab;
+  NEAP_ASSERT(neap_addr_feature_level(&old) == 0);
+  NEAP_ASSERT(neap_addr_protocol_version(&old) == 4);
+  NEAP_ASSERT(neap_addr_has_metadata(&old) == has_metadata);
+
+  a.bytes[0] = 'x'; /* The address of a JGroups member. */
+  NEAP_ASSERT(neap_addr_feature_level(&a) == 0);
+}
+
 void test_addr(void)
 {
   struct neap_random r;
   neap_random_seed(&r, 1);
+  test_feature_level(&r, false);
+  test_feature_level(&r, true);
   for (int i = 0; i < 50000; i++) {
     struct neap_addr a = random_addr(&r), b = random_addr(&r), c = random_addr(&r), decoded;
     char text[NEAP_ADDR_TEXT];
