@@ -297,7 +297,7 @@ lint: deps $(filter format,$(MAKECMDGOALS))
 	@$(CC) $(LANGUAGE) -Ispec -Wall -Wextra -Wno-missing-field-initializers -Wno-unused-parameter \
 	  -Werror -fsyntax-only -DNAME='"lint"' -DBEHAVIOUR=1 \
 	  $(filter-out csrc/% spec/bench/% %.h,$(C_FILES))
-	@CLANG_TIDY='$(CLANG_TIDY)' JOBS=$(JOBS) sh spec/lint/types.sh \
+	@CLANG_TIDY='$(CLANG_TIDY)' JOBS=$(JOBS) LAST_RELEASE=$(LAST_RELEASE) sh spec/lint/types.sh \
 	  $(BUILD)/lint/lib/neap/definitions.lua $(LANGUAGE) $(CPPFLAGS)
 
 ## format: reformat the C sources with clang-format 19

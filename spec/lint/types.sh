@@ -3,7 +3,8 @@
 #
 #     sh spec/lint/types.sh DEFINITIONS COMPILER_FLAG...
 #
-# DEFINITIONS is the definitions.lua of a build.
+# DEFINITIONS is the definitions.lua of a build. If git has the commit $LAST_RELEASE, the list must
+# not be longer than that of its sources.
 set -eu
 : "${CLANG_TIDY:=clang-tidy-19}" "${JOBS:=1}"
 export LC_ALL=C
@@ -20,6 +21,13 @@ find csrc lua -path 'csrc/*.[ch]' -o -path 'lua/*.lua' | sort >"$work/all"
 sed '/^#/d; /^$/d' $list | sort >"$work/listed"
 if comm -13 "$work/all" "$work/listed" | sed "s|^|$list: no such source file: |" | grep . >&2; then
   exit 1
+fi
+if git cat-file -e "${LAST_RELEASE:-}^{commit}" 2>/dev/null; then
+  released=$(git ls-tree -r --name-only "$LAST_RELEASE" | grep -cE '^(csrc/.*\.[ch]|lua/.*\.lua)$')
+  if [ "$(wc -l <"$work/listed")" -gt "$released" ]; then
+    echo "$list: lists more than the $released sources of $LAST_RELEASE; add no new file" >&2
+    exit 1
+  fi
 fi
 comm -23 "$work/all" "$work/listed" >"$work/checked"
 

@@ -31,17 +31,20 @@ local FILES = {
 }
 
 -- Returns the output and the exit code of a check that exempts the library and the given paths.
-local function check(...)
+-- `prefix` is put before the command.
+local function check_after(prefix, ...)
   local tree = build.temp_dir()
   build.run(("mkdir -p %s/lua/neap %s/csrc %s/spec/lint"):format(tree, tree, tree))
   for path, text in pairs(FILES) do assert(fs.write_file(tree .. "/" .. path, text)) end
   local list = table.concat({ "# A comment.", "lua/neap/library.lua", ... }, "\n")
   assert(fs.write_file(tree .. "/spec/lint/unchecked.txt", list .. "\n"))
-  local text, code =
-    build.run(('cd %s && sh "$OLDPWD/spec/lint/types.sh" definitions.lua -std=c11'):format(tree))
-  build.run("rm -r " .. tree)
+  local text, code = build.run(('cd %s && %s sh "$OLDPWD/spec/lint/types.sh" definitions.lua '
+    .. "-std=c11"):format(tree, prefix))
+  build.run("rm -rf " .. tree)
   return text, code
 end
+
+local function check(...) return check_after("", ...) end
 
 -- Declares a case that needs the tools of `make lint`.
 local function it_with_tools(title, body)
@@ -68,6 +71,15 @@ describe("the type check #real #slow #once", function()
 
   it_with_tools("passes if the files with mistakes are exempt", function()
     assert.same({ "", 0 }, { check("lua/neap/wrong.lua", "csrc/leak.c", "csrc/null.h") })
+  end)
+
+  it("fails if more files are exempt than the last release has", function()
+    if select(2, build.run "git --version") ~= 0 then return pending "git is not installed" end
+    local text, code = check_after("git init -q && git add lua/neap/library.lua csrc/null.h && git "
+      .. "-c user.name=ann -c user.email=ann@example.org commit -qm release && LAST_RELEASE=HEAD",
+      "csrc/null.h", "csrc/leak.c")
+    expect.has(text, "unchecked.txt: lists more than the 2 sources of HEAD")
+    assert.equal(1, code)
   end)
 
   it("fails if an exempt file does not exist", function()
