@@ -97,7 +97,7 @@ local function judge_cases(result, steps)
       table.insert(problems, step.case .. " does not fail; remove it from upgrade_steps.lua")
     end
   end
-  if counts.passed + counts.failed + counts.skipped == 0 then return false, "no case has run" end
+  if counts.passed + counts.failed == 0 then return false, "no case has run" end
   if problems[1] then return false, table.concat(problems, "\n") end
   return true, ("%d passed, %d need an upgrade step, %d skipped"):format(counts.passed,
     counts.failed, counts.skipped)
@@ -132,7 +132,8 @@ local function stack_files_job(release)
     end
   end
   local function judge(result)
-    if result.problem then return false, result.output end
+    local _, sharing = result.output:gsub(" can share a group\n", "")
+    if result.problem or sharing ~= #commands then return false, result.output end
     return true, #commands .. " are valid, and can share a group with today's"
   end
   return { name = "the release's stack files", judge = judge,
