@@ -17,7 +17,7 @@ local LARGE_EVERY, LARGE_BYTES = 101, 100000 -- These are fragmented.
 
 io.stdout:setvbuf "line" -- SIGKILL must not lose any lines.
 
-local is_leaving = false
+local is_leaving, is_sending = false, false
 
 local function now() return ("%.6f"):format(uv.hrtime() / 1e9) end
 
@@ -122,6 +122,8 @@ local function join_group()
   neap.on_shutdown(function()
     log("complete", now())
     is_leaving = true
+    -- Without rsvp, a leave of release 0.3 confirms nothing, so the last burst must do that itself.
+    while is_sending and not has.rsvp and id:find "%.old$" do neap.sleep "1ms" end
     local ok, result, detail = channel:leave()
     local missing = (ok and result or detail or {}).missing or {}
     assert(ok or missing[1], detail)
@@ -221,7 +223,9 @@ neap.run(function()
     end
   end)
   while not is_leaving do
+    is_sending = true
     member.send()
+    is_sending = false
     neap.sleep "10ms"
   end
 end)
