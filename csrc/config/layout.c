@@ -486,7 +486,9 @@ static int resolve(struct neap_stack *stack, const struct line *line, struct nea
   if (spec->class)
     neap_text_add(reason, "the source of layer '%s' differs from the requester's", line->class);
   else
-    neap_text_add(reason, "no layer called '%s' is loaded", line->class);
+    neap_text_add(reason,
+      "no layer called '%s' is loaded; a dry run at that member loads those of a file",
+      line->class);
   return NEAP_REFUSED;
 }
 

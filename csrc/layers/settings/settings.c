@@ -138,14 +138,11 @@ static int op_group(struct neap_layer *layer, const char *argument, struct neap_
 static const struct neap_op settings_ops[] = {
   {"group",
     "Returns the group-wide configuration: epoch (0 if never changed), coordinator (which created "
-    "the epoch) and settings (a list of name, value, origin and epoch). The list files has the "
-    "same "
-    "form; each value has the digests of an applied stack file and of those that it has "
-    "superseded. "
-    "If the group has changed "
-    "its layers, layers_epoch is the epoch of the latest such change, and pending_layers_epoch "
-    "that of one "
-    "which waits for its flush. During a join, awaited is the member whose settings are missing.",
+    "the epoch), settings (a list of name, value, origin and epoch) and files (the same, with the "
+    "digests of an applied stack file and of those that it has superseded). If the group has "
+    "changed its layers, layers_epoch is the epoch of the latest such change, and "
+    "pending_layers_epoch that of one which waits for its flush. During a join, awaited is the "
+    "member whose settings are missing.",
     op_group},
   {0},
 };

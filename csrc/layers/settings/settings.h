@@ -223,7 +223,7 @@ bool settings_merge(
 bool settings_is_valid(const char *text);
 bool settings_is_table(const char *text);
 uint32_t settings_count(const char *text);
-void settings_describe(const char *text, bool records, struct neap_result *result);
+void settings_describe(const char *text, bool file_lists, struct neap_result *result);
 void settings_make_plan(
   const struct settings *s, const struct table *table, bool is_vote, struct plan *plan);
 void settings_adopt(struct settings *s, const struct table *table);

@@ -13,13 +13,14 @@
  * entry from a stack file leaves a member the value that it has from its environment or its join
  * options, unless the entry is for that very incarnation.
  *
- * A change that applies a stack file also adds a "record" (lua/neap/channel/rollout.lua):
+ * A change that applies a stack file also writes a "file list" (lua/neap/channel/applied_files.lua):
  *
- *     settings.file@applied-2=4be190c2 77a01f3d   2   2   0
+ *     settings.file@applied:=4be190c2 77a01f3d   2   2   0
  *
- * It has the digests of that file and of those that it supersedes. The entries from a file that
- * have the record's epoch apply only to the members that have joined with one of these files. A
- * record has the form of an entry for an absent member, so members of 0.3 keep and ignore it.
+ * It has the digests of that file and of those that it supersedes. The entries from files, up to the
+ * list's epoch, apply only to a member that has joined with a listed file. The entries for a named
+ * member can have a list of their own, with its name after the colon. A list has the form of an
+ * entry for an absent member, so members of 0.3 keep and ignore it.
  *
  * A change request has the same format but need not be sorted. In a request, a name without "="
  * removes the entry from the table, and the epoch 0 stands for that of the change.
@@ -37,7 +38,7 @@
 /* Buffer size for one formatted parameter value or one error message. */
 enum { VALUE_SIZE = 256 };
 
-#define RECORD_PREFIX "settings.file@"
+#define FILE_LIST "settings.file@applied:"
 
 /* One name=value line of a settings table or request. The slices point into its text. */
 struct entry {
@@ -115,10 +116,10 @@ static bool names_member(struct entry entry)
   return parameter_of(entry).len < entry.name.len;
 }
 
-static bool is_record(struct entry entry)
+static bool is_file_list(struct entry entry)
 {
-  size_t len = strlen(RECORD_PREFIX);
-  return entry.name.len > len && !memcmp(entry.name.at, RECORD_PREFIX, len);
+  size_t len = strlen(FILE_LIST);
+  return entry.name.len >= len && !memcmp(entry.name.at, FILE_LIST, len);
 }
 
 static bool is_from_file(const struct entry *entry)
@@ -126,14 +127,18 @@ static bool is_from_file(const struct entry *entry)
   return entry->origin == NEAP_ORIGIN_FILE || entry->origin == NEAP_ORIGIN_DEFAULT;
 }
 
-/* Returns true if the change of `epoch` has applied a file that does not supersede our own. */
-static bool spares_own_file(const struct settings *s, const char *text, uint64_t epoch)
+/* Returns true if this member skips the values from files that the change of `epoch` has made for
+ * `member`, or for all if that is "". */
+static bool skips_applied(
+  const struct settings *s, const char *text, const char *member, uint64_t epoch)
 {
-  struct entry record;
-  while (next_entry(&text, &record))
-    if (record.epoch == epoch && is_record(record))
-      return !memmem(record.value.at, record.value.len, s->file, strlen(s->file));
-  return false;
+  char name[sizeof FILE_LIST + NEAP_NAME_MAX];
+  struct entry list;
+  snprintf(name, sizeof name, FILE_LIST "%s", member);
+  bool has_list = find_entry(text, neap_text_slice(name), &list) ||
+                  find_entry(text, neap_text_slice(FILE_LIST), &list);
+  return has_list && epoch <= list.epoch &&
+         !memmem(list.value.at, list.value.len, s->file, strlen(s->file));
 }
 
 /* Like find_entry(), but skips an entry that is for another incarnation or for other files. */
@@ -141,8 +146,10 @@ static bool find_applicable(
   const struct settings *s, const char *text, struct neap_slice name, struct entry *entry)
 {
   if (!find_entry(text, name, entry)) return false;
-  if (entry->incarnation) return entry->incarnation == s->layer.stack->owner->origins->incarnation;
-  return !is_from_file(entry) || !spares_own_file(s, text, entry->epoch);
+  const struct neap_stack_owner *owner = s->layer.stack->owner;
+  if (entry->incarnation) return entry->incarnation == owner->origins->incarnation;
+  return !is_from_file(entry) ||
+         !skips_applied(s, text, names_member(*entry) ? owner->name : "", entry->epoch);
 }
 
 /* Finds the entry with the smallest name greater than `after`. Returns false if there is none. */
@@ -215,21 +222,21 @@ bool settings_is_table(const char *text)
   return settings_is_valid(text);
 }
 
-/* Returns the number of entries in the text of a settings table, without the records. */
+/* Returns the number of entries in the text of a settings table, without the file lists. */
 uint32_t settings_count(const char *text)
 {
   struct entry entry;
   uint32_t count = 0;
-  while (next_entry(&text, &entry)) count += !is_record(entry);
+  while (next_entry(&text, &entry)) count += !is_file_list(entry);
   return count;
 }
 
-/* Appends an item to `result` for each record in `text`, or else for each other entry. */
-void settings_describe(const char *text, bool records, struct neap_result *result)
+/* Appends an item to `result` for each file list in `text`, or else for each other entry. */
+void settings_describe(const char *text, bool file_lists, struct neap_result *result)
 {
   struct entry entry;
   while (next_entry(&text, &entry)) {
-    if (is_record(entry) != records) continue;
+    if (is_file_list(entry) != file_lists) continue;
     neap_result_record(result, NULL);
     neap_result_bytes(result, "name", entry.name.at, entry.name.len);
     neap_result_bytes(result, "value", entry.value.at, entry.value.len);
@@ -254,8 +261,8 @@ int settings_compare(const struct table *a, const struct table *b)
 /* Returns true if `entry` is for a named member that is not in the view. */
 static bool is_departed(const struct settings *s, struct entry entry)
 {
-  if (!names_member(entry) || is_record(entry)) return false;
-  uint32_t prefix = parameter_of(entry).len + 1;
+  uint32_t prefix = is_file_list(entry) ? sizeof FILE_LIST - 1 : parameter_of(entry).len + 1;
+  if (prefix >= entry.name.len) return false;
   struct neap_slice name = {entry.name.at + prefix, entry.name.len - prefix};
   for (uint32_t i = 0; i < s->layer.view->count; i++)
     if (!compare_slices(name, neap_text_slice(s->layer.view->members[i]->name))) return false;
@@ -547,6 +554,18 @@ static void warn_replaced(struct settings *s, const struct plan *plan)
   }
 }
 
+/* Warns a joiner whose file is superseded, because a restart with it may be meant as a rollback. */
+static void warn_if_superseded(struct settings *s, const struct table *table)
+{
+  struct entry list;
+  if (!*s->file || !find_entry(table->text, neap_text_slice(FILE_LIST), &list)) return;
+  const void *own = memmem(list.value.at, list.value.len, s->file, strlen(s->file));
+  if (own && own != list.value.at)
+    neap_warn(&s->layer, NULL,
+      "the group has applied a newer stack file, whose values override this member's; update the "
+      "file here, or to go back to it, apply it at all members");
+}
+
 /* Adds to `plan` the values that `spec` gives to the live parameters without a group setting. */
 static void plan_file_values(
   struct plan *plan, struct neap_layer *layer, const struct neap_layer_spec *spec)
@@ -576,7 +595,7 @@ static void restore_file_values(struct settings *s)
     struct neap_layer *layer = neap_stack_layer(s->layer.stack, neap_layer_spec_name(spec));
     if (!layer || layer->class != spec->class) continue;
     uint64_t epoch = neap_layout_added_in(&layouts->applied, layer->name);
-    if (spares_own_file(s, s->current.text, epoch)) plan_file_values(&plan, layer, spec);
+    if (epoch && skips_applied(s, s->current.text, "", epoch)) plan_file_values(&plan, layer, spec);
   }
   if (plan.count) apply_plan(s, &plan, &s->current, false);
 }
@@ -615,6 +634,7 @@ void settings_adopt(struct settings *s, const struct table *table)
   struct local_request *request = settings_find_request(s, table);
   if (request && !request->is_edit) request->epoch = table->epoch;
   if (s->merging) warn_replaced(s, &plan);
+  if (s->join.is_waiting && !s->current.epoch) warn_if_superseded(s, table);
   if (plan.count) apply_plan(s, &plan, table, settings_is_requested_here(s, table));
   if (settings_is_requested_here(s, table)) journal_entries(s, table);
   s->current = *table;

@@ -9,6 +9,7 @@
 -- would match neither; the comparison is then repeated.
 
 local PRIVATE = require "neap.runtime.private"
+local applied_files = require "neap.channel.applied_files"
 local attribute = require "neap.runtime.attribute"
 local classes = require "neap.stack.classes"
 local config = require "neap.stack.config"
@@ -20,7 +21,7 @@ local layer_edit = require "neap.channel.layer_edit"
 local loader = require "neap.stack.loader"
 local origin = require "neap.runtime.origin"
 local reconfig = require "neap.channel.reconfig"
-local rollout = require "neap.channel.rollout"
+local restarts = require "neap.channel.restarts"
 local rpc = require "neap.channel.rpc"
 local sources = require "neap.channel.sources"
 
@@ -77,7 +78,8 @@ end
 ---@field left_alone neap.StackDiff What stack:apply skips, each with `layer` and `members`: the
 ---  parameters (with `name`) and keys that need an apply at each member, and new code of layers.
 ---@field restart_obstacles string[] Why restarting one member at a time with the file would not
----  make the group run it. Empty if it would.
+---  make the group run it.
+---@field restart_unknowns string[] What else that depends on, and cannot be checked.
 local Diff = {}
 
 function Diff.__tostring(diff)
@@ -88,9 +90,15 @@ function Diff.__tostring(diff)
   end
   lines[1] = lines[1] or "no changes"
   if diff.left_alone and diff.left_alone[1] then table.insert(lines, tostring(diff.left_alone)) end
-  local obstacles = diff.restart_obstacles
+  if diff.affects_joiners then
+    table.insert(lines, "an apply would still make this the group's file, for members that join")
+  end
+  local obstacles, unknowns = diff.restart_obstacles, diff.restart_unknowns
   if obstacles and obstacles[1] then
     table.insert(lines, "restarts cannot roll this out: " .. table.concat(obstacles, "; "))
+  elseif unknowns and unknowns[1] then
+    table.insert(lines, "cannot tell whether restarts can roll this out: that depends on "
+      .. table.concat(unknowns, " and "))
   elseif obstacles and (diff[1] or diff.left_alone[1]) then
     table.insert(lines, "restarts can roll this out, one member at a time")
   end
@@ -192,9 +200,13 @@ end
 
 -- A "row" is about one parameter of a layer that stays: `key`, `layer`, `parameter`, and for each
 -- member a cell with its assignments `now`, `wanted` and `in_file` (without the join options).
-local function add_cells(rows, left_alone, file, member, layer, new)
+local function add_cells(channel, rows, left_alone, file, member, layer, new)
   for _, parameter in ipairs(config.parameters(new.described.class.class)) do
     local key = layer.name .. "." .. parameter.name
+    local running = introspect.layer(channel, layer.name)
+    if running and not attribute.find(running, parameter.name) then -- Only new code has it.
+      parameter.live = "no"
+    end
     local cell = { member = member, now = config.value(layer, parameter),
       wanted = config.value(new, parameter), in_file = config.value(new.in_file, parameter) }
     local reason = file.is_dependent and find_skip_reason(cell, file.is_dependent[key])
@@ -231,9 +243,11 @@ local function initial_of(cell) return cell.now.initial or cell.now end
 local INITIAL = { origin = "initial", text = "" }
 
 -- Returns the group setting for all members, which also reaches those that join with an older file.
-local function common_assignment(row)
+-- If the present `setting` is from a file, then one of the older files has another value.
+local function common_assignment(row, setting)
+  local has_differed = setting and (setting.origin == "file" or setting.origin == "default")
   for _, cell in ipairs(row) do
-    if not is_same(initial_of(cell), cell.wanted) then return cell.in_file end
+    if has_differed or not is_same(initial_of(cell), cell.wanted) then return cell.in_file end
   end
   return INITIAL
 end
@@ -252,7 +266,7 @@ end
 -- Returns the group settings that give each member its wanted assignment, by their names, or nil if
 -- nothing has to change. `settings` are the present ones.
 local function settings_for_all(row, settings)
-  local common = common_assignment(row)
+  local common = common_assignment(row, settings[row.key])
   local wanted, is_needed = { [row.key] = common }, false
   for _, cell in ipairs(row) do
     local initial = initial_of(cell)
@@ -267,7 +281,6 @@ local function settings_for_all(row, settings)
     local new = wanted[name] or {}
     if name:match "^[^@]*" == row.key then
       is_needed = is_needed or new.text ~= setting.value or new.origin ~= setting.origin
-        or rollout.lacks_record(settings, setting)
     end
   end
   return is_needed and wanted or nil
@@ -330,7 +343,7 @@ local function compare(channel, members, file, options)
       if line then -- The two may not even have the same parameters.
         add_line(diff, line, member)
       elseif kept[layer] then
-        add_cells(rows, diff.left_alone, file, member, layer, kept[layer])
+        add_cells(channel, rows, diff.left_alone, file, member, layer, kept[layer])
       end
     end
   end
@@ -362,6 +375,12 @@ local function plan_step(channel, members, file, options)
     end
   end
   local settings = reconfig.group_settings(channel)
+  -- The values of the earlier files end then, so all that differ must be planned again.
+  if applied_files.has_unlisted(settings, members) then
+    for name, setting in keys.each(settings) do -- any order: independent
+      if setting.origin == "file" or setting.origin == "default" then settings[name] = {} end
+    end
+  end
   for _, row in ipairs(rows) do
     if row.parameter.live ~= "no" and introspect.layer(channel, row.layer) then
       plan_row(row, members, settings, options, function(assignment, member)
@@ -405,12 +424,20 @@ local function examine(channel, file, options)
     end
   end
   local diff, step = plan_step(channel, members, file, options)
-  local is_empty = not (step[1] or step.edits[1])
-  if options.all and not is_empty and introspect.layer(channel, "settings") then
-    rollout.add_record(channel, step, file.digest, members, options.members ~= nil)
+  local is_needed = step[1] or step.edits[1] or options.all and not options.members
+    and applied_files.needs_list(reconfig.group_settings(channel), members)
+  if options.all and is_needed and introspect.layer(channel, "settings") then
+    for _, member in ipairs(options.members and members or { {} }) do
+      diff.refusal = diff.refusal or applied_files.add_list(channel, step, file.digest,
+        member.name and { member } or members, member.name)
+    end
   end
-  diff.restart_obstacles = options.is_dry_run and rollout.find_obstacles(channel, file, members)
-  return diff, not is_empty and step or nil
+  is_needed = step[1] or step.edits[1]
+  if options.is_dry_run then
+    diff.restart_obstacles, diff.restart_unknowns = restarts.check(channel, file, members)
+    diff.affects_joiners = options.all and is_needed and not diff[1] or nil
+  end
+  return diff, is_needed and step or nil
 end
 
 -- ---- Diff and apply -----------------------------------------------------------------------------
@@ -477,7 +504,7 @@ local function apply_file(channel, file, options)
   if not options.members or keys.set(options.members)[channel.name] then
     sources.remember(channel, file.description)
   end
-  if not options.all then rollout.note_local_apply(channel, file.digest, entry) end
+  if not options.all then applied_files.note_local(channel, file.digest, entry) end
   entry = reload_keys(channel, diff, entry)
   local left_alone = diff.left_alone[1] and diff.left_alone
   if entry then -- It has only this member's changes.
@@ -507,7 +534,11 @@ function apply.reload(channel)
   end
   local called, ok, result, detail = pcall(apply.apply, channel, source)
   if called and ok and detail then return "warning", ("%s applied; %s"):format(source, detail) end
-  if called and ok then return "info", source .. (result and " applied" or " has no changes") end
+  if called and ok and not result then return "info", source .. " has no changes" end
+  if called and ok then
+    local last = result[#result] or {}
+    return "info", source .. " applied" .. (last.is_keys and "; " .. last.text or "")
+  end
   return "error", ("cannot apply %s: %s"):format(source, tostring(detail or result or ok))
 end
 

@@ -8,6 +8,7 @@ local attribute = require "neap.runtime.attribute"
 local config = require "neap.stack.config"
 local ffi = require "ffi"
 local fs = require "neap.base.fs"
+local modules = require "neap.stack.modules"
 local origin = require "neap.runtime.origin"
 local scan = require "neap.stack.scan"
 local sources = require "neap.channel.sources"
@@ -20,9 +21,9 @@ local credit = {}
 ---@param layer table of the member's configuration
 ---@param parameter table from config.parameters
 ---@return boolean
-local function says(file, line, layer, parameter)
-  local value, text = config.value(layer, parameter), fs.read_file(file.path) or file.text or ""
-  if text == file.text then
+local function gives_value(file, line, layer, parameter)
+  local value, text = config.value(layer, parameter), fs.read_file(file.path) or ""
+  if text == file.text and not modules.find_changed(text) then
     local loaded = config.find(config.of_description(file), layer.name)
     local own = loaded and loaded.values[parameter.name]
     return own ~= nil and own.source == value.source and config.is_equal(own, value)
@@ -50,7 +51,7 @@ function credit.describe(channel, layer, parameter)
   for _, description in ipairs(sources.loaded(channel)) do
     for _, file in ipairs(sources.files_of(description)) do
       if file.path:match "[^/]*$" == name then
-        if says(file, tonumber(line) --[[@as integer]], layer, parameter) then
+        if gives_value(file, tonumber(line) --[[@as integer]], layer, parameter) then
           return value.source, value.source
         end
         is_loaded = true
@@ -60,8 +61,7 @@ function credit.describe(channel, layer, parameter)
   if not is_loaded then
     return value.source .. (is_applied and ", when it was applied" or ""), value.source
   end
-  local version = is_applied and "applied from another version of " or "an earlier version of "
-  return version .. name, name
+  return ("%s, when it was %s"):format(name, is_applied and "applied" or "loaded"), name
 end
 
 return credit

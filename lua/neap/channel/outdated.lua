@@ -5,6 +5,7 @@ local classes = require "neap.stack.classes"
 local ffi = require "ffi"
 local fs = require "neap.base.fs"
 local introspect = require "neap.runtime.introspect"
+local modules = require "neap.stack.modules"
 local running = require "neap.layer.running"
 local scan = require "neap.stack.scan"
 
@@ -15,12 +16,13 @@ local outdated = {}
 ---@field layer string
 ---@field text string says what has changed
 ---@field problem? string why the running layer cannot follow; nil for keys that can be reloaded
+---@field is_code? boolean
 ---@field is_foreign? boolean the file has none of the loaded keys
 
 --- Returns the class whose code a layer runs, or nil if it has been unregistered.
 ---@param layer ffi.cdata* struct neap_layer
 ---@return LayerClass|nil
-function outdated.running_class(layer)
+local function running_class(layer)
   local instance = running.find(layer)
   return instance and instance.class or classes.of_layer(layer)
 end
@@ -35,18 +37,19 @@ local function code_of(text)
   return scan.code(text)
 end
 
---- Compares the code of a running layer with the file at `path`.
+--- Compares the code of a running layer with the file at `path`, and with its modules.
 ---@param class LayerClass
 ---@param path string
----@return string|nil problem
+---@return string|nil path of a file that has changed
+---@return string|nil remedy
 local function check_code(class, path)
-  if class.file then
-    return classes.identify(path).build ~= class.build and "it needs a restart" or nil
-  end
+  if class.file then return classes.identify(path).build ~= class.build and path or nil end
   local loaded = class.text or ""
   local text = fs.read_file(path) or loaded
-  if text == loaded or code_of(text) == code_of(loaded) then return nil end
-  return ("it needs a restart, or reload %q at the REPL"):format(class.name)
+  if text ~= loaded and code_of(text) ~= code_of(loaded) then
+    return path, (", or reload %q at the REPL"):format(class.name)
+  end
+  return modules.find_changed(code_of(loaded))
 end
 
 ---@param channel neap.Channel
@@ -76,14 +79,15 @@ function outdated.list(channel, wanted)
     paths[layer.class.name] = layer.class.path
   end
   for _, layer in ipairs(introspect.layers(channel) --[[@as table[] ]]) do
-    local name, class = ffi.string(layer.name), outdated.running_class(layer)
+    local name, class = ffi.string(layer.name), running_class(layer)
     local path = class and (paths[class.name] or class.path)
     if class and class.name == "encrypt" then
       list[#list + 1] = check_keys(channel, name)
     elseif class and path and classes.is_users(class) and not class.variant then
-      local problem = check_code(class, path)
-      list[#list + 1] = problem and { layer = name, problem = problem,
-        text = ("%s: the new code in %s"):format(name, path:match "[^/]*$") } or nil
+      local changed, remedy = check_code(class, path)
+      list[#list + 1] = changed and { layer = name, is_code = true,
+        problem = "it needs a restart" .. (remedy or ""),
+        text = ("%s: the new code in %s"):format(name, changed:match "[^/]*$") } or nil
     end
   end
   return list

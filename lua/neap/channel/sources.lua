@@ -5,6 +5,7 @@
 
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
+local applied_files = require "neap.channel.applied_files"
 local classes = require "neap.stack.classes"
 local config = require "neap.stack.config"
 local digest = require "neap.stack.digest"
@@ -14,8 +15,8 @@ local host = require "neap.stack.host"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local loader = require "neap.stack.loader"
+local modules = require "neap.stack.modules"
 local outdated = require "neap.channel.outdated"
-local rollout = require "neap.channel.rollout"
 local stacks = require "neap.stack"
 
 local sources = {}
@@ -88,7 +89,7 @@ function sources.report(channel, wanted)
   end
   return { layers = config.of_channel(channel), with = with,
     incarnation = tonumber(private.pointer.origins.incarnation),
-    joined_file = rollout.joined_file(channel), current_file = rollout.current_file(channel),
+    joined_file = applied_files.joined(channel), current_file = applied_files.current(channel),
     outdated = outdated.list(channel, wanted) }
 end
 
@@ -219,7 +220,9 @@ function sources.evaluate(channel, source, is_for_group)
     registered[#registered + 1] = classes.find(ffi.string(layer.class.name))
   end
   local ok, file = pcall(host.reread, private.inputs, join_directory(channel),
-    function() return read_file(channel, source, is_for_group) end)
+    function()
+      return modules.reread(function() return read_file(channel, source, is_for_group) end)
+    end)
   -- The edited file of a running layer has only been examined, so its name keeps its meaning.
   for _, class in ipairs(registered) do
     if classes.find(class.name).text ~= class.text then classes.add(class) end

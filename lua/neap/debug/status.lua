@@ -8,13 +8,13 @@ local Activity = require "neap.channel.activity"
 local Snapshot = require "neap.debug.why.snapshot"
 local Survey = require "neap.debug.why.survey"
 local application = require "neap.debug.why.application"
+local applied_files = require "neap.channel.applied_files"
 local core = require "neap.core"
 local format = require "neap.base.format"
 local introspect = require "neap.runtime.introspect"
 local json = require "neap.base.json"
 local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
-local rollout = require "neap.channel.rollout"
 
 local status = {}
 
@@ -97,7 +97,7 @@ local function local_row(snapshot, channel)
     row.heap_bytes = collectgarbage "count" * 1024
   end
   row.release = core.version
-  row.file = introspect.has_stack(channel) and rollout.current_file(channel) or nil
+  row.file = introspect.has_stack(channel) and applied_files.current(channel) or nil
   row.warnings = list_warnings(snapshot, channel, row)
   return row
 end
@@ -194,7 +194,7 @@ function Status:__tostring()
     table.insert(rows, cells(row))
     for _, line in ipairs(row.warnings) do table.insert(lines, format.printable(line)) end
   end
-  lines[#lines + 1] = compare_rows(self, "release", "releases", "an earlier one")
+  lines[#lines + 1] = compare_rows(self, "release", "releases", "an older build")
   lines[#lines + 1] = compare_rows(self, "file", "stack files")
   table.insert(lines, 1, format.columns(rows))
   return table.concat(lines, "\n")

@@ -99,7 +99,8 @@ local function list_exceptions(session, member, entry)
   end
   for _, line in ipairs(entry.undo and entry.group_settings or {}) do
     local key = line.layer .. "." .. line.name
-    local results = not (seen[key] or line.is_record) and query.read(session, line.layer, line.name)
+    local results = not (seen[key] or line.is_file_list)
+      and query.read(session, line.layer, line.name)
     seen[key] = true
     if results and not results.is_uniform then
       for index, result in ipairs(results) do results[index] = result.name .. " " .. result.text end

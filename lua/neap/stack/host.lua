@@ -58,8 +58,7 @@ function host.substitute(inputs, f, ...)
   return result
 end
 
---- During host.reread, a table that stands for that call. Its `directory` is set if the working
---- directory has changed.
+--- Set during host.reread. Its `directory` is set if the working directory has changed.
 ---@type { directory: string? }|nil
 host.reading = nil
 
@@ -151,7 +150,6 @@ end
 local function values_of(description)
   local values = {}
   for _, layer in ipairs(description and description.layers or {}) do
-    values[layer.name] = layer.class.name
     for _, setting in ipairs(layer.settings) do
       values[layer.name .. "." .. setting.name] = to_text(setting.value)
     end
@@ -202,7 +200,7 @@ local TRIAL_INPUTS = { false, "1", "2" }
 --- this covers variables that are unset here, and parameters that the file then leaves out.
 ---@param description neap.StackDescription
 ---@param evaluate fun(description:neap.StackDescription):neap.StackDescription runs its file again
----@return table<string, boolean> is_dependent by "layer.name", and by "layer" for a whole layer
+---@return table<string, boolean> is_dependent by "layer.name"
 function host.find_dependent(description, evaluate)
   local values, is_dependent = values_of(description), {}
   local function compare(a, b)

@@ -78,15 +78,20 @@ local Description = {}
 ---@field is_override? boolean
 ---@field path? string
 ---@field text? string
+---@field source? string|function
+---@field modules? string[]
+---@field is_shipped? boolean
 
 -- A description also says where it comes from: `source` is the name, path or function that was
 -- evaluated, and `base` is the description that it extends or overrides. `directory` is that of the
 -- application's stack file. `last_change` is `{ at, layers, previous }`, with the layers as they
 -- were before that change. `inputs` are what it has read from the host (host.lua), and `variables`
 -- is the set of those that the user's own files have passed to `env`. The description of a file has
--- its absolute `path` and its `text`. A field that may be nil must be listed here.
+-- its absolute `path`, its `text`, and in `modules` the text of those that it has required. A field
+-- that may be nil must be listed here.
 local OPTIONAL_FIELDS = keys.set { "summary", "source", "base", "directory", "last_change",
-  "hidden", "unchecked", "is_override", "inputs", "variables", "path", "text" }
+  "hidden", "unchecked", "is_override", "inputs", "variables", "path", "text", "modules",
+  "is_shipped" }
 
 -- The fields of descriptions and layers can hold secrets, so printing one does not show them.
 function Description.__tostring() return "stack description" end
@@ -601,13 +606,11 @@ end
 -- effects. This is not a security boundary: `require` is available.
 local STANDARD_GLOBALS = {}
 for _, name in ipairs {
-  "assert", "error", "ipairs", "math", "next", "pairs", "pcall", "print", "select",
+  "assert", "error", "ipairs", "math", "next", "pairs", "pcall", "print", "require", "select",
   "string", "table", "tonumber", "tostring", "type", "unpack",
 } do STANDARD_GLOBALS[name] = _G[name] end
 
 local TRIAL_GLOBALS = { print = function() end }
-
-function STANDARD_GLOBALS.require(name) return modules.require(name) end
 
 --- Inserts layers directly above another one. Use it in the list given to `extend`.
 ---@api stackfile.before
@@ -866,8 +869,8 @@ local ARGUMENT_LIMITS = {
 
 -- Creates the globals of a stack file. locate() returns the "file:line" being executed. `stack_dir`
 -- is the file's directory, "" for the working directory, or false if the stack is not in a file.
-local function environment(file, problems, locate, unhooked, stack_dir, is_internal)
-  local globals = {}
+local function environment(file, problems, locate, unhooked, stack_dir, is_internal, require_module)
+  local globals = { require = require_module }
   -- Returns `f` with a check that it gets at most `count` arguments.
   local function limited(name, count, remedy, f)
     return function(...)
@@ -1016,7 +1019,9 @@ local function evaluate(chunk, file, problems)
   local info = debug.getinfo(chunk, "S")
   local stack_dir = info.source:match "^@(.-)[^/]*$" or false
   local is_internal = loader.is_internal(info.source)
-  globals = environment(file, problems, locate, unhooked, stack_dir, is_internal)
+  local require_module, finish_modules
+  if not is_internal then require_module, finish_modules = modules.record(stack_dir) end
+  globals = environment(file, problems, locate, unhooked, stack_dir, is_internal, require_module)
   local previous_count = #problems
   local outer_records, records = built, { file = info.short_src, variables = {} }
   built = records
@@ -1026,6 +1031,9 @@ local function evaluate(chunk, file, problems)
     return type(problem) == "string" and problem or errors.traceback(problem)
   end)
   built = outer_records
+  local module_sources, module_problem
+  if finish_modules then module_sources, module_problem = finish_modules() end
+  if module_problem then report(problems, file, "%s", module_problem) end
   local inputs, reads = finish_inputs(getmetatable(result) == Description and result.inputs or nil)
   if not ok then
     -- Report the Lua error only if it is the first problem; otherwise it is probably a consequence.
@@ -1047,9 +1055,7 @@ local function evaluate(chunk, file, problems)
   if #problems == previous_count then check_used(records, problems) end
   if not is_intact(result) and #problems > 0 then return nil end
   if not is_internal then result.directory = stack_dir end
-  for _, layer in ipairs(is_internal and info.what == "main" and result.layers or {}) do
-    for _, setting in ipairs(layer.settings) do setting.is_shipped = true end
-  end
+  result.modules = result.modules or module_sources
   host.attribute_computed(result, reads, function()
     local others = {}
     local description = evaluate(chunk, file, others)
@@ -1088,6 +1094,7 @@ local function load_file(path, at, problems)
   if description and not description.source and fs.type(real_path) == "file" then
     description.path = fs.absolute(path)
     description.text = fs.read_file(path)
+    description.is_shipped = loader.is_internal("@" .. path)
   end
   check_dropped_fields(chunk, path, problems)
   return description

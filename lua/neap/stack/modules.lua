@@ -1,9 +1,11 @@
--- The `require` of a stack file, which reads modules as a new process would.
+-- Lets a stack file that is read again see its modules as a new process would.
 --
--- A module is first loaded by Lua's own `require`, so the program shares it. It runs again if its
--- file has changed since, or that of a module that it requires by a literal name. In host.reread, a
--- module that the program had not loaded itself runs again in any case, because it may read other
--- files; one that returns a layer does not. package.loaded keeps the first result.
+-- A stack file uses Lua's own `require`, and its modules are noted here. While it is read again,
+-- some are hidden from package.loaded, so that they run again and the program keeps its copies:
+--
+--   - those whose source has changed, and those that require such a module;
+--   - those that a stack file has loaded before the program did, because they may read other files.
+--     Layers are exempt, and so are installed libraries that only other modules require.
 
 local fs = require "neap.base.fs"
 local host = require "neap.stack.host"
@@ -12,107 +14,159 @@ local redact = require "neap.base.redact"
 
 local modules = {}
 
----@class WatchedModule
+---@class NotedModule
 ---@field path string absolute
----@field text string the source from which `value` comes
----@field value any
----@field is_programs boolean the program had loaded it before any stack file did
----@field reading? table the call of host.reread in which it last ran
----@field uses table<string, WatchedModule> the versions of the modules that it has required
+---@field text string the source of the copy in package.loaded
+---@field always_runs boolean it runs again even if its source is unchanged
 
----@type table<string, WatchedModule>
-local watched = {}
+---@type table<string, NotedModule>
+local noted = {}
 
---- Returns the file of a user's Lua module, or nil for any other module.
+--- Returns the file in which Lua finds a user's module, or nil for any other module.
 ---@param name string
+---@param searchers function[] as in package.loaders
 ---@return string|nil path
-local function find_file(name)
+local function find_file(name, searchers)
   if name:match "^[^.]*" == "neap" or package.preload[name] then return nil end
-  for _, search in ipairs(package.loaders) do
+  for _, search in ipairs(searchers) do
     local ok, chunk = pcall(search, name)
     local info = ok and type(chunk) == "function" and debug.getinfo(chunk, "S")
-    local path = info and info.what == "main" and info.source:match "^@(.*)"
-    if path then return fs.absolute(host.path(path)) end
+    if info and info.what == "main" then return info.source:match "^@(.*)" end
   end
-  return package.searchpath(name, host.path "./?.lua")
 end
 
---- Starts watching a version of a module, and the loaded modules that its text requires.
----@param name string
----@param path string|nil
----@param value any
----@param is_programs boolean
-local function watch(name, path, value, is_programs)
-  local text = path and fs.read_file(path)
-  if not (path and text) then return end
-  local module = { path = fs.absolute(path), text = text, value = value, uses = {},
-    is_programs = is_programs, reading = host.reading }
-  watched[name] = module
-  for used in text:gmatch "%f[%w_]require%s*%(?%s*[\"']([^\"']+)" do
-    if not watched[used] and package.loaded[used] then
-      watch(used, find_file(used), package.loaded[used], true)
+--- Lists the literal names that source passes to `require`.
+---@param text string
+---@return string[]
+local function required_by(text)
+  local names = {}
+  for name in text:gmatch "%f[%w_]require[%s(,]*[\"']([^\"']+)" do table.insert(names, name) end
+  return names
+end
+
+--- Notes loaded modules, and those that they require.
+---@param names string[]
+---@param may_rerun table<string, boolean> by name
+local function note(names, may_rerun)
+  for _, name in ipairs(names) do
+    local value = package.loaded[name]
+    local path = value and not noted[name] and find_file(name, package.loaders)
+    local text = path and fs.read_file(path)
+    if path and text then
+      local is_layer = type(value) == "table" and rawget(value, "class") ~= nil
+      noted[name] =
+        { path = fs.absolute(path), text = text, always_runs = may_rerun[name] and not is_layer }
+      note(required_by(text), may_rerun)
     end
-    module.uses[used] = watched[used]
   end
 end
 
----@param module WatchedModule
----@param seen table<WatchedModule, boolean>
----@return boolean
-local function has_changed(module, seen)
-  if seen[module] then return false end
-  seen[module] = true
-  local is_changed = fs.read_file(module.path) ~= module.text
-  for name, used in keys.each(module.uses) do -- any order: any one decides
-    is_changed = is_changed or watched[name] ~= used or has_changed(used, seen)
+--- Lists the noted modules among `names`, and those that they require directly or not.
+---@param names string[]
+---@return NotedModule[]
+local function closure(names)
+  local list, is_listed, queue = {}, {}, keys.copy(names)
+  for _, name in ipairs(queue) do
+    if noted[name] and not is_listed[name] then
+      is_listed[name] = true
+      table.insert(list, noted[name])
+      for _, used in ipairs(required_by(noted[name].text)) do table.insert(queue, used) end
+    end
   end
-  return is_changed
+  return list
 end
 
----@param module WatchedModule
+--- Returns the file of a module that source requires, directly or not, and that has changed since
+--- this process loaded it.
+---@param text string
+---@return string|nil path
+function modules.find_changed(text)
+  for _, module in ipairs(closure(required_by(text))) do
+    if fs.read_file(module.path) ~= module.text then return module.path end
+  end
+end
+
+--- Checks that the modules which a stack file has got are not other versions of those beside it.
+--- That happens if an edited copy of the files is applied from another directory.
+---@param names string[]
+---@param directory string
+---@return string|nil problem
+local function check_namesakes(names, directory)
+  for _, name in ipairs(names) do
+    local path = noted[name] and package.searchpath(name, host.path(directory .. "?.lua"))
+    if path and fs.read_file(path) ~= fs.read_file(noted[name].path) then
+      return ("this member's module '%s' is %s, which differs from %s; copy it there first")
+        :format(name, noted[name].path, path)
+    end
+  end
+end
+
+--- Tests whether a module is in an absolute directory of package.path that is not the stack file's.
+---@param name string
+---@param directory string|false
 ---@return boolean
-local function must_run(module)
-  if host.is_trial or host.reading and module.reading == host.reading then return false end
-  local is_layer = type(module.value) == "table" and rawget(module.value, "class") ~= nil
-  return host.reading and not (module.is_programs or is_layer) or has_changed(module, {})
+local function is_installed(name, directory)
+  local path, own = package.searchpath(name, package.path) or "", fs.absolute(directory or "")
+  return path:find "^/" ~= nil and path:sub(1, #own) ~= own
 end
 
-local is_running = {} -- The modules that are running again, by name.
-
---- Runs a module's file without changing package.loaded. Raises an error if that fails.
----@param name string
----@param path string
----@param is_programs boolean
-local function run(name, path, is_programs)
-  if is_running[name] then error(("module '%s' requires itself"):format(name), 0) end
-  local chunk, problem = loadfile(path)
-  if not chunk then error(redact.file_error(problem --[[@as string]], path), 0) end
-  setfenv(chunk, setmetatable({ require = modules.require }, { __index = _G, __newindex = _G }))
-  is_running[name] = true
-  local ok, value = pcall(chunk, name)
-  is_running[name] = nil
-  if not ok then error(value, 0) end
-  watch(name, path, value == nil or value, is_programs)
-end
-
---- Like Lua's `require`.
----@param name string
----@return any value
-function modules.require(name)
-  local module = watched[name]
-  if module and must_run(module) then
-    run(name, module.path, module.is_programs)
-  elseif not module then
+--- Starts noting the modules of one stack file or function.
+---@param directory string|false that of the file, ending in "/", or ""
+---@return fun(name: string): any require for its globals
+---@return fun(): string[], string? finish returns the sources of its modules, and a problem
+function modules.record(directory)
+  local was_loaded, names = keys.copy(package.loaded), {}
+  local function require_module(name)
+    if type(name) == "string" then table.insert(names, name) end
     if host.is_trial then return package.loaded[name] or host.check_load(name) end
-    local path = type(name) == "string" and find_file(name) or nil
-    local is_programs = package.loaded[name] ~= nil
-    if path and not is_programs and host.has_moved() then
-      run(name, path, false) -- Lua would search the new working directory.
-    else
-      watch(name, path, require(name), is_programs)
+    return require(name)
+  end
+  return require_module, function()
+    local is_direct, may_rerun, sources = keys.set(names), {}, {}
+    for name in keys.each(package.loaded) do -- any order: independent
+      if not was_loaded[name] and type(name) == "string" then
+        may_rerun[name] = is_direct[name] or not is_installed(name, directory)
+        -- Lua marks a module that has raised an error, and would never run it again.
+        if not pcall(require, name) then package.loaded[name] = nil end
+      end
+    end
+    note(keys.sorted(may_rerun), may_rerun)
+    note(names, may_rerun)
+    for index, module in ipairs(closure(names)) do
+      sources[index] = host.reading and fs.read_file(module.path) or module.text
+    end
+    return sources, host.reading and directory and check_namesakes(names, directory) or nil
+  end
+end
+
+--- Calls f(), while modules are read as by a new process. Call it within host.reread. Returns the
+--- first result.
+---@param f function
+function modules.reread(f)
+  local hidden, searchers = {}, keys.copy(package.loaders)
+  for name, module in keys.each(noted) do -- any order: independent
+    local is_changed = fs.read_file(module.path) ~= module.text or modules.find_changed(module.text)
+    if module.always_runs or is_changed then
+      hidden[name], package.loaded[name] = package.loaded[name] or false, nil
     end
   end
-  return watched[name] and watched[name].value or package.loaded[name]
+  -- Lua's own searchers would look in the present working directory.
+  table.insert(package.loaders, 1, function(name)
+    local path = noted[name] and noted[name].path
+    if not path and host.has_moved() and name:match "^[^.]*" ~= "neap" then
+      path = find_file(name, searchers) or package.searchpath(name, host.path "./?.lua")
+    end
+    if not path then return nil end
+    local chunk, problem = loadfile(host.path(path))
+    return chunk or error(redact.file_error(problem --[[@as string]], host.path(path)), 0)
+  end)
+  local ok, result = pcall(f)
+  table.remove(package.loaders, 1)
+  for name, value in keys.each(hidden) do -- any order: independent
+    package.loaded[name] = value or nil
+  end
+  if not ok then error(result, 0) end
+  return result
 end
 
 return modules

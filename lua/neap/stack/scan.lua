@@ -37,6 +37,17 @@ end
 ---@return string code
 function scan.code(text) return table.concat(tokenize((text:gsub("^\239\187\191", ""))), " ") end
 
+-- Returns source with spaces in place of its comments, so that all positions stay.
+local function blank_comments(text)
+  local tokens, positions = tokenize(text)
+  local parts, after = {}, 1
+  for index, token in ipairs(tokens) do
+    parts[index] = text:sub(after, positions[index] - 1):gsub("[^\n]", " ") .. token
+    after = positions[index] + #token
+  end
+  return table.concat(parts)
+end
+
 --- Finds the literal with which a layer that starts in a line of a stack file sets a parameter.
 ---@param text string
 ---@param line integer
@@ -46,6 +57,7 @@ function scan.code(text) return table.concat(tokenize((text:gsub("^\239\187\191"
 ---@return integer? last
 function scan.find_literal(text, line, layer, name)
   local start = 1
+  text = blank_comments(text)
   for _ = 2, line do start = (text:find("\n", start, true) or #text) + 1 end
   local first, fields = text:match("^[^\n]-%f[%w_]" .. layer.class .. " *()(%b{})", start)
   if not first or (fields:match '%f[%w_]as%s*=%s*.([%w_]+)' or layer.class) ~= layer.name then

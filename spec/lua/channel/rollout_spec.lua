@@ -105,10 +105,38 @@ describe("a value that the group has applied from a file", function()
     restart(g, "bob", with_interval("1s", "other.lua"))
     restart(g, "cho", write("app.lua",
       '\239\187\191-- Old.\r\nreturn extend("lan", { stable { interval = "20s" } })\r\n'))
+    has(table.concat(g.warnings), "the group has applied a newer stack file")
     assert.equal("4s 4s 4s", intervals(g))
     assert.is_false(shows_different_files(g))
     assert.same({ 1, 1 }, { g.ann.settings.entries, #g.ann.settings:group().settings })
-    assert.is_true(#g.ann.settings:group().files <= 2)
+    assert.equal(1, #g.ann.settings:group().files)
+  end)
+
+  it("overrides a withdrawn file after the group has gone back", function()
+    local g = start(with_interval "20s")
+    assert(call(g, "ann", "apply", with_interval "1s", ALL))
+    assert(call(g, "ann", "apply", with_interval "20s", ALL))
+    restart(g, "bob", with_interval "1s")
+    assert.equal("20s 20s 20s", intervals(g))
+  end)
+
+  it("ends once restarts have replaced its file, and the next is applied", function()
+    local function file(body) return write_stack(body or 'stable { interval = "1s" }') end
+    local NEWER = 'stable { interval = env("ROLLOUT_SPEC", "3s") }, fd_all { timeout = "%ds" }'
+    local g = start(with_interval "20s")
+    assert(call(g, "ann", "apply", file(), ALL))
+    for _, name in ipairs(g.names) do restart(g, name, file(NEWER:format(30))) end
+    assert(call(g, "ann", "apply", file(NEWER:format(40)), ALL))
+    assert.same({ "3s 3s 3s", "40s 40s 40s" }, { intervals(g), each(g, "fd_all", "timeout") })
+    restart(g, "bob", file())
+    assert.equal("3s 1s 3s", intervals(g))
+    assert.is_true(shows_different_files(g))
+  end)
+
+  it("takes no more room in the group settings with each apply", function()
+    local g = start(with_interval "20s")
+    for count = 1, 60 do assert(call(g, "ann", "apply", with_interval(count .. "s"), ALL)) end
+    assert.same({ 1, 1 }, { g.ann.settings.entries, #g.ann.settings:group().files })
   end)
 
   it("reaches members that run different files, and an undo restores those", function()
@@ -178,7 +206,7 @@ describe("the digest of a stack file", function()
 
   it("does not depend on the environment or the join options", function()
     local path = write_stack [[stable { interval = env("ROLLOUT_SPEC", "2") .. "s" },
-      env("ROLLOUT_SPEC", "") ~= "" and before("udp", discard {})]]
+      env("ROLLOUT_SPEC", "") == "7" and before("udp", discard {})]]
     local unset = digest(path)
     ffi.C.setenv("ROLLOUT_SPEC", "7", 1)
     assert.equal(unset, digest(path, { fd_all = { timeout = "20s" } }))
@@ -251,13 +279,16 @@ describe("a dry run", function()
     assert.equal("", obstacles(write_stack "udp { ip_ttl = 3 }"))
     has(obstacles(write_stack 'udp { group = "239.1.2.3:7600" }'),
       "the file uses udp multicast to 239.1.2.3")
+    has(tostring(call(g, "ann", "diff", write_stack "udp { bind_port = 7900 }", ALL)),
+      "cannot tell whether restarts can roll this out: that depends on the new udp.bind_port")
     has(obstacles(write_stack("", "state")), "the group lacks state_transfer")
     assert(call(g, "ann", "apply", with_interval "1s", ALL))
     has(obstacles(with_interval "20s"), "the group's stable.interval = 1s would override the file")
     assert(call(g, "ann", "set", { stable = { interval = "2s" } }, ALL))
     for _, name in ipairs(g.names) do assert(call(g, name, "apply", with_interval "3s")) end
-    assert.equal("no changes\nrestarts cannot roll this out: the group's stable.interval = 2s "
-      .. "would override the file", tostring(call(g, "ann", "diff", with_interval "3s", ALL)))
+    has(tostring(call(g, "ann", "diff", with_interval "3s", ALL)),
+      "no changes\nan apply would still",
+      "restarts cannot roll this out: the group's stable.interval = 2s would override the file")
   end)
 end)
 
@@ -285,6 +316,36 @@ describe("stack:apply", function()
     assert.equal("5s", require(site).interval)
     write(common .. ".lua", "return {")
     has(select(2, pcall(g.ann.stack.apply, g.ann.stack, path)), common .. ".lua:1:")
+  end)
+
+  it("reads a module of a computed name, and one that has failed before", function()
+    local site, inner, late = module_name "site", module_name "inner", module_name "late"
+    write(inner .. ".lua", 'module(...); interval = "5s"')
+    write(site .. ".lua", ("return require(%q .. %q).interval")
+      :format(inner:sub(1, 2), inner:sub(3)))
+    local path = write_stack(("stable { interval = require %q }"):format(site))
+    local g = start(path)
+    write(inner .. ".lua", 'module(...); interval = "9s"')
+    assert(call(g, "ann", "apply", path, ALL))
+    assert.equal("9s 9s 9s", intervals(g))
+    _G[inner] = nil
+    path = write_stack(("stable { interval = require %q }"):format(late))
+    write(late .. ".lua", 'error "broken"')
+    has(select(2, pcall(g.ann.stack.apply, g.ann.stack, path)), "broken")
+    write(late .. ".lua", 'return "2s"')
+    assert(call(g, "ann", "apply", path, ALL))
+    assert.equal("2s 2s 2s", intervals(g))
+  end)
+
+  it("refuses a copy of the file whose module is not the member's", function()
+    local site = module_name "site"
+    write(site .. ".lua", 'return "5s"')
+    local body = ("stable { interval = require %q }"):format(site)
+    local g = start(write_stack(body))
+    assert(fs.make_directory(dir .. "/stage"))
+    write("stage/" .. site .. ".lua", 'return "9s"')
+    has(select(2, pcall(g.ann.stack.apply, g.ann.stack, write_stack(body, "lan", "stage/app.lua"))),
+      "differs from " .. dir .. "/stage/" .. site)
   end)
 
   it("keeps what the program has stored in an unchanged module", function()
@@ -337,11 +398,13 @@ describe("stack:show", function()
     local g = start(with_interval "20s")
     assert.same({ "app.lua:2", "app.lua:2" }, { credit(g.bob) })
     with_interval "1s"
-    assert.same({ "an earlier version of app.lua", "app.lua" }, { credit(g.bob) })
+    assert.same({ "app.lua, when it was loaded", "app.lua" }, { credit(g.bob) })
+    write_stack '-- stable { interval = "20s" },\nstable { interval = "3s" }'
+    assert.equal("app.lua, when it was loaded", (credit(g.bob)))
     assert(call(g, "ann", "apply", with_interval "1s", ALL))
     assert.same({ "app.lua:2", "app.lua:2" }, { credit(g.ann), (credit(g.bob)) })
     restart(g, "bob", with_interval "20s")
-    assert.same({ "applied from another version of app.lua", "app.lua" }, { credit(g.bob) })
+    assert.same({ "app.lua, when it was applied", "app.lua" }, { credit(g.bob) })
     assert(call(g, "ann", "apply", with_interval("2s", "tuned.lua"), ALL))
     assert.same({ "tuned.lua:2, when it was applied", "tuned.lua:2" }, { credit(g.bob) })
   end)
@@ -358,11 +421,30 @@ describe("channel:status", function()
     assert.is_false(shows_different_files(g))
   end)
 
+  it("shows a member's own file after a merge with a part that has applied another", function()
+    local g = start(with_interval "20s")
+    g.sim:partition({ "ann", "bob" }, { "cho" })
+    g:run_until(function() return #g.ann:view().members == 2 end)
+    assert(g.cho.stack:apply(with_interval "3s"))
+    assert(call(g, "ann", "apply", write_stack 'fd_all { timeout = "30s" }', ALL))
+    g.sim:heal()
+    g:run_until(function() return g.cho.settings.epoch == 1 end, "1s")
+    assert.is_true(shows_different_files(g))
+  end)
+
+  it("shows equivalent files as different, until one is applied at all members", function()
+    local g = start(with_interval "1s")
+    restart(g, "bob", with_interval "1000ms")
+    assert.is_true(shows_different_files(g))
+    assert(call(g, "ann", "apply", with_interval "1s", ALL))
+    assert.is_false(shows_different_files(g))
+  end)
+
   it("shows a member whose release does not report itself", function()
     local rows = start("lan").ann:status()
     assert.is_nil(tostring(rows):find "releases")
     rows[2].release = nil
-    has(tostring(rows), ("different releases: %s at ann cho; an earlier one at bob")
+    has(tostring(rows), ("different releases: %s at ann cho; an older build at bob")
       :format(neap.version))
   end)
 end)

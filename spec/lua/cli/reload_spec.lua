@@ -69,6 +69,6 @@ describe("SIGHUP #real #once", function()
       .. "cp group.key two.key && $neap keygen two.key && "
       .. "NEAP_LOG=info timeout 60 $neap run main.lua"):format(dir, fs.absolute(build.neap)))
     assert(status == 0, output)
-    assert.matches("7s\t2\tSIGHUP: ann: app.lua applied\n", output)
+    assert.matches("7s\t2\tSIGHUP: ann: app.lua applied; encrypt: keys ", output)
   end)
 end)
