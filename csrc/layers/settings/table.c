@@ -13,14 +13,14 @@
  * entry from a stack file leaves a member the value that it has from its environment or its join
  * options, unless the entry is for that very incarnation.
  *
- * A change that applies a stack file also writes a "file list" (lua/neap/channel/applied_files.lua):
+ * A change that applies a stack file also writes a "file list"; see applied_files.lua:
  *
  *     settings.file@applied:=4be190c2 77a01f3d   2   2   0
  *
- * It has the digests of that file and of those that it supersedes. The entries from files, up to the
- * list's epoch, apply only to a member that has joined with a listed file. The entries for a named
- * member can have a list of their own, with its name after the colon. A list has the form of an
- * entry for an absent member, so members of 0.3 keep and ignore it.
+ * It has the digests of that file and of those that it supersedes. The entries from files, up to
+ * the list's epoch, apply only to a member that has joined with a listed file. The entries for a
+ * named member can have a list of their own, with its name after the colon. A list has the form of
+ * an entry for an absent member, so members of 0.3 keep and ignore it.
  *
  * A change request has the same format but need not be sorted. In a request, a name without "="
  * removes the entry from the table, and the epoch 0 stands for that of the change.

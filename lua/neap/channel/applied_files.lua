@@ -45,7 +45,7 @@ end
 ---@param setting table
 ---@return boolean
 local function is_from_file(name, setting)
-  return (setting.origin == "file" or setting.origin == "default") and not setting.incarnation
+  return origin.is_from_file(setting.origin) and not setting.incarnation
     and not name:find "^settings%.file@"
 end
 
@@ -107,6 +107,7 @@ end
 ---@param file string its digest
 ---@param entry? { set: integer? } its journal entry; nil if nothing has changed
 function applied_files.note_local(channel, file, entry)
+  if not entry and file == applied_files.current(channel) then return end
   local applies = channel[PRIVATE].local_applies or {}
   channel[PRIVATE].local_applies = applies
   local _, epoch = reconfig.group_settings(channel)
@@ -122,7 +123,7 @@ end
 function applied_files.has_unlisted(settings, members, target)
   local list = find_list(settings, target)
   for _, member in ipairs(list and members or {}) do
-    if member.joined_file and not keys.set(list)[member.joined_file] then return true end
+    if member.joined_file and not keys.set(list or {})[member.joined_file] then return true end
   end
   return false
 end

@@ -243,11 +243,12 @@ local function initial_of(cell) return cell.now.initial or cell.now end
 local INITIAL = { origin = "initial", text = "" }
 
 -- Returns the group setting for all members, which also reaches those that join with an older file.
--- If the present `setting` is from a file, then one of the older files has another value.
+-- If the present `setting` or value was applied from a file, an older file may have another value.
 local function common_assignment(row, setting)
-  local has_differed = setting and (setting.origin == "file" or setting.origin == "default")
   for _, cell in ipairs(row) do
-    if has_differed or not is_same(initial_of(cell), cell.wanted) then return cell.in_file end
+    local was_applied = origin.is_from_file((setting or {}).origin)
+      or cell.now.initial and origin.is_from_file(cell.now.origin) and not is_settled(cell)
+    if was_applied or not is_same(initial_of(cell), cell.wanted) then return cell.in_file end
   end
   return INITIAL
 end
@@ -378,7 +379,7 @@ local function plan_step(channel, members, file, options)
   -- The values of the earlier files end then, so all that differ must be planned again.
   if applied_files.has_unlisted(settings, members) then
     for name, setting in keys.each(settings) do -- any order: independent
-      if setting.origin == "file" or setting.origin == "default" then settings[name] = {} end
+      if origin.is_from_file(setting.origin) then settings[name] = {} end
     end
   end
   for _, row in ipairs(rows) do

@@ -21,6 +21,9 @@ function origin.code(name) return CODES[name] or C.NEAP_ORIGIN_NONE end
 --- Tests whether values of an origin belong to one member, and outlast its restart.
 function origin.is_own(name) return name == "environment" or name == "join option" end
 
+--- Tests whether an origin is a stack file, or a default that a stack file leaves in force.
+function origin.is_from_file(name) return name == "file" or name == "default" end
+
 --- Tests whether an origin is a run-time change.
 function origin.is_change(name)
   return name == "group change" or name == "member change" or name == "debugging"
@@ -35,6 +38,7 @@ end
 ---@field epoch? integer
 ---@field incarnation? number
 ---@field initial? Assignment see config.of_layer
+---@field code? string see config.of_description
 
 --- Converts a struct neap_assignment.
 ---@param c ffi.cdata*

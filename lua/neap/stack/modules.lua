@@ -152,7 +152,7 @@ function modules.reread(f)
   end
   -- Lua's own searchers would look in the present working directory.
   table.insert(package.loaders, 1, function(name)
-    local path = noted[name] and noted[name].path
+    local path = noted[name] and noted[name].path ---@type string|nil
     if not path and host.has_moved() and name:match "^[^.]*" ~= "neap" then
       path = find_file(name, searchers) or package.searchpath(name, host.path "./?.lua")
     end
