@@ -246,6 +246,7 @@ describe("the parameter rsvp.wait_for", function()
     local acks
     neap.layer "asks_for_acks" {
       doc = "Replaces each message with a synchronous multicast of its own.",
+      headers = { { "replaced" } },
       each_down = function(self)
         self:event_down("rsvp_request", { request_id = 4e9, ack_on = 2, timeout = "5s" })
         self:pass_down(self:new { rsvp = true, request_id = 4e9, loopback = true })
