@@ -65,6 +65,7 @@ describe("settings", function()
       end
       assert.same({}, g.bodies.ann)
       g:run "30s" -- The reliable copies of the requests have arrived too.
+      assert.equal(2, g.ann.settings.requests_received)
       assert.equal(2, #g.bodies.ann)
       assert.equal(2, g.cho.stack.settings.epoch)
       g:close()
