@@ -146,6 +146,13 @@ describe("the voters of raft", function()
     assert.matches("another change is in progress", refusal(c, leader, "remove_voter", a))
   end))
 
+  it("do not change again before a change is committed", test(WITH_DAN, function(c, leader, a, b)
+    for _, name in ipairs { a, b, "dan" } do c:set_sync_time(name, "500ms") end
+    assert.is_true(c[leader].raft:add_voter "dan")
+    assert.matches("another change is in progress",
+      refusal(c:run "200ms", leader, "remove_voter", a))
+  end))
+
   it("admit only a learner that has caught up", test(WITH_DAN, function(c, leader)
     c:set_sync_time("dan", "4s")
     assert(c:write(leader, "x=1"))
