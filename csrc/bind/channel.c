@@ -125,7 +125,7 @@ NEAP_EXPORT double neap_bind_send(struct neap_channel *channel, const struct nea
 /* Multicasts a body without options. Returns false, having sent nothing, if the send fails or if
  * the backlog of the stack has reached `max_backlog`. */
 NEAP_EXPORT bool neap_bind_multicast(
-  struct neap_channel *channel, const char *body, uint32_t len, bool is_table, uint32_t max_backlog)
+  struct neap_channel *channel, const void *body, uint32_t len, bool is_table, uint32_t max_backlog)
 {
   if (!channel->stack || channel->stack->gate.backlog >= max_backlog) return false;
   struct neap_send send = {.body = body, .len = len, .is_table = is_table};

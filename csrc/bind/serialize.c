@@ -9,6 +9,7 @@
 #include "bind/bind.h"
 
 #include "base/minmax.h"
+#include "schema/decimal.h"
 #include "schema/header.h"
 #include "schema/value.h"
 
@@ -17,63 +18,59 @@
 
 /* ---- Encoding ---- */
 
-/* Positions on the Lua stack of core.serialize. Its arguments are followed by the output buffer and
- * the list of keys; see struct encoder. */
-enum { VALUE = 1, NAME, LIMIT, PREFIX, MAKE_SUFFIX, STRING_FORMAT, FORMAT_CDATA, BUFFER, KEYS };
+/* Positions on the Lua stack of core.serialize: its arguments, and then the output buffer. */
+enum { VALUE = 1, NAME, LIMIT, PREFIX, MAKE_SUFFIX, FORMAT_CDATA, SCRATCH, BUFFER };
 
-/* The output and the keys of a table stay on the C stack up to these sizes. */
-enum { SMALL_OUTPUT = 2048, SMALL_TABLE = 16 };
+enum { SMALL_TABLE = 16 }; /* Its keys stay on the C stack. */
 
-enum { MAX_INTEGER_DIGITS = 15 }; /* Every integer of this length is exact as a double. */
+enum { MAX_SCALAR = NEAP_DECIMAL_MAX + 2 }; /* A tag, a number and a terminator. */
 
 struct encoder {
   lua_State *L;
-  char *bytes; /* On the C stack, or in the userdata at BUFFER. */
+  uint8_t *bytes; /* In the array at SCRATCH, or in the userdata at BUFFER. */
   size_t len, capacity;
   size_t limit; /* Maximum size of the encoding, excluding the prefix. */
   size_t prefix_len;
   bool exceeds_limit; /* An append was skipped, because it would have exceeded `limit`. */
-  /* The length of the list at KEYS. It has the keys of the tables that are being encoded, and keeps
-   * the garbage collector from freeing them. */
-  int key_count;
 };
 
-struct key {
+/* A value. Only for a boolean, a number or a string does it have more than the type. */
+struct item {
   int type;      /* The Lua type. LuaJIT's type codes have the order that value.h requires. */
-  int index;     /* In the list at KEYS. */
+  int position;  /* For a key, how many keys the traversal has found before it. */
   double number; /* For a boolean, 0 or 1. */
   const char *text;
   size_t len;
 };
 
-static void append(struct encoder *e, const char *bytes, size_t len)
+/* Returns the end of the output, after making room for `len` more bytes. */
+static inline uint8_t *reserve(struct encoder *e, size_t len)
 {
-  if (e->len + len > e->prefix_len + e->limit) {
-    e->exceeds_limit = true;
-    return;
-  }
   if (e->len + len > e->capacity) {
-    e->capacity = e->len + neap_max(e->len, len + SMALL_OUTPUT);
+    e->capacity = e->len + neap_max(e->len, len + NEAP_BIND_SCRATCH);
     e->bytes = memcpy(lua_newuserdata(e->L, e->capacity), e->bytes, e->len);
     lua_replace(e->L, BUFFER);
   }
-  memcpy(e->bytes + e->len, bytes, len);
+  return e->bytes + e->len;
+}
+
+static inline void append(struct encoder *e, const char *bytes, size_t len)
+{
+  e->exceeds_limit |= e->len + len > e->prefix_len + e->limit;
+  if (e->exceeds_limit) return;
+  memcpy(reserve(e, len), bytes, len);
   e->len += len;
 }
 
-/* Appends a tag, a decimal integer and a terminator. */
-static void append_integer(struct encoder *e, char tag, int64_t number, char terminator)
+/* Appends a tag, a number and a terminator. */
+static inline void append_number(struct encoder *e, uint8_t tag, double number, uint8_t terminator)
 {
-  char text[MAX_INTEGER_DIGITS + 3], *end = text + sizeof text, *at = end;
-  uint64_t rest = (uint64_t)llabs(number);
-  *--at = terminator;
-  do {
-    *--at = (char)('0' + rest % 10);
-    rest /= 10;
-  } while (rest);
-  if (number < 0) *--at = '-';
-  *--at = tag;
-  append(e, at, (size_t)(end - at));
+  uint8_t *at = reserve(e, MAX_SCALAR);
+  *at++ = tag;
+  at = neap_decimal_write(at, number);
+  *at++ = terminator;
+  e->len = (size_t)(at - e->bytes);
+  e->exceeds_limit |= e->len > e->prefix_len + e->limit;
 }
 
 /* Appends and pops the string that a Lua function has returned. Returns false if it is nil. */
@@ -86,52 +83,54 @@ static bool append_result(struct encoder *e)
   return text != NULL;
 }
 
-/* Numbers other than small integers are formatted by Lua's string.format. snprintf() depends on the
- * locale and rounds ties differently, so it could give other bytes for a value already in a
- * store. */
-static void append_number(struct encoder *e, double number)
+static inline void read_item(lua_State *L, int index, struct item *item)
 {
-  bool is_negative_zero = number == 0 && signbit(number);
-  if (number == trunc(number) && fabs(number) < 1e15 && !is_negative_zero) {
-    append_integer(e, 'd', (int64_t)number, ';');
-    return;
+  *item = (struct item){.type = lua_type(L, index)};
+  if (item->type == LUA_TSTRING) item->text = lua_tolstring(L, index, &item->len);
+  if (item->type == LUA_TNUMBER) item->number = lua_tonumber(L, index);
+  if (item->type == LUA_TBOOLEAN) item->number = lua_toboolean(L, index);
+}
+
+/* Appends a boolean, a number or a string. Returns false for any other type. */
+static inline bool append_scalar(struct encoder *e, const struct item *item)
+{
+  if (item->type == LUA_TSTRING) {
+    append_number(e, 's', (double)item->len, ':');
+    append(e, item->text, item->len);
+  } else if (item->type == LUA_TNUMBER) {
+    append_number(e, 'd', item->number, ';');
+  } else if (item->type == LUA_TBOOLEAN) {
+    append(e, item->number != 0 ? "t" : "f", 1);
+  } else {
+    return false;
   }
-  lua_pushvalue(e->L, STRING_FORMAT);
-  lua_pushliteral(e->L, "d%.17g;");
-  lua_pushnumber(e->L, number);
-  lua_call(e->L, 2, 1);
-  append_result(e);
+  return true;
 }
 
-static struct key read_key(lua_State *L, int index)
+static inline int compare_keys(const void *left, const void *right)
 {
-  lua_rawgeti(L, KEYS, index);
-  struct key key = {.type = lua_type(L, -1), .index = index};
-  if (key.type == LUA_TSTRING) key.text = lua_tolstring(L, -1, &key.len);
-  if (key.type == LUA_TNUMBER) key.number = lua_tonumber(L, -1);
-  if (key.type == LUA_TBOOLEAN) key.number = lua_toboolean(L, -1);
-  lua_pop(L, 1);
-  return key;
-}
-
-static int compare_keys(const void *left, const void *right)
-{
-  const struct key *a = left, *b = right;
+  const struct item *a = *(const struct item *const *)left, *b = *(const struct item *const *)right;
   if (a->type != b->type) return a->type - b->type;
   if (!a->text) return (a->number > b->number) - (a->number < b->number);
-  int order = memcmp(a->text, b->text, neap_min(a->len, b->len));
+  int order = (uint8_t)*a->text - (uint8_t)*b->text; /* Lua terminates an empty string too. */
+  if (!order) order = memcmp(a->text, b->text, neap_min(a->len, b->len));
   return order ? order : (a->len > b->len) - (a->len < b->len);
 }
 
-/* Fills `keys` with the last `count` entries of the list at KEYS, in sorted order. */
-static void sort_keys(struct encoder *e, struct key *keys, int count)
+/* Sorts a few keys by insertion, and many with qsort() unless they are in order. */
+static void sort_keys(const struct item **keys, int count)
 {
-  bool is_sorted = true;
-  for (int i = 0; i < count; i++) {
-    keys[i] = read_key(e->L, e->key_count - count + i + 1);
-    if (i > 0 && compare_keys(&keys[i - 1], &keys[i]) > 0) is_sorted = false;
+  for (int i = 1, j; i < count; i++) {
+    const struct item *key = keys[i];
+    for (j = i; j > 0 && compare_keys(&keys[j - 1], &key) > 0; j--) {
+      if (count > SMALL_TABLE) {
+        qsort(keys, (size_t)count, sizeof *keys, compare_keys);
+        return;
+      }
+      keys[j] = keys[j - 1];
+    }
+    keys[j] = key;
   }
-  if (!is_sorted) qsort(keys, (size_t)count, sizeof *keys, compare_keys);
 }
 
 /* Pushes the text of a problem, and returns false. */
@@ -140,93 +139,111 @@ static void sort_keys(struct encoder *e, struct key *keys, int count)
 /* Called when the value at `key` cannot be encoded. Pushes the error text from the top of the stack
  * again, with ".key" in front, and returns false. The slots that the enclosing tables use are not
  * popped; this is safe because LuaJIT grows the stack on each push. */
-static bool fail_at(lua_State *L, const struct key *key)
+static bool fail_at(lua_State *L, const struct item *key)
 {
   lua_pushliteral(L, ".");
-  if (key->type == LUA_TBOOLEAN)
-    lua_pushstring(L, key->number != 0 ? "true" : "false");
-  else
-    lua_rawgeti(L, KEYS, key->index);
+  if (key->type == LUA_TBOOLEAN) lua_pushstring(L, key->number != 0 ? "true" : "false");
+  if (key->type == LUA_TNUMBER) lua_pushnumber(L, key->number);
+  if (key->type == LUA_TSTRING) lua_pushlstring(L, key->text, key->len);
   lua_pushvalue(L, -3);
   lua_concat(L, 3);
   return false;
 }
 
-static bool encode(struct encoder *e, int depth);
+/* Keeps the entries of a table from the garbage collector, and returns their number. Pushes the
+ * first SMALL_TABLE keys, each followed by its value, and then a list of the rest in that form. */
+static int push_entries(lua_State *L, int table)
+{
+  int count = 0, list = 0;
+  for (lua_pushnil(L); lua_next(L, table); count++) {
+    if (count == SMALL_TABLE) {
+      lua_createtable(L, 2 * (int)lua_objlen(L, table), 0);
+      lua_insert(L, list = lua_gettop(L) - 2);
+    }
+    if (list) lua_rawseti(L, list, 2 * (count - SMALL_TABLE) + 2);
+    lua_pushvalue(L, list ? -1 : -2);
+    if (list) lua_rawseti(L, list, 2 * (count - SMALL_TABLE) + 1);
+  }
+  return count;
+}
 
-static bool encode_table(struct encoder *e, int depth)
+/* Returns the stack index of the nth key or value, from 1, that push_entries() has put above `top`.
+ * One from the list replaces the top of the stack. */
+static inline int find_entry(lua_State *L, int top, int n)
+{
+  if (n <= 2 * SMALL_TABLE) return top + n;
+  int list = top + 2 * SMALL_TABLE + 1;
+  lua_settop(L, list + 1);
+  lua_rawgeti(L, list, n - 2 * SMALL_TABLE);
+  return list + 2;
+}
+
+static bool encode(struct encoder *e, int index, int depth);
+
+static bool encode_table(struct encoder *e, int table, int depth)
 {
   lua_State *L = e->L;
   if (depth == NEAP_FIELD_DEPTH_MAX) return FAIL(L, "table nesting exceeds %d levels", depth);
-  luaL_checkstack(L, LUA_MINSTACK, NULL);
-  int table = lua_gettop(L), count = 0;
-  for (lua_pushnil(L); lua_next(L, table); count++) {
-    lua_pop(L, 1);
-    lua_pushvalue(L, -1);
-    lua_rawseti(L, KEYS, ++e->key_count);
+  luaL_checkstack(L, 2 * SMALL_TABLE + LUA_MINSTACK, NULL);
+  int top = lua_gettop(L), count = push_entries(L, table);
+  struct item small[SMALL_TABLE], *keys = small;
+  const struct item *small_order[SMALL_TABLE], **order = small_order;
+  if (count > SMALL_TABLE) {
+    keys = lua_newuserdata(L, (size_t)count * (sizeof *keys + sizeof *order));
+    order = (const struct item **)(keys + count);
   }
-  struct key small[SMALL_TABLE], *keys = small;
-  if (count > SMALL_TABLE) keys = lua_newuserdata(L, (size_t)count * sizeof *keys);
-  sort_keys(e, keys, count);
-  append_integer(e, 'T', count, ':');
-  for (const struct key *key = keys; key < keys + count; key++) {
-    if (key->type != LUA_TSTRING && key->type != LUA_TNUMBER && key->type != LUA_TBOOLEAN)
+  for (int i = 0; i < count; i++) {
+    read_item(L, find_entry(L, top, 2 * i + 1), &keys[i]);
+    keys[i].position = i;
+    order[i] = &keys[i];
+  }
+  sort_keys(order, count);
+  append_number(e, 'T', count, ':');
+  for (int i = 0; i < count; i++) {
+    const struct item *key = order[i];
+    if (!append_scalar(e, key))
       return FAIL(L, "cannot serialize a %s as a table key", lua_typename(L, key->type));
-    lua_rawgeti(L, KEYS, key->index);
-    if (!encode(e, depth)) return false;
-    lua_rawget(L, table);
-    if (!encode(e, depth + 1)) return fail_at(L, key);
-    lua_pop(L, 1);
+    if (!encode(e, find_entry(L, top, 2 * key->position + 2), depth + 1)) return fail_at(L, key);
   }
-  e->key_count -= count;
-  lua_settop(L, table);
+  lua_settop(L, top);
   return true;
 }
 
-/* Appends the value on top of the stack, and leaves it there. On failure, pushes the path to the
- * offending element and the problem, as in ".f: cannot serialize a function". */
-static bool encode(struct encoder *e, int depth)
+/* Appends the value at a positive stack index. On failure, pushes the path to the offending element
+ * and the problem, as in ".f: cannot serialize a function". */
+static bool encode(struct encoder *e, int index, int depth)
 {
   lua_State *L = e->L;
-  int type = lua_type(L, -1);
-  if (type == LUA_TSTRING) {
-    size_t len;
-    const char *text = lua_tolstring(L, -1, &len);
-    append_integer(e, 's', (int64_t)len, ':');
-    append(e, text, len);
-  } else if (type == LUA_TNUMBER) {
-    append_number(e, lua_tonumber(L, -1));
-  } else if (type == LUA_TTABLE) {
-    if (!encode_table(e, depth)) return false;
-  } else if (type == LUA_TBOOLEAN) {
-    append(e, lua_toboolean(L, -1) ? "t" : "f", 1);
-  } else if (type == LUA_TNIL) {
+  struct item item;
+  read_item(L, index, &item);
+  if (item.type == LUA_TTABLE) {
+    if (!encode_table(e, index, depth)) return false;
+  } else if (item.type == LUA_TNIL) {
     append(e, "n", 1);
-  } else {
+  } else if (!append_scalar(e, &item)) {
     lua_pushvalue(L, FORMAT_CDATA);
-    lua_pushvalue(L, -2);
+    lua_pushvalue(L, index);
     lua_call(L, 1, 1);
-    if (!append_result(e)) return FAIL(L, "cannot serialize a %s", lua_typename(L, type));
+    if (!append_result(e)) return FAIL(L, "cannot serialize a %s", lua_typename(L, item.type));
   }
   if (e->exceeds_limit) return FAIL(L, "serialized size exceeds %d bytes", (int)e->limit);
   return true;
 }
 
-/* core.serialize(value, name, limit, prefix, make_suffix, string.format, format_cdata)
- *   -> bytes | nil, problem
+/* core.serialize(value, name, limit, prefix, make_suffix, format_cdata, scratch)
+ *   -> len | bytes | nil, problem
+ * Returns a length if the output is in `scratch`, an array of NEAP_BIND_SCRATCH bytes.
  * The optional make_suffix(pointer, len) gets the output, and returns a string to append to it.
  * format_cdata(value) returns the encoding of any other type than Lua's basic five, or nil. */
 static int serialize(lua_State *L)
 {
-  char small[SMALL_OUTPUT];
-  struct encoder e = {L, small, .capacity = sizeof small};
+  uint8_t *scratch = (uint8_t *)(uintptr_t)lua_topointer(L, SCRATCH);
+  struct encoder e = {L, scratch, .capacity = NEAP_BIND_SCRATCH};
   e.limit = (size_t)fmin(luaL_checknumber(L, LIMIT), INT32_MAX);
   const char *prefix = luaL_checklstring(L, PREFIX, &e.prefix_len);
-  lua_settop(L, KEYS - 1);
-  if (lua_istable(L, VALUE)) lua_createtable(L, SMALL_TABLE, 0);
+  lua_settop(L, BUFFER);
   append(&e, prefix, e.prefix_len);
-  lua_pushvalue(L, VALUE);
-  if (!encode(&e, 0)) {
+  if (!encode(&e, VALUE, 0)) {
     lua_pushnil(L);
     lua_pushvalue(L, NAME);
     lua_pushvalue(L, -3);
@@ -241,7 +258,10 @@ static int serialize(lua_State *L)
     e.limit += lua_objlen(L, -1);
     append_result(&e);
   }
-  lua_pushlstring(L, e.bytes, e.len);
+  if (e.bytes == scratch)
+    lua_pushinteger(L, (lua_Integer)e.len);
+  else
+    lua_pushlstring(L, (const char *)e.bytes, e.len);
   return 1;
 }
 
@@ -253,23 +273,7 @@ enum { INPUT = 1, START, END, MAKE_CDATA };
 /* A table's count is not trusted, so room for more entries is allocated only as they are read. */
 enum { MAX_PRESIZE = 256 };
 
-/* Pushes the number with this text. Lua converts all but small integers, because strtod() depends
- * on the locale. */
-static void push_number(lua_State *L, struct neap_slice text)
-{
-  double number = 0;
-  uint32_t digits = 0;
-  for (; digits < text.len && text.at[digits] >= '0' && text.at[digits] <= '9'; digits++)
-    number = number * 10 + (text.at[digits] - '0');
-  if (digits < text.len || digits > MAX_INTEGER_DIGITS) {
-    lua_pushlstring(L, (const char *)text.at, text.len);
-    number = lua_tonumber(L, -1);
-    lua_pop(L, 1);
-  }
-  lua_pushnumber(L, number);
-}
-
-static void decode(lua_State *L, struct neap_reader *r, bool is_key, int depth);
+static inline uint8_t decode(lua_State *L, struct neap_reader *r, bool is_key, int depth);
 
 static void decode_table(lua_State *L, struct neap_reader *r, uint32_t count, int depth)
 {
@@ -281,25 +285,26 @@ static void decode_table(lua_State *L, struct neap_reader *r, uint32_t count, in
   lua_createtable(L, is_list ? size : 0, is_list ? 0 : size);
   for (uint32_t i = 0; i < count; i++) {
     decode(L, r, true, depth + 1);
-    decode(L, r, false, depth + 1);
+    uint8_t tag = decode(L, r, false, depth + 1);
     if (r->fault) return;
     /* Untrusted input may have entries whose value is nil. Assigning one can make LuaJIT rehash the
      * table without growing it, so many of them would take quadratic time. */
-    if (lua_isnil(L, -1))
+    if (tag == 'n')
       lua_pop(L, 2);
     else
       lua_rawset(L, -3);
   }
 }
 
-/* Pushes the next value. After a fault, the top of the stack is undefined. */
-static void decode(lua_State *L, struct neap_reader *r, bool is_key, int depth)
+/* Pushes the next value, and returns its tag. After a fault, the top of the stack is undefined. */
+static inline uint8_t decode(lua_State *L, struct neap_reader *r, bool is_key, int depth)
 {
-  struct neap_value_token token = is_key ? neap_value_next_key(r) : neap_value_next(r);
+  struct neap_value_token token;
+  (is_key ? neap_value_read_key : neap_value_read)(r, &token);
   if (token.tag == 's') {
     lua_pushlstring(L, (const char *)token.text.at, token.text.len);
   } else if (token.tag == 'd') {
-    push_number(L, token.text);
+    lua_pushnumber(L, token.number);
   } else if (token.tag == 'T') {
     decode_table(L, r, token.count, depth);
   } else if (token.tag == 't' || token.tag == 'f') {
@@ -312,16 +317,15 @@ static void decode(lua_State *L, struct neap_reader *r, bool is_key, int depth)
     lua_pushlstring(L, (const char *)token.text.at, token.text.len);
     lua_call(L, 2, 1);
   }
+  return token.tag;
 }
 
 /* core.deserialize(input, start, end, make_cdata) -> value, next | nil
- * Reads one value from the positions `start` to `end`, counted from 1, of a string or a
- * `const uint8_t *`. make_cdata(tag, digits) returns a 64-bit integer, a duration or a size. */
+ * Reads one value from the positions `start` to `end`, counted from 1, of a `const uint8_t *`.
+ * make_cdata(tag, digits) returns a 64-bit integer, a duration or a size. */
 static int deserialize(lua_State *L)
 {
-  const uint8_t *bytes = lua_type(L, INPUT) == LUA_TSTRING
-                           ? (const uint8_t *)lua_tostring(L, INPUT)
-                           : *(const uint8_t *const *)lua_topointer(L, INPUT);
+  const uint8_t *bytes = *(const uint8_t *const *)lua_topointer(L, INPUT);
   lua_Integer start = luaL_checkinteger(L, START), end = luaL_checkinteger(L, END);
   if (start < 1 || start > end) {
     lua_pushnil(L);

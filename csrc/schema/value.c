@@ -2,10 +2,10 @@
 
 #include "schema/value.h"
 
+#include "schema/decimal.h"
 #include "schema/header.h"
 
 #include <math.h>
-#include <stdlib.h>
 
 enum { MAX_DIGITS = 20, MAX_LENGTH_DIGITS = 10, MAX_EXPONENT_DIGITS = 3, MAX_NUMBER_BYTES = 32 };
 
@@ -18,56 +18,69 @@ static inline bool skip(struct neap_reader *r, const char *text)
   return true;
 }
 
-/* Reads 1 to `max` decimal digits, and returns their value modulo 2^64. */
-static uint64_t read_digits(struct neap_reader *r, unsigned max)
+/* Reads 1 to `max` decimal digits, and appends them to `*number` modulo 2^64. Returns how many. */
+static inline unsigned read_digits(struct neap_reader *r, unsigned max, uint64_t *number)
 {
-  uint64_t number = 0, count = 0;
-  for (; r->at < r->end && *r->at >= '0' && *r->at <= '9'; count++)
-    number = number * 10 + (uint64_t)(*r->at++ - '0');
-  if (!count || count > max) neap_fault(r, NEAP_FAULT_VALUE);
-  return number;
+  const uint8_t *start = r->at, *at = start;
+  while (at < r->end && *at >= '0' && *at <= '9') *number = *number * 10 + (uint64_t)(*at++ - '0');
+  r->at = at;
+  if (at == start || at - start > max) neap_fault(r, NEAP_FAULT_VALUE);
+  return (unsigned)(at - start);
 }
 
-static struct neap_slice read_number(struct neap_reader *r, uint8_t tag)
+static inline void read_number(struct neap_reader *r, struct neap_value_token *token)
 {
   const uint8_t *start = r->at;
-  bool is_real = tag == 'd';
-  if (!is_real || !(skip(r, "nan") || skip(r, "inf") || skip(r, "-inf"))) {
-    if (is_real || tag == 'i') skip(r, "-");
-    read_digits(r, MAX_DIGITS);
-    if (is_real && skip(r, ".")) read_digits(r, MAX_DIGITS);
-    if (is_real && (skip(r, "e+") || skip(r, "e-"))) read_digits(r, MAX_EXPONENT_DIGITS);
+  bool is_real = token->tag == 'd', is_plain = false, is_negative = false;
+  bool has_digits = !is_real || (start < r->end && *start >= '0' && *start <= '9');
+  uint64_t digits = 0;
+  unsigned places = 0;
+  if (has_digits || !(skip(r, "nan") || skip(r, "inf") || skip(r, "-inf"))) {
+    is_negative = (is_real || token->tag == 'i') && skip(r, "-");
+    unsigned count = read_digits(r, MAX_DIGITS, &digits);
+    if (is_real && skip(r, ".")) places = read_digits(r, MAX_DIGITS, &digits);
+    if (is_real && (skip(r, "e+") || skip(r, "e-")))
+      read_digits(r, MAX_EXPONENT_DIGITS, &digits);
+    else
+      is_plain = count + places < MAX_DIGITS; /* They fit into 64 bits. */
   }
-  struct neap_slice text = {start, (uint32_t)(r->at - start)};
-  if (text.len > MAX_NUMBER_BYTES || !skip(r, ";")) neap_fault(r, NEAP_FAULT_VALUE);
-  return text;
+  token->text = (struct neap_slice){start, (uint32_t)(r->at - start)};
+  if (token->text.len > MAX_NUMBER_BYTES || !skip(r, ";")) neap_fault(r, NEAP_FAULT_VALUE);
+  if (is_plain) {
+    double size = places ? neap_decimal_scale(digits, places) : (double)digits;
+    token->number = is_negative ? -size : size;
+  } else if (!r->fault) {
+    token->number = neap_decimal_read(token->text);
+  }
 }
 
-struct neap_value_token neap_value_next(struct neap_reader *r)
+/* Returning the token would be slower, because its copy has to wait for the narrow stores. */
+void neap_value_read(struct neap_reader *r, struct neap_value_token *token)
 {
-  struct neap_value_token token = {.tag = neap_read_u8(r)};
-  uint8_t tag = token.tag;
+  uint8_t tag = neap_read_u8(r);
+  *token = (struct neap_value_token){.tag = tag};
   if (tag == 's' || tag == 'T') {
-    uint64_t count = read_digits(r, MAX_LENGTH_DIGITS);
+    uint64_t count = 0;
+    read_digits(r, MAX_LENGTH_DIGITS, &count);
     if (!skip(r, ":")) neap_fault(r, NEAP_FAULT_VALUE);
     if (count > neap_reader_remaining(r)) neap_fault(r, NEAP_FAULT_SHORT);
-    if (tag == 's') token.text = neap_read_slice(r, count);
-    if (tag == 'T') token.count = (uint32_t)count;
+    if (tag == 's') token->text = neap_read_slice(r, count);
+    if (tag == 'T') token->count = (uint32_t)count;
   } else if (tag == 'd' || tag == 'i' || tag == 'u' || tag == 'm' || tag == 'z') {
-    token.text = read_number(r, tag);
+    read_number(r, token);
   } else if (tag != 'n' && tag != 't' && tag != 'f') {
     neap_fault(r, NEAP_FAULT_VALUE);
   }
-  return r->fault ? (struct neap_value_token){0} : token;
+  if (r->fault) *token = (struct neap_value_token){0};
 }
 
-struct neap_value_token neap_value_next_key(struct neap_reader *r)
+void neap_value_read_key(struct neap_reader *r, struct neap_value_token *key)
 {
-  bool is_nan = skip(r, "dnan;");
-  struct neap_value_token key = neap_value_next(r);
-  if (!is_nan && (key.tag == 's' || key.tag == 'd' || key.tag == 't' || key.tag == 'f')) return key;
+  neap_value_read(r, key);
+  uint8_t tag = key->tag;
+  if (tag == 's' || (tag == 'd' && !isnan(key->number)) || tag == 't' || tag == 'f') return;
   neap_fault(r, NEAP_FAULT_VALUE);
-  return (struct neap_value_token){0};
+  *key = (struct neap_value_token){0};
 }
 
 static void skip_nested(struct neap_reader *r, unsigned depth)
@@ -75,7 +88,8 @@ static void skip_nested(struct neap_reader *r, unsigned depth)
   struct neap_value_token token = neap_value_next(r);
   if (token.tag == 'T' && depth == NEAP_FIELD_DEPTH_MAX) neap_fault(r, NEAP_FAULT_VALUE);
   for (uint32_t i = 0; i < token.count && !r->fault; i++) {
-    neap_value_next_key(r);
+    struct neap_value_token key;
+    neap_value_read_key(r, &key);
     skip_nested(r, depth + 1);
   }
 }
@@ -96,7 +110,5 @@ double neap_value_number(struct neap_value_token token)
 {
   if (token.tag == 't' || token.tag == 'f') return token.tag == 't';
   if (token.tag == 's' || !token.text.len) return NAN;
-  char digits[MAX_NUMBER_BYTES + 1] = {0};
-  memcpy(digits, token.text.at, token.text.len);
-  return strtod(digits, NULL);
+  return token.number;
 }

@@ -36,13 +36,21 @@ struct neap_value_token {
   uint8_t tag;            /* The first letter of the encoding, such as 's'; 0 after a fault. */
   uint32_t count;         /* For a table, the number of key-value pairs that follow. */
   struct neap_slice text; /* A string, or the digits of a number; borrows the input. */
+  double number;          /* What those digits stand for. */
 };
 
 /* Reads and validates the next token. */
-struct neap_value_token neap_value_next(struct neap_reader *r);
+void neap_value_read(struct neap_reader *r, struct neap_value_token *token);
 
-/* Like neap_value_next(), for the key of a table: a boolean, a string, or a number but not NaN. */
-struct neap_value_token neap_value_next_key(struct neap_reader *r);
+/* Like neap_value_read(), for the key of a table: a boolean, a string, or a number but not NaN. */
+void neap_value_read_key(struct neap_reader *r, struct neap_value_token *key);
+
+static inline struct neap_value_token neap_value_next(struct neap_reader *r)
+{
+  struct neap_value_token token;
+  neap_value_read(r, &token);
+  return token;
+}
 
 /* Skips and validates a whole value. */
 void neap_value_skip(struct neap_reader *r);

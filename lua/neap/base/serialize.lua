@@ -20,6 +20,18 @@ local signed, unsigned = ffi.typeof "int64_t", ffi.typeof "uint64_t"
 local IS_KEY_TYPE = { boolean = true, number = true, string = true }
 local BYTES = ffi.typeof "const uint8_t *"
 
+-- A conversion takes `spare`, so one in a finalizer that interrupts it gets another array.
+local SCRATCH_BYTES = C.NEAP_BIND_SCRATCH
+local Scratch, spare = ffi.typeof("uint8_t[$]", SCRATCH_BYTES), false
+
+local function take_scratch()
+  local scratch = spare or Scratch()
+  spare = false
+  return scratch
+end
+
+-- ---- Encoding -----------------------------------------------------------------------------------
+
 -- Returns the encoding of a 64-bit integer, a duration or a size, and nil for any other value.
 local function format_cdata(value)
   -- ffi.istype accepts a type itself too.
@@ -30,13 +42,32 @@ local function format_cdata(value)
   return (quantity.unit(value) == "ns" and "m%u;" or "z%u;"):format(value.number)
 end
 
-local function make_cdata(tag, text)
-  local is_negative, number = text:sub(1, 1) == "-", 0ULL
-  for index = is_negative and 2 or 1, #text do number = number * 10 + (text:byte(index) - 48) end
-  if tag == "m" then return quantity.time(number) end
-  if tag == "z" then return quantity.size(number) end
-  if tag == "i" then number = ffi.cast(signed, is_negative and -number or number) end
-  return quantity.intern(number)
+--- Serializes a value after a prefix, if possible without creating a string.
+---@param value any
+---@param prefix string
+---@param path string see serialize.write, also for `limit` and `make_suffix`
+---@return ffi.cdata*|string|nil bytes for serialize.give_back or serialize.keep
+---@return integer|string len or the error
+function serialize.lend(value, prefix, path, limit, make_suffix)
+  local scratch = take_scratch()
+  local result, problem =
+    core.serialize(value, path, limit or MAX_BYTES, prefix, make_suffix, format_cdata, scratch)
+  if type(result) == "number" then return scratch, result end
+  spare = scratch
+  return result, problem or #result
+end
+
+--- Ends the use of a result of serialize.lend. Omitting this costs only time.
+function serialize.give_back(bytes)
+  if type(bytes) == "cdata" then spare = bytes end
+end
+
+--- Like serialize.give_back, but returns the bytes as a string.
+function serialize.keep(bytes, len)
+  if type(bytes) ~= "cdata" then return bytes end
+  local text = ffi.string(bytes, len)
+  spare = bytes
+  return text
 end
 
 --- Serializes a value. Table keys must be booleans, numbers or strings. Metatables are ignored.
@@ -48,8 +79,29 @@ end
 ---@return string? bytes
 ---@return string? error names the offending element, as in "args.f: cannot serialize a function"
 function serialize.write(value, path, limit, make_suffix)
-  return core.serialize(value, path or "value", limit or MAX_BYTES, "", make_suffix, string.format,
-    format_cdata)
+  local bytes, len = serialize.lend(value, "", path or "value", limit, make_suffix)
+  if not bytes then return nil, len end
+  return (serialize.keep(bytes, len))
+end
+
+-- ---- Decoding -----------------------------------------------------------------------------------
+
+local function make_cdata(tag, text)
+  local is_negative, number = text:sub(1, 1) == "-", 0ULL
+  for index = is_negative and 2 or 1, #text do number = number * 10 + (text:byte(index) - 48) end
+  if tag == "m" then return quantity.time(number) end
+  if tag == "z" then return quantity.size(number) end
+  if tag == "i" then number = ffi.cast(signed, is_negative and -number or number) end
+  return quantity.intern(number)
+end
+
+--- Deserializes the value at an offset of `len` bytes, which the caller must keep alive.
+---@param bytes ffi.cdata* const uint8_t *
+---@return any value
+---@return integer? offset after the value; nil if the input is malformed
+function serialize.read_at(bytes, offset, len)
+  local value, after = core.deserialize(bytes, offset + 1, len, make_cdata)
+  return value, after and after - 1
 end
 
 --- Deserializes one value. Malformed input raises no error.
@@ -59,7 +111,9 @@ end
 ---@return integer? next position after the value; nil if the input is malformed
 function serialize.read(text, at)
   assert(type(text) == "string", "expected a string")
-  return core.deserialize(text, at or 1, #text, make_cdata)
+  local value, offset = serialize.read_at(ffi.cast(BYTES, text), (at or 1) - 1, #text)
+  if not offset or offset > #text then return nil end -- The second test keeps `text` alive.
+  return value, offset + 1
 end
 
 --- Tests whether a string is exactly one value and `suffix_len` further bytes. Decodes nothing.
@@ -80,10 +134,9 @@ end
 ---@return any body
 function serialize.to_body(value, operation, path)
   if type(value) ~= "table" then return value end
-  local body, problem = core.serialize(value, path or "body", MAX_BYTES, TABLE_PREFIX, nil,
-    string.format, format_cdata)
-  if problem and operation then errors.raise("%s: %s", operation, problem) end
-  return body or value
+  local bytes, len = serialize.lend(value, TABLE_PREFIX, path or "body")
+  if not bytes and operation then errors.raise("%s: %s", operation, len) end
+  return serialize.keep(bytes, len) or value
 end
 
 --- Returns the table that the body of a message carries. Otherwise returns nil, and whether the
@@ -98,10 +151,9 @@ function serialize.read_body(body, len)
   then
     return nil, false
   end
-  local input = type(body) == "string" and body or bytes
-  local value, after = core.deserialize(input, #TABLE_PREFIX + 1, len, make_cdata)
-  if type(value) == "table" and after == len + 1 then return value end
-  return nil, true
+  local value, after = serialize.read_at(bytes, #TABLE_PREFIX, len)
+  if type(value) == "table" and after == len then return value end
+  return nil, body ~= nil -- The test keeps `body` alive.
 end
 
 --- Returns the table that a body carries, and any other value as it is, even a malformed body.

@@ -90,7 +90,7 @@ describe("serialize", function()
 
   it("survives a finalizer that empties the table and serializes another", function()
     local value, cycles, nested = {}, 0, nil
-    for index = 1, 30 do value[("%d."):format(index):rep(20)] = index + 0.5 end
+    for index = 1, 30 do value[("%d."):format(index):rep(20)] = index + 0LL end
     local function on_cycle() -- It must not use `pairs`, even through `assert`; see keys.each.
       cycles = cycles + 1
       if cycles < 10 then return ffi.gc(ffi.new "char[1]", on_cycle) end
@@ -105,9 +105,19 @@ describe("serialize", function()
     collectgarbage("setpause", pause)
     collectgarbage("setstepmul", step)
     assert.equal("T2:d1;d0.5;d2;T1:d1;s1:x", nested)
-    assert.equal(30, select(2, text:gsub("s%d+:[%d.]+[dn]", ""))) -- The keys are intact.
-    local count = #keys.sorted((serialize.read(text)))
-    assert.is_true(count > 0 and count < 30)
+    assert.equal(30, select(2, text:gsub("s%d+:[%d.]+i%d+;", ""))) -- The entries are intact.
+  end)
+
+  it("converts numbers exactly like string.format and tonumber", function()
+    local r, pun = random.new(3), ffi.new "union { double number; uint32_t halves[2]; }"
+    for index = 1, 30000 do
+      pun.halves[0], pun.halves[1] = r:below(2 ^ 32), r:below(0x7ff00000) -- Not NaN.
+      local number = index % 3 == 0 and pun.number or (r:below(2 ^ 31) - 2 ^ 30)
+        * (index % 3 == 1 and 2 ^ (r:below(90) - 60) or 10 ^ (r:below(30) - 20))
+      local text = ("d%.17g;"):format(number)
+      assert(serialize.write(number) == text, text)
+      assert(serialize.read(text) == number, text)
+    end
   end)
 
   it("reports the path of a value that cannot be serialized", function()
