@@ -127,9 +127,9 @@ void neap_api_serve(
   struct neap_member *member, struct neap_msg *m, const struct neap_message *message)
 {
   struct neap *neap = member->neap;
-  int correlator, id = neap_channel_accept(member->channel, m, &correlator);
+  int id = neap_channel_accept(member->channel, m);
   if (!id) return;
-  if (correlator == NEAP_CORRELATOR_BYTES && member->on.request) {
+  if (!neap_request_is_named(m) && member->on.request) {
     neap->should_return = true;
     member->is_serving = true;
     member->on.request(member, id, message, member->context);
@@ -139,8 +139,7 @@ void neap_api_serve(
   lua_pushinteger(neap->L, member->channel->id);
   lua_pushlightuserdata(neap->L, m);
   lua_pushinteger(neap->L, id);
-  lua_pushinteger(neap->L, correlator);
-  neap_api_call_or_log(neap, "on_request", 4);
+  neap_api_call_or_log(neap, "on_request", 3);
 }
 
 static int reply(struct neap_member *member, int request_id, int code, const void *body, size_t len,

@@ -34,6 +34,7 @@ NEAP_EXPORT struct neap_channel *neap_bind_next_delivery(
     if (!neap_channel_next(channel, delivery)) continue;
     /* The callbacks for events can be slow too. */
     if (delivery->event) neap_time_slice_admit(&world->time_slice);
+    if (delivery->call) neap_time_slice_count_call(&world->time_slice);
     return channel;
   }
   return NULL;

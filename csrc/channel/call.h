@@ -8,6 +8,7 @@
  *     neap_channel_call
  *     neap_channel_send        --- request -->    inbox, in order with the caller's messages
  *                                                 neap_channel_accept
+ *                                                 neap_channel_dispatch
  *     (on arrival)             <--- reply ----    neap_channel_reply, at any later time
  *     delivery queue: `call`
  *
@@ -19,6 +20,9 @@
  *
  * To the layers, a request is applied once it has been accepted. Otherwise a stuck service would
  * fill the caller's send window. State transfers account for running services; see pause.c.
+ *
+ * The payloads of a named call are values in the encoding of schema/value.h. The request has two,
+ * the name of the service and its argument, and the reply has the result.
  *
  * An error reply to a JGroups member is a serialized Java exception. To a Neap member, it is the
  * negated error code in one byte, followed by a text. The code implies whether the service has run.
@@ -46,7 +50,7 @@ enum { NEAP_CALL_PING = 64, NEAP_CALL_ECHO }; /* Only between Neap members. */
 /* Values of the header field `correlator`. Only the first goes to JGroups members. */
 enum neap_correlator {
   NEAP_CORRELATOR_BYTES = 200,       /* The application's own payloads, as in MessageDispatcher. */
-  NEAP_CORRELATOR_NAMED = 1024,      /* A Lua service; see lua/neap/channel/rpc.lua. */
+  NEAP_CORRELATOR_NAMED = 1024,      /* Values for and from a service with a name. */
   NEAP_CORRELATOR_INSPECTION = 1025, /* The same, for remote inspection. */
   /* An exception that says that the replies to all calls up to its id may have been lost. */
   NEAP_CORRELATOR_RESET = 1026,
@@ -89,6 +93,7 @@ struct neap_call {
   bool is_multicast; /* One multicast carries the request. Otherwise each member gets a unicast. */
   bool is_from_handler; /* See neap_call_args. */
   bool is_for_c_api;    /* For use by libneap, whose Lua state can make calls too. */
+  int lua_id;           /* For use by Lua. */
   uint32_t needed, answered, unsettled;
   uint32_t first; /* Index of the first answer to arrive, if `answered` is not 0. */
   /* NEAP_CALL_PENDING, 0 if enough members have answered, or the code of a member that has not. */
@@ -106,11 +111,22 @@ enum neap_call_hold {
   NEAP_HOLD_FAILED,    /* It has failed, and those multicasts are arriving. */
 };
 
+/* A service of either API. */
+struct neap_service {
+  char name[NEAP_CALL_NAME_MAX + 1]; /* Followed by a NUL; empty for the service without a name. */
+  uint32_t name_len;
+  int lua_id;             /* Positive for a Lua function. */
+  void (*callback)(void); /* Otherwise, a callback of the C API and its argument. */
+  void *context;
+};
+
 /* A channel's calls in both directions. */
 struct neap_calls {
-  struct neap_link pending;    /* Owned struct neap_call, oldest first. */
-  struct neap_link unanswered; /* Owned; the requests that the application has accepted. */
-  struct neap_link unsent;     /* Owned; replies that could not be sent yet, oldest first. */
+  struct neap_link pending;      /* Owned struct neap_call, oldest first. */
+  struct neap_link unanswered;   /* Owned; the requests that the application has accepted. */
+  struct neap_link unsent;       /* Owned; replies that could not be sent yet, oldest first. */
+  struct neap_service *services; /* Owned; sorted by name. */
+  uint32_t service_count, services_capacity;
   uint32_t pending_count, unanswered_count, unsent_count;
   uint32_t awaited_count; /* Unanswered requests for which a state transfer waits or has waited. */
   uint32_t queued_inspections; /* Requests for inspection in the delivery queue. */
@@ -163,12 +179,41 @@ static inline bool neap_msg_is_call(const struct neap_msg *m)
   return (m->present & NEAP_CALL_HEADERS) != 0;
 }
 
+/* Tests whether the request `m` is for a service with a name. */
+bool neap_request_is_named(const struct neap_msg *m);
+
+/* Tests whether the name of a service belongs to Neap. */
+static inline bool neap_is_reserved_service(const char *name)
+{
+  return !strncmp(name, "neap.", 5);
+}
+
+/* Adds a service whose name has up to NEAP_CALL_NAME_MAX bytes, or replaces the one with that name.
+ * The caller fills in the rest of the result, which is valid until the services change. */
+NEAP_EXPORT struct neap_service *neap_channel_add_service(
+  struct neap_channel *channel, const char *name, uint32_t len);
+
+/* Removes a service, if there is one with this name. */
+NEAP_EXPORT void neap_channel_remove_service(
+  struct neap_channel *channel, const char *name, uint32_t len);
+
 /* Takes up the request `m`, which is borrowed. Returns a positive id that the caller must pass to
- * neap_channel_reply once, and stores the request's enum neap_correlator. Returns 0 if there is
- * nothing to do, because the request is for other members, malformed or has been refused. It also
- * does so during a fetch. The request then comes out of its inbox again if it is to run. */
-NEAP_EXPORT int neap_channel_accept(
-  struct neap_channel *channel, const struct neap_msg *m, int *correlator);
+ * neap_channel_reply once. Returns 0 if there is nothing to do, because the request is for other
+ * members, malformed or has been refused. It also does so during a fetch. The request then comes
+ * out of its inbox again if it is to run. */
+NEAP_EXPORT int neap_channel_accept(struct neap_channel *channel, const struct neap_msg *m);
+
+/* The further results of neap_channel_dispatch. */
+struct neap_dispatch {
+  /* The encoded argument, which is not validated, or the payload of a request without a name. */
+  struct neap_slice args;
+  char refusal[NEAP_ADDR_TEXT + 2 * NEAP_CALL_NAME_MAX + 64];
+};
+
+/* Finds the service for an accepted request. If there is none, returns NULL, and the caller replies
+ * with NEAP_REFUSED and `refusal`. A replay, which has no services, repeats that like any reply. */
+NEAP_EXPORT const struct neap_service *neap_channel_dispatch(
+  const struct neap_channel *channel, const struct neap_msg *m, struct neap_dispatch *dispatch);
 
 /* Answers a request with `len` bytes, or with no payload if `body` is NULL. If `code` is negative,
  * reports that error instead, and `body` explains it. Sends nothing if the caller expects no reply.

@@ -100,7 +100,7 @@ static void hold(struct neap_channel *channel, const struct neap_msg *m, bool is
   neap_batch_append(is_from_inbox ? &calls->held_from_inbox : &calls->held_on_arrival, &copy);
 }
 
-int neap_channel_accept(struct neap_channel *channel, const struct neap_msg *m, int *correlator)
+int neap_channel_accept(struct neap_channel *channel, const struct neap_msg *m)
 {
   if (must_wait(channel, m)) {
     hold(channel, m, true);
@@ -120,7 +120,7 @@ int neap_channel_accept(struct neap_channel *channel, const struct neap_msg *m, 
     options.error = channel->stack_is_ordered ? NEAP_SKIPPED : NEAP_RESET;
     options.reason = BEFORE_STATE_REASON;
   }
-  return neap_serve_accept(channel, m, options, correlator);
+  return neap_serve_accept(channel, m, options);
 }
 
 bool neap_call_hold_on_arrival(struct neap_channel *channel, struct neap_msg *m)

@@ -112,8 +112,8 @@ struct neap_accept_options {
 };
 
 /* Like neap_channel_accept, for a request that does not have to wait for a state. */
-int neap_serve_accept(struct neap_channel *channel, const struct neap_msg *m,
-  struct neap_accept_options options, int *correlator);
+int neap_serve_accept(
+  struct neap_channel *channel, const struct neap_msg *m, struct neap_accept_options options);
 
 /* Makes a state transfer wait for the services that are running now. */
 void neap_serve_await_running(struct neap_channel *channel);
@@ -129,8 +129,15 @@ void neap_serve_report_awaited(struct neap_channel *channel);
  * services can still change the state after a rejoin. */
 void neap_serve_clear(struct neap_channel *channel);
 
-/* Frees the unanswered requests. */
+/* Frees the unanswered requests and the services. */
 void neap_serve_free(struct neap_channel *channel);
+
+/* ---- services.c ---- */
+
+/* Splits the payload of the request `m` into the name of its service, which may be empty, and the
+ * rest. Returns false if the name is malformed. */
+bool neap_services_read_name(
+  const struct neap_msg *m, struct neap_slice *name, struct neap_slice *args);
 
 /* ---- flush.c ---- */
 

@@ -220,15 +220,11 @@ static struct request *find_unanswered(struct neap_calls *calls, int id)
   return NULL;
 }
 
-/* Copies the service name from the start of a named request: "s", its length, ":" and its bytes. */
 static void read_service_name(struct request *request, const struct neap_msg *m)
 {
-  char start[sizeof "s64:" + NEAP_CALL_NAME_MAX] = "", *colon;
-  if (m->len) memcpy(start, m->body, m->len < sizeof start ? m->len : sizeof start - 1);
-  unsigned long len = strtoul(start + 1, &colon, 10);
-  if (*colon != ':' || len > strlen(colon + 1)) return;
-  struct neap_text name = neap_text_of(request->service, sizeof request->service);
-  neap_text_add_printable(&name, (const uint8_t *)colon + 1, len);
+  struct neap_slice name, args;
+  if (neap_services_read_name(m, &name, &args) && name.len)
+    memcpy(request->service, name.at, name.len);
 }
 
 /* Fills in `request`. Returns false if `m` is malformed or not for this member. */
@@ -316,8 +312,8 @@ static void await_before_pause(struct neap_channel *channel)
   if (!channel->calls.awaited_count) neap_serve_await_running(channel);
 }
 
-int neap_serve_accept(struct neap_channel *channel, const struct neap_msg *m,
-  struct neap_accept_options options, int *correlator)
+int neap_serve_accept(
+  struct neap_channel *channel, const struct neap_msg *m, struct neap_accept_options options)
 {
   struct neap_calls *calls = &channel->calls;
   struct request request;
@@ -341,7 +337,6 @@ int neap_serve_accept(struct neap_channel *channel, const struct neap_msg *m,
   calls->unanswered_count++;
   if (options.is_awaited) await_request(calls, stored);
   await_before_pause(channel);
-  *correlator = request.reply.correlator;
   return request.id;
 }
 
@@ -353,8 +348,11 @@ void neap_serve_report_awaited(struct neap_channel *channel)
   if (channel->calls.awaited_count) {
     struct request *oldest = request_at(channel->calls.unanswered.next);
     while (!oldest->is_awaited) oldest = request_at(oldest->link.next);
-    snprintf(reason, NEAP_EVENT_TEXT, "the service '%s' at %s has not finished",
-      *oldest->service ? oldest->service : "(unnamed)", channel->name);
+    const char *name = *oldest->service ? oldest->service : "(unnamed)";
+    struct neap_text text = neap_text_of(reason, NEAP_EVENT_TEXT);
+    neap_text_add(&text, "the service '");
+    neap_text_add_printable(&text, (const uint8_t *)name, strlen(name));
+    neap_text_add(&text, "' at %s has not finished", channel->name);
   } else if (channel->pause.busy_senders) {
     snprintf(reason, NEAP_EVENT_TEXT,
       "the message handler at %s has not finished with the multicasts of %s", channel->name,
@@ -466,4 +464,5 @@ void neap_serve_free(struct neap_channel *channel)
 {
   struct neap_calls *calls = &channel->calls;
   while (calls->unanswered_count) free_unanswered(calls, request_at(calls->unanswered.next));
+  free(calls->services);
 }

@@ -16,6 +16,7 @@ struct neap_time_slice {
   uint64_t started_at, checked_at;
   uint32_t stride;    /* Deliveries between readings of the clock; 0 before the first delivery. */
   uint32_t countdown; /* Deliveries until the next reading. */
+  uint32_t calls;     /* That have ended in this slice. */
   bool expired;
 };
 
@@ -32,6 +33,15 @@ bool neap_time_slice_check(struct neap_time_slice *slice);
 static inline bool neap_time_slice_admit(struct neap_time_slice *slice)
 {
   return --slice->countdown || neap_time_slice_check(slice);
+}
+
+/* Counts a call that has ended, and ends the slice after a few. The callers' next requests then
+ * leave, and are served while the other replies are handled. Otherwise all calls would travel in
+ * one packet, and the two members would take turns being idle. */
+static inline void neap_time_slice_count_call(struct neap_time_slice *slice)
+{
+  enum { CALLS_PER_SLICE = 16 };
+  if (slice->clock && ++slice->calls >= CALLS_PER_SLICE) slice->expired = true;
 }
 
 #endif

@@ -300,11 +300,11 @@ function embed.on_event(id, event)
   world.channels[id]:on_event(ffi.cast("struct neap_event *", event))
 end
 
---- Serves a request that the C channel has accepted; see Rpc:run.
+--- Serves a request that the C channel has accepted; see Services:run.
 ---@param id integer
 ---@param m lightuserdata struct neap_msg, borrowed
-function embed.on_request(id, m, request_id, correlator)
-  world.channels[id][PRIVATE].rpc:run(ffi.cast("struct neap_msg *", m), request_id, correlator)
+function embed.on_request(id, m, request_id)
+  world.channels[id][PRIVATE].services:run(ffi.cast("struct neap_msg *", m), request_id)
 end
 
 --- Passes the end of a call from the REPL, or a request for inspection, to a channel.

@@ -1,7 +1,7 @@
 -- The packet buffer and the channel methods that read it, with members on loopback.
 
 local PRIVATE = require "neap.runtime.private"
-local Rpc = require "neap.channel.rpc"
+local Services = require "neap.channel.services"
 local build = require "support.build"
 local ffi = require "ffi"
 local neap = require "neap"
@@ -169,7 +169,7 @@ describe("the packet buffer #real #slow", function()
       local size = #read_buffer(bob).bytes
       ann:ladder()
       assert.is_true(#read_buffer(bob).bytes < 1.5 * size) -- Acks and probes are recorded.
-      assert.is_nil(read_buffer(bob).bytes:find(Rpc.INSPECT_SERVICE, 1, true))
+      assert.is_nil(read_buffer(bob).bytes:find(Services.INSPECT, 1, true))
       local ladder = ann:ladder { last = 2000, background = true }
       assert(not ladder:find "frag ", ladder)
       assert_has(ladder, "msg seqno=300")

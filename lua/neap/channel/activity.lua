@@ -200,7 +200,7 @@ end
 ---@param call Call
 ---@param ... any the arguments
 function Activity:call(call, ...)
-  call.co = coroutine.running()
+  call.co = call.co or coroutine.running()
   self:enter(call)
   return end_call(self, call, errors.pcall(call.f, ...))
 end

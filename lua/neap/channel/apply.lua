@@ -9,6 +9,7 @@
 -- would match neither; the comparison is then repeated.
 
 local PRIVATE = require "neap.runtime.private"
+local Services = require "neap.channel.services"
 local applied_files = require "neap.channel.applied_files"
 local attribute = require "neap.runtime.attribute"
 local classes = require "neap.stack.classes"
@@ -22,7 +23,6 @@ local loader = require "neap.stack.loader"
 local origin = require "neap.runtime.origin"
 local reconfig = require "neap.channel.reconfig"
 local restarts = require "neap.channel.restarts"
-local rpc = require "neap.channel.rpc"
 local sources = require "neap.channel.sources"
 
 local apply = {}
@@ -42,7 +42,7 @@ local function survey(channel, file, options)
   if options.all then
     reconfig.wait(channel, (world:spawn_each(names, function(name)
       if name == channel.name then return end
-      replies[name] = { pcall(channel.call, channel, name, rpc.INSPECT_SERVICE,
+      replies[name] = { pcall(channel.call, channel, name, Services.INSPECT,
         { "config" }, { timeout = timeout }) }
     end)))
   end

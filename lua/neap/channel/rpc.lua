@@ -1,28 +1,18 @@
--- The implementation of channel:call and channel:serve, on top of the calls of the C channel
--- (csrc/channel/call.h), which keeps track of requests and replies.
+-- The implementation of channel:call, on top of the calls of the C channel (csrc/channel/call.h),
+-- which keeps track of requests and replies. services.lua is the other end.
 --
--- A call without a service name carries the application's bytes. The payloads of a named call
--- consist of values that are encoded by base/serialize.lua:
---
---     request   name, args
---     reply     result
---
--- If a service returns nil, code, detail, the explanation in its error reply is a text for C and
--- Java callers, a NUL, and the encoded `{ code, detail }`.
---
--- Each request runs in a coroutine of its own.
+-- LuaJIT compiles a call to one member, up to the switches of coroutines and the codec. To keep it
+-- so, that path has no loops or closures. spec/lua/channel/compiled_spec.lua checks this.
 
 local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
+local Services = require "neap.channel.services"
 local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
-local keys = require "neap.base.keys"
-local message = require "neap.runtime.message"
 local quantity = require "neap.base.quantity"
 local require_lazily = require "neap.base.lazy"
-local suggest = require "neap.base.suggest"
 
 ---@module "neap.base.serialize"
 local serialize = require_lazily "neap.base.serialize"
@@ -32,19 +22,14 @@ local describe = errors.describe
 local Rpc = {}
 Rpc.__index = Rpc
 
-local NAME_MAX = C.NEAP_CALL_NAME_MAX
 local DEFAULT_TIMEOUT = bit.bnot(0ULL)
-local SUMMARY_MAX = 200 -- Length of the text that precedes an encoded failure.
-local SHORTENED_DETAIL = 500 -- Fits into a reply with that text and a code as long.
 local STATUS = { [C.NEAP_CALL_NOT_RUN] = "not run", [C.NEAP_CALL_UNKNOWN] = "unknown",
   [C.NEAP_CALL_RAN] = "ran" }
 local MODES = { all = C.NEAP_CALL_ALL, first = C.NEAP_CALL_FIRST, majority = C.NEAP_CALL_MAJORITY }
 local OPTIONS = { timeout = "any", loopback = "any", mode = "string" }
 local BYTES, PENDING = C.NEAP_CORRELATOR_BYTES, C.NEAP_CALL_PENDING
--- The service through which other members inspect this one; see debug/remote.lua.
-local INSPECT = "neap.look"
-
-Rpc.INSPECT_SERVICE = INSPECT
+local NONE = {}
+local POINTER = ffi.typeof "const uint8_t *"
 
 --- Options of channel:call.
 ---@class neap.CallOptions: NeapStrict
@@ -63,25 +48,20 @@ Rpc.INSPECT_SERVICE = INSPECT
 ---@field code? neap.ErrorCode|string Why there is no result; see channel:call.
 ---@field detail? any
 
---- Creates the RPC endpoint of a channel.
+--- Creates the object that makes the calls of a channel.
 ---@param channel neap.Channel
 ---@return table rpc
 function Rpc.new(channel)
   return setmetatable({
     channel = channel, private = channel[PRIVATE], world = channel[PRIVATE].world,
-    served = {}, -- functions by name; false if the application has removed one
-    serve_bytes = nil, -- the function for calls without a name
     names = nil, -- see Rpc:start
-    waiting = {}, -- `{ call, waiter, is_named }` by the id of a pending call
-    running = {}, -- the set of the coroutines of services
+    c_args = ffi.new "struct neap_call_args", started = ffi.new "struct neap_call *[1]",
+    one_name = ffi.new "const char *[1]",
+    last_name = false, last_prefix = false, -- the service called last, and its encoding
+    -- By the `lua_id` of a pending call, `{ id, call, waiter, is_named, is_single }`. An unused
+    -- entry has the next unused index. Ids as keys would make LuaJIT rehash the table constantly.
+    waiting = {}, first_free = 1,
   }, Rpc)
-end
-
-local function check_name(name)
-  if name ~= nil and (type(name) ~= "string" or #name == 0 or #name > NAME_MAX) then
-    errors.raise("RPC service name must be a string of 1 to %d bytes or nil, got %s", NAME_MAX,
-      type(name) == "string" and #name .. " bytes" or type(name))
-  end
 end
 
 -- ---- Results ------------------------------------------------------------------------------------
@@ -97,26 +77,38 @@ local function read_failure(code, data)
   return errors.code_name(code), text or data
 end
 
+local function data_of(raw) return raw.data ~= nil and ffi.string(raw.data, raw.len) or nil end
+
+-- Returns the answer in a struct neap_call_result, and a true value unless it is malformed.
+local function read_answer(raw, is_named)
+  if not is_named then return data_of(raw), true end
+  local value, at = serialize.read_at(ffi.cast(POINTER, raw.data), 0, raw.len)
+  return value, at
+end
+
 -- Converts a struct neap_call_result. If it is still pending, it gets `code` and `detail`.
 local function read_result(raw, is_named, code, detail)
   local result = { member = ffi.string(raw.name), status = STATUS[raw.status] }
-  local data = raw.data ~= nil and ffi.string(raw.data, raw.len) or nil
   if raw.code == PENDING then
     result.code, result.detail = code, detail
   elseif raw.code < 0 then
-    result.code, result.detail = read_failure(raw.code, data)
-  elseif is_named then
-    local value, at = serialize.read(data or "", 1)
-    if at then result.value = value else result.code, result.detail = "error", "malformed reply" end
+    result.code, result.detail = read_failure(raw.code, data_of(raw))
   else
-    result.value = data
+    local value, ok = read_answer(raw, is_named)
+    if ok then result.value = value else result.code, result.detail = "error", "malformed reply" end
   end
   return result
 end
 
--- Passes the outcome of a call to the coroutine that waits for it.
+-- Passes the outcome of a call to the coroutine that waits for it. If the call was to one member,
+-- and that has answered, the outcome is `false` and the answer.
 local function wake(waiting, code, detail)
-  local call, results, by_name = waiting.call, {}, {}
+  local call = waiting.call
+  if waiting.is_single and call.code == 0 then
+    local value, ok = read_answer(call.results[0], waiting.is_named)
+    if ok then return waiting.waiter.wake(false, value) end
+  end
+  local results, by_name = {}, {}
   local own_code -- That of the first member that has failed like the call; a service may set it.
   for index = 0, call.count - 1 do
     local result = read_result(call.results[index], waiting.is_named, code, detail)
@@ -136,25 +128,46 @@ end
 --- Handles the end of a call.
 ---@param call ffi.cdata* struct neap_call; this function takes ownership
 function Rpc:on_call_done(call)
-  local id = tonumber(call.id)
-  if self.waiting[id] then wake(self.waiting[id]) end
-  self.waiting[id] = nil
+  local waiting = self.waiting[call.lua_id]
+  if type(waiting) == "table" and waiting.id == tonumber(call.id) then
+    self.waiting[call.lua_id], self.first_free = self.first_free, call.lua_id
+    wake(waiting)
+  end
   C.neap_call_free(call)
+end
+
+--- Lists the pending calls as `{ call, waiter }`, oldest first.
+---@return table[]
+function Rpc:list_pending()
+  local list = {}
+  for _, waiting in ipairs(self.waiting) do
+    if type(waiting) == "table" then list[#list + 1] = waiting end
+  end
+  table.sort(list, function(a, b) return a.id < b.id end)
+  return list
 end
 
 --- Fails all pending calls, because the stack has closed, failed or restarted.
 ---@param code string
 ---@param detail? string
 function Rpc:fail_pending(code, detail)
-  for _, id in ipairs(keys.sorted(self.waiting)) do wake(self.waiting[id], code, detail) end
-  self.waiting = {}
+  for _, waiting in ipairs(self:list_pending()) do wake(waiting, code, detail) end
+  self.waiting, self.first_free = {}, 1
 end
 
 -- ---- Calling ------------------------------------------------------------------------------------
 
--- ffi.new would parse these declarations for every call.
-local Names, CallPointer = ffi.typeof "const char *[?]", ffi.typeof "struct neap_call *[1]"
-local CallArgs = ffi.typeof "struct neap_call_args"
+local Names = ffi.typeof "const char *[?]" -- ffi.new would parse this for every call.
+
+local function to_names(self, to)
+  if #to == 1 then
+    self.one_name[0] = assert(to[1])
+    return self.one_name
+  end
+  local names = Names(#to + 1)
+  for index = 1, #to do names[index - 1] = assert(to[index]) end
+  return names
+end
 
 --- Starts a call in the C channel, without sending its request. A replay calls this too.
 ---@param args table the fields of struct neap_call_args, with `to` as a list of strings
@@ -167,11 +180,10 @@ function Rpc:start(args)
     return errors.failure("closed", private.layer_error)
   end
   if not private.view then return errors.failure "not joined" end
-  self.world:input { "call", private.label, args }
-  local names = to and Names(#to + 1)
-  for index = 1, to and #to or 0 do names[index - 1] = assert(to[index]) end
+  if self.world.tracks_input then self.world:input { "call", private.label, args } end
+  local names = to and to_names(self, to)
   self.names = names -- The struct does not keep the array from being collected.
-  local call, c_args = CallPointer(), CallArgs()
+  local call, c_args = self.started, self.c_args
   c_args.to, c_args.to_count = names, to and #to or 0
   c_args.no_loopback, c_args.mode = args.no_loopback or false, args.mode
   c_args.correlator, c_args.len = args.correlator, args.len
@@ -193,6 +205,7 @@ local function is_list(to) return type(to) == "table" and not to.stack end
 -- Returns the destinations of a call as a list of strings, or nil for all members.
 local function list_targets(to)
   if to == nil then return nil end
+  if type(to) == "string" then return { to } end
   local names = {}
   for index, member in ipairs(is_list(to) and argument.list("call", "the members", to) or { to }) do
     names[index] = type(member) == "table" and member.stack and member.address or member
@@ -203,53 +216,64 @@ local function list_targets(to)
   return names
 end
 
+local function refusal(self, what)
+  local state = self.private.state
+  return self.private.dispatcher:wait_refusal(what) or state and state:call_refusal(what)
+end
+
 -- Returns an explanation if the caller is a callback that must not wait for this call.
 local function deadlock_reason(self, args)
-  local dispatcher = self.private.dispatcher
+  local dispatcher, state = self.private.dispatcher, self.private.state
   if args.correlator == C.NEAP_CORRELATOR_INSPECTION then return nil end
-  local function refusal(what)
-    local state = self.private.state
-    return dispatcher:wait_refusal(what) or state and state:call_refusal(what)
-  end
+  if not dispatcher:in_ordered_callback() and not (state and state.loader) then return nil end
   if args.no_loopback then return dispatcher:wait_refusal "a call to all members" end
-  if not args.to then return refusal "a call to all members" end
+  if not args.to then return refusal(self, "a call to all members") end
   for _, name in ipairs(args.to) do
     local peer = self.private.sender:peer(name)
-    if peer and peer.self then return refusal "a call to itself" end
+    if peer and peer.self then return refusal(self, "a call to itself") end
   end
   return args.timeout == 0 and dispatcher:wait_refusal("a call without a time limit", "a timeout")
 end
 
--- Returns the payload and the enum neap_correlator of a request.
-local function encode_request(name, args)
+-- Returns the payload (see serialize.lend), its size and the enum neap_correlator of a request.
+local function encode_request(self, name, args)
   if name == nil then
-    if args == nil or type(args) == "string" then return args, BYTES end
+    if args == nil or type(args) == "string" then return args, args and #args or 0, BYTES end
     errors.raise("call: without a service name, the request must be a string or nil, got %s",
       type(args))
   end
-  local text, problem = serialize.write(args, "args")
-  if not text then errors.raise("%s", problem) end
-  return serialize.write(name) .. text,
-    name == INSPECT and C.NEAP_CORRELATOR_INSPECTION or C.NEAP_CORRELATOR_NAMED
+  local prefix = name == self.last_name and self.last_prefix or serialize.write(name)
+  self.last_name, self.last_prefix = name, prefix
+  local bytes, len = serialize.lend(args, prefix, "args")
+  if not bytes then errors.raise("%s", len) end
+  local is_inspection = name == Services.INSPECT
+  return bytes, len, is_inspection and C.NEAP_CORRELATOR_INSPECTION or C.NEAP_CORRELATOR_NAMED
 end
 
--- Sends the request of a call. Returns the sends that have had to be queued.
+-- Sends a request to the member of `result`, or to all. Returns the send if it had to be queued.
+local function send_to(self, call, body, args, result)
+  local sender = self.private.sender
+  local peer = result and sender:peer(ffi.string(result.address))
+  local is_inspection = args.correlator == C.NEAP_CORRELATOR_INSPECTION
+  local entry = sender:send_request { body = body, to = peer, stream = false,
+    borrowed_len = type(body) == "cdata" and args.len,
+    flags = is_inspection and C.NEAP_INSPECTION + C.NEAP_OOB or 0,
+    no_loopback = args.no_loopback and not peer or false, correlator = args.correlator,
+    call_id = tonumber(call.id) }
+  return entry
+end
+
+-- Sends the request of a call. Returns the sends that have had to be queued, if there are any.
 local function send_request(self, call, body, args)
-  local queued = {}
-  local function send(peer)
-    local flags = 0
-    if args.correlator == C.NEAP_CORRELATOR_INSPECTION then
-      flags = C.NEAP_INSPECTION + C.NEAP_OOB
-    end
-    queued[#queued + 1] = self.private.sender:send_request { body = body, to = peer, flags = flags,
-      no_loopback = args.no_loopback and not peer or false, correlator = args.correlator,
-      call_id = tonumber(call.id) }
+  if call.code ~= PENDING then return nil end
+  if call.is_multicast or call.count == 1 then
+    local entry = send_to(self, call, body, args, not call.is_multicast and call.results[0] or nil)
+    return entry and { entry }
   end
-  if call.code ~= PENDING then return queued end
-  if call.is_multicast then send(nil) end
-  for index = 0, call.is_multicast and -1 or call.count - 1 do
+  local queued = {}
+  for index = 0, call.count - 1 do
     local result = call.results[index]
-    if result.code == PENDING then send(self.private.sender:peer(ffi.string(result.address))) end
+    if result.code == PENDING then queued[#queued + 1] = send_to(self, call, body, args, result) end
   end
   return queued
 end
@@ -266,190 +290,49 @@ local function not_started(self, args, code, detail)
   return setmetatable(results, { __index = by_name }), code, detail
 end
 
--- Makes a call. Returns its results, and a code and a detail if it has failed.
-local function perform(self, args, body)
-  local reason = deadlock_reason(self, args)
-  if reason then return not_started(self, args, "refused", reason) end
-  local call, code, detail = self:start(args)
+-- Makes a call. Returns its results, and a code and a detail if it has failed; see also `wake`.
+local function perform(self, args, body, is_single)
+  local call, code, detail = nil, "refused", deadlock_reason(self, args)
+  if not detail then call, code, detail = self:start(args) end
   if not call then return not_started(self, args, code, detail) end
-  local waiting = { call = call, waiter = self.world:waiter(), is_named = args.correlator ~= BYTES }
-  self.waiting[tonumber(call.id)] = waiting
+  local waiter, index = self.world:waiter(), self.first_free
+  call.lua_id, self.first_free = index, self.waiting[index] or index + 1
+  self.waiting[index] = { id = tonumber(call.id), call = call, waiter = waiter,
+    is_named = args.correlator ~= BYTES, is_single = is_single }
   local queued = send_request(self, call, body, args)
+  serialize.give_back(body)
   local results
-  results, code, detail = self.world:wait(waiting.waiter)
-  for _, entry in ipairs(queued) do self.private.sender:withdraw_request(entry) end
+  results, code, detail = self.world:wait(waiter)
+  if queued then
+    for _, entry in ipairs(queued) do self.private.sender:withdraw_request(entry) end
+  end
   return results, code, detail
 end
 
 --- Implements channel:call, which documents the parameters and results.
 function Rpc:call(to, name, request, options)
-  check_name(name)
-  options = Options.check("call", options, OPTIONS)
+  Services.check_name(name)
+  options = options == nil and NONE or Options.check("call", options, OPTIONS)
   local mode = MODES[options.mode or "all"] or errors.raise(
     "call: option 'mode' must be all, first or majority, got '%s'", options.mode)
   if to ~= nil and options.loopback == false then
     errors.raise "call: option 'loopback' applies only to a call to all members"
   end
-  local body, correlator = encode_request(name, request)
+  local private, world = self.private, self.world
+  local body, len, correlator = encode_request(self, name, request)
+  -- A recorder or an observer needs a string.
+  if world.tracks_input or world.observers.on_send then body = serialize.keep(body, len) end
   local args = { to = list_targets(to), mode = mode, correlator = correlator,
-    no_loopback = options.loopback == false, len = body and #body or 0,
-    is_from_handler = self:in_service() or self.private.dispatcher:current() ~= nil,
+    no_loopback = options.loopback == false, len = len,
+    is_from_handler = private.services:in_service() or private.dispatcher:current() ~= nil,
     timeout = options.timeout and tonumber(quantity.ns(options.timeout)) }
-  self.world:check_can_wait "call"
-  local results, code, detail = perform(self, args, body)
-  if to ~= nil and not is_list(to) then
-    if not results[1].code then return results[1].value end
-    return nil, results[1].code, results[1].detail, results[1]
-  end
+  world:check_can_wait "call"
+  local is_single = to ~= nil and not is_list(to)
+  local results, code, detail = perform(self, args, body, is_single)
+  if not results then return code end
+  if is_single then return nil, results[1].code, results[1].detail, results[1] end
   if code then return nil, code, detail, results end
   return results
-end
-
--- ---- Serving ------------------------------------------------------------------------------------
-
---- Implements channel:serve, which documents the parameters.
-function Rpc:serve(name, f)
-  check_name(name)
-  if f ~= nil and type(f) ~= "function" then
-    errors.raise("serve: expected a function or nil, got %s", type(f))
-  end
-  f = errors.with_repl_limit(f)
-  if name then self.served[name] = f or false else self.serve_bytes = f end
-end
-
---- Services that every channel offers unless the application replaces or removes them, by name.
---- Each is called as f(channel, args). debug/init.lua registers remote inspection here.
-Rpc.default_services = {}
-
---- Answers a request, as neap_channel_reply does. A replay calls this too.
----@param id integer
----@param code integer 0, or a negative error code
----@param body? string the result, or the explanation of the error
-function Rpc:reply(id, code, body)
-  local private = self.private
-  if private.closed or private.layer_error then return end
-  self.world:input { "reply", private.label, id, code, body = body }
-  C.neap_channel_reply(private.pointer, id, code, body, body and #body or 0)
-end
-
--- Counts and logs the error of a service other than that for inspection. It fails only a test, so
--- that a caller's bad request cannot fail a member's run. Returns only the first line, because the
--- traceback is of no use to a remote caller.
-local function report_failure(self, name, call, text)
-  local is_internal = name == INSPECT
-  if not is_internal and self.world.is_test then
-    self.private.dispatcher:report(text, call.f)
-  elseif not is_internal then
-    self.private.activity:note_error(text)
-    if self.world:is_debugged() then
-      self.world:report_error(text, self.channel)
-    else
-      self.world:log_caught_error("service_failed", text, self.channel)
-    end
-  end
-  return text:match "^[^\n%z]*"
-end
-
--- Returns the explanation of the reply for a service that has returned nil, code, detail. Neap's
--- own codes describe the call, so they appear only in the text. A detail that is too large, or
--- cannot be encoded, becomes a shortened text.
-local function encode_failure(code, detail)
-  local text = describe(code) .. (detail ~= nil and ": " .. describe(detail) or "")
-  text = text:match "^%Z*"
-  for own = C.NEAP_SKIPPED, -1 do
-    if code == errors.code_name(own) then return text end
-  end
-  if type(code) ~= "string" then code, detail = "error", type(code) == "table" and code or text end
-  if #code > SUMMARY_MAX then return text end
-  if detail == nil then detail = "the service has given no further reason" end
-  local encoded = serialize.write { code, detail }
-  if not encoded or SUMMARY_MAX + #encoded + 1 >= C.NEAP_CALL_ERROR_SIZE then
-    encoded = serialize.write { code, describe(detail):sub(1, SHORTENED_DETAIL) .. "..." }
-  end
-  return text:sub(1, SUMMARY_MAX) .. "\0" .. encoded
-end
-
-local function encode_bytes(result)
-  if result == nil or type(result) == "string" then return result end
-  return nil, "the result must be a string or nil, got " .. type(result)
-end
-
--- This function and the next two run a service, and return the code and the body of the reply.
-local function run_service(self, name, f, encode, ...)
-  local call = { name = name and "service '" .. name .. "'" or "service", f = f }
-  local ok, result, code, detail
-  if name == INSPECT then -- Looking at a member must not show in its figures.
-    ok, result, code, detail = errors.pcall(f, ...)
-  else
-    ok, result, code, detail = self.private.activity:call(call, ...)
-  end
-  if not ok then return C.NEAP_RAISED, report_failure(self, name, call, result) end
-  if not result and code then return C.NEAP_RAISED, encode_failure(code, detail) end
-  local body, problem = encode(result, "result")
-  if problem then return C.NEAP_RAISED, report_failure(self, name, call, problem) end
-  return 0, body
-end
-
-local function run_bytes(self, ...)
-  if self.serve_bytes then return run_service(self, nil, self.serve_bytes, encode_bytes, ...) end
-  return C.NEAP_REFUSED, self.channel.name .. " has no handler for requests"
-end
-
-local function run_named(self, body, ...)
-  local name, at = serialize.read(body or "", 1)
-  local args
-  if at then args, at = serialize.read(body, at) end
-  if not at or type(name) ~= "string" or #name > NAME_MAX then
-    return C.NEAP_REFUSED, "malformed request"
-  end
-  local f, default = self.served[name], Rpc.default_services[name]
-  if f == nil and default then f = function() return default(self.channel, args) end end
-  if not f then
-    local served = {}
-    for _, known in ipairs(keys.sorted(self.served)) do
-      if self.served[known] then served[#served + 1] = known end
-    end
-    return C.NEAP_REFUSED,
-      ("%s does not serve '%s'%s"):format(self.channel.name, name, suggest.nearest(name, served))
-  end
-  return run_service(self, name, f, serialize.write, args, ...)
-end
-
---- Tests whether the caller is the coroutine of a service.
----@return boolean
-function Rpc:in_service() return self.running[coroutine.running()] ~= nil end
-
-local function answer(self, id, run, ...)
-  self.running[coroutine.running()] = true
-  local ok, code, reply = pcall(run, self, ...)
-  self.running[coroutine.running()] = nil
-  if not ok then code, reply = C.NEAP_RAISED, errors.text(code) end
-  self:reply(id, code, reply)
-end
-
---- Starts the service for a request that the C channel has accepted.
----@param m ffi.cdata* struct neap_msg, borrowed
----@param id integer the result of neap_channel_accept
----@param correlator integer enum neap_correlator
-function Rpc:run(m, id, correlator)
-  local len = ffi.new "uint32_t[1]"
-  local at = C.neap_bind_payload(m, len)
-  local msg = message.box(m, 0)
-  local request = { replayed = msg.replayed, seqno = msg.seqno, from_address = msg.from_address }
-  self.world:start(answer, self, id, correlator == BYTES and run_bytes or run_named,
-    at ~= nil and ffi.string(at, len[0]) or nil, msg.from, request)
-end
-
---- Tests whether a message (struct neap_msg) is a request, which message callbacks never see.
----@type fun(m: ffi.cdata*): boolean
-Rpc.is_request = C.neap_bind_is_call
-
---- Serves a request. A replay runs no service, because the recording has the reply.
----@param m ffi.cdata* struct neap_msg, borrowed
-function Rpc:on_request(m)
-  local correlator = ffi.new "int[1]"
-  local id = C.neap_channel_accept(self.private.pointer, m, correlator)
-  if id > 0 and not self.world.player then self:run(m, id, correlator[0]) end
 end
 
 return Rpc

@@ -209,7 +209,7 @@ end
 -- Yields until the state may be read. Returns false if the transfer has ended instead.
 local function begin_reading(self, session)
   local private, timer, code = self.private, nil, nil
-  local function is_awaited(call) return call.slot or private.rpc.running[call.co] end
+  local function is_awaited(call) return call.slot or private.services.running[call.co] end
   while not private.closed and not session.stopped do
     code = digest(self, "state_read_begin", session.request_id)
     if code ~= C.NEAP_WOULD_BLOCK then break end
@@ -523,7 +523,7 @@ local function refusal(self)
   if reason then return "refused", reason end
   if self.private.dispatcher:current() then
     return "refused", "get_state in a message callback would wait for itself; use neap.spawn"
-  elseif self.private.rpc:in_service() then
+  elseif self.private.services:in_service() then
     return "refused", "get_state in a service would wait for itself; use neap.spawn"
   end
 end

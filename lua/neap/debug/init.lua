@@ -2,8 +2,8 @@
 -- is loaded on first use.
 
 local Channel = require "neap.channel"
+local Services = require "neap.channel.services"
 local require_lazily = require "neap.base.lazy"
-local rpc = require "neap.channel.rpc"
 
 ---@module "neap.debug.live"
 local live = require_lazily "neap.debug.live"
@@ -17,4 +17,4 @@ Channel.add_method("packet_buffer", live.packet_buffer)
 Channel.add_method("ladder", live.ladder)
 Channel.add_method("follow", live.follow)
 Channel.add_method("report", live.report)
-rpc.default_services[rpc.INSPECT_SERVICE] = remote.serve
+Services.defaults[Services.INSPECT] = remote.serve

@@ -20,6 +20,7 @@
 -- but its packet buffer.
 
 local Options = require "neap.base.options"
+local Services = require "neap.channel.services"
 local attribute = require "neap.runtime.attribute"
 local buffer_transfer = require "neap.debug.buffer_transfer"
 local errors = require "neap.base.errors"
@@ -33,7 +34,6 @@ local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
 local reference = require "neap.stack.reference"
 local result = require "neap.runtime.result"
-local rpc = require "neap.channel.rpc"
 local sources = require "neap.channel.sources"
 local stack_proxy = require "neap.channel.stack_proxy"
 local suggest = require "neap.base.suggest"
@@ -41,7 +41,7 @@ local to_text = require "neap.base.to_text"
 
 local remote = {}
 
-local SERVICE = rpc.INSPECT_SERVICE
+local SERVICE = Services.INSPECT
 local DEFAULT_TIMEOUT = "2s"
 local MAX_ERROR_BYTES = 1000
 

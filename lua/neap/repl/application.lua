@@ -1,7 +1,7 @@
 -- The application that the members of `neap repl` run. It prints what a member receives, and has a
 -- state to transfer: a text that lists the latest multicasts, such as "ann: hello, bob: hi".
 
-local Rpc = require "neap.channel.rpc"
+local Services = require "neap.channel.services"
 local State = require "neap.channel.state"
 local show = require "neap.repl.show"
 
@@ -25,9 +25,9 @@ end
 -- A live REPL may have joined the group of another program, which must not load the REPL's state.
 -- The question is an inspection query, because those pass a barrier and a flush.
 local function provide_only_to_repls(channel, provide)
-  local inspect = Rpc.INSPECT_SERVICE
+  local inspect = Services.INSPECT
   channel:serve(inspect, function(query)
-    return query == IS_REPL or Rpc.default_services[inspect](channel, query)
+    return query == IS_REPL or Services.defaults[inspect](channel, query)
   end)
   -- The test lives as long as `provide`, which the channel holds, so it must not hold the channel.
   local weak = setmetatable({ channel = channel }, { __mode = "v" })

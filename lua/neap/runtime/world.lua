@@ -409,11 +409,14 @@ end
 --- What a coroutine yields that waits for nothing, such as a delivery worker without messages.
 World.IDLE = {}
 
+-- What World:wait yields. It saves a call of coroutine.status, which ends a trace.
+local WAITING = {}
+
 -- Notes that a coroutine has ended, or when it has yielded. The latest reading of the clock is
 -- accurate enough.
 local function note_suspension(world, co, yielded)
   if yielded == World.IDLE or not world.pointer then return end
-  if coroutine.status(co) ~= "dead" then
+  if yielded == WAITING or coroutine.status(co) ~= "dead" then
     world.suspended_since[co] = tonumber(world.pointer.now)
   elseif world.failure_handlers[co] then
     world.failure_handlers[co] = nil
@@ -560,7 +563,8 @@ end
 --- Tests whether the caller can yield to this world's scheduler.
 ---@return boolean
 function World:can_wait()
-  return current == self and coroutine.running() == current_coroutine and coroutine.isyieldable()
+  local is_in_world = current == self and core.can_yield_from(current_coroutine)
+  return is_in_world
 end
 
 local function raise_cannot_wait(world, operation)
@@ -620,7 +624,8 @@ function World:wait(w, limit, extend)
       if extend then w.extend = extend end
       self.sleepers:add(w)
     end
-    repeat coroutine.yield() until w.done
+    coroutine.yield(WAITING) -- Outside the loop, which would end the caller's trace.
+    while not w.done do coroutine.yield() end
   end
   if w.detail ~= nil then return w.result, w.code, w.detail end
   if w.code ~= nil then return w.result, w.code end

@@ -325,7 +325,7 @@ end
 
 function actions.reply(self, entry)
   local _, private = channel_of(self, entry)
-  private.rpc:reply(entry[3], entry[4], entry.body)
+  private.services:reply(entry[3], entry[4], entry.body)
 end
 
 function actions.stop(self) self.world:stop() end

@@ -3114,8 +3114,8 @@ return {
     { name = "rpc-call-out-of-band",
       specs = { "lua/channel/rpc_spec" },
       doc = "Ordinary calls are sent out of band, and overtake the caller's earlier messages.",
-      from = "if args.correlator == C.NEAP_CORRELATOR_INSPECTION then flags =",
-      to = "if true then flags =" },
+      from = "flags = is_inspection and C.NEAP_INSPECTION + C.NEAP_OOB or 0",
+      to = "flags = C.NEAP_INSPECTION + C.NEAP_OOB" },
   },
   ["lua/neap/debug/linearizability/values.lua"] = {
     { name = "history-tables-always-equal",

@@ -3,10 +3,10 @@
 -- An operation is f(scenario, name), for a live member that has a view. It may yield. All choices
 -- come from scenario.api_rng, so a plan without `has.operations` runs as if there were none.
 
+local Services = require "neap.channel.services"
 local calls = require "long.swarm.calls"
 local neap = require "neap"
 local quantity = require "neap.base.quantity"
-local rpc = require "neap.channel.rpc"
 
 local operations = {}
 
@@ -74,7 +74,7 @@ function operations.inspect(scenario, name)
     scenario.oracle:fail("status: a member in the view of %s has no row", name)
   end
   attempt(scenario, name, "inspection", timeout, function()
-    local value, code, detail = channel:call(to, rpc.INSPECT_SERVICE, path, { timeout = timeout })
+    local value, code, detail = channel:call(to, Services.INSPECT, path, { timeout = timeout })
     if path == "address" and not code and value ~= to then return nil, "wrong address", value end
     return not code, code, detail
   end)

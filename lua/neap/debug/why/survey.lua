@@ -4,7 +4,7 @@
 -- passed on, with bounded lists and printable strings. Other modules can use it like local data.
 
 local C = require "neap.base.cdef"
-local Rpc = require "neap.channel.rpc"
+local Services = require "neap.channel.services"
 local argument = require "neap.base.argument"
 local delivery = require "neap.debug.why.delivery"
 local format = require "neap.base.format"
@@ -166,7 +166,7 @@ end
 
 -- Sends an inspection request. Returns the checked reply, or nil, a code and perhaps a detail.
 local function ask(other, request, check)
-  local reply, code, detail = other.channel:call(other.address, Rpc.INSPECT_SERVICE, request,
+  local reply, code, detail = other.channel:call(other.address, Services.INSPECT, request,
     { timeout = TIMEOUT })
   if reply == nil and code then
     return nil, format.printable(tostring(code), MAX_TEXT),

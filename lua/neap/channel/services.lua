@@ -1,0 +1,277 @@
+-- The implementation of channel:serve. The C channel accepts requests, finds the service by its
+-- name and sends the reply (csrc/channel/call.h); this module runs the function.
+--
+-- A request has a coroutine, the runner, to itself until it is answered. If the service has neither
+-- yielded nor raised an error, nothing in Neap refers to that coroutine afterwards, so it serves
+-- the next request too. A new one for each request would cost more than the rest of the call.
+--
+-- If a service returns nil, code, detail, the explanation in its error reply is a text for C and
+-- Java callers, a NUL, and the encoded `{ code, detail }`.
+--
+-- LuaJIT compiles the path of a request, up to the switches of coroutines and the codec. To keep it
+-- so, that path has no loops or closures. spec/lua/channel/compiled_spec.lua checks this.
+
+local C = require "neap.base.cdef"
+local PRIVATE = require "neap.runtime.private"
+local coroutine = require "neap.base.coroutine"
+local errors = require "neap.base.errors"
+local ffi = require "ffi"
+local keys = require "neap.base.keys"
+local message = require "neap.runtime.message"
+local require_lazily = require "neap.base.lazy"
+
+---@module "neap.base.serialize"
+local serialize = require_lazily "neap.base.serialize"
+
+local describe = errors.describe
+
+---@class Service
+---@field name? string
+---@field label string for example "service 'price'"
+---@field f function
+---@field id integer its `lua_id` in the C channel
+
+---@class Runner
+---@field co thread
+---@field m any the request that it is to serve next (struct neap_msg, borrowed), or false
+---@field id integer the result of neap_channel_accept for that request
+---@field may_serve_next boolean
+
+---@class Services
+---@field channel neap.Channel
+---@field private table
+---@field world World
+---@field by_name table<string, Service> the service without a name is at ""
+---@field by_id table<integer, Service>
+---@field last_id integer
+---@field running table<thread, true> the coroutines of the runners
+---@field running_count integer the number of those that are not idle
+---@field idle_runner Runner|false
+---@field dispatch any struct neap_dispatch
+local Services = {}
+Services.__index = Services
+
+--- The service through which other members inspect this one; see debug/remote.lua.
+Services.INSPECT = "neap.look"
+
+--- Services that every channel offers unless the application replaces or removes them, by name.
+--- Each is called as f(channel, args). debug/init.lua registers remote inspection here.
+---@type table<string, function>
+Services.defaults = {}
+
+--- Tests whether a message (struct neap_msg) is a request, which message callbacks never see.
+---@type fun(m: ffi.cdata*): boolean
+Services.is_request = C.neap_bind_is_call
+
+local NAME_MAX = C.NEAP_CALL_NAME_MAX
+local SUMMARY_MAX = 200 -- Length of the text that precedes an encoded failure.
+local SHORTENED_DETAIL = 500 -- Fits into a reply with that text and a code as long.
+
+--- Creates the services of a channel.
+---@param channel neap.Channel
+---@return Services
+function Services.new(channel)
+  local self = setmetatable({
+    channel = channel, private = channel[PRIVATE], world = channel[PRIVATE].world,
+    by_name = {}, by_id = {}, last_id = 0, running = {}, running_count = 0, idle_runner = false,
+    dispatch = ffi.new "struct neap_dispatch",
+  }, Services)
+  for _, name in ipairs(keys.sorted(Services.defaults)) do
+    self:serve(name, function(args) return Services.defaults[name](channel, args) end)
+  end
+  return self
+end
+
+--- Raises a usage error unless `name` is nil or can name a service.
+---@param name any
+function Services.check_name(name)
+  if name ~= nil and (type(name) ~= "string" or #name == 0 or #name > NAME_MAX) then
+    errors.raise("RPC service name must be a string of 1 to %d bytes or nil, got %s", NAME_MAX,
+      type(name) == "string" and #name .. " bytes" or type(name))
+  end
+end
+
+--- Implements channel:serve, which documents the parameters.
+---@param name? string
+---@param f? function
+function Services:serve(name, f)
+  Services.check_name(name)
+  if f ~= nil and type(f) ~= "function" then
+    errors.raise("serve: expected a function or nil, got %s", type(f))
+  end
+  local key, pointer = name or "", self.private.pointer
+  if not pointer then return end
+  if self.by_name[key] then self.by_id[self.by_name[key].id], self.by_name[key] = nil, nil end
+  if not f then return C.neap_channel_remove_service(pointer, key, #key) end
+  self.last_id = self.last_id + 1
+  local service = { name = name, label = name and ("service '%s'"):format(name) or "service",
+    f = errors.with_repl_limit(f), id = self.last_id }
+  self.by_name[key], self.by_id[service.id] = service, service
+  C.neap_channel_add_service(pointer, key, #key).lua_id = service.id
+end
+
+--- Tests whether the caller is the coroutine of a service.
+---@return boolean
+function Services:in_service()
+  return self.running_count > 0 and self.running[coroutine.running()] ~= nil
+end
+
+-- ---- Replies ------------------------------------------------------------------------------------
+
+--- Answers a request, as neap_channel_reply does. A replay calls this too.
+---@param id integer
+---@param code integer 0, or a negative error code
+---@param body? string|ffi.cdata* the result, or the explanation of the error; see serialize.lend
+---@param len? integer its size, if it is not a string
+function Services:reply(id, code, body, len)
+  local private, world = self.private, self.world
+  if private.closed or private.layer_error then return end
+  if world.tracks_input then
+    body = serialize.keep(body, len)
+    world:input { "reply", private.label, id, code, body = body }
+  end
+  C.neap_channel_reply(private.pointer, id, code, body, len or body and #body or 0)
+  serialize.give_back(body)
+end
+
+-- Counts and logs the error of a service other than that for inspection. It fails only a test, so
+-- that a caller's bad request cannot fail a member's run. Returns only the first line, because the
+-- traceback is of no use to a remote caller.
+---@param self Services
+---@param service Service
+---@param text string
+local function report_failure(self, service, text)
+  local is_internal = service.name == Services.INSPECT
+  if not is_internal and self.world.is_test then
+    self.private.dispatcher:report(text, service.f)
+  elseif not is_internal then
+    self.private.activity:note_error(text)
+    if self.world:is_debugged() then
+      self.world:report_error(text, self.channel)
+    else
+      self.world:log_caught_error("service_failed", text, self.channel)
+    end
+  end
+  return text:match "^[^\n%z]*"
+end
+
+-- Returns the explanation of the reply for a service that has returned nil, code, detail. Neap's
+-- own codes describe the call, so they appear only in the text. A detail that is too large, or
+-- cannot be encoded, becomes a shortened text.
+local function encode_failure(code, detail)
+  local text = describe(code) .. (detail ~= nil and ": " .. describe(detail) or "")
+  text = text:match "^%Z*"
+  for own = C.NEAP_SKIPPED, -1 do
+    if code == errors.code_name(own) then return text end
+  end
+  if type(code) ~= "string" then code, detail = "error", type(code) == "table" and code or text end
+  if #code > SUMMARY_MAX then return text end
+  if detail == nil then detail = "the service has given no further reason" end
+  local encoded = serialize.write { code, detail }
+  if not encoded or SUMMARY_MAX + #encoded + 1 >= C.NEAP_CALL_ERROR_SIZE then
+    encoded = serialize.write { code, describe(detail):sub(1, SHORTENED_DETAIL) .. "..." }
+  end
+  return text:sub(1, SUMMARY_MAX) .. "\0" .. encoded
+end
+
+-- Returns the payload for the result of a service and its size, or nil and the problem.
+local function encode_result(service, result)
+  if service.name then return serialize.lend(result, "", "result") end
+  if result == nil then return nil, 0 end
+  if type(result) == "string" then return result, #result end
+  return nil, "the result must be a string or nil, got " .. type(result)
+end
+
+-- ---- Requests -----------------------------------------------------------------------------------
+
+-- Runs a service, and returns the code, the body and perhaps the size of the reply.
+---@param self Services
+---@param runner Runner
+---@param service Service
+local function run_service(self, runner, service, args, m)
+  local private, msg = self.private, message.box(m, 0)
+  local from = msg.from
+  local request = { replayed = msg.replayed, seqno = msg.seqno,
+    from_address = private.sender:address_of(m.from) }
+  local ok, result, code, detail
+  if service.name == Services.INSPECT then -- Looking at a member must not show in its figures.
+    ok, result, code, detail = errors.pcall(service.f, args, from, request)
+  else
+    local call = { name = service.label, f = service.f, co = runner.co, since = 0, idle_since = 0,
+      is_logged = false }
+    ok, result, code, detail = private.activity:call(call, args, from, request)
+  end
+  runner.may_serve_next = ok
+  if not ok then return C.NEAP_RAISED, report_failure(self, service, result) end
+  if not result and code then return C.NEAP_RAISED, encode_failure(code, detail) end
+  local body, len = encode_result(service, result)
+  if type(len) == "string" then return C.NEAP_RAISED, report_failure(self, service, len) end
+  return 0, body, len
+end
+
+-- Returns the same for any request. `m` is valid until the service starts.
+---@param self Services
+---@param runner Runner
+local function run_request(self, runner, m)
+  local dispatch = self.dispatch
+  local found = C.neap_channel_dispatch(self.private.pointer, m, dispatch)
+  if found == nil then return C.NEAP_REFUSED, ffi.string(dispatch.refusal) end
+  local service, at, len = self.by_id[found.lua_id], dispatch.args.at, dispatch.args.len
+  local args, offset
+  if service.name then
+    args, offset = serialize.read_at(at, 0, len)
+    if not offset then return C.NEAP_REFUSED, "malformed request" end
+  elseif at ~= nil then
+    args = ffi.string(at, len)
+  end
+  local code, body, size = run_service(self, runner, service, args, m)
+  return code, body, size
+end
+
+---@param self Services
+---@param runner Runner
+local function answer_requests(self, runner)
+  local world = self.world
+  while true do
+    local m = runner.m
+    runner.m = false
+    self:reply(runner.id, run_request(self, runner, m))
+    if self.idle_runner or not runner.may_serve_next then return end
+    if world.suspended_since[runner.co] or world.adopted[runner.co] ~= nil then return end
+    self.idle_runner, self.running_count = runner, self.running_count - 1
+    coroutine.yield(world.IDLE)
+    while not runner.m do coroutine.yield() end -- The service may have kept its coroutine.
+  end
+end
+
+-- The pcall is outside the loop, because a trace that starts inside one cannot return from it.
+---@param self Services
+---@param runner Runner
+local function run_runner(self, runner)
+  self.running[runner.co] = true
+  local ok, problem = pcall(answer_requests, self, runner)
+  self.running[runner.co], self.running_count = nil, self.running_count - 1
+  if not ok then self:reply(runner.id, C.NEAP_RAISED, errors.text(problem)) end
+end
+
+--- Starts the service for a request that the C channel has accepted.
+---@param m ffi.cdata* struct neap_msg, borrowed
+---@param id integer the result of neap_channel_accept
+function Services:run(m, id)
+  local world, runner = self.world, self.idle_runner
+  if not runner then
+    runner = { co = coroutine.create(run_runner), m = false, id = 0, may_serve_next = true }
+  end
+  self.idle_runner, self.running_count = false, self.running_count + 1
+  runner.m, runner.id, world.owners[runner.co] = m, id, world.owner
+  world:resume(runner.co, self, runner)
+end
+
+--- Serves a request. A replay runs no service, because the recording has the reply.
+---@param m ffi.cdata* struct neap_msg, borrowed
+function Services:on_request(m)
+  local id = C.neap_channel_accept(self.private.pointer, m)
+  if id > 0 and not self.world.player then self:run(m, id) end
+end
+
+return Services
