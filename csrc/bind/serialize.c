@@ -8,127 +8,53 @@
 
 #include "bind/bind.h"
 
-#include "base/minmax.h"
-#include "schema/decimal.h"
+#include "schema/encoder.h"
 #include "schema/header.h"
-#include "schema/value.h"
 
 #include <math.h>
-#include <stdlib.h>
 
 /* Positions on the Lua stack of core.serialize: its arguments, and then the output buffer. */
-enum { VALUE = 1, NAME, LIMIT, PREFIX, MAKE_SUFFIX, FORMAT_CDATA, SCRATCH, BUFFER };
+enum { VALUE = 1, NAME, LIMIT, PREFIX, MAKE_SUFFIX, READ_CDATA, SCRATCH, BUFFER };
 
 enum { SMALL_TABLE = 16 }; /* Its keys stay on the C stack. */
 
-enum { MAX_SCALAR = NEAP_DECIMAL_MAX + 2 }; /* A tag, a number and a terminator. */
+_Static_assert(NEAP_SCALAR_BOOLEAN == LUA_TBOOLEAN && NEAP_SCALAR_NUMBER == LUA_TNUMBER &&
+                 NEAP_SCALAR_STRING == LUA_TSTRING,
+  "a scalar's type is that of Lua");
 
 struct encoder {
+  struct neap_encoder out; /* Its bytes are in the array at SCRATCH, or the userdata at BUFFER. */
   lua_State *L;
-  uint8_t *bytes; /* In the array at SCRATCH, or in the userdata at BUFFER. */
-  size_t len, capacity;
-  size_t limit; /* Maximum size of the encoding, excluding the prefix. */
-  size_t prefix_len;
-  bool exceeds_limit; /* An append was skipped, because it would have exceeded `limit`. */
+  int max_size; /* Of the encoding, excluding the prefix. */
 };
 
-/* A value. Only for a boolean, a number or a string does it have more than the type. */
-struct item {
-  int type;      /* The Lua type. LuaJIT's type codes have the order that value.h requires. */
-  int position;  /* For a key, how many keys the traversal has found before it. */
-  double number; /* For a boolean, 0 or 1. */
-  const char *text;
-  size_t len;
-};
-
-/* Returns the end of the output, after making room for `len` more bytes. */
-static inline uint8_t *reserve(struct encoder *e, size_t len)
+static void grow(struct neap_encoder *out, size_t extra)
 {
-  if (e->len + len > e->capacity) {
-    e->capacity = e->len + neap_max(e->len, len + NEAP_BIND_SCRATCH);
-    e->bytes = memcpy(lua_newuserdata(e->L, e->capacity), e->bytes, e->len);
-    lua_replace(e->L, BUFFER);
-  }
-  return e->bytes + e->len;
+  lua_State *L = NEAP_CONTAINER_OF(out, struct encoder, out)->L;
+  out->capacity = out->len + neap_max(out->len, extra + NEAP_BIND_SCRATCH);
+  out->bytes = memcpy(lua_newuserdata(L, out->capacity), out->bytes, out->len);
+  lua_replace(L, BUFFER);
 }
 
-static inline void append(struct encoder *e, const char *bytes, size_t len)
+/* Appends a 64-bit integer, a duration or a size. Returns false for any other value. */
+static bool encode_cdata(struct encoder *e, int index)
 {
-  e->exceeds_limit |= e->len + len > e->prefix_len + e->limit;
-  if (e->exceeds_limit) return;
-  memcpy(reserve(e, len), bytes, len);
-  e->len += len;
+  lua_State *L = e->L;
+  lua_pushvalue(L, READ_CDATA);
+  lua_pushvalue(L, index);
+  lua_call(L, 1, 2);
+  const char *tag = lua_tostring(L, -2);
+  if (tag) neap_encode_integer(&e->out, (uint8_t)*tag, *(const uint64_t *)lua_topointer(L, -1));
+  lua_pop(L, 2);
+  return tag != NULL;
 }
 
-/* Appends a tag, a number and a terminator. */
-static inline void append_number(struct encoder *e, uint8_t tag, double number, uint8_t terminator)
+static inline void read_item(lua_State *L, int index, struct neap_scalar *item)
 {
-  uint8_t *at = reserve(e, MAX_SCALAR);
-  *at++ = tag;
-  at = neap_decimal_write(at, number);
-  *at++ = terminator;
-  e->len = (size_t)(at - e->bytes);
-  e->exceeds_limit |= e->len > e->prefix_len + e->limit;
-}
-
-/* Appends and pops the string that a Lua function has returned. Returns false if it is nil. */
-static bool append_result(struct encoder *e)
-{
-  size_t len;
-  const char *text = lua_tolstring(e->L, -1, &len);
-  if (text) append(e, text, len);
-  lua_pop(e->L, 1);
-  return text != NULL;
-}
-
-static inline void read_item(lua_State *L, int index, struct item *item)
-{
-  *item = (struct item){.type = lua_type(L, index)};
+  *item = (struct neap_scalar){.type = lua_type(L, index)};
   if (item->type == LUA_TSTRING) item->text = lua_tolstring(L, index, &item->len);
   if (item->type == LUA_TNUMBER) item->number = lua_tonumber(L, index);
   if (item->type == LUA_TBOOLEAN) item->number = lua_toboolean(L, index);
-}
-
-/* Appends a boolean, a number or a string. Returns false for any other type. */
-static inline bool append_scalar(struct encoder *e, const struct item *item)
-{
-  if (item->type == LUA_TSTRING) {
-    append_number(e, 's', (double)item->len, ':');
-    append(e, item->text, item->len);
-  } else if (item->type == LUA_TNUMBER) {
-    append_number(e, 'd', item->number, ';');
-  } else if (item->type == LUA_TBOOLEAN) {
-    append(e, item->number != 0 ? "t" : "f", 1);
-  } else {
-    return false;
-  }
-  return true;
-}
-
-static inline int compare_keys(const void *left, const void *right)
-{
-  const struct item *a = *(const struct item *const *)left, *b = *(const struct item *const *)right;
-  if (a->type != b->type) return a->type - b->type;
-  if (!a->text) return (a->number > b->number) - (a->number < b->number);
-  int order = (uint8_t)*a->text - (uint8_t)*b->text; /* Lua terminates an empty string too. */
-  if (!order) order = memcmp(a->text, b->text, neap_min(a->len, b->len));
-  return order ? order : (a->len > b->len) - (a->len < b->len);
-}
-
-/* Sorts a few keys by insertion, and many with qsort() unless they are in order. */
-static void sort_keys(const struct item **keys, int count)
-{
-  for (int i = 1, j; i < count; i++) {
-    const struct item *key = keys[i];
-    for (j = i; j > 0 && compare_keys(&keys[j - 1], &key) > 0; j--) {
-      if (count > SMALL_TABLE) {
-        qsort(keys, (size_t)count, sizeof *keys, compare_keys);
-        return;
-      }
-      keys[j] = keys[j - 1];
-    }
-    keys[j] = key;
-  }
 }
 
 /* Pushes the text of a problem, and returns false. */
@@ -137,7 +63,7 @@ static void sort_keys(const struct item **keys, int count)
 /* Called when the value at `key` cannot be encoded. Pushes the error text from the top of the stack
  * again, with ".key" in front, and returns false. The slots that the enclosing tables use are not
  * popped; this is safe because LuaJIT grows the stack on each push. */
-static bool fail_at(lua_State *L, const struct item *key)
+static bool fail_at(lua_State *L, const struct neap_scalar *key)
 {
   lua_pushliteral(L, ".");
   if (key->type == LUA_TBOOLEAN) lua_pushstring(L, key->number != 0 ? "true" : "false");
@@ -184,22 +110,22 @@ static bool encode_table(struct encoder *e, int table, int depth)
   if (depth == NEAP_FIELD_DEPTH_MAX) return FAIL(L, "table nesting exceeds %d levels", depth);
   luaL_checkstack(L, 2 * SMALL_TABLE + LUA_MINSTACK, NULL);
   int top = lua_gettop(L), count = push_entries(L, table);
-  struct item small[SMALL_TABLE], *keys = small;
-  const struct item *small_order[SMALL_TABLE], **order = small_order;
+  struct neap_scalar small[SMALL_TABLE], *keys = small;
+  const struct neap_scalar *small_order[SMALL_TABLE], **order = small_order;
   if (count > SMALL_TABLE) {
     keys = lua_newuserdata(L, (size_t)count * (sizeof *keys + sizeof *order));
-    order = (const struct item **)(keys + count);
+    order = (const struct neap_scalar **)(keys + count);
   }
   for (int i = 0; i < count; i++) {
     read_item(L, find_entry(L, top, 2 * i + 1), &keys[i]);
     keys[i].position = i;
     order[i] = &keys[i];
   }
-  sort_keys(order, count);
-  append_number(e, 'T', count, ':');
+  neap_sort_keys(order, count);
+  neap_encode_table(&e->out, (size_t)count);
   for (int i = 0; i < count; i++) {
-    const struct item *key = order[i];
-    if (!append_scalar(e, key))
+    const struct neap_scalar *key = order[i];
+    if (!neap_encode_scalar(&e->out, key))
       return FAIL(L, "cannot serialize a %s as a table key", lua_typename(L, key->type));
     if (!encode(e, find_entry(L, top, 2 * key->position + 2), depth + 1)) return fail_at(L, key);
   }
@@ -212,35 +138,34 @@ static bool encode_table(struct encoder *e, int table, int depth)
 static bool encode(struct encoder *e, int index, int depth)
 {
   lua_State *L = e->L;
-  struct item item;
+  struct neap_scalar item;
   read_item(L, index, &item);
   if (item.type == LUA_TTABLE) {
     if (!encode_table(e, index, depth)) return false;
   } else if (item.type == LUA_TNIL) {
-    append(e, "n", 1);
-  } else if (!append_scalar(e, &item)) {
-    lua_pushvalue(L, FORMAT_CDATA);
-    lua_pushvalue(L, index);
-    lua_call(L, 1, 1);
-    if (!append_result(e)) return FAIL(L, "cannot serialize a %s", lua_typename(L, item.type));
+    neap_encode_nil(&e->out);
+  } else if (!neap_encode_scalar(&e->out, &item) && !encode_cdata(e, index)) {
+    return FAIL(L, "cannot serialize a %s", lua_typename(L, item.type));
   }
-  if (e->exceeds_limit) return FAIL(L, "serialized size exceeds %d bytes", (int)e->limit);
+  if (e->out.exceeds_limit) return FAIL(L, "serialized size exceeds %d bytes", e->max_size);
   return true;
 }
 
-/* core.serialize(value, name, limit, prefix, make_suffix, format_cdata, scratch)
+/* core.serialize(value, name, limit, prefix, make_suffix, read_cdata, scratch)
  *   -> len | bytes | nil, problem
  * Returns a length if the output is in `scratch`, an array of NEAP_BIND_SCRATCH bytes.
  * The optional make_suffix(pointer, len) gets the output, and returns a string to append to it.
- * format_cdata(value) returns the encoding of any other type than Lua's basic five, or nil. */
+ * read_cdata(value) returns the tag and the uint64_t of a type beyond Lua's basic five, or nil. */
 static int serialize(lua_State *L)
 {
   uint8_t *scratch = (uint8_t *)(uintptr_t)lua_topointer(L, SCRATCH);
-  struct encoder e = {L, scratch, .capacity = NEAP_BIND_SCRATCH};
-  e.limit = (size_t)fmin(luaL_checknumber(L, LIMIT), INT32_MAX);
-  const char *prefix = luaL_checklstring(L, PREFIX, &e.prefix_len);
+  size_t len;
+  int max_size = (int)fmin(luaL_checknumber(L, LIMIT), INT32_MAX);
+  const char *prefix = luaL_checklstring(L, PREFIX, &len);
+  struct encoder e = {{scratch, .capacity = NEAP_BIND_SCRATCH, .grow = grow}, L, max_size};
+  e.out.limit = len + (size_t)max_size;
   lua_settop(L, BUFFER);
-  append(&e, prefix, e.prefix_len);
+  neap_encode_bytes(&e.out, prefix, len);
   if (!encode(&e, VALUE, 0)) {
     lua_pushnil(L);
     lua_pushvalue(L, NAME);
@@ -250,16 +175,17 @@ static int serialize(lua_State *L)
   }
   if (lua_isfunction(L, MAKE_SUFFIX)) {
     lua_pushvalue(L, MAKE_SUFFIX);
-    lua_pushlightuserdata(L, e.bytes);
-    lua_pushinteger(L, (lua_Integer)e.len);
+    lua_pushlightuserdata(L, e.out.bytes);
+    lua_pushinteger(L, (lua_Integer)e.out.len);
     lua_call(L, 2, 1);
-    e.limit += lua_objlen(L, -1);
-    append_result(&e);
+    const char *suffix = lua_tolstring(L, -1, &len);
+    e.out.limit += len;
+    if (suffix) neap_encode_bytes(&e.out, suffix, len);
   }
-  if (e.bytes == scratch)
-    lua_pushinteger(L, (lua_Integer)e.len);
+  if (e.out.bytes == scratch)
+    lua_pushinteger(L, (lua_Integer)e.out.len);
   else
-    lua_pushlstring(L, (const char *)e.bytes, e.len);
+    lua_pushlstring(L, (const char *)e.out.bytes, e.out.len);
   return 1;
 }
 

@@ -33,6 +33,11 @@ static unsigned count_digits(uint64_t number)
   return count;
 }
 
+uint8_t *neap_decimal_write_integer(uint8_t *at, uint64_t number)
+{
+  return write_digits(at, number, count_digits(number));
+}
+
 /* Writes a point and the `places` digits of `fraction`, without trailing zeros. */
 static uint8_t *write_fraction(uint8_t *at, uint64_t fraction, unsigned places)
 {

@@ -11,6 +11,9 @@ enum { NEAP_DECIMAL_MAX = 24 };
 /* Writes at most NEAP_DECIMAL_MAX bytes at `at`, and returns their end. */
 uint8_t *neap_decimal_write(uint8_t *at, double number);
 
+/* The same for an integer, all of whose digits it writes. */
+uint8_t *neap_decimal_write_integer(uint8_t *at, uint64_t number);
+
 /* Returns the double nearest to digits / 10^places. `places` is from 1 to 22. */
 double neap_decimal_scale(uint64_t digits, unsigned places);
 

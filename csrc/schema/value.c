@@ -83,20 +83,20 @@ void neap_value_read_key(struct neap_reader *r, struct neap_value_token *key)
   *key = (struct neap_value_token){0};
 }
 
-static void skip_nested(struct neap_reader *r, unsigned depth)
+void neap_value_skip_nested(struct neap_reader *r, unsigned depth)
 {
   struct neap_value_token token = neap_value_next(r);
   if (token.tag == 'T' && depth == NEAP_FIELD_DEPTH_MAX) neap_fault(r, NEAP_FAULT_VALUE);
   for (uint32_t i = 0; i < token.count && !r->fault; i++) {
     struct neap_value_token key;
     neap_value_read_key(r, &key);
-    skip_nested(r, depth + 1);
+    neap_value_skip_nested(r, depth + 1);
   }
 }
 
 void neap_value_skip(struct neap_reader *r)
 {
-  skip_nested(r, 0);
+  neap_value_skip_nested(r, 0);
 }
 
 bool neap_value_is_valid(const uint8_t *bytes, size_t len)
@@ -111,4 +111,13 @@ double neap_value_number(struct neap_value_token token)
   if (token.tag == 't' || token.tag == 'f') return token.tag == 't';
   if (token.tag == 's' || !token.text.len) return NAN;
   return token.number;
+}
+
+uint64_t neap_value_integer(const struct neap_value_token *token)
+{
+  struct neap_reader r = neap_reader_of(token->text.at, token->text.len);
+  uint64_t number = 0;
+  bool is_negative = skip(&r, "-");
+  read_digits(&r, MAX_DIGITS, &number);
+  return is_negative ? -number : number;
 }

@@ -1,5 +1,5 @@
 /* Reads the encoding of Lua values, which calls, maps, tables as messages and `value` fields use.
- * bind/serialize.c writes it. It is canonical: equal values give equal bytes.
+ * schema/encoder.h writes it. It is canonical: equal values give equal bytes.
  *
  *     n  t  f              nil, true, false
  *     d1.5;                number in the format %.17g, including dinf; d-inf; and dnan;
@@ -16,6 +16,9 @@
 
 #include "base/bytes.h"
 #include "base/export.h"
+
+/* The maximum size of an encoding. Larger data should use state transfer or several messages. */
+enum { NEAP_VALUE_SIZE_MAX = 1000000 };
 
 /* A message whose body starts with these bytes carries a table, and its encoding follows them. The
  * prefix is in the body rather than in a header, so that layers need not know about it. Neither
@@ -55,10 +58,16 @@ static inline struct neap_value_token neap_value_next(struct neap_reader *r)
 /* Skips and validates a whole value. */
 void neap_value_skip(struct neap_reader *r);
 
+/* The same for a value inside `depth` tables, which count towards the limit on nesting. */
+void neap_value_skip_nested(struct neap_reader *r, unsigned depth);
+
 /* Tests whether `len` bytes are exactly one value. */
 NEAP_EXPORT bool neap_value_is_valid(const uint8_t *bytes, size_t len);
 
 /* Returns the number that a token stands for: 1 or 0 for a boolean, and NaN if there is none. */
 double neap_value_number(struct neap_value_token token);
+
+/* Returns the exact number of a token with the tag 'i', 'u', 'm' or 'z', modulo 2^64. */
+uint64_t neap_value_integer(const struct neap_value_token *token);
 
 #endif

@@ -11,7 +11,7 @@ local quantity = require "neap.base.quantity"
 
 local serialize = {}
 
-local MAX_BYTES = 1000000 -- Larger data should use state transfer or several messages.
+local MAX_BYTES = C.NEAP_VALUE_SIZE_MAX
 
 local TABLE_PREFIX = core.table_prefix -- NEAP_TABLE_PREFIX
 local P1, P2, P3, P4 = TABLE_PREFIX:byte(1, 4)
@@ -32,14 +32,14 @@ end
 
 -- ---- Encoding -----------------------------------------------------------------------------------
 
--- Returns the encoding of a 64-bit integer, a duration or a size, and nil for any other value.
-local function format_cdata(value)
+-- Returns the tag and the bits of a 64-bit integer, a duration or a size; otherwise nil.
+local function read_cdata(value)
   -- ffi.istype accepts a type itself too.
   if type(value) ~= "cdata" or tostring(value):find "^ctype<" then return nil end
-  if ffi.istype(signed, value) then return ("i%d;"):format(signed(value)) end
-  if ffi.istype(unsigned, value) then return ("u%u;"):format(unsigned(value)) end
+  if ffi.istype(signed, value) then return "i", unsigned(value) end
+  if ffi.istype(unsigned, value) then return "u", unsigned(value) end
   if not quantity.is(value) then return nil end
-  return (quantity.unit(value) == "ns" and "m%u;" or "z%u;"):format(value.number)
+  return quantity.unit(value) == "ns" and "m" or "z", value.number
 end
 
 --- Serializes a value after a prefix, if possible without creating a string.
@@ -51,7 +51,7 @@ end
 function serialize.lend(value, prefix, path, limit, make_suffix)
   local scratch = take_scratch()
   local result, problem =
-    core.serialize(value, path, limit or MAX_BYTES, prefix, make_suffix, format_cdata, scratch)
+    core.serialize(value, path, limit or MAX_BYTES, prefix, make_suffix, read_cdata, scratch)
   if type(result) == "number" then return scratch, result end
   spare = scratch
   return result, problem or #result
