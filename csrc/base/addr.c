@@ -111,8 +111,7 @@ static void add_uuid(struct neap_text *text, const uint8_t *bytes)
     *at++ = digits[bytes[i] >> 4];
     *at++ = digits[bytes[i] & 15];
   }
-  *at = 0;
-  neap_text_add(text, "%s", uuid);
+  neap_text_add_bytes(text, uuid, (size_t)(at - uuid));
 }
 
 /* Appends an IPv6 address, writing the longest run of two or more zero groups as "::" (the first on

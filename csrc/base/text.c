@@ -18,6 +18,14 @@ struct neap_text neap_text_of(char *at, size_t size)
   return (struct neap_text){.at = at, .size = size};
 }
 
+void neap_text_add_bytes(struct neap_text *text, const char *bytes, size_t len)
+{
+  size_t fits = neap_min(len, text->size - text->len - 1);
+  text->truncated |= fits < len;
+  memcpy(text->at + text->len, bytes, fits);
+  text->at[text->len += fits] = 0;
+}
+
 void neap_text_add(struct neap_text *text, const char *format, ...)
 {
   size_t available = text->size - text->len;
@@ -51,7 +59,7 @@ void neap_text_add_printable(struct neap_text *text, const uint8_t *bytes, size_
     if (text->len + neap_max(len, (size_t)1) >= text->size) return;
     /* Java's modified UTF-8 has no sequences of four bytes. */
     bool is_printable = len && len < 4 && code >= ' ' && (code < 0x7f || code >= 0xa0);
-    neap_text_add(text, "%.*s", is_printable ? (int)len : 1, is_printable ? next : "?");
+    neap_text_add_bytes(text, is_printable ? next : "?", is_printable ? len : 1);
     at += len ? len : 1;
   }
 }

@@ -23,6 +23,9 @@ struct neap_text neap_text_of(char *at, size_t size);
 void neap_text_add(struct neap_text *text, const char *format, ...)
   __attribute__((format(printf, 2, 3)));
 
+/* Appends as many of `len` bytes as fit. Much faster than neap_text_add(). */
+void neap_text_add_bytes(struct neap_text *text, const char *bytes, size_t len);
+
 /* Appends untrusted text, as far as whole characters fit. Replaces control characters, and whatever
  * is not valid in both UTF-8 and Java's variant of it, with question marks. */
 void neap_text_add_printable(struct neap_text *text, const uint8_t *bytes, size_t size);

@@ -8,6 +8,7 @@
 #include "base/array.h"
 #include "base/minmax.h"
 #include "base/seqno.h"
+#include "base/text.h"
 #include "core/layer.h"
 
 #include <stdio.h>
@@ -225,7 +226,8 @@ bool neap_peer_has_name(const struct neap_peer *peer, const char *name)
 const char *neap_peer_text(const struct neap_peer *peer, char *text)
 {
   if (!peer->name[0]) return neap_addr_text(&peer->addr, text);
-  snprintf(text, NEAP_ADDR_TEXT, "%s", peer->name);
+  struct neap_text name = neap_text_of(text, NEAP_ADDR_TEXT);
+  neap_text_add_bytes(&name, peer->name, strlen(peer->name));
   return text;
 }
 
