@@ -193,7 +193,6 @@ static uint32_t abridge(struct neap_packet_buffer *b, struct neap_stack *stack,
   uint8_t *first = w.at;
   uint32_t count = 0;
   p.fastpath = &b->fastpath;
-  neap_fastpath_begin_packet(p.fastpath);
   struct neap_msg *m = neap_msg_new(stack);
   for (const uint8_t *begin = p.r.at; neap_packet_next(&p, m, &info); begin = p.r.at) {
     if (is_inspection(m)) continue;

@@ -249,7 +249,7 @@ bool neap_packet_next(struct neap_packet *p, struct neap_msg *m, struct neap_dec
   bool used_fastpath = read_message(p, m, info);
   if (p->r.fault) return false;
   if (p->fastpath && !used_fastpath && !info->changed)
-    neap_fastpath_on_miss(p->fastpath, p->registry, start, (size_t)(p->r.at - start), m, NULL);
+    neap_fastpath_on_miss(p->fastpath, p->registry, start, (size_t)(p->r.at - start), m);
   return true;
 }
 

@@ -80,8 +80,7 @@ int codec_fastpath_roundtrip(struct neap_wire *wire, const char *bytes, int len,
       read++;
       p->left--;
     } else if (neap_packet_next(p, wire->msg, &wire->arrival)) {
-      neap_fastpath_on_miss(
-        &in, &wire->registry, start, (size_t)(p->r.at - start), wire->msg, NULL);
+      neap_fastpath_on_miss(&in, &wire->registry, start, (size_t)(p->r.at - start), wire->msg);
     } else {
       break;
     }
@@ -91,8 +90,7 @@ int codec_fastpath_roundtrip(struct neap_wire *wire, const char *bytes, int len,
     }
     uint8_t *at = wire->w.at;
     neap_packet_write_message(&wire->w, &wire->registry, wire->msg, NULL, NULL, 0);
-    neap_fastpath_on_miss(
-      &out, &wire->registry, at, (size_t)(wire->w.at - at), wire->msg, p->cluster.at);
+    neap_fastpath_on_miss(&out, &wire->registry, at, (size_t)(wire->w.at - at), wire->msg);
   }
   return read;
 }

@@ -272,7 +272,7 @@ static inline void count_message(
 }
 
 /* Appends `m` to the packet in `b` by copying the cached headers of an earlier message. Returns
- * false if `m` does not fit, or differs from that message in more than its seqno and payload. */
+ * false if `m` does not fit, or differs from that message in a constant field. */
 static inline bool encode_fast(
   struct neap_transport *t, struct neap_bundle *b, const struct neap_msg *m)
 {
@@ -294,8 +294,7 @@ static bool encode(struct neap_transport *t, struct neap_bundle *b, struct neap_
   neap_packet_write_message(&w, &stack->registry, m, own ? NULL : &m->from->addr, NULL, 0);
   if (w.full) return false;
   if (own)
-    neap_fastpath_on_miss(
-      &t->tx_fastpath, &stack->registry, b->w.at, (size_t)(w.at - b->w.at), m, t->cluster.at);
+    neap_fastpath_on_miss(&t->tx_fastpath, &stack->registry, b->w.at, (size_t)(w.at - b->w.at), m);
   b->w.at = w.at;
   count_message(t, b, m);
   return true;

@@ -342,7 +342,6 @@ static bool read_all(
   struct neap_peer *self = t->layer.stack->self, *from = NULL;
   struct neap_batch batch = {0};
   p->fastpath = &t->rx_fastpath;
-  neap_fastpath_begin_packet(&t->rx_fastpath);
   if (p->bits & NEAP_PACKET_LIST && !neap_addr_none(&p->src)) from = sender_of(t, &p->src);
   if (from && (from->self || neap_peer_is_incompatible(from))) from = NULL;
   struct neap_batch_origin list = {from, neap_addr_none(&p->dest) ? NULL : self, slab};

@@ -4,6 +4,7 @@ local codec = require "support.codec"
 local dissect = require "neap.wire.dissect"
 local Field = require "neap.wire.field"
 local random = require "support.random"
+local unit = require "support.unit"
 
 local ffi = require "ffi"
 
@@ -25,10 +26,9 @@ local function unicast(seqno, conn, body)
   } }
 end
 
--- A multicast of the vsync stack, without a cluster name so that the encoder can cache it.
+-- A multicast of the vsync stack.
 local function stamped(seqno, count, body)
   local m = message(seqno, body)
-  m.headers[2].fields.cluster = nil
   table.insert(m.headers, 1,
     { protocol = FLUSH, class = FLUSH, fields = { view = 7, count = count, no_loopback = false } })
   return m
@@ -93,9 +93,6 @@ describe("the codec fast path", function()
   it("encodes all similar messages after the first two", function()
     local messages = {}
     for n = 1, 50 do messages[n] = message(n, "") end
-    -- Omit the cluster name. It decodes to a different pointer for each message, so the fast path
-    -- would not recognize the headers as equal.
-    for n = 1, 50 do messages[n].headers[2].fields.cluster = nil end
     local read, written, bytes, encoded = round_trip(messages)
     assert.equal(bytes, encoded)
     assert.equal(48, written)
@@ -132,15 +129,19 @@ describe("the codec fast path", function()
     end
   end)
 
-  it("leaves a varying number in an extension header to the generic codec", function()
+  it("handles a second seqno, which changes the length of its extension header", function()
     local messages = {}
     for n = 1, 20 do
       messages[n] = message(n, ("x"):rep(100))
-      messages[n].headers[2].fields.cluster = nil
-      messages[n].headers[1] = { protocol = FIFO, class = FIFO, fields = { seq = 250 + n } }
+      table.insert(messages[n].headers, 1,
+        { protocol = FIFO, class = FIFO, fields = { seq = 250 + n } })
     end
-    local read, written, bytes, encoded = round_trip(messages, "fifo tp")
+    local read, written, bytes, encoded = round_trip(messages, "fifo nakack tp")
     assert.equal(bytes, encoded)
-    assert.same({ 0, 0 }, { read, written })
+    assert.same({ 18, 18 }, { read, written })
+  end)
+
+  it("agrees with the generic codec for any fields of users' layers, and on damage", function()
+    unit "fastpath"
   end)
 end)

@@ -23,7 +23,6 @@ enum { BUFFER_SIZE = 1 << 21 };
 static struct neap_registry all, few;
 static struct neap_msg *first, *second;
 static uint8_t *written, *rewritten;
-static const uint8_t *cluster_name = (const uint8_t *)"";
 
 static void register_headers(struct neap_registry *registry, const char *owner, unsigned position)
 {
@@ -86,32 +85,17 @@ static uint32_t write_first(
   return (uint32_t)(w.at - out);
 }
 
-/* Replaces the cluster name in the global message `first` with an equal constant string, as in a
- * message that a transport sends. Returns false if the name is not the expected one, "gold". */
-static bool intern_cluster(const struct neap_registry *registry)
-{
-  static const uint8_t name[] = "gold";
-  unsigned slot, variant;
-  if (!neap_registry_find(registry, NEAP_P_TP, 60, &slot, &variant)) return true;
-  struct neap_tp_hdr *hdr = neap_slot_at(&registry->slots[slot], first);
-  if (!(first->present >> slot & 1) || !hdr->cluster.at) return true;
-  if (hdr->cluster.len != 4 || memcmp(hdr->cluster.at, name, 4)) return false;
-  cluster_name = hdr->cluster.at = name;
-  return true;
-}
-
 /* Checks that the fast path and the generic codec produce the same bytes for the message in the
  * static variable `first`. */
 static void check_fastpath_write(
   const struct neap_registry *registry, struct neap_fastpath *patterns)
 {
-  if (!intern_cluster(registry)) return;
   uint32_t size = write_first(registry, written, NULL, 0);
   struct neap_writer w = {rewritten, rewritten + BUFFER_SIZE, false};
   if (neap_fastpath_write(patterns, &w, first)) {
     NEAP_ASSERT((size_t)(w.at - rewritten) == size && !memcmp(written, rewritten, size));
   } else {
-    neap_fastpath_on_miss(patterns, registry, written, size, first, cluster_name);
+    neap_fastpath_on_miss(patterns, registry, written, size, first);
   }
 }
 
@@ -127,7 +111,6 @@ static void check_fastpath_read(
   if (!neap_packet_open(&slow, registry, bytes, len, NEAP_WIRE_VERSION)) return;
   NEAP_ASSERT(neap_packet_open(&fast, registry, bytes, len, NEAP_WIRE_VERSION));
   fast.fastpath = &patterns;
-  neap_fastpath_begin_packet(&patterns);
   while (neap_packet_next(&slow, first, &slow_info)) {
     uint32_t size = write_first(registry, written, slow_info.order, slow_info.order_count);
     uint16_t marks = first->marks;
