@@ -130,6 +130,11 @@ struct neap_state_provide {
   bool at_view;                      /* From the state_request event. */
   uint64_t written, consumed, limit; /* In bytes, from the start of the state. */
   uint64_t window;                   /* 0 until the first state_credit event. */
+  uint64_t total_bytes;              /* From the last write. */
+  uint32_t chunk_size;               /* 0 if it must be looked up, as after each credit. */
+  uint32_t collected_len;
+  uint8_t *collected;      /* Owned, or NULL; small writes that are not sent yet. */
+  struct neap_timer timer; /* Runs while there are such writes. */
 };
 
 /* A graceful leave in progress; see leave.c. */
@@ -495,7 +500,8 @@ NEAP_EXPORT int64_t neap_channel_get_state(
   struct neap_channel *channel, struct neap_peer *provider, uint64_t timeout, const char **reason);
 
 /* Copies as much of `data` as flow control allows into chunks, and sends them to the requester.
- * `total_bytes` is the size of the whole state, or 0 if unknown. Never blocks.
+ * Small writes of one turn of the event loop share a chunk. `total_bytes` is the size of the whole
+ * state, or 0 if unknown. Never blocks.
  *
  * Returns the number of bytes accepted. If that is less than `len`, write the rest after the next
  * state_credit event. Returns NEAP_CLOSED if the transfer has ended. */
