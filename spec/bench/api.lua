@@ -35,7 +35,6 @@ local flood = {}
 for _, program in ipairs { "c", "lua" } do
   flood[program] = { program = program, seconds = 1 }
 end
-local small = { c = { program = "c", size = 100 }, lua = { program = "lua", size = 100 } }
 
 local function rate_figures(series)
   return {
@@ -77,8 +76,6 @@ end)
 add_raw_row("throughput 1kB C", flood.c)
 add_raw_row("throughput 1kB Lua", flood.lua)
 add_raw_row("throughput 10kB C", { program = "c", size = 10000 })
-add_detail_row("throughput 100B C", { small.c }, rate_figures)
-add_detail_row("throughput 100B Lua", { small.lua, small.c }, rate_ratio "vs_C")
 local all_send = { program = "c", senders = 4, seconds = 1 }
 add_detail_row("all send 1kB C", { all_send, flood.c }, rate_ratio "vs_one_sender")
 add_detail_row("ack mode 1kB C",
@@ -241,15 +238,6 @@ add_detail_row("join 64 members in one process C", { joins "sequential", joins "
     local peak = math.max(sequential:max "peak_rss", concurrent:max "peak_rss")
     return { { "sequential_s", sequential:median "seconds" },
       { "concurrent_s", concurrent:median "seconds" }, { "MB", peak / MILLION } }
-  end)
-
-add_detail_row("state 256MB Lua",
-  { { program = "state", base = "state", members = 2, state = 256e6, seconds = 1, runs = 3 },
-    flood.c },
-  function(series, base)
-    local rate = series:median "bytes_per_s"
-    return { { "GB/s", rate / 1e9 },
-      { "vs_C_multicast", rate / (base:median "rate" * 1000) } }
   end)
 
 for _, mode in ipairs { "applied", "barrier" } do

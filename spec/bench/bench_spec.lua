@@ -42,7 +42,9 @@ describe("a benchmark group #once #slow", function()
   end
 
   local function assert_positive(result, ...)
-    for _, field in ipairs { ... } do assert.is_true((result[field] or 0) > 0, field) end
+    for _, field in ipairs { ... } do
+      assert.is_true((result[field] or 0) > 0, ("%s is %s"):format(field, result[field]))
+    end
   end
 
   for _, program in ipairs { "c", "lua" } do
@@ -70,10 +72,19 @@ describe("a benchmark group #once #slow", function()
     assert_positive(measure { program = "lua", batch = 1, count = 25000 }, "rate")
   end)
 
-  it("measures multicasts of tables, and calls", function()
-    assert_positive(measure { program = "lua", workload = "table" }, "rate")
-    assert_positive(measure { program = "lua", workload = "call", outstanding = 4 }, "rate")
-  end)
+  -- The larger size differs only in a number, except for tables. Raft has its own case below.
+  for _, row in ipairs(require "bench.features") do
+    if row.batch == "features" and (row.is_small or row.lua.list) then
+      it("measures the " .. row.name, function()
+        for _, case in ipairs(row.cases) do
+          local short = { seconds = 0.01, size = case.chunk and 2 * 64e4 }
+          for name, value in pairs(case) do short[name] = short[name] or value end
+          short.members = 2
+          assert_positive(measure(short), "rate", "cpu", "peak_rss")
+        end
+      end)
+    end
+  end
 
   it("measures several senders and round trips", function()
     assert_positive(measure { program = "c", senders = 2 }, "rate")
@@ -177,6 +188,16 @@ describe("the published throughput #once", function()
     assert.same({ "`udp.xml`, `tcp.xml`", "2.00 (1.00–3.00)" }, { unpack(lines[2], 2, 3) })
   end)
 
+  it("is compared with its target in the same way", function()
+    local target
+    for _, other in ipairs(require "bench.results") do
+      if other.name == "target throughput 1kB loopback c" then target = other end
+    end
+    assert.same({ row.cases[1], unpack(row.cases, 4) }, target.cases)
+    local line = target.measure(rounds(300, 200, 800), rounds(100, 50, 400), rounds(90, 200, 9))[1]
+    assert.same({ "2.00 (1.00–3.00)", "≥ 2.5" }, { unpack(line, 3) })
+  end)
+
   it("is not printed if a configuration has failed", function()
     local fine, failed = rounds(1), Series.new { problem = "m2 exited" }
     assert.has_error(function() row.measure(fine, fine, fine, fine, failed) end, "m2 exited")
@@ -197,7 +218,7 @@ describe("the benchmark driver #once #slow", function()
   end
 
   it("prints the selected rows, or why they were skipped", function()
-    local text, code = drive "--json rsvp C or consensus or round trips"
+    local text, code = drive "--json rsvp C or results-consensus or round trips"
     assert.equal(0, code, text)
     local rows = {}
     for line in text:gmatch "%b{}" do table.insert(rows, (json.decode(line))) end
@@ -217,6 +238,7 @@ describe("the benchmark driver #once #slow", function()
   it("measures every row of raft", function()
     local text, code = drive "raft"
     assert.equal(0, code, text)
+    assert.matches("| Raft commits | 100 B | .*|  | 1 kB | ", text)
     assert.matches("raft failover, leave +gap_ms .*restart_s", text)
   end)
 

@@ -27,9 +27,11 @@ int bench_getpid(void) asm("getpid");
 
 local SIGKILL, SIGTERM, SIGCONT, SIGSTOP = 9, 15, 18, 19
 local POLL_SECONDS, TIMEOUT_SECONDS = 0.02, 180
-local IDLE_SECONDS = 1
+local IDLE_SECONDS, TICKS_PER_SECOND = 1, 100
 local OPTIONS = { "workload", "members", "senders", "size", "warmup", "seconds", "count", "burst",
-  "interval", "late", "batch", "offload", "state", "config", "paused", "outstanding" }
+  "interval", "late", "batch", "offload", "state", "config", "paused", "outstanding", "value",
+  "list", "chunk", "keys", "transfer", "buffer" }
+local PAIR_WORKLOADS = { unicast = true, call = true, state = true } -- Between ranks 1 and 2.
 local DEFAULTS = { workload = "multicast", members = 4, senders = 1, size = 1000, warmup = 0.2,
   seconds = 0.5 }
 local PROGRAMS = {
@@ -75,7 +77,7 @@ local Group = {}
 Group.__index = Group
 
 --- Creates a group without processes.
-function group.new() return setmetatable({ dir = build.temp_dir(), runs = 0 }, Group) end
+function group.new() return setmetatable({ dir = build.temp_dir() }, Group) end
 
 -- Writes the stack file of a member and returns its path.
 function Group:write_stack(case, rank)
@@ -96,7 +98,7 @@ function Group:write_stack(case, rank)
 end
 
 function Group:spawn(case, rank, program)
-  local process = { log = ("%s/m%d.log"):format(self.dir, rank) }
+  local process = { log = ("%s/m%d.log"):format(self.dir, rank), runs = 0 }
   local host = "m" .. rank
   process.is_wrapped = os.getenv "WRAP" and PROGRAMS[case.program] and case.program ~= "raw"
     and rank == tonumber(os.getenv "RANK" or 1)
@@ -184,6 +186,17 @@ end
 function Group:pause(rank) ffi.C.bench_kill(self[rank].pid, SIGSTOP) end
 function Group:peak_rss(rank) return 1024 * status_of(self[rank]):match "VmHWM:%s+(%d+)" end
 
+-- Returns the CPU time of all members so far, in steps of 10 ms.
+function Group:cpu_seconds()
+  local ticks = 0
+  for _, process in ipairs(self) do
+    local user, system = read_file(("/proc/%d/stat"):format(process.pid))
+      :match("%)" .. (" %S+"):rep(11) .. " (%d+) (%d+)")
+    ticks = ticks + user + system
+  end
+  return ticks / TICKS_PER_SECOND
+end
+
 function Group:kill(rank)
   local process = self[rank]
   if io.type(process.input) ~= "file" then return end
@@ -208,7 +221,6 @@ function Group:collect(case)
   local function merge(name, value, combine)
     result[name] = result[name] and combine(result[name], value) or value
   end
-  self.runs = self.runs + 1
   if case.paused then
     for rank = 1, case.senders do self:await(rank, "measuring", 1) end
     self:pause(case.paused)
@@ -216,9 +228,13 @@ function Group:collect(case)
   -- Stay off the CPU for as long as the run is known to last.
   if not case.count then netns.sleep(case.senders == 0 and IDLE_SECONDS or case.seconds) end
   if case.paused then ffi.C.bench_kill(self[case.paused].pid, SIGCONT) end
-  local reporters = case.workload == "call" and case.senders or #self
+  local reporters = PAIR_WORKLOADS[case.workload] and 2 or #self
+  if case.program == "jgroups" and (case.workload == "call" or case.workload == "state") then
+    reporters = 1
+  end
   for rank = 1, case.senders > 0 and reporters or 0 do
-    local fields = group.parse(self:await(rank, "result", self.runs))
+    self[rank].runs = self[rank].runs + 1
+    local fields = group.parse(self:await(rank, "result", self[rank].runs))
     -- The sender of a stream counts too. If START waits behind a gap, a receiver gets most of the
     -- run at once, and measures far more than was ever sent per second.
     local is_round_trip = case.workload == "rsvp" or case.workload == "echo"
@@ -233,11 +249,12 @@ function Group:collect(case)
     merge("rss", 1024 * status_of(process):match "VmRSS:%s+(%d+)", math.max)
     merge("peak_rss", self:peak_rss(rank), math.max)
   end
+  if result.cores and result.rate then result.cpu = result.cores / result.rate end
   if case.loss then result.loss = loss.check(self.net, case.loss) end
   return result
 end
 
---- Groups of JVMs by workload and configuration, which are idle between runs.
+--- Groups of JVMs by configuration, which are idle between runs.
 group.kept = {}
 
 local function run_again(members, case)
@@ -245,35 +262,42 @@ local function run_again(members, case)
   return members:collect(case)
 end
 
+-- Streams of messages share their JVMs. The other workloads change the channel.
 local function measure_jgroups(case)
-  local key = ("%s %s %s"):format(case.workload, case.config, case.hosts)
+  local is_stream = case.workload == "multicast" or case.workload == "unicast"
+  local key = ("%s %s %s %s %s %d %d"):format(is_stream or case.workload, case.config or "udp.xml",
+    case.transfer, case.buffer, case.hosts, case.members, case.senders)
   -- The JVMs compete for the cores while they compile, so fewer of them need less time.
-  local warmup = with_defaults { program = "jgroups", workload = case.workload, size = case.size,
-    config = case.config, senders = case.senders, hosts = case.hosts, members = case.members,
-    outstanding = case.outstanding, warmup = 0,
-    seconds = jgroups.WARMUP_SECONDS * case.members / DEFAULTS.members }
+  local active = PAIR_WORKLOADS[case.workload] and 2 or case.members
+  local seconds = jgroups.WARMUP_SECONDS * active / DEFAULTS.members
+  local function warmup(length)
+    return setmetatable({ warmup = 0, seconds = length }, { __index = case })
+  end
   local members = group.kept[key]
+  local workload, variant = ("%s %s"):format(case.workload, case.value), format_options(warmup(0))
   if not members then
     members = group.new()
-    members.is_warm = { [format_options(warmup)] = true }
-    group.kept[key] = members
-    members:start(warmup, jgroups.command(case.hosts and network_of(case)))
-    members:collect(warmup)
+    group.kept[key], members.is_warm = members, {}
+    -- The first run is a flood, since a steady rate would warm the JVMs too little.
+    local flood = warmup(seconds)
+    flood.burst, flood.interval = false, false
+    members:start(flood, jgroups.command(case.hosts and network_of(case)))
+    members:collect(flood)
+    members.is_warm[workload], members.is_warm[variant] = true, not case.burst
   end
-  -- Another size or pace takes other branches, for which the JVMs compile their code again.
-  warmup.burst, warmup.interval = case.burst, case.interval
-  if not members.is_warm[format_options(warmup)] then
-    members.is_warm[format_options(warmup)] = true
-    warmup.seconds = jgroups.WARMUP_SECONDS / 5
-    run_again(members, warmup)
+  -- Another workload shares the transport, but needs more code that the JVMs have not compiled yet.
+  -- Another size or pace only takes other branches, for which they compile some of it again.
+  if not members.is_warm[variant] then
+    run_again(members, warmup(members.is_warm[workload] and seconds / 5 or seconds / 2))
+    members.is_warm[workload], members.is_warm[variant] = true, true
   end
   return run_again(members, case)
 end
 
 --- Runs a case once. Raises an error if a member fails or misses a message.
----@return table result `rate` in messages/s, `cores`, `drops`, `p50` and `p99` in seconds,
----  `retained` in messages, `loss` as a fraction, and `packet`, `rss` and `peak_rss` in bytes, as
----  far as the workload reports them
+---@return table result `rate` in messages/s, `cores`, `drops`, `cpu` (of all members, per message),
+---  `p50` and `p99` in seconds, `retained` in messages, `loss` as a fraction, and `packet`, `rss`
+---  and `peak_rss` in bytes, as far as the workload reports them
 function group.measure(case)
   with_defaults(case)
   if case.program == "jgroups" then return measure_jgroups(case) end

@@ -39,8 +39,10 @@ function jgroups.command(net, class)
     hosts[rank] = net and ("%s[%d]"):format(net:address("m" .. rank), port)
       or ("127.0.0.1[%d]"):format(port + rank - 1)
   end
-  -- By default, each of up to 16 JVMs could take a quarter of the machine's memory.
-  return ("java -Xmx1g -cp '%s' -Djava.net.preferIPv4Stack=true -Djgroups.bind_addr=%s "
+  -- By default, each of up to 16 JVMs could take a quarter of the machine's memory. A heap of 1 GB
+  -- would have regions of 1 MB, for which an array of 1 MB is "humongous" and slow to allocate.
+  return ("java -Xmx1g -XX:G1HeapRegionSize=4m -cp '%s' -Djava.net.preferIPv4Stack=true "
+    .. "-Djgroups.bind_addr=%s "
     .. "'-Djgroups.tcpping.initial_hosts=%s' -Dbench.tcp_port=%d -Djgroups.udp.mcast_port=%d %s %s")
     :format(compiled[class][1], net and "match-interface:eth0" or "127.0.0.1",
       table.concat(hosts, ","), port, port, os.getenv "JAVA_OPTS" or "", class)

@@ -6,9 +6,9 @@
 -- figures { name, value }, or the lines of a table (see results.lua). unavailable(), if present,
 -- gives a reason to skip the row.
 --
--- The cases of consecutive rows with the same `batch` run in rounds, once each per round, so that a
--- change in the machine's speed affects them alike. measure() then gets one Series for each of the
--- row's cases. JVMs stay warm until the end of their batch.
+-- The cases of all rows with the same `batch` run in rounds, once each per round, so that a change
+-- in the machine's speed affects them alike. measure() then gets one Series for each of the row's
+-- cases. JVMs stay warm until the end of their batch.
 
 package.path = "spec/?.lua;" .. package.path
 
@@ -63,6 +63,7 @@ local function run_cases(rows)
       local series = series_of(case)
       if round <= (case.runs or RUNS) and not series.problem then
         series.problem = select(2, pcall(run_case, case))
+        if series.problem then io.stderr:write("bench: a run failed: ", series.problem, "\n") end
       end
     end
     local stolen, total = read_steal_time()
@@ -74,13 +75,17 @@ local function run_cases(rows)
   group.close()
 end
 
-local function split_into_batches(rows)
-  local batches = {}
-  for index, row in ipairs(rows) do
-    if index == 1 or row.batch ~= rows[index - 1].batch then table.insert(batches, {}) end
-    table.insert(batches[#batches], row)
+local finished = {} -- By batch.
+
+-- Runs the cases of the rows that share the batch of `row`, unless they have run.
+local function run_batch(rows, row)
+  if finished[row.batch or false] then return end
+  finished[row.batch or false] = true
+  local batch = {}
+  for _, other in ipairs(rows) do
+    if other.batch == row.batch then table.insert(batch, other) end
   end
-  return batches
+  run_cases(batch)
 end
 
 -- ---- Output -------------------------------------------------------------------------------------
@@ -183,14 +188,17 @@ local function main(args)
   for _, row in ipairs(rows) do row.skipped = row.unavailable and row.unavailable() end
   namespace.enter()
   local status = 0
-  for _, batch in ipairs(split_into_batches(rows)) do
-    run_cases(batch)
-    if open_section and not batch[1].section then print_conditions() end
-    for _, row in ipairs(batch) do
-      if not print_row(flags["--json"], row) then status = 1 end
+  -- Tables are printed when all of them are complete, so that no progress report splits them.
+  for _, row in ipairs(rows) do
+    if row.section then run_batch(rows, row) end
+  end
+  for index, row in ipairs(rows) do
+    run_batch(rows, row)
+    if not print_row(flags["--json"], row) then status = 1 end
+    if open_section and row.section and not (rows[index + 1] or {}).section then
+      print_conditions()
     end
   end
-  if open_section and rows[#rows].section then print_conditions() end
   return status
 end
 

@@ -11,7 +11,7 @@ int bench_fileno(void *file) asm("fileno");
 int bench_fdatasync(int fd) asm("fdatasync");
 ]]
 
-local OUTSTANDING = 256
+local OUTSTANDING, ENTRY_BYTES = 256, 100
 local SECONDS = os.getenv "QUICK" and 0.2 or 1.5
 local ENTRIES = tonumber(os.getenv "ENTRIES") or os.getenv "QUICK" and 2e5 or 1e7
 local MAP_KEYS = os.getenv "QUICK" and 2e4 or 5e5
@@ -26,13 +26,13 @@ local PROGRAMS = {
 local function start_voter(voters, rank)
   local directory = ("%s/m%d"):format(voters.scratch, rank)
   build.run("mkdir -p " .. directory)
-  voters:spawn({ base = "raft", env = "NEAP_VOTERS=m1,m2,m3 NEAP_DATA_DIR=" .. directory }, rank,
-    voters.command)
-  voters[rank].runs = 0
+  voters:spawn({ base = "raft", size = voters.size,
+    env = "NEAP_VOTERS=m1,m2,m3 NEAP_DATA_DIR=" .. directory }, rank, voters.command)
 end
 
-local function start_voters(program)
+local function start_voters(program, size)
   local voters = group.new()
+  voters.size = size or ENTRY_BYTES
   voters.command = PROGRAMS[program] or jgroups.command(nil, "Voter")
   voters.scratch = ("%s/raft-%s"):format(build.scratch, voters.dir:match "%w+$")
   for rank = 1, 3 do
@@ -61,9 +61,9 @@ local function throughput(voters, seconds)
 end
 
 -- Returns a case that calls f with new voters.
-local function case(program, f, runs)
+local function case(program, f, runs, size)
   return { runs = runs, measure = function()
-    local voters = start_voters(program)
+    local voters = start_voters(program, size)
     local ok, result = pcall(f, voters)
     voters:stop()
     return ok and result or error(result, 0)
@@ -74,7 +74,11 @@ end
 
 local function warm_throughput(voters)
   throughput(voters, SECONDS / 5)
-  return throughput(voters)
+  local cpu = voters:cpu_seconds()
+  local result = throughput(voters)
+  result.cpu, result.peak_rss = (voters:cpu_seconds() - cpu) / result.count, 0
+  for rank = 1, 3 do result.peak_rss = math.max(result.peak_rss, voters:peak_rss(rank)) end
+  return result
 end
 
 local function measure_jgroups()
@@ -171,19 +175,19 @@ end
 
 local raft = { rows = {} }
 
---- Returns the case for the throughput of "c", "lua" or "jgroups".
-function raft.throughput(program)
-  return program == "jgroups" and { measure = measure_jgroups } or case(program, warm_throughput)
+local throughputs = { ["jgroups " .. ENTRY_BYTES] = { measure = measure_jgroups } }
+
+--- Returns the case for the throughput of "c", "lua" or "jgroups", which rows may share.
+---@param size? integer bytes per entry, for Neap
+function raft.throughput(program, size)
+  local key = program .. " " .. (size or ENTRY_BYTES)
+  throughputs[key] = throughputs[key] or case(program, warm_throughput, nil, size)
+  return throughputs[key]
 end
 
 local function add(name, cases, measure)
   table.insert(raft.rows,
     { name = "raft " .. name, tags = "api", cases = cases, measure = measure })
-end
-
-for _, api in ipairs { { "C", "c" }, { "Lua", "lua" } } do
-  add("100B " .. api[1], { raft.throughput(api[2]) },
-    function(runs) return { { "k/s", runs:median "rate" / 1e3 } } end)
 end
 
 add("one write at a time",

@@ -7,10 +7,13 @@ import java.io.BufferedReader;
 import java.io.DataInput;
 import java.io.DataOutput;
 import java.io.IOException;
+import java.io.InputStream;
 import java.io.InputStreamReader;
+import java.io.OutputStream;
 import java.nio.ByteBuffer;
 import java.util.Arrays;
 import java.util.HashMap;
+import java.util.List;
 import java.util.Map;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.locks.LockSupport;
@@ -26,6 +29,9 @@ import org.jgroups.blocks.MethodCall;
 import org.jgroups.blocks.RequestOptions;
 import org.jgroups.blocks.RpcDispatcher;
 import org.jgroups.conf.ClassConfigurator;
+import org.jgroups.conf.ConfiguratorFactory;
+import org.jgroups.conf.ProtocolConfiguration;
+import org.jgroups.conf.ProtocolStackConfigurator;
 import org.jgroups.protocols.BasicTCP;
 import org.jgroups.protocols.RSVP;
 import org.jgroups.protocols.pbcast.GMS;
@@ -36,9 +42,10 @@ public class Member implements Receiver {
   // A body starts with its kind, its sender's rank and the number of DATA messages sent before it.
   static final byte DATA = 0, START = 1, END = 2;
   static final int BURST = 250, SAMPLES_PER_BURST = 16, START_BYTES = 26, MAX_MEMBERS = 16;
+  static final int LARGE_BYTES = 50_000; // Larger messages are sent singly.
   static final short ORDER_MAGIC = 2000, ECHO_METHOD = 1;
 
-  // The equivalent of the table in member.lua. With a magic number and create(), JGroups neither
+  // The equivalent of the order in values.lua. With a magic number and create(), JGroups neither
   // sends the class name nor uses reflection.
   public static class Order implements SizeStreamable, Constructable<Order> {
     String item;
@@ -92,12 +99,16 @@ public class Member implements Receiver {
   final Map<String, String> options = new HashMap<>();
   JChannel channel;
   RpcDispatcher dispatcher; // Only for the workload "call".
-  int rank, senders, sent;
+  Address destination; // Null for multicasts.
+  int rank, senders;
+  final int[] sent = new int[2]; // Multicasts and unicasts are numbered separately.
+  byte[] state; // Only for the workload "state".
 
   // JGroups delivers the messages of one sender one at a time, and SEQUENCER relays those of several
   // through one member, so these need no lock. The measured interval lasts from the first START to
   // the first END.
-  final int[] nextSeqno = new int[MAX_MEMBERS + 1];
+  final int[] nextSeqno = new int[MAX_MEMBERS + 1]; // By rank, or at 0 for unicasts.
+  final Order[] kept = new Order[64];
   int received, receivedAtStart, burst, starts, ends;
   String rates;
   long startTime, startCpu, firstDue, interval;
@@ -134,8 +145,9 @@ public class Member implements Receiver {
   @Override
   public void receive(Message message) {
     if (message instanceof ObjectMessage) {
-      if (message.<Order>getObject().id != nextSeqno[1]++) fail("a message is missing");
-      received++;
+      Order order = message.getObject();
+      if (order.id != nextSeqno[1]++) fail("a message is missing");
+      kept[received++ & (kept.length - 1)] = order;
       return;
     }
     ByteBuffer body = ByteBuffer.wrap(message.getArray(), message.getOffset(), message.getLength());
@@ -180,16 +192,44 @@ public class Member implements Receiver {
     System.out.println(line);
   }
 
+  // ---- State transfer ----
+
+  @Override
+  public void getState(OutputStream out) throws IOException {
+    int chunk = (int) number("chunk");
+    for (int at = 0; at < state.length; at += chunk)
+      out.write(state, at, Math.min(chunk, state.length - at));
+  }
+
+  @Override
+  public void setState(InputStream in) throws IOException {
+    if (in.readNBytes(state, 0, state.length) != state.length) fail("the state is too short");
+  }
+
+  // Fetches the state from m2 repeatedly for `duration`. Returns the transfers per second.
+  double fetchFor(long duration) throws Exception {
+    long start = System.nanoTime();
+    int count = 0;
+    for (; System.nanoTime() - start < duration; count++) channel.getState(destination, 0);
+    return count * 1e9 / (System.nanoTime() - start);
+  }
+
   // ---- Sending ----
+
+  int numberMessage(boolean isData) {
+    int stream = destination == null ? 0 : 1;
+    return isData ? sent[stream]++ : sent[stream];
+  }
 
   // JGroups keeps a reference to the array for retransmission, so each message needs its own.
   ByteBuffer newBody(byte kind, int size) {
-    return ByteBuffer.allocate(size).put(kind).put((byte) rank).putInt(kind == DATA ? sent++ : sent);
+    byte sender = (byte) (destination == null ? rank : 0);
+    return ByteBuffer.allocate(size).put(kind).put(sender).putInt(numberMessage(kind == DATA));
   }
 
   void sendFor(long start, long duration, boolean isMeasured) throws Exception {
     boolean isRsvp = options.get("workload").equals("rsvp");
-    boolean isTable = options.get("workload").equals("table");
+    boolean isTable = options.containsKey("value");
     int size = (int) number("size"), paced = (int) number("burst");
     long due = start, period = nanoseconds("interval");
     for (long now; (now = System.nanoTime()) - start < duration; ) {
@@ -199,9 +239,9 @@ public class Member implements Receiver {
         if (isMeasured) record(System.nanoTime() - now);
         continue;
       }
-      for (int i = paced > 0 ? paced : BURST; i > 0; i--) {
-        if (isTable) channel.send(new ObjectMessage(null, Order.of(sent++)));
-        else channel.send(new BytesMessage(null, newBody(DATA, size).array()));
+      for (int i = paced > 0 ? paced : size > LARGE_BYTES ? 1 : BURST; i > 0; i--) {
+        if (isTable) channel.send(new ObjectMessage(null, Order.of(numberMessage(true))));
+        else channel.send(new BytesMessage(destination, newBody(DATA, size).array()));
       }
       due += period;
       while (paced > 0 && (now = System.nanoTime()) < due) LockSupport.parkNanos(due - now);
@@ -210,44 +250,74 @@ public class Member implements Receiver {
 
   // Keeps `outstanding` calls to m2 pending for `duration`. Returns the calls per second.
   double callFor(long duration) throws Exception {
-    int outstanding = (int) number("outstanding"), first = sent;
+    int outstanding = (int) number("outstanding"), count = 0;
     Semaphore window = new Semaphore(outstanding);
-    Address server = channel.getView().getMembers().get(1);
     RequestOptions sync = RequestOptions.SYNC();
     long start = System.nanoTime();
     while (System.nanoTime() - start < duration) {
       window.acquire();
-      int id = sent++;
+      int id = count++;
       MethodCall call = new MethodCall(ECHO_METHOD, Order.of(id));
-      dispatcher.<Order>callRemoteMethodWithFuture(server, call, sync)
+      dispatcher.<Order>callRemoteMethodWithFuture(destination, call, sync)
           .whenComplete((reply, problem) -> {
             if (reply == null || reply.id != id) fail("call: wrong reply or " + problem);
             window.release();
           });
     }
     window.acquire(outstanding);
-    return (sent - first) * 1e9 / (System.nanoTime() - start);
+    return count * 1e9 / (System.nanoTime() - start);
   }
 
   void runSender() throws Exception {
+    boolean isPair = List.of("unicast", "call", "state").contains(options.get("workload"));
+    destination = !isPair ? null : channel.getView().getMembers().stream()
+        .filter(member -> member.toString().equals("m2")).findAny().orElseThrow();
     if (dispatcher != null) {
       callFor(nanoseconds("warmup"));
       System.out.println("result rate=" + callFor(nanoseconds("seconds")));
       return;
     }
+    if (state != null) {
+      fetchFor(nanoseconds("warmup"));
+      System.out.println("result rate=" + fetchFor(nanoseconds("seconds")));
+      return;
+    }
     sendFor(System.nanoTime(), nanoseconds("warmup"), false);
     long start = System.nanoTime();
-    channel.send(new BytesMessage(null, newBody(START, START_BYTES).putLong(start)
+    channel.send(new BytesMessage(destination, newBody(START, START_BYTES).putLong(start)
         .putLong(nanoseconds("interval")).putInt((int) number("burst")).array()));
+    int first = numberMessage(false);
     sendFor(start, nanoseconds("seconds"), true);
-    channel.send(new BytesMessage(null, newBody(END, START_BYTES).array()));
+    channel.send(new BytesMessage(destination, newBody(END, START_BYTES).array()));
+    double rate = (numberMessage(false) - first) * 1e9 / (System.nanoTime() - start);
+    if (isPair) System.out.println("result rate=" + rate);
+  }
+
+  // The stock configurations end with STATE_TRANSFER, which the option `transfer` replaces.
+  JChannel newChannel() throws Exception {
+    ProtocolStackConfigurator config =
+        ConfiguratorFactory.getStackConfigurator(options.getOrDefault("config", "udp.xml"));
+    String transfer = options.get("transfer");
+    if (transfer == null) return new JChannel(config);
+    List<ProtocolConfiguration> protocols = config.getProtocolStack();
+    Map<String, String> properties = new HashMap<>();
+    if (options.containsKey("buffer")) properties.put("buffer_size", options.get("buffer"));
+    protocols.set(protocols.size() - 1,
+        new ProtocolConfiguration("pbcast." + transfer, properties));
+    JChannel created = new JChannel(config);
+    if (created.getProtocolStack().findProtocol(transfer) == null) fail(transfer + " is missing");
+    return created;
   }
 
   void run(String[] arguments) throws Exception {
     readOptions(arguments);
     rank = (int) number("rank");
     senders = (int) number("senders");
-    channel = new JChannel(options.getOrDefault("config", "udp.xml")).name("m" + rank).setReceiver(this);
+    channel = newChannel().name("m" + rank).setReceiver(this);
+    if (options.get("workload").equals("state")) {
+      state = new byte[(int) number("size")];
+      Arrays.fill(state, (byte) 's');
+    }
     if (options.get("workload").equals("rsvp")) {
       // udp.xml has no RSVP. The JGroups manual places it above GMS.
       RSVP rsvp = new RSVP();

@@ -11,8 +11,8 @@
 #include <string.h>
 
 /* BURST is the number of messages sent per step; few enough that they are still in the CPU cache
- * when the layers process them. */
-enum { BURST = 250, MAX_MEMBERS = 16, STEP_MS = 1000, SAMPLES_PER_BURST = 16 };
+ * when the layers process them. Messages of more than LARGE_BYTES are sent singly. */
+enum { BURST = 250, LARGE_BYTES = 50000, MAX_MEMBERS = 16, STEP_MS = 1000, SAMPLES_PER_BURST = 16 };
 
 enum kind { DATA, START, END, PING, PONG };
 
@@ -37,7 +37,12 @@ static size_t size;
 /* Sending. */
 static struct header *body;
 static uint32_t sent;
-static bool is_answered; /* The last RSVP or PING has completed. */
+static const char *destination; /* NULL for multicasts. */
+static unsigned pending;        /* RSVPs, PINGs, calls or state transfers that are under way. */
+
+/* The state, of `size` bytes, and how much of it the current transfer has written or read. */
+static char *state;
+static size_t transferred, chunk;
 
 /* Receiving. The measured interval lasts from the first START to the first END. */
 static uint32_t next_seqno[MAX_MEMBERS + 1];
@@ -80,10 +85,10 @@ static void record_latency(void)
   was_late = latency >= late;
 }
 
-static void on_start(const struct neap_message *message)
+static void on_start(const void *plan)
 {
   if (starts++) return;
-  memcpy(&schedule, message->body, sizeof schedule);
+  memcpy(&schedule, plan, sizeof schedule);
   delivered = 0;
   start_time = harness_now();
   start_cpu = harness_cpu();
@@ -132,7 +137,7 @@ static void on_message(struct neap_member *member, const struct neap_message *me
     delivered++;
     break;
   case START:
-    on_start(message);
+    on_start(message->body);
     break;
   case END:
     on_end();
@@ -142,7 +147,7 @@ static void on_message(struct neap_member *member, const struct neap_message *me
     check(neap_send(member, message->from, body, size, 0), "send");
     break;
   case PONG:
-    is_answered = true;
+    pending--;
   }
 }
 
@@ -155,13 +160,79 @@ static void on_view(struct neap_member *member, const char *id, const char *cons
 
 static void on_done(struct neap_member *member, const struct neap_done_info *done, void *unused)
 {
-  if (done->code < 0) harness_fail("rsvp", done->detail);
-  is_answered = true;
+  if (done->code < 0) harness_fail("request", done->detail);
+  pending--;
 }
 
 static void on_closed(struct neap_member *member, const char *reason, void *unused)
 {
   harness_fail("closed", reason);
+}
+
+/* ---- Calls ---- */
+
+static void on_request(
+  struct neap_member *member, int id, const struct neap_message *request, void *unused)
+{
+  check(neap_reply(member, id, request->body, request->len), "reply");
+  delivered++;
+}
+
+static void on_call_done(
+  struct neap_member *member, const struct neap_call_info *call, void *unused)
+{
+  if (call->code < 0) harness_fail("call", call->detail);
+  if (call->first->len != size) harness_fail("call", "wrong reply");
+  pending--;
+  delivered++;
+}
+
+static void start_calls(unsigned outstanding)
+{
+  const char *server[] = {destination, NULL};
+  for (; pending < outstanding; pending++) {
+    body->seqno++;
+    int code = neap_call(self, body, size, &(struct neap_call_options){.to = server});
+    if (code == NEAP_E_WOULD_BLOCK) return;
+    check(code, "call");
+  }
+}
+
+/* ---- State transfer ---- */
+
+static void write_state(struct neap_member *member, void *unused)
+{
+  while (transferred < size) {
+    size_t len = size - transferred < chunk ? size - transferred : chunk;
+    int accepted = check((int)neap_state_write(member, state + transferred, len, size), "write");
+    transferred += (size_t)accepted;
+    if ((size_t)accepted < len) return;
+  }
+  check(neap_state_end(member), "end");
+  delivered++;
+}
+
+static void on_state_request(struct neap_member *member, const char *requester, void *unused)
+{
+  transferred = 0;
+  write_state(member, NULL);
+}
+
+static int on_state_chunk(
+  struct neap_member *member, const void *data, size_t len, uint64_t total, void *unused)
+{
+  if (len > size - transferred) harness_fail("state", "it is too long");
+  memcpy(state + transferred, data, len);
+  transferred += len;
+  return 0;
+}
+
+static int on_state_commit(struct neap_member *member, void *unused)
+{
+  if (transferred != size) harness_fail("state", "it is too short");
+  transferred = 0;
+  delivered++;
+  return 0;
 }
 
 /* ---- Sending ---- */
@@ -179,7 +250,8 @@ static void send_message(
 
 static void send_burst(uint32_t count)
 {
-  for (uint32_t i = 0; i < count; i++) send_message(DATA, body, size, NULL, 0);
+  for (uint32_t i = 0; i < count; i++) send_message(DATA, body, size, destination, 0);
+  if (destination) delivered += count;
   step(0);
 }
 
@@ -199,21 +271,29 @@ static void run_until(double time)
 static void send_for(const struct schedule *plan, double seconds, double count, bool is_measured)
 {
   bool is_rsvp = harness_workload_is("rsvp"), is_echo = harness_workload_is("echo");
-  double due = plan->start, now;
-  while (now = harness_now(), count > 0 ? sent < count : now < plan->start + seconds) {
-    if (is_rsvp || is_echo) {
-      is_answered = false;
+  bool is_state = harness_workload_is("state"), is_call = harness_workload_is("call");
+  unsigned outstanding = (unsigned)harness_number("outstanding");
+  double due = plan->start, now = harness_now();
+  do {
+    if (is_call) {
+      start_calls(outstanding);
+      step(STEP_MS);
+    } else if (is_rsvp || is_echo || is_state) {
+      pending = 1;
       if (is_rsvp) send_message(DATA, body, size, NULL, NEAP_SEND_RSVP);
       if (is_echo) send_message(PING, body, size, "m2", 0);
-      while (!is_answered) step(STEP_MS);
+      if (is_state) check(neap_get_state(self, destination, 0), "get_state");
+      while (pending) step(STEP_MS);
       if (is_measured) harness_record(harness_now() - now);
     } else if (plan->burst) {
       send_burst(plan->burst);
       run_until(due += plan->interval);
     } else {
-      send_burst(BURST);
+      send_burst(size > LARGE_BYTES ? 1 : BURST);
     }
-  }
+    now = harness_now();
+  } while (count > 0 ? sent < count : now < plan->start + seconds);
+  while (pending) step(STEP_MS);
 }
 
 static void run_sender(void)
@@ -221,18 +301,28 @@ static void run_sender(void)
   struct schedule plan = {.start = harness_now(),
     .interval = harness_number("interval"),
     .burst = (uint32_t)harness_number("burst")};
-  send_for(&plan, harness_number("warmup"), 0, false);
+  if (harness_number("warmup") > 0) send_for(&plan, harness_number("warmup"), 0, false);
   plan.start = harness_now();
-  send_message(START, &plan.header, sizeof plan, NULL, 0);
+  send_message(START, &plan.header, sizeof plan, destination, 0);
+  if (destination) on_start(&plan);
   printf("measuring\n");
   send_for(&plan, harness_number("seconds"), harness_number("count"), true);
-  send_message(END, body, sizeof *body, NULL, 0);
+  send_message(END, body, sizeof *body, destination, 0);
+  if (destination) on_end();
 }
 
 int main(int argc, char **argv)
 {
-  static const struct neap_callbacks on = {
-    .message = on_message, .view = on_view, .done = on_done, .closed = on_closed};
+  static const struct neap_callbacks on = {.message = on_message,
+    .view = on_view,
+    .done = on_done,
+    .closed = on_closed,
+    .request = on_request,
+    .call_done = on_call_done,
+    .state_request = on_state_request,
+    .state_writable = write_state,
+    .state_chunk = on_state_chunk,
+    .state_commit = on_state_commit};
   char name[16];
   harness_init(argv);
   rank = (unsigned)harness_number("rank");
@@ -243,6 +333,13 @@ int main(int argc, char **argv)
   if (rank > MAX_MEMBERS || size < sizeof *body) harness_fail("rank or size", "out of range");
   snprintf(name, sizeof name, "m%u", rank);
   body = calloc(1, size);
+  chunk = (size_t)harness_number("chunk");
+  if (harness_workload_is("state")) {
+    state = malloc(size);
+    if (!state) harness_fail("state", "out of memory");
+    memset(state, 's', size);
+  }
+  if (state || harness_workload_is("unicast") || harness_workload_is("call")) destination = "m2";
   neap = neap_new();
   if (neap) self = neap_join(neap, harness_text("group"), harness_text("stack"), name, &on, NULL);
   if (!self || !body) harness_fail("join", neap_last_error());

@@ -6,6 +6,7 @@
 local bit = require "bit"
 local ffi = require "ffi"
 local neap = require "neap"
+local values = dofile((arg[0]:gsub("member%.lua$", "values.lua")))
 
 ffi.cdef "int bench_clock_gettime(int clock, long *time) asm(\"clock_gettime\");"
 
@@ -13,7 +14,7 @@ ffi.cdef "int bench_clock_gettime(int clock, long *time) asm(\"clock_gettime\");
 -- the rest is filler. If bodies did not differ, a receiver's LuaJIT would reuse one string.
 local DATA, START, END = 0, 1, 2
 local HEADER_BYTES, SEQNOS = 4, 2 ^ 24
-local BURST, SAMPLES_PER_BURST = 250, 16
+local BURST, LARGE_BYTES, SAMPLES_PER_BURST = 250, 50000, 16 -- Large messages are sent singly.
 local CLOCK_MONOTONIC, CLOCK_PROCESS_CPUTIME_ID = 1, 2
 
 local options = {}
@@ -21,7 +22,7 @@ for _, word in ipairs(arg) do
   local name, value = word:match "^(.-)=(.*)$"
   options[name] = tonumber(value) or value
 end
-local rank, size = options.rank, options.size
+local rank, size, workload = options.rank, options.size, options.workload
 io.stdout:setvbuf "line"
 
 local timespec = ffi.new "long[2]"
@@ -42,6 +43,11 @@ local received, latencies = 0, {}
 local start -- The clocks and the count at START, and the sender's start time in `due`.
 local sample_stride = options.burst and rank ~= 1
   and 1 + math.floor(options.burst / SAMPLES_PER_BURST)
+
+-- A receiver stores what it gets, so that LuaJIT cannot omit creating it.
+local KEPT = size > LARGE_BYTES and 1 or 64
+local kept = {} -- luacheck: ignore 241
+local function keep(value) kept[received % KEPT + 1] = value end
 
 local function on_data(low, middle, high, len)
   local seqno = low + 256 * (middle + 256 * high)
@@ -79,14 +85,27 @@ end
 local function on_message(msg)
   local body = msg.body
   local kind, low, middle, high = body:byte(1, HEADER_BYTES)
-  if kind == DATA then on_data(low, middle, high, #body) else on_control(body) end
+  if kind ~= DATA then return on_control(body) end
+  keep(body)
+  on_data(low, middle, high, #body)
 end
 
 local function on_value(msg)
   local value = msg.value
   if type(value) == "string" then return on_control(value) end
   if value.id ~= received then fail "a message is missing" end
+  keep(value)
   received = received + 1
+end
+
+local function on_change(key, value)
+  if key == "control" then return on_control(value) end
+  received = received + 1
+end
+
+local function echo(value)
+  received = received + 1
+  return value
 end
 
 local function on_batch(list)
@@ -101,9 +120,46 @@ local function on_batch(list)
   end
 end
 
+-- ---- State transfer -----------------------------------------------------------------------------
+
+-- The numbers make all parts of the state differ, so that the requester must create each chunk.
+local function new_provider()
+  local pieces, filler = {}, ("s"):rep(90)
+  for index = 1, size / options.chunk do
+    local records = {}
+    for i = 1, options.chunk / 100 do records[i] = ("%06d%04d%s"):format(index, i, filler) end
+    pieces[index] = table.concat(records)
+  end
+  return function(out)
+    for index = 1, #pieces do out:write(pieces[index]) end
+    received = received + 1
+  end
+end
+
+local function new_requester()
+  local state, length = ffi.new("char[?]", size), 0
+  return {
+    begin = function() length = 0 end,
+    chunk = function(bytes)
+      if length + #bytes > size then fail "the state is too long" end
+      ffi.copy(state + length, bytes, #bytes)
+      length = length + #bytes
+    end,
+    commit = function()
+      if length ~= size then fail "the state is too short" end
+      received = received + 1
+    end,
+    abort = function() fail "the transfer was aborted" end,
+  }
+end
+
 -- ---- Sending ------------------------------------------------------------------------------------
 
-local FILLER = ("x"):rep(size - HEADER_BYTES)
+local FILLER = workload ~= "state" and ("x"):rep(size - HEADER_BYTES)
+local RSVP, TO_M2 = { rsvp = true }, { to = "m2" }
+local is_pair = workload == "unicast" or workload == "call" or workload == "state"
+local burst = options.burst or size > LARGE_BYTES and 1 or BURST
+local channel, map
 local sent = 0
 
 local function new_body(seqno)
@@ -111,88 +167,119 @@ local function new_body(seqno)
   return string.char(DATA, bit.band(low, 255), bit.band(middle, 255), bit.band(high, 255)) .. FILLER
 end
 
-local function new_order(id)
-  return { item = "bolt", count = 12, price = 3.25, id = id, tags = { "a", "b" } }
+local new_message = options.value and values.maker(options.value, options.list) or new_body
+
+-- Each function does the next piece of its workload.
+local steps = {}
+
+function steps.multicast()
+  for seqno = sent, sent + burst - 1 do assert(channel:send(new_message(seqno))) end
+  sent = sent + burst
 end
 
-local new_message = options.workload == "table" and new_order or new_body
-
-local function send_burst(channel, count)
-  for seqno = sent, sent + count - 1 do assert(channel:send(new_message(seqno))) end
-  sent = sent + count
+function steps.unicast()
+  for seqno = sent, sent + burst - 1 do assert(channel:send(new_message(seqno), TO_M2)) end
+  sent, received = sent + burst, received + burst
 end
 
 local batch = {}
 
-local function send_batch(channel)
-  for i = 1, BURST do batch[i] = new_body(sent + i - 1) end
+function steps.batch()
+  for i = 1, burst do batch[i] = new_body(sent + i - 1) end
   assert(channel:send_batch(batch))
-  sent = sent + BURST
+  sent = sent + burst
 end
 
-local RSVP = { rsvp = true }
+function steps.rsvp()
+  local before = now()
+  assert(channel:send(new_message(sent), RSVP))
+  sent = sent + 1
+  if start then latencies[#latencies + 1] = now() - before end
+end
+
+function steps.call()
+  local id = sent
+  sent = sent + 1
+  local request = new_message(id)
+  local reply, code = channel:call("m2", "echo", request)
+  if not reply then fail("call: " .. code) end
+  if reply ~= request and reply.id ~= id then fail "call: wrong reply" end
+  keep(reply)
+  received = received + 1
+end
+
+function steps.state()
+  neap.assert(channel:get_state { from = "m2" })
+  sent = sent + 1
+end
+
+function steps.map()
+  for id = sent, sent + burst - 1 do
+    assert(map:put("key" .. id % options.keys, new_message(id)))
+  end
+  sent = sent + burst
+end
+
+local step = steps[options.batch and "batch" or workload]
 
 -- Runs the workload from the time `from`, for `seconds` or until `count` messages have been sent.
-local function send_for(channel, from, seconds, count, is_measured)
+local function send_for(from, seconds, count)
   local due = from
-  while count and sent < count or not count and now() < from + seconds do
-    if options.workload == "rsvp" then
-      local before = now()
-      assert(channel:send(new_body(sent), RSVP))
-      sent = sent + 1
-      if is_measured then latencies[#latencies + 1] = now() - before end
-    elseif options.burst then
-      send_burst(channel, options.burst)
+  repeat
+    step()
+    if options.interval then
       due = due + options.interval
       neap.sleep(("%dus"):format(math.max(0, math.ceil((due - now()) * 1e6))))
-    elseif options.batch then
-      send_batch(channel)
-    else
-      send_burst(channel, BURST)
     end
-  end
+  until count and sent >= count or not count and now() >= from + seconds
 end
 
-local function run_sender(channel)
-  send_for(channel, now(), options.warmup)
-  local from = now()
-  assert(channel:send(("%c%.9f"):format(START, from)))
-  send_for(channel, from, options.seconds, options.count, true)
-  assert(channel:send(("%c%d"):format(END, sent)))
-end
-
--- Keeps `outstanding` calls to m2 pending for `seconds`. Returns the calls per second.
-local function call_for(channel, seconds)
-  local from, first, callers = now(), sent, options.outstanding
-  local finish
-  for _ = 1, callers do
+-- The same in `outstanding` coroutines, of which this is one.
+local function run_for(from, seconds, count)
+  local others = (options.outstanding or 1) - 1
+  for _ = 1, others do
     neap.spawn(function()
-      while now() < from + seconds do
-        local id = sent
-        sent = sent + 1
-        local reply, code = channel:call("m2", "echo", new_order(id))
-        if not reply or reply.id ~= id then fail("call: " .. (code or "wrong reply")) end
-      end
-      callers, finish = callers - 1, now()
+      send_for(from, seconds, count)
+      others = others - 1
     end)
   end
-  repeat neap.sleep "20ms" until callers == 0
-  return (sent - first) / (finish - from)
+  send_for(from, seconds, count)
+  while others > 0 do neap.sleep "100us" end
 end
 
-local function run_caller(channel)
-  call_for(channel, options.warmup)
-  print(("result rate=%g"):format(call_for(channel, options.seconds)))
+local function send_control(body)
+  if map then return assert(map:put("control", body)) end
+  assert(channel:send(body, is_pair and TO_M2 or nil))
+  if is_pair then on_control(body) end
+end
+
+local function run_sender()
+  if options.warmup > 0 then run_for(now(), options.warmup) end
+  local from = now()
+  send_control(("%c%.9f"):format(START, from))
+  run_for(from, options.seconds, options.count)
+  send_control(("%c%d"):format(END, sent))
+end
+
+local function join()
+  local settings = { stack = options.stack, name = "m" .. rank }
+  if workload == "map" then
+    map = neap.assert(neap.eventual_map(options.group, settings))
+    map:watch(on_change)
+    return map.channel
+  end
+  settings.on = options.batch and { batch = on_batch }
+    or { message = options.value and on_value or on_message }
+  if workload == "state" and rank == 1 then settings.on.state = new_requester() end
+  if workload == "state" and rank == 2 then settings.on.state_request = new_provider() end
+  return neap.assert(neap.join(options.group, settings))
 end
 
 neap.run(function()
-  local handlers = options.batch and { batch = on_batch }
-    or { message = options.workload == "table" and on_value or on_message }
-  local channel = neap.assert(neap.join(options.group,
-    { stack = options.stack, name = "m" .. rank, on = handlers }))
-  if options.workload == "call" then channel:serve("echo", function(order) return order end) end
+  channel = join()
+  if workload == "call" then channel:serve("echo", echo) end
   print "joined"
   if rank > options.senders then return end
   while #channel:view().members < options.members do neap.sleep "5ms" end
-  if options.workload == "call" then run_caller(channel) else run_sender(channel) end
+  run_sender()
 end)

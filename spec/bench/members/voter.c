@@ -10,19 +10,16 @@
 #include <stdio.h>
 #include <string.h>
 
-enum { SIZE = 100, SLOTS = 10000, MAX_OUTSTANDING = 4096, STEP_MS = 1000 };
+enum { STATE_BYTES = 1000000, MAX_SIZE = 1000, MAX_OUTSTANDING = 4096, STEP_MS = 1000 };
 #define IDLE_STEP_MS 20
-
-struct entry {
-  uint32_t seqno;
-  char filler[SIZE - sizeof(uint32_t)];
-};
 
 static struct neap *neap;
 static struct neap_member *self;
 static char name[16];
 
-static struct entry state[SLOTS], snapshot[SLOTS];
+/* An entry has `size` bytes and starts with its seqno. The state holds the latest entries. */
+static size_t size;
+static char state[STATE_BYTES], snapshot[STATE_BYTES];
 static size_t written, installed; /* Bytes of the current snapshot. */
 
 static uint32_t sent, confirmed; /* Only one voter proposes at a time. */
@@ -37,12 +34,12 @@ static int check(int code, const char *what)
 
 static void on_message(struct neap_member *member, const struct neap_message *message, void *unused)
 {
-  struct entry entry;
-  if (message->len != SIZE) harness_fail("apply", "an entry has the wrong size");
-  memcpy(&entry, message->body, SIZE);
-  state[entry.seqno % SLOTS] = entry;
+  uint32_t seqno;
+  if (message->len != size) harness_fail("apply", "an entry has the wrong size");
+  memcpy(&seqno, message->body, sizeof seqno);
+  memcpy(state + seqno % (STATE_BYTES / size) * size, message->body, size);
   if (confirmed == sent) return;
-  if (entry.seqno != confirmed) harness_fail("apply", "an entry is missing");
+  if (seqno != confirmed) harness_fail("apply", "an entry is missing");
   double now = harness_now();
   if (now - confirmed_at > gap) gap = now - confirmed_at;
   harness_record(now - sent_at[confirmed++ % MAX_OUTSTANDING]);
@@ -51,7 +48,7 @@ static void on_message(struct neap_member *member, const struct neap_message *me
 
 static void on_state_writable(struct neap_member *member, void *unused)
 {
-  const char *rest = (const char *)snapshot + written;
+  const char *rest = snapshot + written;
   int64_t taken = neap_state_write(member, rest, sizeof snapshot - written, sizeof snapshot);
   written += (size_t)check((int)taken, "write");
   if (written == sizeof snapshot) check(neap_state_end(member), "end");
@@ -73,7 +70,7 @@ static int on_state_chunk(
   struct neap_member *member, const void *data, size_t len, uint64_t total, void *unused)
 {
   if (len > sizeof state - installed) return 1;
-  memcpy((char *)state + installed, data, len);
+  memcpy(state + installed, data, len);
   installed += len;
   return 0;
 }
@@ -98,12 +95,14 @@ static void propose(uint32_t outstanding, double seconds, uint32_t count)
 {
   double start = confirmed_at = harness_now();
   uint32_t first = sent;
+  char entry[MAX_SIZE] = {0};
   gap = 0;
   printf("measuring\n");
   for (bool has_more = true; has_more || confirmed < sent;) {
     double now = harness_now();
     while (has_more && sent - confirmed < outstanding) {
-      int code = neap_send(self, NULL, &(struct entry){sent}, SIZE, 0);
+      memcpy(entry, &sent, sizeof sent);
+      int code = neap_send(self, NULL, entry, size, 0);
       if (code == NEAP_E_WOULD_BLOCK) break;
       check(code, "send");
       sent_at[sent++ % MAX_OUTSTANDING] = now;
@@ -111,7 +110,8 @@ static void propose(uint32_t outstanding, double seconds, uint32_t count)
     }
     check(neap_step(neap, STEP_MS), "step");
   }
-  printf("result rate=%g gap=%g", (sent - first) / (confirmed_at - start), gap);
+  printf(
+    "result count=%u rate=%g gap=%g", sent - first, (sent - first) / (confirmed_at - start), gap);
   harness_print_latencies();
 }
 
@@ -126,6 +126,8 @@ int main(int argc, char **argv)
     .state_begin = on_state_begin,
     .state_chunk = on_state_chunk};
   harness_init(argv);
+  size = (size_t)harness_number("size");
+  if (size < sizeof sent || size > MAX_SIZE) harness_fail("size", "out of range");
   snprintf(name, sizeof name, "m%s", harness_text("rank"));
   neap = neap_new();
   if (neap) self = neap_join(neap, harness_text("group"), harness_text("stack"), name, &on, NULL);

@@ -4,9 +4,6 @@
 
 local neap = require "neap"
 
-local SIZE, SLOTS = 100, 10000
-local FILLER = ("x"):rep(SIZE - 10)
-
 local options = {}
 for _, word in ipairs(arg) do
   local name, value = word:match "^(.-)=(.*)$"
@@ -14,8 +11,12 @@ for _, word in ipairs(arg) do
 end
 io.stdout:setvbuf "line"
 
+local STATE_BYTES, SIZE = 1e6, tonumber(options.size)
+local SLOTS, FILLER = STATE_BYTES / SIZE, ("x"):rep(SIZE - 10)
+
 local channel
 local state, sent, confirmed, deadline = {}, 0, 0, 0
+local is_starting = false -- The first proposals may wait for flow control, and must stay in order.
 for slot = 1, SLOTS do state[slot] = ("0"):rep(SIZE) end
 
 local function propose()
@@ -31,7 +32,7 @@ local handlers = {
     if confirmed == sent then return end
     assert(seqno == confirmed, "an entry is missing")
     confirmed = confirmed + 1
-    if neap.now() < deadline then propose() end
+    if not is_starting and neap.now() < deadline then propose() end
   end,
   state_request = function() return table.concat(state) end,
   state = function(bytes)
@@ -52,9 +53,12 @@ neap.run(function()
     local start, first = neap.now(), sent
     deadline = start + seconds * 1e9
     print "measuring"
-    for _ = 1, outstanding do propose() end
-    neap.sleep(seconds .. "s")
+    is_starting = true
+    while sent - confirmed < tonumber(outstanding) and neap.now() < deadline do propose() end
+    is_starting = false
+    neap.sleep(("%dus"):format(math.max(deadline - neap.now(), 0) / 1e3))
     while confirmed < sent do neap.sleep "1ms" end
-    print(("result rate=%g"):format((sent - first) / (neap.now() - start) * 1e9))
+    print(("result count=%d rate=%g"):format(sent - first,
+      (sent - first) / (neap.now() - start) * 1e9))
   end
 end)
