@@ -399,6 +399,17 @@ describe("tcp after an outage", function()
   end))
 end)
 
+describe("a tcp joiner whose first SYN is lost", function()
+  it("joins before TCP repeats it, which takes a second", function()
+    local g = group.empty { seed = 1, stack = "tcp", latency = "1ms",
+      with = { tcpping = { initial_hosts = "ann" } } }:form { "ann" }
+    g.sim:set { loss = 1 }
+    g:join("bob"):run("100ms").sim:set { loss = 0 }
+    g:wait(TWO, 500e6)
+    assert.same(TWO, { unpack(g.views.bob[1].members) })
+  end)
+end)
+
 describe("tcp joiners under loss #slow", function()
   for _, case in ipairs { { latency = "1ms", loss = 0.2 }, { latency = "125ms", loss = 0.1 },
     { latency = "300ms", loss = 0.05 } } do
@@ -425,10 +436,10 @@ describe("tcp without loss on a long path", function()
       with = { tcpping = { initial_hosts = "ann" } } }:form { "ann" }
     local function unused() return g:total("tcp", "accepts") - g:total("tcp", "connects") end
     g:join("bob"):join("cho"):wait(THREE, 30e9)
-    local before = unused()
+    assert.equal(0, unused())
     g:run "10s"
     assert.equal(6, g:total("tcp", "open_connections"))
-    assert.equal(before, unused())
+    assert.equal(0, unused())
   end)
 end)
 
