@@ -2224,7 +2224,7 @@ return {
       from = "return r->step == FETCH_INSTALLING && r->shared->pause.app_blocked;",
       to = "return false;" },
     { name = "state-uses-later-digest",
-      specs = { "layers/state_transfer/state_transfer_spec" },
+      specs = { "layers/state_transfer/exact_spec" },
       doc = "The requester uses the digest that was taken after the state.",
       from = "const struct neap_digest *start_digest = r->start_digest;",
       to = "const struct neap_digest *start_digest = true ? r->end_digest : r->start_digest;" },
