@@ -9,8 +9,12 @@
  * been alone, has merged or has provided a state before its first fetch keeps the one it has. One
  * that never fetches is trusted, because it may have its state from elsewhere.
  *
- * Invariant: the timer runs only while a fetch is in the phase NEAP_FETCH_RUNNING. */
+ * A provider's small writes are collected into one chunk. That is sent at the latest when the
+ * application returns to the event loop, so collecting never delays the requester.
+ *
+ * Invariant: the fetch's timer runs only in the phase NEAP_FETCH_RUNNING. */
 
+#include "base/alloc.h"
 #include "base/minmax.h"
 #include "channel/call_hold.h"
 #include "channel/delivery.h"
@@ -174,9 +178,19 @@ static bool is_providing(const struct neap_channel *channel, uint32_t request_id
   return channel->provide.is_active && channel->provide.request_id == request_id;
 }
 
+/* Ends the transfer, and discards the writes that have not been sent. */
+static void clear_provide(struct neap_state_provide *provide)
+{
+  provide->is_active = false;
+  neap_timer_stop(&provide->timer);
+  free(provide->collected);
+  provide->collected = NULL;
+  provide->collected_len = 0;
+}
+
 static void stop_providing(struct neap_channel *channel)
 {
-  channel->provide.is_active = false;
+  clear_provide(&channel->provide);
   neap_pause_end(channel);
 }
 
@@ -196,6 +210,49 @@ static void on_credit(struct neap_state_provide *provide, uint64_t limit)
   if (!provide->window) provide->window = limit;
   provide->limit = limit;
   provide->consumed = limit - provide->window;
+  provide->chunk_size = 0;
+}
+
+static void send_chunk(struct neap_channel *channel, const uint8_t *data, uint32_t len)
+{
+  const struct neap_state_provide *provide = &channel->provide;
+  struct neap_msg *m = neap_msg_new_bytes(channel->stack, data, len);
+  neap_stack_event_down(channel->stack, &NEAP_EVENT(state_write, .request_id = provide->request_id,
+                                          .total_bytes = provide->total_bytes, .msg = m));
+}
+
+static void send_collected(struct neap_channel *channel)
+{
+  struct neap_state_provide *provide = &channel->provide;
+  if (!provide->collected_len) return;
+  neap_timer_stop(&provide->timer);
+  send_chunk(channel, provide->collected, provide->collected_len);
+  provide->collected_len = 0;
+}
+
+static void on_collect_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  send_collected(NEAP_CONTAINER_OF(timer, struct neap_channel, provide.timer));
+}
+
+/* Sends or collects a piece of at most chunk_size bytes. It is never split between chunks. */
+static void write_piece(struct neap_channel *channel, const uint8_t *data, uint32_t len)
+{
+  struct neap_state_provide *provide = &channel->provide;
+  struct neap_world *world = channel->world;
+  bool is_large = len > provide->chunk_size / 2;
+  if (is_large || provide->collected_len + len > provide->chunk_size) send_collected(channel);
+  if (is_large) {
+    send_chunk(channel, data, len);
+    return;
+  }
+  if (!provide->collected) provide->collected = neap_malloc(MAX_CHUNK_BYTES);
+  if (!provide->collected_len) {
+    provide->timer = (struct neap_timer){.world = world, .fire = on_collect_timer};
+    neap_timers_start(&world->timers, &provide->timer, world->now);
+  }
+  memcpy(provide->collected + provide->collected_len, data, len);
+  provide->collected_len += len;
 }
 
 int64_t neap_channel_write_state(struct neap_channel *channel, uint32_t request_id,
@@ -205,16 +262,18 @@ int64_t neap_channel_write_state(struct neap_channel *channel, uint32_t request_
   struct neap_state_provide *provide = &channel->provide;
   if (channel->state != NEAP_CHANNEL_JOINED || !is_providing(channel, request_id))
     return NEAP_CLOSED;
-  uint64_t chunk_size = neap_requests_param(channel, "state", "chunk_size", UINT64_MAX);
-  chunk_size = neap_min(chunk_size, neap_min(stack->max_body, (uint64_t)MAX_CHUNK_BYTES));
+  if (!provide->chunk_size) { /* Finding the layer takes microseconds. */
+    uint64_t chunk_size = neap_requests_param(channel, "state", "chunk_size", UINT64_MAX);
+    provide->chunk_size =
+      (uint32_t)neap_min(chunk_size, neap_min(stack->max_body, (uint64_t)MAX_CHUNK_BYTES));
+  }
+  if (len) provide->total_bytes = total_bytes;
   size_t accepted = 0;
   while (accepted < len) {
-    uint32_t size = (uint32_t)neap_min(chunk_size, (uint64_t)(len - accepted));
+    uint32_t size = (uint32_t)neap_min((size_t)provide->chunk_size, len - accepted);
     /* A chunk may exceed the window if no other is outstanding, or it could never be sent. */
     if (provide->written + size > provide->limit && provide->written > provide->consumed) break;
-    struct neap_msg *m = neap_msg_new_bytes(stack, (const uint8_t *)data + accepted, size);
-    neap_stack_event_down(stack,
-      &NEAP_EVENT(state_write, .request_id = request_id, .total_bytes = total_bytes, .msg = m));
+    write_piece(channel, (const uint8_t *)data + accepted, size);
     provide->written += size;
     accepted += size;
   }
@@ -268,7 +327,7 @@ void neap_state_clear(struct neap_channel *channel)
 {
   set_fetch_phase(channel, NEAP_FETCH_IDLE);
   channel->fetch.is_unreported = false;
-  channel->provide.is_active = false;
+  clear_provide(&channel->provide);
   neap_timer_stop(&channel->pause.timer);
   neap_pause_init(channel);
 }
@@ -296,6 +355,7 @@ static int reply_as_requester(struct neap_channel *channel, struct neap_event *e
 static int reply_as_provider(struct neap_channel *channel, struct neap_event *event)
 {
   if (!is_providing(channel, (uint32_t)neap_event_key(event))) return NEAP_CLOSED;
+  send_collected(channel);
   neap_stack_event_down(channel->stack, event);
   if (event->kind == NEAP_EVENT_STATE_READ_END)
     neap_pause_end(channel);

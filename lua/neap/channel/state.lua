@@ -35,15 +35,16 @@ local HANDLER_FIELDS = { begin = "function", chunk = "function", commit = "funct
 
 --- The stream to which a "state_request" handler writes the state.
 ---@class neap.StateWriter
----@field write fun(self: neap.StateWriter, chunk: string): ... Sends a chunk, and yields for flow
----  control. The member gets no multicasts meanwhile.
+---@field write fun(self: neap.StateWriter, bytes: string): ... Appends to the state, and yields for
+---  flow control. The member gets no multicasts meanwhile.
 ---@field size fun(self: neap.StateWriter, bytes: integer) Announces the total size.
 
 --- A "state" handler that receives the state in chunks. All of its functions may yield.
 --- `begin`, `chunk` and `commit` fail the transfer by raising an error or returning nil, reason.
 ---@class neap.StateReceiver
 ---@field begin? fun(from: string) Called first, with the provider's name.
----@field chunk? fun(text: string, done: integer, total: integer)
+---@field chunk? fun(text: string, done: integer, total: integer) Gets the next bytes of the
+---  state, which can be those of several writes, or part of one.
 ---@field commit? fun() Called after the last chunk.
 ---@field abort? fun(reason: string) Called instead of `commit` if the transfer fails or restarts.
 

@@ -73,6 +73,17 @@ CASE(resumes_delivery_once_the_state_is_copied)
   end_transfer(id);
 }
 
+CASE(collects_small_writes_until_the_loop_runs)
+{
+  int id = send_during_transfer();
+  for (char byte = 0; byte < 100; byte++) EQUAL(neap_state_write(ann.member, &byte, 1, 0), 1);
+  RUN_UNTIL(bob.state_received == 100);
+  EQUAL(bob.calls[ON_STATE_CHUNK], 1);
+  EQUAL(neap_state_write(ann.member, &(char){100}, 1, 0), 1);
+  end_transfer(id);
+  EQUAL(bob.state_received, 101);
+}
+
 CASE(pauses_both_members_until_the_state_is_read_in_flush_mode)
 {
   ann.holds_state = true;
