@@ -70,9 +70,9 @@
  * Lua. Messages do not pass through it otherwise. It loads LuaJIT privately, so the program may use
  * any version of Lua itself. Layers written in Lua cannot load modules that are written in C.
  *
- * Only the Lua API has named services, membership policies, decisions, batches, stores, the
- * building blocks (replicas, maps and locks), `diff`, `undo`, `effect`, `why`, traces and the
- * simulator. The REPL can inspect a member of a C program; see `neap_options.repl`.
+ * Only the Lua API has membership policies, decisions, batches, stores, the building blocks
+ * (replicas, maps and locks), `diff`, `undo`, `effect`, `why`, traces and the simulator. The REPL
+ * can inspect a member of a C program; see `neap_options.repl`.
  *
  * **Plug-ins.** To write a protocol layer instead of an application, define `NEAP_LAYER` before
  * including this header. It then provides the layer API described in `plugin/plugin.h`. */
@@ -145,6 +145,44 @@ enum neap_status {
   NEAP_E_INVALID = -100,    /**< An argument, a stack file or a parameter value is invalid. */
 };
 
+/** The types of the values that Lua members exchange. */
+enum neap_value_type {
+  NEAP_TYPE_NIL,      /**< No value, as for a key that a table lacks. */
+  NEAP_TYPE_BOOLEAN,  /**< In `boolean`. */
+  NEAP_TYPE_NUMBER,   /**< In `number`. Lua's ordinary integers have this type. */
+  NEAP_TYPE_STRING,   /**< In `string` and `len`. */
+  NEAP_TYPE_TABLE,    /**< It has `count` entries. A list is a table with the keys 1, 2, ... */
+  NEAP_TYPE_INT64,    /**< In `int64`; LuaJIT's `1LL`. */
+  NEAP_TYPE_UINT64,   /**< In `uint64`; LuaJIT's `1ULL`. */
+  NEAP_TYPE_DURATION, /**< Nanoseconds, in `uint64`. */
+  NEAP_TYPE_SIZE,     /**< Bytes, in `uint64`. */
+};
+
+/** A Lua value. It owns no memory: a string or a table is valid as long as the message, the reply
+ * or the bytes from which it comes. To keep one, put it into a neap_builder. The fields of other
+ * types are zero, but `number` also approximates a received `int64` or `uint64`.
+ *
+ * Make a table with a neap_builder, and any other value with an initializer such as
+ * `{.type = NEAP_TYPE_STRING, .string = "tea", .len = 3}`. The struct keeps its size. */
+struct neap_value_ref {
+  enum neap_value_type type;
+  int boolean;
+  double number;
+  int64_t int64;
+  uint64_t uint64;
+  const char *string; /**< `len` bytes, which are not followed by a NUL. */
+  size_t len;
+  size_t count;
+  struct {
+    const unsigned char *entries, *end, *cursor;
+    size_t position;
+  } internal;        /**< The library's position in a table. */
+  void *reserved[2]; /**< Must be zero. */
+};
+
+/** Builds values, one after the other; see neap_builder_new(). */
+struct neap_builder;
+
 /** A received message. Copy anything that you need after the `message` callback returns. If a
  * JGroups member sent a Java byte array or string as an object, the payload is its content. */
 struct neap_message {
@@ -158,6 +196,9 @@ struct neap_message {
   const char *to_address;   /**< Address of the destination, or NULL for a multicast. */
   uint64_t seqno;           /**< Position in the sender's multicasts, or in its unicasts to us. */
   uint64_t index; /**< On a `raft` stack, the position of the entry in the log; otherwise 0. */
+  /** The table that the message carries, or NULL for a string, whatever its bytes are. A malformed
+   * table is NULL too, and counts in the channel's metric `malformed_values`. */
+  struct neap_value_ref *table;
 };
 
 /** A list of members. Both arrays have `count` elements, in the same order. */
@@ -231,10 +272,13 @@ struct neap_reply_info {
    * answer), NEAP_E_MEMORY (it had no space to queue its answer), NEAP_E_SKIPPED,
    * or NEAP_E_WOULD_BLOCK (it is overloaded, or flow control held back the request). */
   int code;
-  const char *detail; /**< Explains `code`, for example with a Java exception. Never NULL. */
-  const void *body;   /**< The answer, or NULL if it has no payload or `code` is not 0. */
-  size_t len;         /**< Size of the answer in bytes. */
-  enum neap_run_status status; /**< Retry only if not run, and not NEAP_E_SKIPPED. */
+  /** Explains `code`, for example with a Java exception. If a Lua service has returned
+   * `nil, code, detail`, it is about 200 bytes of "code: detail". Never NULL. */
+  const char *detail;
+  const void *body;             /**< The answer if it is a string, and otherwise NULL. */
+  size_t len;                   /**< Size of that string in bytes. */
+  enum neap_run_status status;  /**< Retry only if not run, and not NEAP_E_SKIPPED. */
+  struct neap_value_ref *value; /**< The answer; nil if `code` is not 0. Never NULL. */
 };
 
 /** The outcome of neap_call(). */
@@ -315,7 +359,7 @@ struct neap_callbacks {
   /** Reports that the flush has ended. */
   void (*unblock)(struct neap_member *member, void *context);
 
-  /** Delivers the request of a call from neap_call(), a Lua member or a JGroups dispatcher, in
+  /** Delivers a request that names no service, from neap_call(), Lua or a JGroups dispatcher, in
    * order with the caller's messages. Answer each `request_id` once with neap_reply() or
    * neap_reply_error(), now or after returning. While 256 requests are unanswered, further ones are
    * rejected. Without this callback, all are refused. `state_request` and `state_begin` wait for
@@ -332,6 +376,11 @@ struct neap_callbacks {
 
   void *reserved[32]; /**< Must be zero. */
 };
+
+/** A service; see neap_serve(). `args` is the caller's argument, which has been validated, and is
+ * nil if there is none. If it is a string or a table, `request` has it as `body` or `table` too. */
+typedef void neap_service_callback(struct neap_member *member, int request_id,
+  struct neap_value_ref *args, const struct neap_message *request, void *context);
 
 /** Flags for neap_send(). */
 enum neap_send_flags {
@@ -405,7 +454,9 @@ struct neap_call_options {
   enum neap_wait_mode mode; /**< When the call ends. */
   int no_loopback;          /**< Non-zero to omit the caller from a call to all members. */
   int timeout_ms;           /**< Deadline, NEAP_NO_TIMEOUT, or 0 for 5 s without progress. */
-  void *reserved[8];        /**< Must be zero. */
+  /** The name of the service; see neap_serve(). By default, the request is only bytes. */
+  const char *service;
+  void *reserved[7]; /**< Must be zero. */
 };
 
 /** The value of neap_log_options.rate_limit that turns the limit off. */
@@ -590,11 +641,117 @@ NEAP_API int neap_send(
 NEAP_API int neap_send_with(struct neap_member *member, const void *body, size_t len,
   const struct neap_send_options *options);
 
+/** Like neap_send_with(), for a table. Lua members read it as `msg.value`.
+ * @param value The table: a result of neap_builder_finish(), or one that has been received. NULL
+ *   fails with `NEAP_E_INVALID`, and neap_last_error() then includes the builder's error. */
+NEAP_API int neap_send_table(struct neap_member *member, const struct neap_value_ref *value,
+  const struct neap_send_options *options);
+
+/** Returns the value of a string key, like Lua's `table[key]`. The functions that read values
+ * allocate nothing, and treat NULL or a value of another type as an empty table.
+ *
+ * @code
+ * struct neap_value_ref item = neap_table_get(message->table, "item");
+ * if (item.type == NEAP_TYPE_STRING) printf("%.*s\n", (int)item.len, item.string);
+ * @endcode
+ *
+ * A search continues from the previous one, so reading all entries in the order of their keys
+ * passes over the table once. Any other search may do so by itself. Each enclosing table that is
+ * read passes over it once more.
+ * @return The value, or nil if there is none. */
+NEAP_API struct neap_value_ref neap_table_get(struct neap_value_ref *table, const char *key);
+
+/** Like neap_table_get(), for a number as the key. The indices of a list start at 1. */
+NEAP_API struct neap_value_ref neap_table_at(struct neap_value_ref *table, int64_t index);
+
+/** Reads an entry of a table. The keys are in order: false, true, numbers and strings.
+ *
+ * @code
+ * struct neap_value_ref key, value;
+ * for (size_t i = 0; neap_table_entry(table, i, &key, &value); i++) use(&key, &value);
+ * @endcode
+ * @param table    The table.
+ * @param position The entry, from 0.
+ * @param key      Receives its key, unless NULL.
+ * @param value    Receives its value, unless NULL.
+ * @return 1, or 0 if there is no such entry. The key and the value are then nil. */
+NEAP_API int neap_table_entry(struct neap_value_ref *table, size_t position,
+  struct neap_value_ref *key, struct neap_value_ref *value);
+
+/** Returns 1 if `value` is a string that equals `text`, and otherwise 0. */
+NEAP_API int neap_value_is(const struct neap_value_ref *value, const char *text);
+
+/** Reads a value from the result of neap_builder_bytes(). Any other bytes are safe too.
+ * @param bytes The encoding, which must outlive the value.
+ * @param len   Its size in bytes.
+ * @param value Receives the value, or nil after an error.
+ * @return 0, or `NEAP_E_INVALID` unless the bytes are exactly one value. */
+NEAP_API int neap_value_decode(const void *bytes, size_t len, struct neap_value_ref *value);
+
+/** Creates a builder. It belongs to no instance; use it from one thread at a time.
+ *
+ * @code
+ * neap_put_table(builder); // { item = "tea", sizes = { 250 } }
+ * neap_put_text(builder, "item"), neap_put_text(builder, "tea");
+ * neap_put_text(builder, "sizes"), neap_put_list(builder);
+ * neap_put_number(builder, 250);
+ * neap_put_end(builder);
+ * neap_put_end(builder);
+ * if (neap_send_table(member, neap_builder_finish(builder), NULL) < 0) puts(neap_last_error());
+ * @endcode
+ *
+ * As in Lua, a value has at most 32 levels of tables, and its encoding at most 1,000,000 bytes.
+ * The `neap_put` functions return 0, `NEAP_E_TOO_BIG` or `NEAP_E_INVALID`. There is no need to test
+ * that: the builder keeps its first error, with which neap_builder_finish() then fails.
+ * @return The builder, to be freed with neap_builder_free(). Never NULL. */
+NEAP_API struct neap_builder *neap_builder_new(void);
+
+/** Frees a builder and its last value. NULL does nothing. */
+NEAP_API void neap_builder_free(struct neap_builder *builder);
+
+/** Adds a copy of any value, even of a whole table. In a table, nil omits the entry, and in a list
+ * it skips an index. */
+NEAP_API int neap_put(struct neap_builder *builder, const struct neap_value_ref *value);
+
+/** Adds a NUL-terminated string. */
+NEAP_API int neap_put_text(struct neap_builder *builder, const char *text);
+
+/** Adds a number. */
+NEAP_API int neap_put_number(struct neap_builder *builder, double number);
+
+/** Adds true if `boolean` is non-zero, and otherwise false. */
+NEAP_API int neap_put_boolean(struct neap_builder *builder, int boolean);
+
+/** Starts a table. Add each key and then its value, with the keys in any order, and call
+ * neap_put_end(). A key is a string, a boolean, or a number other than NaN. */
+NEAP_API int neap_put_table(struct neap_builder *builder);
+
+/** Starts a list. Add its values, which get the keys 1, 2, ..., and call neap_put_end(). */
+NEAP_API int neap_put_list(struct neap_builder *builder);
+
+/** Ends the innermost table or list. Fails if a key occurs twice or has no value. */
+NEAP_API int neap_put_end(struct neap_builder *builder);
+
+/** Completes the value. Whether or not that succeeds, the builder is then ready for the next one.
+ * @return The value, which is valid until the next call or neap_builder_free(). NULL after an
+ *   error, or (`NEAP_E_INVALID`) if a table is still open or nothing has been added. */
+NEAP_API struct neap_value_ref *neap_builder_finish(struct neap_builder *builder);
+
+/** Returns the encoding of the last finished value, for example to store it. Equal values have
+ * equal bytes. neap_value_decode() reads them.
+ * @param builder The builder.
+ * @param len     Receives the size in bytes.
+ * @return The bytes, which are valid as long as the value. NULL if there is no such value. */
+NEAP_API const void *neap_builder_bytes(const struct neap_builder *builder, size_t *len);
+
 /** Starts a call: sends a request to members, and collects their replies for `call_done`. They may
  * serve it with the `request` callback, with `channel:serve(nil, f)` in Lua, or with a JGroups
  * MessageDispatcher. The request is a multicast, or with `to` a unicast to each member, and keeps
  * its order among the caller's other messages of that kind. A member that has not answered when the
  * call ends may still execute the request.
+ *
+ * If the options name a `service`, the call goes to the C or Lua function with that name instead,
+ * and its argument is `body` as a string, or nil.
  *
  * @code
  * const char *replicas[] = {"ann", "bob", "cho", NULL};
@@ -611,10 +768,34 @@ NEAP_API int neap_send_with(struct neap_member *member, const void *body, size_t
 NEAP_API int neap_call(struct neap_member *member, const void *body, size_t len,
   const struct neap_call_options *options);
 
-/** Answers a request, in or after the `request` callback. The library keeps a reply that flow
- * control holds back, and sends none if the caller has left or does not expect one.
+/** Like neap_call(), for a service whose argument is any value. A NULL `value` fails as in
+ * neap_send_table().
+ *
+ * @code
+ * struct neap_call_options options = {.to = (const char *[]){"shop", NULL}, .service = "order"};
+ * int id = neap_call_value(member, neap_builder_finish(builder), &options);
+ * @endcode */
+NEAP_API int neap_call_value(struct neap_member *member, const struct neap_value_ref *value,
+  const struct neap_call_options *options);
+
+/** Offers a service to neap_call() and to Lua's `channel:call`, or replaces or removes one. Call it
+ * right after neap_join(), because requests for an unknown name are refused.
+ *
+ * The rules of the `request` callback apply to each service. Answer each request once, now or
+ * later, with neap_reply_value(), neap_reply() or neap_reply_error(), even after a removal.
+ * @param member   The member that serves.
+ * @param name     1 to 64 bytes. Names that start with "neap." are reserved.
+ * @param callback The service, or NULL to remove it.
+ * @param context  Passed to `callback`, instead of the member's context.
+ * @return 0, or `NEAP_E_INVALID`. */
+NEAP_API int neap_serve(
+  struct neap_member *member, const char *name, neap_service_callback *callback, void *context);
+
+/** Answers a request, in or after its callback. The library keeps a reply that flow control holds
+ * back, and sends none if the caller has left or does not expect one. The caller of a named service
+ * gets a string or nil.
  * @param member     The member that received the request.
- * @param request_id The id that was passed to `request`.
+ * @param request_id The id that was passed to its callback.
  * @param body       The answer, or NULL for no payload. A Java caller gets a byte array or null.
  * @param len        Its size in bytes.
  * @return 0, or `NEAP_E_CLOSED` if the request has been answered, or the member has closed or
@@ -622,10 +803,17 @@ NEAP_API int neap_call(struct neap_member *member, const void *body, size_t len,
  *   the caller then gets that error as the reply. */
 NEAP_API int neap_reply(struct neap_member *member, int request_id, const void *body, size_t len);
 
+/** Like neap_reply(), for a named service whose result is any value.
+ * @return As for neap_reply(). `NEAP_E_INVALID` if `value` is invalid or NULL, as after a builder's
+ *   error; the caller then gets that text as an error. `NEAP_E_INVALID` also if the request names
+ *   no service; it then stays unanswered. */
+NEAP_API int neap_reply_value(
+  struct neap_member *member, int request_id, const struct neap_value_ref *value);
+
 /** Answers a request with an error. A Neap caller gets `NEAP_E_RAISED`, and a Java caller a
  * RuntimeException.
  * @param member     The member that received the request.
- * @param request_id The id that was passed to `request`.
+ * @param request_id The id that was passed to its callback.
  * @param text       One line that explains the error. About 1000 bytes of it are sent.
  * @return 0, or `NEAP_E_CLOSED` as for neap_reply(). */
 NEAP_API int neap_reply_error(struct neap_member *member, int request_id, const char *text);

@@ -1,4 +1,4 @@
-/* Calls of libneap: making them, and serving those with byte payloads. See channel/call.h. */
+/* Calls of libneap: making them, and serving them. See channel/call.h. */
 
 #include "api/private.h"
 
@@ -6,6 +6,25 @@
 #include "real/real.h"
 
 #include <limits.h>
+
+/* Returns the value for a payload: a string, or nil if there is none. */
+static struct neap_value_ref value_of_body(const void *body, size_t len)
+{
+  return (struct neap_value_ref){
+    body ? NEAP_TYPE_STRING : NEAP_TYPE_NIL, .string = body, .len = len};
+}
+
+/* Returns 0 if an application can use `name` for a service. Otherwise fails. */
+static int check_service_name(const char *name, const char *function)
+{
+  if (!*name || strlen(name) > NEAP_CALL_NAME_MAX)
+    return neap_api_fail(NEAP_E_INVALID,
+      "%s: the name of a service must have 1 to %d bytes, got %zu", function, NEAP_CALL_NAME_MAX,
+      strlen(name));
+  if (!neap_is_reserved_service(name)) return 0;
+  return neap_api_fail(
+    NEAP_E_INVALID, "%s: '%s': names that start with 'neap.' are reserved", function, name);
+}
 
 /* ---- Calling ---- */
 
@@ -52,17 +71,18 @@ static int convert_options(const struct neap_call_options *options, struct neap_
   return 0;
 }
 
-int neap_call(
+/* Starts a call of a valid member. If it names a service, `body` is the encoded request. */
+static int start_call(
   struct neap_member *member, const void *body, size_t len, const struct neap_call_options *options)
 {
-  struct neap_call_args args = {.correlator = NEAP_CORRELATOR_BYTES,
+  bool is_named = options && options->service;
+  struct neap_call_args args = {
+    .correlator = is_named ? NEAP_CORRELATOR_NAMED : NEAP_CORRELATOR_BYTES,
     .len = len < UINT32_MAX ? (uint32_t)len : UINT32_MAX,
     .timeout = NEAP_TIMEOUT_DEFAULT};
   struct neap_call *call;
-  int code = neap_api_check_member(member, __func__);
-  if (!code && options) code = convert_options(options, &args);
+  int code = options ? convert_options(options, &args) : 0;
   if (code < 0) return code;
-  if (!body && len) return neap_api_fail(NEAP_E_INVALID, "neap_call: no body, but %zu bytes", len);
   args.is_from_handler = member->is_serving;
   neap_real_update_time(member->neap->world);
   code = neap_channel_call(member->channel, &args, &call);
@@ -72,7 +92,7 @@ int neap_call(
   }
   if (code == NEAP_REFUSED && member->channel->has_consensus)
     return neap_api_fail(code, "neap_call: with consensus, there are no calls");
-  if (code < 0) return neap_api_fail_code(code, __func__, NULL);
+  if (code < 0) return neap_api_fail_code(code, "neap_call", NULL);
   call->is_for_c_api = true;
   struct neap_send send = {.body = body,
     .len = args.len,
@@ -85,7 +105,55 @@ int neap_call(
   if (has_started) return public_id(call);
   neap_call_free(call);
   member->was_blocked = true;
-  return neap_api_fail_code(NEAP_E_WOULD_BLOCK, __func__, NULL);
+  return neap_api_fail_code(NEAP_E_WOULD_BLOCK, "neap_call", NULL);
+}
+
+static int call_service(struct neap_member *member, const struct neap_value_ref *value,
+  const struct neap_call_options *options, const char *function)
+{
+  const char *name = options ? options->service : NULL;
+  if (!name) return neap_api_fail_null(function, "service");
+  if (check_service_name(name, function) < 0) return NEAP_E_INVALID;
+  struct neap_encoder *e = &member->neap->encoder;
+  neap_api_start_encoding(e);
+  neap_encode_scalar(
+    e, &(struct neap_scalar){NEAP_SCALAR_STRING, .text = name, .len = strlen(name)});
+  int code = neap_api_encode(e, value, function);
+  return code < 0 ? code : start_call(member, e->bytes, e->len, options);
+}
+
+int neap_call(
+  struct neap_member *member, const void *body, size_t len, const struct neap_call_options *options)
+{
+  int code = neap_api_check_member(member, __func__);
+  if (code < 0) return code;
+  if (!body && len) return neap_api_fail(NEAP_E_INVALID, "neap_call: no body, but %zu bytes", len);
+  if (!options || !options->service) return start_call(member, body, len, options);
+  struct neap_value_ref value = value_of_body(body, len);
+  return call_service(member, &value, options, __func__);
+}
+
+int neap_call_value(struct neap_member *member, const struct neap_value_ref *value,
+  const struct neap_call_options *options)
+{
+  int code = neap_api_check_member(member, __func__);
+  return code < 0 ? code : call_service(member, value, options, __func__);
+}
+
+/* Fills in the value and the body of a member's answer. Returns false if it is malformed. */
+static bool read_answer(const struct neap_call *call, const struct neap_call_result *result,
+  struct neap_reply_info *reply)
+{
+  if (call->is_named && !neap_value_is_valid((const uint8_t *)result->data, result->len)) {
+    reply->code = NEAP_E_RAISED;
+    reply->detail = "malformed reply";
+    return false;
+  }
+  *reply->value = call->is_named ? neap_api_read_value(result->data, result->len)
+                                 : value_of_body(result->data, result->len);
+  reply->body = reply->value->string;
+  reply->len = reply->value->len;
+  return true;
 }
 
 void neap_api_report_call(struct neap_member *member, struct neap_call *call)
@@ -95,6 +163,9 @@ void neap_api_report_call(struct neap_member *member, struct neap_call *call)
     [NEAP_CALL_RAN] = NEAP_STATUS_RAN};
   struct neap_reply_info *replies = neap_calloc(call->count + 1, sizeof *replies);
   const struct neap_reply_info **list = neap_calloc(call->count + 1, sizeof(void *));
+  struct neap_value_ref *values = neap_calloc(call->count + 1, sizeof *values);
+  const struct neap_reply_info *first = call->answered ? &replies[call->first] : NULL;
+  uint32_t answered = 0;
   for (uint32_t i = 0; i < call->count; i++) {
     const struct neap_call_result *result = &call->results[i];
     list[i] = &replies[i];
@@ -103,19 +174,24 @@ void neap_api_report_call(struct neap_member *member, struct neap_call *call)
       .code = result->code,
       .status = statuses[result->status],
       .detail = result->code && result->data ? result->data : "",
-      .body = result->code ? NULL : result->data,
-      .len = result->code ? 0 : result->len};
+      .value = &values[i]};
+    if (!result->code && read_answer(call, result, &replies[i])) answered++;
   }
   struct neap_call_info info = {.id = public_id(call),
     .code = call->code,
     .detail = call->detail ? call->detail : "",
     .replies = list,
     .count = call->count,
-    .first = call->answered ? &replies[call->first] : NULL};
+    .first = first && !first->code ? first : NULL};
+  if (!info.code && answered < call->needed) {
+    info.code = NEAP_E_RAISED;
+    info.detail = "a reply is malformed";
+  }
   member->neap->should_return = true;
   member->is_serving = call->is_from_handler;
   if (member->on.call_done) member->on.call_done(member, &info, member->context);
   member->is_serving = false;
+  free(values);
   free(list);
   free(replies);
   neap_call_free(call);
@@ -123,12 +199,53 @@ void neap_api_report_call(struct neap_member *member, struct neap_call *call)
 
 /* ---- Serving ---- */
 
+int neap_serve(
+  struct neap_member *member, const char *name, neap_service_callback *callback, void *context)
+{
+  int code = neap_api_check_member(member, __func__);
+  if (code < 0) return code;
+  if (!name) return neap_api_fail_null(__func__, "name");
+  if (check_service_name(name, __func__) < 0) return NEAP_E_INVALID;
+  uint32_t len = (uint32_t)strlen(name);
+  if (!callback) {
+    neap_channel_remove_service(member->channel, name, len);
+    return 0;
+  }
+  struct neap_service *service = neap_channel_add_service(member->channel, name, len);
+  service->callback = (void (*)(void))callback;
+  service->context = context;
+  return 0;
+}
+
+/* Runs the C callback for a named request. Returns false if it has none. */
+static bool run_service(
+  struct neap_member *member, int id, const struct neap_msg *m, struct neap_message request)
+{
+  struct neap_dispatch dispatch;
+  const struct neap_service *service = neap_channel_dispatch(member->channel, m, &dispatch);
+  if (!service || !service->callback) return false;
+  if (!neap_value_is_valid(dispatch.args.at, dispatch.args.len)) {
+    static const char reason[] = "malformed request";
+    neap_channel_reply(member->channel, id, NEAP_REFUSED, reason, sizeof reason - 1);
+    return true;
+  }
+  struct neap_value_ref args = neap_api_read_value(dispatch.args.at, dispatch.args.len);
+  request.body = args.string;
+  request.len = args.len;
+  request.table = args.type == NEAP_TYPE_TABLE ? &args : NULL;
+  member->neap->should_return = true;
+  member->is_serving = true;
+  ((neap_service_callback *)service->callback)(member, id, &args, &request, service->context);
+  member->is_serving = false;
+  return true;
+}
+
 void neap_api_serve(
   struct neap_member *member, struct neap_msg *m, const struct neap_message *message)
 {
   struct neap *neap = member->neap;
   int id = neap_channel_accept(member->channel, m);
-  if (!id) return;
+  if (!id || (neap_request_is_named(m) && run_service(member, id, m, *message))) return;
   if (!neap_request_is_named(m) && member->on.request) {
     neap->should_return = true;
     member->is_serving = true;
@@ -152,12 +269,39 @@ static int reply(struct neap_member *member, int request_id, int code, const voi
   return code < 0 ? neap_api_fail_code(code, function, NULL) : 0;
 }
 
+/* Answers a named request. A value that cannot be sent becomes an error for the caller too. */
+static int reply_value(struct neap_member *member, int request_id,
+  const struct neap_value_ref *value, const char *function)
+{
+  struct neap_encoder *e = &member->neap->encoder;
+  neap_api_start_encoding(e);
+  int code = neap_api_encode(e, value, function);
+  if (!code) return reply(member, request_id, 0, e->bytes, e->len, function);
+  const char *text = neap_last_error();
+  reply(
+    member, request_id, code == NEAP_TOO_BIG ? code : NEAP_RAISED, text, strlen(text), function);
+  return neap_last_status();
+}
+
 int neap_reply(struct neap_member *member, int request_id, const void *body, size_t len)
 {
   int code = neap_api_check_member(member, __func__);
   if (code < 0) return code;
   if (!body && len) return neap_api_fail(NEAP_E_INVALID, "neap_reply: no body, but %zu bytes", len);
-  return reply(member, request_id, 0, body, len, __func__);
+  if (neap_channel_correlator_of(member->channel, request_id) != NEAP_CORRELATOR_NAMED)
+    return reply(member, request_id, 0, body, len, __func__);
+  struct neap_value_ref value = value_of_body(body, len);
+  return reply_value(member, request_id, &value, __func__);
+}
+
+int neap_reply_value(struct neap_member *member, int request_id, const struct neap_value_ref *value)
+{
+  int code = neap_api_check_member(member, __func__);
+  if (code < 0) return code;
+  if (neap_channel_correlator_of(member->channel, request_id) == NEAP_CORRELATOR_BYTES)
+    return neap_api_fail(NEAP_E_INVALID,
+      "neap_reply_value: request %d names no service; answer it with neap_reply", request_id);
+  return reply_value(member, request_id, value, __func__);
 }
 
 int neap_reply_error(struct neap_member *member, int request_id, const char *text)

@@ -28,6 +28,20 @@ static const char *sender_address(struct neap_member *member, const struct neap_
   return sender->address;
 }
 
+/* Reads the table that a message carries into `table`. Returns NULL if there is none. */
+static struct neap_value_ref *read_table(struct neap_channel *channel, const struct neap_msg *m,
+  struct neap_slice payload, struct neap_value_ref *table)
+{
+  const size_t start = sizeof NEAP_TABLE_PREFIX - 1;
+  if (!neap_has_table_prefix(payload.at, payload.len) || m->flags & NEAP_LITERAL) return NULL;
+  *table = neap_api_read_value(payload.at + start, payload.len - start);
+  if (table->type == NEAP_TYPE_TABLE &&
+      neap_value_is_valid(payload.at + start, payload.len - start))
+    return table;
+  channel->malformed_values++;
+  return NULL;
+}
+
 static void deliver_inbox(struct neap_member *member, struct neap_inbox *inbox)
 {
   struct neap *neap = member->neap;
@@ -39,6 +53,7 @@ static void deliver_inbox(struct neap_member *member, struct neap_inbox *inbox)
   struct neap_message message = {.from_address = sender_address(member, inbox->peer)};
   message.from = inbox->peer->name[0] ? inbox->peer->name : message.from_address;
   const struct neap_stack *stack = channel->stack;
+  struct neap_value_ref table;
   struct neap_msg *m;
   uint64_t started_at = neap_real_clock();
   while (channel->stack == stack && (m = neap_inbox_take_in_slice(channel, inbox))) {
@@ -51,6 +66,7 @@ static void deliver_inbox(struct neap_member *member, struct neap_inbox *inbox)
     message.replayed = (m->marks & NEAP_REPLAYED) != 0;
     message.seqno = m->seqno;
     message.index = channel->has_consensus && !m->to ? m->seqno : 0;
+    message.table = neap_msg_is_call(m) ? NULL : read_table(channel, m, payload, &table);
     if (neap_msg_is_call(m)) {
       neap_api_serve(member, m, &message);
     } else {

@@ -213,7 +213,7 @@ static uint64_t request_timeout(int timeout_ms)
 }
 
 static inline int send_message(struct neap_member *member, const char *to, const void *body,
-  size_t len, unsigned flags, uint8_t ack_on, uint32_t wait_for, uint64_t timeout)
+  size_t len, bool is_table, unsigned flags, uint8_t ack_on, uint32_t wait_for, uint64_t timeout)
 {
   int code = neap_api_check_member(member, "neap_send");
   if (code < 0) return code;
@@ -221,6 +221,7 @@ static inline int send_message(struct neap_member *member, const char *to, const
   struct neap_send send = {.body = body,
     .len = len < UINT32_MAX ? (uint32_t)len : UINT32_MAX,
     .null_body = !body,
+    .is_table = is_table,
     .ack_on = ack_on,
     .wait_for = wait_for,
     .timeout = timeout};
@@ -246,18 +247,19 @@ static inline int send_message(struct neap_member *member, const char *to, const
 int neap_send(
   struct neap_member *member, const char *to, const void *body, size_t len, unsigned flags)
 {
-  return send_message(
-    member, to, body, len, flags, NEAP_ACK_ON_DEFAULT, NEAP_WAIT_DEFAULT, NEAP_TIMEOUT_DEFAULT);
+  return send_message(member, to, body, len, false, flags, NEAP_ACK_ON_DEFAULT, NEAP_WAIT_DEFAULT,
+    NEAP_TIMEOUT_DEFAULT);
 }
 
-int neap_send_with(
-  struct neap_member *member, const void *body, size_t len, const struct neap_send_options *options)
+static int send_with(struct neap_member *member, const void *body, size_t len, bool is_table,
+  const struct neap_send_options *options)
 {
   static const uint8_t ack_on[] = {[NEAP_ACK_DEFAULT] = NEAP_ACK_ON_DEFAULT,
     [NEAP_ACK_RECEPTION] = NEAP_ACK_ON_RECEPTION,
     [NEAP_ACK_COMPLETION] = NEAP_ACK_ON_COMPLETION,
     [NEAP_ACK_DELIVERY] = NEAP_ACK_ON_DELIVERY};
-  if (!options) return neap_send(member, NULL, body, len, 0);
+  static const struct neap_send_options defaults;
+  if (!options) options = &defaults;
   int code = NEAP_API_CHECK_RESERVED(options, "neap_send");
   if (code < 0) return code;
   if ((unsigned)options->ack >= sizeof ack_on)
@@ -275,8 +277,28 @@ int neap_send_with(
       NEAP_E_INVALID, "neap_send: 'wait_for' needs a multicast with NEAP_SEND_RSVP");
   if (wait_for == NEAP_WAIT_ALL) wait_for = NEAP_WAIT_FOR_ALL;
   if (wait_for == NEAP_WAIT_MAJORITY) wait_for = NEAP_WAIT_FOR_MAJORITY;
-  return send_message(member, options->to, body, len, options->flags, ack_on[options->ack],
-    (uint32_t)wait_for, request_timeout(options->timeout_ms));
+  return send_message(member, options->to, body, len, is_table, options->flags,
+    ack_on[options->ack], (uint32_t)wait_for, request_timeout(options->timeout_ms));
+}
+
+int neap_send_with(
+  struct neap_member *member, const void *body, size_t len, const struct neap_send_options *options)
+{
+  return send_with(member, body, len, false, options);
+}
+
+int neap_send_table(struct neap_member *member, const struct neap_value_ref *value,
+  const struct neap_send_options *options)
+{
+  int code = neap_api_check_member(member, __func__);
+  if (code < 0) return code;
+  if (value && value->type != NEAP_TYPE_TABLE)
+    return neap_api_fail(NEAP_E_INVALID, "neap_send_table: the value is not a table");
+  struct neap_encoder *e = &member->neap->encoder;
+  neap_api_start_encoding(e);
+  neap_encode_bytes(e, NEAP_TABLE_PREFIX, sizeof NEAP_TABLE_PREFIX - 1);
+  code = neap_api_encode(e, value, __func__);
+  return code < 0 ? code : send_with(member, e->bytes, e->len, true, options);
 }
 
 int neap_flush_sent(struct neap_member *member, const char *to, int timeout_ms)

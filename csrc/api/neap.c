@@ -118,6 +118,7 @@ static void destroy(struct neap *neap)
   neap_api_close_lua(neap);
   while (neap->members) neap_api_free_member(neap->members);
   if (neap->wakeup_fd >= 0) close(neap->wakeup_fd);
+  free(neap->encoder.bytes);
   free(neap);
 }
 

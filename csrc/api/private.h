@@ -19,6 +19,7 @@
 #include "bind/bind.h"
 #include "neap.h"
 #include "real/real.h"
+#include "schema/encoder.h"
 
 struct neap {
   lua_State *L;                /* Owned. The module neap.embed is at index 1 of its stack. */
@@ -42,6 +43,7 @@ struct neap {
   /* The first failed leave that no `closed` callback has reported, for neap_free(); or 0. */
   int loss_code;
   char loss[NEAP_ERROR_MAX];
+  struct neap_encoder encoder; /* Owns its bytes: the body of a value that is being sent. */
 };
 
 /* The address of a sender as text, which is too slow to format for every message. */
@@ -86,7 +88,7 @@ struct neap_member {
   uint32_t request_count, requests_capacity;
   struct neap_api_fetch fetch;
   struct neap_api_provide provide;
-  bool is_serving;  /* In the `request` callback, or in `call_done` for a call made there. */
+  bool is_serving;  /* In the callback for a request, or in `call_done` for a call made there. */
   bool was_blocked; /* A send has failed with NEAP_WOULD_BLOCK since the last view. */
 };
 
@@ -215,12 +217,24 @@ bool neap_api_finish_request(struct neap_member *member, uint32_t id, struct nea
 /* Runs the callbacks for the delivery queues of all channels, for at most one time slice. */
 void neap_api_deliver(struct neap *neap);
 
+/* ---- Values (value.c, builder.c) ---- */
+
+/* Returns the value at the start of `len` bytes without validating it, or nil after a fault. */
+struct neap_value_ref neap_api_read_value(const void *bytes, size_t len);
+
+/* Empties an encoder, which is zeroed or has been started before. The caller frees its `bytes`. */
+void neap_api_start_encoding(struct neap_encoder *e);
+
+/* Appends an application's value, which may be NULL or invalid. Returns 0, or fails. */
+int neap_api_encode(
+  struct neap_encoder *e, const struct neap_value_ref *value, const char *function);
+
 /* ---- Calls (call.c) ---- */
 
 /* Runs the `call_done` callback. Takes ownership of `call`. */
 void neap_api_report_call(struct neap_member *member, struct neap_call *call);
 
-/* Passes the borrowed request `m` to Lua, or as `message` to the `request` callback. */
+/* Passes the borrowed request `m` to Lua, or as `message` to a callback. */
 void neap_api_serve(
   struct neap_member *member, struct neap_msg *m, const struct neap_message *message);
 

@@ -238,6 +238,7 @@ int neap_channel_call(
     .progress_at = neap_stack_now(channel->stack),
     .mode = args->mode,
     .is_from_handler = args->is_from_handler,
+    .is_named = args->correlator != NEAP_CORRELATOR_BYTES,
     /* A multicast would wait for a flush or a state transfer. */
     .is_multicast = !args->to && args->correlator != NEAP_CORRELATOR_INSPECTION,
     .code = NEAP_CALL_PENDING,

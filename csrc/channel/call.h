@@ -91,6 +91,7 @@ struct neap_call {
   uint64_t id, timeout, progress_at;
   uint8_t mode;      /* enum neap_call_mode */
   bool is_multicast; /* One multicast carries the request. Otherwise each member gets a unicast. */
+  bool is_named;     /* The payloads are values. */
   bool is_from_handler; /* See neap_call_args. */
   bool is_for_c_api;    /* For use by libneap, whose Lua state can make calls too. */
   int lua_id;           /* For use by Lua. */
@@ -214,6 +215,9 @@ struct neap_dispatch {
  * with NEAP_REFUSED and `refusal`. A replay, which has no services, repeats that like any reply. */
 NEAP_EXPORT const struct neap_service *neap_channel_dispatch(
   const struct neap_channel *channel, const struct neap_msg *m, struct neap_dispatch *dispatch);
+
+/* Returns the enum neap_correlator of an unanswered request, or 0 if the request is unknown. */
+int neap_channel_correlator_of(struct neap_channel *channel, int request_id);
 
 /* Answers a request with `len` bytes, or with no payload if `body` is NULL. If `code` is negative,
  * reports that error instead, and `body` explains it. Sends nothing if the caller expects no reply.

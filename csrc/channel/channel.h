@@ -210,7 +210,7 @@ struct neap_channel {
   uint64_t rx_limit;
   uint64_t rx_capacity;      /* The limit for reliable messages, which virtual synchrony raises. */
   uint64_t rx_dropped;       /* Unreliable messages dropped because the application was slow. */
-  uint64_t malformed_values; /* Reads of msg.value in Lua that have failed. */
+  uint64_t malformed_values; /* Reads of the table in a message that have failed. */
 
   bool in_flush;                   /* A block event has arrived, but not its unblock. */
   uint32_t waiting_events;         /* Entries with an event that have not been taken. */

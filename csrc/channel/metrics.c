@@ -129,7 +129,7 @@ static void visit_channel(const struct visitor *visitor, const struct neap_chann
     {NEAP_COUNTER, "stray_messages", stack ? stack->strays : 0,
       "Number of messages dropped for having the header of a protocol that the stack lacks."},
     {NEAP_COUNTER, "malformed_values", channel->malformed_values,
-      "Number of times that Lua code has read msg.value of a message with a malformed table."},
+      "Number of malformed tables that C has received, or that Lua has read as msg.value."},
     {NEAP_GAUGE, "pending_calls", channel->calls.pending_count,
       "Number of this member's calls that wait for replies."},
     {NEAP_GAUGE, "unanswered_requests", channel->calls.unanswered_count,

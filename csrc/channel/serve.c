@@ -387,6 +387,12 @@ static void free_unanswered(struct neap_calls *calls, struct request *request)
   free(request);
 }
 
+int neap_channel_correlator_of(struct neap_channel *channel, int request_id)
+{
+  const struct request *request = find_unanswered(&channel->calls, request_id);
+  return request ? request->reply.correlator : 0;
+}
+
 int neap_channel_reply(
   struct neap_channel *channel, int request_id, int code, const void *body, size_t len)
 {

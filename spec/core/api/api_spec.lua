@@ -6,8 +6,9 @@ local namespace = require "support.namespace"
 local source = require "project.source"
 
 local FILES = { "arguments", "messages", "callbacks", "loop", "management", "state", "flush",
-  "calls", "raft", "guest" }
-local IS_QUICK = { arguments = true, callbacks = true, calls = true, state = true, raft = true }
+  "calls", "raft", "guest", "values", "services" }
+local IS_QUICK = { arguments = true, callbacks = true, calls = true, state = true, raft = true,
+  values = true, services = true }
 local HEADER = source.code "csrc/neap.h"
 local LIBNEAP = ("-L%s -lneap -Wl,-rpath,\"$PWD\"/%s"):format(build.lib, build.lib)
 if build.lib:find "^/" then LIBNEAP = ("-L%s -lneap -Wl,-rpath,%s"):format(build.lib, build.lib) end

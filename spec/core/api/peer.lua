@@ -2,6 +2,7 @@
 -- failure unless everything is as expected. The argument selects a function of `roles`.
 
 local neap = require "neap"
+local serialize = require "neap.base.serialize"
 
 local roles = {}
 
@@ -35,6 +36,60 @@ function roles.echoed()
   assert(bob:send({ admin = true }, { to = "ann" }))
   while not reply do neap.sleep "10ms" end
   assert(reply == "\193LuaT1:s5:admint")
+  bob:leave()
+end
+
+local ORDER = { item = "tea", wait = neap.duration "2s", sizes = { 250, 0.5, -7LL }, [true] = {} }
+
+local function assert_same(expected, actual)
+  assert(serialize.write(expected) == serialize.write(actual), serialize.write(actual))
+end
+
+-- Calls `f` while the encoder omits the last byte of each table.
+local function with_truncated_tables(f)
+  local lend = serialize.lend
+  function serialize.lend(value, ...)
+    local bytes, len = lend(value, ...)
+    return bytes, type(value) == "table" and len - 1 or len
+  end
+  f()
+  serialize.lend = lend
+end
+
+function roles.tables()
+  local unicasts, multicast = {}, nil
+  local bob = join("lan", { message = function(msg)
+    if msg.to then table.insert(unicasts, msg.value) else multicast = msg.value end
+  end })
+  assert(bob:send(ORDER, { to = "ann" }))
+  assert(bob:send(serialize.to_body(ORDER), { to = "ann" }))
+  with_truncated_tables(function() assert(bob:send(ORDER, { to = "ann" })) end)
+  while #unicasts < 3 or not multicast do neap.sleep "10ms" end
+  assert_same({ ORDER, "no table", "no table" }, unicasts)
+  assert_same({ ORDER }, multicast)
+  bob:leave()
+end
+
+function roles.services()
+  local reply
+  local bob = join("lan", { message = function(msg) reply = msg.body end })
+  local function call(name, args) return bob:call("ann", name, args, { timeout = "20s" }) end
+  assert_same(ORDER, assert(call("echo", ORDER)))
+  assert(select("#", call "echo") == 1)
+  assert(call("obey", "who") == "bob")
+  assert_same({ nil, "error", "no tea" }, { unpack({ call("obey", "fail") }, 1, 3) })
+  with_truncated_tables(function()
+    assert_same({ nil, "refused", "malformed request" }, { unpack({ call("echo", ORDER) }, 1, 3) })
+  end)
+  bob:serve("left", function(item, from)
+    if item == "tea" then return { left = 3, from = from } end
+    return nil, "sold out", "there is no " .. item
+  end)
+  bob:serve("garble", function()
+    function serialize.lend() return "T1:t", 4 end
+  end)
+  assert(bob:send("ready", { to = "ann" }))
+  while not reply do neap.sleep "10ms" end
   bob:leave()
 end
 
