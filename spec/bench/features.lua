@@ -13,11 +13,11 @@ local SECTION = { title = "Features", tag = "features",
 
 -- A size has a label and the options that it adds.
 local BYTES = { { "100 B", size = 100 }, { "1 kB", size = 1000 } }
-local LARGE = { { "100 kB", size = 1e5 }, { "1 MB", size = 1e6 } }
+local LARGE = { { "100 kB", size = 1e5 }, { "1 MB", size = 1e6, warmup = 0.4, seconds = 1 } }
 local STATES = { { "6.4 MB", size = 6.4e6 }, { "64 MB", size = 64e6 } }
 local TABLES = { { "1 table" }, { "10 tables", list = 10 } }
-local KEYS = { { "10,000 keys", keys = 1e4, warmup = 0.4 },
-  { "100,000 keys", keys = 1e5, warmup = 1.5 } }
+local KEYS = { { "10,000 keys", keys = 1e4, warmup = 0.3, seconds = 0.4 },
+  { "100,000 keys", keys = 1e5, warmup = 1, seconds = 0.4 } }
 
 local function layer(name) return { edit = ('before("frag", %s {})'):format(name) } end
 
@@ -31,7 +31,7 @@ end
 
 -- Name, label, sizes and options.
 local FEATURES = {
-  { "multicast", "Multicasts", BYTES, {} },
+  { "multicast", "Multicasts", BYTES, { seconds = 0.4 } },
   { "large", "Large multicasts", LARGE, {} },
   { "table", "Tables of one shape", TABLES, { value = "order" }, lua_only = true },
   { "mixed", "Tables of six shapes", TABLES, { value = "mixed" }, lua_only = true },
@@ -55,7 +55,7 @@ local FEATURES = {
 
 local function new_case(program, options, size)
   if not options then return raft.throughput(program, size.size) end
-  local case = { program = program, warmup = 0.1, seconds = 0.3 }
+  local case = { program = program, warmup = 0.1, seconds = 0.2 }
   for name, value in pairs(options) do case[name] = value end
   for name, value in pairs(size) do case[name] = value end
   return case

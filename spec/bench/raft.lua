@@ -12,7 +12,7 @@ int bench_fdatasync(int fd) asm("fdatasync");
 ]]
 
 local OUTSTANDING, ENTRY_BYTES = 256, 100
-local SECONDS = os.getenv "QUICK" and 0.2 or 1.5
+local SECONDS = os.getenv "QUICK" and 0.2 or 1
 local ENTRIES = tonumber(os.getenv "ENTRIES") or os.getenv "QUICK" and 2e5 or 1e7
 local MAP_KEYS = os.getenv "QUICK" and 2e4 or 5e5
 local PROGRAMS = {

@@ -32,7 +32,7 @@ local CONFIGS = { UDP, UDP_NEW, TCP, TCP_NEW }
 local C, LUA, LUA_DATA = { program = "c" }, { program = "lua" }, { program = "lua", batch = 1 }
 
 local function new_case(...)
-  local case = { seconds = 0.7 }
+  local case = {}
   for _, options in ipairs { ... } do
     for name, value in pairs(options) do case[name] = value end
   end
@@ -121,7 +121,8 @@ local STATE = { title = "State transfer", tag = "state", apis = { C, LUA },
   caption = "MB per second for a state of 64 MB, and the ratio to the fastest JGroups protocol.",
   columns = { "Settings of JGroups", "JGroups", "C", "Lua" } }
 
-local TRANSFER = { workload = "state", base = "state", members = 2, size = 64e6, chunk = 64e4 }
+local TRANSFER = { workload = "state", base = "state", members = 2, size = 64e6, chunk = 64e4,
+  seconds = 0.7 }
 local state = add_rates(STATE,
   { name = "state 64MB", label = "Defaults", batch = "state", scale = TRANSFER.size / 1e6 },
   TRANSFER, { { transfer = "STATE_SOCK" }, { transfer = "STATE", config = "tcp-new.xml" },
