@@ -330,6 +330,7 @@ $(BUILD)/neap-bench: $(BENCH_OBJ)
 # These see only what an application sees: neap.h and libneap.
 BENCH_MEMBERS = $(addprefix $(BUILD)/bench/,member voter one_process raw_udp cipher)
 $(BUILD)/bench/cipher: BENCH_LIBS = $(call pkg,--libs libsodium)
+$(BUILD)/bench/member: $(wildcard spec/bench/members/values.[ch])
 $(BENCH_MEMBERS): $(BUILD)/bench/%: spec/bench/members/%.c $(wildcard spec/bench/members/harness.*) \
   $(BUILD)/lib/libneap.so
 	@mkdir -p $(@D)
