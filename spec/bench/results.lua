@@ -97,10 +97,10 @@ add_rates(THROUGHPUT,
   { name = "throughput 1kB TCP", label = "1 kB, TCP, MTU 1500", batch = "hosts" },
   { hosts = true, base = "tcp" }, { TCP, TCP_NEW })
 
-local VALUES = { title = "Tables and calls", tag = "calls", apis = { LUA },
+local VALUES = { title = "Tables and calls", tag = "calls", apis = { C, LUA },
   caption = "Thousands per second with a table of five fields, and the ratio to the fastest "
     .. "JGroups configuration.",
-  columns = { "Workload", "JGroups", "Lua" } }
+  columns = { "Workload", "JGroups", "C", "Lua" } }
 
 -- A flood of such small messages stalls udp.xml and tcp.xml, for up to minutes.
 add_rates(VALUES, { name = "tables", label = "Multicasts" }, { value = "order" },

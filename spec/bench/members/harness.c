@@ -38,6 +38,11 @@ double harness_number(const char *name)
   return value ? atof(value) : 0;
 }
 
+bool harness_has(const char *name)
+{
+  return find_option(name) != NULL;
+}
+
 bool harness_workload_is(const char *name)
 {
   return !strcmp(harness_text("workload"), name);

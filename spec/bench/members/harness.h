@@ -11,6 +11,8 @@ void harness_init(char **argv);
 const char *harness_text(const char *name);
 /* Returns the value of a numeric option, or 0 if it is missing. */
 double harness_number(const char *name);
+/* True if the option is present. */
+bool harness_has(const char *name);
 /* True if the option `workload` has this value. */
 bool harness_workload_is(const char *name);
 

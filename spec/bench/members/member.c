@@ -3,6 +3,7 @@
  * README.md describes the options, the messages and the output. */
 
 #include "harness.h"
+#include "values.h"
 
 #include <neap.h>
 #include <poll.h>
@@ -33,10 +34,11 @@ static struct neap *neap;
 static struct neap_member *self;
 static unsigned rank, members, senders, view_size;
 static size_t size;
+static bool has_tables; /* DATA messages and calls carry tables instead of bytes. */
 
 /* Sending. */
 static struct header *body;
-static uint32_t sent;
+static uint32_t sent, calls;
 static const char *destination; /* NULL for multicasts. */
 static unsigned pending;        /* RSVPs, PINGs, calls or state transfers that are under way. */
 
@@ -127,11 +129,15 @@ static void on_end(void)
 static void on_message(struct neap_member *member, const struct neap_message *message, void *unused)
 {
   struct header header;
-  memcpy(&header, message->body, sizeof header);
+  if (message->table)
+    header = (struct header){DATA, 1, values_read(message->table)};
+  else
+    memcpy(&header, message->body, sizeof header);
   if (header.seqno != next_seqno[header.rank]) harness_fail("receive", "a message is missing");
   switch (header.kind) {
   case DATA:
-    if (message->len != size) harness_fail("receive", "a message has the wrong size");
+    if (!has_tables && message->len != size)
+      harness_fail("receive", "a message has the wrong size");
     if (schedule.burst && rank != 1) record_latency();
     next_seqno[header.rank]++;
     delivered++;
@@ -171,10 +177,11 @@ static void on_closed(struct neap_member *member, const char *reason, void *unus
 
 /* ---- Calls ---- */
 
-static void on_request(
-  struct neap_member *member, int id, const struct neap_message *request, void *unused)
+static void echo(struct neap_member *member, int id, struct neap_value_ref *args,
+  const struct neap_message *request, void *unused)
 {
-  check(neap_reply(member, id, request->body, request->len), "reply");
+  if (has_tables) values_read(args);
+  check(neap_reply_value(member, id, args), "reply");
   delivered++;
 }
 
@@ -182,7 +189,8 @@ static void on_call_done(
   struct neap_member *member, const struct neap_call_info *call, void *unused)
 {
   if (call->code < 0) harness_fail("call", call->detail);
-  if (call->first->len != size) harness_fail("call", "wrong reply");
+  bool is_right = has_tables ? values_read(call->first->value) < calls : call->first->len == size;
+  if (!is_right) harness_fail("call", "wrong reply");
   pending--;
   delivered++;
 }
@@ -190,9 +198,11 @@ static void on_call_done(
 static void start_calls(unsigned outstanding)
 {
   const char *server[] = {destination, NULL};
+  struct neap_call_options options = {.to = server, .service = "echo"};
   for (; pending < outstanding; pending++) {
-    body->seqno++;
-    int code = neap_call(self, body, size, &(struct neap_call_options){.to = server});
+    body->seqno = calls++;
+    int code = has_tables ? neap_call_value(self, values_build(body->seqno), &options)
+                          : neap_call(self, body, size, &options);
     if (code == NEAP_E_WOULD_BLOCK) return;
     check(code, "call");
   }
@@ -248,9 +258,23 @@ static void send_message(
   if (kind == DATA) sent++;
 }
 
+static void send_table(void)
+{
+  struct neap_value_ref *table = values_build(sent++);
+  struct neap_send_options options = {.to = destination};
+  int code;
+  while ((code = neap_send_table(self, table, &options)) == NEAP_E_WOULD_BLOCK) step(STEP_MS);
+  check(code, "send");
+}
+
 static void send_burst(uint32_t count)
 {
-  for (uint32_t i = 0; i < count; i++) send_message(DATA, body, size, destination, 0);
+  for (uint32_t i = 0; i < count; i++) {
+    if (has_tables)
+      send_table();
+    else
+      send_message(DATA, body, size, destination, 0);
+  }
   if (destination) delivered += count;
   step(0);
 }
@@ -317,7 +341,6 @@ int main(int argc, char **argv)
     .view = on_view,
     .done = on_done,
     .closed = on_closed,
-    .request = on_request,
     .call_done = on_call_done,
     .state_request = on_state_request,
     .state_writable = write_state,
@@ -333,6 +356,8 @@ int main(int argc, char **argv)
   if (rank > MAX_MEMBERS || size < sizeof *body) harness_fail("rank or size", "out of range");
   snprintf(name, sizeof name, "m%u", rank);
   body = calloc(1, size);
+  has_tables = harness_has("value");
+  if (has_tables) values_init();
   chunk = (size_t)harness_number("chunk");
   if (harness_workload_is("state")) {
     state = malloc(size);
@@ -343,6 +368,7 @@ int main(int argc, char **argv)
   neap = neap_new();
   if (neap) self = neap_join(neap, harness_text("group"), harness_text("stack"), name, &on, NULL);
   if (!self || !body) harness_fail("join", neap_last_error());
+  check(neap_serve(self, "echo", echo, NULL), "serve");
   while (view_size < members) step(STEP_MS);
   samples_retained = harness_number("paused") > 0;
   if (rank <= senders) run_sender();

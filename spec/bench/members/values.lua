@@ -1,4 +1,5 @@
 -- The tables that member.lua sends. Each has the number of its message in the field `id`.
+-- values.c builds the same.
 
 local bit = require "bit"
 
