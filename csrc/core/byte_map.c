@@ -78,14 +78,20 @@ static void remove_next(struct neap_byte_map *map, struct neap_byte_entry **link
   free(entry);
 }
 
-void neap_byte_map_set(struct neap_byte_map *map, const void *key, uint32_t key_len,
-  const void *value, uint32_t value_len)
+void *neap_byte_map_reserve(
+  struct neap_byte_map *map, const void *key, uint32_t key_len, uint32_t value_len)
 {
   struct neap_byte_entry **links[LEVELS];
   find(map, key, key_len, links);
   map->changes++;
-  if (*links[0] && !compare(map, *links[0], key, key_len)) remove_next(map, links);
-  if (!value) return;
+  struct neap_byte_entry *old = *links[0];
+  if (old && !compare(map, old, key, key_len)) {
+    if (old->value_len == value_len && !map->frozen) {
+      memcpy(old->bytes, key, key_len); /* The suffix may differ. */
+      return old->bytes + key_len;
+    }
+    remove_next(map, links);
+  }
   struct neap_random random;
   neap_random_seed(&random, map->changes);
   size_t levels = 1;
@@ -95,13 +101,26 @@ void neap_byte_map_set(struct neap_byte_map *map, const void *key, uint32_t key_
   *entry = (struct neap_byte_entry){
     key_len, value_len, map->changes, (uint8_t *)(entry->forward + levels)};
   memcpy(entry->bytes, key, key_len);
-  memcpy(entry->bytes + key_len, value, value_len);
   for (size_t level = 0; level < levels; level++) {
     entry->forward[level] = *links[level];
     *links[level] = entry;
   }
   map->count++;
   map->bytes += key_len + value_len;
+  return entry->bytes + key_len;
+}
+
+void neap_byte_map_set(struct neap_byte_map *map, const void *key, uint32_t key_len,
+  const void *value, uint32_t value_len)
+{
+  if (value) {
+    memcpy(neap_byte_map_reserve(map, key, key_len, value_len), value, value_len);
+    return;
+  }
+  struct neap_byte_entry **links[LEVELS];
+  find(map, key, key_len, links);
+  map->changes++;
+  if (*links[0] && !compare(map, *links[0], key, key_len)) remove_next(map, links);
 }
 
 bool neap_byte_map_remove_first(struct neap_byte_map *map)

@@ -45,6 +45,10 @@ NEAP_EXPORT const struct neap_byte_entry *neap_byte_map_seek(
 NEAP_EXPORT void neap_byte_map_set(struct neap_byte_map *map, const void *key, uint32_t key_len,
   const void *value, uint32_t value_len);
 
+/* Like neap_byte_map_set(), but returns the space for the value, which the caller must fill. */
+void *neap_byte_map_reserve(
+  struct neap_byte_map *map, const void *key, uint32_t key_len, uint32_t value_len);
+
 /* Removes the entry with the lowest key. Returns false if the map is empty. */
 NEAP_EXPORT bool neap_byte_map_remove_first(struct neap_byte_map *map);
 

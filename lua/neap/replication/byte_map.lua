@@ -12,7 +12,7 @@ local ffi = require "ffi"
 -- The last finalizers cannot look up symbols.
 local remove_first, thaw = C.neap_byte_map_remove_first, C.neap_byte_map_thaw
 
-local ByteMap = { TAG_BYTES = 6 }
+local ByteMap = { TAG_BYTES = C.NEAP_MAP_TAG_BYTES }
 ByteMap.__index = ByteMap
 
 --- Returns a tag with the low bits of an integer.
@@ -24,8 +24,9 @@ local string_count = 0
 
 --- If a temporary string is long, advances the collector as 1 kB would, even between its cycles.
 --- Few dead ones then remain. That matters most for the application's strings, which have no tags.
+---@param text string|integer|false|nil the string or its length
 function ByteMap.advance_collector(text)
-  if not text or #text < LONG_STRING then return end
+  if not text or (type(text) == "number" and text or #text) < LONG_STRING then return end
   string_count = (string_count + 1) % STRINGS_PER_STEP
   if string_count == 0 and collectgarbage "isrunning" then
     collectgarbage("step", STRINGS_PER_STEP)
@@ -67,7 +68,8 @@ function ByteMap:set(key, value)
 end
 
 --- Iterates over the keys that start with `prefix`, and their values. The map may change meanwhile.
-function ByteMap:each(prefix)
+---@param read? fun(entry: ffi.cdata*): any makes the value from a struct neap_byte_entry
+function ByteMap:each(prefix, read)
   local map, entry, changes = self.map, nil, nil
   local key = prefix .. (" "):rep(map.suffix_len)
   return function()
@@ -78,7 +80,7 @@ function ByteMap:each(prefix)
     if found == nil then return nil end
     entry = found
     key, changes = ffi.string(entry.bytes, entry.key_len), tonumber(map.changes)
-    if key:sub(1, #prefix) == prefix then return key, value_of(entry) end
+    if key:sub(1, #prefix) == prefix then return key, (read or value_of)(entry) end
   end
 end
 

@@ -11,6 +11,7 @@
 -- combined with another, never replaced, so a member cannot lose its entries to members that have
 -- none.
 
+local C = require "neap.base.cdef"
 local Loader = require "neap.replication.eventual_map_loader"
 local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
@@ -19,10 +20,12 @@ local Sync = require "neap.replication.eventual_map_sync"
 local World = require "neap.runtime.world"
 local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
+local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local map_value = require "neap.replication.map_value"
 local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
+local serialize = require "neap.base.serialize"
 
 --- A map whose copies become equal once the members can communicate, created by neap.eventual_map.
 --- It has the methods of a neap.LinearizableMap, except for `cas`, which cannot be safe without
@@ -35,24 +38,15 @@ Map.__index = Map
 
 -- Key of a map's private state.
 local REPLICA = setmetatable({}, { __tostring = function() return "(private)" end })
+local BYTES, CHANGE = ffi.typeof "const uint8_t *", ffi.typeof "const struct neap_map_change *"
 
 -- ---- Watchers -----------------------------------------------------------------------------------
 
 local function call_watcher(replica, f, key, value, previous)
-  local ok, problem = errors.pcall(f, key, map_value.decode(value), map_value.decode(previous))
+  local ok, problem = errors.pcall(f, key, value, previous)
   if not ok and not errors.report_to_repl(f, problem) then
     table.insert(replica.problems, problem)
   end
-end
-
--- Watchers run in the channel's handlers, and never inside a put. A local change therefore waits,
--- at the longest until its multicast is delivered, so flow control bounds the queue.
-local function queue_change(replica, key, entry, before)
-  local changes = replica.changes
-  if not replica.watchers[1] or Store.have_same_value(entry, before) then return end
-  changes.last = changes.last + 1
-  changes[changes.last] = { key = key, value = entry.value, previous = before and before.value,
-    watcher_count = #replica.watchers } -- A watcher that is added later has seen the new value.
 end
 
 -- Reports the errors of watchers, which were saved so as not to interrupt an update.
@@ -62,18 +56,35 @@ local function report_errors(replica)
   end
 end
 
+-- Passes the oldest change to its next watcher, unless it was queued after the time `last` of the
+-- queue, and returns whether it has. A watcher that was added later has seen the new value.
+local function notify_next(replica, changes, last)
+  local first = changes.first[0]
+  if first == nil or tonumber(first.added_at) > last then return false end
+  local change, index = ffi.cast(CHANGE, first.bytes + first.key_len), replica.next_watcher
+  local bytes, key_len, value_len = ffi.cast(BYTES, change.bytes), change.key_len, change.value_len
+  local key, value = ffi.string(bytes, key_len), map_value.decode_at(bytes, key_len, value_len)
+  local previous = map_value.decode_at(bytes, key_len + value_len, change.previous_len)
+  replica.next_watcher = index % change.watcher_count + 1
+  if replica.next_watcher == 1 then C.neap_byte_map_remove_first(changes) end
+  call_watcher(replica, replica.store.watchers[index], key, value, previous)
+  return true
+end
+
+local function notify_all(replica, changes, last)
+  repeat until not notify_next(replica, changes, last)
+end
+
+-- Watchers run in the channel's handlers, and never inside a put. A local change therefore waits,
+-- at the longest until its multicast is delivered, so flow control bounds the queue.
 local function notify(replica)
-  local changes = replica.changes
-  local last = changes.last -- What the watchers write waits for a later message.
-  while changes.first <= math.min(last, changes.last) do
-    local change = changes[changes.first]
-    changes[changes.first], changes.first = nil, changes.first + 1
-    if changes.first > changes.last then changes.first, changes.last = 1, 0 end
-    for index = 1, change.watcher_count do
-      call_watcher(replica, replica.watchers[index], change.key, change.value, change.previous)
-    end
+  local changes = replica.store.changes.map
+  local last = tonumber(changes.changes) -- What the watchers write waits for a later message.
+  -- Most messages cause one call, which LuaJIT compiles only if it enters no loop.
+  if notify_next(replica, changes, last) and changes.first[0] ~= nil then
+    notify_all(replica, changes, last)
   end
-  report_errors(replica)
+  if replica.problems[1] then report_errors(replica) end
 end
 
 -- ---- Public methods -----------------------------------------------------------------------------
@@ -107,7 +118,11 @@ local function write(map, operation, options, key, value)
         .. "wait for other members otherwise", operation)
     end
   end
-  return map[REPLICA].sync:write(key, map_value.encode(operation, "value", value), options)
+  local sync = map[REPLICA].sync
+  if type(value) == "nil" then return sync:write(key, nil, 0, options) end
+  local bytes, len = serialize.lend(value, "", "value", math.huge) -- The send checks the size.
+  if not bytes then errors.raise("%s: %s", operation, len) end
+  return sync:write(key, bytes, len, options)
 end
 
 -- Checks the options of a read. Returns the store, or nil, code and detail.
@@ -164,7 +179,7 @@ function Map:get(key, options)
   local store, code, detail = store_for(self, "get", options)
   if not store then return nil, code, detail end
   local entry = store:find(key)
-  return map_value.decode(entry and entry.value)
+  return map_value.decode(entry and Store.text(entry.value))
 end
 
 --- Returns the keys of the local copy in ascending order. Does not yield.
@@ -205,10 +220,14 @@ function Map:watch(f)
   argument.typed("watch", "the argument", f, "function")
   local replica = self[REPLICA]
   if not replica.channel:is_open() then return errors.failure "closed" end
-  table.insert(replica.watchers, errors.with_repl_limit(f))
+  table.insert(replica.store.watchers, errors.with_repl_limit(f))
   local names, values = {}, {} -- Copied first, because `f` may write.
-  for key, value in replica.store:each() do names[#names + 1], values[#values + 1] = key, value end
-  for index, key in ipairs(names) do call_watcher(replica, f, key, values[index], nil) end
+  for key, entry in replica.store:each() do
+    names[#names + 1], values[#values + 1] = key, Store.text(entry.value)
+  end
+  for index, key in ipairs(names) do
+    call_watcher(replica, f, key, map_value.decode(values[index]), nil)
+  end
   report_errors(replica)
   return true
 end
@@ -249,8 +268,10 @@ local function handlers_of(map, given)
   end
   local replica, on = map[REPLICA], {}
   function on.message(msg)
-    local body, from = msg.body or "", msg.from_address
-    if not replica.loader:on_message(body, from) then replica.sync:on_message(body, from) end
+    if not replica.sync:on_update(msg) then
+      local body, from = msg.body or "", msg.from_address
+      if not replica.loader:on_message(body, from) then replica.sync:on_message(body, from) end
+    end
     notify(replica)
   end
   function on.state(text)
@@ -293,12 +314,10 @@ return function(join, group, options)
       .. "clocks, or an earlier write may win"):format(name or writer, key:sub(1, 40), seconds),
       name)
   end
-  local store = Store.new(world, function(...) queue_change(map[REPLICA], ...) end, on_skew,
-    map_value.drop_counter(world, warn))
+  local store = Store.new(world, on_skew, map_value.drop_counter(world, warn))
   local replica = {
     store = store, sync = Sync.new(world, store), loader = Loader.new(world, warn),
-    watchers = {},
-    changes = { first = 1, last = 0 }, -- the queue of those that the watchers have yet to see
+    next_watcher = 1, -- of the oldest change in the store's queue
     problems = {}, -- errors that have not been reported yet
   }
   map[REPLICA] = replica

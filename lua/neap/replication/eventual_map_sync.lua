@@ -35,11 +35,14 @@
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
 local Store = require "neap.replication.eventual_map_store"
+local ffi = require "ffi"
 local keys = require "neap.base.keys"
+local serialize = require "neap.base.serialize"
 
 local Sync = {}
 Sync.__index = Sync
 
+local BYTES = ffi.typeof "const uint8_t *"
 local BATCH_BYTES = 48000 -- Size limit of a request with several items; fits a datagram.
 -- Limits (ns) of the time until a request is repeated. Both are guesses.
 local MIN_RETRY, MAX_RETRY = 250e6, 30e9
@@ -63,7 +66,6 @@ function Sync.new(world, store)
     has_early_entry = false, -- an entry of the current view arrived by push, before its multicast
     neighbors = {}, -- by address
     neighbor_list = {},
-    applied = {}, -- the set of own updates of this view whose multicast need not be decoded
     last_request_id = 0,
     deferred = {}, -- by address: the last request that arrived before Sync:start
   }, Sync)
@@ -71,6 +73,7 @@ end
 
 -- All messages have a header of the same size, so an entry that fitted a "put" also fits an "add".
 local function message(kind, id, text) return ("%s%06x "):format(kind, id) .. text end
+local PUT = message("put", 0, "")
 
 -- ---- Pushing ------------------------------------------------------------------------------------
 
@@ -174,7 +177,8 @@ local function push_keys(self, neighbor, key_list)
   local store = self.store
   local function encode(key, version_only)
     local entry = store:find(key)
-    return entry and store:encode(key, entry, version_only)
+    if entry and version_only then entry.value.at, entry.value.len = nil, 0 end
+    return entry and store:encode("", entry)
   end
   offer(self, neighbor, "ver", key_list, function(key) return encode(key, true) end,
     function(lacking) offer(self, neighbor, "add", lacking, encode) end)
@@ -226,14 +230,13 @@ end
 
 -- ---- Receiving ----------------------------------------------------------------------------------
 
--- Returns whether the entry was new.
-local function apply(self, key, entry, from, is_multicast)
-  if not self.store:apply(key, entry) then return false end
-  if is_multicast and self.is_synchronous then return true end
-  local is_current = entry.view == self.view_number and self.members[entry.writer]
-  if not is_current then self:push_to_neighbors { [from] = true } end
-  if is_current and not is_multicast then self.has_early_entry = true end
-  return true
+-- `pusher` is the address of the member that has pushed the entry, or nil for a multicast.
+local function apply(self, entry, pusher)
+  if not self.store:apply(entry) or not pusher and self.is_synchronous then return end
+  local writer = Store.text(entry.writer)
+  local is_current = entry.view == self.view_number and self.members[writer]
+  if not is_current then self:push_to_neighbors { [pusher or writer] = true } end
+  if is_current and pusher then self.has_early_entry = true end
 end
 
 local function warn_restored(self, key, from)
@@ -256,25 +259,31 @@ function answer.sum(self, text, flags)
 end
 
 function answer.ver(self, text, flags)
-  for key, entry in self.store:decode(text) do
-    table.insert(flags, self.store:lacks(key, entry) and "1" or "0")
+  for entry in self.store:each_decoded(text, 0) do
+    table.insert(flags, self.store:lacks(entry) and "1" or "0")
   end
 end
 
 function answer.add(self, text, _, from)
-  for key, entry in self.store:decode(text) do
-    if self.store:may_restore(key, entry) then warn_restored(self, key, from) end
-    apply(self, key, entry, from)
+  for entry in self.store:each_decoded(text, 0) do
+    if self.store:may_restore(entry) then warn_restored(self, Store.text(entry.key), from) end
+    apply(self, entry, from)
   end
 end
 
-local function on_put(self, text, from)
-  for key, entry in self.store:decode(text) do
-    apply(self, key, entry, from, true)
-    -- Pushed tombstones do not count. Two members could otherwise expire them and push them to
-    -- each other forever.
-    if not entry.value then self.store:count_removal() end
-  end
+--- Applies a message if it is an update, and returns whether it is. It is not copied to a string.
+---@param msg neap.Message
+---@return boolean is_update
+function Sync:on_update(msg)
+  local bytes, len = msg.data, msg.len
+  if len < #PUT or ffi.string(bytes, #PUT) ~= PUT then return false end
+  local entry = self.store:decode(bytes, #PUT, len)
+  if not entry then return true end
+  apply(self, entry)
+  -- Pushed tombstones do not count. Two members could otherwise expire them and push them to each
+  -- other forever.
+  if entry.value.at == nil then self.store:count_removal() end
+  return true
 end
 
 local function on_reply(self, id, text, from)
@@ -285,14 +294,9 @@ local function on_reply(self, id, text, from)
   if self.drain_waiter then self.drain_waiter.wake(true) end
 end
 
---- Handles a message from the member with the address `from`. Ignores a malformed one.
+--- Handles any other message from the member with the address `from`. Ignores a malformed one.
 function Sync:on_message(body, from)
-  if self.applied[body] then
-    self.applied[body] = nil
-    return
-  end
   local kind, id, text = body:match "^(%l%l%l)(%x%x%x%x%x%x) (.*)$"
-  if kind == "put" then return on_put(self, text, from) end
   if kind == "ack" then return on_reply(self, tonumber(id, 16), text, from) end
   if not answer[kind] then return end
   if self.running then
@@ -307,24 +311,26 @@ end
 
 -- ---- Writing ------------------------------------------------------------------------------------
 
--- Passes on the results of channel:send. After other errors, the update may still be delivered.
-local function finish_write(self, key, entry, body, ...)
-  local ok, code = ...
-  if ok and self.store.pending[key] and apply(self, key, entry, entry.writer, true) then
-    self.applied[body] = true
-    if not entry.value then self.store:count_removal() end
-  elseif not ok and code == "would block" then
-    self.store:abandon(key, entry)
-  end
-  return ...
-end
-
 --- Multicasts an update, and applies it once channel:send has accepted it. Returns the results of
---- channel:send. `value` is serialized, or false for a removal.
-function Sync:write(key, value, options)
-  local entry = self.store:new_entry(key, self.channel.address, self.view_number, value)
-  local body = message("put", 0, self.store:encode(key, entry))
-  return finish_write(self, key, entry, body, self.channel:send(body, options))
+--- channel:send.
+---@param value? string|ffi.cdata* from serialize.lend, which is given back; nil for a removal
+---@param len integer its size
+function Sync:write(key, value, len, options)
+  local entry, previous_pending =
+    self.store:new_entry(key, self.channel.address, self.view_number, value, len)
+  local body = self.store:encode(PUT, entry)
+  serialize.give_back(value)
+  local ok, code, detail = self.channel:send(body, options)
+  if ok and self.store.pending[key] then
+    local bytes = ffi.cast(BYTES, body) + #PUT -- Only `body` still has the value.
+    C.neap_map_entry_decode(entry, bytes, #body - #PUT, entry.written_at)
+    apply(self, entry)
+  elseif not ok and code == "would block" then -- After other errors, it may still be delivered.
+    self.store:abandon(key, entry, previous_pending)
+  end
+  if body and code == nil then return ok end -- The first test keeps `body` alive.
+  if detail == nil then return ok, code end
+  return ok, code, detail
 end
 
 -- ---- Views --------------------------------------------------------------------------------------
@@ -373,7 +379,7 @@ function Sync:on_view(delivered)
   local addresses = view.addresses
   self.view_number, self.members = tonumber(view.number), {}
   for index, address in ipairs(addresses) do self.members[address] = view.members[index] end
-  self.addresses, self.applied = addresses, {}
+  self.addresses = addresses
   -- Tombstones that only some members have expired would count as differences. A merge, however,
   -- needs all that are left, until its pushes have finished.
   if not view.merged and not is_pushing(self) then self.store:expire_tombstones() end

@@ -99,7 +99,7 @@ end
 -- Returns true, false and the current value if that is not `expected`, or nil, code and detail.
 function commands.write(self, name, key, value, expected)
   assert(#key >= TAG_BYTES)
-  if value and not map_value.is_valid(value) then
+  if value and not (type(value) == "string" and map_value.is_valid(value, #value)) then
     self.count_drop(decode_key(prefix_of(name), key))
     return nil, "refused", "the value is malformed"
   end

@@ -8,10 +8,12 @@ local ByteMap = require "neap.replication.byte_map"
 local C = require "neap.base.cdef"
 local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
+local ffi = require "ffi"
 local serialize = require "neap.base.serialize"
 
 local map_value = {}
 
+local BYTES = ffi.typeof "const uint8_t *"
 local NIL = serialize.write(nil):byte()
 
 --- A function that watches a map. `value` is nil for a removal, and `previous` is nil for a new
@@ -43,10 +45,19 @@ function map_value.decode(bytes)
   return nil
 end
 
+--- Like map_value.decode, for `len` bytes at an offset of a pointer. No bytes stand for nil.
+function map_value.decode_at(bytes, offset, len)
+  if len == 0 then return nil end
+  ByteMap.advance_collector(len)
+  return (serialize.read_at(bytes, offset, offset + len))
+end
+
 --- Tests whether input from the network is one serialized value other than nil, and a tag.
-function map_value.is_valid(bytes)
-  if type(bytes) ~= "string" or bytes:byte() == NIL then return false end
-  return serialize.is_valid(bytes, ByteMap.TAG_BYTES)
+---@param bytes string|ffi.cdata*
+---@param len integer
+function map_value.is_valid(bytes, len)
+  len = len - ByteMap.TAG_BYTES
+  return len > 0 and ffi.cast(BYTES, bytes)[0] ~= NIL and C.neap_value_is_valid(bytes, len)
 end
 
 --- Returns a function that counts a write with an invalid value. Its warnings are rate-limited.
