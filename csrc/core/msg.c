@@ -13,11 +13,55 @@
 /* Limits the free list, so that memory is released after a burst. */
 enum { SLAB_POOL_MAX = 128 };
 
+/* Larger slabs have a free list too, because malloc tends to return their pages to the kernel, and
+ * faulting them in again costs several times as much as filling them. The list holds two bodies of
+ * the default maximum size. The idle time is a guess. */
+enum { LARGE_POOL_BYTES = 32 << 20 };
+#define LARGE_POOL_IDLE NEAP_S(1)
+
 /* ---- Slabs ---- */
+
+/* Rounds a large size up by less than a quarter, so that similar bodies can reuse a slab. */
+static uint32_t size_class(uint32_t size)
+{
+  if (size <= NEAP_SLAB_BYTES) return NEAP_SLAB_BYTES;
+  if (size > LARGE_POOL_BYTES) return size;
+  uint32_t step = 1u << (29 - __builtin_clz(size));
+  return (size + step - 1) & ~(step - 1);
+}
+
+/* Frees the large slabs that exceed `max_bytes`, starting with those that were freed first. */
+static void limit_large_slabs(struct neap_world *world, uint32_t max_bytes)
+{
+  for (struct neap_slab **at = &world->large_slabs, *slab; (slab = *at);) {
+    if (slab->size <= max_bytes) {
+      max_bytes -= slab->size;
+      at = &slab->next;
+    } else {
+      *at = slab->next;
+      free(slab);
+    }
+  }
+}
+
+static struct neap_slab *take_large_slab(struct neap_world *world, uint32_t size)
+{
+  struct neap_slab **at = &world->large_slabs;
+  while (*at && (*at)->size != size) at = &(*at)->next;
+  struct neap_slab *slab = *at;
+  if (slab) *at = slab->next;
+  return slab;
+}
+
+void neap_slab_trim(struct neap_world *world, bool is_closing)
+{
+  if (is_closing || world->now - world->large_freed_at >= LARGE_POOL_IDLE)
+    limit_large_slabs(world, 0);
+}
 
 struct neap_slab *neap_slab_new(struct neap_world *world, uint32_t size)
 {
-  return neap_slab_new_exact(world, size < NEAP_SLAB_BYTES ? NEAP_SLAB_BYTES : size);
+  return neap_slab_new_exact(world, size_class(size));
 }
 
 struct neap_slab *neap_slab_new_exact(struct neap_world *world, uint32_t size)
@@ -26,6 +70,8 @@ struct neap_slab *neap_slab_new_exact(struct neap_world *world, uint32_t size)
   if (size == NEAP_SLAB_BYTES && (slab = world->slabs)) {
     world->slabs = slab->next;
     world->slab_count--;
+  } else if (size > NEAP_SLAB_BYTES) {
+    slab = take_large_slab(world, size);
   }
   if (!slab) slab = neap_malloc(sizeof *slab + size);
   slab->refs = 1;
@@ -44,6 +90,13 @@ void neap_slab_free(struct neap_world *world, struct neap_slab *slab)
   NEAP_ASSERT(world->slabs_in_use);
   world->slabs_in_use--;
   if (slab->parent) neap_slab_free(world, slab->parent);
+  if (slab->size > NEAP_SLAB_BYTES && slab->size == size_class(slab->size)) {
+    slab->next = world->large_slabs;
+    world->large_slabs = slab;
+    world->large_freed_at = world->now;
+    limit_large_slabs(world, LARGE_POOL_BYTES);
+    return;
+  }
   if (slab->size != NEAP_SLAB_BYTES || world->slab_count >= SLAB_POOL_MAX) {
     free(slab);
     return;

@@ -113,8 +113,7 @@ enum {
   NEAP_WAIT_FOR_ALL = 2147483647,
 };
 
-/* Size of a pooled buffer (slab), enough for the largest UDP datagram. Larger slabs are not
- * pooled. */
+/* The usual size of a buffer (slab), enough for the largest UDP datagram. */
 enum { NEAP_SLAB_BYTES = 65536 };
 
 struct neap_slab {
@@ -336,6 +335,10 @@ struct neap_slab *neap_slab_new_exact(struct neap_world *world, uint32_t size);
 
 /* Releases one reference. The last one frees the slab or returns it to the world's pool. */
 void neap_slab_free(struct neap_world *world, struct neap_slab *slab);
+
+/* Frees the unused slabs that exceed NEAP_SLAB_BYTES, if none has been used for a while or the
+ * world is closing. Call it now and then. */
+void neap_slab_trim(struct neap_world *world, bool is_closing);
 
 /* Adds a reference and returns `slab`. */
 static inline struct neap_slab *neap_slab_ref(struct neap_slab *slab)

@@ -41,6 +41,7 @@ void neap_world_deinit(struct neap_world *world)
   }
   /* A buffer (slab) still in use means that a message or packet leaked. */
   NEAP_ASSERT(!world->slabs_in_use);
+  neap_slab_trim(world, true);
   while (world->slabs) {
     struct neap_slab *slab = world->slabs;
     world->slabs = slab->next;
@@ -87,6 +88,7 @@ void neap_world_fire_timer(struct neap_world *world, struct neap_timer *timer)
   struct neap_stack *stack = layer ? layer->stack : NULL;
   neap_set_crash_hook(print_crash_context, world);
   neap_timers_stop(&world->timers, timer);
+  neap_slab_trim(world, false);
   if (stack && stack->paused) { /* The timer stays armed and fires when the stack resumes. */
     timer->armed = true;
     if (!timer->background_now) world->timers.foreground++;

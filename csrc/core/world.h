@@ -354,6 +354,8 @@ struct neap_world {
   struct neap_slab *slabs; /* Free list of slabs of NEAP_SLAB_BYTES. */
   uint32_t slab_count;     /* Number of slabs in the free list. */
   uint32_t slabs_in_use;
+  struct neap_slab *large_slabs;   /* Free list of larger slabs; the latest is first. */
+  uint64_t large_freed_at;         /* When that one was added. */
   struct neap_msg_pool *msg_pools; /* Owned list. */
 
   /* State of the tools in debug/. The pointers are opaque to the core and NULL when unused. */

@@ -14,6 +14,7 @@ local TESTS = {
   { "quantity", "round-trips exactly through text and explains parse errors" },
   { "receipt", "advances the applied seqno up to the first gap, for any release order" },
   { "rtt", "follows lasting changes and discounts stalls" },
+  { "slab", "reuses large buffers up to a limit, and frees them when idle" },
   { "text", "stays within its buffer and suggests the closest name" },
   { "timer", "stops the timers of a closing layer or stack, and no others" },
   { "trace", "retains the most recent entries and formats them oldest first" },

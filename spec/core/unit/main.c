@@ -89,8 +89,9 @@ int main(int count, char **arguments)
     {"events", test_events}, {"fastpath", test_fastpath}, {"fnv", test_fnv},
     {"guarantee", test_guarantee}, {"msg_pool", test_msg_pool}, {"heap", test_heap},
     {"progress_timer", test_progress_timer}, {"quantity", test_quantity}, {"receipt", test_receipt},
-    {"registry", test_registry}, {"result", test_result}, {"rtt", test_rtt}, {"text", test_text},
-    {"timer", test_timer}, {"trace", test_trace}, {"view", test_view}, {"window", test_window}};
+    {"registry", test_registry}, {"result", test_result}, {"rtt", test_rtt}, {"slab", test_slab},
+    {"text", test_text}, {"timer", test_timer}, {"trace", test_trace}, {"view", test_view},
+    {"window", test_window}};
   unsigned run = 0;
   for (size_t i = 0; i < sizeof tests / sizeof *tests; i++) {
     if (count > 1 && strcmp(arguments[1], tests[i].name) != 0) continue;

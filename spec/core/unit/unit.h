@@ -34,6 +34,7 @@ struct neap_peer *fixture_peer(struct fixture *fixture, unsigned number);
 typedef void test_fn(void);
 test_fn test_addr, test_congestion, test_digest, test_events, test_fastpath, test_fnv,
   test_guarantee, test_msg_pool, test_heap, test_progress_timer, test_quantity, test_receipt,
-  test_registry, test_result, test_rtt, test_text, test_timer, test_trace, test_view, test_window;
+  test_registry, test_result, test_rtt, test_slab, test_text, test_timer, test_trace, test_view,
+  test_window;
 
 #endif
