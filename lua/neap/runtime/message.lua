@@ -20,8 +20,12 @@ local suggest = require "neap.base.suggest"
 local serialize = require_lazily "neap.base.serialize"
 ---@module "neap.wire.format"
 local wire_format = require_lazily "neap.wire.format"
+---@module "neap.runtime.large_strings"
+local large_strings = require_lazily "neap.runtime.large_strings"
 
 local message = {}
+
+local LARGE_BYTES = 32768 -- Smaller strings need no help: only some megabytes of them pile up.
 
 local text = ffi.new("char[?]", C.NEAP_ADDR_TEXT)
 local exact = quantity.exact
@@ -152,11 +156,13 @@ end
 
 function fields.body(m)
   local at, len = payload(m)
+  if len >= LARGE_BYTES then large_strings.prepare(len) end
   return at and ffi.string(at, len)
 end
 
 function fields.value(m)
   local at, len = payload(m)
+  if len >= LARGE_BYTES then large_strings.prepare(len) end
   if not at then return nil end
   if bit.band(m.flags, C.NEAP_LITERAL) ~= 0 then return ffi.string(at, len) end
   local value, is_malformed = serialize.read_body(at, len)
