@@ -1,5 +1,5 @@
 /* Detects whether the caller can yield, and whether the garbage collector is running a finalizer,
- * for which LuaJIT has no API. */
+ * and keeps a call out of compiled code, for which LuaJIT has no API. */
 
 #include "bind/bind.h"
 
@@ -41,7 +41,16 @@ static int can_yield_from(lua_State *L)
   return 1;
 }
 
+/* core.call(f, ...) -> the first result of f(...). A built-in `f` then never runs in a trace. */
+static int call(lua_State *L)
+{
+  luaL_checktype(L, 1, LUA_TFUNCTION);
+  lua_call(L, lua_gettop(L) - 1, 1);
+  return 1;
+}
+
 const luaL_Reg neap_bind_luajit_functions[] = {
+  {"call", call},
   {"in_finalizer", in_finalizer},
   {"can_yield_from", can_yield_from},
   {"is_yieldable", is_yieldable},

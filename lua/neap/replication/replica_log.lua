@@ -28,6 +28,7 @@ local copy_results = require "neap.replication.copy_results"
 local core = require "neap.core"
 local encoding = require "neap.replication.replica_snapshot"
 local errors = require "neap.base.errors"
+local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
 local read_barrier = require "neap.channel.read_barrier"
@@ -51,6 +52,8 @@ local ELECTION_TIMEOUTS = 3 -- For a leave; an election starts within two.
 local REFUSAL_DELAY = 1e7 -- In ns. A caller that retries at once must not block the event loop.
 local OUTVOTED = "%s refuses requests, because its state differed from the majority's at index %.0f"
 local ENCODING = "commands wait at %s, which is encoding its state for a snapshot"
+local MAX_SPARE_BYTES = 65536 -- A buffer that has held a longer entry is not used again.
+local RSVP = { rsvp = true }
 local WRITE_OPTIONS, READ_OPTIONS = { timeout = "any" }, { timeout = "any", stale = "boolean" }
 
 --- Creates the log of a channel. The caller fills in `machines`, and then calls Log:attach.
@@ -192,11 +195,21 @@ local function finish_request(self, limit, began)
   return nil, "timeout", ENCODING:format(channel.name)
 end
 
+local spare_buffer -- Its user takes it, so a finalizer that interrupts that gets another.
+
+local function encode(entry)
+  local out = spare_buffer or buffer.new()
+  spare_buffer = false
+  local body = out:put(PREFIX):encode(entry):get()
+  spare_buffer = #body <= MAX_SPARE_BYTES and out
+  return body
+end
+
 -- Sends an entry synchronously. `limit` is in nanoseconds, or nil for the default.
 local function send(self, entry, limit, is_urgent)
-  local body, timeout = PREFIX .. buffer.encode(entry), limit and quantity.duration(limit)
+  local body, timeout = encode(entry), limit and quantity.duration(limit)
   if is_urgent then return self.channel[PRIVATE].sender:send_urgent(body, timeout) end
-  return self.channel:send(body, { rsvp = true, timeout = timeout })
+  return self.channel:send(body, timeout and { rsvp = true, timeout = timeout } or RSVP)
 end
 
 --- Proposes a command, and yields until this member has applied it.
@@ -233,7 +246,7 @@ function Log:post(command, is_urgent)
     local entry = { command, "", 0 }
     local _, code, detail = send(self, entry, nil, is_urgent)
     if code ~= "timeout" or detail.unknown then return end
-    self.channel:send(PREFIX .. buffer.encode(entry), { block = false })
+    self.channel:send(encode(entry), { block = false })
   end)
 end
 
@@ -273,16 +286,26 @@ local function apply(self, index, entry)
   end
 end
 
+local input = buffer.new()
+
+-- Compiled code must not decode. An error there overwrites a slot of some caller's stack, even
+-- under pcall, and it never runs the collector.
+local function decode(bytes, len)
+  local entry = core.call(input.decode, input:set(bytes, len))
+  if #input > 0 then error("bytes follow the command", 0) end
+  return entry
+end
+
 local function receive(self, msg)
-  local body, backlog = msg.body, self.backlog
-  if body:sub(1, #PREFIX) ~= PREFIX then
+  local bytes, len, backlog = msg.data, msg.len, self.backlog
+  if len < #PREFIX or ffi.string(bytes, #PREFIX) ~= PREFIX then
     return self.dispatcher:warn { peer = msg.from,
       text = ("replicate: ignoring a message of %s that is not a command"):format(msg.from) }
   end
-  local entry = buffer.decode(body:sub(#PREFIX + 1))
+  local entry = decode(bytes + #PREFIX, len - #PREFIX)
   if not backlog or entry[1][1] ~= "user" then return apply(self, msg.index, entry) end
   if backlog.space > 0 then
-    backlog.space, entry.index = backlog.space - #body - COMMAND_OVERHEAD, msg.index
+    backlog.space, entry.index = backlog.space - len - COMMAND_OVERHEAD, msg.index
     return table.insert(backlog, entry)
   end
   await_backlog(self)

@@ -1,5 +1,7 @@
 -- neap.replicate: the state machine, maps, locks and elections, one fault at a time.
 
+local PRIVATE = require "neap.runtime.private"
+local buffer = require "string.buffer"
 local expect = require "support.expect"
 local group = require "support.group"
 local neap = require "neap"
@@ -169,7 +171,37 @@ describe("a replicated state machine", function()
 
   case("ignores a message that is not a command", {}, function(g)
     g.ann.channel:send "hello"
+    g.ann.channel:send(nil)
     assert.equal(1, (g:call(function() return g.ann:submit(1) end)))
+  end)
+
+  -- In compiled code, an error of string.buffer overwrites the slot of the Lua stack at which the
+  -- last C function had its top. Here that is among the variables of `handle`.
+  it("stops at a malformed command, and leaves its callers' variables alone", function()
+    local command = "\0R1" .. buffer.encode { { "map", "set_quota", 1e9 }, "", 0 }
+    for _, malformed in ipairs { command:sub(1, -2), command .. "\0" } do
+      jit.flush()
+      local g, damage = replicas.new { names = { "ann" } }, nil
+      local handlers = g.ann.channel[PRIVATE].handlers
+      local on_message = handlers.message
+      local function handle(msg, a, b, c, d, e, f)
+        on_message(msg)
+        damage = damage or a or b or c or d or e or f
+      end
+      function handlers.message(msg)
+        os.time()
+        handle(msg)
+      end
+      jit.off(handle)
+      jit.off(handlers.message)
+      g:call(function()
+        for _ = 1, 2000 do g.ann.channel:send(command) end
+        g.ann.channel:send(malformed)
+        assert.is_nil((g.ann:submit(1)))
+      end)
+      assert.is_nil(damage)
+      assert.matches("the replica has stopped, because it cannot apply entry", g.errors[1])
+    end
   end)
 
   it("stops a member that lacks the state machine", function()
