@@ -51,7 +51,7 @@ describe("a benchmark group #once #slow", function()
     it(("of %s members measures throughput under packet loss"):format(program), function()
       if netns.unavailable() then return pending(netns.unavailable()) end
       local result = measure { program = program, members = 3, loss = 0.01, count = 25000 }
-      assert_positive(result, "rate", "cores", "rss")
+      assert_positive(result, "rate", "cores", "cpu", "rss")
       assert.near(0.01, result.loss, 0.005)
     end)
 
@@ -74,13 +74,16 @@ describe("a benchmark group #once #slow", function()
 
   -- The larger size differs only in a number, except for tables. Raft has its own case below.
   for _, row in ipairs(require "bench.features") do
-    if row.batch == "features" and (row.is_small or row.lua.list) then
+    if row.batch ~= "consensus" and (row.is_small or row.lua.list) then
       it("measures the " .. row.name, function()
         for _, case in ipairs(row.cases) do
           local short = { seconds = 0.01, size = case.chunk and 2 * 64e4 }
           for name, value in pairs(case) do short[name] = short[name] or value end
           short.members = 2
-          assert_positive(measure(short), "rate", "cpu", "peak_rss")
+          local result = measure(short)
+          assert_positive(result, "rate", "peak_rss")
+          -- Under a limit on CPU time, a process's clock may not advance in so short a run.
+          assert.is_true(result.cpu >= 0)
         end
       end)
     end

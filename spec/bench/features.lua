@@ -19,7 +19,10 @@ local TABLES = { { "1 table" }, { "10 tables", list = 10 } }
 local KEYS = { { "10,000 keys", keys = 1e4, warmup = 0.3, seconds = 0.4 },
   { "100,000 keys", keys = 1e5, warmup = 1, seconds = 0.4 } }
 
-local function layer(name) return { edit = ('before("frag", %s {})'):format(name) } end
+-- The warm-up outlasts the layer's wait for earlier messages of a new sender.
+local function layer(name)
+  return { edit = ('before("frag", %s {})'):format(name), warmup = 0.2, seconds = 0.4 }
+end
 
 local function calls(outstanding, value)
   return { workload = "call", members = 2, outstanding = outstanding, value = value }
@@ -29,9 +32,10 @@ local function state(chunk)
   return { workload = "state", base = "state", members = 2, chunk = chunk, warmup = 0.05 }
 end
 
--- Name, label, sizes and options.
+-- Name, label, sizes and options. The features that targets.lua compares with a plain multicast have
+-- a batch of their own, so that little time passes between the runs of a ratio.
 local FEATURES = {
-  { "multicast", "Multicasts", BYTES, { seconds = 0.4 } },
+  { "multicast", "Multicasts", BYTES, { warmup = 0.2, seconds = 0.4 }, batch = "plain" },
   { "large", "Large multicasts", LARGE, {} },
   { "table", "Tables of one shape", TABLES, { value = "order" } },
   { "mixed", "Tables of six shapes", TABLES, { value = "mixed" } },
@@ -44,12 +48,12 @@ local FEATURES = {
   { "table-calls", "Calls with tables, 32 callers", TABLES, calls(32, "mixed") },
   { "secure", "Encryption", BYTES, { base = "secure" } },
   { "total", "Total order", BYTES, { base = "total" } },
-  { "fifo", "A layer in C, `fifo`", BYTES, layer "fifo" },
+  { "fifo", "A layer in C, `fifo`", BYTES, layer "fifo", batch = "plain" },
   { "fifo_lua", "A layer in Lua, `fifo_lua`", BYTES, layer "fifo_lua" },
   { "state", "State in writes of 640 kB", STATES, state(64e4) },
   { "records", "State in writes of 100 B", STATES, state(100) },
   { "map", "Puts to an eventual map", KEYS, { workload = "map", base = "state", size = 100 },
-    lua_only = true },
+    lua_only = true, batch = "plain" },
   { "raft", "Raft commits", BYTES, batch = "consensus" },
 }
 
