@@ -32,8 +32,8 @@ local function state(chunk)
   return { workload = "state", base = "state", members = 2, chunk = chunk, warmup = 0.05 }
 end
 
--- Name, label, sizes and options. The features that targets.lua compares with a plain multicast have
--- a batch of their own, so that little time passes between the runs of a ratio.
+-- Name, label, sizes and options. The features that targets.lua compares with a plain multicast
+-- have a batch of their own, so that little time passes between the runs of a ratio.
 local FEATURES = {
   { "multicast", "Multicasts", BYTES, { warmup = 0.2, seconds = 0.4 }, batch = "plain" },
   { "large", "Large multicasts", LARGE, {} },
