@@ -101,6 +101,6 @@ void neap_real_reach(const struct neap_addr *local, const struct neap_addr *addr
   uint32_t count, uint64_t timeout);
 
 /* Returns the Unix time in seconds. It can jump, so timers and layers must not use it. */
-double neap_real_wall_clock(void);
+NEAP_EXPORT double neap_real_wall_clock(void);
 
 #endif

@@ -57,18 +57,25 @@ local function report_errors(replica)
 end
 
 -- Passes the oldest change to its next watcher, unless it was queued after the time `last` of the
--- queue, and returns whether it has. A watcher that was added later has seen the new value.
+-- queue. Returns whether another call may be due. A watcher that was added later than a change has
+-- seen its value. The interpreter may run what follows the decoding, so that needs no FFI calls.
 local function notify_next(replica, changes, last)
-  local first = changes.first[0]
+  if not replica.next_watcher then
+    C.neap_byte_map_remove_first(changes)
+    replica.next_watcher = 1
+  end
+  local first, index = changes.first[0], replica.next_watcher
   if first == nil or tonumber(first.added_at) > last then return false end
-  local change, index = ffi.cast(CHANGE, first.bytes + first.key_len), replica.next_watcher
+  local change = ffi.cast(CHANGE, first.bytes + first.key_len)
+  local watcher = replica.store.watchers[index]
   local bytes, key_len, value_len = ffi.cast(BYTES, change.bytes), change.key_len, change.value_len
+  local previous_len = watcher.takes_previous and change.previous_len or 0
+  replica.next_watcher = index < change.watcher_count and index + 1
+  local has_more = replica.next_watcher or first.forward[0] ~= nil
   local key, value = ffi.string(bytes, key_len), map_value.decode_at(bytes, key_len, value_len)
-  local previous = map_value.decode_at(bytes, key_len + value_len, change.previous_len)
-  replica.next_watcher = index % change.watcher_count + 1
-  if replica.next_watcher == 1 then C.neap_byte_map_remove_first(changes) end
-  call_watcher(replica, replica.store.watchers[index], key, value, previous)
-  return true
+  local previous = map_value.decode_at(bytes, key_len + value_len, previous_len)
+  call_watcher(replica, watcher.f, key, value, previous)
+  return has_more
 end
 
 local function notify_all(replica, changes, last)
@@ -81,9 +88,7 @@ local function notify(replica)
   local changes = replica.store.changes.map
   local last = tonumber(changes.changes) -- What the watchers write waits for a later message.
   -- Most messages cause one call, which LuaJIT compiles only if it enters no loop.
-  if notify_next(replica, changes, last) and changes.first[0] ~= nil then
-    notify_all(replica, changes, last)
-  end
+  if notify_next(replica, changes, last) then notify_all(replica, changes, last) end
   if replica.problems[1] then report_errors(replica) end
 end
 
@@ -220,7 +225,9 @@ function Map:watch(f)
   argument.typed("watch", "the argument", f, "function")
   local replica = self[REPLICA]
   if not replica.channel:is_open() then return errors.failure "closed" end
-  table.insert(replica.store.watchers, errors.with_repl_limit(f))
+  local info = debug.getinfo(f, "u")
+  table.insert(replica.store.watchers,
+    { f = errors.with_repl_limit(f), takes_previous = info.isvararg or info.nparams >= 3 })
   local names, values = {}, {} -- Copied first, because `f` may write.
   for key, entry in replica.store:each() do
     names[#names + 1], values[#values + 1] = key, Store.text(entry.value)
@@ -317,7 +324,7 @@ return function(join, group, options)
   local store = Store.new(world, on_skew, map_value.drop_counter(world, warn))
   local replica = {
     store = store, sync = Sync.new(world, store), loader = Loader.new(world, warn),
-    next_watcher = 1, -- of the oldest change in the store's queue
+    next_watcher = 1, -- of the oldest change in the store's queue; false once all have seen it
     problems = {}, -- errors that have not been reported yet
   }
   map[REPLICA] = replica

@@ -1,7 +1,7 @@
 -- The local copy of a replicated map: its entries, their encoding, and a hash tree over them.
 --
 -- Each key is a last-writer-wins register (Shapiro et al. 2011). An entry without a value is a
--- tombstone, which keeps an older put from restoring the key. Values are serialized (map_value.lua).
+-- tombstone, which keeps an older put from restoring the key. See map_value.lua for values.
 --
 -- Entries are kept in a ByteMap. Here an entry is a struct neap_map_entry (csrc/bind/map_entry.h),
 -- which borrows its bytes: one from the store is valid until the store changes, and a decoded one

@@ -1,6 +1,7 @@
 -- Creates the event loop ("world") that uses real sockets and timers, through libuv, instead of the
 -- simulator. Each neap.run, and each REPL on the real network, has one.
 
+local C = require "neap.base.cdef"
 local World = require "neap.runtime.world"
 local core = require "neap.core"
 
@@ -13,7 +14,7 @@ function real.new()
   local handle, env = core.real()
   local world = World.new(handle, env)
   function world:default_name() return core.generate_name(self.handle) end
-  world.wall_clock = core.wall_clock -- For captures and map versions; layers never see it.
+  world.wall_clock = C.neap_real_wall_clock -- For captures and map versions; never for layers.
   return world
 end
 

@@ -180,6 +180,18 @@ for _, kind in ipairs { EVENTUAL, LINEARIZABLE } do
       assert.same(closed, results(ann:watch(error)))
     end)
 
+    case("passes each change to all watchers in turn, whatever their parameters", function(ann)
+      local seen = {}
+      ann:watch(function(key) table.insert(seen, key) end)
+      ann:watch(function(_, value, previous) table.insert(seen, { value, previous }) end)
+      ann:watch(function(...) table.insert(seen, select(3, ...) or "new") end)
+      assert(ann:put("k", 1) and ann:put("k", "longer") and ann:put("k", "longer"))
+      assert(ann:remove "k")
+      settle()
+      assert.same({ "k", { 1 }, "new", "k", { "longer", 1 }, 1, "k", { nil, "longer" }, "longer" },
+        seen)
+    end)
+
     case("drops and counts malformed values", function(ann, bob, t)
       local calls = watch(bob)
       local function send(bytes)
