@@ -57,7 +57,7 @@ $(RELEASE_DIR)/built:
 built-release: deps
 	+@$(if $(HAS_RELEASE),$(SUBMAKE) $(RELEASE_DIR)/built)
 
-## release: test against the last release (ONLY=stores, rolling or programs; STACKS, SHARE)
+## release: test against the last release (ONLY=stores, rolling, programs or codec; STACKS, SHARE)
 long-release: built-for-tests built-release
 	@$(DEPS) test-full
 	@$(if $(HAS_RELEASE),$(WITH_BUILD) luajit spec/long/release/main.lua $(RELEASE_DIR) \
@@ -136,6 +136,20 @@ long-fuzz-sealed:
 	+@$(SUBMAKE) $(BUILD)/fuzz/sealed
 	@$(BUILD)/fuzz/sealed -max_total_time=$(or $(SECONDS),120) -max_len=4096 -timeout=5 \
 	  -artifact_prefix=$(BUILD)/fuzz/ $(BUILD)/fuzz/found-sealed
+
+$(BUILD)/fuzz/value: spec/long/fuzz/value.c csrc/neap.h csrc/api/builder.c csrc/api/value.c \
+  csrc/api/error.c $(wildcard csrc/base/*.[ch] csrc/schema/*.[ch])
+	@mkdir -p $(@D)/found-value
+	$(call brief,CC $<)clang $(LANGUAGE) -g -O1 -fsanitize=fuzzer,address,undefined \
+	  -fno-sanitize-recover=undefined -o $@ $(filter %.c,$^) $(call pkg,--libs libsodium)
+
+## fuzz-value: fuzz the C API's reader and builder of values with libFuzzer (SECONDS=120)
+long-fuzz-value:
+	@$(DEPS) build libfuzzer
+	+@$(SUBMAKE) $(BUILD)/fuzz/value
+	@printf 'T4:tfd1;T2:d1;i-7;d2;u7;d2.5e+20;m5;s1:aT1:s0:z6;' >$(BUILD)/fuzz/found-value/table
+	@$(BUILD)/fuzz/value -max_total_time=$(or $(SECONDS),120) -max_len=512 -timeout=10 \
+	  -artifact_prefix=$(BUILD)/fuzz/ $(BUILD)/fuzz/found-value
 
 ## fuzz-live: inject mutated packets into a simulated group (SECONDS=300, or one SEED)
 long-fuzz-live: built-with-sanitizers

@@ -16,7 +16,7 @@ local IN_EVERY_SHARE = { raft = true, total = true }
 local parser = argparse "main.lua"
 parser:argument("release", "The directory of the built release.")
 parser:option("--jobs", "The number of processors to use.", "1", tonumber)
-parser:option("--only", "Some of stores, rolling and programs.", "")
+parser:option("--only", "Some of stores, rolling, programs and codec.", "")
 parser:option("--stacks", "The stacks for rolling; by default, all that the release ships.", "")
 parser:option("--share", "K/N takes raft, total, and every Nth other stack from the Kth.")
 local options = parser:parse()
@@ -57,13 +57,20 @@ local CHECKS = {
   rolling = rolling_jobs,
   programs = function() return programs.jobs(options.release) end,
   stores = function() return { { name = "stores", command = script_command "stores" } } end,
+  codec = function()
+    local command = '%s run spec/long/release/codec.lua "$(realpath %s/build/neap)"'
+    return { { name = "codec", command = command:format(build.neap, options.release) } }
+  end,
 }
 
 -- The jobs use the same ports. Without the privileges for namespaces, they run one at a time.
 local isolate = namespace.command_prefix()
 local jobs, failures = {}, 0
-for _, check in ipairs(words(options.only ~= "" and options.only or "rolling programs stores")) do
-  if not CHECKS[check] then parser:error("ONLY must be stores, rolling or programs: " .. check) end
+local only = options.only ~= "" and options.only or "rolling programs stores codec"
+for _, check in ipairs(words(only)) do
+  if not CHECKS[check] then
+    parser:error("ONLY must be stores, rolling, programs or codec: " .. check)
+  end
   for _, job in ipairs(CHECKS[check]()) do
     job.command = ("%ssh -c %s"):format(isolate or "", build.quote(job.command))
     job.max_seconds = MAX_SECONDS
