@@ -87,6 +87,17 @@ describe("examples", function()
     assert_matches(text, "closed: left")
   end)
 
+  it("shop.c serves customer.lua #real #slow", function()
+    if os.getenv "NEAP_SAN" then pending "the example is not linked with the sanitizers" end
+    local lib, program = build.lib, build.dir .. "/shop"
+    local text, code = build.run(("cc -Wall -Werror -Icsrc examples/basics/shop.c -L%s -lneap "
+      .. "-Wl,-rpath,%s -o %s && { timeout 60 %s & timeout 60 %s run examples/basics/customer.lua "
+      .. "&& wait $!; }"):format(lib, lib, program, program, build.neap))
+    assert(code == 0, text)
+    assert_matches(text, "tea in stock: 3\n.*tea left: 1\n.*no sale: not in stock")
+    assert_matches(text, "ann has bought tea")
+  end)
+
   it("rsvp.lua prints the ack times for each RSVP policy", function()
     local text = example "basics/rsvp.lua"
     assert_matches(text, "\nreception +0 ms +2 ms +61 ms +2 ms +after 61 ms: true\n")
