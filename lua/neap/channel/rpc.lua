@@ -2,7 +2,7 @@
 -- which keeps track of requests and replies. services.lua is the other end.
 --
 -- LuaJIT compiles a call to one member, up to the switches of coroutines and the codec. To keep it
--- so, that path has no loops or closures. spec/lua/channel/compiled_spec.lua checks this.
+-- so, that path has no loops or closures. spec/lua/channel/data_path_spec.lua checks this.
 
 local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
@@ -58,8 +58,8 @@ function Rpc.new(channel)
     c_args = ffi.new "struct neap_call_args", started = ffi.new "struct neap_call *[1]",
     one_name = ffi.new "const char *[1]",
     last_name = false, last_prefix = false, -- the service called last, and its encoding
-    -- By the `lua_id` of a pending call, `{ id, call, waiter, is_named, is_single }`. An unused
-    -- entry has the next unused index. Ids as keys would make LuaJIT rehash the table constantly.
+    -- By the `lua_id` of a pending call, `{ id, call, waiter, is_named, is_single }`. Entries are
+    -- reused: a free one has no `waiter`, and the index of the next in `next_free`.
     waiting = {}, first_free = 1,
   }, Rpc)
 end
@@ -129,9 +129,9 @@ end
 ---@param call ffi.cdata* struct neap_call; this function takes ownership
 function Rpc:on_call_done(call)
   local waiting = self.waiting[call.lua_id]
-  if type(waiting) == "table" and waiting.id == tonumber(call.id) then
-    self.waiting[call.lua_id], self.first_free = self.first_free, call.lua_id
+  if waiting and waiting.waiter and waiting.id == tonumber(call.id) then
     wake(waiting)
+    waiting.waiter, waiting.next_free, self.first_free = false, self.first_free, call.lua_id
   end
   C.neap_call_free(call)
 end
@@ -141,7 +141,7 @@ end
 function Rpc:list_pending()
   local list = {}
   for _, waiting in ipairs(self.waiting) do
-    if type(waiting) == "table" then list[#list + 1] = waiting end
+    if waiting.waiter then list[#list + 1] = waiting end
   end
   table.sort(list, function(a, b) return a.id < b.id end)
   return list
@@ -290,15 +290,22 @@ local function not_started(self, args, code, detail)
   return setmetatable(results, { __index = by_name }), code, detail
 end
 
+-- Registers a call that has started. Returns the waiter for its outcome.
+local function add_waiting(self, call, is_named, is_single)
+  local index = self.first_free
+  local waiting = self.waiting[index] or { next_free = index + 1 }
+  self.waiting[index], self.first_free, call.lua_id = waiting, waiting.next_free, index
+  waiting.id, waiting.call, waiting.waiter = tonumber(call.id), call, self.world:waiter()
+  waiting.is_named, waiting.is_single = is_named, is_single
+  return waiting.waiter
+end
+
 -- Makes a call. Returns its results, and a code and a detail if it has failed; see also `wake`.
 local function perform(self, args, body, is_single)
   local call, code, detail = nil, "refused", deadlock_reason(self, args)
   if not detail then call, code, detail = self:start(args) end
   if not call then return not_started(self, args, code, detail) end
-  local waiter, index = self.world:waiter(), self.first_free
-  call.lua_id, self.first_free = index, self.waiting[index] or index + 1
-  self.waiting[index] = { id = tonumber(call.id), call = call, waiter = waiter,
-    is_named = args.correlator ~= BYTES, is_single = is_single }
+  local waiter = add_waiting(self, call, args.correlator ~= BYTES, is_single)
   local queued = send_request(self, call, body, args)
   serialize.give_back(body)
   local results
@@ -322,11 +329,12 @@ function Rpc:call(to, name, request, options)
   local body, len, correlator = encode_request(self, name, request)
   -- A recorder or an observer needs a string.
   if world.tracks_input or world.observers.on_send then body = serialize.keep(body, len) end
+  local can_wait = world:can_wait() -- It ends the trace, and `args` would have to be allocated.
   local args = { to = list_targets(to), mode = mode, correlator = correlator,
     no_loopback = options.loopback == false, len = len,
     is_from_handler = private.services:in_service() or private.dispatcher:current() ~= nil,
     timeout = options.timeout and tonumber(quantity.ns(options.timeout)) }
-  world:check_can_wait "call"
+  if not can_wait then world:check_can_wait "call" end
   local is_single = to ~= nil and not is_list(to)
   local results, code, detail = perform(self, args, body, is_single)
   if not results then return code end

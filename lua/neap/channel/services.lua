@@ -9,7 +9,7 @@
 -- Java callers, a NUL, and the encoded `{ code, detail }`.
 --
 -- LuaJIT compiles the path of a request, up to the switches of coroutines and the codec. To keep it
--- so, that path has no loops or closures. spec/lua/channel/compiled_spec.lua checks this.
+-- so, that path has no loops or closures. spec/lua/channel/data_path_spec.lua checks this.
 
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
@@ -30,6 +30,7 @@ local describe = errors.describe
 ---@field label string for example "service 'price'"
 ---@field f function
 ---@field id integer its `lua_id` in the C channel
+---@field spare_call? Call|false that of a request that has ended, for the next one
 
 ---@class Runner
 ---@field co thread
@@ -197,9 +198,10 @@ local function run_service(self, runner, service, args, m)
   if service.name == Services.INSPECT then -- Looking at a member must not show in its figures.
     ok, result, code, detail = errors.pcall(service.f, args, from, request)
   else
-    local call = { name = service.label, f = service.f, co = runner.co, since = 0, idle_since = 0,
-      is_logged = false }
+    local call = service.spare_call or { name = service.label, f = service.f }
+    service.spare_call, call.co = false, runner.co
     ok, result, code, detail = private.activity:call(call, args, from, request)
+    service.spare_call = call
   end
   runner.may_serve_next = ok
   if not ok then return C.NEAP_RAISED, report_failure(self, service, result) end

@@ -19,7 +19,7 @@ local INTERVAL = 1e9
 
 -- Adds the waiters of the calls that lack the reply of `address` to `waits`, by coroutine.
 local function add_calls(waits, private, address)
-  for _, waiting in ipairs(private.rpc:list_pending()) do
+  for _, waiting in ipairs(private.rpc and private.rpc:list_pending() or {}) do
     for index = 0, waiting.call.count - 1 do
       local result = waiting.call.results[index]
       if result.code == C.NEAP_CALL_PENDING and ffi.string(result.address) == address then

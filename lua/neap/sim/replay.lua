@@ -319,8 +319,7 @@ function actions.drained(self, entry)
 end
 
 function actions.call(self, entry)
-  local _, private = channel_of(self, entry)
-  private.rpc:start(entry[3])
+  channel_of(self, entry):call_endpoint():start(entry[3])
 end
 
 function actions.reply(self, entry)

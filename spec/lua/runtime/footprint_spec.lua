@@ -20,9 +20,9 @@ neap.run(function()
 end)
 ]]
 
-local UNUSED = { "argparse", "neap.channel.apply", "neap.channel.read_barrier", "neap.channel.save",
-  "neap.channel.state", "neap.cli.syntax", "neap.debug.%l+", "neap.layer", "neap.repl",
-  "neap.replication", "neap.runtime.recorder", "neap.sim", "neap.stack.reference",
+local UNUSED = { "argparse", "neap.channel.apply", "neap.channel.read_barrier", "neap.channel.rpc",
+  "neap.channel.save", "neap.channel.state", "neap.cli.syntax", "neap.debug.%l+", "neap.layer",
+  "neap.repl", "neap.replication", "neap.runtime.recorder", "neap.sim", "neap.stack.reference",
   "neap.wire.dissect", "neap.wire.field" }
 local MAX_KB = 1125
 
