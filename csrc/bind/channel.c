@@ -52,18 +52,13 @@ NEAP_EXPORT struct neap_in_flight *neap_bind_in_flight_new(struct neap_channel *
   return in_flight;
 }
 
-static struct neap_inbox *inbox_at(struct neap_channel *channel, int slot)
-{
-  return slot >= 0 && (uint32_t)slot < channel->inboxes_capacity ? channel->inboxes[slot] : NULL;
-}
-
 /* Takes the next deliverable message from a sender's queue and returns it, or NULL if there is none
  * or the time slice has expired. `in_flight` owns the message while the application's callback
  * processes it. `slot` is the sender's index in the peer table. A pointer to the queue would be
  * unsafe, because the stack can close while a callback is suspended. */
 NEAP_EXPORT struct neap_msg *neap_bind_in_flight_take(struct neap_in_flight *in_flight, int slot)
 {
-  struct neap_inbox *inbox = inbox_at(in_flight->channel, slot);
+  struct neap_inbox *inbox = neap_bind_inbox_at(in_flight->channel, slot);
   if (!inbox) return NULL;
   uint32_t deliverable = inbox->deliverable;
   struct neap_msg *m = neap_inbox_take_in_slice(in_flight->channel, inbox);
@@ -77,7 +72,7 @@ NEAP_EXPORT struct neap_msg *neap_bind_in_flight_take(struct neap_in_flight *in_
  * queued. `slot` is the sender's index in the peer table. */
 NEAP_EXPORT const struct neap_msg *neap_bind_inbox_peek(struct neap_channel *channel, int slot)
 {
-  struct neap_inbox *inbox = inbox_at(channel, slot);
+  struct neap_inbox *inbox = neap_bind_inbox_at(channel, slot);
   return inbox ? neap_inbox_peek(channel, inbox) : NULL;
 }
 

@@ -83,7 +83,24 @@ static int deserialize(lua_State *L)
   return 2;
 }
 
+/* core.deserialize_ahead(ahead, nil, nil, make_cdata) -> list
+ * Decodes the bodies of a struct neap_read_ahead. The list has a hole for each malformed body. */
+static int deserialize_ahead(lua_State *L)
+{
+  const struct neap_read_ahead *ahead = lua_topointer(L, INPUT);
+  lua_createtable(L, (int)ahead->count, 0);
+  int list = lua_gettop(L);
+  for (uint32_t i = 1; i <= ahead->count; i++) {
+    uint32_t start = ahead->ends[i - 1] + (uint32_t)strlen(NEAP_TABLE_PREFIX);
+    struct neap_reader r = neap_reader_of(ahead->bytes + start, ahead->ends[i] - start);
+    if (decode(L, &r, false, 0) == 'T' && !r.fault && r.at == r.end) lua_rawseti(L, list, (int)i);
+    lua_settop(L, list);
+  }
+  return 1;
+}
+
 const luaL_Reg neap_bind_deserialize_functions[] = {
   {"deserialize", deserialize},
+  {"deserialize_ahead", deserialize_ahead},
   {NULL, NULL},
 };

@@ -139,6 +139,15 @@ function serialize.to_body(value, operation, path)
   return serialize.keep(bytes, len) or value
 end
 
+--- Tests whether the body of a message starts like a table.
+---@param bytes ffi.cdata* const uint8_t *
+---@param len integer
+---@return boolean
+function serialize.has_table_prefix(bytes, len)
+  return len >= #TABLE_PREFIX and bytes[0] == P1 and bytes[1] == P2 and bytes[2] == P3
+    and bytes[3] == P4
+end
+
 --- Returns the table that the body of a message carries. Otherwise returns nil, and whether the
 --- body is malformed, which means that it starts like a table.
 ---@param body string|ffi.cdata* a string or a pointer
@@ -147,14 +156,16 @@ end
 ---@return boolean? is_malformed
 function serialize.read_body(body, len)
   local bytes = ffi.cast(BYTES, body)
-  if len < #TABLE_PREFIX or bytes[0] ~= P1 or bytes[1] ~= P2 or bytes[2] ~= P3 or bytes[3] ~= P4
-  then
-    return nil, false
-  end
+  if not serialize.has_table_prefix(bytes, len) then return nil, false end
   local value, after = serialize.read_at(bytes, #TABLE_PREFIX, len)
   if type(value) == "table" and after == len then return value end
   return nil, body ~= nil -- The test keeps `body` alive.
 end
+
+--- Decodes the bodies that neap_bind_read_ahead_copy has copied.
+---@param ahead ffi.cdata* struct neap_read_ahead
+---@return table values by position; without those that are malformed
+function serialize.read_ahead(ahead) return core.deserialize_ahead(ahead, nil, nil, make_cdata) end
 
 --- Returns the table that a body carries, and any other value as it is, even a malformed body.
 ---@param body any

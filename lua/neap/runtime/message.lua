@@ -13,6 +13,7 @@ local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
+local read_ahead = require "neap.runtime.read_ahead"
 local require_lazily = require "neap.base.lazy"
 local suggest = require "neap.base.suggest"
 
@@ -164,9 +165,11 @@ function fields.value(m)
   local at, len = payload(m)
   if len >= LARGE_BYTES then large_strings.prepare(len) end
   if not at then return nil end
-  if bit.band(m.flags, C.NEAP_LITERAL) ~= 0 then return ffi.string(at, len) end
-  local value, is_malformed = serialize.read_body(at, len)
-  if not is_malformed then return value or ffi.string(at, len) end
+  if bit.band(m.flags, C.NEAP_LITERAL) ~= 0 or not serialize.has_table_prefix(at, len) then
+    return ffi.string(at, len)
+  end
+  local value = read_ahead.take(at, len) or serialize.read_body(at, len)
+  if value then return value end
   C.neap_bind_count_malformed_value(m)
   errors.raise("msg.value: the table from %s is malformed; msg.body has its bytes", name(m.from))
 end

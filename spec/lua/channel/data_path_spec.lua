@@ -171,4 +171,17 @@ describe("the Lua data path #real #slow #once", function()
       assert.is_true(tonumber(output) < 8, output)
     end)
   end
+
+  -- The switches of coroutines in a call are always interpreted, and are 3 % of its bytecodes.
+  for workload, limit in pairs { call = 0.06, table = 0.02 } do
+    it(("runs as compiled code (%s)"):format(workload), function()
+      local output
+      for _ = 1, 3 do -- LuaJIT selects its traces with some randomness.
+        output = build.run(("%s run spec/support/fixtures/interpreted_share.lua %s")
+          :format(build.neap, workload))
+        if (tonumber(output) or 1) < limit then break end
+      end
+      assert.is_true((tonumber(output) or 1) < limit, output)
+    end)
+  end
 end)
