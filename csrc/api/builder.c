@@ -121,7 +121,10 @@ int neap_api_encode(
 /* Returns 0 if the builder can be used. Otherwise repeats its error. */
 static int check(const struct neap_builder *b, const char *function)
 {
-  if (!b) return neap_api_fail_null(function, "builder");
+  if (!b) {
+    neap_api_fail_null(function, "builder");
+    return NEAP_E_INVALID;
+  }
   return b->code ? neap_api_fail(b->code, "%s", b->error) : 0;
 }
 
@@ -201,9 +204,7 @@ static bool count_put(struct neap_builder *b)
 /* Checks that `value` may come next, and in a list writes its key. Returns 0, or fails. */
 static int prepare(struct neap_builder *b, const struct neap_value_ref *value, const char *function)
 {
-  if (check(b, function) < 0) return neap_last_status();
   const struct level *level = &b->levels[b->depth];
-  if (!value) return fail(b, NEAP_E_INVALID, "%s: the value must not be NULL", function);
   if (!b->depth && level->put_count)
     return fail(b, NEAP_E_INVALID, "%s: a second value needs a table or a list", function);
   if (level->is_list) {
@@ -220,7 +221,10 @@ static int prepare(struct neap_builder *b, const struct neap_value_ref *value, c
 
 static int put(struct neap_builder *b, const struct neap_value_ref *value, const char *function)
 {
-  int code = prepare(b, value, function);
+  int code = check(b, function);
+  if (code < 0) return code;
+  if (!value) return fail(b, NEAP_E_INVALID, "%s: the value must not be NULL", function);
+  code = prepare(b, value, function);
   if (code < 0) return code;
   struct neap_value_ref copy = *value;
   if (count_put(b) && copy.number == 0) copy.number = 0; /* As in Lua, the key -0 is 0. */
@@ -256,7 +260,8 @@ int neap_put_boolean(struct neap_builder *builder, int boolean)
 
 static int begin_table(struct neap_builder *b, bool is_list, const char *function)
 {
-  int code = prepare(b, &(struct neap_value_ref){NEAP_TYPE_TABLE}, function);
+  int code = check(b, function);
+  if (!code) code = prepare(b, &(struct neap_value_ref){NEAP_TYPE_TABLE}, function);
   if (code < 0) return code;
   if (b->depth == NEAP_FIELD_DEPTH_MAX)
     return fail(b, NEAP_E_INVALID, "%s: table nesting exceeds %u levels", function, b->depth);

@@ -106,7 +106,7 @@ static inline int neap_compare_keys(const void *left, const void *right)
   const struct neap_scalar *a = *(const struct neap_scalar *const *)left;
   const struct neap_scalar *b = *(const struct neap_scalar *const *)right;
   if (a->type != b->type) return a->type - b->type;
-  if (!a->text) return (a->number > b->number) - (a->number < b->number);
+  if (!a->text || !b->text) return (a->number > b->number) - (a->number < b->number);
   int order = (uint8_t)*a->text - (uint8_t)*b->text;
   if (!order) order = memcmp(a->text, b->text, neap_min(a->len, b->len));
   return order ? order : (a->len > b->len) - (a->len < b->len);
