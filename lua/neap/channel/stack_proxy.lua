@@ -427,8 +427,8 @@ end
 ---@param source neap.StackSource As for neap.stack.
 ---@param options? neap.SetOptions
 ---@return true|neap.Handle|nil ok a handle if `wait` is false
----@return neap.JournalEntry|neap.ErrorCode|nil entry nil if nothing differs. Or an error code of
----  stack:set.
+---@return neap.JournalEntry|neap.ErrorCode|nil entry nil if nothing differs and no file is
+---  superseded. Or an error code of stack:set.
 ---@return any detail For "refused", the members and settings that prevent the change. On success,
 ---  the `left_alone` of the neap.StackDiff, unless that is empty.
 function methods:apply(source, options)
