@@ -116,14 +116,6 @@ function serialize.read(text, at)
   return value, offset + 1
 end
 
---- Tests whether a string is exactly one value and `suffix_len` further bytes. Decodes nothing.
----@param text string
----@param suffix_len integer
----@return boolean
-function serialize.is_valid(text, suffix_len)
-  return #text > suffix_len and C.neap_value_is_valid(text, #text - suffix_len)
-end
-
 -- ---- Tables as the bodies of messages -----------------------------------------------------------
 
 --- Returns the body that carries a table, and any other value as it is.

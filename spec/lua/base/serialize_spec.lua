@@ -1,5 +1,6 @@
 -- Serialization of Lua values: round trips, unsupported values and malformed input.
 
+local C = require "neap.base.cdef"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
@@ -150,7 +151,7 @@ describe("serialize", function()
       libc.spec_free(copy)
       if is_malformed then rejected = rejected + 1 end
       if value then
-        assert(serialize.is_valid(text:sub(5), 0), text)
+        assert(C.neap_value_is_valid(text:sub(5), #text - 4), text)
         assert.equal(serialize.write(value), serialize.write(round_trip(value)))
       end
     end
