@@ -54,7 +54,7 @@ double neap_map_entry_decode(
 
 static uint8_t *write_slice(uint8_t *out, struct neap_slice slice)
 {
-  if (slice.len) memcpy(out, slice.at, slice.len);
+  if (slice.at) memcpy(out, slice.at, slice.len);
   return out + slice.len;
 }
 
@@ -82,7 +82,7 @@ double neap_map_entry_encode(const struct neap_map_entry *entry, uint8_t *out, d
   if (!entry->value.at) *at++ = '-';
   at = write_number(at, entry->value.at ? entry->value.len + tag_len : 1, 1, '\n');
   at = write_slice(write_slice(at, entry->key), entry->value);
-  while (tag_len--) *at++ = (uint8_t) "0123456789abcdef"[timestamp >> 4 * tag_len & 15];
+  while (tag_len--) *at++ = (uint8_t)"0123456789abcdef"[timestamp >> 4 * tag_len & 15];
   return (double)(at - out);
 }
 
@@ -117,9 +117,9 @@ static void queue_change(struct neap_byte_map *changes, uint32_t watcher_count,
   const struct neap_map_entry *entry, struct neap_slice previous)
 {
   struct neap_slice key = entry->key, value = entry->value;
-  bool is_same = value.len == previous.len &&
-                 (!value.len || !memcmp(value.at, previous.at, value.len - NEAP_MAP_TAG_BYTES));
-  if (is_same) return;
+  if (!value.at && !previous.at) return;
+  bool may_be_same = value.at && previous.at && value.len == previous.len;
+  if (may_be_same && !memcmp(value.at, previous.at, value.len - NEAP_MAP_TAG_BYTES)) return;
   uint64_t position = htobe64(changes->changes); /* Its size keeps the struct aligned. */
   struct neap_map_change *change = neap_byte_map_reserve(changes, &position, sizeof position,
     (uint32_t)sizeof *change + key.len + value.len + previous.len);
