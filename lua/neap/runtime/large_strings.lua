@@ -27,6 +27,7 @@ local limit_kib = MIN_GARBAGE_BYTES / KIB -- The heap size from which the collec
 local pins, gap_bytes, used_at = nil, 0, 0
 
 local function pace_collector(len)
+  ---@diagnostic disable-next-line: param-type-mismatch (LuaJIT 2.1 has "isrunning".)
   if collectgarbage "count" < limit_kib or not collectgarbage "isrunning" then return end
   if not collectgarbage("step", len / KIB) then return end
   local live_kib = collectgarbage "count"
