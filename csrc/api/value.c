@@ -102,12 +102,16 @@ int neap_table_entry(struct neap_value_ref *table, size_t position, struct neap_
 /* Returns the value of the key `text`, or if that is NULL of the key `number`. */
 static struct neap_value_ref find(struct neap_value_ref *table, const char *text, double number)
 {
-  size_t count = count_entries(table), start = count ? table->internal.position : 0;
+  size_t count = count_entries(table), len = text ? strlen(text) : 0;
+  size_t position = count ? table->internal.position : 0;
   for (size_t i = 0; i < count; i++) {
-    struct neap_reader r = seek_entry(table, (start + i) % count);
-    struct neap_value_ref key = read_value(&r);
-    if (text ? neap_value_is(&key, text) : key.type == NEAP_TYPE_NUMBER && key.number == number)
-      return read_value(&r);
+    struct neap_reader r = seek_entry(table, position);
+    struct neap_value_token key;
+    neap_value_read(&r, &key);
+    bool is_match = text ? key.tag == 's' && key.text.len == len && !memcmp(key.text.at, text, len)
+                         : key.tag == 'd' && key.number == number;
+    if (is_match) return read_value(&r);
+    if (++position == count) position = 0;
   }
   return (struct neap_value_ref){0};
 }
