@@ -11,6 +11,7 @@ local Services = require "neap.channel.services"
 local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
+local message = require "neap.runtime.message"
 local quantity = require "neap.base.quantity"
 local require_lazily = require "neap.base.lazy"
 
@@ -81,6 +82,7 @@ local function data_of(raw) return raw.data ~= nil and ffi.string(raw.data, raw.
 
 -- Returns the answer in a struct neap_call_result, and a true value unless it is malformed.
 local function read_answer(raw, is_named)
+  message.prepare_heap(raw.len)
   if not is_named then return data_of(raw), true end
   local value, at = serialize.read_at(ffi.cast(POINTER, raw.data), 0, raw.len)
   return value, at

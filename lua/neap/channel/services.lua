@@ -41,7 +41,7 @@ local describe = errors.describe
 ---@class Services
 ---@field channel neap.Channel
 ---@field private table
----@field world World
+---@field world table see runtime/world.lua
 ---@field by_name table<string, Service> the service without a name is at ""
 ---@field by_id table<integer, Service>
 ---@field last_id integer
@@ -65,6 +65,8 @@ Services.defaults = {}
 Services.is_request = C.neap_bind_is_call
 
 local NAME_MAX = C.NEAP_CALL_NAME_MAX
+local RAISED = C.NEAP_RAISED --[[@as integer]]
+local REFUSED = C.NEAP_REFUSED --[[@as integer]]
 local SUMMARY_MAX = 200 -- Length of the text that precedes an encoded failure.
 local SHORTENED_DETAIL = 500 -- Fits into a reply with that text and a code as long.
 
@@ -190,7 +192,7 @@ end
 ---@param runner Runner
 ---@param service Service
 local function run_service(self, runner, service, args, m)
-  local private, msg = self.private, message.box(m, 0)
+  local private, msg = self.private, message.box(m, 0) --[[@as neap.Message]]
   local from = msg.from
   local request = { replayed = msg.replayed, seqno = msg.seqno,
     from_address = private.sender:address_of(m.from) }
@@ -204,10 +206,10 @@ local function run_service(self, runner, service, args, m)
     service.spare_call = call
   end
   runner.may_serve_next = ok
-  if not ok then return C.NEAP_RAISED, report_failure(self, service, result) end
-  if not result and code then return C.NEAP_RAISED, encode_failure(code, detail) end
+  if not ok then return RAISED, report_failure(self, service, result) end
+  if not result and code then return RAISED, encode_failure(code, detail) end
   local body, len = encode_result(service, result)
-  if type(len) == "string" then return C.NEAP_RAISED, report_failure(self, service, len) end
+  if type(len) == "string" then return RAISED, report_failure(self, service, len) end
   return 0, body, len
 end
 
@@ -217,12 +219,13 @@ end
 local function run_request(self, runner, m)
   local dispatch = self.dispatch
   local found = C.neap_channel_dispatch(self.private.pointer, m, dispatch)
-  if found == nil then return C.NEAP_REFUSED, ffi.string(dispatch.refusal) end
+  if found == nil then return REFUSED, ffi.string(dispatch.refusal) end
   local service, at, len = self.by_id[found.lua_id], dispatch.args.at, dispatch.args.len
   local args, offset
+  message.prepare_heap(len)
   if service.name then
     args, offset = serialize.read_at(at, 0, len)
-    if not offset then return C.NEAP_REFUSED, "malformed request" end
+    if not offset then return REFUSED, "malformed request" end
   elseif at ~= nil then
     args = ffi.string(at, len)
   end
@@ -253,7 +256,7 @@ local function run_runner(self, runner)
   self.running[runner.co] = true
   local ok, problem = pcall(answer_requests, self, runner)
   self.running[runner.co], self.running_count = nil, self.running_count - 1
-  if not ok then self:reply(runner.id, C.NEAP_RAISED, errors.text(problem)) end
+  if not ok then self:reply(runner.id, RAISED, errors.text(problem)) end
 end
 
 --- Starts the service for a request that the C channel has accepted.

@@ -73,7 +73,13 @@ function message.newest(peers)
   return newest
 end
 
-local address, name = message.address, message.name
+--- Call this before making a string or a table of a payload; see large_strings.lua.
+---@param len integer its size in bytes
+function message.prepare_heap(len)
+  if len >= LARGE_BYTES then large_strings.prepare(len) end
+end
+
+local address, name, prepare_heap = message.address, message.name, message.prepare_heap
 
 --- A message. It is read-only and valid only until the callback that received it returns.
 ---@class neap.Message
@@ -157,13 +163,13 @@ end
 
 function fields.body(m)
   local at, len = payload(m)
-  if len >= LARGE_BYTES then large_strings.prepare(len) end
+  prepare_heap(len)
   return at and ffi.string(at, len)
 end
 
 function fields.value(m)
   local at, len = payload(m)
-  if len >= LARGE_BYTES then large_strings.prepare(len) end
+  prepare_heap(len)
   if not at then return nil end
   if bit.band(m.flags, C.NEAP_LITERAL) ~= 0 or not serialize.has_table_prefix(at, len) then
     return ffi.string(at, len)
