@@ -29,7 +29,7 @@ luajit.ADVICE = "install a LuaJIT from 2025 or later, such as Debian 13's luajit
 --- Makes room for all the compiled code of a simulation. With LuaJIT's defaults, its cache
 --- overflows and is emptied about ten times a second, which halves the speed.
 function luajit.raise_limits()
-  jit.opt.start("maxmcode=16384", "maxtrace=8000", "sizemcode=1024")
+  jit.opt.start("maxmcode=16384", "maxtrace=8000", "sizemcode=1024", "maxirconst=2000")
 end
 
 local ITERN, VARG = 70, 71 -- Opcodes of a faulty build.

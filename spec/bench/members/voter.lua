@@ -20,8 +20,8 @@ local is_starting = false -- The first proposals may wait for flow control, and 
 for slot = 1, SLOTS do state[slot] = ("0"):rep(SIZE) end
 
 local function propose()
-  assert(channel:send(("%010d%s"):format(sent, FILLER)))
-  sent = sent + 1
+  sent = sent + 1 -- Before the send, which can yield.
+  assert(channel:send(("%010d%s"):format(sent - 1, FILLER)))
 end
 
 local handlers = {
