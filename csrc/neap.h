@@ -160,7 +160,7 @@ enum neap_value_type {
 
 /** A Lua value. It owns no memory: a string or a table is valid as long as the message, the reply
  * or the bytes from which it comes. To keep one, put it into a neap_builder. The fields of other
- * types are zero, but `number` also approximates a received `int64` or `uint64`.
+ * types are zero, but `number` also approximates what is received in `int64` or `uint64`.
  *
  * Make a table with a neap_builder, and any other value with an initializer such as
  * `{.type = NEAP_TYPE_STRING, .string = "tea", .len = 3}`. The struct keeps its size. */
@@ -664,7 +664,8 @@ NEAP_API struct neap_value_ref neap_table_get(struct neap_value_ref *table, cons
 /** Like neap_table_get(), for a number as the key. The indices of a list start at 1. */
 NEAP_API struct neap_value_ref neap_table_at(struct neap_value_ref *table, int64_t index);
 
-/** Reads an entry of a table. The keys are in order: false, true, numbers and strings.
+/** Reads an entry of a table. In a table that Neap has built, the keys are distinct and in
+ * order: false, true, numbers and strings.
  *
  * @code
  * struct neap_value_ref key, value;
@@ -692,8 +693,10 @@ NEAP_API int neap_value_decode(const void *bytes, size_t len, struct neap_value_
  *
  * @code
  * neap_put_table(builder); // { item = "tea", sizes = { 250 } }
- * neap_put_text(builder, "item"), neap_put_text(builder, "tea");
- * neap_put_text(builder, "sizes"), neap_put_list(builder);
+ * neap_put_text(builder, "item");
+ * neap_put_text(builder, "tea");
+ * neap_put_text(builder, "sizes");
+ * neap_put_list(builder);
  * neap_put_number(builder, 250);
  * neap_put_end(builder);
  * neap_put_end(builder);
@@ -737,8 +740,8 @@ NEAP_API int neap_put_end(struct neap_builder *builder);
  *   error, or (`NEAP_E_INVALID`) if a table is still open or nothing has been added. */
 NEAP_API struct neap_value_ref *neap_builder_finish(struct neap_builder *builder);
 
-/** Returns the encoding of the last finished value, for example to store it. Equal values have
- * equal bytes. neap_value_decode() reads them.
+/** Returns the encoding of the last finished value, for example to store it. Equal values that
+ * Neap has built have equal bytes. neap_value_decode() reads them.
  * @param builder The builder.
  * @param len     Receives the size in bytes.
  * @return The bytes, which are valid as long as the value. NULL if there is no such value. */

@@ -14,16 +14,12 @@ static struct neap_value_ref value_of_body(const void *body, size_t len)
     body ? NEAP_TYPE_STRING : NEAP_TYPE_NIL, .string = body, .len = len};
 }
 
-/* Returns 0 if an application can use `name` for a service. Otherwise fails. */
+/* Returns 0 if `name` has the length of a service's name. Otherwise fails. */
 static int check_service_name(const char *name, const char *function)
 {
-  if (!*name || strlen(name) > NEAP_CALL_NAME_MAX)
-    return neap_api_fail(NEAP_E_INVALID,
-      "%s: the name of a service must have 1 to %d bytes, got %zu", function, NEAP_CALL_NAME_MAX,
-      strlen(name));
-  if (!neap_is_reserved_service(name)) return 0;
-  return neap_api_fail(
-    NEAP_E_INVALID, "%s: '%s': names that start with 'neap.' are reserved", function, name);
+  if (*name && strlen(name) <= NEAP_CALL_NAME_MAX) return 0;
+  return neap_api_fail(NEAP_E_INVALID, "%s: the name of a service must have 1 to %d bytes, got %zu",
+    function, NEAP_CALL_NAME_MAX, strlen(name));
 }
 
 /* ---- Calling ---- */
@@ -206,6 +202,9 @@ int neap_serve(
   if (code < 0) return code;
   if (!name) return neap_api_fail_null(__func__, "name");
   if (check_service_name(name, __func__) < 0) return NEAP_E_INVALID;
+  if (neap_is_reserved_service(name))
+    return neap_api_fail(
+      NEAP_E_INVALID, "%s: '%s': names that start with 'neap.' are reserved", __func__, name);
   uint32_t len = (uint32_t)strlen(name);
   if (!callback) {
     neap_channel_remove_service(member->channel, name, len);

@@ -369,13 +369,6 @@ static int boot_clock(lua_State *L)
   return 1;
 }
 
-/* core.wall_clock() -> number: returns the Unix time in seconds, with a fraction. */
-static int wall_clock(lua_State *L)
-{
-  lua_pushnumber(L, neap_real_wall_clock());
-  return 1;
-}
-
 /* core.pid() -> integer: returns the process id. */
 static int pid(lua_State *L)
 {
@@ -475,7 +468,6 @@ const luaL_Reg neap_bind_world_functions[] = {
   {"real", world_real},
   {"monotonic_clock", monotonic_clock},
   {"boot_clock", boot_clock},
-  {"wall_clock", wall_clock},
   {"pid", pid},
   {"generate_name", generate_name},
   {"step", world_step},

@@ -323,7 +323,10 @@ int neap_serve_accept(
   bool is_repeated =
     request.seqno && request.seqno <= neap_delivery_inbox(channel, m->from)->highest_repeated;
   if (!is_repeated && count_running(calls, request.service) >= MAX_UNANSWERED) {
-    neap_serve_refuse(channel, m, NEAP_WOULD_BLOCK, "too many requests are in progress");
+    char reason[NEAP_ADDR_TEXT + 64];
+    snprintf(reason, sizeof reason, "%d requests for this service are unanswered at %s",
+      MAX_UNANSWERED, channel->name);
+    neap_serve_refuse(channel, m, NEAP_WOULD_BLOCK, reason);
     return 0;
   }
   if (options.error) {

@@ -240,7 +240,7 @@ static void write_piece(struct neap_channel *channel, const uint8_t *data, uint3
 {
   struct neap_state_provide *provide = &channel->provide;
   struct neap_world *world = channel->world;
-  bool is_large = len > provide->chunk_size / 2;
+  bool is_large = len > provide->chunk_size / 2; /* Two of these would not fit together. */
   if (is_large || provide->collected_len + len > provide->chunk_size) send_collected(channel);
   if (is_large) {
     send_chunk(channel, data, len);

@@ -47,13 +47,6 @@ static inline struct neap_msg *neap_msg_pool_take(struct neap_msg_pool *pool)
   return pool->unused[index];
 }
 
-/* Returns the descriptor that the last neap_msg_pool_take() has prefetched, or NULL. */
-static inline const struct neap_msg *neap_msg_pool_upcoming(const struct neap_msg_pool *pool)
-{
-  if (pool->count < NEAP_PREFETCH_DISTANCE) return NULL;
-  return pool->unused[pool->count - NEAP_PREFETCH_DISTANCE];
-}
-
 /* Returns a descriptor to the pool from which it was taken. */
 static inline void neap_msg_pool_put(struct neap_msg_pool *pool, struct neap_msg *m)
 {

@@ -40,6 +40,7 @@ static inline bool neap_time_slice_admit(struct neap_time_slice *slice)
  * one packet, and the two members would take turns being idle. */
 static inline void neap_time_slice_count_call(struct neap_time_slice *slice)
 {
+  /* Each slice costs a packet and a poll. With 32 callers, 8 is slower. */
   enum { CALLS_PER_SLICE = 16 };
   if (slice->clock && ++slice->calls >= CALLS_PER_SLICE) slice->expired = true;
 }

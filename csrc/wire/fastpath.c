@@ -3,7 +3,6 @@
 
 #include "wire/fastpath.h"
 
-#include "core/msg_pool.h"
 #include "core/stack.h"
 #include "wire/packet.h"
 
@@ -133,18 +132,6 @@ static ALWAYS_INLINE bool read_fields(const struct neap_pattern *p, struct neap_
   return true;
 }
 
-/* The pool prefetches only NEAP_MSG_HOT_BYTES of a descriptor, where users' headers are not. GCC
- * would drop a call to this function as having no effect. */
-static ALWAYS_INLINE void prefetch_blocks(
-  const struct neap_pattern *p, const struct neap_msg_pool *pool)
-{
-  const uint8_t *m = (const uint8_t *)neap_msg_pool_upcoming(pool);
-  for (size_t i = p->block_count; m && i-- && p->blocks[i].at >= NEAP_MSG_HOT_BYTES;) {
-    __builtin_prefetch(m + p->blocks[i].at, 1);
-    __builtin_prefetch(m + p->blocks[i].at + 8 * NEAP_PATTERN_BLOCK - 1, 1);
-  }
-}
-
 static ALWAYS_INLINE uint32_t read_batch(const struct neap_pattern *p, struct neap_reader *r,
   uint32_t max, const struct neap_batch_origin *origin, struct neap_batch *batch, bool is_plain)
 {
@@ -153,7 +140,6 @@ static ALWAYS_INLINE uint32_t read_batch(const struct neap_pattern *p, struct ne
   uint32_t count = 0, bytes = 0;
   while (count < max && (at = match_before(p, p->fields, r->at, r->end, 0))) {
     struct neap_msg *m = neap_msg_new_received(origin->from, origin->to, origin->slab);
-    if (!is_plain) prefetch_blocks(p, m->stack->pools.msgs);
     if (!read_fields(p, r, at, m, is_plain)) {
       neap_msg_free(m);
       break;

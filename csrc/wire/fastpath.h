@@ -156,9 +156,9 @@ static inline void neap_fastpath_reset(struct neap_fastpath *cache)
   for (int i = 0; i < NEAP_PATTERNS; i++) cache->pattern[i].learned = false;
 }
 
-/* Reports that `m` matched no cached encoding (pattern) and went through the generic codec. If the
- * previous such message had the same headers and flags, caches a pattern for `m`. `bytes` is the
- * encoding of `m`, starting at its type. */
+/* Reports that `m` matched no cached encoding (pattern) and went through the generic codec. If it
+ * is the 2nd, 4th, 8th, ... such message in a row with the same headers and flags, caches a pattern
+ * for it. `bytes` is the encoding of `m`, starting at its type. */
 void neap_fastpath_on_miss(struct neap_fastpath *cache, const struct neap_registry *registry,
   const uint8_t *bytes, size_t len, const struct neap_msg *m);
 

@@ -30,7 +30,7 @@ static void on_buy(struct neap_member *member, int id, struct neap_value_ref *or
 {
   struct shop *shop = context;
   struct neap_value_ref item = neap_table_get(order, "item");
-  double count = neap_table_get(order, "count").number; /* 0 unless it is a number. */
+  double count = neap_table_get(order, "count").number; /* 0 for nil or a string. */
   if (!neap_value_is(&item, "tea") || !(count > 0 && count <= shop->tea)) {
     neap_reply_error(member, id, "not in stock");
     return;
@@ -38,8 +38,10 @@ static void on_buy(struct neap_member *member, int id, struct neap_value_ref *or
   shop->tea -= count;
   struct neap_builder *b = shop->builder;
   neap_put_table(b);
-  neap_put_text(b, "left"), neap_put_number(b, shop->tea);
-  neap_put_text(b, "buyer"), neap_put_text(b, request->from);
+  neap_put_text(b, "left");
+  neap_put_number(b, shop->tea);
+  neap_put_text(b, "buyer");
+  neap_put_text(b, request->from);
   neap_put_end(b);
   struct neap_value_ref *sale = neap_builder_finish(b);
   if (neap_send_table(member, sale, NULL) < 0 || neap_reply_value(member, id, sale) < 0)

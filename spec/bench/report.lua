@@ -1,5 +1,6 @@
 -- The cost of `neap report` on a large capture.
 
+local C = require "neap.base.cdef"
 local build = require "support.build"
 local neap = require "neap"
 
@@ -36,9 +37,9 @@ os.exit(status)
 
 local function measure(packets)
   local path = build.write("bench.pcapng", "")
-  local frames, start = write_capture(path, packets or PACKETS), require("neap.core").wall_clock()
+  local frames, start = write_capture(path, packets or PACKETS), C.neap_real_wall_clock()
   local text, code = build.script("report.lua", SCRIPT:format(path))
-  local seconds = require("neap.core").wall_clock() - start
+  local seconds = C.neap_real_wall_clock() - start
   os.remove(path)
   assert(code == 0 and tonumber(text:match ": (%d+) packets") == frames, text)
   local page = assert(io.open((path:gsub("pcapng$", "html"))))

@@ -1,7 +1,7 @@
 -- Serialization of Lua values for transmission between members.
 --
--- csrc/schema/value.h describes the encoding, and csrc/bind/serialize.c implements it, except for
--- the cdata values, which only Lua code can handle. The decoder accepts untrusted input.
+-- csrc/schema/value.h describes the encoding. csrc/bind/serialize.c and deserialize.c convert all
+-- but the cdata values, which only Lua code can handle. The decoder accepts untrusted input.
 
 local C = require "neap.base.cdef"
 local core = require "neap.core"
@@ -140,18 +140,15 @@ function serialize.has_table_prefix(bytes, len)
     and bytes[3] == P4
 end
 
---- Returns the table that the body of a message carries. Otherwise returns nil, and whether the
---- body is malformed, which means that it starts like a table.
+--- Returns the table that the body of a message carries. Otherwise returns nil.
 ---@param body string|ffi.cdata* a string or a pointer
 ---@param len integer its size
 ---@return table? value
----@return boolean? is_malformed
 function serialize.read_body(body, len)
   local bytes = ffi.cast(BYTES, body)
-  if not serialize.has_table_prefix(bytes, len) then return nil, false end
+  if not serialize.has_table_prefix(bytes, len) then return nil end
   local value, after = serialize.read_at(bytes, #TABLE_PREFIX, len)
-  if type(value) == "table" and after == len then return value end
-  return nil, body ~= nil -- The test keeps `body` alive.
+  return body and type(value) == "table" and after == len and value or nil -- Keeps `body` alive.
 end
 
 --- Decodes the bodies that neap_bind_read_ahead_copy has copied.

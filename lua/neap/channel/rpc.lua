@@ -29,7 +29,7 @@ local STATUS = { [C.NEAP_CALL_NOT_RUN] = "not run", [C.NEAP_CALL_UNKNOWN] = "unk
 local MODES = { all = C.NEAP_CALL_ALL, first = C.NEAP_CALL_FIRST, majority = C.NEAP_CALL_MAJORITY }
 local OPTIONS = { timeout = "any", loopback = "any", mode = "string" }
 local BYTES, PENDING = C.NEAP_CORRELATOR_BYTES, C.NEAP_CALL_PENDING
-local NONE = {}
+local NONE, ANSWERED = {}, {}
 local POINTER = ffi.typeof "const uint8_t *"
 
 --- Options of channel:call.
@@ -102,13 +102,13 @@ local function read_result(raw, is_named, code, detail)
   return result
 end
 
--- Passes the outcome of a call to the coroutine that waits for it. If the call was to one member,
--- and that has answered, the outcome is `false` and the answer.
+-- Passes the outcome of a call to the coroutine that waits for it. That is a list of results, a
+-- code and a detail; or ANSWERED and the answer, if the call was to one member and has succeeded.
 local function wake(waiting, code, detail)
   local call = waiting.call
   if waiting.is_single and call.code == 0 then
     local value, ok = read_answer(call.results[0], waiting.is_named)
-    if ok then return waiting.waiter.wake(false, value) end
+    if ok then return waiting.waiter.wake(ANSWERED, value) end
   end
   local results, by_name = {}, {}
   local own_code -- That of the first member that has failed like the call; a service may set it.
@@ -194,7 +194,9 @@ function Rpc:start(args)
   self.world:now() -- Updates the clock from which the timeout counts.
   local code = C.neap_channel_call(private.pointer, c_args, call)
   if code == 0 then return call[0] end
-  local detail = code == C.NEAP_WOULD_BLOCK and "too many calls are pending"
+  local detail = code == C.NEAP_WOULD_BLOCK
+      and ("%d calls are pending at %s; make fewer at a time"):format(
+        private.pointer.calls.pending_count, self.channel.name)
     or code == C.NEAP_REFUSED and private.has_consensus
       and "with consensus, there are no calls; join a second group for them"
     or code == C.NEAP_REFUSED and ("%d members are more than a view has"):format(#to)
@@ -338,10 +340,10 @@ function Rpc:call(to, name, request, options)
     timeout = options.timeout and tonumber(quantity.ns(options.timeout)) }
   if not can_wait then world:check_can_wait "call" end
   local is_single = to ~= nil and not is_list(to)
-  local results, code, detail = perform(self, args, body, is_single)
-  if not results then return code end
+  local results, answer_or_code, detail = perform(self, args, body, is_single)
+  if results == ANSWERED then return answer_or_code end
   if is_single then return nil, results[1].code, results[1].detail, results[1] end
-  if code then return nil, code, detail, results end
+  if answer_or_code then return nil, answer_or_code, detail, results end
   return results
 end
 

@@ -36,8 +36,10 @@ local HANDLER_FIELDS = { begin = "function", chunk = "function", commit = "funct
 --- The stream to which a "state_request" handler writes the state.
 ---@class neap.StateWriter
 ---@field write fun(self: neap.StateWriter, bytes: string): ... Appends to the state, and yields for
----  flow control. The member gets no multicasts meanwhile.
----@field size fun(self: neap.StateWriter, bytes: integer) Announces the total size.
+---  flow control. The member gets no multicasts meanwhile. Returns true, or nil, "closed" and a
+---  detail once the transfer has ended.
+---@field size fun(self: neap.StateWriter, bytes: integer) Announces the total size, which only
+---  serves the requester's reports of progress.
 
 --- A "state" handler that receives the state in chunks. All of its functions may yield.
 --- `begin`, `chunk` and `commit` fail the transfer by raising an error or returning nil, reason.
@@ -166,7 +168,10 @@ end
 
 local function new_writer(self, session)
   local out = {}
-  function out.write(_, chunk)
+  function out.write(_, chunk, surplus)
+    if type(surplus) == "string" then
+      errors.raise "out:write: expected one string, got several; join them with '..'"
+    end
     if type(chunk) ~= "string" then
       errors.raise("out:write: expected a string, got %s", type(chunk))
     end

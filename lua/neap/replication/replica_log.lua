@@ -52,8 +52,6 @@ local ELECTION_TIMEOUTS = 3 -- For a leave; an election starts within two.
 local REFUSAL_DELAY = 1e7 -- In ns. A caller that retries at once must not block the event loop.
 local OUTVOTED = "%s refuses requests, because its state differed from the majority's at index %.0f"
 local ENCODING = "commands wait at %s, which is encoding its state for a snapshot"
-local MAX_SPARE_BYTES = 65536 -- A buffer that has held a longer entry is not used again.
-local RSVP = { rsvp = true }
 local WRITE_OPTIONS, READ_OPTIONS = { timeout = "any" }, { timeout = "any", stale = "boolean" }
 
 --- Creates the log of a channel. The caller fills in `machines`, and then calls Log:attach.
@@ -195,21 +193,11 @@ local function finish_request(self, limit, began)
   return nil, "timeout", ENCODING:format(channel.name)
 end
 
-local spare_buffer -- Its user takes it, so a finalizer that interrupts that gets another.
-
-local function encode(entry)
-  local out = spare_buffer or buffer.new()
-  spare_buffer = false
-  local body = out:put(PREFIX):encode(entry):get()
-  spare_buffer = #body <= MAX_SPARE_BYTES and out
-  return body
-end
-
 -- Sends an entry synchronously. `limit` is in nanoseconds, or nil for the default.
 local function send(self, entry, limit, is_urgent)
-  local body, timeout = encode(entry), limit and quantity.duration(limit)
+  local body, timeout = PREFIX .. buffer.encode(entry), limit and quantity.duration(limit)
   if is_urgent then return self.channel[PRIVATE].sender:send_urgent(body, timeout) end
-  return self.channel:send(body, timeout and { rsvp = true, timeout = timeout } or RSVP)
+  return self.channel:send(body, { rsvp = true, timeout = timeout })
 end
 
 --- Proposes a command, and yields until this member has applied it.
@@ -246,7 +234,7 @@ function Log:post(command, is_urgent)
     local entry = { command, "", 0 }
     local _, code, detail = send(self, entry, nil, is_urgent)
     if code ~= "timeout" or detail.unknown then return end
-    self.channel:send(encode(entry), { block = false })
+    self.channel:send(PREFIX .. buffer.encode(entry), { block = false })
   end)
 end
 

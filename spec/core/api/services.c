@@ -127,7 +127,6 @@ CASE(rejects_the_name_of_a_service_if_it_is_reserved_or_too_long)
   char name[66] = "";
   join_and_serve();
   FAILS(neap_serve(ann.member, "neap.look", NULL, NULL), NEAP_E_INVALID, "are reserved");
-  FAILS(START("ann", "neap.look", "view"), NEAP_E_INVALID, "are reserved");
   FAILS(neap_serve(ann.member, NULL, echo, NULL), NEAP_E_INVALID, "'name' must not be NULL");
   FAILS(neap_serve(ann.member, name, echo, NULL), NEAP_E_INVALID, "1 to 64 bytes, got 0");
   EQUAL(neap_serve(ann.member, memset(name, 'x', 64), echo, &runs), 0);

@@ -147,9 +147,9 @@ describe("serialize", function()
       local text = damage(r, serialize.to_body({ random_value(r, 3) }, "send"))
       local copy = libc.spec_malloc(#text)
       ffi.copy(copy, text, #text)
-      local value, is_malformed = serialize.read_body(copy, #text)
+      local value = serialize.read_body(copy, #text)
       libc.spec_free(copy)
-      if is_malformed then rejected = rejected + 1 end
+      if not value then rejected = rejected + 1 end
       if value then
         assert(C.neap_value_is_valid(text:sub(5), #text - 4), text)
         assert.equal(serialize.write(value), serialize.write(round_trip(value)))

@@ -331,7 +331,8 @@ describe("channel:call", function()
     for _ = 1, 1024 do sim:spawn(function() m.ann:call("bob", "name") end) end
     in_sim(sim, function()
       neap.assert(m.ann:call("cho", "neap.look", "name"))
-      assert.equal("would block", (select(2, m.ann:call("cho", "name"))))
+      assert.same({ "would block", "1024 calls are pending at ann; make fewer at a time" },
+        { unpack({ m.ann:call("cho", "name") }, 2, 3) })
     end)
   end)
 

@@ -63,6 +63,20 @@ describe("the coroutine of a service", function()
     assert.equal(3, #used)
   end)
 
+  it("is not affected by a service that replaces or removes itself, or closes", function()
+    local function replace(next_service)
+      return function(args)
+        g.bob:serve("act", next_service)
+        return args[2]
+      end
+    end
+    g.bob:serve("act", replace(replace(nil)))
+    assert.same({ 1, 2, "refused" }, call_in_turn("answer", "answer", "answer"))
+    g.bob:serve("act", function() g.bob:close() end)
+    local results = call_in_turn("answer", "answer")
+    assert.same({ "string", "string" }, { type(results[1]), type(results[2]) })
+  end)
+
   it("gives each request its own outcome, whatever the others do", function()
     local actions = { "answer", "answer", "raise", "fail", "unsendable", "yield", "late", "nested",
       "stuck" }

@@ -156,6 +156,16 @@ describe("a state provider", function()
     assert.equal("closed", code)
   end)
 
+  it("gets an error from out:write for several strings", function()
+    local g = state_group.new {}
+    g.ann:on("state_request", function(out)
+      out:write(("a"):gsub("a", "b")) -- The count of gsub is no part of the state.
+      out:write("key", "=value")
+    end)
+    state_group.assert_transferred(g, state_group.get(g, "bob"))
+    assert.matches("out:write: expected one string, got several", g.errors[1])
+  end)
+
   it("gets an error from out:size if the size is not a number", function()
     local g = state_group.new {}
     g.ann:on("state_request", function(out) out:size "much" end)

@@ -156,7 +156,8 @@ describe("neap.eventual_map after a merge", function()
   it("orders writes by the wall clock, unless the writer has seen the other write", function()
     local g = new(1, 2)
     local function put_with_skew(seconds, name, key)
-      g.sim.world.wall_clock = function() return require("neap.core").wall_clock() + seconds end
+      local wall_clock = require("neap.base.cdef").neap_real_wall_clock
+      g.sim.world.wall_clock = function() return wall_clock() + seconds end
       g.maps[name]:put(key, name)
       g.sim:run "1s"
     end

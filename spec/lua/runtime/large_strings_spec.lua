@@ -50,7 +50,7 @@ describe("the strings of large bodies", function()
     ]]
   end)
 
-  it("reuse their pages, and return them after a pause #once", function()
+  it("reuse their pages, and keep at most 16 MiB of them #once", function()
     run [[
       local before = resident_mb()
       for _, size in ipairs { 2e5, 1e6, 4e6 } do
@@ -60,11 +60,22 @@ describe("the strings of large bodies", function()
         faults = page_faults() - faults
         assert(faults < 1e8 / 4096 / 2, size .. ": " .. faults)
       end
-      local busy, now = resident_mb(), os.time()
-      os.time = function() return now + 10 end
       LAST = nil
       for _ = 1, 4 do collectgarbage() end
-      assert(resident_mb() - before < (busy - before) / 2, resident_mb() .. " of " .. busy)
+      assert(resident_mb() - before < 20, resident_mb() - before)
+    ]]
+  end)
+
+  it("do not pile up after the application has freed a large heap #once", function()
+    run [[
+      local held = ffi.new("char[?]", 1e8)
+      receive(250, 1e6)
+      held = nil
+      collectgarbage()
+      for _ = 1, 100 do
+        receive(1, 1e6)
+        assert(collectgarbage "count" < 50e3, collectgarbage "count")
+      end
     ]]
   end)
 
