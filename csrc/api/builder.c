@@ -105,7 +105,8 @@ int neap_api_encode(
   if (!value) { /* The previous error probably says why neap_builder_finish() has returned NULL. */
     char previous[NEAP_ERROR_MAX];
     snprintf(previous, sizeof previous, "%s", *neap_last_error() ? neap_last_error() : "none");
-    return neap_api_fail(NEAP_E_INVALID, "%s: 'value' is NULL after this error: %s", function, previous);
+    return neap_api_fail(
+      NEAP_E_INVALID, "%s: 'value' is NULL after this error: %s", function, previous);
   }
   e->limit = e->len + NEAP_VALUE_SIZE_MAX;
   const char *problem = encode(e, value, 0);

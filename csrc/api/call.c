@@ -205,14 +205,9 @@ int neap_serve(
   if (neap_is_reserved_service(name))
     return neap_api_fail(
       NEAP_E_INVALID, "%s: '%s': names that start with 'neap.' are reserved", __func__, name);
-  uint32_t len = (uint32_t)strlen(name);
-  if (!callback) {
-    neap_channel_remove_service(member->channel, name, len);
-    return 0;
-  }
-  struct neap_service *service = neap_channel_add_service(member->channel, name, len);
-  service->callback = (void (*)(void))callback;
-  service->context = context;
+  struct neap_service service = {.callback = (void (*)(void))callback, .context = context};
+  neap_channel_set_service(
+    member->channel, name, (uint32_t)strlen(name), callback ? &service : NULL);
   return 0;
 }
 
@@ -221,8 +216,8 @@ static bool run_service(
   struct neap_member *member, int id, const struct neap_msg *m, struct neap_message request)
 {
   struct neap_dispatch dispatch;
-  const struct neap_service *service = neap_channel_dispatch(member->channel, m, &dispatch);
-  if (!service || !service->callback) return false;
+  const struct neap_service *service = &dispatch.service;
+  if (!neap_channel_dispatch(member->channel, m, &dispatch) || !service->callback) return false;
   if (!neap_value_is_valid(dispatch.args.at, dispatch.args.len)) {
     static const char reason[] = "malformed request";
     neap_channel_reply(member->channel, id, NEAP_REFUSED, reason, sizeof reason - 1);

@@ -10,6 +10,7 @@
 
 enum { AGE_WIDTH = 12, MAX_DIGITS = 15 }; /* An integer of MAX_DIGITS is exact in a double. */
 #define NS_PER_MS 1e6
+#define MAX_AGE_MS 999999999999.0 /* It has AGE_WIDTH digits. */
 
 /* In a byte map, this is followed by the writer and the value. It may be unaligned. */
 struct head {
@@ -76,7 +77,7 @@ double neap_map_entry_encode(const struct neap_map_entry *entry, uint8_t *out, d
   uint8_t *at = write_slice(write_number(out, timestamp, 1, ' '), entry->writer);
   *at++ = ' ';
   at = write_number(at, (uint64_t)entry->view, 1, ' ');
-  double age = rint(fmax(now - entry->written_at, 0) / NS_PER_MS);
+  double age = fmin(rint(fmax(now - entry->written_at, 0) / NS_PER_MS), MAX_AGE_MS);
   at = write_number(at, (uint64_t)age, AGE_WIDTH, ' ');
   at = write_number(at, entry->key.len, 1, ' ');
   if (!entry->value.at) *at++ = '-';

@@ -38,6 +38,7 @@
 #define NEAP_CHANNEL_CALL_H
 
 #include "base/list.h"
+#include "core/byte_map.h"
 #include "core/rate_limit.h"
 #include "core/stack.h"
 
@@ -114,8 +115,6 @@ enum neap_call_hold {
 
 /* A service of either API. */
 struct neap_service {
-  char name[NEAP_CALL_NAME_MAX + 1]; /* Followed by a NUL; empty for the service without a name. */
-  uint32_t name_len;
   int lua_id;             /* Positive for a Lua function. */
   void (*callback)(void); /* Otherwise, a callback of the C API and its argument. */
   void *context;
@@ -126,8 +125,7 @@ struct neap_calls {
   struct neap_link pending;      /* Owned struct neap_call, oldest first. */
   struct neap_link unanswered;   /* Owned; the requests that the application has accepted. */
   struct neap_link unsent;       /* Owned; replies that could not be sent yet, oldest first. */
-  struct neap_service *services; /* Owned; sorted by name. */
-  uint32_t service_count, services_capacity;
+  struct neap_byte_map services; /* A struct neap_service by its name, which may be empty. */
   uint32_t pending_count, unanswered_count, unsent_count;
   uint32_t awaited_count; /* Unanswered requests for which a state transfer waits or has waited. */
   uint32_t queued_inspections; /* Requests for inspection in the delivery queue. */
@@ -189,14 +187,9 @@ static inline bool neap_is_reserved_service(const char *name)
   return !strncmp(name, "neap.", 5);
 }
 
-/* Adds a service whose name has up to NEAP_CALL_NAME_MAX bytes, or replaces the one with that name.
- * The caller fills in the rest of the result, which is valid until the services change. */
-NEAP_EXPORT struct neap_service *neap_channel_add_service(
-  struct neap_channel *channel, const char *name, uint32_t len);
-
-/* Removes a service, if there is one with this name. */
-NEAP_EXPORT void neap_channel_remove_service(
-  struct neap_channel *channel, const char *name, uint32_t len);
+/* Adds or replaces the service with a name of up to NEAP_CALL_NAME_MAX bytes. NULL removes it. */
+NEAP_EXPORT void neap_channel_set_service(
+  struct neap_channel *channel, const char *name, uint32_t len, const struct neap_service *service);
 
 /* Takes up the request `m`, which is borrowed. Returns a positive id that the caller must pass to
  * neap_channel_reply once. Returns 0 if there is nothing to do, because the request is for other
@@ -204,17 +197,18 @@ NEAP_EXPORT void neap_channel_remove_service(
  * out of its inbox again if it is to run. */
 NEAP_EXPORT int neap_channel_accept(struct neap_channel *channel, const struct neap_msg *m);
 
-/* The further results of neap_channel_dispatch. */
+/* The results of neap_channel_dispatch. */
 struct neap_dispatch {
+  struct neap_service service;
   /* The encoded argument, which is not validated, or the payload of a request without a name. */
   struct neap_slice args;
   char refusal[NEAP_ADDR_TEXT + 2 * NEAP_CALL_NAME_MAX + 64];
 };
 
-/* Finds the service for an accepted request. If there is none, returns NULL, and the caller replies
- * with NEAP_REFUSED and `refusal`. A replay, which has no services, repeats that like any reply. */
-NEAP_EXPORT const struct neap_service *neap_channel_dispatch(
-  const struct neap_channel *channel, const struct neap_msg *m, struct neap_dispatch *dispatch);
+/* Finds the service for an accepted request. If there is none, returns false. The caller then
+ * replies with NEAP_REFUSED and `refusal`, so that a replay, which has no services, repeats it. */
+NEAP_EXPORT bool neap_channel_dispatch(
+  struct neap_channel *channel, const struct neap_msg *m, struct neap_dispatch *dispatch);
 
 /* Returns the enum neap_correlator of an unanswered request, or 0 if the request is unknown. */
 int neap_channel_correlator_of(struct neap_channel *channel, int request_id);

@@ -131,7 +131,8 @@ struct neap_state_provide {
   uint64_t written, consumed, limit; /* In bytes, from the start of the state. */
   uint64_t window;                   /* 0 until the first state_credit event. */
   uint64_t total_bytes;              /* From the last write. */
-  uint32_t chunk_size;               /* 0 if it must be looked up, as after each credit. */
+  uint64_t journal_written;          /* That of the journal when `chunk_size` was looked up. */
+  uint32_t chunk_size;               /* 0 before the first write. */
   uint32_t collected_len;
   uint8_t *collected;      /* Owned, or NULL; small writes that are not sent yet. */
   struct neap_timer timer; /* Runs while there are such writes. */

@@ -473,5 +473,5 @@ void neap_serve_free(struct neap_channel *channel)
 {
   struct neap_calls *calls = &channel->calls;
   while (calls->unanswered_count) free_unanswered(calls, request_at(calls->unanswered.next));
-  free(calls->services);
+  while (neap_byte_map_remove_first(&calls->services)) continue;
 }

@@ -210,7 +210,6 @@ static void on_credit(struct neap_state_provide *provide, uint64_t limit)
   if (!provide->window) provide->window = limit;
   provide->limit = limit;
   provide->consumed = limit - provide->window;
-  provide->chunk_size = 0;
 }
 
 static void send_chunk(struct neap_channel *channel, const uint8_t *data, uint32_t len)
@@ -262,7 +261,9 @@ int64_t neap_channel_write_state(struct neap_channel *channel, uint32_t request_
   struct neap_state_provide *provide = &channel->provide;
   if (channel->state != NEAP_CHANNEL_JOINED || !is_providing(channel, request_id))
     return NEAP_CLOSED;
-  if (!provide->chunk_size) { /* Finding the layer takes microseconds. */
+  /* Finding the layer takes microseconds, so that is repeated only after a change. */
+  if (!provide->chunk_size || provide->journal_written != channel->journal.written) {
+    provide->journal_written = channel->journal.written;
     uint64_t chunk_size = neap_requests_param(channel, "state", "chunk_size", UINT64_MAX);
     provide->chunk_size =
       (uint32_t)neap_min(chunk_size, neap_min(stack->max_body, (uint64_t)MAX_CHUNK_BYTES));

@@ -67,6 +67,7 @@ Services.is_request = C.neap_bind_is_call
 local NAME_MAX = C.NEAP_CALL_NAME_MAX
 local RAISED = C.NEAP_RAISED --[[@as integer]]
 local REFUSED = C.NEAP_REFUSED --[[@as integer]]
+local CService = ffi.typeof "struct neap_service"
 local SUMMARY_MAX = 200 -- Length of the text that precedes an encoded failure.
 local SHORTENED_DETAIL = 500 -- Fits into a reply with that text and a code as long.
 
@@ -105,12 +106,12 @@ function Services:serve(name, f)
   local key, pointer = name or "", self.private.pointer
   if not pointer then return end
   if self.by_name[key] then self.by_id[self.by_name[key].id], self.by_name[key] = nil, nil end
-  if not f then return C.neap_channel_remove_service(pointer, key, #key) end
+  if not f then return C.neap_channel_set_service(pointer, key, #key, nil) end
   self.last_id = self.last_id + 1
   local service = { name = name, label = name and ("service '%s'"):format(name) or "service",
     f = errors.with_repl_limit(f), id = self.last_id }
   self.by_name[key], self.by_id[service.id] = service, service
-  C.neap_channel_add_service(pointer, key, #key).lua_id = service.id
+  C.neap_channel_set_service(pointer, key, #key, CService(service.id))
 end
 
 --- Tests whether the caller is the coroutine of a service.
@@ -218,9 +219,10 @@ end
 ---@param runner Runner
 local function run_request(self, runner, m)
   local dispatch = self.dispatch
-  local found = C.neap_channel_dispatch(self.private.pointer, m, dispatch)
-  if found == nil then return REFUSED, ffi.string(dispatch.refusal) end
-  local service, at, len = self.by_id[found.lua_id], dispatch.args.at, dispatch.args.len
+  if not C.neap_channel_dispatch(self.private.pointer, m, dispatch) then
+    return REFUSED, ffi.string(dispatch.refusal)
+  end
+  local service, at, len = self.by_id[dispatch.service.lua_id], dispatch.args.at, dispatch.args.len
   local args, offset
   message.prepare_heap(len)
   if service.name then

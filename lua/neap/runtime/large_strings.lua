@@ -17,6 +17,7 @@ local MAPPED_BYTES = 128 * KIB -- LuaJIT's threshold, and the step in which its 
 local BLOCK_BYTES = MAPPED_BYTES / 2 -- With its header, each block takes a step of its own.
 -- Even in a small heap, a cycle takes as long as copying megabytes, so it waits for this garbage.
 local MIN_GARBAGE_KIB = 8 * KIB
+local MAX_STEP_KIB = KIB -- In a large heap, a longer step would block the event loop.
 local GAP_COUNT, GAP_BYTES = 4, 4 * MIB -- They hold twice that garbage.
 
 local live_kib = 0 -- The smallest size of the heap since the last cycle that this module has ended.
@@ -26,7 +27,7 @@ local function pace_collector(len)
   local heap_kib = collectgarbage "count"
   live_kib = math.min(live_kib, heap_kib)
   if heap_kib < live_kib + math.max(live_kib, MIN_GARBAGE_KIB) then return end
-  if collectgarbage "isrunning" and collectgarbage("step", len / KIB) then
+  if collectgarbage "isrunning" and collectgarbage("step", math.min(len / KIB, MAX_STEP_KIB)) then
     live_kib = collectgarbage "count"
   end
 end

@@ -156,6 +156,19 @@ describe("a state provider", function()
     assert.equal("closed", code)
   end)
 
+  it("follows a change of chunk_size between two writes", function()
+    local g, sizes = state_group.new {}, {}
+    g.ann:on("state_request", function(out)
+      out:write(("a"):rep(2000))
+      g.ann.state_transfer.chunk_size = "400B"
+      out:write(("b"):rep(800))
+    end)
+    g.bob:on("state", { chunk = function(text) table.insert(sizes, #text) end })
+    state_group.get(g, "bob")
+    g.sim:run "1s"
+    assert.same({ 1000, 1000, 400, 400 }, sizes)
+  end)
+
   it("gets an error from out:write for several strings", function()
     local g = state_group.new {}
     g.ann:on("state_request", function(out)

@@ -35,6 +35,12 @@ describe("the store of an eventual map", function()
     assert.equal(format(NOW / 1e3, "ann", 3, 0, "k", "t395000"), text)
   end)
 
+  it("limits the age that it encodes to the width of that field", function()
+    local store = new_store()
+    assert.is_true(apply(store, format(7, "ann", 1, 1e15 - 1, "k", "t123456")))
+    assert.equal(format(7, "ann", 1, 1e12 - 1, "k", "t123456"), store:encode("", store:find "k"))
+  end)
+
   it("rejects a truncated or malformed entry", function()
     local store, text = new_store(), format(7, "ann", 1, 0, "key", "t123456")
     for len = 0, #text - 1 do assert.is_nil(store:decode(text, 0, len)) end
