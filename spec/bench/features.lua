@@ -16,8 +16,9 @@ local BYTES = { { "100 B", size = 100 }, { "1 kB", size = 1000 } }
 local LARGE = { { "100 kB", size = 1e5 }, { "1 MB", size = 1e6, warmup = 0.4, seconds = 1 } }
 local STATES = { { "6.4 MB", size = 6.4e6 }, { "64 MB", size = 64e6 } }
 local TABLES = { { "1 table" }, { "10 tables", list = 10 } }
-local KEYS = { { "10,000 keys", keys = 1e4, warmup = 0.3, seconds = 0.4 },
-  { "100,000 keys", keys = 1e5, warmup = 1, seconds = 0.4 } }
+-- The warm-up adds all keys, so that the measured puts replace values.
+local KEYS = { { "10,000 keys", keys = 1e4, warmup = 1, seconds = 0.6 },
+  { "100,000 keys", keys = 1e5, warmup = 3, seconds = 0.6 } }
 
 -- The warm-up outlasts the layer's wait for earlier messages of a new sender.
 local function layer(name)

@@ -27,7 +27,9 @@ local function pace_collector(len)
   local heap_kib = collectgarbage "count"
   live_kib = math.min(live_kib, heap_kib)
   if heap_kib < live_kib + math.max(live_kib, MIN_GARBAGE_KIB) then return end
-  if collectgarbage "isrunning" and collectgarbage("step", math.min(len / KIB, MAX_STEP_KIB)) then
+  ---@diagnostic disable-next-line: param-type-mismatch (the checker lacks this option of LuaJIT)
+  if not collectgarbage "isrunning" then return end
+  if collectgarbage("step", math.min(len / KIB, MAX_STEP_KIB)) then
     live_kib = collectgarbage "count"
   end
 end
