@@ -214,7 +214,8 @@ function Map:size(options)
 end
 
 --- Calls a function for each key of the local copy, and then for each change. Members may see
---- concurrent changes in different orders, or only the one that wins.
+--- concurrent changes in different orders, or only the one that wins. Just after a view, they may
+--- also miss a value that was soon replaced.
 --- The function must not yield; use neap.spawn for that. Its errors go to the "error" handler.
 ---@api eventual_map:watch
 ---@param f neap.MapWatcher

@@ -98,9 +98,14 @@ local function on_value(msg)
   received = received + 1
 end
 
+-- The reconciliation after the last join can overtake the first puts, and a watcher then skips the
+-- older values of a key. Only the measured puts must therefore be consecutive.
 local function on_change(key, value)
   if key == "control" then return on_control(value) end
-  received = received + 1
+  local low, middle, high = value:byte(2, HEADER_BYTES)
+  local seqno = low + 256 * (middle + 256 * high)
+  if start and seqno ~= received then fail "a put is missing" end
+  received = math.max(received, seqno + 1)
 end
 
 local function echo(value)
