@@ -12,6 +12,7 @@ local replicas = require "support.replicas"
 local function similar(n) return ("x"):rep(1500) .. 1e6 + n .. ("x"):rep(500) end
 
 local function heap_bytes()
+  jit.flush() -- Compiled code counts too, and its size varies from run to run by megabytes.
   for _ = 1, 2 do collectgarbage() end
   return collectgarbage "count" * 1024
 end
