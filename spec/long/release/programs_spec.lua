@@ -4,7 +4,7 @@ local build = require "support.build"
 local fs = require "neap.base.fs"
 local programs = require "long.release.programs"
 
-describe("the check of a release's programs", function()
+describe("the check of a release's programs #once", function()
   local dir, jobs
 
   setup(function()
