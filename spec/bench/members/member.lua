@@ -98,14 +98,12 @@ local function on_value(msg)
   received = received + 1
 end
 
--- The reconciliation after the last join can overtake the first puts, and a watcher then skips the
--- older values of a key. Only the measured puts must therefore be consecutive.
 local function on_change(key, value)
   if key == "control" then return on_control(value) end
   local low, middle, high = value:byte(2, HEADER_BYTES)
   local seqno = low + 256 * (middle + 256 * high)
-  if start and seqno ~= received then fail "a put is missing" end
-  received = math.max(received, seqno + 1)
+  if seqno ~= received % SEQNOS then fail "a put is missing" end
+  received = received + 1
 end
 
 local function echo(value)
@@ -258,7 +256,16 @@ local function send_control(body)
   if is_pair then on_control(body) end
 end
 
+-- A member that is still joining would get the first puts by state transfer or reconciliation, in
+-- which they have no order. Each member serves "ready" once it watches the map.
+local function await_watchers()
+  for other = 1, options.members do
+    while not channel:call("m" .. other, "ready") do neap.sleep "5ms" end
+  end
+end
+
 local function run_sender()
+  if map then await_watchers() end
   if options.warmup > 0 then run_for(now(), options.warmup) end
   local from = now()
   send_control(("%c%.9f"):format(START, from))
@@ -271,6 +278,7 @@ local function join()
   if workload == "map" then
     map = neap.assert(neap.eventual_map(options.group, settings))
     map:watch(on_change)
+    map.channel:serve("ready", function() return true end)
     return map.channel
   end
   settings.on = options.batch and { batch = on_batch }
