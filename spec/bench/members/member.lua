@@ -256,16 +256,21 @@ local function send_control(body)
   if is_pair then on_control(body) end
 end
 
--- A member that is still joining would get the first puts by state transfer or reconciliation, in
--- which they have no order. Each member serves "ready" once it watches the map.
-local function await_watchers()
-  for other = 1, options.members do
-    while not channel:call("m" .. other, "ready") do neap.sleep "5ms" end
+-- A member that is still joining would get the first puts by state transfer or reconciliation,
+-- which do not keep their order. Each member serves "ready" once it watches the map.
+local function await_watcher(name)
+  while true do
+    local is_ready, code = channel:call(name, "ready")
+    if is_ready then return end
+    if code ~= "refused" then fail(("waiting for %s: %s"):format(name, code)) end
+    neap.sleep "5ms"
   end
 end
 
 local function run_sender()
-  if map then await_watchers() end
+  if map then
+    for member = 1, options.members do await_watcher("m" .. member) end
+  end
   if options.warmup > 0 then run_for(now(), options.warmup) end
   local from = now()
   send_control(("%c%.9f"):format(START, from))
