@@ -6,7 +6,7 @@ local build = require "support.build"
 local jgroups = {}
 
 --- The releases that Neap is tested with, the newest first.
-jgroups.VERSIONS = { "5.5.6", "5.4.12" }
+jgroups.VERSIONS = { "5.5.9", "5.4.13" }
 
 local PREPARE = [[
 set -e
@@ -22,7 +22,7 @@ if [ -n "$library" ] && [ ! -d $libs ]; then
   mvn -B -q dependency:copy -Dartifact=$library -DoutputDirectory=$libs.new
   mv $libs.new $libs
 fi
-if [ ! $dir/$class.class -nt $source ]; then javac -cp "$path" -d $dir $source; fi]]
+if [ ! $dir/$class.class -nt $source ]; then javac --release 25 -cp "$path" -d $dir $source; fi]]
 
 local function directory(version) return ("%s/jgroups/%s"):format(build.dir, version) end
 

@@ -3,12 +3,10 @@
 // README.md describes the options, the messages and the output. To keep the JVM warm, a sender
 // starts another run for each line of options on its standard input.
 
-import java.io.BufferedReader;
 import java.io.DataInput;
 import java.io.DataOutput;
 import java.io.IOException;
 import java.io.InputStream;
-import java.io.InputStreamReader;
 import java.io.OutputStream;
 import java.nio.ByteBuffer;
 import java.util.Arrays;
@@ -132,7 +130,7 @@ public class Member implements Receiver {
   }
 
   static void fail(String reason) {
-    System.out.println("failed: " + reason);
+    IO.println("failed: " + reason);
     Runtime.getRuntime().halt(1);
   }
 
@@ -189,7 +187,7 @@ public class Member implements Receiver {
     if (count > 0)
       line += " samples=" + count + " p50=" + latencies[count / 2] / 1e9
           + " p99=" + latencies[count * 99 / 100] / 1e9;
-    System.out.println(line);
+    IO.println(line);
   }
 
   // ---- State transfer ----
@@ -274,12 +272,12 @@ public class Member implements Receiver {
         .filter(member -> member.toString().equals("m2")).findAny().orElseThrow();
     if (dispatcher != null) {
       callFor(nanoseconds("warmup"));
-      System.out.println("result rate=" + callFor(nanoseconds("seconds")));
+      IO.println("result rate=" + callFor(nanoseconds("seconds")));
       return;
     }
     if (state != null) {
       fetchFor(nanoseconds("warmup"));
-      System.out.println("result rate=" + fetchFor(nanoseconds("seconds")));
+      IO.println("result rate=" + fetchFor(nanoseconds("seconds")));
       return;
     }
     sendFor(System.nanoTime(), nanoseconds("warmup"), false);
@@ -290,7 +288,7 @@ public class Member implements Receiver {
     sendFor(start, nanoseconds("seconds"), true);
     channel.send(new BytesMessage(destination, newBody(END, START_BYTES).array()));
     double rate = (numberMessage(false) - first) * 1e9 / (System.nanoTime() - start);
-    if (isPair) System.out.println("result rate=" + rate);
+    if (isPair) IO.println("result rate=" + rate);
   }
 
   // The stock configurations end with STATE_TRANSFER, which the option `transfer` replaces.
@@ -309,7 +307,7 @@ public class Member implements Receiver {
     return created;
   }
 
-  void run(String[] arguments) throws Exception {
+  void main(String[] arguments) throws Exception {
     readOptions(arguments);
     rank = (int) number("rank");
     senders = (int) number("senders");
@@ -328,25 +326,20 @@ public class Member implements Receiver {
     ClassConfigurator.add(ORDER_MAGIC, Order.class);
     if (options.get("workload").equals("call")) {
       // A MethodInvoker avoids reflection.
-      dispatcher = new RpcDispatcher(channel, this).setMethodInvoker((target, id, args) -> args[0]);
+      dispatcher = new RpcDispatcher(channel, this).setMethodInvoker((_, _, args) -> args[0]);
     }
     // Several groups run at the same time, and tcp.xml has no property for its port.
     if (channel.getProtocolStack().getTransport() instanceof BasicTCP)
       channel.getProtocolStack().getTransport().setBindPort(Integer.getInteger("bench.tcp_port"));
     channel.connect(options.get("group"));
-    System.out.println("joined");
+    IO.println("joined");
     while (channel.getView().size() < number("members")) Thread.sleep(5);
     if (rank <= senders) runSender();
-    BufferedReader input = new BufferedReader(new InputStreamReader(System.in));
-    for (String line; (line = input.readLine()) != null; ) {
+    for (String line; (line = IO.readln()) != null; ) {
       options.clear();
       readOptions(line.split(" "));
       runSender();
     }
     channel.close();
-  }
-
-  public static void main(String[] arguments) throws Exception {
-    new Member().run(arguments);
   }
 }

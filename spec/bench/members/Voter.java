@@ -3,11 +3,9 @@
 // README.md describes its commands and its output. It measures only the rate. It uses the
 // raft.xml of the jar, but syncs its log, and takes snapshots as rarely as Neap does.
 
-import java.io.BufferedReader;
 import java.io.DataInput;
 import java.io.DataOutput;
 import java.io.IOException;
-import java.io.InputStreamReader;
 import java.nio.ByteBuffer;
 import java.util.concurrent.Semaphore;
 import org.jgroups.JChannel;
@@ -41,38 +39,37 @@ public class Voter implements StateMachine {
     Semaphore window = new Semaphore(outstanding);
     long start = System.nanoTime();
     int sent = 0;
-    System.out.println("measuring");
+    IO.println("measuring");
     while (System.nanoTime() - start < seconds * 1e9) {
       window.acquire();
       byte[] entry = ByteBuffer.allocate(SIZE).putInt(sent++).array();
-      handle.setAsync(entry, 0, SIZE).whenComplete((result, problem) -> {
+      handle.setAsync(entry, 0, SIZE).whenComplete((_, problem) -> {
         if (problem != null) {
-          System.out.println("failed: " + problem);
+          IO.println("failed: " + problem);
           Runtime.getRuntime().halt(1);
         }
         window.release();
       });
     }
     window.acquire(outstanding);
-    System.out.println("result rate=" + sent * 1e9 / (System.nanoTime() - start));
+    IO.println("result rate=" + sent * 1e9 / (System.nanoTime() - start));
   }
 
-  public static void main(String[] args) throws Exception {
+  void main(String[] args) throws Exception {
     String name = "m" + args[0].substring("rank=".length());
     System.setProperty("raft_id", name);
     System.setProperty("raft_members", System.getenv("NEAP_VOTERS"));
     System.setProperty("log_dir", System.getenv("NEAP_DATA_DIR"));
     JChannel channel = new JChannel("raft.xml").name(name);
-    RaftHandle handle = new RaftHandle(channel, new Voter());
+    RaftHandle handle = new RaftHandle(channel, this);
     handle.raft().logUseFsync(true).maxLogSize(SNAPSHOT_BYTES);
     channel.connect("bench");
     if (!handle.raft().logClass().equals(FileBasedLog.class.getName()) || !handle.log().useFsync())
       throw new IllegalStateException("the log is not synced to a file");
-    System.out.println("joined");
+    IO.println("joined");
     while (handle.leader() == null || channel.view().size() < 3) Thread.sleep(10);
-    System.out.println("leader " + handle.leader() + "\nready");
-    BufferedReader input = new BufferedReader(new InputStreamReader(System.in));
-    for (String line; (line = input.readLine()) != null;) {
+    IO.println("leader " + handle.leader() + "\nready");
+    for (String line; (line = IO.readln()) != null;) {
       String[] words = line.split(" ");
       propose(handle, Integer.parseInt(words[0]), Double.parseDouble(words[1]));
     }

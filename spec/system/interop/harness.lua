@@ -18,7 +18,7 @@
 -- `make interop` runs every block of `each` as a process of its own, many at a time. The cases of
 -- a block run in order, and can share a cluster. Those tagged #short also run in CI. To run a part:
 --
---     NEAP_CONFIGS="udp tcp" NEAP_ROLES=joiner NEAP_VERSIONS=5.5.6 busted FILE
+--     NEAP_CONFIGS="udp tcp" NEAP_ROLES=joiner NEAP_VERSIONS=5.5.9 busted FILE
 --
 -- Members are named after their hosts: j1, j2 and j3 run JGroups, n1 and n2 run Neap. Both kinds
 -- obey the same commands; see members/. Their output is kept in build/interop/members/.

@@ -116,7 +116,7 @@ public class InteropMember implements Receiver {
   static void emit(Object... pairs) {
     Map<String, Object> line = table(pairs);
     line.put("time", System.nanoTime() / 1e9);
-    System.out.println(json(line));
+    IO.println(json(line));
   }
 
   static void reportWarnings() {
@@ -161,7 +161,7 @@ public class InteropMember implements Receiver {
       if (strayCount++ < MAX_STRAYS) strays.add(msg + " " + msg.printHeaders());
       return;
     }
-    Stream stream = streams.computeIfAbsent(body.getShort() & 0xffff, id -> new Stream());
+    Stream stream = streams.computeIfAbsent(body.getShort() & 0xffff, _ -> new Stream());
     int number = body.getInt();
     if (number < 1 || !isFilled(body, number)) {
       stream.corrupt++;
@@ -345,17 +345,18 @@ public class InteropMember implements Receiver {
   }
 
   Object execute(String command, Map<String, String> args) throws Exception {
-    switch (command) {
-      case "connect": return connect(args);
-      case "send": return send(args);
-      case "serve": return serve(args.get("behaviour"));
-      case "call": return call(args);
-      case "stop": return stopped.add(number(args, "stream", 0));
-      case "received": return received(number(args, "stream", 0));
-      case "strays":
-        synchronized (this) { return table("count", strayCount, "first", List.copyOf(strays)); }
-      case "provide_state": return provided = args;
-      case "get_state":
+    return switch (command) {
+      case "connect" -> connect(args);
+      case "send" -> send(args);
+      case "serve" -> serve(args.get("behaviour"));
+      case "call" -> call(args);
+      case "stop" -> stopped.add(number(args, "stream", 0));
+      case "received" -> received(number(args, "stream", 0));
+      case "strays" -> {
+        synchronized (this) { yield table("count", strayCount, "first", List.copyOf(strays)); }
+      }
+      case "provide_state" -> provided = args;
+      case "get_state" -> {
         fetched = table("empty", true);
         splitter.enabled = true;
         try {
@@ -363,13 +364,15 @@ public class InteropMember implements Receiver {
         } finally {
           splitter.enabled = false;
         }
-        return fetched;
-      case "get": return attribute(args.get("layer"), args.get("name"));
-      case "leave":
+        yield fetched;
+      }
+      case "get" -> attribute(args.get("layer"), args.get("name"));
+      case "leave" -> {
         channel.close();
-        return true;
-      default: throw new IllegalArgumentException("unknown command " + command);
-    }
+        yield true;
+      }
+      default -> throw new IllegalArgumentException("unknown command " + command);
+    };
   }
 
   void answer(String[] words) {
@@ -384,11 +387,10 @@ public class InteropMember implements Receiver {
     }
   }
 
-  public static void main(String[] argv) throws IOException {
+  static void main(String[] argv) {
     reportWarnings();
     InteropMember member = new InteropMember(argv[0]);
-    BufferedReader in = new BufferedReader(new InputStreamReader(System.in));
-    for (String line; (line = in.readLine()) != null;) {
+    for (String line; (line = IO.readln()) != null;) {
       String[] words = line.split(" ");
       new Thread(() -> member.answer(words)).start();
     }
