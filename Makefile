@@ -5,8 +5,9 @@ PREFIX ?= /usr/local
 OPT ?= -O2 -g
 PKG_CONFIG ?= pkg-config
 LUAJIT ?= luajit
-CLANG_FORMAT ?= clang-format-19
-CLANG_TIDY ?= clang-tidy-19
+CLANG ?= clang-22
+CLANG_FORMAT ?= clang-format-22
+CLANG_TIDY ?= clang-tidy-22
 JOBS ?= $(shell nproc 2>/dev/null || echo 2)
 VERSION := $(shell sed -n 's/^.define NEAP_VERSION_[A-Z]* //p' csrc/neap.h | paste -sd.)
 # The commit of the last release, with which this version must stay compatible.
@@ -17,7 +18,7 @@ pkg = $(shell $(PKG_CONFIG) $(1) 2>/dev/null)
 LIBRARIES = libuv libedit libsodium sqlite3
 SANITIZE = -fsanitize=address,undefined -fno-omit-frame-pointer
 WARNINGS = -Wall -Wextra -Wshadow -Wconversion -Wno-missing-field-initializers -Wno-unused-parameter
-LANGUAGE := -std=c11 -D_GNU_SOURCE -Icsrc $(call pkg,--cflags luajit $(LIBRARIES))
+LANGUAGE := -std=c23 -D_GNU_SOURCE -Icsrc $(call pkg,--cflags luajit $(LIBRARIES))
 VISIBILITY = hidden
 ALL_CFLAGS = $(OPT) -fPIC -fvisibility=$(VISIBILITY) -fno-semantic-interposition -pthread \
   $(if $(SAN),$(SANITIZE)) $(CFLAGS)
@@ -39,7 +40,7 @@ endif
 
 # Targets that install packages build in a sub-make, because pkg-config must run afterwards.
 SUBMAKE = $(MAKE) --no-print-directory -s $(if $(filter -j%,$(MAKEFLAGS)),,-j$(JOBS))
-DEPS = CC='$(CC)' PKG_CONFIG='$(PKG_CONFIG)' CLANG_FORMAT='$(CLANG_FORMAT)' \
+DEPS = CC='$(CC)' PKG_CONFIG='$(PKG_CONFIG)' CLANG='$(CLANG)' CLANG_FORMAT='$(CLANG_FORMAT)' \
   CLANG_TIDY='$(CLANG_TIDY)' sh csrc/deps.sh
 WITH_BUILD = NEAP_LIB=$(BUILD)/lib
 
@@ -297,10 +298,12 @@ lint: deps $(filter format,$(MAKECMDGOALS))
 	@$(CC) $(LANGUAGE) -Ispec -Wall -Wextra -Wno-missing-field-initializers -Wno-unused-parameter \
 	  -Werror -fsyntax-only -DNAME='"lint"' -DBEHAVIOUR=1 \
 	  $(filter-out csrc/% spec/bench/% %.h,$(C_FILES))
+	@$(CC) $(LANGUAGE) -std=c11 $(WARNINGS) -Wc11-c23-compat -Werror -fsyntax-only \
+	  $(addprefix -include ,neap.h $(filter %.h,$(PLUGIN_HEADERS))) -x c /dev/null
 	@CLANG_TIDY='$(CLANG_TIDY)' JOBS=$(JOBS) LAST_RELEASE=$(LAST_RELEASE) sh spec/lint/types.sh \
 	  $(BUILD)/lint/lib/neap/definitions.lua $(LANGUAGE) $(CPPFLAGS)
 
-## format: reformat the C sources with clang-format 19
+## format: reformat the C sources with clang-format 22
 format:
 	@$(DEPS) format
 	@$(CLANG_FORMAT) -i $(C_FILES)

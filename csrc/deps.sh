@@ -6,8 +6,8 @@
 #
 # Each dependency is tried directly, so a copy that did not come from a package counts too.
 set -eu
-: "${CC:=cc}" "${PKG_CONFIG:=pkg-config}" "${CLANG_FORMAT:=clang-format-19}"
-: "${CLANG_TIDY:=clang-tidy-19}" "${OS_RELEASE:=/etc/os-release}"
+: "${CC:=cc}" "${PKG_CONFIG:=pkg-config}" "${OS_RELEASE:=/etc/os-release}"
+: "${CLANG:=clang-22}" "${CLANG_FORMAT:=clang-format-22}" "${CLANG_TIDY:=clang-tidy-22}"
 
 # ---- The system ----
 
@@ -36,21 +36,22 @@ choose_luajit() {
 family=$(detect_family)
 luajit=$(choose_luajit)
 uid=$(id -u)
-case $CC in *clang*) cc=clang cc_min=11 ;; *) cc=gcc cc_min=5 ;; esac
+case $CC in *clang*) cc=clang cc_min=22 ;; *) cc=gcc cc_min=16 ;; esac
 
 # ---- The dependencies ----
 
 # The columns are the group, the trial and its argument, the minimum version, and the packages of
 # Debian, Fedora, Alpine and Arch. "=" is Debian's name, "@" marks a rock, and "-" is none.
 #
-# The minimums come from -fno-semantic-interposition (compilers), luaL_setfuncs (LuaJIT), XChaCha20
-# (libsodium), NO_CKPT_ON_CLOSE (SQLite), option groups (argparse), --ignore-lua (busted) and
-# socketpair (luv). Only Debian's package of busted for Lua 5.1 has a program with that name.
+# Compilers, Maven and Python must be the releases that Neap is tested with, or later ones. The other
+# minimums come from luaL_setfuncs (LuaJIT), XChaCha20 (libsodium), NO_CKPT_ON_CLOSE (SQLite), option
+# groups (argparse), --ignore-lua (busted) and socketpair (luv). Only Debian's package of busted for
+# Lua 5.1 has a program with that name.
 TABLE="
-build      compiler:$cc $cc_min     $cc,libc6-dev $cc $cc,musl-dev,linux-headers $cc
 build      coreutils:coreutils -    coreutils = = =
 build      module:argparse 0.6      lua-argparse @argparse lua5.1-argparse lua51-argparse
 build      program:luajit -         $luajit luajit luajit luajit
+libraries  compiler:$cc $cc_min     $cc,libc6-dev $cc $cc,musl-dev,linux-headers $cc
 libraries  pkg_config:pkg-config -  pkg-config pkgconf-pkg-config pkgconf pkgconf
 libraries  library:luajit 2.1       lib$luajit-5.1-dev luajit-devel luajit-dev luajit
 libraries  library:libuv 1.0        libuv1-dev libuv-devel libuv-dev libuv
@@ -67,7 +68,7 @@ test       program:setpriv -        util-linux = setpriv =
 test       program:prlimit -        util-linux = util-linux-misc =
 test       module:lfs -             lua-filesystem @luafilesystem lua5.1-filesystem lua51-filesystem
 test       module:luv 1.41          lua-luv lua5.1-luv lua5.1-luv lua51-luv
-test-full  program:gcc -            gcc = = =
+test-full  version:gcc 16           gcc = = =
 test-full  library:lua5.1 -         liblua5.1-0-dev - lua5.1-dev lua51
 test-full  library:lua5.2 -         liblua5.2-dev - lua5.2-dev lua52
 test-full  library:lua5.4 -         liblua5.4-dev - lua5.4-dev lua54
@@ -80,28 +81,28 @@ test-full  program:lua5.1 -         lua5.1 - = lua51
 test-full  program:man -            man-db = = =
 test-full  program:dnsmasq -        dnsmasq-base dnsmasq dnsmasq dnsmasq
 lint       program:luacheck -       lua-check @luacheck luacheck luacheck
-lint       analyzer:clang-tidy -    clang-tidy-19 clang19-tools-extra clang19-extra-tools clang19
+lint       analyzer:clang-tidy -    clang-tidy-22 clang-tools-extra clang22-extra-tools clang
 lint       luals:lua-language-server 3.17 - - lua-language-server lua-language-server
-format     formatter:clang-format 19 clang-format-19 clang19-tools-extra clang19-extra-tools clang19
+format     formatter:clang-format 22 clang-format-22 clang-tools-extra clang22-extra-tools clang
 cross      program:musl-gcc -       musl-tools musl-gcc - musl
-cross      cross:aarch64 -          gcc-aarch64-linux-gnu,libc6-dev-arm64-cross - - -
-java       program:javac -          default-jdk-headless java-devel openjdk21-jdk jdk-openjdk
-java       program:mvn -            maven = = =
+cross      cross:aarch64 -          libc6-dev-arm64-cross - - -
+java       version:javac 25         openjdk-25-jdk-headless java-25-openjdk-devel openjdk25-jdk jdk-openjdk
+java       version:mvn 3.10         maven = = =
 wirefilter program:wirefilter -     vde-wirefilter - vde2 vde2
 wirefilter program:vde_switch -     vde-switch - vde2 vde2
 systemd    program:systemd-analyze - systemd = - =
 prometheus program:promtool -       prometheus = = =
-libfuzzer  fuzzer:libFuzzer -       libclang-rt-dev compiler-rt compiler-rt compiler-rt
+libfuzzer  fuzzer:libFuzzer -       libclang-rt-22-dev compiler-rt compiler-rt compiler-rt
 nginx      program:nginx -          nginx = = =
 nginx      file:/usr/lib/nginx/modules/ngx_http_lua_module.so - libnginx-mod-http-lua - - -
 nginx      program:wrk -            wrk - = -
 hosts      program:nvim -           neovim = = =
 hosts      module:cqueues -         lua-cqueues @cqueues lua5.1-cqueues @cqueues
-hosts      program:python3 -        python3 = = python
+hosts      version:python3 3.15     python3 = = python
 site       program:mkdocs -         mkdocs = = =
 site       program:pygmentize -     python3-pygments = py3-pygments python-pygments
 chromium   program:chromium -       chromium = = =
-clang      program:clang -          clang = = =
+clang      version:$CLANG 22        clang-22 clang clang22 clang
 iperf3     program:iperf3 -         iperf3 = = =
 tmux       program:tmux -           tmux = = =
 tshark     program:tshark -         tshark wireshark-cli = wireshark-cli
@@ -137,11 +138,12 @@ expand_groups() {
 trial_program() { (PATH=$PATH:/usr/sbin:/sbin && command -v "$1"); }
 trial_file() { test -e "$1"; }
 trial_compiler() { echo '#include <stdio.h>' | $CC -E - >/dev/null && $CC -dumpversion; }
-trial_cross() { echo '#include <gnu/stubs.h>' | "$1-linux-gnu-gcc" -E -; }
+trial_version() { "$1" --version | grep -oE '[0-9]+(\.[0-9]+)+| [0-9]+$' | tr -d ' ' | grep -m 1 .; }
+trial_cross() { test -e "/usr/$1-linux-gnu/include/gnu/stubs.h"; }
 trial_coreutils() { realpath -m --relative-to=/ /; }
 trial_pkg_config() { $PKG_CONFIG --version; }
 trial_library() { $PKG_CONFIG --modversion "$1"; }
-trial_fuzzer() { find "$(clang -print-resource-dir)/lib/" -name 'libclang_rt.fuzzer*' | grep .; }
+trial_fuzzer() { find "$($CLANG -print-resource-dir)/lib/" -name 'libclang_rt.fuzzer*' | grep .; }
 trial_buffer() { luajit -e "print((pcall(require, 'string.buffer')))"; }
 trial_formatter() { $CLANG_FORMAT --version | sed -n 's/.*version \([0-9.]*\).*/\1/p' | grep .; }
 trial_analyzer() { $CLANG_TIDY --version; }
@@ -221,7 +223,8 @@ check_installed() {
   elif [ "$kind" = formatter ] && [ "${version%%.*}" != "$min" ]; then
     add_problem "$CLANG_FORMAT is version $version; set CLANG_FORMAT to a clang-format $min"
   elif [ "$min" != - ] && is_older "$version" "$min"; then
-    add_problem "the installed $name $version is too old: $min or later is needed"
+    [ "$kind" = compiler ] && hint="; select it with CC" || hint=""
+    add_problem "the installed $name $version is too old: $min or later is needed$hint"
   fi
 }
 

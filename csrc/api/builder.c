@@ -294,7 +294,10 @@ static int sort_entries(
     keys[i].position = i;
     order[i] = &keys[i];
   }
-  if (!expects_key(b)) return fail_at_key(b, &keys[count - 1], "has no value");
+  if (!expects_key(b)) {
+    NEAP_ASSERT(count > 0); /* A key starts an entry. */
+    return fail_at_key(b, &keys[count - 1], "has no value");
+  }
   neap_sort_keys(order, count);
   e->limit += size; /* The original entries do not count. */
   neap_encode_table(e, (size_t)count);

@@ -162,7 +162,7 @@ static struct neap_view_info *copy_view(const struct neap_view *view)
   const struct neap_member_set **parts = (const struct neap_member_set **)(space.sets + set_count);
   space.pointers = (const char **)(parts + view->part_count);
   space.lens = (size_t *)(space.pointers + POINTERS_PER_MEMBER * count);
-  space.texts = (char(*)[NEAP_ADDR_TEXT])(space.lens + count);
+  space.texts = (char (*)[NEAP_ADDR_TEXT])(space.lens + count);
   space.bytes = (char *)(space.texts + TEXTS_PER_MEMBER * count) + ID_SIZE;
   *info = (struct neap_view_info){
     .number = view->number, .parts = parts, .part_count = view->part_count, .merged = view->merged};

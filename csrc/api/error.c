@@ -6,13 +6,13 @@
 #include <stdio.h>
 
 /* The engine's codes are returned to the application unchanged. */
-#define X(name, value, text) _Static_assert(NEAP_E_##name == (value), "neap.h: NEAP_E_" #name);
+#define X(name, value, text) static_assert(NEAP_E_##name == (value), "neap.h: NEAP_E_" #name);
 NEAP_CODES(X)
 #undef X
 
 /* Large enough for a stack file with a dozen problems. */
-static _Thread_local char last_error[2048];
-static _Thread_local int last_status;
+static thread_local char last_error[2048];
+static thread_local int last_status;
 
 const char *neap_last_error(void)
 {

@@ -23,8 +23,8 @@
 /* ---- Forwarding ---- */
 
 static struct {
-#define CALL(type, name, parameters, arguments) __typeof__(name) *name;
-#define VOID(name, parameters, arguments) __typeof__(name) *name;
+#define CALL(type, name, parameters, arguments) typeof(name) *name;
+#define VOID(name, parameters, arguments) typeof(name) *name;
 #include "api/luajit.def"
 #undef CALL
 #undef VOID

@@ -7,10 +7,10 @@
 
 /* Prints context when an assertion fails. It is installed by the world (event loop or simulator),
  * and is thread-local because each thread can run its own world. */
-static _Thread_local neap_crash_hook *crash_hook;
-static _Thread_local void *crash_context;
+static thread_local neap_crash_hook *crash_hook;
+static thread_local void *crash_context;
 
-static _Thread_local struct neap_assert_trap *current_trap;
+static thread_local struct neap_assert_trap *current_trap;
 
 struct neap_assert_trap *neap_assert_set_trap(struct neap_assert_trap *trap)
 {
@@ -25,7 +25,7 @@ void neap_set_crash_hook(neap_crash_hook *hook, void *context)
   crash_context = context;
 }
 
-_Noreturn void neap_assert_failed(const char *condition, const char *file, int line)
+void neap_assert_failed(const char *condition, const char *file, int line)
 {
   if (current_trap) {
     current_trap->condition = condition;

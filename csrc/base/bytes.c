@@ -21,7 +21,7 @@ const char *neap_fault_text(enum neap_fault fault)
     "java",
     "sealed",
   };
-  _Static_assert(sizeof text / sizeof *text == NEAP_FAULTS, "one name per enum neap_fault");
+  static_assert(sizeof text / sizeof *text == NEAP_FAULTS, "one name per enum neap_fault");
   NEAP_ASSERT(fault < NEAP_FAULTS);
   return text[fault];
 }

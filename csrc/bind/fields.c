@@ -203,7 +203,7 @@ NEAP_EXPORT int neap_wire_known_header(int n, struct neap_wire_hdr *hdr)
  * classes. Returns 1, or 0 if `n` is past the end. */
 NEAP_EXPORT int neap_wire_builtin_header(int n, struct neap_wire_hdr *hdr)
 {
-  for (const struct neap_class *const *class = neap_classes; *class; class ++)
+  for (const struct neap_class *const *class = neap_classes; *class; class++)
     for (const struct neap_header *header = (*class)->headers; header && header->name; header++)
       if (!n--) {
         neap_wire_describe_header(hdr, header, NULL);

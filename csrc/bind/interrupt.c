@@ -35,7 +35,7 @@ enum {
   LAYER_GRACE = 500000,
 };
 
-static _Thread_local struct guard {
+static thread_local struct guard {
   lua_State *L;               /* The caller of core.guard_call, or NULL outside a guarded call. */
   struct neap_bind *bind;     /* Borrowed; has the world to halt. May be NULL. */
   const char *volatile cause; /* "interrupted" or "timeout" once the call must end, else NULL. */

@@ -25,7 +25,7 @@
 #include <stdio.h>
 #include <string.h>
 
-_Thread_local int neap_bind_in_layer;
+thread_local int neap_bind_in_layer;
 
 struct neap_bind_timer {
   struct neap_timer timer;
@@ -144,7 +144,7 @@ static void report_broken_rule(struct neap_stack *stack)
 
 void neap_bind_check_stack(const struct neap_stack *stack)
 {
-  static _Thread_local struct neap_assert_trap trap; /* Not automatic, because of longjmp. */
+  static thread_local struct neap_assert_trap trap; /* Not automatic, because of longjmp. */
   if (stack->broken_rule.text) {
     report_broken_rule((struct neap_stack *)(uintptr_t)stack);
     return;

@@ -117,7 +117,7 @@ NEAP_EXPORT const char *neap_bind_event_ctype(unsigned type)
 NEAP_EXPORT const char *neap_bind_event_register(
   const char *name, unsigned flags, const char *doc, const struct neap_event_field *fields)
 {
-  static _Thread_local struct neap_error error;
+  static thread_local struct neap_error error;
   struct neap_event_def def = {name, flags, doc, fields};
   error.text[0] = 0;
   return neap_event_register(&def, &error) < 0 ? error.text : NULL;

@@ -18,8 +18,8 @@ enum { VALUE = 1, NAME, LIMIT, PREFIX, MAKE_SUFFIX, READ_CDATA, SCRATCH, BUFFER 
 
 enum { SMALL_TABLE = 16 }; /* Its keys stay on the C stack. */
 
-_Static_assert(NEAP_SCALAR_BOOLEAN == LUA_TBOOLEAN && NEAP_SCALAR_NUMBER == LUA_TNUMBER &&
-                 NEAP_SCALAR_STRING == LUA_TSTRING,
+static_assert(NEAP_SCALAR_BOOLEAN == LUA_TBOOLEAN && NEAP_SCALAR_NUMBER == LUA_TNUMBER &&
+                NEAP_SCALAR_STRING == LUA_TSTRING,
   "a scalar's type is that of Lua");
 
 struct encoder {

@@ -13,7 +13,7 @@
 #include <unistd.h>
 
 /* The step that sets this is followed by Server:serve of the same world, on the same thread. */
-static _Thread_local bool was_ready;
+static thread_local bool was_ready;
 
 /* Pushes a descriptor, or nil and a message if `fd` is a negated errno value. */
 static int push_fd(lua_State *L, int fd)

@@ -28,8 +28,9 @@
 #define sigev_notify_thread_id _sigev_un._tid
 #endif
 
+constexpr int TICKS_PER_SECOND = 20;
+
 enum {
-  TICKS_PER_SECOND = 20,
   /* The delays of stages 2 and 3, counted from the start of stage 1. */
   BLAME_TICKS = TICKS_PER_SECOND,
   FATAL_TICKS = 10 * TICKS_PER_SECOND,
@@ -39,7 +40,7 @@ enum {
   GROWTH_PERIOD_NS = 100000000,
 };
 
-static _Thread_local volatile struct watchdog {
+static thread_local volatile struct watchdog {
   lua_State *L;             /* The caller of core.watchdog_call, or NULL. */
   struct neap_world *world; /* Borrowed; may be NULL. */
   const char *last_words;   /* Borrowed; printed before the process aborts. */

@@ -13,8 +13,6 @@
 #include "base/export.h"
 #include "base/histogram.h"
 
-#include <stdbool.h>
-
 struct neap_channel;
 
 /* The samples take 120 KiB, and cover at least 8 minutes unless there are many changes. */

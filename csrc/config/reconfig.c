@@ -251,7 +251,7 @@ void neap_journal_start_set(struct neap_journal *journal, uint64_t epoch, bool i
 /* The entry and its strings share one allocation. */
 void neap_journal_add(struct neap_journal *journal, const struct neap_journal_entry *entry)
 {
-  static _Thread_local uint64_t order;
+  static thread_local uint64_t order;
   struct neap_journal_entry e = *entry;
   e.order = ++order;
   const char **strings[] = {&e.by, &e.layer, &e.attr, &e.from, &e.to, &e.member, &e.replaced.source,

@@ -51,7 +51,7 @@ static const struct {
   const char *name;
   size_t size, alignment;
 } types[] = {
-#define X(TYPE, name, ctype) {name, sizeof(ctype), _Alignof(ctype)},
+#define X(TYPE, name, ctype) {name, sizeof(ctype), alignof(ctype)},
   NEAP_EVENT_FIELD_TYPES(X)
 #undef X
 };
@@ -85,7 +85,7 @@ enum {
 #define EVENT(KIND, name, flags, doc, field_list)                                                  \
   case NEAP_EVENT_##KIND: {                                                                        \
     typedef struct neap_##name##_event payload;                                                    \
-    _Static_assert(sizeof(payload) <= NEAP_EVENT_MAX_PAYLOAD, #name ": payload is too large");     \
+    static_assert(sizeof(payload) <= NEAP_EVENT_MAX_PAYLOAD, #name ": payload is too large");      \
     static const struct neap_event_field fields[] = {field_list{0}};                               \
     static const struct neap_event_def def = {#name, flags, doc, fields};                          \
     return &def;                                                                                   \

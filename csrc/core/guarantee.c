@@ -44,7 +44,7 @@ struct neap_guarantee neap_guarantees[NEAP_GUARANTEES_MAX + 1] = {
   {"jgroups5", "JGroups 5 can parse all traffic; its members must also have the same protocols"},
 };
 
-_Static_assert(NEAP_GUARANTEES_MAX <= 64, "a set of guarantees must fit in a uint64_t");
+static_assert(NEAP_GUARANTEES_MAX <= 64, "a set of guarantees must fit in a uint64_t");
 
 enum { PROBLEM_TEXT = 768, DOC_TEXT = 200 };
 
@@ -535,7 +535,7 @@ bool neap_guarantee_holds(
 /* Returns the current value of a layer's attribute as text, valid until the next call. */
 static const char *running_value(const void *context, const char *attr)
 {
-  static _Thread_local char text[NEAP_EVENT_TEXT];
+  static thread_local char text[NEAP_EVENT_TEXT];
   const struct neap_layer *layer = context;
   const struct neap_attr *def = neap_attr_find(layer->class, attr);
   if (!def) return NULL;

@@ -22,7 +22,7 @@ enum { PEERS_MAX = NEAP_MEMBERS_MAX + NEAP_NONMEMBERS_MAX, INDEX_MIN = 64 };
 /* A bucket has the slot number plus 1 in these bits, and the rest of the address's hash as a tag.
  * A lookup thus rarely reads another peer, which in a large group would miss the CPU cache. */
 enum { SLOT_MASK = 0xfff };
-_Static_assert((int)PEERS_MAX < SLOT_MASK, "a bucket must hold any slot number plus 1");
+static_assert((int)PEERS_MAX < SLOT_MASK, "a bucket must hold any slot number plus 1");
 
 struct entry {
   struct neap_peer peer;

@@ -12,12 +12,11 @@
 #include <stdio.h>
 #include <string.h>
 
-_Static_assert(offsetof(struct neap_msg, hdrs) == sizeof(struct neap_msg),
+static_assert(offsetof(struct neap_msg, hdrs) == sizeof(struct neap_msg),
   "header slots must start at the end of struct neap_msg");
-_Static_assert(
-  NEAP_SLOT_PREFIX + NEAP_HEADER_MAX <= NEAP_MSG_PART_USABLE, "a slot must fit a part");
-_Static_assert(NEAP_SLOTS_MAX <= 64, "each slot needs a bit in neap_msg.present");
-_Static_assert(NEAP_SLOTS_MAX << 8 <= UINT16_MAX, "slot and form must fit in an index entry");
+static_assert(NEAP_SLOT_PREFIX + NEAP_HEADER_MAX <= NEAP_MSG_PART_USABLE, "a slot must fit a part");
+static_assert(NEAP_SLOTS_MAX <= 64, "each slot needs a bit in neap_msg.present");
+static_assert(NEAP_SLOTS_MAX << 8 <= UINT16_MAX, "slot and form must fit in an index entry");
 
 void neap_registry_init(struct neap_registry *registry)
 {

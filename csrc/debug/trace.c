@@ -54,7 +54,7 @@ static void copy_string(char *to, size_t size, const char *from)
 /* Copies a peer's name, truncated. A fixed-size memcpy is faster than measuring the name. */
 static inline void copy_name(char to[16], const struct neap_peer *peer)
 {
-  _Static_assert(NEAP_NAME_MAX >= 16, "copy_name reads 16 bytes of a peer's name");
+  static_assert(NEAP_NAME_MAX >= 16, "copy_name reads 16 bytes of a peer's name");
   if (peer)
     memcpy(to, peer->name, 16);
   else

@@ -21,7 +21,7 @@ struct receive_batch {
   struct mmsghdr hdrs[RECV_BATCH];
   struct iovec iovs[RECV_BATCH];
   struct sockaddr_storage names[RECV_BATCH];
-  _Alignas(struct cmsghdr) char control[RECV_BATCH][CONTROL_BYTES];
+  alignas(struct cmsghdr) char control[RECV_BATCH][CONTROL_BYTES];
 };
 
 static void prepare(struct real *real, struct receive_batch *r, unsigned count)
@@ -174,7 +174,7 @@ bool neap_real_read_errors(struct real_port *p)
   for (unsigned i = 0; i < READ_PACKETS; i++) {
     struct sock_extended_err error;
     struct sockaddr_storage name;
-    _Alignas(struct cmsghdr) char control[CMSG_SPACE(sizeof error + sizeof name)];
+    alignas(struct cmsghdr) char control[CMSG_SPACE(sizeof error + sizeof name)];
     struct msghdr hdr = {.msg_name = &name,
       .msg_namelen = sizeof name,
       .msg_control = control,

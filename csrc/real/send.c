@@ -22,7 +22,7 @@ struct send_batch {
   struct mmsghdr hdrs[SEND_BATCH];
   struct sockaddr_storage names[SEND_BATCH];
   struct iovec iovs[SEND_QUEUE_SIZE];
-  _Alignas(struct cmsghdr) char control[SEND_BATCH][CMSG_SPACE(sizeof(uint16_t))];
+  alignas(struct cmsghdr) char control[SEND_BATCH][CMSG_SPACE(sizeof(uint16_t))];
   uint32_t runs[SEND_BATCH]; /* Number of packets in each entry of `hdrs`. */
 };
 

@@ -65,7 +65,7 @@ static const struct protocol protocols[] = {
   {NEAP_P_CORRELATOR, "RequestCorrelator", NEAP_ROLE_OTHER, false, NULL},
 };
 enum { PROTOCOLS = sizeof protocols / sizeof *protocols };
-_Static_assert(PROTOCOLS <= 64, "a peer has one bit per protocol");
+static_assert(PROTOCOLS <= 64, "a peer has one bit per protocol");
 
 static const struct protocol *find_protocol(uint16_t id)
 {

@@ -15,7 +15,7 @@ enum {
   LEAD = 5,
 };
 
-_Static_assert(8 * NEAP_PATTERN_BLOCK <= NEAP_SLOT_MIN_ROOM,
+static_assert(8 * NEAP_PATTERN_BLOCK <= NEAP_SLOT_MIN_ROOM,
   "copying a header must not write past its part of the descriptor");
 
 /* The parameter `is_plain` of these functions is false or that field of the pattern. The callers

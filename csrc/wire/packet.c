@@ -172,7 +172,8 @@ static void read_payload(struct neap_reader *r, struct neap_msg *m)
     uint8_t direct = neap_read_u8(r);
     if (direct > 1) neap_fault(r, NEAP_FAULT_VALUE);
     if (direct) m->marks |= NEAP_DIRECT_BODY;
-  } /* fall through */
+    [[fallthrough]];
+  }
   case NEAP_TYPE_BYTES:
   case NEAP_TYPE_FRAGMENT: {
     int32_t len = (int32_t)neap_read_u32(r);
@@ -333,7 +334,8 @@ static void write_payload(struct neap_writer *w, const struct neap_msg *m)
 {
   switch ((enum neap_msg_type)m->type) {
   case NEAP_TYPE_NIO:
-    neap_write_u8(w, (m->marks & NEAP_DIRECT_BODY) != 0); /* fall through */
+    neap_write_u8(w, (m->marks & NEAP_DIRECT_BODY) != 0);
+    [[fallthrough]];
   case NEAP_TYPE_BYTES:
   case NEAP_TYPE_FRAGMENT:
     neap_write_u32(w, m->marks & NEAP_NULL_BODY ? UINT32_MAX : m->len);

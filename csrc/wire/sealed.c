@@ -10,7 +10,7 @@
 
 enum { NONCE_OFFSET = 6, MAX_ASSOCIATED = NONCE_OFFSET + NEAP_NAME_MAX };
 
-_Static_assert(
+static_assert(
   NEAP_KEY_BYTES == crypto_aead_xchacha20poly1305_ietf_KEYBYTES &&
     NEAP_SEALED_HEADER_BYTES == NONCE_OFFSET + crypto_aead_xchacha20poly1305_ietf_NPUBBYTES &&
     NEAP_SEAL_OVERHEAD == NEAP_SEALED_HEADER_BYTES + crypto_aead_xchacha20poly1305_ietf_ABYTES,

@@ -4,7 +4,6 @@
 #ifndef NEAP_BENCH_BENCH_H
 #define NEAP_BENCH_BENCH_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

@@ -5,3 +5,7 @@ Checks: >
   clang-analyzer-*,
   -clang-analyzer-security.insecureAPI.DeprecatedOrUnsafeBufferHandling
 WarningsAsErrors: "*"
+# Each header is checked by itself, unless unchecked.txt lists it.
+HeaderFilterRegex: ""
+# The analyzer does not know the built-in function behind va_start in C23.
+ExtraArgs: [-D__builtin_c23_va_start=__builtin_va_start]

@@ -6,7 +6,7 @@
 # DEFINITIONS is the definitions.lua of a build. If git has the commit $LAST_RELEASE, the list must
 # not be longer than that of its sources.
 set -eu
-: "${CLANG_TIDY:=clang-tidy-19}" "${JOBS:=1}"
+: "${CLANG_TIDY:=clang-tidy-22}" "${JOBS:=1}"
 export LC_ALL=C
 here=$(cd "$(dirname "$0")" && pwd)
 list=spec/lint/unchecked.txt

@@ -113,7 +113,7 @@ endif
 $(BUILD)/fuzz/packet: spec/long/fuzz/packet.c \
   $(wildcard $(patsubst %,csrc/%/*.[ch],base schema core config reliable wire channel debug))
 	@mkdir -p $(@D)/seeds $(@D)/found
-	$(call brief,CC $<)clang $(LANGUAGE) -g -O1 -fsanitize=fuzzer,address,undefined \
+	$(call brief,CC $<)$(CLANG) $(LANGUAGE) -g -O1 -fsanitize=fuzzer,address,undefined \
 	  -fno-sanitize-recover=undefined -o $@ $(filter %.c,$^) $(call pkg,--libs libsodium)
 
 ## fuzz-packet: fuzz the packet decoder with libFuzzer (SECONDS=120); results are in build/fuzz
@@ -127,7 +127,7 @@ long-fuzz-packet: built-for-tests
 $(BUILD)/fuzz/sealed: spec/long/fuzz/sealed.c \
   $(wildcard $(patsubst %,csrc/%/*.[ch],base schema core layers/encrypt) csrc/wire/sealed.[ch])
 	@mkdir -p $(@D)/found-sealed
-	$(call brief,CC $<)clang $(LANGUAGE) -g -O1 -fsanitize=fuzzer,address,undefined \
+	$(call brief,CC $<)$(CLANG) $(LANGUAGE) -g -O1 -fsanitize=fuzzer,address,undefined \
 	  -fno-sanitize-recover=undefined -o $@ $(filter %.c,$^) $(call pkg,--libs libsodium)
 
 ## fuzz-sealed: fuzz the decryption path with libFuzzer (SECONDS=120)
@@ -140,7 +140,7 @@ long-fuzz-sealed:
 $(BUILD)/fuzz/value: spec/long/fuzz/value.c csrc/neap.h csrc/api/builder.c csrc/api/value.c \
   csrc/api/error.c $(wildcard csrc/base/*.[ch] csrc/schema/*.[ch])
 	@mkdir -p $(@D)/found-value
-	$(call brief,CC $<)clang $(LANGUAGE) -g -O1 -fsanitize=fuzzer,address,undefined \
+	$(call brief,CC $<)$(CLANG) $(LANGUAGE) -g -O1 -fsanitize=fuzzer,address,undefined \
 	  -fno-sanitize-recover=undefined -o $@ $(filter %.c,$^) $(call pkg,--libs libsodium)
 
 ## fuzz-value: fuzz the C API's reader and builder of values with libFuzzer (SECONDS=120)

@@ -7,7 +7,7 @@ local DEBIAN_13 = "ID=debian\nVERSION_CODENAME=trixie"
 
 -- A system on which root has everything. The file "installed" exists once apt has installed.
 local PROGRAMS = {
-  cc = "echo 12", luajit = "echo 99", ["pkg-config"] = "echo 99", id = "echo 0",
+  cc = "echo 16", luajit = "echo 99", ["pkg-config"] = "echo 99", id = "echo 0",
   setpriv = ":", prlimit = ":",
   busted = ":", ip = ":", nft = ":", realpath = ":", ["apt-cache"] = ":", ["dpkg-query"] = ":",
   ["apt-get"] = 'case $* in *install*) echo "$@" >"$PATH/installed" ;; esac',
@@ -82,6 +82,18 @@ describe("deps.sh #once", function()
       { ["pkg-config"] = answering("libsodium", "1.0.8"), luajit = lacking "argparse" }))
   end)
 
+  it("refuses a compiler, a JDK or a Maven that is too old", function()
+    assert_refused("gcc 12 is too old: 16 or later is needed; select it with CC",
+      run("--check libraries", DEBIAN_12, { cc = "echo 12" }))
+    local function check(javac, maven)
+      return run("java", DEBIAN_13, { javac = "echo javac " .. javac,
+        mvn = ("echo 'Apache Maven %s (42)'; echo Java version: 99.0.1"):format(maven) })
+    end
+    assert.same({ text = "", code = 0 }, check("25", "3.10.3"))
+    assert_refused("javac 21.0.9 is too old: 25 or later", check("21.0.9", "3.10.3"))
+    assert_refused("mvn 3.9.9 is too old: 3.10 or later", check("25.0.3", "3.9.9"))
+  end)
+
   it("installs nothing if apt's version is too old", function()
     assert_refused("apt's lua-luv 2:1.36.0-1 is too old", run("test", DEBIAN_13,
       { luajit = lacking "luv", ["apt-cache"] = "echo Candidate: 2:1.36.0-1" }))
@@ -89,25 +101,25 @@ describe("deps.sh #once", function()
       { luajit = lacking "buffer", ["apt-cache"] = "echo Candidate: 2.1.0~beta3+dfsg-5.3" }))
   end)
 
-  it("accepts only version 19 of the formatter", function()
+  it("accepts only version 22 of the formatter", function()
     local function check(version)
-      return run("format", DEBIAN_13, { ["clang-format-19"] = "echo x version " .. version })
+      return run("format", DEBIAN_13, { ["clang-format-22"] = "echo x version " .. version })
     end
-    assert.equal(0, check("19.1.7").code)
+    assert.equal(0, check("22.1.8").code)
     assert_refused("is version 14.0.6; set CLANG_FORMAT", check "14.0.6")
-    assert_refused("is version 20.1.0; set CLANG_FORMAT", check "20.1.0")
+    assert_refused("is version 23.1.0; set CLANG_FORMAT", check "23.1.0")
   end)
 
   it("installs the analyzer, and says how to get a language server that has no package", function()
-    local programs = { luacheck = ":", ["clang-format-19"] = "echo x version 19.1.7",
-      ["clang-tidy-19"] = lacking "version" }
+    local programs = { luacheck = ":", ["clang-format-22"] = "echo x version 22.1.8",
+      ["clang-tidy-22"] = lacking "version" }
     assert_refused("-c conda-forge lua-language-server\n", run("lint", DEBIAN_13, programs))
-    assert_refused("pacman -S --needed clang19 lua-language-server\n",
+    assert_refused("pacman -S --needed clang lua-language-server\n",
       run("lint", "ID=arch", programs))
     programs["lua-language-server"] = "echo 3.9.1"
     assert_refused("lua-language-server 3.9.1 is too old", run("lint", DEBIAN_13, programs))
     programs["lua-language-server"] = "echo 3.17.1"
-    assert.equal("clang-tidy-19", run("lint", DEBIAN_13, programs).installed)
+    assert.equal("clang-tidy-22", run("lint", DEBIAN_13, programs).installed)
   end)
 
   it("installs through sudo, but not with --check", function()

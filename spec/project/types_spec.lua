@@ -39,7 +39,7 @@ local function check_after(prefix, ...)
   local list = table.concat({ "# A comment.", "lua/neap/library.lua", ... }, "\n")
   assert(fs.write_file(tree .. "/spec/lint/unchecked.txt", list .. "\n"))
   local text, code = build.run(('cd %s && %s sh "$OLDPWD/spec/lint/types.sh" definitions.lua '
-    .. "-std=c11"):format(tree, prefix))
+    .. "-std=c23"):format(tree, prefix))
   build.run("rm -rf " .. tree)
   return text, code
 end

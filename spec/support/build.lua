@@ -75,7 +75,7 @@ function build.link(name, files, flags)
   local objects = build.run("echo " .. engine):gsub("csrc/(%S+)%.c\n?", build.dir .. "/obj/%1.o")
   local is_current = ("test -x %s && ! find %s %s -newer %s | grep -q .")
     :format(path, files, objects, path)
-  local link = ("%s -std=c11 -D_GNU_SOURCE -O1 -g -Icsrc %s "
+  local link = ("%s -std=c23 -D_GNU_SOURCE -O1 -g -Icsrc %s "
     .. "-o %s.new $(ls %s | grep c$) %s -lsodium -lm && mv %s.new %s")
     :format(build.cc, flags, path, files, objects, path, path)
   -- The lock is needed because specs run in parallel.

@@ -61,7 +61,7 @@ enum {
    * protocol layers, which never block. */
   NAKACK_MAX_WINDOW_SPAN = NEAP_RECEIPTS_SPAN,
 };
-_Static_assert(
+static_assert(
   NEAP_GATE_SEQNOS(NAKACK_MAX_WINDOW_BYTES, NAKACK_MAX_WINDOW_MESSAGES) <= NAKACK_MAX_WINDOW_SPAN,
   "application sends must not overflow the window");
 

@@ -31,7 +31,7 @@ struct held_packet {
   uint32_t len;
   uint8_t at[];
 };
-_Static_assert(offsetof(struct neap_slab, at) % _Alignof(struct held_packet) == 0, "alignment");
+static_assert(offsetof(struct neap_slab, at) % alignof(struct held_packet) == 0, "alignment");
 
 static void hold(struct neap_transport *t, struct neap_held_packets *held, struct neap_slice packet,
   const struct neap_addr *addr, unsigned marks)

@@ -31,7 +31,7 @@ enum {
 
 /* Capacity of a send or receive window, in seqnos. Slots are allocated on demand. */
 enum { NEAP_UNI_SEQNOS = NEAP_RECEIPTS_SPAN };
-_Static_assert(NEAP_GATE_SEQNOS(NEAP_UNI_BYTES_MAX, NEAP_UNI_MESSAGES_MAX) <= NEAP_UNI_SEQNOS,
+static_assert(NEAP_GATE_SEQNOS(NEAP_UNI_BYTES_MAX, NEAP_UNI_MESSAGES_MAX) <= NEAP_UNI_SEQNOS,
   "application sends must not overflow the window");
 
 /* Number of connection ids. They are 15 bits wide and wrap around. */

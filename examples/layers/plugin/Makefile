@@ -5,7 +5,7 @@
 #
 # Without an installation, compile with -I and the directory csrc of the source tree.
 
-CFLAGS ?= -std=gnu11 -Wall -Wextra -Wno-unused-parameter -O2 -g
+CFLAGS ?= -std=gnu23 -Wall -Wextra -Wno-unused-parameter -O2 -g
 
 .PHONY: all
 all: transit.so template.so

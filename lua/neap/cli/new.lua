@@ -149,7 +149,7 @@ local MAKEFILE = [=[
 # Builds the plug-in NAME.so: make -f NAME.mk
 # Build it again after updating Neap, which refuses a plug-in for another version.
 
-CFLAGS ?= -std=gnu11 -Wall -Wextra -Wno-unused-parameter -O2 -g
+CFLAGS ?= -std=gnu23 -Wall -Wextra -Wno-unused-parameter -O2 -g
 NEAP_CFLAGS ?= INCLUDES
 
 NAME.so: NAME.c

@@ -59,7 +59,7 @@ local MAKEFILE = ([=[
 CFLAGS ?= -O2 -g -Wall -Wextra -Wno-unused-parameter -Wno-missing-field-initializers
 # The headers of the Neap to build for.
 NEAP_CFLAGS ?= INCLUDES
-COMPILE = $(CC) -std=c11 -D_GNU_SOURCE -Isrc $(NEAP_CFLAGS) -fPIC -fvisibility=hidden $(CFLAGS)
+COMPILE = $(CC) -std=c23 -D_GNU_SOURCE -Isrc $(NEAP_CFLAGS) -fPIC -fvisibility=hidden $(CFLAGS)
 OBJ = $(patsubst src/%.c,obj/%.o,$(shell find src -name '*.c'))
 
 # -Bsymbolic makes the variant call its own functions where Neap has some of the same name.

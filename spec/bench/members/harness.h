@@ -3,8 +3,6 @@
 #ifndef NEAP_BENCH_HARNESS_H
 #define NEAP_BENCH_HARNESS_H
 
-#include <stdbool.h>
-
 /* Remembers the NAME=VALUE arguments and makes standard output line buffered. */
 void harness_init(char **argv);
 /* Returns the value of an option. Exits if it is missing. */
@@ -17,7 +15,7 @@ bool harness_has(const char *name);
 bool harness_workload_is(const char *name);
 
 /* Prints "failed: WHAT: REASON" and exits with status 1. */
-_Noreturn void harness_fail(const char *what, const char *reason);
+[[noreturn]] void harness_fail(const char *what, const char *reason);
 
 /* Returns CLOCK_MONOTONIC in seconds. All processes share this clock. */
 double harness_now(void);

@@ -29,7 +29,7 @@ enum { RECEIVE_BUFFER = 32 << 20, SEND_BUFFER = 4 << 20, WINDOW = 2 << 20 };
 
 /* One per rank, aligned to a cache line to avoid false sharing. */
 struct progress {
-  _Alignas(64) _Atomic uint64_t bytes;
+  alignas(64) _Atomic uint64_t bytes;
   _Atomic pid_t pid; /* Set when the member is ready to receive. */
   _Atomic uint16_t port;
 };
@@ -152,7 +152,7 @@ static void send_for(int fd, struct mmsghdr *hdrs, double seconds)
 
 static void flood(void)
 {
-  _Alignas(struct cmsghdr) char control[BATCH][CMSG_SPACE(2)];
+  alignas(struct cmsghdr) char control[BATCH][CMSG_SPACE(2)];
   struct mmsghdr hdrs[BATCH] = {0};
   struct iovec iovs[BATCH];
   struct ip_mreqn from = {.imr_address = address};

@@ -22,7 +22,7 @@ end
 -- Returns the path of the program.
 local function compile(name, arguments)
   local path = build.write("api/" .. name, "")
-  run(("env -u LD_PRELOAD %s -std=gnu11 -g -pthread -Icsrc -o %s %s")
+  run(("env -u LD_PRELOAD %s -std=gnu23 -g -pthread -Icsrc -o %s %s")
     :format(build.cc, path, arguments))
   return path
 end

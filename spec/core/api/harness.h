@@ -7,7 +7,6 @@
 
 #include <neap.h>
 
-#include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -28,7 +27,7 @@ void register_case(const char *name, void (*run)(void));
 
 /* ---- Checks ---- */
 
-_Noreturn void fail_at(const char *file, int line, const char *format, ...)
+[[noreturn]] void fail_at(const char *file, int line, const char *format, ...)
   __attribute__((format(printf, 3, 4)));
 void check_equal(const char *file, int line, long long actual, long long expected);
 void check_text(const char *file, int line, const char *actual, const char *expected, bool whole);

@@ -20,7 +20,7 @@ static void *find(const char *name)
   return symbol;
 }
 
-#define CALL(function, ...) ((__typeof__(function) *)find(#function))(__VA_ARGS__)
+#define CALL(function, ...) ((typeof(function) *)find(#function))(__VA_ARGS__)
 
 static void use_neap(struct neap *neap)
 {

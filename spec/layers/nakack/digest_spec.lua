@@ -17,7 +17,7 @@ describe("nakack digest events", function()
     local sources = ("base schema core config reliable wire channel debug layers/nakack")
       :gsub("%S+", "csrc/%0/*.c")
     local objects = run("echo " .. sources):gsub("csrc/(%S+)%.c\n?", dir .. "/obj/%1.o")
-    local text, code = run(("%s -std=c11 -D_GNU_SOURCE -O1 -g -Icsrc "
+    local text, code = run(("%s -std=c23 -D_GNU_SOURCE -O1 -g -Icsrc "
       .. "-o %s spec/support/fixtures/digest_events.c %s -lsodium -lm")
       :format(build.cc, program, objects))
     assert(code == 0, text)

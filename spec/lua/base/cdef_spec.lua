@@ -32,7 +32,7 @@ describe("the FFI declarations", function()
       :format(build.dir))
     local path = build.write("cdef.c", headers:gsub("csrc/(%S+)", '#include "%1"')
       .. table.concat(list, "\n"):gsub("[^\n]+", '_Static_assert(%0, "%0");'))
-    local text, code = build.run("env -u LD_PRELOAD ${CC:-cc} -std=c11 -D_GNU_SOURCE -Icsrc "
+    local text, code = build.run("env -u LD_PRELOAD ${CC:-cc} -std=c23 -D_GNU_SOURCE -Icsrc "
       .. "$(pkg-config --cflags luajit libuv) -fsyntax-only " .. path)
     assert(code == 0, text)
   end)
