@@ -203,14 +203,17 @@ describe("an installation #once #slow", function()
   after_each(function() build.run("rm -rf " .. root) end)
 
   it("under the default prefix is found by luajit and busted", function()
-    local private = "unshare --map-root-user --mount sh -ec 'mount -t tmpfs none /usr/local; %s'"
+    -- The files are staged first, because the mount hides a compiler in /usr/local.
+    output(".", build.make("install DESTDIR=" .. root))
+    local private = "unshare --map-root-user --mount sh -ec 'mount --bind " .. root
+      .. "/usr/local /usr/local; %s'"
     if select(2, build.run(private:format "true")) ~= 0 then
       pending "no mount namespaces"
       return
     end
     write_file(root .. "/program.lua", PROGRAM)
-    local text = output(".", private:format(table.concat({ build.make "install", "cd " .. root,
-      "luajit program.lua", "neap new layer fresh", "busted --lua=luajit fresh_spec.lua" }, "; ")))
+    local text = output(root,
+      private:format "luajit program.lua; neap new layer fresh; busted --lua=luajit fresh_spec.lua")
     assert_matches(text, "hello from /usr/local/share/lua/5.1/neap/init.lua")
     assert_matches(text, "2 successes / 0 failures")
   end)
@@ -248,11 +251,12 @@ describe("an installation #once #slow", function()
     output(root .. "/neap", luarocks .. "make")
     output(root, "rm -r neap")
     local expected = "hello from " .. root .. "/tree/share/lua/5.1/neap/init.lua"
-    for _, command in ipairs { user .. "tree/bin/neap run",
-      ('eval "$(%s path)" && %s luajit'):format(luarocks, user) } do
+    local paths = build.read "examples/guides/09-services.md":match "```sh\n(rocks%(%).-)```"
+      :gsub("luarocks %-%-lua%-version 5%.1 ", luarocks)
+    for _, command in ipairs { paths .. user .. "neap run", paths .. user .. "luajit" } do
       assert(output(root, command .. " program.lua"):find(expected, 1, true), command)
     end
-    run_documented_spec(root, ('eval "$(%s path)" && '):format(luarocks))
+    run_documented_spec(root, paths)
     output(root, "grep -q 'function nakack' tree/share/lua/5.1/neap/definitions.lua")
     output(root, luarocks .. "remove neap")
     assert.equal("", output(root, "find tree -path '*neap*' -type f"))
