@@ -44,6 +44,7 @@ static struct {
 
 static struct {
   struct neap_world world;
+  struct neap_stack_owner owner;
   struct neap_stack *stack;
   unsigned key_index, loaded_keys; /* The attacker's key, and the set of the member's. */
   unsigned last_key_index;
@@ -165,6 +166,12 @@ static int open_with_keys(struct neap_layer *layer, struct neap_error *err)
   return neap_encrypt.open(layer, err);
 }
 
+/* The engine requires this callback of an owner. */
+static void on_closed(struct neap_stack_owner *owner, struct neap_stack *stack)
+{
+  run.stack = NULL;
+}
+
 static void run_step(struct neap_reader *r)
 {
   uint8_t first = neap_read_u8(r), bytes[sizeof run.last] = {0};
@@ -239,14 +246,16 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
   static const struct neap_world_class world_class = {.is_simulated = true, .entropy = entropy};
+  static const struct neap_stack_owner_ops owner_ops = {.closed = on_closed};
   struct neap_class keyed = neap_encrypt;
   keyed.open = open_with_keys;
   const struct neap_layer_spec layers[] = {{&keyed}, {&null_transport}};
   struct neap_error err = {""};
   memset(&run, 0, sizeof run);
+  run.owner.ops = &owner_ops;
   neap_world_init(&run.world, &world_class, NULL, 1);
   run.stack = neap_stack_open(&run.world, &(struct neap_stack_spec){.layers = layers, .count = 2},
-    NULL, CLUSTER, "ann", &err);
+    &run.owner, CLUSTER, "ann", &err);
   NEAP_ASSERT(run.stack);
   for (struct neap_reader r = neap_reader_of(data, size); neap_reader_remaining(&r);) run_step(&r);
   neap_encrypt.check(run.stack->layers[0]);
