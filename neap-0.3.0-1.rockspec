@@ -1,9 +1,9 @@
 -- `luarocks make` in this directory installs the Lua module and the neap command. Use
 -- `make install` to get the C library and the manual page as well.
 --
--- LuaJIT, libuv, libedit, libsodium, SQLite and argparse come from the system; `make deps`
--- installs or lists them. The build always uses LuaJIT's headers, whichever Lua 5.1 runs LuaRocks,
--- and runs the `luajit` executable to generate the FFI declarations.
+-- LuaJIT 2.1, libuv 1.44 or later, libedit, libsodium, SQLite and argparse come from the system;
+-- `make deps` installs or lists them. The build always uses LuaJIT's headers, whichever Lua 5.1
+-- runs LuaRocks, and runs the `luajit` executable to generate the FFI declarations.
 -- Only `neap import` needs LuaExpat, from the system (lua-expat) or as the rock luaexpat.
 
 rockspec_format = "3.0"

@@ -44,9 +44,9 @@ case $CC in *clang*) cc=clang cc_min=22 ;; *) cc=gcc cc_min=16 ;; esac
 # Debian, Fedora, Alpine and Arch. "=" is Debian's name, "@" marks a rock, and "-" is none.
 #
 # Compilers, Maven and Python must be the releases that Neap is tested with, or later ones. The other
-# minimums come from luaL_setfuncs (LuaJIT), XChaCha20 (libsodium), NO_CKPT_ON_CLOSE (SQLite), option
-# groups (argparse), --ignore-lua (busted) and socketpair (luv). Only Debian's package of busted for
-# Lua 5.1 has a program with that name.
+# minimums come from luaL_setfuncs (LuaJIT), uv_backend_timeout with new descriptors (libuv),
+# XChaCha20 (libsodium), NO_CKPT_ON_CLOSE (SQLite), option groups (argparse), --ignore-lua (busted)
+# and socketpair (luv). Only Debian's package of busted for Lua 5.1 has a program with that name.
 TABLE="
 build      coreutils:coreutils -    coreutils = = =
 build      module:argparse 0.6      lua-argparse @argparse lua5.1-argparse lua51-argparse
@@ -54,7 +54,7 @@ build      program:luajit -         $luajit luajit luajit luajit
 libraries  compiler:$cc $cc_min     $cc,libc6-dev $cc $cc,musl-dev,linux-headers $cc
 libraries  pkg_config:pkg-config -  pkg-config pkgconf-pkg-config pkgconf pkgconf
 libraries  library:luajit 2.1       lib$luajit-5.1-dev luajit-devel luajit-dev luajit
-libraries  library:libuv 1.0        libuv1-dev libuv-devel libuv-dev libuv
+libraries  library:libuv 1.44       libuv1-dev libuv-devel libuv-dev libuv
 libraries  library:libedit -        libedit-dev libedit-devel = libedit
 libraries  library:libsodium 1.0.12 libsodium-dev libsodium-devel = libsodium
 libraries  library:sqlite3 3.16     libsqlite3-dev sqlite-devel sqlite-dev sqlite

@@ -80,6 +80,8 @@ describe("deps.sh #once", function()
   it("installs nothing if an installed library is too old", function()
     assert_refused("libsodium 1.0.8 is too old: 1.0.12 or later", run("build", DEBIAN_13,
       { ["pkg-config"] = answering("libsodium", "1.0.8"), luajit = lacking "argparse" }))
+    assert_refused("libuv 1.43.0 is too old: 1.44 or later",
+      run("--check libraries", DEBIAN_13, { ["pkg-config"] = answering("libuv", "1.43.0") }))
   end)
 
   it("refuses a compiler, a JDK or a Maven that is too old", function()
