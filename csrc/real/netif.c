@@ -92,6 +92,14 @@ static bool is_wildcard(const struct neap_addr *addr)
   return addr->kind != NEAP_ADDR_IP || (!addr->words[0] && !addr->words[1]);
 }
 
+/* getifaddrs() names an IPv4 address by its label, such as "eth0:1" on the interface eth0. */
+static bool has_name(const struct ifaddrs *entry, const char *name)
+{
+  size_t len = strlen(name);
+  return !strncmp(entry->ifa_name, name, len) &&
+         (!entry->ifa_name[len] || entry->ifa_name[len] == ':');
+}
+
 /* True if a getifaddrs entry has the address family, name and address that `spec` requests. */
 static bool matches(const struct ifaddrs *entry, const struct neap_port_spec *spec)
 {
@@ -100,7 +108,7 @@ static bool matches(const struct ifaddrs *entry, const struct neap_port_spec *sp
   int family = entry->ifa_addr->sa_family, size = spec->group.size ? spec->group.size : bind->size;
   if (family != AF_INET && family != AF_INET6) return false;
   if (size && size != (family == AF_INET ? 4 : 16)) return false;
-  if (*spec->interface && strcmp(entry->ifa_name, spec->interface)) return false;
+  if (*spec->interface && !has_name(entry, spec->interface)) return false;
   if (is_wildcard(bind)) return true;
   struct neap_addr addr = neap_real_addr((const struct sockaddr_storage *)entry->ifa_addr);
   /* The loopback interface accepts all of 127.0.0.0/8 but lists only one address. */
@@ -228,8 +236,10 @@ int neap_real_interface(const struct neap_port_spec *requested, const struct nea
   if (spec.group.size && !is_wildcard(&spec.bind) && spec.bind.size != spec.group.size)
     return neap_error(err, NEAP_SYSTEM, "bind %s: not the same IP version as the group %s",
       neap_addr_text(&spec.bind, text), neap_addr_text(&spec.group, group));
-  if (*spec.interface && !if_nametoindex(spec.interface))
-    return unknown_interface(spec.interface, current->size, err);
+  unsigned index = *spec.interface ? if_nametoindex(spec.interface) : 0;
+  if (*spec.interface && !index) return unknown_interface(spec.interface, current->size, err);
+  /* getifaddrs() knows labels, but not the alternative names of an interface. */
+  if (index && !strchr(spec.interface, ':')) if_indextoname(index, spec.interface);
   if (spec.group.size && !*spec.interface && is_wildcard(&spec.bind) && bind_by_route(&spec, err))
     return NEAP_SYSTEM;
   if (getifaddrs(&list)) return neap_real_error(err, errno, "cannot list network interfaces");

@@ -165,6 +165,18 @@ describe("members in separate network namespaces #real #slow", function()
     assert.equal(0, results.ann.attr["udp.send_errors"])
   end)
 
+  it("find an interface by an alternative name, and an address that has a label", function()
+    if skip_reason then pending(skip_reason) return end
+    netns.with({ "dee" }, function(own)
+      own:run("dee", "ip link property add dev eth0 altname uplink && ip -4 addr flush dev eth0 "
+        .. "&& ip addr add 10.77.0.9/24 dev eth0 label eth0:0")
+      for _, name in ipairs { "uplink", "eth0", "eth0:0" } do
+        local member = { name = "dee", ns = own:path "dee", ["udp.interface"] = name }
+        assert.is_nil(processes.run({ member }).dee.failed)
+      end
+    end)
+  end)
+
   it("report a missing multicast route and an interface that is down", function()
     if skip_reason then pending(skip_reason) return end
     local results =
