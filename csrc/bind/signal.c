@@ -82,12 +82,15 @@ static void catch_hangup(void)
   sigaction(SIGHUP, &(struct sigaction){.sa_handler = on_hangup, .sa_flags = SA_RESTART}, NULL);
 }
 
-/* Lua's `print` ignores errors, so `neap run x.lua | head` ends only if the signal ends it. */
+/* Lua's `print` ignores errors, so `neap run x.lua | head` ends only if the signal ends it.
+ * The signal does not say which write has raised it, and a service that never prints must survive
+ * a closed socket. The process therefore ends only once an earlier write to stdout has failed. */
 static void on_sigpipe(int number)
 {
   int error = errno;
   struct pollfd output = {.fd = STDOUT_FILENO};
-  if (poll(&output, 1, 0) > 0 && output.revents & (POLLERR | POLLHUP)) die(number);
+  bool has_no_reader = poll(&output, 1, 0) > 0 && output.revents & (POLLERR | POLLHUP);
+  if (has_no_reader && ferror_unlocked(stdout)) die(number);
   errno = error;
 }
 

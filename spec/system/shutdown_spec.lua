@@ -322,6 +322,17 @@ describe("shutdown #real #slow", function()
         "status 141")
     end)
 
+    it("survives a closed socket if it does not print to an output that has no reader", function()
+      expect.has(shell(WRITE .. [[
+        local uv = require "luv"
+        local pipe = uv.pipe()
+        require("ffi").cdef "int dup2(int, int);"
+        require("ffi").C.dup2(pipe.write, 1)
+        uv.fs_close(pipe.read)
+        print = function(code) io.stderr:write(code, "\n") end
+        neap.run(write_to_closed_socket)]]), "EPIPE\nstatus 0")
+    end)
+
     it("leaves the default action to child processes", function()
       local output = shell [[neap.run(function()
         os.execute "sh -c 'kill -PIPE $$'; echo child $?"
