@@ -27,7 +27,7 @@ end
 neap.run(function()
   server = http.listen("127.0.0.1", 0, function(request)
     print("handled " .. request.method)
-    return 200, "body"
+    return 200, request.query.echo and request.path or "body"
   end)
 ]]
 
@@ -44,6 +44,13 @@ describe("the HTTP server of the example service #real", function()
       print(exchange "HEAD / HTTP/1.1\r\n\r\nGET / HTTP/1.0\r\n\r\n")
       server:drain()]]
     assert.matches("Length: 4\r\n\r\nHTTP/1.1 200 OK\r\n.*\r\n\r\nbody\n$", text)
+  end)
+
+  it("accepts a URL as the target, and close among other options", function()
+    assert.matches("\r\n\r\n/a/bHTTP/1.1 200 .*Connection: close\r\n\r\n/\n$", run [[
+      print(exchange("GET http://kv:80/a/b?echo HTTP/1.1\r\nConnection: x-close\r\n\r\n"
+        .. "GET HTTP://kv?echo HTTP/1.1\r\nConnection: TE, Close\r\n\r\n"))
+      server:drain()]])
   end)
 
   it("does not spin without descriptors, and serves again afterwards #slow", function()

@@ -76,10 +76,12 @@ function Connection:read_request()
     if not self:receive() then return nil end
   end
   local head = self.buffer:sub(1, head_end)
-  local method, target, minor = head:match "^(%u+) (/[^%c ]*) HTTP/1%.([01])\r\n"
+  local method, target, minor = head:match "^(%u+) ([^%c ]+) HTTP/1%.([01])\r\n"
+  -- A target can also be a whole URL (RFC 9112, 3.2.2).
+  target = target and target:gsub("^[Hh][Tt][Tt][Pp][Ss]?://[^/?]+/?", "/"):match "^/.*"
   local headers = parse_headers(head)
   local length = headers and tonumber((headers["content-length"] or "0"):match "^%d+$")
-  if not method or not headers or not length then return nil, 400 end
+  if not target or not headers or not length then return nil, 400 end
   if headers["transfer-encoding"] then return nil, 411 end
   if length > MAX_BODY_BYTES then return nil, 413 end
   if headers.expect == "100-continue" then self:send "HTTP/1.1 100 Continue\r\n\r\n" end
@@ -93,8 +95,9 @@ function Connection:read_request()
   for name, value in parameters:gsub("+", " "):gmatch "([^&=]+)=?([^&]*)" do
     query[unescape(name)] = unescape(value)
   end
+  local options = "," .. (headers.connection or ""):gsub(" ", "") .. ","
   return { method = method, path = unescape(path), query = query, body = body,
-    keep_alive = minor == "1" and headers.connection ~= "close" }
+    keep_alive = minor == "1" and not options:find ",close," }
 end
 
 function Connection:respond(status, body, keep_alive, omits_body)
