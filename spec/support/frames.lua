@@ -61,6 +61,7 @@ end
 function frames.cooked(ip) return ("\0"):rep(14) .. "\8\0" .. ip end
 
 --- Returns a pcap file with link type `link`.
+---@param packets table each is a string, or `{ bytes, time = seconds, snapshot = length }`
 ---@param order? string byte order, "little" (default) or "big"
 ---@param resolution? string "ns" for nanosecond timestamps
 function frames.pcap(link, packets, order, resolution)
@@ -69,8 +70,10 @@ function frames.pcap(link, packets, order, resolution)
   local file = { number(magic, 4), number(2, 2), number(4, 2), ("\0"):rep(8), number(65535, 4),
     number(link, 4) }
   for n, packet in ipairs(packets) do
-    file[#file + 1] = number(n, 4) .. number(500, 4) .. number(#packet, 4) .. number(#packet, 4)
-    file[#file + 1] = packet
+    if type(packet) == "string" then packet = { packet } end
+    local kept = packet[1]:sub(1, packet.snapshot)
+    file[#file + 1] = number(packet.time or n, 4) .. number(500, 4) .. number(#kept, 4)
+      .. number(#packet[1], 4) .. kept
   end
   return table.concat(file)
 end

@@ -114,36 +114,25 @@ local function item_json(item)
   return (text:gsub("\194([\128-\159])", function(c) return ("\\u%04x"):format(c:byte()) end))
 end
 
-local function format_totals(counts)
-  local text = ("%s in %s, %d could not be decoded"):format(count_of(counts.packets, "packet"),
-    count_of(counts.frames, "frame"), counts.broken)
-  local function add(count, noun, outcome)
-    if count > 0 then text = text .. (", %s %s"):format(count_of(count, noun), outcome) end
-  end
-  add(counts.foreign, "unrelated TCP flow", "skipped")
-  add(counts.lost, "TCP byte", "missing from the capture")
-  add(counts.cut, "datagram", "truncated by the capture")
-  add(counts.dropped or 0, "frame", "dropped by the capturing program")
-  return text
-end
-
 local function print_ladder(path)
   local merged, details = capture_log.read({ path }, { limit = MAX_LADDER_ENTRIES })
   if not merged then return 2, details end
   io.write(ladder.text(merged.log, merged.members, { last = math.huge }), "\n")
+  io.write(details.summary, "\n")
   local warnings = details.warnings
   for _, warning in ipairs(merged.warnings) do table.insert(warnings, warning) end
   if merged.omitted > 0 then
     table.insert(warnings, ("The ladder omits the first %s."):format(
       count_of(merged.omitted, "packet")))
   end
-  return 0, warnings[1] and "warning: " .. table.concat(warnings, " ")
+  local status = details.is_incomplete and 1 or 0
+  return status, warnings[1] and "warning: " .. table.concat(warnings, " ")
 end
 
 --- Runs `neap decode`, which prints the packets of a capture file.
 ---@param args { file: string, json: boolean?, stacks: string[]?, layers: string[]? }
----@return integer status 1 if a packet could not be decoded, 2 if a file could not be read
----@return string? error also the hint about unknown headers, with --json
+---@return integer status 1 if a packet is damaged or incomplete, 2 if a file could not be read
+---@return string? error with --json, also the hint about unknown headers and the summary
 function decode.main(args)
   local loaded, load_error = declarations.load(args)
   if not loaded then return 2, load_error end
@@ -156,15 +145,17 @@ function decode.main(args)
     io.write(args.json and item_json(item) or table.concat(decode.lines(item, names), "\n"), "\n")
   end)
   if not counts then return 2, read_error end
-  local status, hint = counts.broken > 0 and 1 or 0, user_headers.hint(unknown)
+  local hint, summary, warnings = user_headers.hint(unknown), capture_reader.summarize(counts)
   local notes = { args.json and hint or nil }
+  if args.json and counts.kinds.group < counts.frames then table.insert(notes, summary) end
   local function warn(text)
     if text then table.insert(notes, ("warning: %s: %s"):format(args.file, text)) end
   end
-  warn(counts.damage)
+  for _, text in ipairs(warnings) do warn(text) end
   warn(capture_reader.explain_versions(counts.unsupported))
-  if not args.json then io.write(hint and hint .. "\n" or "", format_totals(counts), "\n") end
-  return status, notes[1] and table.concat(notes, "\n")
+  if not args.json then io.write(hint and hint .. "\n" or "", summary, "\n") end
+  local has_failed = counts.broken > 0 or counts.is_incomplete or counts.damage
+  return has_failed and 1 or 0, notes[1] and table.concat(notes, "\n")
 end
 
 return decode

@@ -26,7 +26,7 @@ end
 
 --- Runs `neap report`. Prints warnings to standard error.
 ---@param args table `files`, `out`, `group`, `title`, `events`, `until`, `stacks` and `layers`
----@return integer status 2 if no report was written
+---@return integer status 1 if frames could not be read in full, 2 if no report was written
 ---@return string? error
 function command.main(args)
   local events = args.events or report.DEFAULT_EVENTS
@@ -53,9 +53,10 @@ function command.main(args)
   if not args.out then os.remove(path) end -- A symbolic link may have come with the capture.
   local is_written, _, detail = report.write(source, path, { events = events })
   if not is_written then return 2, detail end
+  io.write(details.summary, "\n")
   io.write(("wrote %s: %s of %s\n"):format(path, count_of(#merged.packets, "packet"),
     count_of(#merged.members, "member")))
-  return 0
+  return details.is_incomplete and 1 or 0
 end
 
 return command

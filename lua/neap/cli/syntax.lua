@@ -235,7 +235,7 @@ recover:argument("directory", "The member's data directory, or one with a backup
 recover:flag("--force", "Recover. Otherwise it only describes the log, and the exit status is 1.")
 
 local decode = add_command("decode", "Print the packets in a capture file.",
-  "The exit status is 1 if any packet cannot be decoded.")
+  "The exit status is 1 if a packet is damaged or incomplete, or a link type is unknown.")
 decode:argument("file", "A pcap or pcapng file.")
 decode:mutex(decode:flag("--json", "Print one JSON object per packet."),
   decode:flag("--ladder", "Draw the packets of the busiest group as a ladder diagram."))
@@ -244,7 +244,8 @@ add_declaration_options(decode)
 local report = add_command("report", "Draw an HTML report from capture files.", [[
 The report has the views, NAKs, traffic and a space-time diagram of one Neap or JGroups group.
 Given one capture per host, it also shows transit times and losses; the clocks need not agree.
-A truncated or corrupt file gives a warning, and a report of the part that is readable.]])
+A truncated or corrupt file gives a warning, and a report of the part that is readable.
+The exit status is 1 if the report omits incomplete packets or frames of an unknown link type.]])
 report:argument("file", "A pcap or pcapng file."):args "+":target "files"
 report:option("--out -o", "Output file (default: NAME.html for NAME.pcap)."):argname "<file>"
 report:option("--group", "Name of the group (default: the one with the most packets).")

@@ -102,25 +102,6 @@ end
 
 -- ---- Files --------------------------------------------------------------------------------------
 
--- A truncated file ends in a partial frame, which does not count.
-local function has_cut_frames(counts) return counts.cut > (counts.damage and 1 or 0) end
-
-local function add_warnings(state, path, counts)
-  local function warn(text, ...) table.insert(state.warnings, path .. ": " .. text:format(...)) end
-  if counts.damage then
-    warn("%s after %s; the rest is ignored.", counts.damage, count_of(counts.frames, "frame"))
-  end
-  if has_cut_frames(counts) then
-    warn("%s captured only in part; capture with a larger snapshot length.",
-      count_of(counts.cut, "datagram") .. (counts.cut == 1 and " was" or " were"))
-  end
-  if counts.dropped then
-    warn("the capturing program dropped %s, so losses at its host are unknown.",
-      count_of(counts.dropped, "frame"))
-  end
-  if counts.lost > 0 then warn("the capture lacks %s.", count_of(counts.lost, "TCP byte")) end
-end
-
 -- Tests whether an item is a packet between transports.
 local function is_transport_packet(item)
   if item.transport == "fd_sock2" or item.fault == "version" then return false end
@@ -153,9 +134,11 @@ local function read_file(state, path)
     state.sizes[group] = (state.sizes[group] or 0) + 1
   end)
   if not counts then return nil, problem end
-  add_warnings(state, path, counts)
+  local summary, warnings = capture_reader.summarize(counts)
+  table.insert(state.summaries, ("%s: %s"):format(path, summary))
+  for _, text in ipairs(warnings) do table.insert(state.warnings, path .. ": " .. text .. ".") end
   for _, version in ipairs(keys.sorted(counts.unsupported)) do state.unsupported[version] = true end
-  file.has_gaps = counts.dropped ~= nil or counts.lost > 0 or has_cut_frames(counts)
+  file.has_gaps, state.is_incomplete = counts.has_gaps, state.is_incomplete or counts.is_incomplete
   state.frames, state.start = state.frames + counts.frames, state.start or counts.start
   for _, record in ipairs(records) do
     record.time = math.floor((counts.start - state.start + record.time) * 1e9 + 0.5)
@@ -172,10 +155,11 @@ local function choose_group(state, wanted, paths)
   end)
   local unsupported = capture_reader.explain_versions(state.unsupported)
   if not groups[1] then
-    local reason = unsupported
-      or "no Neap or JGroups packets in " .. count_of(state.frames, "frame")
-    return nil, ("%s: %s%s"):format(table.concat(paths, ", "), reason,
-      state.warnings[1] and "\n" .. state.warnings[1] or "")
+    local reason = unsupported or ("no %sNeap or JGroups packets in %s"):format(
+      state.is_incomplete and "readable " or "", count_of(state.frames, "frame"))
+    local lines = { ("%s: %s"):format(table.concat(paths, ", "), reason),
+      table.concat(state.summaries, "\n"), unpack(state.warnings) }
+    return nil, table.concat(lines, "\n")
   end
   if unsupported then table.insert(state.warnings, unsupported .. ".") end
   for index = 1, math.min(#groups, MAX_GROUPS_LISTED) do
@@ -198,10 +182,11 @@ end
 ---@param options table `group`: the name of the group (default: the one with the most packets).
 ---  `limit` and `stop` are as for packet_log.merge.
 ---@return debug.MergedLog? merged
----@return { group: string, warnings: string[] }|string details or an error message
+---@return table|string details `group`, `warnings`, a `summary` with a line for each file, and
+---  `is_incomplete` as for capture_reader.read; or an error message
 function capture_log.read(paths, options)
   local state = { sessions = {}, group_at = {}, sizes = {}, warnings = {}, frames = 0,
-    unsupported = {} }
+    unsupported = {}, summaries = {} }
   local files, inputs = {}, {}
   for index, path in ipairs(paths) do
     local file, problem = read_file(state, path)
@@ -223,7 +208,8 @@ function capture_log.read(paths, options)
       has_gaps = file.has_gaps }
   end
   local _, _, merged = packet_log.merge(inputs, { limit = options.limit, stop = options.stop })
-  return merged, { group = group, warnings = state.warnings }
+  return merged, { group = group, warnings = state.warnings, is_incomplete = state.is_incomplete,
+    summary = table.concat(state.summaries, "\n") }
 end
 
 return capture_log

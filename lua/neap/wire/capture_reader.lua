@@ -8,15 +8,17 @@
 --     frame      length (4) | packet, or a bare message on an FD_SOCK2 connection
 --     close      the length -5
 --
--- Connections that start with neither a greeting nor a sealed frame are skipped. If the capture
--- missed the start of a connection or a part of it, decoding resumes at the next segment that looks
--- like a frame.
+-- If the capture missed the start of a connection or a part of it, decoding resumes at the next
+-- segment that looks like a frame. A connection without such a segment is of another protocol.
+-- So is a datagram that does not start like a packet, unless both of its endpoints are known from
+-- valid packets. Every captured frame is counted under exactly one of FRAME_KINDS.
 --
 -- The packets and greetings of unsupported JGroups versions are recognized, but not decoded. They
 -- have the fault "version".
 
 local C = require "neap.base.cdef"
 local Field = require "neap.wire.field"
+local count_of = require("neap.base.format").count
 local dissect = require "neap.wire.dissect"
 local inet = require "neap.wire.inet"
 local keys = require "neap.base.keys"
@@ -54,6 +56,24 @@ local FRAME_MAX = 16 * 1024 * 1024
 local BARE_FIRST_BYTE_MAX = C.NEAP_LEAD_DEST + C.NEAP_LEAD_SRC
 local PACKET_FLAGS_MAX = 7 -- JGroups 3 has a third flag.
 local JGROUPS_3, JGROUPS_6, JGROUPS_8 = 3 * 2048, 6 * 2048, 8 * 2048
+-- The bytes that starts_like_packet and looks_like_frame need to tell another protocol.
+local SIGNATURE_BYTES, TCP_SIGNATURE_BYTES = 9, 13
+
+---@alias wire.FrameKind "group"|"other"|"duplicate"|"truncated"|"fragments"|"segments"|"link"
+
+-- How the summary names each kind of frame. Those that may hide a packet also have a warning.
+local FRAME_KINDS = {
+  { "group", "of Neap or JGroups" },
+  { "other", "of other protocols" },
+  { "duplicate", "with a repeated fragment" },
+  { "truncated", "truncated", "%s captured only in part; capture with a larger snapshot length" },
+  { "fragments", "of incomplete datagrams", "%s of datagrams that lack a fragment; it was lost, "
+    .. "or a filter on ports has kept only first fragments (filter on hosts instead)" },
+  { "segments", "of incomplete TCP packets",
+    "%s of TCP packets that are cut by a gap, or by the start or end of the capture" },
+  { "link", "of an unknown link type",
+    "%s of the unknown link type %s; capture on an Ethernet interface, or on 'any'" },
+}
 
 local function u16(text, at)
   return text:byte(at) * 256 + text:byte(at + 1)
@@ -91,15 +111,26 @@ local function unsupported_packet(bytes)
     packet = { version = u16(bytes, 1), cluster = cluster, messages = {} } }
 end
 
--- Tests whether TCP data could start with a JGroups handshake, close marker or frame.
+-- Tests the first bytes of a packet that may be damaged or incomplete. A version and flags lead to
+-- the address of a member, in the header of a list or of a message. A sealed packet has a marker,
+-- and a counter whose high bytes are zero except for the multicast bit.
+local function starts_like_packet(bytes)
+  local counter_at = sealed.SPANS.counter[1] + 1
+  if sealed.kind(bytes) then return not bytes:sub(counter_at, counter_at + 1):find "[^%z\128]" end
+  local has_address = bytes:find "^..[\1\3]\1?\2" or bytes:find "^..[%z\2]%z.[\2\3]..\2"
+  return has_address and u16(bytes, 1) >= C.NEAP_OLDEST_VERSION and u16(bytes, 1) < JGROUPS_8
+    or unsupported_packet(bytes) ~= nil
+end
+
+-- Tests whether TCP data starts with a JGroups handshake, close marker or frame.
 local function looks_like_frame(bytes)
   local start = bytes:sub(1, 4)
-  if #bytes < 7 then return start == COOKIE or start == CLOSE end
   if start == COOKIE or start == CLOSE then return true end
-  local len = u32(bytes, 1)
-  if len < 3 or len > FRAME_MAX then return false end
-  return bytes:byte(5) <= BARE_FIRST_BYTE_MAX or math.floor(bytes:byte(5) / 8) == 5
-    or sealed.kind(bytes:sub(5, 6)) ~= nil or unsupported_packet(bytes:sub(5)) ~= nil
+  if #bytes < 5 or u32(bytes, 1) > FRAME_MAX then return false end
+  local body = bytes:sub(5, 4 + u32(bytes, 1))
+  if bytes:byte(5) > BARE_FIRST_BYTE_MAX then return starts_like_packet(body) end
+  local message = dissect.bare(body, "empty")
+  return message and message.headers[1] ~= nil
 end
 
 local function decode_greeting(bytes)
@@ -158,30 +189,41 @@ local function decode_item(flow, bytes)
   return item
 end
 
--- Decides whether a TCP flow carries JGroups traffic. Updates and returns its state:
---
---     new      -> jgroups   either direction started with a greeting or a sealed frame (`greeted`)
---     new      -> foreign   otherwise; this state is final
---     resync   -> jgroups   the buffer looks like the start of a frame
---
--- A flow is in the state "resync" when missing or invalid data has hidden its frame boundaries.
-local function update_state(flow, greeted, counts)
-  if flow.state == "new" and #flow.buffer >= 4 then
-    if flow.buffer:sub(1, 4) == COOKIE or sealed.kind(flow.buffer:sub(5, 6)) == "bare" then
-      greeted[flow.key], greeted[flow.to .. " " .. flow.from] = true, true
-    end
-    flow.state = greeted[flow.key] and "jgroups" or "foreign"
-    if flow.state == "foreign" then counts.foreign = counts.foreign + 1 end
-  elseif flow.state == "resync" then
-    if looks_like_frame(flow.buffer) then flow.state = "jgroups" else flow.buffer = "" end
+-- Returns the wire.Items of a datagram, without the fields that all kinds have.
+local function decode_datagram(bytes)
+  local request = #bytes > 0 and bytes:byte() <= BARE_FIRST_BYTE_MAX
+    and dissect.bare(bytes, "bytes")
+  local whole = request and { kind = "message", message = request } or unsupported_packet(bytes)
+  local items = { whole }
+  for index, part in ipairs(whole and {} or offload.split(bytes, dissect.packet)) do
+    items[index] = { kind = part.sealed and "sealed" or "packet", sealed = part.sealed,
+      packet = part.packet, fault = part.packet and part.packet.fault, bytes = part.bytes }
   end
-  return flow.state
+  return items
 end
 
-local function new_decoder(on_item)
-  local counts = { frames = 0, packets = 0, broken = 0, foreign = 0, lost = 0, cut = 0,
-    unsupported = {} }
-  local greeted = {}
+-- Tests whether an item has been decoded in full, to more than a run of zeros would be.
+local function is_valid(item)
+  if item.message then return item.message.headers[1] ~= nil end
+  return not item.fault and item.packet and item.packet.version >= C.NEAP_OLDEST_VERSION
+end
+
+-- Drops the bytes of a TCP flow that have not become an item, and so loses its frame boundaries.
+local function discard_buffer(flow)
+  flow.discarded_frames = (flow.discarded_frames or 0) + (flow.buffered_frames or 0)
+  flow.buffer, flow.chunks, flow.missing, flow.buffered_frames = "", {}, 0, 0
+  flow.is_aligned = false
+end
+
+local function new_decoder(on_item, on_other)
+  local counts = { frames = 0, packets = 0, broken = 0, lost = 0, unsupported = {}, links = {} }
+  local kinds, greeted, endpoints = {}, {}, {}
+  for _, kind in ipairs(FRAME_KINDS) do kinds[kind[1]] = 0 end
+
+  local function tally(kind, count, frame)
+    if kind then kinds[kind] = kinds[kind] + count end
+    if kind == "link" then counts.links[frame.link] = true end
+  end
 
   local function item(found, flow, frame, bytes)
     found.frame, found.time = frame and frame.number, frame and frame.time - counts.start
@@ -197,24 +239,21 @@ local function new_decoder(on_item)
     on_item(found)
   end
 
-  local function udp(flow, bytes, frame, cut)
-    if cut or frame.cut then counts.cut = counts.cut + 1 end
-    local request = #bytes > 0 and bytes:byte() <= BARE_FIRST_BYTE_MAX
-      and dissect.bare(bytes, "bytes")
-    local whole = request and { kind = "message", message = request } or unsupported_packet(bytes)
-    if whole then
-      whole.transport, whole.len = "udp", #bytes
-      item(whole, flow, frame, bytes)
-      return
+  local function udp(flow, bytes, frame, count, missing)
+    local items = missing == "fragments" and {} or decode_datagram(bytes)
+    if starts_like_packet(bytes) or items[1] and is_valid(items[1]) then
+      endpoints[flow.from], endpoints[flow.to] = true, true
     end
-    for _, part in ipairs(offload.split(bytes, dissect.packet)) do
-      item({ kind = part.sealed and "sealed" or "packet", sealed = part.sealed,
-        packet = part.packet, fault = part.packet and part.packet.fault, transport = "udp",
-        len = #part.bytes }, flow, frame, part.bytes)
+    local is_group = endpoints[flow.from] and endpoints[flow.to]
+    if is_group or missing and #bytes < SIGNATURE_BYTES then tally(missing or "group", count) end
+    if not is_group then return on_other and on_other(flow) end
+    for _, found in ipairs(frame and items or {}) do
+      found.transport, found.len = "udp", #(found.bytes or bytes)
+      item(found, flow, frame, found.bytes or bytes)
     end
   end
 
-  local function read_items(flow, frame)
+  local function read_items(flow, frame, count)
     local buffer, used = flow.buffer, 0
     local len = item_length(buffer, used)
     while len and used + len <= #buffer do
@@ -224,33 +263,61 @@ local function new_decoder(on_item)
       len = item_length(buffer, used)
     end
     flow.buffer = buffer:sub(used + 1)
+    if used > 0 then flow.buffered_frames = used < #buffer and count or 0 end
     if len then
       flow.missing = len - #flow.buffer
     else
       item({ kind = "broken", fault = "length" }, flow, frame, flow.buffer)
-      flow.buffer, flow.state = "", "resync"
+      discard_buffer(flow)
     end
   end
 
-  local function tcp(flow, bytes, frame, after_gap)
-    if after_gap and flow.state ~= "foreign" then
-      flow.buffer, flow.chunks, flow.missing = "", {}, 0
-      flow.state = flow.from_start and not flow.state and "new" or "resync"
+  local function tcp(flow, bytes, frame, count, after_gap)
+    if after_gap then
+      discard_buffer(flow)
+      local is_start = flow.from_start and not flow.lost
+      flow.is_aligned = is_start and greeted[flow.key]
+      if is_start and not flow.is_aligned then flow.missing = TCP_SIGNATURE_BYTES end
     end
-    if flow.state == "foreign" then return end
+    flow.buffered_frames = flow.buffered_frames + count
+    flow.is_legible = flow.is_legible or #bytes >= TCP_SIGNATURE_BYTES
     -- Appending each segment of a long frame to the buffer would take quadratic time.
     table.insert(flow.chunks, bytes)
     flow.missing = flow.missing - #bytes
     if flow.missing > 0 then return end
     flow.buffer, flow.chunks = flow.buffer .. table.concat(flow.chunks), {}
-    if update_state(flow, greeted, counts) == "jgroups" then read_items(flow, frame) end
+    if not flow.is_aligned then
+      if not looks_like_frame(flow.buffer) then return discard_buffer(flow) end
+      flow.is_aligned, greeted[flow.key], greeted[flow.to .. " " .. flow.from] = true, true, true
+    end
+    read_items(flow, frame, count)
   end
 
   local function lost(flow, count)
-    if flow.state == "jgroups" then counts.lost = counts.lost + count end
+    if flow.buffer or flow.from_start then flow.lost = (flow.lost or 0) + count end
   end
 
-  local net = inet.new { udp = udp, tcp = tcp, lost = lost }
+  local net = inet.new { udp = udp, tcp = tcp, lost = lost, skipped = tally }
+
+  local function finish()
+    net:finish()
+    for _, flow in ipairs(net.flows) do
+      discard_buffer(flow)
+      if greeted[flow.key] or not flow.is_legible then tally("truncated", flow.cut_frames) end
+      if greeted[flow.key] then
+        tally("group", flow.whole_frames - flow.discarded_frames)
+        tally("segments", flow.discarded_frames)
+        counts.lost = counts.lost + (flow.lost or 0)
+      end
+    end
+    local unread = kinds.truncated + kinds.fragments + kinds.segments + kinds.link
+    kinds.other = counts.frames - kinds.group - kinds.duplicate - unread
+    counts.kinds, counts.is_incomplete = kinds, unread + counts.lost > 0
+    -- Among other fragments, a missing one was lost in the network, and not by the capture.
+    local lost_in_network = net.has_later_fragments and kinds.fragments or 0
+    counts.has_gaps = counts.dropped ~= nil or unread + counts.lost > lost_in_network
+  end
+
   return {
     counts = counts,
     frame = function(frame)
@@ -258,20 +325,22 @@ local function new_decoder(on_item)
       counts.frames = counts.frames + 1
       net:frame(frame)
     end,
-    finish = function() net:finish() end,
+    finish = finish,
   }
 end
 
 --- Decodes a capture file.
 ---@param source string|file* the contents of a pcap or pcapng file, or the open file
 ---@param on_item fun(item: wire.Item) called for each item in order
----@return table? counts `frames`, `packets` (all items), `broken` (items with a fault), `foreign`
----  (skipped TCP flows), `lost` (missing TCP bytes) and `cut` (truncated datagrams). Also
----  `start`, the time of the first frame, `unsupported`, the set of the versions that could not be
----  decoded, and `damage` and `dropped` as for pcap.frames.
+---@param on_other? fun(flow: table) gets `from` and `to` of each datagram of another protocol
+---@return table? counts `frames`, `kinds` (the frames by wire.FrameKind), `packets` (all items),
+---  `broken` (items with a fault) and `lost` (missing TCP bytes). Also `start`, the time of the
+---  first frame; the sets of `unsupported` versions and unknown `links`; `is_incomplete`, if frames
+---  may hide a packet; `has_gaps`, if the host may have received packets that are not among the
+---  items; and `damage` and `dropped` as for pcap.frames.
 ---@return string? error if `source` is not a capture file or cannot be read
-function capture_reader.read(source, on_item)
-  local decoder = new_decoder(on_item)
+function capture_reader.read(source, on_item, on_other)
+  local decoder = new_decoder(on_item, on_other)
   local frames, reason = pcap.frames(source, decoder.counts)
   if not frames then return nil, reason end
   for frame in frames do decoder.frame(frame) end
@@ -292,6 +361,34 @@ function capture_reader.read_file(path, on_item)
   file:close()
   if not counts then return nil, ("%s: %s"):format(path, problem) end
   return counts
+end
+
+--- Accounts for the frames of a capture.
+---@param counts table from capture_reader.read
+---@return string summary one line
+---@return string[] warnings why packets may be missing
+function capture_reader.summarize(counts)
+  local summary = ("%s in %s, %d could not be decoded"):format(count_of(counts.packets, "packet"),
+    count_of(counts.frames, "frame"), counts.broken)
+  local parts, warnings = {}, {}
+  local function warn(text, ...) table.insert(warnings, text:format(...)) end
+  if counts.damage then
+    warn("%s after %s; the rest is ignored", counts.damage, count_of(counts.frames, "frame"))
+  end
+  for _, kind in ipairs(FRAME_KINDS) do
+    local count, label, warning = counts.kinds[kind[1]], kind[2], kind[3]
+    if count > 0 then table.insert(parts, ("%d %s"):format(count, label)) end
+    if count > 0 and warning then
+      warn(warning, count_of(count, "frame"), table.concat(keys.sorted(counts.links), ", "))
+    end
+  end
+  if counts.lost > 0 then warn("the capture lacks %s", count_of(counts.lost, "TCP byte")) end
+  if counts.dropped then
+    warn("the capturing program dropped %s, so losses at its host are unknown",
+      count_of(counts.dropped, "frame"))
+  end
+  if counts.kinds.group == counts.frames then return summary, warnings end
+  return ("%s; frames: %s"):format(summary, table.concat(parts, ", ")), warnings
 end
 
 --- Explains why the packets of some versions were not decoded.

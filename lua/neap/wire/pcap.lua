@@ -75,7 +75,10 @@ local function pcap_frames(read, file_header, status, little, hz)
       return nil
     end
     local bytes = read(captured)
-    if #bytes < captured then status.damage = TRUNCATED end
+    if #bytes < captured then
+      status.damage = TRUNCATED
+      return nil
+    end
     local time = number(header, 1, 4, little) + number(header, 5, 4, little) / hz
     count = count + 1
     return read_cooked_header { number = count, time = time, link = link, bytes = bytes,

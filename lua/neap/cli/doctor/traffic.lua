@@ -97,13 +97,16 @@ function traffic.listen(listeners, duration)
   local groups, deadline = {}, World.current():now() + duration
   local fd = ffi.C.neap_doctor_memfd_create("neap-doctor", 0)
   local path = "/proc/self/fd/" .. fd
+  local function on_item(item)
+    local note = item.sealed and note_sealed or note_packet
+    if listeners[item.to] then note(groups, listeners[item.to], item) end
+  end
   repeat
     assert(neap.capture(path, { bytes = SLICE_BYTES }))
     neap.sleep(neap.duration(SLICE))
     assert(neap.capture(false))
-    capture_reader.read(assert(fs.read_file(path)), function(item)
-      local note = item.sealed and note_sealed or note_packet
-      if listeners[item.to] then note(groups, listeners[item.to], item) end
+    capture_reader.read(assert(fs.read_file(path)), on_item, function(flow)
+      on_item { from = flow.from, to = flow.to, packet = { messages = {} } }
     end)
   until World.current():now() >= deadline
   ffi.C.neap_doctor_close(fd)

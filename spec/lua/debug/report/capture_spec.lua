@@ -179,7 +179,7 @@ describe("neap report", function()
     local run, text = run_report(path)
     assert.matches("the capturing program dropped 7 frames", run.warnings[1])
     assert.matches("warning: .*dropped 7 frames", text)
-    assert.matches("7 frames dropped by the capturing", build.run(build.neap .. " decode " .. path))
+    assert.matches("program dropped 7 frames", build.run(build.neap .. " decode " .. path))
   end)
 
   it("shows the quietest of very many senders as one, and keeps their packets #slow", function()
