@@ -92,6 +92,15 @@ describe("the frames of a capture", function()
     end
   end)
 
+  it("are reassembled for each interface", function()
+    local function on(index, ip)
+      return "\8\0\0\0" .. frames.big(index, 4) .. ("\0"):rep(12) .. ip
+    end
+    local a, b = letters(frames.ip4, 1, "a"), letters(frames.ip4, 1, "b")
+    check("bb aa", { group = 6 },
+      { on(1, a[1]), on(2, b[1]), on(2, b[2]), on(2, b[3]), on(1, a[2]), on(1, a[3]) }, 276)
+  end)
+
   it("leave losses unknown only if a filter has dropped the fragments", function()
     local a = letters(frames.ip4, 1, "a")
     assert.is_true(check("", { fragments = 1 }, { a[1] }).has_gaps)
