@@ -99,6 +99,7 @@ struct real_port {
   /* The unicast socket from before the latest change of address, or -1. It is never read. While it
    * is open, members that still use that address get no ICMP error, which would mean a crash. */
   int previous_fd;
+  int spare_fd; /* Sends while the buffer of the unicast socket is full (see send.c), or -1. */
   struct neap_timer interface_timer; /* Examines the interface after a netlink notification. */
   unsigned interface_index;          /* The interface that the sockets were set up for. */
   bool polls_interface;              /* Netlink notifications are not available. */
@@ -157,6 +158,9 @@ int neap_real_port_open(struct neap_world *world, struct neap_layer *layer,
 void neap_real_port_close(struct neap_port *port);
 /* Makes the kernel drop the member's own looped-back multicasts. */
 void neap_real_filter_own_multicasts(struct real_port *p);
+/* Call it when the unicast socket and the spare, if any, are full. Closes the spare. Opens a new
+ * one and returns true if packets may be waiting for a neighbour's link-layer address. */
+bool neap_real_renew_spare(struct real_port *p);
 /* Suspends sending until the socket becomes writable, then sends the queued packets. */
 void neap_real_await_writable(struct real_port *p);
 

@@ -8,7 +8,13 @@
  *     msghdr   segment size 1400       | unsegmented | segment size 60
  *
  * Sending never blocks. If the kernel's buffer is full, packets stay queued until the socket is
- * writable. If the queue is full too, new packets are dropped and counted. */
+ * writable. If the queue is full too, new packets are dropped and counted.
+ *
+ * A full buffer does not always mean a busy link. Packets to a host that is switched off wait for
+ * seconds for ARP or IPv6 neighbour discovery, and count against their socket (see arp(7)). While
+ * the kernel has such a neighbour, packets therefore leave through a spare socket with the same
+ * address, which is replaced whenever it is full too. The kernel still limits the queue of each
+ * neighbour and of the interface. */
 
 #include "real/private.h"
 
@@ -148,6 +154,18 @@ static void dequeue(struct real_port *p, uint32_t done)
   memmove(p->queue, p->queue + done, p->queued * sizeof *p->queue);
 }
 
+/* Like sendmmsg, for packets that the unicast socket has no room for. */
+static int send_on_spare(struct real_port *p, struct mmsghdr *hdrs, unsigned count)
+{
+  if (p->spare_fd >= 0) {
+    int sent = sendmmsg(p->spare_fd, hdrs, count, MSG_DONTWAIT);
+    if (sent >= 0 || errno != EAGAIN) return sent;
+  }
+  if (neap_real_renew_spare(p)) return sendmmsg(p->spare_fd, hdrs, count, MSG_DONTWAIT);
+  errno = EAGAIN;
+  return -1;
+}
+
 void neap_real_port_send_queued(struct neap_port *port)
 {
   struct real_port *p = (struct real_port *)port;
@@ -157,6 +175,7 @@ void neap_real_port_send_queued(struct neap_port *port)
   while (done < p->queued && !p->awaiting_writable) {
     unsigned hdr_count = build_batch(p, done, &s);
     int sent = sendmmsg(p->unicast.fd, s.hdrs, hdr_count, MSG_DONTWAIT);
+    if (sent < 0 && errno == EAGAIN) sent = send_on_spare(p, s.hdrs, hdr_count);
     /* sendmmsg does not report why it stopped early. Unless the retry shows another error, assume
      * that the interface dropped the packet, which happens after a multicast is looped back. */
     if (is_retry && (sent > 0 || errno == ENOBUFS)) count_filtered(p, done, s.runs[0]);

@@ -6,6 +6,8 @@
  *            It only receives, and joins the group on a single interface. A port without a
  *            multicast group lacks this socket.
  *
+ * A third, the spare, exists only after hosts that are down have filled the first; see send.c.
+ *
  * Group membership and the choice of the outgoing interface are lost when an interface is deleted.
  * A port that is not on the loopback interface therefore listens for link and address changes on a
  * netlink socket (rtnetlink(7)), and sets its sockets up again when necessary. */
@@ -89,11 +91,10 @@ static int join_group(
 }
 
 /* Sets the interface, TTL and loopback mode for outgoing multicasts. */
-static int set_multicast_options(
-  struct real_port *p, const struct interface *interface, struct neap_error *err)
+static int set_multicast_options(const struct neap_port_spec *spec, int fd,
+  const struct interface *interface, struct neap_error *err)
 {
-  const struct neap_port_spec *spec = &p->port.spec;
-  int fd = p->unicast.fd, failed;
+  int failed;
   if (spec->group.size == 16) {
     failed = set_option(fd, IPPROTO_IPV6, IPV6_MULTICAST_IF, (int)interface->index);
     set_option(fd, IPPROTO_IPV6, IPV6_MULTICAST_HOPS, spec->ttl);
@@ -180,22 +181,22 @@ static int bind_socket(
   return code;
 }
 
-static void close_previous(struct real_port *p)
+static void close_socket(int *fd)
 {
-  if (p->previous_fd >= 0) close(p->previous_fd);
-  p->previous_fd = -1;
+  if (*fd >= 0) close(*fd);
+  *fd = -1;
 }
 
 static int bind_unicast(struct real_port *p, const struct neap_addr *addr, struct neap_error *err)
 {
   struct sockaddr_storage name;
   socklen_t len = sizeof name;
-  close_previous(p); /* It may be bound to `addr`. */
+  close_socket(&p->previous_fd); /* It may be bound to `addr`. */
   int previous_fd = p->unicast.fd < 0 ? -1 : fcntl(p->unicast.fd, F_DUPFD_CLOEXEC, 0);
   int code = bind_socket(&p->unicast, addr, false, err);
   p->previous_fd = previous_fd;
   if (code) {
-    close_previous(p);
+    close_socket(&p->previous_fd);
     return code;
   }
   if (previous_fd >= 0) set_option(previous_fd, SOL_SOCKET, SO_RCVBUF, 0); /* The minimum. */
@@ -217,7 +218,7 @@ static int attach_group(
   if (group.size == 16 && !group.scope) group.scope = interface->index;
   int code = bind_socket(&p->group, &group, true, err);
   if (!code) code = join_group(p, interface, err);
-  if (!code) code = set_multicast_options(p, interface, err);
+  if (!code) code = set_multicast_options(&p->port.spec, p->unicast.fd, interface, err);
   p->group_len = neap_real_sockaddr(&group, &p->group_name);
   return code;
 }
@@ -238,6 +239,7 @@ static int attach(struct real_port *p, const struct interface *interface, struct
     neap_addr_equal(&port->local, &interface->addr) && port->local.scope == interface->addr.scope;
   if (is_bound && p->interface_index == interface->index) return 0;
 
+  close_socket(&p->spare_fd);
   int code = is_bound ? 0 : bind_unicast(p, &interface->addr, err);
   if (!code && port->spec.group.size) code = attach_group(p, interface, err);
   if (code) return code;
@@ -247,6 +249,57 @@ static int attach(struct real_port *p, const struct interface *interface, struct
   configure_buffers(p);
   enable_offload(p);
   return 0;
+}
+
+/* ---- The spare socket ---- */
+
+/* True if the kernel is waiting for the link-layer address of any host. The kernel produces each
+ * part of the table when it is read, so this does not block. */
+static bool has_unresolved_neighbour(void)
+{
+  struct {
+    struct nlmsghdr hdr;
+    struct ndmsg neighbour;
+  } request = {{sizeof request, RTM_GETNEIGH, NLM_F_REQUEST | NLM_F_DUMP}}, entry;
+  char part[8192]; /* See netlink(7). */
+  bool is_found = false;
+  int fd = socket(AF_NETLINK, SOCK_RAW | SOCK_NONBLOCK | SOCK_CLOEXEC, NETLINK_ROUTE);
+  ssize_t len = send(fd, &request, sizeof request, 0);
+  while (len > 0 && !is_found) {
+    len = recv(fd, part, sizeof part, 0);
+    for (ssize_t at = 0; at + (ssize_t)sizeof entry <= len;
+      at += NLMSG_ALIGN(entry.hdr.nlmsg_len)) {
+      memcpy(&entry, part + at, sizeof entry);
+      is_found |=
+        entry.hdr.nlmsg_type == RTM_NEWNEIGH && entry.neighbour.ndm_state & NUD_INCOMPLETE;
+    }
+  }
+  close_socket(&fd);
+  return is_found;
+}
+
+bool neap_real_renew_spare(struct real_port *p)
+{
+  const struct neap_port *port = &p->port;
+  struct interface interface = {.index = p->interface_index, .addr = port->local};
+  struct neap_error err = {""};
+  struct sockaddr_storage name;
+  socklen_t len = neap_real_sockaddr(&port->local, &name);
+  close_socket(&p->spare_fd); /* The kernel keeps its packets. */
+  if (!has_unresolved_neighbour()) return false;
+  /* The address is shared only for this call, so that no other socket can bind it later. */
+  set_option(p->unicast.fd, SOL_SOCKET, SO_REUSEADDR, 1);
+  int code = open_socket(&port->local, true, &p->spare_fd, &err);
+  set_option(p->unicast.fd, SOL_SOCKET, SO_REUSEADDR, 0);
+  /* Connected to itself, the spare leaves all packets and ICMP errors to the unicast socket. */
+  if (!code) code = connect(p->spare_fd, (struct sockaddr *)&name, len);
+  if (!code && port->spec.group.size)
+    code = set_multicast_options(&port->spec, p->spare_fd, &interface, &err);
+  if (code)
+    close_socket(&p->spare_fd);
+  else
+    set_buffer_size(p->spare_fd, SO_SNDBUFFORCE, SO_SNDBUF, port->spec.send_buffer);
+  return !code;
 }
 
 /* ---- Interface changes ---- */
@@ -347,14 +400,14 @@ static void destroy_port(struct real_port *p)
 {
   struct udp_socket *socks[] = {&p->unicast, &p->group, &p->netlink};
   neap_timer_stop(&p->interface_timer);
-  close_previous(p);
+  close_socket(&p->previous_fd);
+  close_socket(&p->spare_fd);
   for (size_t i = 0; i < sizeof socks / sizeof *socks; i++) {
     if (socks[i]->port) {
       p->real->closing++;
       uv_close((uv_handle_t *)&socks[i]->poll, on_socket_closed);
     }
-    if (socks[i]->fd >= 0) close(socks[i]->fd);
-    socks[i]->fd = -1;
+    close_socket(&socks[i]->fd);
   }
   if (!p->handles) free(p);
 }
@@ -369,7 +422,7 @@ int neap_real_port_open(struct neap_world *world, struct neap_layer *layer,
   if (!p) return neap_real_error(err, ENOMEM, "cannot allocate port");
   p->real = (struct real *)world;
   p->port = (struct neap_port){.world = world, .layer = layer, .packet = packet, .spec = *spec};
-  p->unicast.fd = p->group.fd = p->netlink.fd = p->previous_fd = -1;
+  p->unicast.fd = p->group.fd = p->netlink.fd = p->previous_fd = p->spare_fd = -1;
   p->port.max_datagram = MAX_DATAGRAM;
   neap_link_init(&p->link);
   neap_timer_init_background(layer, &p->interface_timer, on_interface_timer);

@@ -369,6 +369,9 @@ static void serve_connect_queue(struct tcp *tcp)
     if (!r->active) continue;
     neap_link_insert_before(&tcp->seed_connects, &r->active->link);
     tcp->seed_connect_count++;
+    /* A seed that has waited behind silent ones still gets a joiner's whole time for discovery. */
+    uint64_t *due_at = &tcp->t.layer.stack->transport.answer_due_at;
+    if (!r->failures) *due_at = neap_max(*due_at, neap_now(&tcp->t.layer));
     if (has_foreground_frame(r)) neap_timer_promote(&r->active->timer);
   }
   if (!neap_list_empty(&tcp->connect_queue))

@@ -617,6 +617,13 @@ describe("tcp with 100 silent hosts as seeds", function()
     g:close()
   end)
 
+  it("waits for the turn of the live one, even beyond join_timeout", function()
+    local g = new_group("1ms", 100)
+    g.with.tcpping.port_range, g.with.gms = 10, { join_timeout = "200ms" }
+    assert.equal("ann|1 {ann bob}", g:join("bob"):run("500ms"):view "bob")
+    g:close()
+  end)
+
   it("reaches a distant one in the end", function()
     local g = new_group("150ms", 50):form { "bob" }
     g:wait(TWO, 60e9)
