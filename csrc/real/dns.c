@@ -10,16 +10,25 @@
  * getaddrinfo() cannot return SRV records or use a given server. res_search() does that.
  *
  * The timeout, the search and the server are set in `_res`, which glibc keeps for each thread.
- * Other C libraries ignore it, so they keep their own timeouts and cannot use a given server. */
+ * Other C libraries ignore it, so they keep their own timeouts and cannot use a given server.
+ *
+ * After a truncated answer, glibc asks again over TCP, where it has no timeout. A job therefore
+ * leaves the lookup to a second thread, and shuts down a connection that outlasts the timeout.
+ * glibc then goes on as after any failure of that server.
+ *
+ * A DNS library would not find the names that only NSS knows, such as those of mDNS. */
 
 #include "base/alloc.h"
 #include "real/private.h"
 
 #include <arpa/nameser.h>
+#include <fcntl.h>
 #include <netdb.h>
 #include <resolv.h>
 #include <stdio.h>
 #include <strings.h>
+#include <sys/stat.h>
+#include <unistd.h>
 
 /* A query is slow after this time. It allows for a few round trips to a distant server. */
 #define SLOW_QUERY_TIME NEAP_MS(500)
@@ -27,6 +36,10 @@
 /* Time to wait at first for a server before trying the next. With the system's default of five
  * seconds, a dead first server would outlast a join. */
 enum { SERVER_TIMEOUT_SECONDS = 1 };
+
+/* A cancelled lookup keeps its threads until it returns, which it may never do in an NSS module.
+ * With this many for one name, no more are started. The value is a guess. */
+enum { MAX_CANCELLED_LOOKUPS = 16 };
 
 static const char NOT_FOUND[] = "Domain name not found";
 static const char NO_RECORD[] = "the name has no record of this type";
@@ -50,6 +63,8 @@ struct lookup {
   bool is_srv;
   uint8_t addr_size;
   struct neap_addr server;
+  /* `_res` of the thread that resolves, or NULL. Borrowed until that thread is joined. */
+  const volatile struct __res_state *_Atomic state;
 
   const char *error; /* Static; NULL if count is not 0. */
   uint32_t count;
@@ -159,18 +174,53 @@ static const char *resolve_name(struct lookup *l, uint8_t addr_size)
   return error == SERVER_FAILED ? NO_ANSWER : error; /* The C library reports both alike. */
 }
 
-static void run_lookup(struct real_job *job)
+static void *run_resolver(void *context)
 {
-  struct lookup *l = (struct lookup *)job;
-  l->error = SYSTEM_FAILED;
-  if (res_init()) return;
+  struct lookup *l = context;
+  if (res_init()) return NULL;
+#ifdef __GLIBC__
+  l->state = &_res;
+#endif
   if (l->kind != SEARCH) _res.options &= ~(unsigned long)(RES_DNSRCH | RES_DEFNAMES);
   l->error = neap_addr_none(&l->server) ? NULL : use_server(&l->server);
-  if (l->error) return;
+  if (l->error) return NULL;
   l->error = resolve_name(l, l->addr_size);
   if ((l->error == NOT_FOUND || l->error == NO_RECORD) && !l->is_srv &&
       !resolve_name(l, l->addr_size == 4 ? 16 : 4))
     l->error = NULL;
+  return NULL;
+}
+
+/* Returns a number that identifies the socket `fd`, or 0 if that is not open. */
+static ino_t identify_socket(int fd)
+{
+  struct stat status;
+  return fstat(fd, &status) ? 0 : status.st_ino;
+}
+
+static void run_lookup(struct real_job *job)
+{
+  struct lookup *l = (struct lookup *)job;
+  pthread_t thread;
+  ino_t connection = 0;
+  int age_seconds = 0;
+  l->error = SYSTEM_FAILED;
+  if (pthread_create(&thread, NULL, run_resolver, l)) return;
+  for (;;) {
+    struct timespec next_check;
+    clock_gettime(CLOCK_REALTIME, &next_check);
+    next_check.tv_sec++;
+    if (!pthread_timedjoin_np(thread, NULL, &next_check)) return;
+    int fd = l->state ? l->state->_vcsock : -1;
+    ino_t previous = connection;
+    connection = identify_socket(fd);
+    age_seconds = connection == previous ? age_seconds + 1 : 0;
+    if (!connection || !age_seconds || age_seconds < l->state->retrans) continue;
+    /* glibc may close `fd` at any time, and the number may then be reused. A copy stays valid. */
+    int copy = fcntl(fd, F_DUPFD_CLOEXEC, 0);
+    if (identify_socket(copy) == connection) shutdown(copy, SHUT_RDWR);
+    if (copy >= 0) close(copy);
+  }
 }
 
 /* ---- The event loop's thread ---- */
@@ -185,9 +235,19 @@ static void add_addr(struct neap_dns_query *query, struct neap_addr addr, uint16
   if (query->count < NEAP_DNS_MAX_ADDRS) query->addrs[query->count++] = addr;
 }
 
+static uint32_t count_cancelled(struct real *real, const char *name)
+{
+  uint32_t count = 0;
+  neap_list_each (struct real_job, job, &real->jobs)
+    if (job->run == run_lookup && !job->done && !strcmp(((struct lookup *)job)->target.name, name))
+      count++;
+  return count;
+}
+
 static void start_lookup(struct resolver *r, enum lookup_kind kind, const char *name, uint16_t port)
 {
   struct neap_dns_query *query = r->query;
+  struct real *real = (struct real *)neap_world_of(query->done.layer);
   struct lookup *l = neap_calloc(1, sizeof *l);
   l->job.run = run_lookup;
   l->job.done = on_lookup_done;
@@ -198,12 +258,13 @@ static void start_lookup(struct resolver *r, enum lookup_kind kind, const char *
   l->is_srv = query->is_srv && kind != TARGET;
   l->addr_size = query->addr_size;
   l->server = query->server;
-  int error = neap_real_job_start((struct real *)neap_world_of(query->done.layer), &l->job);
+  bool has_room = count_cancelled(real, name) < MAX_CANCELLED_LOOKUPS;
+  int error = has_room ? neap_real_job_start(real, &l->job) : ETIMEDOUT;
   if (!error) {
     neap_link_insert_before(&r->lookups, &l->link);
     return;
   }
-  if (!*query->error.text) neap_real_error(&query->error, error, "cannot start a thread");
+  if (!*query->error.text) neap_real_error(&query->error, error, "cannot start a lookup");
   free(l);
 }
 

@@ -7,6 +7,7 @@ local netns = require "support.netns"
 
 local TIMEOUT = 40 -- seconds
 local MEMBER = "spec/support/fixtures/discovery_member.lua"
+local STALLING_DNS = "spec/support/fixtures/stalling_dns.lua"
 
 local STACK = [[local base = extend("lan", { udp { multicast = false, bind_port = 7800 } })
 return extend(base, {
@@ -114,6 +115,29 @@ describe("discovery on a real network #real #slow", function()
           assert.equal(0, bob:exit_status())
         end))
     end
+  end
+
+  -- The server on bob stalls its first connections. That on cho is healthy.
+  for name, case in pairs {
+    ["a listed name"] = { layer = 'tcpping { initial_hosts = "seed.test" }', stalls = 1 },
+    ["an SRV name"] = { stalls = 2, layer = [[dns_ping { dns_query = "_neap._udp.test",
+      dns_record_type = "SRV", dns_address = "10.77.0.2", refresh_interval = "1s" }]] },
+    ["a name that the next server knows"] = { layer = 'dns_ping { dns_query = "seed.test" }',
+      stalls = math.huge, next_server = "nameserver 10.77.0.3\n" },
+  } do
+    it("ends a stalled TCP connection, and resolves " .. name,
+      with_hosts(function(net, start, expect)
+        local function serve(host, stalls)
+          return expect(net:spawn(host, ("env -u LD_PRELOAD luajit %s %s %s")
+            :format(STALLING_DNS, stalls, net:address "ann")), "ready")
+        end
+        local server = serve("bob", case.stalls)
+        serve("cho", 0)
+        expect(start("ann", "tcpping {}"), "view of 1")
+        local resolv_conf = "nameserver 10.77.0.2\n" .. (case.next_server or "")
+        expect(start("cho", case.layer, { etc = { ["resolv.conf"] = resolv_conf } }), "view of 2")
+        expect(server, "stall ended")
+      end))
   end
 
   it("needs no /etc/hosts for localhost, and notices a name with only AAAA records",

@@ -3,8 +3,12 @@
 #include "layers/discovery/hosts.h"
 
 #include "base/alloc.h"
+#include "base/minmax.h"
 
 enum { MAX_HOSTS = 256 };
+
+/* A refresh replaces a query of this age. It allows for several search domains on a slow server. */
+#define QUERY_DEADLINE NEAP_S(30)
 
 static const char SEPARATORS[] = ", \t\n";
 
@@ -113,6 +117,28 @@ static void on_resolved(struct neap_layer *layer, struct neap_timer *timer)
     discovery_on_first_seeds(&h->d); /* A slow name must not delay the others. */
 }
 
+/* Starts a query for `host`, unless one is running and has time left. */
+static void start_query(struct discovery_hosts *h, struct discovery_host *host)
+{
+  uint64_t now = neap_now(&h->d.layer);
+  if (host->is_running && now - host->started_at < neap_max(QUERY_DEADLINE, h->d.refresh.timeout))
+    return;
+  world_of(h)->dns_cancel(&host->query);
+  host->is_running = true;
+  host->is_deferred = false;
+  host->started_at = now;
+  host->query.addr_size = h->preferred_size;
+  world_of(h)->dns_start(&host->query);
+}
+
+static void on_repeat_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct discovery_hosts *h = (struct discovery_hosts *)layer;
+  if (!h->awaited) return;
+  for (uint32_t i = 0; i < h->count; i++) start_query(h, &h->hosts[i]);
+  neap_timer_start(layer, timer, h->d.refresh.interval);
+}
+
 static void refresh(struct discovery *d)
 {
   struct discovery_hosts *h = (struct discovery_hosts *)d;
@@ -122,17 +148,15 @@ static void refresh(struct discovery *d)
     struct neap_addr own = d->local_addr;
     own.port = 0;
     if (h->try_own_host && (!i || host->port != host[-1].port)) add_seeds(h, own, host->port);
-    if (host->is_running && host->query.is_partial) {
+    start_query(h, host);
+    if (host->query.is_partial) {
       use_results(h, host);
       continue;
     }
     host->is_awaited = true;
     h->awaited++;
-    if (host->is_running) continue;
-    host->is_running = true;
-    host->query.addr_size = h->preferred_size;
-    world_of(h)->dns_start(&host->query);
   }
+  neap_timer_start(&d->layer, &h->repeat_timer, d->refresh.interval);
   if (!h->awaited) discovery_end_refresh(d);
 }
 
@@ -168,5 +192,6 @@ void discovery_hosts_open(struct discovery_hosts *h)
     query->server = h->server;
     neap_timer_init(&h->d.layer, &query->done, on_resolved);
   }
+  neap_timer_init_background(&h->d.layer, &h->repeat_timer, on_repeat_timer);
   discovery_open(&h->d, &source);
 }

@@ -1,6 +1,7 @@
 /* A source whose seeds are a list of host names and addresses: the part that tcpping and dns_ping
  * share. A refresh resolves all names at once, and each gives its seeds as soon as it can. A
- * query that outlasts its refresh goes on, or a slow name server would never give any seeds. */
+ * query that outlasts its refresh goes on until its deadline, or a slow name server would never
+ * give any seeds. While a refresh waits for it, the other names are still resolved at intervals. */
 
 #ifndef NEAP_LAYERS_DISCOVERY_HOSTS_H
 #define NEAP_LAYERS_DISCOVERY_HOSTS_H
@@ -9,11 +10,12 @@
 
 struct discovery_host {
   struct neap_dns_query query;
-  uint16_t port;      /* The port that the list gives, or 0. */
-  bool is_running;    /* The query has not ended. */
-  bool is_awaited;    /* The running refresh waits for its results. */
-  bool has_preferred; /* Its latest addresses included one of the preferred IP version. */
-  bool is_deferred;   /* The results wait for the transport to change its IP version. */
+  uint64_t started_at; /* Of the latest query. */
+  uint16_t port;       /* The port that the list gives, or 0. */
+  bool is_running;     /* The query has not ended. */
+  bool is_awaited;     /* The running refresh waits for its results. */
+  bool has_preferred;  /* Its latest addresses included one of the preferred IP version. */
+  bool is_deferred;    /* The results wait for the transport to change its IP version. */
 };
 
 struct discovery_hosts {
@@ -31,6 +33,7 @@ struct discovery_hosts {
 
   struct discovery_host *hosts; /* Owned. */
   uint32_t count, awaited;
+  struct neap_timer repeat_timer; /* Fires every refresh_interval while a refresh waits. */
 };
 
 const char *discovery_validate_hosts(const char *text);

@@ -6,6 +6,7 @@
 #include "layers/discovery/discovery.h"
 
 #include "base/array.h"
+#include "base/minmax.h"
 
 #include <stdarg.h>
 #include <stdio.h>
@@ -133,12 +134,13 @@ void discovery_refresh(struct discovery *d)
     start_refresh(d);
 }
 
-/* Ends the running refresh and schedules the next. */
+/* Ends the running refresh and schedules the next, for an interval after the start of this one. */
 void discovery_end_refresh(struct discovery *d)
 {
   NEAP_ASSERT(d->refresh.running);
   d->refresh.running = false;
-  neap_timer_start(&d->layer, &d->refresh.timer, d->refresh.interval);
+  uint64_t elapsed = neap_min(neap_now(&d->layer) - d->refresh.started_at, d->refresh.interval);
+  neap_timer_start(&d->layer, &d->refresh.timer, d->refresh.interval - elapsed);
   if (!d->refresh.has_finished) discovery_on_first_seeds(d);
   d->refresh.has_finished = true;
 }

@@ -13,6 +13,15 @@ end
 
 local function tcpping(g, name) return g[name].stack.tcpping end
 
+---@return string[] seeds those of ann that start with `prefix`
+local function seeds_at(g, prefix)
+  local list = {}
+  for _, seed in ipairs(g.ann.stack.udp:list_seeds()) do
+    if seed:sub(1, #prefix) == prefix then list[#list + 1] = seed end
+  end
+  return list
+end
+
 describe("tcpping", function()
   for _, hosts in ipairs { "10.0.0.1[7800]", "10.0.0.1:7799", "10.9.9.9, 10.0.0.1", "ann",
     "127.0.0.1[7800]", "localhost" } do
@@ -161,6 +170,30 @@ describe("tcpping", function()
     g:form({ "ann", "bob" }):wait({ "ann", "bob" }, 40e9)
     g:close()
   end)
+
+  it("replaces a query that has had no answer for 30 s", function()
+    local g = new_group "seed"
+    g.sim:dns { name = "seed", records = { "10.9.9.9" }, delay = "1h" }
+    g:join("ann"):run "1s"
+    g.sim:dns { name = "seed", records = { "10.9.9.8" } }
+    assert.same({}, seeds_at(g:run "28s", "10.9.9."))
+    assert.same({ "10.9.9.8:7800", "10.9.9.8:7801" }, seeds_at(g:run "11s", "10.9.9."))
+    g:close()
+  end)
+
+  for interval, wait in pairs { ["1s"] = "1100ms", ["10s"] = "10100ms" } do
+    it("resolves a name every " .. interval .. " while another is stalled", function()
+      local g = discovery.group("tcpping",
+        { initial_hosts = "silent,seed", refresh_interval = interval })
+      g.sim:dns { name = "silent", answer = false }
+      g:join("ann"):run "10ms"
+      for n = 1, 6 do
+        g.sim:dns { name = "seed", records = { "10.9.9." .. n } }
+        assert.equal(2, #seeds_at(g:run(wait), "10.9.9." .. n))
+      end
+      g:close()
+    end)
+  end
 
   for _, stack in ipairs { "udp", "tcp" } do
     it("follows the IP version of a name's records over " .. stack, function()
