@@ -2,6 +2,8 @@
 
 #include "api/private.h"
 
+#include "base/text.h"
+
 #include <stdarg.h>
 #include <stdio.h>
 
@@ -35,6 +37,7 @@ int neap_api_fail(int code, const char *format, ...)
   va_start(list, format);
   vsnprintf(last_error, sizeof last_error, format, list);
   va_end(list);
+  neap_text_make_printable(last_error, sizeof last_error, "\n\t");
   return last_status = code;
 }
 

@@ -2,6 +2,8 @@
 
 #include "api/private.h"
 
+#include "base/input.h"
+
 #include <lualib.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -76,10 +78,11 @@ static int on_panic(lua_State *L)
 
 static void set_module_paths(lua_State *L)
 {
-  const char *root = getenv("NEAP_ROOT");
-  if (!root) root = neap_api_default_root;
+  char *variable = neap_input_variable("NEAP_ROOT");
+  const char *root = variable ? variable : neap_api_default_root;
   lua_getglobal(L, "package");
   lua_pushfstring(L, "%s/?.lua;%s/?/init.lua", root, root);
+  free(variable);
   lua_setfield(L, -2, "path");
   /* A module written in C would look for the Lua functions in the global scope, where it would find
    * none, or those of the application's Lua. */

@@ -32,9 +32,11 @@ int neap_error(struct neap_error *err, int code, const char *format, ...)
   va_start(list, format);
   int len = vsnprintf(err->text, sizeof err->text, format, list);
   va_end(list);
-  if (len < 0 || (size_t)len >= sizeof err->text || !cause[0]) return code;
+  if (len < 0) return code;
+  neap_text_make_printable(err->text, sizeof err->text, "\n\t");
+  if (!cause[0]) return code;
 
-  size_t at = (size_t)len;
+  size_t at = strlen(err->text);
   struct neap_text rest = neap_text_of(err->text + at, sizeof err->text - at);
   neap_text_add(&rest, ": %s", cause);
   return code;

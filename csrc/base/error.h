@@ -47,7 +47,7 @@ struct neap_error {
 };
 
 /* Prepends printf-style context to the message in `err`, separated by ": ". The end of the message
- * is truncated if necessary. Returns `code`. */
+ * is truncated if necessary, and invisible characters are escaped. Returns `code`. */
 NEAP_EXPORT int neap_error(struct neap_error *err, int code, const char *format, ...)
   __attribute__((format(printf, 3, 4)));
 

@@ -31,18 +31,11 @@ const char *neap_record_time(const struct neap_record *record, char text[NEAP_TI
   return text;
 }
 
-/* True for C0 and C1 controls, line separators, and the characters that reorder displayed text. */
-static bool is_control(uint32_t code)
-{
-  return code < 0x20 || (code >= 0x7F && code < 0xA0) || (code >= 0x2028 && code <= 0x202E) ||
-         (code >= 0x2066 && code <= 0x2069);
-}
-
 /* Appends `string` with escapes, in at most `limit` bytes plus the quotes. */
 static void add_escaped(struct neap_text *line, const char *string, size_t limit, bool quoted)
 {
   if (quoted) neap_text_add(line, "\"");
-  size_t end = line->len + limit - sizeof "\\u0000...";
+  size_t end = line->len + limit - sizeof "\\ud800\\udc00...";
   while (*string && line->len < end) {
     uint32_t code;
     size_t len = neap_text_decode_utf8(string, &code);
@@ -50,7 +43,10 @@ static void add_escaped(struct neap_text *line, const char *string, size_t limit
       neap_text_add(line, "\\ufffd");
     } else if (code == '\n' || code == '\t') {
       neap_text_add(line, code == '\n' ? "\\n" : "\\t");
-    } else if (is_control(code)) {
+    } else if (neap_text_is_invisible(code) && code > 0xFFFF) {
+      uint32_t offset = code - 0x10000; /* JSON needs a surrogate pair. */
+      neap_text_add(line, "\\u%04x\\u%04x", 0xD800 + (offset >> 10), 0xDC00 + (offset & 0x3FF));
+    } else if (neap_text_is_invisible(code)) {
       neap_text_add(line, "\\u%04x", code);
     } else if (code == '\\' || (code == '"' && quoted)) {
       neap_text_add(line, "\\%c", *string);

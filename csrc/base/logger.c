@@ -8,6 +8,7 @@
 
 #include "base/alloc.h"
 #include "base/assert.h"
+#include "base/input.h"
 
 #include <errno.h>
 #include <inttypes.h>
@@ -53,29 +54,40 @@ static int find_name(const char *const *names, const char *text, size_t len)
   return -1;
 }
 
+static int read_level(struct neap_logger *logger, const char *text, struct neap_error *error)
+{
+  size_t len;
+  const char *at = text, *item = neap_input_next_item(&at, &len);
+  int real = item ? find_name(neap_level_names, item, len) : -1;
+  item = neap_input_next_item(&at, &len);
+  int simulated = item ? find_name(neap_level_names, item, len) : real;
+  if (real < 0 || simulated < 0 || *at)
+    return neap_error(error, NEAP_CONFIG,
+      "NEAP_LOG must be off, error, warning, info or debug, optionally followed by a comma and "
+      "the level for simulations, got '%.64s'",
+      text);
+  logger->level = (enum neap_level)(logger->wall_clock ? real : simulated);
+  return 0;
+}
+
+static int read_format(struct neap_logger *logger, const char *text, struct neap_error *error)
+{
+  int found = find_name(neap_line_format_names, text, strlen(text));
+  if (found < 0)
+    return neap_error(
+      error, NEAP_CONFIG, "NEAP_LOG_FORMAT must be text or json, got '%.64s'", text);
+  logger->format = (enum neap_line_format)found;
+  return 0;
+}
+
 int neap_logger_read_env(struct neap_logger *logger, struct neap_error *error)
 {
-  const char *level = getenv("NEAP_LOG"), *format = getenv("NEAP_LOG_FORMAT");
-  if (level && *level) {
-    size_t len = strcspn(level, ",");
-    const char *second = level[len] ? level + len + 1 : level;
-    int real = find_name(neap_level_names, level, len);
-    int simulated = find_name(neap_level_names, second, strlen(second));
-    if (real < 0 || simulated < 0)
-      return neap_error(error, NEAP_CONFIG,
-        "NEAP_LOG must be off, error, warning, info or debug, optionally followed by a comma and "
-        "the level for simulations, got '%.64s'",
-        level);
-    logger->level = (enum neap_level)(logger->wall_clock ? real : simulated);
-  }
-  if (format && *format) {
-    int found = find_name(neap_line_format_names, format, strlen(format));
-    if (found < 0)
-      return neap_error(
-        error, NEAP_CONFIG, "NEAP_LOG_FORMAT must be text or json, got '%.64s'", format);
-    logger->format = (enum neap_line_format)found;
-  }
-  return 0;
+  char *level = neap_input_variable("NEAP_LOG"), *format = neap_input_variable("NEAP_LOG_FORMAT");
+  int code = level ? read_level(logger, level, error) : 0;
+  if (!code && format) code = read_format(logger, format, error);
+  free(level);
+  free(format);
+  return code;
 }
 
 static uint64_t current_time(const struct neap_logger *logger)

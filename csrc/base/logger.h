@@ -103,7 +103,7 @@ struct neap_logger {
 void neap_logger_init(
   struct neap_logger *logger, double (*wall_clock)(void), const uint64_t *virtual_time);
 
-/* Applies NEAP_LOG and NEAP_LOG_FORMAT unless they are unset or empty. NEAP_LOG is a level, which
+/* Applies NEAP_LOG and NEAP_LOG_FORMAT unless they are unset or blank. NEAP_LOG is a level, which
  * may be followed by a comma and a different level for simulations. Returns 0, or NEAP_CONFIG with
  * a message in `error`. */
 int neap_logger_read_env(struct neap_logger *logger, struct neap_error *error);

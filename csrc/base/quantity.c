@@ -135,7 +135,9 @@ static struct neap_text parse_error(const char *input, const char *unit, char *e
 {
   const struct unit *units = units_of(unit);
   struct neap_text text = neap_text_of(error, size);
-  neap_text_add(&text, "cannot read \"%.40s\" as %s", input,
+  neap_text_add(&text, "cannot read \"");
+  neap_text_add_printable(&text, (const uint8_t *)input, strnlen(input, 40));
+  neap_text_add(&text, "\" as %s",
     units == times   ? "a time such as \"50ms\""
     : units == sizes ? "a size such as \"4MB\""
                      : "a number such as 100");
@@ -159,6 +161,8 @@ static const struct unit *read_unit(
   struct neap_text text = parse_error(input, unit, error, size);
   if (!len)
     neap_text_add(&text, ": a number needs a unit (%s)", unit_list(units));
+  else if (*name == ',')
+    neap_text_add(&text, ": write a fraction with a point, and no comma between the digits");
   else if (units == times && equal_nocase("m", name, len))
     neap_text_add(&text, ": \"m\" could be minutes or milliseconds; use \"min\" or \"ms\"");
   else if (units == sizes && (equal_nocase("m", name, len) || equal_nocase("k", name, len) ||

@@ -2,6 +2,7 @@
 
 #include "base/text.h"
 
+#include "base/alloc.h"
 #include "base/assert.h"
 #include "base/minmax.h"
 
@@ -49,19 +50,67 @@ const char *neap_text_number(double number, char *text, size_t size)
   return text;
 }
 
+/* The categories Cc, Cf, Zs, Zl and Zp of Unicode 17, without U+0020. */
+static const struct {
+  uint32_t first, last;
+} INVISIBLE[] = {{0x0, 0x1F}, {0x7F, 0xA0}, {0xAD, 0xAD}, {0x600, 0x605}, {0x61C, 0x61C},
+  {0x6DD, 0x6DD}, {0x70F, 0x70F}, {0x890, 0x891}, {0x8E2, 0x8E2}, {0x1680, 0x1680},
+  {0x180E, 0x180E}, {0x2000, 0x200F}, {0x2028, 0x202F}, {0x205F, 0x2064}, {0x2066, 0x206F},
+  {0x3000, 0x3000}, {0xFEFF, 0xFEFF}, {0xFFF9, 0xFFFB}, {0x110BD, 0x110BD}, {0x110CD, 0x110CD},
+  {0x13430, 0x1343F}, {0x1BCA0, 0x1BCA3}, {0x1D173, 0x1D17A}, {0xE0001, 0xE0001},
+  {0xE0020, 0xE007F}};
+
+bool neap_text_is_invisible(uint32_t code)
+{
+  for (size_t i = 0; i < sizeof INVISIBLE / sizeof *INVISIBLE && code >= INVISIBLE[i].first; i++)
+    if (code <= INVISIBLE[i].last) return true;
+  return false;
+}
+
+bool neap_text_is_printable(const char *text)
+{
+  uint32_t code;
+  for (size_t len; *text; text += len)
+    if (!(len = neap_text_decode_utf8(text, &code)) || neap_text_is_invisible(code)) return false;
+  return true;
+}
+
 void neap_text_add_printable(struct neap_text *text, const uint8_t *bytes, size_t size)
 {
   for (size_t at = 0; at < size;) {
-    char next[5] = "";
+    char next[sizeof "\\u{10FFFF}"] = "";
     uint32_t code;
-    memcpy(next, bytes + at, size - at < 4 ? size - at : 4);
-    size_t len = next[0] ? neap_text_decode_utf8(next, &code) : 0;
-    if (text->len + neap_max(len, (size_t)1) >= text->size) return;
-    /* Java's modified UTF-8 has no sequences of four bytes. */
-    bool is_printable = len && len < 4 && code >= ' ' && (code < 0x7f || code >= 0xa0);
-    neap_text_add_bytes(text, is_printable ? next : "?", is_printable ? len : 1);
+    memcpy(next, bytes + at, neap_min(size - at, (size_t)4));
+    size_t len = neap_text_decode_utf8(next, &code);
+    if (len && !neap_text_is_invisible(code))
+      next[len] = 0;
+    else if (len > 1)
+      snprintf(next, sizeof next, "\\u{%X}", code);
+    else if (code == '\r')
+      strcpy(next, "\\r");
+    else
+      snprintf(next, sizeof next, "\\x%02x", bytes[at]);
+    size_t shown = strlen(next);
+    if (text->len + shown >= text->size) {
+      text->truncated = true;
+      return;
+    }
+    neap_text_add_bytes(text, next, shown);
     at += len ? len : 1;
   }
+}
+
+void neap_text_make_printable(char *buffer, size_t size, const char *kept)
+{
+  char *original = neap_strdup(buffer);
+  struct neap_text text = neap_text_of(buffer, size);
+  for (const char *at = original; *at && !text.truncated;) {
+    size_t len = strcspn(at, kept), kept_len = strspn(at + len, kept);
+    neap_text_add_printable(&text, (const uint8_t *)at, len);
+    neap_text_add_bytes(&text, at + len, kept_len);
+    at += len + kept_len;
+  }
+  free(original);
 }
 
 static char lower(char c)

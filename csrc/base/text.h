@@ -1,10 +1,12 @@
-/* A bounded string builder, and "did you mean" suggestions for misspelled names.
+/* A bounded string builder, escapes, and "did you mean" suggestions for misspelled names.
  *
  * The builder writes into a caller's buffer and keeps it NUL-terminated. Output that does not fit
  * is truncated, possibly inside a UTF-8 sequence. */
 
 #ifndef NEAP_BASE_TEXT_H
 #define NEAP_BASE_TEXT_H
+
+#include "base/export.h"
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -26,9 +28,18 @@ void neap_text_add(struct neap_text *text, const char *format, ...)
 /* Appends as many of `len` bytes as fit. Much faster than neap_text_add(). */
 void neap_text_add_bytes(struct neap_text *text, const char *bytes, size_t len);
 
-/* Appends untrusted text, as far as whole characters fit. Replaces control characters, and whatever
- * is not valid in both UTF-8 and Java's variant of it, with question marks. */
-void neap_text_add_printable(struct neap_text *text, const uint8_t *bytes, size_t size);
+/* Tests whether a character is a control or format character, or a space other than U+0020. */
+bool neap_text_is_invisible(uint32_t code);
+
+/* Tests whether a string is valid UTF-8 without invisible characters. */
+bool neap_text_is_printable(const char *text);
+
+/* Appends untrusted text, as far as whole characters fit. Invisible characters and invalid bytes
+ * become escapes as in a Lua string: \r, \x1b or \u{200B}. The text grows at most fourfold. */
+NEAP_EXPORT void neap_text_add_printable(struct neap_text *text, const uint8_t *bytes, size_t size);
+
+/* Applies neap_text_add_printable() to the string in `buffer`, except to the bytes in `kept`. */
+void neap_text_make_printable(char *buffer, size_t size, const char *kept);
 
 /* Decodes the first character of a NUL-terminated string (RFC 3629) into *code. Returns its length
  * in bytes, or 0 if it is invalid. */

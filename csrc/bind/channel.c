@@ -7,6 +7,7 @@
 #include "bind/bind.h"
 
 #include "base/alloc.h"
+#include "base/input.h" /* For the FFI declarations. */
 #include "base/text.h"
 #include "config/reconfig.h"
 #include "core/guarantee.h"

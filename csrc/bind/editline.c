@@ -11,6 +11,7 @@
  * The state is static, because a process has only one terminal. */
 
 #include "base/alloc.h"
+#include "base/input.h"
 #include "bind/bind.h"
 #include "real/real.h"
 
@@ -183,8 +184,9 @@ static void init_editor(void)
 /* Turns the terminal's bracketed paste mode on or off. */
 static void set_bracketed_paste(bool on)
 {
-  const char *term = getenv("TERM");
+  char *term = neap_input_variable("TERM");
   if (term && strcmp(term, "dumb") != 0) fputs(on ? "\033[?2004h" : "\033[?2004l", stdout);
+  free(term);
   fflush(stdout);
 }
 
@@ -350,9 +352,11 @@ static void advance(const char *text, size_t len, unsigned width, unsigned *row,
  * they are resized, but xterm and the Linux console do not. */
 static unsigned wrap_width(void)
 {
-  const char *term = getenv("TERM");
-  bool keeps_rows =
-    term && (!strcmp(term, "linux") || (!strncmp(term, "xterm", 5) && getenv("XTERM_VERSION")));
+  char *term = neap_input_variable("TERM");
+  char *xterm = neap_input_variable("XTERM_VERSION");
+  bool keeps_rows = term && (!strcmp(term, "linux") || (!strncmp(term, "xterm", 5) && xterm));
+  free(term);
+  free(xterm);
   return keeps_rows ? drawn_for.ws_col : terminal_size().ws_col;
 }
 

@@ -5,12 +5,14 @@
 
 #include "bind/bind.h"
 
+#include "base/text.h"
 #include "debug/packet_buffer.h"
 
 int neap_bind_push_result(lua_State *L, int code, struct neap_result *result)
 {
   lua_pushinteger(L, code);
   if (code < 0) {
+    neap_text_make_printable(result->error, sizeof result->error, "\n\t");
     lua_pushstring(L, result->error);
     neap_result_clear(result);
     return 2;

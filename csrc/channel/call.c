@@ -217,6 +217,7 @@ static void add_named_member(struct neap_call *call, const char *name, uint16_t 
   snprintf(result->name, sizeof result->name, "%s", name);
   snprintf(detail, sizeof detail, "'%s' is not in view %s", result->name,
     neap_view_text(call->channel->stack->view, view, sizeof view));
+  neap_text_make_printable(detail, sizeof detail, "");
   store_error(call, result, NEAP_NOT_A_MEMBER, detail);
 }
 

@@ -110,7 +110,9 @@ void neap_attr_unknown(const struct neap_class *class, const char *layer, const 
   const struct neap_attr *by_name = find_by_choice(class, name);
   if (neap_class_has_secret(class)) value = NULL; /* `name` may be a misspelled secret. */
   const struct neap_attr *by_value = value ? find_by_choice(class, value) : NULL;
-  neap_text_add(&text, "%s has no parameter '%s'", layer, name);
+  neap_text_add(&text, "%s has no parameter '", layer);
+  neap_text_add_printable(&text, (const uint8_t *)name, strlen(name));
+  neap_text_add(&text, "'");
   if (by_name)
     neap_text_add(&text, " (did you mean %s = \"%s\"?)", by_name->name, name);
   else if (by_value && !(nearest && accepts(class, nearest, value)))
@@ -310,10 +312,11 @@ const char *neap_attr_mask(void)
   return "<secret>";
 }
 
-/* Replaces the `reason` for an invalid secret, because it quotes the value. Returns `code`. */
+/* Makes `reason`, which quotes an invalid value, fit to be shown. Returns `code`. */
 static int mask_reason(const struct neap_attr *attr, int code, char *reason, size_t size)
 {
   if (code < 0 && attr->secret) snprintf(reason, size, "the secret value is invalid");
+  if (code < 0) neap_text_make_printable(reason, size, "");
   return code;
 }
 

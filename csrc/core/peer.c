@@ -173,14 +173,20 @@ bool neap_peers_heard_jgroups(const struct neap_stack *stack)
   return stack->world->now < stack->peers->jgroups_until;
 }
 
+const struct neap_peer *neap_peers_next_heard(const struct neap_stack *stack, uint32_t *slot)
+{
+  for (const struct neap_peers *peers = stack->peers; *slot < peers->used; ++*slot) {
+    const struct neap_peer *peer = peers->slots[*slot] ? &peers->slots[*slot]->peer : NULL;
+    if (peer && peer->heard_at && !peer->self && neap_peer_is_neap(peer)) return peer;
+  }
+  return NULL;
+}
+
 bool neap_peers_heard_stranger(const struct neap_layer *layer)
 {
-  const struct neap_peers *peers = layer->stack->peers;
-  for (uint32_t s = 0; s < peers->used; s++) {
-    const struct neap_peer *peer = peers->slots[s] ? &peers->slots[s]->peer : NULL;
-    if (!peer || !peer->heard_at || peer->self || !neap_peer_is_neap(peer)) continue;
+  const struct neap_peer *peer;
+  for (uint32_t slot = 0; (peer = neap_peers_next_heard(layer->stack, &slot)); slot++)
     if (!neap_peer_is_incompatible(peer) && !neap_peer_state_find(layer, peer)) return true;
-  }
   return false;
 }
 

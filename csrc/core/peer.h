@@ -206,6 +206,10 @@ void neap_peers_note_jgroups(struct neap_stack *stack);
  * also need such a multicast, and could never get past it. */
 bool neap_peers_heard_jgroups(const struct neap_stack *stack);
 
+/* Returns the first other Neap member from whom a packet has arrived, in slot *slot or a later one,
+ * and stores its slot there. Returns NULL if there is none. */
+const struct neap_peer *neap_peers_next_heard(const struct neap_stack *stack, uint32_t *slot);
+
 /* Returns true if a packet has arrived from a compatible Neap member for which `layer` has no
  * per-peer state yet. */
 bool neap_peers_heard_stranger(const struct neap_layer *layer);

@@ -10,12 +10,14 @@
  * The event loop waits for the disk only to open, to close, and to read what is not cached. */
 
 #include "base/alloc.h"
-#include "base/path.h"
+#include "base/logger.h"
 #include "core/byte_map.h"
 #include "real/database.h"
 #include "real/private.h"
+#include "real/store_path.h"
 
 #include <errno.h>
+#include <limits.h>
 #include <stdio.h>
 #include <sys/eventfd.h>
 #include <unistd.h>
@@ -361,23 +363,26 @@ static int start_thread(struct real_store *s)
   return neap_real_thread_start(&s->thread, run_thread, s);
 }
 
+static void log_new_store(struct neap_world *world, const char *directory, const char *name)
+{
+  char absolute[PATH_MAX], text[PATH_MAX + NEAP_STORE_NAME_MAX + 64];
+  if (realpath(directory, absolute)) directory = absolute;
+  snprintf(text, sizeof text, "created the empty store '%s' in '%s'", name, directory);
+  neap_logger_write(world->logger, &(struct neap_record){NEAP_LEVEL_INFO, "new_store", text,
+                                     .fields = {{"store", name}, {"directory", directory}}});
+}
+
 int neap_real_store_open(struct neap_world *world, const char *member,
   const struct neap_store_spec *spec, struct neap_store **store, struct neap_error *err)
 {
-  char fallback[sizeof "neap-data/" + NEAP_NAME_MAX];
-  int len = snprintf(fallback, sizeof fallback, "neap-data/%s", member);
-  for (char *at = fallback + len - strlen(member); (at = strchr(at, '/'));) *at = '_';
-  const char *directory = spec->directory;
-  if (!directory || !*directory) directory = getenv("NEAP_DATA_DIR");
-  if (!directory || !*directory) directory = fallback;
-  if (directory == fallback && neap_real_is_generated_name((struct real *)world, member))
-    return neap_error(err, NEAP_REFUSED,
-      "this member's name is generated, so its data would be lost at the next start; join with the "
-      "option 'name', or set NEAP_DATA_DIR");
+  char *directory;
+  int code = neap_store_path_choose((struct real *)world, member, spec, &directory, err);
+  if (code) return code;
   struct database *db;
-  char *resolved = neap_path_resolve(spec->base, directory);
-  int code = neap_database_open(resolved, spec->name, spec->is_read_only, &db, err);
-  free(resolved);
+  bool is_new = !neap_store_path_has_store(directory, spec->name);
+  code = neap_database_open(directory, spec->name, spec->is_read_only, &db, err);
+  if (!code && is_new) log_new_store(world, directory, spec->name);
+  free(directory);
   if (code) return code;
   struct real_store *s = neap_malloc(sizeof *s);
   *s = (struct real_store){.store = {.class = &store_class, .poll_at = UINT64_MAX},

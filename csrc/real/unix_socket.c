@@ -2,6 +2,8 @@
 
 #include "real/unix_socket.h"
 
+#include "base/input.h"
+
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -30,9 +32,10 @@ static int ensure_private_directory(const char *path, const char **reason)
 
 int neap_unix_directory(char *path, size_t size, const char **reason)
 {
-  const char *base = getenv("XDG_RUNTIME_DIR");
-  int len = base && *base ? snprintf(path, size, "%s/neap", base)
-                          : snprintf(path, size, "/tmp/neap-%u", (unsigned)geteuid());
+  char *base = neap_input_variable("XDG_RUNTIME_DIR");
+  int len = base ? snprintf(path, size, "%s/neap", base)
+                 : snprintf(path, size, "/tmp/neap-%u", (unsigned)geteuid());
+  free(base);
   if (len > 0 && (size_t)len < size) return ensure_private_directory(path, reason);
   *reason = "the socket directory path is too long";
   return -ENAMETOOLONG;

@@ -8,6 +8,7 @@ local Channel = require "neap.channel"
 local PRIVATE = require "neap.runtime.private"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
+local escape = require "neap.base.escape"
 local ffi = require "ffi"
 local introspect = require "neap.runtime.introspect"
 local json = require "neap.base.json"
@@ -76,7 +77,7 @@ end
 local function split(path)
   local layer, name = path:match "^([%w_]+)%.([%w_]+)$"
   if layer then return layer, name end
-  error(("invalid attribute '%s': expected layer.attribute"):format(redact.name(path)), 0)
+  error(escape.format("invalid attribute '%s': expected layer.attribute", redact.name(path)), 0)
 end
 
 -- Adds the parameter `path` to a table of changes by layer, and returns that table.
@@ -231,10 +232,10 @@ end
 ---@return boolean|nil is_truncated
 function embed.run_operation(id, path, argument, wants_value)
   local layer_name, name = path:match "^([^.]+)%.(.+)$"
-  if not name then error(("expected LAYER.OPERATION, got '%s'"):format(path), 0) end
+  if not name then error(escape.format("expected LAYER.OPERATION, got '%s'", path), 0) end
   local layer = world.channels[id].stack[layer_name]
   if type(layer and layer[name]) ~= "function" then
-    error(("'%s' is not an operation"):format(path), 0)
+    error(escape.format("'%s' is not an operation", path), 0)
   end
   local value, code, detail = layer[name](layer, argument)
   if not value and code then return to_text(code), to_text(detail or code) end

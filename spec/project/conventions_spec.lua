@@ -65,7 +65,8 @@ describe("C code #once #slow", function()
 end)
 
 describe("layer code #once #slow", function()
-  it("neither prints nor reads the environment", forbid_calls(LAYERS, "printf getenv"))
+  it("neither prints nor reads the environment",
+    forbid_calls(LAYERS, "printf getenv neap_input_variable"))
 
   it("allocates from pools", forbid_calls(LAYERS,
     "malloc calloc realloc neap_malloc neap_calloc neap_realloc",

@@ -32,7 +32,8 @@ end
 local function variables_read()
   local names = {}
   for _, path in ipairs(source.files("csrc lua stacks", "%.[chlua]+$")) do
-    for name in source.read(path):gmatch "env[ ({]+[\"']([%u_]+)[\"']" do names[name] = true end
+    local text = source.read(path):gsub("input[._]variable", "env")
+    for name in text:gmatch "env[ ({]+[\"']([%u_]+)[\"']" do names[name] = true end
   end
   names.NAME = nil -- The placeholder in messages that recommend env().
   for name in source.read "lua/neap/cli/neap.sh.in":gmatch "NEAP_[%u_]+" do names[name] = true end

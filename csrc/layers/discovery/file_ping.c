@@ -291,9 +291,13 @@ static int file_ping_open(struct neap_layer *layer, struct neap_error *err)
   const char *group = *f->observed_group ? f->observed_group : layer->stack->cluster;
   const char *base = world_of(f)->is_simulated ? NULL : layer->stack->owner->directory;
   char *location = neap_path_resolve(base, f->location);
-  int len = asprintf(&f->directory, "%s/%s", location, group);
+  int len = asprintf(&f->directory, "%s/%s/", location, group);
+  size_t group_at = strlen(location);
   free(location);
   if (len < 0) return neap_error(err, NEAP_MEMORY, "out of memory");
+  /* A group's name may have slashes, as in JGroups, but must not lead out of `location`. */
+  for (char *at = f->directory + group_at; (at = strstr(at, "/../"));) at[1] = at[2] = '_';
+  f->directory[len - 1] = 0;
   make_file_name(neap_self(layer), f->own_name);
   f->read = (struct neap_file_request){NEAP_FILE_READ_ALL, f->directory, SUFFIX};
   f->write = (struct neap_file_request){NEAP_FILE_WRITE, f->directory, f->own_name};

@@ -3,6 +3,7 @@
 #include "layers/discovery/hosts.h"
 
 #include "base/alloc.h"
+#include "base/input.h"
 #include "base/minmax.h"
 
 enum { MAX_HOSTS = 256 };
@@ -10,21 +11,19 @@ enum { MAX_HOSTS = 256 };
 /* A refresh replaces a query of this age. It allows for several search domains on a slow server. */
 #define QUERY_DEADLINE NEAP_S(30)
 
-static const char SEPARATORS[] = ", \t\n";
-
 /* Parses a list into `hosts`, which may be NULL. Returns its length, or -1 if it is invalid. */
 static int parse_list(const char *text, struct discovery_host *hosts)
 {
   struct discovery_host ignored;
   int count = 0;
-  while (*(text += strspn(text, SEPARATORS))) {
+  size_t len;
+  for (const char *at = text, *item; (item = neap_input_next_item(&at, &len));) {
     struct discovery_host *host = hosts ? &hosts[count] : &ignored;
-    size_t len = strcspn(text, SEPARATORS);
     if (++count > MAX_HOSTS) return -1;
-    if (!neap_addr_split(text, len, host->query.name, NEAP_DNS_NAME_SIZE, &host->port)) return -1;
-    text += len;
+    if (!neap_addr_split(item, len, host->query.name, NEAP_DNS_NAME_SIZE, &host->port)) return -1;
   }
-  return count;
+  /* Commas alone are what "$A,$B" gives for unset variables. */
+  return !count && strchr(text, ',') ? -1 : count;
 }
 
 /* A parameter validator: returns NULL for a valid list of hosts, or describes what is expected. */

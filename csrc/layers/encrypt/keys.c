@@ -2,6 +2,8 @@
 
 #include "layers/encrypt/keys.h"
 
+#include "base/input.h"
+
 #include <errno.h>
 #include <fcntl.h>
 #include <sodium.h>
@@ -67,7 +69,7 @@ char *encrypt_id_text(uint32_t id, char text[ENCRYPT_ID_TEXT])
 /* Adds the key in a line to the keyring. Returns NULL, or what is wrong with the line. */
 static const char *parse_line(struct encrypt_keyring *keyring, const char *line, size_t len)
 {
-  while (len && (line[len - 1] == ' ' || line[len - 1] == '\t' || line[len - 1] == '\r')) len--;
+  line = neap_input_trim(line, &len);
   if (!len || line[0] == '#') return NULL;
   if (keyring->count == ENCRYPT_MAX_KEYS) return "too many keys; remove those no longer in use";
   struct encrypt_key *key = &keyring->keys[keyring->count];
@@ -101,7 +103,10 @@ static int read_file(int fd, struct key_file *file, struct neap_error *err)
   if (file->len > MAX_FILE_BYTES)
     return neap_error(err, NEAP_CONFIG, "larger than %d bytes", MAX_FILE_BYTES);
 
-  const char *line = file->text, *end = line + file->len;
+  size_t start;
+  const char *not_text = neap_input_find_text(file->text, file->len, &start);
+  if (not_text) return neap_error(err, NEAP_CONFIG, "%s", not_text);
+  const char *line = file->text + start, *end = file->text + file->len;
   for (unsigned number = 1; line < end; number++) {
     const char *newline = memchr(line, '\n', (size_t)(end - line));
     if (!newline) newline = end;

@@ -22,6 +22,7 @@
  */
 
 #include "base/alloc.h"
+#include "base/input.h"
 #include "base/text.h"
 #include "layers/raft/raft.h"
 
@@ -38,13 +39,20 @@ enum {
   NAMES_TEXT = RAFT_MAX_VOTERS * NEAP_NAME_MAX,
 };
 
+/* Such characters are the remains of a list in another syntax, or of pasted text. */
+static bool is_valid_name(const char *name)
+{
+  return !strpbrk(name, "\"'`()[]{};") && neap_text_is_printable(name);
+}
+
 static bool parse_names(const char *text, struct raft_voters *voters)
 {
   voters->count = 0;
-  for (size_t len; *(text += strspn(text, ", ")); text += len) {
+  size_t len;
+  for (const char *item; (item = neap_input_next_item(&text, &len));) {
     char name[NEAP_NAME_MAX] = {0};
-    if ((len = strcspn(text, ", ")) >= sizeof name) return false;
-    if (!raft_voters_add(voters, memcpy(name, text, len), 0)) return false;
+    if (len >= sizeof name || !is_valid_name(memcpy(name, item, len))) return false;
+    if (!raft_voters_add(voters, name, 0)) return false;
   }
   return true;
 }
@@ -53,7 +61,9 @@ static bool parse_names(const char *text, struct raft_voters *voters)
 const char *raft_voters_validate(const char *text)
 {
   struct raft_voters voters;
-  return parse_names(text, &voters) ? NULL : "up to 9 different member names, such as ann,bob,cho";
+  if (parse_names(text, &voters)) return NULL;
+  return "up to 9 different member names without quotes, brackets or semicolons, such as "
+         "ann,bob,cho";
 }
 
 static const char *format_names(const struct raft_voters *voters, char buffer[NAMES_TEXT])
@@ -216,17 +226,30 @@ static void check_voters(struct raft *r)
       actual, listed);
 }
 
+/* Collects some of the members that this one has heard, but that are not listed. */
+static void list_strangers(const struct raft *r, struct raft_voters *strangers)
+{
+  const struct neap_peer *peer;
+  for (uint32_t slot = 0; (peer = neap_peers_next_heard(r->layer.stack, &slot)); slot++)
+    if (*peer->name && !raft_voters_find(&r->listed, peer->name))
+      raft_voters_add(strangers, peer->name, 0);
+}
+
 static void warn_of_missing_founders(struct raft *r)
 {
-  struct raft_voters missing = {0};
-  char names[NAMES_TEXT];
+  struct raft_voters missing = {0}, strangers = {0};
+  char missing_names[NAMES_TEXT], stranger_names[NAMES_TEXT];
   for (uint32_t i = 0; i < r->listed.count; i++)
     if (!r->founders[i].storage) raft_voters_add(&missing, r->listed.list[i].name, 0);
-  if (missing.count && !r->state.founders.count && neap_may_warn(&r->voter_warnings, raft_now(r)))
-    neap_warn(&r->layer, NULL,
-      "this member has no data, and needs a leader, or all listed voters to found a new cluster; "
-      "waiting for %s",
-      format_names(&missing, names));
+  if (!missing.count || r->state.founders.count || !neap_may_warn(&r->voter_warnings, raft_now(r)))
+    return;
+  list_strangers(r, &strangers);
+  neap_warn(&r->layer, NULL,
+    "this member has no data%s, and needs a leader, or all listed voters to found a new cluster; "
+    "waiting for %s%s%s",
+    raft_voters_find(&r->listed, r->state.name) ? "" : " and is not listed as a voter",
+    format_names(&missing, missing_names), strangers.count ? "; it hears instead " : "",
+    format_names(&strangers, stranger_names));
 }
 
 static void warn_of_naming_cluster(struct raft *r)
@@ -293,7 +316,7 @@ void raft_voters_tick(struct raft *r)
   if (r->seen.cluster && raft_now(r) - r->seen.since > r->election_timeout &&
       neap_may_warn(&r->seen_warnings, raft_now(r)))
     warn_of_seen_cluster(r);
-  if (r->seen.knows_list || !is_listed) return;
+  if (r->seen.knows_list || (!is_listed && (r->seen.cluster || r->state.named_by))) return;
   uint64_t waited = raft_now(r) - r->self->heard_at;
   if (!r->state.named_by) {
     if (waited > LEARNER_TIMEOUTS * r->election_timeout) warn_of_missing_founders(r);

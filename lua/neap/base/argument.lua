@@ -4,7 +4,9 @@
 -- number that an application passes to C must therefore be checked first.
 
 local errors = require "neap.base.errors"
+local escape = require "neap.base.escape"
 local ffi = require "ffi"
+local input = require "neap.base.input"
 local keys = require "neap.base.keys"
 local to_text = require "neap.base.to_text"
 
@@ -18,7 +20,7 @@ local signed, unsigned = ffi.typeof "int64_t", ffi.typeof "uint64_t"
 ---@return string
 function argument.describe(value)
   if type(value) == "string" then
-    local start = value:sub(1, MAX_QUOTED):gsub("%c", function(c) return "\\" .. c:byte() end)
+    local start = escape.line(value:sub(1, MAX_QUOTED))
     return ("'%s'%s"):format(start, #value > MAX_QUOTED and ("... (%d bytes)"):format(#value) or "")
   end
   local is_printable = type(value) == "number" or type(value) == "boolean"
@@ -129,7 +131,7 @@ end
 
 --- Returns the environment variable NEAP_SEED, or 1.
 function argument.default_seed(operation)
-  local text = os.getenv "NEAP_SEED" or "1"
+  local text = input.variable "NEAP_SEED" or "1"
   return tonumber(text:match "^%d+$")
     or errors.raise("%s: NEAP_SEED must be a non-negative integer, got '%s'", operation, text)
 end

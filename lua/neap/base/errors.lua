@@ -7,6 +7,7 @@
 local C = require "neap.base.cdef"
 local core = require "neap.core"
 local coroutine = require "neap.base.coroutine"
+local escape = require "neap.base.escape"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local to_text = require "neap.base.to_text"
@@ -71,7 +72,7 @@ end
 local location_override -- While errors.at() runs: the "file:line" that usage errors report.
 
 --- Raises a usage error, prefixed with the application's file and line.
----@param format string as for string.format, but "%s" keeps all digits of a number
+---@param format string as for escape.format, but "%s" keeps all digits of a number
 ---@param ... any
 function errors.raise(format, ...)
   local values, count = { ... }, select("#", ...)
@@ -79,7 +80,7 @@ function errors.raise(format, ...)
     if type(values[index]) == "number" then values[index] = to_text(values[index]) end
   end
   local location = location_override or errors.where()
-  error(("%s: " .. format):format(location, unpack(values, 1, count)), 0)
+  error(escape.format("%s: " .. format, location, unpack(values, 1, count)), 0)
 end
 
 --- Raises the result of a failed test, to which `neap run` adds no traceback.

@@ -1,6 +1,7 @@
 -- Text formatting: name lists, wrapped paragraphs, aligned columns and operation arguments.
 
 local errors = require "neap.base.errors"
+local escape = require "neap.base.escape"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
 local to_text = require "neap.base.to_text"
@@ -48,7 +49,10 @@ function format.wrap(text, width, indent)
   return table.concat(lines, "\n")
 end
 
---- Formats a table with aligned columns, indented by two spaces.
+local function count_characters(text) return select(2, text:gsub("[^\128-\191]", "")) end
+
+--- Formats a table with aligned columns, indented by two spaces. Invisible characters are escaped,
+--- but a last cell may have several lines.
 ---@param rows string[][]
 ---@param width? integer wrap the last column at this line length. If the other columns take most
 ---  of the line, a last cell that does not fit starts on a new line.
@@ -56,14 +60,19 @@ end
 function format.columns(rows, width)
   local widths, last_start = {}, 3
   for _, row in ipairs(rows) do
-    for c = 1, #row - 1 do widths[c] = math.max(widths[c] or 0, #row[c]) end
+    for c = 1, #row - 1 do
+      widths[c] = math.max(widths[c] or 0, count_characters(escape.line(row[c])))
+    end
   end
   for _, column in ipairs(widths) do last_start = last_start + column + 2 end
   local lines = {}
   for _, row in ipairs(rows) do
     local cells = { " " }
-    for c = 1, #row - 1 do cells[#cells + 1] = row[c] .. (" "):rep(widths[c] - #row[c] + 1) end
-    local prefix, last = table.concat(cells, " "), row[#row]
+    for c = 1, #row - 1 do
+      local cell = escape.line(row[c])
+      cells[#cells + 1] = cell .. (" "):rep(widths[c] - count_characters(cell) + 1)
+    end
+    local prefix, last = table.concat(cells, " "), escape.lines(row[#row])
     if not width or #prefix + 1 + #last <= width then
       lines[#lines + 1] = prefix .. " " .. last
     elseif last_start < width * 0.6 then
@@ -76,59 +85,27 @@ function format.columns(rows, width)
   return table.concat(lines, "\n")
 end
 
-local function escape(char)
-  if char == '"' or char == "\\" then return "\\" .. char end
-  return ("\\x%02x"):format(char:byte())
-end
-
--- Well-formed UTF-8 sequences (RFC 3629), without the C1 controls U+0080 to U+009F.
-local MULTIBYTE = {
-  "^\194[\160-\191]",
-  "^[\195-\223][\128-\191]",
-  "^\224[\160-\191][\128-\191]",
-  "^\237[\128-\159][\128-\191]",
-  "^[\225-\236\238\239][\128-\191][\128-\191]",
-  "^\240[\144-\191][\128-\191][\128-\191]",
-  "^[\241-\243][\128-\191][\128-\191][\128-\191]",
-  "^\244[\128-\143][\128-\191][\128-\191]",
-}
-
--- Returns the printable multibyte character at a position, or nil. Excludes U+2028 to U+202E and
--- U+2066 to U+2069, which break a line or change the direction of the text.
-local function multibyte_at(text, at)
-  if text:find("^\226\128[\168-\174]", at) or text:find("^\226\129[\166-\169]", at) then
-    return nil
-  end
-  for _, pattern in ipairs(MULTIBYTE) do
-    local character = text:match(pattern, at)
-    if character then return character end
-  end
-end
-
-local function escape_run(run)
-  local parts, at = {}, 1
-  while at <= #run do
-    local character = multibyte_at(run, at)
-    parts[#parts + 1] = character or escape(run:sub(at, at))
-    at = at + (character and #character or 1)
-  end
-  return table.concat(parts)
-end
-
---- Makes untrusted text safe to print on one line of a terminal. Control characters, including
---- newlines, and bytes that are not valid UTF-8 are written as "\x1b". Other text is unchanged.
+--- Makes untrusted text safe to print on one line of a terminal; see escape.line.
 ---@param text string for example a name from the network
 ---@param max_bytes? integer longer text is cut to this length first, and ends in "..."
 ---@return string
 function format.printable(text, max_bytes)
   if max_bytes and #text > max_bytes then text = text:sub(1, max_bytes) .. "..." end
-  return (text:gsub("[^ -~]+", escape_run))
+  return escape.line(text)
 end
 
---- Like format.printable, but keeps newlines and tabs.
+--- Quotes a word of a shell command, if that is necessary.
 ---@param text string
----@return string
-function format.printable_lines(text) return (text:gsub("[^\n\t]+", format.printable)) end
+---@return string word
+function format.shell_word(text)
+  if text:find "^[%w_./:=,+@%%-]+$" then return text end
+  return "'" .. text:gsub("'", [['\'']]) .. "'"
+end
+
+local function escape_byte(char)
+  if char == '"' or char == "\\" then return "\\" .. char end
+  return ("\\x%02x"):format(char:byte())
+end
 
 local function format_value(name, value)
   if type(value) == "boolean" or type(value) == "number" then return to_text(value) end
@@ -137,7 +114,7 @@ local function format_value(name, value)
     errors.raise("field '%s' must be a string, number, boolean, duration or size, got %s", name,
       type(value))
   end
-  return '"' .. value:gsub('[%z\1-\31"\\]', escape) .. '"'
+  return '"' .. value:gsub('[%z\1-\31"\\]', escape_byte) .. '"'
 end
 
 --- Formats a table in the `name=value` syntax that layer operations and message matchers parse.

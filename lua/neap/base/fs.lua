@@ -2,6 +2,7 @@
 
 local core = require "neap.core"
 local ffi = require "ffi"
+local input = require "neap.base.input"
 
 ffi.cdef [[
   unsigned umask(unsigned mask);
@@ -14,6 +15,7 @@ ffi.cdef [[
 ]]
 
 local PATH_MAX = 4096
+local TEXT_PROBE_BYTES = 4 -- Enough for any byte order mark.
 
 local fs = {}
 
@@ -30,6 +32,26 @@ function fs.read_file(path)
   return contents
 end
 
+--- Reads a whole text file; see input.text. A file that is not text is refused at its first bytes.
+---@param path string
+---@return string? text
+---@return string? error includes the path
+---@return boolean? is_not_text the file can be read, but is not in UTF-8
+function fs.read_text(path)
+  local file, open_error = io.open(path, "rb")
+  if not file then return nil, open_error end
+  local bytes, read_error = file:read(TEXT_PROBE_BYTES)
+  if bytes and input.text(bytes) then
+    local rest
+    rest, read_error = file:read "*a"
+    bytes = bytes .. (rest or "")
+  end
+  file:close()
+  local text, problem = input.text(bytes or "")
+  if not (read_error or problem) then return text end
+  return nil, ("%s: %s"):format(path, read_error or problem), problem ~= nil
+end
+
 -- Returns the first two results of f(...), whose new files are accessible only to the current user.
 local function privately(f, ...)
   local previous_mask = ffi.C.umask(tonumber("077", 8))
@@ -41,7 +63,7 @@ end
 --- Like os.tmpname, but creates the file in the directory TMPDIR if that is possible.
 ---@return string path
 function fs.temp_file()
-  local directory = os.getenv "TMPDIR" or ""
+  local directory = input.variable "TMPDIR" or ""
   local template = directory .. "/neap_" .. ("X"):rep(6)
   local path = ffi.new("char[?]", #template + 1, template)
   local fd = directory ~= "" and ffi.C.neap_fs_mkstemp(path) or -1

@@ -1,6 +1,8 @@
 -- The IP addresses of this host, and their selection by the rules of bind_addr in JGroups.
 
 local core = require "neap.core"
+local escape = require "neap.base.escape"
+local input = require "neap.base.input"
 
 local netif = {}
 
@@ -60,7 +62,7 @@ local function parse_rule(rule)
   end
   pattern = pattern:gsub("\\d", "[0-9]")
   local _, problem = core.regex_matches(pattern, "")
-  if problem then return nil, ("'%s': %s"):format(rule, problem) end
+  if problem then return nil, escape.format("'%s': %s", rule, problem) end
   return function(entry) return core.regex_matches(pattern, entry[field]) end
 end
 
@@ -70,7 +72,7 @@ end
 ---@return string? error
 function netif.parse_rules(rules)
   local tests = {}
-  for rule in rules:gmatch "[^,%s]+" do
+  for _, rule in ipairs(input.list(rules)) do
     local test, problem = parse_rule(rule)
     if not test then return nil, problem end
     tests[#tests + 1] = test

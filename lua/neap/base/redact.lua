@@ -3,6 +3,7 @@
 -- Only the declaration of a parameter says whether its value is secret. In text that cannot be
 -- parsed, any word may be such a value, so an error gives its place instead of quoting it.
 
+local escape = require "neap.base.escape"
 local fs = require "neap.base.fs"
 
 local redact = {}
@@ -48,13 +49,15 @@ function redact.runtime_error(problem)
     :gsub(" method '[^']*'", " a method"))
 end
 
---- Like redact.syntax_error, for an error of loadfile.
+--- Like redact.syntax_error, for an error of loadfile. It also explains a wrong encoding.
 ---@param problem string
 ---@param path string
 ---@return string problem
 function redact.file_error(problem, path)
-  local text = fs.type(path) == "file" and fs.read_file(path) or ""
-  return redact.syntax_error(tostring(problem), text)
+  local text, read_error, is_not_text
+  if fs.type(path) == "file" then text, read_error, is_not_text = fs.read_text(path) end
+  if is_not_text then return escape.line(read_error --[[@as string]]) end
+  return escape.lines(redact.syntax_error(tostring(problem), text or ""))
 end
 
 --- Shortens a text that should be a name, such as "auth.password", to the part that can be one.

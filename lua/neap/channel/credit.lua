@@ -22,7 +22,7 @@ local credit = {}
 ---@param parameter table from config.parameters
 ---@return boolean
 local function gives_value(file, line, layer, parameter)
-  local value, text = config.value(layer, parameter), fs.read_file(file.path) or ""
+  local value, text = config.value(layer, parameter), fs.read_text(file.path) or ""
   if text == file.text and not modules.find_changed(text) then
     local loaded = config.find(config.of_description(file), layer.name)
     local own = loaded and loaded.values[parameter.name]

@@ -3,6 +3,7 @@
 
 local C = require "neap.base.cdef"
 local errors = require "neap.base.errors"
+local input = require "neap.base.input"
 
 local label = {}
 
@@ -11,8 +12,8 @@ local label = {}
 ---@param group string
 ---@return string name
 function label.add_to(group)
-  local value = os.getenv "NEAP_CLUSTER_LABEL" or ""
-  if value == "" then return group end
+  local value = input.variable "NEAP_CLUSTER_LABEL"
+  if not value then return group end
   if value:find "[^%w._-]" then
     errors.raise("NEAP_CLUSTER_LABEL may have only letters, digits, '.', '_' and '-', got '%s'",
       value)

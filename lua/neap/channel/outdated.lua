@@ -45,7 +45,7 @@ end
 local function check_code(class, path)
   if class.file then return classes.identify(path).build ~= class.build and path or nil end
   local loaded = class.text or ""
-  local text = fs.read_file(path) or loaded
+  local text = fs.read_text(path) or loaded
   if text ~= loaded and code_of(text) ~= code_of(loaded) then
     return path, (", or reload %q at the REPL"):format(class.name)
   end

@@ -16,6 +16,7 @@ local PRIVATE = require "neap.runtime.private"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
+local input = require "neap.base.input"
 local quantity = require "neap.base.quantity"
 local require_lazily = require "neap.base.lazy"
 local time_slice = require "neap.base.time_slice"
@@ -51,13 +52,16 @@ function packet_buffer.size(what, setting)
     tostring(setting))
 end
 
+local SWITCHES = { ["1"] = true, ["true"] = true, ["0"] = false, ["false"] = false }
+
 --- Returns the setting that NEAP_PACKET_BUFFER asks for. Raises an error if it is invalid.
 ---@return boolean|string setting
 function packet_buffer.from_environment()
-  local value = os.getenv "NEAP_PACKET_BUFFER" or ""
-  if value == "" or value == "0" then return false end
-  packet_buffer.size("NEAP_PACKET_BUFFER", value == "1" or value)
-  return value == "1" or value
+  local value = input.variable "NEAP_PACKET_BUFFER" or "0"
+  local setting = SWITCHES[value]
+  if setting == nil then setting = value end
+  packet_buffer.size("NEAP_PACKET_BUFFER", setting)
+  return setting
 end
 
 --- Switches the buffer of an open channel on or off. A buffer that is on keeps its records unless

@@ -10,6 +10,7 @@
 
 local C = require "neap.base.cdef"
 local errors = require "neap.base.errors"
+local escape = require "neap.base.escape"
 local ffi = require "ffi"
 local view_of = require "neap.runtime.view"
 
@@ -40,7 +41,8 @@ function policy.ranks(members, addresses, answer)
       if not taken[rank] and not free then free = rank end -- Members may share a name.
     end
     if not free then
-      return nil, ("a membership policy returned '%s', which is %s"):format(tostring(answer[index]),
+      return nil, escape.format("a membership policy returned '%s', which is %s",
+        tostring(answer[index]),
         by_key[answer[index]] and "listed twice" or "not a member of the next view")
     end
     taken[free], ranks[index] = true, free
@@ -48,7 +50,7 @@ function policy.ranks(members, addresses, answer)
   if #ranks == #members then return ranks end
   for index = 1, #members do
     if not taken[index - 1] then
-      return nil, ("a membership policy left out '%s'"):format(members[index])
+      return nil, escape.format("a membership policy left out '%s'", members[index])
     end
   end
 end

@@ -20,6 +20,7 @@ local World = require "neap.runtime.world"
 local attribute = require "neap.runtime.attribute"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
+local escape = require "neap.base.escape"
 local ffi = require "ffi"
 local format = require "neap.base.format"
 local introspect = require "neap.runtime.introspect"
@@ -136,7 +137,7 @@ local function layers_of(values, problems)
       end
       table.insert(layers, { name = key, settings = settings })
     elseif given or type(key) ~= "number" then
-      table.insert(problems, ("set: %s; '%s' is a %s"):format(SET_SYNTAX, key, type(given)))
+      table.insert(problems, escape.format("set: %s; '%s' is a %s", SET_SYNTAX, key, type(given)))
     end
   end
   return layers
@@ -165,7 +166,7 @@ local function plans_of(channel, values, options)
           :format(layer.name))
       end
     else
-      table.insert(problems, ("the stack has no layer called '%s'%s"):format(layer.name,
+      table.insert(problems, escape.format("the stack has no layer called '%s'%s", layer.name,
         suggest.nearest(layer.name, channel.stack:layers())))
     end
   end
@@ -218,7 +219,7 @@ function reconfig.targets(channel, options)
   if not view then return errors.failure "not joined" end
   for _, name in ipairs(options.members or {}) do
     if not keys.set(view.members)[name] then
-      return nil, "refused", ("no member is called '%s'%s"):format(name,
+      return nil, "refused", escape.format("no member is called '%s'%s", name,
         suggest.nearest(name, view.members))
     end
   end

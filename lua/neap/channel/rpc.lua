@@ -161,13 +161,18 @@ end
 
 local Names = ffi.typeof "const char *[?]" -- ffi.new would parse this for every call.
 
+local function c_name(name)
+  if name:find("\0", 1, true) then errors.raise("call: the name '%s' has a NUL byte", name) end
+  return name
+end
+
 local function to_names(self, to)
   if #to == 1 then
-    self.one_name[0] = assert(to[1])
+    self.one_name[0] = c_name(to[1])
     return self.one_name
   end
   local names = Names(#to + 1)
-  for index = 1, #to do names[index - 1] = assert(to[index]) end
+  for index = 1, #to do names[index - 1] = c_name(to[index]) end
   return names
 end
 

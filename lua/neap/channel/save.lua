@@ -190,7 +190,7 @@ end
 
 -- Returns the loaded files that a file at `path` can extend, best first, or nil and a problem.
 local function list_bases(channel, path)
-  local loaded, text = sources.loaded(channel), fs.read_file(path)
+  local loaded, text = sources.loaded(channel), fs.read_text(path)
   local bases, known = sources.files_of(loaded[1]), (channel[PRIVATE].saved or {})[path]
   local is_edited = known and text ~= known
   for _, description in ipairs(loaded) do
@@ -223,7 +223,7 @@ local function compose(out, bases, path)
     local is_target = fs.real_path(base.path) == path
     if is_valid then
       out.base, out.text = base.path, is_target and base.text
-      out.is_edited = fs.read_file(base.path) ~= base.text
+      out.is_edited = fs.read_text(base.path) ~= base.text
       local entries = list_changes(out, config.of_description(base), on_disk.layers)
       local function extend(name)
         return ("%sreturn extend(%s, {\n%s})\n"):format(MARK, name, format_entries(entries))

@@ -2,6 +2,7 @@
 
 local client = require "neap.repl.client"
 local fs = require "neap.base.fs"
+local input = require "neap.base.input"
 local loader = require "neap.stack.loader"
 
 local apply = {}
@@ -22,7 +23,7 @@ function apply.main(args)
   local options = "all = " .. tostring(args.all or false)
   if args.members then
     local names = {}
-    for name in args.members:gmatch "[^,%s]+" do table.insert(names, ("%q"):format(name)) end
+    for index, name in ipairs(input.list(args.members)) do names[index] = ("%q"):format(name) end
     options = ("members = { %s }"):format(table.concat(names, ", "))
   end
   return client.execute(args.member, not args.dry_run, function(member)

@@ -1,6 +1,7 @@
 -- neap check: validates stacks without opening a socket, says what they lack, and compares two.
 
 local errors = require "neap.base.errors"
+local escape = require "neap.base.escape"
 local neap = require "neap"
 local reference = require "neap.stack.reference"
 local sharing = require "neap.stack.sharing"
@@ -131,7 +132,7 @@ function check.main(args)
   for _, name in ipairs(args.stacks) do
     local problems, description = stack.problems(name)
     if #problems == 0 then check_rules(name, description, problems) end
-    for _, problem in ipairs(problems) do io.stderr:write(problem, "\n") end
+    for _, problem in ipairs(problems) do io.stderr:write(escape.lines(problem), "\n") end
     if #problems == 0 then print_summary(name, description) else status = 1 end
   end
   if status == 0 and #args.stacks == 2 then print_comparison(unpack(args.stacks)) end

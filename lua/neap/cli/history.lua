@@ -1,6 +1,7 @@
 -- neap history: checks that the operations in history files are linearizable.
 
 local history = require "neap.history"
+local redact = require "neap.base.redact"
 
 local command = {}
 
@@ -9,7 +10,9 @@ local EXIT_STATUS = { linearizable = 0, ["not linearizable"] = 1, undecided = 3 
 local function check(recorded, args)
   local model = args.model
   if model:find "%.lua$" then
-    model = dofile(model) or error(model .. " does not return a model", 0)
+    local chunk, problem = loadfile(model)
+    if not chunk then error(redact.file_error(problem, model), 0) end
+    model = chunk() or error(model .. " does not return a model", 0)
   end
   local _, _, verdict = recorded:check { model = model, timeout = args.timeout,
     memory = args.memory }

@@ -4,6 +4,8 @@
 -- neap.cli.NAME, which is loaded on demand. main() returns the exit status and optionally an
 -- error message. The status is 0 for success, 1 for failure and 2 for invalid usage.
 
+local escape = require "neap.base.escape"
+
 local cli = {}
 
 -- Returns the parsed arguments, or nil and the usage error. The parser is then unloaded, so that
@@ -25,11 +27,11 @@ function cli.main(argv)
   end
   local args, usage_error = parse(argv)
   if not args then
-    io.stderr:write(usage_error, "\n")
+    io.stderr:write(escape.lines(usage_error), "\n")
     return 2
   end
   local status, message = require("neap.cli." .. args.command).main(args)
-  if message then io.stderr:write(("neap %s: %s\n"):format(args.command, message)) end
+  if message then io.stderr:write(escape.format("neap %s: %s\n", args.command, message)) end
   return status
 end
 

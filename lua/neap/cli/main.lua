@@ -29,6 +29,6 @@ local function describe_error(err)
 end
 
 local ok, result = xpcall(cli.main, describe_error, { ... })
-if not ok then io.stderr:write("neap: ", tostring(result), "\n") end
+if not ok then io.stderr:write(require("neap.base.escape").format("neap: %s\n", result)) end
 io.stdout:flush()
 os.exit(ok and result or 1, true)

@@ -2,11 +2,11 @@
 
 local C = require "neap.base.cdef"
 local World = require "neap.runtime.world"
+local escape = require "neap.base.escape"
 local ffi = require "ffi"
 local fs = require "neap.base.fs"
 local neap = require "neap"
 local open_store = require("neap.runtime.store").open_for_application
-local printable_lines = require("neap.base.format").printable_lines
 
 local recover = {}
 
@@ -61,7 +61,7 @@ function recover.main(args)
   if needs_lock and not summary then os.remove(lock) end
   if not summary then return 1, problem end
   local name = ffi.string(summary.name)
-  io.write(printable_lines(("%s in group %s, cluster %s: last term %d, %d entries\n%s"):format(name,
+  io.write(escape.lines(("%s in group %s, cluster %s: last term %d, %d entries\n%s"):format(name,
     ffi.string(summary.group), bit.tohex(summary.cluster), summary.last_term, summary.length,
     (args.force and NEXT_STEPS or WARNING):gsub("%$(%a+)", { name = name }))))
   if summary.is_outvoted then

@@ -4,7 +4,7 @@
 
 local STEP_NS = require("neap.sim.manual").STEP_NS
 local errors = require "neap.base.errors"
-local format = require "neap.base.format"
+local escape = require "neap.base.escape"
 local quantity = require "neap.base.quantity"
 local replay = require "neap.sim.replay"
 local show = require "neap.repl.show"
@@ -60,7 +60,7 @@ end
 local function print_recorded_error(raised)
   print(("the recorded run raised an error at %s: %s")
     :format(quantity.short(quantity.time(raised.time)),
-      format.printable_lines(raised.text)))
+      escape.lines(raised.text)))
 end
 
 local function write_report(sim, options)
@@ -143,10 +143,10 @@ function command.main(options)
   print(text:sub(1, #options.file) == options.file and text
     or ("%s: %s"):format(options.file, text))
   local cause = not ok and player.sim.world.unhandled[1]
-  if cause then print(format.printable_lines(cause)) end
+  if cause then print(escape.lines(cause)) end
   for _, note in ipairs(player.notes) do print(note) end
   if failure then
-    print(format.printable_lines(tostring(failure.text)))
+    print(escape.lines(tostring(failure.text)))
   elseif player.raised then
     print_recorded_error(player.raised)
   end

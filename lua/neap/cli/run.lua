@@ -2,6 +2,7 @@
 
 local World = require "neap.runtime.world"
 local errors = require "neap.base.errors"
+local escape = require "neap.base.escape"
 local loop = require "neap.runtime.loop"
 local require_lazily = require "neap.base.lazy"
 
@@ -43,7 +44,7 @@ local function run_script(path, arguments)
   if not ok and err ~= nil then
     require("neap.runtime.recorder").on_fatal_error(tostring(err))
     io.stdout:flush()
-    io.stderr:write("neap: ", tostring(err), "\n")
+    io.stderr:write("neap: ", escape.lines(tostring(err)), "\n")
   end
   for _, sim in ipairs(World.list_open_sims()) do sim:close() end
   return ok

@@ -2,6 +2,7 @@
 
 local classes = require "neap.stack.classes"
 local config = require "neap.stack.config"
+local escape = require "neap.base.escape"
 local format = require "neap.base.format"
 local origin = require "neap.runtime.origin"
 local reference = require "neap.stack.reference"
@@ -31,7 +32,7 @@ end
 ---@return integer status
 function show.main(args)
   local problems, description = stack.problems(args.stack)
-  for _, problem in ipairs(problems) do io.stderr:write(problem, "\n") end
+  for _, problem in ipairs(problems) do io.stderr:write(escape.lines(problem), "\n") end
   if #problems > 0 then return 1 end
   local base = description.name ~= args.stack and (" (from %s)"):format(description.name) or ""
   io.write(("%s%s - %s\n"):format(args.stack, base, description.summary or ""))

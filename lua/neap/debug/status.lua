@@ -154,7 +154,7 @@ local function size_cell(bytes) return bytes and quantity.short(quantity.size(by
 
 local function cells(row)
   local name = format.printable(row.name)
-  if row.problem then return { name, row.problem } end
+  if row.problem then return { name, format.printable(row.problem) } end
   local handler = ("%.0f%%"):format((row.handler_share or 0) * 100)
   if (row.handler_seconds or 0) > 0 then
     handler = handler .. " " .. time_cell(row.handler_seconds)

@@ -15,6 +15,7 @@ local World = require "neap.runtime.world"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local header = require "neap.layer.header"
+local input = require "neap.base.input"
 local keys = require "neap.base.keys"
 local members = require "neap.layer.members"
 local message = require "neap.runtime.message"
@@ -150,7 +151,7 @@ function Durable.open(instance)
   local self = setmetatable({ instance = instance, names = keys.sorted(initial),
     store = store.open_for_layer(instance, label .. suffix), saved = deep_copy(initial),
     records = {}, last_number = 0, output = {}, unsynced = {}, waiting = 0 }, Durable)
-  if not World.of(layer.stack.world).is_sim and (os.getenv "NEAP_DATA_DIR" or "") == "" then
+  if not World.of(layer.stack.world).is_sim and not input.variable "NEAP_DATA_DIR" then
     instance.object:log("warning", "NEAP_DATA_DIR is not set, so the durable fields are in "
       .. "./neap-data/" .. message.name(layer.stack.self))
   end

@@ -526,7 +526,7 @@ end
 -- the declared headers stand in for it.
 local function source_text(source, definition)
   if not source:find "^[@=]" then return source end
-  return source:find "^@" and fs.read_file(source:sub(2)) or Recorder.text(definition.headers or {})
+  return source:find "^@" and fs.read_text(source:sub(2)) or Recorder.text(definition.headers or {})
 end
 
 --- Defines a layer in Lua and registers it under `name`. Raises an error if the definition is

@@ -5,6 +5,7 @@
 
 local C = require "neap.base.cdef"
 local errors = require "neap.base.errors"
+local input = require "neap.base.input"
 local keys = require "neap.base.keys"
 local message = require "neap.runtime.message"
 
@@ -39,9 +40,9 @@ end
 --- the parameter is invalid.
 ---@param instance LayerInstance
 function members.open(instance)
-  local object, names, ranks = instance.object, {}, {}
+  local object, ranks = instance.object, {}
   local own_name = message.name(instance.c.layer.stack.self)
-  for name in object.members:gmatch "[^,%s]+" do table.insert(names, name) end
+  local names = input.list(object.members)
   if #names == 0 then
     reject(instance, 'is empty; list all members, as in members = { "ann", "bob", "cho" }')
   end

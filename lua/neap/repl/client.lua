@@ -311,8 +311,10 @@ local function piped(conn)
   return conn.has_failed and 1 or failed
 end
 
+-- A member's name may have a slash too, so a relative path must start with a dot or name a socket.
 local function open(name, mode)
-  return (name and name:find "/" and open_path or find)(name, mode)
+  local is_path = name and name:find "/" and (name:find "^%.*/" or fs.type(name) == "other")
+  return (is_path and open_path or find)(name, mode)
 end
 
 --- Runs one line of Lua in a process, and prints its output.

@@ -7,6 +7,7 @@
 -- whitespace is not saved, which lets the user keep any line out. I/O errors are ignored.
 
 local fs = require "neap.base.fs"
+local input = require "neap.base.input"
 
 local input_history = {}
 
@@ -23,16 +24,17 @@ end
 
 -- Returns the history file for a working directory, or nil if the location cannot be determined.
 local function path_of(directory)
-  local home, state = os.getenv "HOME", os.getenv "XDG_STATE_HOME"
-  if not state or state == "" then state = home and home .. "/.local/state" end
+  local home, state = input.variable "HOME", input.variable "XDG_STATE_HOME"
+  state = state or home and home .. "/.local/state"
   if not state or not directory or directory == "" then return nil end
   return state .. "/neap/history/" .. directory:gsub("/", "%%")
 end
 
 local function read(path)
-  local file, entries = io.open(path), {}
-  for line in file and file:lines() or function() end do entries[#entries + 1] = unescape(line) end
-  if file then file:close() end
+  local entries = {}
+  for line in (fs.read_text(path) or ""):gmatch "[^\n]+" do
+    entries[#entries + 1] = unescape(line)
+  end
   return entries
 end
 
@@ -52,7 +54,7 @@ end
 ---@param directory? string default: $PWD
 ---@return table history its field `entries` lists the inputs, oldest first
 function input_history.open(directory)
-  local path = path_of(directory or os.getenv "PWD")
+  local path = path_of(directory or input.variable "PWD")
   local all = path and read(path) or {}
   local self = setmetatable({ path = path, entries = newest(all),
     file_exists = #all > 0 }, InputHistory)

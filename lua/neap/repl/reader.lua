@@ -4,6 +4,7 @@
 local Editor = require "neap.repl.editor"
 local complete = require "neap.repl.complete"
 local core = require "neap.core"
+local input = require "neap.base.input"
 local input_history = require "neap.repl.input_history"
 local secrets = require "neap.runtime.secrets"
 local session = require "neap.repl.session"
@@ -138,12 +139,12 @@ end
 
 --- Tests whether standard output is a terminal that can move its cursor.
 ---@return boolean
-function reader.can_redraw() return core.is_tty(1) and os.getenv "TERM" ~= "dumb" end
+function reader.can_redraw() return core.is_tty(1) and input.variable "TERM" ~= "dumb" end
 
 --- Tests whether standard output is a colour terminal and NO_COLOR is unset or empty.
 ---@return boolean
 function reader.colour()
-  return reader.can_redraw() and (os.getenv "NO_COLOR" or "") == ""
+  return reader.can_redraw() and not input.variable "NO_COLOR"
 end
 
 --- Prints text and a newline above the line being edited.

@@ -31,7 +31,8 @@ local classes = require "neap.stack.classes"
 local complete = require "neap.repl.complete"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
-local format = require "neap.base.format"
+local escape = require "neap.base.escape"
+local file_text = require("neap.base.input").text
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local layers = require "neap.repl.layers"
@@ -39,6 +40,7 @@ local quantity = require "neap.base.quantity"
 local readonly = require "neap.repl.readonly"
 local redact = require "neap.base.redact"
 local sandbox = require "neap.repl.sandbox"
+local scan = require "neap.stack.scan"
 local show = require "neap.repl.show"
 local suggest = require "neap.base.suggest"
 
@@ -355,7 +357,10 @@ local function compile(text, env)
   end
   -- Input such as `1 +` is invalid as a statement, but the next line may complete the expression.
   if not chunk and expression_err:find "near '<eof>'$" then err = expression_err end
-  if chunk then
+  if chunk and scan.has_surplus_value(text) then
+    return nil, "prompt:1: the assignment has more values than targets; write a fraction with a "
+      .. "point, as in 0.25, and a list in braces"
+  elseif chunk then
     -- JIT-compiled code cannot be interrupted, so disable compilation for this chunk. Disabling it
     -- globally is not enough: the compiler may be enabled again when the chunk resumes after a
     -- yield.
@@ -465,7 +470,7 @@ local function print_outcome(self, text, outcome)
   local failure = self.command_failure
   self.command_failure = nil
   if failure and outcome[1] and not rawequal(outcome[3], failure.code) then
-    self.print(self.paint("error", format.printable_lines(("%s failed: %s"):format(failure.command,
+    self.print(self.paint("error", escape.lines(("%s failed: %s"):format(failure.command,
       tostring(failure.detail or failure.code)))))
   end
   if not outcome[1] and core.guard_interrupted() then
@@ -473,7 +478,7 @@ local function print_outcome(self, text, outcome)
   elseif not outcome[1] then
     self.printed = 0 -- The error must be printed even if the output was truncated.
     local err = format_error(self, text, errors.caught(outcome[2]))
-    self.print(self.paint("error", format.printable_lines(err)))
+    self.print(self.paint("error", escape.lines(err)))
   elseif outcome.n == 2 and outcome[2] == nil and is_name(text) and not text:find "%f[%w]nil%f[%W]"
     then
     local name = text:match "[%w_]+"
@@ -491,7 +496,7 @@ local function print_outcome(self, text, outcome)
       values.n = values.n - 1
     end
     for index = 1, values.n do values[index] = outcome[index + 1] end
-    self.print(format.printable_lines(show.results(values)))
+    self.print(escape.lines(show.results(values)))
   end
 end
 
@@ -508,7 +513,7 @@ end
 
 -- Prints an error that did not end a chunk, such as that of a callback typed in this session.
 function report_error(self, err)
-  local text = format.printable_lines(format_error(self, "", errors.text(err)))
+  local text = escape.lines(format_error(self, "", errors.text(err)))
   -- A callback can outlive an attached session, whose output then goes nowhere.
   if self.is_detached then return self.world.logger:write("warning", "repl_error", text) end
   self.print(self.paint("error", text))
@@ -755,7 +760,8 @@ local function run(self, text)
   if not chunk then
     if err == "more" then return "more" end
     if may_hold_secret(self) then err = redact.syntax_error(err, text) end
-    self.print(self.paint("error", format_error(self, text, err) .. syntax_hint(self, text, err)))
+    err = format_error(self, text, err) .. syntax_hint(self, text, err)
+    self.print(self.paint("error", escape.lines(err)))
     self.failed = true
     return "done"
   end
@@ -792,7 +798,7 @@ end
 ---@param text string
 ---@return "done"|"more" status "more" if the text is incomplete and was not run
 function session.run(self, text)
-  local ok, result = pcall(run, self, text)
+  local ok, result = pcall(run, self, file_text(text) or text) -- It may be piped from a file.
   if ok then return result end
   pcall(reset, self)
   self.report_error("internal error in the REPL: " .. errors.text(result))

@@ -7,6 +7,7 @@
 -- place of that value.
 
 local core = require "neap.core"
+local escape = require "neap.base.escape"
 local format = require "neap.base.format"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
@@ -238,22 +239,22 @@ end
 
 --- Formats the line that announces a message delivered to the member `name`.
 function show.message(name, from, msg)
-  return ("%s < %s: %s"):format(name, from, show.body(msg.body, msg.literal))
+  return escape.line(("%s < %s: %s"):format(name, from, show.body(msg.body, msg.literal)))
 end
 
 --- Formats the line that announces a neap.View installed at the member `name`.
 function show.view(name, view)
-  return ("%s   view %s { %s }"):format(name, view.id, table.concat(view.members, " "))
-    .. format.view_parts(view)
+  return escape.line(("%s   view %s { %s }%s"):format(name, view.id,
+    table.concat(view.members, " "), format.view_parts(view)))
 end
 
 --- Formats the line that announces a state installed at the member `name`.
 function show.state(name, state)
-  return ("%s   state { %s }"):format(name, format.printable(state))
+  return escape.line(("%s   state { %s }"):format(name, state))
 end
 
 --- Formats the line that announces a warning from the member `name`.
-function show.warning(name, text) return ("%s   warning: %s"):format(name, text) end
+function show.warning(name, text) return escape.line(("%s   warning: %s"):format(name, text)) end
 
 local function values_text(list, limits)
   local parts = {}

@@ -7,6 +7,7 @@ local application = require "neap.repl.application"
 local changes = require "neap.repl.changes"
 local checkers = require "neap.stack.checkers"
 local commands = require "neap.repl.commands"
+local input = require "neap.base.input"
 local manual = require "neap.sim.manual"
 local neap = require "neap.api"
 local session = require "neap.repl.session"
@@ -45,8 +46,7 @@ return function(options)
   local self = session.new { world = sim.world, sim = sim, colour = options.colour,
     print = options.print or function() end }
   self.run_due = function() run_and_check(self, 0) end
-  local nodes = {}
-  for name in (options.nodes or ""):gmatch "[^,%s]+" do table.insert(nodes, name) end
+  local nodes = input.list(options.nodes or "")
   local function adapt_stack(stack)
     if not options.no_checkers then stack = checkers.add_hidden(stack) end
     return stack, stacks.with_members(stack, nil, nodes)

@@ -5,6 +5,7 @@
 
 local core = require "neap.core"
 local errors = require "neap.base.errors"
+local input = require "neap.base.input"
 local keys = require "neap.base.keys"
 local luajit = require "neap.base.luajit"
 local to_text = require "neap.base.to_text"
@@ -55,7 +56,7 @@ end
 
 --- Creates a logger for a simulated program, which passes its lines to `sink` by default.
 function Logger.for_program(handle, sink)
-  local level = os.getenv "NEAP_LOG"
+  local level = input.variable "NEAP_LOG"
   local defaults = { level = LEVELS[level] and level or "info" }
   return new(core.logger(handle), setmetatable({}, { __index = defaults }), sink)
 end

@@ -14,6 +14,7 @@ local Logger = require "neap.runtime.logger"
 local Run = require "neap.runtime.run"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
+local escape = require "neap.base.escape"
 local luv = require "neap.runtime.luv"
 local metrics = require "neap.runtime.metrics"
 local real = require "neap.runtime.real"
@@ -157,7 +158,7 @@ end
 local function report_failure(self, problem, traceback)
   local text = traceback or errors.text(problem)
   if not owns_process then return log(self, "error", "run_failed", text) end
-  io.stderr:write("neap: ", text, "\n")
+  io.stderr:write("neap: ", escape.lines(text), "\n")
   os.exit(1)
 end
 
@@ -206,7 +207,7 @@ local function results_or_exit(ok, ...)
   if ok then return ... end
   local world = loop.active and loop.active.world
   local member = world and world:member_of(world.runs[1])
-  io.stderr:write("neap: ", errors.prefix_member(member, (...)), "\n")
+  io.stderr:write("neap: ", escape.lines(errors.prefix_member(member, (...))), "\n")
   os.exit(LUV_ERROR_STATUS)
 end
 

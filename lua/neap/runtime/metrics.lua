@@ -3,6 +3,7 @@
 local Options = require "neap.base.options"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
+local input = require "neap.base.input"
 local public = require "neap.base.public"
 
 local metrics = {}
@@ -72,7 +73,7 @@ end
 --- finishes the world and raises an error.
 ---@param world table a new real world
 function metrics.serve_if_requested(world)
-  local endpoint = metrics.endpoint_flag or os.getenv "NEAP_METRICS" or ""
+  local endpoint = metrics.endpoint_flag or input.variable "NEAP_METRICS" or ""
   if endpoint == "" and not metrics.endpoint_flag then return end
   if package.loaded.ngx then
     return world.logger:write("warning", "environment", "NEAP_METRICS has no effect in nginx, "

@@ -4,6 +4,8 @@
 local C = require "neap.base.cdef"
 local World = require "neap.runtime.world"
 local core = require "neap.core"
+local escape = require "neap.base.escape"
+local input = require "neap.base.input"
 
 local real = {}
 
@@ -21,9 +23,9 @@ end
 --- Tests whether NEAP_REPL asks for a REPL server. Raises an error unless it is 0, 1 or empty.
 ---@return boolean
 function real.is_repl_requested()
-  local value = os.getenv "NEAP_REPL" or ""
+  local value = input.variable "NEAP_REPL" or ""
   if not value:find "^[01]?$" then
-    error(("NEAP_REPL must be 0 or 1, got '%s'"):format(value), 0)
+    error(escape.format("NEAP_REPL must be 0 or 1, got '%s'", value), 0)
   end
   return value == "1"
 end

@@ -23,6 +23,7 @@ local C = require "neap.base.cdef"
 local bit = require "bit"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
+local format = require "neap.base.format"
 local fs = require "neap.base.fs"
 local guarantees = require "neap.runtime.guarantees"
 local introspect = require "neap.runtime.introspect"
@@ -127,7 +128,7 @@ end
 ---@return string|nil text nil unless the layer has a file of its own
 local function source_of(class)
   local path = class.source and class.source:match "^@(.*)$"
-  local text = path and fs.read_file(path)
+  local text = path and fs.read_text(path)
   return path, text and is_layer_file(text) and text or nil
 end
 Recorder.source_of = source_of
@@ -438,7 +439,7 @@ end
 ---@param path string
 ---@return string command
 function Recorder:replay_command(path)
-  return ("neap replay %s%s"):format(path, self:has_code() and " --trust" or "")
+  return ("neap replay %s%s"):format(format.shell_word(path), self:has_code() and " --trust" or "")
 end
 
 --- Writes the recording so far to a file. Raises an error if that fails.

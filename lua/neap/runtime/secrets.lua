@@ -5,6 +5,7 @@
 
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
+local input = require "neap.base.input"
 local keys = require "neap.base.keys"
 local to_text = require "neap.base.to_text"
 
@@ -40,7 +41,7 @@ end
 function secrets.hide(known, attr, value, source)
   if attr == nil or not attr.secret or value == nil or value == "" then return value end
   local text = to_text(value)
-  if source and os.getenv(source) == text then return { variable = source } end
+  if source and input.variable(source) == text then return { variable = source } end
   local number = 1
   while (known["NEAP_SECRET_" .. number] or text) ~= text do number = number + 1 end
   known["NEAP_SECRET_" .. number] = text
@@ -55,7 +56,7 @@ end
 ---@return any
 function secrets.reveal(known, attr, value)
   if attr == nil or not attr.secret or type(value) ~= "table" then return value end
-  known[value.variable] = os.getenv(value.variable)
+  known[value.variable] = input.variable(value.variable)
     or errors.raise("the recording leaves out the secret parameter '%s'; set the environment "
       .. "variable %s to its value", ffi.string(attr.name), value.variable)
   return known[value.variable]

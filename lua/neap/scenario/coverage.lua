@@ -34,6 +34,7 @@ local checkers = require "neap.stack.checkers"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local guarantees = require "neap.runtime.guarantees"
+local input = require "neap.base.input"
 local keys = require "neap.base.keys"
 local reference = require "neap.stack.reference"
 local schedule = require "neap.sim.schedule"
@@ -235,7 +236,7 @@ function Coverage:check()
     errors.raise("%s: nothing was checked, because no run has called %s", spec[1],
       total.invocations > 0 and "operation:ok" or "scenario.invoke")
   end
-  if os.getenv "NEAP_SEED" then return nil end
+  if input.variable "NEAP_SEED" then return nil end
   local reason, remedy = find_untested(self)
   if reason then
     return { kind = "untested", subject = reason, detail = remedy,

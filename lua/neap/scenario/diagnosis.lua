@@ -24,20 +24,15 @@ local LOG_PACKETS = 20000
 local RENDER_SECONDS = 120 -- Of CPU time. A guess, far above that for LOG_PACKETS.
 local MAX_LINES, MAX_LINE_BYTES = 100, 390 -- For huge values, tracebacks and groups.
 
-local function shell_word(text)
-  if text:find "^[%w_./:=,+@%%-]+$" then return text end
-  return "'" .. text:gsub("'", [['\'']]) .. "'"
-end
-
 local function rerun_command(variable, value)
   -- Suggest `neap run` if it started this script, because plain busted might not find Neap.
   local launcher = arg and arg.launcher or package.loaded.busted and "busted" or "neap run"
-  local words = { variable .. "=" .. shell_word(value), launcher }
+  local words = { variable .. "=" .. format.shell_word(value), launcher }
   if launcher ~= "busted" and arg and arg[0] then
-    for index = 0, #arg do table.insert(words, shell_word(tostring(arg[index]))) end
+    for index = 0, #arg do table.insert(words, format.shell_word(tostring(arg[index]))) end
   else
     local _, file = errors.where()
-    table.insert(words, shell_word(tostring(file)))
+    table.insert(words, format.shell_word(tostring(file)))
   end
   return table.concat(words, " ")
 end
@@ -151,7 +146,7 @@ function diagnosis.add(spec, failure, reason)
   }
   failure.diagnosis = ("%s%s\nto replay: %s --repl"):format(text,
     failure.report and "\nreport: " .. path or "",
-    recorder:replay_command(shell_word(failure.recording)))
+    recorder:replay_command(failure.recording))
   if saved_case.save(spec, case, base .. ".case") then
     failure.diagnosis = ("%s\nafter an edit: %s"):format(failure.diagnosis,
       rerun_command("NEAP_CASE", base .. ".case"))

@@ -105,6 +105,7 @@ local conformance = require "neap.scenario.conformance"
 local core = require "neap.core"
 local diagnosis = require "neap.scenario.diagnosis"
 local errors = require "neap.base.errors"
+local input = require "neap.base.input"
 local keys = require "neap.base.keys"
 local luajit = require "neap.base.luajit"
 local new_progress = require "neap.scenario.progress"
@@ -217,7 +218,7 @@ local function read_limits(spec)
     local ok, ns = pcall(quantity.ns, spec.search.time)
     time = ok and ns > 0 and ns or errors.raise("search: option 'time' must be a positive duration "
       .. 'such as "30s", got %s', argument.describe(spec.search.time))
-    if not given and not os.getenv "NEAP_SEED" then return math.huge, tonumber, time end
+    if not given and not input.variable "NEAP_SEED" then return math.huge, tonumber, time end
   elseif spec.search and not given then
     given, time = SEARCH_SEEDS, SEARCH_NS
   end
@@ -304,7 +305,7 @@ local function run_seeds(spec, plan)
     failure = spec.coverage:check()
     if failure then return diagnosis.add_brief(spec, failure) end
     local summary = spec.coverage:summary((core.monotonic_clock() - start) / 1e9,
-      os.getenv "NEAP_SEED" and "NEAP_SEED" or ended_by)
+      input.variable "NEAP_SEED" and "NEAP_SEED" or ended_by)
     summary.walk = walk and walk.total
     summary.could_walk = plan and not walk and Walk.is_possible(spec)
     return nil, summary

@@ -20,6 +20,7 @@ local Timers = require "neap.layer.timer"
 local attribute = require "neap.runtime.attribute"
 local ffi = require "ffi"
 local history = require "neap.history"
+local input = require "neap.base.input"
 local keys = require "neap.base.keys"
 local layer_state = require "neap.layer.state"
 local manual = require "neap.sim.manual"
@@ -288,7 +289,7 @@ function Model.setup(spec, layer, names, varied)
     varied = varied, attributes = read_attributes(spec, layer, names, varied),
     always = runner.conditions(spec.always), never = runner.conditions(spec.never) }
   local listed = {}
-  for name in setup.attributes.members:gmatch "[^,%s]+" do listed[name] = true end
+  for _, name in ipairs(input.list(setup.attributes.members)) do listed[name] = true end
   if not keys.deep_equal(listed, keys.set(names)) then Model.decline "members that never join" end
   setup.sorted_names = keys.sorted(listed)
   for _, hdr in ipairs(layer.class.header) do setup.kinds[hdr.name] = read_kind(hdr) end

@@ -4,6 +4,7 @@
 -- log, gets one line per quarter of the work.
 
 local core = require "neap.core"
+local input = require "neap.base.input"
 
 local BAR_WIDTH = 24 -- The whole line then fits in 72 columns, so it rarely wraps.
 local PLAIN_LINES = 4
@@ -20,7 +21,7 @@ end
 ---@param quiet_seconds? number time for which nothing is shown
 ---@return function show
 return function(label, quiet_seconds)
-  local is_terminal = core.is_tty(2) and os.getenv "TERM" ~= "dumb"
+  local is_terminal = core.is_tty(2) and input.variable "TERM" ~= "dumb"
   local lines_shown = 0
   local start, start_cpu = os.time(), os.clock()
   return function(done, total)

@@ -10,6 +10,7 @@ local Recorder = require "neap.runtime.recorder"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local fs = require "neap.base.fs"
+local input = require "neap.base.input"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
 local recording = require "neap.sim.recording"
@@ -18,7 +19,7 @@ local schedule = require "neap.sim.schedule"
 
 local saved_case = {}
 
-local PATH = os.getenv "NEAP_CASE"
+local PATH = input.variable "NEAP_CASE"
 --- True while NEAP_CASE is set but no scenario has had the title that the file names. If it is
 --- still true when the program ends, `neap run` fails.
 saved_case.is_unused = PATH ~= nil
@@ -53,7 +54,7 @@ end
 --- scenario. Raises an error if the file is unreadable or malformed.
 function saved_case.read(title)
   if not PATH then return nil end
-  local text, problem = fs.read_file(PATH)
+  local text, problem = fs.read_text(PATH)
   if not text then errors.raise("NEAP_CASE: %s", problem) end
   local ok, entry = pcall(recording.parse_entry, text, PATH)
   local case = ok and type(entry[2]) == "table" and entry[2] or {}

@@ -7,6 +7,7 @@ local Recorder = require "neap.runtime.recorder"
 local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
 local fs = require "neap.base.fs"
+local input = require "neap.base.input"
 
 local recording = {}
 
@@ -84,7 +85,7 @@ function recording.parse(text, path)
   local entries, number = {}, 0
   argument.typed("replay.parse", "the recording", text, "string")
   path = argument.typed("replay.parse", "the path", path or "(recording)", "string")
-  for line, ending in text:gmatch "([^\n]*)(\n?)" do
+  for line, ending in (input.text(text) or text):gmatch "([^\n]*)(\n?)" do
     number = number + 1
     if ending == "" and line:find "^{" and not loadstring("return " .. line) then
       entries.truncated_at = ("%s:%d"):format(path, number)
@@ -106,7 +107,7 @@ end
 ---@param path string
 ---@return neap.RecordingEntry[] entries for replay.open
 function recording.read(path)
-  local text, problem = fs.read_file(argument.typed("replay.read", "the path", path, "string"))
+  local text, problem = fs.read_text(argument.typed("replay.read", "the path", path, "string"))
   if not text then errors.raise("cannot read the recording: %s", problem) end
   return recording.parse(text, path)
 end

@@ -90,7 +90,7 @@ end
 -- Adds a note if the file of a layer or stack has been edited since it was recorded.
 local function note_edit(self, entry, name)
   local path = type(entry.version) == "table" and tostring(entry.version.path)
-  local text = path and fs.type(path) == "file" and fs.read_file(path)
+  local text = path and fs.type(path) == "file" and fs.read_text(path)
   if not text or keys.deep_equal(Recorder.file_version(path, text), entry.version) then return end
   table.insert(self.notes, ("%s %s: %s has changed, but the replay uses the recorded code; to try "
     .. "the new code, %s"):format(entry[1], name, format.printable(path, MAX_LINE),

@@ -17,8 +17,10 @@ local C = require "neap.base.cdef"
 local World = require "neap.runtime.world"
 local bit = require "bit"
 local errors = require "neap.base.errors"
+local escape = require "neap.base.escape"
 local ffi = require "ffi"
 local fs = require "neap.base.fs"
+local input = require "neap.base.input"
 local readable = require("neap.stack.loader").readable
 local host = require "neap.stack.host"
 local keys = require "neap.base.keys"
@@ -171,7 +173,7 @@ local RESERVED = "set undo layers metrics applied journal effect insert remove d
   .. "stack extend env find_address before after replace over_tcp encrypted plugin"
 local loaded = {} -- Plug-in classes by path.
 
-local function raise(...) error(string.format(...), 0) end
+local function raise(...) error(escape.format(...), 0) end
 
 -- Describes where a class was defined, for the error about a duplicate name.
 local function origin(class)
@@ -275,7 +277,7 @@ end
 -- Returns the directories to search, in order, as prefixes for a file name.
 local function search_path(stack_dir)
   local list = { stack_dir or nil }
-  for dir in (os.getenv "NEAP_LAYERS" or ""):gmatch "[^:]+" do
+  for dir in (input.variable "NEAP_LAYERS" or ""):gmatch "[^:]+" do
     list[#list + 1] = dir:match "/$" and dir or dir .. "/"
   end
   if stack_dir ~= nil then list[#list + 1] = "./" end
@@ -291,7 +293,7 @@ local found_in = setmetatable({}, { __mode = "k" }) -- The real path of each cla
 ---@return boolean
 function classes.is_edited(class)
   if host.is_trial or not (found_in[class] and class.text) then return false end
-  return fs.read_file(class.path) ~= class.text
+  return fs.read_text(class.path) ~= class.text
 end
 
 --- Searches for NAME.lua or NAME.so and loads it. Raises an error if the file is invalid.
@@ -321,7 +323,7 @@ end
 local function find_definition(name, stack_dir)
   for _, dir in ipairs(search_path(stack_dir)) do
     local stem = dir .. name
-    local text = fs.read_file(stem .. ".lua")
+    local text = fs.read_text(stem .. ".lua")
     if text and scan.defines_layer(text, name) then return stem .. ".lua", text end
     local binary = fs.read_file(stem .. ".so")
     if binary and binary:find("neap_plugin", 1, true) then return stem .. ".so", binary end
@@ -337,7 +339,8 @@ function classes.check_hides_no_file(class, stack_dir)
   if classes.is_users(class) and not own_path then return nil end -- The program has chosen it.
   local path, contents = find_definition(class.name, stack_dir)
   if not path or contents == class.text then return nil end
-  if own_path and contents == fs.read_file(own_path) then return nil end
+  local read = path:find "%.so$" and fs.read_file or fs.read_text
+  if own_path and contents == read(own_path) then return nil end
   return ("%s is hidden by the layer '%s' that is defined by %s; rename the file and its layer, "
     .. "for example to my_%s"):format(path, class.name, own_path or "Neap itself", class.name)
 end

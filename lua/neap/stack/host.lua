@@ -11,6 +11,7 @@ local errors = require "neap.base.errors"
 local fs = require "neap.base.fs"
 local keys = require "neap.base.keys"
 local to_text = require "neap.base.to_text"
+local variable = require("neap.base.input").variable
 
 local host = {}
 
@@ -123,7 +124,7 @@ end
 ---@return any value
 function host.getenv(name, default, at)
   local literal = type(default) == "string" and ("%q"):format(default) or to_text(default)
-  return host.read { key = name, input = os.getenv(name), default = default, argument = default,
+  return host.read { key = name, input = variable(name), default = default, argument = default,
     code = ("env(%q%s)"):format(name, default == nil and "" or ", " .. literal), at = at }
 end
 

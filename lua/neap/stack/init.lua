@@ -14,10 +14,12 @@ local attribute = require "neap.runtime.attribute"
 local classes = require "neap.stack.classes"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
+local escape = require "neap.base.escape"
 local ffi = require "ffi"
 local fs = require "neap.base.fs"
 local guarantees = require "neap.runtime.guarantees"
 local host = require "neap.stack.host"
+local input = require "neap.base.input"
 local keys = require "neap.base.keys"
 local loader = require "neap.stack.loader"
 local native = require "neap.stack.native"
@@ -118,9 +120,9 @@ end
 
 local function report(problems, at, format, ...)
   if at == "?" then -- No source location is known, for example when called by `neap check`.
-    problems[#problems + 1] = format:format(...)
+    problems[#problems + 1] = escape.format(format, ...)
   else
-    problems[#problems + 1] = ("%s: " .. format):format(at, ...)
+    problems[#problems + 1] = escape.format("%s: " .. format, at, ...)
   end
 end
 
@@ -765,7 +767,8 @@ local function extend(base, list, at, file, problems)
 end
 
 --- Reads an environment variable in a stack file. The result can be used for a parameter of any
---- type, because strings are parsed as needed.
+--- type, because strings are parsed as needed. White space around the value is not part of it, and
+--- a blank variable counts as unset.
 ---@api stackfile.env
 ---@param name string
 ---@param default? any Used if the variable is not set. Without it, an unset variable is an error.
@@ -777,7 +780,10 @@ local function env(name, default, at, problems)
   end
   if built then built.variables[name] = true end
   local value = host.getenv(name, default, at)
-  if value == nil then report(problems, at, "the environment variable %s is not set", name) end
+  if value == nil then
+    report(problems, at, "the environment variable %s is %s", name,
+      os.getenv(name) and "blank" or "not set")
+  end
   return value
 end
 
@@ -839,7 +845,7 @@ end
 
 -- Returns the error message for a global that a stack file does not have.
 local function describe_unknown_global(name)
-  local message = ("no layer called '%s'"):format(name)
+  local message = escape.format("no layer called '%s'", name)
   if package.searchpath(name, package.path) then
     return message
       .. ("; to use the module of that name, add: local %s = require \"%s\""):format(name, name)
@@ -1067,7 +1073,7 @@ end
 local function check_dropped_fields(chunk, path, problems)
   local info = debug.getinfo(chunk, "S")
   if loader.is_internal(info.source) or fs.type(path) ~= "file" then return end
-  for _, key in ipairs(scan.dropped_fields(fs.read_file(path) or "")) do
+  for _, key in ipairs(scan.dropped_fields(fs.read_text(path) or "")) do
     report(problems, ("%s:%d"):format(info.short_src, key.line), key.is_nil
       and "'%s = nil' has no effect; give a value, or to remove a layer, write remove \"NAME\""
       or "'%s' is given twice in one table; delete one of the two", key.name)
@@ -1093,7 +1099,7 @@ local function load_file(path, at, problems)
   loading[real_path], World.stack_file = nil, outer_file
   if description and not description.source and fs.type(real_path) == "file" then
     description.path = fs.absolute(path)
-    description.text = fs.read_file(path)
+    description.text = fs.read_text(path)
     description.is_shipped = loader.is_internal("@" .. path)
   end
   check_dropped_fields(chunk, path, problems)
@@ -1326,7 +1332,7 @@ stack.KEY_FILE_IGNORED =
 ---@param description neap.StackDescription
 ---@return boolean
 function stack.ignores_key_file(description)
-  return not find_class(description.layers, "encrypt") and (os.getenv "NEAP_KEY_FILE" or "") ~= ""
+  return not find_class(description.layers, "encrypt") and input.variable "NEAP_KEY_FILE" ~= nil
 end
 
 local parameter_variables = setmetatable({}, { __mode = "k" }) -- By class.
@@ -1337,7 +1343,7 @@ local function find_parameter_variable(class)
   while attr ~= nil and attr.kind ~= 0 do
     local name = ffi.string(attr.name)
     local variable = ("NEAP_%s_%s"):format(class.name, name):upper()
-    if os.getenv(variable) then return { variable = variable, name = name } end
+    if input.variable(variable) then return { variable = variable, name = name } end
     attr = attr + 1
   end
   return {}

@@ -110,13 +110,12 @@ end
 -- Finds the start of a stack file's `return` statement, for error messages. Returns the number of
 -- the last line up to `line` that contains `return`, or else `line`. `source` is "@" and the path.
 local function return_line(source, line)
-  local file = io.open(source:match "^@(.*)$" or "", "r")
+  local contents = fs.read_text(source:match "^@(.*)$" or "") or ""
   local found, number = line, 0
-  for text in file and file:lines() or function() end do
+  for text in contents:gmatch "([^\n]*)\n?" do
     number = number + 1
     if number <= line and text:find "%f[%w_]return%f[^%w_]" then found = number end
   end
-  if file then file:close() end
   return found
 end
 

@@ -51,7 +51,7 @@ local function note(names, may_rerun)
   for _, name in ipairs(names) do
     local value = package.loaded[name]
     local path = value and not noted[name] and find_file(name, package.loaders)
-    local text = path and fs.read_file(path)
+    local text = path and fs.read_text(path)
     if path and text then
       local is_layer = type(value) == "table" and rawget(value, "class") ~= nil
       noted[name] =
@@ -82,7 +82,7 @@ end
 ---@return string|nil path
 function modules.find_changed(text)
   for _, module in ipairs(closure(required_by(text))) do
-    if fs.read_file(module.path) ~= module.text then return module.path end
+    if fs.read_text(module.path) ~= module.text then return module.path end
   end
 end
 
@@ -94,7 +94,7 @@ end
 local function check_namesakes(names, directory)
   for _, name in ipairs(names) do
     local path = noted[name] and package.searchpath(name, host.path(directory .. "?.lua"))
-    if path and fs.read_file(path) ~= fs.read_file(noted[name].path) then
+    if path and fs.read_text(path) ~= fs.read_text(noted[name].path) then
       return ("this member's module '%s' is %s, which differs from %s; copy it there first")
         :format(name, noted[name].path, path)
     end
@@ -133,7 +133,7 @@ function modules.record(directory)
     note(keys.sorted(may_rerun), may_rerun)
     note(names, may_rerun)
     for index, module in ipairs(closure(names)) do
-      sources[index] = host.reading and fs.read_file(module.path) or module.text
+      sources[index] = host.reading and fs.read_text(module.path) or module.text
     end
     return sources, host.reading and directory and check_namesakes(names, directory) or nil
   end
@@ -145,7 +145,7 @@ end
 function modules.reread(f)
   local hidden, searchers = {}, keys.copy(package.loaders)
   for name, module in keys.each(noted) do -- any order: independent
-    local is_changed = fs.read_file(module.path) ~= module.text or modules.find_changed(module.text)
+    local is_changed = fs.read_text(module.path) ~= module.text or modules.find_changed(module.text)
     if module.always_runs or is_changed then
       hidden[name], package.loaded[name] = package.loaded[name] or false, nil
     end

@@ -14,7 +14,7 @@ local function token_end(text, first)
     return last or #text
   end
   local token = text:match("^[%w_]+", first) or text:match("^%-%-[^\n]*", first)
-    or text:match("^.=?", first)
+    or text:match("^[=~<>]=", first) or text:match("^%.%.%.", first) or text:sub(first, first)
   return first + #token - 1
 end
 
@@ -35,7 +35,7 @@ end
 --- Returns source without its comments and layout.
 ---@param text string
 ---@return string code
-function scan.code(text) return table.concat(tokenize((text:gsub("^\239\187\191", ""))), " ") end
+function scan.code(text) return table.concat(tokenize(text), " ") end
 
 -- Returns source with spaces in place of its comments, so that all positions stay.
 local function blank_comments(text)
@@ -95,6 +95,43 @@ function scan.dropped_fields(text)
     end
   end
   return fields
+end
+
+-- By token: +1 opens a bracket or a block, and -1 closes one.
+local NESTING = { ["("] = 1, ["["] = 1, ["{"] = 1, ["function"] = 1, ["do"] = 1, ["if"] = 1,
+  ["repeat"] = 1, [")"] = -1, ["]"] = -1, ["}"] = -1, ["end"] = -1, ["until"] = -1 }
+local IS_OPERATOR = { ["and"] = true, ["or"] = true, ["not"] = true }
+
+-- Tests whether the token `word` starts a statement, or a part of one that has its own list.
+local function starts_statement(previous, word)
+  local follows_operand = previous:find "[%w_)%]}\"']$" or previous == "..."
+  if IS_OPERATOR[previous] or IS_OPERATOR[word] then return false end
+  return word == ";" or follows_operand and word:find "^[%a_]"
+end
+
+--- Tests whether source has an assignment with more values than targets, as in `x = 0,25`.
+---@param text string source that compiles
+---@return boolean
+function scan.has_surplus_value(text)
+  local outer, level, previous = {}, { count = 1 }, ""
+  for _, token in ipairs((tokenize(text))) do
+    if starts_statement(previous, token) then
+      level.count, level.targets, level.is_loop = 1, nil, previous == "for"
+    end
+    if NESTING[token] == 1 then
+      table.insert(outer, level)
+      level = { count = 1, is_table = token == "{" }
+    elseif NESTING[token] == -1 then
+      level = table.remove(outer) or level
+    elseif token == "=" and not (level.is_table or level.is_loop) then
+      level.count, level.targets = 1, level.count
+    elseif token == "," then
+      level.count = level.count + 1
+      if level.targets and level.count > level.targets then return true end
+    end
+    previous = token
+  end
+  return false
 end
 
 --- Tests whether source calls neap.layer with `name`, as a literal or through a variable.

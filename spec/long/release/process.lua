@@ -18,6 +18,7 @@ Process.__index = Process
 ---@field neap string the absolute path of the command
 ---@field args string[]
 ---@field directory string the working directory
+---@field variable? string an addition to the environment, as NAME=VALUE
 ---@field on_line fun(line: string) gets each line of standard output
 
 local running = {}
@@ -38,7 +39,8 @@ function Process.start(options)
     self.status, running[self] = status, nil
   end
   self.handle = assert(uv.spawn("setpriv", {
-    args = { "--pdeathsig", "KILL", options.neap, unpack(options.args) },
+    args = { "--pdeathsig", "KILL", "env", options.variable or "--", options.neap,
+      unpack(options.args) },
     cwd = options.directory,
     stdio = { self.input, stdout, stderr },
   }, function(code, signal)

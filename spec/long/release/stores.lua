@@ -15,11 +15,13 @@ local OLD_ROUNDS, ALL_ROUNDS = "2", "3" -- See stores/contents.lua.
 
 local directory = build.temp_dir()
 
+local variable -- For the next processes, as NAME=VALUE.
+
 local function start(neap, args, on_line)
   local name = ("the %s build's `neap %s`"):format(neap == OLD and "old" or "new",
     table.concat(args, " "))
   return Process.start { name = name, neap = neap, args = args, directory = directory,
-    on_line = on_line or function() end }
+    variable = variable, on_line = on_line or function() end }
 end
 
 local function run(neap, ...)
@@ -51,7 +53,33 @@ local function back_up(voter, name)
   assert(status == 0, output)
 end
 
+-- The release has kept the white space around a variable in the path. This build must refuse to
+-- start beside that store, even if the variable has been corrected, and its step must keep it.
+local function check_untrimmed(value)
+  variable = "NEAP_DATA_DIR=" .. value
+  run_and_crash(OLD, "application.lua", "0", OLD_ROUNDS)
+  local from, to
+  for _, given in ipairs { value:match "%S+" or "", value } do
+    variable = "NEAP_DATA_DIR=" .. given
+    local process = start(NEW, { "run", PROGRAMS .. "application.lua", "0", "0" })
+    Process.await(process.name, function() return process.status end)
+    from, to = process.errors:match "in the directory '(.-)'.*move its files to '(.-)'"
+    if not from then error(process:describe(), 0) end
+  end
+  from, to = build.quote((from:gsub("\\r", "\r"))), build.quote(to)
+  local output, status = build.run(("cd %s && mkdir -p %s && mv %s/* %s")
+    :format(directory, to, from, to))
+  assert(status == 0, output)
+  read_and_extend "application.lua"
+  variable = nil
+end
+
 Process.run(function()
+  for _, value in ipairs { "crlf\r", "slash/\r", " " .. directory .. "/leading", "\r" } do
+    check_untrimmed(value)
+  end
+  build.run(("rm -r %s/neap-data"):format(directory))
+
   local programs = { "raft.lua", "layer.lua", "application.lua" }
   for _, program in ipairs(programs) do run_and_crash(OLD, program, "0", OLD_ROUNDS) end
   back_up("ann", "backup")

@@ -11,9 +11,9 @@ describe("format.printable #once", function()
 
   it("escapes everything that a terminal would interpret", function()
     assert.equal("\\x1b[2J\\x0a\\x00\\x7f", format.printable "\27[2J\n\0\127")
-    assert.equal("\\x9b \\xc2\\x9b", format.printable "\155 \194\155") -- CSI, raw and in UTF-8.
+    assert.equal("\\x9b \\u{9B}", format.printable "\155 \194\155") -- CSI, raw and in UTF-8.
     assert.equal("é\\xc0\\x9b\\xc3", format.printable "é\192\155\195") -- Overlong and incomplete.
-    assert.equal("\\xe2\\x80\\xae", format.printable "\226\128\174") -- Right-to-left override.
+    assert.equal("\\u{202E}", format.printable "\226\128\174") -- Right-to-left override.
   end)
 
   it("cuts long text", function()

@@ -74,7 +74,7 @@ describe("an exception from a JGroups member", function()
   after_each(function() g.sim:close() end)
 
   it("is described with its first causes, as printable text", function()
-    assert.equal("A: one?[2J?; caused by B: two",
+    assert.equal([[A: one\x1b[2J\xff; caused by B: two]],
       detail_of(JAVA .. throwable("A", "one\27[2J\255") .. throwable("B", "two") .. "p"))
     assert.equal("A: x" .. ("; caused by A: x"):rep(3),
       detail_of(JAVA .. throwable("A", "x"):rep(500)))

@@ -18,6 +18,15 @@ describe("an assignment at a simulated REPL", function()
     return table.concat(list, " ")
   end
 
+  it("refuses a surplus value, and changes nothing", function()
+    t = repl_session.new()
+    for _, text in ipairs { 'stable.interval = "1s","2s"', 'x = 1; stable["interval"]="1s",5',
+      'if true then bob.stable.interval = "1s", 5 end' } do
+      has(t:eval(text), "more values than targets")
+      assert.equal("20s 20s 20s", values("stable", "interval"))
+    end
+  end)
+
   it("is in force when the prompt returns, in each spelling", function()
     t = repl_session.new()
     for _, case in ipairs {

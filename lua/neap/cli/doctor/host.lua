@@ -4,6 +4,7 @@
 
 local C = require "neap.base.cdef"
 local fs = require "neap.base.fs"
+local input = require "neap.base.input"
 local keys = require "neap.base.keys"
 local netif = require "neap.base.netif"
 local trial = require "neap.cli.doctor.trial"
@@ -89,7 +90,7 @@ end
 --- have no effect on the stack under examination.
 ---@param exam doctor.Exam
 function host.check_environment(exam)
-  local interface, hosts = os.getenv "NEAP_INTERFACE" or "", os.getenv "NEAP_HOSTS" or ""
+  local interface, hosts = input.variable "NEAP_INTERFACE" or "", input.variable "NEAP_HOSTS" or ""
   if interface ~= "" and interface ~= exam.interface.interface and
     interface ~= exam:get(exam.transport, "interface") then
     exam:report("warning", "interface", "NEAP_INTERFACE is set, but the stack does not use it",

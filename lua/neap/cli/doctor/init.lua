@@ -1,6 +1,7 @@
 -- neap doctor: checks that this host can run a stack, and lists the groups that it hears.
 
 local count_of = require("neap.base.format").count
+local escape = require "neap.base.escape"
 local examine = require("neap.cli.doctor.checks").examine
 local format = require "neap.base.format"
 local stack = require "neap.stack"
@@ -24,7 +25,7 @@ end
 function doctor.main(args)
   local name = args.stack or "lan"
   local problems, description = stack.problems(name)
-  for _, problem in ipairs(problems) do io.stderr:write(problem, "\n") end
+  for _, problem in ipairs(problems) do io.stderr:write(escape.lines(problem), "\n") end
   if #problems > 0 then return 1 end
   local counts = { ok = 0, warning = 0, problem = 0 }
   examine(description, args.listen, function(finding)

@@ -8,6 +8,7 @@ local World = require "neap.runtime.world"
 local capture_reader = require "neap.wire.capture_reader"
 local core = require "neap.core"
 local ffi = require "ffi"
+local format = require "neap.base.format"
 local fs = require "neap.base.fs"
 local neap = require "neap"
 local wire_format = require "neap.wire.format"
@@ -32,8 +33,6 @@ local SLICE, SLICE_BYTES = 100e6, "128KiB" -- The largest datagram fits.
 local MAX_GROUPS, MAX_SENDERS, MAX_NAME = 32, 1024, 64
 
 -- Names come from the network, and must not control the terminal.
-local function printable(name) return (name:sub(1, MAX_NAME):gsub("[^ -~]", "?")) end
-
 -- Returns the element of `list` for `key`, or adds `new` unless the list has `limit` elements.
 local function intern(list, key, new, limit)
   if not list[key] and #list < limit then
@@ -56,7 +55,7 @@ local function note_message(group, sender, address, message)
   for _, record in ipairs(message.payload_kind == "records" and message.payload or {}) do
     if record.member == address then name = record.name end
   end
-  if name then sender.name = printable(name) end
+  if name then sender.name = format.printable(name, MAX_NAME) end
 end
 
 local function note_sealed(groups, at, item)
@@ -73,7 +72,7 @@ local function note_packet(groups, at, item)
   local name = packet.cluster or fields_of(first, "tp").cluster
   local address = packet.src or first and first.src
   local new = { at = at, senders = {}, headers = {} }
-  new.name = name and printable(name)
+  new.name = name and format.printable(name, MAX_NAME)
   new.version = name and packet.version and wire_format.version(packet.version)
   local group = intern(groups, ("%s %s %s"):format(at, new.version, new.name), new, MAX_GROUPS)
   local sender = group and intern(group.senders, item.from, { from = item.from }, MAX_SENDERS)

@@ -103,7 +103,7 @@ end
 ---@param torn table[] receives what is left of the others, with the file's `previous` whole record
 ---@return string? problem
 function file.read(path, events, torn)
-  local text, problem = fs.read_file(path)
+  local text, problem = fs.read_text(path)
   if not text then return problem end
   local open, number, previous = {}, 0, nil
   for line in text:gmatch "([^\n]*)\n?" do

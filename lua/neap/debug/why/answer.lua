@@ -7,7 +7,8 @@
 -- The evidence is ordered by rank: faults, then likely causes, then the other observations. Apart
 -- from that, the lists of an answer keep their insertion order. They contain no duplicates.
 
-local printable_lines = require("neap.base.format").printable_lines
+local escape = require "neap.base.escape"
+
 
 --- A diagnosis returned by `why`. `tostring` formats it. The wording of the texts may change
 --- between releases, so programs should test `stuck`, `cause` and `responsible`.
@@ -145,7 +146,7 @@ function Answer:__tostring()
     lines[#lines + 1] = (index == 1 and "Try: " or "     ") .. line
   end
   -- Member names and message bodies come from the network.
-  return printable_lines(table.concat(lines, "\n"))
+  return escape.lines(table.concat(lines, "\n"))
 end
 
 return Answer

@@ -1,0 +1,48 @@
+-- Shows the invisible characters in a user's text as escapes, such as \r, \x1b and \u{200B}. The
+-- rule is neap_text_add_printable in csrc/base/text.c, so that C and Lua show the same.
+
+local C = require "neap.base.cdef"
+local ffi = require "ffi"
+
+-- Errors use this module, and must work even if the application reuses the names of these globals.
+local select, type, unpack = select, type, unpack
+
+local escape = {}
+
+local MAX_GROWTH = 4 -- A byte becomes at most "\xff".
+
+local function escape_run(run)
+  local size = MAX_GROWTH * #run + 1
+  local buffer = ffi.new("char[?]", size)
+  C.neap_text_add_printable(ffi.new("struct neap_text", buffer, size), run, #run)
+  return ffi.string(buffer)
+end
+
+--- Escapes control and format characters, unusual spaces, and bytes that are not valid UTF-8.
+---@param text string
+---@return string line
+function escape.line(text) return (text:gsub("[^ -~]+", escape_run)) end
+
+--- Like escape.line, but keeps newlines and tabs.
+---@param text string
+---@return string lines
+function escape.lines(text) return (text:gsub("[^ -~\n\t]+", escape_run)) end
+
+--- Like string.format, for a message. A value that stands in quotes, as in '%s', is escaped as one
+--- line, and the others may have several.
+---@param template string
+---@param ... any
+---@return string message
+function escape.format(template, ...)
+  local values, index = { ... }, 0
+  for at, conversion in template:gmatch "()%%[-+ #%d.]*(.)" do
+    if conversion ~= "%" then index = index + 1 end
+    local is_quoted = conversion == "s" and template:sub(at - 1, at - 1):find "['\"]"
+    if is_quoted and type(values[index]) == "string" then
+      values[index] = escape.line(values[index])
+    end
+  end
+  return escape.lines(template:format(unpack(values, 1, select("#", ...))))
+end
+
+return escape
