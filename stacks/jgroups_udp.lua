@@ -1,5 +1,5 @@
--- Joins a JGroups cluster that runs the udp.xml shipped with JGroups 5.5. For JGroups 5.4, set
--- NEAP_JGROUPS_VERSION=5.4.12. NEAP_INTERFACE names the interface that reaches the cluster.
+-- Joins a JGroups cluster that runs the udp.xml shipped with JGroups. NEAP_JGROUPS_VERSION is the
+-- cluster's version, and NEAP_INTERFACE names the interface that reaches the cluster.
 --
 -- That configuration has no RSVP protocol, so this stack has no synchronous sends.
 

@@ -1,6 +1,7 @@
 -- Floods in both directions, far beyond the credits and windows of the shipped configurations.
 
 local interop = require "system.interop.harness"
+local jgroups = require "support.jgroups"
 
 local SECONDS = 120 -- Per flood; they take a few seconds on an idle machine.
 -- JGroups asks for credits after 5 s and votes after up to 100 s. Neither may be what ends a wait.
@@ -14,7 +15,7 @@ local FLOODS = {
   { size = 7, count = 120000, tag = "" }, -- Too few bytes to cause a single stability round.
 }
 
-interop.each("floods", function(setting)
+interop.each("floods", { versions = jgroups.VERSIONS }, function(setting)
   local cluster
   lazy_setup(function() cluster = interop.cluster(setting):form() end)
   lazy_teardown(function() if cluster then cluster:close() end end)
@@ -42,12 +43,15 @@ interop.each("floods", function(setting)
     for _, protocol in ipairs(setting.config == "udp-new" and {} or { "MFC", "UFC" }) do
       local requests = cluster.j1:get(protocol, "num_credit_requests_sent")
       assert.is_true(requests <= MAX_CREDIT_REQUESTS, protocol .. " " .. requests)
+      requests = cluster.n1:get(protocol:lower(), "credit_requests_sent")
+      assert.is_true(requests <= MAX_CREDIT_REQUESTS, protocol:lower() .. " " .. requests)
       assert.is_true(cluster.n1:get(protocol:lower(), "credit_responses_sent") > 5)
     end
   end)
 
   it("the view is unchanged, memory is bounded, and no mismatch is reported #short", function()
     assert.equal(2, cluster:await_view().number)
+    if setting.config == "tcp" then assert.equal(0, cluster.n1:get("tcp", "send_dropped")) end
     for _, warning in ipairs(cluster.n1:events "warning") do
       assert.matches("packets lost on this host", warning.text)
     end

@@ -7,9 +7,10 @@ local jgroups = require "support.jgroups"
 -- The parameters on which a member must agree with the cluster, by layer.
 local ON_THE_WIRE = { udp = "group multicast version", tcp = "bind_port version",
   fd_sock = "offset port_range", nakack = "protocol retransmission window_messages",
-  unicast = "protocol", mfc = "max_credits", ufc = "max_credits", frag = "protocol" }
+  unicast = "protocol", frag = "protocol" }
 
--- Lists the layers of a stack, and the values of those parameters.
+-- Lists the layers of a stack, and the values of those parameters. Credits may differ, as far as
+-- flood_spec.lua allows.
 local function wire_settings(stack)
   local text, code = build.run(("%s show %s"):format(build.neap, stack))
   assert(code == 0, text)
