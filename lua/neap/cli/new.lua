@@ -331,7 +331,7 @@ local TEMPLATES = {
 
 -- Names that are predefined in stack files. A layer with such a name could not be used there.
 local RESERVED = keys.set { "after", "before", "encrypted", "env", "extend", "find_address",
-  "neap", "over_tcp", "plugin", "remove", "replace", "stack" }
+  "from_jgroups", "neap", "over_tcp", "plugin", "remove", "replace", "stack" }
 
 -- Derives a header id from the name, so that two new layers are unlikely to collide in one stack.
 -- The modulus keeps the id within a signed 16-bit integer.

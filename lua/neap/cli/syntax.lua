@@ -199,7 +199,7 @@ A member with that stack can join the JGroups cluster. Included files must be ne
 An unsupported protocol is an error. This command needs the Lua module lxp (lua-expat).]])
 import:argument("file", "The XML file.")
 add_option(import, "--jgroups", "The JGroups version of the cluster, for example 5.4.12. The "
-  .. "default is that of udp.version.", "a JGroups version such as 5.4.12", function(text)
+  .. "default is 5.5.6.", "a JGroups version such as 5.4.12", function(text)
   return text:match "^%d+%.%d+%.%d+$" or text:match "^(%d+%.%d+%.%d+)%.%a%w*$"
 end):argname "<version>"
 

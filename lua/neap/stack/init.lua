@@ -808,6 +808,25 @@ local function find_address(rules, ip_version, at, problems)
   return address or "auto"
 end
 
+--- Reads a value in the syntax of JGroups. `neap import` writes such calls for `${variables}`.
+---
+---     fd_all { timeout = from_jgroups("time", env("FD_TIMEOUT", "40000")) }
+---@api stackfile.from_jgroups
+---@param kind string "time" (`20000`, `1m`), "size" (`8M`), "integer", "real", "boolean" (`True`),
+---  "upper" (in upper case), "host" (IPv6 in brackets), or, from the text of a `bind_addr`, the
+---  arguments of `find_address`: "address_rules" and "ip_version".
+---@param text string
+---@param default? any The result if the text is blank.
+---@return any value
+local function from_jgroups(kind, text, default, at, problems)
+  if text == nil then return "" end -- env has reported that its variable is not set.
+  local result, problem = require("neap.stack.jgroups.value").parse(kind, tostring(text), default)
+  if not problem then return result end
+  -- A trial only looks for values that change, and tries text of any type.
+  if not host.is_trial then report(problems, at, "from_jgroups: %s", problem) end
+  return text
+end
+
 -- Returns the layer class from load(...). If that raises an error, adds it to `problems` with the
 -- source location `at`, and returns nil, true. The second result means "already reported".
 local function try_load(at, problems, load, ...)
@@ -870,6 +889,7 @@ local ARGUMENT_LIMITS = {
   extend = { count = 2, remedy = "put all changes into one table" },
   env = { count = 2, remedy = "it takes one name and one default" },
   find_address = { count = 2, remedy = "put all rules into one string, separated by commas" },
+  from_jgroups = { count = 3, remedy = "it takes a type, a text and a default" },
   plugin = { count = 1, remedy = "it takes one path, as in plugin \"third.so\" { name = value }" },
 }
 
@@ -924,6 +944,9 @@ local function environment(file, problems, locate, unhooked, stack_dir, is_inter
   function globals.env(name, default) return env(name, default, locate(), problems) end
   function globals.find_address(rules, ip_version)
     return find_address(rules, ip_version or 4, locate(), problems)
+  end
+  function globals.from_jgroups(kind, text, default)
+    return from_jgroups(kind, text, default, locate(), problems)
   end
   for _, kind in ipairs { "before", "after", "replace", "remove" } do
     globals[kind] = function(...) return new_edit(kind, locate(), problems, ...) end

@@ -27,7 +27,7 @@ local function parameters(text, environment, options)
   assert(status == 0, shown .. source)
   local layers, order = {}, {}
   for line in shown:gmatch "\n([^\n]+)" do
-    local name, value = line:match "^  (%S+) +(.-) +%S+$"
+    local name, value = line:match "^  (%S+) +(%S+)"
     if name then
       layers[order[#order]][name] = value
     else
@@ -85,7 +85,11 @@ return stack "in" {
   nakack { protocol = "NAKACK2" },
   fd_all { timeout = "9s", interval = "1.5s" },
   ping {},
-  udp { group = "239.8.8.8:" .. env("APP_PORT", 4000), bind_addr = "10.0.0.1", version = "5.5.6" },
+  udp {
+    group = "239.8.8.8:" .. from_jgroups("integer", env("APP_PORT", "4000")),
+    bind_addr = "10.0.0.1",
+    version = "5.5.6",
+  },
 }
 ]], source)
     assert.same({ "", 0 }, { messages, code })
@@ -113,6 +117,48 @@ return stack "in" {
     assert_includes({ max_credits = "5MB", min_threshold = "0.2" }, layers.mfc)
     assert_includes({ protocol = "NAKACK4", retransmission = "ack" }, layers.nakack)
     assert_includes({ protocol = "UNICAST4", window_messages = "2048" }, layers.unicast)
+  end)
+
+  it("uses the defaults of the version that it is given", function()
+    local text = config(UDP, "<FD_ALL3/><NAKACK4/><UNICAST4/><pbcast.GMS/><MFC/>")
+    for version, expected in pairs { ["5.3.10"] = { "2048", "2min", "0.4", "500ms" },
+      ["5.4.13"] = { "2048", "2min", "0.2", "5s" }, ["5.5.0"] = { "16384", "10s", "0.2", "5s" } } do
+      local layers = parameters(text, "", "--jgroups " .. version)
+      assert.same(expected, { layers.nakack.window_messages, layers.unicast.conn_expiry_timeout,
+        layers.mfc.min_threshold, layers.mfc.max_block_time })
+    end
+  end)
+
+  it("reads variables in the syntax of JGroups", function()
+    local text = config('<UDP bind_addr="${BIND:127.0.0.1}" ip_ttl="${TTL}"/><PING/>',
+      '<FD_ALL3 timeout="${TIMEOUT:40s}" interval="${INTERVAL:8}s"/><pbcast.NAKACK2/><UNICAST3/>',
+      '<pbcast.STABLE max_bytes="${BYTES}" desired_avg_gossip="${GOSSIP}"/><pbcast.GMS/>',
+      '<RSVP ack_on_delivery="${DELIVERY:false}"/>')
+    local layers = parameters(text,
+      "BIND=LOOPBACK TIMEOUT=20000 INTERVAL=1.5 BYTES=8M GOSSIP=1m DELIVERY=True")
+    assert.same({ "127.0.0.1", "20s", "1.5s", "8MB", "60s", "delivery" },
+      { layers.udp.bind_addr, layers.fd_all.timeout, layers.fd_all.interval,
+        layers.stable.max_bytes, layers.stable.interval, layers.rsvp.ack_on })
+    local show = ("%s show %s/import/stack.lua"):format(build.neap, build.scratch)
+    assert.matches("max_bytes +2MB", (build.run(show)))
+    has(build.run("DELIVERY=yes " .. show), "expected true or false, got 'yes'")
+  end)
+
+  it("gives an IPv6 configuration the IPv6 groups of JGroups", function()
+    assert.equal("[ff0e::8:8:8]:7600", parameters(config '<UDP bind_addr="fd00::1"/>').udp.group)
+    assert.equal("[ff0e::5:6:7]:7555",
+      parameters(config '<TCP bind_addr="[fd00::1]"/><MPING/>').mping.group)
+    assert.equal("[ff05::9]:7600", parameters(
+      config '<UDP bind_addr="fd00::1" mcast_addr="${GROUP}"/>', "GROUP=ff05::9").udp.group)
+  end)
+
+  it("refuses a file with an attribute that only old versions have", function()
+    for name, element in pairs { ["UDP.max_bundle_size"] = '<UDP max_bundle_size="64K"/>',
+      ["TCP.thread_pool.use_fork_join_pool"] = '<TCP thread_pool.use_fork_join_pool="true"/>',
+      ["TCPPING.timeout"] = '<TCP/><TCPPING timeout="2000"/>',
+      ["pbcast.GMS.view_bundling"] = '<UDP/><pbcast.GMS view_bundling="true"/>' } do
+      has(errors(config(element)), ("in.xml:2: %s exists only in old versions"):format(name))
+    end
   end)
 
   it("takes the version from --jgroups, and refuses one that cannot be joined", function()
@@ -235,6 +281,18 @@ in.xml:11: com.example.AUDIT is not supported
   it("does not let the file inject code", function()
     local source = import(config [[<UDP mcast_addr="${a:&quot;..error()..'&#10;\}${b}"/>]])
     has(source, [[env("a", "\"..error()..'\n\\") .. env("b")]])
+  end)
+
+  it("follows the declared encoding, and ignores a byte order mark and CRLF", function()
+    local function file(encoding, location)
+      return ('<?xml version="1.0" encoding="%s"?>\r\n<config><TCP/>\r\n<FILE_PING location="%s"/>'
+        .. "</config>\r\n"):format(encoding, location)
+    end
+    for _, text in ipairs { "\239\187\191" .. file("UTF-8", "/bü"), file("ISO-8859-1", "/b\252"),
+      "\255\254" .. file("UTF-16", "/b\252"):gsub(".", "%0\0"),
+      file("windows-1252", "/b&#252;") } do
+      has(import(text), 'location = "/bü"')
+    end
   end)
 
   it("refuses malformed XML", function()

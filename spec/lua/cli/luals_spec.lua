@@ -13,7 +13,7 @@ describe("the definitions for editors", function()
     local globals = {}
     setfenv(assert(loadstring(luals.built_in())), globals)()
     for name in ("stack extend before after replace remove env find_address plugin over_tcp "
-      .. "encrypted nakack udp fifo_lua check_order"):gmatch "%S+" do
+      .. "from_jgroups encrypted nakack udp fifo_lua check_order"):gmatch "%S+" do
       assert.is_function(globals[name], name)
     end
   end)

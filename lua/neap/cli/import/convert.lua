@@ -19,10 +19,15 @@ local import = {}
 
 local WIDTH = 100
 
-local function wire_version(major, minor, micro) return (major * 32 + minor) * 64 + micro end
+local function wire_version(version)
+  local major, minor, micro = version:match "^(%d+)%.(%d+)%.(%d+)$"
+  return (major * 32 + minor) * 64 + micro
+end
 
 local OLDEST = wire_format.version(C.NEAP_OLDEST_VERSION)
+local DEFAULT_VERSION = wire_format.version(C.NEAP_WIRE_VERSION)
 local VERSIONS = ("Neap can join only JGroups 5, from %s on"):format(OLDEST)
+local REMOVED = "%s: %s exists only in old versions of JGroups; " .. VERSIONS
 
 local function default_of(layer_name, parameter)
   for _, attr in ipairs(reference.layer(layer_name).attrs) do
@@ -45,7 +50,7 @@ end
 
 --- Converts an attribute and marks it as handled.
 ---@param name string
----@param kind string|table as for value.read
+---@param kind string as for value.read
 ---@param default? string|import.Value text in JGroups' syntax, or an expression
 ---@return import.Value? value the default if the attribute is absent or invalid
 function Converter:read(name, kind, default)
@@ -60,6 +65,14 @@ function Converter:read(name, kind, default)
   return default
 end
 
+--- Returns the text of an attribute, without marking it as handled.
+---@param name string
+---@return import.Value text empty if the attribute is absent or invalid
+function Converter:text(name)
+  local attribute, empty = xml.attribute(self.element, name), value.constant ""
+  return attribute and value.read(attribute.text, "text", empty) or empty
+end
+
 --- Sets a parameter of the layer. Its errors are reported at the first attribute that has been
 --- read since the previous call.
 ---@param name string
@@ -72,6 +85,9 @@ end
 
 local function convert_param(self, param)
   local name, kind, default = unpack(param, 1, 3)
+  if param.since and wire_version(self.version) < wire_version(param.since) then
+    default = param.old
+  end
   if not (default or xml.attribute(self.element, name)) then return end
   if not default and not param.sample then
     local own = default_of(self.layer, param.as or name)
@@ -198,35 +214,36 @@ end
 
 -- ---- The cluster ----
 
-local function is_joinable(major, minor, micro)
-  return major == 5 and wire_version(major, minor, micro) >= C.NEAP_OLDEST_VERSION
+local function is_joinable(version)
+  return version:find "^5%." and wire_version(version) >= C.NEAP_OLDEST_VERSION
 end
 
 -- Returns an error if the cluster runs a version that cannot be joined, whatever its protocols.
 -- `version` is the one that the user has given, if any. Otherwise the schema is the only evidence.
 local function check_version(config, elements, version, warnings)
-  local major, minor, micro = (version or ""):match "^(%d+)%.(%d+)%.(%d+)$"
-  if version and not is_joinable(tonumber(major), tonumber(minor), tonumber(micro)) then
+  if version and not is_joinable(version) then
     return ("a cluster that runs JGroups %s cannot be joined: %s"):format(version, VERSIONS)
   end
   for _, element in ipairs(elements) do
-    if protocols.REMOVED[xml.protocol_name(element.name)] then
-      return ("%s: %s exists only in old versions of JGroups; %s"):format(element.at, element.name,
-        VERSIONS)
+    local name = xml.protocol_name(element.name)
+    if protocols.REMOVED[name] then return REMOVED:format(element.at, element.name) end
+    for _, attribute in ipairs(element.attributes) do
+      if protocols.is_removed(name, attribute.name) then
+        return REMOVED:format(attribute.at, name .. "." .. attribute.name)
+      end
     end
   end
   local schema = xml.attribute(config, "xsi:schemaLocation")
-  major, minor = (schema and schema.text or ""):lower():match "jgroups%-(%d+)%.(%d+)[.%d]*%.xsd"
-  if version or not major then return nil end
-  local named = ("the file is for JGroups %s.%s"):format(major, minor)
-  if not is_joinable(tonumber(major), tonumber(minor), 63) then
+  local series = (schema and schema.text or ""):lower():match "jgroups%-(%d+%.%d+)[.%d]*%.xsd"
+  if version or not series then return nil end
+  local named = "the file is for JGroups " .. series
+  if not is_joinable(series .. ".63") then
     return ("%s: %s; %s. If the cluster runs such a version, give it with --jgroups")
       :format(schema.at, named, VERSIONS)
   end
-  local default = default_of("udp", "version")
-  if default:match "^%d+%.%d+" == major .. "." .. minor then return nil end
+  if DEFAULT_VERSION:match "^%d+%.%d+" == series then return nil end
   table.insert(warnings, ("%s: warning: %s, but the stack is for %s; give the cluster's version "
-    .. "with --jgroups"):format(schema.at, named, default))
+    .. "with --jgroups"):format(schema.at, named, DEFAULT_VERSION))
 end
 
 -- Returns the <subsystem> element of a WildFly configuration, or nil.
@@ -260,6 +277,12 @@ end
 
 -- ---- Output ----
 
+-- Breaks a long setting before its calls, except within strings, where quotes have a backslash.
+local function wrap_code(code)
+  if #code + #"    ," <= WIDTH then return code end
+  return (code:gsub(' %.%. [%l_]+%("', "\n     %0"):gsub(', (%(?from_jgroups%(")', ",\n      %1"))
+end
+
 local function layer_source(converter)
   local fields = {}
   for index, setting in ipairs(converter.settings) do
@@ -268,9 +291,7 @@ local function layer_source(converter)
   if not fields[1] then return ("  %s {},"):format(converter.layer) end
   local line = ("  %s { %s },"):format(converter.layer, table.concat(fields, ", "))
   if #line <= WIDTH then return line end
-  for index, field in ipairs(fields) do
-    if #field + #"    ," > WIDTH then fields[index] = field:gsub(" %.%. env%(", "\n     %0") end
-  end
+  for index, field in ipairs(fields) do fields[index] = wrap_code(field) end
   return ("  %s {\n    %s,\n  },"):format(converter.layer, table.concat(fields, ",\n    "))
 end
 
@@ -302,7 +323,7 @@ local function stack_source(path, version, converters, layers)
   add_comment(lines, "Settings that affect only a JVM or its own tuning, and are left out:",
     ignored)
   add_comment(lines, "Unknown attributes, which are left out but may matter:", unknown)
-  local name = file:gsub("%.xml$", ""):gsub("%W", "_")
+  local name = file:gsub("%.[xX][mM][lL]$", ""):gsub("%W", "_")
   table.insert(lines, ("\nreturn stack %q {\n  %q,\n"):format(name,
     ("Joins a JGroups %s cluster that runs %s."):format(version:match "^%d+%.%d+", file)))
   for _, layer in ipairs(layers) do table.insert(lines, layer_source(layer)) end
@@ -311,7 +332,7 @@ end
 
 --- Converts a configuration.
 ---@param path string the XML file
----@param version? string the cluster's JGroups version, such as "5.4.12"; default: udp.version
+---@param version? string the cluster's JGroups version, such as "5.4.12"
 ---@return string? source nil if there are errors
 ---@return string[] messages the warnings, then all errors; each starts with its file and line
 function import.convert(path, version)
@@ -321,7 +342,7 @@ function import.convert(path, version)
     table.insert(messages, problem)
     return nil, messages
   end
-  version = version or default_of("udp", "version")
+  version = version or DEFAULT_VERSION
   for index, element in ipairs(elements) do
     converters[index] = setmetatable({ element = element, errors = errors, warnings = messages,
       name = xml.protocol_name(element.name), version = version, settings = {}, handled = {},

@@ -88,6 +88,8 @@ local function parse(path, source)
     end,
     EndElement = function() table.remove(open) end,
   }
+  -- Expat knows few encodings, and not windows-1252, but ASCII reads the same in the others.
+  if not text:find "[%z\128-\255]" then parser:setencoding "US-ASCII" end
   local ok, problem, line = parser:parse(text)
   if ok then ok, problem, line = parser:parse() end
   if doctype_line then

@@ -1,6 +1,6 @@
 -- The JGroups protocols that `neap import` accepts, and how their attributes map to parameters.
 --
--- The names and defaults are those of JGroups 5.5.
+-- The names and defaults are those of all versions of JGroups that Neap can join.
 
 local keys = require "neap.base.keys"
 local netif = require "neap.base.netif"
@@ -12,6 +12,7 @@ local value = require "neap.stack.jgroups.value"
 ---@field protocol? string the value of the layer's parameter `protocol`
 ---@field params? table[] Each is `{ attribute, type, default, as = parameter }`. The parameter has
 ---  the attribute's name unless `as` is given. The JGroups default is listed if it must be set.
+---  If that has changed, `old` is the default of the versions before `since`.
 ---  A parameter that needs a value has a `sample`, with which the rest of the stack is validated.
 ---@field convert? fun(element: import.Converter) handles what `params` cannot express
 ---@field ignored? string Attributes that do not change what other members may expect. "name.*"
@@ -25,39 +26,29 @@ protocols.COMMON = "after_creation_hook ergonomics level policies preview_warnin
 
 -- ---- Addresses ----
 
-local function group_of(element, address, port)
-  local ip = element:read("mcast_addr", "text", address)
-  local is_ipv6 = (ip.default or ""):find ":" ~= nil
-  return value.concat { value.constant(is_ipv6 and "[" or ""), ip,
-    value.constant(is_ipv6 and "]:" or ":"), element:read("mcast_port", "integer", port) }, is_ipv6
+-- As in JGroups, the addresses of the transport decide the IP version of all protocols.
+local function ip_version(element)
+  local transport = element.transport
+  return value.convert("ip_version",
+    value.concat { transport:text "bind_addr", value.constant ",", transport:text "mcast_addr" })
 end
 
--- Rewrites the rules of a bind_addr in the shorter form of find_address. Returns nil and an error
--- for a rule that it lacks.
-local function address_rules(text)
-  local rules = {}
-  for rule in text:gmatch "[^,%s]+" do
-    local keyword = rule:lower() == "localhost" and "loopback" or rule:lower()
-    if netif.is_scope(keyword) then
-      rule = keyword
-    elseif not (netif.is_ip(rule) or rule:find ":") then
-      return nil, ("host names such as '%s' are not supported; use an IP address"):format(rule)
-    end
-    rules[#rules + 1] = rule:match "^match%-interface:([%w_-]+)$" or rule
-  end
-  local ok, problem = netif.parse_rules(table.concat(rules, ","))
-  return ok and table.concat(rules, ","), problem
+local function convert_group(element, ipv4, ipv6, port)
+  local default = value.choose(ip_version(element), 6, ipv6, ipv4)
+  element:set("group", value.concat { element:read("mcast_addr", "host", default),
+    value.constant ":", element:read("mcast_port", "integer", port) })
 end
 
 -- The address is selected where the stack runs, not where it is imported.
-local function convert_bind_addr(element, is_ipv6)
-  local rules = element:read("bind_addr", { parse = address_rules }, "non_loopback,loopback")
-  local default = rules.default or ""
-  if rules.is_constant and netif.is_ip(default) then return element:set("bind_addr", rules) end
+local function convert_bind_addr(element)
+  local rules = element:read("bind_addr", "address_rules", "non_loopback,loopback")
+  if rules.is_constant and netif.is_ip(rules.default) then
+    return element:set("bind_addr", rules)
+  end
   if rules.is_constant then rules = value.env({ "NEAP_INTERFACE" }, rules) end
-  is_ipv6 = is_ipv6 or netif.is_ip(default) and default:find ":"
+  local version = ip_version(element).code
   element:set("bind_addr", { code = ("find_address(%s%s)"):format(rules.code,
-    is_ipv6 and ", 6" or "") })
+    version == "4" and "" or ", " .. version) })
 end
 
 -- ---- Transports ----
@@ -65,8 +56,9 @@ end
 local TRANSPORT_IGNORED = [[
   async_executor.* bundler.* bundler_type diag.* local_transport.* local_transport_class
   log_discard_msgs log_discard_msgs_version logical_addr_cache_expiration
-  logical_addr_cache_max_size logical_addr_cache_reaper_interval message_processing_policy
-  msg_processing_policy.* msg_stats.* receive_interfaces receive_on_all_interfaces
+  logical_addr_cache_max_size logical_addr_cache_reaper_interval loopback_copy
+  loopback_separate_thread message_processing_policy msg_processing_policy.* msg_stats.*
+  receive_interfaces receive_on_all_interfaces rtt.*
   suppress_time_different_cluster_warnings suppress_time_different_version_warnings
   thread_naming_pattern thread_pool.* time_service_interval use_virtual_threads use_vthreads
   who_has_cache_timeout ]]
@@ -74,9 +66,8 @@ local TRANSPORT_IGNORED = [[
 local UDP = {
   layer = "udp",
   convert = function(element)
-    local group, is_ipv6 = group_of(element, "239.8.8.8", "7600")
-    element:set("group", group)
-    convert_bind_addr(element, is_ipv6)
+    convert_group(element, "239.8.8.8", "[ff0e::8:8:8]", "7600")
+    convert_bind_addr(element)
     element:set("version", value.constant(element.version))
   end,
   params = { { "bind_port", "integer" }, { "port_range", "integer" }, { "external_addr", "text" },
@@ -92,8 +83,9 @@ local UDP = {
 local TCP = {
   layer = "tcp",
   convert = function(element)
-    convert_bind_addr(element, false)
+    convert_bind_addr(element)
     element:set("version", value.constant(element.version))
+    element:set("send_queue", value.constant "32MB") -- See stacks/jgroups_tcp.lua.
   end,
   params = { { "bind_port", "integer", "0" }, { "port_range", "integer", "10" },
     { "external_addr", "text" }, { "external_port", "integer" } },
@@ -127,15 +119,11 @@ local TCPPING = discovery {
 
 local MPING = discovery {
   layer = "mping",
-  convert = function(element)
-    element:set("group", (group_of(element, "232.5.6.7", "7555")))
-  end,
+  convert = function(element) convert_group(element, "232.5.6.7", "[ff0e::5:6:7]", "7555") end,
   params = { { "ip_ttl", "integer" } },
   ignored = "bind_addr bind_interface receive_interfaces receive_on_all_interfaces "
     .. "send_interfaces send_on_all_interfaces",
 }
-
-local RECORD_TYPE = { parse = string.upper }
 
 local DNS_PING = discovery {
   layer = "dns_ping",
@@ -143,7 +131,7 @@ local DNS_PING = discovery {
   convert = function(element)
     element:set("port_range", element.transport:read("port_range", "integer", "10"))
   end,
-  params = { { "dns_query", "text", sample = "example.org" }, { "dns_record_type", RECORD_TYPE },
+  params = { { "dns_query", "text", sample = "example.org" }, { "dns_record_type", "upper" },
     { "dns_address", "text" },
     { "probe_transport_ports", "boolean" } },
   ignored = "dns_context_factory",
@@ -171,24 +159,25 @@ local function nakack(protocol, ...)
     params = { { "xmit_interval", "time" }, { "use_mcast_xmit", "boolean" }, ... },
     ignored = RETRANSMISSION_IGNORED .. [[
       ack_threshold become_server_queue_size discard_delivered_msgs log_discard_msgs
-      resend_last_seqno resend_last_seqno_max_times suppress_time_non_member_warnings
-      use_mcast_xmit_req xmit_from_random_member ]] }
+      max_rebroadcast_timeout resend_last_seqno resend_last_seqno_max_times
+      suppress_time_non_member_warnings use_mcast_xmit_req xmit_from_random_member ]] }
 end
 
 -- JGroups drops messages beyond its window, so the send window must not be larger.
-local NAKACK4 = nakack("NAKACK4", { "capacity", "integer", "16384", as = "window_messages" })
+local NAKACK4 = nakack("NAKACK4",
+  { "capacity", "integer", "16384", since = "5.5.0", old = "2048", as = "window_messages" })
 function NAKACK4.convert(element) element:set("retransmission", value.constant "ack") end
 
 local function unicast(protocol, ...)
   return { layer = "unicast", protocol = protocol,
-    params = { { "xmit_interval", "time" }, { "conn_expiry_timeout", "time" },
-      { "conn_close_timeout", "time" }, { "max_retransmit_time", "time" }, ... },
+    params = { { "xmit_interval", "time" }, { "max_retransmit_time", "time" }, ... },
     ignored = RETRANSMISSION_IGNORED .. "ack_threshold loopback sync_min_interval xmits_enabled" }
 end
 
 local function flow_control(layer)
   return { layer = layer, params = { { "max_credits", "size", "5M" },
-    { "min_threshold", "real", "0.2" }, { "min_credits", "size" }, { "max_block_time", "time" } } }
+    { "min_threshold", "real", "0.2", since = "5.3.11", old = "0.4" }, { "min_credits", "size" },
+    { "max_block_time", "time", since = "5.3.11", old = "500" } } }
 end
 
 local function frag(protocol)
@@ -199,7 +188,7 @@ local RSVP = {
   layer = "rsvp",
   convert = function(element)
     local on_delivery = element:read("ack_on_delivery", "boolean", "true")
-    element:set("ack_on", value.choose(on_delivery, "delivery", "reception"))
+    element:set("ack_on", value.choose(on_delivery, true, "delivery", "reception"))
   end,
   params = { { "timeout", "time" }, { "resend_interval", "time" } },
   ignored = "throw_exception_on_timeout",
@@ -238,8 +227,12 @@ protocols.SUPPORTED = {
   ["pbcast.NAKACK2"] = nakack "NAKACK2",
   NAKACK3 = nakack "NAKACK3",
   NAKACK4 = NAKACK4,
-  UNICAST3 = unicast "UNICAST3",
-  UNICAST4 = unicast("UNICAST4", { "capacity", "integer", "2048", as = "window_messages" }),
+  UNICAST3 = unicast("UNICAST3", { "conn_expiry_timeout", "time" },
+    { "conn_close_timeout", "time" }),
+  UNICAST4 = unicast("UNICAST4",
+    { "conn_expiry_timeout", "time", "10s", since = "5.5.0", old = "2m" },
+    { "conn_close_timeout", "time", "10s", since = "5.5.0", old = "4m" },
+    { "capacity", "integer", "2048", as = "window_messages" }),
   ["pbcast.STABLE"] = { layer = "stable", params = {
     { "desired_avg_gossip", "time", "20s", as = "interval" }, { "max_bytes", "size", "2M" } } },
   ["pbcast.GMS"] = { layer = "gms",
@@ -249,7 +242,7 @@ protocols.SUPPORTED = {
     ignored = [[
       all_clients_retry_timeout log_collect_msgs log_view_warnings max_leave_attempts
       membership_change_policy num_prev_mbrs num_prev_views print_local_addr print_physical_addrs
-      print_view_details ]] },
+      print_view_details use_flush_if_present ]] },
   MFC = flow_control "mfc", UFC = flow_control "ufc",
   FRAG2 = frag "FRAG2", FRAG3 = frag "FRAG3", FRAG4 = frag "FRAG4",
   RSVP = RSVP,
@@ -278,8 +271,9 @@ function protocols.parameter(protocol, attribute)
   element.transport = element
   function element.read(_, name, kind, default)
     was_read = was_read or name == attribute
-    return value.read(default, kind)
+    return type(default) == "string" and value.read(default, kind) or default
   end
+  function element.text() return value.constant "" end
   function element.set(_, name) found = found or was_read and name end
   if protocol.convert then protocol.convert(element) end
   if found then return found end
@@ -309,5 +303,32 @@ end
 protocols.REMOVED = keys.set { "ENCRYPT", "FC", "FD", "FD_PING", "FD_SIMPLE", "MERGE2", "SCOPE",
   "TCP_NIO", "UNICAST", "UNICAST2", "VIEW_SYNC", "pbcast.NAKACK",
   "pbcast.STREAMING_STATE_TRANSFER" }
+
+-- The attributes that no such version has any more, as "name" or "PROTOCOL:name". * is a wildcard.
+local REMOVED_ATTRIBUTES = [[
+  ack_batches_immediately always_send_physical_addr_* bundler_capacity bundler_num_spins
+  bundler_wait_strategy cap diag_enable_* diagnostics_* discard_incompatible_packets drop_when_full
+  enable_*bundling enable_batching enable_diagnostics flush_invoker_class force_sending_*
+  handle_concurrent_startup ignore_dont_bundle ignore_synchronous_response install_view_locally_*
+  internal_thread_pool.* max_block_times max_bundl* max_msg_batch_size message_processing_policy.*
+  msg_counts_as_heartbeat no_bundler.* num_initial_* only_coords_run_* oob_thread_pool.*
+  physical_addr_max_* print_stability_history_* remove_all_files_* resume_task_timeout
+  send_queue_size send_stable_msgs_* singleton_name spawn_thread_* stability_delay thread_dump*
+  thread_pool.queue_* thread_pool.*fork_join_pool timer* use_fibers use_ip_addrs use_send_queues
+  view_bundling FD_ALL2:timeout_check_interval FILE_PING:interval PING:timeout TCP:bind_interface
+  TCP:loopback UDP:bind_interface UDP:loopback ]]
+
+--- Tests whether only versions of JGroups that Neap cannot join have an attribute.
+---@param name string of a protocol
+---@param attribute string
+---@return boolean
+function protocols.is_removed(name, attribute)
+  if not (protocols.SUPPORTED[name] or {}).layer then return false end
+  for entry in REMOVED_ATTRIBUTES:gmatch "%S+" do
+    local pattern = entry:gsub("^[^:]*$", ":%0"):gsub("%.", "%%."):gsub("%*", ".*")
+    if (name .. ":" .. attribute):find(pattern .. "$") then return true end
+  end
+  return false
+end
 
 return protocols

@@ -2,8 +2,10 @@
 --
 -- The text can refer to variables as ${name}, ${name:default} or ${first,second:default}. Each
 -- becomes a call of env(). A shell cannot set a name such as jgroups.bind_addr, so it is changed to
--- JGROUPS_BIND_ADDR.
+-- JGROUPS_BIND_ADDR. Text without variables is parsed during the import. Other text is parsed by
+-- the same function when the stack is loaded, through from_jgroups().
 
+local netif = require "neap.base.netif"
 local quantity = require "neap.base.quantity"
 
 ---@class import.Value
@@ -16,40 +18,81 @@ local value = {}
 -- ---- Types ----
 
 -- A number without a unit is in milliseconds or bytes. JGroups reads only the first letter of a
--- size's unit, so 1KiB is 1000 bytes. Each unit maps to its factor and to its spelling in Neap.
-local TIME_UNITS = { [""] = { 1e6, "ms" }, ms = { 1e6, "ms" }, s = { 1e9, "s" },
-  m = { 60e9, "min" }, h = { 3600e9, "h" }, d = { 86400e9 } }
-local SIZE_UNITS = { [""] = { 1, "B" }, k = { 1e3, "KB" }, m = { 1e6, "MB" }, g = { 1e9, "GB" } }
+-- size's unit, so 1KiB is 1000 bytes.
+local TIME_UNITS = { [""] = 1e6, ms = 1e6, s = 1e9, m = 60e9, h = 3600e9, d = 86400e9 }
+local SIZE_UNITS = { [""] = 1, k = 1e3, m = 1e6, g = 1e9 }
 
-local function time_unit(text) return TIME_UNITS[text == "ms" and text or text:sub(1, 1)] end
-local function size_unit(text) return SIZE_UNITS[text:sub(1, 1)] end
+local function trim(text) return (text:match "%S.*" or ""):match "^.*%S" or "" end
 
-local function scaled(text, find_unit)
-  local digits, suffix = text:lower():match "^(%d*%.?%d+)%s*(%a*)$"
-  local unit = digits and find_unit(suffix)
-  local number = unit and math.floor(digits * unit[1] + 0.5)
+local function decimal(text) return tonumber(text:match "^%+?[%d.][%d.eE+-]*$") end
+
+local function scaled(text, units)
+  local digits, suffix = text:lower():match "^(.-)%s*(%a*)$"
+  local number, unit = decimal(digits), units[suffix] or units[suffix:sub(1, 1)]
+  number = number and unit and math.floor(number * unit + 0.5)
   return number and number < 2 ^ 62 and number or nil
+end
+
+-- Rewrites the rules of a bind_addr in the shorter form of find_address. Returns nil and an error
+-- for a rule that it lacks.
+local function address_rules(text)
+  local rules = {}
+  for rule in text:gmatch "[^,%s]+" do
+    rule = rule:match "^%[(.*)%]$" or rule
+    local keyword = rule:lower() == "localhost" and "loopback" or rule:lower()
+    if netif.is_scope(keyword) then
+      rule = keyword
+    elseif not (netif.is_ip(rule) or rule:find ":") then
+      return nil, ("host names such as '%s' are not supported; use an IP address"):format(rule)
+    end
+    rules[#rules + 1] = rule:match "^match%-interface:([%w_-]+)$" or rule
+  end
+  local ok, problem = netif.parse_rules(table.concat(rules, ","))
+  return ok and table.concat(rules, ","), problem
+end
+
+-- Returns 6 if any of the addresses or rules in a list is for IPv6, and otherwise 4.
+local function ip_version(text)
+  return text:gsub("match%-address:", ""):gsub("match%-[^,]*", ""):find ":" and 6 or 4
 end
 
 -- `parse` returns the value in a stack file, or nil if the text is invalid.
 local TYPES = {
-  text = { parse = function(text) return text end },
-  integer = { expected = "a number", parse = function(text) return scaled(text, size_unit) end },
-  real = { expected = "a number",
-    parse = function(text) return tonumber(text:match "^%d*%.?%d+$") end },
+  text = { parse = tostring },
+  upper = { parse = string.upper },
+  address_rules = { parse = address_rules },
+  ip_version = { parse = ip_version },
+  host = { parse = function(text) return (text:gsub("^[^[]*:.*", "[%0]")) end },
+  integer = { expected = "a number", parse = function(text) return scaled(text, SIZE_UNITS) end },
+  real = { expected = "a number", parse = decimal },
   boolean = { expected = "true or false",
     parse = function(text) return ({ ["true"] = true, ["false"] = false })[text:lower()] end },
-  time = { expected = "a time such as 1500 or 1.5s", find_unit = time_unit,
+  time = { expected = "a time such as 1500 or 1.5s",
     parse = function(text)
-      local ns = scaled(text, time_unit)
+      local ns = scaled(text, TIME_UNITS)
       return ns and tostring(quantity.time(ns))
     end },
-  size = { expected = "a size such as 60000 or 60K", find_unit = size_unit,
+  size = { expected = "a size such as 60000 or 60K",
     parse = function(text)
-      local bytes = scaled(text, size_unit)
+      local bytes = scaled(text, SIZE_UNITS)
       return bytes and tostring(quantity.size(bytes))
     end },
 }
+
+--- Converts text without variables from the syntax of JGroups to the value of a parameter.
+---@param kind string a key of TYPES
+---@param text string
+---@param fallback? string|number|boolean as in JGroups, the result for blank text
+---@return string|number|boolean|nil value
+---@return string? error
+function value.parse(kind, text, fallback)
+  if not TYPES[kind] then return nil, ("unknown type '%s'"):format(kind) end
+  text = trim(text)
+  if text == "" and fallback ~= nil then return fallback end
+  local result, problem = TYPES[kind].parse(text)
+  if result ~= nil then return result end
+  return nil, problem or ("expected %s, got '%s'"):format(TYPES[kind].expected, text)
+end
 
 -- ---- Expressions ----
 
@@ -95,20 +138,36 @@ function value.concat(parts)
 end
 
 --- Returns an expression that chooses between two strings.
----@param condition import.Value a boolean, or the text "true" or "false"
----@param if_true string
----@param if_false string
+---@param subject import.Value
+---@param expected number|boolean the value of `subject` that selects `if_equal`
+---@param if_equal string
+---@param otherwise string
 ---@return import.Value
-function value.choose(condition, if_true, if_false)
-  local default = tostring(condition.default) == "true" and if_true or if_false
-  if condition.is_constant then return value.constant(default) end
+function value.choose(subject, expected, if_equal, otherwise)
+  local default = subject.default == expected and if_equal or otherwise
+  if subject.is_constant then return value.constant(default) end
   return { default = default,
-    code = ('tostring(%s) == "true" and %q or %q'):format(condition.code, if_true, if_false) }
+    code = ("(%s == %s and %q or %q)"):format(subject.code, expected, if_equal, otherwise) }
+end
+
+--- Returns the expression for value.parse.
+---@param kind string
+---@param text import.Value
+---@param fallback? import.Value
+---@return import.Value? value nil if the default of `text` is invalid
+---@return string? error
+function value.convert(kind, text, fallback)
+  local default, problem
+  if text.default then
+    default, problem = value.parse(kind, text.default, fallback and fallback.default)
+  end
+  if problem then return nil, problem end
+  if text.is_constant then return value.constant(default) end
+  return { default = default, code = ("from_jgroups(%q, %s%s)"):format(kind, text.code,
+    fallback and ", " .. fallback.code or "") }
 end
 
 -- ---- Variables ----
-
-local function trim(text) return (text:match "%S.*" or ""):match "^.*%S" or "" end
 
 local function environment_name(name)
   name = name:gsub("^env%.", "") -- The prefix with which application servers read the environment.
@@ -152,47 +211,28 @@ function value.default_text(text)
   return parts and table.concat(parts)
 end
 
-local function read_constant(text, kind)
-  local constant, problem = kind.parse(text)
-  if constant ~= nil then return value.constant(constant) end
-  return nil, problem or ("expected %s, got '%s'"):format(kind.expected, text)
-end
-
--- Converts text that combines variables with each other or with constants.
-local function read_parts(parts, kind)
-  if kind.find_unit then -- The variables hold plain numbers, so the unit must follow them.
-    local last, suffix = parts[#parts], ""
-    if type(last) == "string" then parts[#parts], suffix = last:match "^(.-)%s*(%a*)$" end
-    local unit = kind.find_unit(suffix:lower())
-    if not (unit and unit[2]) then return nil, ("unsupported unit '%s'"):format(suffix) end
-    table.insert(parts, unit[2])
-  end
-  for index, part in ipairs(parts) do
-    parts[index] = type(part) == "string" and value.constant(part)
-      or value.env(part.names, part.default and value.constant(part.default))
-  end
-  return value.concat(parts)
-end
-
 --- Converts the text of an attribute.
 ---@param text string
----@param kind "text"|"integer"|"real"|"boolean"|"time"|"size"|table or a table whose function
----  `parse(text)` returns a constant, or nil and an error
+---@param kind string as for value.parse
 ---@param fallback? import.Value the value of an absent attribute. As in JGroups, it also applies if
 ---  the text is empty, or is one variable that is unset and has no default.
 ---@return import.Value? value nil without an error if the text is empty and there is no fallback
 ---@return string? error
 function value.read(text, kind, fallback)
-  kind = TYPES[kind] or kind
   local parts = split(trim(text))
   if not parts then return nil, ("malformed or nested variable in '%s'"):format(text) end
   if #parts == 0 then return fallback end
-  if #parts > 1 then return read_parts(parts, kind) end
   local only = parts[1]
-  if type(only) == "string" then return read_constant(only, kind) end
-  if (only.default or "") == "" then return value.env(only.names, fallback) end
-  local default, problem = read_constant(only.default, kind)
-  return default and value.env(only.names, default), problem
+  if #parts == 1 and type(only) == "table" and (only.default or "") == "" then
+    if kind == "text" then return value.env(only.names, fallback) end
+    return value.convert(kind, value.env(only.names, fallback and value.constant ""), fallback)
+  end
+  for index, part in ipairs(parts) do
+    parts[index] = type(part) == "string" and value.constant(part)
+      or value.env(part.names, part.default and value.constant(part.default))
+  end
+  if kind == "text" then return value.concat(parts) end
+  return value.convert(kind, value.concat(parts))
 end
 
 return value
