@@ -6,6 +6,7 @@
 #include "core/layer.h"
 #include "schema/protocols.h"
 #include "layers/builtin.h"
+#include "wire/mutf8.h"
 
 #include <stdio.h>
 
@@ -302,4 +303,12 @@ NEAP_EXPORT void neap_wire_object_read(struct neap_wire_cursor *cursor, int dial
   value->number = object.number;
   value->second = object.ascii;
   value->kind = object.class;
+}
+
+/* neap_mutf8_encode() if `to_java` is set, otherwise neap_mutf8_decode(). Returns the length. */
+NEAP_EXPORT int neap_wire_convert_text(
+  const uint8_t *text, uint32_t len, bool to_java, uint8_t *out)
+{
+  struct neap_slice input = {text, len};
+  return (int)(to_java ? neap_mutf8_encode(input, out) : neap_mutf8_decode(input, out)).len;
 }

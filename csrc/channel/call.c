@@ -9,6 +9,7 @@
 #include "core/guarantee.h"
 #include "schema/protocols.h"
 #include "wire/java.h"
+#include "wire/mutf8.h"
 #include "wire/object.h"
 
 #include <stdio.h>
@@ -272,9 +273,9 @@ static void describe_exception(struct neap_text *text, struct neap_slice body)
   if (neap_read_u8(&r) == NEAP_VALUE_JAVA) neap_java_read(&r, chain);
   for (unsigned i = 0; i < NEAP_JAVA_CAUSES_MAX && chain[i].class.len; i++) {
     if (i) neap_text_add(text, "; caused by ");
-    neap_text_add_printable(text, chain[i].class.at, chain[i].class.len);
+    neap_mutf8_add_printable(text, chain[i].class);
     if (chain[i].message.len) neap_text_add(text, ": ");
-    neap_text_add_printable(text, chain[i].message.at, chain[i].message.len);
+    neap_mutf8_add_printable(text, chain[i].message);
   }
   if (!text->len) neap_text_add(text, "an exception that cannot be decoded");
 }

@@ -16,6 +16,7 @@
 #include "core/layer.h"
 #include "schema/protocols.h"
 #include "wire/java.h"
+#include "wire/mutf8.h"
 #include "wire/object.h"
 
 #include <limits.h>
@@ -140,22 +141,20 @@ static int send_reply(struct neap_channel *channel, const struct request *reques
 static void send_error(
   struct neap_channel *channel, struct request request, int code, struct neap_slice explanation)
 {
-  char message[NEAP_CALL_ERROR_SIZE];
+  char message[2 * NEAP_CALL_ERROR_SIZE];
   uint8_t body[sizeof message + EXCEPTION_OVERHEAD];
-  struct neap_text text = neap_text_of(message, sizeof message);
   struct neap_writer w = {body, body + sizeof body, false};
   if (!request.reply.call_id) return;
   if (request.is_from_jgroups) {
     if (explanation.len)
       explanation.len = (uint32_t)strnlen((const char *)explanation.at, explanation.len);
-    neap_text_add_printable(&text, explanation.at, explanation.len);
+    neap_mutf8_printable(explanation, message, sizeof message);
     request.reply.flags |= NEAP_SERIALIZED;
     neap_write_u8(&w, NEAP_VALUE_JAVA);
     neap_java_write_exception(&w, code == NEAP_REFUSED, message);
   } else {
     neap_write_u8(&w, (uint8_t)-code);
-    neap_write_bytes(
-      &w, explanation.at, explanation.len < sizeof message ? explanation.len : sizeof message);
+    neap_write_bytes(&w, explanation.at, neap_min(explanation.len, NEAP_CALL_ERROR_SIZE));
   }
   request.reply.call_type = NEAP_CALL_EXCEPTION;
   request.reply.body = body;

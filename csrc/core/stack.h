@@ -202,6 +202,7 @@ struct neap_sweep {
 /* What a stack knows about the stacks of other members; see wire/compat.h. */
 struct neap_compat {
   uint16_t sent[NEAP_ROLES];            /* Protocol ids from neap_compat_set_protocol(), or 0. */
+  bool joins_jgroups;                   /* The transport names a version of JGroups. */
   struct neap_rate_limit warning_limit; /* For senders outside the view. */
   struct neap_rate_limit version_limit; /* For Neap members of other protocol versions. */
   /* Why this member must not found a group: a JGroups member of the cluster was heard whose

@@ -4,9 +4,12 @@
 
 #include <stdio.h>
 
+#include "base/minmax.h"
+#include "base/text.h"
 #include "core/guarantee.h"
 #include "core/layer.h"
 #include "schema/protocols.h"
+#include "wire/mutf8.h"
 #include "wire/packet.h"
 
 struct protocol {
@@ -83,6 +86,46 @@ enum neap_role neap_compat_role(uint16_t protocol)
 void neap_compat_set_protocol(struct neap_layer *layer, uint16_t protocol)
 {
   layer->stack->compat.sent[neap_compat_role(protocol)] = protocol;
+}
+
+int neap_compat_encode_cluster(const struct neap_stack *stack, uint8_t buffer[NEAP_NAME_MAX],
+  struct neap_slice *name, struct neap_error *err)
+{
+  *name = neap_text_slice(stack->cluster);
+  if (!stack->compat.joins_jgroups) return 0;
+  uint32_t code;
+  size_t len;
+  for (const char *at = stack->self->name; *at; at += len) {
+    len = neap_text_decode_utf8(at, &code);
+    if (!len) return neap_error(err, NEAP_CONFIG, "JGroups needs a member name in UTF-8");
+  }
+  *name = (struct neap_slice){buffer, 0};
+  for (const char *at = stack->cluster; *at; at += len) {
+    len = neap_text_decode_utf8(at, &code);
+    if (!len) return neap_error(err, NEAP_CONFIG, "JGroups needs a group name in UTF-8");
+    if (code > UINT8_MAX)
+      return neap_error(err, NEAP_CONFIG,
+        "JGroups cannot represent U+%04X in the group name; use only Latin-1 characters", code);
+    buffer[name->len++] = (uint8_t)code;
+  }
+  return 0;
+}
+
+struct neap_slice neap_compat_encode_name(
+  const struct neap_peer *peer, uint8_t buffer[2 * NEAP_NAME_MAX])
+{
+  struct neap_slice name = neap_text_slice(peer->name);
+  return peer->stack->compat.joins_jgroups ? neap_mutf8_encode(name, buffer) : name;
+}
+
+void neap_compat_set_name(struct neap_peer *peer, struct neap_slice name)
+{
+  uint8_t buffer[3 * NEAP_NAME_MAX]; /* Enough is left to fill a name, even after a cut. */
+  name.len = (uint32_t)neap_min(name.len, sizeof buffer);
+  name = neap_mutf8_decode(name, buffer);
+  for (uint32_t i = 0; i < name.len; i++)
+    if (!buffer[i]) buffer[i] = '?'; /* A NUL would hide the rest. */
+  neap_peer_set_name(peer, (const char *)name.at, name.len);
 }
 
 /* Returns true if a layer of the stack sends the headers of `p`. */

@@ -13,15 +13,30 @@
 #define NEAP_WIRE_COMPAT_H
 
 #include "core/event.h"
+#include "core/peer.h"
 #include "schema/protocols.h"
 
+struct neap_error;
 struct neap_layer;
-struct neap_peer;
 struct neap_result;
 struct neap_stack;
 
 /* Declares which protocol id a layer sends, if it accepts several. */
 void neap_compat_set_protocol(struct neap_layer *layer, uint16_t protocol);
+
+/* Sets *name to the cluster name as a transport sends it, which may be in `buffer`. JGroups has one
+ * byte for each character. On a stack that joins JGroups, fails with NEAP_CONFIG if Java cannot
+ * represent the name of the cluster or of this member. */
+int neap_compat_encode_cluster(const struct neap_stack *stack, uint8_t buffer[NEAP_NAME_MAX],
+  struct neap_slice *name, struct neap_error *err);
+
+/* Returns the name of `peer` for a JGroups header or record, which may be in `buffer`. It is in
+ * modified UTF-8 only if the stack joins JGroups, because Neap 0.3 would not convert it back. */
+struct neap_slice neap_compat_encode_name(
+  const struct neap_peer *peer, uint8_t buffer[2 * NEAP_NAME_MAX]);
+
+/* Sets the name of `peer` to one from a JGroups header or record. */
+void neap_compat_set_name(struct neap_peer *peer, struct neap_slice name);
 
 /* Returns the role of a protocol id; NEAP_ROLE_OTHER if the id is unknown. */
 enum neap_role neap_compat_role(uint16_t protocol);

@@ -3,10 +3,12 @@
 
 #include "wire/object.h"
 
+#include "base/alloc.h"
 #include "base/assert.h"
 #include "schema/protocols.h"
 #include "core/msg.h"
 #include "wire/java.h"
+#include "wire/mutf8.h"
 #include "wire/packet.h"
 #include "wire/payload.h"
 
@@ -101,6 +103,19 @@ double neap_object_real(const struct neap_object *object)
   return unboxed_type(object->type) == NEAP_VALUE_FLOAT ? (double)f32 : f64;
 }
 
+/* Returns the UTF-8 form of a Java string in the body of `m`. If it differs, it is stored with the
+ * message, whose body must stay as it is for retransmissions and accounting. */
+static struct neap_slice decode_string(const struct neap_msg *m, struct neap_slice java)
+{
+  if (!memchr(java.at, 0xc0, java.len) && !memchr(java.at, 0xed, java.len)) return java;
+  uint8_t *buffer = neap_malloc(java.len);
+  struct neap_slice text = neap_mutf8_decode(java, buffer);
+  bool is_stored = m->slab->used == text.len && !memcmp(m->slab->at, text.at, text.len);
+  text.at = is_stored ? m->slab->at : neap_msg_store((struct neap_msg *)m, text.at, text.len).at;
+  free(buffer);
+  return text;
+}
+
 struct neap_slice neap_msg_payload_slow(const struct neap_msg *m)
 {
   static const struct neap_slice none = {0};
@@ -117,7 +132,8 @@ struct neap_slice neap_msg_payload_slow(const struct neap_msg *m)
   if (r.fault || neap_reader_remaining(&r)) return body;
   if (value.type == NEAP_VALUE_NULL) return none;
   if (value.type != NEAP_VALUE_BYTES && value.type != NEAP_VALUE_STRING) return body;
-  return (struct neap_slice){r.at - value.bytes.len, value.bytes.len};
+  struct neap_slice content = {r.at - value.bytes.len, value.bytes.len};
+  return value.type == NEAP_VALUE_STRING && !value.ascii ? decode_string(m, content) : content;
 }
 
 /* ---- skipping ---- */

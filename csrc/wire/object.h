@@ -97,7 +97,8 @@ struct neap_slice neap_msg_payload_slow(const struct neap_msg *m);
 
 /* Returns the payload of `m` as an application sees it, borrowed from `m`. `at` is NULL if there is
  * none. A Java byte array or string in an object message or a SERIALIZED message is returned
- * without its wrapper, and Java's null is no payload. Any other body is returned unchanged. */
+ * without its wrapper, the string in UTF-8. Java's null is no payload. Any other body is returned
+ * unchanged. */
 static inline struct neap_slice neap_msg_payload(const struct neap_msg *m)
 {
   if (m->type == NEAP_TYPE_BYTES && m->len && !(m->flags & NEAP_SERIALIZED))

@@ -7,7 +7,6 @@ local bit = require "bit"
 local build = require "support.build"
 local dissect = require "neap.wire.dissect"
 local ffi = require "ffi"
-local mutf8 = require "neap.wire.mutf8"
 local payload = require "neap.wire.payload"
 
 local codec = {}
@@ -39,7 +38,7 @@ local function write_value(input, is_buffer)
   if code < C.NEAP_VALUE_STRING and code % 2 == 0 then code = code - 1 end -- A boxed primitive.
   if code == C.NEAP_VALUE_STRING then
     if input.ascii then return "\1" .. big_endian(#value, 4) .. value end
-    local bytes = mutf8.write(value)
+    local bytes = Field.to_java(value)
     return "\0" .. big_endian(#bytes, 2) .. bytes
   elseif code == C.NEAP_VALUE_BYTES then
     return is_buffer and value or big_endian(#value, 4) .. value

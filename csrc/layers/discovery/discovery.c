@@ -3,6 +3,7 @@
 #include "layers/discovery/discovery.h"
 
 #include "base/minmax.h"
+#include "wire/compat.h"
 #include "wire/payload.h"
 
 #include <stdlib.h>
@@ -22,16 +23,16 @@ enum { MAX_ROUND_TIMEOUTS = 10, MAX_ANSWERED_ROUND_TIMEOUTS = 3 };
 
 /* ---- Sending ---- */
 
-/* Fills in the record of `peer`, which may be this member. The record borrows the peer's name.
- * Returns false if the physical address is unknown. */
+/* Fills in the record of `peer`, which may be this member. The name in the record is valid until
+ * the next call. Returns false if the physical address is unknown. */
 bool discovery_describe(
-  const struct discovery *d, const struct neap_peer *peer, struct neap_ping_record *record)
+  struct discovery *d, const struct neap_peer *peer, struct neap_ping_record *record)
 {
   const struct discovery_peer *entry = neap_peer_state_find(&d->layer, peer);
   int rank = neap_rank(d->layer.view, peer);
   *record = (struct neap_ping_record){
     .member = peer->addr,
-    .name = {(const uint8_t *)peer->name, (uint32_t)strlen(peer->name)},
+    .name = neap_compat_encode_name(peer, d->name_buffer),
   };
   if (rank != NEAP_NO_RANK) record->bits = rank == 0 ? PING_JOINED | PING_COORDINATOR : PING_JOINED;
   if (peer->self) record->physical_addr = d->physical_addr;
@@ -185,7 +186,7 @@ static struct discovery_peer *cache_record(
     record->physical_addr.kind == NEAP_ADDR_IP && (first_hand || !entry->physical_addr.kind);
   bool moved = set_addr && has_moved(entry, &record->physical_addr);
   bool is_news = moved || (set_addr && !entry->physical_addr.kind) || (set_name && !peer->name[0]);
-  if (set_name) neap_peer_set_name(peer, (const char *)record->name.at, record->name.len);
+  if (set_name) neap_compat_set_name(peer, record->name);
   if (set_addr) {
     entry->physical_addr = record->physical_addr;
     notify_transport(d, entry);

@@ -110,6 +110,8 @@ struct discovery {
   uint64_t requests_sent, requests_received, responses_sent, responses_received;
   uint64_t discoveries, ended_early, local_pauses, late_responses, dropped_wrong_cluster, malformed;
 
+  uint8_t name_buffer[2 * NEAP_NAME_MAX]; /* For discovery_describe(). */
+
   struct neap_addr physical_addr; /* This member's IP address and port. */
   struct neap_addr local_addr;    /* The transport's bound address. */
   struct neap_addr group;         /* The multicast group of a source that has its own. */
@@ -230,7 +232,7 @@ void discovery_close(struct neap_layer *layer);
 void discovery_check(const struct neap_layer *layer);
 
 bool discovery_describe(
-  const struct discovery *d, const struct neap_peer *peer, struct neap_ping_record *record);
+  struct discovery *d, const struct neap_peer *peer, struct neap_ping_record *record);
 bool discovery_is_found(const struct discovery *d, const struct discovery_peer *entry);
 bool discovery_is_other_cluster(const struct discovery *d, const struct neap_ping_hdr *hdr);
 void discovery_read_message(

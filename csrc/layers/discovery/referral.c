@@ -28,7 +28,7 @@
 #define INTRODUCTION_INTERVAL NEAP_S(5)
 
 /* Upper bound on an encoded record that has no list of wanted members. */
-enum { MAX_RECORD_SIZE = NEAP_NAME_MAX + 64 };
+enum { MAX_RECORD_SIZE = NEAP_NAME_MAX * 3 / 2 + 64 };
 
 /* A response that is being filled with records. */
 struct referral {

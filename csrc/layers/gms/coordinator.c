@@ -30,6 +30,7 @@
 #include "base/minmax.h"
 #include "layers/gms/gms.h"
 #include "wire/compat.h"
+#include "wire/mutf8.h"
 
 /* The size of the buffer for encoding a message. Even a join response for NEAP_MEMBERS_MAX members
  * is smaller than 60 kB. */
@@ -328,8 +329,11 @@ static void clear_joiners(struct gms *g)
 
 static void reject_join(struct gms *g, struct neap_peer *to, const char *reason)
 {
-  uint8_t bytes[2 * NEAP_EVENT_TEXT];
+  char java[2 * NEAP_EVENT_TEXT];
+  uint8_t bytes[3 * NEAP_EVENT_TEXT];
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
+  if (neap_peer_is_jgroups(to))
+    reason = neap_mutf8_printable(neap_text_slice(reason), java, sizeof java);
   neap_write_join_refused(&w, reason);
   struct neap_msg *m = gms_msg_new(g, to, NEAP_OOB, NEAP_GMS_JOIN_RSP, NULL);
   neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));

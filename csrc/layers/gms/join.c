@@ -29,6 +29,7 @@
 
 #include "base/minmax.h"
 #include "wire/compat.h"
+#include "wire/mutf8.h"
 
 /* Delay before discovery is repeated if no member that responded can accept a join. It only
  * prevents a busy loop. The value is JGroups' all_clients_retry_timeout. */
@@ -94,8 +95,8 @@ static void on_join_rejected(struct gms *g, struct neap_slice reason)
 {
   struct neap_event event = NEAP_EVENT(connect_failed, .code = NEAP_REFUSED);
   if (gms_view(g)) return;
-  snprintf(event.connect_failed.reason, sizeof event.connect_failed.reason, "%.*s", (int)reason.len,
-    (const char *)reason.at);
+  struct neap_text text = neap_text_of(event.connect_failed.reason, NEAP_EVENT_TEXT);
+  neap_mutf8_add_printable(&text, reason);
   g->state = GMS_LEFT;
   neap_timer_stop(&g->join.timer);
   neap_event_up(&g->layer, &event);

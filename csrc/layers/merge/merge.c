@@ -178,10 +178,12 @@ static void send_info(struct merge *mg, struct neap_peer *to)
   struct neap_msg *m = neap_msg_new_internal(&mg->layer, to, 0);
   if (to) m->marks |= NEAP_EXPEDITED;
   neap_msg_init_body(m, bytes, neap_written(&w, bytes));
+  uint8_t buffer[2 * NEAP_NAME_MAX];
+  struct neap_slice name = neap_compat_encode_name(self, buffer);
   *neap_merge_hdr_put(m, &mg->layer) = (struct neap_merge_hdr){
     .type = NEAP_MERGE_INFO,
     .view = neap_msg_split_body(m, layout_len),
-    .name = {(const uint8_t *)self->name, (uint32_t)strlen(self->name)},
+    .name = neap_msg_store(m, name.at, name.len),
     .physical_addr = transport.get_physical_addr.addr,
   };
   if (!layout_len) m->type = NEAP_TYPE_EMPTY;
@@ -288,7 +290,7 @@ static void on_info(struct merge *mg, struct neap_msg *m, const struct neap_merg
     mg->malformed++;
     return;
   }
-  if (hdr->name.len) neap_peer_set_name(m->from, (const char *)hdr->name.at, hdr->name.len);
+  if (hdr->name.len) neap_compat_set_name(m->from, hdr->name);
   if (differs_in_flush(mg, m->from)) {
     if (!mg->warned.flush)
       neap_warn(&mg->layer, m->from,

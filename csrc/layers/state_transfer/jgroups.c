@@ -23,6 +23,7 @@
 #include "layers/state_transfer/provider.h"
 #include "layers/state_transfer/requester.h"
 
+#include "wire/mutf8.h"
 #include "wire/object.h"
 
 #include <stdio.h>
@@ -51,11 +52,9 @@ void state_jgroups_send_exception(
   struct state_transfer *s, struct neap_peer *to, const char *reason)
 {
   static const uint8_t no_frames[2];
-  char text[NEAP_EVENT_TEXT];
-  uint8_t bytes[2 * NEAP_EVENT_TEXT];
-  snprintf(text, sizeof text, "%s", reason);
-  for (char *at = text; *at; at++)
-    if (*at & 0x80) *at = '?'; /* Java rejects a string that is not valid modified UTF-8. */
+  char text[2 * NEAP_EVENT_TEXT];
+  uint8_t bytes[3 * NEAP_EVENT_TEXT];
+  neap_mutf8_printable(neap_text_slice(reason), text, sizeof text);
   struct neap_exception exception = {.class = neap_text_slice(EXCEPTION_CLASS),
     .message = neap_text_slice(text),
     .frames = {no_frames, sizeof no_frames}};
@@ -82,9 +81,11 @@ static void read_exception(const struct neap_msg *m, char *reason, size_t size)
     struct neap_exception e = {0};
     neap_fields_read(&r, fields, count, &e);
     if (r.fault || !e.class.len) return;
-    snprintf(reason, size, "the state provider threw %.*s%s%.*s", (int)e.class.len,
-      (const char *)e.class.at, e.message.len ? ": " : "", (int)e.message.len,
-      e.message.len ? (const char *)e.message.at : "");
+    struct neap_text text = neap_text_of(reason, size);
+    neap_text_add(&text, "the state provider threw ");
+    neap_mutf8_add_printable(&text, e.class);
+    if (e.message.len) neap_text_add(&text, ": ");
+    neap_mutf8_add_printable(&text, e.message);
     more = e.more;
   }
 }

@@ -3,6 +3,7 @@
 #include "layers/transport/transport.h"
 
 #include "base/minmax.h"
+#include "wire/compat.h"
 
 #include <stdio.h>
 
@@ -13,6 +14,8 @@ static bool parse_version(const char *text, uint16_t *version)
 {
   unsigned major, minor, micro;
   char trailing;
+  *version = NEAP_WIRE_VERSION;
+  if (!strcmp(text, "auto")) return true;
   if (sscanf(text, "%u.%u.%u%c", &major, &minor, &micro, &trailing) != 3) return false;
   if (major > 31 || minor > 31 || micro > 63) return false;
   *version = (uint16_t)(major << 11 | minor << 6 | micro);
@@ -61,13 +64,16 @@ static void configure(struct neap_transport *t, struct neap_port_spec *spec)
   snprintf(spec->interface, sizeof spec->interface, "%s", t->interface);
 }
 
-/* Sets t->version, spec->interface and spec->bind from the parameters. Calls `open_port` for each
+/* Sets t->version, t->cluster, spec->interface and spec->bind. Calls `open_port` for each
  * port of the range until the result is not NEAP_ADDRESS, and returns the last result. */
 int neap_transport_bind(struct neap_transport *t, struct neap_port_spec *spec,
   neap_transport_open_fn *open_port, struct neap_error *err)
 {
   uint64_t last = t->bind_port ? neap_min(t->bind_port + t->port_range, UINT16_MAX) : 0;
   configure(t, spec);
+  t->layer.stack->compat.joins_jgroups = strcmp(t->version_text, "auto") != 0;
+  if (neap_compat_encode_cluster(t->layer.stack, t->cluster_buffer, &t->cluster, err))
+    return NEAP_CONFIG;
   for (uint64_t port = t->bind_port;; port++) {
     err->text[0] = '\0';
     spec->bind.port = (uint16_t)port;

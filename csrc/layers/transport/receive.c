@@ -566,8 +566,6 @@ void neap_transport_update_max_packet(struct neap_transport *t)
 void neap_transport_open(struct neap_transport *t)
 {
   struct neap_stack *stack = t->layer.stack;
-  t->cluster =
-    (struct neap_slice){(const uint8_t *)stack->cluster, (uint32_t)strlen(stack->cluster)};
   stack->transport.fan_out = t->fan_out;
   t->loopback = !looped_above(stack);
   /* Limit payloads to what fits in one datagram. A frag layer, if present, raises the limit

@@ -282,7 +282,8 @@ struct neap_transport {
   struct neap_mismatch mismatches[NEAP_MISMATCHES];
   struct neap_rate_limit header_warnings; /* About headers for which the stack has no layer. */
   struct neap_rate_limit changed_header_warnings;
-  struct neap_slice cluster;
+  struct neap_slice cluster; /* The name as it is in packets. */
+  uint8_t cluster_buffer[NEAP_NAME_MAX];
   struct neap_bundler bundler;
   struct neap_first_contact contact;
   /* Sender of the last received packet, cached to save a lookup in the peer table. Owned
@@ -347,9 +348,10 @@ NEAP_HEADER_ACCESSORS(neap_tp_ext_hdr, 1);
       .doc = "Port at which other members reach this one through NAT. 0 advertises the local "     \
              "port."},                                                                             \
     {NEAP_PARAM, "version", NEAP_TRANSPORT_AT(version_text), "", .type = NEAP_TEXT,                \
-      .text = "5.5.6", .validate_text = neap_transport_validate_version,                           \
-      .doc = "JGroups version written into each packet. Packets with a different major or minor "  \
-             "version are dropped. The oldest is " NEAP_OLDEST_VERSION_TEXT "."},                  \
+      .text = "auto", .validate_text = neap_transport_validate_version,                            \
+      .doc = "Version of the JGroups cluster to join. Packets with a different major or minor "    \
+             "version are dropped. `auto` is for groups of Neap members: it writes 5.5.6 into "    \
+             "each packet, and does not convert names beyond ASCII for Java."},                    \
     {NEAP_GAUGE, "local_port", NEAP_TRANSPORT_AT(metrics.local_port), "port",                      \
       .doc = "Port to which the transport is bound."}
 #define NEAP_TRANSPORT_ATTRS                                                                       \

@@ -37,7 +37,8 @@ function decode.lines(item, names)
   if packet then
     summary = wire_format.version(packet.version)
     if packet.list then
-      summary = ("%s list of %d, group %s"):format(summary, #packet.messages, packet.cluster)
+      summary = ("%s list of %d, group %s"):format(summary, #packet.messages,
+        wire_format.group_name(packet.cluster))
     end
   elseif item.sealed then
     summary = sealed.format(item.sealed)
@@ -107,7 +108,8 @@ local function item_json(item)
     local messages = {}
     for n, message in ipairs(packet.messages) do messages[n] = message_record(message) end
     record.packet = { version = packet.version, list = packet.list, multicast = packet.multicast,
-      dest = packet.dest, src = packet.src, cluster = packet.cluster, messages = messages }
+      dest = packet.dest, src = packet.src, cluster = wire_format.group_name(packet.cluster),
+      messages = messages }
   end
   local text = json.encode(to_json_value(record))
   -- JSON allows the C1 controls in strings, but a terminal would interpret them.

@@ -5,6 +5,7 @@
 
 local capture_reader = require "neap.wire.capture_reader"
 local count_of = require("neap.base.format").count
+local group_name = require("neap.wire.format").group_name
 local keys = require "neap.base.keys"
 local packet_log = require "neap.debug.packet_log"
 local printable = require("neap.base.format").printable
@@ -24,9 +25,9 @@ local function group_of(item)
   if item.sealed then return ENCRYPTED end
   local packet = item.packet
   local message = packet.messages[1]
-  if packet.cluster or not message then return packet.cluster end
+  if packet.cluster or not message then return group_name(packet.cluster) end
   for _, header in ipairs(message.headers) do
-    if header.name == "tp" then return header.fields.cluster end
+    if header.name == "tp" then return group_name(header.fields.cluster) end
   end
 end
 

@@ -22,13 +22,21 @@ local C = require "neap.base.cdef"
 local ffi = require "ffi"
 local format = require "neap.wire.format"
 local keys = require "neap.base.keys"
-local mutf8 = require "neap.wire.mutf8"
 local quantity = require "neap.base.quantity"
 local serialize = require "neap.base.serialize"
 local slice = require "neap.wire.slice"
 
 local Field = {}
-local from_java, to_java = mutf8.read, mutf8.write
+
+local function convert_text(text, is_for_java)
+  if not text:find "[%z\192\237\240-\244]" then return text end
+  local out = ffi.new("uint8_t[?]", 2 * #text)
+  return ffi.string(out, C.neap_wire_convert_text(text, #text, is_for_java, out))
+end
+
+-- These convert between UTF-8 and Java's modified UTF-8; see csrc/wire/mutf8.h.
+local function from_java(text) return convert_text(text, false) end
+local function to_java(text) return convert_text(text, true) end
 
 local IP = C.NEAP_ADDR_IP
 local EXACT = 2 ^ 53

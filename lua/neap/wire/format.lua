@@ -39,6 +39,16 @@ function format.version(version)
     version % 64)
 end
 
+--- Returns the group name of a packet in UTF-8. JGroups writes it in Latin-1.
+---@param bytes string?
+---@return string?
+function format.group_name(bytes)
+  if not (bytes or ""):gsub("[\194-\244][\128-\191]+", ""):find "[\128-\255]" then return bytes end
+  return (bytes:gsub("[\128-\255]", function(char)
+    return string.char(0xc0 + math.floor(char:byte() / 64), 0x80 + char:byte() % 64)
+  end))
+end
+
 local MAX_FIELD_TEXT = 80
 
 --- The pattern of a member's address in formatted text.

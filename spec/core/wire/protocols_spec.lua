@@ -235,9 +235,35 @@ describe("headers and payloads", function()
   it("convert between Java's modified UTF-8 and standard UTF-8", function()
     assert.equal("a\0b", Field.from_java "a\192\128b")
     assert.equal("\240\159\152\128", Field.from_java "\237\160\189\237\184\128")
-    local texts = { "", "gold", "caf\195\169", "\226\130\172", "\0", "x\240\159\152\128y" }
-    for _, text in ipairs(texts) do
-      assert.equal(text, Field.from_java(Field.to_java(text)))
+    assert.equal("\239\191\189x\237\160", Field.from_java "\237\160\189x\237\160")
+  end)
+
+  it("convert random text to Java's form and back, as the Wireshark dissector does", function()
+    local function sequence(code, len)
+      if len == 1 then return string.char(code) end
+      local bytes = {}
+      for index = len, 2, -1 do bytes[index], code = 128 + code % 64, math.floor(code / 64) end
+      bytes[1] = 256 - 2 ^ (8 - len) + code
+      return string.char(unpack(bytes))
+    end
+    local RANGES = { { 0, 0, 1 }, { 1, 0x7f, 1 }, { 0x80, 0x7ff, 2 }, { 0x800, 0xd7ff, 3 },
+      { 0xe000, 0xffff, 3 }, { 0x10000, 0x10ffff, 4 } }
+    local scalar = require "neap.wire.wireshark.scalar"
+    for seed = 1, 300 do
+      math.randomseed(seed)
+      local text, java = "", ""
+      for _ = 1, 8 do
+        local min, max, len = unpack(RANGES[math.random(#RANGES)])
+        local code = ({ min, max, math.random(min, max) })[math.random(3)]
+        text = text .. sequence(code, len)
+        java = java .. (len < 4 and sequence(code, code == 0 and 2 or len)
+          or sequence(0xd7c0 + math.floor(code / 1024), 3) .. sequence(0xdc00 + code % 1024, 3))
+      end
+      assert(Field.to_java(text) == java and Field.from_java(java) == text, "seed " .. seed)
+      local cut = math.random(#java)
+      local damaged = java:sub(1, cut - 1) .. java:sub(cut + math.random(3))
+      assert(Field.from_java(damaged)
+        == scalar.java_text(scalar.cursor(damaged), #damaged), seed)
     end
   end)
 

@@ -2,6 +2,7 @@
 
 local group = require "support.group"
 local jgroups_member = require "support.fixtures.jgroups_member"
+local neap = require "neap"
 
 local SERIALIZED = 2048
 local WRAPPED = "\1\0\21" -- An object of the class that wraps primitive values.
@@ -28,6 +29,13 @@ describe("the payload of a Java object", function()
     assert.same({ "abc", 3 }, delivered("object", WRAPPED .. "\17\1\0\0\0\3abc"))
     assert.same({ "\195\169", 2 }, delivered("object", WRAPPED .. "\17\0\0\2\195\169"))
     assert.same({ "abc", 3 }, delivered("bytes", "\17\1\0\0\0\3abc"))
+  end)
+
+  it("is UTF-8 for a string, and unchanged for a byte array", function()
+    local java = "\237\160\189\237\184\128\192\128"
+    assert.same({ "😀\0", 5 }, delivered("object", WRAPPED .. "\17\0\0\8" .. java))
+    assert.same({ "😀\0", 5 }, delivered("bytes", "\17\0\0\8" .. java))
+    assert.same({ java, 8 }, delivered("bytes", "\18" .. java))
   end)
 
   it("is absent for null", function()
@@ -76,6 +84,7 @@ describe("an exception from a JGroups member", function()
   it("is described with its first causes, as printable text", function()
     assert.equal([[A: one\x1b[2J\xff; caused by B: two]],
       detail_of(JAVA .. throwable("A", "one\27[2J\255") .. throwable("B", "two") .. "p"))
+    assert.equal("A: 😀", detail_of(JAVA .. throwable("A", "\237\160\189\237\184\128") .. "p"))
     assert.equal("A: x" .. ("; caused by A: x"):rep(3),
       detail_of(JAVA .. throwable("A", "x"):rep(500)))
     local long = detail_of(JAVA .. throwable(("A"):rep(255), ("x"):rep(255)):rep(4) .. "p")
@@ -87,6 +96,45 @@ describe("an exception from a JGroups member", function()
     assert.equal("an exception that cannot be decoded", detail_of(JAVA))
     for len = 0, #body - 1 do detail_of(body:sub(1, len)) end
     assert.equal("A: one", detail_of(body:sub(1, -2)))
+  end)
+end)
+
+describe("names beyond ASCII", function()
+  local NAME = "a" .. ("😀"):rep(15) -- Too long for a name in Java's form.
+
+  -- Returns the packets of a group of two members, and the names that the second one sees.
+  local function form(stack)
+    local sim = neap.sim { log = 1000 }
+    sim:join("bücher", { stack = stack, name = NAME })
+    sim:run "3s"
+    local bob = sim:join("bücher", { stack = stack, name = "bob" })
+    sim:run "10s"
+    local bytes, members = {}, bob:view().members
+    for index, packet in ipairs(sim:log()) do bytes[index] = packet.bytes end
+    sim:close()
+    return table.concat(bytes), members
+  end
+
+  it("are sent in Java's forms on a stack that joins JGroups", function()
+    local bytes, members = form "jgroups_udp"
+    assert.same({ NAME, "bob" }, members)
+    assert.is_truthy(bytes:find "\6b\252cher" and bytes:find "a\237\160\189\237\184\128")
+  end)
+
+  it("are sent in UTF-8 on other stacks, as Neap 0.3 expects", function()
+    local bytes, members = form "lan"
+    assert.same({ NAME, "bob" }, members)
+    assert.is_nil(bytes:find "b\252cher" or bytes:find "\237\160\189\237\184\128")
+  end)
+
+  it("are refused on a stack that joins JGroups if Java cannot represent them", function()
+    for expected, names in pairs { ["U+20AC in the group name"] = { "shop€", "ann" },
+      ["member name in UTF-8"] = { "shop", "zo\235" } } do
+      local sim = neap.sim {}
+      local _, _, detail = sim:join(names[1], { stack = "jgroups_tcp", name = names[2] })
+      assert.matches(expected, detail, 1, true)
+      sim:close()
+    end
   end)
 end)
 

@@ -44,6 +44,7 @@ local ROLES = { "joiner", "coordinator" }
 local HOSTS = { "j1", "j2", "j3", "n1", "n2" }
 
 local JAVA = "java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Xshare:auto -XX:-UsePerfData -Xmx256m"
+  .. " -Dstdin.encoding=UTF-8"
 local PATIENCE = 60 -- For things that take a moment, unless the machine is overloaded.
 local JOIN_ATTEMPTS = 3
 local POLL_SECONDS = 0.05
@@ -202,7 +203,7 @@ function Member:try_connect()
   local result, problem = self:request("connect", { config = self.config, uuid = self.options.uuid,
     extended = self.options.extended, fork = self.options.fork,
     view_delay_ms = self.options.view_delay_ms, metadata = self.options.metadata,
-    cluster = self.options.cluster or "interop" })(2 * PATIENCE)
+    alias = self.options.alias, cluster = self.options.cluster or "interop" })(2 * PATIENCE)
   if not result then return nil, problem end
   self.address, self.active = result.address, true
   self.cluster.names[self.address] = self.name
@@ -350,7 +351,8 @@ local function neap_command(cluster, name, options, prefix)
 end
 
 --- Starts the process of a member, without connecting it.
----@param options? table For both kinds, `cluster` is the name of the group. For JGroups, `uuid` is
+---@param options? table For both kinds, `cluster` is the name of the group, and `alias` that of
+---  the member in it. For JGroups, `uuid` is
 ---  the address, `xml` a function that derives a configuration from the text of the setting's file,
 ---  `java_options` more arguments for the JVM, `extended` selects an ExtendedUUID, `fork` adds a
 ---  fork channel, and `view_delay_ms` delays each view.

@@ -11,6 +11,7 @@ local quantity = require "neap.base.quantity"
 local reference = require "neap.stack.reference"
 local stack = require "neap.stack"
 local traffic = require "neap.cli.doctor.traffic"
+local wire_format = require "neap.wire.format"
 
 local groups = {}
 
@@ -107,6 +108,7 @@ local function report_named_group(exam, group)
   local text = ("'%s' at %s: %s, %s; heard %s"):format(group.name, group.at, kind, details,
     senders_text(group))
   local version = exam:get(exam.transport, "version")
+  if version == "auto" then version = wire_format.version(C.NEAP_WIRE_VERSION) end
   local is_candidate = group.at == exam.group and has_jgroups and exam:layer "nakack"
   local missing = is_candidate and missing_protocols(exam.description, group) or {}
   if missing[1] then

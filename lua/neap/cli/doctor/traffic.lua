@@ -55,7 +55,7 @@ local function note_message(group, sender, address, message)
   for _, record in ipairs(message.payload_kind == "records" and message.payload or {}) do
     if record.member == address then name = record.name end
   end
-  if name then sender.name = format.printable(name, MAX_NAME) end
+  if name then sender.name = format.printable(wire_format.group_name(name), MAX_NAME) end
 end
 
 local function note_sealed(groups, at, item)
@@ -72,7 +72,7 @@ local function note_packet(groups, at, item)
   local name = packet.cluster or fields_of(first, "tp").cluster
   local address = packet.src or first and first.src
   local new = { at = at, senders = {}, headers = {} }
-  new.name = name and format.printable(name, MAX_NAME)
+  new.name = name and format.printable(wire_format.group_name(name), MAX_NAME)
   new.version = name and packet.version and wire_format.version(packet.version)
   local group = intern(groups, ("%s %s %s"):format(at, new.version, new.name), new, MAX_GROUPS)
   local sender = group and intern(group.senders, item.from, { from = item.from }, MAX_SENDERS)

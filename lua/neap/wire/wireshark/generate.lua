@@ -44,7 +44,7 @@ loaders["neap.base.format"] = function() return { printable = tostring } end -- 
 loaders["neap.base.luajit"] = function() return true end -- Wireshark needs no workarounds.
 ]]
 
-local MODULES = { "neap.base.keys", "neap.base.to_text", "neap.wire.mutf8", "neap.wire.slice",
+local MODULES = { "neap.base.keys", "neap.base.to_text", "neap.wire.slice",
   "neap.wire.format", "neap.wire.payload", "neap.wire.sealed", "neap.wire.offload",
   "neap.wire.wireshark.scalar", "neap.wire.wireshark.reader", "neap.wire.wireshark.tree" }
 local STRUCTURES = { "record", "view", "merge_view", "delta_view", "view_digest", "join_rsp",

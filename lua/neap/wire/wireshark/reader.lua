@@ -10,7 +10,6 @@
 
 local C = require "neap.base.cdef"
 local format = require "neap.wire.format"
-local mutf8 = require "neap.wire.mutf8"
 local payload = require "neap.wire.payload"
 local schema = require "neap.wire.wireshark.schema"
 local scalar = require "neap.wire.wireshark.scalar"
@@ -35,7 +34,7 @@ local read_value -- Mutually recursive with the parsers of compound fields.
 
 local function read_string(c, len)
   if len > left(c) then return fault(c, "length") end
-  return mutf8.read(scalar.bytes(c, len))
+  return scalar.java_text(c, len)
 end
 
 local function length_prefixed(c, width, max)

@@ -9,7 +9,6 @@
 
 local C = require "neap.base.cdef"
 local hex = require("neap.wire.format").hex
-local mutf8 = require "neap.wire.mutf8"
 
 local scalar = {}
 
@@ -274,10 +273,25 @@ function values.bytes(c, buffer)
   return buffer and scalar.bytes(c, left(c)) or length_prefixed(c)
 end
 
+local function join_surrogates(pair)
+  local _, a, b, _, c, d = pair:byte(1, 6)
+  local code = 0x10000 + a % 16 * 0x10000 + b % 64 * 0x400 + c % 16 * 64 + d % 64
+  return string.char(0xf0 + math.floor(code / 0x40000), 0x80 + math.floor(code / 0x1000) % 64,
+    0x80 + math.floor(code / 64) % 64, 0x80 + code % 64)
+end
+
+--- Reads `len` bytes of modified UTF-8 as UTF-8, like neap_mutf8_decode().
+---@return string
+function scalar.java_text(c, len)
+  return (scalar.bytes(c, len):gsub("\192\128", "\0")
+    :gsub("\237[\160-\175][\128-\191]\237[\176-\191][\128-\191]", join_surrogates)
+    :gsub("\237[\160-\191][\128-\191]", "\239\191\189"))
+end
+
 function values.string(c, _, result)
   result.ascii = scalar.flag(c)
   if result.ascii then return length_prefixed(c) end
-  return mutf8.read(scalar.bytes(c, scalar.u16(c)))
+  return scalar.java_text(c, scalar.u16(c))
 end
 
 --- Reads a serialized Java value (a type byte and its data) from the cursor `c`.

@@ -192,7 +192,7 @@ local function add_packet(tree, tvb, packet)
   tree:add(common.multicast, bits, packet.multicast)
   if packet.dest then tree:add(common.dest, list, packet.dest) end
   if packet.src then tree:add(common.src, list, packet.src) end
-  if packet.cluster then tree:add(common.cluster, list, packet.cluster) end
+  if packet.cluster then tree:add(common.cluster, list, format.group_name(packet.cluster)) end
   for _, message in ipairs(packet.messages) do add_message(tree, tvb, message) end
   add_fault(tree, tvb, packet.fault)
 end

@@ -283,7 +283,8 @@ public class InteropMember implements Receiver {
   }
 
   Object connect(Map<String, String> args) throws Exception {
-    channel = new JChannel(args.get("config")).name(name).setReceiver(this);
+    channel = new JChannel(args.get("config")).name(args.getOrDefault("alias", name));
+    channel.setReceiver(this);
     if (args.containsKey("uuid"))
       channel.addAddressGenerator(() -> org.jgroups.util.UUID.fromString(args.get("uuid")));
     if (args.containsKey("extended"))
@@ -348,6 +349,7 @@ public class InteropMember implements Receiver {
     return switch (command) {
       case "connect" -> connect(args);
       case "send" -> send(args);
+      case "send_text" -> channel.send(null, args.get("text")) != null;
       case "serve" -> serve(args.get("behaviour"));
       case "call" -> call(args);
       case "stop" -> stopped.add(number(args, "stream", 0));

@@ -139,7 +139,7 @@ local commands = {}
 
 function commands.connect(args)
   channel = neap.assert(neap.join(args.cluster,
-    { stack = args.config, name = name, metadata = args.metadata, on = handlers }))
+    { stack = args.config, name = args.alias or name, metadata = args.metadata, on = handlers }))
   return { address = channel.address }
 end
 
