@@ -810,7 +810,7 @@ end
 
 --- Reads a value in the syntax of JGroups. `neap import` writes such calls for `${variables}`.
 ---
----     fd_all { timeout = from_jgroups("time", env("FD_TIMEOUT", "40000")) }
+---     fd_all { timeout = from_jgroups("time", "20000") }
 ---@api stackfile.from_jgroups
 ---@param kind string "time" (`20000`, `1m`), "size" (`8M`), "integer", "real", "boolean" (`True`),
 ---  "upper" (in upper case), "host" (IPv6 in brackets), or, from the text of a `bind_addr`, the
