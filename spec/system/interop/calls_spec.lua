@@ -43,7 +43,7 @@ interop.each("calls", { configs = { "udp", "tcp" }, roles = { "joiner" },
     local refusal = "error: java.lang.UnsupportedOperationException: n2 has no handler for requests"
     for _, args in ipairs { {}, { method = true } } do
       local results = cluster.j1:call("call", args)
-      assert.equal("error: java.lang.RuntimeException: no thé ?", results.n1)
+      assert.equal("error: java.lang.RuntimeException: no thé \\x01", results.n1)
       assert.equal(refusal, results.n2)
     end
   end)
