@@ -251,17 +251,17 @@ describe("headers and payloads", function()
     local scalar = require "neap.wire.wireshark.scalar"
     for seed = 1, 300 do
       math.randomseed(seed)
-      local text, java = "", ""
+      local text, modified = "", ""
       for _ = 1, 8 do
         local min, max, len = unpack(RANGES[math.random(#RANGES)])
         local code = ({ min, max, math.random(min, max) })[math.random(3)]
         text = text .. sequence(code, len)
-        java = java .. (len < 4 and sequence(code, code == 0 and 2 or len)
+        modified = modified .. (len < 4 and sequence(code, code == 0 and 2 or len)
           or sequence(0xd7c0 + math.floor(code / 1024), 3) .. sequence(0xdc00 + code % 1024, 3))
       end
-      assert(Field.to_java(text) == java and Field.from_java(java) == text, "seed " .. seed)
-      local cut = math.random(#java)
-      local damaged = java:sub(1, cut - 1) .. java:sub(cut + math.random(3))
+      assert(Field.to_java(text) == modified and Field.from_java(modified) == text, "seed " .. seed)
+      local cut = math.random(#modified)
+      local damaged = modified:sub(1, cut - 1) .. modified:sub(cut + math.random(3))
       assert(Field.from_java(damaged)
         == scalar.java_text(scalar.cursor(damaged), #damaged), seed)
     end
