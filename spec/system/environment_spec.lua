@@ -43,7 +43,7 @@ local PROBES = {
   NEAP_DATA_DIR = { "ids", OPEN_STORE .. " && find . -name '*.db'" },
   NEAP_LAYERS = { "lib", ("mkdir lib && (cd lib && %s new layer mine) && %s help mine")
     :format(NEAP, NEAP) },
-  NEAP_LOG = { "info", LOG },
+  NEAP_LOG = { "error", LOG },
   NEAP_LOG_FORMAT = { "json", LOG },
   NEAP_METRICS = { "192.0.2.1:9100", script "neap.run(function() end)" }, -- It cannot be bound.
   NEAP_REPL = { "1", "export NEAP_LOG=info XDG_RUNTIME_DIR=$PWD; " .. LOG },

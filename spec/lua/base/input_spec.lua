@@ -59,8 +59,8 @@ describe("escape", function()
   it("gives Lua's notation of any bytes, and leaves its own result alone", function()
     math.randomseed(97)
     for _ = 1, 500 do
-      local text = random_text { "\0", "\r", "\n", "\27", "a", " ", "é", "\195", "\128", "\226\128",
-        "\u{AD}", "\u{2028}", "😀", "\237\160\128", "\255" }
+      local text = random_text { "\0", "\r", "\n", "\27", "a", " ", "é", "\195", "\128",
+        "\226\128", "\u{AD}", "\u{2028}", "😀", "\237\160\128", "\255" }
       local shown = escape.line(text)
       assert.equal(text, assert(load("return '" .. shown .. "'"))())
       assert.equal(shown, escape.line(shown))
