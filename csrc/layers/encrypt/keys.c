@@ -108,8 +108,9 @@ static int read_file(int fd, struct key_file *file, struct neap_error *err)
   if (not_text) return neap_error(err, NEAP_CONFIG, "%s", not_text);
   const char *line = file->text + start, *end = file->text + file->len;
   for (unsigned number = 1; line < end; number++) {
-    const char *newline = memchr(line, '\n', (size_t)(end - line));
-    if (!newline) newline = end;
+    const char *newline = line;
+    while (newline < end && *newline != '\n' && *newline != '\r') newline++;
+    if (end - newline >= 2 && !memcmp(newline, "\r\n", 2)) newline++;
     const char *problem = parse_line(&file->keyring, line, (size_t)(newline - line));
     if (problem) return neap_error(err, NEAP_CONFIG, "line %u: %s", number, problem);
     line = newline + 1;

@@ -52,6 +52,15 @@ function fs.read_text(path)
   return nil, ("%s: %s"):format(path, read_error or problem), problem ~= nil
 end
 
+--- Explains why Lua could not load a file, if the reason is its encoding.
+---@param path string
+---@return string? error includes the path
+function fs.encoding_error(path)
+  if fs.type(path) ~= "file" then return nil end
+  local _, problem, is_not_text = fs.read_text(path)
+  return is_not_text and problem or nil
+end
+
 -- Returns the first two results of f(...), whose new files are accessible only to the current user.
 local function privately(f, ...)
   local previous_mask = ffi.C.umask(tonumber("077", 8))

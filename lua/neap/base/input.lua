@@ -38,14 +38,14 @@ function input.list(text)
   return items
 end
 
---- Turns the bytes of a file into text, without a byte order mark and with "\n" for CRLF.
+--- Turns the bytes of a file into text, without a byte order mark and with "\n" for CRLF or CR.
 ---@param bytes string
 ---@return string|nil text
 ---@return string? problem if the file is not in UTF-8
 function input.text(bytes)
   local problem = C.neap_input_find_text(bytes, #bytes, size)
   if problem ~= nil then return nil, ffi.string(problem) end
-  return (bytes:sub(tonumber(size[0]) + 1):gsub("\r\n", "\n"))
+  return (bytes:sub(tonumber(size[0]) + 1):gsub("\r\n?", "\n"))
 end
 
 return input

@@ -54,10 +54,8 @@ end
 ---@param path string
 ---@return string problem
 function redact.file_error(problem, path)
-  local text, read_error, is_not_text
-  if fs.type(path) == "file" then text, read_error, is_not_text = fs.read_text(path) end
-  if is_not_text then return escape.line(read_error --[[@as string]]) end
-  return escape.lines(redact.syntax_error(tostring(problem), text or ""))
+  local text = fs.type(path) == "file" and fs.read_text(path) or ""
+  return escape.lines(fs.encoding_error(path) or redact.syntax_error(tostring(problem), text))
 end
 
 --- Shortens a text that should be a name, such as "auth.password", to the part that can be one.

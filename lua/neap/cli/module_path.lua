@@ -30,8 +30,9 @@ local function defer_relative_entries(field, search)
     package[field] = user_paths[field]
     local ok, result = pcall(search, name)
     package[field] = installed
-    if not ok then error(result, 0) end
-    return result
+    if ok then return result end
+    local path = field == "path" and package.searchpath(name, user_paths.path)
+    error(path and require("neap.base.fs").encoding_error(path) or result, 0)
   end)
 end
 

@@ -107,9 +107,13 @@ local function connect(path, mode)
   return conn
 end
 
+local function has_member(conn, name)
+  return (" " .. conn.names .. " "):find(" " .. frames.name_word(name) .. " ", 1, true) ~= nil
+end
+
 local function matches(conn, name)
   if not name or conn.pid == name or conn.pid:match "^%d+" == name then return true end
-  return (" " .. conn.names .. " "):find(" " .. name .. " ", 1, true) ~= nil
+  return has_member(conn, name)
 end
 
 -- Waits for the hellos of all connections at once, and sets `names` in those that answer. A process
@@ -326,7 +330,7 @@ end
 function client.execute(name, write, make_line)
   local conn, err = open(name, (write and "write" or "read") .. " piped")
   if not conn then return 1, err end
-  local is_member = name and (" " .. conn.names .. " "):find(" " .. name .. " ", 1, true)
+  local is_member = name and has_member(conn, name)
   local result = run(conn, make_line(is_member and name or nil))
   return result == "done" and not conn.has_failed and 0 or 1
 end

@@ -22,6 +22,7 @@
 -- path in a `file` frame.
 
 local core = require "neap.core"
+local escape = require "neap.base.escape"
 
 local setmetatable = setmetatable -- Accepting a client must not depend on global variables.
 
@@ -105,5 +106,10 @@ function frames.read(fd, bytes)
   local more = core.line_read(fd)
   return more and bytes .. more or nil
 end
+
+--- Returns a member's name as it stands in `hello`, where spaces separate the names.
+---@param name string
+---@return string word
+function frames.name_word(name) return (escape.line(name):gsub(" ", "\\x20")) end
 
 return frames

@@ -59,7 +59,9 @@ end
 local function names_of(world)
   local names = {}
   for _, channel in ipairs(world:list_channels()) do
-    if not introspect.is_closed(channel) then names[#names + 1] = channel.name end
+    if not introspect.is_closed(channel) then
+      names[#names + 1] = frames.name_word(channel.name)
+    end
   end
   return table.concat(names, " ")
 end

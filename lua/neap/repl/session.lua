@@ -753,7 +753,13 @@ local function announce_wait(self, chunk)
   self.print "(waiting; the result will be printed when it is ready)"
 end
 
-local function run(self, text)
+local function run(self, bytes)
+  local text, wrong_encoding = file_text(bytes) -- The input may be piped from a file.
+  if not text then
+    self.print(self.paint("error", wrong_encoding))
+    self.failed = true
+    return "done"
+  end
   self.printed, self.foreground, self.on_interrupt, self.input = 0, nil, nil, text
   refresh_members(self)
   local chunk, err = compile(expand_shorthand(self, text), self.env)
@@ -798,7 +804,7 @@ end
 ---@param text string
 ---@return "done"|"more" status "more" if the text is incomplete and was not run
 function session.run(self, text)
-  local ok, result = pcall(run, self, file_text(text) or text) -- It may be piped from a file.
+  local ok, result = pcall(run, self, text)
   if ok then return result end
   pcall(reset, self)
   self.report_error("internal error in the REPL: " .. errors.text(result))

@@ -8,6 +8,7 @@
 local Random = require "neap.sim.random"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
+local fs = require "neap.base.fs"
 local keys = require "neap.base.keys"
 
 local SHARED = { "_VERSION", "assert", "collectgarbage", "error", "gcinfo", "getmetatable",
@@ -28,7 +29,10 @@ end
 local function search_files(env, name)
   if name:match "^[^.]*" == "neap" or package.preload[name] then return nil end
   local path = package.searchpath(name, env.package.path)
-  if path then return assert(env.loadfile(path)) end
+  if path then
+    local chunk, problem = env.loadfile(path)
+    return chunk or error(fs.encoding_error(path) or problem, 0)
+  end
   for _, search in ipairs(package.loaders) do -- A custom loader may search other directories.
     local chunk = search(name)
     local is_file = type(chunk) == "function" and debug.getinfo(chunk, "S").what == "main"

@@ -1001,7 +1001,9 @@ local function environment(file, problems, locate, unhooked, stack_dir, is_inter
       local word = { name = name, problems = problems, index = #problems }
       word.problem = problems[word.index]
       local is_library = rawget(_G, name) ~= nil or package.searchpath(name, package.path)
-      if not is_library then problems[word.index] = locate() .. ": " .. UNDEFINED end
+      local invisible = escape.line(name):match "\\u{%x+}"
+      local reason = invisible and "a name has the invisible character " .. invisible or UNDEFINED
+      if not is_library then problems[word.index] = locate() .. ": " .. reason end
       return undefined(word, true)
     end,
     __newindex = function(_, name)

@@ -72,8 +72,8 @@ describe("a key file", function()
     assert.is_nil(text:find(path, 1, true))
   end)
 
-  it("may have comments, empty lines and CRLF", function()
-    local path = sealing.write(nil, "# keys\n\n", OLD.id .. " " .. OLD.hex .. "\r\n",
+  it("may have comments, empty lines, indents, CRLF and a byte order mark", function()
+    local path = sealing.write(nil, "\239\187\191# keys\r\t", OLD.id .. " " .. OLD.hex .. "\r\n\n",
       NEW.line:sub(1, -2))
     local ann = join { key_file = path }
     assert.same({ OLD.id, NEW.id }, { unpack(ann.encrypt:status().keys) })

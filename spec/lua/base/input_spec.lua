@@ -48,6 +48,19 @@ describe("input", function()
     end
     has(select(2, fs.read_text "/dev/zero"), "not a text")
   end)
+
+  it("names UTF-16 in a script, its module, a model and piped input #slow #once", function()
+    local path = build.write("wide/module.lua", "\255\254" .. utf16("return 1\n", "%0\0"))
+    local main = build.write("wide/main.lua", 'require "module"')
+    local history = build.write("wide/empty.jsonl", "")
+    for _, arguments in ipairs { "run " .. path, "run " .. main, "repl bare <" .. path,
+      "history " .. path .. " --model register", "history " .. history .. " --model " .. path,
+      "replay " .. path } do
+      local output, status = build.run(build.neap .. " " .. arguments)
+      has(output, "UTF-16")
+      assert.not_equal(0, status)
+    end
+  end)
 end)
 
 describe("escape", function()
@@ -93,6 +106,7 @@ describe("a name or value with an invisible character", function()
     has(refusal { with = { stable = { ["interval\n"] = "5s" } } }, [['interval\x0a']])
     has(refusal { with = { ["\u{A0}stable"] = {} } }, [['\u{A0}stable']])
     has(refusal { with = { stable = { interval = "1,5s" } } }, "with a point")
+    has(refusal { stack = build.write("pasted.lua", 'return\u{A0}extend "lan"') }, [[\u{A0}]])
   end)
 
   it("is used whole", function()

@@ -248,6 +248,20 @@ describe("an attached REPL #real #serial", function()
     has(with_variable "no", "NEAP_REPL must be 0 or 1, got 'no'")
   end)
 
+  it("finds a member by its whole name, which may have a slash or a space #slow", function()
+    local path = build.write("attach/web.lua", [[local neap = require "neap"
+      neap.run(function()
+        neap.join("web", { stack = "bare", name = "eu/web bob" })
+        print "ready"
+      end)]])
+    local web = pty.start(("%s run --repl %s"):format(build.neap, path),
+      { HOME = home, XDG_RUNTIME_DIR = home })
+    finally(function() web:close() end)
+    web:expect "ready"
+    assert.same({ "nil\n", 0 }, { attach("'eu/web bob'", "print(bob)\n") })
+    assert.same({ "bob\n", 0 }, { attach("bob", "bob.name\n") })
+  end)
+
   it("reports an unknown member name and a missing process #slow", function()
     local text, code = attach("bbo", "1\n")
     assert.equal(1, code)

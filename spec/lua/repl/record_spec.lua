@@ -85,8 +85,8 @@ describe("a simulated REPL session", function()
 
   it("is recorded and replays to the same hash", function()
     for _, text in ipairs(INPUT) do eval(text) end
-    local path = file ".run"
-    assert.equal("recording written; play it with: neap replay " .. path,
+    local path = file " 2.run"
+    assert.equal(("recording written; play it with: neap replay '%s'"):format(path),
       eval(("record %q"):format(path)))
     local player = replay.open(replay.read(path))
     assert.equal("end", player:play())
