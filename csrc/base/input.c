@@ -29,7 +29,10 @@ char *neap_input_variable(const char *name)
   if (!value) return NULL;
   size_t len = strlen(value);
   value = neap_input_trim(value, &len);
-  return len ? memcpy(neap_calloc(len + 1, 1), value, len) : NULL;
+  if (!len) return NULL;
+  char *copy = neap_strdup(value);
+  copy[len] = 0;
+  return copy;
 }
 
 const char *neap_input_next_item(const char **at, size_t *len)

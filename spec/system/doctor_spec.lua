@@ -392,7 +392,7 @@ describe("neap doctor #real #slow", function()
         uv.run()]]), "ready")
       host:await_doctor("",
         "warning group packets at 239.7.7.7:7600 that Neap cannot decode, from 10.77.0.2:999")
-      host:await_doctor("", "ok group 'a?b' at")
+      host:await_doctor("", "ok group 'a\\x1bb' at")
     end))
   end)
 

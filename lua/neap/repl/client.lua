@@ -315,9 +315,10 @@ local function piped(conn)
   return conn.has_failed and 1 or failed
 end
 
--- A member's name may have a slash too, so a relative path must start with a dot or name a socket.
+-- A member's name may have a slash too, so a relative path must start with a dot or name a file.
 local function open(name, mode)
-  local is_path = name and name:find "/" and (name:find "^%.*/" or fs.type(name) == "other")
+  local is_path = name and name:find "/"
+    and (name:find "^%.*/" or (fs.type(name) or "directory") ~= "directory")
   return (is_path and open_path or find)(name, mode)
 end
 
