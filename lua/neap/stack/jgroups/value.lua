@@ -5,6 +5,7 @@
 -- JGROUPS_BIND_ADDR. Text without variables is parsed during the import. Other text is parsed by
 -- the same function when the stack is loaded, through from_jgroups().
 
+local input = require "neap.base.input"
 local netif = require "neap.base.netif"
 local quantity = require "neap.base.quantity"
 
@@ -37,7 +38,7 @@ end
 -- for a rule that it lacks.
 local function address_rules(text)
   local rules = {}
-  for rule in text:gmatch "[^,%s]+" do
+  for _, rule in ipairs(input.list(text)) do
     rule = rule:match "^%[(.*)%]$" or rule
     local keyword = rule:lower() == "localhost" and "loopback" or rule:lower()
     if netif.is_scope(keyword) then
@@ -177,7 +178,7 @@ end
 local function parse_variable(body)
   local names, default = body:match "^([^:]*):(.*)$"
   local variable = { names = {}, default = default and trim(default) }
-  for name in (names or body):gmatch "[^,%s]+" do
+  for _, name in ipairs(input.list(names or body)) do
     table.insert(variable.names, environment_name(name))
   end
   return variable.names[1] and variable
