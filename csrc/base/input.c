@@ -43,6 +43,15 @@ const char *neap_input_next_item(const char **at, size_t *len)
   return *len ? item : NULL;
 }
 
+bool neap_input_has_quotes(const char *text)
+{
+  /* U+2019 is left out, because it is also the apostrophe. Its partner U+2018 is enough. */
+  static const char *const QUOTES[] = {"\"", "\u2018", "\u201C", "\u201D", "\u201E"};
+  for (size_t i = 0; i < sizeof QUOTES / sizeof *QUOTES; i++)
+    if (strstr(text, QUOTES[i])) return true;
+  return false;
+}
+
 const char *neap_input_find_text(const char *bytes, size_t len, size_t *start)
 {
   static const char UTF8_MARK[] = "\xEF\xBB\xBF";

@@ -6,6 +6,7 @@
 
 #include "base/export.h"
 
+#include <stdbool.h>
 #include <stddef.h>
 
 /* Removes the white space, which includes CR, around the *len bytes at `text`. Returns the start of
@@ -19,6 +20,9 @@ char *neap_input_variable(const char *name);
 /* Returns the next item of the list at *at, or NULL at its end. Stores the item's length in *len,
  * and advances *at past it. Commas and white space separate the items. */
 NEAP_EXPORT const char *neap_input_next_item(const char **at, size_t *len);
+
+/* Tests whether a string has a double quote, or a typographic one as from a word processor. */
+NEAP_EXPORT bool neap_input_has_quotes(const char *text);
 
 /* Examines the first `len` bytes of a file. Returns NULL and stores the offset of its text, after
  * any UTF-8 byte order mark, in *start. Otherwise returns a static string that says why it is not

@@ -67,14 +67,6 @@ bool neap_text_is_invisible(uint32_t code)
   return false;
 }
 
-bool neap_text_is_printable(const char *text)
-{
-  uint32_t code;
-  for (size_t len; *text; text += len)
-    if (!(len = neap_text_decode_utf8(text, &code)) || neap_text_is_invisible(code)) return false;
-  return true;
-}
-
 void neap_text_add_printable(struct neap_text *text, const uint8_t *bytes, size_t size)
 {
   for (size_t at = 0; at < size;) {
@@ -86,7 +78,7 @@ void neap_text_add_printable(struct neap_text *text, const uint8_t *bytes, size_
       next[len] = 0;
     else if (len > 1)
       snprintf(next, sizeof next, "\\u{%X}", code);
-    else if (code == '\r')
+    else if (bytes[at] == '\r')
       strcpy(next, "\\r");
     else
       snprintf(next, sizeof next, "\\x%02x", bytes[at]);

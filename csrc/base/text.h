@@ -31,11 +31,9 @@ void neap_text_add_bytes(struct neap_text *text, const char *bytes, size_t len);
 /* Tests whether a character is a control or format character, or a space other than U+0020. */
 bool neap_text_is_invisible(uint32_t code);
 
-/* Tests whether a string is valid UTF-8 without invisible characters. */
-bool neap_text_is_printable(const char *text);
-
 /* Appends untrusted text, as far as whole characters fit. Invisible characters and invalid bytes
- * become escapes as in a Lua string: \r, \x1b or \u{200B}. The text grows at most fourfold. */
+ * become escapes such as \r, \x1b or \u{200B}, so the text grows at most fourfold. A backslash
+ * stays as it is, so that a second pass changes nothing. */
 NEAP_EXPORT void neap_text_add_printable(struct neap_text *text, const uint8_t *bytes, size_t size);
 
 /* Applies neap_text_add_printable() to the string in `buffer`, except to the bytes in `kept`. */

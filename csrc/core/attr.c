@@ -313,7 +313,7 @@ const char *neap_attr_mask(void)
 }
 
 /* Makes `reason`, which quotes an invalid value, fit to be shown. Returns `code`. */
-static int mask_reason(const struct neap_attr *attr, int code, char *reason, size_t size)
+static int sanitize_reason(const struct neap_attr *attr, int code, char *reason, size_t size)
 {
   if (code < 0 && attr->secret) snprintf(reason, size, "the secret value is invalid");
   if (code < 0) neap_text_make_printable(reason, size, "");
@@ -327,13 +327,13 @@ int neap_attr_parse(const struct neap_attr *attr, const char *text, struct neap_
     snprintf(reason, size, "%s only hides a secret; give the real value", text);
     return NEAP_CONFIG;
   }
-  return mask_reason(attr, parse_value(attr, text, value, reason, size), reason, size);
+  return sanitize_reason(attr, parse_value(attr, text, value, reason, size), reason, size);
 }
 
 int neap_attr_number(
   const struct neap_attr *attr, double number, struct neap_value *value, char *reason, size_t size)
 {
-  return mask_reason(attr, convert_number(attr, number, value, reason, size), reason, size);
+  return sanitize_reason(attr, convert_number(attr, number, value, reason, size), reason, size);
 }
 
 const char *neap_attr_text(

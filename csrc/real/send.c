@@ -12,9 +12,9 @@
  *
  * A full buffer does not always mean a busy link. Packets to a host that is switched off wait for
  * seconds for ARP or IPv6 neighbour discovery, and count against their socket (see arp(7)). While
- * the kernel has such a neighbour, packets therefore leave through a spare socket with the same
- * address, which is replaced whenever it is full too. The kernel still limits the queue of each
- * neighbour and of the interface. */
+ * the kernel has enough such neighbours to block the socket, packets therefore leave through a
+ * spare with the same address, which is replaced whenever it is full too. The kernel still limits
+ * the queue of each neighbour and of the interface. */
 
 #include "real/private.h"
 

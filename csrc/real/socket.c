@@ -187,6 +187,15 @@ static void close_socket(int *fd)
   *fd = -1;
 }
 
+/* Makes the kernel report ICMP errors, and the packets that the interface's queue drops. */
+static void request_errors(const struct real_port *p, int fd)
+{
+  if (p->port.local.size == 16)
+    set_option(fd, IPPROTO_IPV6, IPV6_RECVERR, 1);
+  else
+    set_option(fd, IPPROTO_IP, IP_RECVERR, 1);
+}
+
 static int bind_unicast(struct real_port *p, const struct neap_addr *addr, struct neap_error *err)
 {
   struct sockaddr_storage name;
@@ -204,10 +213,7 @@ static int bind_unicast(struct real_port *p, const struct neap_addr *addr, struc
     return neap_real_error(err, errno, "cannot get the local socket address");
   p->port.local = neap_real_addr(&name);
   p->port.spec.bind.port = p->port.local.port; /* Keep the port number if the address changes. */
-  if (p->port.local.size == 16)
-    set_option(p->unicast.fd, IPPROTO_IPV6, IPV6_RECVERR, 1);
-  else
-    set_option(p->unicast.fd, IPPROTO_IP, IP_RECVERR, 1);
+  request_errors(p, p->unicast.fd);
   return 0;
 }
 
@@ -253,29 +259,43 @@ static int attach(struct real_port *p, const struct interface *interface, struct
 
 /* ---- The spare socket ---- */
 
-/* True if the kernel is waiting for the link-layer address of any host. The kernel produces each
- * part of the table when it is read, so this does not block. */
-static bool has_unresolved_neighbour(void)
+/* Counts the hosts whose link-layer address the kernel is waiting for, up
+ * to about `limit`. The kernel produces each part of the table when it is read, so this does not
+ * block. */
+static int count_unresolved(const struct real_port *p, int limit)
 {
   struct {
     struct nlmsghdr hdr;
     struct ndmsg neighbour;
-  } request = {{sizeof request, RTM_GETNEIGH, NLM_F_REQUEST | NLM_F_DUMP}}, entry;
+  } request = {{sizeof request, RTM_GETNEIGH, NLM_F_REQUEST | NLM_F_DUMP},
+    {.ndm_family = p->port.local.size == 16 ? AF_INET6 : AF_INET}},
+    entry;
   char part[8192]; /* See netlink(7). */
-  bool is_found = false;
+  int count = 0;
   int fd = socket(AF_NETLINK, SOCK_RAW | SOCK_NONBLOCK | SOCK_CLOEXEC, NETLINK_ROUTE);
   ssize_t len = send(fd, &request, sizeof request, 0);
-  while (len > 0 && !is_found) {
+  while (len > 0 && count < limit) {
     len = recv(fd, part, sizeof part, 0);
     for (ssize_t at = 0; at + (ssize_t)sizeof entry <= len;
       at += NLMSG_ALIGN(entry.hdr.nlmsg_len)) {
       memcpy(&entry, part + at, sizeof entry);
-      is_found |=
-        entry.hdr.nlmsg_type == RTM_NEWNEIGH && entry.neighbour.ndm_state & NUD_INCOMPLETE;
+      if (entry.hdr.nlmsg_type == RTM_NEWNEIGH && entry.neighbour.ndm_state & NUD_INCOMPLETE)
+        count++;
     }
   }
   close_socket(&fd);
-  return is_found;
+  return count;
+}
+
+/* Tests whether packets to hosts that are down can keep the unicast socket from becoming writable,
+ * which takes half of its buffer. Otherwise a full buffer means a busy link. */
+static bool may_await_neighbours(const struct real_port *p)
+{
+  enum { BYTES_PER_NEIGHBOUR = 212992 }; /* The default of unres_qlen_bytes in arp(7). */
+  int size = 0;
+  getsockopt(p->unicast.fd, SOL_SOCKET, SO_SNDBUF, &size, &(socklen_t){sizeof size});
+  int needed = size / 2 > BYTES_PER_NEIGHBOUR ? size / 2 / BYTES_PER_NEIGHBOUR : 1;
+  return count_unresolved(p, needed) >= needed;
 }
 
 bool neap_real_renew_spare(struct real_port *p)
@@ -286,7 +306,7 @@ bool neap_real_renew_spare(struct real_port *p)
   struct sockaddr_storage name;
   socklen_t len = neap_real_sockaddr(&port->local, &name);
   close_socket(&p->spare_fd); /* The kernel keeps its packets. */
-  if (!has_unresolved_neighbour()) return false;
+  if (!may_await_neighbours(p)) return false;
   /* The address is shared only for this call, so that no other socket can bind it later. */
   set_option(p->unicast.fd, SOL_SOCKET, SO_REUSEADDR, 1);
   int code = open_socket(&port->local, true, &p->spare_fd, &err);
@@ -295,11 +315,13 @@ bool neap_real_renew_spare(struct real_port *p)
   if (!code) code = connect(p->spare_fd, (struct sockaddr *)&name, len);
   if (!code && port->spec.group.size)
     code = set_multicast_options(&port->spec, p->spare_fd, &interface, &err);
-  if (code)
+  if (code) {
     close_socket(&p->spare_fd);
-  else
-    set_buffer_size(p->spare_fd, SO_SNDBUFFORCE, SO_SNDBUF, port->spec.send_buffer);
-  return !code;
+    return false;
+  }
+  set_buffer_size(p->spare_fd, SO_SNDBUFFORCE, SO_SNDBUF, port->spec.send_buffer);
+  request_errors(p, p->spare_fd);
+  return true;
 }
 
 /* ---- Interface changes ---- */

@@ -44,20 +44,42 @@ static bool is_trimmed(const char *text)
   return neap_input_trim(text, &len) == text && !text[len];
 }
 
+/* Tests the first and last character of each component. Within a word, some scripts need them. */
+static bool has_invisible_edge(const char *path)
+{
+  size_t len;
+  for (const char *at = path; *at; at += len ? len : 1) {
+    uint32_t code;
+    len = neap_text_decode_utf8(at, &code);
+    bool is_edge = at == path || at[-1] == '/' || !at[len] || at[len] == '/';
+    if (len && is_edge && neap_text_is_invisible(code)) return true;
+  }
+  return false;
+}
+
 /* Returns what is wrong with the path of a directory that has no store yet, or NULL. */
 static const char *find_mistake(const char *path)
 {
-  const char *last = strrchr(path, '/');
-  if (*path == '~') return "only a shell expands '~'; give the absolute path";
-  if (strchr(path, '"') || *path == '\'' || path[strlen(path) - 1] == '\'')
+  if (strchr("~$", *path)) return "only a shell expands '~' and '$'; give the absolute path";
+  if (neap_input_has_quotes(path) || *path == '\'' || path[strlen(path) - 1] == '\'')
     return "its path has quotes; remove them";
-  if (!is_trimmed(path) || strchr(path, '\r') || !neap_text_is_printable(last ? last : path))
-    return "its path has white space around it, or an invisible character";
+  if (!is_trimmed(path) || has_invisible_edge(path))
+    return "its path has white space or an invisible character; remove that";
   return NULL;
 }
 
-/* A search for a store whose path differs from a given one only by white space around its
- * components, or by components that are blank. */
+/* Like neap_input_trim(), and also removes the quotes that a user may since have taken away. */
+static const char *strip_padding(const char *name, size_t *len)
+{
+  const char *start = neap_input_trim(name, len), *end = start + *len;
+  if (start < end && strchr("\"'", *start)) start++;
+  if (start < end && strchr("\"'", end[-1])) end--;
+  *len = (size_t)(end - start);
+  return start;
+}
+
+/* A search for a store whose path differs from a given one only by padding around its components,
+ * or by components that are nothing else. */
 struct search {
   const char *name; /* Of the store. */
   char found[PATH_MAX];
@@ -76,7 +98,7 @@ static bool find_below(struct search *search, const char *directory, const char 
 }
 
 /* Searches `directory` for the relative path `rest`. `is_padded` says that the way to `directory`
- * has had white space. Returns true if it has set search->found. */
+ * has had padding. Returns true if it has set search->found. */
 static bool find_padded(
   struct search *search, const char *directory, const char *rest, bool is_padded)
 {
@@ -90,7 +112,7 @@ static bool find_padded(
   bool is_found = false;
   for (const struct dirent *entry; list && !is_found && (entry = readdir(list));) {
     size_t len = strlen(entry->d_name);
-    const char *trimmed = neap_input_trim(entry->d_name, &len);
+    const char *trimmed = strip_padding(entry->d_name, &len);
     bool matches = !len || (len == wanted_len && !memcmp(trimmed, rest, len));
     if (!matches || len == strlen(entry->d_name)) continue;
     is_found =
@@ -104,11 +126,11 @@ static bool find_padded(
 }
 
 /* Returns true if the search finds a store where 0.3 would have put that of `path`. White space in
- * front has made even an absolute path relative, and a blank value was the whole path. */
+ * front has made even an absolute path relative. */
 static bool find_untrimmed(struct search *search, const char *base, const char *path)
 {
   if (*path == '/' && find_padded(search, "/", path, false)) return true;
-  return find_padded(search, base, path, false) || find_padded(search, base, "", false);
+  return find_padded(search, base, path, false);
 }
 
 /* `path` is as the user has given it, and `directory` is resolved against spec->base. `member` is
@@ -119,19 +141,31 @@ static int check_path(const struct neap_store_spec *spec, const char *member, co
   const char *mistake = member ? NULL : find_mistake(path);
   if (member && !is_trimmed(member)) mistake = "the member's name has white space around it";
   if (mistake && has_any_store(directory)) return 0;
-  if (mistake)
-    return neap_error(err, NEAP_REFUSED, "refusing the new directory '%s': %s", path, mistake);
 
   struct search search = {spec->name};
-  if (!find_untrimmed(&search, spec->base ? spec->base : ".", path)) return 0;
+  const char *base = spec->base ? spec->base : ".";
+  bool exists = neap_store_path_has_store(directory, spec->name);
+  /* A blank value was the whole path, where it now selects a default, perhaps the stack file's. */
+  bool may_replace_blank = member || !exists;
+  if (!find_untrimmed(&search, base, path) &&
+      !(may_replace_blank && find_padded(&search, base, "", false))) {
+    if (!mistake) return 0;
+    return neap_error(err, NEAP_REFUSED, "refusing the new directory '%s': %s", path, mistake);
+  }
   if (member && strstr(search.found, "/" DEFAULT_PARENT "/"))
     return neap_error(err, NEAP_REFUSED,
       "it is in the directory '%s'; to keep it, join with that name, white space included",
       search.found);
-  bool has_both = neap_store_path_has_store(directory, spec->name);
+  if (exists)
+    return neap_error(err, NEAP_REFUSED,
+      "it exists twice, in the directory '%s', whose path has white space or quotes, and in '%s'; "
+      "put the "
+      "files of the one to keep into the latter, and move the other's elsewhere",
+      search.found, directory);
   return neap_error(err, NEAP_REFUSED,
-    "it is in the directory '%s', whose path has white space; to keep it, %smove its files to '%s'",
-    search.found, has_both ? "put aside the second store in the target, and " : "", directory);
+    "it is in the directory '%s', whose path has white space or quotes; to keep it, move its files "
+    "to '%s'",
+    search.found, directory);
 }
 
 int neap_store_path_choose(struct real *real, const char *member,

@@ -97,6 +97,13 @@ describe("the variable", function()
   end
 end)
 
+describe("an invalid variable", function()
+  it("is named in the error #slow", function()
+    has(run(("NEAP_HOSTS='a;b' %s check tcp"):format(NEAP)), "NEAP_HOSTS")
+    has(run(("NEAP_VOTERS='a;b' %s check raft"):format(NEAP)), "NEAP_VOTERS")
+  end)
+end)
+
 describe("the directory of a store #real", function()
   local function open_in(path)
     return run(("export NEAP_DATA_DIR=%s NEAP_LOG=info; %s"):format(build.quote(path), OPEN_STORE))
@@ -109,13 +116,21 @@ describe("the directory of a store #real", function()
 
   it("is refused if it is new and its path has a mistake #slow", function()
     for _, case in ipairs { { '"ids"', "quotes" }, { "'/ids'", "quotes" }, { "~/ids", "expands" },
+      { "“ids”", "quotes" }, { "\u{FEFF}/ids", "invisible" },
+      { "$HOME/ids", "expands" },
       { "ids\r/a", [['ids\r/a']] }, { "ids\u{A0}", [['ids\u{A0}']] } } do
       has(open_in(case[1]), "refusing the new directory", case[2])
     end
     assert.equal("t.lua\n", (run "ls"))
     has(open_in "o'brien/my data", "created")
+    has(open_in "نامه\u{200C}ها", "created")
     run [[mv "o'brien/my data" '"old"']]
     assert.same({ "", 0 }, { open_in '"old"' })
+  end)
+
+  it("is used whole #slow", function()
+    local open = script [[neap.run(function() neap.open_store("s", { directory = "a\0b" }) end)]]
+    has(run(open), "NUL")
   end)
 
   it("is refused beside a store whose path has white space #slow", function()
@@ -123,7 +138,7 @@ describe("the directory of a store #real", function()
     run "mv a 'a '"
     has(open_in "a/ids", "/a /ids'", "move its files to")
     run "mkdir a && cp -a 'a '/ids a"
-    has(open_in "a/ids", "put aside the second store")
+    has(open_in "a/ids", "exists twice")
     has(open_in "a/other", "created")
   end)
 

@@ -39,10 +39,10 @@ enum {
   NAMES_TEXT = RAFT_MAX_VOTERS * NEAP_NAME_MAX,
 };
 
-/* Such characters are the remains of a list in another syntax, or of pasted text. */
+/* Quotes, brackets, semicolons and comments are the remains of a list in another syntax. */
 static bool is_valid_name(const char *name)
 {
-  return !strpbrk(name, "\"'`()[]{};") && neap_text_is_printable(name);
+  return *name != '#' && !strpbrk(name, "'`()[]{};") && !neap_input_has_quotes(name);
 }
 
 static bool parse_names(const char *text, struct raft_voters *voters)
@@ -62,7 +62,7 @@ const char *raft_voters_validate(const char *text)
 {
   struct raft_voters voters;
   if (parse_names(text, &voters)) return NULL;
-  return "up to 9 different member names without quotes, brackets or semicolons, such as "
+  return "up to 9 different member names without quotes, brackets, semicolons or comments, such as "
          "ann,bob,cho";
 }
 
@@ -226,30 +226,31 @@ static void check_voters(struct raft *r)
       actual, listed);
 }
 
-/* Collects some of the members that this one has heard, but that are not listed. */
-static void list_strangers(const struct raft *r, struct raft_voters *strangers)
+/* Lists some of the members that this one has heard, but that are not listed as voters. */
+static const char *format_strangers(const struct raft *r, char buffer[NAMES_TEXT])
 {
+  struct raft_voters strangers = {0};
   const struct neap_peer *peer;
   for (uint32_t slot = 0; (peer = neap_peers_next_heard(r->layer.stack, &slot)); slot++)
     if (*peer->name && !raft_voters_find(&r->listed, peer->name))
-      raft_voters_add(strangers, peer->name, 0);
+      raft_voters_add(&strangers, peer->name, 0);
+  return format_names(&strangers, buffer);
 }
 
 static void warn_of_missing_founders(struct raft *r)
 {
-  struct raft_voters missing = {0}, strangers = {0};
-  char missing_names[NAMES_TEXT], stranger_names[NAMES_TEXT];
+  struct raft_voters missing = {0};
+  char missing_names[NAMES_TEXT], strangers[NAMES_TEXT];
   for (uint32_t i = 0; i < r->listed.count; i++)
     if (!r->founders[i].storage) raft_voters_add(&missing, r->listed.list[i].name, 0);
   if (!missing.count || r->state.founders.count || !neap_may_warn(&r->voter_warnings, raft_now(r)))
     return;
-  list_strangers(r, &strangers);
+  format_strangers(r, strangers);
   neap_warn(&r->layer, NULL,
     "this member has no data%s, and needs a leader, or all listed voters to found a new cluster; "
     "waiting for %s%s%s",
     raft_voters_find(&r->listed, r->state.name) ? "" : " and is not listed as a voter",
-    format_names(&missing, missing_names), strangers.count ? "; it hears instead " : "",
-    format_names(&strangers, stranger_names));
+    format_names(&missing, missing_names), *strangers ? "; it hears instead " : "", strangers);
 }
 
 static void warn_of_naming_cluster(struct raft *r)
@@ -805,8 +806,10 @@ int raft_op_status(struct neap_layer *layer, const char *argument, struct neap_r
   add_id(result, "cluster", r->state.cluster);
   add_id(result, "storage", r->state.storage);
   add_id(result, "named_by", r->state.named_by);
+  char names[NAMES_TEXT];
+  if (!r->state.cluster && *format_strangers(r, names))
+    neap_result_string(result, "unlisted", names);
   if (r->seen.cluster && !r->state.cluster) {
-    char names[NAMES_TEXT];
     neap_result_record(result, "seen");
     add_id(result, "cluster", r->seen.cluster);
     neap_result_string(result, "voters", format_names(&r->seen.voters, names));

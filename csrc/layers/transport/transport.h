@@ -349,9 +349,11 @@ NEAP_HEADER_ACCESSORS(neap_tp_ext_hdr, 1);
              "port."},                                                                             \
     {NEAP_PARAM, "version", NEAP_TRANSPORT_AT(version_text), "", .type = NEAP_TEXT,                \
       .text = "auto", .validate_text = neap_transport_validate_version,                            \
-      .doc = "Version of the JGroups cluster to join. Packets with a different major or minor "    \
-             "version are dropped. `auto` is for groups of Neap members: it writes 5.5.6 into "    \
-             "each packet, and does not convert names beyond ASCII for Java."},                    \
+      .doc =                                                                                       \
+        "Version of the JGroups cluster to join. Packets with a different major or minor "         \
+        "version are dropped. `auto` is for groups of Neap members: it writes 5.5.6 into "         \
+        "each packet, and does not convert names beyond ASCII for Java. In a group with such "     \
+        "a name, all members must therefore use `auto`, or none."},                                \
     {NEAP_GAUGE, "local_port", NEAP_TRANSPORT_AT(metrics.local_port), "port",                      \
       .doc = "Port to which the transport is bound."}
 #define NEAP_TRANSPORT_ATTRS                                                                       \

@@ -8,11 +8,14 @@ local http = require "http"
 local neap = require "neap"
 local uv = require "luv"
 
-local NAME = os.getenv "KV_NAME" or uv.os_gethostname()
-local ADDRESS = os.getenv "KV_ADDRESS" or "127.0.0.1"
-local PORT = assert(tonumber(os.getenv "KV_PORT" or 8080), "KV_PORT must be a number")
-local QUOTA = os.getenv "KV_QUOTA" or "128MB" -- At most 30 % of the memory limit.
-local STACK = arg[0]:gsub("[^/]*$", os.getenv "KV_PEERS" and "stack_dns.lua" or "stack.lua", 1)
+-- Reads a variable as env() does in a stack file: without white space, and unset if it is blank.
+local function variable(name) return (os.getenv(name) or ""):match "^%s*(.*%S)" end
+
+local NAME = variable "KV_NAME" or uv.os_gethostname()
+local ADDRESS = variable "KV_ADDRESS" or "127.0.0.1"
+local PORT = assert(tonumber(variable "KV_PORT" or 8080), "KV_PORT must be a number")
+local QUOTA = variable "KV_QUOTA" or "128MB" -- At most 30 % of the memory limit.
+local STACK = arg[0]:gsub("[^/]*$", variable "KV_PEERS" and "stack_dns.lua" or "stack.lua", 1)
 local REQUEST = { timeout = "4s" } -- Outlasts an election.
 
 local replica, map -- nil until this node has joined the group

@@ -28,20 +28,23 @@ function escape.line(text) return (text:gsub("[^ -~]+", escape_run)) end
 ---@return string lines
 function escape.lines(text) return (text:gsub("[^ -~\n\t]+", escape_run)) end
 
---- Like string.format, for a message. A value that stands in quotes, as in '%s', is escaped as one
---- line, and the others may have several.
+--- Like string.format, for a message. A value that stands in quotes, as in '%s' and %q, is escaped
+--- as one line, and the others may have several.
 ---@param template string
 ---@param ... any
 ---@return string message
 function escape.format(template, ...)
   local values, index = { ... }, 0
-  for at, conversion in template:gmatch "()%%[-+ #%d.]*(.)" do
-    if conversion ~= "%" then index = index + 1 end
-    local is_quoted = conversion == "s" and template:sub(at - 1, at - 1):find "['\"]"
-    if is_quoted and type(values[index]) == "string" then
-      values[index] = escape.line(values[index])
+  template = template:gsub("()(%%[-+ #%d.]*)(.)", function(at, flags, conversion)
+    if conversion == "%" then return nil end
+    index = index + 1
+    if type(values[index]) ~= "string" then return nil end
+    if conversion == "q" then
+      values[index] = escape.line((values[index]:gsub('["\\]', "\\%0")))
+      return '"' .. flags .. 's"'
     end
-  end
+    if template:sub(at - 1, at - 1):find "['\"]" then values[index] = escape.line(values[index]) end
+  end)
   return escape.lines(template:format(unpack(values, 1, select("#", ...))))
 end
 

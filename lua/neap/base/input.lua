@@ -2,6 +2,7 @@
 -- csrc/base/input.c, so that C and Lua read the same.
 
 local C = require "neap.base.cdef"
+local escape = require "neap.base.escape"
 local ffi = require "ffi"
 
 local input = {}
@@ -36,6 +37,18 @@ function input.list(text)
     items[#items + 1] = text:sub(last - tonumber(size[0]) + 1, last)
   end
   return items
+end
+
+--- Explains an undefined name in Lua source, if it comes from pasted text. LuaJIT takes all
+--- characters beyond ASCII for letters. The name is not quoted, because it may be a secret.
+---@param name string
+---@return string|nil problem
+function input.explain_pasted(name)
+  if C.neap_input_has_quotes(name) then
+    return 'a string has typographic quotes; retype them as "'
+  end
+  local invisible = escape.line(name):match "\\u{%x+}"
+  return invisible and ("the line has the invisible character %s; retype it"):format(invisible)
 end
 
 --- Turns the bytes of a file into text, without a byte order mark and with "\n" for CRLF or CR.

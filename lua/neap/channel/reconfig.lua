@@ -344,8 +344,9 @@ function Entry.__tostring(entry)
     table.insert(named, line.member or line.only_at)
   end
   local where = named[1] and format.names(keys.sorted(keys.set(named))) or entry.where
-  return (texts[1] and table.concat(texts, ", ") .. " at " .. where or "no change at this member")
-    .. (entry.undone and " [undone]" or "") .. (entry.remark and "\n" .. entry.remark or "")
+  local text = texts[1] and table.concat(texts, ", ") .. " at " .. where
+  return escape.line(text or "no change at this member") .. (entry.undone and " [undone]" or "")
+    .. (entry.remark and "\n" .. escape.lines(entry.remark) or "")
 end
 
 --- Formats an entry as a line of the journal, with its time and the member that requested it.

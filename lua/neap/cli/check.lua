@@ -64,7 +64,7 @@ local function print_jgroups_needs(name, description)
 end
 
 local function print_summary(name, description)
-  io.write(("%s: valid: %s\n"):format(name, description.summary or ""))
+  io.write(escape.format("%s: valid: %s\n", name, description.summary or ""))
   local provided = provided_by(stack.prepare(name))
   for _, lack in ipairs(LACKS) do
     if is_lacking(lack, description, provided) then
@@ -112,7 +112,7 @@ end
 
 local function print_comparison(a_name, b_name)
   local obstacles = sharing.obstacles(stack.prepare(a_name), a_name, stack.prepare(b_name), b_name)
-  io.write(("%s and %s %s share a group\n"):format(a_name, b_name,
+  io.write(escape.format("%s and %s %s share a group\n", a_name, b_name,
     obstacles[1] and "cannot" or "can"))
   for _, obstacle in ipairs(obstacles) do io.write("  ", obstacle, "\n") end
 end

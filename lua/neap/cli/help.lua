@@ -1,5 +1,6 @@
 -- neap help: describes a subcommand, layer, attribute, guarantee, stack or Lua function.
 
+local escape = require "neap.base.escape"
 local syntax = require "neap.cli.syntax"
 local topics = require "neap.repl.help"
 
@@ -32,7 +33,7 @@ function help.main(args)
   local usage = name == "commands" and syntax.help() or syntax.help(name)
   local text, err = topics.text(args.topic, WIDTH, usage ~= nil)
   if not usage and not text then return 1, err end
-  io.write(usage or "", usage and text and "\n\n" or "", text or "", "\n")
+  io.write(usage or "", usage and text and "\n\n" or "", escape.lines(text or ""), "\n")
   return 0
 end
 

@@ -35,7 +35,7 @@ function show.main(args)
   for _, problem in ipairs(problems) do io.stderr:write(escape.lines(problem), "\n") end
   if #problems > 0 then return 1 end
   local base = description.name ~= args.stack and (" (from %s)"):format(description.name) or ""
-  io.write(("%s%s - %s\n"):format(args.stack, base, description.summary or ""))
+  io.write(escape.format("%s%s - %s\n", args.stack, base, description.summary or ""))
   for _, layer in ipairs(config.of_description(description)) do print_layer(layer) end
   return 0
 end

@@ -41,12 +41,12 @@ end
 
 local function member_names()
   return "different member names, as in ann,bob", function(text)
-    local seen = {}
-    for name in (text .. ","):gmatch "%s*(.-)%s*," do
-      if not name:find "^%S+$" or seen[name] then return nil end
+    local list, seen = require("neap.base.input").list(text), {}
+    for _, name in ipairs(list) do
+      if seen[name] then return nil end
       seen[name] = true
     end
-    return text
+    return list[1] and text
   end
 end
 

@@ -6,6 +6,7 @@
 
 local World = require "neap.runtime.world"
 local errors = require "neap.base.errors"
+local escape = require "neap.base.escape"
 local format = require "neap.base.format"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
@@ -176,7 +177,7 @@ function changes.make(session, member, method, argument, options)
   end
   local ok, result, detail
   for attempt = 1, MAX_ATTEMPTS do
-    if attempt > 1 then session.print(tostring(detail) .. "; trying again") end
+    if attempt > 1 then session.print(escape.format("%s; trying again", detail)) end
     ok, result, detail = member.stack[method](member.stack, argument, options)
     if result ~= "reset" then break end
   end

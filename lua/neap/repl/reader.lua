@@ -141,7 +141,7 @@ end
 ---@return boolean
 function reader.can_redraw() return core.is_tty(1) and input.variable "TERM" ~= "dumb" end
 
---- Tests whether standard output is a colour terminal and NO_COLOR is unset or empty.
+--- Tests whether standard output is a colour terminal and NO_COLOR is unset or blank.
 ---@return boolean
 function reader.colour()
   return reader.can_redraw() and not input.variable "NO_COLOR"

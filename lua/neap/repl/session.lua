@@ -32,7 +32,6 @@ local complete = require "neap.repl.complete"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local escape = require "neap.base.escape"
-local file_text = require("neap.base.input").text
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local layers = require "neap.repl.layers"
@@ -43,6 +42,7 @@ local sandbox = require "neap.repl.sandbox"
 local scan = require "neap.stack.scan"
 local show = require "neap.repl.show"
 local suggest = require "neap.base.suggest"
+local user_input = require "neap.base.input"
 
 ---@class ReplSession
 ---@field members table<string,table> channels by member name, including closed channels
@@ -235,6 +235,8 @@ local function environment(self)
         .. ":remove or :replace, or edit a stack file and apply it", key)
     end
     local name, input = tostring(key), self.input or ""
+    local pasted = user_input.explain_pasted(name)
+    if pasted then errors.raise("%s", pasted) end
     local list_names = is_indexed(input, name) and complete.globals_and_layers or complete.globals
     if is_indexed(input, name) or is_passed(input, name) then check_has_joined(self, name) end
     local hint = suggest.typo(name, list_names(self))
@@ -754,7 +756,7 @@ local function announce_wait(self, chunk)
 end
 
 local function run(self, bytes)
-  local text, wrong_encoding = file_text(bytes) -- The input may be piped from a file.
+  local text, wrong_encoding = user_input.text(bytes) -- The input may be piped from a file.
   if not text then
     self.print(self.paint("error", wrong_encoding))
     self.failed = true

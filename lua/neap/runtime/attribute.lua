@@ -5,6 +5,7 @@
 
 local C = require "neap.base.cdef"
 local errors = require "neap.base.errors"
+local escape = require "neap.base.escape"
 local ffi = require "ffi"
 local introspect = require "neap.runtime.introspect"
 local quantity = require "neap.base.quantity"
@@ -132,7 +133,7 @@ function attribute.is_public(attr) return attr ~= nil and not attr.secret end
 ---@param text string
 ---@return string quoted
 function attribute.quote(attr, text)
-  return attribute.is_public(attr) and ("%q"):format(text) or attribute.MASK
+  return attribute.is_public(attr) and escape.format("%q", text) or attribute.MASK
 end
 
 --- Converts a boolean to "on" or "off" if the attribute has that choice, else to "true" or "false".

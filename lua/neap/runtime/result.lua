@@ -11,6 +11,7 @@
 
 local C = require "neap.base.cdef"
 local errors = require "neap.base.errors"
+local escape = require "neap.base.escape"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local public = require "neap.base.public"
@@ -34,8 +35,8 @@ local MAX_DEPTH, MAX_VALUES = 4, 20000
 local function format_scalar(value)
   if quantity.is(value) then return quantity.short(value) end
   if type(value) == "cdata" then return (tostring(value):gsub("U?LL$", "")) end
-  if type(value) == "string" and not value:find "^[^%s%c]+$" then
-    return "'" .. value:gsub("%c", function(c) return "\\" .. c:byte() end) .. "'"
+  if type(value) == "string" then
+    return escape.format(value:find "^[^%s%c]+$" and "%s" or "'%s'", value)
   end
   return to_text(value)
 end

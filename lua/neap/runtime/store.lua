@@ -193,6 +193,9 @@ local store = {}
 -- Opens a store with the C function `open`, and adds it to the list `siblings`.
 local function open_with(open, siblings, name, options, is_read_only)
   argument.typed("open_store", "the name", name, "string")
+  for _, text in ipairs { name, options.directory } do
+    if text:find "%z" then errors.raise("open_store: '%s' has a NUL byte", text) end
+  end
   local spec = ffi.new("struct neap_store_spec", name, options.directory)
   spec.is_read_only = is_read_only or false
   local result, err = ffi.new "struct neap_store *[1]", ffi.new "struct neap_error"

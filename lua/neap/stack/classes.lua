@@ -278,7 +278,8 @@ end
 local function search_path(stack_dir)
   local list = { stack_dir or nil }
   for dir in (input.variable "NEAP_LAYERS" or ""):gmatch "[^:]+" do
-    list[#list + 1] = dir:match "/$" and dir or dir .. "/"
+    dir = input.trim(dir)
+    if dir ~= "" then list[#list + 1] = dir:match "/$" and dir or dir .. "/" end
   end
   if stack_dir ~= nil then list[#list + 1] = "./" end
   for index, dir in ipairs(list) do list[index] = host.path(dir) end

@@ -778,6 +778,9 @@ local function env(name, default, at, problems)
     report(problems, at, "env: the variable name must be a string, got %s", type(name))
     return default
   end
+  if name:find "^%$" or escape.line(name) ~= name then
+    report(problems, at, "env: '%s' is not the name of a variable", name)
+  end
   if built then built.variables[name] = true end
   local value = host.getenv(name, default, at)
   if value == nil then
@@ -808,7 +811,8 @@ local function find_address(rules, ip_version, at, problems)
   return address or "auto"
 end
 
---- Reads a value in the syntax of JGroups. `neap import` writes such calls for `${variables}`.
+--- Reads a value in the syntax of JGroups. `neap import` writes such calls for `${variables}`; they
+--- are not meant to be written by hand.
 ---
 ---     fd_all { timeout = from_jgroups("time", "20000") }
 ---@api stackfile.from_jgroups
@@ -996,14 +1000,14 @@ local function environment(file, problems, locate, unhooked, stack_dir, is_inter
         if problem then report(problems, locate(), "%s", problem) end
       end
       if class then return constructor(class, locate, problems) end
-      if failed then return placeholder() end
+      local pasted = input.explain_pasted(name)
+      if pasted then report(problems, locate(), "%s", pasted) end
+      if failed or pasted then return placeholder() end
       report(problems, locate(), "%s", describe_unknown_global(name))
       local word = { name = name, problems = problems, index = #problems }
       word.problem = problems[word.index]
       local is_library = rawget(_G, name) ~= nil or package.searchpath(name, package.path)
-      local invisible = escape.line(name):match "\\u{%x+}"
-      local reason = invisible and "a name has the invisible character " .. invisible or UNDEFINED
-      if not is_library then problems[word.index] = locate() .. ": " .. reason end
+      if not is_library then problems[word.index] = locate() .. ": " .. UNDEFINED end
       return undefined(word, true)
     end,
     __newindex = function(_, name)

@@ -90,7 +90,8 @@ function native.build(description, report)
       local value = fill_setting(settings[c.setting_count], setting, layer, report)
       if value ~= nil then
         local filled, source = settings[c.setting_count], native.source_of(setting)
-        filled.line = add_location(setting.at)
+        local is_input = setting.origin == "environment"
+        filled.line = add_location(is_input and setting.at .. ": " .. source or setting.at)
         filled.origin, filled.source = origin.code(setting.origin), source
         anchors[#anchors + 1] = source
         c.setting_count = c.setting_count + 1

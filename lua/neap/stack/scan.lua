@@ -13,7 +13,8 @@ local function token_end(text, first)
     while last and text:sub(last, last) ~= quote do last = text:find(special, last + 2) end
     return last or #text
   end
-  local token = text:match("^[%w_]+", first) or text:match("^%-%-[^\n]*", first)
+  local token = text:match("^(%d+%.)%s", first) or text:match("^::", first)
+    or text:match("^[%w_\128-\255]+", first) or text:match("^%-%-[^\n]*", first)
     or text:match("^[=~<>]=", first) or text:match("^%.%.%.", first) or text:sub(first, first)
   return first + #token - 1
 end
@@ -104,9 +105,10 @@ local IS_OPERATOR = { ["and"] = true, ["or"] = true, ["not"] = true }
 
 -- Tests whether the token `word` starts a statement, or a part of one that has its own list.
 local function starts_statement(previous, word)
-  local follows_operand = previous:find "[%w_)%]}\"']$" or previous == "..."
+  local follows_operand = previous:find "[%w_\128-\255)%]}\"']$" or previous == "..."
+    or previous:find "^%d"
   if IS_OPERATOR[previous] or IS_OPERATOR[word] then return false end
-  return word == ";" or follows_operand and word:find "^[%a_]"
+  return word == ";" or word == "::" or follows_operand and word:find "^[%a_\128-\255]"
 end
 
 --- Tests whether source has an assignment with more values than targets, as in `x = 0,25`.

@@ -7,6 +7,7 @@
 --     greeting   "bela" | version (2) | address length (2) | IP address of the sender
 --     frame      length (4) | packet, or a bare message on an FD_SOCK2 connection
 --     close      the length -5
+--     keepalive  the length 0
 --
 -- If the capture missed the start of a connection or a part of it, decoding resumes at the next
 -- segment that looks like a frame. A connection without such a segment is of another protocol.
@@ -28,7 +29,7 @@ local sealed = require "neap.wire.sealed"
 local wire_format = require "neap.wire.format"
 
 ---@class wire.Item one packet, or one unit of a TCP flow; several can share a captured frame
----@field kind "packet"|"message"|"sealed"|"greeting"|"close"|"broken"
+---@field kind "packet"|"message"|"sealed"|"greeting"|"close"|"keepalive"|"broken"
 ---@field frame? integer number of the captured frame that completed the item
 ---@field time? number seconds since the first frame
 ---@field direction? "sent"|"received" as in wire.Frame
@@ -105,6 +106,8 @@ end
 -- other traffic also reads as some version, so the packet must name its cluster.
 local function unsupported_packet(bytes)
   if #bytes < 3 or bytes:byte(3) > PACKET_FLAGS_MAX then return nil end
+  -- An address or a message's first byte follows the flags, unlike in a DNS query.
+  if not (bytes:find "^...[\1-\7]" or bytes:find "^..[%z\2]%z.[\2\3]") then return nil end
   local cluster = has_unsupported_version(bytes) and find_cluster(bytes)
   if not cluster then return nil end
   return { kind = "packet", fault = "version",
@@ -180,7 +183,8 @@ local function decode_item(flow, bytes)
   if bytes:sub(1, 4) == COOKIE then return decode_greeting(bytes) end
   if bytes == CLOSE then return { kind = "close" } end
   local body, len = bytes:sub(5), #bytes - 4
-  local is_bare = len > 0 and body:byte() <= BARE_FIRST_BYTE_MAX
+  if len == 0 then return { kind = "keepalive" } end
+  local is_bare = body:byte() <= BARE_FIRST_BYTE_MAX
   if sealed.kind(body) ~= "handshake" then -- Both kinds of connection carry these.
     flow.kind = (is_bare or sealed.kind(body) == "bare") and "fd_sock2" or "tcp"
   end

@@ -39,7 +39,8 @@ function format.version(version)
     version % 64)
 end
 
---- Returns the group name of a packet in UTF-8. JGroups writes it in Latin-1.
+--- Returns the group name of a packet in UTF-8. JGroups writes it in Latin-1, and a packet does
+--- not say which it has, so bytes that look like UTF-8 are taken for that.
 ---@param bytes string?
 ---@return string?
 function format.group_name(bytes)

@@ -62,7 +62,7 @@ local magics = {
 }
 
 local function pcap_frames(read, file_header, status, little, hz)
-  local link, count = number(file_header, 21, 4, little) % 0x10000000, 0
+  local link, count = number(file_header, 21, 4, little) % 0x10000, 0
   return function()
     local header = read(RECORD_HEADER_BYTES)
     if #header < RECORD_HEADER_BYTES then

@@ -59,7 +59,7 @@ local function check_untrimmed(value)
   variable = "NEAP_DATA_DIR=" .. value
   run_and_crash(OLD, "application.lua", "0", OLD_ROUNDS)
   local from, to
-  for _, given in ipairs { value:match "%S+" or "", value } do
+  for _, given in ipairs { value, value:match '[^%s"]+' or "" } do
     variable = "NEAP_DATA_DIR=" .. given
     local process = start(NEW, { "run", PROGRAMS .. "application.lua", "0", "0" })
     Process.await(process.name, function() return process.status end)
@@ -75,7 +75,8 @@ local function check_untrimmed(value)
 end
 
 Process.run(function()
-  for _, value in ipairs { "crlf\r", "slash/\r", " " .. directory .. "/leading", "\r" } do
+  for _, value in ipairs { "crlf\r", "slash/\r", " " .. directory .. "/leading", "\r",
+    '"quoted"\r' } do
     check_untrimmed(value)
   end
   build.run(("rm -r %s/neap-data"):format(directory))

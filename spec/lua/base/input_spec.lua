@@ -73,7 +73,7 @@ describe("escape", function()
     math.randomseed(97)
     for _ = 1, 500 do
       local text = random_text { "\0", "\r", "\n", "\27", "a", " ", "é", "\195", "\128",
-        "\226\128", "\u{AD}", "\u{2028}", "😀", "\237\160\128", "\255" }
+        "\226\128", "\u{AD}", "\u{2028}", "😀", "\237\160\128", "\255", "\237", "\205" }
       local shown = escape.line(text)
       assert.equal(text, assert(load("return '" .. shown .. "'"))())
       assert.equal(shown, escape.line(shown))
@@ -105,8 +105,11 @@ describe("a name or value with an invisible character", function()
     has(refusal { with = { stable = { interval = "5s\r" } } }, [["5s\r"]])
     has(refusal { with = { stable = { ["interval\n"] = "5s" } } }, [['interval\x0a']])
     has(refusal { with = { ["\u{A0}stable"] = {} } }, [['\u{A0}stable']])
+    has(refusal { with = { stable = { interval = "5s\0\r" } } }, [["5s\x00\r"]])
     has(refusal { with = { stable = { interval = "1,5s" } } }, "with a point")
     has(refusal { stack = build.write("pasted.lua", 'return\u{A0}extend "lan"') }, [[\u{A0}]])
+    has(refusal { stack = build.write("curly.lua", "return extend(“lan”, {})") }, "typographic")
+    has(refusal { stack = build.write("dollar.lua", 'return env("$X", 1)') }, "'$X' is not")
   end)
 
   it("is used whole", function()
@@ -130,10 +133,10 @@ describe("a name or value with an invisible character", function()
     has(text, [[ann\x1b[2J\x0ax|0 (1)]])
   end)
 
-  it("is refused in a list of voters, as are the remains of another syntax", function()
-    for _, voters in ipairs { "a;b", '"a,b"', "'ann'", "[a, b]", "{ann}", "ann\u{A0}" } do
+  it("is refused in a list if it is left over from another syntax", function()
+    for _, voters in ipairs { "a;b", '"a,b"', "'ann'", "[a, b]", "{ann}", "“a,b”", "a # b" } do
       has(refusal { stack = "raft", name = "ann", with = { raft = { voters = voters } } },
-        "raft.voters", "without quotes, brackets or semicolons")
+        "raft.voters", "without quotes, brackets")
     end
     has(refusal { stack = "tcp", with = { tcpping = { initial_hosts = " , " } } }, "list of up to")
   end)
@@ -156,8 +159,9 @@ describe("a name or value with an invisible character", function()
   end)
 
   it("is named by the voters that wait for another", function()
-    local _, warnings = start_voters("ann,bob", { "ann", "Bob" })
+    local members, warnings = start_voters("ann,bob", { "ann", "Bob" })
     has(warnings.ann, "waiting for bob; it hears instead Bob")
+    has(tostring(neap.why(members.ann)), "ann hears instead Bob")
     has(warnings.Bob, "is not listed as a voter")
   end)
 end)
@@ -175,7 +179,8 @@ describe("scan.has_surplus_value", function()
     for _, text in ipairs { "a, b = 1, 2", "a = f(1, 2)", "a = { b = 1, c = 2 }", "a = '0,25'",
       "for i = 1, 10, 2 do a = i end", "for k, v in next, t do end", "a = 1 b, c = 2, 3",
       "a = 1; b, c = 2, 3", "a = 1 return a, 2", "a = ... b, c = 1, 2", "t[1]==2, 3",
-      "a = 1 -- , 2", "local function f(a, b) c = a return a, b end", "a = {} local b, c" } do
+      "a = 1 -- , 2", "local function f(a, b) c = a return a, b end", "a = {} local b, c",
+      "é = 1 ü, b = 1, 2", "a = 1. b, c = 1, 2", "a = 1 ::l:: b, c = 1, 2" } do
       assert.is_false(scan.has_surplus_value(text), text)
     end
   end)

@@ -124,8 +124,15 @@ describe("neap decode", function()
     return packets, seq
   end
 
+  it("does not take a DNS query with a cookie for an old version of JGroups", function()
+    local query = "\35\69\1\32\0\1\0\0\0\0\0\1\1a\0\0\1\0\1\0\0\41\4\208\0\0\0\0\0\12\0\10\0\8"
+      .. "a cookie"
+    assert.same({}, bodies(frames.pcap(101, { frames.ip4(17, frames.udp(1024, 53, query)) })))
+  end)
+
   it("reassembles reordered and duplicated TCP segments that split frames", function()
-    local text = GREETING .. frame_of(packet "one") .. frame_of(packet "two") .. "\255\255\255\251"
+    local text = GREETING .. frame_of(packet "one") .. frame_of "" .. frame_of(packet "two")
+      .. "\255\255\255\251"
     local cut = { 3, 17, 40, 90, #text }
     local parts, at = { { 1000, "", 2 } }, 0
     for _, to in ipairs(cut) do
@@ -135,7 +142,7 @@ describe("neap decode", function()
     for _, order in ipairs { { 1, 2, 3, 4, 5, 6 }, { 1, 3, 2, 2, 6, 5, 4 } } do
       local shuffled = {}
       for n, which in ipairs(order) do shuffled[n] = parts[which] end
-      assert.same({ "greeting", "one", "two", "close" },
+      assert.same({ "greeting", "one", "keepalive", "two", "close" },
         bodies(frames.pcap(101, (flow(shuffled)))))
     end
   end)

@@ -27,6 +27,13 @@ describe("an assignment at a simulated REPL", function()
     end
   end)
 
+  it("names typographic quotes and invisible characters", function()
+    t = repl_session.new()
+    has(t:eval "stable.interval = “1s”", "typographic quotes")
+    has(t:eval "ann:send(“hi”)", "typographic quotes")
+    has(t:eval "x = \u{A0}y", "invisible character \\u{A0}")
+  end)
+
   it("is in force when the prompt returns, in each spelling", function()
     t = repl_session.new()
     for _, case in ipairs {

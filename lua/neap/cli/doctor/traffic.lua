@@ -32,7 +32,6 @@ local traffic = {}
 local SLICE, SLICE_BYTES = 100e6, "128KiB" -- The largest datagram fits.
 local MAX_GROUPS, MAX_SENDERS, MAX_NAME = 32, 1024, 64
 
--- Names come from the network, and must not control the terminal.
 -- Returns the element of `list` for `key`, or adds `new` unless the list has `limit` elements.
 local function intern(list, key, new, limit)
   if not list[key] and #list < limit then
@@ -55,7 +54,7 @@ local function note_message(group, sender, address, message)
   for _, record in ipairs(message.payload_kind == "records" and message.payload or {}) do
     if record.member == address then name = record.name end
   end
-  if name then sender.name = format.printable(wire_format.group_name(name), MAX_NAME) end
+  if name then sender.name = format.printable(name, MAX_NAME) end
 end
 
 local function note_sealed(groups, at, item)

@@ -5,6 +5,7 @@
 
 local C = require "neap.base.cdef"
 local classes = require "neap.stack.classes"
+local escape = require "neap.base.escape"
 local format = require "neap.base.format"
 local keys = require "neap.base.keys"
 local protocols = require "neap.stack.jgroups.protocols"
@@ -304,7 +305,7 @@ local function add_comment(lines, title, entries)
 end
 
 local function stack_source(path, version, converters, layers)
-  local file = path:match("[^/]*$"):gsub("%c", "?")
+  local file = escape.line(path:match "[^/]*$")
   local skipped, lacking, ignored, unknown = {}, {}, {}, {}
   for _, converter in ipairs(converters) do
     local function add(list, names)

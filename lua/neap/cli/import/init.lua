@@ -1,5 +1,7 @@
 -- neap import: prints a JGroups XML configuration as a Lua stack.
 
+local escape = require "neap.base.escape"
+
 local import = {}
 
 --- Runs `neap import`. Prints the stack only if the whole file can be converted.
@@ -11,7 +13,7 @@ function import.main(args)
     return 1, "cannot load the Lua module lxp; install lua-expat (LuaRocks: luaexpat)"
   end
   local source, messages = require("neap.cli.import.convert").convert(args.file, args.jgroups)
-  for _, message in ipairs(messages) do io.stderr:write(message, "\n") end
+  for _, message in ipairs(messages) do io.stderr:write(escape.lines(message), "\n") end
   io.write(source or "")
   return source and 0 or 1
 end

@@ -9,7 +9,6 @@
 
 local escape = require "neap.base.escape"
 
-
 --- A diagnosis returned by `why`. `tostring` formats it. The wording of the texts may change
 --- between releases, so programs should test `stuck`, `cause` and `responsible`.
 ---@class neap.Answer

@@ -98,6 +98,7 @@ local function without_cluster(status, name, missing)
         :add "if the cluster has run before, start its voters with the directories that they have"
     end
   end
+  if status.unlisted then answer:add("%s hears instead %s", name, status.unlisted) end
   if seen then
     answer:add("cluster %s has the voters %s, and does not know the list of %s", seen.cluster,
       seen.voters, name)

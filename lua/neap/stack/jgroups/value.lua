@@ -23,8 +23,6 @@ local value = {}
 local TIME_UNITS = { [""] = 1e6, ms = 1e6, s = 1e9, m = 60e9, h = 3600e9, d = 86400e9 }
 local SIZE_UNITS = { [""] = 1, k = 1e3, m = 1e6, g = 1e9 }
 
-local function trim(text) return (text:match "%S.*" or ""):match "^.*%S" or "" end
-
 local function decimal(text) return tonumber(text:match "^%+?[%d.][%d.eE+-]*$") end
 
 local function scaled(text, units)
@@ -88,7 +86,7 @@ local TYPES = {
 ---@return string? error
 function value.parse(kind, text, fallback)
   if not TYPES[kind] then return nil, ("unknown type '%s'"):format(kind) end
-  text = trim(text)
+  text = input.trim(text)
   if text == "" and fallback ~= nil then return fallback end
   local result, problem = TYPES[kind].parse(text)
   if result ~= nil then return result end
@@ -177,7 +175,7 @@ end
 
 local function parse_variable(body)
   local names, default = body:match "^([^:]*):(.*)$"
-  local variable = { names = {}, default = default and trim(default) }
+  local variable = { names = {}, default = default and input.trim(default) }
   for _, name in ipairs(input.list(names or body)) do
     table.insert(variable.names, environment_name(name))
   end
@@ -220,7 +218,7 @@ end
 ---@return import.Value? value nil without an error if the text is empty and there is no fallback
 ---@return string? error
 function value.read(text, kind, fallback)
-  local parts = split(trim(text))
+  local parts = split(input.trim(text))
   if not parts then return nil, ("malformed or nested variable in '%s'"):format(text) end
   if #parts == 0 then return fallback end
   local only = parts[1]

@@ -320,9 +320,10 @@ local function add_item(tvb, pinfo, root, text)
   if text:sub(1, 4) == COOKIE then
     set_columns(pinfo, {}, "greeting")
     add_greeting(tree, tvb, text)
-  elseif text == CLOSE then
-    set_columns(pinfo, {}, "close")
-    tree:add(common.kind, tvb(), "close")
+  elseif #text == 4 then
+    local kind = text == CLOSE and "close" or "keepalive"
+    set_columns(pinfo, {}, kind)
+    tree:add(common.kind, tvb(), kind)
   else
     add_frame(tree, tvb, text, pinfo)
   end
