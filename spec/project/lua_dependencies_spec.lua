@@ -5,7 +5,7 @@ local lfs = require "lfs"
 
 -- The files and directories in lua/neap, lowest level first. A module belongs to the longest item
 -- with which its name starts, and may require only modules from that item or from an earlier one.
-local ORDER = { "base", "wire", "runtime", "stack", "stack.jgroups", "layer", "channel",
+local ORDER = { "base", "wire", "runtime", "stack.jgroups", "stack", "layer", "channel",
   "replication", "debug.why", "debug.linearizability", "debug.report", "debug", "why", "history",
   "sim", "scenario", "api", "repl.help", "repl", "init", "nginx", "embed", "layer.builtin", "cli" }
 

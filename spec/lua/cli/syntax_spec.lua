@@ -126,8 +126,9 @@ it("--version stands alone", function()
   rejects({ "show", "lan", "--version" }, "--version")
 end)
 
-it("a list of members has no holes or duplicates", function()
-  for _, names in ipairs { ",", "ann,,bob", "ann,ann" } do
+it("a list of members is not empty, and has no duplicates", function()
+  assert.equal("ann bob", syntax.parse({ "repl", "--nodes", "ann bob" }).nodes)
+  for _, names in ipairs { ",", "ann,ann" } do
     rejects({ "repl", "--nodes", names }, names)
     rejects({ "apply", "lan", "--members", names }, names)
   end

@@ -257,10 +257,10 @@ return stack "x" { "S.", udp {} }]]))
   end)
 
   it("rejects NUL bytes in parameter names and values", function()
-    assert.equal('mine.lua:2: fifo.gap_timeout: "5ms\\0junk" contains a NUL byte',
+    assert.equal('mine.lua:2: fifo.gap_timeout: "5ms\\x00junk" contains a NUL byte',
       only_problem 'return stack "x" { "S.",\n  fifo { gap_timeout = "5ms\\0junk" }, udp {} }')
     assert.truthy(only_problem 'return stack "x" { "S.",\n  fifo { ["window\\0"] = 8 }, udp {} }'
-      :match '^mine.lua:2: parameter name "window\\0" contains a NUL byte')
+      :match '^mine.lua:2: parameter name "window\\x00" contains a NUL byte')
   end)
 
   it("rejects env without a variable name", function()
