@@ -59,7 +59,8 @@ local function check_untrimmed(value)
   variable = "NEAP_DATA_DIR=" .. value
   run_and_crash(OLD, "application.lua", "0", OLD_ROUNDS)
   local from, to
-  for _, given in ipairs { value, value:match '[^%s"]+' or "" } do
+  value = value:gsub('"', "") -- With them, the error only asks to remove them.
+  for _, given in ipairs { value, value:match "%S+" or "" } do
     variable = "NEAP_DATA_DIR=" .. given
     local process = start(NEW, { "run", PROGRAMS .. "application.lua", "0", "0" })
     Process.await(process.name, function() return process.status end)
