@@ -22,7 +22,7 @@ local function print_layer(layer)
       rows[#rows + 1] = { attr.name, value or attr.default, location or "default" }
     end
   end
-  io.write(("\n%s (%s)\n"):format(layer.name,
+  io.write(escape.format("\n%s (%s)\n", layer.name,
     layer.variant and classes.describe_code(layer.variant) or layer.described.at))
   if #rows > 0 then io.write(format.columns(rows), "\n") end
 end
