@@ -159,8 +159,7 @@ static int check_path(const struct neap_store_spec *spec, const char *member, co
   if (exists)
     return neap_error(err, NEAP_REFUSED,
       "it exists twice, in the directory '%s', whose path has white space or quotes, and in '%s'; "
-      "put the "
-      "files of the one to keep into the latter, and move the other's elsewhere",
+      "put the files of the one to keep into the latter, and move the other's elsewhere",
       search.found, directory);
   return neap_error(err, NEAP_REFUSED,
     "it is in the directory '%s', whose path has white space or quotes; to keep it, move its files "

@@ -61,7 +61,7 @@ local PROBES = {
   XDG_RUNTIME_DIR = { ".", script 'print(require("neap.core").unix_socket_dir())' },
   XDG_STATE_HOME = { "/state", HISTORY },
   HOME = { "/home", "unset XDG_STATE_HOME; " .. HISTORY },
-  PWD = { "/work", HISTORY, is_hidden = true }, -- The shell of the command replaces a wrong value.
+  PWD = { "/srv", HISTORY, is_hidden = true }, -- The shell of the command replaces a wrong value.
   TMPDIR = { ".", script [[local path = require("neap.base.fs").temp_file()
     print(path:match ".*/") os.remove(path)]] },
   NO_COLOR = { "1", "export TERM=xterm; " .. COLOUR },
