@@ -7,6 +7,7 @@
 
 #include "debug/coverage.h" /* For ffi.cdef. */
 #include "base/alloc.h"
+#include "core/send_ids.h" /* For ffi.cdef. */
 #include "debug/oracle.h"
 #include "sim/sim.h"
 

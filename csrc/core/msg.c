@@ -134,7 +134,7 @@ static inline struct neap_msg *alloc_empty(struct neap_stack *stack)
   m->origin = NULL;
   m->custody = NULL;
   m->refs = 1;
-  m->request_id = 0;
+  m->request_id = m->send_id = 0;
   m->flags = 0;
   m->type = NEAP_TYPE_EMPTY;
   m->marks = NEAP_NULL_BODY;
@@ -318,6 +318,7 @@ void neap_msg_compact(struct neap_msg *m)
 void neap_msg_set_body(struct neap_msg *m, const void *bytes, uint32_t len)
 {
   if (m->custody) neap_custody_on_set_body(m);
+  m->send_id |= NEAP_SEND_ID_REWRITTEN;
   move_to_own_slab(m, bytes, len);
   if (m->type != NEAP_TYPE_NIO && m->type != NEAP_TYPE_FRAGMENT) m->type = NEAP_TYPE_BYTES;
   m->flags &= (uint16_t)~NEAP_SERIALIZED;

@@ -113,6 +113,9 @@ enum {
   NEAP_WAIT_FOR_ALL = 2147483647,
 };
 
+/* A bit of neap_msg.send_id: a layer has replaced the body, so clones may be other messages. */
+enum { NEAP_SEND_ID_REWRITTEN = 1 };
+
 /* The usual size of a buffer (slab), enough for the largest UDP datagram. */
 enum { NEAP_SLAB_BYTES = 65536 };
 
@@ -136,9 +139,12 @@ struct neap_msg {
    * payload in its wire encoding, already validated by the decoder. */
   const uint8_t *body;
   uint32_t len;
-  /* Number of bytes of send window (core/gate.h) that the application used up by sending this
-   * message. The bytes become available again when the message is purged from the window. */
-  uint32_t charge;
+  union {
+    /* Number of bytes of send window (core/gate.h) that the application used up by sending this
+     * message. The bytes become available again when the message is purged from the window. */
+    uint32_t charge;
+    uint32_t queued_at_ms; /* For an unreliable message in an inbox: its arrival, modulo 2^32. */
+  };
   struct neap_slab *slab;   /* Owned; may be NULL if there is no body. */
   struct neap_stack *stack; /* The stack that allocated this descriptor. */
 
@@ -168,8 +174,8 @@ struct neap_msg {
    * owner would misinterpret the message, so it is dropped before it reaches them. For a
    * forked message, it is NEAP_STRAY_AT_TOP. */
   uint8_t stray_slot;
-  uint32_t queued_at_ms; /* For an unreliable message in an inbox: when it arrived, modulo 2^32. */
-  uint64_t hdrs[];       /* Header slots, laid out by core/registry.h. */
+  uint32_t send_id; /* Identifies the send in a measured simulation (core/send_ids.h), or 0. */
+  uint64_t hdrs[];  /* Header slots, laid out by core/registry.h. */
 };
 
 /* A list of messages. A zeroed struct is an empty batch.

@@ -30,6 +30,7 @@ struct neap_layer;
 struct neap_oracle;
 struct neap_port;
 struct neap_cover_point;
+struct neap_send_ids;
 struct neap_stack;
 struct neap_tcp_socket;
 struct neap_breakpoints;
@@ -370,6 +371,9 @@ struct neap_world {
   uint64_t items; /* Number of batches and events that the layers of all stacks have processed. */
   struct neap_oracle *oracle;
   struct neap_capture *capture;
+  struct neap_send_ids *send_ids;
+  /* The lists of ids (core/send_ids.h) of the packets that are being sent and received, or 0. */
+  uint32_t outgoing_ids, incoming_ids;
   struct neap_cover_point *cover_points; /* Borrowed. They are updated while tracing is on. */
   uint32_t cover_point_count;
   const struct neap_observer *observer; /* Optional; see core/observer.h. */

@@ -7,6 +7,7 @@
 #include "debug/coverage.h"
 #include "debug/oracle.h"
 #include "debug/packet_buffer.h"
+#include "core/send_ids.h"
 #include "debug/trace.h"
 
 #include <stdio.h>
@@ -70,6 +71,7 @@ static void on_world_closing(struct neap_world *world)
   neap_breakpoints_free(world);
   neap_trace_start(world, 0, false);
   neap_oracle_free(world);
+  neap_send_ids_free(world);
 }
 
 static void print_recent_trace(const struct neap_world *world)

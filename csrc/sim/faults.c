@@ -154,6 +154,8 @@ struct rewrite {
   /* The simulated link duplicates this packet, but must not reorder. A copy of the whole packet
    * would repeat its first message after its last, so each message is copied separately. */
   bool copies_each;
+  uint32_t ids;                 /* The position of the current message's id; see core/send_ids.h. */
+  struct neap_id_list kept_ids; /* Of the earlier messages that are still in the packet. */
 };
 
 static size_t bytes_between(const uint8_t *from, const uint8_t *to)
@@ -195,6 +197,7 @@ static void finish_packet(struct sim *sim, struct packet *packet, const struct d
 static void schedule_separately(struct rewrite *s, const struct rule *rule)
 {
   struct packet alone = *s->packet;
+  alone.ids = s->ids;
   alone.duplicate |= !rule || rule->action == NEAP_RULE_DUPLICATE;
   size_t len = bytes_between(s->decoder.begin, s->decoder.end);
   struct neap_slab *slab = neap_slab_new_exact(
@@ -232,6 +235,8 @@ static void schedule_copy(struct rewrite *s, const struct rule *rule)
   if (earlier && !is_frame && !(rule && rule->rule.by)) {
     begin_rewrite(s);
     struct packet part = *s->packet;
+    part.ids = s->kept_ids.first;
+    s->kept_ids = (struct neap_id_list){0};
     finish_packet(s->sim, &part, &s->decoder, s->slab, s->w.at, earlier);
     neap_sim_schedule(s->sim, &part, s->to, s->at);
     neap_slab_free(&s->sim->world, part.slab);
@@ -259,6 +264,9 @@ static void apply_to_message(struct rewrite *s, const struct neap_msg *m)
     neap_write_bytes(&s->w, s->decoder.begin, bytes_between(s->decoder.begin, s->decoder.end));
     s->kept++;
   }
+  struct neap_send_ids *ids = s->sim->world.send_ids;
+  uint32_t id = neap_send_ids_next(ids, &s->ids);
+  if (ids && !rule) neap_send_ids_append(ids, &s->kept_ids, id);
   s->examined++;
 }
 
@@ -266,7 +274,7 @@ enum rule_verdict neap_sim_apply_rules(
   struct sim *sim, struct packet *packet, struct endpoint *to, uint64_t at, uint64_t *copy_at)
 {
   if (!copy_at && !link_has_rules(sim, packet->from, to->host)) return VERDICT_FORWARD;
-  struct rewrite s = {.sim = sim, .packet = packet, .to = to, .at = at};
+  struct rewrite s = {.sim = sim, .packet = packet, .to = to, .at = at, .ids = packet->ids};
   const uint8_t *end = packet->bytes + packet->len;
   if (neap_sim_decode_begin(sim, &s.decoder, packet->bytes, packet->len) &&
       (!s.decoder.is_sealed || packet->sealer)) {
@@ -290,6 +298,7 @@ enum rule_verdict neap_sim_apply_rules(
   if (!s.slab) return VERDICT_FORWARD;
   if (s.kept) {
     finish_packet(sim, packet, &s.decoder, s.slab, s.w.at, s.kept);
+    packet->ids = s.kept_ids.first;
     return VERDICT_FORWARD;
   }
   neap_slab_free(&sim->world, s.slab);

@@ -433,6 +433,7 @@ void neap_sim_port_send(struct neap_port *port, const struct neap_addr *to, stru
     .bytes = at,
     .len = len,
     .checksum = neap_sim_checksum(at, len),
+    .ids = sim->world.outgoing_ids,
     .background = background,
     .multicast = !to,
     .sealer = port->layer->stack->sealer};
@@ -487,7 +488,9 @@ void neap_sim_receive_frame(struct sim *sim, struct packet packet, struct port *
       &(struct neap_trace_packet){NEAP_TRACE_ARRIVED, port->host->name, packet.from->name,
         port->host->name, NULL, packet.len, packet.bytes, neap_sim_packet_matches});
   packet.slab->background = packet.background;
+  sim->world.incoming_ids = packet.ids;
   port->port.packet(port->port.layer, packet.slab, packet.bytes, packet.len, packet.src);
+  sim->world.incoming_ids = 0;
   if (packet.modified) neap_slab_free(&sim->world, packet.slab);
 }
 

@@ -17,6 +17,7 @@
 
 #include "base/list.h"
 #include "core/layer.h"
+#include "core/send_ids.h"
 #include "wire/packet.h"
 #include "debug/breakpoint.h"
 
@@ -113,6 +114,7 @@ struct datagram {
   struct neap_slab *slab; /* Owned reference that keeps `bytes` valid. */
   const uint8_t *bytes;
   uint32_t len;
+  uint32_t ids; /* See neap_world.outgoing_ids. */
   bool background, multicast;
   bool refused; /* The datagram is returning to its sender as an ICMP port-unreachable error. */
 };
@@ -235,6 +237,7 @@ struct packet {
   const uint8_t *bytes;
   uint32_t len;
   uint64_t checksum;
+  uint32_t ids;    /* See neap_world.outgoing_ids. */
   uint64_t log_id; /* Of a held packet, the log entry that its arrival updates. Otherwise 0. */
   bool background, multicast, duplicate, modified;
   struct neap_sealer *sealer; /* The sender's. NULL if it has none or is gone, or if injected. */

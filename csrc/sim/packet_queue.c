@@ -79,6 +79,7 @@ void neap_sim_schedule(
     .slab = neap_slab_ref(packet->slab),
     .bytes = packet->bytes,
     .len = packet->len,
+    .ids = packet->ids,
     .background = packet->background,
     .multicast = packet->multicast};
   if (sim->log) datagram->log_id = neap_sim_log_add(sim, packet, to->host, NEAP_ARRIVES, at);
@@ -180,8 +181,10 @@ static void deliver(struct sim *sim, struct datagram *datagram)
   trace_datagram(sim, datagram, NEAP_TRACE_ARRIVED, NULL);
   sim->world.background = datagram->background;
   datagram->slab->background = datagram->background;
+  sim->world.incoming_ids = datagram->ids;
   port->port.packet(
     port->port.layer, datagram->slab, datagram->bytes, datagram->len, &datagram->from);
+  sim->world.incoming_ids = 0;
   sim->world.background = false;
   neap_sim_datagram_free(sim, datagram);
 }

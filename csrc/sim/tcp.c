@@ -94,6 +94,7 @@ struct end {
   uint64_t timeout;      /* See tcp_set_timeout; 0 if there is none. */
   uint64_t sent_at;      /* When the segment in flight was first sent. */
   uint64_t last_sent_at; /* The same for the last segment that has arrived. */
+  uint64_t frames_read;  /* By the other end. */
   bool awaiting_writable;
   struct neap_timer segment_timer, callback_timer;
 };
@@ -558,7 +559,8 @@ void neap_sim_port_deliver(struct neap_port *port, struct neap_tcp_socket *socke
   struct neap_slab *slab, const uint8_t *at, uint32_t len, const struct neap_addr *from)
 {
   struct sim *sim = neap_sim_of(port->world);
-  const struct end *writer = ((struct end *)socket)->other;
+  struct end *writer = ((struct end *)socket)->other;
+  writer->frames_read++;
   struct packet packet = {.from = writer->host,
     .id = ++sim->last_packet_id,
     .src = from,
@@ -566,6 +568,7 @@ void neap_sim_port_deliver(struct neap_port *port, struct neap_tcp_socket *socke
     .bytes = at,
     .len = len,
     .checksum = neap_sim_checksum(at, len),
+    .ids = neap_send_ids_load(sim->world.send_ids, (uintptr_t)&writer->socket, writer->frames_read),
     .background = slab->background,
     .sealer = writer->state == UNUSED ? NULL : writer->socket.layer->stack->sealer};
   neap_sim_receive_frame(

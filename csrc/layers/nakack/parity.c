@@ -29,6 +29,8 @@
  * Reliable Multicast Transmission", 1998. */
 
 #include "base/alloc.h"
+#include "base/fnv.h"
+#include "core/send_ids.h"
 #include "layers/nakack/nakack.h"
 #include "reliable/erasure.h"
 #include "wire/nested.h"
@@ -124,9 +126,19 @@ static bool may_cover(const struct nakack *n, const struct neap_msg *m)
          !(m->present & n->layer.stack->registry.unowned_mask);
 }
 
+/* Returns the stream under which the ids of a member's multicasts are saved (core/send_ids.h). */
+static uint64_t id_stream(const struct neap_peer *sender)
+{
+  char text[NEAP_ADDR_TEXT];
+  neap_addr_text(&sender->addr, text);
+  return neap_fnv64(NEAP_FNV64_BASIS, text, strlen(text));
+}
+
 /* Returns a new source symbol for the multicast `m`. */
 static struct neap_symbol *new_source(struct nakack *n, struct neap_msg *m, uint64_t seqno)
 {
+  struct neap_send_ids *ids = neap_world_of(&n->layer)->send_ids;
+  if (ids && m->send_id) neap_send_ids_save(ids, id_stream(m->from), seqno, m->send_id);
   struct neap_slab *nested = neap_nested_pack(&n->layer, m);
   uint8_t key[crypto_shorthash_KEYBYTES] = {0}, hash[crypto_shorthash_BYTES];
   neap_write_u64(&(struct neap_writer){key, key + sizeof key, false}, seqno);
@@ -460,6 +472,8 @@ static void recover(
       return;
     }
     neap_msg_set_from(m, s->peer);
+    struct neap_send_ids *ids = neap_world_of(&n->layer)->send_ids;
+    if (ids) m->send_id = neap_send_ids_load(ids, id_stream(m->from), b->first + i);
     *neap_nak_hdr_put_form(m, &n->layer, nakack_form(n, s->mode)) =
       (struct neap_nak_hdr){.type = NEAP_NAK_MSG, .seqno = b->first + i};
     neap_batch_push(recovered, m);

@@ -95,6 +95,7 @@ static void packet_open(struct neap_transport *t, struct neap_bundle *b, bool fr
   open_list(t, b);
   b->first = b->w.at;
   b->count = 0;
+  b->ids = (struct neap_id_list){0};
   b->marks = 0;
   b->background = true;
   b->is_unreliable = false;
@@ -201,10 +202,12 @@ static void transmit(struct neap_transport *t, struct neap_bundle *b)
   unsigned marks = b->marks & (NEAP_TO_SEEDS | NEAP_EXPEDITED);
   if (b->background) marks |= NEAP_BACKGROUND;
   if (b->is_unreliable) marks |= NEAP_UNRELIABLE_PACKET;
+  neap_world_of(&t->layer)->outgoing_ids = b->ids.first;
   if (should_segment(t, b->to, size))
     neap_transport_send_segments(t, to, (struct neap_slice){begin, len}, b->background);
   else
     neap_transport_send(t, b->to ? &b->physical_addr : NULL, b->slab, begin, len, marks);
+  neap_world_of(&t->layer)->outgoing_ids = 0;
 }
 
 static void packet_send(struct neap_transport *t, struct neap_bundle *b)
@@ -261,10 +264,19 @@ static inline bool needs_unreliable_lane(const struct neap_transport *t, const s
   return m->flags & NEAP_NO_RELIABILITY && !(m->marks & NEAP_INTERNAL) && t->fan_out;
 }
 
+/* Lists the ids of `count` messages from `m` on, which have been added to the packet in `b`. */
+static inline void list_ids(
+  struct neap_transport *t, struct neap_bundle *b, const struct neap_msg *m, uint32_t count)
+{
+  struct neap_send_ids *ids = neap_world_of(&t->layer)->send_ids;
+  for (; ids && count; count--, m = m->next) neap_send_ids_append(ids, &b->ids, m->send_id);
+}
+
 static inline void count_message(
   struct neap_transport *t, struct neap_bundle *b, const struct neap_msg *m)
 {
   b->count++;
+  list_ids(t, b, m, 1);
   b->marks |= m->marks;
   b->is_unreliable = needs_unreliable_lane(t, m);
   b->background &= (m->marks & NEAP_BACKGROUND) != 0;
@@ -364,6 +376,7 @@ static void send_batch_fast(struct neap_transport *t, struct neap_batch *batch)
   if (b->marks & NEAP_EXPEDITED || needs_unreliable_lane(t, first) != b->is_unreliable) return;
   uint32_t count = neap_fastpath_write_batch(&t->tx_fastpath, &b->w, first, &b->background);
   b->count += count;
+  list_ids(t, b, first, count);
   t->metrics.messages_sent += count;
   neap_batch_free_first(batch, count);
 }

@@ -28,6 +28,7 @@ struct held_packet {
   struct neap_addr addr; /* The destination of an outgoing unicast, or null. */
   unsigned marks;
   struct neap_slab *slab; /* Owned. It contains this struct. */
+  uint32_t ids;           /* See neap_world.outgoing_ids. */
   uint32_t len;
   uint8_t at[];
 };
@@ -40,6 +41,8 @@ static void hold(struct neap_transport *t, struct neap_held_packets *held, struc
   struct neap_slab *slab = neap_slab_new_exact(neap_world_of(&t->layer), size);
   struct held_packet *p = (void *)slab->at;
   *p = (struct held_packet){.marks = marks, .slab = slab, .len = packet.len};
+  const struct neap_world *world = neap_world_of(&t->layer);
+  p->ids = held == &t->contact.outgoing ? world->outgoing_ids : world->incoming_ids;
   if (addr) p->addr = *addr;
   memcpy(p->at, packet.at, packet.len);
   neap_link_insert_before(&held->list, &p->link);
@@ -65,7 +68,9 @@ static void end_wait(struct neap_layer *layer, struct neap_timer *timer)
   while (t->contact.outgoing.bytes) {
     struct held_packet *p = packet_at(t->contact.outgoing.list.next);
     const struct neap_addr *to = neap_addr_none(&p->addr) ? NULL : &p->addr;
+    neap_world_of(layer)->outgoing_ids = p->ids;
     neap_transport_send(t, to, p->slab, p->at, p->len, p->marks);
+    neap_world_of(layer)->outgoing_ids = 0;
     discard(t, &t->contact.outgoing, p);
   }
   t->send_queued(t);
@@ -98,6 +103,7 @@ void neap_transport_on_handshake(struct neap_transport *t, struct neap_slice pac
   neap_list_each (struct held_packet, p, &held->list) {
     neap_sealed_read((struct neap_slice){p->at, p->len}, &other);
     if (memcmp(header.session, other.session, sizeof other.session)) continue;
+    neap_world_of(&t->layer)->incoming_ids = p->ids;
     neap_transport_receive(t, p->slab, p->at, p->len, t->source);
     discard(t, held, p);
   }

@@ -345,14 +345,20 @@ static bool read_all(
   if (p->bits & NEAP_PACKET_LIST && !neap_addr_none(&p->src)) from = sender_of(t, &p->src);
   if (from && (from->self || neap_peer_is_incompatible(from))) from = NULL;
   struct neap_batch_origin list = {from, neap_addr_none(&p->dest) ? NULL : self, slab};
+  const struct neap_world *world = neap_world_of(&t->layer);
+  uint32_t ids = world->incoming_ids;
   bool is_valid = p->left > 0;
   while (is_valid && p->left > 0) {
+    struct neap_msg **added = batch.last ? &batch.last->next : &batch.first;
     uint32_t run = from ? neap_packet_read_batch(p, BATCH, &list, &batch) : 0;
+    for (struct neap_msg *m = *added; ids && m; m = m->next)
+      m->send_id = neap_send_ids_next(world->send_ids, &ids);
     t->metrics.messages_received += run;
     if (batch.count >= BATCH) pass_batch_up(t, &batch, slab);
     /* Use the general decoder below only for a message that the fast path could not decode. */
     if (run == BATCH || p->left <= 0) continue;
     struct neap_msg *m = neap_msg_new_received(from ? from : self, list.to, slab);
+    m->send_id = neap_send_ids_next(world->send_ids, &ids);
     is_valid = read_next(t, p, &batch, m);
   }
   if (!p->left && !p->r.fault && neap_reader_remaining(&p->r))

@@ -112,6 +112,7 @@ struct tcp_connection {
   /* Owned, or NULL between frames. The last `pending` used bytes are an incomplete frame. */
   struct neap_slab *slab;
   uint32_t pending;
+  uint64_t frames_sent;
   uint64_t frame_started_at; /* When the first of them arrived. */
   uint32_t greeting_len;     /* Bytes that have been read into `greeting`. */
   uint8_t greeting[NEAP_GREETING_MAX];
@@ -121,6 +122,7 @@ struct tcp_frame {
   struct neap_slab *slab; /* Owned reference that keeps `packet` valid. */
   struct neap_slice packet;
   uint64_t start; /* Virtual start time, in bytes. The queue is sorted by it. */
+  uint32_t ids;   /* See neap_world.outgoing_ids. */
   uint8_t prefix[NEAP_FRAME_PREFIX];
   bool background, is_unreliable;
 };
@@ -230,7 +232,8 @@ void tcp_on_socket_event(
   struct neap_tcp_socket *socket, enum neap_tcp_event event, struct neap_slice data);
 void tcp_on_packet(struct neap_layer *layer, struct neap_slab *slab, const uint8_t *at,
   uint32_t len, const struct neap_addr *from);
-void tcp_record_sent(struct tcp *tcp, const struct neap_addr *to, struct neap_slice packet);
+void tcp_record_sent(
+  struct tcp *tcp, struct tcp_connection *c, struct neap_slice packet, uint32_t ids);
 void tcp_send_answer(struct neap_transport *t, const struct neap_buffer *answer, bool background);
 void tcp_connect(struct tcp *tcp, struct tcp_route *r);
 void tcp_connect_rescue(struct tcp *tcp, struct tcp_route *r);

@@ -141,13 +141,18 @@ static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
 
 /* ---- Output ---- */
 
-/* Counts and captures a packet that has been written completely. */
-void tcp_record_sent(struct tcp *tcp, const struct neap_addr *to, struct neap_slice packet)
+/* Counts and captures a packet that has been written completely to `c`. `ids` is as in
+ * struct tcp_frame. */
+void tcp_record_sent(
+  struct tcp *tcp, struct tcp_connection *c, struct neap_slice packet, uint32_t ids)
 {
   struct neap_world *world = neap_world_of(&tcp->t.layer);
   tcp->packets_sent++;
   tcp->bytes_sent += packet.len;
-  if (world->capture) neap_capture_sent(world, &tcp->t.local_addr, to, packet.at, packet.len);
+  c->frames_sent++;
+  if (world->send_ids)
+    neap_send_ids_save(world->send_ids, (uintptr_t)c->socket, c->frames_sent, ids);
+  if (world->capture) neap_capture_sent(world, &tcp->t.local_addr, &c->addr, packet.at, packet.len);
 }
 
 /* The transport's send_answer: writes to the connection whose packet is being decoded. */
@@ -172,7 +177,7 @@ void tcp_send_answer(struct neap_transport *t, const struct neap_buffer *answer,
   struct neap_slice packet = {answer->at, answer->len};
   struct neap_slice pieces[] = {{prefix, sizeof prefix}, packet};
   if (tcp_world(tcp)->tcp_write(c->socket, pieces, 2) == sizeof prefix + packet.len)
-    tcp_record_sent(tcp, &c->addr, packet);
+    tcp_record_sent(tcp, c, packet, 0);
   else
     c->has_partial_answer = true;
 }

@@ -236,6 +236,7 @@ void tcp_send_packet(struct neap_transport *t, const struct neap_addr *to, struc
   struct tcp_frame *frame = insert_frame(r, start);
   *frame = (struct tcp_frame){
     .packet = {at, len}, .start = start, .background = background, .is_unreliable = is_unreliable};
+  frame->ids = neap_world_of(&t->layer)->outgoing_ids;
   neap_write_u32(
     &(struct neap_writer){frame->prefix, frame->prefix + NEAP_FRAME_PREFIX, false}, len);
   if (is_writable(r) || len >= COPY_THRESHOLD) {
@@ -280,7 +281,7 @@ static void advance(struct tcp *tcp, struct tcp_route *r, uint32_t len)
   while (r->end && r->written >= NEAP_FRAME_PREFIX + r->frames[r->first].packet.len) {
     struct neap_slice packet = r->frames[r->first].packet;
     r->written -= NEAP_FRAME_PREFIX + packet.len;
-    tcp_record_sent(tcp, &r->addr, packet);
+    tcp_record_sent(tcp, r->active, packet, r->frames[r->first].ids);
     pop_frame(tcp, r);
   }
 }

@@ -22,6 +22,7 @@
 #include "core/sealer.h"
 #include "wire/packet.h"
 #include "core/view.h"
+#include "core/send_ids.h"
 
 /* The classes of packets in a TCP send queue. Each class stays in order, and they take turns.
  * Expedited packets overtake the others; see NEAP_EXPEDITED. */
@@ -76,6 +77,7 @@ struct neap_bundle {
   uint8_t *begin;
   uint8_t *count_at, *first; /* Positions of the message count and of the first message. */
   uint32_t count;            /* Messages in the packet. */
+  struct neap_id_list ids;   /* Their ids, if the world has send_ids. */
   uint16_t marks;     /* Union of the marks of the messages, except those encoded as a batch. */
   bool background;    /* The packet has only periodic traffic, such as heartbeats. */
   bool is_unreliable; /* See NEAP_UNRELIABLE_PACKET. */
