@@ -8,6 +8,7 @@
 #include "config/reconfig.h"
 #include "core/guarantee.h"
 #include "core/layer.h"
+#include "core/send_ids.h"
 #include "schema/value.h"
 
 #include <stdio.h>
@@ -105,6 +106,15 @@ static void note_exclusions(struct neap_channel *channel, const struct neap_send
   }
 }
 
+/* True for the application's messages, requests and replies, unless they stay at this member. */
+static bool is_data(const struct neap_send *send)
+{
+  if (send->to && send->to->self) return false;
+  bool is_call =
+    send->correlator == NEAP_CORRELATOR_NAMED || send->correlator == NEAP_CORRELATOR_BYTES;
+  return !send->correlator || (is_call && send->call_type < NEAP_CALL_PING);
+}
+
 int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *send)
 {
   int code = validate_send(channel, send);
@@ -134,6 +144,7 @@ int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *
   struct neap_msg *m =
     send->null_body ? neap_msg_new(stack) : neap_msg_new_bytes(stack, send->body, len);
   channel->sent++;
+  if (stack->world->send_ids) neap_send_ids_assign(stack->world->send_ids, m, is_data(send));
   note_exclusions(channel, send);
   if (send->to) {
     neap_msg_set_to(m, send->to);
