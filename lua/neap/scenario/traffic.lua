@@ -18,9 +18,10 @@ local MAX_MESSAGES, MAX_WORKLOAD_BYTES, MAX_DELIVERIES = 200000, 256e6, 5e6
 ---@field size? neap.SizeLike size of a message body, at least "8B" (default "1KB")
 ---@field duration? neap.DurationLike how long to send (default "2s")
 ---@field unicast? boolean send to the next member instead of multicasting
+---@field rsvp? boolean Send synchronously. Each send has its own coroutine, so the rate stays.
 
 local WORKLOAD_OPTIONS = { senders = "number", rate = "number", size = "any", duration = "any",
-  unicast = "boolean" }
+  unicast = "boolean", rsvp = "boolean" }
 local ID_BYTES = 8 -- A body starts with the number of the message, which makes it unique.
 
 --- Validates a workload. Raises an error if it is invalid or too large.
@@ -47,8 +48,9 @@ function traffic.read(given, members)
     local padding = ("."):rep(size - ID_BYTES)
     for n = 0, count - 1 do
       local sender = n % senders + 1
+      local to = given.unicast and members[sender % #members + 1] or nil
       table.insert(steps, { "send", members[sender], ("%08d"):format(n) .. padding,
-        given.unicast and { to = members[sender % #members + 1] } or nil,
+        (to or given.rsvp) and { to = to, rsvp = given.rsvp or nil } or nil,
         at = math.floor(n * 1e9 / (rate * senders)) })
     end
     table.insert(steps, { function() end, at = duration }) -- The schedule ends with its last step.
