@@ -77,6 +77,15 @@ function introspect.has_membership(channel)
   return pointer ~= nil and pointer.has_membership
 end
 
+--- Returns a function that tests whether the calling message callback has yet to return. An
+--- observer's `on_deliver` counts as a part of the callback.
+---@return fun(): boolean
+function introspect.watch_callback(channel)
+  local worker = channel[PRIVATE].dispatcher:current()
+  local finished = worker.finished
+  return function() return worker.finished == finished end
+end
+
 --- Counts the changes of the parameters and layers of a channel that has a stack.
 function introspect.change_count(channel)
   return tonumber(channel[PRIVATE].pointer.journal.written)

@@ -19,7 +19,9 @@
 ---@field members? integer|string[] a number n stands for the names m1 to mn
 ---@field seeds? integer|integer[] number of seeds, or a list of them, for every cell (default 5)
 ---@field drain? neap.DurationLike How long to wait for missing deliveries after the schedule,
----  before the network heals (default "10s").
+---  before the network heals (default "10s"). The wait also covers the schedule's synchronous sends
+---  and the replies of message handlers. Only what was sent during the schedule can count as
+---  undelivered. What a program sends later counts only as traffic.
 ---@field checkers? boolean as for a scenario, but off by default, because some checkers add headers
 ---@field measures? table<string, string|(fun(members: neap.Members, sim: neap.Sim): any)> Your own
 ---  measures, by name. Each is a counter such as "nakack.acks_sent", which is summed over the
@@ -256,9 +258,10 @@ local function measure_run(spec, seed, measures, sources, drain)
   local meter = Meter.new(counters)
   -- The schedule is the measured period. Its faults continue while the last messages are delivered.
   local function run_schedule(run, goal)
-    meter:start_period(run.sim)
+    meter:start_period(run.sim, goal)
     local failure = runner.advance(run, goal)
       or runner.advance(run, goal + drain, function() return meter:is_drained() end)
+      or meter:is_sending() and runner.advance(run, run.sim:now())
     if failure then return failure end
     meter:end_period()
     for _, measure in ipairs(measures) do

@@ -1,11 +1,15 @@
 -- Measures the latency, traffic and retained memory of one run of a scenario.
 --
 -- The measured period starts with the schedule, after the group has formed. It ends when the
--- schedule is over and every message has been delivered, or when the drain time has passed.
+-- schedule is over, the measured messages have been delivered and the schedule's synchronous sends
+-- have returned, or when the drain time has passed.
 --
--- Latency runs from the application's call of `send`, so it includes the wait for backpressure. A
--- delivery is matched with the oldest pending message that has the same sender and body, which
--- works on any stack and needs neither seqnos nor the packet log.
+-- A message is measured if its send began during the schedule, or in the handler of a measured
+-- message. Only the first kind can count as undelivered, because replies may never end. Any other
+-- message is only traffic: it counts as sent, like its packets, if that happens within the period.
+--
+-- Latency runs from the application's call of `send`, so it includes the wait for backpressure.
+-- matcher.lua finds the send of each delivery.
 --
 -- Attributes are read after every simulation step instead of being sampled. Peaks and means are
 -- therefore exact, and the counts of a member that crashes are kept.
@@ -13,6 +17,7 @@
 -- Invariant: the meter only observes, so it does not change the run.
 
 local C = require "neap.base.cdef"
+local Matcher = require "neap.scenario.matcher"
 local ffi = require "ffi"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
@@ -62,7 +67,13 @@ function Meter.new(counters)
     counters = keys.set(counters),
     members = {}, latest = {}, -- records of all channels; the newest record by member name
     totals = setmetatable({}, { __index = function() return 0 end }),
-    latencies = {}, pending = 0, sent = 0, payload = 0, failed_sends = 0,
+    matcher = Matcher.new(),
+    awaited = 0, -- missing deliveries of measured messages
+    pending = 0, -- those of them whose send began during the schedule
+    synchronous = {}, -- the synchronous sends of the schedule that may not have returned
+    -- By coroutine, a function that tests whether it is still handling a measured message.
+    handlers = {},
+    latencies = {}, sent = 0, payload = 0, failed_sends = 0,
     retained = 0, retained_peak = 0, retained_integral = 0,
   }, Meter)
 end
@@ -119,92 +130,109 @@ end
 
 -- ---- Messages -----------------------------------------------------------------------------------
 
-local function key_of(from, is_unicast, body)
-  return from .. (is_unicast and ">" or "*") .. (body or "")
-end
-
 local function is_addressed(member, to)
   return to == member.channel or to == member.channel.name or to == member.channel.address
 end
 
--- A multicast is owed to the initial members, even across a partition, and to a later member once
--- the sender has seen it in a view.
-local function is_receiver(member, sender, to)
+-- In the measured period, a multicast is owed to the initial members, even across a partition.
+-- Otherwise it is owed to a member that the sender has in its view, if the stack has views.
+local function is_receiver(meter, member, sender, to)
   if member == sender or member.is_closed then return false end
   if to ~= nil then return is_addressed(member, to) end
-  local view = not (member.is_initial and sender.is_initial) and sender.channel:view()
+  local ignores_view = meter.start or not introspect.has_membership(sender.channel)
+  local view = not (ignores_view and member.is_initial and sender.is_initial)
+    and sender.channel:view()
   return not view or keys.set(view.addresses)[member.channel.address] ~= nil
 end
 
-local function add_pending(meter, member, count)
+-- Adds `count` to the deliveries of `send` that a member is missing.
+local function add_pending(meter, member, send, count)
+  if not send.is_measured or member.is_closed then return end
+  member.awaited, meter.awaited = member.awaited + count, meter.awaited + count
+  if not send.is_scheduled then return end
   member.pending, meter.pending = member.pending + count, meter.pending + count
 end
 
--- Records that a send starts now. Returns the message, which lists its receivers.
-local function begin_send(meter, sender, body, to)
-  local message = { time = meter.sim:now(), bytes = #body,
-    key = key_of(sender.channel.address, to, body), is_local = to and is_addressed(sender, to) }
+-- Records that a send starts now, and returns its scenario.Send.
+local function begin_send(meter, sender, body, options)
+  local to, now = options.to, meter.world:now()
+  local is_scheduled = meter.is_running and now <= meter.schedule_end
+  local is_handling = meter.is_running and meter.handlers[coroutine.running() or false]
+  local send = { time = now, sender = sender, pending = {},
+    to = type(to) == "table" and to.address or to,
+    is_scheduled = is_scheduled, is_measured = is_scheduled or is_handling and is_handling() }
   for _, member in ipairs(meter.members) do
-    if is_receiver(member, sender, to) then
-      member.queues[message.key] = member.queues[message.key] or {}
-      table.insert(member.queues[message.key], message)
-      table.insert(message, member)
-      add_pending(meter, member, 1)
+    if is_receiver(meter, member, sender, to) then
+      send.pending[member] = true
+      add_pending(meter, member, send, 1)
     end
   end
-  return message
-end
-
-local function dequeue(meter, member, key, index)
-  local queue = member.queues[key]
-  local message = table.remove(queue, index)
-  if not queue[1] then member.queues[key] = nil end
-  add_pending(meter, member, -1)
-  return message
+  meter.matcher:add(send, sender.channel.address, body)
+  if is_scheduled and options.rsvp then table.insert(meter.synchronous, send) end
+  return send
 end
 
 -- Records the outcome of a send. A message that was never sent is no longer expected anywhere.
-local function end_send(meter, message, ok, code, detail)
-  if not ok then meter.failed_sends = meter.failed_sends + 1 end
+local function end_send(meter, send, ok, code, detail)
+  if meter.has_ended then return end
+  send.has_returned, send.handle = true, type(ok) == "table" and ok
+  if ok then return end
+  if send.is_measured then meter.failed_sends = meter.failed_sends + 1 end
   -- A synchronous send can time out after its message has been sent.
-  if ok or code == "timeout" and not (detail and detail.sent == false) then
-    if message.is_local then return end
-    meter.sent, meter.payload = meter.sent + 1, meter.payload + message.bytes
-    return
+  if code == "timeout" and not (detail and detail.sent == false) then return end
+  for _, member in ipairs(meter.members) do
+    if send.pending[member] then add_pending(meter, member, send, -1) end
   end
-  for _, member in ipairs(message) do
-    for index, other in ipairs(member.queues[message.key] or {}) do
-      if other == message then dequeue(meter, member, message.key, index) end
-    end
-  end
+  Matcher.withdraw(send)
+end
+
+--- Identifies the message that a stack has just accepted. The meter is an observer of the world.
+function Meter:on_send(channel, _, to, body)
+  if self.has_ended then return end
+  self.accepted_at = self.world:now()
+  self.matcher:accept(self.world.pointer.send_ids.last_id, channel.address, to, body or "")
 end
 
 --- Records the latency of a message that the member `name` has received.
 function Meter:on_delivery(name, msg)
-  local member, key = self.latest[name], key_of(msg.from_address, msg.to_address, msg.body)
-  if not (self.is_running and member.queues[key]) then return end
-  table.insert(self.latencies, self.sim:now() - dequeue(self, member, key, 1).time)
+  if self.has_ended then return end
+  local member = self.latest[name]
+  local send, was_pending = self.matcher:match(member, msg)
+  if not (send and send.is_measured) then return end
+  self.handlers[coroutine.running()] = introspect.watch_callback(member.channel)
+  if not was_pending then return end
+  add_pending(self, member, send, -1)
+  table.insert(self.latencies, self.world:now() - send.time)
 end
 
 -- ---- Observing a run ----------------------------------------------------------------------------
 
 --- Starts observing a channel that has just been opened.
 function Meter:on_join(channel)
-  local member = { channel = channel, sources = {}, queues = {},
-    pending = 0, is_initial = not self.sim }
+  if not self.world then
+    self.world = introspect.world(channel)
+    self.world:add_observer(self)
+    C.neap_send_ids_start(self.world.pointer)
+  end
+  local member = { channel = channel, sources = {}, awaited = 0, pending = 0,
+    is_initial = not self.start }
   table.insert(self.members, member)
   self.latest[channel.name] = member
   sends.observe(member.channel, function(body, options)
-    if not self.is_running then return nil end
-    local message = begin_send(self, member, body, options.to)
-    return function(...) end_send(self, message, ...) end
+    if self.has_ended then return nil end
+    local send = begin_send(self, member, body, options)
+    return function(...) end_send(self, send, ...) end
   end)
 end
 
 --- Starts the measured period.
 ---@param sim neap.Sim
-function Meter:start_period(sim)
-  self.sim, self.is_running, self.start, self.time = sim, true, sim:now(), sim:now()
+---@param schedule_end number the time of the schedule's last step
+function Meter:start_period(sim, schedule_end)
+  self.world, self.schedule_end = sim.world, schedule_end
+  self.is_running, self.start, self.time = true, sim:now(), sim:now()
+  C.neap_send_ids_start(sim.world.pointer)
+  sim.world.pointer.send_ids.messages, sim.world.pointer.send_ids.bytes = 0, 0
   self:on_step()
   for _, name in ipairs(keys.sorted(self.totals)) do self.totals[name] = nil end
 end
@@ -212,7 +240,9 @@ end
 --- Reads the attributes of all members. Must be called after every simulation step.
 function Meter:on_step()
   if not self.is_running then return end
-  local now, retained, turn = self.sim:now(), 0, tonumber(self.sim.world.pointer.turn)
+  local now, retained, turn = self.world:now(), 0, tonumber(self.world.pointer.turn)
+  local accepted = self.world.pointer.send_ids
+  self.sent, self.payload = tonumber(accepted.messages), tonumber(accepted.bytes)
   for _, member in ipairs(self.members) do
     if not member.is_closed and member.channel:is_open() then
       if turn ~= member.turn then -- Attributes change only when a stack runs.
@@ -220,8 +250,8 @@ function Meter:on_step()
       end
       retained = retained + member.retained
     elseif not member.is_closed then -- Nothing is owed to a member that has left or crashed.
-      member.is_closed, member.queues = true, {}
-      add_pending(self, member, -member.pending)
+      member.is_closed = true
+      self.awaited, self.pending = self.awaited - member.awaited, self.pending - member.pending
     end
   end
   self.retained_integral = self.retained_integral + self.retained * (now - self.time)
@@ -229,13 +259,24 @@ function Meter:on_step()
   self.retained_peak = math.max(self.retained_peak, retained)
 end
 
---- Tests whether every message has been delivered.
-function Meter:is_drained() return self.pending == 0 end
+local function is_complete(send)
+  return send.sender.is_closed or send.has_returned and (not send.handle or send.handle.result)
+end
+
+--- Tests whether the measured messages have been delivered, and the synchronous sends are complete.
+function Meter:is_drained()
+  local list = self.synchronous
+  while list[1] and is_complete(list[#list]) do table.remove(list) end
+  return self.awaited == 0 and not list[1]
+end
+
+--- Tests whether a stack has accepted a message at this instant, and may have yet to send it.
+function Meter:is_sending() return self.accepted_at == self.world:now() end
 
 --- Ends the measured period.
 function Meter:end_period()
   self:on_step()
-  self.is_running = false
+  self.is_running, self.has_ended = false, true
 end
 
 --- Returns the value of each measure and counter by name. A latency is nil if there was nothing to

@@ -32,7 +32,7 @@ end
 ---@param channel neap.Channel
 ---@param on_send fun(bytes: string, options: table, is_table: boolean): function? If it returns a
 ---  function, that is later called with the message's `ok, code, detail`. `ok` is false if the send
----  raised an error.
+---  raised an error, and a neap.Handle if it has returned one.
 function sends.observe(channel, on_send)
   local send, send_batch = channel.send, channel.send_batch
 

@@ -5,6 +5,7 @@ local build = require "support.build"
 local chromium = require "support.chromium"
 local dissect = require "neap.wire.dissect"
 local fs = require "neap.base.fs"
+local key_file = require "support.key_file"
 local keys = require "neap.base.keys"
 local kinds = require "neap.debug.report.kinds"
 local neap = require "neap"
@@ -215,6 +216,213 @@ describe("the measurements of a comparison", function()
     end
     assert.equal(hash_of(scenario, {}),
       hash_of(scenario.compare, { progress = false, grid = { { "stack", { "lan" } } } }))
+  end)
+end)
+
+describe("a comparison of messages with equal bodies", function()
+  local COUNTS = "sent delivered undelivered "
+
+  local function shipped(name) return { { "stack", { name } } } end
+
+  -- ann sends bursts of three messages. Bodies do not affect the run, so equal ones must
+  -- give the same values as distinct ones of the same size, which cannot be confused.
+  local function check(options, send_options, load)
+    load = load or {}
+    local faults, values = options.schedule or {}, {}
+    for index, format in ipairs { "%04d", "same" } do
+      options.workload, options.schedule = false, keys.copy(faults)
+      for n = 0, (load.count or 60) - 1 do
+        table.insert(options.schedule, at(math.floor(n / 3) * (load.interval_ms or 7) .. "ms") {
+          "send", "ann", format:format(n) .. ("."):rep(load.size or 0), send_options })
+      end
+      local run = compare(options).cells[1].runs[1]
+      assert.is_nil(run.failure)
+      values[index] = run.values
+    end
+    assert.same(values[1], values[2])
+    assert(values[2].delivered > 0)
+    return values[2]
+  end
+
+  local FAULTY = { latency = "20ms", jitter = "15ms", loss = 0.2, duplicate = 0.3, reorder = 0.3 }
+
+  it("tells a lost message from the next, and a duplicate from both", function()
+    local steps = { at "0ms" { "drop", { to = "bob", times = 1 } },
+      at "5ms" { "duplicate", { to = "bob", times = 1 } } }
+    for n = 0, 9 do table.insert(steps, at(n * 10 .. "ms") { "send", "ann", "" }) end
+    local values = measure { grid = BARE, workload = false, members = { "ann", "bob" },
+      net = { latency = "50ms" }, schedule = steps }
+    assert.same({ 10, 9, 1, 50 * MS, 50 * MS, math.huge, math.huge },
+      pick(values, COUNTS .. LATENCIES))
+  end)
+
+  for _, name in ipairs { "bare", "lan", "tcp", "total" } do
+    it(("is exact on a faulty network with %s #slow"):format(name), function()
+      local function options() return { grid = shipped(name), net = FAULTY, drain = "5s" } end
+      check(options())
+      if name ~= "total" then check(options(), { reliable = false }) end
+      if name ~= "total" then check(options(), { oob = true }) end
+      if name == "bare" then return end
+      check(options(), { to = "bob" })
+      check(options(), { to = "bob", reliable = false })
+      check(options(), { to = "bob", oob = true }, { size = 70000 })
+    end)
+
+    it(("is exact when fault rules split the packets of %s #slow"):format(name), function()
+      check({ grid = shipped(name), net = { latency = "20ms" }, schedule = {
+        at "0ms" { "drop", { to = "bob", times = 2 } },
+        at "30ms" { "delay", { to = "bob", by = "90ms", times = 4 } },
+        at "70ms" { "duplicate", { to = "bob", times = 2 } } } },
+        { to = name == "total" and "bob" or nil, reliable = false })
+    end)
+  end
+
+  it("is exact with encryption #slow", function()
+    local path = key_file.write(1, 1)
+    for _, name in ipairs { "secure", "secure_tcp" } do
+      for _, send_options in ipairs { { reliable = false }, { oob = true } } do
+        check({ grid = shipped(name), with = { encrypt = { key_file = path } }, net = FAULTY },
+          send_options)
+      end
+    end
+  end)
+
+  it("is exact for messages that parity has rebuilt #slow", function()
+    local values = check({ members = { "ann", "bob", "cho", "dee", "eve" },
+      net = { latency = "20ms", loss = 0.05, mtu = "1472B" },
+      with = { nakack = { parity = "on" } }, measures = { parity = "nakack.parity_sent" } },
+      { oob = true }, { size = 1000, count = 900, interval_ms = 1 })
+    assert(values.parity > 0)
+  end)
+
+  for _, name in ipairs { "lan", "tcp" } do
+    it(("is exact after a merge and for a joiner with %s #slow"):format(name), function()
+      for _, send_options in ipairs { {}, { reliable = false } } do
+        local values = check({ grid = shipped(name), schedule = {
+          at "1s" { "partition", { "ann", "bob" }, { "cho" } }, at "25s" { "heal" } } },
+          send_options, { count = 240, interval_ms = 3000 })
+        assert(values.undelivered > 0 and values.latency_p90 == MS)
+        check({ grid = shipped(name), net = { latency = "30ms" },
+          schedule = { at "0ms" { "join", "dee" } } }, send_options, { interval_ms = 50 })
+      end
+    end)
+  end
+
+  it("follows a layer that replaces bodies, or makes several messages from one", function()
+    local tripler = neap.layer "compare_tripler" { doc = "Sends three equal bodies as one.",
+      headers = { { "count", "clong" } },
+      each_down = function(self, m)
+        self.count = (self.count or 0) + 1
+        if self.count % 3 == 0 then self:pass_down(m) end
+      end,
+      each_up = function(self, m)
+        for _ = 1, 3 do self:pass_up(self:clone(m, { body = m.body })) end
+      end }
+    local steps = {}
+    for n = 0, 2 do table.insert(steps, at(n * 10 .. "ms") { "send", "ann", "same" }) end
+    local stack = neap.stack(function(s)
+      return s.stack "tripling" { "Triples messages.", s[tripler.name] {}, s.udp {} }
+    end)
+    local values = measure { grid = shipped(stack), workload = false, schedule = steps }
+    assert.same({ 3, 6, 0, 11 * MS, 21 * MS }, pick(values, COUNTS .. "latency_p50 latency_max"))
+  end)
+end)
+
+describe("the measured period of a comparison", function()
+  local COUNTS = "sent delivered undelivered latency_p50 latency_max duration"
+
+  -- Measures a file that sends `body` every 10 ms, from its join on.
+  local function measure_program(stack, body, with)
+    local path = build.write("compare_program.lua", ([[
+      local neap = require "neap"
+      neap.run(function()
+        local on = { message = function() end }
+        local channel = neap.assert(neap.join("g", { stack = %q, name = arg[1], on = on,
+          with = %s }))
+        for n = 1001, math.huge do channel:send(%s); neap.sleep "10ms" end
+      end)]]):format(stack, with or "nil", body))
+    return measure { workload = false, program = path, grid = { { "net.latency", { "100ms" } } },
+      schedule = { at "1s" (function() end) } }
+  end
+
+  it("leaves out what a program sends before and after the schedule", function()
+    for _, stack in ipairs { "lan", "bare" } do
+      local values = measure_program(stack, '"tick"')
+      assert.same({ 0, 100 * MS, 100 * MS }, pick(values, "undelivered latency_p50 latency_max"))
+      assert(values.duration > 1090 * MS and values.duration <= 1100 * MS, values.duration)
+      assert.near(600, values.delivered, 6)
+      if stack == "bare" then assert.same({ values.sent, 0 }, pick(values, "packets control")) end
+    end
+  end)
+
+  it("knows the earlier messages of a stack that rebuilds them from their bodies", function()
+    local with = '{ raft = { voters = "ann,bob,cho", directory = "data" } }'
+    local values = measure_program("raft", '"tick"', with)
+    assert.same(measure_program("raft", "tostring(n)", with), values)
+    assert(values.undelivered == 0 and values.latency_p50 >= 200 * MS)
+  end)
+
+  -- ann sends one message to bob. Each member answers a body n with n - 1, until that is 0.
+  local function ping_pong(count, event, steps)
+    local function on(name, members)
+      local function answer(m)
+        local left = tonumber(m.body) - 1
+        if left > 0 then members[name]:send(tostring(left), { to = m.from }) end
+      end
+      return { [event] = event == "batch" and function(list) answer(list[1]) end or answer }
+    end
+    return measure { workload = false, on = on, net = { latency = "30ms" }, drain = "1s",
+      schedule = { at "0ms" { "send", "ann", tostring(count), { to = "bob" } }, steps } }
+  end
+
+  it("includes the replies of handlers", function()
+    for _, event in ipairs { "message", "batch" } do
+      assert.same({ 3, 3, 0, 30 * MS, 30 * MS, 90 * MS }, pick(ping_pong(3, event), COUNTS))
+    end
+  end)
+
+  it("ends an endless exchange after the drain time, with nothing lost", function()
+    assert.same({ 34, 33, 0, 30 * MS, 30 * MS, 1e9 }, pick(ping_pong(1000, "message"), COUNTS))
+  end)
+
+  it("does not wait for a coroutine's later message, or for the replies to it", function()
+    local values = ping_pong(2, "message", function(members)
+      neap.sleep "10ms"
+      members.ann:send("1000", { to = "bob" })
+    end)
+    assert.same({ 4, 2, 0, 30 * MS, 30 * MS, 60 * MS }, pick(values, COUNTS))
+  end)
+
+  it("counts the requests and replies of calls as data", function()
+    local function measure_calls(count)
+      return measure { workload = false, schedule = { function(members)
+        members.bob:serve("echo", function(text) return text end)
+        for _ = 1, count do neap.assert(members.ann:call("bob", "echo", ("x"):rep(1000))) end
+      end, at "100ms" (function() end) }, measures = { all = "udp.messages_sent" } }
+    end
+    local values = measure_calls(10)
+    assert.same({ 20, values.all - 20 }, pick(values, "sent control"))
+    assert(values.overhead < 20, values.overhead)
+  end)
+
+  it("lasts until the synchronous sends have returned", function()
+    local result = compare { net = { latency = "300ms" }, measures = { acked = "rsvp.completed" },
+      grid = { { "workload.unicast", { false, true } }, { "workload.rsvp", { false, true } } } }
+    local names = "sent undelivered failed_sends acked duration"
+    for index, cell in ipairs(result.cells) do
+      assert.same(index % 2 == 1 and { 10, 0, 0, 0, 1200 * MS } or { 10, 0, 0, 10, 1500 * MS },
+        pick(cell.median, names))
+    end
+  end)
+
+  it("waits for a handle, but not for a sender that has crashed or beyond the drain", function()
+    local function duration(options, drain, fault)
+      return measure { workload = false, net = { latency = "300ms" }, drain = drain,
+        schedule = { { "send", "ann", "a", options }, fault } }.duration
+    end
+    assert.equal(600 * MS, duration { rsvp = true, wait = false })
+    assert.equal(400 * MS, duration({ rsvp = true }, "400ms"))
+    assert.equal(MS, duration({ rsvp = true }, nil, at "1ms" { "kill", "ann" }))
   end)
 end)
 
