@@ -131,7 +131,7 @@ struct neap_state_provide {
   uint64_t written, consumed, limit; /* In bytes, from the start of the state. */
   uint64_t window;                   /* 0 until the first state_credit event. */
   uint64_t total_bytes;              /* From the last write. */
-  uint64_t journal_written;          /* That of the journal when `chunk_size` was looked up. */
+  uint64_t journal_version;          /* That of the journal when `chunk_size` was looked up. */
   uint32_t chunk_size;               /* 0 before the first write. */
   uint32_t collected_len;
   uint8_t *collected;      /* Owned, or NULL; small writes that are not sent yet. */

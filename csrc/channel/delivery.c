@@ -512,9 +512,13 @@ struct neap_msg *neap_inbox_take_in_slice(struct neap_channel *channel, struct n
   if (channel->suspended) return NULL;
   if (channel->rx_unreliable && delays_others(channel, inbox)) drop_overdue(channel, inbox);
   if (!can_take(channel, inbox)) return NULL;
-  if (neap_time_slice_admit(&channel->world->time_slice)) return take_deliverable(channel, inbox);
-  neap_delivery_interrupt(channel, inbox);
-  return NULL;
+  if (!neap_time_slice_admit(&channel->world->time_slice)) {
+    neap_delivery_interrupt(channel, inbox);
+    return NULL;
+  }
+  struct neap_msg *m = take_deliverable(channel, inbox);
+  if (m->present >> NEAP_SLOT_TIMESTAMP & 1) neap_samples_on_timestamp(channel, m);
+  return m;
 }
 
 struct neap_inbox *neap_channel_next_inbox(struct neap_channel *channel, uint32_t *slot)

@@ -139,7 +139,7 @@ int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *
              !neap_gate_overdraw(stack, send->to, len, max_overdraft(send))) {
     return would_block(channel);
   }
-  channel->samples.accepted++;
+  channel->samples.accepted += send->correlator != NEAP_CORRELATOR_INSPECTION;
   stack->gate.backlog += len + NEAP_GATE_MESSAGE_OVERHEAD;
   struct neap_msg *m =
     send->null_body ? neap_msg_new(stack) : neap_msg_new_bytes(stack, send->body, len);
@@ -160,6 +160,8 @@ int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *
   if (send->no_loopback && !excludes_self) m->marks |= NEAP_NO_LOOPBACK;
   if (send->correlator) neap_calls_put_header(m, send, excludes_self);
   if (send->correlator && !is_reply) neap_calls_on_sent(channel, send);
+  /* The header of a call takes the room that a packet has for a timestamp. */
+  if (stack->before_trial && !send->correlator) neap_samples_add_timestamp(channel, m);
   if (send->rsvp) {
     neap_gate_admit_rsvp(stack);
     m->request_id = neap_channel_new_request_id(channel);

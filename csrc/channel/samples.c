@@ -6,10 +6,15 @@
 #include "base/array.h"
 #include "channel/channel.h"
 #include "core/layer.h"
+#include "schema/protocols.h"
 
 #include <string.h>
 
 #define INTERVAL NEAP_MS(500)
+
+/* A message with a timestamp misses the fast path of the codec. At this number per INTERVAL, that
+ * costs well below 1 % of a processor. */
+enum { MAX_TIMESTAMPS = 256 };
 
 /* A metric of a layer that contributes to the samples. The growth of a counter is added to a total.
  * A gauge holds retained bytes, which are integrated over time instead. */
@@ -27,11 +32,30 @@ static void integrate_retained(struct neap_samples *samples, uint64_t now)
   samples->totals.time = now;
 }
 
+/* The members of a group that run in one thread have equal shares of its time. */
+static void add_cpu_time(struct neap_channel *channel)
+{
+  struct neap_samples *samples = &channel->samples;
+  uint64_t sharers = 1, reading = channel->world->cpu_time();
+  neap_list_each (const struct neap_channel, other, &channel->world->channels)
+    sharers += other != channel && other->stack && !strcmp(other->cluster, channel->cluster);
+  /* A program may move the loop to another thread, whose clock is unrelated. */
+  if (samples->thread_cpu_time && reading > samples->thread_cpu_time)
+    samples->totals.cpu_time += (reading - samples->thread_cpu_time) / sharers;
+  samples->thread_cpu_time = reading;
+}
+
+static bool is_on_trial(const struct neap_channel *channel)
+{
+  return channel->stack && channel->stack->before_trial;
+}
+
 /* Adds to the totals what the layers have counted since the last call, and returns a copy. */
 static struct neap_sampled_totals current_totals(struct neap_channel *channel)
 {
   struct neap_samples *samples = &channel->samples;
   integrate_retained(samples, channel->world->now);
+  if (channel->world->cpu_time) add_cpu_time(channel);
   for (uint32_t i = samples->gauge_count; i < samples->source_count; i++) {
     struct neap_samples_source *source = &samples->sources[i];
     if (*source->value > source->added) *source->total += *source->value - source->added;
@@ -48,6 +72,7 @@ static void take_sample(struct neap_channel *channel)
 {
   struct neap_samples *samples = &channel->samples;
   if (!samples->ring) samples->ring = neap_malloc(NEAP_MAX_SAMPLES * sizeof *samples->ring);
+  samples->totals.is_on_trial = is_on_trial(channel);
   samples->ring[samples->written++ % NEAP_MAX_SAMPLES] = current_totals(channel);
   samples->totals.set = channel->journal.sets;
   samples->due = channel->world->now + INTERVAL;
@@ -56,7 +81,13 @@ static void take_sample(struct neap_channel *channel)
 void neap_samples_update(struct neap_channel *channel)
 {
   struct neap_samples *samples = &channel->samples;
-  if (channel->world->now >= samples->due || channel->journal.sets != samples->totals.set)
+  bool is_due = channel->world->now >= samples->due;
+  if (is_due) {
+    samples->timestamp_stride = (samples->accepted - samples->accepted_before) / MAX_TIMESTAMPS;
+    samples->accepted_before = samples->accepted;
+  }
+  if (is_due || channel->journal.sets != samples->totals.set ||
+      is_on_trial(channel) != samples->totals.is_on_trial)
     take_sample(channel);
   else
     integrate_retained(samples, channel->world->now);
@@ -106,6 +137,40 @@ void neap_samples_set_layers(struct neap_channel *channel)
   add_sources(channel, "retransmissions", &samples->totals.retransmissions);
   add_sources(channel, "repair_time", &samples->totals.repair_time);
   add_sources(channel, "rsvp_time", &samples->totals.rsvp_time);
+}
+
+/* world->now is too old for a latency, because a real world updates it only between steps. */
+static uint64_t read_clock(const struct neap_world *world)
+{
+  return world->time_slice.clock ? world->time_slice.clock() : world->now;
+}
+
+void neap_samples_add_timestamp(struct neap_channel *channel, struct neap_msg *m)
+{
+  struct neap_samples *samples = &channel->samples;
+  if (samples->until_timestamp) {
+    samples->until_timestamp--;
+    return;
+  }
+  /* A fixed stride could keep selecting the same message of a periodic load. */
+  samples->until_timestamp =
+    neap_random_below(&m->stack->random, 2 * samples->timestamp_stride + 1);
+  if (neap_peers_heard_jgroups(m->stack)) return;
+  const struct neap_slot *slot = &m->stack->registry.slots[NEAP_SLOT_TIMESTAMP];
+  m->present |= 1u << NEAP_SLOT_TIMESTAMP;
+  *neap_slot_form(slot, m) = 0;
+  struct neap_timestamp_hdr *hdr = neap_slot_at(slot, m);
+  hdr->time = (int64_t)read_clock(channel->world);
+}
+
+void neap_samples_on_timestamp(struct neap_channel *channel, const struct neap_msg *m)
+{
+  const struct neap_timestamp_hdr *hdr =
+    neap_slot_at(&m->stack->registry.slots[NEAP_SLOT_TIMESTAMP], m);
+  uint64_t now = read_clock(channel->world), sent_at = (uint64_t)hdr->time;
+  if (m->from->self || sent_at > now) return;
+  channel->samples.totals.latency_time += now - sent_at;
+  channel->samples.totals.latencies++;
 }
 
 void neap_samples_set_blocked(struct neap_channel *channel, bool is_blocked)

@@ -1,11 +1,14 @@
-/* Recent samples of a member's metrics, for stack:effect and the report of a live group.
+/* Recent samples of a member's metrics, for stack:effect, stack:tune and live reports.
  *
  * A sample holds running totals, so the difference between any two is exact. It is taken at each
- * change in the journal or the view, and otherwise before a turn, once per interval. There is no
- * timer: sampling neither wakes an idle loop nor affects a simulation. The totals continue
- * across a rejoin or a change of layers.
+ * change in the journal or the view, at the end of a trial, and otherwise before a turn, once per
+ * interval. There is no timer: sampling neither wakes an idle loop nor affects a simulation. The
+ * totals continue across a rejoin or a change of layers.
  *
- * Each layer declares which of its metrics contribute; see `adds_to` in core/attr.h. */
+ * Each layer declares which of its metrics contribute; see `adds_to` in core/attr.h.
+ *
+ * During a trial (config/reconfig.h), a random part of the application's messages carries the time
+ * of the send. The resulting latency is meaningful only if the members share a clock. */
 
 #ifndef NEAP_CHANNEL_SAMPLES_H
 #define NEAP_CHANNEL_SAMPLES_H
@@ -14,8 +17,9 @@
 #include "base/histogram.h"
 
 struct neap_channel;
+struct neap_msg;
 
-/* The samples take 120 KiB, and cover at least 8 minutes unless there are many changes. */
+/* The samples take 152 KiB, and cover at least 8 minutes unless there are many changes. */
 enum { NEAP_MAX_SAMPLES = 1024 };
 
 /* Times are in ns. */
@@ -23,14 +27,17 @@ struct neap_sampled_totals {
   uint64_t time;
   uint64_t set;                     /* The number of the latest change set in the journal. */
   uint32_t view_changes, view_size; /* See neap_samples_on_view(). */
-  /* The application's messages. `received` excludes this member's own. */
+  bool is_on_trial;                 /* From this sample to the next. */
+  /* The application's messages, without inspection. `received` excludes this member's own. */
   uint64_t sent, received;
   uint64_t packets; /* Sent and received. */
   uint64_t acks_sent, acks_received, retransmissions;
   uint64_t blocked_time;
-  uint64_t repair_time, repairs; /* The sum and the count of a histogram. */
-  uint64_t rsvp_time, rsvps;     /* Likewise. */
-  double retained;               /* The integral over time of the bytes kept for retransmission. */
+  uint64_t repair_time, repairs;    /* The sum and the count of a histogram. */
+  uint64_t rsvp_time, rsvps;        /* Likewise. */
+  uint64_t latency_time, latencies; /* Likewise, from other members' sends to their delivery. */
+  uint64_t cpu_time; /* This member's share of that of the thread; 0 in a simulation. */
+  double retained;   /* The integral over time of the bytes kept for retransmission. */
 };
 
 struct neap_samples {
@@ -38,6 +45,10 @@ struct neap_samples {
   struct neap_sampled_totals *ring;  /* Owned; sample n is at n % NEAP_MAX_SAMPLES. */
   uint64_t written, due;
   uint64_t accepted; /* Messages from the application. They count as sent in the next turn. */
+  uint64_t accepted_before;  /* Its value an interval ago. */
+  uint64_t until_timestamp;  /* The messages to skip before the next timestamp. */
+  uint64_t timestamp_stride; /* The mean of that number. */
+  uint64_t thread_cpu_time;  /* The reading that `totals` includes. */
   /* Owned. The attributes of the current layers; the first `gauge_count` are retained bytes. */
   struct neap_samples_source *sources;
   uint32_t source_count, source_capacity, gauge_count;
@@ -51,11 +62,17 @@ struct neap_samples {
  * may be closed, but must not have been freed. */
 void neap_samples_set_layers(struct neap_channel *channel);
 
-/* Takes a sample if one is due or the journal has a new change. */
+/* Takes a sample if one is due, the journal has a new change or a trial has ended. */
 void neap_samples_update(struct neap_channel *channel);
 
 /* Counts a change of the view's members, and takes a sample. `size` is 0 for a closed stack. */
 void neap_samples_on_view(struct neap_channel *channel, uint32_t size);
+
+/* May add a timestamp to `m`, which the application is sending during a trial. */
+void neap_samples_add_timestamp(struct neap_channel *channel, struct neap_msg *m);
+
+/* Measures the latency of `m`, which has a timestamp and is being delivered. */
+void neap_samples_on_timestamp(struct neap_channel *channel, const struct neap_msg *m);
 
 /* Starts or ends a period in which the application cannot send. Repeated calls have no effect. */
 void neap_samples_set_blocked(struct neap_channel *channel, bool is_blocked);

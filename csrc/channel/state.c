@@ -262,8 +262,8 @@ int64_t neap_channel_write_state(struct neap_channel *channel, uint32_t request_
   if (channel->state != NEAP_CHANNEL_JOINED || !is_providing(channel, request_id))
     return NEAP_CLOSED;
   /* Finding the layer takes microseconds, so that is repeated only after a change. */
-  if (!provide->chunk_size || provide->journal_written != channel->journal.written) {
-    provide->journal_written = channel->journal.written;
+  if (!provide->chunk_size || provide->journal_version != channel->journal.version) {
+    provide->journal_version = channel->journal.version;
     uint64_t chunk_size = neap_requests_param(channel, "state", "chunk_size", UINT64_MAX);
     provide->chunk_size =
       (uint32_t)neap_min(chunk_size, neap_min(stack->max_body, (uint64_t)MAX_CHUNK_BYTES));

@@ -35,12 +35,19 @@ static void override_value(const struct planned *plan, const struct neap_set *se
       *value = set->changes[i].value;
 }
 
+struct neap_value neap_lasting_value(const struct neap_layer *layer, const struct neap_attr *attr)
+{
+  struct neap_value value = neap_attr_get(layer, attr);
+  override_value(&(struct planned){layer}, layer->stack->before_trial, attr, &value);
+  return value;
+}
+
 static const char *planned_value(const void *context, const char *name)
 {
   struct planned *plan = (struct planned *)(uintptr_t)context;
   const struct neap_attr *attr = neap_attr_find(plan->layer->class, name);
   if (!attr) return NULL;
-  struct neap_value value = neap_attr_get(plan->layer, attr);
+  struct neap_value value = neap_lasting_value(plan->layer, attr);
   override_value(plan, plan->set, attr, &value);
   override_value(plan, plan->layer->stack->prepared, attr, &value);
   return neap_attr_text(attr, &value, plan->text, sizeof plan->text);
@@ -90,13 +97,20 @@ static int validate_change(const struct neap_change *change, struct neap_text *r
   return code;
 }
 
-uint64_t neap_pending_value(const struct neap_layer *layer, size_t at, uint64_t current)
+static uint64_t number_in(
+  const struct neap_set *set, const struct neap_layer *layer, size_t at, uint64_t current)
 {
-  const struct neap_set *set = layer->stack->validating;
   for (unsigned i = 0; set && i < set->count; i++)
     if (set->changes[i].layer == layer && set->changes[i].attr->at == at)
       current = set->changes[i].value.number;
   return current;
+}
+
+uint64_t neap_pending_value(const struct neap_layer *layer, size_t at, uint64_t current)
+{
+  const struct neap_stack *stack = layer->stack;
+  if (stack->validating) current = number_in(stack->before_trial, layer, at, current);
+  return number_in(stack->validating, layer, at, current);
 }
 
 int neap_stack_validate_changes(
@@ -175,13 +189,13 @@ static void journal_set(struct neap_stack *stack, const struct neap_set *set)
   stack->owner->ops->sample(stack->owner);
 }
 
-void neap_stack_store_set(struct neap_stack *stack, const struct neap_set *set)
+static void put_values(struct neap_stack *stack, const struct neap_set *set)
 {
-  journal_set(stack, set);
   stack->foreground = true;
+  stack->owner->journal->version++;
   for (const struct neap_change *c = set->changes; c < set->changes + set->count; c++) {
     neap_attr_put(c->layer, c->attr, &c->value);
-    neap_assignment_put(c->layer, c->attr, &c->assignment);
+    if (!set->is_trial) neap_assignment_put(c->layer, c->attr, &c->assignment);
   }
   for (unsigned i = 0; i < set->count; i++)
     if (set->changes[i].layer->class->changed)
@@ -189,10 +203,83 @@ void neap_stack_store_set(struct neap_stack *stack, const struct neap_set *set)
   neap_stack_ready(stack);
 }
 
+void neap_stack_store_set(struct neap_stack *stack, const struct neap_set *set)
+{
+  journal_set(stack, set);
+  put_values(stack, set);
+}
+
+/* Returns a trial's set with the present values of the parameters in `set`, in one allocation. */
+static struct neap_set *save_values(const struct neap_set *set)
+{
+  size_t size = sizeof *set + set->count * sizeof *set->changes;
+  for (const struct neap_change *c = set->changes; c < set->changes + set->count; c++)
+    if (c->attr->type == NEAP_TEXT) size += strlen(neap_attr_get(c->layer, c->attr).text) + 1;
+  struct neap_set *saved = neap_malloc(size);
+  struct neap_change *changes = (struct neap_change *)(saved + 1);
+  char *cursor = (char *)(changes + set->count);
+  *saved = (struct neap_set){.changes = changes, .count = set->count, .is_trial = true};
+  for (unsigned i = 0; i < set->count; i++) {
+    const struct neap_change *c = &set->changes[i];
+    changes[i] = (struct neap_change){c->layer, c->attr, .value = neap_attr_get(c->layer, c->attr)};
+    if (c->attr->type != NEAP_TEXT) continue;
+    changes[i].value.text = strcpy(cursor, changes[i].value.text);
+    cursor += strlen(cursor) + 1;
+  }
+  return saved;
+}
+
+static void log_trial(const struct neap_stack *stack, const char *text, const char *by)
+{
+  struct neap_record record = {NEAP_LEVEL_INFO, "trial", text, .member = stack->self->name,
+    .group = stack->cluster, .fields = {{by ? "by" : NULL, by}}};
+  neap_logger_write(stack->world->logger, &record);
+}
+
+static void begin_trial(struct neap_stack *stack, const struct neap_set *set)
+{
+  struct neap_journal *journal = stack->owner->journal;
+  char buffer[TEXT_SIZE];
+  struct neap_text text = neap_text_of(buffer, sizeof buffer);
+  for (unsigned i = 0; i < set->count; i++)
+    neap_text_add(&text, "%s %s.%s", i ? "," : "trial of", set->changes[i].layer->name,
+      set->changes[i].attr->name);
+  stack->before_trial = save_values(set);
+  neap_journal_start_set(journal, 0, false);
+  neap_journal_add(journal, &(struct neap_journal_entry){.set = journal->sets,
+                              .time = stack->world->now,
+                              .by = set->by,
+                              .to = buffer,
+                              .is_trial = true});
+  log_trial(stack, buffer, set->by);
+  stack->owner->ops->sample(stack->owner);
+}
+
+void neap_stack_end_trial(struct neap_stack *stack)
+{
+  struct neap_set *saved = stack->before_trial;
+  if (!saved) return;
+  stack->before_trial = NULL;
+  put_values(stack, saved);
+  free(saved);
+  log_trial(stack, "the trial has ended", NULL);
+  stack->owner->ops->sample(stack->owner);
+}
+
 int neap_stack_set(struct neap_stack *stack, const struct neap_set *set, char *reason, size_t size)
 {
+  if (set->is_trial && !set->count) {
+    neap_stack_end_trial(stack);
+    return 0;
+  }
   int code = neap_stack_validate_set(stack, set, reason, size);
   if (code < 0) return code;
+  if (set->is_trial) {
+    if (!stack->before_trial) begin_trial(stack, set);
+    put_values(stack, set);
+    return 0;
+  }
+  neap_stack_end_trial(stack);
   neap_journal_start_set(stack->owner->journal, set->epoch, false);
   neap_stack_store_set(stack, set);
   return 0;
@@ -254,6 +341,7 @@ void neap_journal_add(struct neap_journal *journal, const struct neap_journal_en
   static thread_local uint64_t order;
   struct neap_journal_entry e = *entry;
   e.order = ++order;
+  journal->version++;
   const char **strings[] = {&e.by, &e.layer, &e.attr, &e.from, &e.to, &e.member, &e.replaced.source,
     &e.replaced.value.text, &e.was_in_force.source, &e.was_in_force.value.text, &e.old_class_name};
   size_t count = sizeof strings / sizeof *strings, size = sizeof e;

@@ -29,6 +29,7 @@ struct neap_set {
   bool mine;        /* The requester named in `by` is the local member. */
   bool undo;        /* This change set reverts an earlier one. */
   bool is_dry_run;  /* The members only vote on a group-wide change. */
+  bool is_trial;    /* The values are temporary; see neap_stack_set(). */
   uint64_t epoch;   /* Version of the group-wide settings, or 0 for a local change. */
   uint64_t timeout; /* Timeout of a group-wide change in ns; 0 selects the stack's default. */
   /* If not 0, a group-wide change fails with NEAP_RESET if the settings have reached this epoch. */
@@ -60,8 +61,19 @@ unsigned neap_layers_check(struct neap_layer *const *layers, unsigned count,
 void neap_problem_append(void *context, const char *text);
 
 /* Validates `set`, then applies all of it and records it in the journal. Returns the result of
- * neap_stack_validate_set(); nothing changes on failure. */
+ * neap_stack_validate_set(); nothing changes on failure.
+ *
+ * A set with `is_trial` starts or continues a trial. Its values are not assignments, so no other
+ * member or later stack inherits them. All sets of a trial must have the same parameters, and only
+ * the first is recorded. An empty one ends the trial, and so does any other change. */
 int neap_stack_set(struct neap_stack *stack, const struct neap_set *set, char *reason, size_t size);
+
+/* Ends the trial, if there is one, and gives its parameters the values that they had before it. */
+void neap_stack_end_trial(struct neap_stack *stack);
+
+/* Like neap_attr_get(), but for a parameter on trial returns the value that it will get back. */
+NEAP_EXPORT struct neap_value neap_lasting_value(
+  const struct neap_layer *layer, const struct neap_attr *attr);
 
 /* Applies a `set` that has been validated, and adds it to the journal's current change set. */
 void neap_stack_store_set(struct neap_stack *stack, const struct neap_set *set);
@@ -101,6 +113,7 @@ struct neap_journal_entry {
    * requester has these, which it needs for an undo. */
   bool is_group_setting;
   bool is_removal; /* The change has removed that line. */
+  bool is_trial;   /* A trial has begun. Only `by` and `to`, which describes it, are set. */
   bool undo;       /* The change reverts an earlier one. */
   bool undone;     /* The change has been reverted. */
 };
@@ -108,6 +121,7 @@ struct neap_journal_entry {
 /* A ring buffer of the most recent parameter changes. A zeroed struct is an empty journal. */
 struct neap_journal {
   uint64_t written, sets; /* Total numbers of entries and change sets ever recorded. */
+  uint64_t version;       /* Increases with each entry, and with each step of a trial. */
   /* Owned; entry n is at index n % NEAP_JOURNAL_SIZE. */
   struct neap_journal_entry *entries[NEAP_JOURNAL_SIZE];
 };

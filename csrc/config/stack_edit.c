@@ -552,6 +552,7 @@ int neap_stack_edit_apply(
     snprintf(reason, size, "the stack is closed");
     return NEAP_CLOSED;
   }
+  neap_stack_end_trial(stack);
   struct plan *plan = plan_new(stack, set, reason, size);
   if (stack->suspended || (stack->in_turn && !stack->in_sweep_call))
     refuse(plan, "layers cannot be changed while the stack is %s",

@@ -229,7 +229,7 @@ void neap_registry_init_stack(struct neap_registry *registry)
 {
   char reason[1];
   neap_registry_init(registry);
-  NEAP_ASSERT(!neap_registry_add(registry, neap_call_headers, 0, NULL, reason, sizeof reason));
+  NEAP_ASSERT(!neap_registry_add(registry, neap_channel_headers, 0, NULL, reason, sizeof reason));
 }
 
 /* ---- Changes at run time ---- */
@@ -298,7 +298,7 @@ uint64_t neap_registry_mask(const struct neap_registry *registry, const struct n
 void neap_registry_set_owners(struct neap_registry *registry, const uint64_t *masks, unsigned count)
 {
   registry->unowned_mask = 0;
-  for (unsigned s = NEAP_SLOT_CALL_MANY + 1; s < registry->count; s++) {
+  for (unsigned s = NEAP_SLOT_TIMESTAMP + 1; s < registry->count; s++) {
     unsigned owner = 0;
     while (owner < count && !(masks[owner] >> s & 1)) owner++;
     if (owner == count) registry->unowned_mask |= (uint64_t)1 << s;

@@ -44,9 +44,10 @@ enum {
   NEAP_MSG_PLANE_BYTES = NEAP_MSG_CHUNK_COUNT * NEAP_MSG_PART_BYTES,
 };
 
-/* The first slots of a stack hold the headers of calls (channel/call.h), which belong to the
- * channel. They count as headers above every layer. NEAP_CALL_HEADERS is their mask. */
-enum { NEAP_SLOT_CALL, NEAP_SLOT_CALL_MANY, NEAP_CALL_HEADERS = 3 };
+/* The first slots of a stack belong to the channel. The headers of calls (channel/call.h) count as
+ * headers above every layer, and NEAP_CALL_HEADERS is their mask. A layer may lose the timestamp
+ * (channel/samples.h). */
+enum { NEAP_SLOT_CALL, NEAP_SLOT_CALL_MANY, NEAP_SLOT_TIMESTAMP, NEAP_CALL_HEADERS = 3 };
 
 struct neap_slot {
   uint32_t at;                /* Offset of the header struct from the start of struct neap_msg. */
@@ -88,7 +89,7 @@ struct neap_registry {
 /* Initializes an empty registry. A registry owns no memory. */
 void neap_registry_init(struct neap_registry *registry);
 
-/* Initializes the registry of a stack, which starts with the headers of calls. */
+/* Initializes the registry of a stack, which starts with the headers of the channel. */
 void neap_registry_init_stack(struct neap_registry *registry);
 
 /* Registers the headers of the layer at position `owner`. `defs` ends with a zeroed entry and must
@@ -109,7 +110,7 @@ int neap_registry_extend(struct neap_registry *registry, const struct neap_heade
 uint64_t neap_registry_mask(const struct neap_registry *registry, const struct neap_header *defs);
 
 /* Gives the slots in masks[i] to the layer at position i. All other slots lose their owner,
- * except those of calls. */
+ * except those of the channel. */
 void neap_registry_set_owners(
   struct neap_registry *registry, const uint64_t *masks, unsigned count);
 

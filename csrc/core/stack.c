@@ -291,6 +291,7 @@ void neap_stack_destroy(struct neap_stack *stack)
   for (uint32_t i = 0; i < stack->gate.capacity; i++) free(stack->gate.classes[i]);
   free(stack->gate.classes);
   free(stack->broken_rule.text);
+  free(stack->before_trial);
   neap_peers_free(stack);
   free(stack);
 }

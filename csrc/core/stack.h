@@ -317,6 +317,8 @@ struct neap_stack {
    * (borrowed), or NULL. Until the outcome is known, the layers' requirements are checked as if
    * this change had been applied, so that another change cannot make it invalid. */
   const struct neap_set *prepared;
+  /* Owned; NULL unless a trial is running (config/reconfig.h). The values that its end restores. */
+  struct neap_set *before_trial;
   uint32_t holders; /* References, other than messages, that keep a closed stack allocated. */
   void *host;       /* The simulated host that the stack runs on; NULL on a real network. */
   const struct neap_clock *clock; /* Borrowed; NULL unless that host's clock drifts. */

@@ -396,6 +396,7 @@ struct neap_world {
   char blocked_by[NEAP_BLOCKED_BY_SIZE];
   /* Optional. Returns the size of the language binding's heap. */
   uint64_t (*heap_bytes)(const struct neap_world *world);
+  uint64_t (*cpu_time)(void); /* Optional. Returns the CPU time of the calling thread, in ns. */
 };
 
 /* Initializes the common part of a world. `observer` may be NULL. */

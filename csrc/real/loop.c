@@ -60,6 +60,11 @@ uint64_t neap_real_boot_clock(void)
   return read_clock(CLOCK_BOOTTIME);
 }
 
+static uint64_t read_cpu_time(void)
+{
+  return read_clock(CLOCK_THREAD_CPUTIME_ID);
+}
+
 /* ---- timerfd ---- */
 
 static void on_timerfd(uv_poll_t *poll, int status, int events)
@@ -474,6 +479,7 @@ struct neap_world *neap_real_new(uint64_t seed, struct neap_error *err)
     return NULL;
   }
   neap_world_init(&real->world, &real_class, &neap_debug_observer, seed);
+  real->world.cpu_time = read_cpu_time;
   neap_link_init(&real->ports);
   neap_link_init(&real->watches);
   neap_link_init(&real->file_jobs);

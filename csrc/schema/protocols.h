@@ -98,6 +98,7 @@ enum neap_ext_protocol {
   NEAP_EXT_SEQUENCER = 1038,     /* total order */
   NEAP_EXT_FLUSH_VERSION = 1039, /* view and version of the layers */
   NEAP_EXT_RAFT = 1040,          /* the replicated log */
+  NEAP_EXT_TIMESTAMP = 1041,     /* measuring the latency of deliveries */
   NEAP_EXT_FIFO = 1100,
   NEAP_EXT_FIFO_LUA = 1101,
   /* The CHECK ids belong to the test layers that verify ordering, reassembly and synchronous
@@ -580,6 +581,10 @@ NEAP_HEADER(neap_correlator_hdr, NEAP_CORRELATOR_HDR)
   FIELD(i16, correlator, "200 bytes, 1024 Lua service, 1025 inspection, 1026 lost replies")        \
   FIELD(addrs, excluded, "members that should not respond")
 NEAP_HEADER(neap_correlator_many_hdr, NEAP_CORRELATOR_MANY_HDR)
+
+/* On some of the application's messages during a trial; see channel/samples.h. */
+#define NEAP_TIMESTAMP_HDR(FIELD, WHEN) FIELD(i64, time, "the sender's clock at the send, in ns")
+NEAP_HEADER(neap_timestamp_hdr, NEAP_TIMESTAMP_HDR)
 
 /* JGroups FORK: a message of a fork channel, which shares the stack of the main channel. */
 #define NEAP_FORK_HDR(FIELD, WHEN)                                                                 \

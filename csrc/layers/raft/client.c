@@ -37,6 +37,7 @@ struct request {
   struct neap_link link;
   uint32_t id;
   struct neap_progress_timer limit;
+  uint64_t started_at;
   uint64_t awaited; /* The counter of a send's last entry, the read id, or 0. */
   uint64_t index;   /* The request ends when the log is applied up to here; 0 if not known yet. */
   int code;         /* Its result at that time. */
@@ -165,6 +166,7 @@ static void finish_request(struct raft *r, struct request *request, int code)
   neap_event_up(&r->layer,
     &NEAP_EVENT(rsvp_done, .request_id = request->id, .code = code,
       .index = code ? 0 : request->index + r->machine.jump, .withdrawn = request->is_withdrawn));
+  if (request->entries) neap_histogram_add(&r->metrics.latency, raft_now(r) - request->started_at);
   neap_timer_stop(&request->limit.timer);
   neap_link_remove(&request->link);
   free(request);
@@ -210,7 +212,7 @@ static struct request *add_request(
   struct raft *r, struct neap_link *list, uint32_t id, uint64_t timeout)
 {
   struct request *request = neap_malloc(sizeof *request);
-  *request = (struct request){.id = id};
+  *request = (struct request){.id = id, .started_at = raft_now(r)};
   neap_link_insert_before(list, &request->link);
   bool is_default = timeout == UINT64_MAX;
   neap_progress_timer_init(&request->limit, r->layer.stack, &r->layer,

@@ -237,7 +237,7 @@ struct raft {
     uint64_t role, commit_index, applied_index, lag, follower_lag, spare_voters;
     bool ready;
     char *leader; /* Points to `announced.name`. */
-    struct neap_histogram sync_time;
+    struct neap_histogram sync_time, latency;
     uint64_t elections, rewinds, retransmissions, snapshots_taken, snapshots_installed;
     uint64_t snapshots_failed, malformed, foreign;
     uint64_t compared_index, outvoted;

@@ -22,7 +22,8 @@ enum { BATCH = 64 };
 
 /* Bytes of a packet kept free for headers, apart from two copies of the cluster name. The largest
  * case is the first fragment of a synchronous unicast: 62 bytes for the packet and the message, 37
- * for unicast, 24 for frag and 23 for rsvp. A retransmitted multicast needs less. */
+ * for unicast, 24 for frag, 23 for rsvp and 14 for a timestamp. A retransmitted multicast needs
+ * less. */
 enum { HEADER_RESERVE = 160 };
 
 /* A sender with another wire version is remembered for this long after its last packet. The value

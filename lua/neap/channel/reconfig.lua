@@ -238,7 +238,7 @@ local function record_step(private, plans, options)
       is_dry_run = options.is_dry_run, below_epoch = options.below_epoch,
       more = index < #plans.edits or #plans > 0 or nil }
   end
-  if #plans == 0 then return end
+  if #plans == 0 and not options.trial_by then return end
   local known = private.world.recorder and private.world.recorder.secrets or {}
   for index, item in ipairs(plans) do
     local new = item.assignment
@@ -248,7 +248,8 @@ local function record_step(private, plans, options)
       incarnation = new.incarnation }
   end
   private.world:input { "change", private.label, items, all = options.all, undo = options.undo,
-    timeout = timeout, below_epoch = options.below_epoch, is_dry_run = options.is_dry_run }
+    timeout = timeout, below_epoch = options.below_epoch, is_dry_run = options.is_dry_run,
+    trial_by = options.trial_by }
 end
 
 -- Fills in a struct neap_change, which then points into `item`.
@@ -286,10 +287,11 @@ local function submit(channel, plans, options)
   for index, item in ipairs(plans) do fill_change(list[index - 1], item, options.all) end
   set.changes, set.count, set.undo = list, #plans, options.undo or false
   set.below_epoch, set.is_dry_run = options.below_epoch or 0, options.is_dry_run or false
+  set.is_trial, set.by = options.trial_by ~= nil, options.trial_by
   set.timeout = options.timeout and math.min(quantity.limit(options.timeout), quantity.LONGEST) or 0
   -- The last arguments keep the memory that `set` points to alive while Lua layers run.
   local code, problem = core.set(private.world.handle, private.id, set, edit_set,
-    options.check_only, list, edit_list, plans)
+    options.check_only, list, edit_list, plans, options)
   private.world:release_classes()
   return code, problem
 end
@@ -304,19 +306,31 @@ function reconfig.check_step(channel, step, all)
   return code < 0 and problem or nil
 end
 
+--- Applies a step of a trial at this member, without waiting; see neap_stack_set.
+---@param channel neap.Channel
+---@param plans table[] empty to end the trial
+---@param by string the name of the trial's requester
+---@return string|nil problem
+function reconfig.apply_trial_step(channel, plans, by)
+  local code, problem = submit(channel, plans, { trial_by = by })
+  return code < 0 and select(3, errors.failure(code, problem)) or nil
+end
+
 -- ---- Journal ------------------------------------------------------------------------------------
 
 --- An entry of stack:journal(): a change of parameters or layers. `tostring` formats it as a
 --- line. Its array part has one `{ layer, name, from, to, effect, text }` per parameter, where
 --- `effect` says when the new value applies, and `text` describes the change. A change of layers
 --- has `{ layer, op, text }` instead, where `op` is "insert", "remove" or "replace". A change at
---- named members also has a `member` line for each of them.
+--- named members also has a `member` line for each of them. A trial of stack:tune has one
+--- `{ text }`.
 ---@class neap.JournalEntry
 ---@field time number When the change was applied, in nanoseconds of the monotonic or virtual clock.
 ---@field unix_time? number The same in seconds since 1970; nil in a simulation.
 ---@field by string Name of the member that requested it.
 ---@field all boolean The change is group-wide.
 ---@field epoch? integer Version of the group's settings after a group-wide change.
+---@field trial? boolean The entry is the start of a trial, whose changes do not last.
 ---@field undo boolean The change reverts an earlier one.
 ---@field undone boolean The change has been reverted.
 local Entry, Journal = {}, {}
@@ -371,7 +385,9 @@ local function entry_of(channel, item)
     set = tonumber(item.set), time = tonumber(item.time), by = ffi.string(item.by),
     all = item.epoch ~= 0, epoch = item.epoch ~= 0 and tonumber(item.epoch) or nil,
     undo = item.undo, undone = item.undone, mine = item.mine, order = tonumber(item.order),
-    where = item.epoch ~= 0 and "all members" or channel.name, -- The REPL lists their names.
+    trial = item.is_trial or nil,
+    -- The REPL lists the names of all members.
+    where = (item.epoch ~= 0 or item.is_trial) and "all members" or channel.name,
     group_settings = {}, -- At the requester, a line for each group setting that has changed.
   }, Entry)
 end
@@ -474,7 +490,8 @@ function reconfig.journal(channel)
     end
     set, last_group_wide = item.set, last.all and last or last_group_wide
     table.insert(item.is_group_setting and last.group_settings or last, 1,
-      item.inverse ~= nil and edit_line(item) or parameter_line(channel, item))
+      item.is_trial and { text = ffi.string(item.to) }
+        or item.inverse ~= nil and edit_line(item) or parameter_line(channel, item))
     back = back + 1
     item = C.neap_bind_journal(pointer, back)
   end
@@ -724,7 +741,7 @@ function reconfig.replay(channel, entry, edit)
   private.replayed_step = entry.more and plans or nil
   if entry.more then return end
   submit(channel, plans, { all = entry.all, undo = entry.undo, timeout = entry.timeout,
-    below_epoch = entry.below_epoch, is_dry_run = entry.is_dry_run })
+    below_epoch = entry.below_epoch, is_dry_run = entry.is_dry_run, trial_by = entry.trial_by })
 end
 
 --- Implements stack:set, which documents the parameters and results.

@@ -91,6 +91,21 @@ function introspect.change_count(channel)
   return tonumber(channel[PRIVATE].pointer.journal.written)
 end
 
+--- Tests whether a trial has given some of a channel's parameters temporary values.
+---@return boolean
+function introspect.is_on_trial(channel)
+  return introspect.has_stack(channel) and channel[PRIVATE].pointer.stack.before_trial ~= nil
+end
+
+--- Tests whether the caller is a callback for which the channel's deliveries wait.
+---@return boolean
+function introspect.in_handler(channel) return channel[PRIVATE].dispatcher:current() ~= nil end
+
+--- Stores a sample of an open channel in a struct neap_sampled_totals; see neap_samples_read.
+function introspect.read_sample(channel, back, sample)
+  return C.neap_samples_read(channel[PRIVATE].pointer, back, sample)
+end
+
 --- Returns the `struct neap_layer *` with a name, or nil. It is valid until the stack changes.
 function introspect.layer(channel, name)
   local pointer = channel[PRIVATE].pointer

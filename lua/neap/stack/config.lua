@@ -75,7 +75,7 @@ function config.of_layer(layer)
     local attr = parameter.attr
     local c = C.neap_assignment_resolve(layer, attr, nil)
     local assignment = origin.assignment(c, attr)
-    local actual = new_assignment("member change", attr, C.neap_attr_get(layer, attr))
+    local actual = new_assignment("member change", attr, C.neap_lasting_value(layer, attr))
     -- A layer can change its own parameter, for example in an operation.
     if not config.is_equal(actual, assignment) then assignment = actual end
     assignment.origin = classify(assignment.origin)
