@@ -21,6 +21,7 @@ local redact = require "neap.base.redact"
 local to_text = require "neap.base.to_text"
 
 require "neap.debug" -- Adds channel methods, and lets other members inspect this process.
+require "neap.tune" -- Adds stack:tune, and lets this process take part in trials.
 
 local embed = {}
 

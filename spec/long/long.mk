@@ -39,6 +39,10 @@ else
 	  "$(or $(STACKS),$(STACK),all)" "$(or $(SEEDS),$(SEED),1..200)" $(JOBS)
 endif
 
+## tune: check verdicts and safety of trials (SEED=1; ONLY=identical, planted or interrupted)
+long-tune: built
+	@NEAP_LOG=error,off $(BUILD)/neap run spec/long/tune/main.lua $(or $(SEED),1) "$(ONLY)"
+
 ## equivalence: compare packets and deliveries with those of commit BASE (default HEAD; SEEDS=3)
 long-equivalence: built
 	+@luajit spec/long/equivalence/main.lua $(BUILD) "$(or $(BASE),HEAD)" $(or $(SEEDS),3)

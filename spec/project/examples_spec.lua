@@ -248,14 +248,12 @@ describe("examples", function()
     sim:close()
   end)
 
-  it("compare.lua says which mode and STABLE interval the figures favour #once #slow",
+  it("compare.lua has a row for each mode and STABLE interval #once #slow",
     function()
       local output = build.write("compare.csv", ""):gsub("%.csv$", "")
       local text = example("tuning/compare.lua", "0.01 3 " .. output)
       assert_matches(text, "Ack or nak for 3 members with 1 %% loss")
-      assert_matches(text, "\nFewest packets: nak %d+s")
-      assert_matches(text, "\nLeast memory: ack [^n]*\n")
-      assert_matches(text, "the figures favour nak 1s%.\n$") -- nak 20s exceeds the memory budget.
+      assert_matches(text, "\nack +100ms .*\nnak +20s .*\nwrote ")
       assert.equal(19, select(2, fs.read_file(output .. ".csv"):gsub("\n", "")))
     end)
 

@@ -4,7 +4,7 @@ local build = require "support.build"
 local fs = require "neap.base.fs"
 local guide = require "support.guide"
 
--- Checks that each table of `effect` in the tuning guide shows the direction that the text claims.
+-- Checks that the table of `effect` in the tuning guide shows the direction that the text claims.
 local function check_effects(run)
   local SCALE = { [""] = 1, B = 1, kB = 1e3, MB = 1e6, us = 1e3, ms = 1e6, s = 1e9 }
   local function ratio(change, label)
@@ -14,8 +14,6 @@ local function check_effects(run)
   end
   assert(ratio("nak %-> ack", "acks per message sent") > 1, run.output)
   assert(ratio("nak %-> ack", "retained bytes") < 0.5, run.output)
-  assert(ratio("20s %-> 200ms", "retained bytes") < 0.75, run.output)
-  assert(ratio("delivery %-> reception", "RSVP latency") < 1, run.output)
 end
 
 -- Checks that the README's test passes with the fix that its text gives.
@@ -37,7 +35,7 @@ local PAGES = {
   ["01-tutorial.md"] =
     { lua_blocks = 1, commands = 5, sessions = 2, real = true, reports = { "loss.html" } },
   ["02-stacks.md"] = { lua_blocks = 7, commands = 6 },
-  ["03-tuning.md"] = { lua_blocks = 3, sessions = 5, real = true, check = check_effects },
+  ["03-tuning.md"] = { lua_blocks = 3, sessions = 4, real = true, check = check_effects },
   ["04-first-protocol.md"] =
     { lua_blocks = 4, commands = 7, sessions = 1, real = true, reports = { "bug.html" } },
   ["05-applications.md"] = { lua_blocks = 3, commands = 4 },

@@ -7,7 +7,8 @@ local lfs = require "lfs"
 -- with which its name starts, and may require only modules from that item or from an earlier one.
 local ORDER = { "base", "wire", "runtime", "stack.jgroups", "stack", "layer", "channel",
   "replication", "debug.why", "debug.linearizability", "debug.report", "debug", "why", "history",
-  "sim", "scenario", "api", "repl.help", "repl", "init", "nginx", "embed", "layer.builtin", "cli" }
+  "sim", "tune", "scenario", "api", "repl.help", "repl", "init", "nginx", "embed", "layer.builtin",
+  "cli" }
 
 local function rank(module)
   local entry = module:match "^neap%.(.+)" or "init"

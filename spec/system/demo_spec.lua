@@ -23,7 +23,7 @@ describe("the demo #real #once", function()
       steps[#steps + 1] = line:match "^%d%. [^:]+"
     end
     assert.same({ "1. Join", "2. Reliable multicast", "3. Tuning", "4. Crash" }, steps)
-    assert(select(2, output:gsub("\n", "")) <= 25, output)
+    assert(select(2, output:gsub("\n", "")) <= 27, output)
   end)
 
   it("runs three separate processes", function()
@@ -40,7 +40,7 @@ describe("the demo #real #once", function()
       -- About a tenth of the 6000 messages from the other two members are dropped.
       assert(tonumber(retransmitted) > 300, output)
     end
-    expect.has(output, "Every member delivered all 15000 messages")
+    assert(tonumber(output:match "Every member delivered all (%d+) messages") > 15000, output)
   end)
 
   -- Returns the two figures of a measure that is printed below a change.
@@ -65,6 +65,10 @@ describe("the demo #real #once", function()
   it("shows that acks on reception do not wait for the processing", function()
     local before, after = measure("delivery -> reception", "synchronous send, median")
     assert(before > 15 and after < before - 10, output)
+  end)
+
+  it("ends the tuning with a verdict", function()
+    expect.has(output, "Verdict: Row 1 is best, with the lowest packets per message.\n\n4. Crash")
   end)
 
   it("continues without the crashed member", function()

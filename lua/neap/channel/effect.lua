@@ -1,20 +1,23 @@
 -- The samples of a member's metrics (csrc/channel/samples.h), and stack:effect, which compares the
 -- periods before and after a change.
 --
--- Each period extends from the change to the nearest other change of a setting or of the view's
--- members, but for at most MAX_PERIOD. Idle time at the end that is away from the change is left
--- out. It would otherwise lower the rates of a load that started shortly before the change, or
+-- Each period extends from the change to the nearest trial, or other change of a setting or of the
+-- view's members, but for at most MAX_PERIOD. Idle time at the end that is away from the change is
+-- left out. It would otherwise lower the rates of a load that started shortly before the change, or
 -- ended soon after it.
 --
--- All measures are those of one member. The acks that it receives are divided by the messages that
--- it has sent, and the acks that it sends by the messages that it has received.
+-- To tell a change from noise, each period is split into PARTS, whose spread is its noise (the
+-- method of batch means). A load that drifts can still pass for a change, which stack:tune avoids.
 
 local C = require "neap.base.cdef"
+local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
+local Services = require "neap.channel.services"
 local errors = require "neap.base.errors"
-local ffi = require "ffi"
 local format = require "neap.base.format"
 local introspect = require "neap.runtime.introspect"
+local keys = require "neap.base.keys"
+local measures = require "neap.runtime.measures"
 local quantity = require "neap.base.quantity"
 local reconfig = require "neap.channel.reconfig"
 
@@ -23,70 +26,26 @@ local effect = {}
 local MAX_PERIOD = 30e9 -- In ns. It is longer than a stability round at the default interval.
 -- In ns. A shorter period is not measured, and changes that are closer together count as one.
 local MIN_PERIOD = 100e6
-
-local TOTALS = { "time", "set", "sent", "received", "packets", "acks_sent", "acks_received",
-  "retransmissions", "blocked_time", "repair_time", "repairs", "rsvp_time", "rsvps", "retained",
-  "view_changes", "view_size" }
-
---- The measures of a period. Each is the increase of `total` divided by that of `per`, times
---- `scale`. `unit` is "ns", "bytes", "%", "/s" or "".
-effect.MEASURES = {
-  { name = "sent", label = "messages sent", total = "sent", per = "time", scale = 1e9,
-    unit = "/s" },
-  { name = "received", label = "messages received", total = "received", per = "time", scale = 1e9,
-    unit = "/s" },
-  { name = "packets", label = "packets per message", total = "packets", per = "messages",
-    unit = "" },
-  { name = "acks_received", label = "acks per message sent", total = "acks_received", per = "sent",
-    unit = "" },
-  { name = "acks_sent", label = "acks per message received", total = "acks_sent", per = "received",
-    unit = "" },
-  { name = "retransmissions", label = "retransmissions", total = "retransmissions", per = "time",
-    scale = 1e9, unit = "/s" },
-  { name = "retained", label = "retained bytes", total = "retained", per = "time", unit = "bytes" },
-  { name = "blocked", label = "time blocked", total = "blocked_time", per = "time", scale = 100,
-    unit = "%" },
-  { name = "repair_time", label = "repair time", total = "repair_time", per = "repairs",
-    unit = "ns" },
-  { name = "rsvp_latency", label = "RSVP latency", total = "rsvp_time", per = "rsvps",
-    unit = "ns" },
-}
+-- In Lord's range test, the means of two sets of 5 independent values differ by more than this
+-- share of the sum of their ranges once in 100 times.
+local PARTS, CRITICAL_SHARE = 5, 0.448
+local SIDES = { "before", "after" }
+local TIMEOUT = "2s" -- For the answers of other members, as for any inspection.
 
 --- Returns the samples of an open channel, oldest first. The last one has the current totals.
 ---@param channel neap.Channel
----@return table[] samples the fields of struct neap_sampled_totals, and `messages`
+---@return table[] samples results of measures.read_totals
 function effect.samples(channel)
-  local pointer, c = channel[PRIVATE].pointer, ffi.new "struct neap_sampled_totals"
-  local count, samples = math.min(tonumber(pointer.samples.written), C.NEAP_MAX_SAMPLES), {}
-  for back = count, 0, -1 do
-    C.neap_samples_read(pointer, back, c)
-    local sample = { messages = tonumber(c.sent + c.received) }
-    for _, name in ipairs(TOTALS) do sample[name] = tonumber(c[name]) end
-    samples[#samples + 1] = sample
+  local written, samples = tonumber(channel[PRIVATE].pointer.samples.written), {}
+  for back = math.min(written, C.NEAP_MAX_SAMPLES), 0, -1 do
+    samples[#samples + 1] = measures.read_totals(channel, back)
   end
   return samples
 end
 
---- Returns an item of effect.MEASURES between two samples, or nil if there was nothing to measure.
----@return number|nil value
-function effect.measure(measure, first, last)
-  local divisor = last[measure.per] - first[measure.per]
-  if divisor == 0 then return nil end
-  return (last[measure.total] - first[measure.total]) / divisor * (measure.scale or 1)
-end
-
 -- ---- Formatting ---------------------------------------------------------------------------------
 
-local UNITS = { ns = { "ns", "us", "ms", "s" }, bytes = { "B", "kB", "MB", "GB" } }
-
--- Formats a value with three significant digits.
-local function format_value(value, unit)
-  if not value then return "-" end
-  local names, index = UNITS[unit] or { unit }, 1
-  while value >= 999.5 and names[index + 1] do value, index = value / 1000, index + 1 end
-  return (value >= 100 and "%.0f%s" or value < 0.001 and "%.1g%s" or "%.3g%s"):format(value,
-    names[index])
-end
+local format_value = measures.format
 
 local function format_change(before, after)
   if not (before and after) or before == 0 or before == after then return "" end
@@ -99,13 +58,19 @@ local Effect = {}
 function Effect.__tostring(self)
   local rows = { { "at " .. self.member, "before", "after", "" },
     { "period", format_value(self.before, "ns"), format_value(self.after, "ns"), "" } }
+  local legend
   for _, row in ipairs(self) do
+    local change = format_change(row.before, row.after)
+    if change ~= "" and row.is_noise then
+      change, legend = change .. "?", "A change with ? is within the noise; tune() can tell more."
+    end
     rows[#rows + 1] = { row.label, format_value(row.before, row.unit),
-      format_value(row.after, row.unit), format_change(row.before, row.after) }
+      format_value(row.after, row.unit), change }
   end
   for _, row in ipairs(rows) do row[2], row[3] = ("%8s"):format(row[2]), ("%8s"):format(row[3]) end
   local lines = { tostring(self.entry), (format.columns(rows):gsub(" +%f[\n%z]", "")) }
   for _, note in ipairs(self.notes) do lines[#lines + 1] = note end
+  lines[#lines + 1] = legend
   return table.concat(lines, "\n")
 end
 
@@ -126,8 +91,10 @@ local function find_period(samples, at, step)
   -- moves past other changes that are within MIN_PERIOD.
   local near, far, view = at, at, nil
   while samples[far + step] do
-    view = is_other_view(math.min(far, far + step)) and samples[far]
-    if view or far ~= near and distance(far + step, near) > MAX_PERIOD then break end
+    local earlier = math.min(far, far + step)
+    view = is_other_view(earlier) and samples[far]
+    if view or samples[earlier].is_on_trial then break end
+    if far ~= near and distance(far + step, near) > MAX_PERIOD then break end
     far = far + step
     if is_change(far) and distance(far, near) >= MIN_PERIOD then break end
     if is_change(far) then near = far end
@@ -144,7 +111,10 @@ local function find_entry(journal, n)
   if n ~= nil and type(n) ~= "number" and not (type(n) == "table" and rawget(n, "set")) then
     errors.raise("stack:effect: expected a journal entry or its position, got %s", type(n))
   end
-  if type(n) ~= "table" then return journal[n or #journal] end
+  for index = n and 0 or #journal, 1, -1 do
+    if not journal[index].trial then return journal[index] end
+  end
+  if type(n) ~= "table" then return journal[n] end
   for _, entry in ipairs(journal) do
     if entry.set == n.set and entry.time == n.time then return entry end
   end
@@ -162,32 +132,126 @@ local function describe_view(side, sample, is_too_short)
     .. "changes, and so may be in these figures."):format(event)
 end
 
--- Fills in the column `side`, "before" or "after". Returns the samples that bound its period.
-local function add_period(result, side, samples, at)
-  local from, to, view = find_period(samples, at, side == "before" and -1 or 1)
-  local first, last = samples[from], samples[to]
-  local duration = last.time - first.time
-  if view then table.insert(result.notes, describe_view(side, view, duration < MIN_PERIOD)) end
-  if duration < MIN_PERIOD and view then return first, last end
-  if duration < MIN_PERIOD then
-    table.insert(result.notes, side == "before" and "The samples begin with this change."
-      or "The change has only just been made; ask again when the group has run for a while.")
-    return first, last
+-- Returns the totals of the period from samples[from] to samples[to], followed by those of its
+-- PARTS if it has enough samples. Returns nil if it is too short.
+local function split_period(samples, from, to)
+  if samples[to].time - samples[from].time < MIN_PERIOD then return nil end
+  local period = { measures.increase(samples[from], samples[to]) }
+  for part = 1, PARTS do
+    local first = samples[from + math.floor((to - from) * (part - 1) / PARTS)]
+    local last = samples[from + math.floor((to - from) * part / PARTS)]
+    if last.time == first.time then return { period[1] } end
+    period[part + 1] = measures.increase(first, last)
   end
-  result[side] = duration
-  for index, measure in ipairs(effect.MEASURES) do
-    result[index][side] = effect.measure(measure, first, last)
-  end
-  if first.messages == last.messages then
-    table.insert(result.notes,
-      ("%s sent and received no messages %s the change."):format(result.member, side))
-  end
-  return first, last
+  return period
 end
 
---- The result of stack:effect. Its array part has one `{ name, label, unit, before, after }` per
---- measure, and each of these rows is also the field `name`. A value is nil if there was nothing to
---- measure. `tostring` formats it as a table.
+-- Returns the result of split_period for `side`, and the samples that bound the period. Adds what
+-- is unusual about it to `result.notes`.
+local function read_period(result, side, samples, at)
+  local from, to, view = find_period(samples, at, side == "before" and -1 or 1)
+  local period = split_period(samples, from, to)
+  if view then
+    table.insert(result.notes, describe_view(side, view, not period))
+  elseif not period and (samples[side == "before" and from - 1 or to] or {}).is_on_trial then
+    table.insert(result.notes, ("The period %s is too short to measure, because of a trial.")
+      :format(side))
+  elseif not period then
+    table.insert(result.notes, side == "before" and "The samples begin with this change."
+      or "The change has only just been made; ask again when the group has run for a while.")
+  end
+  return period, samples[from], samples[to]
+end
+
+local function is_noise(measure, periods)
+  local means, ranges = {}, 0
+  for _, side in ipairs(SIDES) do
+    local sum, min, max = 0, math.huge, 0
+    for part = 1, PARTS do
+      local value = measures.value(measure, periods[side] and periods[side][part + 1] or {})
+      if not value then return true end
+      sum, min, max = sum + value, math.min(min, value), math.max(max, value)
+    end
+    means[side], ranges = sum / PARTS, ranges + max - min
+  end
+  return math.abs(means.after - means.before) <= CRITICAL_SHARE * ranges
+end
+
+local function add_rows(result, periods, is_sim)
+  local totals = {}
+  for _, side in ipairs(SIDES) do
+    totals[side] = periods[side] and periods[side][1] or {}
+    result[side] = totals[side].time
+    if totals[side].messages == 0 then
+      table.insert(result.notes,
+        ("%s sent and received no messages %s the change."):format(result.member, side))
+    end
+  end
+  for _, measure in ipairs(measures.SAMPLED) do
+    if not (is_sim and measure.name == "cpu") then
+      result[measure.name] = { name = measure.name, label = measure.label, unit = measure.unit,
+        before = measures.value(measure, totals.before), is_noise = is_noise(measure, periods),
+        after = measures.value(measure, totals.after) }
+      table.insert(result, result[measure.name])
+    end
+  end
+end
+
+-- ---- The whole group ----------------------------------------------------------------------------
+
+--- Answers another member's request for the periods around one of its changes.
+---@param channel neap.Channel
+---@param epoch integer|false that of a group-wide change
+---@param age number how long ago the change was made, in ns
+---@return table periods results of split_period, by side
+function effect.answer(channel, epoch, age)
+  local samples, at, periods = effect.samples(channel), 1, {}
+  local entry = epoch and reconfig.last_entry(channel, function(e) return e.epoch == epoch end)
+  local time = entry and entry.time or samples[#samples].time - age
+  while samples[at + 1] and samples[at].time < time do at = at + 1 end
+  for _, side in ipairs(SIDES) do periods[side] = read_period({ notes = {} }, side, samples, at) end
+  return periods
+end
+
+-- Returns a checked copy of an answer. Raises an error if it lacks a period that `own` has.
+local function read_answer(answer, own)
+  local periods = {}
+  for _, side in ipairs(SIDES) do
+    periods[side] = own[side] and { measures.check_totals(answer[side][1]) }
+    for index = 2, own[side] and answer[side][2] and PARTS + 1 or 0 do
+      periods[side][index] = measures.check_totals(answer[side][index])
+    end
+  end
+  return periods
+end
+
+-- Adds the totals of the other members to `periods`, and names all in `result`. Yields.
+local function add_other_members(channel, result, periods)
+  local entry, names, missing = result.entry, { channel.name }, {}
+  local request = { "periods", entry.epoch or false, channel[PRIVATE].world:now() - entry.time }
+  local replies, _, _, partial = channel:call(nil, Services.INSPECT, request,
+    { loopback = false, timeout = TIMEOUT })
+  for _, reply in ipairs(replies or partial) do
+    local ok, other = pcall(read_answer, reply.value, periods)
+    table.insert(ok and names or missing, reply.member)
+    for _, side in ipairs(ok and keys.sorted(other) or {}) do
+      for index, totals in ipairs(keys.copy(periods[side])) do
+        local more = other[side][index]
+        periods[side][index] = more and measures.sum({ totals, more }, true)
+      end
+    end
+  end
+  table.sort(names)
+  result.member = format.names(names)
+  if not missing[1] then return end
+  table.insert(result.notes, ("Without %s: no answer, no samples from both periods, or an older "
+    .. "release."):format(format.names(missing)))
+end
+
+--- The result of stack:effect. Its array part has one `{ name, label, unit, before, after,
+--- is_noise }` per measure, and each of these rows is also the field `name`. A value is nil if
+--- there was nothing to measure. `is_noise` is true if the measure varies too much within the
+--- periods to show a change, or if one is shorter than about 3 s. `tostring` formats a table.
 ---
 --- - `sent`, `received`: the application's messages per second, without its own among the received
 --- - `packets`: packets sent and received, per message sent or received
@@ -197,22 +261,27 @@ end
 --- - `blocked`: percentage of the time in which a send had to wait
 --- - `repair_time`: mean time from detecting a missing message to receiving it, in nanoseconds
 --- - `rsvp_latency`: mean duration of its synchronous sends, in nanoseconds
+--- - `cpu`: CPU time of its thread per message sent or received, in nanoseconds; not simulated
 ---@class neap.Effect
 ---@field entry neap.JournalEntry The change.
----@field member string The member at which it was measured.
+---@field member string The member at which it was measured, or the names of several.
 ---@field before? number Length of the period before the change, in nanoseconds.
 ---@field after? number The same for the period after it; nil during the first 100 ms.
 ---@field notes string[] Why values are missing, which other changes are included, and whether a
 ---  change of view has shortened a period.
----@field [string|integer] { name:string, label:string, unit:string, before?:number, after?:number }
+---@field [string|integer] { name: string, label: string, unit: string, before?: number,
+---  after?: number, is_noise: boolean }
 
 --- Implements stack:effect.
-function effect.of(channel, n)
+function effect.of(channel, n, options)
+  local world = channel[PRIVATE].world
+  local all = Options.check("effect", options, { all = "boolean" }).all
+  if all then world:check_can_wait "effect with all = true" end
   if introspect.is_closed(channel) then return nil, "closed", channel.name .. " is closed" end
   local journal = reconfig.journal(channel)
   local entry = find_entry(journal, n)
   if not entry then
-    return nil, "refused", not journal[1] and "nothing has been changed at " .. channel.name
+    return nil, "refused", not (n and journal[1]) and "nothing has been changed at " .. channel.name
       or ("the journal of %s has no such entry; it has %s"):format(channel.name,
         format.count(#journal, "change"))
   end
@@ -224,14 +293,14 @@ function effect.of(channel, n)
       :format(channel.name, tostring(quantity.time(age * 1e9)))
   end
   local result = setmetatable({ entry = entry, member = channel.name, notes = {} }, Effect)
-  for index, measure in ipairs(effect.MEASURES) do
-    result[index] = { name = measure.name, label = measure.label, unit = measure.unit }
-    result[measure.name] = result[index]
-  end
-  local _, earliest = add_period(result, "before", samples, at)
-  local latest = add_period(result, "after", samples, at)
+  local before, earliest = read_period(result, "before", samples, at)
+  local after, _, latest = read_period(result, "after", samples, at)
+  local periods = { before = before, after = after }
+  if all then add_other_members(channel, result, periods) end
+  add_rows(result, periods, world.is_sim)
   for _, other in ipairs(journal) do
-    if other ~= entry and other.set >= earliest.set and other.set <= latest.set then
+    local is_inside = other.set >= earliest.set and other.set <= latest.set
+    if is_inside and other ~= entry and not other.trial then
       table.insert(result.notes, "Together with " .. tostring(other))
     end
   end

@@ -255,7 +255,7 @@ local function encode_request(self, name, args)
   self.last_name, self.last_prefix = name, prefix
   local bytes, len = serialize.lend(args, prefix, "args")
   if not bytes then errors.raise("%s", len) end
-  local is_inspection = name == Services.INSPECT
+  local is_inspection = Services.defaults[name] ~= nil
   return bytes, len, is_inspection and C.NEAP_CORRELATOR_INSPECTION or C.NEAP_CORRELATOR_NAMED
 end
 

@@ -30,6 +30,7 @@ local describe = errors.describe
 ---@field label string for example "service 'price'"
 ---@field f function
 ---@field id integer its `lua_id` in the C channel
+---@field is_internal boolean it has the name of one of Services.defaults
 ---@field spare_call? Call|false that of a request that has ended, for the next one
 
 ---@class Runner
@@ -54,9 +55,11 @@ Services.__index = Services
 
 --- The service through which other members inspect this one; see debug/remote.lua.
 Services.INSPECT = "neap.look"
+--- The service through which this member takes part in trials; see trial.lua.
+Services.TRIAL = "neap.trial"
 
 --- Services that every channel offers unless the application replaces or removes them, by name.
---- Each is called as f(channel, args). debug/init.lua registers remote inspection here.
+--- Each is called as f(channel, args, from, request). Their calls count as inspection.
 ---@type table<string, function>
 Services.defaults = {}
 
@@ -81,7 +84,7 @@ function Services.new(channel)
     dispatch = ffi.new "struct neap_dispatch",
   }, Services)
   for _, name in ipairs(keys.sorted(Services.defaults)) do
-    self:serve(name, function(args) return Services.defaults[name](channel, args) end)
+    self:serve(name, function(...) return Services.defaults[name](channel, ...) end)
   end
   return self
 end
@@ -109,7 +112,7 @@ function Services:serve(name, f)
   if not f then return C.neap_channel_set_service(pointer, key, #key, nil) end
   self.last_id = self.last_id + 1
   local service = { name = name, label = name and ("service '%s'"):format(name) or "service",
-    f = errors.with_repl_limit(f), id = self.last_id }
+    f = errors.with_repl_limit(f), id = self.last_id, is_internal = Services.defaults[key] ~= nil }
   self.by_name[key], self.by_id[service.id] = service, service
   C.neap_channel_set_service(pointer, key, #key, CService(service.id))
 end
@@ -145,7 +148,7 @@ end
 ---@param service Service
 ---@param text string
 local function report_failure(self, service, text)
-  local is_internal = service.name == Services.INSPECT
+  local is_internal = service.is_internal
   if not is_internal and self.world.is_test then
     self.private.dispatcher:report(text, service.f)
   elseif not is_internal then
@@ -198,7 +201,7 @@ local function run_service(self, runner, service, args, m)
   local request = { replayed = msg.replayed, seqno = msg.seqno,
     from_address = private.sender:address_of(m.from) }
   local ok, result, code, detail
-  if service.name == Services.INSPECT then -- Looking at a member must not show in its figures.
+  if service.is_internal then -- Looking at a member must not show in its figures.
     ok, result, code, detail = errors.pcall(service.f, args, from, request)
   else
     local call = service.spare_call or { name = service.label, f = service.f }

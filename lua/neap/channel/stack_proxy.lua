@@ -389,6 +389,9 @@ function methods:show()
     end
   end
   local text = rows[1] and format.columns(rows) or "all parameters have their defaults"
+  if introspect.is_on_trial(channel) then
+    text = text .. "\nthese are the lasting values; a trial is trying others, see journal()"
+  end
   return setmetatable(all, { __tostring = function() return text end })
 end
 
@@ -473,17 +476,19 @@ function methods:journal() return reconfig.journal(channel_of(self, "journal")) 
 
 --- Compares this member's traffic, memory and latencies before and after a change in its journal.
 --- Each period ends at the neighbouring change, and lasts at most 30 s. Every member keeps the
---- necessary samples for about 8 minutes.
+--- necessary samples for about 8 minutes. To choose between settings, use stack:tune instead.
 ---
 ---     print(ann.stack:effect())
 ---     print(ann.stack:effect().retained.after)
 ---@api stack:effect
 ---@param n? integer|neap.JournalEntry An entry of stack:journal, or its position there: 1 is the
----  oldest. The default is the latest.
+---  oldest. The default is the latest that is not a trial.
+---@param options? { all?: boolean, [string]: "unknown option" } With `all`, the figures cover all
+---  members of the view. The call then yields for up to 2 s, and notes those that are left out.
 ---@return neap.Effect|nil effect
 ---@return neap.ErrorCode? code "closed", or "refused" if there is no such change or it is too old
 ---@return string? detail
-function methods:effect(n) return effect.of(channel_of(self, "effect"), n) end
+function methods:effect(n, options) return effect.of(channel_of(self, "effect"), n, options) end
 
 --- Returns the seqno up to which the application has processed each member's multicasts.
 ---@api stack:applied
@@ -527,6 +532,17 @@ end
 
 public.methods(methods, "stack")
 Stack.METHODS = keys.sorted(methods)
+
+--- Adds a method that a higher module implements as f(channel, options).
+---@param name string
+---@param f function
+function Stack.add_method(name, f)
+  methods[name] = public.wrap("stack:" .. name, function(self, options)
+    return f(channel_of(self, name), options)
+  end)
+  table.insert(Stack.METHODS, name)
+  table.sort(Stack.METHODS)
+end
 
 function StackProxy.__index(self, name)
   if methods[name] then return methods[name] end

@@ -176,6 +176,23 @@ apply:mutex(apply:flag("--all", "Change every member of the group, instead of on
 apply:flag("--dry-run", "List the changes and when each would take effect, take the members' "
   .. "votes, and say whether restarts can roll the file out. Change nothing.")
 
+local tune = add_command("tune", "Find the best settings for a running group.", [[
+The process must have been started with `neap run --repl`. All members try each combination of the
+values under their own load, and end with the settings that they had. The exit status is 1 if there
+is no verdict.]])
+tune:argument("words", "A member, as for `neap repl --attach`, unless there is only one process. "
+  .. "Then settings, such as nakack.retransmission for all its choices, or "
+  .. "stable.interval=20s,200ms. By default, these two are tried."):args "*"
+  :argname "[<member>] <setting>"
+tune:option("--goal", "What to minimize, such as packets (the default), latency, "
+  .. "rsvp_latency, cpu, retained or a metric."):argname "<measure>"
+tune:flag("--maximize", "Look for the highest value of the goal.")
+add_option(tune, "--rounds", "How often each combination is measured (default: 12).",
+  integer_from(2)):argname "<n>"
+tune:option("--slot", "For how long each time (default: 1s)."):argname "<time>"
+tune:option("--csv", "Write the measurements to this file."):argname "<file>"
+tune:option("--html", "Write a page of plots to this file."):argname "<file>"
+
 local status = add_command("status", "Show the state of all members of a running group.", [[
 The process must have been started with `neap run --repl`. It asks the other members of its group.
 The exit status is 1 if that process cannot be reached.]])

@@ -17,4 +17,6 @@ Channel.add_method("packet_buffer", live.packet_buffer)
 Channel.add_method("ladder", live.ladder)
 Channel.add_method("follow", live.follow)
 Channel.add_method("report", live.report)
-Services.defaults[Services.INSPECT] = remote.serve
+Services.defaults[Services.INSPECT] = function(channel, path)
+  return remote.serve(channel, path)
+end

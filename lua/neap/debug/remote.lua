@@ -13,8 +13,8 @@
 --     LAYER.NAME          a bounded copy of a part of a Lua layer's state
 --     LAYER:op ARGUMENT   an operation that the layer's class declares as read-only
 --
--- A request may also be a table: { "effect", n }, { "config" }, { "tasks" }, or one that concerns
--- the packet buffer; see buffer_transfer.lua.
+-- A request may also be a table: { "effect", n }, { "periods", epoch, age }, { "config" },
+-- { "tasks" }, or one that concerns the packet buffer; see buffer_transfer.lua.
 --
 -- Invariant: no request executes code from the client, or changes anything at the inspected member
 -- but its packet buffer.
@@ -134,6 +134,9 @@ function remote.answer(channel, path)
   local buffer_handler = type(path) == "table" and buffer_transfer.handlers[path[1]]
   if buffer_handler then return buffer_handler(channel, path[2], path[3]) end
   if type(path) == "table" and path[1] == "effect" then return handlers.effect(channel, path[2]) end
+  if type(path) == "table" and path[1] == "periods" then
+    return require("neap.channel.effect").answer(channel, path[2], path[3])
+  end
   if type(path) == "table" and path[1] == "config" then return sources.answer(channel) end
   if type(path) == "table" and path[1] == "tasks" then
     return require("neap.debug.tasks").list(introspect.world(channel), channel.name)

@@ -6,6 +6,7 @@
 
 local effect = require "neap.channel.effect"
 local format = require "neap.base.format"
+local measures = require "neap.runtime.measures"
 local reconfig = require "neap.channel.reconfig"
 
 local samples = {}
@@ -17,19 +18,20 @@ local MIN_INTERVAL = 100e6 -- In ns. Rates over a shorter time are mostly noise.
 --- Answers the request for a member's samples.
 ---@param channel neap.Channel
 ---@return table answer `span` is the age of the first sample, `ends` has that of each interval's
----  end, and `series` the values in the intervals for each of effect.MEASURES, or false for none.
+---  end, and `series` the values in the intervals for each of measures.SAMPLED, or false for none.
 ---  `views` has the ages of the latest changes of view.
 function samples.answer(channel)
   local taken = effect.samples(channel)
   local first, now = taken[1], taken[#taken].time
   local answer = { span = now - first.time, ends = {}, series = {}, changes = {}, views = {} }
   local length = math.max(answer.span / MAX_INTERVALS, MIN_INTERVAL)
-  for index in ipairs(effect.MEASURES) do answer.series[index] = {} end
+  for index in ipairs(measures.SAMPLED) do answer.series[index] = {} end
   for _, sample in ipairs(taken) do
     if sample.time - first.time >= length then
       table.insert(answer.ends, now - sample.time)
-      for index, measure in ipairs(effect.MEASURES) do
-        table.insert(answer.series[index], effect.measure(measure, first, sample) or false)
+      local totals = measures.increase(first, sample)
+      for index, measure in ipairs(measures.SAMPLED) do
+        table.insert(answer.series[index], measures.value(measure, totals) or false)
       end
       first = sample
     end
@@ -60,9 +62,10 @@ local function read_answer(name, answer)
   for i = 1, math.min(#answer.ends, MAX_INTERVALS) do
     member.ends[i] = assert(to_number(answer.ends[i]))
   end
-  for index in ipairs(effect.MEASURES) do
+  for index in ipairs(measures.SAMPLED) do
+    local series = answer.series[index] or {} -- An older release has fewer measures.
     member.series[index] = {}
-    for i = 1, #member.ends do member.series[index][i] = to_number(answer.series[index][i]) end
+    for i = 1, #member.ends do member.series[index][i] = to_number(series[i]) end
   end
   member.views = {}
   for i = 1, math.min(#answer.views, MAX_CHANGES) do
@@ -82,7 +85,7 @@ end
 ---@return table data `measures`, `members` and `changes`, for the page
 ---@return string[] missing the members without a valid answer
 function samples.combine(results)
-  local data, missing, listed = { measures = effect.MEASURES, members = {}, changes = {} }, {}, {}
+  local data, missing, listed = { measures = measures.SAMPLED, members = {}, changes = {} }, {}, {}
   for _, result in ipairs(results) do
     local ok, member, changes = pcall(read_answer, result.name, result.value)
     if ok then table.insert(data.members, member) else table.insert(missing, result.name) end

@@ -225,7 +225,7 @@ end
 
 local function run(conn, text)
   conn.is_watching, conn.is_secret = false, false
-  if text:find "report" then
+  if text:find "report" or text:find "tune" then
     conn.quoted = {}
     for _, quoted in text:gmatch "([\"'])(.-)%1" do conn.quoted[quoted] = true end
   end
@@ -315,6 +315,11 @@ local function piped(conn)
   return conn.has_failed and 1 or failed
 end
 
+-- Returns the part of a hello that offers to redraw frames in place.
+local function redraw_mode()
+  return reader.can_redraw() and " redraw width=" .. core.line_width() or ""
+end
+
 -- A member's name may have a slash too, so a relative path must start with a dot or name a file.
 local function open(name, mode)
   local is_path = name and name:find "/"
@@ -329,7 +334,7 @@ end
 ---@return integer status
 ---@return string? error
 function client.execute(name, write, make_line)
-  local conn, err = open(name, (write and "write" or "read") .. " piped")
+  local conn, err = open(name, (write and "write" or "read") .. " piped" .. redraw_mode())
   if not conn then return 1, err end
   local is_member = name and has_member(conn, name)
   local result = run(conn, make_line(is_member and name or nil))
@@ -344,8 +349,7 @@ end
 ---@return string? error
 function client.main(name, write)
   local mode = (write and "write" or "read") .. (reader.colour() and " colour" or "")
-    .. (core.is_tty(0) and "" or " piped")
-    .. (reader.can_redraw() and " redraw width=" .. core.line_width() or "")
+    .. (core.is_tty(0) and "" or " piped") .. redraw_mode()
   local conn, err = open(name, mode)
   if not conn then return 1, err end
   if not core.is_tty(0) then return piped(conn) end

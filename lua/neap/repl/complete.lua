@@ -17,8 +17,8 @@ local complete = {}
 
 local WORDS_MAX, KEYS_MAX = 200, 5000
 
-local CHANNEL_FIELDS = { "address", "close", "flush", "flush_sent", "get_state", "is_open",
-  "leave", "name", "on", "read_barrier", "send", "stack", "view" }
+local CHANNEL_FIELDS = { "address", "close", "expose", "flush", "flush_sent", "get_state",
+  "is_open", "leave", "name", "on", "read_barrier", "send", "stack", "view" }
 local STACK_METHODS = stack_proxy.METHODS
 
 -- ---- Known names --------------------------------------------------------------------------------

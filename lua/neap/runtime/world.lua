@@ -64,6 +64,8 @@ local store = require_lazily "neap.runtime.store"
 ---@field wrap_apply? function simulations: see scenario/snapshots.lua
 ---@field is_stalled? boolean simulations: a test has given up waiting, and neap.why may know more
 ---@field is_livelocked? boolean simulations: a livelock has been reported
+---@field trial_count? integer the number of trials that its members have requested
+---@field last_trial? neap.Trial the latest result of the REPL's command tune
 ---@field repl_server? table serves attached REPLs (repl/server.lua)
 ---@field poll_repl? function checks for the input of neap.repl (repl/here.lua)
 local World = {}

@@ -1,7 +1,7 @@
 -- Runs a scenario for every cell of a grid and every seed, and summarizes the measurements.
 --
--- grid.lua produces the cells, meter.lua measures one run, and report/comparison.lua formats the
--- result. Everything is validated before the first run. Only a few numbers of each run are kept.
+-- base/grid.lua produces the cells, meter.lua measures one run, and report/comparison.lua formats
+-- the result. Everything is validated before the first run. Only a few numbers of each run remain.
 
 --- The definition of a comparison. Its first element is a title, which is required. It also takes
 --- the options of neap.ScenarioOptions, except for `shrink`, `report`, `check_delivery`, `search`
@@ -40,8 +40,8 @@
 ---@field seeds integer[]
 ---@field measures { name: string, unit?: string, doc: string }[] The built-in ones are
 ---  latency_p50, latency_p90, latency_p99, latency_max, packets, bytes, retransmissions, control,
----  overhead, retained_peak, retained_mean, sent, delivered, undelivered, failed_sends and
----  duration.
+---  overhead, retained_peak, retained_mean, sent, delivered, undelivered, failed_sends, duration,
+---  and the means latency, rsvp_latency (the wait of a synchronous send) and repair_time.
 ---@field cells neap.ComparisonCell[] with the last axis varying fastest
 ---@field text fun(self: neap.Comparison, measures?: string[]): string Returns a table of medians,
 ---  as `tostring` does. A list such as `{ "latency_max" }` selects the measures and adds their
@@ -70,10 +70,10 @@ local Random = require "neap.sim.random"
 local Sim = require "neap.sim"
 local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
-local fs = require "neap.base.fs"
-local grid = require "neap.scenario.grid"
+local grid = require "neap.base.grid"
 local keys = require "neap.base.keys"
-local new_progress = require "neap.scenario.progress"
+local measure_list = require "neap.runtime.measures"
+local new_progress = require "neap.runtime.progress"
 local quantity = require "neap.base.quantity"
 local reference = require "neap.stack.reference"
 local runner = require "neap.scenario.runner"
@@ -86,7 +86,9 @@ local watchdog = require "neap.scenario.watchdog"
 local OWN_OPTIONS = { grid = "table", workload = "table", drain = "any", measures = "table",
   csv = "string", html = "string", progress = "boolean|function" }
 local DEFAULT_SEEDS, DEFAULT_DRAIN, MAX_SEEDS = 5, "10s", 10000
-local FORMATS = { "csv", "html" }
+local MAX_MEMBERS = 1000
+local GRID = { name = "compare", max_cells = 1000,
+  hint = [[expected "LAYER.PARAMETER", "net.SETTING", "workload.OPTION", "stack" or "members"]] }
 
 -- ---- Validation ---------------------------------------------------------------------------------
 
@@ -106,15 +108,7 @@ local function check_options(options)
     local _, problem = quantity.read(options[name] or 0, "ns")
     if problem then errors.raise("compare: option '%s': %s", name, problem) end
   end
-  for _, name in ipairs(FORMATS) do
-    local path = options[name]
-    local directory = path and (path:match "^(.*/)" or ".")
-    if path and (path == "" or fs.type(path) == "directory" or fs.type(directory) ~= "directory")
-    then
-      errors.raise("compare: option '%s' must name a file in an existing directory, got '%s'", name,
-        path)
-    end
-  end
+  Comparison.check_paths("compare", options)
 end
 
 local function read_seeds(given)
@@ -150,9 +144,39 @@ local function read_schedule(given, random, cell, seed)
   return schedule.read(given or {})
 end
 
+local function with_field(t, key, value)
+  local copy = keys.copy(t or {})
+  copy[key] = value
+  return copy
+end
+
+-- Returns a copy of the options with a cell's changes applied, and with `members` as a list.
+local function apply_changes(options, changes)
+  local copy = keys.copy(options)
+  for _, setting in ipairs(keys.sorted(changes)) do
+    local value, prefix, name = changes[setting], setting:match "^(.*)%.(.*)$"
+    if not prefix then
+      copy[setting] = value
+    elseif prefix == "net" or prefix == "workload" then
+      copy[prefix] = with_field(copy[prefix], name, value)
+    else
+      copy.with = with_field(copy.with, prefix, with_field((copy.with or {})[prefix], name, value))
+    end
+  end
+  if copy.members ~= nil and type(copy.members) ~= "table" then
+    local count = copy.members
+    if not argument.is_integer(count, 1, MAX_MEMBERS + 1) then
+      errors.raise("members must be an integer from 1 to %d, got %s", MAX_MEMBERS, count)
+    end
+    copy.members = {}
+    for index = 1, tonumber(count) do copy.members[index] = "m" .. index end
+  end
+  return copy
+end
+
 -- Returns the definition of the scenario for one cell. Raises an error if it is invalid.
 local function cell_spec(options, cell, seed)
-  local spec = grid.apply(options, cell.changes)
+  local spec = apply_changes(options, cell.changes)
   local given, load = spec.schedule, spec.workload
   if not given and not load then errors.raise "expected a 'workload' or a 'schedule'" end
   for name in keys.each(OWN_OPTIONS) do spec[name] = nil end -- any order
@@ -211,7 +235,8 @@ local function find_counter(name, path, specs)
     suggest.nearest(path, keys.sorted(known)))
 end
 
--- Returns the descriptions of the built-in measures, followed by those of the user's.
+-- Returns the descriptions of the built-in measures, followed by those of the user's. An axis or
+-- one of those replaces a built-in measure of its name, unless the summary of a cell needs that.
 local function list_measures(given, axes, specs)
   local measures, taken = {}, keys.set { "seed", "failure", unpack(axes) }
   local function add(measure)
@@ -221,7 +246,10 @@ local function list_measures(given, axes, specs)
     taken[measure.name] = true
     table.insert(measures, measure)
   end
-  for _, measure in ipairs(Meter.MEASURES) do add(keys.copy(measure)) end
+  for _, measure in ipairs(measure_list.of_runs()) do
+    local is_needed = measure.name == "undelivered" or measure.name == "failed_sends"
+    if is_needed or not (given[measure.name] or taken[measure.name]) then add(measure) end
+  end
   for _, name in ipairs(keys.sorted(given)) do
     local source = given[name]
     if type(name) ~= "string" or type(source) ~= "string" and type(source) ~= "function" then
@@ -276,9 +304,12 @@ local function measure_run(spec, seed, measures, sources, drain)
   local failure = watchdog.run(seed, function()
     return runner.try_case(spec, case, { observer = meter, run_schedule = run_schedule })
   end)
-  local metered = meter.start and meter:values() or {}
-  for _, measure in ipairs(measures) do
-    values[measure.name] = values[measure.name] or metered[sources[measure.name] or measure.name]
+  local totals = meter.start and meter:all_totals()
+  for _, measure in ipairs(totals and measures or {}) do
+    local source = sources[measure.name]
+    if type(source) ~= "function" then
+      values[measure.name] = source and totals[source] or measure_list.value(measure, totals) or nil
+    end
   end
   return { seed = seed, values = values, failure = failure and failure.summary }
 end
@@ -288,7 +319,7 @@ return function(options)
   check_options(options)
   local seeds = read_seeds(options.seeds)
   local drain = quantity.ns(options.drain or DEFAULT_DRAIN)
-  local cells, axes = grid.cells(options.grid)
+  local cells, axes = grid.cells(GRID, options.grid)
   local specs, sources = cell_specs(options, cells, seeds[1]), options.measures or {}
   local measures = list_measures(sources, axes, specs)
   local progress = type(options.progress) == "function" and options.progress
@@ -307,13 +338,7 @@ return function(options)
 
   local result = Comparison.new { title = options[1], axes = axes, seeds = seeds,
     measures = measures, cells = cells }
-  local problem
-  for _, name in ipairs(FORMATS) do
-    if options[name] then
-      problem = select(2, fs.write_file(options[name], result[name](result))) or problem
-    end
-  end
-  if not problem then return result end
-  io.stderr:write("compare: cannot write ", problem, "\n")
-  return result, problem
+  local problem = Comparison.write_files("compare", result, options)
+  if problem then return result, problem end
+  return result
 end

@@ -27,37 +27,12 @@ local sends = require "neap.scenario.sends"
 local Meter = {}
 Meter.__index = Meter
 
---- The built-in measures. `unit` is "ns", "bytes", "%" or "". `topic` is a section of the HTML
---- page. The text table has only the measures with a `heading`.
-Meter.MEASURES = {
-  { name = "latency_p50", unit = "ns", topic = "Latency", heading = "p50",
-    doc = "Median time from a send to its delivery at another member" },
-  { name = "latency_p90", unit = "ns", topic = "Latency",
-    doc = "90th percentile of latency" },
-  { name = "latency_p99", unit = "ns", topic = "Latency", heading = "p99",
-    doc = "99th percentile of latency" },
-  { name = "latency_max", unit = "ns", topic = "Latency", doc = "Slowest delivery" },
-  { name = "packets", unit = "", topic = "Traffic", heading = "packets",
-    doc = "Packets sent by all members; an IP multicast counts once" },
-  { name = "bytes", unit = "bytes", topic = "Traffic", heading = "bytes",
-    doc = "Size of those packets, without IP, UDP and TCP headers" },
-  { name = "retransmissions", unit = "", topic = "Traffic", heading = "xmits",
-    doc = "Messages sent again" },
-  { name = "control", unit = "", topic = "Traffic", heading = "control",
-    doc = "Messages of the protocols, such as acks, NAKs, votes and heartbeats" },
-  { name = "overhead", unit = "%", topic = "Traffic",
-    doc = "Share of the bytes sent that is not the first copy of a message body" },
-  { name = "retained_peak", unit = "bytes", topic = "Retained memory", heading = "peak",
-    doc = "Most bytes kept for retransmission at one time, by all members together" },
-  { name = "retained_mean", unit = "bytes", topic = "Retained memory", heading = "mean",
-    doc = "Bytes kept for retransmission by all members together, averaged over time" },
-  { name = "sent", unit = "", doc = "Messages that the stacks accepted from the application" },
-  { name = "delivered", unit = "", doc = "Deliveries at members other than the sender" },
-  { name = "undelivered", unit = "", doc = "Deliveries still missing at the end" },
-  { name = "failed_sends", unit = "", doc = "Sends that returned an error" },
-  { name = "duration", unit = "ns", doc = "Length of the measured period" },
-}
+-- By the total to which the sum of a histogram adds, the one for its count.
+local COUNTS = { rsvp_time = "rsvps", repair_time = "repairs" }
+local SUM_AT = ffi.offsetof("struct neap_histogram", "sum")
+local COUNT_AT = ffi.offsetof("struct neap_histogram", "count")
 
+local ZERO_BY_DEFAULT = { __index = function() return 0 end }
 local UINT64, BYTES = ffi.typeof "const uint64_t *", ffi.typeof "const char *"
 
 --- Creates a meter, which is a scenario.Observer for one run.
@@ -66,7 +41,7 @@ function Meter.new(counters)
   return setmetatable({
     counters = keys.set(counters),
     members = {}, latest = {}, -- records of all channels; the newest record by member name
-    totals = setmetatable({}, { __index = function() return 0 end }),
+    totals = setmetatable({}, ZERO_BY_DEFAULT),
     matcher = Matcher.new(),
     awaited = 0, -- missing deliveries of measured messages
     pending = 0, -- those of them whose send began during the schedule
@@ -84,13 +59,14 @@ end
 -- would convert each value at every simulation step, which is too slow.
 local function new_source(meter, layer_name, class)
   local source = { class = class }
-  local function add(attr, total)
-    if total then table.insert(source, { at = attr.at, total = total, last = 0 }) end
+  local function add(at, total)
+    if total then table.insert(source, { at = at, total = total, last = 0 }) end
   end
   for _, each in ipairs((meaning.attributes(class))) do
     local path, attr = layer_name .. "." .. each.name, each.attr
-    add(attr, each.adds_to)
-    add(attr, meter.counters[path] and attr.kind ~= C.NEAP_PARAM and attr.type == C.NEAP_NUMBER
+    add(attr.at + (attr.is_histogram and SUM_AT or 0), each.adds_to)
+    add(attr.at + COUNT_AT, COUNTS[each.adds_to])
+    add(attr.at, meter.counters[path] and attr.kind ~= C.NEAP_PARAM and attr.type == C.NEAP_NUMBER
       and path)
   end
   return source
@@ -279,32 +255,28 @@ function Meter:end_period()
   self.is_running, self.has_ended = false, true
 end
 
---- Returns the value of each measure and counter by name. A latency is nil if there was nothing to
---- deliver. Undelivered messages count as infinitely late, so that loss never improves a latency.
+--- Returns the totals for runtime/measures.lua, and the counters. Undelivered messages count as
+--- infinitely late, so that loss never improves a latency.
 ---@return table<string, number>
-function Meter:values()
-  local latencies, totals, duration = self.latencies, self.totals, self.time - self.start
+function Meter:all_totals()
+  local latencies, totals = self.latencies, setmetatable(keys.copy(self.totals), ZERO_BY_DEFAULT)
   table.sort(latencies)
+  local count, sum = #latencies + self.pending, self.pending > 0 and math.huge or 0
+  for _, latency in ipairs(latencies) do sum = sum + latency end
   local function percentile(percent) -- The nearest-rank method.
-    local rank = math.ceil((#latencies + self.pending) * percent / 100)
-    return rank > 0 and (latencies[rank] or math.huge) or nil
+    return count > 0 and (latencies[math.ceil(count * percent / 100)] or math.huge)
   end
+  totals.latency_p50, totals.latency_p90 = percentile(50), percentile(90)
+  totals.latency_p99, totals.latency_max = percentile(99), percentile(100)
+  totals.latency_time, totals.latencies = sum, count
   local data_messages = self.sent + totals.data_sent - totals.data_replaced
-  local bytes = totals.bytes_sent
-  local values = {
-    latency_p50 = percentile(50), latency_p90 = percentile(90), latency_p99 = percentile(99),
-    latency_max = percentile(100),
-    packets = totals.packets_sent, bytes = bytes, retransmissions = totals.retransmissions,
-    -- Accepted messages may still wait in a pacer when the drain time ends, hence the bound.
-    control = math.max(0, totals.messages_sent - data_messages - totals.retransmissions),
-    overhead = bytes > 0 and 100 * (1 - self.payload / bytes) or nil,
-    retained_peak = self.retained_peak,
-    retained_mean = duration > 0 and self.retained_integral / duration or self.retained,
-    sent = self.sent, delivered = #latencies, undelivered = self.pending,
-    failed_sends = self.failed_sends, duration = duration,
-  }
-  for _, name in ipairs(keys.sorted(self.counters)) do values[name] = totals[name] end
-  return values
+  -- Accepted messages may still wait in a pacer when the drain time ends, hence the bound.
+  totals.control = math.max(0, totals.messages_sent - data_messages - totals.retransmissions)
+  totals.overhead = totals.bytes_sent > 0 and 100 * (1 - self.payload / totals.bytes_sent)
+  totals.retained_peak, totals.retained = self.retained_peak, self.retained_integral
+  totals.sent, totals.received, totals.undelivered = self.sent, #latencies, self.pending
+  totals.failed_sends, totals.time = self.failed_sends, self.time - self.start
+  return totals
 end
 
 return Meter

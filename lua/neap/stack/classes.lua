@@ -170,7 +170,8 @@ end
 
 -- Names of stack methods and stack file functions, which a plug-in must not shadow.
 local RESERVED = "set undo layers metrics applied journal effect insert remove diff apply save "
-  .. "stack extend env find_address from_jgroups before after replace over_tcp encrypted plugin"
+  .. "tune stack extend env find_address from_jgroups before after replace over_tcp encrypted "
+  .. "plugin"
 local loaded = {} -- Plug-in classes by path.
 
 local function raise(...) error(escape.format(...), 0) end

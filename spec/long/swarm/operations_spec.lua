@@ -16,6 +16,8 @@ local UNUSED = {
   ["channel:follow"] = "needs a real network",
   ["channel:report"] = "needs a real network",
   ["stack:save"] = "writes a file, and neither sends nor changes anything",
+  ["stack:tune"] = "has a long test of its own, WHAT=tune",
+  ["channel:expose"] = "only stores a function for stack:tune",
 }
 
 local function public_methods()

@@ -50,6 +50,8 @@ local CALLS = {
   ["channel:send_batch"] = function() ann:send_batch({ "x" }, with {}) end,
   ["stack:apply"] = function() ann.stack:apply("lan", with {}) end,
   ["stack:diff"] = function() ann.stack:diff("lan", with {}) end,
+  ["stack:effect"] = function() ann.stack:effect(nil, with {}) end,
+  ["stack:tune"] = function() ann.stack:tune(with {}) end,
   ["stack:insert"] = function() ann.stack:insert("drop", with { above = "udp" }) end,
   ["stack:remove"] = function() ann.stack:remove("merge", with {}) end,
   ["stack:replace"] = function() ann.stack:replace("merge", "drop", with {}) end,

@@ -4,7 +4,7 @@ local build = require "support.build"
 local has = require("support.expect").has_all
 local syntax = require "neap.cli.syntax"
 
-local SAMPLES = { "1", "1s", "5.4.12", "layer" } -- Every option and argument accepts one of these.
+local SAMPLES = { "1", "2", "1s", "5.4.12", "layer" } -- Every option and argument accepts one.
 
 local function sample(element)
   for _, text in ipairs(SAMPLES) do

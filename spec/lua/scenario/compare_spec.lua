@@ -514,7 +514,7 @@ describe("a comparison", function()
       { { seeds = 0 }, "option 'seeds' must be" },
       { { drain = 5 }, "needs a unit" },
       { { within = 5 }, "needs a unit" },
-      { { measures = { bytes = print } }, "'bytes' is already used" },
+      { { measures = { undelivered = print } }, "'undelivered' is already used" },
       { { measures = { m = "nakack.acks_snt" } }, "did you mean 'nakack.acks_sent'" },
       { { html = "no/such/page.html" }, "existing directory" },
       { { gird = {} }, "unknown option 'gird'" },

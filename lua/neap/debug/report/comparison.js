@@ -4,13 +4,15 @@
 // browser wraps long labels and no label can overlap another. Labels are untrusted: insert them
 // with textContent, never as markup.
 
-const { title, axes, seeds, measures, cells } = JSON.parse(byId("comparison").textContent);
+const { title, axes, seeds, measures, cells, verdict } =
+  JSON.parse(byId("comparison").textContent);
+const RUN = verdict ? "round" : "seed"; // Only a trial has a verdict.
 const MAX_INTERVALS = 4; // Between the ticks of an axis; their labels then fit on a phone.
 const LOG_RATIO = 50; // An axis is logarithmic if its values differ by more than this factor.
 // The colour of a row stands for what is being compared, such as the protocol, rather than for the
 // conditions. That is the first axis with several values that is not about those.
 const COLOUR_AXIS = Math.max(0, axes.findIndex((axis, i) =>
-  !/^(net\.|workload\.|members$)/.test(axis)
+  !/^(net\.|workload\.|members$|row$)/.test(axis)
   && cells.some((cell) => cell.labels[i] !== cells[0].labels[i])));
 
 // ---- Values -------------------------------------------------------------------------------------
@@ -116,7 +118,7 @@ function plotRow(cell, measure, { ticks, percent }, colour) {
   }
   for (const { seed, value } of points) {
     const dot = addToTrack(track, "seed", percent(value));
-    dot.title = `seed ${seed}: ${valueText(value, measure.unit)}`;
+    dot.title = `${RUN} ${seed}: ${valueText(value, measure.unit)}`;
   }
   if (Number.isFinite(median)) addToTrack(track, "median", percent(median));
   const label = element("div", "label", cell.labels.join(" \u00b7 "));
@@ -175,7 +177,11 @@ for (const button of themeButtons) {
 setTheme("auto");
 byId("title").textContent = title;
 byId("subtitle").textContent =
-  `${plural(cells.length, "configuration")}, each with ${plural(seeds.length, "seed")}`;
+  `${plural(cells.length, "configuration")}, each with ${plural(seeds.length, RUN)}`;
+if (verdict) {
+  byId("about").textContent = `${verdict} The table has the medians over the rounds, and ranges.`;
+  byId("legend").textContent = "In the plots, a dot is one round and a bar is the median.";
+}
 showTable();
 showFailures();
 showPlots();

@@ -1,10 +1,13 @@
 -- Formats the result of scenario.compare as a text table, as CSV and as an HTML page.
 --
--- This module is the metatable of a neap.Comparison, which scenario/compare.lua describes.
+-- This module is the metatable of a neap.Comparison, which scenario/compare.lua describes. A trial
+-- of stack:tune uses the same files. It has a `verdict`, and its rounds take the place of seeds.
 
 local assets = require "neap.debug.report.assets"
 local errors = require "neap.base.errors"
+local fs = require "neap.base.fs"
 local keys = require "neap.base.keys"
+local format_value = require("neap.runtime.measures").format
 local suggest = require "neap.base.suggest"
 local to_text = require "neap.base.to_text"
 
@@ -40,6 +43,11 @@ end
 ---@return neap.Comparison result
 function Comparison.new(result)
   for _, cell in ipairs(result.cells) do summarize(cell, result.measures) end
+  for _, measure in ipairs(result.measures) do
+    local is_shown = not measure.is_optional
+    for _, cell in ipairs(result.cells) do is_shown = is_shown or cell.median[measure.name] end
+    if not is_shown then measure.heading, measure.topic = nil, nil end
+  end
   return setmetatable(result, Comparison)
 end
 
@@ -61,20 +69,6 @@ local function labels_of(result, cell)
 end
 
 -- ---- Text ---------------------------------------------------------------------------------------
-
-local SUFFIXES = { ns = { "ns", "us", "ms", "s" }, bytes = { "B", "kB", "MB", "GB" },
-  ["%"] = { "%" }, [""] = { "" } }
-
--- Formats a value with three significant digits, or more if it is a large count.
-local function format_value(value, unit)
-  if not value then return "-" end
-  if value == math.huge then return unit == "ns" and "never" or "inf" end
-  local suffixes, index = SUFFIXES[unit], 1
-  while math.abs(value) >= 999.5 and suffixes[index + 1] do
-    value, index = value / 1000, index + 1
-  end
-  return (math.abs(value) >= 100 and "%.0f%s" or "%.3g%s"):format(value, suffixes[index])
-end
 
 local function select_measures(result, names)
   local by_name, list = {}, {}
@@ -144,8 +138,9 @@ function Comparison:text(names)
     table.insert(row, problems_of(cell))
     table.insert(rows, row)
   end
+  local legend = LEGEND .. (keys.set(headings).wait and "; wait: synchronous sends" or "")
   return ("%s (median of %d seed%s)\n%s%s%s"):format(self.title, #self.seeds,
-    self.seeds[2] and "s" or "", align(rows, #self.axes + 1, #headings), names and "" or LEGEND,
+    self.seeds[2] and "s" or "", align(rows, #self.axes + 1, #headings), names and "" or legend,
     failure_lines(self))
 end
 
@@ -165,7 +160,7 @@ end
 ---@return string
 function Comparison:csv()
   local headings = keys.copy(self.axes)
-  table.insert(headings, "seed")
+  table.insert(headings, self.verdict and "round" or "seed")
   for _, measure in ipairs(self.measures) do table.insert(headings, measure.name) end
   table.insert(headings, "failure")
   local lines = { csv_line(headings) }
@@ -208,7 +203,44 @@ function Comparison:html()
   end
   return assets.page("comparison.html", { "format.js", "scale.js", "comparison.js" }, self.title,
     { title = self.title, axes = self.axes, seeds = self.seeds, measures = self.measures,
-      cells = cells })
+      cells = cells, verdict = self.verdict })
+end
+
+-- ---- Files --------------------------------------------------------------------------------------
+
+local FORMATS = { "csv", "html" }
+
+--- Raises a usage error unless the options `csv` and `html` name files that can be created.
+---@param operation string
+---@param options table
+function Comparison.check_paths(operation, options)
+  for _, name in ipairs(FORMATS) do
+    local path = options[name]
+    local directory = path and (path:match "^(.*/)" or ".")
+    if path and (path == "" or fs.type(path) == "directory" or fs.type(directory) ~= "directory")
+    then
+      errors.raise("%s: option '%s' must name a file in an existing directory, got '%s'", operation,
+        name, path)
+    end
+  end
+end
+
+--- Writes those files, and reports a failure on standard error.
+---@param operation string
+---@param result neap.Comparison|neap.Trial
+---@param options table
+---@param write? fun(path: string, contents: string) default: fs.write_file
+---@return string|nil problem
+function Comparison.write_files(operation, result, options, write)
+  local problem
+  for _, name in ipairs(FORMATS) do
+    if options[name] then
+      local _, failure = (write or fs.write_file)(options[name], result[name](result))
+      problem = failure or problem
+    end
+  end
+  if problem then io.stderr:write(operation, ": cannot write ", problem, "\n") end
+  return problem
 end
 
 return Comparison

@@ -29,7 +29,11 @@ local function stream_of(self, from, to)
   return streams[name]
 end
 
-local function epoch_of(self, stream) return self:view() and self:view().id or stream.resets end
+-- self:view builds a table, which would take most of the time for a message.
+local function epoch_of(self, stream)
+  if self.view_id == nil then self.view_id = (self:view() or {}).id or false end
+  return self.view_id or stream.resets
+end
 
 -- Returns the index of the first element of a sorted list that is greater than `value`.
 local function first_after(list, value)
@@ -92,6 +96,7 @@ return neap.layer "check_order" {
   end,
 
   event = function(self, e)
+    if e.kind == "view" then self.view_id = nil end
     if e.kind ~= "connection_reset" or not self.has_links then return end
     local stream = stream_of(self, self:address(), e.peer)
     stream.resets = stream.resets + 1

@@ -36,6 +36,7 @@ local GROUPS = {
   require "neap.repl.commands.remote",
   require "neap.repl.commands.watch",
   require "neap.repl.commands.reconfig",
+  require "neap.repl.commands.tune",
   require "neap.repl.commands.time",
   require "neap.repl.commands.trace",
   require "neap.repl.commands.report",

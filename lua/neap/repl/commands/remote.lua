@@ -17,6 +17,7 @@ local quantity = require "neap.base.quantity"
 local readonly = require "neap.repl.readonly"
 local show = require "neap.repl.show"
 local suggest = require "neap.base.suggest"
+local task = require "neap.repl.task"
 local to_text = require "neap.base.to_text"
 
 local remote = { title = "Query the group" }
@@ -36,6 +37,8 @@ remote.usage = {
   { "effect", "effect(bob)", "compare traffic, memory and latency before and after the latest "
     .. "change; effect(bob, 2) is for the second entry of journal(bob)",
     example = "bob.stable.interval = \"5s\"; effect(bob)" },
+  { "effect", "effect { all = true }", "the same for the whole group",
+    example = "stable.interval = \"5s\"; effect { all = true }" },
 }
 
 -- ---- Running queries ----------------------------------------------------------------------------
@@ -377,7 +380,18 @@ end
 
 -- ---- effect -------------------------------------------------------------------------------------
 
+local function is_options(value) return public.is_plain(value) and not rawget(value, "by") end
+
+-- Takes the arguments of stack:effect, of which the first is optional.
+local function group_effect(session, n, options)
+  if is_options(n) then n, options = nil, n end
+  local stack = session.member().stack
+  local function run() return { stack:effect(n, options) } end
+  return unpack(task.run(session, "effect", run), 1, 3)
+end
+
 local function effect(session, target, n)
+  if is_options(target) or is_options(n) then return group_effect(session, target, n) end
   if type(target) == "number" or type(target) == "table" and rawget(target, "by") then
     public.check_count("effect", 1, target, n)
     target, n = nil, target

@@ -15,34 +15,43 @@ local function format_seconds(seconds)
   return ("%d min %d s"):format(seconds / 60, seconds % 60)
 end
 
---- Returns a function `show(done, total)`, to call before the first run and after each run. Call it
---- without arguments if the series ends early.
+local function standard_error()
+  local is_terminal = core.is_tty(2) and input.variable "TERM" ~= "dumb"
+  return { print = function(line) io.stderr:write(line, "\n") end,
+    draw = is_terminal and function(line) io.stderr:write("\r\27[K", line) end }
+end
+
+--- Returns a function `show(done, total, seconds_left)`, to call before the first run and after
+--- each run. `seconds_left` is optional. Call it without arguments if the series ends early.
 ---@param label string
 ---@param quiet_seconds? number time for which nothing is shown
+---@param output? { print: fun(line: string), draw?: fun(line: string) } Replaces standard error. A
+---  terminal has `draw`, which replaces the previous line.
 ---@return function show
-return function(label, quiet_seconds)
-  local is_terminal = core.is_tty(2) and input.variable "TERM" ~= "dumb"
+return function(label, quiet_seconds, output)
+  output = output or standard_error()
   local lines_shown = 0
   local start, start_cpu = os.time(), os.clock()
-  return function(done, total)
+  return function(done, total, seconds_left)
     -- CPU time is precise, but too short on a busy machine. The wall clock has whole seconds.
     local elapsed = math.max(os.clock() - start_cpu, os.time() - start - 1)
     if elapsed < (quiet_seconds or 0) then return end
-    if not done then return is_terminal and io.stderr:write "\r\27[K" end
+    if not done then return output.draw and output.draw "" end
     local text = ("%d/%d runs"):format(done, total)
     if done == total then
       text = ("%s in %s"):format(text, format_seconds(elapsed))
-    elseif done > 0 then
-      text = ("%s, about %s left"):format(text, format_seconds(elapsed / done * (total - done)))
+    elseif done > 0 or seconds_left then
+      text = ("%s, about %s left"):format(text,
+        format_seconds(seconds_left or elapsed / done * (total - done)))
     end
     local function scaled(runs, parts) return math.floor(runs * parts / total) end
-    if is_terminal then
+    if output.draw then
       local filled = scaled(done, BAR_WIDTH)
       local bar = ("[%s%s] %s"):format(("#"):rep(filled), (" "):rep(BAR_WIDTH - filled), text)
-      io.stderr:write("\r\27[K", done < total and label .. " " .. bar or "")
-    elseif done > 0 and scaled(done, PLAIN_LINES) > lines_shown then
+      output.draw(done < total and label .. " " .. bar or "")
+    elseif done == 0 and seconds_left or scaled(done, PLAIN_LINES) > lines_shown then
       lines_shown = scaled(done, PLAIN_LINES)
-      io.stderr:write(label, ": ", text, "\n")
+      output.print(label .. ": " .. text)
     end
   end
 end

@@ -1,0 +1,55 @@
+-- neap tune: has a running process run the REPL command tune.
+
+local client = require "neap.repl.client"
+local format = require "neap.base.format"
+local input = require "neap.base.input"
+
+local tune = {}
+
+-- The code that runs in the process. It fails without a verdict.
+local CODE = "local trial, code, detail = tune(%s, { %s }); "
+  .. "if not trial then error(code .. ': ' .. tostring(detail), 0) end; print(tostring(trial)); "
+  .. "if not trial.best then error('the trial has no verdict', 0) end"
+
+-- Returns the Lua source of the axis for an argument, or nil if it is no setting.
+---@param word string such as "nakack.retransmission" or "stable.interval=20s,200ms"
+---@return string|nil
+local function to_axis(word)
+  local name, rest = word:match "^([%a_][%w_]*%.[%a_][%w_]*)(.*)$"
+  if rest == "" then return ("%q"):format(name) end
+  if not (rest and rest:find "^=") then return nil end
+  local values = {}
+  for index, value in ipairs(input.list(rest:sub(2))) do values[index] = ("%q"):format(value) end
+  return ("{ %q, { %s } }"):format(name, table.concat(values, ", "))
+end
+
+--- Runs `neap tune`.
+---@param args table
+---@return integer status
+---@return string? error
+function tune.main(args)
+  local fields, target = {}, nil
+  for index, word in ipairs(args.words) do
+    local axis = to_axis(word)
+    if not axis and index > 1 then
+      return 2, ("expected LAYER.PARAMETER or LAYER.PARAMETER=VALUE,VALUE, got '%s'"):format(word)
+    end
+    fields[#fields + 1], target = axis, target or not axis and word or nil
+  end
+  for _, name in ipairs { "goal", "maximize", "rounds", "slot", "csv", "html" } do
+    local value = args[name]
+    if value then
+      table.insert(fields, (type(value) == "string" and "%s = %q" or "%s = %s"):format(name, value))
+    end
+  end
+  local status, problem = client.execute(target, true, function(member)
+    return CODE:format(member and ("%q"):format(member) or "nil", table.concat(fields, ", "))
+  end)
+  if status == 0 then
+    print("To keep row N: echo 'keep(N)' | neap repl --write --attach"
+      .. (target and " " .. format.shell_word(target) or ""))
+  end
+  return status, problem
+end
+
+return tune

@@ -1,0 +1,357 @@
+-- Runs a trial: measures each row of a grid once per round, at all members, in a random order.
+--
+--     prepare   set  measure   set  measure   ...   finish        the requests of channel/trial.lua
+--               |- one slot -|
+--
+-- All members have switched before any is asked to measure. Each times its own slot, so that no
+-- packet of the trial falls into it. A round counts only if it has one view, and messages in every
+-- slot. After a change of view, the members are prepared again, which includes the joiners.
+--
+-- Every way out of requester.run asks the members to finish. The lease covers the rest.
+
+local Comparison = require "neap.debug.report.comparison"
+local Random = require "neap.sim.random"
+local Services = require "neap.channel.services"
+local Trial = require "neap.tune.result"
+local errors = require "neap.base.errors"
+local format = require "neap.base.format"
+local goal = require "neap.channel.goal"
+local introspect = require "neap.runtime.introspect"
+local keys = require "neap.base.keys"
+local measures = require "neap.runtime.measures"
+local new_progress = require "neap.runtime.progress"
+local participant = require "neap.channel.trial"
+local plan = require "neap.tune.plan"
+local quantity = require "neap.base.quantity"
+local time_slice = require "neap.base.time_slice"
+
+local requester = {}
+
+-- The time between a switch and its slot, in ns, in which the previous row's messages and acks
+-- arrive. A guess: several repairs in a LAN.
+local SETTLE = 150e6
+local QUIET_SIMULATED_SECONDS = 2 -- A simulated trial usually ends before it needs a progress line.
+local MAX_TEXT_BYTES = 400
+
+---@class TrialRun
+---@field channel neap.Channel
+---@field world table
+---@field plan TrialPlan
+---@field number integer
+---@field view neap.View that in which the members were last prepared
+---@field rows neap.TrialRow[]
+---@field common table<string, string> see plan.rows
+---@field goal Measure
+---@field shares_clock boolean
+---@field rounds table[] for each round that counts, its `number` and the totals of each row
+---@field skipped table<string, integer[]> the other rounds, by reason
+
+local Failure = {} -- The metatable of the error that makes requester.run return nil, code, detail.
+
+local function fail(code, detail) error(setmetatable({ code, detail }, Failure)) end
+
+---@param run TrialRun
+---@return neap.View
+local function view_of(run) return introspect.newest_view(run.channel) or fail "not joined" end
+
+---@param run TrialRun
+local function has_new_view(run) return view_of(run).id ~= run.view.id end
+
+-- Returns what `read` makes of a member's reply, or nil and the problem.
+---@param result neap.CallResult
+---@param read fun(reply: table): any
+local function read_result(result, read)
+  if result.code == "refused" then
+    return nil, ("a member needs a release after 0.3, and its service '%s'"):format(Services.TRIAL)
+  end
+  local ok, value, problem = pcall(function()
+    if result.code then return nil, result.detail or result.code end
+    if result.value.problem then return nil, result.value.problem end
+    return read(result.value)
+  end)
+  if not ok then return nil, "its reply is invalid" end
+  return value, problem and format.printable(errors.describe(problem), MAX_TEXT_BYTES)
+end
+
+-- Sends a request to all members, and returns what `read` makes of their replies. Returns nil
+-- if the view has changed meanwhile. `length` is the time in ns that the request measures.
+---@param run TrialRun
+---@param request table
+---@param read fun(reply: table): any
+---@param length? number
+---@return any[]|nil
+local function ask_all(run, request, read, length)
+  local done, timeout = run.world:waiter(), quantity.time(participant.TIMEOUT + (length or 0))
+  request.number = run.number
+  run.world:spawn(function() -- Unlike a call, the wait below can be cancelled.
+    local results, _, _, partial = run.channel:call(nil, Services.TRIAL, request,
+      { timeout = timeout })
+    done.wake(results or partial)
+  end)
+  time_slice.wait(run.world, done)
+  if not run.channel:is_open() then fail "closed" end
+  if has_new_view(run) then return nil end
+  local values, missing, problems = {}, {}, {}
+  for index, result in ipairs(done.result) do
+    local value, problem = read_result(result, read)
+    values[index] = value
+    if result.code == "timeout" then
+      table.insert(missing, result.member)
+    elseif problem then
+      problems[problem] = problems[problem] or {}
+      table.insert(problems[problem], result.member)
+    end
+  end
+  if missing[1] then
+    fail("timeout", errors.detail({ missing = missing },
+      "the trial has ended: no answer from " .. format.names(missing)))
+  end
+  local lines = keys.sorted(problems)
+  for index, problem in ipairs(lines) do
+    lines[index] = ("%s cannot take part: %s"):format(format.names(problems[problem]), problem)
+  end
+  if lines[1] then fail("refused", table.concat(lines, "\n")) end
+  return values
+end
+
+-- ---- Preparing ----------------------------------------------------------------------------------
+
+-- Prepares the members of the present view. Returns their replies, or nil if the view changes.
+---@param run TrialRun
+local function prepare(run)
+  local names, rows, sent_at = run.plan.names, {}, run.world:now()
+  for index, cell in ipairs(run.plan.cells) do rows[index] = cell.values end
+  run.view = view_of(run)
+  local request = { "prepare", names = names, rows = rows,
+    goal = not measures.LIVE[run.plan.goal] and run.plan.goal or nil }
+  local replies = ask_all(run, request, function(reply)
+    local present, metric = {}, reply.metric
+    for _, name in ipairs(names) do
+      present[name] = reply.present[name]:sub(1, MAX_TEXT_BYTES)
+    end
+    -- Monotonic clocks count from a boot, so those of different hosts do not agree by chance.
+    return { present = present, metric = metric and { unit = metric.unit, count = metric.count },
+      shares_clock = reply.clock >= sent_at and reply.clock <= run.world:now() }
+  end)
+  for _, reply in ipairs(replies or {}) do
+    run.shares_clock = run.shares_clock and reply.shares_clock
+  end
+  if run.plan.goal == "latency" and not run.shares_clock then
+    fail("refused", "the goal 'latency' needs one clock, so all members must be on one host; use "
+      .. "'rsvp_latency', 'repair_time' or a time that the application exposes")
+  end
+  return replies
+end
+
+-- Returns the longest time that a STABLE round can take under a row, in ns: each member votes
+-- within twice the interval. Returns 0 unless memory is the goal.
+---@param run TrialRun
+---@param row neap.TrialRow
+local function max_stable_round(run, row)
+  if run.plan.goal ~= "retained" or not introspect.layer(run.channel, "stable") then return 0 end
+  local interval = row.values["stable.interval"] or run.common["stable.interval"]
+    or run.channel.stack.stable.interval
+  local ns = quantity.read(interval, "ns")
+  if (ns or 0) == 0 then fail("refused", "the goal 'retained' needs a stable.interval above 0") end
+  return 2 * tonumber(ns)
+end
+
+-- Finds the rows and the goal, which depend on the members' present values and metrics.
+---@param run TrialRun
+local function begin(run)
+  local replies = prepare(run) or fail("reset", "the view changed as the trial began; try again")
+  local presents, name = {}, run.plan.goal
+  run.goal = measures.LIVE[name]
+  for index, reply in ipairs(replies) do
+    presents[index] = reply.present
+    run.goal = run.goal or reply.metric and goal.measure_of(name, reply.metric)
+  end
+  if not run.goal then goal.reject(run.channel, name) end
+  run.rows, run.common = plan.rows(run.plan, presents)
+end
+
+-- ---- Measuring ----------------------------------------------------------------------------------
+
+-- Returns the group's totals for one slot, or nil if the view has changed.
+---@param run TrialRun
+---@param number integer that of the row
+---@param settle number
+local function measure_slot(run, number, settle)
+  local request = { "measure", row = number, settle = settle, slot = run.plan.slot }
+  local list = ask_all(run, request, measures.check_totals, settle + request.slot)
+  return list and measures.sum(list, true)
+end
+
+-- Like measure_slot, for as many slots as it takes to end a STABLE round, or until `limit`.
+---@param run TrialRun
+---@param number integer
+---@param limit number
+local function measure_stable_round(run, number, limit)
+  local stable, slots = run.channel.stack.stable, {}
+  local deadline, count = run.world:now() + limit, stable.rounds + stable.stability_received
+  repeat
+    local totals = measure_slot(run, number, 0)
+    if not totals then return nil end
+    table.insert(slots, totals)
+  until stable.rounds + stable.stability_received ~= count or run.world:now() >= deadline
+  return measures.sum(slots)
+end
+
+---@param run TrialRun
+---@param number integer
+local function measure_row(run, number)
+  local row = run.rows[number]
+  local limit = max_stable_round(run, row)
+  if not ask_all(run, { "set", row = number, values = row.values }, next) then return nil end
+  if limit == 0 then return measure_slot(run, number, SETTLE) end
+  -- The first round frees what the previous row has retained.
+  return measure_stable_round(run, number, limit) and measure_stable_round(run, number, limit)
+end
+
+-- Returns the totals of each row, or nil if the view has changed.
+---@param run TrialRun
+---@param order integer[]
+---@param on_row function
+local function measure_round(run, order, on_row)
+  local size, round = #run.view.members, {}
+  if has_new_view(run) and not prepare(run) then return nil end
+  if #run.view.members <= size / 2 then
+    fail("reset", ("the trial has ended: the view changed from %d members to %d"):format(size,
+      #run.view.members))
+  end
+  for _, number in ipairs(order) do
+    round[number] = measure_row(run, number)
+    if not round[number] then return nil end
+    on_row()
+  end
+  return round
+end
+
+-- Returns why a round does not count, or nil if it does.
+---@param round table[]|nil
+local function find_flaw(round)
+  if not round then return "the view changed" end
+  local idle = {}
+  for number, totals in ipairs(round) do
+    if totals.messages == 0 then table.insert(idle, number) end
+  end
+  if #idle == #round then return Trial.NO_TRAFFIC end
+  return idle[1] and "there was no traffic under " .. Trial.format_numbers("row", idle)
+end
+
+-- Returns the expected length of a round in seconds, per row.
+---@param run TrialRun
+local function estimate_seconds(run)
+  local sum = 0
+  for _, row in ipairs(run.rows) do
+    local limit, slot = max_stable_round(run, row), run.plan.slot
+    -- The last of several votes comes after about three quarters of the limit.
+    sum = sum + (limit > 0 and 2 * math.max(0.75 * limit, slot) or SETTLE + slot)
+  end
+  return sum / #run.rows / 1e9
+end
+
+---@param run TrialRun
+---@param progress function
+local function run_rounds(run, progress)
+  begin(run)
+  local random, total = Random.new(run.world:now() % 2 ^ 31 + (run.world.seed or 0)),
+    run.plan.rounds * #run.rows
+  local seconds = estimate_seconds(run)
+  for number = 1, run.plan.rounds do
+    local order, done = {}, (number - 1) * #run.rows
+    for row = 1, #run.rows do table.insert(order, random:between(1, row), row) end
+    progress(done, total, (total - done) * seconds)
+    local round = measure_round(run, order, function()
+      done = done + 1
+      if done % #run.rows > 0 then progress(done, total, (total - done) * seconds) end
+    end)
+    local flaw = find_flaw(round)
+    if flaw then
+      run.skipped[flaw] = run.skipped[flaw] or {}
+      table.insert(run.skipped[flaw], number)
+    elseif round then
+      round.number = number
+      table.insert(run.rounds, round)
+    end
+    if flaw == Trial.NO_TRAFFIC and number == 1 then return end -- The group is idle.
+  end
+  progress(total, total, 0)
+end
+
+-- ---- A whole trial ------------------------------------------------------------------------------
+
+--- Returns the function for the option `progress`.
+---@param world table
+---@param output? table as for runtime/progress.lua
+---@return function
+function requester.new_progress(world, output)
+  local show = new_progress("tune", world.is_sim and QUIET_SIMULATED_SECONDS or nil, output)
+  -- The user of a simulation does not wait for virtual time.
+  return function(done, total, seconds) show(done, total, not world.is_sim and seconds or nil) end
+end
+
+-- Returns why this member cannot request a trial now, or nil.
+---@param channel neap.Channel
+local function find_refusal(channel)
+  if not (introspect.has_membership(channel) and introspect.layer(channel, "settings")) then
+    return "a trial needs a stack with views and the settings layer; see scenario.compare"
+  end
+  return introspect.in_handler(channel) and "a handler cannot wait for a trial; use neap.spawn"
+end
+
+--- Runs a trial, and returns the results of stack:tune. Writes no files. The coroutine can be
+--- cancelled as base/time_slice.lua describes.
+---@param channel neap.Channel
+---@param trial_plan TrialPlan
+---@param progress function
+---@return neap.Trial|nil trial
+---@return string? code
+---@return any detail
+function requester.run(channel, trial_plan, progress)
+  local world = introspect.world(channel)
+  world.trial_count = (world.trial_count or 0) + 1
+  local run = { channel = channel, world = world, plan = trial_plan, number = world.trial_count,
+    shares_clock = true, rounds = {}, skipped = {} }
+  local ok, problem = pcall(time_slice.run, world, run_rounds, run, progress)
+  channel:call(nil, Services.TRIAL, { "finish", number = run.number },
+    { timeout = quantity.time(participant.TIMEOUT) })
+  if ok then return Trial.new(run) end
+  if getmetatable(problem) ~= Failure then error(problem, 0) end
+  return errors.failure(problem[1], problem[2])
+end
+
+--- Validates the argument of stack:tune. Returns its plan, or else nil, a code and a detail.
+---@param channel neap.Channel
+---@param options any
+---@return TrialPlan|nil
+---@return string? code
+---@return string? detail
+function requester.plan(channel, options)
+  if introspect.is_closed(channel) then return errors.failure "closed" end
+  if not introspect.has_stack(channel) then return errors.failure "not joined" end
+  local refusal = find_refusal(channel)
+  if refusal then return nil, "refused", refusal end
+  return plan.read(channel, options)
+end
+
+--- Implements stack:tune, which documents the parameters and results.
+---@param channel neap.Channel
+---@param options any
+function requester.tune(channel, options)
+  local world = introspect.world(channel)
+  world:check_can_wait "tune"
+  local trial_plan, code, detail = requester.plan(channel, options)
+  if not trial_plan then return nil, code, detail end
+  Comparison.check_paths("tune", trial_plan.options)
+  local given = trial_plan.options.progress
+  local progress = type(given) == "function" and given
+    or given ~= false and requester.new_progress(world) or function() end
+  local trial
+  trial, code, detail = requester.run(channel, trial_plan, progress)
+  if progress ~= given then progress() end
+  if not trial then return nil, code, detail end
+  return trial, Comparison.write_files("tune", trial, trial_plan.options)
+end
+
+return requester
