@@ -1,5 +1,6 @@
 -- The demonstration behind `make run`: three processes form a group over UDP multicast, exchange
--- messages despite loss, change three settings and measure the effects, and survive a crash.
+-- messages despite loss, change three settings and measure the effects, run a trial of two settings,
+-- and survive a crash.
 --
 --     neap run examples/demo.lua
 --
@@ -164,6 +165,25 @@ local function print_retained(effect)
     effect.retained.after / 1e3)
 end
 
+-- stack:tune measures the settings in turn, under a steady load, and then restores the present one.
+local function show_trial()
+  local trial
+  neap.spawn(function()
+    trial = neap.assert(channel.stack:tune { "nakack.retransmission", rounds = 5, slot = "250ms",
+      progress = false })
+  end)
+  while not trial do
+    send_data(1)
+    neap.sleep "2ms"
+  end
+  verify((#NAMES - 1) * BURST + sent)
+  printf("   Every member delivered all %d messages, in order.", sent - BURST)
+  local nak, ack = trial.rows[1].figures.packets, trial.rows[2].figures.packets
+  printf("   tune() tried nak (row 1) and ack (row 2) in turn: %.2f and %.2f packets per message.",
+    nak.value, ack.value)
+  printf("   Verdict: %s", trial.verdict:match "[^\n]*")
+end
+
 -- stack:effect compares the load before the latest change with the load after it.
 local function show_tuning()
   printf "\n3. Tuning: ann keeps sending, changes the running group, and measures each change."
@@ -190,8 +210,7 @@ local function show_tuning()
     ("Receivers ack before their %d ms of processing."):format(COMMIT_MS))
   print_measure("synchronous send, median", "%.1f ms", on_delivery, on_reception)
 
-  verify((#NAMES - 1) * BURST + sent)
-  printf("   Every member delivered all %d messages, in order.", sent - BURST)
+  show_trial()
 end
 
 local function show_crash()
