@@ -1,6 +1,6 @@
 -- The demonstration behind `make run`: three processes form a group over UDP multicast, exchange
--- messages despite loss, change three settings and measure the effects, run a trial of two settings,
--- and survive a crash.
+-- messages despite loss, change three settings and measure the effects, run a trial of ack against
+-- nak, and survive a crash.
 --
 --     neap run examples/demo.lua
 --

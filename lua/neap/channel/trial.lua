@@ -57,7 +57,7 @@ local function fail(...) error(escape.format(...), 0) end
 function participant.plan(channel, name, value)
   local layer_name, parameter = name:match "^([%w_]+)%.([%w_]+)$"
   local layer = layer_name and introspect.layer(channel, layer_name)
-  if not layer then fail("the stack has no layer '%s'", layer_name or name) end
+  if not layer then error(escape.format("the stack has no layer '%s'", layer_name or name), 0) end
   local attr = attribute.find(layer, parameter) --[[@as table?]]
   if attr and attr.secret then fail("%s is secret, so the group cannot change it", name) end
   if value == nil and attr then value = attribute.reveal(layer, attr) end

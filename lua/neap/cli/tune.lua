@@ -46,8 +46,8 @@ function tune.main(args)
     return CODE:format(member and ("%q"):format(member) or "nil", table.concat(fields, ", "))
   end)
   if status == 0 then
-    print("To keep row N: echo 'keep(N)' | neap repl --write --attach"
-      .. (target and " " .. format.shell_word(target) or ""))
+    io.write("To keep row N: echo 'keep(N)' | neap repl --write --attach",
+      target and " " .. format.shell_word(target) or "", "\n")
   end
   return status, problem
 end

@@ -17,7 +17,7 @@ end
 
 local function standard_error()
   local is_terminal = core.is_tty(2) and input.variable "TERM" ~= "dumb"
-  return { print = function(line) io.stderr:write(line, "\n") end,
+  return { write_line = function(line) io.stderr:write(line, "\n") end,
     draw = is_terminal and function(line) io.stderr:write("\r\27[K", line) end }
 end
 
@@ -25,8 +25,8 @@ end
 --- each run. `seconds_left` is optional. Call it without arguments if the series ends early.
 ---@param label string
 ---@param quiet_seconds? number time for which nothing is shown
----@param output? { print: fun(line: string), draw?: fun(line: string) } Replaces standard error. A
----  terminal has `draw`, which replaces the previous line.
+---@param output? { write_line: fun(line: string), draw?: fun(line: string) } Replaces standard
+---  error. A terminal has `draw`, which replaces the previous line.
 ---@return function show
 return function(label, quiet_seconds, output)
   output = output or standard_error()
@@ -51,7 +51,7 @@ return function(label, quiet_seconds, output)
       output.draw(done < total and label .. " " .. bar or "")
     elseif done == 0 and seconds_left or scaled(done, PLAIN_LINES) > lines_shown then
       lines_shown = scaled(done, PLAIN_LINES)
-      output.print(label .. ": " .. text)
+      output.write_line(label .. ": " .. text)
     end
   end
 end

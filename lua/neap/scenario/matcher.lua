@@ -7,6 +7,8 @@
 local C = require "neap.base.cdef"
 local message = require "neap.runtime.message"
 
+local REWRITTEN = C.NEAP_SEND_ID_REWRITTEN --[[@as integer]]
+
 --- One send of the application. The caller may add fields.
 ---@class scenario.Send
 ---@field to? string the name or address of the destination
@@ -86,7 +88,7 @@ end
 ---@return boolean was_pending false for a duplicate, and if the message was not owed to `receiver`
 function Matcher:match(receiver, msg)
   local equals = equal_sends(self, msg.from_address, msg.to_address, msg.body or "")
-  local rewritten = bit.band(msg.m.send_id, C.NEAP_SEND_ID_REWRITTEN)
+  local rewritten = bit.band(msg.m.send_id, REWRITTEN)
   local send = self.by_id[msg.m.send_id - rewritten]
   if send and send.equals == equals then
     local state = send.pending[receiver]

@@ -38,6 +38,7 @@ local plan = {}
 ---@field html? string Path of a page of plots to write.
 ---@field progress? boolean|fun(done: integer, total: integer, seconds_left: number) As in
 ---  neap.CompareOptions.
+
 local OPTIONS = { goal = "string", maximize = "boolean", rounds = "number", slot = "any",
   csv = "string", html = "string", progress = "boolean|function" }
 

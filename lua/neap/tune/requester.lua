@@ -51,8 +51,9 @@ local Failure = {} -- The metatable of the error that makes requester.run return
 local function fail(code, detail) error(setmetatable({ code, detail }, Failure)) end
 
 ---@param run TrialRun
----@return neap.View
-local function view_of(run) return introspect.newest_view(run.channel) or fail "not joined" end
+local function view_of(run)
+  return introspect.newest_view(run.channel) or error(setmetatable({ "not joined" }, Failure))
+end
 
 ---@param run TrialRun
 local function has_new_view(run) return view_of(run).id ~= run.view.id end
@@ -159,7 +160,8 @@ end
 -- Finds the rows and the goal, which depend on the members' present values and metrics.
 ---@param run TrialRun
 local function begin(run)
-  local replies = prepare(run) or fail("reset", "the view changed as the trial began; try again")
+  local replies = prepare(run)
+  if not replies then return fail("reset", "the view changed as the trial began; try again") end
   local presents, name = {}, run.plan.goal
   run.goal = measures.LIVE[name]
   for index, reply in ipairs(replies) do

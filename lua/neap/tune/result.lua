@@ -320,8 +320,9 @@ function Trial.new(run)
   local methods = { keep = keep,
     csv = function() return to_comparison(trial, run, shown):csv() end,
     html = function() return to_comparison(trial, run, shown):html() end }
-  return setmetatable(trial, { __index = methods, run = run,
+  setmetatable(trial, { __index = methods, run = run,
     __tostring = function() return format_trial(trial, run, shown) end })
+  return trial
 end
 
 return Trial

@@ -53,6 +53,37 @@ describe("stack:effect", function()
       tostring(ann))
   end)
 
+  it("marks the changes that are within the noise", function()
+    g = group.new { latency = "1ms" }
+    g.sim:set { loss = 0.05 }
+    load(4)
+    g.ann.nakack.retransmission = "ack"
+    load(4)
+    local result = g.ann.stack:effect()
+    assert.same({ true, false, false },
+      { result.retransmissions.is_noise, result.packets.is_noise, result.retained.is_noise })
+    assert.matches("packets per message [^\n?]*\n.*retransmissions [^\n]*%%%?\n", tostring(result))
+  end)
+
+  it("covers the whole group, and names the members that are left out", function()
+    g = group.new { latency = "1ms" }
+    load(3)
+    g.bob.stable.interval = "5s"
+    load(3)
+    local function all()
+      return g:call(function() return g.bob.stack:effect(nil, { all = true }) end)
+    end
+    local result = all()
+    assert.equal("ann bob cho", result.member)
+    assert.near(100, result.sent.after, 5)
+    assert.near(200, result.received.after, 10)
+    assert.near(g.bob.stack:effect().after, result.after, 0.1e9)
+    g.cho:serve("neap.look", nil)
+    result = all()
+    assert.near(100, result.received.after, 5)
+    assert.matches("at ann bob .*\nWithout cho: ", tostring(result))
+  end)
+
   it("ends a period at a change of view, on either side", function()
     g = group.new {}
     load(2)

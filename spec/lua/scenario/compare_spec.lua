@@ -197,6 +197,26 @@ describe("the measurements of a comparison", function()
     assert.matches("\nkeeping +%-\nlan +20s$", result:text { "interval" })
   end)
 
+  it("include the wait of synchronous sends, whose column appears only then", function()
+    local result = compare { workload = { senders = 1, rate = 10, duration = "1s", rsvp = true },
+      on = function() return { message = function() neap.sleep "30ms" end } end,
+      grid = { { "rsvp.ack_on", { "reception", "delivery" } } } }
+    assert.same({ 2 * MS, 32 * MS, MS }, { result.cells[1].median.rsvp_latency,
+      result.cells[2].median.rsvp_latency, result.cells[2].median.latency })
+    assert.matches(" wait\n.* 32ms\n.*wait: synchronous sends", result:text())
+    assert.not_matches("wait", compare {}:text())
+  end)
+
+  it("include that wait on raft", function()
+    local values = measure { grid = { { "stack", { "raft" } } },
+      schedule = { at "2s" { "send", "ann", "x", { rsvp = true } } }, workload = false }
+    assert(values.rsvp_latency >= 2 * MS and values.rsvp_latency < 100 * MS, values.rsvp_latency)
+  end)
+
+  it("let a user's measure replace a built-in one", function()
+    assert.equal(7, measure { measures = { latency = function() return 7 end } }.latency)
+  end)
+
   it("cannot be the name of a gauge, and the error shows a function instead", function()
     local ok, err = pcall(compare, { grid = { { "stack", { "lan" } } },
       measures = { lat = "rsvp.latency" } })

@@ -38,7 +38,6 @@ local function summarize(cell, measures)
 end
 
 --- Turns measurements into a neap.Comparison, by adding the statistics of each cell's `runs`.
----@package
 ---@param result table `title`, `axes`, `seeds`, `measures` and `cells`
 ---@return neap.Comparison result
 function Comparison.new(result)

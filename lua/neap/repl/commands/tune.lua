@@ -42,7 +42,7 @@ local function new_progress(session)
   if session.sim and not session.redraw then return function() end end
   local function draw(text) session.redraw(text ~= "" and text .. "\n" or "") end
   return requester.new_progress(session.world,
-    { print = session.print, draw = session.redraw and draw })
+    { write_line = session.print, draw = session.redraw and draw })
 end
 
 ---@param session table
