@@ -138,6 +138,7 @@ void neap_channel_handle_event(struct neap_channel *channel, struct neap_event *
   if (!neap_state_on_event(channel, event)) return;
   neap_flush_sent_note_losses(channel, event);
   if (kind == NEAP_EVENT_RSVP_DONE && neap_flush_sent_on_done(channel, &event->rsvp_done)) return;
+  if (kind == NEAP_EVENT_RSVP_DONE && event->rsvp_done.code) channel->samples.totals.failed_sends++;
   neap_leave_note_losses(channel, event);
   if (kind == NEAP_EVENT_FLUSH_DONE) {
     neap_flush_on_done(channel, event->flush_done.request_id);

@@ -160,7 +160,7 @@ int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *
   if (send->no_loopback && !excludes_self) m->marks |= NEAP_NO_LOOPBACK;
   if (send->correlator) neap_calls_put_header(m, send, excludes_self);
   if (send->correlator && !is_reply) neap_calls_on_sent(channel, send);
-  /* The header of a call takes the room that a packet has for a timestamp. */
+  /* The largest body leaves room for the header of a call or for a timestamp, but not for both. */
   if (stack->before_trial && !send->correlator) neap_samples_add_timestamp(channel, m);
   if (send->rsvp) {
     neap_gate_admit_rsvp(stack);

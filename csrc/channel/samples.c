@@ -36,12 +36,12 @@ static void integrate_retained(struct neap_samples *samples, uint64_t now)
 static void add_cpu_time(struct neap_channel *channel)
 {
   struct neap_samples *samples = &channel->samples;
-  uint64_t sharers = 1, reading = channel->world->cpu_time();
+  uint64_t channel_count = 1, reading = channel->world->cpu_time();
   neap_list_each (const struct neap_channel, other, &channel->world->channels)
-    sharers += other != channel && other->stack && !strcmp(other->cluster, channel->cluster);
+    channel_count += other != channel && other->stack && !strcmp(other->cluster, channel->cluster);
   /* A program may move the loop to another thread, whose clock is unrelated. */
   if (samples->thread_cpu_time && reading > samples->thread_cpu_time)
-    samples->totals.cpu_time += (reading - samples->thread_cpu_time) / sharers;
+    samples->totals.cpu_time += (reading - samples->thread_cpu_time) / channel_count;
   samples->thread_cpu_time = reading;
 }
 
@@ -139,10 +139,10 @@ void neap_samples_set_layers(struct neap_channel *channel)
   add_sources(channel, "rsvp_time", &samples->totals.rsvp_time);
 }
 
-/* world->now is too old for a latency, because a real world updates it only between steps. */
-static uint64_t read_clock(const struct neap_world *world)
+/* Returns the time in microseconds. A real world updates world->now only between steps. */
+static uint32_t read_clock(const struct neap_world *world)
 {
-  return world->time_slice.clock ? world->time_slice.clock() : world->now;
+  return (uint32_t)((world->time_slice.clock ? world->time_slice.clock() : world->now) / 1000);
 }
 
 void neap_samples_add_timestamp(struct neap_channel *channel, struct neap_msg *m)
@@ -160,17 +160,18 @@ void neap_samples_add_timestamp(struct neap_channel *channel, struct neap_msg *m
   m->present |= 1u << NEAP_SLOT_TIMESTAMP;
   *neap_slot_form(slot, m) = 0;
   struct neap_timestamp_hdr *hdr = neap_slot_at(slot, m);
-  hdr->time = (int64_t)read_clock(channel->world);
+  hdr->time = read_clock(channel->world);
+  hdr->weight = (uint32_t)samples->timestamp_stride + 1;
 }
 
 void neap_samples_on_timestamp(struct neap_channel *channel, const struct neap_msg *m)
 {
   const struct neap_timestamp_hdr *hdr =
     neap_slot_at(&m->stack->registry.slots[NEAP_SLOT_TIMESTAMP], m);
-  uint64_t now = read_clock(channel->world), sent_at = (uint64_t)hdr->time;
-  if (m->from->self || sent_at > now) return;
-  channel->samples.totals.latency_time += now - sent_at;
-  channel->samples.totals.latencies++;
+  if (m->from->self) return;
+  uint32_t latency = read_clock(channel->world) - hdr->time;
+  channel->samples.totals.latency_time += (uint64_t)latency * 1000 * hdr->weight;
+  channel->samples.totals.latencies += hdr->weight;
 }
 
 void neap_samples_set_blocked(struct neap_channel *channel, bool is_blocked)

@@ -19,7 +19,7 @@
 struct neap_channel;
 struct neap_msg;
 
-/* The samples take 152 KiB, and cover at least 8 minutes unless there are many changes. */
+/* The samples take 160 KiB, and cover at least 8 minutes unless there are many changes. */
 enum { NEAP_MAX_SAMPLES = 1024 };
 
 /* Times are in ns. */
@@ -32,6 +32,7 @@ struct neap_sampled_totals {
   uint64_t sent, received;
   uint64_t packets; /* Sent and received. */
   uint64_t acks_sent, acks_received, retransmissions;
+  uint64_t failed_sends; /* Synchronous ones. */
   uint64_t blocked_time;
   uint64_t repair_time, repairs;    /* The sum and the count of a histogram. */
   uint64_t rsvp_time, rsvps;        /* Likewise. */

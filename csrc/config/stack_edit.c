@@ -120,7 +120,7 @@ static struct neap_layer_spec describe_layer(const struct neap_layer *layer)
   for (size_t i = 0; i < attr_count; i++) {
     const struct neap_attr *attr = &attrs[i];
     if (attr->kind != NEAP_PARAM) continue;
-    struct neap_value value = neap_attr_get(layer, attr), initial = neap_attr_default(attr);
+    struct neap_value value = neap_lasting_value(layer, attr), initial = neap_attr_default(attr);
     char text[VALUE_SIZE], initial_text[VALUE_SIZE];
     neap_attr_text(attr, &value, text, sizeof text);
     neap_attr_text(attr, &initial, initial_text, sizeof initial_text);
@@ -519,6 +519,7 @@ static int carry_out(struct plan *plan)
 {
   struct neap_stack *stack = plan->stack;
   struct neap_error error = {""};
+  neap_stack_end_trial(stack);
   /* The layers' callbacks run as if in a turn, so they can neither close nor edit the stack. */
   bool in_turn = stack->in_turn, in_sweep_call = stack->in_sweep_call;
   stack->in_turn = true;
@@ -552,7 +553,6 @@ int neap_stack_edit_apply(
     snprintf(reason, size, "the stack is closed");
     return NEAP_CLOSED;
   }
-  neap_stack_end_trial(stack);
   struct plan *plan = plan_new(stack, set, reason, size);
   if (stack->suspended || (stack->in_turn && !stack->in_sweep_call))
     refuse(plan, "layers cannot be changed while the stack is %s",

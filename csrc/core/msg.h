@@ -139,7 +139,7 @@ struct neap_msg {
    * payload in its wire encoding, already validated by the decoder. */
   const uint8_t *body;
   uint32_t len;
-  union {
+  union { /* An unreliable message uses no send window. */
     /* Number of bytes of send window (core/gate.h) that the application used up by sending this
      * message. The bytes become available again when the message is purged from the window. */
     uint32_t charge;

@@ -22,7 +22,7 @@ void neap_send_ids_free(struct neap_world *world)
 
 void neap_send_ids_assign(struct neap_send_ids *ids, struct neap_msg *m, bool is_data)
 {
-  ids->last_id += 2 * NEAP_SEND_ID_REWRITTEN;
+  ids->last_id += 2; /* Bit 0 is NEAP_SEND_ID_REWRITTEN. */
   m->send_id = ids->last_id;
   if (!is_data) return;
   ids->messages++;

@@ -545,6 +545,19 @@ static void restart_periodic_timer(struct stable *s)
     neap_timer_stop(&s->periodic_timer);
 }
 
+/* Starts the timer as if it had always run at this interval, so that votes have their usual rate
+ * at once. At a random moment, the time that is left is distributed as the lesser of two delays. */
+static void resume_periodic_timer(struct stable *s)
+{
+  if (!s->interval) {
+    neap_timer_stop(&s->periodic_timer);
+    return;
+  }
+  uint64_t a = neap_layer_random(&s->layer, 2 * s->interval);
+  uint64_t b = neap_layer_random(&s->layer, 2 * s->interval);
+  neap_timer_start(&s->layer, &s->periodic_timer, 1 + neap_min(a, b));
+}
+
 static void on_periodic_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct stable *s = NEAP_CONTAINER_OF(timer, struct stable, periodic_timer);
@@ -1000,7 +1013,7 @@ static enum neap_verdict stable_event(struct neap_layer *layer, struct neap_even
 static void stable_changed(struct neap_layer *layer, const struct neap_attr *attr)
 {
   struct stable *s = (struct stable *)layer;
-  if (attr->at == AT(interval)) restart_periodic_timer(s);
+  if (attr->at == AT(interval)) resume_periodic_timer(s);
   if (attr->at == AT(max_bytes)) count_bytes(s, 0);
   if (s->max_bytes || !s->repeating_vote) return;
   /* Setting max_bytes to 0 disables stability votes triggered by traffic, so cancel the pending

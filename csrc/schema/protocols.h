@@ -583,7 +583,9 @@ NEAP_HEADER(neap_correlator_hdr, NEAP_CORRELATOR_HDR)
 NEAP_HEADER(neap_correlator_many_hdr, NEAP_CORRELATOR_MANY_HDR)
 
 /* On some of the application's messages during a trial; see channel/samples.h. */
-#define NEAP_TIMESTAMP_HDR(FIELD, WHEN) FIELD(i64, time, "the sender's clock at the send, in ns")
+#define NEAP_TIMESTAMP_HDR(FIELD, WHEN)                                                            \
+  FIELD(u32, time, "the sender's clock at the send, in microseconds modulo 2^32")                  \
+  FIELD(u32, weight, "number of messages for which this one stands")
 NEAP_HEADER(neap_timestamp_hdr, NEAP_TIMESTAMP_HDR)
 
 /* JGroups FORK: a message of a fork channel, which shares the stack of the main channel. */

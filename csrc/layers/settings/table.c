@@ -545,7 +545,7 @@ static void warn_replaced(struct settings *s, const struct plan *plan)
 {
   char old[VALUE_SIZE], new[VALUE_SIZE];
   for (const struct neap_change *c = plan->changes; c < plan->changes + plan->count; c++) {
-    struct neap_value value = neap_attr_get(c->layer, c->attr);
+    struct neap_value value = neap_lasting_value(c->layer, c->attr);
     const char *from = neap_attr_text(c->attr, &value, old, sizeof old);
     const char *to = neap_attr_text(c->attr, &c->value, new, sizeof new);
     if (strcmp(from, to))

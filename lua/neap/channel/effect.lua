@@ -7,7 +7,8 @@
 -- ended soon after it.
 --
 -- To tell a change from noise, each period is split into PARTS, whose spread is its noise (the
--- method of batch means). A load that drifts can still pass for a change, which stack:tune avoids.
+-- method of batch means). A trend that continues is no change either. A load that drifts unevenly
+-- can still pass for one, which stack:tune avoids.
 
 local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
@@ -160,21 +161,29 @@ local function read_period(result, side, samples, at)
     table.insert(result.notes, side == "before" and "The samples begin with this change."
       or "The change has only just been made; ask again when the group has run for a while.")
   end
+  if period and period[1].messages == 0 then
+    table.insert(result.notes,
+      ("%s sent and received no messages %s the change."):format(result.member, side))
+  end
   return period, samples[from], samples[to]
 end
 
 local function is_noise(measure, periods)
-  local means, ranges = {}, 0
+  local means, slopes, ranges = {}, {}, 0
   for _, side in ipairs(SIDES) do
-    local sum, min, max = 0, math.huge, 0
+    local values, sum = {}, 0
     for part = 1, PARTS do
-      local value = measures.value(measure, periods[side] and periods[side][part + 1] or {})
-      if not value then return true end
-      sum, min, max = sum + value, math.min(min, value), math.max(max, value)
+      values[part] = measures.value(measure, periods[side] and periods[side][part + 1] or {})
+      if not values[part] then return true end
+      sum = sum + values[part]
     end
-    means[side], ranges = sum / PARTS, ranges + max - min
+    means[side], slopes[side] = sum / PARTS, (values[PARTS] - values[1]) / (PARTS - 1)
+    ranges = ranges + math.max(unpack(values)) - math.min(unpack(values))
   end
-  return math.abs(means.after - means.before) <= CRITICAL_SHARE * ranges
+  -- Retained memory, for one, rises steadily between STABLE rounds, whatever is changed.
+  local trend = slopes.before * PARTS / 2 * (1 + periods.after[1].time / periods.before[1].time)
+  local change = means.after - means.before
+  return math.min(math.abs(change), math.abs(change - trend)) <= CRITICAL_SHARE * ranges
 end
 
 local function add_rows(result, periods, is_sim)
@@ -182,10 +191,6 @@ local function add_rows(result, periods, is_sim)
   for _, side in ipairs(SIDES) do
     totals[side] = periods[side] and periods[side][1] or {}
     result[side] = totals[side].time
-    if totals[side].messages == 0 then
-      table.insert(result.notes,
-        ("%s sent and received no messages %s the change."):format(result.member, side))
-    end
   end
   for _, measure in ipairs(measures.SAMPLED) do
     if not (is_sim and measure.name == "cpu") then
@@ -209,7 +214,9 @@ function effect.answer(channel, epoch, age)
   local entry = epoch and reconfig.last_entry(channel, function(e) return e.epoch == epoch end)
   local time = entry and entry.time or samples[#samples].time - age
   while samples[at + 1] and samples[at].time < time do at = at + 1 end
-  for _, side in ipairs(SIDES) do periods[side] = read_period({ notes = {} }, side, samples, at) end
+  for _, side in ipairs(SIDES) do
+    periods[side] = read_period({ member = channel.name, notes = {} }, side, samples, at)
+  end
   return periods
 end
 
@@ -269,12 +276,12 @@ end
 ---@field after? number The same for the period after it; nil during the first 100 ms.
 ---@field notes string[] Why values are missing, which other changes are included, and whether a
 ---  change of view has shortened a period.
----@field [string|integer] { name: string, label: string, unit: string, before?: number,
----  after?: number, is_noise: boolean }
+---@field [string|integer] table<string, any> The rows.
 
 --- Implements stack:effect.
 function effect.of(channel, n, options)
   local world = channel[PRIVATE].world
+  if type(n) == "table" and not rawget(n, "set") and options == nil then n, options = nil, n end
   local all = Options.check("effect", options, { all = "boolean" }).all
   if all then world:check_can_wait "effect with all = true" end
   if introspect.is_closed(channel) then return nil, "closed", channel.name .. " is closed" end

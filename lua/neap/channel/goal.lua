@@ -1,10 +1,11 @@
 -- The goal of a trial: a built-in measure, or a metric of a layer or of the application.
 --
 -- A counter is measured as its increase per second, and a histogram as the mean of its new values.
--- Both become the totals `own` and `own_count` (runtime/measures.lua).
+-- Both become the totals `goal_sum` and `goal_count` (runtime/measures.lua).
 
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
+local argument = require "neap.base.argument"
 local attribute = require "neap.runtime.attribute"
 local errors = require "neap.base.errors"
 local escape = require "neap.base.escape"
@@ -74,6 +75,20 @@ local function read_exposed(f, path)
   return { sum = sum, unit = unit, count = is_histogram and read_amount(value.count, path) or nil }
 end
 
+--- Implements channel:expose.
+---@param channel neap.Channel
+---@param name string
+---@param f function|nil
+function goal.expose(channel, name, f)
+  if not keys.is_name(name) or channel.stack[attribute.LAYER](name) or measures.LIVE[name] then
+    argument.reject("expose", "the name", "an identifier that no layer or measure has", name)
+  end
+  if f ~= nil then argument.typed("expose", "the second argument", f, "function") end
+  local private = channel[PRIVATE]
+  private.exposed = private.exposed or {}
+  private.exposed[name] = f and errors.with_repl_limit(f)
+end
+
 --- Reads a metric at this member. Returns nil if the member lacks it, and raises an error if the
 --- path names something else.
 ---@param channel neap.Channel
@@ -92,8 +107,8 @@ end
 ---@return Measure
 function goal.measure_of(path, reading)
   local unit = (reading.unit == "ns" or reading.unit == "bytes") and reading.unit or nil
-  local measure = { name = path, label = path, topic = "Goal", total = "own", per = "own_count",
-    unit = unit or "", doc = "Mean of the histogram's new values" }
+  local measure = { name = path, label = path, topic = "Goal", total = "goal_sum",
+    per = "goal_count", unit = unit or "", doc = "Mean of the histogram's new values" }
   if reading.count then return measure end
   measure.per, measure.scale, measure.unit = "time", 1e9, unit or "/s"
   measure.doc = "Increase of the counter per second"

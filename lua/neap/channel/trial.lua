@@ -31,6 +31,7 @@ participant.MAX_ROWS, participant.MAX_PARAMETERS, participant.MAX_SLOT = 64, 16,
 
 -- The requester may wait for the slowest member, and its next request may then be as slow.
 local LEASE = 2 * participant.TIMEOUT
+local SWITCH_TIMEOUT = participant.TIMEOUT - 1e9 -- The rest is for the reply.
 
 --- The trial in which a member takes part.
 ---@class Participation
@@ -38,7 +39,7 @@ local LEASE = 2 * participant.TIMEOUT
 ---@field by string its name
 ---@field number integer tells the requester's trials apart
 ---@field names string[] the parameters, as "layer.name"
----@field present table<string, string> their values before the trial
+---@field original table<string, string> their values before the trial
 ---@field goal? string the path of a metric
 ---@field row? integer the number of the row that is in force
 ---@field change_count integer that of the stack after the trial's latest step
@@ -69,11 +70,11 @@ end
 
 ---@param channel neap.Channel
 ---@param trial Participation
----@param values table<string, string> the parameters that are missing get their present values
+---@param values table<string, string> the parameters that are missing get their original values
 local function plan_row(channel, trial, values)
   local plans = {}
   for index, name in ipairs(trial.names) do
-    plans[index] = participant.plan(channel, name, values[name] or trial.present[name])
+    plans[index] = participant.plan(channel, name, values[name] or trial.original[name])
   end
   return plans
 end
@@ -94,11 +95,11 @@ end
 ---@param trial Participation?
 local function check_running(channel, trial)
   if not trial or channel[PRIVATE].trial ~= trial or not introspect.has_stack(channel) then
-    fail "the trial has ended there, because no request arrived in time"
+    fail "no request arrived in time"
   elseif trial.change_count ~= introspect.change_count(channel)
     or trial.row and not introspect.is_on_trial(channel) then
     participant.finish(channel)
-    fail "another change of the stack has ended the trial; see the journal"
+    fail "the stack was changed; see the journal"
   end
 end
 
@@ -117,10 +118,10 @@ local function reserve(channel, request, by, requester)
   assert(request.names[1] and #request.names <= participant.MAX_PARAMETERS, "invalid parameters")
   local world = introspect.world(channel)
   local trial = { requester = requester, by = by, number = request.number, names = request.names,
-    goal = request.goal, present = {}, change_count = introspect.change_count(channel),
+    goal = request.goal, original = {}, change_count = introspect.change_count(channel),
     expires_at = world:now() + LEASE }
   for _, name in ipairs(trial.names) do
-    trial.present[name] = select(2, participant.plan(channel, name, nil))
+    trial.original[name] = select(2, participant.plan(channel, name, nil))
   end
   trial.timer = world:start_timer(LEASE, function()
     local remaining = trial.expires_at - world:now()
@@ -140,7 +141,7 @@ function handlers.prepare(channel, trial, request)
     local problem = reconfig.check_step(channel, plan_row(channel, trial, values))
     if problem then error(problem, 0) end
   end
-  return { present = trial.present, metric = trial.goal and goal.read(channel, trial.goal),
+  return { original = trial.original, metric = trial.goal and goal.read(channel, trial.goal),
     clock = introspect.world(channel):now() }
 end
 
@@ -150,9 +151,11 @@ function handlers.set(channel, trial, request)
   local problem = reconfig.apply_trial_step(channel, plans, trial.by)
   if problem then error(problem, 0) end
   trial.row, trial.change_count = row, introspect.change_count(channel)
-  -- A receiver that holds up the switch will fail its own request, and so be named.
-  local deadline = introspect.world(channel):now() + participant.TIMEOUT / 2
-  reconfig.await_mode_switch(channel, plans, deadline)
+  local deadline = introspect.world(channel):now() + SWITCH_TIMEOUT
+  if not reconfig.await_mode_switch(channel, plans, deadline) then
+    fail("its receivers did not confirm the switch of retransmission within %d s",
+      SWITCH_TIMEOUT / 1e9)
+  end
   return {}
 end
 
@@ -165,7 +168,7 @@ local function read_after(channel, trial, delay)
   check_running(channel, trial)
   local metric = trial.goal and goal.read(channel, trial.goal) or {}
   local totals = measures.read_totals(channel, 0)
-  totals.own, totals.own_count = metric.sum, metric.count
+  totals.goal_sum, totals.goal_count = metric.sum, metric.count
   return totals
 end
 
@@ -175,9 +178,14 @@ function handlers.measure(channel, trial, request)
     "invalid slot")
   trial.expires_at = trial.expires_at + length
   local first = read_after(channel, trial, request.settle)
-  local totals = measures.increase(first, read_after(channel, trial, request.slot))
+  local last = read_after(channel, trial, request.slot)
+  -- A metric that appears or vanishes has no increase.
+  if not (first.goal_sum and last.goal_sum) then
+    last.goal_sum, last.goal_count = first.goal_sum, first.goal_count
+  end
+  local totals = measures.increase(first, last)
   if trial.row ~= request.row then fail "another row was in force" end
-  if totals.own < 0 or totals.own_count < 0 then
+  if totals.goal_sum < 0 or totals.goal_count < 0 then
     fail("'%s' has decreased, but a goal must be a total that only grows", trial.goal)
   end
   return totals

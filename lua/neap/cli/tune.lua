@@ -1,8 +1,11 @@
 -- neap tune: has a running process run the REPL command tune.
 
+local Comparison = require "neap.debug.report.comparison"
 local client = require "neap.repl.client"
+local errors = require "neap.base.errors"
 local format = require "neap.base.format"
 local input = require "neap.base.input"
+local keys = require "neap.base.keys"
 
 local tune = {}
 
@@ -36,15 +39,15 @@ function tune.main(args)
     end
     fields[#fields + 1], target = axis, target or not axis and word or nil
   end
-  for _, name in ipairs { "goal", "maximize", "rounds", "slot", "csv", "html" } do
-    local value = args[name]
-    if value then
-      table.insert(fields, (type(value) == "string" and "%s = %q" or "%s = %s"):format(name, value))
-    end
+  for name, value in keys.each { goal = args.goal, maximize = args.maximize, rounds = args.rounds,
+    slot = args.slot, csv = args.csv, html = args.html } do -- any order
+    table.insert(fields, (type(value) == "string" and "%s = %q" or "%s = %s"):format(name, value))
   end
+  local is_valid, path_problem = pcall(Comparison.check_paths, "tune", args)
+  if not is_valid then return 2, (errors.text(path_problem):gsub("^.-tune: ", "")) end
   local status, problem = client.execute(target, true, function(member)
     return CODE:format(member and ("%q"):format(member) or "nil", table.concat(fields, ", "))
-  end)
+  end, { args.csv or args.html, args.html })
   if status == 0 then
     io.write("To keep row N: echo 'keep(N)' | neap repl --write --attach",
       target and " " .. format.shell_word(target) or "", "\n")

@@ -10,6 +10,7 @@ local core = require "neap.core"
 local frames = require "neap.repl.frames"
 local fs = require "neap.base.fs"
 local input_history = require "neap.repl.input_history"
+local keys = require "neap.base.keys"
 local reader = require "neap.repl.reader"
 local session = require "neap.repl.session"
 local suggest = require "neap.base.suggest"
@@ -223,15 +224,16 @@ end
 
 -- ---- Input loop ---------------------------------------------------------------------------------
 
-local function run(conn, text)
+local function run(conn, text, files)
   conn.is_watching, conn.is_secret = false, false
   if text:find "report" or text:find "tune" then
-    conn.quoted = {}
+    conn.quoted = keys.set(files or {})
     for _, quoted in text:gmatch "([\"'])(.-)%1" do conn.quoted[quoted] = true end
   end
   request(conn, "run", text, "done")
   local ok, stopped, result = core.guard_call(nil, 0, await, conn, "done")
   if not ok and not stopped then error(result, 0) end
+  conn.is_interrupted = stopped
   if stopped then
     conn.writer:write("interrupt", "")
     if not result and not (conn.is_watching and await(conn, "done", INTERRUPT_TIMEOUT_MS)) then
@@ -331,14 +333,15 @@ end
 ---@param name? string as for client.main
 ---@param write boolean allow changes
 ---@param make_line fun(member?:string):string gets `name` if that is a member of the process
+---@param files? string[] the paths that the process may have this client write
 ---@return integer status
 ---@return string? error
-function client.execute(name, write, make_line)
+function client.execute(name, write, make_line, files)
   local conn, err = open(name, (write and "write" or "read") .. " piped" .. redraw_mode())
   if not conn then return 1, err end
   local is_member = name and has_member(conn, name)
-  local result = run(conn, make_line(is_member and name or nil))
-  return result == "done" and not conn.has_failed and 0 or 1
+  local result = run(conn, make_line(is_member and name or nil), files)
+  return result == "done" and not (conn.has_failed or conn.is_interrupted) and 0 or 1
 end
 
 --- Attaches to a process and runs a REPL on standard input until the user quits.

@@ -59,7 +59,9 @@ local ALL = {
     unit = "/s", maximize = true, doc = "Deliveries at members other than the sender",
     in_runs = { name = "delivered", per = false, unit = "" } },
   { name = "undelivered", unit = "", doc = "Deliveries still missing at the end" },
-  { name = "failed_sends", unit = "", doc = "Sends that returned an error" },
+  { name = "failed_sends", label = "failed sends", per = "time", scale = 1e9, unit = "/s",
+    doc = "Synchronous sends that failed",
+    in_runs = { per = false, unit = "", doc = "Sends that returned an error" } },
   { name = "duration", total = "time", unit = "ns", doc = "Length of the measured period" },
   { name = "latency", label = "delivery latency", total = "latency_time", per = "latencies",
     unit = "ns", topic = "Latency",
@@ -126,10 +128,11 @@ end
 
 local FIELDS = { "time", "sent", "received", "packets", "acks_sent", "acks_received",
   "retransmissions", "blocked_time", "repair_time", "repairs", "rsvp_time", "rsvps", "latency_time",
-  "latencies", "cpu_time", "retained" }
+  "latencies", "cpu_time", "retained", "failed_sends" }
 -- `member_time` is the sum of the members' times. `cpu_messages` is 0 without a clock for CPU time.
--- `own` and `own_count` are those of a trial's goal, if that is a metric.
-local TOTALS = { "messages", "member_time", "cpu_messages", "own", "own_count", unpack(FIELDS) }
+-- `goal_sum` and `goal_count` are those of a trial's goal, if that is a metric.
+local TOTALS = { "messages", "member_time", "cpu_messages", "goal_sum", "goal_count",
+  unpack(FIELDS) }
 
 local sample = ffi.new "struct neap_sampled_totals" --[[@as table]]
 

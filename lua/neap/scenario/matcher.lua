@@ -14,7 +14,7 @@ local REWRITTEN = C.NEAP_SEND_ID_REWRITTEN --[[@as integer]]
 ---@field to? string the name or address of the destination
 ---@field pending table<table, boolean> For each receiver, true until the delivery, and false if
 ---  that delivery was guessed.
----@field equals? table the sends that have the same sender, kind and body
+---@field same_body? table the sends that have the same sender, kind and body
 
 ---@class scenario.Matcher
 ---@field private by_id table<integer, scenario.Send>
@@ -41,9 +41,9 @@ end
 ---@param from string the sender's address
 ---@param body string
 function Matcher:add(send, from, body)
-  send.equals = equal_sends(self, from, send.to, body)
-  table.insert(send.equals, send)
-  table.insert(send.equals.unsent, send)
+  send.same_body = equal_sends(self, from, send.to, body)
+  table.insert(send.same_body, send)
+  table.insert(send.same_body.unsent, send)
 end
 
 --- Gives an id to the send that a stack has just accepted. The sends to one destination are
@@ -66,17 +66,17 @@ end
 ---@param send scenario.Send
 function Matcher.withdraw(send)
   send.pending = {}
-  for index, other in ipairs(send.equals.unsent) do
-    if other == send then table.remove(send.equals.unsent, index) end
+  for index, other in ipairs(send.same_body.unsent) do
+    if other == send then table.remove(send.same_body.unsent, index) end
   end
 end
 
-local function guess(equals, receiver)
-  for index = (equals.skipped[receiver] or 0) + 1, #equals do
-    equals.skipped[receiver] = index
-    if equals[index].pending[receiver] then
-      equals[index].pending[receiver] = false
-      return equals[index]
+local function guess(same_body, receiver)
+  for index = (same_body.skipped[receiver] or 0) + 1, #same_body do
+    same_body.skipped[receiver] = index
+    if same_body[index].pending[receiver] then
+      same_body[index].pending[receiver] = false
+      return same_body[index]
     end
   end
 end
@@ -87,16 +87,16 @@ end
 ---@return scenario.Send? send nil if it is unknown
 ---@return boolean was_pending false for a duplicate, and if the message was not owed to `receiver`
 function Matcher:match(receiver, msg)
-  local equals = equal_sends(self, msg.from_address, msg.to_address, msg.body or "")
+  local same_body = equal_sends(self, msg.from_address, msg.to_address, msg.body or "")
   local rewritten = bit.band(msg.m.send_id, REWRITTEN)
   local send = self.by_id[msg.m.send_id - rewritten]
-  if send and send.equals == equals then
+  if send and send.same_body == same_body then
     local state = send.pending[receiver]
     send.pending[receiver] = nil
-    -- If a guess has taken this send, the one that it should have taken is still pending.
+    -- If a guess took this send earlier, it was wrong: guess again, for the send that it missed.
     if state or state == nil and rewritten == 0 then return send, state == true end
   end
-  send = guess(equals, receiver)
+  send = guess(same_body, receiver)
   return send, send ~= nil
 end
 

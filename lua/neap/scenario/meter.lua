@@ -29,6 +29,8 @@ Meter.__index = Meter
 
 -- By the total to which the sum of a histogram adds, the one for its count.
 local COUNTS = { rsvp_time = "rsvps", repair_time = "repairs" }
+-- The codes with which a synchronous send can fail after its message has been sent.
+local LATE_FAILURES = { timeout = true, ["too few"] = true, ["no answer"] = true, reset = true }
 local SUM_AT = ffi.offsetof("struct neap_histogram", "sum")
 local COUNT_AT = ffi.offsetof("struct neap_histogram", "count")
 
@@ -154,8 +156,7 @@ local function end_send(meter, send, ok, code, detail)
   send.has_returned, send.handle = true, type(ok) == "table" and ok
   if ok then return end
   if send.is_measured then meter.failed_sends = meter.failed_sends + 1 end
-  -- A synchronous send can time out after its message has been sent.
-  if code == "timeout" and not (detail and detail.sent == false) then return end
+  if LATE_FAILURES[code] and not (detail and detail.sent == false) then return end
   for _, member in ipairs(meter.members) do
     if send.pending[member] then add_pending(meter, member, send, -1) end
   end

@@ -34,7 +34,7 @@ local requester = require_lazily "neap.tune.requester"
 ---  "refused" if a member cannot take part or is in another trial, "timeout" if one does not answer
 ---  within 5 s, "reset" if the view loses half its members, "not joined" or "closed".
 ---@return any detail Names those members. For "timeout", they are also listed in `missing`.
-local function tune(channel, options) return requester.tune(channel, options) end
+local function tune(channel, options) return requester.tune(channel, options, {}) end
 
 ---@class (partial) neap.Stack
 ---@field tune fun(self: neap.Stack, options?: neap.TuneOptions|string): neap.Trial?, string?, any

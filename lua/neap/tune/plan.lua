@@ -9,8 +9,6 @@ local ffi = require "ffi"
 local grid = require "neap.base.grid"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
-local measures = require "neap.runtime.measures"
-local metric = require "neap.channel.goal"
 local participant = require "neap.channel.trial"
 local quantity = require "neap.base.quantity"
 local suggest = require "neap.base.suggest"
@@ -24,7 +22,7 @@ local plan = {}
 ---
 --- The goal is a measure of the whole group: "packets" (the default), "latency", "rsvp_latency",
 --- "cpu", "retained", "retransmissions", "repair_time", "blocked", "acks_sent", "acks_received",
---- "sent" or "received". It can also be a layer's counter or histogram, such as
+--- "failed_sends", "sent" or "received". It can also be a layer's counter or histogram, such as
 --- "nakack.xmit_reqs_sent", or a path into a value of channel:expose.
 ---@class neap.TuneOptions
 ---@field goal? string
@@ -56,7 +54,7 @@ local DEFAULT_AXES = { "nakack.retransmission", { "stable.interval", { "20s", "1
 -- With twelve rounds, eight rows take just under two minutes. Those for memory are much longer.
 local DEFAULT_ROUNDS, DEFAULT_MEMORY_ROUNDS, MAX_ROUNDS = 12, 4, 1000
 local MIN_SLOT = 100e6
-local HINT = [[expected a parameter in quotes, such as "nakack.retransmission"]]
+local HINT = [[expected "LAYER.PARAMETER", such as "nakack.retransmission"]]
 local GRID = { name = "tune", max_cells = participant.MAX_ROWS - 1, hint = HINT }
 
 -- Like participant.plan, but raises a usage error.
@@ -103,7 +101,7 @@ function plan.read(channel, given)
   local options, axes = keys.copy(argument.typed("tune", "the argument", given or {}, "table")), {}
   for index, axis in ipairs(options[1] ~= nil and keys.copy(options) or DEFAULT_AXES) do
     axes[index] = type(axis) == "string" and list_choices(channel, axis) or axis
-    options[index] = nil
+    if given and given[1] ~= nil then options[index] = nil end
   end
   Options.check("tune", options, OPTIONS, "the axes come first, without a name")
   local goal, slot = options.goal or "packets", quantity.read(options.slot or "1s", "ns")
@@ -112,10 +110,6 @@ function plan.read(channel, given)
   if not (slot and slot >= MIN_SLOT and slot <= participant.MAX_SLOT) then
     argument.reject("tune", "option 'slot'", 'a duration from "100ms" to "10s"', options.slot)
   end
-
-  -- A member may lack a metric, so only the trial can tell whether any has it.
-  local is_valid, problem = pcall(metric.read, channel, goal)
-  if not (is_valid or measures.LIVE[goal]) then errors.raise("tune: %s", problem) end
 
   local cells, axis_names = grid.cells(GRID, axes)
   local names = {}
@@ -148,16 +142,16 @@ local STRENGTHS = {
 }
 
 ---@param values table<string, string>
----@param presents table<string, string>[]
+---@param originals table<string, string>[]
 ---@return boolean is_present every member has these values already
 ---@return boolean is_weaker they promise less than the values of some member
-local function compare_with_present(values, presents)
+local function compare_with_present(values, originals)
   local is_present, is_weaker = true, false
   for name, value in keys.each(values) do -- any order: the results are symmetric
     local strength = STRENGTHS[name:match "%.(.*)"] or function() end
-    for _, present in ipairs(presents) do
-      is_present = is_present and present[name] == value
-      local new, old = strength(value, #presents), strength(present[name], #presents)
+    for _, original in ipairs(originals) do
+      is_present = is_present and original[name] == value
+      local new, old = strength(value, #originals), strength(original[name], #originals)
       is_weaker = is_weaker or (new and old and new < old) == true
     end
   end
@@ -166,21 +160,21 @@ end
 
 --- Returns the rows of a trial. The first is the present setting, which replaces an equal cell.
 ---@param trial_plan TrialPlan
----@param presents table<string, string>[] each member's values of the parameters
+---@param originals table<string, string>[] each member's values of the parameters
 ---@return neap.TrialRow[] rows without figures
----@return table<string, string> common the present values on which the members agree
-function plan.rows(trial_plan, presents)
-  local common, first = {}, { settings = {}, values = {}, is_weaker = false }
+---@return table<string, string> shared the present values on which the members agree
+function plan.rows(trial_plan, originals)
+  local shared, first = {}, { settings = {}, values = {}, is_weaker = false }
   for _, name in ipairs(trial_plan.names) do
-    local value = presents[1][name]
-    common[name] = compare_with_present({ [name] = value }, presents) and value or nil
+    local value = originals[1][name]
+    shared[name] = compare_with_present({ [name] = value }, originals) and value or nil
   end
   for _, axis in ipairs(trial_plan.axes) do
-    first.settings[axis] = common[axis] or presents[1][axis] and "(mixed)" or "(present)"
+    first.settings[axis] = shared[axis] or originals[1][axis] and "(mixed)" or "(present)"
   end
   local rows, has_present_cell = { first }, false
   for _, cell in ipairs(trial_plan.cells) do
-    local is_present, is_weaker = compare_with_present(cell.values, presents)
+    local is_present, is_weaker = compare_with_present(cell.values, originals)
     if is_present and not has_present_cell then
       first.settings, has_present_cell = cell.settings, true
     else
@@ -188,7 +182,7 @@ function plan.rows(trial_plan, presents)
     end
   end
   if not rows[2] then errors.raise "tune: the grid has only the present setting; add a value" end
-  return rows, common
+  return rows, shared
 end
 
 return plan

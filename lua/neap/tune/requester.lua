@@ -7,7 +7,7 @@
 -- packet of the trial falls into it. A round counts only if it has one view, and messages in every
 -- slot. After a change of view, the members are prepared again, which includes the joiners.
 --
--- Every way out of requester.run asks the members to finish. The lease covers the rest.
+-- Every way out of run_trial asks the members to finish. The lease covers the rest.
 
 local Comparison = require "neap.debug.report.comparison"
 local Random = require "neap.sim.random"
@@ -40,13 +40,15 @@ local MAX_TEXT_BYTES = 400
 ---@field number integer
 ---@field view neap.View that in which the members were last prepared
 ---@field rows neap.TrialRow[]
----@field common table<string, string> see plan.rows
+---@field shared table<string, string> see plan.rows
 ---@field goal Measure
 ---@field shares_clock boolean
+---@field has_traffic? boolean some STABLE round has had messages
 ---@field rounds table[] for each round that counts, its `number` and the totals of each row
 ---@field skipped table<string, integer[]> the other rounds, by reason
+---@field unconfirmed string[] the members that have not confirmed the end
 
-local Failure = {} -- The metatable of the error that makes requester.run return nil, code, detail.
+local Failure = {} -- The metatable of the error that makes stack:tune return nil, code, detail.
 
 local function fail(code, detail) error(setmetatable({ code, detail }, Failure)) end
 
@@ -81,22 +83,25 @@ end
 ---@param read fun(reply: table): any
 ---@param length? number
 ---@return any[]|nil
-local function ask_all(run, request, read, length)
+local function call_all(run, request, read, length)
   local done, timeout = run.world:waiter(), quantity.time(participant.TIMEOUT + (length or 0))
   request.number = run.number
-  run.world:spawn(function() -- Unlike a call, the wait below can be cancelled.
+  -- Ctrl-C cannot cancel a coroutine that waits in a call, but it can one that waits for another.
+  run.world:spawn(function()
     local results, _, _, partial = run.channel:call(nil, Services.TRIAL, request,
       { timeout = timeout })
     done.wake(results or partial)
   end)
   time_slice.wait(run.world, done)
   if not run.channel:is_open() then fail "closed" end
-  if has_new_view(run) then return nil end
   local values, missing, problems = {}, {}, {}
+  local is_new_view, prepared = has_new_view(run), keys.set(run.view.members)
   for index, result in ipairs(done.result) do
     local value, problem = read_result(result, read)
     values[index] = value
-    if result.code == "timeout" then
+    if is_new_view and (result.code or not prepared[result.member]) then
+      values[index] = nil -- It may have left or joined. Only the others' own problems count.
+    elseif result.code == "timeout" then
       table.insert(missing, result.member)
     elseif problem then
       problems[problem] = problems[problem] or {}
@@ -109,10 +114,11 @@ local function ask_all(run, request, read, length)
   end
   local lines = keys.sorted(problems)
   for index, problem in ipairs(lines) do
-    lines[index] = ("%s cannot take part: %s"):format(format.names(problems[problem]), problem)
+    lines[index] = (run.rows and "the trial has ended at %s: %s" or "%s cannot take part: %s")
+      :format(format.names(problems[problem]), problem)
   end
   if lines[1] then fail("refused", table.concat(lines, "\n")) end
-  return values
+  return not is_new_view and values or nil
 end
 
 -- ---- Preparing ----------------------------------------------------------------------------------
@@ -125,13 +131,16 @@ local function prepare(run)
   run.view = view_of(run)
   local request = { "prepare", names = names, rows = rows,
     goal = not measures.LIVE[run.plan.goal] and run.plan.goal or nil }
-  local replies = ask_all(run, request, function(reply)
-    local present, metric = {}, reply.metric
+  local replies = call_all(run, request, function(reply)
+    local original, metric = {}, reply.metric
     for _, name in ipairs(names) do
-      present[name] = reply.present[name]:sub(1, MAX_TEXT_BYTES)
+      original[name] = reply.original[name]:sub(1, MAX_TEXT_BYTES)
+      if run.shared and (run.shared[name] or original[name]) ~= original[name] then
+        return nil, ("its %s is not that of row 1"):format(name)
+      end
     end
     -- Monotonic clocks count from a boot, so those of different hosts do not agree by chance.
-    return { present = present, metric = metric and { unit = metric.unit, count = metric.count },
+    return { original = original, metric = metric and { unit = metric.unit, count = metric.count },
       shares_clock = reply.clock >= sent_at and reply.clock <= run.world:now() }
   end)
   for _, reply in ipairs(replies or {}) do
@@ -150,7 +159,7 @@ end
 ---@param row neap.TrialRow
 local function max_stable_round(run, row)
   if run.plan.goal ~= "retained" or not introspect.layer(run.channel, "stable") then return 0 end
-  local interval = row.values["stable.interval"] or run.common["stable.interval"]
+  local interval = row.values["stable.interval"] or run.shared["stable.interval"]
     or run.channel.stack.stable.interval
   local ns = quantity.read(interval, "ns")
   if (ns or 0) == 0 then fail("refused", "the goal 'retained' needs a stable.interval above 0") end
@@ -160,16 +169,19 @@ end
 -- Finds the rows and the goal, which depend on the members' present values and metrics.
 ---@param run TrialRun
 local function begin(run)
+  if run.plan.goal == "cpu" and run.world.is_sim then
+    fail("refused", "the goal 'cpu' needs real processes")
+  end
   local replies = prepare(run)
   if not replies then return fail("reset", "the view changed as the trial began; try again") end
-  local presents, name = {}, run.plan.goal
+  local originals, name = {}, run.plan.goal
   run.goal = measures.LIVE[name]
   for index, reply in ipairs(replies) do
-    presents[index] = reply.present
+    originals[index] = reply.original
     run.goal = run.goal or reply.metric and goal.measure_of(name, reply.metric)
   end
   if not run.goal then goal.reject(run.channel, name) end
-  run.rows, run.common = plan.rows(run.plan, presents)
+  run.rows, run.shared = plan.rows(run.plan, originals)
 end
 
 -- ---- Measuring ----------------------------------------------------------------------------------
@@ -180,7 +192,7 @@ end
 ---@param settle number
 local function measure_slot(run, number, settle)
   local request = { "measure", row = number, settle = settle, slot = run.plan.slot }
-  local list = ask_all(run, request, measures.check_totals, settle + request.slot)
+  local list = call_all(run, request, measures.check_totals, settle + request.slot)
   return list and measures.sum(list, true)
 end
 
@@ -195,7 +207,9 @@ local function measure_stable_round(run, number, limit)
     local totals = measure_slot(run, number, 0)
     if not totals then return nil end
     table.insert(slots, totals)
+    run.has_traffic = run.has_traffic or totals.messages > 0
   until stable.rounds + stable.stability_received ~= count or run.world:now() >= deadline
+    or not run.has_traffic
   return measures.sum(slots)
 end
 
@@ -204,7 +218,7 @@ end
 local function measure_row(run, number)
   local row = run.rows[number]
   local limit = max_stable_round(run, row)
-  if not ask_all(run, { "set", row = number, values = row.values }, next) then return nil end
+  if not call_all(run, { "set", row = number, values = row.values }, next) then return nil end
   if limit == 0 then return measure_slot(run, number, SETTLE) end
   -- The first round frees what the previous row has retained.
   return measure_stable_round(run, number, limit) and measure_stable_round(run, number, limit)
@@ -231,7 +245,7 @@ end
 
 -- Returns why a round does not count, or nil if it does.
 ---@param round table[]|nil
-local function find_flaw(round)
+local function skip_reason(round)
   if not round then return "the view changed" end
   local idle = {}
   for number, totals in ipairs(round) do
@@ -268,30 +282,20 @@ local function run_rounds(run, progress)
       done = done + 1
       if done % #run.rows > 0 then progress(done, total, (total - done) * seconds) end
     end)
-    local flaw = find_flaw(round)
-    if flaw then
-      run.skipped[flaw] = run.skipped[flaw] or {}
-      table.insert(run.skipped[flaw], number)
+    local reason = skip_reason(round)
+    if reason then
+      run.skipped[reason] = run.skipped[reason] or {}
+      table.insert(run.skipped[reason], number)
     elseif round then
       round.number = number
       table.insert(run.rounds, round)
     end
-    if flaw == Trial.NO_TRAFFIC and number == 1 then return end -- The group is idle.
+    if reason == Trial.NO_TRAFFIC and number == 1 then return end -- The group is idle.
   end
   progress(total, total, 0)
 end
 
 -- ---- A whole trial ------------------------------------------------------------------------------
-
---- Returns the function for the option `progress`.
----@param world table
----@param output? table as for runtime/progress.lua
----@return function
-function requester.new_progress(world, output)
-  local show = new_progress("tune", world.is_sim and QUIET_SIMULATED_SECONDS or nil, output)
-  -- The user of a simulation does not wait for virtual time.
-  return function(done, total, seconds) show(done, total, not world.is_sim and seconds or nil) end
-end
 
 -- Returns why this member cannot request a trial now, or nil.
 ---@param channel neap.Channel
@@ -302,58 +306,62 @@ local function find_refusal(channel)
   return introspect.in_handler(channel) and "a handler cannot wait for a trial; use neap.spawn"
 end
 
---- Runs a trial, and returns the results of stack:tune. Writes no files. The coroutine can be
---- cancelled as base/time_slice.lua describes.
+---@param world table
+---@param output? table as for runtime/progress.lua
+local function new_trial_progress(world, output)
+  local show = new_progress("tune", world.is_sim and QUIET_SIMULATED_SECONDS or nil, output)
+  -- The user of a simulation does not wait for virtual time.
+  return function(done, total, seconds) show(done, total, not world.is_sim and seconds or nil) end
+end
+
+-- Returns the results of stack:tune as a list. The coroutine can be cancelled as
+-- base/time_slice.lua describes.
 ---@param channel neap.Channel
 ---@param trial_plan TrialPlan
 ---@param progress function
----@return neap.Trial|nil trial
----@return string? code
----@return any detail
-function requester.run(channel, trial_plan, progress)
+local function run_trial(channel, trial_plan, progress)
   local world = introspect.world(channel)
   world.trial_count = (world.trial_count or 0) + 1
   local run = { channel = channel, world = world, plan = trial_plan, number = world.trial_count,
-    shares_clock = true, rounds = {}, skipped = {} }
+    shares_clock = true, rounds = {}, skipped = {}, unconfirmed = {} }
   local ok, problem = pcall(time_slice.run, world, run_rounds, run, progress)
-  channel:call(nil, Services.TRIAL, { "finish", number = run.number },
-    { timeout = quantity.time(participant.TIMEOUT) })
-  if ok then return Trial.new(run) end
+  local results, _, _, partial = channel:call(nil, Services.TRIAL,
+    { "finish", number = run.number }, { timeout = quantity.time(participant.TIMEOUT) })
+  for _, result in ipairs(results or partial or {}) do
+    if result.code == "timeout" then table.insert(run.unconfirmed, result.member) end
+  end
+  if ok then return { Trial.new(run) } end
   if getmetatable(problem) ~= Failure then error(problem, 0) end
-  return errors.failure(problem[1], problem[2])
+  return { errors.failure(problem[1], problem[2]) }
 end
 
---- Validates the argument of stack:tune. Returns its plan, or else nil, a code and a detail.
+--- What a REPL session does in its own way.
+---@class TrialHost
+---@field run? fun(f: function, ...): table calls `f` in a coroutine, and returns its result
+---@field output? table as for runtime/progress.lua
+---@field write? fun(path: string, contents: string) writes a file elsewhere
+
+--- Implements stack:tune, which documents the other parameters and the results.
 ---@param channel neap.Channel
 ---@param options any
----@return TrialPlan|nil
----@return string? code
----@return string? detail
-function requester.plan(channel, options)
+---@param host TrialHost
+function requester.tune(channel, options, host)
+  local world = introspect.world(channel)
+  if not host.run then world:check_can_wait "tune" end
   if introspect.is_closed(channel) then return errors.failure "closed" end
   if not introspect.has_stack(channel) then return errors.failure "not joined" end
   local refusal = find_refusal(channel)
   if refusal then return nil, "refused", refusal end
-  return plan.read(channel, options)
-end
-
---- Implements stack:tune, which documents the parameters and results.
----@param channel neap.Channel
----@param options any
-function requester.tune(channel, options)
-  local world = introspect.world(channel)
-  world:check_can_wait "tune"
-  local trial_plan, code, detail = requester.plan(channel, options)
-  if not trial_plan then return nil, code, detail end
-  Comparison.check_paths("tune", trial_plan.options)
+  local trial_plan = plan.read(channel, options)
+  if not host.write then Comparison.check_paths("tune", trial_plan.options) end
   local given = trial_plan.options.progress
   local progress = type(given) == "function" and given
-    or given ~= false and requester.new_progress(world) or function() end
-  local trial
-  trial, code, detail = requester.run(channel, trial_plan, progress)
+    or given ~= false and new_trial_progress(world, host.output) or function() end
+  local results = host.run and host.run(run_trial, channel, trial_plan, progress)
+    or run_trial(channel, trial_plan, progress)
   if progress ~= given then progress() end
-  if not trial then return nil, code, detail end
-  return trial, Comparison.write_files("tune", trial, trial_plan.options)
+  if not results[1] then return nil, results[2], results[3] end
+  return results[1], Comparison.write_files("tune", results[1], trial_plan.options, host.write)
 end
 
 return requester

@@ -2,13 +2,10 @@
 
 local Comparison = require "neap.debug.report.comparison"
 local argument = require "neap.base.argument"
-local errors = require "neap.base.errors"
 local escape = require "neap.base.escape"
 local format = require "neap.base.format"
-local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local measures = require "neap.runtime.measures"
-local participant = require "neap.channel.trial"
 local statistics = require "neap.tune.statistics"
 local to_text = require "neap.base.to_text"
 
@@ -31,7 +28,7 @@ local to_text = require "neap.base.to_text"
 ---@field rounds integer The number of rounds that count.
 ---@field notes string[] Which rounds and measures are left out, and why.
 ---@field keep fun(self: neap.Trial, n: integer): ... Gives all members the settings of row `n` for
----  good. It yields, and has the results of stack:set, or just true if nothing has to change.
+---  good. It yields, and has the results of stack:set.
 ---@field csv fun(self: neap.Trial): string Returns CSV with a line for each row and round.
 ---@field html fun(self: neap.Trial): string Returns a self-contained page with plots.
 
@@ -42,7 +39,8 @@ Trial.NO_TRAFFIC = "there was no traffic"
 
 -- The measures that the table and the page show beside the goal, unless they are always 0. The rate
 -- of sends is there to reveal that a row changes the load, so it is shown only then.
-local SHOWN = { "packets", "latency", "rsvp_latency", "retransmissions", "cpu", "sent" }
+local SHOWN = { "packets", "latency", "rsvp_latency", "failed_sends", "retransmissions", "cpu",
+  "sent" }
 local WIDTH = 80
 
 --- Formats a list such as "row 2" or "rows 1, 2 and 4".
@@ -87,8 +85,10 @@ local function collect(run, measure)
   return rows[1][2] and rows or nil
 end
 
+-- A large increase in percent would seem to exceed every decrease.
 ---@param fraction number
-local function format_percent(fraction)
+local function format_resolution(fraction)
+  if fraction >= 0.5 then return "a factor of " .. measures.format(1 + fraction, "") end
   return (fraction < 0.1 and "%.1f%%" or "%.0f%%"):format(100 * fraction)
 end
 
@@ -98,7 +98,12 @@ end
 local function add_verdict(trial, run, values)
   local maximize = run.plan.options.maximize
   if maximize == nil then maximize = run.goal.maximize == true end
-  local best, resolution, is_relative = statistics.best_rows(values, maximize)
+  -- A send that fails early seems fast and cheap.
+  local failing, base = {}, trial.rows[1].figures.failed_sends.value
+  for number, row in ipairs(trial.rows) do
+    if (row.figures.failed_sends.low or 0) > base then table.insert(failing, number) end
+  end
+  local best, resolution, is_relative = statistics.best_rows(values, maximize, keys.set(failing))
   trial.best, trial.resolution = best, resolution
   local sorted, weaker = keys.sorted(keys.set(best)), {}
   for _, number in ipairs(sorted) do
@@ -109,13 +114,19 @@ local function add_verdict(trial, run, values)
   local sentences = { #best == #trial.rows
     and ("No clear difference in %s: all rows tie."):format(run.goal.label)
     or (best[2] and "%s tie for the %s." or "%s is best, with the %s."):format(subject, goal) }
+  if failing[1] then
+    table.insert(sentences, ("%s cannot be best: more sends failed than under row 1."):format(
+      Trial.format_numbers("Row", failing)))
+  end
   if weaker[1] and #best < #trial.rows then
     table.insert(sentences, ("%s promise%s less than row 1."):format(
       Trial.format_numbers("Row", weaker), weaker[2] and "" or "s"))
   end
-  table.insert(sentences, ("The trial could not have seen a difference below %s%s."):format(
-    is_relative and format_percent(resolution) or measures.format(resolution, run.goal.unit),
-    best[2] and "; for a smaller one, run a new trial with more rounds" or ""))
+  if #failing < #trial.rows - 1 then
+    table.insert(sentences, ("The trial could not have seen a difference below %s%s."):format(
+      is_relative and format_resolution(resolution) or measures.format(resolution, run.goal.unit),
+      best[2] and "; for a smaller one, run a new trial with more rounds" or ""))
+  end
   trial.verdict = table.concat(sentences, "\n")
 end
 
@@ -131,6 +142,10 @@ local function list_notes(run, goal_values)
   if run.rounds[2] and measured < #run.rounds then
     table.insert(notes, ("%s rounds have no %s for some row."):format(
       goal_values and #run.rounds - measured or "Most", run.goal.label))
+  end
+  if run.unconfirmed[1] then
+    table.insert(notes, ("No answer from %s at the end. A member restores its settings by itself "
+      .. "within 10 s."):format(format.names(run.unconfirmed)))
   end
   if not run.shares_clock then
     table.insert(notes, "Delivery latency is left out: the members do not share a clock.")
@@ -152,7 +167,7 @@ end
 local function format_interval(figure, base, unit)
   if not figure.low then return "" end
   local text = base > 0 and ("%+.0f..%+.0f%%"):format(100 * (figure.low / base - 1),
-    100 * (figure.high / base - 1))
+    100 * (figure.high / base - 1)):gsub("[+-]0%f[%D]", "0")
     or measures.format(figure.low, unit) .. ".." .. measures.format(figure.high, unit)
   return differs(figure, base) and text or text .. "?"
 end
@@ -261,25 +276,18 @@ local function to_comparison(trial, run, shown)
     verdict = trial.verdict .. " " .. table.concat(trial.notes, " ") }
 end
 
---- Returns the argument of stack:set that keeps a row, or nil if the group has those values.
+--- Returns the argument of stack:set that keeps a row.
 ---@param trial neap.Trial
 ---@param n any
----@return table|nil values
+---@return table values
 ---@return neap.Channel channel the member that has requested the trial
 function Trial.values_of(trial, n)
-  local run, values = getmetatable(trial).run, nil
+  local run, values = getmetatable(trial).run, {}
   argument.integer("keep", "the number of the row", n, 1, #trial.rows + 1)
   for _, name in ipairs(run.plan.names) do
-    local value, common = trial.rows[n].values[name] or run.common[name], run.common[name]
-    -- A needless group setting would override the stack files of later joiners.
-    local is_in_force = value == common and introspect.has_stack(run.channel)
-      and (not common or select(2, participant.plan(run.channel, name, nil)) == value)
-    if value and not is_in_force then
-      local layer, parameter = name:match "^(.-)%.(.*)$"
-      values = values or {}
-      values[layer] = values[layer] or {}
-      values[layer][parameter] = value
-    end
+    local layer, parameter = name:match "^(.-)%.(.*)$"
+    values[layer] = values[layer] or {}
+    values[layer][parameter] = trial.rows[n].values[name] or run.shared[name]
   end
   return values, run.channel
 end
@@ -287,8 +295,6 @@ end
 local function keep(trial, n)
   if not (getmetatable(trial) or {}).run then argument.reject_self "trial:keep" end
   local values, channel = Trial.values_of(trial, n)
-  if introspect.is_closed(channel) then return errors.failure "closed" end
-  if not values then return true end
   return channel.stack:set(values, { all = true })
 end
 
@@ -298,14 +304,14 @@ end
 function Trial.new(run)
   local trial = { rows = run.rows, goal = run.goal.name, rounds = #run.rounds,
     verdict = "No verdict: fewer than two rounds have measured the goal." }
-  local shown, goal_values, is_telling = {}, collect(run, run.goal), {}
+  local shown, goal_values, is_of_interest = {}, collect(run, run.goal), {}
   for _, row in ipairs(trial.rows) do row.figures = {} end
   for _, measure in ipairs(list_measures(run)) do
     local values = collect(run, measure)
     for number, figure in ipairs(values and statistics.figures(values) or {}) do
       local name = measure.name
       trial.rows[number].figures[name] = figure
-      is_telling[name] = is_telling[name] or name ~= "sent" and figure.value > 0
+      is_of_interest[name] = is_of_interest[name] or name ~= "sent" and figure.value > 0
         or differs(figure, trial.rows[1].figures[name].value)
     end
   end
@@ -314,7 +320,7 @@ function Trial.new(run)
     shown[1] = run.goal
   end
   for _, name in ipairs(SHOWN) do
-    if is_telling[name] and name ~= trial.goal then table.insert(shown, measures.LIVE[name]) end
+    if is_of_interest[name] and name ~= trial.goal then table.insert(shown, measures.LIVE[name]) end
   end
   trial.notes = list_notes(run, goal_values)
   local methods = { keep = keep,

@@ -86,42 +86,65 @@ function statistics.figures(rows)
   for index, row in ipairs(scaled) do
     local centre, _, variance = mean(row), compare_pair(row, scaled[1])
     local margin = t * math.sqrt(variance) + ROUNDING * (is_logarithmic and 1 or centre)
-    figures[index] = { value = unscale(centre), low = index > 1 and unscale(centre - margin) or nil,
+    figures[index] = { value = unscale(centre),
+      low = index > 1 and math.max(0, unscale(centre - margin)) or nil,
       high = index > 1 and unscale(centre + margin) or nil }
   end
   return figures
+end
+
+-- Returns a function that gives the least clear difference for a pair of rows, from the variance of
+-- that difference. Two tests share the risk of an error. The pooled one has more degrees of
+-- freedom, and the paired one is not blinded by a noisy third row.
+---@param rows number[][]
+---@return fun(variance: number): number
+local function new_margin(rows)
+  local pair_count, pooled, df = #rows * (#rows - 1) / 2, 0, #rows[1] - 1
+  for index, row in ipairs(rows) do
+    -- The mean over all pairs equals the estimate of the analysis of variance.
+    for other = 1, index - 1 do
+      pooled = pooled + select(2, compare_pair(row, rows[other])) / pair_count
+    end
+  end
+  local level = 1 - (1 - CONFIDENCE) / (pair_count > 1 and 2 * pair_count or 1)
+  local paired_t, pooled_t = statistics.t_quantile(level, df),
+    statistics.t_quantile(level, (#rows - 1) * df)
+  return function(variance)
+    -- Two noisy rows must not seem to differ only because the others are quiet.
+    return math.min(paired_t * variance ^ 0.5, pooled_t * math.max(pooled, variance) ^ 0.5)
+  end
 end
 
 --- Finds the best row, and those that are not clearly worse. If all rows are equal, all are
 --- returned in at least 95 % of the trials, by Bonferroni's correction for the number of pairs.
 ---@param rows number[][] as for statistics.figures, with at least two rows
 ---@param maximize boolean
+---@param excluded? table<integer, any> rows that cannot be among the best; never all of them
 ---@return integer[] best the numbers of those rows, best first
----@return number resolution the least difference that would have been clear
+---@return number resolution the least difference from the best row that would have been clear for
+---  each row that ties, or else for the second best
 ---@return boolean is_relative `resolution` is a fraction, and not in the unit of the values
-function statistics.best_rows(rows, maximize)
+function statistics.best_rows(rows, maximize, excluded)
   local scaled, is_logarithmic = to_scale(rows)
-  local order, scores, pair_count, pooled = {}, {}, #rows * (#rows - 1) / 2, 0
+  local order, scores, sign = {}, {}, maximize and -1 or 1
   for index, row in ipairs(scaled) do
-    order[index], scores[index] = index, maximize and -mean(row) or mean(row)
-    -- The mean over all pairs equals the estimate of the analysis of variance.
-    for other = 1, index - 1 do
-      pooled = pooled + select(2, compare_pair(row, scaled[other])) / pair_count
-    end
+    scores[index] = sign * mean(row)
+    if not (excluded and excluded[index]) then table.insert(order, index) end
   end
   table.sort(order, function(a, b)
     return scores[a] < scores[b] or scores[a] == scores[b] and a < b
   end)
-  local t = statistics.t_quantile(1 - (1 - CONFIDENCE) / pair_count, (#rows - 1) * (#rows[1] - 1))
-  local rounding, best = ROUNDING * (is_logarithmic and 1 or math.abs(scores[order[1]])), {}
+  local first, margin_for, resolution = order[1], new_margin(scaled), 0
+  local rounding, best = ROUNDING * (is_logarithmic and 1 or math.abs(scores[first])), {}
   for _, index in ipairs(order) do
-    -- Pooling assumes that all rows are equally noisy. Two noisy ones must not seem to differ only
-    -- because the others are quiet.
-    local difference, variance = compare_pair(scaled[index], scaled[order[1]])
-    local margin = t * math.sqrt(math.max(pooled, variance)) + rounding
-    if math.abs(difference) <= margin then table.insert(best, index) end
+    local difference, variance = compare_pair(scaled[index], scaled[first])
+    local margin = margin_for(variance)
+    -- Logarithms discount rare bursts, so the plain means must agree.
+    local is_tied = math.abs(difference) <= margin + rounding
+      or sign * mean(rows[index]) <= sign * mean(rows[first])
+    if is_tied then table.insert(best, index) end
+    if is_tied or index == order[2] then resolution = math.max(resolution, margin) end
   end
-  local resolution = t * math.sqrt(pooled)
   return best, is_logarithmic and math.exp(resolution) - 1 or resolution, is_logarithmic
 end
 

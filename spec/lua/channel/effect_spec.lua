@@ -65,6 +65,15 @@ describe("stack:effect", function()
     assert.matches("packets per message [^\n?]*\n.*retransmissions [^\n]*%%%?\n", tostring(result))
   end)
 
+  it("does not take a steady rise for a change", function()
+    g = group.new { latency = "1ms" }
+    load(4)
+    g.ann.rsvp.timeout = "9s"
+    load(4)
+    local retained = g.ann.stack:effect().retained
+    assert(retained.after > 2 * retained.before and retained.is_noise)
+  end)
+
   it("covers the whole group, and names the members that are left out", function()
     g = group.new { latency = "1ms" }
     load(3)

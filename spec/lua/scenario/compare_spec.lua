@@ -162,6 +162,13 @@ describe("the measurements of a comparison", function()
     assert.matches("1 sends failed", result:text())
   end)
 
+  it("count the deliveries of a synchronous send that then fails", function()
+    local result = compare { workload = false, with = { rsvp = { wait_for = 4 } },
+      schedule = { { "send", "ann", "x", { rsvp = true }, expect = "too few" } } }
+    assert.same({ 1, 2, 0, 1 },
+      pick(result.cells[1].median, "sent delivered undelivered failed_sends"))
+  end)
+
   it("follow tables", function()
     local result = compare { workload = false, schedule = {
       at "0ms" (function(members) members.ann:send_batch { { n = 1 }, { n = 2 } } end),

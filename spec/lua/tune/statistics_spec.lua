@@ -73,10 +73,21 @@ describe("the statistics of a trial", function()
     end
   end)
 
+  it("tell two quiet rows apart beside a very noisy one", function()
+    local rows = draw(Random.new(3), { 1, 1.1, 20 }, { 0.01, 0.01, 1 }, 12)
+    assert.same({ 1 }, (statistics.best_rows(rows, false)))
+  end)
+
+  it("do not prefer a row whose rare bursts make it worse in total", function()
+    local steady, bursty = {}, {}
+    for round = 1, 30 do steady[round], bursty[round] = 10, round == 7 and 500 or 2 end
+    assert.same({ 2, 1 }, (statistics.best_rows({ steady, bursty }, false)))
+  end)
+
   it("find a difference of twice their resolution", function()
     local random, means = Random.new(2), all(1)
     local _, resolution = statistics.best_rows(draw(random, means, all(0.1), 12), false)
-    assert.near(0.14, resolution, 0.03)
+    assert.near(0.18, resolution, 0.04)
     means[5] = 1 / (1 + resolution) ^ 2
     assert.same({ 5 }, (statistics.best_rows(draw(random, means, all(0.1), 12), false)))
   end)

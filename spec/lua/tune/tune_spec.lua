@@ -77,6 +77,9 @@ describe("stack:tune", function()
     assert.equal("nakack.retransmission: ack -> nak at all members",
       tostring(select(2, g:call(function() return trial:keep(2) end))))
     assert.equal("nak nak nak", modes())
+    g.cho.nakack.retransmission = "ack"
+    g:call(function() return trial:keep(2) end)
+    assert.equal("nak nak nak", modes())
     g:call(function() return trial:keep(1) end)
     assert.equal("ack ack ack", modes())
     g.is_idle = true
@@ -147,6 +150,8 @@ describe("stack:tune", function()
     local trial = assert(tune { MODES, goal = "nakack.acks_sent", maximize = true })
     assert.same({ 2 }, trial.best)
     assert.near(100, trial.rows[2].figures["nakack.acks_sent"].value, 6)
+    assert.matches("is not a counter or a histogram",
+      select(3, tune { MODES, goal = "nakack.retained_bytes" }))
     trial = assert(tune { MODES, goal = "rsvp.latency" })
     assert.near(4 * MS, trial.rows[1].figures["rsvp.latency"].value, 0.3 * MS)
   end)
@@ -164,10 +169,16 @@ describe("stack:tune", function()
     assert.same({ 2 }, trial.best)
     assert.matches("2ms %-33%.%.%-33%%", tostring(trial))
     assert.near(50, tune { MODES, goal = "shop.orders" }.rows[1].figures["shop.orders"].value, 3)
+    local readings = 0
+    g.bob:expose("cache", function()
+      readings = readings + 1
+      return readings % 3 > 0 and 1e6 or nil
+    end)
+    assert.equal(0, tune { MODES, goal = "cache" }.rows[1].figures.cache.value)
     g.bob:expose("stock", function() return -shop.orders end)
-    assert.matches("^bob cannot take part: 'stock' has decreased",
+    assert.matches("^the trial has ended at bob: 'stock' has decreased",
       select(3, tune { MODES, goal = "stock" }))
-    assert.error_matches(function() g.bob:expose("nakack", print) end, "that no layer has")
+    assert.error_matches(function() g.bob:expose("nakack", print) end, "that no layer or measure has")
   end)
 
   it("stops after one round without traffic, and gives no verdict", function()
@@ -223,11 +234,65 @@ describe("stack:tune", function()
       return g.bob.stack:set({ stable = { interval = "3s" } }, { all = true })
     end))
     assert.equal("nak nak nak", modes())
-    assert.matches("another change of the stack has ended the trial", select(3, await(result)))
+    assert.matches("has ended at ann bob cho: the stack was changed", select(3, await(result)))
     assert.matches("interval: 20s %-> 3s", tostring(g.cho.stack:journal()))
     assert.equal("3s", tostring(g.ann.stable.interval))
     assert(g:call(function() return g.bob.stack:undo() end))
     assert.equal("20s", tostring(g.ann.stable.interval))
+  end)
+
+  it("ends at a change that comes with a new view", function()
+    start { stack = "total" }
+    local result = begin { MODES, rounds = 8 }
+    await_ack()
+    assert(g:call(function()
+      return g.bob.stack:insert("discard", { above = "udp", all = true })
+    end))
+    assert.matches("the stack was changed", select(3, await(result)))
+  end)
+
+  it("ends if a joiner does not have the setting of row 1", function()
+    start()
+    local result = begin { MODES, rounds = 8 }
+    await_ack()
+    g:join("dee", { stack = "lan", with = { nakack = { retransmission = "ack" } } })
+    assert.matches("at dee: its nakack.retransmission is not that of row 1", select(3, await(result)))
+  end)
+
+  it("does not let a row win whose synchronous sends fail", function()
+    start({ latency = "2ms" }, { rsvp = true })
+    local trial = assert(tune { { "rsvp.wait_for", { 4 } }, goal = "rsvp_latency" })
+    assert.same({ 1 }, trial.best)
+    assert.near(50, trial.rows[2].figures.failed_sends.value, 3)
+    expect.has(tostring(trial), "Row 2 cannot be best: more sends failed")
+  end)
+
+  it("sees the usual rate of STABLE votes in a slot that is shorter than the interval", function()
+    start()
+    local result = begin { { "stable.interval", { "1s" } }, goal = "stable.votes_sent", rounds = 150 }
+    g:run "130s"
+    assert.near(2.7, await(result).rows[2].figures["stable.votes_sent"].value, 0.6)
+  end)
+
+  it("goes on after a change that is refused", function()
+    start()
+    local result = begin { MODES }
+    await_ack()
+    assert.is_nil((g.bob.stack:remove "nakack"))
+    assert.equal(3, await(result).rounds)
+  end)
+
+  it("weights the latency of each sender by its messages", function()
+    start { latency = "1ms", names = { "ann", "bob" } }
+    g.sim:set { from = "ann", to = "bob", latency = "11ms" }
+    g.sim:spawn(function() -- Only a tenth of these have a timestamp.
+      while g.bob:is_open() do
+        for _ = 1, 10 do g.bob:send "x" end
+        neap.sleep "2ms"
+      end
+    end)
+    g:run "1s"
+    assert.near(1.1 * MS, assert(tune { MODES, rounds = 2 }).rows[1].figures.latency.value, 0.1 * MS)
   end)
 
   it("ends if a layer on trial is removed", function()
@@ -276,7 +341,7 @@ describe("stack:tune", function()
       { "prepare", number = 1, names = { 7 }, rows = {} } } do
       assert.is_string(ask(request).problem)
     end
-    assert.is_table(ask { "prepare", number = 1, names = { MODES }, rows = {} }.present)
+    assert.is_table(ask { "prepare", number = 1, names = { MODES }, rows = {} }.original)
     for _, slot in ipairs { -1, 0 / 0, 1e18, "x" } do
       assert.is_string(ask { "measure", number = 1, row = 1, settle = 0, slot = slot }.problem)
     end
@@ -297,7 +362,8 @@ describe("stack:tune", function()
       { { { "stable.interval", { "20s" } } }, "only the present setting" },
       { { MODES, MODES }, "both set" },
       { { MODES, goal = "packts" }, "did you mean 'packets'" },
-      { { MODES, goal = "nakack.retained_bytes" }, "not a counter or a histogram" },
+      { { nil, MODES }, "has no name" },
+      { { MODES, csv = "a", html = "a" }, "name the same file" },
       { { MODES, rounds = 1 }, "option 'rounds' must be" },
       { { MODES, slot = "1h" }, "option 'slot' must be" },
       { { MODES, csv = "no/such/file.csv" }, "existing directory" },
@@ -346,10 +412,10 @@ describe("the REPL's tune", function()
 
   it("advances the simulation, and keep changes the group", function()
     start()
-    expect.has((t:eval "keep(1)"), "has run no trial")
+    expect.has((t:eval "keep(1)"), "no finished trial")
     assert.matches("^Trial of nakack.retransmission\n  row  retransmission  packets.*Row 1 is best",
       (t:eval(SHORT)))
-    assert.equal("no changes", (t:eval "keep(1)"))
+    assert.equal("nakack.retransmission = nak at ann bob cho", (t:eval "keep(1)"))
     expect.has((t:eval "keep(3)"), "from 1 to 2, got 3")
     assert.equal("nakack.retransmission: nak -> ack at ann bob cho", (t:eval "keep(2)"))
     local path = build.write("tuned.lua", "")
@@ -366,12 +432,14 @@ describe("the REPL's tune", function()
 
   it("restores the settings at once at a breakpoint", function()
     start()
-    t:eval 'stop.when { counter = "bob.nakack.acks_sent", above = 5 }'
+    t:eval(SHORT)
+    t:eval 'stop.when { counter = "bob.nakack.acks_sent", above = bob.nakack.acks_sent + 5 }'
     expect.has((t:eval(SHORT)), "tune is cancelled")
+    expect.has((t:eval "keep(2)"), "no finished trial")
     assert.equal("nak", (t:eval "nakack.retransmission"))
     t:eval 'stop.clear(); run "5s"'
     assert.equal("nak", (t:eval "nakack.retransmission"))
-    expect.has((t:eval(SHORT)), "Row 1 is best")
+    expect.has((t:eval(SHORT)), "from 3\nrounds")
   end)
 
   it("is repeated by a replay", function()

@@ -216,11 +216,14 @@ function Comparison.check_paths(operation, options)
   for _, name in ipairs(FORMATS) do
     local path = options[name]
     local directory = path and (path:match "^(.*/)" or ".")
-    if path and (path == "" or fs.type(path) == "directory" or fs.type(directory) ~= "directory")
-    then
+    if path and (not path:find "^%Z+$" or fs.type(path) == "directory"
+      or fs.type(directory) ~= "directory") then
       errors.raise("%s: option '%s' must name a file in an existing directory, got '%s'", operation,
         name, path)
     end
+  end
+  if options.csv and options.csv == options.html then
+    errors.raise("%s: the options 'csv' and 'html' name the same file", operation)
   end
 end
 

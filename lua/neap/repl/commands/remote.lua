@@ -382,10 +382,11 @@ end
 
 local function is_options(value) return public.is_plain(value) and not rawget(value, "by") end
 
--- Takes the arguments of stack:effect, of which the first is optional.
+-- Takes the arguments of stack:effect, or a member and the options.
 local function group_effect(session, n, options)
-  if is_options(n) then n, options = nil, n end
-  local stack = session.member().stack
+  local is_member = introspect.is_channel(n) or session.is_member(n)
+  local stack = session.member(is_member and n or nil).stack
+  if is_member then n = nil end
   local function run() return { stack:effect(n, options) } end
   return unpack(task.run(session, "effect", run), 1, 3)
 end
