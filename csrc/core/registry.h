@@ -45,8 +45,8 @@ enum {
 };
 
 /* The first slots of a stack belong to the channel. The headers of calls (channel/call.h) count as
- * headers above every layer, and NEAP_CALL_HEADERS is their mask. The timestamp (channel/samples.h) is
- * only a sample, so a layer that rebuilds a message may drop it. */
+ * headers above every layer, and NEAP_CALL_HEADERS is their mask. A layer that rebuilds a message
+ * may drop the timestamp (channel/samples.h), which is only a sample. */
 enum { NEAP_SLOT_CALL, NEAP_SLOT_CALL_MANY, NEAP_SLOT_TIMESTAMP, NEAP_CALL_HEADERS = 3 };
 
 struct neap_slot {

@@ -24,7 +24,8 @@ describe("neap tune #real #slow #serial", function()
     programs, environment = {}, { XDG_RUNTIME_DIR = build.temp_dir() }
     local group = "tune-" .. os.time()
     for _, name in ipairs { "ann", "bob" } do
-      start(("run --repl spec/long/tune/member.lua %s %s 5ms"):format(name, group)):expect "joined\n"
+      start(("run --repl spec/long/tune/member.lua %s %s 5ms"):format(name, group))
+        :expect "joined\n"
     end
   end)
 

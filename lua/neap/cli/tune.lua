@@ -39,8 +39,9 @@ function tune.main(args)
     end
     fields[#fields + 1], target = axis, target or not axis and word or nil
   end
-  for name, value in keys.each { goal = args.goal, maximize = args.maximize, rounds = args.rounds,
-    slot = args.slot, csv = args.csv, html = args.html } do -- any order
+  local options = { goal = args.goal, maximize = args.maximize, rounds = args.rounds,
+    slot = args.slot, csv = args.csv, html = args.html }
+  for name, value in keys.each(options) do -- any order
     table.insert(fields, (type(value) == "string" and "%s = %q" or "%s = %s"):format(name, value))
   end
   local is_valid, path_problem = pcall(Comparison.check_paths, "tune", args)

@@ -62,7 +62,7 @@ local function has_new_view(run) return view_of(run).id ~= run.view.id end
 
 -- Returns what `read` makes of a member's reply, or nil and the problem.
 ---@param result neap.CallResult
----@param read fun(reply: table): any
+---@param read fun(reply: table): any, string?
 local function read_result(result, read)
   if result.code == "refused" then
     return nil, ("a member needs a release after 0.3, and its service '%s'"):format(Services.TRIAL)
@@ -80,7 +80,7 @@ end
 -- if the view has changed meanwhile. `length` is the time in ns that the request measures.
 ---@param run TrialRun
 ---@param request table
----@param read fun(reply: table): any
+---@param read fun(reply: table): any, string?
 ---@param length? number
 ---@return any[]|nil
 local function call_all(run, request, read, length)

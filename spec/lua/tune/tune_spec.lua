@@ -178,7 +178,7 @@ describe("stack:tune", function()
     g.bob:expose("stock", function() return -shop.orders end)
     assert.matches("^the trial has ended at bob: 'stock' has decreased",
       select(3, tune { MODES, goal = "stock" }))
-    assert.error_matches(function() g.bob:expose("nakack", print) end, "that no layer or measure has")
+    assert.error_matches(function() g.bob:expose("nakack", print) end, "that no layer or measure")
   end)
 
   it("stops after one round without traffic, and gives no verdict", function()
@@ -256,7 +256,7 @@ describe("stack:tune", function()
     local result = begin { MODES, rounds = 8 }
     await_ack()
     g:join("dee", { stack = "lan", with = { nakack = { retransmission = "ack" } } })
-    assert.matches("at dee: its nakack.retransmission is not that of row 1", select(3, await(result)))
+    assert.matches("at dee: its " .. MODES .. " is not that of row 1", select(3, await(result)))
   end)
 
   it("does not let a row win whose synchronous sends fail", function()
@@ -269,7 +269,8 @@ describe("stack:tune", function()
 
   it("sees the usual rate of STABLE votes in a slot that is shorter than the interval", function()
     start()
-    local result = begin { { "stable.interval", { "1s" } }, goal = "stable.votes_sent", rounds = 150 }
+    local result = begin { { "stable.interval", { "1s" } }, goal = "stable.votes_sent",
+      rounds = 150 }
     g:run "130s"
     assert.near(2.7, await(result).rows[2].figures["stable.votes_sent"].value, 0.6)
   end)
@@ -292,7 +293,8 @@ describe("stack:tune", function()
       end
     end)
     g:run "1s"
-    assert.near(1.1 * MS, assert(tune { MODES, rounds = 2 }).rows[1].figures.latency.value, 0.1 * MS)
+    local trial = assert(tune { MODES, rounds = 2 })
+    assert.near(1.1 * MS, trial.rows[1].figures.latency.value, 0.1 * MS)
   end)
 
   it("ends if a layer on trial is removed", function()
