@@ -169,7 +169,7 @@ end
 local function show_trial()
   local trial
   neap.spawn(function()
-    trial = neap.assert(channel.stack:tune { "nakack.retransmission", rounds = 5, slot = "250ms",
+    trial = neap.assert(channel.stack:tune { "nakack.retransmission", rounds = 7, slot = "250ms",
       progress = false })
   end)
   while not trial do

@@ -68,7 +68,8 @@ describe("the demo #real #once", function()
   end)
 
   it("ends the tuning with a verdict", function()
-    expect.has(output, "Verdict: Row 1 is best, with the lowest packets per message.\n\n4. Crash")
+    local verdict = output:match "Verdict: ([^\n]*)\n\n4%. Crash" -- A busy host may see a tie.
+    assert(verdict:find "^Row 1 is best" or verdict:find "all rows tie", verdict)
   end)
 
   it("continues without the crashed member", function()

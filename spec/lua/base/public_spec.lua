@@ -196,7 +196,7 @@ describe("every public function", function()
       for at, param in ipairs(entry.params) do
         if is_options(param) then
           expect_error("bogus", call(entry, at, options_with(entry, "bogus", 1)))
-          local unnamed = entry.name == "stack:tune" and "in quotes" or "has no name" -- An axis.
+          local unnamed = entry.name == "stack:tune" and "cannot try" or "has no name" -- An axis.
           expect_error(unnamed, call(entry, at, options_with(entry, nil, "bob")))
         end
       end
