@@ -89,7 +89,7 @@ end
 function Workload:send(channel, body)
   local run = self.run
   run.activity:start_step { "send", channel.name, body, at = run.sim:now() - run.start,
-    is_generated = true }
+    is_generated = true, is_final = true }
 end
 
 function Workload:send_at_all()
