@@ -7,6 +7,11 @@ require "neap.base.luajit" -- Makes traversals safe on a faulty LuaJIT.
 
 local keys = {}
 
+local next = next
+
+--- LuaJIT's own `next`. A simulation replaces the global one with a slower one (sim/order.lua).
+keys.next = next
+
 --- Iterates over a table in any order, like `pairs`. All code in lua/ uses this instead.
 ---
 --- LuaJIT emits a special instruction, ITERN, for a loop that names `pairs` or `next`. When a trace

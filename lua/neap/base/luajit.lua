@@ -32,6 +32,7 @@ function luajit.raise_limits()
   jit.opt.start("maxmcode=16384", "maxtrace=8000", "sizemcode=1024", "maxirconst=2000")
 end
 
+local next = next -- A simulation replaces the global.
 local ITERN, VARG = 70, 71 -- Opcodes of a faulty build.
 
 -- LuaJIT calls this before it records an instruction of `f`, or a built-in function (pc is -1).

@@ -129,8 +129,8 @@ end
 function public.is_plain(value)
   if type(value) ~= "table" then return false end
   local meta = getmetatable(value)
-  return meta == nil or type(meta) == "table" and next(meta) == "__newindex"
-    and not next(meta, "__newindex")
+  return meta == nil or type(meta) == "table" and keys.next(meta) == "__newindex"
+    and not keys.next(meta, "__newindex")
 end
 
 --- Makes the methods of a class reject surplus arguments and a wrong `self`, and seals it.

@@ -122,6 +122,8 @@ local suggest = require "neap.base.suggest"
 local watchdog = require "neap.scenario.watchdog"
 local workers = require "neap.scenario.workers"
 
+require("neap.sim.order").install() -- A scenario file may build its schedule with `pairs`.
+
 local scenario = { at = schedule.at }
 
 local DEFAULT_SHRINK_RUNS = 300

@@ -24,6 +24,7 @@ local inject = require "neap.debug.inject"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local manual = require "neap.sim.manual"
+local order = require "neap.sim.order"
 local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
 local suggest = require "neap.base.suggest"
@@ -187,6 +188,8 @@ end
 ---  network. Does not change the run.
 
 --- Creates a simulation. The same seed and the same calls always give the same run.
+--- From then on, `pairs` and `next` have a repeatable order in the whole process, for keys that are
+--- strings, numbers or booleans.
 ---
 ---     local sim = neap.sim { seed = 7, latency = "1ms", loss = 0.05 }
 ---@api neap.sim
@@ -210,6 +213,7 @@ function Sim.new(options)
     if not SIM_OPTIONS[name] then settings[name] = options[name] end
   end
   Logger.warn_of_luajit()
+  order.install()
   if World.seeds_math_random then math.randomseed(seed) end
   local handle, env = core.sim(seed, log)
   local world = World.new(handle, env, true)

@@ -606,11 +606,10 @@ end
 
 -- The standard globals that a stack file can use. `os` and `io` are left out to discourage side
 -- effects. This is not a security boundary: `require` is available.
-local STANDARD_GLOBALS = {}
-for _, name in ipairs {
+local STANDARD_GLOBALS = keys.set {
   "assert", "error", "ipairs", "math", "next", "pairs", "pcall", "print", "require", "select",
   "string", "table", "tonumber", "tostring", "type", "unpack",
-} do STANDARD_GLOBALS[name] = _G[name] end
+}
 
 local TRIAL_GLOBALS = { print = function() end }
 
@@ -991,7 +990,7 @@ local function environment(file, problems, locate, unhooked, stack_dir, is_inter
     __index = function(_, name)
       if globals[name] then return globals[name] end
       if host.is_trial and TRIAL_GLOBALS[name] then return TRIAL_GLOBALS[name] end
-      if STANDARD_GLOBALS[name] ~= nil then return STANDARD_GLOBALS[name] end
+      if STANDARD_GLOBALS[name] then return _G[name] end
       local class, failed = classes.find(name), nil
       if not class or host.reading and classes.is_edited(class) then
         class, failed = try_load(locate(), problems, classes.find_file, name, stack_dir)
