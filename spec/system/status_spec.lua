@@ -7,6 +7,7 @@ local pty = require "support.pty"
 
 -- ann multicasts once bob and cho have joined. bob's handler then blocks the event loop and raises.
 -- Later it blocks more briefly and stays suspended. cho has a busy service, and replies nonsense.
+-- Several callers keep cho busy however long a reply takes, and no member is excluded for a block.
 local MEMBER = [[
 local neap = require "neap"
 local name = arg[2]
@@ -18,15 +19,20 @@ local function on_message(msg)
 end
 neap.run(function()
   local channel = neap.assert(neap.join("status-" .. arg[1],
-    { stack = "lan", name = name, on = { message = on_message } }))
+    { stack = "lan", name = name, with = { fd_all = { timeout = "5min" } },
+      on = { message = on_message } }))
   if name == "cho" then channel:serve("neap.look", function() return { view = 1 } end) end
   channel:serve("work", function() os.execute "sleep 0.1" end)
+  channel:serve("is_ready", function() return true end)
   print "ready"
   if name ~= "ann" then return end
   while #channel:view().members < 3 do neap.sleep "10ms" end
+  while not channel:call("cho", "is_ready") do neap.sleep "10ms" end
   channel:send "block"
   channel:send "wait"
-  for _ = 1, 45 do channel:call("cho", "work") end
+  for _ = 1, 3 do
+    neap.spawn(function() for _ = 1, 15 do channel:call("cho", "work") end end)
+  end
 end, { repl = true })
 ]]
 
@@ -63,7 +69,8 @@ it("a member in C reports the time in its callback #real #slow #serial", functio
       local ann = neap.assert(neap.join(%q, { stack = "lan", name = "ann" }))
       local rows, deadline = nil, neap.now() + 15e9
       repeat
-        for _ = 1, 25 do ann:send "x"; neap.sleep "20ms" end
+        for _ = 1, 25 do ann:send "x" end
+        neap.sleep "400ms"
         rows = ann:status()
       until tostring(rows):find "dee's handlers" or neap.now() > deadline
       print(rows)
@@ -93,6 +100,65 @@ it("a raft voter has a row for the voters that it cannot ask #real #slow #serial
   end
   voters[1]:expect "bob   cannot be asked over raft"
   voters[2]:expect "ann   cannot be asked over raft"
+end)
+
+describe("a blocked event loop #real #slow", function()
+  -- Runs `code` with a joined `channel`. Returns the callback that status() blames.
+  local function culprit(code)
+    local text = build.script("status/blocking.lua", ([[
+      local neap, block, is_done = require "neap"
+      local function start(channel)
+        %s
+      end
+      function block()
+        local deadline = neap.now() + 600e6
+        repeat until neap.now() > deadline
+        is_done = true
+      end
+      neap.run(function()
+        local channel = neap.assert(neap.join("status-blocking", { stack = "bare", name = "ann" }))
+        start(channel)
+        while not is_done do neap.sleep "10ms" end
+        neap.sleep "50ms"
+        print(channel:status())
+        os.exit(0)
+      end)
+    ]]):format(code))
+    local rest = assert(text:gsub("%s+", " "):match "was blocked for .- ago(.*)", text)
+    return rest:match "^, by (.-) at %S*blocking.lua:%d+"
+  end
+
+  it("names a handler that then yields", function()
+    assert.equal('the "message" handler', culprit [[
+      channel:on("message", function() block() neap.sleep "1h" end)
+      channel:send "x"]])
+  end)
+
+  -- After a few fast deliveries, the time slice is no longer checked before each message.
+  it("names a handler that yields for the sender's next message", function()
+    assert.equal('the "message" handler', culprit [[channel:on("message", function(msg)
+        if msg.body == "block" then block() elseif msg.body == "wait" then neap.sleep "1h" end
+      end)
+      for _ = 1, 16 do channel:send "fast" end
+      channel:send "block"
+      channel:send "wait"]])
+  end)
+
+  for _, body in ipairs { 'block() neap.sleep "1h"', 'block() neap.sleep "1ms"',
+    'neap.sleep "1ms" block()', 'neap.sleep "1ms" block() neap.sleep "1h"' } do
+    it("names a service that runs " .. body, function()
+      assert.equal("the service 'work'", culprit(([[channel:serve("work", function() %s end)
+        neap.spawn(function() channel:call("ann", "work") end)]]):format(body)))
+    end)
+  end
+
+  it("does not name a handler that was suspended meanwhile", function()
+    assert.is_nil(culprit [[channel:on("message", function()
+        neap.spawn(block)
+        neap.sleep "1ms"
+      end)
+      channel:send "x"]])
+  end)
 end)
 
 describe("neap status #real", function()
@@ -142,8 +208,8 @@ describe("a live group with a faulty application #real #slow #serial", function(
   it("shows the faults with their places at another member", function()
     for _, output in ipairs { neap "status ann", (neap("repl --attach ann", "why()")) } do
       has(output:gsub("%s+", " "), "bob has raised 1 error", ":7: disk is full",
-        "bob's event loop was blocked for 1.",
         'by the "message" handler at', "member.lua:3", "member.lua:5")
+      assert.is_true(tonumber(output:match "bob's event loop was blocked for ([%d.]+)s") >= 1.2)
     end
   end)
 

@@ -38,6 +38,7 @@ local C_CALL = { name = "C callback" } -- Stands for the message and request cal
 ---@field idle_since? number when it started or last wrote state; math.huge while it waits for Neap
 ---  to accept more state, or after its transfer has stopped
 ---@field is_logged? boolean
+---@field outer? Call the callback inside which it runs, in the same coroutine
 
 -- ---- Handler time -------------------------------------------------------------------------------
 
@@ -135,6 +136,14 @@ end
 
 -- ---- Callbacks ----------------------------------------------------------------------------------
 
+-- Called when a callback returns or yields. If it has run for long without a yield, the loop is
+-- about to notice that it was blocked, and needs the callback's name for its warning.
+local function name_if_blocking(world, call, now)
+  local time = (now or world:now()) - math.max(call.since, world.call_resumed_at)
+  if time < BLOCKED_LAG then return end
+  ffi.copy(world.pointer.blocked_by, describe(call):sub(1, C.NEAP_BLOCKED_BY_SIZE - 1))
+end
+
 --- Creates the records of a channel. Slow callbacks are logged only on a real network, because
 --- the timer would change the run of a simulation.
 ---@param channel neap.Channel
@@ -150,6 +159,7 @@ function Activity.new(channel)
     next_log_at = 0,
     last_error = nil, -- `{ text, at }`
   }, Activity)
+  world.on_call_yield = name_if_blocking
   self.timer = not world.is_sim and world:start_timer(STEP, function()
     take_c_time(self)
     check(self)
@@ -169,6 +179,8 @@ function Activity:enter(call)
   local now = self.world:now()
   call.since, call.idle_since, call.is_logged = now, now, false
   self.calls[#self.calls + 1] = call
+  local by_coroutine = self.world.calls
+  call.outer, by_coroutine[call.co] = by_coroutine[call.co], call
 end
 
 --- Notes that a callback has returned.
@@ -179,16 +191,14 @@ function Activity:leave(call, count)
   local index = #calls
   while calls[index] ~= call do index = index - 1 end
   table.remove(calls, index)
-  local has_yielded = (world.suspended_since[call.co] or -1) >= call.since
-  if not pointer or has_yielded and not call.slot then return end
+  world.calls[call.co] = call.outer
+  if not pointer then return end
   local now = world:now()
-  local time = now - call.since
+  name_if_blocking(world, call, now)
+  local has_yielded = (world.suspended_since[call.co] or -1) >= call.since
+  if has_yielded and not call.slot then return end
   local key = has_yielded and not pointer.stack_is_ordered and call.slot or call.name
-  add_time(self, key, call, time, count, now)
-  -- The loop is about to notice that it was blocked. Leave it the callback's name for its warning.
-  if time >= BLOCKED_LAG and not has_yielded then
-    ffi.copy(world.pointer.blocked_by, describe(call):sub(1, C.NEAP_BLOCKED_BY_SIZE - 1))
-  end
+  add_time(self, key, call, now - call.since, count, now)
 end
 
 local function end_call(self, call, ...)

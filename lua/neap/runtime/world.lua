@@ -220,6 +220,10 @@ function World.new(handle, env, is_sim)
     ready = {}, first = 1, last = 0, -- queue of coroutines to resume and functions to call
     cancellable = setmetatable({}, { __mode = "k" }), -- set of coroutines; see spawn_cancellable
     suspended_since = setmetatable({}, { __mode = "k" }), -- by coroutine, its latest yield
+    -- By coroutine, the innermost callback that it is in; see channel/activity.lua.
+    calls = setmetatable({}, { __mode = "kv" }),
+    call_resumed_at = 0, -- when a coroutine in `calls` was last resumed
+    on_call_yield = nil, -- gets the world and the callback when such a coroutine has yielded
     processes = {}, -- in a simulation, the live processes by member name (process.lua)
     is_test = false, -- a scenario runs in this world, so the error of a service fails it
     runs = {}, -- on a real network, the runs that are not closed, oldest first (run.lua)
@@ -420,6 +424,7 @@ local function note_suspension(world, co, yielded)
   if yielded == World.IDLE or not world.pointer then return end
   if yielded == WAITING or coroutine.status(co) ~= "dead" then
     world.suspended_since[co] = tonumber(world.pointer.now)
+    if world.calls[co] then world:on_call_yield(world.calls[co]) end
   elseif world.failure_handlers[co] then
     world.failure_handlers[co] = nil
   end
@@ -435,6 +440,7 @@ function World:resume(co, ...)
   local outer_world, outer_coroutine, recorder = current, current_coroutine, self.recorder
   local delivery = recorder and recorder.delivery
   current, current_coroutine, self.owner = self, co, owner
+  if self.calls[co] then self.call_resumed_at = self:now() end
   local guard = self.guards[co]
   local ok, result
   if guard then ok, result = guard(co, ...) else ok, result = coroutine.resume(co, ...) end
