@@ -14,11 +14,13 @@ local wire_format = require "neap.wire.format"
 local causes = {}
 
 --- If a timeline is too long to print, rows with a lower rank are kept first (explain.lua):
----   DECISIVE  a fault, a duplicate, a message that a fault rule has dropped, or a delivery
+---   DECISIVE  a fault, a duplicate, a message from before its sender's restart, a message that a
+---             fault rule has dropped, or a delivery
 ---   GAUGE     a change of a gauge
 ---   OTHER     any other change of a layer's state
 ---   LOSS      any other lost message
-causes.DECISIVE, causes.GAUGE, causes.OTHER, causes.LOSS = 1, 2, 3, 4
+---   FINAL     a request that a workload makes after the schedule
+causes.DECISIVE, causes.GAUGE, causes.OTHER, causes.LOSS, causes.FINAL = 1, 2, 3, 4, 5
 
 local MAX_HEADER_BYTES, MAX_BODY_BYTES = 100, 30
 
@@ -42,6 +44,24 @@ function causes.describe(instance, item, names)
   if not hdr then return ("gets %s from %s"):format(body, from) end
   local decoded = dissect.header(hdr.declaration, ffi.cast("char *", item.m) + layer.at[hdr.index])
   return "gets " .. message_text(names, decoded, from)
+end
+
+--- Says that a message is from before a restart of its sender, which has a new address since.
+---@param item neap.LayerTimer|neap.Message
+---@param names table<string, string> the members' names by address
+---@param members table<string, { addresses: string[] }> by name; the present address is the last
+---@return string|nil note nil for any other message, and for a timer
+function causes.restart_note(item, names, members)
+  local address = not Timers.is_timer(item) and item.m.from ~= nil and item.from_address
+  local name = names[address]
+  local addresses = name and members[name].addresses or {}
+  for index = 1, #addresses - 1 do
+    if addresses[index] == address then
+      local count = #addresses - index
+      return ("sent before %s's %s"):format(name,
+        count == 1 and "restart" or ("last %d restarts"):format(count))
+    end
+  end
 end
 
 -- Manual mode holds each packet until a step delivers it, so a reliable layer below gets no ack and

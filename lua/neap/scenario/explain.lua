@@ -24,23 +24,39 @@ local TEXT_ROWS, LAST_ROWS = 40, 5 -- The rows in the text, and those that it ha
 
 -- ---- The timeline -------------------------------------------------------------------------------
 
+-- Returns the requests that the workload has made after the schedule, as a set of the keys
+-- "TIME MEMBER TEXT" of their marks.
+local function final_requests(run)
+  local set = {}
+  for _, step in ipairs(run.steps) do
+    if step.is_final then
+      set[("%d %s send %q"):format(run.start + step.at, step[2], step[3])] = true
+    end
+  end
+  return set
+end
+
 -- Returns rows { time, kind, member, text } up to time `at`. A row of the kind "state" is from
 -- States:rows; the others are the collector's marks.
 local function build_rows(run, at, is_omitted)
   local rows, marks, next_mark = {}, run.sim.world.collector.marks, 1
   local has_views = checkers.provides(run.spec.stack, "view")
   local state_rows, has_row = run.states:rows(1, is_omitted), {}
+  local is_final = final_requests(run)
   for _, row in ipairs(state_rows) do
     if row.cause then has_row[("%d %s %s"):format(row.time, row.member, row.cause)] = row end
   end
   local function add_marks(last)
     for index = next_mark, last do
-      local mark = marks[index]
+      local mark = keys.copy(marks[index])
       local is_setup = mark.time <= (run.start or 0) and (mark.kind == "view" or mark.kind == "set")
         or mark.kind == "view" and not has_views
       -- If a layer's row says that it is asked to send, that row stands for the step.
       local twin = has_row[("%d %s is asked to %s: "):format(mark.time, mark.member, mark.text)]
-      if twin then twin.rank = causes.DECISIVE end
+      if is_final[("%d %s %s"):format(mark.time, mark.member, mark.text)] then
+        mark.rank = causes.FINAL
+      end
+      if twin and twin.rank ~= causes.DECISIVE then twin.rank = mark.rank or causes.DECISIVE end
       if mark.time <= at and not is_setup and not twin then rows[#rows + 1] = mark end
     end
     next_mark = math.max(next_mark, last + 1)
@@ -95,11 +111,13 @@ local function merge_rows(rows)
 end
 
 -- Folds the retries of a stalled run, which would displace the events that caused the stall. A
--- retry is a member's change that differs only in numbers from one since the last other event.
+-- retry is a member's change, or a final request of the workload, that differs only in numbers from
+-- one since the last other event.
 local function fold_retries(rows)
   local folded, firsts = {}, {}
   for _, row in ipairs(rows) do
-    local shape = row.kind == "state" and row.member .. " " .. row.text:gsub("%d+", "0")
+    local may_repeat = row.kind == "state" or row.rank == causes.FINAL
+    local shape = may_repeat and row.member .. " " .. row.text:gsub("%d+", "0")
     local first = firsts[shape]
     if first then
       first.count = first.count + 1
@@ -156,7 +174,7 @@ local function ms(time) return ("%10.1f"):format(time / 1e6) end
 -- Returns the set of the rows for the text: the last ones, then the latest of each rank.
 local function choose_rows(rows)
   local is_chosen, count = {}, 0
-  for rank = causes.DECISIVE, causes.LOSS do
+  for rank = causes.DECISIVE, causes.FINAL do
     for index = #rows, 1, -1 do
       local row = rows[index]
       local row_rank = index <= #rows - LAST_ROWS and row.rank or causes.DECISIVE

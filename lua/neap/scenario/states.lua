@@ -122,7 +122,7 @@ end
 -- timeline with such rows. Causes whose texts differ only in numbers therefore count as repeats,
 -- and only the latest MAX_REPEATS are shown. A change without `differences` gets no row.
 local function record_sending(self, member, cause)
-  local shape = cause.text:gsub("%d+", "0")
+  local shape = (cause.text .. (cause.note or "")):gsub("%d+", "0")
   local list = member.sendings[shape] or {}
   member.sendings[shape] = list
   table.insert(list, { field = SENDING, series = SENDING, text = "",
@@ -176,6 +176,7 @@ local function new_watcher(self, member, instance, watched)
     if ended and ended.sent and not ended.has_change then record_sending(self, member, ended) end
     member.cause = item and { text = causes.describe(instance, item, self.names) }
     if not item then return end
+    member.cause.note = causes.restart_note(item, self.names, self.members)
     local key = ("%d %s %s"):format(self.collector.world:now(), member.name, member.cause.text)
     member.cause.key, member.cause.number = key, (self.cause_counts[key] or 0) + 1
     self.cause_counts[key] = member.cause.number
@@ -255,7 +256,9 @@ function States:poll()
     local name, channel = entry.name, entry.channel
     if channel and introspect.has_stack(channel) then
       self.members[name] = self.members[name]
-        or { name = name, series = {}, field_names = {}, sendings = {} }
+        or { name = name, series = {}, field_names = {}, sendings = {}, addresses = {} }
+      local addresses = self.members[name].addresses
+      if addresses[#addresses] ~= channel.address then table.insert(addresses, channel.address) end
       self.names[channel.address] = name
       poll_member(self, self.members[name], channel)
     end
@@ -277,6 +280,15 @@ function States:prepare_rows()
   self.arrivals, self.losses = causes.read_log(self.sim, self.is_watched, self.names)
 end
 
+-- Returns the beginning of a cause's row, and the rank that the cause gives to the row.
+local function describe_cause(self, cause)
+  if not cause then return nil, causes.OTHER end
+  local notes = { cause.note }
+  if (self.arrivals[cause.key] or {})[cause.number] then table.insert(notes, 1, "copy") end
+  if not notes[1] then return cause.text .. ": ", causes.OTHER end
+  return ("%s (%s): "):format(cause.text, table.concat(notes, ", ")), causes.DECISIVE
+end
+
 --- Groups the changes by their cause, or without one by member and time. Needs prepare_rows.
 ---@param first integer index of the first change
 ---@param is_omitted table<table, boolean> by field
@@ -294,11 +306,9 @@ function States:rows(first, is_omitted)
       if cause and cause == row_cause or not cause and follows_row then
         row.text = row.text .. "  " .. text
       else
-        local is_copy = cause and (self.arrivals[cause.key] or {})[cause.number]
-        local lead = cause and cause.text .. (is_copy and " (copy): " or ": ")
+        local lead, rank = describe_cause(self, cause)
         row = { time = change.time, kind = "state", member = change.member, cause = lead,
-          text = (lead or "") .. text, marks_before = change.marks_before,
-          rank = is_copy and causes.DECISIVE or causes.OTHER }
+          text = (lead or "") .. text, marks_before = change.marks_before, rank = rank }
         rows[#rows + 1], row_cause = row, cause
       end
       if field.kind == "gauge" then row.rank = math.min(row.rank, causes.GAUGE) end

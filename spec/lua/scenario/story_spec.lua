@@ -238,6 +238,95 @@ describe("the timeline of a failure #once", function()
   end)
 end)
 
+describe("a message from before its sender's restart #once", function()
+  local function fail_at_end(options)
+    options.seeds, options.shrink = 1, 0
+    table.insert(options.schedule, at "2s" (function() error "the end" end))
+    return fail(options)
+  end
+
+  it("is marked in manual mode, with the number of restarts", function()
+    local path = build.write("restarts.html", "")
+    local _, text = fail_at_end { manual = "naive", report = path, schedule = {
+      { "send", "ann", "a" }, { "restart", "ann" }, { "send", "ann", "b" }, { "restart", "ann" },
+      { "send", "ann", "c" }, { "deliver", "bob", "data", "ann", { body = "c" } },
+      { "deliver", "bob", "data", "ann", { body = "b" } },
+      { "deliver", "bob", "data", "ann", { body = "a" } },
+      { "deliver", "bob", "data", "ann", { body = "b" } } } }
+    for _, cause in ipairs { "body=c from ann: ", "body=b from ann (sent before ann's restart): ",
+      "body=a from ann (sent before ann's last 2 restarts): ",
+      "body=b from ann (copy, sent before ann's restart): " } do
+      has(text, "bob gets data seq=1 " .. cause .. "passes up")
+      has(fs.read_file(path), cause)
+    end
+  end)
+
+  it("is marked if the network has delayed it", function()
+    local _, text = fail_at_end { schedule = {
+      { "delay", { layer = "naive", type = "data", to = "bob", times = 1, by = "50ms" } },
+      { "send", "ann", "a" }, at "10ms" { "restart", "ann" }, at "30ms" { "send", "ann", "b" } } }
+    has(text, "bob gets data seq=1 body=a from ann (sent before ann's restart): passes up")
+    has(text, "bob gets data seq=1 body=b from ann: passes up")
+  end)
+
+  it("is not marked until the sender has restarted", function()
+    local _, text = fail_at_end { schedule = {
+      { "duplicate", { layer = "naive", type = "data", to = "bob", by = "50ms" } },
+      { "send", "ann", "a" }, at "10ms" { "restart", "ann" } } }
+    has(text, "bob gets data seq=1 body=a from ann: passes up")
+    has(text, "bob gets data seq=1 body=a from ann (copy, sent before ann's restart): passes up")
+  end)
+
+  it("is marked in the REPL", function()
+    local dir = build.temp_dir()
+    finally(function() build.run("rm -rf " .. dir) end)
+    fs.write_file(dir .. "/naive.lua", LAYER)
+    fs.write_file(dir .. "/s.lua", 'return stack "s" { "A test.", naive {}, ping {}, udp {} }')
+    fs.write_file(dir .. "/input",
+      'ann:send "a"\nsim:restart "ann"\ndeliver("bob", "data", "ann")\n')
+    has(build.run(('neap="$(realpath %s)"; cd %s; "$neap" repl s.lua --manual < input')
+      :format(build.neap, dir)), "bob  gets data seq=1 body=a from ann (sent before ann's restart)")
+  end)
+end)
+
+describe("a workload's final requests #once", function()
+  -- Returns the timeline of a layer that answers nothing.
+  local function stall(workload, each_down, schedule, members)
+    local layer = neap.layer "deaf" { doc = "Answers nothing.", each_down = each_down,
+      ops = { note = { doc = "Sets a field.", run = function(self, name) self[name] = true end } } }
+    local _, text = fail { workload = workload, seeds = 1, shrink = 0, schedule = schedule,
+      members = members,
+      stack = function(s) return s.stack "deaf" { "A test.", layer {}, s.ping {}, s.udp {} } end }
+    return text:match "timeline in ms.*"
+  end
+
+  it("are folded if the layer ignores them", function()
+    local text = stall("log", function() end, { { "send", "ann", "m1" } })
+    assert.matches('ann %* send "m1" 100.0 %* heal [^*]* ann %* send "last1" %(and 18 like it%) '
+      .. '100.0 bob %* send "last2" %(and 18 like it%) [%d.]+ %* the log takes no', text)
+  end)
+
+  it("are folded if each one changes the layer's state", function()
+    local text = stall("log", function(self, m) self[m.body] = true end, { { "heal" } })
+    has(text, 'ann is asked to send "last1": last1=true (and 18 like it)',
+      'bob is asked to send "last2": last2=true (and 18 like it)')
+    assert.not_matches("more rows", text)
+  end)
+
+  for _, workload in ipairs { "broadcast", "consensus", "log" } do
+    it(("rank below the changes of state, with '%s' #slow"):format(workload), function()
+      local text = stall(workload, function() end, { function(members)
+        for n = 1, 34 do -- With the heal and eight requests, that is three rows too many.
+          members.ann.deaf:note(("f"):rep(n))
+          neap.sleep "10ms"
+        end
+      end }, { "ann", "bob", "cho", "dee", "eve", "fay", "gus", "hal" })
+      has(text, "100.0 ann f=true ", 'dee * send "last4"', "(3 more rows")
+      assert.not_matches('send "last3"', text)
+    end)
+  end
+end)
+
 describe("after an edit #once #slow", function()
   local TEST = [[
 local scenario = require "neap.scenario"
