@@ -3,7 +3,7 @@
 -- All programs of a simulation run in one Lua state, but must behave like separate processes. Each
 -- therefore gets its own globals, and its own copy of the standard library, in which time, random
 -- numbers and standard output are simulated. It also loads its own copies of Lua modules. Neap's
--- modules and modules written in C are shared.
+-- modules and modules written in C are shared, and so are `pairs` and `next` (order.lua).
 
 local Random = require "neap.sim.random"
 local errors = require "neap.base.errors"
@@ -18,6 +18,10 @@ local LIBRARIES = { "bit", "coroutine", "debug", "ffi", "io", "jit", "math", "os
   "string", "table" }
 local START_TIME = 1735689600 -- The result of os.time when a simulation starts: 2025-01-01, UTC.
 local RANDOM_RANGE = 2 ^ 31 - 1 -- The number of states of a neap.Random.
+
+-- The entry in package.loaded of a module that is running or has raised an error. As in LuaJIT, a
+-- program clears the entry to try again.
+local LOADING = newproxy()
 
 local function refused(call, reason)
   return function() errors.raise("%s cannot be simulated: %s", call, reason) end
@@ -41,12 +45,19 @@ local function search_files(env, name)
 end
 
 -- All programs share the FFI's C types, and LuaJIT refuses to define a type twice. A program's
--- ffi.cdef therefore skips a text that any program has already declared.
+-- ffi.cdef therefore skips a text that any program has already declared with the same arguments.
 local is_declared = {}
 
 local function declare_once(text, ...)
-  if not is_declared[text] then ffi.cdef(text, ...) end
-  is_declared[text] = true
+  local parts = { tostring(text) }
+  for _, value in ipairs { ... } do
+    local part = tostring(type(value) == "cdata" and ffi.typeof(value) or value)
+    -- An anonymous type is shown with a number, which differs between the programs.
+    table.insert(parts, (part:gsub("(%l) %d+", "%1")))
+  end
+  local declaration = table.concat(parts, "\0")
+  if not is_declared[declaration] then ffi.cdef(text, ...) end
+  is_declared[declaration] = true
 end
 
 local function set_metatype(...)
@@ -64,7 +75,7 @@ local function find_string_method(_, name)
 end
 
 local function add_modules(env, script)
-  local loaded, is_loading = { _G = env }, {}
+  local loaded = { _G = env }
   for _, name in ipairs(LIBRARIES) do
     -- The real library may gain functions later, as from require "table.new"; hence the __index.
     loaded[name] = setmetatable(keys.copy(require(name)), { __index = require(name) })
@@ -84,16 +95,19 @@ local function add_modules(env, script)
   function env.loadfile(path, mode, other) return loadfile(path, mode, other or env) end
   function env.dofile(path) return assert(env.loadfile(path))() end
   function env.require(name)
+    if rawequal(loaded[name], LOADING) then
+      errors.raise("loop or previous error loading module '%s'", name)
+    end
     if loaded[name] then return loaded[name] end
     local chunk
     for _, search in ipairs(env.package.loaders) do
       if type(chunk) ~= "function" then chunk = search(name) end
     end
     if type(chunk) ~= "function" then return require(name) end
-    if is_loading[name] then errors.raise("loop or previous error loading module '%s'", name) end
-    is_loading[name] = true
-    loaded[name] = chunk(name) or loaded[name] or true
-    is_loading[name] = nil
+    loaded[name] = LOADING
+    local module = chunk(name)
+    if module ~= nil then loaded[name] = module end
+    if rawequal(loaded[name], LOADING) then loaded[name] = true end
     return loaded[name]
   end
 end
@@ -103,9 +117,15 @@ end
 local function add_io(env, program)
   local terminal = {}
   function terminal:write(...)
-    local ok, text = pcall(table.concat, { ... }, "", 1, select("#", ...))
-    if not ok then errors.raise "write: the arguments must be strings or numbers" end
-    program:write(text)
+    local values = { ... }
+    for index = 1, select("#", ...) do
+      local value, kind = values[index], type(values[index])
+      local is_buffer = kind == "userdata" and getmetatable(value) == "buffer"
+      if kind ~= "string" and kind ~= "number" and not is_buffer then
+        errors.raise("bad argument #%d to 'write' (string expected, got %s)", index, kind)
+      end
+      program:write(tostring(value))
+    end
     return self
   end
   function terminal.flush() return true end

@@ -19,7 +19,7 @@ local stacks = require "neap.stack"
 ---@field globals table
 ---@field logger table for the records of neap.log
 ---@field hooks function[] the shutdown hooks that have not been called, oldest first
----@field partial_line string output that lacks its newline
+---@field partial_line string[] the pieces of output that lacks its newline
 ---@field shutdown? table during neap.run, a waiter that is woken with the reason for its end
 ---@field raised? { value: any } the error that neap.run has rethrown; it is already reported
 local Program = {}
@@ -28,15 +28,16 @@ Program.__index = Program
 --- Prints the complete lines of the program's output under its name.
 ---@param text string
 function Program:write(text)
-  text = self.partial_line .. text
   local world, name, rest = self.world, self.process.name, 1
-  for line, after in text:gmatch "([^\n]*)\n()" do
+  for newline in text:gmatch "()\n" do
+    local line = table.concat(self.partial_line) .. text:sub(rest, newline - 1)
+    self.partial_line = {}
     if world.collector then world.collector:mark("step", name, "prints " .. line) end
     local output = name .. ": " .. line
     if world.on_output then world.on_output(output) else io.write(output, "\n") end
-    rest = after
+    rest = newline + 1
   end
-  self.partial_line = text:sub(rest)
+  if rest <= #text then table.insert(self.partial_line, text:sub(rest)) end
 end
 
 --- Returns the options with which this program's neap.join proceeds. The REPL or a scenario may
@@ -100,7 +101,7 @@ end
 
 local function end_process(self)
   leave(self)
-  if self.partial_line ~= "" then self:write "\n" end
+  if self.partial_line[1] then self:write "\n" end
   self:write "(exited)\n"
   self.process:kill()
 end
@@ -159,7 +160,7 @@ function Program.start(world, name, path, ...)
   end
   local process = Process.named(world, name)
   if process.program then errors.raise("cannot start %s: it is running already", name) end
-  local self = setmetatable({ process = process, world = world, hooks = {}, partial_line = "" },
+  local self = setmetatable({ process = process, world = world, hooks = {}, partial_line = {} },
     Program)
   self.logger = Logger.for_program(world.handle, function(line) self:write(line .. "\n") end)
   self.globals = new_globals(self, { [0] = path, name, ... })

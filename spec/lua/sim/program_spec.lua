@@ -111,6 +111,52 @@ describe("a file that sim:start runs", function()
     assert.is_false(pcall(require, "virtual"))
   end)
 
+  it("writes numbers and string buffers as LuaJIT does", function()
+    start [[
+      local buffer = require("string.buffer").new():put "buf"
+      io.write(buffer, buffer, " ", 1 / 3, " ", 2 ^ 53, " ", 1e100, " ", -1 / 0, " ", 7, "\n")
+    ]]
+    assert.equal("ann: bufbuf 0.33333333333333 9.007199254741e+15 1e+100 -inf 7", lines[1])
+  end)
+
+  it("writes a long line in many pieces", function()
+    start [[
+      for _ = 1, 20000 do io.write "0123456789" end
+      io.write("\n\na\nb", "", "c")
+    ]]
+    sim:run "1ms"
+    assert.equal("ann: " .. ("0123456789"):rep(20000), lines[1])
+    assert.same({ "ann: ", "ann: a" }, { lines[2], lines[3] })
+    has(output(), "ann: bc\nann: (exited)")
+  end)
+
+  it("can require a failed module again after clearing package.loaded", function()
+    write("flaky.lua", "tries = (tries or 0) + 1; assert(tries > 1, 'not yet'); return tries")
+    write("off.lua", "return false")
+    start [[
+      print(pcall(require, "flaky"))
+      print(pcall(require, "flaky"))
+      package.loaded.flaky = nil
+      print(require "flaky", require "flaky", require "off")
+    ]]
+    has(lines[1], "not yet")
+    has(lines[2], "loop or previous error loading module 'flaky'")
+    assert.equal("ann: 2\t2\tfalse", lines[3])
+  end)
+
+  it("declares a text again if its arguments differ", function()
+    write("main.lua", [[
+      local ffi = require "ffi"
+      local text = "struct $ { $ items[$]; };"
+      ffi.cdef(text, "program_spec_a", ffi.typeof "struct { char c; }", 3)
+      ffi.cdef(text, "program_spec_b", ffi.typeof "int32_t", 5)
+      io.write(ffi.sizeof "struct program_spec_a", " ", ffi.sizeof "struct program_spec_b", "\n")
+    ]])
+    -- In another process, because busted's own ffi.cdef skips a repeated text.
+    has(build.run(("%s repl --program %s < /dev/null"):format(build.neap, main)),
+      "ann: 3 20", "bob: 3 20")
+  end)
+
   it("gets only its own metrics", function()
     start [[
       local neap = require "neap"
@@ -245,7 +291,7 @@ describe("a file that sim:start runs", function()
   it("is told what cannot be simulated", function()
     for source, message in pairs {
       ['require "luv"'] = "main.lua:1: luv cannot be simulated",
-      ["io.write(true)"] = "main.lua:1: write: the arguments must be strings or numbers",
+      ["io.write(true)"] = "main.lua:1: bad argument #1 to 'write' (string expected, got boolean)",
       ['require("neap").stop()'] = "stop: must be called inside neap.run",
       ["io.read()"] = "io.read cannot be simulated",
       ["io.stdin:read()"] = "io.stdin cannot be simulated",
