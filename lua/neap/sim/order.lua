@@ -23,7 +23,8 @@ local order = {}
 local raw_next, raw_pairs = keys.next, pairs
 local WEAK_KEYS, WEAK_VALUES = { __mode = "k" }, { __mode = "v" }
 
--- These limits are guesses that keep the sorted order in all but extreme cases.
+-- These limits are guesses.
+local TINY = 8 -- Up to this many keys, a search for each is faster than sorting and caching them.
 local SMALL = 32 -- A table with this many keys is always scanned.
 local FREE_SCANS, FREE_KEYS = 4, 10000 -- Their sum may be spent between two finished traversals.
 local MAX_TRAVERSALS = 64 -- Unfinished ones that are remembered per table, with order.permute.
@@ -132,7 +133,6 @@ end
 
 local function first_sorted(t)
   local known = cache[t]
-  if not known and is_nil(raw_next(t)) then return nil end
   if known and known.size > SMALL and known.scanned > FREE_SCANS * known.size + FREE_KEYS then
     known.is_stale = true
   else
@@ -161,6 +161,22 @@ local function next_sorted(t, previous)
   end
   known.scanned = 0
   return nil
+end
+
+local IS_COMPARABLE = { number = true, string = true }
+
+-- Returns true and the smallest key after `previous`, if the table has only a few numbers and
+-- strings as keys.
+local function search_tiny(t, previous)
+  local is_start, count, best = is_nil(previous), 0, nil
+  if not is_start and not IS_COMPARABLE[type(previous)] then return false end
+  for key in keys.each(t) do -- any order: a minimum
+    count = count + 1
+    if count > TINY or not IS_COMPARABLE[type(key)] then return false end
+    local is_later = is_start or keys.precedes(previous, key)
+    if is_later and (not best or keys.precedes(key, best)) then best = key end
+  end
+  return true, best
 end
 
 -- ---- Permuted orders ----------------------------------------------------------------------------
@@ -228,6 +244,11 @@ function order.next(t, key)
     local line = caller.currentline
     local traversal = is_nil(key) and start_permuted(t, line) or find_traversal(t, key, line)
     if traversal then return advance(t, traversal, key) end
+  end
+  if not cache[t] then
+    local is_tiny, found = search_tiny(t, key)
+    if found then return found, rawget(t, found) end
+    if is_tiny then return nil end
   end
   if is_nil(key) then return first_sorted(t) end
   return next_sorted(t, key)
