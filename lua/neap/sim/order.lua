@@ -259,7 +259,7 @@ end
 ---@return function iterator
 ---@return any state
 ---@return any start
-function order.pairs(t)
+order.pairs = function(t)
   if type(t) ~= "table" and not getmetatable(t) then reject("pairs", t) end
   local iterator, state, start = raw_pairs(t)
   if iterator ~= raw_next then return iterator, state, start end
