@@ -4,8 +4,9 @@ local build = require "support.build"
 local source = require "project.source"
 
 -- A directory may use itself and the directories on lower levels.
-local LEVEL = { base = 1, schema = 2, core = 3, config = 4, wire = 5, reliable = 6, channel = 7,
-  debug = 8, layers = 9, real = 9, sim = 9, plugin = 10, public = 11, bind = 12, api = 13 }
+local LEVEL = { base = 1, schema = 2, explore = 2, core = 3, config = 4, wire = 5, reliable = 6,
+  channel = 7, debug = 8, layers = 9, real = 9, sim = 9, plugin = 10, public = 11, bind = 12,
+  api = 13 }
 local LAYERS_USING_DEBUG = { check = true, fault = true, transport = true }
 
 -- The directories that may include each system header.

@@ -34,7 +34,7 @@ local function start_ballot(self)
   local round = math.floor(math.max(self.ballot, self.promised) / 100) + 1
   self.ballot, self.highest_reported = round * 100 + self:rank(), 0
   start_phase(self, "preparing", "prepare", { ballot = self.ballot })
-  self.retry:start(self.timeout * (0.5 + self:random(1000) / 2000))
+  self.retry:start(self.timeout / 2, { jitter = self.timeout / 2 })
 end
 
 local on = {}

@@ -59,6 +59,8 @@ local function read_fields(hdr, layer, m)
   return setmetatable(fields, { __index = decoded, is_header = true }) -- Reports a misspelt field.
 end
 
+handlers.read_fields = read_fields
+
 --- Handles the layer's own messages up to the next one that is for `up` or `each_up`.
 ---@param instance LayerInstance
 ---@return neap.Message|nil m nil at the end of the batch

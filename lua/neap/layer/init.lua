@@ -443,6 +443,13 @@ callbacks[C.NEAP_CALLBACK_EVENT] = function(instance)
       instance.class.name, tostring(verdict))
 end
 
+--- Does what must follow a call of a layer's code that has not come from the engine.
+---@param instance LayerInstance
+function layer.finish_call(instance)
+  finish_call(instance)
+  C.neap_bind_pass_output(instance.c)
+end
+
 --- Calls one of a Lua layer's `ops` directly from Lua. Messages that the operation passes up or
 --- down are queued for the neighbouring layers.
 ---@param instance LayerInstance
@@ -454,8 +461,7 @@ function layer.run_operation(instance, name, ...)
     errors.raise("%s:%s: cannot be called from a layer's callback", instance.class.name, name)
   end
   local function finish(...)
-    finish_call(instance)
-    C.neap_bind_pass_output(instance.c)
+    layer.finish_call(instance)
     if type((...)) ~= "table" then return ... end
     return wrap_result((...)), select(2, ...)
   end

@@ -73,8 +73,8 @@ local view_of = require "neap.runtime.view"
 ---  bodies.lua. The boxes of messages whose body is the layer's own, with the method that made it.
 ---@field kept? table<boolean,KeptBodies> Present with `created`. The key is true for upward.
 ---@field durable? DurableFields
----@field manual? { clock: number, address_of: function } in manual mode; see sim/manual.lua
----@field random? neap.Random replaces the stack's generator, from the start of manual mode on
+---@field manual? ManualMember in manual mode; see sim/manual.lua
+---@field random? fun(bound: integer): integer replaces the stack's generator from manual mode on
 ---@field timers LayerTimers
 ---@field stores neap.Store[] those that are open
 ---@field trackers table<string,table> open receipt trackers and byte counters, by C address
@@ -269,7 +269,7 @@ function Layer:pass_down(box)
     if c.up_run > 0 then C.neap_bind_move_runs(c) end
     box.m, box.place = nil, 0
     c.down_run = c.down_run + 1
-  else
+  elseif not (instance.manual and box.m.to == box.m.from and instance.manual.holds(box)) then
     if instance.kept then check_body(instance, box, false) end
     local m = take_message(instance, box)
     if box.arrival == CREATED_HERE and instance.packed then inherit(instance, m, false) end
@@ -734,8 +734,9 @@ local function send(instance, operation, to, kind, fields, options)
   Layer.pass_down(self, Layer.put(self, box, fields or {}, kind))
 end
 
---- Sends a message of the layer's protocol to one member. A message to the local member arrives
---- after the callback, and meets no network fault. Others are as reliable as the layers below.
+--- Sends a message of the layer's protocol to one member. Messages to the local member arrive once
+--- and in order, unless it crashes first; other input may overtake them. Messages to others are as
+--- reliable as the layers below.
 ---
 ---     self:send(from, "promise", { ballot = 7 })
 ---@api self:send
@@ -825,12 +826,13 @@ end
 ---@api self:after
 ---@param delay neap.DurationLike For example "50ms".
 ---@param f fun(self: neap.Layer)
----@param options? { background?: boolean, [string]: "unknown option" }
+---@param options? { background?: boolean, jitter?: neap.DurationLike, [string]: "unknown option" }
 ---  `{ background = true }` for periodic work such as heartbeats, which sim:settle does not wait
----  for.
+---  for. `jitter` is as for timer:start.
 ---@return neap.LayerTimer timer Needed only to cancel or restart the timer.
 function Layer:after(delay, f, options)
-  return instance_of(self).timers:create("after", f, options):start(delay)
+  local timer = instance_of(self).timers:create("after", f, options)
+  return timer:start(delay, options and options.jitter and { jitter = options.jitter })
 end
 
 --- Creates a timer like self:after, but does not start it.
@@ -873,7 +875,7 @@ end
 function Layer:random(bound)
   local instance = instance_of(self)
   argument.integer("random", "the bound", bound, 1, 2 ^ 53)
-  if instance.random then return instance.random:below(bound) end
+  if instance.random then return instance.random(bound) end
   return C.neap_bind_layer_random(pointer(instance), bound)
 end
 
@@ -1395,6 +1397,6 @@ public.methods(public.seal(ByteCounter, "byte_counter"), "byte_counter", public.
 
 return {
   Layer = Layer, INSTANCE = INSTANCE, IN_BATCH = IN_BATCH,
-  preallocate_boxes = preallocate_boxes, next_message = next_message,
+  preallocate_boxes = preallocate_boxes, next_message = next_message, wrap_message = wrap_message,
   create_state = create_state, find_peer = find_peer, unbox = unbox, is_tracker = is_tracker,
 }

@@ -6,7 +6,6 @@
 --
 -- Invariant: timer.number is n exactly if timers.running[n] is that timer and C timer n is armed.
 -- In manual mode (sim/manual.lua), the C timer is armed only by Timers:fire_now.
--- The instances of scenario/model.lua are in manual mode, and have no C layer.
 
 local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
@@ -18,7 +17,9 @@ local quantity = require "neap.base.quantity"
 
 -- Far more than a protocol needs, but reached within seconds by a layer that leaks timers.
 local MAX_RUNNING = 100000
-local OPTIONS = { background = "boolean" }
+local JITTER_STEPS = 1e6 -- The resolution of a jitter.
+local OPTIONS = { timer = { background = "boolean" }, start = { jitter = "any" },
+  after = { background = "boolean", jitter = "any" } }
 
 --- A timer of a Lua layer; see self:after and self:timer. It fires once for each start. Timers that
 --- are due at the same time fire in the order in which they were started.
@@ -64,10 +65,10 @@ local function start(timer, ns)
     timer.number = table.remove(timers.idle)
     timers.running[timer.number] = timer
   end
-  if c then timer.at = C.neap_bind_timer_start(c, timer.number, ns, timer.background) end
+  timer.at = C.neap_bind_timer_start(c, timer.number, ns, timer.background)
   local manual = timers.instance.manual
   if manual then
-    if c then C.neap_bind_timer_stop(c, timer.number) end
+    C.neap_bind_timer_stop(c, timer.number)
     timers.start_count = timers.start_count + 1
     timer.at, timer.order = manual.clock + ns, timers.start_count
   end
@@ -76,10 +77,23 @@ end
 
 --- Starts the timer, or moves it if it is running. Raises an error if the layer already has
 --- 100,000 running timers.
+---
+---     self.election:start("150ms", { jitter = "150ms" })
 ---@api timer:start
 ---@param delay neap.DurationLike For example "50ms".
+---@param options? { jitter?: neap.DurationLike, [string]: "unknown option" } A random time below
+---  `jitter` is added to the delay. Unlike self:random, it needs no assumption in an exhaustive
+---  check.
 ---@return neap.LayerTimer timer The same timer.
-function Timer:start(delay) return start(check_timer(self), quantity.ns(delay)) end
+function Timer:start(delay, options)
+  local instance, ns = check_timer(self).timers.instance, quantity.ns(delay)
+  local jitter = options ~= nil and Options.check("start", options, OPTIONS.start).jitter
+  if not jitter then return start(self, ns) end
+  -- In manual mode, the number must not take the place of one that a step has chosen.
+  local fraction = instance.manual and instance.manual.random:below(JITTER_STEPS)
+    or C.neap_bind_layer_random(instance.c.layer, JITTER_STEPS)
+  return start(self, ns + math.floor(quantity.ns(jitter) * fraction / JITTER_STEPS))
+end
 
 --- Starts the timer like timer:start, but never postpones it.
 ---@api timer:no_later_than
@@ -97,8 +111,7 @@ end
 ---@api timer:cancel
 function Timer:cancel()
   if not check_timer(self).number then return end
-  local c = self.timers.instance.c
-  if c then C.neap_bind_timer_stop(c, self.number) end
+  C.neap_bind_timer_stop(self.timers.instance.c, self.number)
   release(self)
 end
 
@@ -146,9 +159,9 @@ end
 ---@return neap.LayerTimer
 function Timers:create(operation, f, options)
   argument.typed(operation, "the callback", f, "function")
-  local background = options ~= nil and Options.check(operation, options, OPTIONS).background
-  return setmetatable({ timers = self, f = f, background = background == true, number = false,
-    at = false, order = 0 }, Timer)
+  options = options ~= nil and Options.check(operation, options, OPTIONS[operation])
+  return setmetatable({ timers = self, f = f, background = options and options.background == true,
+    number = false, at = false, order = 0 }, Timer)
 end
 
 --- Runs the callback of a C timer that has expired.
@@ -168,6 +181,30 @@ function Timers:sorted()
   for _, timer in keys.each(self.running) do table.insert(list, timer) end -- any order: sorted
   table.sort(list, function(a, b) return a.at < b.at or a.at == b.at and a.order < b.order end)
   return list
+end
+
+--- In manual mode, finds a running timer as sim:fire does.
+---@param which? string|integer
+---@return neap.LayerTimer|nil
+function Timers:find(which)
+  local list = self:sorted()
+  if type(which) ~= "string" then return list[which or 1] end
+  local field = rawget(self.instance.object, which)
+  for _, timer in ipairs(list) do
+    if rawequal(timer, field) or Timers.name(timer) == which then return timer end
+  end
+end
+
+--- In manual mode, returns the most readable argument with which Timers:find finds a running timer.
+---@param timer neap.LayerTimer
+---@return string|integer|nil which
+function Timers:label(timer)
+  local list = self:sorted()
+  if not list[2] then return nil end
+  if self:find(Timers.name(timer)) == timer then return Timers.name(timer) end
+  for position, other in ipairs(list) do
+    if other == timer then return position end
+  end
 end
 
 --- In manual mode, makes a running timer fire at once, and advances the clock to its time.

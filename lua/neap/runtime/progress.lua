@@ -21,8 +21,9 @@ local function standard_error()
     draw = is_terminal and function(line) io.stderr:write("\r\27[K", line) end }
 end
 
---- Returns a function `show(done, total, seconds_left)`, to call before the first run and after
---- each run. `seconds_left` is optional. Call it without arguments if the series ends early.
+--- Returns a function `show(done, total, left)`, to call before the first run and after each run.
+--- `left` is optional: the seconds that are left, or a text that replaces the counts and the time.
+--- Call it without arguments if the series ends early.
 ---@param label string
 ---@param quiet_seconds? number time for which nothing is shown
 ---@param output? { write_line: fun(line: string), draw?: fun(line: string) } Replaces standard
@@ -32,24 +33,26 @@ return function(label, quiet_seconds, output)
   output = output or standard_error()
   local lines_shown = 0
   local start, start_cpu = os.time(), os.clock()
-  return function(done, total, seconds_left)
+  return function(done, total, left)
     -- CPU time is precise, but too short on a busy machine. The wall clock has whole seconds.
     local elapsed = math.max(os.clock() - start_cpu, os.time() - start - 1)
     if elapsed < (quiet_seconds or 0) then return end
     if not done then return output.draw and output.draw "" end
     local text = ("%d/%d runs"):format(done, total)
-    if done == total then
+    if type(left) == "string" then
+      text = left
+    elseif done == total then
       text = ("%s in %s"):format(text, format_seconds(elapsed))
-    elseif done > 0 or seconds_left then
+    elseif done > 0 or left then
       text = ("%s, about %s left"):format(text,
-        format_seconds(seconds_left or elapsed / done * (total - done)))
+        format_seconds(left or elapsed / done * (total - done)))
     end
     local function scaled(runs, parts) return math.floor(runs * parts / total) end
     if output.draw then
       local filled = scaled(done, BAR_WIDTH)
       local bar = ("[%s%s] %s"):format(("#"):rep(filled), (" "):rep(BAR_WIDTH - filled), text)
       output.draw(done < total and label .. " " .. bar or "")
-    elseif done == 0 and seconds_left or scaled(done, PLAIN_LINES) > lines_shown then
+    elseif done == 0 and left or scaled(done, PLAIN_LINES) > lines_shown then
       lines_shown = scaled(done, PLAIN_LINES)
       output.write_line(label .. ": " .. text)
     end

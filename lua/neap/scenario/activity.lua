@@ -106,14 +106,14 @@ function Activity:start_program(channel)
   end)
 end
 
-local function after_send(self, call, request, has_returned, ...)
+local function after_send(self, call, body, has_returned, ...)
   end_call(self, call)
   if not has_returned then error((...), 0) end
   if (...) then
     add(self.run.counts, "operations")
     watchdog.on_send(self.run.sim, self.run.counts.operations)
-  elseif request then
-    request.is_refused = true
+  elseif body then
+    self.run.workload:on_refusal(call.channel, body)
   end
   return ...
 end
@@ -123,11 +123,10 @@ end
 function Activity:on_join(channel)
   local send, workload = channel.send, self.run.workload
   function channel.send(...)
-    local body, request, code = select(2, ...), nil, nil
-    if workload then request, code = workload:on_send(channel, serialize.to_body(body, "send")) end
-    if code then return nil, code end
+    local body = workload and serialize.to_body(select(2, ...), "send")
+    if body and not workload:on_send(channel, body) then return nil, "refused" end
     local call = begin_call(self, { kind = "send", channel = channel })
-    return after_send(self, call, request, pcall(send, ...))
+    return after_send(self, call, body, pcall(send, ...))
   end
 end
 

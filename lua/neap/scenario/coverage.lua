@@ -36,6 +36,7 @@ local ffi = require "ffi"
 local guarantees = require "neap.runtime.guarantees"
 local input = require "neap.base.input"
 local keys = require "neap.base.keys"
+local manual = require "neap.sim.manual"
 local reference = require "neap.stack.reference"
 local schedule = require "neap.sim.schedule"
 local stacks = require "neap.stack"
@@ -43,6 +44,7 @@ local stacks = require "neap.stack"
 local Coverage = {}
 Coverage.__index = Coverage
 
+local IS_MANUAL = keys.set(manual.STEPS)
 local MAX_TYPE, MAX_LISTED = 255, 12
 local point_array = ffi.typeof "struct neap_cover_point[?]"
 -- The faults that the search composes from those that a user can name.
@@ -149,7 +151,7 @@ function Coverage:tally()
   end
   for _, step in ipairs(run.steps) do
     local is_counted = step.is_generated and self.spec.search
-    local is_fault = schedule.is_fault(step) and step[1] ~= "deliver" and step[1] ~= "fire"
+    local is_fault = schedule.is_fault(step) and not IS_MANUAL[step[1]]
     if is_fault and not is_counted then add(tally.faults, { [step[1]] = 1 }) end
   end
   for _, name in ipairs { "loss", "duplicate", "reorder", "jitter" } do

@@ -133,7 +133,7 @@ function diagnosis.add(spec, failure, reason)
     .. diagnosis.NONDETERMINISM_HINT
   local shrinking = reason and "not shrunk, because " .. reason
     or ("shrunk to %d of %d steps, in %d runs"):format(#case.steps, case.original_steps, case.tries)
-  if case.ends_after_steps then shrinking = "manual steps, found in the asynchronous model" end
+  if case.origin then shrinking = "manual steps, " .. case.origin end
   local text = join {
     cause, { failure.note }, { run.note }, { warning, stall },
     { ("members %s; %s:"):format(format.names(case.members), shrinking), steps,

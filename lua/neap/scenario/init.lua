@@ -43,6 +43,9 @@
 ---@field model? "asynchronous" Declares that safety does not depend on timing. A search then starts
 ---  with 20 untimed walks for each seed, for at most a third of its time, and reports a failure as
 ---  manual steps. Walks omit the fault "wipe". The summary says if they cannot run the scenario.
+---@field exhaustive? boolean|neap.ExhaustiveOptions Checks all orders of messages, timers and faults
+---  within bounds, in place of a search. It takes the stacks that walks take, uses `search.faults`,
+---  `search.workload` and `search.time` (default "60s"), and does not check `eventually`.
 ---@field always? neap.Condition|table<string|integer, neap.Condition> conditions that must be true
 ---  after every simulation step
 ---@field never? neap.Condition|table<string|integer, neap.Condition> conditions that must be false
@@ -99,7 +102,6 @@
 
 local Coverage = require "neap.scenario.coverage"
 local Walk = require "neap.scenario.walk"
-local argument = require "neap.base.argument"
 local compare = require "neap.scenario.compare"
 local conformance = require "neap.scenario.conformance"
 local core = require "neap.core"
@@ -111,7 +113,7 @@ local luajit = require "neap.base.luajit"
 local new_progress = require "neap.runtime.progress"
 local packet_steps = require "neap.scenario.packet_steps"
 local public = require "neap.base.public"
-local quantity = require "neap.base.quantity"
+local require_lazily = require "neap.base.lazy"
 local runner = require "neap.scenario.runner"
 local same_failure = require "neap.scenario.same_failure"
 local saved_case = require "neap.scenario.saved_case"
@@ -123,6 +125,9 @@ local watchdog = require "neap.scenario.watchdog"
 local workers = require "neap.scenario.workers"
 
 require("neap.sim.order").install() -- A scenario file may build its schedule with `pairs`.
+
+---@module "neap.scenario.exhaustive"
+local exhaustive = require_lazily "neap.scenario.exhaustive"
 
 local scenario = { at = schedule.at }
 
@@ -214,14 +219,11 @@ local function check_member_keys(spec, option)
 end
 
 -- Returns the number of seeds, a function from an index to its seed, and the time limit in ns.
-local function read_limits(spec)
-  local given, time = spec.seeds, math.huge
-  if spec.search and spec.search.time ~= nil then
-    local ok, ns = pcall(quantity.ns, spec.search.time)
-    time = ok and ns > 0 and ns or errors.raise("search: option 'time' must be a positive duration "
-      .. 'such as "30s", got %s', argument.describe(spec.search.time))
+local function read_limits(spec, plan)
+  local given, time = spec.seeds, plan and plan.time or math.huge
+  if plan and plan.time then
     if not given and not input.variable "NEAP_SEED" then return math.huge, tonumber, time end
-  elseif spec.search and not given then
+  elseif plan and not given then
     given, time = SEARCH_SEEDS, SEARCH_NS
   end
   local seeds = runner.seeds_of(given)
@@ -259,9 +261,10 @@ local function reduce(spec, plan, failure, case)
   return minimize(spec, case, failure, limit, progress(plan, "shrinking"))
 end
 
--- Implements scenario.try. `plan` is nil unless the scenario is a search.
-local function run_seeds(spec, plan)
-  local count, seed_of, time = read_limits(spec)
+-- Implements scenario.try. `plan` is nil unless the scenario is a search, and `walk` unless that
+-- has a model.
+local function run_seeds(spec, plan, walk)
+  local count, seed_of, time = read_limits(spec, plan)
   local start, ended_by = core.monotonic_clock(), nil
   local failure, case
   spec.coverage = Coverage.new(spec, plan and plan.layers)
@@ -274,7 +277,6 @@ local function run_seeds(spec, plan)
     end
     return failure, spec.coverage:tally()
   end
-  local walk = plan and spec.model and Walk.new(spec, plan)
   local function run_walk(index)
     local tally
     failure, case, tally = walk:explore(seed_of(index))
@@ -325,6 +327,24 @@ local function run_seeds(spec, plan)
   repeated.seed = found.seed
   if repeated.kind == "loop" then return diagnosis.add_brief(spec, repeated) end
   return reduce(spec, plan, failure, case)
+end
+
+local function run_search(spec, plan)
+  if not spec.model then return run_seeds(spec, plan) end
+  local walk = Walk.new(spec, plan)
+  local ok, failure, summary = pcall(run_seeds, spec, plan, walk)
+  walk:close()
+  if not ok then error(failure, 0) end
+  return failure, summary
+end
+
+local function run_exhaustive(spec, plan)
+  local result, case
+  local loop = watchdog.run(1, function() result, case = exhaustive.check(spec, plan) end)
+  if loop then return diagnosis.add_brief(spec, loop) end
+  if not result.kind then return nil, result end
+  if not case then return diagnosis.add_brief(spec, result) end
+  return minimize(spec, case, result, 0, show_nothing)
 end
 
 -- Implements scenario.try for the case that NEAP_CASE selects.
@@ -381,7 +401,7 @@ function scenario.try(spec)
   if not spec.search then return watchdog.enable(run_seeds, spec) end
   if spec.members and not spec.members[1] then errors.raise "scenario: a search needs a member" end
   luajit.raise_limits()
-  return watchdog.enable(run_seeds, spec, search.plan(spec))
+  return watchdog.enable(spec.exhaustive and run_exhaustive or run_search, spec, search.plan(spec))
 end
 
 --- Options of scenario.conformance. The first element is the layer, such as `my_layer {}`.

@@ -60,6 +60,7 @@ local ffi = require "ffi"
 local guarantees = require "neap.runtime.guarantees"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
+local manual = require "neap.sim.manual"
 local member_names = require "neap.sim.names"
 local quantity = require "neap.base.quantity"
 local reference = require "neap.stack.reference"
@@ -389,6 +390,17 @@ function search.plan(spec)
     end
     plan.allowed.crash = nil
   end
+  if options.time ~= nil then
+    local ok, ns = pcall(quantity.ns, options.time)
+    plan.time = ok and ns > 0 and ns or errors.raise("search: option 'time' must be a positive "
+      .. 'duration such as "30s", got %s', argument.describe(options.time))
+  end
+  local allowed = keys.copy(plan.allowed)
+  for _, name in ipairs { "loss", "duplicate", "reorder" } do
+    if tostring((spec.net or {})[name]):find "[1-9]" then allowed[name] = true end
+  end
+  plan.link_faults = { duplicate = allowed.duplicate, reorder = allowed.reorder or allowed.delay,
+    loss = allowed.loss or allowed.drop or allowed.isolate or allowed.minority or allowed.cut }
   local description = stacks.prepare(spec.stack, runner.overrides(spec, spec.members)).description
   local layers, is_whole_stack = layers_under_test(description, options.layers)
   plan.layers = layers
@@ -405,6 +417,21 @@ function search.plan(spec)
     or default_vary(spec, is_whole_stack and { layers[1] } or layers)
   plan.workload = read_workload(spec, options.workload)
   return plan
+end
+
+--- Returns the case that repeats the steps of a group (group.lua) in manual mode.
+---@param spec table
+---@param plan table result of search.plan
+---@param seed integer
+---@param group scenario.Group
+---@param steps table[]
+---@return table case
+function search.manual_case(spec, plan, seed, group, steps)
+  local case = runner.new_case(spec, seed)
+  case.manual, case.steps = group.class.name, schedule.read(steps, manual.STEP_NS)
+  case.net, case.link_faults = {}, plan.link_faults
+  case.budget, case.ends_after_steps = plan.budget, true
+  return case
 end
 
 -- ---- One run ------------------------------------------------------------------------------------

@@ -1,10 +1,9 @@
 -- Searches for bugs in a Lua layer by *walks*. A walk is a random sequence of steps (deliver a
--- message, fire a timer, send, restart) on a model of the engine (model.lua). The model is many
+-- message, fire a timer, send, restart) of a group without a network (group.lua), which is many
 -- times faster than the simulator.
 --
--- The model may differ from the engine, so a failed walk is only a candidate. Its *trace*, the list
--- of its steps, is reduced, and the engine then repeats it in manual mode. A failure is reported
--- only if that run fails too.
+-- A failed walk is only a candidate. Its *trace*, the list of its steps, is reduced, and the whole
+-- engine then repeats it in manual mode. A failure is reported only if that run fails too.
 --
 -- Uniformly random steps rarely let one part of the group get far ahead. Therefore only the
 -- *active* members take steps. They are usually a majority, and are drawn again now and then
@@ -12,17 +11,15 @@
 -- Bugs", 2010). Each walk also draws its own probabilities for the kinds of step and fault, called
 -- its *mix*. `make long WHAT=search` measures the effect of the constants in this file.
 
-local Model = require "neap.scenario.model"
+local Group = require "neap.scenario.group"
 local Random = require "neap.sim.random"
-local classes = require "neap.stack.classes"
+local Run = require "neap.scenario.walk_run"
 local keys = require "neap.base.keys"
 local manual = require "neap.sim.manual"
 local runner = require "neap.scenario.runner"
-local schedule = require "neap.sim.schedule"
 local search = require "neap.scenario.search"
 local serialize = require "neap.base.serialize"
 local shrink = require "neap.scenario.shrink"
-local stacks = require "neap.stack"
 
 local Walk = {}
 Walk.__index = Walk
@@ -37,50 +34,35 @@ local MAJORITY_SHARE = 0.6
 -- remove every block of up to ROUND_STEPS steps. That is slow, so it is done only for traces of at
 -- most SHORT_TRACE steps.
 local ROUND_STEPS, SHORT_TRACE = 12, 64
+local LATE_TIMER_SHARE = 0.5 -- Of the timers that fire, those that need not be due first.
 local SHORTER_WALKS = 1000 -- Attempts in find_shorter. They take about half a second.
 local log_uniform = search.log_uniform
 
 -- ---- What the walk can run ----
 
--- Returns the layer to walk, or declines the scenario.
-local function find_layer(spec)
-  for _, option in ipairs { "schedule", "program", "on" } do
-    if spec[option] then Model.decline(("the option '%s'"):format(option)) end
-  end
-  if next(spec.stacks) then Model.decline "the option 'stacks'" end
-  if spec.workload == "convergence" then Model.decline "the workload 'convergence'" end
-  local layers = stacks.describe(spec.stack).layers
-  local definition = layers[1].class.definition or {}
-  local is_plain = #layers == 3 and not classes.is_users(layers[2].class)
-    and layers[3].class.name == "udp"
-  if not (is_plain and definition.fixed_members and definition.on) then
-    Model.decline("this stack; it needs one layer with 'fixed_members' and 'on', directly above "
-      .. "discovery and udp")
-  end
-  for _, callback in ipairs { "up", "down", "event", "end_turn" } do
-    if definition[callback] then Model.decline(("the callback '%s'"):format(callback)) end
-  end
-  return layers[1]
-end
-
 --- Tests whether the options and the stack allow walks. The layer's code may still be declined.
-function Walk.is_possible(spec) return (pcall(find_layer, spec)) end
+function Walk.is_possible(spec) return (pcall(Group.find_layer, spec)) end
 
 --- Prepares the walks of a search.
 ---@param spec table result of runner.prepare
 ---@param plan table result of search.plan
 function Walk.new(spec, plan)
-  local allowed = plan.allowed
-  local faults = { duplicate = allowed.duplicate, reorder = allowed.reorder or allowed.delay,
-    loss = allowed.loss or allowed.drop or allowed.isolate or allowed.minority or allowed.cut }
-  return setmetatable({ spec = spec, plan = plan, setups = {}, faults = faults,
+  return setmetatable({ spec = spec, plan = plan, setups = {}, faults = plan.link_faults,
     total = { walks = 0, steps = 0, unconfirmed = 0 } }, Walk)
 end
 
 function Walk:setup(names, varied)
   local spec, key = self.spec, assert(serialize.write { names, varied })
-  self.setups[key] = self.setups[key] or Model.setup(spec, find_layer(spec), names, varied)
+  self.setups[key] = self.setups[key] or { spec = spec, names = names, varied = varied,
+    group = Group.new(spec, names, varied),
+    always = runner.conditions(spec.always), never = runner.conditions(spec.never) }
   return self.setups[key]
+end
+
+--- Closes the groups on which the walks have run.
+function Walk:close()
+  for _, key in ipairs(keys.sorted(self.setups)) do self.setups[key].group:close() end
+  self.setups = {}
 end
 
 -- ---- One walk ----
@@ -102,19 +84,33 @@ function Walk:draw_mix(random)
     -- Probability that a member takes a local step, a send or a timer, although messages wait.
     local_step_chance = log_uniform(random, 0.02, 0.5),
     request = log_uniform(random, 0.15, 0.6), -- Probability that a local step is a send.
+    hold = in_half_of_walks(true, 0.05, 0.5), -- Probability that a step's own messages wait.
   }
 end
 
 -- Draws the list of active members. If its field `blocked` is set, they lose all messages of that
 -- kind until the next draw.
 local function draw_active(run, mix, random)
-  local active, count = {}, #run.members
-  for rank, member in ipairs(run.members) do
+  local active, count = {}, #run.group.members
+  for rank, member in ipairs(run.group.members) do
     table.insert(active, random:between(1, rank), member)
   end
   count = random:chance(MAJORITY_SHARE) and math.floor(count / 2) + 1 or random:between(1, count)
-  local blocked = random:chance(mix.block_kind_chance) and random:pick(run.setup.class.kinds)
+  local blocked = random:chance(mix.block_kind_chance) and random:pick(run.group.class.kinds)
   return { blocked = blocked, unpack(active, 1, count) }
+end
+
+-- Performs a step, and sometimes holds the messages that the member sends to itself in it.
+local function perform(run, mix, random, action, member, argument)
+  if not member.is_holding and random:chance(mix.hold) then run:perform("hold", member) end
+  run:perform(action, member, argument)
+end
+
+-- Fires the timer that is due first, or else any.
+local function fire_any(run, mix, random, member)
+  local timers = member.instance.timers:sorted()
+  local timer = timers[2] and random:chance(LATE_TIMER_SHARE) and random:pick(timers) or timers[1]
+  if timer then perform(run, mix, random, "fire", member, timer) end
 end
 
 -- Delivers or loses one message between two active members. Returns false if no such message waits.
@@ -131,23 +127,17 @@ local function deliver_any(run, active, mix, random)
       local sent = inbox[index]
       if not random:chance(mix.duplicate) then table.remove(inbox, index) end
       local is_lost = sent.kind == active.blocked or random:chance(mix.loss)
-      if not is_lost then run:perform("deliver", to, sent) end
+      if not is_lost then perform(run, mix, random, "deliver", to, sent) end
       return true
     end
   end
   return false
 end
 
-function Walk:request(run, member, number, random)
+function Walk:request(run, mix, random, member, number)
   local ok, step = pcall(self.plan.workload, random, member.name, number, run)
-  if not ok then Model.decline "a search.workload that raises an error" end
-  if not step then return end
-  local is_multicast = type(step) == "table" and step[1] == "send" and #step == 3
-  local has_body = is_multicast and (type(step[3]) == "string" or type(step[3]) == "table")
-  if not (has_body and run.members[step[2]]) then
-    Model.decline "workload steps other than a multicast"
-  end
-  run:perform("send", run.members[step[2]], step[3])
+  if not ok then Group.decline "a search.workload that raises an error" end
+  if step then perform(run, mix, random, "send", run.group:read_request(step)) end
 end
 
 function Walk:take_steps(run, random, max_length)
@@ -156,17 +146,21 @@ function Walk:take_steps(run, random, max_length)
   for _ = 1, math.min(mix.length, max_length or math.huge) do
     if run.failure then return end
     local member = random:pick(active)
-    if random:chance(mix.switch / #run.members) then active = draw_active(run, mix, random) end
-    if restarts < self.plan.max_faults and random:chance(mix.restart) then
+    if random:chance(mix.switch / #run.group.members) then active = draw_active(run, mix, random) end
+    -- A crash matters most while a member's own messages wait, so it is likely then.
+    local restart_chance = member.outbox[1] and math.sqrt(mix.restart) or mix.restart
+    if restarts < self.plan.max_faults and random:chance(restart_chance) then
       restarts = restarts + 1
-      run:perform("restart", member)
+      perform(run, mix, random, "restart", member)
       if random:chance(0.5) then active = draw_active(run, mix, random) end
+    elseif member.outbox[1] and random:chance(0.5) then
+      perform(run, mix, random, "deliver", member, member.outbox[1])
     elseif random:chance(mix.local_step_chance) or not deliver_any(run, active, mix, random) then
       if self.plan.workload and random:chance(mix.request) then
         requests = requests + 1
-        self:request(run, member, requests, random)
+        self:request(run, mix, random, member, requests)
       else
-        run:perform("fire", member)
+        fire_any(run, mix, random, member)
       end
     end
   end
@@ -177,33 +171,49 @@ end
 ---@param number integer which walk of the seed this is, from 1
 ---@param random neap.Random
 ---@param max_length? integer in steps
----@return scenario.Model run
+---@return scenario.WalkRun run
 function Walk:run(seed, number, random, max_length)
   local vary, varied = self.plan.vary, {}
   for _, id in ipairs(keys.sorted(vary)) do varied[id] = random:pick(vary[id]) end
   local names = self.spec.members
     or number <= SMALL_WALKS and runner.DEFAULT_MEMBERS or search.FIVE_MEMBERS
-  return Model.run(self:setup(names, varied), seed,
+  return Run.new(self:setup(names, varied), seed,
     function(run) self:take_steps(run, random, max_length) end)
 end
 
 -- ---- Reducing ----
 
--- Runs a trace from which steps have been removed. The members may now send other messages than
--- before. If the message of a "deliver" step no longer exists, the latest message of the same kind
--- on that link is delivered instead. If there is none, the step is skipped.
+-- Returns the message that a "deliver" step means. If it no longer exists, as after the removal of
+-- other steps, that is the latest message of the same kind on its link.
+function Walk:find_message(member, from, kind, fields)
+  if from == member then
+    return member.outbox[1] and member.outbox[1].kind == kind and member.outbox[1] or nil
+  end
+  local inbox = member.inboxes[from.rank]
+  for _, sent in ipairs(inbox) do
+    if sent.kind == kind then sent.fields = sent.fields or Group.fields_of(sent) end
+  end
+  local sent, latest = manual.select(inbox, self.faults, kind, fields or {})
+  sent = sent or latest
+  if sent then sent.is_in_flight = false end
+  return sent
+end
+
+-- Runs a trace from which steps have been removed. Skips those that have become impossible.
 function Walk:run_trace(setup, seed, trace)
-  return Model.run(setup, seed, function(run)
+  local members = setup.group.members
+  return Run.new(setup, seed, function(run)
     for _, step in ipairs(trace) do
       if run.failure then return end
-      local action, member, argument = step[1], run.members[step[2]], step[3]
+      local action, member, argument = step[1], members[step[2]], true
       if action == "deliver" then
-        local inbox = member.inboxes[run.members[step[4]].rank]
-        local sent, latest = manual.select(inbox, self.faults, step[3], step[5] or {})
-        argument = sent or latest
-        if argument then argument.is_in_flight = false end
+        argument = self:find_message(member, members[step[4]], step[3], step[5])
+      elseif action == "fire" then
+        argument = member.instance.timers:find(step[3])
+      elseif action == "send" then
+        argument = serialize.to_body(step[3])
       end
-      if argument or action ~= "deliver" then run:perform(action, member, argument) end
+      if argument then run:perform(action, member, argument ~= true and argument or nil) end
     end
   end)
 end
@@ -237,16 +247,14 @@ end
 
 -- ---- Confirming ----
 
---- Returns the case that repeats a run of the model on the engine.
----@param run scenario.Model
+--- Returns the case that repeats a run on the whole engine.
+---@param run scenario.WalkRun
 ---@param seed integer
 ---@return table case
 function Walk:case_of(run, seed)
-  local case = runner.new_case(self.spec, seed)
-  case.manual, case.steps = run.setup.class.name, schedule.read(run.trace, manual.STEP_NS)
+  local case = search.manual_case(self.spec, self.plan, seed, run.group, run.trace)
   case.members, case.varied = keys.copy(run.setup.names), run.setup.varied
-  case.net, case.link_faults = {}, self.faults
-  case.budget, case.ends_after_steps = self.plan.budget, true
+  case.origin = "found in the asynchronous model"
   return case
 end
 
@@ -281,7 +289,7 @@ function Walk:explore(seed)
 end
 
 --- Adds the tally of a seed, which may come from another process, to `total`.
----@return string? declined why the model cannot run the scenario, if that is so
+---@return string? declined why the walks cannot run the scenario, if that is so
 function Walk:add(tally)
   local total = self.total
   for _, name in ipairs { "walks", "steps", "unconfirmed" } do

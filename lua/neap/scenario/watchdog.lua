@@ -69,7 +69,7 @@ function watchdog.run(seed, f)
 end
 
 --- Names the simulation of the current run, and restarts the limit.
----@param sim? neap.Sim nil for a run of the model, which has no virtual time
+---@param sim? neap.Sim nil for the steps of a group (group.lua), which have no virtual time
 ---@param extra_seconds? number math.huge pauses the watchdog, and a negative number ends the run
 function watchdog.watch(sim, extra_seconds)
   core.watchdog_watch(sim and sim.handle, extra_seconds or 0)

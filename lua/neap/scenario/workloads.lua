@@ -1,33 +1,29 @@
--- Ready-made workloads: the requests of an application, and the checks of what the stack delivers.
+-- Ready-made workloads: the requests of an application in a run or a walk.
 --
 -- A request is the body of a multicast, so a failing run is an ordinary schedule of sends. Safety
--- is checked at each delivery. Once the faults have ended, a workload first waits for the requests
--- so far, because further ones could hide a fault. It then makes new ones, which a stack that has
--- stalled, or that never did anything, cannot answer.
---
--- A restarted member has a new channel. A channel that is still open at the end is therefore a
--- correct process in the sense of Cachin, Guerraoui and Rodrigues, "Introduction to Reliable and
--- Secure Distributed Programming", 2011, where the properties below are defined.
+-- is checked at each delivery (checks.lua). Once the faults have ended, a workload first waits for
+-- the requests so far, because further ones could hide a fault. It then makes new ones, which a
+-- stack that has stalled, or that never did anything, cannot answer.
 
 --- One run of a workload.
 ---@class scenario.Workload
 ---@field draw fun(self, random: neap.Random, channel: neap.Channel): string? the next request
 ---@field on_join fun(self, channel: neap.Channel)
----@field on_send fun(self, channel: neap.Channel, body: string): table?, string? Returns a record,
----  in which the caller sets `is_refused` if the stack refuses the send, or nil and an error code.
+---@field on_send fun(self, channel: neap.Channel, body: string): boolean false if the member must
+---  not make this request now
+---@field on_refusal fun(self, channel: neap.Channel, body: string) the stack has refused the send
 ---@field on_delivery fun(self, channel: neap.Channel, body: string)
 ---@field finish fun(self, await: function): table? Returns a failure or nil, as does `await(f)`,
 ---  which runs the simulation until `f(self)` no longer returns the subject of a failure.
 
 local Recorder = require "neap.runtime.recorder"
-local argument = require "neap.base.argument"
+local checks = require "neap.scenario.checks"
 local introspect = require "neap.runtime.introspect"
 local is_equal = require("neap.debug.linearizability.values").is_equal
 local keys = require "neap.base.keys"
 local lua_layer = require "neap.layer"
-local wire_format = require "neap.wire.format"
 
-local function quote(body) return wire_format.table_body(body) or argument.describe(body) end
+local quote = checks.quote
 
 -- ---- Common to all workloads --------------------------------------------------------------------
 
@@ -36,11 +32,8 @@ local Workload = {}
 local function extend(base) return setmetatable({}, { __index = base }) end
 
 function Workload.open() end
-function Workload.on_delivery() end
 
-function Workload:on_join(channel)
-  self.members[channel] = { first_request = #self.requests + 1, delivered = {} }
-end
+function Workload:on_join(channel) self.check:restart(channel.name) end
 
 -- Returns a value that no other request has. The final requests have their own series, so that they
 -- are the same when a schedule repeats the requests that a search has drawn.
@@ -52,24 +45,18 @@ end
 function Workload:draw() return self:new_value "m" end
 
 function Workload:on_send(channel, body)
-  if self.by_body[body] then
-    error(("workload '%s': the bodies must be distinct, but %s is sent twice")
-      :format(self.run.spec.workload, quote(body)), 0)
-  end
-  self.by_body[body] = { channel = channel, body = body }
-  table.insert(self.requests, self.by_body[body])
-  return self.by_body[body]
+  if not self.check:accepts(channel.name, body) then return false end
+  self.check:send(channel.name, body)
+  return true
 end
 
-function Workload:fail(subject, format, ...)
-  self.run.fail("workload", subject, format:format(...))
+function Workload:on_refusal(channel, body)
+  if self.run.channels[channel.name] == channel then self.check:refuse(channel.name, body) end
 end
 
--- Returns the request with this body. Fails if there is none.
-function Workload:find_request(channel, body)
-  return self.by_body[body]
-    or self:fail("a value is delivered that no member has sent", "%s delivers %s", channel.name,
-      quote(body))
+function Workload:on_delivery(channel, body)
+  local subject, values = self.check:deliver(channel.name, body)
+  if subject then self.run.fail("workload", subject, values) end
 end
 
 -- A schedule may leave a member paused, from which nothing can then be expected.
@@ -86,53 +73,37 @@ function Workload:running_channels()
   return channels
 end
 
+function Workload:find_waiting()
+  local names = {}
+  for index, channel in ipairs(self:running_channels()) do names[index] = channel.name end
+  return self.check:find_waiting(names)
+end
+
 function Workload:send(channel, body)
   local run = self.run
   run.activity:start_step { "send", channel.name, body, at = run.sim:now() - run.start,
     is_generated = true, is_final = true }
 end
 
+-- Returns the bodies.
 function Workload:send_at_all()
-  for _, channel in ipairs(self:running_channels()) do self:send(channel, self:new_value "last") end
+  local bodies = {}
+  for index, channel in ipairs(self:running_channels()) do
+    bodies[index] = self:new_value "last"
+    self:send(channel, bodies[index])
+  end
+  return bodies
 end
 
 -- ---- Reliable broadcast -------------------------------------------------------------------------
 
 local Broadcast = extend(Workload)
 
-function Broadcast:on_delivery(channel, body)
-  local delivered = self.members[channel].delivered
-  if self:find_request(channel, body) and delivered[body] then
-    self:fail("a value is delivered twice", "%s delivers %s again", channel.name, quote(body))
-  end
-  delivered[body] = true
-end
-
-function Broadcast:find_missing()
-  local channels = self:running_channels()
-  for index, request in ipairs(self.requests) do
-    local holder, lacking
-    for _, channel in ipairs(channels) do
-      if self.members[channel].delivered[request.body] then
-        holder = channel
-      elseif index >= self.members[channel].first_request then
-        lacking = channel
-      end
-    end
-    local is_sender_correct = self:is_running(request.channel) and not request.is_refused
-    if lacking and (holder or is_sender_correct) then
-      return "a value does not reach every member", ("%s lacks %s from %s%s"):format(lacking.name,
-        quote(request.body), request.channel.name,
-        holder and ", which " .. holder.name .. " has delivered" or "")
-    end
-  end
-end
-
 function Broadcast:finish(await)
-  local failure = await(self.find_missing)
+  local failure = await(self.find_waiting)
   if failure then return failure end
   self:send_at_all()
-  return await(self.find_missing)
+  return await(self.find_waiting)
 end
 
 -- ---- One agreed log -----------------------------------------------------------------------------
@@ -142,34 +113,13 @@ local Log = extend(Workload)
 -- A protocol may drop proposals, for example while it has no leader. The backoff is a guess.
 local MIN_RETRY_NS, MAX_RETRY_NS = 100e6, 2e9
 
-function Log:open() self.entries, self.highest = {}, {} end -- `highest` is by member name.
-
-function Log:on_delivery(channel, body)
-  local request, member = self:find_request(channel, body), self.members[channel]
-  if not request then return end
-  local highest = self.highest[channel.name] or 0
-  -- After a restart, a member may repeat entries, but it must not skip any.
-  local index = member.index and member.index + 1
-    or math.min(request.index or math.huge, highest + 1)
-  local entry = self.entries[index]
-  if entry and entry ~= request then
-    self:fail("the members' logs differ", "entry %d is %s at %s, but was %s at %s", index,
-      quote(body), channel.name, quote(entry.body), entry.first_at)
-  elseif not entry and request.index then
-    self:fail("a value is in the log twice", "%s delivers %s as entry %d, but it is entry %d",
-      channel.name, quote(body), index, request.index)
-  elseif not entry then
-    self.entries[index], request.index, request.first_at = request, index, channel.name
-  end
-  member.index, self.highest[channel.name] = index, math.max(highest, index)
-end
-
 function Log:find_lagging()
+  local log = self.check
   for _, channel in ipairs(self:running_channels()) do
-    local count = self.members[channel].index or self.highest[channel.name] or 0
-    if count < #self.entries then
+    local count = log.latest[channel.name] or log.highest[channel.name] or 0
+    if count < #log.entries then
       return "a member does not catch up with the log",
-        ("%s has delivered %d of %d entries"):format(channel.name, count, #self.entries)
+        ("%s has delivered %d of %d entries"):format(channel.name, count, #log.entries)
     end
   end
 end
@@ -177,17 +127,17 @@ end
 -- The new values come first, because a new leader may need one to commit its predecessor's entries.
 -- They cannot hide a difference, since each entry is compared when it is delivered.
 function Log:finish(await)
-  local first, retry_at, backoff = #self.requests + 1, 0, MIN_RETRY_NS
+  local log, bodies, retry_at, backoff = self.check, {}, 0, MIN_RETRY_NS
   local function find_stall()
-    for index = first, #self.requests do
-      if self.requests[index].index then return nil end
+    for _, body in ipairs(bodies) do
+      if log.indexes[body] then return nil end
     end
     if self.run.sim:now() >= retry_at then
-      self:send_at_all()
+      for _, body in ipairs(self:send_at_all()) do table.insert(bodies, body) end
       retry_at, backoff = self.run.sim:now() + backoff, math.min(2 * backoff, MAX_RETRY_NS)
     end
     return "the log takes no new entries",
-      ("it has %d, although all members keep sending values"):format(#self.entries)
+      ("it has %d, although all members keep sending values"):format(#log.entries)
   end
   return await(find_stall) or await(self.find_lagging)
 end
@@ -196,36 +146,12 @@ end
 
 local Consensus = extend(Workload)
 
-function Consensus:on_delivery(channel, body)
-  self.decision = self.decision or { body = body, name = channel.name }
-  self.members[channel].has_decided = true
-  if self:find_request(channel, body) and body ~= self.decision.body then
-    self:fail("two values are chosen", "%s delivers %s, but %s has delivered %s", channel.name,
-      quote(body), self.decision.name, quote(self.decision.body))
-  end
-end
-
-function Consensus:find_undecided()
-  for _, request in ipairs(self.requests) do
-    local channel = request.channel
-    if self:is_running(channel) and not request.is_refused
-      and not self.members[channel].has_decided then
-      return "a proposer does not decide",
-        ("%s has proposed %s, and delivered nothing"):format(channel.name, quote(request.body))
-    end
-  end
-end
-
 -- Some protocols need a proposal from every member, so there is no wait before the last ones.
 function Consensus:finish(await)
-  local has_proposed = {}
-  for _, request in ipairs(self.requests) do
-    if not request.is_refused then has_proposed[request.channel] = true end
-  end
   for _, channel in ipairs(self:running_channels()) do
-    if not has_proposed[channel] then self:send(channel, self:new_value "last") end
+    if not self.check.has_proposed[channel.name] then self:send(channel, self:new_value "last") end
   end
-  return await(self.find_undecided)
+  return await(self.find_waiting)
 end
 
 -- ---- Convergence --------------------------------------------------------------------------------
@@ -249,7 +175,7 @@ local function contains(value, element)
   return type(value) == "table" and (value[element] or keys.set(value)[element])
 end
 
-function Convergence:open() self.removable = {} end
+function Convergence:open() self.removable, self.requests, self.by_body = {}, {}, {} end
 
 function Convergence:draw(random)
   if self.removable[1] and random:chance(REMOVE_SHARE) then
@@ -260,11 +186,16 @@ function Convergence:draw(random)
 end
 
 function Convergence:on_send(channel, body)
-  local request = Workload.on_send(self, channel, body)
+  Workload.on_send(self, channel, body)
+  local request = { channel = channel }
   request.verb, request.element = body:match "^(%a+) (.*)"
   request.had_element = request.verb == "remove" and contains(read(channel), request.element)
-  return request
+  self.by_body[body] = request
+  table.insert(self.requests, request)
+  return true
 end
+
+function Convergence:on_refusal(_, body) self.by_body[body].is_refused = true end
 
 -- Describes the first place at which two values differ.
 local function describe_difference(a, b, path)
@@ -324,62 +255,30 @@ function Convergence:finish(await)
   return failure
 end
 
--- ---- Clients with one request at a time ---------------------------------------------------------
-
-local Client = extend(Workload)
-
--- Returns the member's request that has no answer yet, or nil.
-function Client:outstanding(channel)
-  local request = self.members[channel].request
-  return request and not request.is_refused and channel:is_open() and request or nil
-end
-
-function Client:on_delivery(channel, body)
-  local request = self:outstanding(channel)
-  self.members[channel].request = nil
-  if request then return self:on_answer(channel, request, body) end
-  self:fail("an answer has no request", "%s delivers %s", channel.name, quote(body))
-end
-
-function Client:find_unanswered()
-  for _, channel in ipairs(self:running_channels()) do
-    local request = self:outstanding(channel)
-    if request then
-      return "a request gets no answer",
-        ("%s has sent %s"):format(channel.name, quote(request.body))
-    end
-  end
-end
-
 -- ---- Mutual exclusion ---------------------------------------------------------------------------
 
-local Mutex = extend(Client)
+local Mutex = extend(Workload)
 
-function Mutex:draw(_, channel)
-  if channel == self.holder then return "release" end
-  return not self:outstanding(channel) and "acquire" or nil
+-- Returns the channel that holds the lock, or nil. A hold ends when its channel closes.
+function Mutex:holder()
+  local channel = self.run.channels[self.check.holder]
+  if not channel or channel:is_open() then return channel end
+  self.check:restart(channel.name)
 end
 
-function Mutex:on_send(channel, body)
-  if body ~= self:draw(nil, channel) then return nil, "refused" end
-  local request = { body = body }
-  if body == "release" then self.holder = nil else self.members[channel].request = request end
-  return request
-end
+function Mutex:draw(_, channel) return self.check:requests(channel.name)[1] end
 
-function Mutex:on_answer(channel)
-  if self.holder and self.holder:is_open() then
-    self:fail("two members hold the lock", "%s gets it before %s has released it", channel.name,
-      self.holder.name)
-  end
-  self.holder = channel
+function Mutex:on_delivery(channel, body)
+  self:holder()
+  Workload.on_delivery(self, channel, body)
 end
 
 function Mutex:finish(await)
   local function release_until_idle()
-    if not (self.holder and self.holder:is_open()) then return self:find_unanswered() end
-    self:send(self.holder, "release")
-    return "a request gets no answer", self.holder.name .. " got the lock too late"
+    local holder = self:holder()
+    if not holder then return self:find_waiting() end
+    self:send(holder, "release")
+    return "a request gets no answer", holder.name .. " got the lock too late"
   end
   local failure = await(release_until_idle)
   if failure then return failure end
@@ -389,33 +288,37 @@ end
 
 -- ---- A linearizable register --------------------------------------------------------------------
 
-local Register = extend(Client)
+local Register = extend(Workload)
+
+function Register:open() self.operations = {} end -- The latest of each member.
 
 function Register:draw(random, channel)
-  if self:outstanding(channel) then return nil end
+  if self.check.waiting[channel.name] then return nil end
   return random:chance(0.5) and "read" or "write " .. self:new_value "m"
 end
 
 function Register:on_send(channel, body)
-  local value = body:match "^write (.+)"
-  if self:outstanding(channel) or not value and body ~= "read" then return nil, "refused" end
-  local operation = self.run.history:invoke { client = channel.name,
+  if not Workload.on_send(self, channel, body) then return false end
+  local value = checks.written_value(body)
+  self.operations[channel.name] = self.run.history:invoke { client = channel.name,
     op = value and "write" or "read", value = value }
-  self.members[channel].request = { body = body, operation = operation }
-  return self.members[channel].request
+  return true
 end
 
-function Register.on_answer(_, _, request, body)
-  request.operation:ok(request.body == "read" and body ~= "" and body or nil)
+function Register:on_delivery(channel, body)
+  local request = self.check.waiting[channel.name]
+  Workload.on_delivery(self, channel, body)
+  if not request then return end
+  self.operations[channel.name]:ok(request == "read" and body ~= "" and body or nil)
 end
 
 function Register:finish(await)
   local function ask(channels, body)
     for _, channel in ipairs(channels) do self:send(channel, body) end
-    return await(self.find_unanswered)
+    return await(self.find_waiting)
   end
   local all = self:running_channels()
-  return await(self.find_unanswered) or ask(all, "read")
+  return await(self.find_waiting) or ask(all, "read")
     or ask({ all[1] }, "write " .. self:new_value "last") or ask(all, "read")
 end
 
@@ -431,7 +334,7 @@ local workloads = { NAMES = keys.sorted(CLASSES) }
 ---@return scenario.Workload
 function workloads.new(run)
   local self = extend(CLASSES[run.spec.workload])
-  self.run, self.members, self.requests, self.by_body, self.value_counts = run, {}, {}, {}, {}
+  self.run, self.check, self.value_counts = run, checks.new(run.spec.workload, true), {}
   self:open()
   return self
 end

@@ -770,7 +770,10 @@ function Sim:capture(path, options) return capture(self.world, path, options) en
 --- It may be called more than once. `neap run` calls it when the script ends. If the
 --- garbage collector frees a simulation first, it does not call the `close` of Lua layers.
 ---@api sim:close
-function Sim:close() self.world:finish() end
+function Sim:close()
+  if self.world.manual then order.permute = nil end
+  self.world:finish()
+end
 
 Sim.check_not_inside = check_not_inside
 require("neap.debug.breakpoint").add(Sim)
@@ -781,7 +784,7 @@ for name, f in keys.each(manual.methods) do Sim[name] = f end -- any order: buil
 Sim.INPUT_METHODS = { "set", "pause", "resume", "kill", "inject_view", "interface",
   "drop", "delay", "duplicate", "clear", "partition", "cut", "heal", "inject", "step_paused",
   "held_drop", "held_duplicate", "held_delay", "held_edit", "dns", "write_file", "reset",
-  "wipe", "fail_disk", "drift", "manual", "deliver", "fire" }
+  "wipe", "fail_disk", "drift", "manual", unpack(manual.STEPS) }
 
 local function note_result(entry, result, ...)
   if entry and result then entry.has_failed = nil end

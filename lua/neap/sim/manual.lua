@@ -3,7 +3,8 @@
 -- A *step* is a call such as sim:deliver or sim:fire, so the user chooses the order of events. The
 -- network holds each message of the layer to another member (csrc/sim/held.c). At each member, the
 -- layer has a private clock, which advances only when one of its timers is fired. Everything else
--- runs by itself: the other layers, the disk, and the messages of a member to itself.
+-- runs by itself: the other layers, the disk, and the messages of a member to itself, unless a step
+-- holds those. Walks and the exhaustive check (scenario/group.lua) take the same steps.
 --
 -- Invariant: the layer's behaviour depends on the order of the steps, but not on their times,
 -- provided that they are STEP_NS apart.
@@ -18,9 +19,12 @@ local classes = require "neap.stack.classes"
 local core = require "neap.core"
 local dissect = require "neap.wire.dissect"
 local errors = require "neap.base.errors"
+local ffi = require "ffi"
 local header = require "neap.layer.header"
 local keys = require "neap.base.keys"
+local lua_layer = require "neap.layer"
 local message = require "neap.runtime.message"
+local order = require "neap.sim.order"
 local quantity = require "neap.base.quantity"
 local serialize = require "neap.base.serialize"
 local stacks = require "neap.stack"
@@ -32,6 +36,9 @@ local manual = {}
 --- The simulated time between two steps. It lets the work that a step starts, such as a disk sync
 --- or an address lookup, finish before the next step.
 manual.STEP_NS = 100e6
+
+--- The methods that exist only as steps of manual mode.
+manual.STEPS = { "deliver", "fire", "hold", "choose" }
 
 local FAULTS = { loss = "boolean", duplicate = "boolean", reorder = "boolean" }
 local ALL_FAULTS = keys.set(keys.sorted(FAULTS))
@@ -82,15 +89,34 @@ end
 ---@class ManualMode
 ---@field layer string
 ---@field messages neap.ManualMessage[] by number, including those that are no longer in flight
----@field members table<string,table> By name: the private `clock` and `random`, which survive a
----  restart, and the layer's latest `instance`.
+---@field members table<string,ManualMember> by name
+---@field is_holding table<string,true> the members whose next message to themselves is to wait
 local Mode = {}
 Mode.__index = Mode
+
+--- What manual mode keeps for a member, also across restarts.
+---@class ManualMember
+---@field clock number
+---@field random neap.Random
+---@field choices integer[] the next results of self:random, the first one last
+---@field instance LayerInstance the latest
+---@field own neap.ManualMessage[] the messages to itself that wait, oldest first
+---@field address_of fun(to: string): string|false|nil
+---@field holds fun(m: neap.Message): boolean takes a message to itself, if that has to wait
 
 local function add_message(mode, m)
   m.number, m.is_in_flight = #mode.messages + 1, true
   mode.messages[m.number] = setmetatable(m, Message)
   return m
+end
+
+local function add_decoded(mode, m, hdr, body)
+  if hdr.fields.body == nil and (body or "") ~= "" then
+    hdr.fields.body = body
+    table.insert(hdr.order, "body")
+  end
+  m.kind, m.fields, m.text = hdr.label or hdr.name, hdr.fields, wire_format.layer_message({}, hdr)
+  return add_message(mode, m)
 end
 
 local function read_packet(mode, index, from, to, bytes)
@@ -105,12 +131,7 @@ local function read_packet(mode, index, from, to, bytes)
   end
   for _, hdr in ipairs(decoded.headers) do
     if hdr.name == mode.layer then
-      if hdr.fields.body == nil and (decoded.body or "") ~= "" then
-        hdr.fields.body = decoded.body
-        table.insert(hdr.order, "body")
-      end
-      add_message(mode, { packet = index, from = from, to = to, fields = hdr.fields,
-        kind = hdr.label or hdr.name, text = wire_format.layer_message({}, hdr), stream = stream })
+      add_decoded(mode, { packet = index, from = from, to = to, stream = stream }, hdr, decoded.body)
     end
   end
 end
@@ -132,6 +153,35 @@ local function running_instance(mode, name)
   return instance and rawget(instance, "c") and instance
 end
 
+-- Implements ManualMember.holds. The layer itself keeps the message, so a crash loses it.
+local function hold_own(mode, name, box)
+  local member = mode.members[name]
+  local instance, is_released = member.instance, box == member.released
+  local hdr = header.find(instance.header, instance.c.layer, box.m)
+  if not hdr or is_released or not (mode.is_holding[name] or member.own[1]) then return false end
+  local at = ffi.cast("char *", box.m) + instance.c.layer.at[hdr.index]
+  update_messages(mode)
+  mode.is_holding[name] = nil
+  table.insert(member.own, add_decoded(mode, { from = name, to = name,
+    box = instance.object:hold(box) }, dissect.header(hdr.declaration, at), box.body))
+  return true
+end
+
+-- Lets the oldest waiting message of a member to itself go on.
+local function release_own(member)
+  local m = table.remove(member.own, 1)
+  m.is_in_flight, member.released = false, m.box
+  member.instance.object:pass_down(m.box)
+  member.released = nil
+  lua_layer.finish_call(member.instance)
+end
+
+local function draw(member, bound)
+  local choice = table.remove(member.choices) or member.random:below(bound)
+  if choice < bound then return choice end
+  errors.raise("random: a step has chosen %d, but the bound is %d", choice, bound)
+end
+
 --- Takes control of a Lua layer that is about to open, if it is the one in manual mode.
 ---@param instance LayerInstance
 function Mode:on_open(instance)
@@ -142,7 +192,8 @@ function Mode:on_open(instance)
     -- The rule is internal. Marking it as cleared hides it from listings and the step "clear".
     sim.rules[self.rule] = { cleared = true }
   end
-  local member = self.members[name] or { clock = 0, random = manual.new_random(sim.seed, name) }
+  local member = self.members[name]
+    or { clock = 0, random = manual.new_random(sim.seed, name), choices = {} }
   for _, m in ipairs(update_messages(self)) do
     -- A member that has had an instance is restarting. It gets a new address, so the messages that
     -- were sent to it before can no longer arrive.
@@ -150,7 +201,7 @@ function Mode:on_open(instance)
       m.is_in_flight, m.has_receiver_restarted = false, true
     end
   end
-  self.members[name], member.instance = member, instance
+  self.members[name], member.instance, member.own = member, instance, {}
   -- For a while after `to` has restarted, the sender may resolve its name to the old address, and
   -- the message would be lost. With `fixed_members`, self:send therefore asks this function first.
   -- It returns the present address if the sender's stack knows that address.
@@ -159,7 +210,9 @@ function Mode:on_open(instance)
     local address = other and message.address(other.c.layer.stack.self)
     return address and C.neap_bind_peer_find(instance.c.layer, address) ~= nil and address
   end
-  instance.manual, instance.random = member, member.random
+  function member.holds(box) return hold_own(self, name, box) end
+  function instance.random(bound) return draw(member, bound) end
+  instance.manual = member
 end
 
 --- Returns the latest time of the members' private clocks, in nanoseconds.
@@ -198,8 +251,10 @@ local function end_mode(sim)
   local mode = mode_of(sim, "manual")
   for _, name in ipairs(keys.sorted(mode.members)) do
     local instance = running_instance(mode, name)
+    while instance and instance.manual.own[1] do release_own(instance.manual) end
     if instance then instance.timers:resume() end
   end
+  order.permute = nil
   core.sim_clear(sim.handle, mode.rule or 0)
   sim.world.manual = nil
 end
@@ -224,7 +279,7 @@ function Sim:manual(layer, faults)
   if self.hosts[1] then errors.raise "manual: must be called before the first member joins" end
   self.world.manual = setmetatable({ sim = self, layer = layer, members = {}, messages = {},
     faults = faults and Options.check("manual", faults, FAULTS) or ALL_FAULTS,
-    is_listed = {}, packet_count = 0 }, Mode)
+    is_listed = {}, is_holding = {}, packet_count = 0 }, Mode)
   return true
 end
 
@@ -246,6 +301,9 @@ local function numbered_message(sim, method, number)
       argument.describe(number))
   elseif m.has_receiver_restarted then
     errors.raise("%s: %s has restarted since message %d was sent", method, m.to, number)
+  elseif m.box and method ~= "deliver" then
+    errors.raise("%s: message %d is from %s to itself, so only a crash can lose it", method, number,
+      m.to)
   elseif m.stream and method ~= "deliver" then
     errors.raise("%s: message %d is reliable, so it arrives exactly once", method, number)
   elseif not m.is_in_flight and method ~= "duplicate" then
@@ -329,7 +387,6 @@ local function described_message(sim, to, kind, from, fields)
   to, from = sim:known_name(to, "deliver"), sim:known_name(from, "deliver")
   argument.typed("deliver", "the kind of message", kind, "string")
   argument.typed("deliver", "the fields", fields, "table")
-  if to == from then errors.raise "deliver: a member's messages to itself need no step" end
   if not mode.members[to] then return nil, ("%s has no layer %s"):format(to, mode.layer) end
   check_description(mode.members[to].instance.class, kind, fields)
   local link, others = {}, {}
@@ -339,7 +396,10 @@ local function described_message(sim, to, kind, from, fields)
       if m.is_in_flight then table.insert(others, m.text) end
     end
   end
-  local m = manual.select(link, mode.faults, kind, fields)
+  if to == from and not others[1] then
+    return nil, "a member's messages to itself need no step, unless the step hold has held them"
+  end
+  local m = manual.select(link, to == from and {} or mode.faults, kind, fields)
   return m, ("%s has sent no such message to %s; in flight: %s")
     :format(from, to, others[1] and table.concat(others, ", ") or "none")
 end
@@ -370,34 +430,81 @@ function Sim:deliver(to, kind, from, fields)
   if not running_instance(self.world.manual, m.to) then
     return nil, "refused", m.to .. " is not running"
   end
-  for _, earlier in ipairs(m.stream and self:in_flight() or {}) do
+  local member = self.world.manual.members[m.to]
+  for _, earlier in ipairs(m.box and member.own or m.stream and self:in_flight() or {}) do
     if earlier.stream == m.stream and earlier.number < m.number then
       return nil, "refused", "the link is FIFO, so this must arrive first: " .. earlier.text
     end
   end
   m.is_in_flight = false
-  core.sim_release(self.handle, m.packet)
+  if m.box then release_own(member) else core.sim_release(self.handle, m.packet) end
+  return true
+end
+
+--- In manual mode, makes the next message that a member sends to itself wait for sim:deliver, as it
+--- may wait for the disk. Later ones queue up behind it, and a restart loses them all.
+---@api sim:hold
+---@param member string|neap.Channel
+---@return true ok
+function Sim:hold(member)
+  local name = self.hosts[1] and self:known_name(member, "hold")
+    or argument.typed("hold", "the member's name", member, "string")
+  mode_of(self, "hold").is_holding[name] = true
+  return true
+end
+
+--- In manual mode, decides the choices that a member makes next, in place of any earlier decision.
+--- Each number is the result of one call of self:random. Each list is the order in which the layer's
+--- `pairs` and `next` visit a table that has just these keys.
+---
+---     sim:choose("ann", 0, { "cho", "bob" })
+---@api sim:choose
+---@param member string|neap.Channel
+---@param ... integer|any[]
+---@return true|nil ok
+---@return neap.ErrorCode? code "refused" if the member has never had the layer
+---@return string? detail
+function Sim:choose(member, ...)
+  local name, numbers, orders = self:known_name(member, "choose"), {}, {}
+  for index = 1, select("#", ...) do
+    local choice = select(index, ...)
+    if type(choice) == "table" then
+      table.insert(orders, argument.list("choose", "an order", choice))
+    else
+      table.insert(numbers, 1, argument.integer("choose", "a random number", choice, 0, 2 ^ 53))
+    end
+  end
+  local mode = mode_of(self, "choose")
+  if not mode.members[name] then return nil, "refused", name .. " has no layer " .. mode.layer end
+  mode.members[name].choices = numbers
+  order.permute = orders[1] and function(list)
+    for _, wanted in ipairs(core.in_layer() and orders or {}) do
+      local is_match = #wanted == #list and keys.deep_equal(keys.set(wanted), keys.set(list))
+      if is_match then table.move(wanted, 1, #list, 1, list) end
+    end
+  end
   return true
 end
 
 --- Fires a timer of a member in manual mode, and advances the layer's clock to its time.
 ---@api sim:fire
 ---@param member string|neap.Channel
----@param field? string the field of the layer that has the timer (default: the one that is due
----  first)
+---@param which? string|integer The timer's name or position, as the REPL's pending() shows it. The
+---  name is the layer's field that has it, or else the place of its function, such as "raft.lua:7".
+---  The default is the timer that is due first.
 ---@return true|nil ok
 ---@return neap.ErrorCode? code "refused" if no such timer is running
 ---@return string? detail
-function Sim:fire(member, field)
+function Sim:fire(member, which)
   local name = self:known_name(member, "fire")
   local instance = running_instance(mode_of(self, "fire"), name)
   if not instance then return nil, "refused", name .. " is not running" end
-  local timer = instance.timers:sorted()[1]
-  if field ~= nil then
-    timer = rawget(instance.object, argument.typed("fire", "the timer's field", field, "string"))
+  if which ~= nil and type(which) ~= "string" and type(which) ~= "number" then
+    argument.reject("fire", "the timer", "a name or a position", which)
   end
-  if not (Timers.is_timer(timer) and timer:due()) then
-    return nil, "refused", ("%s has no running timer%s"):format(name, field and " " .. field or "")
+  local timer = instance.timers:find(which)
+  if not timer then
+    return nil, "refused", ("%s has no running timer%s"):format(name, which and " " .. which or "")
   end
   instance.timers:fire_now(timer)
   return true

@@ -23,7 +23,8 @@ commands.usage = {
   { "deliver", "deliver(3)", "let message 3 of pending() arrive; drop(3) loses it, duplicate(3) "
     .. "copies it, and back() undoes the last input by repeating all earlier ones",
     example = "assert(not pcall(deliver, 3))" },
-  { "fire", "fire(ann)", "fire ann's next timer; fire(ann, \"retry\") fires self.retry",
+  { "fire", "fire(ann)", "fire ann's next timer; fire(ann, \"retry\") fires self.retry, and "
+    .. "fire(ann, 2) the second of pending()",
     example = "assert(not pcall(fire, ann))" },
   { "schedule", "schedule()", "print the steps so far as the options of a scenario",
     example = "assert(not pcall(schedule))", readonly = true },
