@@ -57,6 +57,7 @@ local stacks = require "neap.stack"
 ---@field methods table<string, function> those of each member's `self`, which a user may replace
 ---@field metatable table that of each member's `self`
 ---@field sim neap.Sim
+---@field fields table<string, neap.Fields> a cache, by the bytes of a message
 ---@field output scenario.Output of the current step
 ---@field declined? string
 local Group = {}
@@ -107,21 +108,20 @@ end
 
 -- Takes ownership of a message that the layer passes on.
 local function add_output(self, member, m, up)
-  local instance = member.instance
+  local instance, to = member.instance, nil
   local hdr = not up and header.find(instance.header, instance.c.layer, m)
+  for rank, peer in ipairs(member.peers) do
+    if hdr and m.to == peer and m.from == member.peers[member.rank] then to = self.members[rank] end
+  end
   if up then
     table.insert(self.output.delivered, message.box(m, 0).body or "")
-  elseif hdr and m.to ~= nil and m.from == member.peers[member.rank] then
-    local to = self.members[message.name(m.to)]
+  elseif to then
     C.neap_nested_wrap(member.below, m)
     table.insert(self.output.sent,
       { from = member, to = to, kind = hdr.name, bytes = ffi.string(m.body, m.len) })
-    hdr = to ~= nil
-  else
-    hdr = nil
   end
   C.neap_bind_msg_free(m)
-  if not (up or hdr) then self:decline_step "messages other than those of self:send and broadcast" end
+  if not (up or to) then self:decline_step "messages other than those of self:send and broadcast" end
 end
 
 -- ---- Steps ----
@@ -194,32 +194,32 @@ function Group:perform(member, action, argument)
   return self.output
 end
 
---- Returns the fields of a message, as the step "deliver" of manual mode names them.
+--- Returns the fields of a message, as the step "deliver" of manual mode names them. The caller must
+--- not change them.
 ---@param sent scenario.Message
 ---@return neap.Fields
-function Group.fields_of(sent)
+function Group:fields_of(sent)
+  local fields = self.fields[sent.bytes]
+  if fields then return fields end
   local m, hdr, decoded = unpack_message(sent.to, sent)
-  local fields = {}
+  fields = {}
   for _, name in ipairs(hdr.names) do fields[name] = decoded[name] end
   if fields.body == nil and (m.body or "") ~= "" then fields.body = m.body end
   Layer.free(sent.to.object, m)
-  sent.to.instance.boxes_used = 0
+  sent.to.instance.boxes_used, self.fields[sent.bytes] = 0, fields
   return fields
 end
 
---- Returns the step of a manual schedule that does the same as Group:perform would do now.
+--- Returns the step of a manual schedule that does the same as Group:perform.
 ---@param member scenario.Member
 ---@param action string
----@param argument? any as for Group:perform
+---@param argument? any as for Group:perform, but for a timer the result of Timers:label
 ---@return table step
-function Group.manual_step(member, action, argument)
-  local step = { action, member.name, is_generated = true }
+function Group:manual_step(member, action, argument)
+  local step = { action, member.name, argument, is_generated = true }
   if action == "deliver" then
-    argument.fields = argument.fields or Group.fields_of(argument)
-    step[3], step[4] = argument.kind, argument.from.name
-    step[5] = keys.next(argument.fields) and argument.fields
-  elseif action == "fire" then
-    step[3] = member.instance.timers:label(argument)
+    local fields = self:fields_of(argument)
+    step[3], step[4], step[5] = argument.kind, argument.from.name, keys.next(fields) and fields
   elseif action == "send" then
     step[3] = serialize.from_body(argument)
   end
@@ -321,7 +321,7 @@ end
 function Group.new(spec, names, varied)
   local layer = Group.find_layer(spec)
   local self = setmetatable({ layer = layer.name, class = layer.class, members = {},
-    sim = Sim.new { seed = 1, checking = false } }, Group)
+    fields = setmetatable({}, { __mode = "v" }), sim = Sim.new { seed = 1, checking = false } }, Group)
   self.methods = new_methods(self)
   self.metatable = { __index = self.methods, __metatable = Layer }
   self.sim:manual(layer.class.name)

@@ -84,7 +84,8 @@ function Walk:draw_mix(random)
     -- Probability that a member takes a local step, a send or a timer, although messages wait.
     local_step_chance = log_uniform(random, 0.02, 0.5),
     request = log_uniform(random, 0.15, 0.6), -- Probability that a local step is a send.
-    hold = in_half_of_walks(true, 0.05, 0.5), -- Probability that a step's own messages wait.
+    -- Probability that the messages of a member to itself wait. Few bugs need that.
+    hold = in_half_of_walks(random:chance(0.5), 0.05, 0.5),
   }
 end
 
@@ -102,8 +103,7 @@ end
 
 -- Performs a step, and sometimes holds the messages that the member sends to itself in it.
 local function perform(run, mix, random, action, member, argument)
-  if not member.is_holding and random:chance(mix.hold) then run:perform("hold", member) end
-  run:perform(action, member, argument)
+  run:perform(action, member, argument, mix.hold > 0 and random:chance(mix.hold))
 end
 
 -- Fires the timer that is due first, or else any.
@@ -185,15 +185,14 @@ end
 
 -- Returns the message that a "deliver" step means. If it no longer exists, as after the removal of
 -- other steps, that is the latest message of the same kind on its link.
-function Walk:find_message(member, from, kind, fields)
-  if from == member then
-    return member.outbox[1] and member.outbox[1].kind == kind and member.outbox[1] or nil
-  end
-  local inbox = member.inboxes[from.rank]
+function Walk:find_message(group, wanted)
+  local to, kind = wanted.to, wanted.kind
+  if wanted.from == to then return to.outbox[1] and to.outbox[1].kind == kind and to.outbox[1] end
+  local inbox = to.inboxes[wanted.from.rank]
   for _, sent in ipairs(inbox) do
-    if sent.kind == kind then sent.fields = sent.fields or Group.fields_of(sent) end
+    if sent.kind == kind then sent.fields = sent.fields or group:fields_of(sent) end
   end
-  local sent, latest = manual.select(inbox, self.faults, kind, fields or {})
+  local sent, latest = manual.select(inbox, self.faults, kind, group:fields_of(wanted))
   sent = sent or latest
   if sent then sent.is_in_flight = false end
   return sent
@@ -201,19 +200,15 @@ end
 
 -- Runs a trace from which steps have been removed. Skips those that have become impossible.
 function Walk:run_trace(setup, seed, trace)
-  local members = setup.group.members
   return Run.new(setup, seed, function(run)
     for _, step in ipairs(trace) do
       if run.failure then return end
-      local action, member, argument = step[1], members[step[2]], true
-      if action == "deliver" then
-        argument = self:find_message(member, members[step[4]], step[3], step[5])
-      elseif action == "fire" then
-        argument = member.instance.timers:find(step[3])
-      elseif action == "send" then
-        argument = serialize.to_body(step[3])
+      local member, action, argument = step[1], step[2], step[3]
+      if action == "deliver" then argument = self:find_message(setup.group, argument) end
+      if action == "fire" then argument = member.instance.timers:find(argument) end
+      if argument or action == "restart" then
+        run:perform(action, member, argument, step.is_holding)
       end
-      if argument then run:perform(action, member, argument ~= true and argument or nil) end
     end
   end)
 end
@@ -241,6 +236,14 @@ function Walk:reduce(run, seed)
   repeat
     local before = run
     shrink.list(get_trace, try, #run.trace <= SHORT_TRACE and ROUND_STEPS or 1)
+    for index = #run.trace, 1, -1 do
+      local step = run.trace[index]
+      if step and step.is_holding then
+        local trace = keys.copy(run.trace)
+        trace[index] = { step[1], step[2], step[3] }
+        try(trace)
+      end
+    end
   until run == before
   return run
 end
@@ -252,7 +255,7 @@ end
 ---@param seed integer
 ---@return table case
 function Walk:case_of(run, seed)
-  local case = search.manual_case(self.spec, self.plan, seed, run.group, run.trace)
+  local case = search.manual_case(self.spec, self.plan, seed, run.group, run:schedule())
   case.members, case.varied = keys.copy(run.setup.names), run.setup.varied
   case.origin = "found in the asynchronous model"
   return case

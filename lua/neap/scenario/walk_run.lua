@@ -3,10 +3,9 @@
 --
 -- A sent message waits in an *inbox* of its receiver until a step delivers it. A restart discards
 -- the messages to the member, but not those from it. A member's messages to itself arrive right
--- after the callback, unless the step "hold" has made them wait in its *outbox*. As in the engine
+-- after the callback, unless the step holds them in its *outbox*. As in the engine
 -- when it waits for the disk, the member's messages to others then wait behind them.
 
-local Group = require "neap.scenario.group"
 local history = require "neap.history"
 local manual = require "neap.sim.manual"
 local runner = require "neap.scenario.runner"
@@ -16,11 +15,11 @@ local watchdog = require "neap.scenario.watchdog"
 local workloads = require "neap.scenario.workloads"
 
 --- Has the fields of a run of runner.lua that workloads use. Each member of the group also gets
---- `inboxes` by the sender's rank, `outbox`, `is_holding` and `channel`.
+--- `inboxes` by the sender's rank, `outbox` and `channel`.
 ---@class scenario.WalkRun
 ---@field group scenario.Group
 ---@field setup scenario.WalkSetup
----@field trace table[] the steps so far, for a manual schedule
+---@field trace table[] the steps so far, each with the arguments of Group:manual_step
 ---@field failure? table as from runner.new_failure; two runs fail alike if its `signature` is equal
 ---@field [string] any
 local Run = {}
@@ -85,8 +84,8 @@ local function take_step(run, member, action, argument, arriving)
   for _, sent in ipairs(output.sent) do
     sent.is_in_flight = true
     if sent.to == member then
-      table.insert((member.is_holding or member.outbox[1]) and member.outbox or arriving, sent)
-      member.is_holding = false
+      if run.is_holding and not member.outbox[1] then run.trace[#run.trace].is_holding = true end
+      table.insert((run.is_holding or member.outbox[1]) and member.outbox or arriving, sent)
     end
   end
   for _, sent in ipairs(output.sent) do
@@ -119,17 +118,18 @@ local function deliver_own(run, member, arriving)
 end
 
 --- Performs a step, and adds it to the trace unless the workload refuses it.
----@param action "send"|"deliver"|"fire"|"restart"|"hold"
+---@param action "send"|"deliver"|"fire"|"restart"
 ---@param member scenario.Member
 ---@param argument? any As for Group:perform. A message to oneself must be the first in the outbox.
-function Run:perform(action, member, argument)
+---@param is_holding? boolean the messages that the member sends to itself in this step must wait
+function Run:perform(action, member, argument, is_holding)
   local workload = self.workload
   if action == "send" and workload and not workload:on_send(member.channel, argument) then return end
-  table.insert(self.trace, Group.manual_step(member, action, argument))
-  if action == "hold" then
-    member.is_holding = true
-    return
-  elseif action == "restart" then
+  local step = { member, action, argument }
+  if action == "fire" then step[3] = member.instance.timers:label(argument) end
+  table.insert(self.trace, step)
+  self.is_holding = is_holding
+  if action == "restart" then
     crash(self, member)
     join(self, member)
   elseif action == "deliver" and argument.from == member then
@@ -139,6 +139,17 @@ function Run:perform(action, member, argument)
   local arriving = {}
   take_step(self, member, action, argument, arriving)
   deliver_own(self, member, arriving)
+end
+
+--- Returns the steps so far as a manual schedule.
+---@return table[]
+function Run:schedule()
+  local steps = {}
+  for _, step in ipairs(self.trace) do
+    if step.is_holding then table.insert(steps, self.group:manual_step(step[1], "hold")) end
+    table.insert(steps, self.group:manual_step(step[1], step[2], step[3]))
+  end
+  return steps
 end
 
 local function start(run, take_steps)
@@ -173,7 +184,7 @@ function Run.new(setup, seed, take_steps)
   function group.methods.shared() return shared end
   run.workload = run.spec.workload and workloads.new(run)
   for _, member in ipairs(group.members) do
-    member.inboxes, member.outbox, member.is_holding = {}, {}, false
+    member.inboxes, member.outbox = {}, {}
     for rank in ipairs(group.members) do member.inboxes[rank] = {} end
     member.instance.manual.random = manual.new_random(seed, member.name)
   end

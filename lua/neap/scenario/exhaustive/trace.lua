@@ -1,7 +1,6 @@
 -- Turns the trace of a search into the steps of a manual schedule.
 
 local C = require "neap.base.cdef"
-local Group = require "neap.scenario.group"
 local Moves = require "neap.scenario.exhaustive.moves"
 local manual = require "neap.sim.manual"
 
@@ -70,7 +69,9 @@ local function describe_steps(moves, steps)
   for _, step in ipairs(steps) do
     moves.choices:follow(step.script)
     local action, argument = moves:action_of(step.member, step.input)
-    step.manual = Group.manual_step(step.member, action, argument)
+    local shown = argument
+    if action == "fire" then shown = step.member.instance.timers:label(argument) end
+    step.manual = moves.group:manual_step(step.member, action, shown)
     moves:perform(step.member, action, argument, step.shared)
     step.values = moves.choices.values[1] and moves.choices.values or {}
   end

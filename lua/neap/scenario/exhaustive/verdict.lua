@@ -1,7 +1,6 @@
 -- Describes the result of an exhaustive check that has found no violation.
 
 local C = require "neap.base.cdef"
-local Group = require "neap.scenario.group"
 local Moves = require "neap.scenario.exhaustive.moves"
 local capture = require "neap.scenario.exhaustive.capture"
 local format = require "neap.base.format"
@@ -110,7 +109,8 @@ local function find_growth(moves, monitors)
   local ids = keys.sorted(moves.inputs)
   for index = math.max(1, #ids - MAX_SAMPLES), #ids do
     local sent = moves.inputs[ids[index]]
-    for name, value in keys.each(sent.kind and Group.fields_of(sent) or {}) do -- any order: as above
+    local fields = sent.kind and moves.group:fields_of(sent) or {}
+    for name, value in keys.each(fields) do -- any order: only counts
       add(("the field '%s' of the message '%s'"):format(name, sent.kind), value)
     end
   end
