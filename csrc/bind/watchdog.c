@@ -218,6 +218,7 @@ static int watchdog_watch(lua_State *L)
   dog.is_paused = seconds > INT32_MAX;
   dog.ticks = dog.is_paused ? 0 : (long)(-seconds * TICKS_PER_SECOND);
   dog.is_stepping = false;
+  if (!dog.world) dog.period = 0; /* Without virtual time, the limit on growth restarts too. */
   if (seconds < 0) stop("time");
   return 0;
 }

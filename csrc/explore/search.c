@@ -607,7 +607,7 @@ static void expand_next(struct neap_search *s)
   s->current = neap_intern_next(&s->states, s->current);
   if (s->current <= s->states.used) return;
   s->is_expanded = true;
-  if (s->finds_stuck) s->current = NEAP_INTERN_FIRST;
+  if (s->finds_stuck && !s->is_cut[NEAP_BOUND_WIDTH]) s->current = NEAP_INTERN_FIRST;
 }
 
 /* ---- Stuck states ---- */

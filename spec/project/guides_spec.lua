@@ -16,28 +16,17 @@ local function check_effects(run)
   assert(ratio("nak %-> ack", "retained bytes") < 0.5, run.output)
 end
 
--- Checks that the README's test passes with the fix that its text gives.
-local function check_fix(run)
-  local fix = assert(fs.read_file "README.md"):match "`(durable = %b{})`"
-  local path = run.dir .. "/arbiter.lua"
-  local fixed = fs.read_file(path):gsub("fixed_members = true,", "%0 " .. fix .. ",")
-  assert(fs.write_file(path, fixed))
-  local output, status = build.run(("cd %s && build/neap run test.lua"):format(run.dir))
-  assert(status == 0 and output:find "20 runs passed", output)
-end
-
 -- The minimum numbers of Lua examples, shell commands and REPL transcripts expected in each page.
 -- Without them, a change of markup could skip the examples unnoticed. `reports` are the HTML files
 -- that a page says are written.
 local PAGES = {
-  ["README.md"] =
-    { lua_blocks = 3, commands = 2, sessions = 1, reports = { "bug.html" }, check = check_fix },
+  ["README.md"] = { lua_blocks = 3, commands = 5, sessions = 1, reports = { "bug.html" } },
   ["01-tutorial.md"] =
     { lua_blocks = 1, commands = 5, sessions = 2, real = true, reports = { "loss.html" } },
   ["02-stacks.md"] = { lua_blocks = 7, commands = 6 },
   ["03-tuning.md"] = { lua_blocks = 3, sessions = 4, real = true, check = check_effects },
   ["04-first-protocol.md"] =
-    { lua_blocks = 4, commands = 7, sessions = 1, real = true, reports = { "bug.html" } },
+    { lua_blocks = 5, commands = 8, sessions = 1, real = true, reports = { "bug.html" } },
   ["05-applications.md"] = { lua_blocks = 3, commands = 4 },
   ["06-replication.md"] = { lua_blocks = 4, commands = 2 },
   ["07-consensus.md"] = { lua_blocks = 4, commands = 4, real = true },

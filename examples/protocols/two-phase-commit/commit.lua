@@ -117,10 +117,7 @@ return neap.layer "commit" {
   open = function(self)
     self.votes, self.unrecorded = {}, {}
     if self.mistake == "vote_not_stored" then self.doubts, self.in_doubt = {}, 0 end
-    local ids = {}
-    for id in pairs(self.doubts) do table.insert(ids, id) end
-    table.sort(ids) -- The order of `pairs` would make a seed's run differ between processes.
-    for _, id in ipairs(ids) do vote_yes(self, id) end
+    for id in pairs(self.doubts) do vote_yes(self, id) end
   end,
 
   each_down = begin,

@@ -298,7 +298,7 @@ return stack "NAME" { "NAME over UDP.",
 ]=]
 
 local PROTOCOL_SPEC = [=[
--- Searches for faults that break NAME: neap run NAME_spec.lua [RUNS]
+-- Searches for faults that break NAME, and then checks every state: neap run NAME_spec.lua [RUNS]
 
 local scenario = require "neap.scenario"
 local here = debug.getinfo(1, "S").source:match "^@(.*/)" or "./"
@@ -307,6 +307,11 @@ scenario {
   "NAME", stack = here .. "NAME_stack.lua", seeds = tonumber(arg[1] or 100),
   workload = "broadcast",
   model = "asynchronous", -- Remove this if safety depends on timing, as that of a lease does.
+}
+
+scenario {
+  "NAME in every state", stack = here .. "NAME_stack.lua", workload = "broadcast",
+  exhaustive = { requests = 1, timeouts = 0, restarts = 0 }, -- With true, they rise for a minute.
 }
 ]=]
 

@@ -174,12 +174,14 @@ function Timers:fire(number)
   f(self.instance.object)
 end
 
+local function is_due_before(a, b) return a.at < b.at or a.at == b.at and a.order < b.order end
+
 --- In manual mode, lists the running timers in the order in which they are due.
 ---@return neap.LayerTimer[]
 function Timers:sorted()
   local list = {}
   for _, timer in keys.each(self.running) do table.insert(list, timer) end -- any order: sorted
-  table.sort(list, function(a, b) return a.at < b.at or a.at == b.at and a.order < b.order end)
+  if list[2] then table.sort(list, is_due_before) end
   return list
 end
 

@@ -146,7 +146,7 @@ end
 function Run:schedule()
   local steps = {}
   for _, step in ipairs(self.trace) do
-    if step.is_holding then table.insert(steps, self.group:manual_step(step[1], "hold")) end
+    if step.is_holding then table.insert(steps, self.group:manual_step(step[1], "hold_own")) end
     table.insert(steps, self.group:manual_step(step[1], step[2], step[3]))
   end
   return steps

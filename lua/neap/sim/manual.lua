@@ -38,7 +38,7 @@ local manual = {}
 manual.STEP_NS = 100e6
 
 --- The methods that exist only as steps of manual mode.
-manual.STEPS = { "deliver", "fire", "hold", "choose" }
+manual.STEPS = { "deliver", "fire", "hold_own", "choose" }
 
 local FAULTS = { loss = "boolean", duplicate = "boolean", reorder = "boolean" }
 local ALL_FAULTS = keys.set(keys.sorted(FAULTS))
@@ -154,16 +154,21 @@ local function running_instance(mode, name)
 end
 
 -- Implements ManualMember.holds. The layer itself keeps the message, so a crash loses it.
-local function hold_own(mode, name, box)
+local function take_own(mode, name, box)
   local member = mode.members[name]
   local instance, is_released = member.instance, box == member.released
   local hdr = header.find(instance.header, instance.c.layer, box.m)
   if not hdr or is_released or not (mode.is_holding[name] or member.own[1]) then return false end
-  local at = ffi.cast("char *", box.m) + instance.c.layer.at[hdr.index]
+  local at = instance.c.layer.at[hdr.index]
+  local decoded = dissect.header(hdr.declaration, ffi.cast("char *", box.m) + at)
+  local fields = hdr.get(box.m, at)
+  for _, field in ipairs(hdr.names) do -- An omitted list arrives as an empty one.
+    if decoded.fields[field] == nil then decoded.fields[field] = fields[field] end
+  end
   update_messages(mode)
   mode.is_holding[name] = nil
-  table.insert(member.own, add_decoded(mode, { from = name, to = name,
-    box = instance.object:hold(box) }, dissect.header(hdr.declaration, at), box.body))
+  local m = { from = name, to = name, box = instance.object:hold(box) }
+  table.insert(member.own, add_decoded(mode, m, decoded, box.body))
   return true
 end
 
@@ -210,7 +215,7 @@ function Mode:on_open(instance)
     local address = other and message.address(other.c.layer.stack.self)
     return address and C.neap_bind_peer_find(instance.c.layer, address) ~= nil and address
   end
-  function member.holds(box) return hold_own(self, name, box) end
+  function member.holds(box) return take_own(self, name, box) end
   function instance.random(bound) return draw(member, bound) end
   instance.manual = member
 end
@@ -397,7 +402,7 @@ local function described_message(sim, to, kind, from, fields)
     end
   end
   if to == from and not others[1] then
-    return nil, "a member's messages to itself need no step, unless the step hold has held them"
+    return nil, "a member's messages to itself need no step, unless the step hold_own has held them"
   end
   local m = manual.select(link, to == from and {} or mode.faults, kind, fields)
   return m, ("%s has sent no such message to %s; in flight: %s")
@@ -443,13 +448,13 @@ end
 
 --- In manual mode, makes the next message that a member sends to itself wait for sim:deliver, as it
 --- may wait for the disk. Later ones queue up behind it, and a restart loses them all.
----@api sim:hold
+---@api sim:hold_own
 ---@param member string|neap.Channel
 ---@return true ok
-function Sim:hold(member)
-  local name = self.hosts[1] and self:known_name(member, "hold")
-    or argument.typed("hold", "the member's name", member, "string")
-  mode_of(self, "hold").is_holding[name] = true
+function Sim:hold_own(member)
+  local name = self.hosts[1] and self:known_name(member, "hold_own")
+    or argument.typed("hold_own", "the member's name", member, "string")
+  mode_of(self, "hold_own").is_holding[name] = true
   return true
 end
 

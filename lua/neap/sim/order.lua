@@ -254,6 +254,12 @@ function order.next(t, key)
   return next_sorted(t, key)
 end
 
+-- A closure in order.pairs itself would keep LuaJIT from compiling any loop that calls it.
+local function new_permuted_iterator(t)
+  local traversal = start_permuted(t)
+  return function(_, key) return advance(t, traversal, key) end
+end
+
 --- Replaces `pairs`.
 ---@param t any a table, or a value whose __pairs this LuaJIT respects
 ---@return function iterator
@@ -264,8 +270,7 @@ order.pairs = function(t)
   local iterator, state, start = raw_pairs(t)
   if iterator ~= raw_next then return iterator, state, start end
   if not order.permute then return order.next, state, start end
-  local traversal = start_permuted(state)
-  return function(_, key) return advance(state, traversal, key) end, state, start
+  return new_permuted_iterator(state), state, start
 end
 
 -- Replaces the functions in all local variables and upvalues that can be reached, except Neap's.

@@ -44,7 +44,7 @@ describe("the fault search #once", function()
     { "chain", "forward_before_sync", 100002, "was committed there" },
     { "paxos", "own_value", 100001, "two values are chosen" },
     { "paxos", "any_value", 100012, "two values are chosen" },
-    { "paxos", "stale_promise", 103328, "two values are chosen" },
+    { "paxos", "stale_promise", 106208, "two values are chosen" },
     { "paxos", "broken_promise", 100011, "two values are chosen" },
     { "paxos", "promise_not_stored", 100325, "two values are chosen" },
     { "paxos", "accept_not_stored", 100012, "two values are chosen" },

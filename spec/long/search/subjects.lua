@@ -1,6 +1,7 @@
 -- The protocols with planted mistakes on which the fault search is tested. Each subject has the
 -- list `mistakes`, and a function `scenario(mistake)` that returns a definition without a schedule.
 
+local abd = require "long.search.abd"
 local chain = require "long.search.chain"
 local lua_raft = require "long.search.lua_raft"
 local paxos = dofile "examples/protocols/paxos/paxos.lua"
@@ -93,6 +94,15 @@ subjects.paxos = {
   scenario = function(mistake)
     return { "Paxos", workload = "consensus", stack = stack_of(paxos), model = "asynchronous",
       with = { paxos = { mistake = mistake } } }
+  end,
+}
+
+subjects.abd = {
+  mistakes = { "no_write_back", "no_tie_break", "blind_store", "stale_reply", "op_not_stored",
+    "tag_not_stored" },
+  scenario = function(mistake)
+    return { "ABD", workload = "register", stack = stack_of(abd), model = "asynchronous",
+      with = { abd = { mistake = mistake } } }
   end,
 }
 

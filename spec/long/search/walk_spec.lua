@@ -2,6 +2,7 @@
 
 local Random = require "neap.sim.random"
 local Walk = require "neap.scenario.walk"
+local attribute = require "neap.runtime.attribute"
 local expect = require "support.expect"
 local keys = require "neap.base.keys"
 local layer_state = require "neap.layer.state"
@@ -27,6 +28,9 @@ local function define(fields, options)
   for name, value in pairs(options or {}) do definition[name] = value end
   return definition
 end
+
+-- Tells a walk from the whole engine, which no real layer should do.
+local function is_walk(self) return debug.getmetatable(self) ~= getmetatable(self) end
 
 -- Returns a scenario in which ann sends numbers to bob, who calls `on_number(self, n, m)`.
 local function numbered(on_number, options)
@@ -54,11 +58,18 @@ local function try(definition)
   return failure, summary
 end
 
+local open_walks = {}
+
 local function new_walk(definition)
   definition.search = definition.search or {}
   local spec = runner.prepare(definition)
-  return Walk.new(spec, search.plan(spec))
+  table.insert(open_walks, Walk.new(spec, search.plan(spec)))
+  return open_walks[#open_walks]
 end
+
+after_each(function()
+  while open_walks[1] do table.remove(open_walks):close() end
+end)
 
 -- Returns a copy that can be compared.
 local function plain(value)
@@ -72,7 +83,7 @@ end
 local function assert_agreement(walk, seed)
   local model = walk:run(seed, seed % 20 + 1, Random.new(seed))
   assert.is_nil(model.failure)
-  local case, layer, expected, actual = walk:case_of(model, seed), model.setup.layer, {}, {}
+  local case, layer, expected, actual = walk:case_of(model, seed), model.group.layer, {}, {}
   case.ends_after_steps = false
   local _, run = runner.run_case(walk.spec, case, { run_schedule = function(run, goal)
     assert.is_nil(runner.advance(run, goal + manual.STEP_NS))
@@ -81,7 +92,8 @@ local function assert_agreement(walk, seed)
       expected[name] = { received = model.channels[name].received }
       actual[name] = { received = run.channels[name].received }
       for _, field in ipairs(keys.sorted(instance.object)) do
-        local is_attribute = model.setup.attributes[field] ~= nil
+        local is_attribute = type(field) == "string"
+          and attribute.find(instance.c.layer, field) ~= nil
         if is_attribute or type(field) == "string" and layer_state.is_data(instance, field) then
           expected[name][field] = plain(model.channels[name][layer][field])
           actual[name][field] = plain(run.channels[name][layer][field])
@@ -97,8 +109,8 @@ local function assert_agreement(walk, seed)
   return run.counts.performed.restart or 0
 end
 
-describe("the model of the walk #once", function()
-  for _, name in ipairs { "paxos", "raft", "reconfig", "commit" } do
+describe("a walk #once", function()
+  for _, name in ipairs { "paxos", "raft", "reconfig", "commit", "abd" } do
     it(("agrees with the engine on %s #slow"):format(name), function()
       local walk, restarts = new_walk(subjects[name].scenario "none"), 0
       for seed = 1, 30 do restarts = restarts + assert_agreement(walk, seed) end
@@ -212,6 +224,29 @@ describe("a scenario with a model #once", function()
     end)
   end
 
+  it("fires a timer that is not due first #slow", function()
+    local failure = try(define {
+      open = function(self)
+        self:after("1ms", function() self.is_flushed = true end)
+        self.close = self:after("1h", function() assert(self.is_flushed) end)
+      end, each_down = ignore })
+    assert.same({ "fire", "close" }, { failure.case.steps[1][1], failure.case.steps[1][3] })
+  end)
+
+  it("loses a member's message to itself in a restart #slow", function()
+    local failure = try(define({ durable = { highest = 0 },
+      each_down = function(self)
+        if self.name ~= "ann" or self.sent and self.highest < self.sent then return end
+        self.sent = self.highest + 1
+        self:broadcast("data", { n = self.sent })
+      end,
+      on = { data = function(self, _, h)
+        assert(h.n > self.highest)
+        self.highest = h.n
+      end } }, { search = { faults = "restart" }, seeds = 50, net = { sync_time = "10ns" } }))
+    has(failure.text, '{ "hold_own", "ann" }')
+  end)
+
   it("does not reduce a trace by skipping messages if none may be lost #slow", function()
     local failure = try(numbered(function(_, n) assert(n < 3) end, { search = { faults = "" } }))
     assert.equal("error", failure.kind)
@@ -293,16 +328,17 @@ describe("a scenario with a model #once", function()
     end
     local walk = new_walk(define { open = tick,
       each_down = function(self) assert(self.ticks % 7 ~= 1) end })
-    local trace = {}
-    for index = 1, 16 do trace[index] = { index < 16 and "fire" or "send", "ann", "m" } end
+    local setup, trace = walk:setup(runner.DEFAULT_MEMBERS, {}), {}
+    for index = 1, 15 do trace[index] = { setup.group.members.ann, "fire" } end
+    trace[16] = { setup.group.members.ann, "send", "m" }
     watchdog.enable(function()
-      local run = walk:run_trace(walk:setup(runner.DEFAULT_MEMBERS, {}), 1, trace)
+      local run = walk:run_trace(setup, 1, trace)
       assert.equal(2, #walk:reduce(run, 1).trace)
     end)
   end)
 
   it("counts a failure that the engine does not repeat #slow", function()
-    local failure, summary = try(numbered(function(_, _, m) assert(type(m) == "cdata", "odd") end))
+    local failure, summary = try(numbered(function(self) assert(not is_walk(self), "odd") end))
     assert.is_nil(failure)
     assert.is_true(summary.walk.unconfirmed > 0)
     has(tostring(summary), "failures that the engine did not confirm, such as: error: ")
@@ -316,14 +352,14 @@ describe("a scenario with a model #once", function()
     local failure = try(numbered(function(self) repeat until not self end))
     assert.equal("loop", failure.kind)
     has(failure.summary, "walk_spec.lua")
-    local _, summary = try(numbered(function(_, _, m) repeat until type(m) == "cdata" end))
+    local _, summary = try(numbered(function(self) repeat until not is_walk(self) end))
     assert.equal(5, summary.runs)
     has(tostring(summary), "declined, because a walk did not finish: endless loop at ")
   end)
 
   it("leaves a crash of a worker to the timed search #slow", function()
-    local _, summary = try(numbered(function(_, _, m)
-      if type(m) ~= "cdata" then require("ffi").C.neap_workers_exit(3) end
+    local _, summary = try(numbered(function(self)
+      if is_walk(self) then require("ffi").C.neap_workers_exit(3) end
     end, { search = { jobs = 2 } }))
     assert.equal(5, summary.runs)
     has(summary.walk.declined, "exit status 3")
@@ -332,7 +368,7 @@ describe("a scenario with a model #once", function()
   it("says what it cannot run, and leaves that to the timed search #slow", function()
     for text, definition in pairs { -- any order: the cases are independent
       ["self:now"] = numbered(function(self) return self:now() end),
-      ["m.oob"] = numbered(function(_, _, m) return m.oob end),
+      ["self:view"] = numbered(function(self) pcall(self.view, self) end),
       ["sim:now"] = numbered(nil, { always = function(_, sim) return sim:now() end }),
       ["channel.udp"] = numbered(nil, { always = function(members) return members.ann.udp end }),
       ["the option 'on'"] = numbered(nil, { on = function() end }),

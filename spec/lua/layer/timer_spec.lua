@@ -61,6 +61,21 @@ describe("the timers of a Lua layer", function()
     sim:close()
   end)
 
+  it("add a random time below their jitter", function()
+    local low, high = math.huge, 0
+    local function note(self) low, high = math.min(low, self:now()), math.max(high, self:now()) end
+    local sim = start(function(self)
+      for _ = 1, 100 do
+        self:timer(note):start("10ms", { jitter = "5ms" })
+        self:after("10ms", note, { jitter = "5ms" })
+      end
+      assert.is_false(pcall(self.timer, self, note, { jitter = "5ms" }))
+    end)
+    sim:run "1s"
+    assert.is_true(low >= 10e6 and low < 10.5e6 and high > 14.5e6 and high < 15e6, low .. " " .. high)
+    sim:close()
+  end)
+
   it("are advanced but never postponed by no_later_than", function()
     local at, due, timer = {}, {}, nil
     local sim = start(function(self)

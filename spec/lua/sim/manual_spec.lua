@@ -86,6 +86,52 @@ describe("manual mode", function()
     has(detail, 'in flight: note text=a extra=1')
   end)
 
+  it("fires any timer by its position or by the place of its function", function()
+    local sim, ann, _, step = start()
+    step(sim:fire("ann", 2))
+    step(sim:fire("ann", sim.world.manual:describe_timers("ann")[1]:match "^(manual_spec.lua:%d+)"))
+    assert.same({ "second", "first" }, ann.manual_notes.seen)
+    assert.same({ nil, "refused", "ann has no running timer 2" }, { sim:fire("ann", 2) })
+    has(select(2, pcall(sim.fire, sim, "ann", true)), "a name or a position")
+  end)
+
+  it("holds a member's messages to itself in order, after the step hold_own", function()
+    local sim, ann, _, step = start()
+    assert.equal("refused", select(2, sim:deliver("ann", "note", "ann")))
+    sim:hold_own "ann"
+    step(ann:send "a")
+    step(ann:send "b")
+    assert.same({}, ann.manual_notes.seen)
+    assert.same({ "1  ann -> ann  note text=a", "2  ann -> bob  note text=a",
+      "3  ann -> ann  note text=b", "4  ann -> bob  note text=b" }, in_flight(sim))
+    has(select(3, sim:deliver(3)), "this must arrive first: note text=a")
+    has(select(2, pcall(sim.drop, sim, 1)), "only a crash can lose it")
+    has(select(2, pcall(sim.duplicate, sim, 1)), "only a crash can lose it")
+    step(sim:deliver("ann", "note", "ann", { text = "a" }))
+    step(sim:deliver(3))
+    step(ann:send "c")
+    assert.same({ "ann a", "ann b", "ann c" }, ann.manual_notes.seen)
+  end)
+
+  it("lets held messages to oneself arrive when it ends", function()
+    local sim, ann, _, step = start()
+    sim:hold_own "ann"
+    step(ann:send "a")
+    step(sim:manual(false))
+    assert.same({ "ann a" }, ann.manual_notes.seen)
+  end)
+
+  it("replays held messages and chosen numbers", function()
+    local sim, ann, _, step = start { record = true }
+    sim:hold_own "ann"
+    sim:choose("ann", 1, { "b", "a" })
+    step(ann:send "a")
+    step(sim:deliver(1))
+    local player = replay.play(sim.world.recorder:contents(), { trust = true })
+    player.sim:close()
+    assert.is_true(player.same)
+  end)
+
   it("fires timers in their order or by name, on a private clock", function()
     local sim, ann, bob, step = start()
     sim:run "1h"

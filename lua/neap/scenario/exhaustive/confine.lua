@@ -240,7 +240,7 @@ function Confinement.new(group)
 end
 
 --- Confines the layer's code, and the functions of the scenario.
----@param functions function[]
+---@param functions table holds them at any depth
 function Confinement:start(functions)
   local group = self.group
   add_libraries(self)
@@ -251,7 +251,7 @@ function Confinement:start(functions)
   for name, value in keys.each(group.class.definition) do -- any order: as above
     if type(value) == "function" or name == "on" or name == "ops" then self:admit(value, name) end
   end
-  for _, f in ipairs(functions) do self:admit(f, "a function of the scenario") end
+  self:admit(functions, "a condition")
   for _, member in ipairs(group.members) do
     for _, value in keys.each(member.blank) do -- any order: as above
       if type(value) == "cdata" then add_number(self, value) end

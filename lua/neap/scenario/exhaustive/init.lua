@@ -25,6 +25,7 @@ local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
 local new_progress = require "neap.runtime.progress"
 local runner = require "neap.scenario.runner"
+local schedule = require "neap.sim.schedule"
 local search = require "neap.scenario.search"
 local trace = require "neap.scenario.exhaustive.trace"
 local verdict = require "neap.scenario.exhaustive.verdict"
@@ -45,7 +46,6 @@ local QUESTIONS_PER_TICK = 64 -- Between two looks at the clock.
 local SPARE_SECONDS = 10 -- For the watchdog: a table of millions of states takes long to grow.
 local QUIET_SECONDS = 2
 local FAULTS = { "loss", "duplicate", "reorder", "restart" }
-local WIDTH = C.NEAP_BOUND_WIDTH + 1
 
 -- ---- Options ----
 
@@ -90,6 +90,7 @@ end
 
 -- Shows the progress. Ends the check, by raising an error, if it is out of time or memory.
 local function tick(self)
+  if core.guard_interrupted() then error("interrupted", 0) end
   watchdog.watch(nil, SPARE_SECONDS)
   local elapsed, bytes, running = core.monotonic_clock() - self.start, memory_of(self), self.level
   if elapsed >= self.time then error { ended_by = "time" } end
@@ -148,7 +149,7 @@ local function new_search(self, level)
   local s = C.neap_search_new(self.graph)
   for index, bound in ipairs(level.bounds) do s.bounds[index - 1] = bound end
   for rank, step in ipairs(self.starts) do s.start[rank - 1] = step.move end
-  s.monitor, s.finds_stuck = self.monitor, self.spec.workload ~= nil and level.bounds[WIDTH] > 0
+  s.monitor, s.finds_stuck = self.monitor, self.spec.workload ~= nil
   s.drops_spent, s.sends_eagerly = exhaustive.reductions.spent, exhaustive.reductions.eager
   return s
 end
@@ -271,9 +272,7 @@ local function prepare(self, options, tracks_received)
   graph.loss, graph.duplicate = faults.loss == true, faults.duplicate == true
   graph.reorder = faults.reorder == true
   graph.has_conditions = (self.monitors.conditions[1] or exhaustive.on_local_states) ~= nil
-  local functions = Monitors.functions(spec)
-  functions[#functions + 1] = options.limit
-  self.confinement:start(functions)
+  self.confinement:start { spec.always, spec.never, spec.sometimes, self.monitors.draw, options.limit }
   local first, is_fixed = { options.requests or 1, options.timeouts or 0, options.restarts or 0, 0, 0 }, {}
   for index, name in ipairs(verdict.BOUNDS) do is_fixed[index] = options[name] ~= nil end
   self.levels = Levels.new(first, is_fixed)
@@ -304,9 +303,7 @@ local function confirm(spec, case)
   local failure = runner.try_case(spec, case)
   if not failure then
     local lines = {}
-    for index, step in ipairs(case.steps) do
-      lines[index] = require("neap.sim.schedule").line(step)
-    end
+    for index, step in ipairs(case.steps) do lines[index] = schedule.line(step) end
     return { kind = "incomplete", subject = "unconfirmed", detail = table.concat(lines, "\n"),
       summary = "the check is incomplete, so this is no pass: these steps fail in the check, but "
         .. "not on the whole engine" }

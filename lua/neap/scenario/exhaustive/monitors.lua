@@ -11,6 +11,7 @@ local capture = require "neap.scenario.exhaustive.capture"
 local checks = require "neap.scenario.checks"
 local keys = require "neap.base.keys"
 local runner = require "neap.scenario.runner"
+local serialize = require "neap.base.serialize"
 
 ---@class scenario.Monitor
 ---@field check? scenario.Check
@@ -162,6 +163,12 @@ local function read_field(self, state, name)
   end
 end
 
+local function decode(bodies)
+  local values = {}
+  for index, body in ipairs(bodies) do values[index] = serialize.from_body(body) end
+  return values
+end
+
 -- Returns a stand-in for the channel of a member, which is in the state `view.state`. It keeps the
 -- copies that a condition has read, until `view.copies` is replaced.
 local function new_channel(self, member, view)
@@ -174,7 +181,7 @@ local function new_channel(self, member, view)
     { __index = function(_, key)
       if key ~= "received" then self.group:decline_step("channel." .. tostring(key)) end
       self.needs_received = not self.moves.tracks_received
-      view.copies[view] = view.copies[view] or self.decode(view.state.received)
+      view.copies[view] = view.copies[view] or decode(view.state.received)
       return view.copies[view]
     end })
 end
@@ -201,17 +208,6 @@ end
 
 -- ---- Starting ----
 
---- Lists the functions of a scenario that the check calls.
----@param spec table
----@return function[]
-function Monitors.functions(spec)
-  local list = { type(spec.search.workload) == "function" and spec.search.workload or nil }
-  for _, kind in ipairs { "always", "never", "sometimes" } do
-    for _, condition in ipairs(runner.conditions(spec[kind])) do table.insert(list, condition.test) end
-  end
-  return list
-end
-
 --- Creates the monitors of a scenario. The one from before the members' start has the id 1.
 ---@param spec table result of runner.prepare
 ---@param moves scenario.Moves
@@ -223,13 +219,6 @@ function Monitors.new(spec, moves)
     draw = type(workload) == "function" and workload or nil }, Monitors)
   self.has_default_requests = not self.draw and workload ~= false
     and (spec.workload or group.class.definition.each_down) ~= nil
-  function self.decode(bodies)
-    local values = {}
-    for index, body in ipairs(bodies) do
-      values[index] = require("neap.base.serialize").from_body(body)
-    end
-    return values
-  end
   for _, kind in ipairs { "always", "never", "sometimes" } do
     for _, condition in ipairs(runner.conditions(spec[kind])) do
       table.insert(self.conditions, { kind = kind, name = condition.name, test = condition.test })

@@ -10,6 +10,7 @@ local Durable = require "neap.layer.durable"
 local Group = require "neap.scenario.group"
 local Timers = require "neap.layer.timer"
 local capture = require "neap.scenario.exhaustive.capture"
+local core = require "neap.core"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local order = require "neap.sim.order"
@@ -174,27 +175,25 @@ end
 
 -- ---- Moves ----
 
--- Returns the contents of self:shared after a step. They are copied with the monitor, which would
--- separate a table from a member's state that has it too.
-local function take_shared(self, member)
-  local shared = self.shared
-  local _, snapshot = capture.take({ member.object, sorted_timers(self, member) },
-    self.confinement.numbers)
-  local function check(value, is_nested)
-    if type(value) == "function" or type(value) == "table" and (getmetatable(value)
-      and not getmetatable(value).is_header or is_nested[value]) then
-      Group.decline "self:shared with anything but a tree of plain tables"
-    elseif type(value) == "table" then
-      if capture.has_entered(value) then
-        Group.decline "a table that is both in self:shared and in the layer; store a copy"
-      end
-      is_nested[value] = true
-      for _, item in keys.each(value) do check(item, is_nested) end -- any order: all are checked
-      is_nested[value] = nil
-    end
+-- Declines the scenario unless a value is plain data, and shares no table with the latest capture.
+local function check_shared(value, is_seen)
+  if type(value) ~= "table" and type(value) ~= "function" then return end
+  local metatable = getmetatable(value)
+  if type(value) == "function" or is_seen[value] or metatable and not metatable.is_header then
+    Group.decline "self:shared with anything but a tree of plain tables"
+  elseif capture.has_entered(value) then
+    Group.decline "a table that is both in self:shared and in the layer; store a copy"
   end
-  check(shared, { [snapshot] = true })
-  return keys.deep_copy(shared)
+  is_seen[value] = true
+  for _, item in keys.each(value) do check_shared(item, is_seen) end -- any order: all are checked
+end
+
+-- Returns the contents of self:shared after a step. They are copied with the monitor, which would
+-- separate a table from another place that has it too.
+local function take_shared(self, member)
+  capture.take({ member.object, sorted_timers(self, member) }, self.confinement.numbers)
+  check_shared(self.shared, {})
+  return keys.deep_copy(self.shared)
 end
 
 --- Returns the action and the argument of an input, as for Group:perform. For a timer, this makes a
@@ -225,7 +224,8 @@ function Moves:perform(member, action, argument, shared)
   order.permute = self.permute
   local ok, output = pcall(self.group.perform, self.group, member, action, argument)
   order.permute = nil
-  if not ok and type(output) == "table" and output.declined then error(output, 0) end
+  local is_fatal = not ok and (type(output) == "table" and output.declined or core.guard_interrupted())
+  if is_fatal then error(output, 0) end
   if not ok then self.confinement:forget_reads() end
   self.confinement:verify()
   return ok and output or nil
@@ -244,9 +244,10 @@ local function append_messages(self, list, sent)
 end
 
 local function received_after(self, state, action, delivered)
-  if not self.tracks_received or action == "start" then return EMPTY end
-  if action ~= "restart" and not delivered[1] then return state.received end
-  local received = action == "restart" and {} or keys.copy(state.received)
+  local is_start = action == "start" or action == "restart"
+  if not self.tracks_received then return EMPTY end
+  if not (is_start or delivered[1]) then return state.received end
+  local received = is_start and {} or keys.copy(state.received)
   return table.move(delivered, 1, #delivered, #received + 1, received)
 end
 
@@ -260,7 +261,6 @@ local function compute_move(self, state, input, shared)
   local after
   if output and not output.violation then
     local received = received_after(self, state, action, output.delivered)
-    if self.tracks_received and action == "start" then received = keys.copy(output.delivered) end
     if received == state.received and input ~= START and is_unchanged(state) then
       after, member.loaded = state, state
     else

@@ -131,7 +131,7 @@ function trace.to_schedule(moves, monitors, steps)
     if not step.is_done then
       local own_deliveries = count == 0 and find_own_deliveries(moves, steps, index, is_final)
       if count == 0 and not own_deliveries then
-        table.insert(schedule, { "hold", member.name, is_generated = true,
+        table.insert(schedule, { "hold_own", member.name, is_generated = true,
           at = step.input == Moves.START and -manual.STEP_NS or nil })
       end
       append(schedule, step, own_deliveries or {})
