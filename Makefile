@@ -346,6 +346,7 @@ bench-programs: $(BUILD)/neap-bench $(BENCH_MEMBERS)
 ## bench: run the benchmarks on an idle machine (ROWS=results selects some, QUICK=1 runs once)
 bench: built-for-tests
 	@$(DEPS) valgrind network iperf3
+	@$(DEPS) spin || true # Not every system has a package, and its rows are then skipped.
 	+@$(SUBMAKE) bench-programs
 	+@! $(BUILD)/neap run spec/bench/main.lua --list $(ROWS) | grep -q "tracing off" || \
 	  $(SUBMAKE) BUILD=$(BUILD)/untraced OPT="$(OPT) -DNEAP_UNTRACED" $(BUILD)/untraced/neap-bench

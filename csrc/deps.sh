@@ -104,6 +104,7 @@ site       program:pygmentize -     python3-pygments = py3-pygments python-pygme
 chromium   program:chromium -       chromium = = =
 clang      version:$CLANG 22        clang-22 clang clang22 clang
 iperf3     program:iperf3 -         iperf3 = = =
+spin       program:spin -           spin = - -
 tmux       program:tmux -           tmux = = =
 tshark     program:tshark -         tshark wireshark-cli = wireshark-cli
 valgrind   program:valgrind -       valgrind = = =

@@ -2,6 +2,7 @@
 
 local Series = require "bench.series"
 local build = require "support.build"
+local exhaustive = require "bench.exhaustive"
 local group = require "bench.group"
 local json = require "dkjson"
 local loss = require "bench.loss"
@@ -212,6 +213,33 @@ describe("the benchmark of neap report #once #slow", function()
     for _, figure in ipairs(require("bench.report")[1].measure(500)) do
       assert.is_true(figure[2] > 0, figure[1])
     end
+  end)
+end)
+
+describe("the benchmark of the exhaustive check #once #slow", function()
+  -- Stateright 0.31 counts the same for its example with two clients.
+  it("has as many states of the register as Stateright", function()
+    assert.equal(16668, exhaustive.run_neap("register 2 none").states)
+  end)
+
+  it("finds a read of the register that is not linearizable", function()
+    local ok, problem = pcall(exhaustive.run_neap, "register 2 all reads_initial")
+    assert.is_false(ok)
+    assert.matches("checker violation", problem)
+  end)
+
+  -- spin counts the same. The first size has timeouts, and the second has competing proposers.
+  it("has as many states of Paxos as spin", function()
+    assert.equal(5844, exhaustive.run_neap("paxos 1,1 none").states)
+    assert.equal(83171, exhaustive.run_neap("paxos 2,0 none").states)
+    if exhaustive.spin_unavailable() then return pending(exhaustive.spin_unavailable()) end
+    assert.equal(83171, exhaustive.run_spin(2, 0, "-O0").states)
+  end)
+
+  it("fails if the numbers of states differ", function()
+    local plain, other = Series.new { { states = 7 } }, Series.new { { states = 8 } }
+    assert.error_matches(function() exhaustive.check_counts(plain, plain, other) end,
+      "the numbers of states differ")
   end)
 end)
 

@@ -171,7 +171,7 @@ local function main(args)
   end
   for _, list in ipairs { require "bench.results", require "bench.api", engine.rows,
     require("bench.raft").rows, require "bench.report", require "bench.nginx",
-    (require "bench.network") } do
+    require "bench.network", require("bench.exhaustive").rows } do
     for _, row in ipairs(list) do
       if is_selected(row, words) then table.insert(rows, row) end
     end
