@@ -39,6 +39,11 @@ else
 	  "$(or $(STACKS),$(STACK),all)" "$(or $(SEEDS),$(SEED),1..200)" $(JOBS)
 endif
 
+## exhaustive: test the exhaustive check on generated mutants (SEEDS=1..4, SHARE, ONLY)
+long-exhaustive: built
+	@NEAP_LOG=error,off $(BUILD)/neap run spec/long/exhaustive/main.lua \
+	  "$(or $(SEEDS),$(SEED),1..4)" "$(or $(SHARE),1/1)" "$(ONLY)"
+
 ## tune: check verdicts and safety of trials (SEED=1; ONLY=identical, planted or interrupted)
 long-tune: built
 	@NEAP_LOG=error,off $(BUILD)/neap run spec/long/tune/main.lua $(or $(SEED),1) "$(ONLY)"
