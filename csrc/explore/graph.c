@@ -6,7 +6,7 @@
 
 #include <stdlib.h>
 
-/* The work of a question, if a step of a search counts 1. It is roughly the ratio of their times. */
+/* The work of a question, if a step of a search counts 1: roughly the ratio of their times. */
 enum { QUESTION_WORK = 30 };
 
 struct neap_graph *neap_graph_new(void)

@@ -1,6 +1,5 @@
 -- Runs the code and transcripts of the README and the user guides; see support/guide.lua.
 
-local build = require "support.build"
 local fs = require "neap.base.fs"
 local guide = require "support.guide"
 

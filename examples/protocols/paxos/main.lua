@@ -1,5 +1,5 @@
--- Searches for faults that break Paxos, and then checks every state for ten seconds. paxos.lua lists
--- the mistakes that can be switched on.
+-- Searches for faults that break Paxos, and then checks every state for ten seconds. paxos.lua
+-- lists the mistakes that can be switched on.
 --
 --     neap run examples/protocols/paxos/main.lua [MISTAKE [RUNS]]
 

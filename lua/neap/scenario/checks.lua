@@ -175,7 +175,9 @@ function Consensus:open()
 end
 
 -- Some protocols need a proposal from every member.
-function Consensus:final_request(name, value) return not self.has_proposed[name] and value or nil end
+function Consensus:final_request(name, value)
+  return not self.has_proposed[name] and value or nil
+end
 
 function Consensus:send(name, body)
   Check.send(self, name, body)
@@ -201,8 +203,8 @@ end
 function Consensus:find_waiting(running)
   for _, name in ipairs(running) do
     if self.has_proposed[name] and not self.has_decided[name] then
-      return "a proposer does not decide",
-        ("%s has proposed %s, and delivered nothing"):format(name, quote(self.notes.proposals[name]))
+      return "a proposer does not decide", ("%s has proposed %s, and delivered nothing")
+        :format(name, quote(self.notes.proposals[name]))
     end
   end
 end

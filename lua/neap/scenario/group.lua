@@ -121,7 +121,8 @@ local function add_output(self, member, m, up)
       { from = member, to = to, kind = hdr.name, bytes = ffi.string(m.body, m.len) })
   end
   C.neap_bind_msg_free(m)
-  if not (up or to) then self:decline_step "messages other than those of self:send and broadcast" end
+  if up or to then return end
+  self:decline_step "messages other than those of self:send and self:broadcast"
 end
 
 -- ---- Steps ----
@@ -194,8 +195,8 @@ function Group:perform(member, action, argument)
   return self.output
 end
 
---- Returns the fields of a message, as the step "deliver" of manual mode names them. The caller must
---- not change them.
+--- Returns the fields of a message, as the step "deliver" of manual mode names them. The caller
+--- must not change them.
 ---@param sent scenario.Message
 ---@return neap.Fields
 function Group:fields_of(sent)
@@ -283,7 +284,8 @@ end
 local function join_members(self, spec, names, varied)
   local with = stacks.with_members(spec.stack, runner.overrides(spec, names, varied), names)
   for rank, name in ipairs(keys.sorted(keys.set(names))) do
-    local channel = assert(self.sim:join("scenario", { stack = spec.stack, with = with, name = name }))
+    local options = { stack = spec.stack, with = with, name = name }
+    local channel = assert(self.sim:join("scenario", options))
     local layer = attribute.layer(channel, self.layer)
     local instance = lua_layer.instance(layer)
     local listed = attribute.reveal(layer, attribute.find(layer, "members"))
@@ -321,7 +323,8 @@ end
 function Group.new(spec, names, varied)
   local layer = Group.find_layer(spec)
   local self = setmetatable({ layer = layer.name, class = layer.class, members = {},
-    fields = setmetatable({}, { __mode = "v" }), sim = Sim.new { seed = 1, checking = false } }, Group)
+    fields = setmetatable({}, { __mode = "v" }) }, Group)
+  self.sim = Sim.new { seed = 1, checking = false }
   self.methods = new_methods(self)
   self.metatable = { __index = self.methods, __metatable = Layer }
   self.sim:manual(layer.class.name)

@@ -43,9 +43,9 @@
 ---@field model? "asynchronous" Declares that safety does not depend on timing. A search then starts
 ---  with 20 untimed walks for each seed, for at most a third of its time, and reports a failure as
 ---  manual steps. Walks omit the fault "wipe". The summary says if they cannot run the scenario.
----@field exhaustive? boolean|neap.ExhaustiveOptions Checks all orders of messages, timers and faults
----  within bounds, in place of a search. It takes the stacks that walks take, uses `search.faults`,
----  `search.workload` and `search.time` (default "60s"), and does not check `eventually`.
+---@field exhaustive? boolean|neap.ExhaustiveOptions Checks all orders of messages, timers and
+---  faults within bounds, in place of a search. It takes the stacks that walks take, and uses
+---  `search.faults`, `search.workload` and `search.time` (default "60s"), but not `eventually`.
 ---@field always? neap.Condition|table<string|integer, neap.Condition> conditions that must be true
 ---  after every simulation step
 ---@field never? neap.Condition|table<string|integer, neap.Condition> conditions that must be false

@@ -142,11 +142,11 @@ end
 
 function Walk:take_steps(run, random, max_length)
   local mix, requests, restarts = self:draw_mix(random), 0, 0
-  local active = draw_active(run, mix, random)
+  local active, count = draw_active(run, mix, random), #run.group.members
   for _ = 1, math.min(mix.length, max_length or math.huge) do
     if run.failure then return end
     local member = random:pick(active)
-    if random:chance(mix.switch / #run.group.members) then active = draw_active(run, mix, random) end
+    if random:chance(mix.switch / count) then active = draw_active(run, mix, random) end
     -- A crash matters most while a member's own messages wait, so it is likely then.
     local restart_chance = member.outbox[1] and math.sqrt(mix.restart) or mix.restart
     if restarts < self.plan.max_faults and random:chance(restart_chance) then

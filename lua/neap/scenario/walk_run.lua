@@ -123,8 +123,8 @@ end
 ---@param argument? any As for Group:perform. A message to oneself must be the first in the outbox.
 ---@param is_holding? boolean the messages that the member sends to itself in this step must wait
 function Run:perform(action, member, argument, is_holding)
-  local workload = self.workload
-  if action == "send" and workload and not workload:on_send(member.channel, argument) then return end
+  local workload = action == "send" and self.workload
+  if workload and not workload:on_send(member.channel, argument) then return end
   local step = { member, action, argument }
   if action == "fire" then step[3] = member.instance.timers:label(argument) end
   table.insert(self.trace, step)

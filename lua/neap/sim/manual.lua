@@ -131,7 +131,8 @@ local function read_packet(mode, index, from, to, bytes)
   end
   for _, hdr in ipairs(decoded.headers) do
     if hdr.name == mode.layer then
-      add_decoded(mode, { packet = index, from = from, to = to, stream = stream }, hdr, decoded.body)
+      local m = { packet = index, from = from, to = to, stream = stream }
+      add_decoded(mode, m, hdr, decoded.body)
     end
   end
 end
@@ -459,8 +460,8 @@ function Sim:hold_own(member)
 end
 
 --- In manual mode, decides the choices that a member makes next, in place of any earlier decision.
---- Each number is the result of one call of self:random. Each list is the order in which the layer's
---- `pairs` and `next` visit a table that has just these keys.
+--- Each number is the result of one call of self:random. Each list is the order in which the
+--- layer's `pairs` and `next` visit a table that has just these keys.
 ---
 ---     sim:choose("ann", 0, { "cho", "bob" })
 ---@api sim:choose

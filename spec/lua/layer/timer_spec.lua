@@ -72,7 +72,8 @@ describe("the timers of a Lua layer", function()
       assert.is_false(pcall(self.timer, self, note, { jitter = "5ms" }))
     end)
     sim:run "1s"
-    assert.is_true(low >= 10e6 and low < 10.5e6 and high > 14.5e6 and high < 15e6, low .. " " .. high)
+    assert.is_true(low >= 10e6 and low < 10.5e6, low)
+    assert.is_true(high > 14.5e6 and high < 15e6, high)
     sim:close()
   end)
 

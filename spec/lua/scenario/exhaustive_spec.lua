@@ -52,7 +52,9 @@ local function check(source, options)
   return try(definition)
 end
 
-local function on_hi(body, options) return check("hi = function(self) " .. body .. " end", options) end
+local function on_hi(body, options)
+  return check("hi = function(self) " .. body .. " end", options)
+end
 
 -- Returns the actions of a failure's steps, sorted if several orders would do.
 local function actions(failure, is_sorted)
@@ -92,7 +94,9 @@ describe("an exhaustive check #once", function()
       open = function(self) self.starts = self.starts + 1 end,
       each_down = function(self)
         self.requests = self.requests + 1
-        self:after("1s", function() return self.requests == 3 and self.starts == 2 and bad(self) end)
+        self:after("1s", function()
+          if self.requests == 3 and self.starts == 2 then bad(self) end
+        end)
       end]], { exhaustive = true })
     assert.equal("fire restart send send send", actions(failure, true))
     has(failure.text, "manual steps, found by the exhaustive check", "timeline", "NEAP_CASE=")
@@ -108,7 +112,7 @@ describe("an exhaustive check #once", function()
   end)
 
   it("tries every member as a client", function()
-    local failure = check([[each_down = function(self) return self.name == "cho" and bad(self) end]],
+    local failure = check("each_down = function(self) return self:rank() == 3 and bad(self) end",
       { members = { "ann", "bob", "cho" } })
     assert.same({ "send", "cho" }, { unpack(failure.case.steps[1], 1, 2) })
   end)
@@ -145,7 +149,10 @@ describe("an exhaustive check #once", function()
   it("keeps only the durable fields and the messages from a member in a restart", function()
     local source = [[durable = { starts = 0 },
       open = function(self) self.starts = self.starts + 1 end,
-      each_down = function(self) self.is_set = true; self:send("bob", "hi", { n = self.starts }) end,
+      each_down = function(self)
+        self.is_set = true
+        self:send("bob", "hi", { n = self.starts })
+      end,
       hi = function(self, from, h) if %s then bad(self) end end]]
     passes(check(source:format 'from == "bob" and h.n < self.starts', with_faults("restart", 1, 2)))
     passes(check(source:format 'from == "bob" and not self.is_set', with_faults("restart", 1, 2)))
@@ -190,13 +197,18 @@ describe("an exhaustive check #once", function()
       check = function(self) assert(not self.x) end]]))
     assert.equal("send deliver", actions(on_hi("self.x = true",
       { never = function(members) return members.bob.probe.x and error "oops" end })))
-    has(check [[durable = { f = false }, hi = function(self) self.f = bad end]].text, "durable field")
+    local failure = check "durable = { f = false }, hi = function(self) self.f = bad end"
+    has(failure.text, "durable field")
   end)
 
   it("shows conditions the fields, operations and deliveries of the members", function()
-    local source = [[ops = { twice = { doc = "Twice n.", run = function(self) return 2 * self.n end } },
+    local source = [[
+      ops = { twice = { doc = "Twice n.", run = function(self) return 2 * self.n end } },
       open = function(self) self.n, self.list = 0, { 1 } end,
-      hi = function(self) self.n = math.min(self.n + 1, 2); self:pass_up(self:new { body = "x" }) end]]
+      hi = function(self)
+        self.n = math.min(self.n + 1, 2)
+        self:pass_up(self:new { body = "x" })
+      end]]
     assert.equal("send deliver deliver", actions(check(source,
       { always = function(members) return members.bob.probe:twice() < 4 end })))
     assert.equal("send deliver deliver deliver", actions(check(source,
@@ -234,7 +246,10 @@ describe("in an exhaustive check, a message to oneself #once", function()
       self:send("bob", "ask")
     end,
     on = {
-      own = function(self, _, h) if %s then bad(self) end self.stored, self.is_waiting = h.n, h.n < 2 end,
+      own = function(self, _, h)
+        if %s then bad(self) end
+        self.stored, self.is_waiting = h.n, h.n < 2
+      end,
       ask = function(self, from) if %s then bad(self) end self:send(from, "answer") end,
       answer = function(self) if %s then bad(self) end end,
     }]]
@@ -295,7 +310,8 @@ describe("an exhaustive check that cannot finish #once", function()
     local function limit(self) return (self.count or 0) <= 5 end
     local options = { exhaustive = { requests = 1, restarts = 0, limit = limit } }
     has(tostring(passes(on_hi(GROWING, options))), "8 states", "the states that 'limit' allows")
-    assert.equal("checker", on_hi(GROWING .. "; return self.count == 6 and bad(self)", options).kind)
+    local failure = on_hi(GROWING .. "; return self.count == 6 and bad(self)", options)
+    assert.equal("checker", failure.kind)
   end)
 
   it("reports an endless loop #slow", function()
@@ -306,11 +322,11 @@ describe("an exhaustive check that cannot finish #once", function()
   end)
 
   it("ends at Ctrl-C #slow #real", function()
-    local output = build.run(("timeout -s INT 1 %s run %s"):format(build.neap, build.write("long.lua", [[
+    local path = build.write("long.lua", [[
       local paxos = dofile "examples/protocols/paxos/paxos.lua"
       require "neap.scenario" { "long", workload = "consensus", exhaustive = { requests = 9 },
-        stack = function(s) return s.stack "s" { "A test.", paxos {}, s.ping {}, s.udp {} } end }]])))
-    has(output, "interrupted")
+        stack = function(s) return s.stack "s" { "A test.", paxos {}, s.ping {}, s.udp {} } end }]])
+    has(build.run(("timeout -s INT 2 %s run %s"):format(build.neap, path)), "interrupted")
   end)
 end)
 
@@ -350,6 +366,18 @@ describe("an exhaustive check of a workload #once", function()
     passes(check_echo(false, "reorder"))
   end)
 
+  it("fails if no request is ever answered, although no state is known to be stuck", function()
+    local failure = check([[each_down = function(self)
+      local function retry()
+        self.n = (self.n or 0) + 1
+        self:broadcast "hi"
+        self:after("1s", retry)
+      end
+      retry()
+    end]], { workload = "consensus" })
+    assert.same({ "untested", "no member delivered anything" }, { failure.kind, failure.subject })
+  end)
+
   it("applies the workload's check", function()
     has(check_echo(true, "", 2).summary, "two members hold the lock")
   end)
@@ -357,7 +385,8 @@ describe("an exhaustive check of a workload #once", function()
   it("judges a register's history as the checker of histories does", function()
     local names, invalid = { "ann", "bob", "cho" }, 0
     for seed = 1, 300 do
-      local random, automaton, recorded = Random.new(seed), checks.new("register", false), history.new()
+      local random, recorded = Random.new(seed), history.new()
+      local automaton = checks.new("register", false)
       local operations, is_valid, written = {}, true, 0
       for _ = 1, 12 do
         local name = random:pick(names)
@@ -476,7 +505,9 @@ describe("the reductions #once", function()
           moves.load(state)
           local fields = {}
           for _, name in ipairs(keys.sorted(state.member.object)) do
-            if type(name) == "string" then fields[name] = moves.group:read_field(state.member, name) end
+            if type(name) == "string" then
+              fields[name] = moves.group:read_field(state.member, name)
+            end
           end
           fields.retry = nil -- It shows a deadline.
           texts[state] = capture.take { fields, #state.timers }
@@ -531,7 +562,9 @@ describe("an exhaustive check without bounds #once #slow", function()
   for _, mistake in ipairs(subjects.paxos.mistakes) do
     finds("paxos", mistake, "two values are chosen", 13)
   end
-  for _, mistake in ipairs(subjects.abd.mistakes) do finds("abd", mistake, "not linearizable", 21) end
+  for _, mistake in ipairs(subjects.abd.mistakes) do
+    finds("abd", mistake, "not linearizable", 21)
+  end
   finds("commit", "abort_in_doubt", "here, but was", 8)
   finds("commit", "decision_not_stored", "here, but was", 11)
 end)

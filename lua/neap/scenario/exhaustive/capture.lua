@@ -62,8 +62,8 @@ function capture.save_table(snapshot, t)
     snapshot[at + 1], snapshot[at + 2], at = key, item, at + 2
   end
   local count = (at - first - 2) / 2
-  snapshot[first], snapshot[first + 1], snapshot[first + 2] = t, debug.getmetatable(t) or false, count
-  snapshot.n = at
+  snapshot[first], snapshot[first + 1] = t, debug.getmetatable(t) or false
+  snapshot[first + 2], snapshot.n = count, at
   return count
 end
 
@@ -144,7 +144,8 @@ function visit(value, depth)
     end
     out:put ")"
   elseif capture.is_immutable(value) then
-    out:put("<", tostring(ffi.typeof(value)), tostring(quantity.is(value) and value.number or value))
+    local number = quantity.is(value) and value.number or value
+    out:put("<", tostring(ffi.typeof(value)), tostring(number), ",")
   else
     decline(kind == "thread" and "a coroutine" or ffi.istype(message.box, value) and "a message"
       or "mutable " .. kind)
@@ -181,7 +182,9 @@ function capture.restore(snapshot)
       debug.setupvalue(object, second, third)
     else
       clear(object)
-      for index = at, at + 2 * third - 1, 2 do rawset(object, snapshot[index], snapshot[index + 1]) end
+      for index = at, at + 2 * third - 1, 2 do
+        rawset(object, snapshot[index], snapshot[index + 1])
+      end
       at = at + 2 * third
       if (debug.getmetatable(object) or false) ~= second then
         debug.setmetatable(object, second or nil)

@@ -29,8 +29,9 @@ local LIBRARIES = keys.set { "bit", "coroutine", "math", "string", "table", "str
 local FORBIDDEN_GLOBALS = { "collectgarbage", "dofile", "gcinfo", "getfenv", "load", "loadfile",
   "loadstring", "module", "newproxy", "setfenv" }
 local PURE_GLOBALS = { "assert", "error", "getmetatable", "ipairs", "next", "pairs", "pcall",
-  "rawequal", "rawget", "rawlen", "rawset", "select", "setmetatable", "tonumber", "tostring", "type",
-  "unpack", "xpcall" }
+  "rawequal", "rawget", "rawlen", "rawset", "select", "setmetatable", "tonumber", "tostring",
+  "type", "unpack", "xpcall" }
+local IS_SCALAR = keys.set { "nil", "boolean", "number", "string" }
 local PURE_IN_NEAP = keys.set { "assert", "duration" }
 
 local function ignore() end
@@ -141,7 +142,7 @@ end
 ---@return any
 function Confinement:admit(value, name)
   local kind = type(value)
-  if kind == "nil" or kind == "boolean" or kind == "number" or kind == "string" then return value end
+  if IS_SCALAR[kind] then return value end
   local stand_in = self.stand_ins[value]
   if stand_in then
     add_number(self, stand_in)
@@ -183,7 +184,8 @@ local function hide_counters(self)
     return 0
   end })
   function group.metatable.__newindex(object, name, value)
-    if reads[name] then reads[name] = math.max(reads[name] - 1, 0) else rawset(object, name, value) end
+    if not reads[name] then return rawset(object, name, value) end
+    reads[name] = math.max(reads[name] - 1, 0)
   end
 end
 
@@ -216,7 +218,8 @@ end
 --- Declines the scenario because it depends on a counter.
 ---@param name string
 function Confinement:decline_counter(name)
-  self.group:decline_step(("a use of the counter '%s'; if it matters, make it a gauge"):format(name))
+  self.group:decline_step(("a use of the counter '%s'; if it matters, make it a gauge")
+    :format(name))
 end
 
 --- Forgets the reads of counters in a step that has ended early.
@@ -235,8 +238,8 @@ end
 ---@return scenario.Confinement
 function Confinement.new(group)
   return setmetatable({ group = group, numbers = { [layer_api.INSTANCE] = -1 }, count = 0,
-    snapshot = { n = 0 }, names = {}, stand_ins = {}, environments = {}, deferred = {}, reads = {} },
-    Confinement)
+    snapshot = { n = 0 }, names = {}, stand_ins = {}, environments = {}, deferred = {},
+    reads = {} }, Confinement)
 end
 
 --- Confines the layer's code, and the functions of the scenario.

@@ -39,7 +39,9 @@ exhaustive.reductions = { spent = true, eager = true }
 ---@type fun(moves: scenario.Moves, ...: integer)?
 exhaustive.on_local_states = nil
 
-local OPTIONS = { requests = "number", timeouts = "number", restarts = "number", limit = "function" }
+local OPTIONS = { requests = "number", timeouts = "number", restarts = "number",
+  limit = "function" }
+local SMALLEST = { 1, 0, 0, 0, 0 } -- One request, in a narrow search.
 local DEFAULT_TIME_NS = 60e9
 local SLICE_WORK = 100000 -- A few hundredths of a second.
 local QUESTIONS_PER_TICK = 64 -- Between two looks at the clock.
@@ -246,13 +248,17 @@ local function conclude(self, ended_by)
     local bounds = named_bounds(self, level.bounds)
     bounds.states = level.search and level.search.states.count or 0
     return verdict.incomplete(self.moves, self.monitors, bounds, ended_by)
-  elseif #summary.unsent == #self.group.class.kinds then
-    return { kind = "untested", subject = "no message was sent",
-      summary = "nothing was tested: no message was sent within the bounds" }
+  end
+  local bounds_lines = verdict.details(summary)
+  local missing = #summary.unsent == #self.group.class.kinds and "no message was sent"
+    or self.spec.workload and not self.monitors.has_delivered and "no member delivered anything"
+  if missing then
+    return { kind = "untested", subject = missing, detail = bounds_lines,
+      summary = ("nothing was tested: %s within the bounds"):format(missing) }
   end
   for _, condition in ipairs(self.monitors.conditions) do
     if condition.kind == "sometimes" and not condition.is_reached then
-      return { kind = "sometimes", subject = condition.name, detail = tostring(summary),
+      return { kind = "sometimes", subject = condition.name, detail = bounds_lines,
         summary = "'sometimes' condition was never true within the bounds: " .. condition.name }
     end
   end
@@ -272,9 +278,12 @@ local function prepare(self, options, tracks_received)
   graph.loss, graph.duplicate = faults.loss == true, faults.duplicate == true
   graph.reorder = faults.reorder == true
   graph.has_conditions = (self.monitors.conditions[1] or exhaustive.on_local_states) ~= nil
-  self.confinement:start { spec.always, spec.never, spec.sometimes, self.monitors.draw, options.limit }
-  local first, is_fixed = { options.requests or 1, options.timeouts or 0, options.restarts or 0, 0, 0 }, {}
-  for index, name in ipairs(verdict.BOUNDS) do is_fixed[index] = options[name] ~= nil end
+  self.confinement:start { spec.always, spec.never, spec.sometimes, self.monitors.draw,
+    options.limit }
+  local first, is_fixed = keys.copy(SMALLEST), {}
+  for index, name in ipairs(verdict.BOUNDS) do
+    first[index], is_fixed[index] = options[name] or first[index], options[name] ~= nil
+  end
   self.levels = Levels.new(first, is_fixed)
 end
 
@@ -286,7 +295,8 @@ local function explore(self, tracks_received)
   local ok, result = pcall(run_levels, self)
   if not ok and not (type(result) == "table" and result.ended_by) then error(result, 0) end
   if ok and result then return nil, case_of(self, result) end
-  return conclude(self, not ok and result.ended_by or self.levels.open[1] and "messages" or "bounds")
+  if not ok then return conclude(self, result.ended_by) end
+  return conclude(self, self.levels.open[1] and "messages" or "bounds")
 end
 
 local function close(self)
@@ -321,8 +331,8 @@ end
 ---@return table result a failure, which has a `kind`, or a neap.ExhaustiveSummary
 ---@return table? case the manual steps, if the failure has any
 function exhaustive.check(spec, plan, tracks_received)
-  local self = { spec = spec, plan = plan, graph = C.neap_graph_new(), assumptions = {}, starts = {},
-    start = core.monotonic_clock(), time = plan.time or DEFAULT_TIME_NS,
+  local self = { spec = spec, plan = plan, graph = C.neap_graph_new(), assumptions = {},
+    starts = {}, start = core.monotonic_clock(), time = plan.time or DEFAULT_TIME_NS,
     show = plan.progress and new_progress("checking", QUIET_SECONDS) or function() end }
   local ok, result, case = pcall(explore, self, tracks_received)
   close(self)

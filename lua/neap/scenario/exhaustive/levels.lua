@@ -117,10 +117,8 @@ function Levels:largest()
   for position, level in ipairs(self.passed) do
     local is_largest = level.covers[WIDTH] > 0
     for other_position, other in ipairs(self.passed) do
-      local is_equal = is_within(other.covers, level.covers)
-      if is_within(level.covers, other.covers) and not (is_equal and other_position >= position) then
-        is_largest = false
-      end
+      local is_better = other_position < position or not is_within(other.covers, level.covers)
+      if is_better and is_within(level.covers, other.covers) then is_largest = false end
     end
     if is_largest then table.insert(list, level) end
   end

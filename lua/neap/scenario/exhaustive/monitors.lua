@@ -115,6 +115,7 @@ local function apply(self, monitor, event)
   if event.is_restart then check:restart(name) end
   if request then check:send(name, request) end
   for _, body in ipairs(event) do
+    self.has_delivered = true
     if check:deliver(name, body) then return false end
   end
   return true
@@ -157,7 +158,7 @@ local function read_field(self, state, name)
     Moves.load(state)
     local results = { value(...) }
     if capture.find_change(state.snapshot) then
-      group:decline_step(("a condition that changes the layer with the operation '%s'"):format(name))
+      group:decline_step(("a condition whose call of '%s' changes the layer"):format(name))
     end
     return unpack(keys.deep_copy(results), 1, table.maxn(results))
   end

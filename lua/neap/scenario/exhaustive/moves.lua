@@ -224,8 +224,7 @@ function Moves:perform(member, action, argument, shared)
   order.permute = self.permute
   local ok, output = pcall(self.group.perform, self.group, member, action, argument)
   order.permute = nil
-  local is_fatal = not ok and (type(output) == "table" and output.declined or core.guard_interrupted())
-  if is_fatal then error(output, 0) end
+  if not ok and (self.group.declined or core.guard_interrupted()) then error(output, 0) end
   if not ok then self.confinement:forget_reads() end
   self.confinement:verify()
   return ok and output or nil
@@ -321,7 +320,7 @@ function Moves.new(group, graph, confinement, assumptions)
     self.shared = self.shared or keys.deep_copy(self.given_shared or {})
     return self.shared
   end
-  function group.methods.others() group:decline_step "self:others; compare the members in 'always'" end
+  function group.methods.others() group:decline_step "self:others; use a condition" end
   for _, member in ipairs(group.members) do
     function member.instance.random(bound) return choices:draw(bound) end
     member.loaded = nil

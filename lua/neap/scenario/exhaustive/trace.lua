@@ -18,10 +18,11 @@ local function is_own(m) return type(m) == "table" and m.from == m.to end
 
 local function sent_by(moves, step)
   local ids = {}
-  while moves:item(step.move, C.NEAP_MOVE_MESSAGES + #ids) do
-    ids[#ids + 1] = moves:item(step.move, C.NEAP_MOVE_MESSAGES + #ids)
+  for index = C.NEAP_MOVE_MESSAGES, math.huge do
+    local id = moves:item(step.move, index)
+    if not id then return ids end
+    table.insert(ids, id)
   end
-  return ids
 end
 
 -- Keeps an eager step only if it is the first to send a message that a later step delivers.

@@ -66,9 +66,11 @@ local function ending_text(ended_by)
   return ENDINGS[ended_by]:format(("%g MB"):format(verdict.max_bytes / 1e6))
 end
 
-function Summary:__tostring()
-  local lines = { ("%s: no violation in any state within these bounds, in %.1f s; %s")
-    :format(self.title, self.seconds, ending_text(self.ended_by)) }
+--- Returns the indented lines that say what a check has covered.
+---@param self neap.ExhaustiveSummary
+---@return string
+function verdict.details(self)
+  local lines = {}
   for _, bounds in ipairs(self.bounds) do
     table.insert(lines, ("%s: %s states"):format(verdict.bounds_text(bounds),
       verdict.number(bounds.states)))
@@ -80,7 +82,12 @@ function Summary:__tostring()
   if self.unchecked[1] then
     table.insert(lines, "left to timed runs: " .. table.concat(self.unchecked, ", "))
   end
-  return table.concat(lines, "\n  ")
+  return "  " .. table.concat(lines, "\n  ")
+end
+
+function Summary:__tostring()
+  return ("%s: no violation in any state within these bounds, in %.1f s; %s\n%s")
+    :format(self.title, self.seconds, ending_text(self.ended_by), verdict.details(self))
 end
 
 --- Turns a table with the fields of a summary into one.
@@ -136,7 +143,8 @@ function verdict.incomplete(moves, monitors, bounds, ended_by)
     summary = ("the check is incomplete, so this is no pass: %s after %s states with %s"):format(
       ending_text(ended_by), verdict.number(bounds.states), verdict.bounds_text(bounds)),
     detail = ("%s grows the most, with at least %d values; bound it with exhaustive = { limit = "
-      .. "function(self) return ... end }, or allow fewer faults or more time"):format(part, count) }
+      .. "function(self) return ... end }, or allow fewer faults or more time")
+      :format(part, count) }
 end
 
 return verdict
