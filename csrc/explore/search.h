@@ -36,7 +36,7 @@ struct neap_search {
   uint32_t bounds[NEAP_BOUNDS];
   bool drops_spent, sends_eagerly; /* The reductions. */
   bool finds_stuck;                /* Unless the search has left out states because it is narrow. */
-  uint32_t monitor;                       /* The initial one, after these moves. */
+  uint32_t monitor;                /* The initial one, after these moves. */
   uint32_t start[NEAP_GRAPH_MEMBERS_MAX]; /* The move with which each member starts. */
 
   /* The results so far. */
