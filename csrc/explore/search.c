@@ -50,10 +50,10 @@ struct edge {
   uint32_t output[];
 };
 
-/* The value of an entry in `futures`. */
-struct future {
+/* The value of an entry in `continuations`. */
+struct continuation {
   uint32_t root, parent, below; /* The state whose test has reached it, the way, and the stack. */
-  uint32_t is_hopeful;
+  uint32_t may_answer;
 };
 
 struct list {
@@ -187,7 +187,7 @@ static uint32_t receive(struct neap_search *s, uint32_t id, uint32_t messages)
 /* Sends a list of messages to each member. Returns the set of the members that have changed. */
 static uint32_t post(struct neap_search *s, struct state *state, const uint32_t *lists)
 {
-  uint32_t changed = 0, copy[MEMBERS_MAX]; /* `lists` may point into a table that grows. */
+  uint32_t changed = 0, copy[MEMBERS_MAX] = {}; /* `lists` may point into a table that grows. */
   for (uint32_t member = 0; member < s->graph->members; member++) copy[member] = lists[member];
   for (uint32_t member = 0; member < s->graph->members; member++) {
     if (copy[member] == EMPTY) continue;
@@ -258,6 +258,7 @@ static uint32_t next_outbox(
   struct neap_search *s, uint32_t id, struct neap_search_step step, struct list *output)
 {
   struct list before, outbox;
+  neap_intern_add(&s->taken, &step.move, 1);
   load_list(s, id, &before);
   outbox.count = output->count = 0;
   for (uint32_t i = is_own(step.input) ? 1 : 0; i < before.count; i++) {
@@ -351,6 +352,7 @@ static const struct options *find_options(struct neap_search *s, uint32_t member
       is_listed |= is_needed(s, node, step);
       if (!is_eager(s, step)) continue;
       append_sent(s, &replies, step.move, false);
+      neap_intern_add(&s->taken, &step.move, 1);
       if (s->is_tracing) add_to_trace(s, step);
     }
     if (!is_listed) continue;
@@ -431,7 +433,7 @@ static uint32_t next_monitor(struct neap_search *s, const struct state *state, u
 }
 
 /* Tests whether a restart only loses messages, which the network can do as well. */
-static bool is_harmless(
+static bool only_loses_messages(
   struct neap_search *s, const struct state *state, struct neap_search_step restart)
 {
   return s->graph->loss && node_of(s, state->nodes[restart.member]).outbox == EMPTY &&
@@ -471,10 +473,11 @@ static void take_input(struct neap_search *s, const struct state *state, uint32_
   if (!moves) moves = NEAP_GRAPH_ASK(graph, NEAP_ASK_MOVES, node.local, input, 0);
   if (!moves) moves = NEAP_GRAPH_ASK(graph, NEAP_ASK_MOVES, node.local, input, state->monitor);
   bool may_copy = graph->duplicate && !graph->reorder && kind_of(input) == NEAP_INPUT_MESSAGE &&
-                  !is_own(input) && !s->is_expanded;
+                  !is_own(input) && !s->is_testing_stuck;
   for (uint32_t i = 0; i < neap_graph_count(graph, moves); i++) {
     struct neap_search_step step = {member, node.local, input, neap_graph_item(graph, moves, i), 0};
-    if (input == RESTART ? is_harmless(s, state, step) : !is_needed(s, node, step)) continue;
+    if (input == RESTART ? only_loses_messages(s, state, step) : !is_needed(s, node, step))
+      continue;
     take_step(s, state, step, false, visit);
     if (may_copy) take_step(s, state, step, true, visit);
   }
@@ -486,8 +489,8 @@ static void take_requests(
   uint32_t requests = NEAP_GRAPH_ASK(s->graph, NEAP_ASK_REQUESTS, state->monitor, member);
   for (uint32_t i = 0; i < neap_graph_count(s->graph, requests); i++) {
     uint32_t input = neap_graph_item(s->graph, requests, i);
-    if ((kind_of(input) == NEAP_INPUT_FINAL_REQUEST) != s->is_expanded) continue;
-    if (!s->is_expanded && is_used_up(s, state, NEAP_BOUND_REQUESTS))
+    if ((kind_of(input) == NEAP_INPUT_FINAL_REQUEST) != s->is_testing_stuck) continue;
+    if (!s->is_testing_stuck && is_used_up(s, state, NEAP_BOUND_REQUESTS))
       s->is_cut[NEAP_BOUND_REQUESTS] = true;
     else if (kind_of(input) == NEAP_INPUT_WIDE_REQUEST && is_narrow(s))
       s->is_cut[NEAP_BOUND_WIDTH] = true;
@@ -505,7 +508,7 @@ static uint32_t with_outbox(const struct neap_search *s, const struct state *sta
   return members;
 }
 
-/* Once the search `is_expanded`, this leaves out the faults and all but the final requests. In a
+/* While the search `is_testing_stuck`, this leaves out faults and all but the final requests. In a
  * narrow search, a member handles its messages to itself at once, unless it restarts. */
 static void visit_successors(struct neap_search *s, const struct state *state, visitor *visit)
 {
@@ -517,7 +520,7 @@ static void visit_successors(struct neap_search *s, const struct state *state, v
     for (uint32_t i = 0; i < neap_intern_length(&s->lists, pairs); i += 2)
       take_input(s, state, member, list_item(s, pairs, i), list_item(s, pairs, i + 1), visit);
     if (!urgent) take_requests(s, state, member, visit);
-    if (s->graph->restart && !s->is_expanded) take_input(s, state, member, RESTART, 0, visit);
+    if (s->graph->restart && !s->is_testing_stuck) take_input(s, state, member, RESTART, 0, visit);
   }
 }
 
@@ -560,7 +563,7 @@ static void add_state(struct neap_search *s, const struct state *next, struct ne
 static struct state initial_state(struct neap_search *s)
 {
   struct state state = {.monitor = s->monitor};
-  uint32_t members = s->graph->members, outputs[MEMBERS_MAX][MEMBERS_MAX];
+  uint32_t members = s->graph->members, outputs[MEMBERS_MAX][MEMBERS_MAX] = {};
   for (uint32_t member = 0; member < members; member++) {
     struct neap_search_step start = {member, .input = RESTART, .move = s->start[member]};
     struct node node = {neap_graph_item(s->graph, start.move, NEAP_MOVE_LOCAL), EMPTY, EMPTY};
@@ -577,8 +580,9 @@ static struct state initial_state(struct neap_search *s)
 static void clear_tables(struct neap_search *s)
 {
   struct neap_intern *tables[] = {
-    &s->states, &s->futures, &s->nodes, &s->lists, &s->edges, &s->arrivals};
+    &s->states, &s->continuations, &s->nodes, &s->lists, &s->edges, &s->arrivals};
   for (size_t i = 0; i < sizeof tables / sizeof *tables; i++) neap_intern_clear(tables[i]);
+  neap_intern_clear(&s->taken);
   neap_spent_clear(&s->spent);
 }
 
@@ -588,7 +592,7 @@ static void start(struct neap_search *s)
   neap_intern_add(&s->lists, NULL, 0);
   s->status = NEAP_SEARCH_RUNNING;
   s->depth = s->current = 0;
-  s->is_expanded = false;
+  s->is_testing_stuck = false;
   struct state state = initial_state(s);
   add_state(s, &state, (struct neap_search_step){});
   s->current = NEAP_INTERN_FIRST;
@@ -606,28 +610,30 @@ static void expand_next(struct neap_search *s)
   visit_successors(s, &state, add_state);
   s->current = neap_intern_next(&s->states, s->current);
   if (s->current <= s->states.used) return;
-  s->is_expanded = true;
+  s->is_testing_stuck = true;
   if (s->finds_stuck && !s->is_cut[NEAP_BOUND_WIDTH]) s->current = NEAP_INTERN_FIRST;
 }
 
 /* ---- Stuck states ---- */
 
-static struct future *future_of(const struct neap_search *s, uint32_t id)
+static struct continuation *continuation_of(const struct neap_search *s, uint32_t id)
 {
-  return (struct future *)neap_intern_value(&s->futures, id);
+  return (struct continuation *)neap_intern_value(&s->continuations, id);
 }
 
-/* A future is hopeful if it leads to the workload's answers, or out of the bounds. */
-static void add_future(struct neap_search *s, const struct state *next, struct neap_search_step)
+/* A continuation `may_answer` if it leads to the workload's answers, or out of the bounds. */
+static void add_continuation(
+  struct neap_search *s, const struct state *next, struct neap_search_step)
 {
   if (!next || !next->monitor || !NEAP_GRAPH_ASK(s->graph, NEAP_ASK_WAITS, next->monitor))
-    s->is_hopeful = true;
-  if (s->is_hopeful) return;
-  uint32_t id = save_state(s, &s->futures, next);
-  struct future *future = future_of(s, id);
-  s->is_hopeful = future->is_hopeful;
-  if (s->is_hopeful || future->root == s->current) return;
-  *future = (struct future){.root = s->current, .parent = s->future, .below = s->top};
+    s->may_answer = true;
+  if (s->may_answer) return;
+  uint32_t id = save_state(s, &s->continuations, next);
+  struct continuation *continuation = continuation_of(s, id);
+  s->may_answer = continuation->may_answer;
+  if (s->may_answer || continuation->root == s->current) return;
+  *continuation =
+    (struct continuation){.root = s->current, .parent = s->continuation, .below = s->top};
   s->top = id;
 }
 
@@ -643,18 +649,18 @@ static bool is_stuck(struct neap_search *s)
     state.nodes[member] = save_node(s, (struct node){local, EMPTY, EMPTY});
   }
   saturate(s, &state, (1u << s->graph->members) - 1);
-  s->is_hopeful = false;
-  s->future = s->top = 0;
-  add_future(s, &state, (struct neap_search_step){});
-  while (s->top && !s->is_hopeful && s->status == NEAP_SEARCH_RUNNING) {
-    s->future = s->top;
-    s->top = future_of(s, s->future)->below;
-    state = load_state(&s->futures, s->future);
-    visit_successors(s, &state, add_future);
+  s->may_answer = false;
+  s->continuation = s->top = 0;
+  add_continuation(s, &state, (struct neap_search_step){});
+  while (s->top && !s->may_answer && s->status == NEAP_SEARCH_RUNNING) {
+    s->continuation = s->top;
+    s->top = continuation_of(s, s->continuation)->below;
+    state = load_state(&s->continuations, s->continuation);
+    visit_successors(s, &state, add_continuation);
   }
-  for (uint32_t id = s->future; id && s->is_hopeful; id = future_of(s, id)->parent)
-    future_of(s, id)->is_hopeful = true;
-  return !s->is_hopeful && s->status == NEAP_SEARCH_RUNNING;
+  for (uint32_t id = s->continuation; id && s->may_answer; id = continuation_of(s, id)->parent)
+    continuation_of(s, id)->may_answer = true;
+  return !s->may_answer && s->status == NEAP_SEARCH_RUNNING;
 }
 
 static void test_next(struct neap_search *s)
@@ -692,7 +698,7 @@ static void build_trace(struct neap_search *s, uint32_t last)
     child = id;
     id = parent;
   }
-  s->is_expanded = false;
+  s->is_testing_stuck = false;
   s->is_tracing = true;
   initial_state(s);
   for (uint32_t id = child; id != last; id = *neap_intern_value(&s->states, id)) {
@@ -714,7 +720,7 @@ struct neap_search *neap_search_new(struct neap_graph *graph)
   s->graph = graph;
   s->states.value_words = s->arrivals.value_words = 1;
   s->nodes.value_words = s->edges.value_words = 1 + graph->members;
-  s->futures.value_words = sizeof(struct future) / sizeof(uint32_t);
+  s->continuations.value_words = sizeof(struct continuation) / sizeof(uint32_t);
   return s;
 }
 
@@ -728,7 +734,7 @@ void neap_search_free(struct neap_search *s)
 double neap_search_bytes(const struct neap_search *s)
 {
   const struct neap_intern *tables[] = {
-    &s->states, &s->futures, &s->nodes, &s->lists, &s->edges, &s->arrivals, &s->spent.marks};
+    &s->states, &s->continuations, &s->nodes, &s->lists, &s->edges, &s->arrivals, &s->spent.marks};
   size_t bytes = 0;
   for (size_t i = 0; i < sizeof tables / sizeof *tables; i++) bytes += neap_intern_bytes(tables[i]);
   return (double)bytes;
@@ -739,7 +745,7 @@ void neap_search_run(struct neap_search *s, uint64_t work)
   uint64_t end = s->graph->work + work;
   if (!s->states.count) start(s);
   while (s->status == NEAP_SEARCH_RUNNING && s->graph->work < end) {
-    if (s->is_expanded)
+    if (s->is_testing_stuck)
       test_next(s);
     else
       expand_next(s);

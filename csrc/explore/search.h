@@ -45,18 +45,20 @@ struct neap_search {
   bool is_cut[NEAP_BOUNDS];       /* The bound has kept the search from a step. */
   bool is_limited;                /* So has the user's limit. */
   bool has_skipped_repeat;        /* It has left out a repetition of a waiting own message. */
+  struct neap_intern taken;       /* The moves. */
   struct neap_search_step *trace; /* Owned. Leads to the violation, or to the stuck state. */
   uint32_t trace_length, trace_capacity;
 
   struct neap_graph *graph; /* Borrowed. */
-  struct neap_intern states, futures, nodes, lists, edges, arrivals;
+  struct neap_intern states, continuations, nodes, lists, edges, arrivals;
   struct neap_spent spent;
   uint32_t current;        /* The state that is being expanded, or tested for being stuck. */
   uint32_t last_of_depth;  /* The states up to this id have at most `depth` steps. */
   uint32_t verified_count; /* The number of states when `spent` was last verified. */
   uint32_t found;          /* The state to which `trace` leads. */
-  uint32_t future, top;    /* For is_stuck(): the future being expanded, and the stack of others. */
-  bool is_expanded, is_hopeful, is_tracing;
+  uint32_t continuation,
+    top; /* For is_stuck(): the continuation being expanded, and the stack of others. */
+  bool is_testing_stuck, may_answer, is_tracing;
 };
 
 NEAP_EXPORT struct neap_search *neap_search_new(struct neap_graph *graph);

@@ -167,6 +167,14 @@ local function release(self, output)
   for _, entry in ipairs(output) do C.neap_bind_output(self.instance.c, entry.m, entry.up) end
 end
 
+local function ignore() end
+
+--- Ends a stall of manual mode (sim:stall_disk), and releases the output that has waited.
+function Durable:resume()
+  while self.is_stalled and self.unsynced[1] do release(self, table.remove(self.unsynced, 1)) end
+  self.is_stalled = nil
+end
+
 --- Queues a message that the layer passes on. Takes ownership of `m`.
 ---@param m ffi.cdata* struct neap_msg
 ---@param up boolean
@@ -194,7 +202,10 @@ function Durable:commit()
   self.output = {}
   if has_changed then
     table.insert(unsynced, output)
-    self.store:sync(function() release(self, table.remove(unsynced, 1)) end)
+    local manual = self.instance.manual
+    self.is_stalled = self.is_stalled or manual and manual.stalls()
+    self.store:sync(self.is_stalled and ignore
+      or function() release(self, table.remove(unsynced, 1)) end)
   elseif unsynced[1] then
     for _, entry in ipairs(output) do table.insert(unsynced[#unsynced], entry) end
   else

@@ -443,11 +443,17 @@ callbacks[C.NEAP_CALLBACK_EVENT] = function(instance)
       instance.class.name, tostring(verdict))
 end
 
+--- True while a condition of a scenario runs.
+layer.is_in_condition = false
+
 --- Does what must follow a call of a layer's code that has not come from the engine.
 ---@param instance LayerInstance
 function layer.finish_call(instance)
   finish_call(instance)
-  C.neap_bind_pass_output(instance.c)
+  -- A turn of the stack is a step, after which the condition would be tested again, and so on.
+  local c = instance.c
+  if layer.is_in_condition and c.out_up.count + c.out_down.count == 0 then return end
+  C.neap_bind_pass_output(c)
 end
 
 --- Calls one of a Lua layer's `ops` directly from Lua. Messages that the operation passes up or

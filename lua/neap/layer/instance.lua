@@ -832,7 +832,7 @@ end
 ---@return neap.LayerTimer timer Needed only to cancel or restart the timer.
 function Layer:after(delay, f, options)
   local timer = instance_of(self).timers:create("after", f, options)
-  return timer:start(delay, options and options.jitter and { jitter = options.jitter })
+  return timer:start(delay, options and options.jitter and { jitter = options.jitter } or nil)
 end
 
 --- Creates a timer like self:after, but does not start it.

@@ -172,13 +172,18 @@ function Logger.check_record(operation, text, fields)
   if fields ~= nil then check_fields(operation, fields) end
 end
 
---- Implements the method `log` of a Lua layer.
----@param layer ffi.cdata* struct neap_layer *
-function Logger.write_for_layer(layer, level, text, fields)
+--- Raises a usage error unless these are valid arguments of self:log.
+function Logger.check_for_layer(level, text, fields)
   if (LEVELS[level] or LEVELS.off) == LEVELS.off then
     errors.raise("log: the level must be error, warning, info or debug, got '%s'", tostring(level))
   end
   Logger.check_record("log", text, fields)
+end
+
+--- Implements the method `log` of a Lua layer.
+---@param layer ffi.cdata* struct neap_layer *
+function Logger.write_for_layer(layer, level, text, fields)
+  Logger.check_for_layer(level, text, fields)
   core.layer_log(layer, LEVELS[level], fields and fields.event or "layer", without_nul(text), nil,
     nil, encode_fields(fields))
 end

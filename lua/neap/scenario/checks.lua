@@ -2,7 +2,8 @@
 --
 -- A check is an automaton over the members' sends, deliveries and restarts. Its state is plain
 -- data, which the exhaustive check copies and compares. The state therefore keeps only what later
--- verdicts depend on. Whatever serves only to describe a failure goes into the field `notes`.
+-- verdicts depend on. The field `notes` has the rest, such as the order of the requests, which
+-- decides the failure that is described first.
 --
 -- A member that has not restarted since an event is a correct process in the sense of Cachin,
 -- Guerraoui and Rodrigues, "Introduction to Reliable and Secure Distributed Programming", 2011,
@@ -104,9 +105,9 @@ function Broadcast:refuse(_, body) self.senders[body] = nil end
 
 function Broadcast:restart(name)
   self.has[name] = {}
-  for _, request in ipairs(self.notes.requests) do
-    self.has[name][request.body] = "earlier"
-    if request.name == name then self.senders[request.body] = nil end
+  for body in keys.each(self.is_sent) do -- any order: the bodies are independent
+    self.has[name][body] = "earlier"
+    if self.senders[body] == name then self.senders[body] = nil end
   end
 end
 

@@ -9,6 +9,8 @@
 -- If a scenario uses a feature that needs more of the engine, the group *declines* it.
 
 local C = require "neap.base.cdef"
+local Durable = require "neap.layer.durable"
+local Logger = require "neap.runtime.logger"
 local Sim = require "neap.sim"
 local attribute = require "neap.runtime.attribute"
 local classes = require "neap.stack.classes"
@@ -53,7 +55,7 @@ local stacks = require "neap.stack"
 ---@class scenario.Group
 ---@field members table<integer|string, scenario.Member> by rank and by name
 ---@field layer string the layer's name in the stack
----@field class LayerClass
+---@field class table the LayerClass
 ---@field methods table<string, function> those of each member's `self`, which a user may replace
 ---@field metatable table that of each member's `self`
 ---@field sim neap.Sim
@@ -89,14 +91,18 @@ function Group.find_layer(spec)
   end
   if next(spec.stacks) then Group.decline "the option 'stacks'" end
   if spec.workload == "convergence" then Group.decline "the workload 'convergence'" end
-  local layers, names = stacks.describe(spec.stack).layers, {}
+  ---@type table[]
+  local layers = stacks.describe(spec.stack).layers
+  local names = {}
   for index, layer in ipairs(layers) do names[index] = layer.name end
   local definition = layers[1].class.definition or {}
   local is_plain = #layers == 3 and not classes.is_users(layers[2].class)
     and layers[3].class.name == "udp"
   if not (is_plain and definition.fixed_members and definition.on) then
+    local checkers_hint = layers[1].name:find "^check_" and "; try checkers = false" or ""
     Group.decline(("this stack; it needs one layer with 'fixed_members' and 'on', directly above "
-      .. "discovery and udp, but has %s"):format(table.concat(names, ", ")))
+      .. "discovery and udp, but has %s%s"):format(table.concat(names, ", "),
+      checkers_hint))
   end
   for _, callback in ipairs { "up", "down", "event", "end_turn", "peer" } do
     if definition[callback] then Group.decline(("the callback '%s'"):format(callback)) end
@@ -109,13 +115,14 @@ end
 -- Takes ownership of a message that the layer passes on.
 local function add_output(self, member, m, up)
   local instance, to = member.instance, nil
-  local hdr = not up and header.find(instance.header, instance.c.layer, m)
+  local hdr = header.find(instance.header, instance.c.layer, m)
   for rank, peer in ipairs(member.peers) do
     if hdr and m.to == peer and m.from == member.peers[member.rank] then to = self.members[rank] end
   end
   if up then
-    table.insert(self.output.delivered, message.box(m, 0).body or "")
-  elseif to then
+    local box = message.box(m, 0) --[[@as neap.Message]]
+    table.insert(self.output.delivered, box.body or "")
+  elseif hdr and to then
     C.neap_nested_wrap(member.below, m)
     table.insert(self.output.sent,
       { from = member, to = to, kind = hdr.name, bytes = ffi.string(m.body, m.len) })
@@ -190,9 +197,22 @@ function Group:perform(member, action, argument)
   self.output, self.declined = { sent = {}, delivered = {} }, nil
   local ok, problem = pcall(take_step, member, action, argument)
   if not ok then pcall(lua_layer.finish_call, member.instance) end -- Frees the layer's messages.
+  if type(problem) == "table" then self.declined = self.declined or problem.declined end
   if self.declined then Group.decline(self.declined) end
   if not ok then error(problem, 0) end
   return self.output
+end
+
+--- Returns a text for a member's durable fields. Raises an error unless a disk could store them.
+---@param member scenario.Member
+---@return string
+function Group:disk_of(member)
+  local fields = {}
+  for name in keys.each(self.class.definition.durable or {}) do -- any order: a copy
+    fields[name] = rawget(member.object, name)
+  end
+  Durable.check(self.class, fields)
+  return assert(serialize.write(fields))
 end
 
 --- Returns the fields of a message, as the step "deliver" of manual mode names them. The caller
@@ -271,7 +291,9 @@ end
 local function ignore() end
 
 local function new_methods(self)
-  local methods = { log = ignore, warn = ignore }
+  local methods = {}
+  function methods.log(_, ...) Logger.check_for_layer(...) end
+  function methods.warn(_, text) Logger.check_record("warn", text) end
   for name, method in keys.each(Layer) do -- any order: builds a map
     methods[name] = methods[name] or SUPPORTED[name] and method
       or type(method) == "function" and function() self:decline_step("self:" .. name) end or nil
@@ -286,9 +308,9 @@ local function join_members(self, spec, names, varied)
   for rank, name in ipairs(keys.sorted(keys.set(names))) do
     local options = { stack = spec.stack, with = with, name = name }
     local channel = assert(self.sim:join("scenario", options))
-    local layer = attribute.layer(channel, self.layer)
-    local instance = lua_layer.instance(layer)
-    local listed = attribute.reveal(layer, attribute.find(layer, "members"))
+    local layer = attribute.layer(channel, self.layer) --[[@as any]]
+    local instance = assert(lua_layer.instance(layer))
+    local listed = attribute.reveal(layer, assert(attribute.find(layer, "members")))
     self.members[rank] = { name = name, rank = rank, instance = instance, object = instance.object,
       address = channel.address, below = layer.stack.layers[1], listed = listed, peers = {} }
     self.members[name] = self.members[rank]

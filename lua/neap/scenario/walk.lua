@@ -79,13 +79,14 @@ function Walk:draw_mix(random)
     duplicate = in_half_of_walks(self.faults.duplicate, 0.02, 0.3),
     reorder = in_half_of_walks(self.faults.reorder, 0.1, 1),
     restart = in_half_of_walks(self.plan.allowed.restart, 0.01, 0.2),
+    restarts = self.plan.max_faults, -- How many are left.
     -- How often the active members are drawn again, per N steps in a group of N.
     switch = log_uniform(random, 0.05, 1),
     -- Probability that a member takes a local step, a send or a timer, although messages wait.
     local_step_chance = log_uniform(random, 0.02, 0.5),
     request = log_uniform(random, 0.15, 0.6), -- Probability that a local step is a send.
-    -- Probability that the messages of a member to itself wait. Few bugs need that.
-    hold = in_half_of_walks(random:chance(0.5), 0.05, 0.5),
+    -- Probability that the output of a step waits for the disk. Few bugs need that.
+    wait = in_half_of_walks(random:chance(0.5), 0.05, 0.5),
   }
 end
 
@@ -101,9 +102,15 @@ local function draw_active(run, mix, random)
   return { blocked = blocked, unpack(active, 1, count) }
 end
 
--- Performs a step, and sometimes holds the messages that the member sends to itself in it.
+-- Performs a step, and sometimes makes its output wait for the disk. A member whose disk has
+-- stalled is of no use until it restarts.
 local function perform(run, mix, random, action, member, argument)
-  run:perform(action, member, argument, mix.hold > 0 and random:chance(mix.hold))
+  local delay = mix.wait > 0 and random:chance(mix.wait) and "hold_own" or nil
+  if delay and mix.restarts > 0 and random:chance(mix.restart) then delay = "stall_disk" end
+  run:perform(action, member, argument, delay)
+  if not member.is_stalled or run.failure then return end
+  mix.restarts = mix.restarts - 1
+  run:perform("restart", member)
 end
 
 -- Fires the timer that is due first, or else any.
@@ -141,7 +148,7 @@ function Walk:request(run, mix, random, member, number)
 end
 
 function Walk:take_steps(run, random, max_length)
-  local mix, requests, restarts = self:draw_mix(random), 0, 0
+  local mix, requests = self:draw_mix(random), 0
   local active, count = draw_active(run, mix, random), #run.group.members
   for _ = 1, math.min(mix.length, max_length or math.huge) do
     if run.failure then return end
@@ -149,8 +156,8 @@ function Walk:take_steps(run, random, max_length)
     if random:chance(mix.switch / count) then active = draw_active(run, mix, random) end
     -- A crash matters most while a member's own messages wait, so it is likely then.
     local restart_chance = member.outbox[1] and math.sqrt(mix.restart) or mix.restart
-    if restarts < self.plan.max_faults and random:chance(restart_chance) then
-      restarts = restarts + 1
+    if mix.restarts > 0 and random:chance(restart_chance) then
+      mix.restarts = mix.restarts - 1
       perform(run, mix, random, "restart", member)
       if random:chance(0.5) then active = draw_active(run, mix, random) end
     elseif member.outbox[1] and random:chance(0.5) then
@@ -207,7 +214,7 @@ function Walk:run_trace(setup, seed, trace)
       if action == "deliver" then argument = self:find_message(setup.group, argument) end
       if action == "fire" then argument = member.instance.timers:find(argument) end
       if argument or action == "restart" then
-        run:perform(action, member, argument, step.is_holding)
+        run:perform(action, member, argument, step.delay)
       end
     end
   end)
@@ -238,7 +245,7 @@ function Walk:reduce(run, seed)
     shrink.list(get_trace, try, #run.trace <= SHORT_TRACE and ROUND_STEPS or 1)
     for index = #run.trace, 1, -1 do
       local step = run.trace[index]
-      if step and step.is_holding then
+      if step and step.delay then
         local trace = keys.copy(run.trace)
         trace[index] = { step[1], step[2], step[3] }
         try(trace)

@@ -15,7 +15,7 @@ local watchdog = require "neap.scenario.watchdog"
 local workloads = require "neap.scenario.workloads"
 
 --- Has the fields of a run of runner.lua that workloads use. Each member of the group also gets
---- `inboxes` by the sender's rank, `outbox` and `channel`.
+--- `inboxes` by the sender's rank, `outbox`, `is_stalled` and `channel`.
 ---@class scenario.WalkRun
 ---@field group scenario.Group
 ---@field setup scenario.WalkSetup
@@ -64,7 +64,7 @@ local function remove_messages_to(member, list)
 end
 
 local function join(run, member)
-  member.channel = new_channel(run, member)
+  member.channel, member.is_stalled = new_channel(run, member), false
   run.channels[member.name] = member.channel
   if run.workload then run.workload:on_join(member.channel) end
 end
@@ -79,13 +79,19 @@ end
 
 -- Takes one step of the group. Adds the own messages that arrive by themselves to `arriving`.
 local function take_step(run, member, action, argument, arriving)
+  local disk = run.delay == "stall_disk" and not member.is_stalled and run.group:disk_of(member)
   local output = run.group:perform(member, action, argument)
   if output.violation then run.fail("checker", output.violation) end
+  if disk and disk ~= run.group:disk_of(member) then
+    member.is_stalled, run.trace[#run.trace].delay = true, run.delay
+  end
+  if member.is_stalled then return end
+  local is_holding = run.delay == "hold_own"
   for _, sent in ipairs(output.sent) do
     sent.is_in_flight = true
     if sent.to == member then
-      if run.is_holding and not member.outbox[1] then run.trace[#run.trace].is_holding = true end
-      table.insert((run.is_holding or member.outbox[1]) and member.outbox or arriving, sent)
+      if is_holding and not member.outbox[1] then run.trace[#run.trace].delay = run.delay end
+      table.insert((is_holding or member.outbox[1]) and member.outbox or arriving, sent)
     end
   end
   for _, sent in ipairs(output.sent) do
@@ -121,14 +127,14 @@ end
 ---@param action "send"|"deliver"|"fire"|"restart"
 ---@param member scenario.Member
 ---@param argument? any As for Group:perform. A message to oneself must be the first in the outbox.
----@param is_holding? boolean the messages that the member sends to itself in this step must wait
-function Run:perform(action, member, argument, is_holding)
+---@param delay? "hold_own"|"stall_disk" the step of manual mode that makes this one's output wait
+function Run:perform(action, member, argument, delay)
   local workload = action == "send" and self.workload
   if workload and not workload:on_send(member.channel, argument) then return end
   local step = { member, action, argument }
   if action == "fire" then step[3] = member.instance.timers:label(argument) end
   table.insert(self.trace, step)
-  self.is_holding = is_holding
+  self.delay = delay
   if action == "restart" then
     crash(self, member)
     join(self, member)
@@ -138,6 +144,7 @@ function Run:perform(action, member, argument, is_holding)
   end
   local arriving = {}
   take_step(self, member, action, argument, arriving)
+  self.delay = nil
   deliver_own(self, member, arriving)
 end
 
@@ -146,7 +153,7 @@ end
 function Run:schedule()
   local steps = {}
   for _, step in ipairs(self.trace) do
-    if step.is_holding then table.insert(steps, self.group:manual_step(step[1], "hold_own")) end
+    if step.delay then table.insert(steps, self.group:manual_step(step[1], step.delay)) end
     table.insert(steps, self.group:manual_step(step[1], step[2], step[3]))
   end
   return steps

@@ -771,7 +771,7 @@ function Sim:capture(path, options) return capture(self.world, path, options) en
 --- garbage collector frees a simulation first, it does not call the `close` of Lua layers.
 ---@api sim:close
 function Sim:close()
-  if self.world.manual then order.permute = nil end
+  if self.world.manual then order.set_permutation(nil) end
   self.world:finish()
 end
 

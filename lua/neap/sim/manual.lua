@@ -38,7 +38,7 @@ local manual = {}
 manual.STEP_NS = 100e6
 
 --- The methods that exist only as steps of manual mode.
-manual.STEPS = { "deliver", "fire", "hold_own", "choose" }
+manual.STEPS = { "deliver", "fire", "hold_own", "stall_disk", "choose" }
 
 local FAULTS = { loss = "boolean", duplicate = "boolean", reorder = "boolean" }
 local ALL_FAULTS = keys.set(keys.sorted(FAULTS))
@@ -91,6 +91,7 @@ end
 ---@field messages neap.ManualMessage[] by number, including those that are no longer in flight
 ---@field members table<string,ManualMember> by name
 ---@field is_holding table<string,true> the members whose next message to themselves is to wait
+---@field is_stalling table<string,true> the members whose next write is to stall
 local Mode = {}
 Mode.__index = Mode
 
@@ -103,6 +104,7 @@ Mode.__index = Mode
 ---@field own neap.ManualMessage[] the messages to itself that wait, oldest first
 ---@field address_of fun(to: string): string|false|nil
 ---@field holds fun(m: neap.Message): boolean takes a message to itself, if that has to wait
+---@field stalls fun(): boolean? is true if the write that starts now must not complete
 
 local function add_message(mode, m)
   m.number, m.is_in_flight = #mode.messages + 1, true
@@ -176,10 +178,12 @@ end
 -- Lets the oldest waiting message of a member to itself go on.
 local function release_own(member)
   local m = table.remove(member.own, 1)
+  local instance, durable = member.instance, member.instance.durable
   m.is_in_flight, member.released = false, m.box
-  member.instance.object:pass_down(m.box)
-  member.released = nil
-  lua_layer.finish_call(member.instance)
+  instance.durable = nil -- The message has waited long enough for the writes before it.
+  instance.object:pass_down(m.box)
+  instance.durable, member.released = durable, nil
+  lua_layer.finish_call(instance)
 end
 
 local function draw(member, bound)
@@ -217,6 +221,11 @@ function Mode:on_open(instance)
     return address and C.neap_bind_peer_find(instance.c.layer, address) ~= nil and address
   end
   function member.holds(box) return take_own(self, name, box) end
+  function member.stalls()
+    local is_stalling = self.is_stalling[name]
+    self.is_stalling[name] = nil
+    return is_stalling
+  end
   function instance.random(bound) return draw(member, bound) end
   instance.manual = member
 end
@@ -257,10 +266,16 @@ local function end_mode(sim)
   local mode = mode_of(sim, "manual")
   for _, name in ipairs(keys.sorted(mode.members)) do
     local instance = running_instance(mode, name)
-    while instance and instance.manual.own[1] do release_own(instance.manual) end
-    if instance then instance.timers:resume() end
+    if instance then
+      while instance.manual.own[1] do release_own(instance.manual) end
+      if instance.durable and instance.durable.is_stalled then
+        instance.durable:resume()
+        lua_layer.finish_call(instance)
+      end
+      instance.timers:resume()
+    end
   end
-  order.permute = nil
+  order.set_permutation(nil)
   core.sim_clear(sim.handle, mode.rule or 0)
   sim.world.manual = nil
 end
@@ -285,7 +300,7 @@ function Sim:manual(layer, faults)
   if self.hosts[1] then errors.raise "manual: must be called before the first member joins" end
   self.world.manual = setmetatable({ sim = self, layer = layer, members = {}, messages = {},
     faults = faults and Options.check("manual", faults, FAULTS) or ALL_FAULTS,
-    is_listed = {}, is_holding = {}, packet_count = 0 }, Mode)
+    is_listed = {}, is_holding = {}, is_stalling = {}, packet_count = 0 }, Mode)
   return true
 end
 
@@ -459,6 +474,17 @@ function Sim:hold_own(member)
   return true
 end
 
+--- In manual mode, lets the next change of a member's durable fields reach the disk, but never be
+--- confirmed. The layer's output then waits from that callback on, and a restart loses it.
+---@api sim:stall_disk
+---@param member string|neap.Channel
+---@return true ok
+function Sim:stall_disk(member)
+  local name = self:known_name(member, "stall_disk")
+  mode_of(self, "stall_disk").is_stalling[name] = true
+  return true
+end
+
 --- In manual mode, decides the choices that a member makes next, in place of any earlier decision.
 --- Each number is the result of one call of self:random. Each list is the order in which the
 --- layer's `pairs` and `next` visit a table that has just these keys.
@@ -483,12 +509,12 @@ function Sim:choose(member, ...)
   local mode = mode_of(self, "choose")
   if not mode.members[name] then return nil, "refused", name .. " has no layer " .. mode.layer end
   mode.members[name].choices = numbers
-  order.permute = orders[1] and function(list)
+  order.set_permutation(orders[1] and function(list)
     for _, wanted in ipairs(core.in_layer() and orders or {}) do
       local is_match = #wanted == #list and keys.deep_equal(keys.set(wanted), keys.set(list))
       if is_match then table.move(wanted, 1, #list, 1, list) end
     end
-  end
+  end)
   return true
 end
 

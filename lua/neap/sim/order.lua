@@ -15,9 +15,6 @@
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
 
----@class SimOrder
----@field permute? fun(list: any[]) While this is set, each traversal of a table with several keys,
----  other than a sequence, passes it the sorted keys, and uses the order in which it leaves them.
 local order = {}
 
 local raw_next, raw_pairs = keys.next, pairs
@@ -27,7 +24,6 @@ local WEAK_KEYS, WEAK_VALUES = { __mode = "k" }, { __mode = "v" }
 local TINY = 8 -- Up to this many keys, a search for each is faster than sorting and caching them.
 local SMALL = 32 -- A table with this many keys is always scanned.
 local FREE_SCANS, FREE_KEYS = 4, 10000 -- Their sum may be spent between two finished traversals.
-local MAX_TRAVERSALS = 64 -- Unfinished ones that are remembered per table, with order.permute.
 
 ---@class KeyOrder
 ---@field list any[] the keys, some of which may have been cleared since
@@ -36,8 +32,6 @@ local MAX_TRAVERSALS = 64 -- Unfinished ones that are remembered per table, with
 ---@field first integer the keys before this position have been seen to be cleared
 ---@field scanned integer the number of keys that were scanned since a traversal last finished
 ---@field is_stale boolean a traversal has started since the last scan
----@field line? integer with order.permute, the line of source at which the traversal started
----@field key? any with order.permute, the key that the traversal has reached
 
 -- `== nil` is also true for a null pointer, which is a valid key or value.
 local function is_nil(value) return rawequal(value, nil) end
@@ -181,48 +175,32 @@ end
 
 -- ---- Permuted orders ----------------------------------------------------------------------------
 
----@type table<table, KeyOrder[]> the traversal that was used last, then the unfinished ones
-local traversals = setmetatable({}, WEAK_KEYS)
+---@type fun(list: any[])?
+local permute
+---@type table<table, KeyOrder>?
+local permuted
 
-local function is_sequence(list)
-  for position, key in ipairs(list) do
-    if not rawequal(key, position) then return false end
+--- Makes a function decide the order of tables, or with nil restores the sorted order. The function
+--- gets the sorted keys of a table that has several, and reorders them in place. That order holds
+--- until the table gains a key, or this is called again.
+---@param f? fun(list: any[])
+function order.set_permutation(f) permute, permuted = f, nil end
+
+local function find_permuted(t)
+  permuted = permuted or setmetatable({}, WEAK_KEYS)
+  if not permuted[t] or has_new_keys(t, permuted[t]) then
+    local list = sorted_keys(t)
+    if permute and #list > 1 then permute(list) end
+    permuted[t] = new_order(list, {})
   end
-  return true
+  return permuted[t]
 end
 
-local function start_permuted(t, line)
-  local list = sorted_keys(t)
-  if #list > 1 and not is_sequence(list) then order.permute(list) end
-  local traversal = new_order(list, {})
-  traversal.line = line
-  return traversal
-end
-
-local function advance(t, traversal, previous)
-  local start = is_nil(previous) and 0 or traversal.index[previous]
-  local position, key, value = find_entry(t, traversal, start + 1)
-  local recent = { traversal }
-  for _, other in ipairs(traversals[t] or {}) do
-    local is_waiting = other ~= traversal and not is_nil(other.key)
-    if is_waiting and #recent < MAX_TRAVERSALS then table.insert(recent, other) end
-  end
-  traversals[t], traversal.key = recent, key
+local function advance(t, known, previous)
+  local start = is_nil(previous) and 0 or known.index[previous]
+  local position, key, value = find_entry(t, known, start + 1)
   if not position then return nil end
   return key, value
-end
-
--- Nested traversals have different orders, and `next` is not told which one it continues. It takes
--- one that has reached the key, and prefers one that started at the caller's line, as a loop does.
-local function find_traversal(t, key, line)
-  local recent, found = traversals[t] or {}, nil
-  for _, traversal in ipairs(recent) do
-    if rawequal(traversal.key, key) then
-      if traversal.line == line then return traversal end
-      found = found or traversal
-    end
-  end
-  return found or recent[1] and recent[1].index[key] and recent[1]
 end
 
 -- ---- The replacements ---------------------------------------------------------------------------
@@ -231,19 +209,18 @@ local function reject(name, value)
   error(("bad argument #1 to '%s' (table expected, got %s)"):format(name, type(value)), 3)
 end
 
---- Replaces `next`. Calls from Neap's own code never use order.permute.
+--- Replaces `next`. Calls from Neap's own code are never permuted.
 ---@param t table
 ---@param key? any
 ---@return any key
 ---@return any value
 function order.next(t, key)
   if type(t) ~= "table" then reject("next", t) end
-  local caller = order.permute and debug.getinfo(2, "Sl")
+  local caller = permute and debug.getinfo(2, "S")
   -- A user's `return next(t)` leaves no frame, but Neap has then called another name than `next`.
   if caller and (debug.getinfo(1, "n").name ~= "next" or not errors.is_internal(caller.source)) then
-    local line = caller.currentline
-    local traversal = is_nil(key) and start_permuted(t, line) or find_traversal(t, key, line)
-    if traversal then return advance(t, traversal, key) end
+    local known = not is_nil(key) and permuted and permuted[t] or find_permuted(t)
+    if is_nil(key) or known.index[key] then return advance(t, known, key) end
   end
   if not cache[t] then
     local is_tiny, found = search_tiny(t, key)
@@ -256,7 +233,7 @@ end
 
 -- A closure in order.pairs itself would keep LuaJIT from compiling any loop that calls it.
 local function new_permuted_iterator(t)
-  local traversal = start_permuted(t)
+  local traversal = find_permuted(t)
   return function(_, key) return advance(t, traversal, key) end
 end
 
@@ -269,7 +246,7 @@ order.pairs = function(t)
   if type(t) ~= "table" and not getmetatable(t) then reject("pairs", t) end
   local iterator, state, start = raw_pairs(t)
   if iterator ~= raw_next then return iterator, state, start end
-  if not order.permute then return order.next, state, start end
+  if not permute then return order.next, state, start end
   return new_permuted_iterator(state), state, start
 end
 

@@ -247,6 +247,20 @@ describe("a scenario with a model #once", function()
     has(failure.text, '{ "hold_own", "ann" }')
   end)
 
+  it("loses a delivery whose write survives a restart #slow", function()
+    local failure = try(define({ durable = { bodies = {} },
+      open = function(self) self.has_restarted = self.bodies[1] ~= nil end,
+      each_down = function(self, m)
+        table.insert(self.bodies, m.body)
+        self:pass_up(m)
+      end }, { members = { "ann" }, search = { faults = "restart" }, seeds = 50,
+      always = function(members)
+        local layer = members.ann.walked
+        return layer.has_restarted or #members.ann.received == #layer.bodies
+      end, net = { sync_time = "10ns" } }))
+    has(failure.text, '{ "stall_disk", "ann" }')
+  end)
+
   it("does not reduce a trace by skipping messages if none may be lost #slow", function()
     local failure = try(numbered(function(_, n) assert(n < 3) end, { search = { faults = "" } }))
     assert.equal("error", failure.kind)

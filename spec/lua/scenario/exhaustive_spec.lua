@@ -79,13 +79,15 @@ describe("an exhaustive check #once", function()
   it("names its bounds, states and assumptions", function()
     local summary = passes(check([[attrs = { neap.counter { "calls", doc = "Calls." } },
       headers = { { "hi" }, { "unused" } },
-      on = { unused = bad, hi = function(self) self.calls, self.seen = self.calls + 1, true end }]],
+      on = { unused = bad, hi = function(self)
+        for _ in pairs(self.members) do self.calls, self.seen = self.calls + 1, true end
+      end }]],
       { eventually = function() return false end }))
     assert.same({ 1, math.huge, 0 }, { summary.bounds[1].requests, summary.bounds[1].timeouts,
       summary.bounds[1].restarts })
     -- The start, a request at bob, one at ann, and its delivery.
     has(tostring(summary), "1 request, any number of timeouts, 0 restarts: 4 states",
-      "faults: loss duplicate reorder restart", "assumes: the counter 'calls' has no effect",
+      "faults: loss duplicate reorder restart", "assumes: pairs visits a list in order",
       "never sent: unused", "left to timed runs: 'eventually'")
   end)
 
@@ -141,7 +143,7 @@ describe("an exhaustive check #once", function()
         :format(example[1])
       assert.equal("checker", check(source, with_faults(fault)).kind)
       local options = with_faults(example[2])
-      options.search.time = "200ms" -- The duplicates on a link that keeps the order never end.
+      options.exhaustive.duplicates = 3
       passes(check(source, options))
     end)
   end
@@ -181,6 +183,11 @@ describe("an exhaustive check #once", function()
       if self.on then return end; self.on = true
       for n = 1, 2 do self:after(n .. "s", function() self.n = self.n or n
         return self.n == 2 and bad(self) end) end]] },
+    ["the second of two timers that look alike"] = { "send deliver fire", [[
+      if self.all then return end; self.all = { {}, {} }
+      for _, peer in ipairs(self.all) do self:after("1s", function() peer.is_late = true
+        return not self.all[1].is_late and bad(self) end) end]] },
+    ["an invalid call of self:log"] = { "send deliver", "self:log 'no level'" },
     ["a timer that is not running"] = { "send deliver fire deliver", [[
       if self.t and not self.t:due() then bad(self) end
       self.t = self.t or self:after("1s", function() end, { jitter = "1s" })]] },
@@ -190,6 +197,51 @@ describe("an exhaustive check #once", function()
       assert.equal(example[1], actions(on_hi(example[2])))
     end)
   end
+
+  it("does not combine orders of pairs that have no effect", function()
+    local summary = passes(on_hi [[
+      for _, keys in ipairs { "abcd", "efgh", "ijkl", "mnop" } do
+        local set = {}
+        for key in keys:gmatch "." do set[key] = true end
+        for key in pairs(set) do self[key] = true end
+      end]])
+    has(tostring(summary), "an order of pairs that has no effect alone")
+  end)
+
+  it("loses the output of a step whose write survives a crash", function()
+    local source = [[durable = { n = 0 },
+      hi = function(self) self.n = self.n + 1; self:pass_up(self:new { body = "x" }) end,
+      each_down = function(self) self:send("bob", "hi") end]]
+    local options = with_faults("loss restart", 1, 1)
+    function options.always(members) return members.bob.probe.n == #members.bob.received end
+    assert.equal("send stall_disk deliver", actions(check(source, options)))
+    options.search.faults, options.exhaustive.restarts = "loss", nil
+    passes(check(source, options))
+  end)
+
+  it("delivers ignored messages on a link that neither loses nor reorders", function()
+    assert.equal("send deliver deliver", actions(check([[
+      each_down = function(self) for n = 1, 2 do self:send("ann", "hi", { n = n }) end end,
+      hi = function(self, from, h) return from == "bob" and h.n == 2 and bad(self) end]],
+      with_faults "")))
+  end)
+
+  it("gives each member the larger value in some state", function()
+    assert.equal("send send", actions(check("each_down = function(self, m) self.v = m.body end", {
+      exhaustive = { requests = 2 },
+      never = function(all) return all.ann.probe.v == "m2" and all.bob.probe.v == "m1" end })))
+  end)
+
+  it("goes on after a call of search.workload that returns nothing", function()
+    local function workload(_, _, n) return n ~= 2 and { "send", "ann", "m" .. n } or nil end
+    assert.equal("send send", actions(check(
+      "each_down = function(self, m) return m.body == 'm3' and bad(self) end",
+      { exhaustive = true, search = { workload = workload } })))
+  end)
+
+  it("lets the layers and conditions of a spec use assert", function()
+    passes(on_hi("self.x = assert(true)", { always = function(all) return assert(all.ann) end }))
+  end)
 
   it("finds an error in open, in check, in a condition, and in a durable field", function()
     assert.equal("error", check "open = function(self) assert(self.name == 'ann') end".kind)
@@ -209,8 +261,9 @@ describe("an exhaustive check #once", function()
         self.n = math.min(self.n + 1, 2)
         self:pass_up(self:new { body = "x" })
       end]]
-    assert.equal("send deliver deliver", actions(check(source,
-      { always = function(members) return members.bob.probe:twice() < 4 end })))
+    local failure = check(source,
+      { always = function(members) return members.bob.probe:twice() < 4 end })
+    assert.same({ "always", "send deliver deliver" }, { failure.kind, actions(failure) })
     assert.equal("send deliver deliver deliver", actions(check(source,
       { never = function(members) return members.bob.received[3] == "x" end })))
     passes(check(source, { always = function(members)
@@ -223,6 +276,9 @@ describe("an exhaustive check #once", function()
     passes(on_hi("self.x = true", { sometimes = is_set }))
     assert.equal("sometimes", on_hi("", { sometimes = is_set }).kind)
     assert.equal("untested", check "each_down = function() end".kind)
+    assert.equal("untested", check([[each_down = function(self)
+      self:after("1s", function() self:send("bob", "hi") end)
+    end]], { exhaustive = { requests = 1, timeouts = 0, restarts = 0 } }).kind)
   end)
 
   it("follows self:shared", function()
@@ -424,7 +480,7 @@ describe("an exhaustive check refuses #once", function()
     ["total = total + 1"] = "a change of 'total'",
     ["cache.x = true"] = "a change of 'cache'",
     ["leak = 1"] = "an assignment to the global 'leak'",
-    ["self.t = self:now()"] = "self:now",
+    ["self.t = self:now()"] = "self:now (when bob handles 'hi')",
     ["pcall(self.now, self)"] = "self:now",
     ["self.t = neap.now()"] = "neap.now",
     ["self.t = os.time()"] = "os.time",
@@ -437,6 +493,8 @@ describe("an exhaustive check refuses #once", function()
     ["self.w = setmetatable({}, { __mode = 'k' })"] = "a weak table",
     ["self.k = { [{}] = 1 }"] = "a table with a table as a key",
     ["self.d = self:after('1s', bad):due() + 1"] = "timer:due",
+    ["self.e = self:after('1s', bad):due() == self:after('2s', bad):due()"] = "timer:due",
+    ["self.s = self:shared()"] = "keeping the result of self:shared",
     ["self:hold(self:new())"] = "self:hold",
     ["self.a = self:new().from_address"] = "addresses",
     ["self:pass_down(self:put(self:new(), {}))"] = "messages other than those of self:send",
@@ -451,6 +509,12 @@ describe("an exhaustive check refuses #once", function()
     local attrs = [[attrs = { neap.counter { "n", doc = "A count." } }, ]]
     refuses("the counter 'n'", check,
       attrs .. "hi = function(self) self.n = self.n + 1; return self.n == 3 and bad(self) end")
+    for _, use in ipairs { "if n == 2 then bad(self) end", "self.last = n", "self.k = n % 2" } do
+      refuses("the counter 'n'", check,
+        attrs .. "hi = function(self) local n = self.n + 1; self.n = n; " .. use .. " end")
+    end
+    refuses("the counter 'n'", check,
+      attrs .. "hi = function(self) self:send('ann', 'hi', { n = self.n }) end")
     refuses("the counter 'n'", check, attrs .. "hi = function(self) self.n = self.n + 1 end",
       { never = function(members) return members.bob.probe.n == 3 end })
   end)

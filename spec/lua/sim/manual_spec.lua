@@ -121,6 +121,27 @@ describe("manual mode", function()
     assert.same({ "ann a" }, ann.manual_notes.seen)
   end)
 
+  it("keeps the output of a stalled disk until it ends", function()
+    local counted = neap.layer "manual_counted" { doc = "Counts requests.", fixed_members = true,
+      headers = { { "none" } }, durable = { n = 0 },
+      each_down = function(self, m) self.n = self.n + 1; self:pass_up(m) end }
+    local sim, received = neap.sim {}, {}
+    finally(function() sim:close() end)
+    sim:manual "manual_counted"
+    local ann = sim:join("g", { name = "ann", with = { manual_counted = { members = "ann" } },
+      on = { message = function(msg) table.insert(received, msg.body) end },
+      stack = function(s) return s.stack "c" { "Counted.", counted {}, s.ping {}, s.udp {} } end })
+    sim:stall_disk "ann"
+    for _, body in ipairs { "a", "b" } do
+      ann:send(body)
+      sim:run "100ms"
+    end
+    assert.same({ 2, {} }, { ann.manual_counted.n, received })
+    sim:manual(false)
+    sim:run "100ms"
+    assert.same({ "a", "b" }, received)
+  end)
+
   it("replays held messages and chosen numbers", function()
     local sim, ann, _, step = start { record = true }
     sim:hold_own "ann"

@@ -48,7 +48,7 @@ local function check_traversal(t, random, iterate, depth)
 end
 
 describe("the ordered pairs and next", function()
-  after_each(function() order.permute = nil end)
+  after_each(function() order.set_permutation(nil) end)
 
   it("visit booleans, numbers and strings in ascending order", function()
     local t = { "x", "y", b = 1, a = false, B = 1, [true] = 1, [false] = 1, [-1] = 1, [1.5] = 1 }
@@ -91,12 +91,12 @@ describe("the ordered pairs and next", function()
     it("do so in any permuted order, with " .. name, function()
       for seed = 1, 100 do
         local random = Random.new(seed)
-        function order.permute(list)
+        order.set_permutation(function(list)
           for index = #list, 2, -1 do
             local other = random:below(index) + 1
             list[index], list[other] = list[other], list[index]
           end
-        end
+        end)
         check_traversal(random_table(random, 8), random, iterate, 0)
       end
     end)
@@ -147,22 +147,22 @@ describe("the ordered pairs and next", function()
     assert.is_true(os.clock() - started < 3) -- A scan for each call takes about a minute.
   end)
 
-  it("ask order.permute once for each traversal whose order is not fixed", function()
+  it("ask a permutation for the order of a table, until that gains a key", function()
     local t, calls = { a = 1, b = 2, c = 3 }, {}
     visited(t)
-    function order.permute(list)
+    order.set_permutation(function(list)
       table.insert(calls, table.concat(list))
-      if #calls ~= 2 then list[1], list[3] = list[3], list[1] end
-    end
-    assert.same({ "c", "b", "a" }, visited(t))
-    assert.same({ "a", "b", "c" }, visited(t, ITERATORS.next))
-    assert.equal("b", (order.next(t, (order.next(t)))))
-    assert.equal("a", (order.next(t, "b")))
-    assert.same({ 1, 2, 3 }, visited { 7, 8, 9 })
-    assert.same({ "a" }, visited { a = 1 })
-    order.permute = nil
-    assert.same({ "abc", "abc", "abc" }, calls)
-    assert.same({ "a", "b", "c" }, visited(t))
+      list[1], list[3] = list[3], list[1]
+    end)
+    local first, second = visited(t), visited(t, ITERATORS.next)
+    t.d = 4
+    local third = visited(t)
+    order.set_permutation(nil)
+    assert.same({ "c", "b", "a" }, first)
+    assert.same(first, second)
+    assert.same({ "c", "b", "a", "d" }, third)
+    assert.same({ "abc", "abcd" }, calls)
+    assert.same({ "a", "b", "c", "d" }, visited(t))
   end)
 end)
 

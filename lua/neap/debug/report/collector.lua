@@ -59,7 +59,7 @@ local BUILTIN_METRICS = {
 
 -- The fault injection methods of a simulation whose first argument is a member.
 local MEMBER_METHODS = keys.set { "pause", "resume", "kill", "inject_view", "wipe", "fail_disk",
-  "drift", "hold_own" }
+  "drift", "hold_own", "stall_disk" }
 -- The steps of manual mode are not faults. They show as packets and as changes of state.
 local UNMARKED_METHODS = keys.set { "manual", "deliver", "fire", "choose" }
 

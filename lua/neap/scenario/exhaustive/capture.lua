@@ -148,7 +148,7 @@ function visit(value, depth)
     out:put("<", tostring(ffi.typeof(value)), tostring(number), ",")
   else
     decline(kind == "thread" and "a coroutine" or ffi.istype(message.box, value) and "a message"
-      or "mutable " .. kind)
+      or ("the %s %s"):format(kind, tostring(value)))
   end
 end
 

@@ -9,9 +9,10 @@ local keys = require "neap.base.keys"
 ---@class scenario.Choices
 ---@field script integer[]
 ---@field bounds integer[] the number of possible results of each choice so far
+---@field is_order table<integer, true> by position in `bounds`
 ---@field values (integer|any[])[] the results so far, for the step "choose" of manual mode
 ---@field orders table<string, any[]> by its keys, the order of a table in this run
----@field is_cut boolean the run has made too many choices, and does not count
+---@field is_abandoned boolean the run has made too many choices, and does not count
 ---@field assumptions table<string, true>
 local Choices = {}
 Choices.__index = Choices
@@ -21,6 +22,12 @@ Choices.__index = Choices
 local MAX_TRIED, MAX_RUNS = 24, 5040
 local MAX_CHOICES = 32 -- In one run. A loop may draw until it likes the result.
 local MAX_PERMUTED = 18 -- The factorial of more keys is not exact.
+local ASSUMPTIONS = {
+  pairs = "pairs visits a list in order, and equal keys alike within one step",
+  independence = "an order of pairs that has no effect alone has none together with other choices",
+  width = ("a choice among over %d values has no effect if 4 of them have none"):format(MAX_TRIED),
+  length = ("no step makes over %d random choices"):format(MAX_CHOICES),
+}
 
 --- Creates the choices for any number of calls of Choices:explore.
 ---@param assumptions table<string, true> gets those that the results depend on
@@ -33,8 +40,9 @@ end
 ---@param script integer[]
 ---@return scenario.Choices self
 function Choices:follow(script)
-  self.script, self.is_cut = script, false
-  if not self.bounds or self.bounds[1] then self.bounds, self.values, self.orders = {}, {}, {} end
+  self.script, self.is_abandoned = script, false
+  if self.bounds and not self.bounds[1] then return self end
+  self.bounds, self.is_order, self.values, self.orders = {}, {}, {}, {}
   return self
 end
 
@@ -44,7 +52,7 @@ end
 function Choices:pick(bound)
   local position = #self.bounds + 1
   if position > MAX_CHOICES then
-    self.is_cut = true
+    self.is_abandoned = true
     error("too many choices", 0)
   end
   self.bounds[position] = bound
@@ -62,8 +70,12 @@ end
 --- Chooses the order of a list of keys, which is the same for the rest of the run.
 ---@param list any[] sorted
 function Choices:permute(list)
-  local texts = {}
-  for index, key in ipairs(list) do texts[index] = type(key) .. tostring(key) end
+  local texts, is_sequence = {}, true
+  for index, key in ipairs(list) do
+    texts[index], is_sequence = type(key) .. tostring(key), is_sequence and key == index
+  end
+  self.assumptions[ASSUMPTIONS.pairs] = true
+  if is_sequence then return end
   local id = table.concat(texts, "\0")
   if not self.orders[id] then
     local rest, order, count = keys.copy(list), {}, 1
@@ -73,7 +85,7 @@ function Choices:permute(list)
       table.insert(order, table.remove(rest, number % left + 1))
       number = math.floor(number / left)
     end
-    self.orders[id] = order
+    self.orders[id], self.is_order[#self.bounds] = order, true
     table.insert(self.values, order)
   end
   table.move(self.orders[id], 1, #list, 1, list)
@@ -86,37 +98,43 @@ local function try_script(self, job, script)
       :format(MAX_RUNS))
   end
   local effect = job.run(self:follow(script))
-  local bounds = self.bounds
-  if self.is_cut then
-    self.assumptions[("no step makes over %d random choices"):format(MAX_CHOICES)] = true
+  if self.is_abandoned then
+    self.assumptions[ASSUMPTIONS.length] = true
   elseif not job.scripts[effect] then
     job.scripts[effect] = script
     table.insert(job.effects, effect)
   end
-  return bounds
+  return effect
 end
 
--- Runs all scripts that begin with `script`.
+local function extend(script, position, result)
+  local longer = {}
+  for index = 1, position - 1 do longer[index] = script[index] or 0 end
+  longer[position] = result
+  return longer
+end
+
+-- Tests whether a choice alone can change the effect of a script. It only samples a wide one.
+local function matters(self, job, script, position, bound, effect)
+  local samples = bound > MAX_TRIED and { 1, math.floor(bound / 2), bound - 1 }
+  for index = 1, samples and #samples or bound - 1 do
+    local longer = extend(script, position, samples and samples[index] or index)
+    if try_script(self, job, longer) ~= effect then return true end
+  end
+  self.assumptions[samples and ASSUMPTIONS.width or ASSUMPTIONS.independence] = true
+  return false
+end
+
+-- Runs the scripts that begin with `script`. Most loops over a table do the same in every order, so
+-- an order is combined with later choices only if it matters by itself.
 local function explore(self, job, script)
-  local bounds = try_script(self, job, script)
+  local effect = try_script(self, job, script)
+  local bounds, is_order = self.bounds, self.is_order
   for position = #bounds, #script + 1, -1 do
-    local bound, known = bounds[position], #job.effects
-    local function try(result)
-      local longer = {}
-      for index = 1, position - 1 do longer[index] = script[index] or 0 end
-      longer[position] = result
-      explore(self, job, longer)
-    end
-    if bound > MAX_TRIED then
-      try(1)
-      try(math.floor(bound / 2))
-      try(bound - 1)
-    end
-    if bound <= MAX_TRIED or #job.effects > known then
-      for result = 1, bound - 1 do try(result) end
-    else
-      self.assumptions["a random number or an order of pairs has no effect if it has over "
-        .. MAX_TRIED .. " possible values, and 4 of them have none"] = true
+    local bound = bounds[position]
+    local is_costly = bound > MAX_TRIED or is_order[position] and position < #bounds
+    if not is_costly or matters(self, job, script, position, bound, effect) then
+      for result = 1, bound - 1 do explore(self, job, extend(script, position, result)) end
     end
   end
 end

@@ -4,6 +4,7 @@
 -- *constant*: the members share it, and a change declines the scenario. So does a use of a clock, a
 -- file or math.random. The functions get a new environment for that, until the check ends.
 
+local Group = require "neap.scenario.group"
 local Timers = require "neap.layer.timer"
 local capture = require "neap.scenario.exhaustive.capture"
 local ffi = require "ffi"
@@ -76,7 +77,9 @@ local function add_libraries(self)
     if (LIBRARIES[name] or tostring(name):find "^neap%.") and not self.stand_ins[module] then
       add_number(self, module)
       for _, f in keys.each(type(module) == "table" and module or {}) do -- any order: as above
-        if type(f) == "function" then add_number(self, f) end
+        local is_added = LIBRARIES[name] and type(f) == "function"
+          and debug.getinfo(f, "S").source:find "^@"
+        if type(f) == "function" and not is_added then add_number(self, f) end
       end
     end
   end
@@ -89,6 +92,7 @@ end
 local function confined_environment(self, original)
   if self.environments[original] then return self.environments[original] end
   local known = setmetatable({}, { __index = function(known, name)
+    if name == "assert" then add_number(self, original.assert) end -- busted has its own.
     known[name] = self:admit(original[name], name)
     return rawget(known, name)
   end })
@@ -102,8 +106,10 @@ end
 
 -- ---- Constants ----
 
-local function freeze_function(self, f)
-  if debug.getinfo(f, "S").what == "C" then self.group:decline_step "a function that is in C" end
+local function freeze_function(self, f, variable)
+  if debug.getinfo(f, "S").what == "C" then
+    self.group:decline_step(("the function in C that '%s' leads to"):format(variable))
+  end
   local original = getfenv(f)
   setfenv(f, confined_environment(self, original))
   defer(self, function() setfenv(f, original) end)
@@ -153,7 +159,7 @@ function Confinement:admit(value, name)
   if kind == "table" then
     freeze_table(self, value, name)
   elseif kind == "function" then
-    freeze_function(self, value)
+    freeze_function(self, value, name)
   elseif not capture.is_immutable(value) then
     self.group:decline_step(("the variable '%s', which holds mutable %s"):format(name, kind))
   end
@@ -162,13 +168,42 @@ end
 
 -- ---- Counters and deadlines ----
 
--- A counter grows forever, so it must not be part of the state. It reads as 0, and each read must
--- be followed by a write, as in `self.sent = self.sent + 1`.
+-- Stands for a number that the state lacks. `what` describes a use of it, for the refusal.
+local Unknown = ffi.typeof "struct { bool is_counter; char what[200]; }"
+
+local function decline_use(a, b)
+  Group.decline(ffi.string((ffi.istype(Unknown, a) and a or b).what))
+end
+
+local unknown_methods = {}
+for name in ("sub mul div mod pow unm lt le concat tostring"):gmatch "%a+" do
+  unknown_methods["__" .. name] = decline_use
+end
+
+function unknown_methods.__add(a, b)
+  local unknown = ffi.istype(Unknown, a) and a or b
+  return unknown.is_counter and unknown or decline_use(a, b)
+end
+
+function unknown_methods.__eq(a, b)
+  return type(a) ~= "nil" and type(b) ~= "nil" and decline_use(a, b)
+end
+
+ffi.metatype(Unknown, unknown_methods)
+
+local function counter_use(name)
+  return ("a use of the counter '%s'; if it matters, make it a gauge"):format(name)
+end
+
+-- A counter grows forever, so it must not be part of the state. The layer can only add to it, and
+-- each read must be followed by a write, as in `self.sent = self.sent + 1`.
 local function hide_counters(self)
   local group, reads = self.group, self.reads
-  local metrics, durable = {}, group.class.definition.durable or {}
+  local metrics, unknowns, durable = {}, {}, group.class.definition.durable or {}
   for _, attr in ipairs(group.class.attr_defs) do
-    if attr.kind == "counter" and durable[attr.name] == nil then reads[attr.name] = 0 end
+    if attr.kind == "counter" and durable[attr.name] == nil then
+      reads[attr.name], unknowns[attr.name] = 0, Unknown(true, counter_use(attr.name))
+    end
   end
   if not keys.next(reads) then return end
   for _, metric in ipairs(group.class.metrics) do
@@ -181,7 +216,7 @@ local function hide_counters(self)
   setmetatable(group.methods, { __index = function(_, name)
     if not reads[name] then return nil end
     reads[name] = reads[name] + 1
-    return 0
+    return unknowns[name]
   end })
   function group.metatable.__newindex(object, name, value)
     if not reads[name] then return rawset(object, name, value) end
@@ -191,12 +226,9 @@ end
 
 -- Any timer may fire at any step, so timer:due can only tell whether a timer is running.
 local function hide_deadlines(self)
-  local function decline() self.group:decline_step "a use of the time from timer:due" end
-  local deadline = ffi.metatype(ffi.typeof "struct {}", { __add = decline, __sub = decline,
-    __mul = decline, __div = decline, __lt = decline, __le = decline, __tostring = decline })()
   local Timer = getmetatable(self.group.members[1].instance.timers:create("timer", ignore))
   local due = Timer.due
-  function Timer.due(timer) return due(timer) and deadline end
+  function Timer.due(timer) return due(timer) and Unknown(false, "a use of timer:due's time") end
   defer(self, function() Timer.due = due end)
 end
 
@@ -217,15 +249,7 @@ end
 
 --- Declines the scenario because it depends on a counter.
 ---@param name string
-function Confinement:decline_counter(name)
-  self.group:decline_step(("a use of the counter '%s'; if it matters, make it a gauge")
-    :format(name))
-end
-
---- Forgets the reads of counters in a step that has ended early.
-function Confinement:forget_reads()
-  for name in keys.each(self.reads) do self.reads[name] = 0 end -- any order: all are reset
-end
+function Confinement:decline_counter(name) self.group:decline_step(counter_use(name)) end
 
 --- Undoes all changes to the user's code and to Neap.
 function Confinement:close()
@@ -255,6 +279,9 @@ function Confinement:start(functions)
     if type(value) == "function" or name == "on" or name == "ops" then self:admit(value, name) end
   end
   self:admit(functions, "a condition")
+  for _, library in ipairs { math, string, table } do -- The user may have added functions.
+    for name, f in keys.each(library) do self:admit(f, name) end -- any order: as above
+  end
   for _, member in ipairs(group.members) do
     for _, value in keys.each(member.blank) do -- any order: as above
       if type(value) == "cdata" then add_number(self, value) end

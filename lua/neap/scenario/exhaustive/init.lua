@@ -9,6 +9,7 @@
 ---@field timeouts? integer Timers that fire. If messages may be duplicated and reordered, one that
 ---  only repeats messages does not count.
 ---@field restarts? integer
+---@field duplicates? integer Copies of messages, if links keep the order. Others have no bound.
 ---@field limit? fun(layer: neap.Layer): any Gets the `self` of a member. The check does not take a
 ---  step after which it returns false or nil.
 
@@ -40,16 +41,18 @@ exhaustive.reductions = { spent = true, eager = true }
 exhaustive.on_local_states = nil
 
 local OPTIONS = { requests = "number", timeouts = "number", restarts = "number",
-  limit = "function" }
-local SMALLEST = { 1, 0, 0, 0, 0 } -- One request, in a narrow search.
+  duplicates = "number", limit = "function" }
 local DEFAULT_TIME_NS = 60e9
+local WORK_PER_STATE = 32 -- More than usual. A search may also work without finding states.
 local SLICE_WORK = 100000 -- A few hundredths of a second.
-local QUESTIONS_PER_TICK = 64 -- Between two looks at the clock.
+local CALLS_PER_TICK = 64 -- Questions and steps between two looks at the clock.
 local SPARE_SECONDS = 10 -- For the watchdog: a table of millions of states takes long to grow.
 local QUIET_SECONDS = 2
 local FAULTS = { "loss", "duplicate", "reorder", "restart" }
 
 -- ---- Options ----
+
+local function members_of(spec) return assert(spec.members or runner.DEFAULT_MEMBERS) end
 
 local function read_options(spec, plan)
   local options = Options.check("exhaustive", spec.exhaustive ~= true and spec.exhaustive or {},
@@ -64,7 +67,7 @@ local function read_options(spec, plan)
   if plan.allowed.wipe then Group.decline "the fault 'wipe'" end
   if spec.search.vary then Group.decline "search.vary; check each value with 'with'" end
   if spec.history then Group.decline "the option 'history'" end
-  if #(spec.members or {}) > C.NEAP_GRAPH_MEMBERS_MAX then
+  if #members_of(spec) > C.NEAP_GRAPH_MEMBERS_MAX then
     Group.decline(("more than %d members"):format(C.NEAP_GRAPH_MEMBERS_MAX))
   end
   return options
@@ -90,20 +93,26 @@ local function memory_of(self)
   return bytes
 end
 
+local function is_failure(s)
+  return s.status == C.NEAP_SEARCH_VIOLATION or s.status == C.NEAP_SEARCH_STUCK
+end
+
 -- Shows the progress. Ends the check, by raising an error, if it is out of time or memory.
 local function tick(self)
   if core.guard_interrupted() then error("interrupted", 0) end
   watchdog.watch(nil, SPARE_SECONDS)
   local elapsed, bytes, running = core.monotonic_clock() - self.start, memory_of(self), self.level
+  if running and is_failure(running.search) then return end -- Only its trace is left to build.
   if elapsed >= self.time then error { ended_by = "time" } end
   if bytes >= verdict.max_bytes then error { ended_by = "memory" } end
   if not running then return end
-  self.show(elapsed, self.time, ("%s states, depth %d, %d MB"):format(
+  self.show(elapsed, self.time, ("%s: %s states, depth %d, %d MB"):format(
+    verdict.bounds_text(named_bounds(self, running.bounds)),
     verdict.number(running.search.states.count), running.search.depth, bytes / 1e6))
 end
 
 local function new_answerer(self)
-  local moves, monitors, count = self.moves, self.monitors, 0
+  local moves, monitors = self.moves, self.monitors
   local answers = {
     [C.NEAP_ASK_MOVES] = function(state, input, monitor)
       local list = moves:list(moves.states[state], input,
@@ -123,8 +132,7 @@ local function new_answerer(self)
     end,
   }
   return function(question, ...)
-    count = count + 1
-    if count % QUESTIONS_PER_TICK == 0 then tick(self) end
+    moves.tick()
     return answers[question](...)
   end
 end
@@ -152,31 +160,46 @@ local function new_search(self, level)
   for index, bound in ipairs(level.bounds) do s.bounds[index - 1] = bound end
   for rank, step in ipairs(self.starts) do s.start[rank - 1] = step.move end
   s.monitor, s.finds_stuck = self.monitor, self.spec.workload ~= nil
-  s.drops_spent, s.sends_eagerly = exhaustive.reductions.spent, exhaustive.reductions.eager
+  -- On a link that neither loses nor reorders, a trace must deliver even the spent messages.
+  s.drops_spent = exhaustive.reductions.spent and (self.graph.loss or self.graph.reorder)
+  s.sends_eagerly = exhaustive.reductions.eager
   return s
 end
 
+-- Notes what the moves of a complete search have sent and delivered.
+local function note_coverage(self, taken)
+  local moves = self.moves
+  for id = C.NEAP_INTERN_FIRST, taken.used, 2 do -- Each entry is a length and a move.
+    local event = moves.events[moves:item(taken.words[id], C.NEAP_MOVE_EVENT)]
+    self.has_delivered = self.has_delivered or event and event[1] ~= nil
+    for _, sent in ipairs(moves:sent_by(taken.words[id])) do
+      self.is_sent[moves.inputs[sent].kind] = true
+    end
+  end
+end
+
 local function finish_level(self, level)
-  local s, is_cut = level.search, {}
-  for index in ipairs(level.bounds) do is_cut[index] = s.is_cut[index - 1] end
+  local s = level.search
   level.states = s.states.count
   level.bytes = C.neap_search_bytes(s) + C.neap_graph_bytes(self.graph)
   level.is_limited, level.has_skipped_repeat = s.is_limited, s.has_skipped_repeat
+  if not s.is_cut[C.NEAP_BOUND_WIDTH] then note_coverage(self, s.taken) end
+  self.levels:pass(level, s.is_cut)
   level.search, self.level = nil, nil
   C.neap_search_free(s)
-  self.levels:pass(level, is_cut)
 end
 
 -- Runs the levels until none is left. Returns the first that fails, if any.
 local function run_levels(self)
   local answer = new_answerer(self)
   for level in Levels.next, self.levels do
-    level.search, self.level = level.search or new_search(self, level), level
-    local s, work = level.search, self.graph.work
+    local s, work = level.search or new_search(self, level), self.graph.work
+    level.search, self.level = s, level
     core.search_run(s, SLICE_WORK, answer)
     self.confinement:verify()
-    level.work = level.work + tonumber(self.graph.work - work)
-    if s.status == C.NEAP_SEARCH_VIOLATION or s.status == C.NEAP_SEARCH_STUCK then return level end
+    level.work = (level.work or 0) + tonumber(self.graph.work - work)
+    level.size = math.max(s.states.count, level.work / WORK_PER_STATE)
+    if is_failure(s) then return level end
     level.has_overflowed = s.status == C.NEAP_SEARCH_OVERFLOW
     if s.status == C.NEAP_SEARCH_PASSED then finish_level(self, level) end
     if self.levels:next() then tick(self) end
@@ -208,17 +231,13 @@ local function list_assumptions(self, levels)
       set["a member does not repeat a message to itself that is still waiting"] = true
     end
   end
-  for name in keys.each(self.confinement.reads) do -- any order: builds a set
-    set[("the counter '%s' has no effect"):format(name)] = true
-  end
   return keys.sorted(set)
 end
 
 local function list_unsent(self)
-  local is_sent, list = {}, {}
-  for _, sent in keys.each(self.moves.inputs) do is_sent[sent.kind or ""] = true end -- any order
+  local list = {}
   for _, kind in ipairs(self.group.class.kinds) do
-    if not is_sent[kind] then table.insert(list, kind) end
+    if not self.is_sent[kind] then table.insert(list, kind) end
   end
   return list
 end
@@ -236,6 +255,9 @@ local function summarize(self, ended_by)
     summary.bounds[index].states, summary.bounds[index].bytes = level.states, level.bytes
   end
   if spec.eventually then table.insert(summary.unchecked, "'eventually'") end
+  if self.plan.allowed.crash and self.monitors.conditions[1] then
+    table.insert(summary.unchecked, "conditions after a 'crash'")
+  end
   if self.group.class.ops.check_complete then table.insert(summary.unchecked, "check_complete") end
   return verdict.summary(summary)
 end
@@ -251,7 +273,7 @@ local function conclude(self, ended_by)
   end
   local bounds_lines = verdict.details(summary)
   local missing = #summary.unsent == #self.group.class.kinds and "no message was sent"
-    or self.spec.workload and not self.monitors.has_delivered and "no member delivered anything"
+    or self.spec.workload and not self.has_delivered and "no member delivered anything"
   if missing then
     return { kind = "untested", subject = missing, detail = bounds_lines,
       summary = ("nothing was tested: %s within the bounds"):format(missing) }
@@ -269,10 +291,16 @@ end
 
 local function prepare(self, options, tracks_received)
   local spec, graph, faults = self.spec, self.graph, self.plan.link_faults
-  self.group = Group.new(spec, spec.members or runner.DEFAULT_MEMBERS)
+  self.group = Group.new(spec, members_of(spec))
   self.confinement = Confinement.new(self.group)
   self.moves = Moves.new(self.group, graph, self.confinement, self.assumptions)
   self.moves.limit, self.moves.tracks_received = options.limit, tracks_received
+  self.moves.may_restart = self.plan.allowed.restart and options.restarts ~= 0
+  local calls = 0
+  function self.moves.tick()
+    calls = calls + 1
+    if calls % CALLS_PER_TICK == 0 and self.level then tick(self) end
+  end
   self.monitors = Monitors.new(spec, self.moves)
   graph.members, graph.restart = #self.group.members, self.plan.allowed.restart == true
   graph.loss, graph.duplicate = faults.loss == true, faults.duplicate == true
@@ -280,11 +308,13 @@ local function prepare(self, options, tracks_received)
   graph.has_conditions = (self.monitors.conditions[1] or exhaustive.on_local_states) ~= nil
   self.confinement:start { spec.always, spec.never, spec.sometimes, self.monitors.draw,
     options.limit }
-  local first, is_fixed = keys.copy(SMALLEST), {}
+  local most = C.NEAP_BOUND_MAX
+  local min = { 1, 0, 0, 0, 0 } -- One request, in a narrow search.
+  local max = { most, most, math.min(spec.search.max_faults or most, most), most, 1 }
   for index, name in ipairs(verdict.BOUNDS) do
-    first[index], is_fixed[index] = options[name] or first[index], options[name] ~= nil
+    min[index], max[index] = options[name] or min[index], options[name] or max[index]
   end
-  self.levels = Levels.new(first, is_fixed)
+  self.levels = Levels.new(min, max)
 end
 
 -- Returns a summary or a failure, or else the case that the engine must confirm.
@@ -309,11 +339,12 @@ local function close(self)
   if self.group then self.group:close() end
 end
 
-local function confirm(spec, case)
+local function confirm(spec, case, problem)
   local failure = runner.try_case(spec, case)
   if not failure then
     local lines = {}
     for index, step in ipairs(case.steps) do lines[index] = schedule.line(step) end
+    table.insert(lines, 1, problem or "the steps:")
     return { kind = "incomplete", subject = "unconfirmed", detail = table.concat(lines, "\n"),
       summary = "the check is incomplete, so this is no pass: these steps fail in the check, but "
         .. "not on the whole engine" }
@@ -332,15 +363,17 @@ end
 ---@return table? case the manual steps, if the failure has any
 function exhaustive.check(spec, plan, tracks_received)
   local self = { spec = spec, plan = plan, graph = C.neap_graph_new(), assumptions = {},
-    starts = {}, start = core.monotonic_clock(), time = plan.time or DEFAULT_TIME_NS,
+    starts = {}, is_sent = {}, start = core.monotonic_clock(), time = plan.time or DEFAULT_TIME_NS,
     show = plan.progress and new_progress("checking", QUIET_SECONDS) or function() end }
   local ok, result, case = pcall(explore, self, tracks_received)
   close(self)
-  if ok and case then return confirm(spec, case) end
-  if ok then return result end
+  if ok and case then return confirm(spec, case, self.moves.problem) end
+  if ok and result then return result end
   if result == Monitors.NEEDS_RECEIVED then return exhaustive.check(spec, plan, true) end
   if type(result) ~= "table" or not result.declined then error(result, 0) end
-  errors.raise("%s: the exhaustive check does not support %s", spec[1], result.declined)
+  local step = self.moves and self.moves:describe_step()
+  return errors.raise("%s: the exhaustive check does not support %s%s", spec[1], result.declined,
+    step and (" (when %s)"):format(step) or "")
 end
 
 return exhaustive

@@ -2,34 +2,33 @@
 --
 -- A *level* has a value for each bound of csrc/explore/search.h. Once its search has passed, each
 -- bound that has kept it from a step is raised by one. A bound that has not is as good as infinite.
--- A level may start when all lower ones have passed. Of those, the cheapest runs next, so that a
--- level that cannot finish does not keep the others from it. Costs are counts of work and not
--- times, so the order is the same in every run.
+-- A level may start when all lower ones have passed. The smallest of those runs next, for a while,
+-- so that a level that cannot finish does not hold up the others. Sizes are counted and not timed,
+-- so the order is the same in every run.
 
 local C = require "neap.base.cdef"
 local keys = require "neap.base.keys"
 
 ---@class scenario.Level
 ---@field bounds integer[] by enum neap_bound plus 1
----@field estimate number of its work
----@field work number so far
+---@field size number about the number of its states so far
 ---@field covers? number[] once it has passed, the largest bounds for which that holds
----@field search? ffi.cdata* struct neap_search, while it runs
+---@field lower table<integer, scenario.Level> by bound, the level that it raises
 ---@field [string] any
 
 ---@class scenario.Levels
 ---@field open scenario.Level[] those that may run
 ---@field passed scenario.Level[]
----@field first integer[] the bounds of the first level
----@field is_fixed boolean[] by bound
+---@field min integer[] the bounds of the first level
+---@field max integer[]
+---@field growth number[] by bound, the factor by which its latest rise has multiplied the size
 ---@field is_known table<string, true> by the bounds of each level so far
 local Levels = {}
 Levels.__index = Levels
 
 local WIDTH = C.NEAP_BOUND_WIDTH + 1
--- The least factors by which raising a bound is expected to multiply the work. They are typical for
--- the example protocols, and only affect the order of the levels.
-local GROWTH, WIDTH_GROWTH = 4, 30
+-- A guess. Narrow levels find most violations, but only complete ones prove anything.
+local NARROW_LEAD = 2
 
 local function is_within(bounds, others)
   for index, bound in ipairs(bounds) do
@@ -38,7 +37,15 @@ local function is_within(bounds, others)
   return true
 end
 
-local function cost(level) return math.max(level.estimate, level.work) end
+-- Most bugs need a little of everything, rather than much of one thing. Each rise of a level's
+-- highest bound therefore makes it count as twice as large.
+local function cost(self, level)
+  local size = level.size
+  for index, lower in keys.each(level.lower) do -- any order: a maximum
+    size = math.max(size, lower.size * (self.growth[index] or 1))
+  end
+  return size * 2 ^ math.max(unpack(level.bounds)) * NARROW_LEAD ^ level.bounds[WIDTH]
+end
 
 local function find_passed(self, bounds)
   for _, level in ipairs(self.passed) do
@@ -54,58 +61,56 @@ end
 
 -- Opens a level, unless it is known or has to wait for a lower one.
 local function try_open(self, bounds)
-  local key, estimate = table.concat(bounds, " "), 1
+  local key, lower = table.concat(bounds, " "), {}
   if self.is_known[key] or find_passed(self, bounds) then return end
   for index, bound in ipairs(bounds) do
-    if bound > self.first[index] then
-      local lower = find_passed(self, changed(bounds, index, -1))
-      if not lower then return end
-      estimate = math.max(estimate, cost(lower) * (index == WIDTH and WIDTH_GROWTH or GROWTH))
+    if bound > self.min[index] then
+      lower[index] = find_passed(self, changed(bounds, index, -1))
+      if not lower[index] then return end
     end
   end
   self.is_known[key] = true
-  table.insert(self.open, { bounds = bounds, estimate = estimate, work = 0 })
+  table.insert(self.open, { bounds = bounds, lower = lower, size = 0 })
 end
 
---- Creates the levels, starting with these bounds.
----@param first integer[]
----@param is_fixed boolean[] by bound
+--- Creates the levels between two sets of bounds.
+---@param min integer[]
+---@param max integer[]
 ---@return scenario.Levels
-function Levels.new(first, is_fixed)
-  local self = setmetatable({ first = first, is_fixed = is_fixed, open = {}, passed = {},
+function Levels.new(min, max)
+  local self = setmetatable({ min = min, max = max, open = {}, passed = {}, growth = {},
     is_known = {} }, Levels)
-  try_open(self, first)
+  try_open(self, min)
   return self
 end
 
 --- Returns the level that should run next, or nil if all have ended.
 ---@return scenario.Level?
 function Levels:next()
-  local cheapest
+  local best
   for _, level in ipairs(self.open) do
-    if not level.has_overflowed and (not cheapest or cost(level) < cost(cheapest)) then
-      cheapest = level
+    if not level.has_overflowed and (not best or cost(self, level) < cost(self, best)) then
+      best = level
     end
   end
-  return cheapest
+  return best
 end
 
 --- Notes that a level has passed, and opens those that have waited for it.
 ---@param level scenario.Level
----@param is_cut boolean[] by bound, whether it has kept the search from a step
+---@param is_cut ffi.cdata* by enum neap_bound, whether it has kept the search from a step
 function Levels:pass(level, is_cut)
   level.covers = {}
   for index, bound in ipairs(level.bounds) do
-    level.covers[index] = is_cut[index] and bound or math.huge
+    level.covers[index] = is_cut[index - 1] and bound or math.huge
+    if level.lower[index] then self.growth[index] = level.size / level.lower[index].size end
   end
   for index, other in ipairs(self.open) do
     if other == level then table.insert(self.passed, table.remove(self.open, index)) end
   end
   for _, lower in ipairs(self.passed) do
     for index, bound in ipairs(lower.covers) do
-      if bound < C.NEAP_BOUND_MAX and not self.is_fixed[index] then
-        try_open(self, changed(lower.bounds, index, 1))
-      end
+      if bound < self.max[index] then try_open(self, changed(lower.bounds, index, 1)) end
     end
   end
 end

@@ -16,8 +16,8 @@ local serialize = require "neap.base.serialize"
 ---@class scenario.Monitor
 ---@field check? scenario.Check
 ---@field shared table
----@field requests integer only with `search.workload`
----@field values table<string, integer> by member, the number of values that it has sent
+---@field values integer the number of values that were sent, or of calls of `search.workload`
+---@field stalled table<string, true> the members whose disks have stalled
 
 ---@class scenario.Monitors
 ---@field list scenario.Monitor[] by id
@@ -48,11 +48,6 @@ end
 
 -- ---- Requests ----
 
--- Each member has its own series of values, so that the order of two requests makes no difference.
-local function next_value(self, monitor, member)
-  return "m" .. member.rank + #self.group.members * (monitor.values[member.name] or 0)
-end
-
 local function new_random(choices)
   local random = {}
   function random.below(_, bound) return choices:pick(bound) end
@@ -62,26 +57,29 @@ local function new_random(choices)
   return random
 end
 
--- Lists the requests of a member among all that `search.workload` can return next.
-local function draw_requests(self, monitor, member)
-  local choices, list = self.moves.choices, {}
-  local ids = choices:explore(function()
-    local name = self.names[choices:pick(#self.names) + 1]
-    local ok, step = pcall(self.draw, new_random(choices), name, monitor.requests + 1)
-    if not ok and not choices.is_cut then
-      Group.decline(self.group.declined or "a search.workload that raises " .. tostring(step))
-    end
-    if not (ok and step) then return 0 end
-    local target, body = self.group:read_request(step)
-    local is_accepted = not monitor.check or monitor.check:accepts(target.name, body)
-    return target == member and is_accepted
-      and self.moves:request_id(C.NEAP_INPUT_REQUEST, member, body) or 0
-  end)
-  self.moves.confinement:verify()
-  for _, id in ipairs(ids) do
-    if id ~= 0 then table.insert(list, id) end
+-- Returns the number of the first call of `search.workload` after the nth that can return a step,
+-- and the ids of all the requests that it can return.
+local function draw_requests(self, n)
+  if self.draws[n] then return unpack(self.draws[n]) end
+  local choices, number, ids = self.moves.choices, n, { 0 }
+  while ids[1] == 0 and not ids[2] and number < n + C.NEAP_BOUND_MAX do
+    number = number + 1
+    ids = choices:explore(function()
+      local name = self.names[choices:pick(#self.names) + 1]
+      local ok, step = pcall(self.draw, new_random(choices), name, number)
+      if not ok and not choices.is_abandoned then
+        Group.decline(self.group.declined or ("a search.workload that raises %s"):format(step))
+      end
+      if not (ok and step) then return 0 end
+      return self.moves:request_id(C.NEAP_INPUT_REQUEST, self.group:read_request(step))
+    end)
   end
-  return list
+  self.moves.confinement:verify()
+  if ids[2] and keys.set(ids)[0] then
+    choices.assumptions["search.workload gets the same n again if it could have sent"] = true
+  end
+  self.draws[n] = { number, ids }
+  return number, ids
 end
 
 --- Answers NEAP_ASK_REQUESTS.
@@ -89,9 +87,14 @@ end
 ---@param member scenario.Member
 ---@return integer[] inputs
 function Monitors:requests(id, member)
-  local monitor, moves = self.list[id], self.moves
-  local check, value = monitor.check, next_value(self, monitor, member)
-  local list = self.draw and draw_requests(self, monitor, member) or {}
+  local monitor, moves, list = self.list[id], self.moves, {}
+  local check, value = monitor.check, "m" .. monitor.values + 1
+  for _, input in ipairs(self.draw and select(2, draw_requests(self, monitor.values)) or {}) do
+    local is_here = input > 0 and input % C.NEAP_INPUT_TO == member.rank - 1
+    if is_here and (not check or check:accepts(member.name, moves.inputs[input])) then
+      table.insert(list, input)
+    end
+  end
   local kind = member.rank > NARROW_CLIENTS and C.NEAP_INPUT_WIDE_REQUEST or C.NEAP_INPUT_REQUEST
   if self.has_default_requests then
     for index, body in ipairs(check and check:requests(member.name, value) or { value }) do
@@ -107,15 +110,16 @@ end
 
 local function apply(self, monitor, event)
   local check, name, request = monitor.check, event.name, event.request
-  if request and request:find(next_value(self, monitor, self.group.members[name]) .. "$") then
-    monitor.values[name] = (monitor.values[name] or 0) + 1
+  if request and self.draw then
+    monitor.values = draw_requests(self, monitor.values)
+  elseif request and request:find "m%d+$" then
+    monitor.values = monitor.values + 1
   end
-  if request and self.draw then monitor.requests = monitor.requests + 1 end
   if not check then return true end
+  if event.is_restart or event.stalls then monitor.stalled[name] = event.stalls end
   if event.is_restart then check:restart(name) end
   if request then check:send(name, request) end
   for _, body in ipairs(event) do
-    self.has_delivered = true
     if check:deliver(name, body) then return false end
   end
   return true
@@ -128,8 +132,8 @@ end
 function Monitors:observe(id, event)
   if event.has_failed then return 0 end
   local before = self.list[id]
-  local monitor = { check = keys.deep_copy(before.check, true), requests = before.requests,
-    values = keys.copy(before.values), shared = event.shared or before.shared }
+  local monitor = { check = keys.deep_copy(before.check, true), values = before.values,
+    stalled = keys.copy(before.stalled), shared = event.shared or before.shared }
   local ok, holds = pcall(apply, self, monitor, event)
   return ok and holds and monitor_id(self, monitor) or 0
 end
@@ -139,6 +143,7 @@ end
 ---@return boolean
 function Monitors:waits(id)
   local check = self.list[id].check
+  if keys.next(self.list[id].stalled) then return false end -- The answer may be on its way.
   return check ~= nil and check:find_waiting(self.names) ~= nil
 end
 
@@ -190,7 +195,8 @@ end
 local function holds(self, condition)
   for _, view in ipairs(self.views) do view.copies = {} end
   local ok, value = pcall(condition.test, self.channels, self.sim)
-  if self.group.declined then Group.decline(self.group.declined) end
+  local declined = self.group.declined or not ok and type(value) == "table" and value.declined
+  if declined then Group.decline(declined) end
   if self.needs_received then error(Monitors.NEEDS_RECEIVED) end
   if condition.kind == "sometimes" then condition.is_reached = ok and value end
   return ok and (condition.kind == "sometimes" or (not value) == (condition.kind == "never"))
@@ -216,7 +222,8 @@ end
 function Monitors.new(spec, moves)
   local group, workload = moves.group, spec.search.workload
   local self = setmetatable({ group = group, moves = moves, list = {}, ids = {}, names = {},
-    conditions = {}, views = {}, channels = {}, sim = group:declining("sim:", {}),
+    draws = {}, conditions = {}, views = {}, channels = {},
+    sim = group:declining("sim:", {}),
     draw = type(workload) == "function" and workload or nil }, Monitors)
   self.has_default_requests = not self.draw and workload ~= false
     and (spec.workload or group.class.definition.each_down) ~= nil
@@ -233,7 +240,7 @@ function Monitors.new(spec, moves)
   end
   self.numbers = check and { [getmetatable(check)] = 0 }
   moves.has_workload = check ~= nil
-  monitor_id(self, { check = check, shared = {}, requests = 0, values = {} })
+  monitor_id(self, { check = check, shared = {}, values = 0, stalled = {} })
   return self
 end
 

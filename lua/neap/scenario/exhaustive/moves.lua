@@ -6,7 +6,6 @@
 
 local C = require "neap.base.cdef"
 local Choices = require "neap.scenario.exhaustive.choices"
-local Durable = require "neap.layer.durable"
 local Group = require "neap.scenario.group"
 local Timers = require "neap.layer.timer"
 local capture = require "neap.scenario.exhaustive.capture"
@@ -21,6 +20,8 @@ local order = require "neap.sim.order"
 ---@field snapshot scenario.Snapshot
 ---@field timers neap.LayerTimer[] those that are running
 ---@field received string[] the bodies that it has delivered since its start, if a condition asks
+---@field disk string its durable fields
+---@field is_stalled boolean its output waits for the disk, until it restarts
 ---@field is_outside? boolean the user's limit excludes it
 ---@field fields? table the cache of monitors.lua
 
@@ -29,6 +30,7 @@ local order = require "neap.sim.order"
 ---@field name string the member
 ---@field request? string the body that the application sends
 ---@field is_restart? boolean
+---@field stalls? boolean the member's disk stalls
 ---@field shared? table the new contents of self:shared
 ---@field has_failed? boolean the layer has raised an error or reported a violation
 
@@ -43,6 +45,8 @@ local order = require "neap.sim.order"
 ---@field ids table<string, integer> of the states, inputs and events, by their texts
 ---@field limit? fun(layer: neap.Layer): any
 ---@field tracks_received? boolean
+---@field may_restart? boolean
+---@field tick fun() is called before each step, and may end the check
 ---@field [string] any
 local Moves = {}
 Moves.__index = Moves
@@ -90,7 +94,7 @@ function Moves:message_id(sent)
 end
 
 --- Returns the id of a request.
----@param kind integer an enum neap_input_kind
+---@param kind any an enum neap_input_kind
 ---@param member scenario.Member
 ---@param body string
 ---@return integer
@@ -109,21 +113,28 @@ end
 
 -- ---- Local states ----
 
--- Lists a member's running timers in an order that does not depend on their history.
-local function sorted_timers(self, member)
-  local list, texts = {}, {}
+--- Updates `member.timers`, the list of its running timers, after a step. Their order depends
+--- little on their history, so that equal states are mostly recognized. Timers that look alike keep
+--- their order, because they may still differ in the tables that they share with other state.
+---@param member scenario.Member
+function Moves:sort_timers(member)
+  local list, earlier = {}, member.timers
   for _, timer in keys.each(member.instance.timers.running) do -- any order: sorted below
     list[#list + 1] = timer
   end
-  if not list[2] then return list end
-  local numbers = self.confinement.numbers
+  member.timers = list
+  if not list[2] then return end
+  local numbers, texts, ranks = self.confinement.numbers, {}, {}
   numbers[member.object] = 0
   for _, timer in ipairs(list) do
     texts[timer] = tostring(Timers.name(timer)) .. capture.take(timer, numbers)
+    ranks[timer] = timer.order
   end
   numbers[member.object] = nil
-  table.sort(list, function(a, b) return texts[a] < texts[b] end)
-  return list
+  for position, timer in ipairs(earlier) do ranks[timer] = position - #earlier - 1 end
+  table.sort(list, function(a, b)
+    return texts[a] < texts[b] or texts[a] == texts[b] and ranks[a] < ranks[b]
+  end)
 end
 
 local function is_unchanged(state)
@@ -135,25 +146,17 @@ local function is_unchanged(state)
   return count == #state.timers and not capture.find_change(state.snapshot)
 end
 
--- Raises an error unless the disk could store the member's durable fields.
-local function check_durable(self, member)
-  local fields = {}
-  for name in keys.each(self.group.class.definition.durable or EMPTY) do -- any order: a copy
-    fields[name] = rawget(member.object, name)
-  end
-  Durable.check(self.group.class, fields)
-end
-
 -- Returns the local state in which a member is, or nil if the engine would reject it.
-local function identify(self, member, received)
-  local timers = sorted_timers(self, member)
-  local text, snapshot = capture.take({ member.object, timers, received }, self.confinement.numbers)
+local function identify(self, member, received, is_stalled)
+  local text, snapshot = capture.take({ member.object, member.timers, received, is_stalled or nil },
+    self.confinement.numbers)
   local key = member.rank .. text
   if self.ids[key] then return self.states[self.ids[key]] end
   reject_addresses(self, text)
-  if not pcall(check_durable, self, member) then return nil end
-  local state = { id = #self.states + 1, member = member, snapshot = snapshot, timers = timers,
-    received = received }
+  local ok, disk = pcall(self.group.disk_of, self.group, member)
+  if not ok then return nil end
+  local state = { id = #self.states + 1, member = member, snapshot = snapshot, disk = disk,
+    timers = member.timers, received = received, is_stalled = is_stalled }
   if self.limit then
     state.is_outside = not self.limit(member.object)
     if capture.find_change(snapshot) then Group.decline "a 'limit' that changes the layer" end
@@ -170,7 +173,7 @@ function Moves.load(state)
   member.instance.timers:cancel_all()
   capture.restore(state.snapshot)
   for _, timer in ipairs(state.timers) do timer:start(0) end
-  member.loaded = state
+  member.loaded, member.timers = state, state.timers
 end
 
 -- ---- Moves ----
@@ -191,7 +194,10 @@ end
 -- Returns the contents of self:shared after a step. They are copied with the monitor, which would
 -- separate a table from another place that has it too.
 local function take_shared(self, member)
-  capture.take({ member.object, sorted_timers(self, member) }, self.confinement.numbers)
+  capture.take({ member.object, member.timers }, self.confinement.numbers)
+  if capture.has_entered(self.shared) then
+    Group.decline "keeping the result of self:shared; call it in each callback"
+  end
   check_shared(self.shared, {})
   return keys.deep_copy(self.shared)
 end
@@ -204,8 +210,7 @@ end
 ---@return any argument
 function Moves:action_of(member, input)
   if input == FIRE then
-    local timers = sorted_timers(self, member)
-    return "fire", timers[self.choices:pick(#timers) + 1]
+    return "fire", member.timers[self.choices:pick(#member.timers) + 1]
   elseif input == RESTART or input == START then
     return input == START and "start" or "restart"
   end
@@ -221,11 +226,11 @@ end
 ---@return scenario.Output? output nil after an error of the layer
 function Moves:perform(member, action, argument, shared)
   self.given_shared, self.shared, member.loaded = shared, nil, nil
-  order.permute = self.permute
+  order.set_permutation(self.permute)
   local ok, output = pcall(self.group.perform, self.group, member, action, argument)
-  order.permute = nil
+  order.set_permutation(nil)
   if not ok and (self.group.declined or core.guard_interrupted()) then error(output, 0) end
-  if not ok then self.confinement:forget_reads() end
+  self.problem = not ok and tostring(output) or nil
   self.confinement:verify()
   return ok and output or nil
 end
@@ -250,31 +255,51 @@ local function received_after(self, state, action, delivered)
   return table.move(delivered, 1, #delivered, #received + 1, received)
 end
 
+-- Returns the local state after a step, or nil if the engine would reject it.
+local function next_state(self, state, action, output, is_stalled)
+  local member, received = state.member, received_after(self, state, action, output.delivered)
+  if received == state.received and is_stalled == state.is_stalled and is_unchanged(state) then
+    member.loaded = state
+    return state
+  end
+  self:sort_timers(member)
+  return identify(self, member, received, is_stalled)
+end
+
+-- The output of a step waits for its write, so a crash can lose the one and keep the other. The
+-- step then *stalls* the member's disk, and nothing leaves the member until it restarts. A network
+-- that may lose messages already covers those.
+local function may_stall(self, state, after, output)
+  local has_output = output.delivered[1] or output.sent[1] and not self.graph.loss
+  return self.may_restart and has_output and state.disk and after.disk ~= state.disk
+end
+
 -- Returns the id of a move, or 0 if that depends on self:shared.
 local function compute_move(self, state, input, shared)
   local member = state.member
+  self.tick()
   if input ~= START then Moves.load(state) end
   local action, argument = self:action_of(member, input)
   local output = self:perform(member, action, argument, shared)
-  if self.shared and not shared or self.choices.is_cut then return 0 end
-  local after
-  if output and not output.violation then
-    local received = received_after(self, state, action, output.delivered)
-    if received == state.received and input ~= START and is_unchanged(state) then
-      after, member.loaded = state, state
-    else
-      after = identify(self, member, received)
-    end
-  end
-  if not after then
+  if self.shared and not shared or self.choices.is_abandoned then return 0 end
+  local is_stalled = action ~= "restart" and state.is_stalled or false
+  local is_valid = output and not output.violation
+  if is_stalled then output = { sent = EMPTY, delivered = {} } end
+  local after = is_valid and next_state(self, state, action, output, is_stalled)
+  if not (after and output) then
     return self:list_id { state.id, event_id(self, { name = member.name, has_failed = true }) }
   end
+  local stalls = may_stall(self, state, after, output) and self.choices:pick(2) == 1 or nil
+  if stalls then
+    output = { sent = EMPTY, delivered = {} }
+    after = assert(next_state(self, state, action, output, true))
+  end
   local event = output.delivered
-  event.request = action == "send" and argument or nil
+  event.request, event.stalls = action == "send" and argument or nil, stalls
   event.is_restart = action == "restart" or action == "start" or nil
   event.shared = self.shared and take_shared(self, member)
   if not (self.has_workload or event.request) then
-    event = { shared = event.shared }
+    event = { shared = event.shared, stalls = stalls }
   end
   local is_observed = keys.next(event) ~= nil
   event.name = member.name
@@ -290,19 +315,39 @@ end
 ---@return table<integer, integer[]> scripts the choices that lead to each move
 function Moves:list(state, input, shared)
   if input == FIRE and not state.timers[1] then return EMPTY, EMPTY end
+  self.member, self.input = state.member, input
   local moves, scripts = self.choices:explore(function()
     return compute_move(self, state, input, shared)
   end)
+  self.member = nil
   return not scripts[0] and moves or nil, scripts
+end
+
+--- Describes the step that Moves:list was computing when it raised an error.
+---@return string? text
+function Moves:describe_step()
+  if not self.member then return nil end
+  local input = self.inputs[self.input]
+  local doing = type(input) == "table" and ("handles '%s'"):format(input.kind)
+    or input and "is asked to send" or self.input == FIRE and "handles a timer" or "starts"
+  return self.member.name .. " " .. doing
 end
 
 --- Returns an element of a move.
 ---@param move integer
 ---@param index integer from 0, as in csrc/explore/graph.h
----@return integer? id nil beyond the end
-function Moves:item(move, index)
-  local words = self.graph.lists.words
-  return index < words[move - 1] and words[move + index] or nil
+---@return integer id
+function Moves:item(move, index) return self.graph.lists.words[move + index] end
+
+--- Lists the ids of the messages that a move sends.
+---@param move integer
+---@return integer[]
+function Moves:sent_by(move)
+  local ids = {}
+  for index = C.NEAP_MOVE_MESSAGES, self.graph.lists.words[move - 1] - 1 do
+    table.insert(ids, self:item(move, index))
+  end
+  return ids
 end
 
 --- Prepares to compute the moves of a group.
@@ -323,7 +368,7 @@ function Moves.new(group, graph, confinement, assumptions)
   function group.methods.others() group:decline_step "self:others; use a condition" end
   for _, member in ipairs(group.members) do
     function member.instance.random(bound) return choices:draw(bound) end
-    member.loaded = nil
+    member.timers = {}
   end
   return self
 end

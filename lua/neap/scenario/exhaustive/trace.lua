@@ -16,15 +16,6 @@ local trace = {}
 
 local function is_own(m) return type(m) == "table" and m.from == m.to end
 
-local function sent_by(moves, step)
-  local ids = {}
-  for index = C.NEAP_MOVE_MESSAGES, math.huge do
-    local id = moves:item(step.move, index)
-    if not id then return ids end
-    table.insert(ids, id)
-  end
-end
-
 -- Keeps an eager step only if it is the first to send a message that a later step delivers.
 local function remove_unneeded(moves, steps)
   local senders, needed = {}, {}
@@ -37,7 +28,7 @@ local function remove_unneeded(moves, steps)
         end
       end
     end
-    step.sent = sent_by(moves, step)
+    step.sent = moves:sent_by(step.move)
     for _, id in ipairs(step.sent) do senders[id] = senders[id] or step end
   end
   for index = #steps, 1, -1 do
@@ -74,6 +65,7 @@ local function describe_steps(moves, steps)
     if action == "fire" then shown = step.member.instance.timers:label(argument) end
     step.manual = moves.group:manual_step(step.member, action, shown)
     moves:perform(step.member, action, argument, step.shared)
+    moves:sort_timers(step.member)
     step.values = moves.choices.values[1] and moves.choices.values or {}
   end
 end
@@ -94,6 +86,7 @@ local function find_own_deliveries(moves, steps, first, is_final)
     if waiting == 0 then return list end
     local step = steps[index]
     if step.member == member and is_own(moves.inputs[step.input]) then
+      if step.event and step.event.stalls then return nil end
       table.insert(list, step)
       waiting = waiting - 1 + count_own(moves, step)
     elseif step.member == member or step.event and step.input ~= Moves.START then
@@ -111,6 +104,9 @@ local function append(schedule, step, own_deliveries)
     has_choice, one.is_done = has_choice or one.has_choice and one.values[1], true
   end
   if has_choice then table.insert(schedule, choose) end
+  if step.event and step.event.stalls then
+    table.insert(schedule, { "stall_disk", step.member.name, is_generated = true })
+  end
   if step.input ~= Moves.START then table.insert(schedule, step.manual) end
 end
 

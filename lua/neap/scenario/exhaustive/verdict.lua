@@ -107,7 +107,8 @@ local function find_growth(moves, monitors)
     Moves.load(state)
     numbers[state.member.object] = 0
     for name, value in keys.each(state.member.object) do -- any order: only counts
-      if type(name) == "string" then add(("the field '%s'"):format(name), value) end
+      local is_state = type(name) == "string" and name ~= "name"
+      if is_state then add(("the field '%s'"):format(name), value) end
     end
     add("the set of running timers", state.timers)
     add("the list 'received'", state.received)
