@@ -63,8 +63,9 @@ end
 ---@param bound integer
 ---@return integer result from 0 to `bound` - 1
 function Choices:draw(bound)
-  table.insert(self.values, self:pick(bound))
-  return self.values[#self.values]
+  local result = self:pick(bound)
+  table.insert(self.values, result)
+  return result
 end
 
 --- Chooses the order of a list of keys, which is the same for the rest of the run.

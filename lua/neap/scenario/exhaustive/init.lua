@@ -308,7 +308,7 @@ local function prepare(self, options, tracks_received)
   graph.has_conditions = (self.monitors.conditions[1] or exhaustive.on_local_states) ~= nil
   self.confinement:start { spec.always, spec.never, spec.sometimes, self.monitors.draw,
     options.limit }
-  local most = C.NEAP_BOUND_MAX
+  local most = C.NEAP_BOUND_MAX --[[@as integer]]
   local min = { 1, 0, 0, 0, 0 } -- One request, in a narrow search.
   local max = { most, most, math.min(spec.search.max_faults or most, most), most, 1 }
   for index, name in ipairs(verdict.BOUNDS) do
@@ -370,10 +370,12 @@ function exhaustive.check(spec, plan, tracks_received)
   if ok and case then return confirm(spec, case, self.moves.problem) end
   if ok and result then return result end
   if result == Monitors.NEEDS_RECEIVED then return exhaustive.check(spec, plan, true) end
-  if type(result) ~= "table" or not result.declined then error(result, 0) end
-  local step = self.moves and self.moves:describe_step()
-  return errors.raise("%s: the exhaustive check does not support %s%s", spec[1], result.declined,
-    step and (" (when %s)"):format(step) or "")
+  if type(result) == "table" and result.declined then
+    local step = self.moves and self.moves:describe_step()
+    errors.raise("%s: the exhaustive check does not support %s%s", spec[1], result.declined,
+      step and (" (when %s)"):format(step) or "")
+  end
+  error(result, 0)
 end
 
 return exhaustive

@@ -91,7 +91,8 @@ function Monitors:requests(id, member)
   local check, value = monitor.check, "m" .. monitor.values + 1
   for _, input in ipairs(self.draw and select(2, draw_requests(self, monitor.values)) or {}) do
     local is_here = input > 0 and input % C.NEAP_INPUT_TO == member.rank - 1
-    if is_here and (not check or check:accepts(member.name, moves.inputs[input])) then
+    local body = moves.inputs[input] --[[@as string]]
+    if is_here and (not check or check:accepts(member.name, body)) then
       table.insert(list, input)
     end
   end
