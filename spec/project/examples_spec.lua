@@ -182,6 +182,15 @@ describe("examples", function()
     assert_matches(text, "check_once: ann#2 was delivered twice")
   end)
 
+  for _, name in ipairs { "paxos", "two-phase-commit" } do
+    it(name .. " passes a search, and then an exhaustive check #slow", function()
+      local text, code = build.run(("%s run examples/protocols/%s/main.lua none 2")
+        :format(build.neap, name))
+      assert.equal(0, code, text)
+      assert_matches(text, "2 runs passed.* in every state: no violation")
+    end)
+  end
+
   it("gossip reaches all members with fanout 3 but not with fanout 1", function()
     local text = example "protocols/gossip/main.lua"
     assert_matches(text, "fanout 3: reached 12 of 12 members")

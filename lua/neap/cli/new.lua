@@ -311,7 +311,7 @@ scenario {
 
 scenario {
   "NAME in every state", stack = here .. "NAME_stack.lua", workload = "broadcast",
-  exhaustive = { requests = 1, timeouts = 0, restarts = 0 }, -- With true, they rise for a minute.
+  exhaustive = true, search = { time = "10s" }, -- More time reaches larger bounds.
 }
 ]=]
 

@@ -7,6 +7,7 @@ local core = require "neap.core"
 local input = require "neap.base.input"
 
 local BAR_WIDTH = 24 -- The whole line then fits in 72 columns, so it rarely wraps.
+local MAX_COLUMNS = 79 -- A line that wraps cannot be redrawn.
 local PLAIN_LINES = 4
 
 local function format_seconds(seconds)
@@ -22,7 +23,7 @@ local function standard_error()
 end
 
 --- Returns a function `show(done, total, left)`, to call before the first run and after each run.
---- `left` is optional: the seconds that are left, or a text that replaces the counts and the time.
+--- `left` is optional: the seconds that are left, or a text that replaces the bar and the counts.
 --- Call it without arguments if the series ends early.
 ---@param label string
 ---@param quiet_seconds? number time for which nothing is shown
@@ -48,7 +49,9 @@ return function(label, quiet_seconds, output)
         format_seconds(left or elapsed / done * (total - done)))
     end
     local function scaled(runs, parts) return math.floor(runs * parts / total) end
-    if output.draw then
+    if output.draw and type(left) == "string" then
+      output.draw((label .. " " .. text):sub(1, MAX_COLUMNS))
+    elseif output.draw then
       local filled = scaled(done, BAR_WIDTH)
       local bar = ("[%s%s] %s"):format(("#"):rep(filled), (" "):rep(BAR_WIDTH - filled), text)
       output.draw(done < total and label .. " " .. bar or "")

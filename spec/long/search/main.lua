@@ -22,7 +22,7 @@ local CPU_SECONDS = { vote_counted_twice = 10, stale_append_truncates = 10, comp
 local DEFAULT_CPU_SECONDS, MEDIAN_CPU_SECONDS = 60, 10
 local DEFAULT_SEEDS, WALKS_PER_RUN = 2000, 10
 local IS_NO_FAULT = { send = true, heal = true, net = true, clear = true, resume = true,
-  deliver = true, fire = true }
+  deliver = true, fire = true, hold_own = true, stall_disk = true }
 -- The walk cannot find a mistake of liveness, which is therefore measured without it.
 local IS_LIVENESS = { ["commit vote_not_stored"] = true }
 

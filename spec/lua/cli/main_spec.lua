@@ -263,6 +263,7 @@ describe("neap new layer #slow", function()
     has(run_in_new "../../neap new protocol spread", "next: neap run spread_spec.lua")
     text, code = run_in_new "$LIMIT ../../neap run spread_spec.lua 3"
     assert(code == 0, text)
+    has(text, "spread in every state: no violation")
     has(run_in_new [[echo 'ann:send "hi"; run "1s"; print(#bob.spread.bodies .. " stored")' |
       ../../neap repl spread_stack.lua]], "1 stored")
     has(run_in_new "../../neap new c-layer native", "next: make -f native.mk, neap run native_spec")
