@@ -35,7 +35,7 @@ local MAJORITY_SHARE = 0.6
 -- most SHORT_TRACE steps.
 local ROUND_STEPS, SHORT_TRACE = 12, 64
 local LATE_TIMER_SHARE = 0.5 -- Of the timers that fire, those that need not be due first.
-local SHORTER_WALKS = 1000 -- Attempts in find_shorter. They take about half a second.
+local SHORTER_WALKS = 400 -- Attempts in find_shorter. They take about half a second.
 local log_uniform = search.log_uniform
 
 -- ---- What the walk can run ----

@@ -16,6 +16,8 @@ local scenario = require "neap.scenario"
 local search = require "neap.scenario.search"
 local subjects = require "long.search.subjects"
 
+subjects.abd = nil -- Some of its mistakes need the exhaustive check, whose spec finds them all.
+
 local only, trials, correct_runs = arg[1] or "", tonumber(arg[2]) or 10, tonumber(arg[3]) or 2000
 local SEEDS_PER_TRIAL, MAX_FAULTS = 100000, 15
 local CPU_SECONDS = { vote_counted_twice = 10, stale_append_truncates = 10, compare_lengths = 10 }
