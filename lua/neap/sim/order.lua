@@ -21,7 +21,6 @@ local raw_next, raw_pairs = keys.next, pairs
 local WEAK_KEYS, WEAK_VALUES = { __mode = "k" }, { __mode = "v" }
 
 -- These limits are guesses.
-local TINY = 8 -- Up to this many keys, a search for each is faster than sorting and caching them.
 local SMALL = 32 -- A table with this many keys is always scanned.
 local FREE_SCANS, FREE_KEYS = 4, 10000 -- Their sum may be spent between two finished traversals.
 
@@ -157,22 +156,6 @@ local function next_sorted(t, previous)
   return nil
 end
 
-local IS_COMPARABLE = { number = true, string = true }
-
--- Returns true and the smallest key after `previous`, if the table has only a few numbers and
--- strings as keys.
-local function search_tiny(t, previous)
-  local is_start, count, best = is_nil(previous), 0, nil
-  if not is_start and not IS_COMPARABLE[type(previous)] then return false end
-  for key in keys.each(t) do -- any order: a minimum
-    count = count + 1
-    if count > TINY or not IS_COMPARABLE[type(key)] then return false end
-    local is_later = is_start or keys.precedes(previous, key)
-    if is_later and (not best or keys.precedes(key, best)) then best = key end
-  end
-  return true, best
-end
-
 -- ---- Permuted orders ----------------------------------------------------------------------------
 
 ---@type fun(list: any[])?
@@ -221,11 +204,6 @@ function order.next(t, key)
   if caller and (debug.getinfo(1, "n").name ~= "next" or not errors.is_internal(caller.source)) then
     local known = not is_nil(key) and permuted and permuted[t] or find_permuted(t)
     if is_nil(key) or known.index[key] then return advance(t, known, key) end
-  end
-  if not cache[t] then
-    local is_tiny, found = search_tiny(t, key)
-    if found then return found, rawget(t, found) end
-    if is_tiny then return nil end
   end
   if is_nil(key) then return first_sorted(t) end
   return next_sorted(t, key)
