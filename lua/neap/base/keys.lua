@@ -3,11 +3,11 @@
 -- The order of a table differs between processes. Code whose behaviour depends on the order of
 -- iteration uses keys.sorted() instead, so that a seed reproduces a simulation.
 
-require "neap.base.luajit" -- Makes traversals safe on a faulty LuaJIT.
+local luajit = require "neap.base.luajit" -- Makes traversals safe on a faulty LuaJIT.
 
 local keys = {}
 
-local next = next
+local next = luajit.next
 
 --- LuaJIT's own `next`. A simulation replaces the global one with a slower one (sim/order.lua).
 keys.next = next

@@ -17,6 +17,14 @@ local funcbc = require("jit.util").funcbc
 
 local luajit = {}
 
+-- A simulation replaces the globals (sim/order.lua), and a test runner may load this module again.
+local registry = debug.getregistry()
+registry["neap.next"] = registry["neap.next"] or next
+registry["neap.pairs"] = registry["neap.pairs"] or pairs
+
+--- LuaJIT's own `next` and `pairs`.
+luajit.next, luajit.pairs = registry["neap.next"], registry["neap.pairs"]
+
 --- True on a build with these bugs. Good and bad builds print the same version, so this tests for
 --- a harmless bug that was fixed a day after 6bda30d8: the alignment of a reference (36b2962d).
 luajit.is_faulty = ffi.alignof "char &" ~= 1
@@ -32,7 +40,6 @@ function luajit.raise_limits()
   jit.opt.start("maxmcode=16384", "maxtrace=8000", "sizemcode=1024", "maxirconst=2000")
 end
 
-local next = next -- A simulation replaces the global.
 local ITERN, VARG = 70, 71 -- Opcodes of a faulty build.
 
 -- LuaJIT calls this before it records an instruction of `f`, or a built-in function (pc is -1).
@@ -40,7 +47,8 @@ local ITERN, VARG = 70, 71 -- Opcodes of a faulty build.
 local function on_record(_, f, pc, depth)
   local instruction = pc >= 0 and funcbc(f, pc) or 0
   local opcode, has_fixed_results = bit.band(instruction, 0xff), bit.rshift(instruction, 24) > 0
-  if f == next or opcode == ITERN or opcode == VARG and has_fixed_results and depth == 0 then
+  local is_traversal = f == luajit.next or opcode == ITERN
+  if is_traversal or opcode == VARG and has_fixed_results and depth == 0 then
     jit.off(on_record) -- Any call of jit.off aborts the recording.
   end
 end

@@ -14,10 +14,11 @@
 
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
+local luajit = require "neap.base.luajit"
 
 local order = {}
 
-local raw_next, raw_pairs = keys.next, pairs
+local raw_next, raw_pairs = luajit.next, luajit.pairs
 local WEAK_KEYS, WEAK_VALUES = { __mode = "k" }, { __mode = "v" }
 
 -- These limits are guesses.
@@ -292,7 +293,9 @@ end
 --- have made with `local pairs = pairs`. Takes time in proportion to the heap, but only once.
 function order.install()
   if rawget(_G, "next") == order.next then return end
-  replace_variables { [raw_next] = order.next, [raw_pairs] = order.pairs }
+  -- The globals may come from an earlier load of this module.
+  replace_variables { [raw_next] = order.next, [rawget(_G, "next")] = order.next,
+    [raw_pairs] = order.pairs, [rawget(_G, "pairs")] = order.pairs }
   rawset(_G, "next", order.next)
   rawset(_G, "pairs", order.pairs)
   jit.flush() -- Compiled code treats a variable that is never assigned as a constant.

@@ -55,6 +55,12 @@ describe("reloading the modules", function()
     end
   end)
 
+  it("does not take the next of a simulation for LuaJIT's own", function()
+    reload().sim { seed = 1 }:close()
+    reload()
+    assert.equal("C", debug.getinfo(require("neap.base.keys").next, "S").what)
+  end)
+
   it("keeps objects of the first load working after the second", function()
     local first = reload()
     local sim = first.sim { seed = 1, latency = "1ms" }
