@@ -121,7 +121,7 @@ describe("a blocked event loop #real #slow", function()
         while not is_done do neap.sleep "10ms" end
         neap.sleep "50ms"
         print(channel:status())
-        os.exit(0)
+        os.exit(0, true)
       end)
     ]]):format(code))
     local rest = assert(text:gsub("%s+", " "):match "was blocked for .- ago(.*)", text)

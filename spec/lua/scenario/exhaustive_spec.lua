@@ -75,7 +75,7 @@ local function with_faults(faults, requests, restarts)
     exhaustive = { requests = requests or 1, timeouts = 2, restarts = restarts or 0 } }
 end
 
-describe("an exhaustive check #once", function()
+describe("an exhaustive check", function()
   it("names its bounds, states and assumptions", function()
     local summary = passes(check([[attrs = { neap.counter { "calls", doc = "Calls." } },
       headers = { { "hi" }, { "unused" } },
@@ -292,7 +292,7 @@ describe("an exhaustive check #once", function()
   end)
 end)
 
-describe("in an exhaustive check, a message to oneself #once", function()
+describe("in an exhaustive check, a message to oneself", function()
   local SOURCE = [[headers = { { "own", "n" }, { "ask" }, { "answer" } }, durable = { stored = 0 },
     each_down = function(self)
       if self.name == "bob" then return self:send("ann", "ask") end
@@ -339,7 +339,7 @@ describe("in an exhaustive check, a message to oneself #once", function()
   end)
 end)
 
-describe("an exhaustive check that cannot finish #once", function()
+describe("an exhaustive check that cannot finish", function()
   local GROWING = "self.flag, self.count = not self.flag, (self.count or 0) + 1"
 
   it("is no pass, and names the field that grows", function()
@@ -386,7 +386,7 @@ describe("an exhaustive check that cannot finish #once", function()
   end)
 end)
 
-describe("an exhaustive check of a workload #once", function()
+describe("an exhaustive check of a workload", function()
   local ECHO = [[headers = { { "ask" }, { "answer" } },
     each_down = function(self, m)
       if m.body == "release" then return end
@@ -469,7 +469,7 @@ describe("an exhaustive check of a workload #once", function()
   end)
 end)
 
-describe("an exhaustive check refuses #once", function()
+describe("an exhaustive check refuses", function()
   local function refuses(text, ...)
     local ok, problem = pcall(...)
     assert.is_false(ok)
