@@ -41,7 +41,7 @@ loaders["neap.base.serialize"] = function()
   end }
 end
 loaders["neap.base.format"] = function() return { printable = tostring } end -- Wireshark escapes.
-loaders["neap.base.luajit"] = function() return true end -- Wireshark needs no workarounds.
+loaders["neap.base.luajit"] = function() return { next = next } end -- Without the workarounds.
 ]]
 
 local MODULES = { "neap.base.keys", "neap.base.to_text", "neap.wire.slice",
