@@ -5,6 +5,7 @@
 #include "base/minmax.h"
 #include "channel/channel.h"
 
+#include <inttypes.h>
 #include <stdio.h>
 
 /* Returns the number of the period that contains `time`; see neap_activity.lags. */
@@ -13,15 +14,21 @@ static uint64_t period_of(uint64_t time)
   return time / NEAP_S(NEAP_RECENT_SECONDS / 2);
 }
 
-static void log_blocked_loop(const struct neap_channel *channel, uint64_t lag)
+/* The timeline gets every block, at the time when it began. Only the log is rate-limited. */
+static void log_blocked_loop(struct neap_channel *channel, uint64_t now, uint64_t lag)
 {
   const char *handler = channel->world->blocked_by;
-  char text[64 + NEAP_BLOCKED_BY_SIZE];
+  char text[64 + NEAP_BLOCKED_BY_SIZE], length[24];
   snprintf(text, sizeof text, "the event loop was blocked for %u ms%s%s",
     (unsigned)(lag / NEAP_MS(1)), *handler ? " by " : "", handler);
+  snprintf(length, sizeof length, "%" PRIu64, lag);
   struct neap_record record = {
     NEAP_LEVEL_WARNING, "loop_blocked", text, .member = channel->name, .group = channel->cluster};
-  neap_logger_write(channel->world->logger, &record);
+  if (neap_may_warn(&channel->activity.log_limit, now))
+    neap_logger_write(channel->world->logger, &record);
+  record.fields[0] = (struct neap_record_field){"length", length, true};
+  record.fields[1] = (struct neap_record_field){"handler", *handler ? handler : nullptr};
+  neap_timeline_add(&channel->owner.timeline, &record, now - lag);
 }
 
 void neap_activity_note_lag(struct neap_world *world, uint64_t now, uint64_t lag)
@@ -33,12 +40,9 @@ void neap_activity_note_lag(struct neap_world *world, uint64_t now, uint64_t lag
     if (channel->state != NEAP_CHANNEL_JOINED) continue;
     uint64_t own_lag = neap_min(lag, now - activity->opened_at);
     struct neap_lag *worst = &activity->lags[period_of(now) % 2];
-    if (own_lag > worst->length || period_of(worst->ended_at) != period_of(now)) {
+    if (own_lag > worst->length || period_of(worst->ended_at) != period_of(now))
       *worst = (struct neap_lag){.length = own_lag, .ended_at = now};
-      strcpy(worst->blocked_by, world->blocked_by);
-    }
-    if (own_lag >= NEAP_BLOCKED_LAG && neap_may_warn(&activity->log_limit, now))
-      log_blocked_loop(channel, own_lag);
+    if (own_lag >= NEAP_BLOCKED_LAG) log_blocked_loop(channel, now, own_lag);
   }
   world->blocked_by[0] = 0;
 }

@@ -21,7 +21,6 @@ enum { NEAP_RECENT_SECONDS = 300 };
 /* A time for which the event loop was kept from running. Times are in ns. */
 struct neap_lag {
   uint64_t length, ended_at;
-  char blocked_by[NEAP_BLOCKED_BY_SIZE]; /* The handler, if it is known. */
 };
 
 struct neap_activity {
@@ -38,7 +37,7 @@ struct neap_activity {
 };
 
 /* Records in each joined channel of a real world that the loop, at the time `now`, runs `lag` ns
- * late. From NEAP_BLOCKED_LAG on, also logs a rate-limited warning. Clears world->blocked_by. */
+ * late. From NEAP_BLOCKED_LAG on, also logs a warning. Clears world->blocked_by. */
 void neap_activity_note_lag(struct neap_world *world, uint64_t now, uint64_t lag);
 
 /* Returns the worst recent lag, whose length is 0 if there is none. */

@@ -333,6 +333,7 @@ void neap_channel_free(struct neap_channel *channel)
   clear_assignments(channel, NULL);
   neap_journal_free(&channel->journal);
   neap_samples_free(&channel->samples);
+  neap_timeline_clear(&channel->owner.timeline);
   free(channel->owner.packet_buffer);
   free(channel->owner.directory);
   free(channel->losses.members);

@@ -12,18 +12,18 @@
  * formatter truncates a long list and adds "...". */
 enum { LIST_SIZE = 1100 };
 
-static void log_record(const struct neap_channel *channel, struct neap_record *record)
+static void log_record(struct neap_channel *channel, struct neap_record *record)
 {
+  neap_timeline_add(&channel->owner.timeline, record, channel->world->now);
   record->member = channel->name;
   record->group = channel->cluster;
   neap_logger_write(channel->world->logger, record);
 }
 
-void neap_channel_log(const struct neap_channel *channel, enum neap_level level, const char *event,
+void neap_channel_log(struct neap_channel *channel, enum neap_level level, const char *event,
   const char *text, const struct neap_peer *peer)
 {
   char name[NEAP_ADDR_TEXT];
-  if (!neap_logger_enabled(channel->world->logger, level)) return;
   log_record(channel, &(struct neap_record){level, event, text,
                         .fields = {{"peer", peer ? neap_peer_text(peer, name) : NULL}}});
 }
@@ -33,8 +33,11 @@ void neap_channel_log(const struct neap_channel *channel, enum neap_level level,
 static void add_names(struct neap_text *text, struct neap_peer *const *peers, uint32_t count)
 {
   char name[NEAP_ADDR_TEXT];
-  for (uint32_t i = 0; i < count; i++)
-    neap_text_add(text, "%s%s", i ? "," : "", neap_peer_text(peers[i], name));
+  for (uint32_t i = 0; i < count && !text->truncated; i++) {
+    const char *member = neap_peer_text(peers[i], name);
+    if (i) neap_text_add_bytes(text, ",", 1);
+    neap_text_add_bytes(text, member, strlen(member));
+  }
 }
 
 /* Returns the names of `peers` in `list`, or NULL if there are none. */
@@ -45,7 +48,7 @@ static const char *list_names(char list[LIST_SIZE], struct neap_peer *const *pee
   return count ? list : NULL;
 }
 
-/* A view carries no reasons, so usually only the coordinator knows that a member asked to leave. */
+/* A view carries only the reasons for exclusions, and none if its coordinator runs JGroups. */
 static void describe_departure(
   struct neap_text *text, const struct neap_view *view, const struct neap_peer *peer)
 {
@@ -84,7 +87,23 @@ static bool is_first_view(const struct neap_view *view)
   return false;
 }
 
-static void log_view(const struct neap_channel *channel, const struct neap_view *view)
+/* Gives each member that `view` removes a record of its own in the timeline, with the reason. */
+static void record_departures(
+  struct neap_channel *channel, const struct neap_view *view, const char *id, const char *members)
+{
+  char name[NEAP_ADDR_TEXT], coordinator[NEAP_ADDR_TEXT];
+  const struct neap_peer *creator = neap_peer_find(view->stack, &view->creator);
+  for (uint32_t i = 0; i < view->left_count; i++) {
+    const struct neap_peer *peer = view->left[i];
+    struct neap_record record = {NEAP_LEVEL_INFO, "departure", neap_log_departure_reason(peer),
+      .fields = {{"peer", neap_peer_text(peer, name)},
+        {"action", peer->is_leaving ? "removed" : "excluded"}, {"view", id}, {"members", members},
+        {"by", neap_peer_text(creator ? creator : view->members[0], coordinator)}}};
+    neap_timeline_add(&channel->owner.timeline, &record, channel->world->now);
+  }
+}
+
+static void log_view(struct neap_channel *channel, const struct neap_view *view)
 {
   char buffer[NEAP_LINE_SIZE], id[2 * NEAP_ADDR_TEXT], address[NEAP_ADDR_TEXT], size[16];
   char members[LIST_SIZE], joined[LIST_SIZE], left[LIST_SIZE];
@@ -102,6 +121,7 @@ static void log_view(const struct neap_channel *channel, const struct neap_view 
       (struct neap_record_field){"address", neap_addr_text(&view->stack->self->addr, address)};
   } else {
     describe_change(&text, view);
+    record_departures(channel, view, id, members);
     *more++ =
       (struct neap_record_field){"joined", list_names(joined, view->joined, view->joined_count)};
     *more = (struct neap_record_field){"left", list_names(left, view->left, view->left_count)};
@@ -111,12 +131,11 @@ static void log_view(const struct neap_channel *channel, const struct neap_view 
 
 /* ---- Events ---- */
 
-void neap_channel_log_event(const struct neap_channel *channel, const struct neap_event *event)
+void neap_channel_log_event(struct neap_channel *channel, const struct neap_event *event)
 {
   switch (event->kind) {
   case NEAP_EVENT_VIEW:
-    if (neap_logger_enabled(channel->world->logger, NEAP_LEVEL_INFO))
-      log_view(channel, event->view.view);
+    log_view(channel, event->view.view);
     break;
   case NEAP_EVENT_CONNECT_FAILED:
     /* A member that has a view was not joining. The layer that made it leave has logged why. */

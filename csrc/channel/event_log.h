@@ -7,10 +7,10 @@
 #include "channel/channel.h"
 
 /* Writes a record for this member. `peer` may be NULL. */
-void neap_channel_log(const struct neap_channel *channel, enum neap_level level, const char *event,
+void neap_channel_log(struct neap_channel *channel, enum neap_level level, const char *event,
   const char *text, const struct neap_peer *peer);
 
 /* Logs `event` (borrowed) if it is of interest to an operator. */
-void neap_channel_log_event(const struct neap_channel *channel, const struct neap_event *event);
+void neap_channel_log_event(struct neap_channel *channel, const struct neap_event *event);
 
 #endif

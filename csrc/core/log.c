@@ -6,31 +6,46 @@
 
 #include <inttypes.h>
 #include <stdio.h>
+#include <string.h>
 
 /* Polling the counters keeps logging out of the layers' receive paths, and limits its rate. */
 #define MALFORMED_INTERVAL NEAP_S(1)
 
-void neap_layer_log(const struct neap_layer *layer, const struct neap_record *record)
+#define SUSPECTED_BY "suspected by "
+
+void neap_stack_log(const struct neap_stack *stack, const struct neap_record *record)
 {
-  const struct neap_stack *stack = layer->stack;
-  if (!neap_logger_enabled(stack->world->logger, record->level)) return;
+  if (record->level < NEAP_LEVEL_DEBUG && stack->owner)
+    neap_timeline_add(&stack->owner->timeline, record, stack->world->now);
   struct neap_record copy = *record;
-  unsigned count = 0;
-  while (count < NEAP_RECORD_FIELDS - 1 && copy.fields[count].name) count++;
-  copy.fields[count] = (struct neap_record_field){"layer", layer->name};
   copy.member = stack->self->name;
   copy.group = stack->cluster;
   neap_logger_write(stack->world->logger, &copy);
 }
 
+void neap_layer_log(const struct neap_layer *layer, const struct neap_record *record)
+{
+  struct neap_record copy = *record;
+  unsigned count = 0;
+  while (count < NEAP_RECORD_FIELDS - 1 && copy.fields[count].name) count++;
+  copy.fields[count] = (struct neap_record_field){"layer", layer->name};
+  neap_stack_log(layer->stack, &copy);
+}
+
 void neap_log_suspicion(const struct neap_layer *layer, struct neap_peer *peer, const char *reason)
 {
   char name[NEAP_ADDR_TEXT], departure[NEAP_EVENT_TEXT];
-  snprintf(departure, sizeof departure, "suspected by %s: %s", layer->name, reason);
+  snprintf(departure, sizeof departure, SUSPECTED_BY "%s: %s", layer->name, reason);
   if (!peer->departure) peer->suspected_at = neap_now(layer);
   neap_peer_set_departure(peer, departure);
   neap_layer_log(layer, &(struct neap_record){NEAP_LEVEL_WARNING, "suspect", reason,
                           .fields = {{"peer", neap_peer_text(peer, name)}}});
+}
+
+const char *neap_log_departure_reason(const struct neap_peer *peer)
+{
+  const char *text = peer->departure ? peer->departure : "", *colon = strstr(text, ": ");
+  return colon && !strncmp(text, SUSPECTED_BY, strlen(SUSPECTED_BY)) ? colon + 2 : text;
 }
 
 void neap_log_retraction(const struct neap_layer *layer, struct neap_peer *peer, const char *reason)
@@ -45,7 +60,6 @@ void neap_log_retraction(const struct neap_layer *layer, struct neap_peer *peer,
 void neap_log_malformed(struct neap_stack *stack)
 {
   stack->malformed_due = stack->world->now + MALFORMED_INTERVAL;
-  if (!neap_logger_enabled(stack->world->logger, NEAP_LEVEL_WARNING)) return;
   for (uint32_t i = 0; i < stack->count; i++) {
     struct neap_layer *layer = stack->layers[i];
     const struct neap_attr *attr = neap_attr_find(layer->class, "malformed");

@@ -1,5 +1,6 @@
 /* Logging from layers and stacks. Records go to the world's logger (base/logger.h), with the names
- * of the member and the group. Unlike neap_warn(), these functions send no event. */
+ * of the member and the group. Those above the level debug also go to the member's timeline
+ * (timeline.h). Unlike neap_warn(), these functions send no event. */
 
 #ifndef NEAP_CORE_LOG_H
 #define NEAP_CORE_LOG_H
@@ -10,13 +11,18 @@ struct neap_layer;
 struct neap_peer;
 struct neap_stack;
 
-/* Logs `record`, with the layer's name as the additional field "layer". The record's `member` and
- * `group` are ignored. */
+/* Logs `record`, whose `member` and `group` are ignored. */
+void neap_stack_log(const struct neap_stack *stack, const struct neap_record *record);
+
+/* Like neap_stack_log(), with the layer's name as the additional field "layer". */
 void neap_layer_log(const struct neap_layer *layer, const struct neap_record *record);
 
 /* Logs that the failure detector `layer` suspects `peer`, and stores the reason in
  * peer->departure. */
 void neap_log_suspicion(const struct neap_layer *layer, struct neap_peer *peer, const char *reason);
+
+/* Returns peer->departure without the name of the failure detector, or "" if it is unknown. */
+const char *neap_log_departure_reason(const struct neap_peer *peer);
 
 /* Logs that a suspicion of `peer` is withdrawn, and clears peer->departure. Does nothing if that is
  * already empty. */

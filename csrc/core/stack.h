@@ -26,6 +26,7 @@
 #include "core/rate_limit.h"
 #include "core/registry.h"
 #include "core/sealer.h"
+#include "core/timeline.h"
 #include "core/world.h"
 #include "schema/protocols.h"
 
@@ -157,6 +158,7 @@ struct neap_stack_owner {
     struct neap_addr silent_coordinator; /* It has not answered the last request. */
     struct neap_join_refusals refusals;
   } join;
+  struct neap_timeline timeline; /* The owner clears it at the end. */
 };
 
 /* Callbacks from a stack to its owner, normally the channel. All are required. */

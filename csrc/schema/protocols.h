@@ -210,13 +210,14 @@ enum { NEAP_GMS_HAS_MERGE_ID = 4, NEAP_GMS_MERGE_REJECTED = 16 };
  * member that was removed from the view. MERGE accompanies a merge response or merge view. LINEAGE
  * confirms a merge view; LINEAGE_REQ also wants a reply. NAMES accompanies a view with joiners.
  * DETAILS describes one member, on its own or with a join request. DETAILS_REQ asks for that.
- * LEAVERS is sent on its own, just before a view that removes leavers. */
+ * LEAVERS is sent on its own, just before a view that removes leavers. REASONS takes the place of
+ * NAMES with a view that excludes members. */
 #define NEAP_GMS_EXT_HDR(FIELD, WHEN)                                                              \
   FIELD(u8, type,                                                                                  \
     "1 epochs, 2 installed, 3 excluded, 4 merge, 5 lineage, 6 lineage request, 7 names, "          \
-    "8 details, 9 details request, 10 leavers")                                                    \
+    "8 details, 9 details request, 10 leavers, 11 reasons")                                        \
   WHEN(bytes, epochs, type, NEAP_IN(1) | NEAP_IN(4), "u32 epoch and u8 mode per digest entry")     \
-  WHEN(bytes, names, type, NEAP_IN(1) | NEAP_IN(7),                                                \
+  WHEN(bytes, names, type, NEAP_IN(1) | NEAP_IN(7) | NEAP_IN(11),                                  \
     "u8 length (0 if omitted) and name of each of the view's last members")                        \
   WHEN(clong, number, type, NEAP_IN(2) | NEAP_IN(3), "number of the installed or excluding view")  \
   WHEN(addr, creator, type, NEAP_IN(3), "creator of the excluding view")                           \
@@ -227,6 +228,7 @@ enum { NEAP_GMS_HAS_MERGE_ID = 4, NEAP_GMS_MERGE_REJECTED = 16 };
   WHEN(clong, age, type, NEAP_IN(1) | NEAP_IN(4), "nanoseconds since the group was founded")       \
   WHEN(clong, priority, type, NEAP_IN(4), "gms.merge_priority of the sender")                      \
   WHEN(addrs, leavers, type, NEAP_IN(10), "the removed members that have asked to leave")          \
+  WHEN(bytes, reasons, type, NEAP_IN(11), "address, u8 length and reason of excluded members")     \
   WHEN(addr, member, type, NEAP_IN(8) | NEAP_IN(9), "the member that is described or asked about") \
   WHEN(addr, physical_addr, type, NEAP_IN(8), "its IP address and port; null if unknown")          \
   WHEN(bytes, metadata, type, NEAP_IN(8), "its metadata; null if it has none or that is unknown")
@@ -243,6 +245,7 @@ enum {
   NEAP_GMS_DETAILS = 8,
   NEAP_GMS_DETAILS_REQ = 9,
   NEAP_GMS_LEAVERS = 10,
+  NEAP_GMS_REASONS = 11,
 };
 
 /* Stability protocol. The payload is a digest. */

@@ -147,12 +147,9 @@ static bool choose_layout(struct flush_transition *t)
 /* Logs `reason` and multicasts it. */
 static void send_refused(struct flush *f, const char *reason)
 {
-  const struct neap_stack *stack = f->layer.stack;
   char line[sizeof REFUSAL ": " + REASON_SIZE];
   snprintf(line, sizeof line, REFUSAL ": %s", reason);
-  neap_logger_write(
-    stack->world->logger, &(struct neap_record){NEAP_LEVEL_ERROR, "layers_refused", line,
-                            .member = stack->self->name, .group = stack->cluster});
+  neap_stack_log(f->layer.stack, &(struct neap_record){NEAP_LEVEL_ERROR, "layers_refused", line});
   struct neap_flush_control_hdr hdr = {.type = NEAP_FLUSH_REFUSED};
   struct neap_msg *m = flush_control_new(f, NULL, f->layer.view, hdr);
   neap_msg_init_body(m, reason, (uint32_t)strnlen(reason, NEAP_EVENT_TEXT));

@@ -290,8 +290,11 @@ static void log_decision(struct gms *g, enum neap_level level, struct neap_peer 
   decision->action = action;
   decision->made_at = neap_now(&g->layer);
   snprintf(event.decision.text, sizeof event.decision.text, "%s: %s", action, reason);
-  neap_layer_log(&g->layer, &(struct neap_record){level, "decision", event.decision.text,
-                              .fields = {{"peer", name}, {"action", action}}});
+  struct neap_record record = {level, "decision", event.decision.text,
+    .fields = {{"peer", decision->member}, {"action", action}}};
+  neap_layer_log(&g->layer, &record);
+  if (level == NEAP_LEVEL_DEBUG) /* why() needs the routine decisions too. */
+    neap_timeline_add(&g->layer.stack->owner->timeline, &record, decision->made_at);
   neap_event_up(&g->layer, &event);
 }
 

@@ -462,6 +462,8 @@ void gms_on_leave_timer(struct neap_layer *layer, struct neap_timer *timer);
 const char *gms_departure_reason(const struct gms_peer *p);
 void gms_notify_departing(struct gms *g, const struct neap_view *next);
 void gms_announce_leavers(struct gms *g, struct neap_peer *to);
+struct neap_slice gms_store_reasons(struct gms *g, struct neap_msg *m);
+void gms_read_reasons(struct neap_slice reasons, const struct neap_view *view);
 void gms_on_leavers(struct gms *g, const struct neap_msg *m, const struct neap_gms_ext_hdr *ext);
 void gms_infer_leavers(
   struct gms *g, const struct neap_view *view, const struct neap_peer *creator);
@@ -525,6 +527,7 @@ void gms_complete_merge(struct gms *g);
 
 /* ---- links.c ---- */
 
+const char *gms_describe_bad_link(const struct gms *g, const struct neap_peer *peer);
 void gms_on_silent_links(struct gms *g, struct neap_silent_links_event *report);
 void gms_prune_links(struct gms *g);
 

@@ -18,6 +18,7 @@
 
 #include "layers/gms/gms.h"
 
+#include "base/minmax.h"
 #include "core/guarantee.h"
 #include "reliable/unconfirmed.h"
 
@@ -250,6 +251,8 @@ void gms_notify_departing(struct gms *g, const struct neap_view *next)
  * the time that the suspicion needs to reach this member. */
 #define MIN_JGROUPS_VERIFICATION NEAP_MS(500)
 
+enum { MAX_REASON_BYTES = 640 }; /* About eight reasons, and less than half of a packet. */
+
 /* Sends LEAVERS for the view that this member has just installed, and is about to send. If `to` is
  * NULL, it is a multicast. */
 void gms_announce_leavers(struct gms *g, struct neap_peer *to)
@@ -296,6 +299,44 @@ void gms_infer_leavers(struct gms *g, const struct neap_view *view, const struct
     struct neap_peer *peer = view->left[i];
     uint64_t age = neap_now(&g->layer) - peer->suspected_at;
     if (!peer->departure || (verifies && age < MIN_JGROUPS_VERIFICATION)) peer->is_leaving = true;
+  }
+}
+
+/* Encodes why the current view has excluded members, so that the reason outlives the coordinator.
+ * Returns bytes that belong to `m`. The reasons that exceed MAX_REASON_BYTES are left out. */
+struct neap_slice gms_store_reasons(struct gms *g, struct neap_msg *m)
+{
+  const struct neap_view *view = gms_view(g);
+  uint8_t bytes[MAX_REASON_BYTES];
+  struct neap_writer w = {bytes, bytes + sizeof bytes, false};
+  uint32_t len = 0;
+  for (uint32_t i = 0; i < view->left_count; i++) {
+    const struct neap_peer *peer = view->left[i];
+    if (peer->is_leaving || !peer->departure) continue;
+    uint8_t reason_len = (uint8_t)strnlen(peer->departure, UINT8_MAX);
+    neap_write_addr(&w, &peer->addr);
+    neap_write_u8(&w, reason_len);
+    neap_write_bytes(&w, peer->departure, reason_len);
+    if (w.full) break;
+    len = (uint32_t)(w.at - bytes);
+  }
+  return len ? neap_msg_store(m, bytes, len) : (struct neap_slice){};
+}
+
+/* Takes the result of gms_store_reasons() for the members that `view` would remove. */
+void gms_read_reasons(struct neap_slice reasons, const struct neap_view *view)
+{
+  struct neap_reader r = neap_reader_of(reasons.at, neap_min(reasons.len, MAX_REASON_BYTES));
+  while (neap_reader_remaining(&r)) {
+    struct neap_addr addr;
+    char text[UINT8_MAX + 1] = "";
+    neap_read_addr(&r, &addr);
+    struct neap_slice reason = neap_read_slice(&r, neap_read_u8(&r));
+    if (r.fault) return;
+    memcpy(text, reason.at, reason.len);
+    for (uint32_t i = 0; i < view->left_count; i++)
+      if (neap_addr_equal(&addr, &view->left[i]->addr))
+        neap_peer_set_departure(view->left[i], text);
   }
 }
 

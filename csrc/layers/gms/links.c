@@ -19,6 +19,8 @@
 
 #include "layers/gms/gms.h"
 
+#include "base/minmax.h"
+
 #include <stdio.h>
 
 static bool stays_in_view(const struct gms *g, const struct neap_peer *peer)
@@ -65,6 +67,19 @@ static void cut_off(struct gms *g, struct neap_peer *peer, const struct neap_pee
     struct neap_peer *member = gms_view(g)->members[i];
     if (!member->self) gms_peer_state(g, member)->cut_off = true;
   }
+}
+
+/* Returns the reason of the latest cut_off() that has marked `peer`, or NULL if it is forgotten. */
+const char *gms_describe_bad_link(const struct gms *g, const struct neap_peer *peer)
+{
+  uint64_t total = g->metrics.decisions_logged;
+  for (uint64_t back = 1; back <= neap_min(total, GMS_MAX_DECISIONS); back++) {
+    const struct gms_decision *decision = &g->decisions[(total - back) % GMS_MAX_DECISIONS];
+    bool has_marked_peer =
+      !strcmp(decision->member, peer->name) || !strcmp(decision->member, gms_self(g)->name);
+    if (has_marked_peer && !strcmp(decision->action, "cut_off")) return decision->reason;
+  }
+  return nullptr;
 }
 
 static void remove_one_end(struct gms *g, struct neap_peer *a, struct neap_peer *b)

@@ -54,17 +54,20 @@ void gms_write_names(struct neap_writer *w, struct neap_peer *const *peers, uint
   }
 }
 
-/* Adds the names of the current view's joiners, which are its last members, to the VIEW message
- * `m`. Its receivers must be able to read extensions. */
+/* Adds the names of the current view's joiners, which are its last members, and the reasons for its
+ * exclusions to the VIEW message `m`. Its receivers must be able to read extensions. */
 void gms_put_names(struct gms *g, struct neap_msg *m)
 {
   const struct neap_view *view = gms_view(g);
   uint8_t bytes[MAX_NAME_BYTES + NEAP_MEMBERS_MAX];
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
-  if (!view->joined_count) return;
+  struct neap_slice reasons = gms_store_reasons(g, m);
+  if (!view->joined_count && !reasons.len) return;
   gms_write_names(&w, view->members + view->count - view->joined_count, view->joined_count);
-  *neap_gms_ext_hdr_put(m, &g->layer) = (struct neap_gms_ext_hdr){
-    .type = NEAP_GMS_NAMES, .names = neap_msg_store(m, bytes, (uint32_t)(w.at - bytes))};
+  *neap_gms_ext_hdr_put(m, &g->layer) =
+    (struct neap_gms_ext_hdr){.type = reasons.len ? NEAP_GMS_REASONS : NEAP_GMS_NAMES,
+      .names = neap_msg_store(m, bytes, (uint32_t)(w.at - bytes)),
+      .reasons = reasons};
 }
 
 /* Assigns `names` to the last members of `view`, unless their names are known. */

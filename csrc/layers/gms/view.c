@@ -320,6 +320,8 @@ static void on_newer_view(
   } else if (creator && neap_in_view(gms_view(g), creator)) {
     if (object_to_former_members(g, m->from, view)) return;
     struct neap_peer *old_creator = neap_peer_find(g->layer.stack, &gms_view(g)->creator);
+    const struct neap_gms_ext_hdr *ext = neap_gms_ext_hdr_get(m, &g->layer);
+    if (ext && ext->type == NEAP_GMS_REASONS) gms_read_reasons(ext->reasons, view);
     gms_infer_leavers(g, view, creator);
     gms_install_view(g, neap_view_ref(view), digest);
     gms_send_ack(g, m->from);
@@ -489,7 +491,8 @@ void gms_on_view(struct gms *g, struct neap_msg *m)
     g->metrics.views_refused++;
   } else if (view->number > gms_view(g)->number) {
     const struct neap_gms_ext_hdr *ext = neap_gms_ext_hdr_get(m, &g->layer);
-    if (ext && ext->type == NEAP_GMS_NAMES) gms_read_names(ext->names, view);
+    if (ext && (ext->type == NEAP_GMS_NAMES || ext->type == NEAP_GMS_REASONS))
+      gms_read_names(ext->names, view);
     struct neap_digest *digest = gms_read_digest(g, &payload, view);
     on_newer_view(g, m, view, digest);
     neap_digest_unref(digest);
@@ -526,14 +529,18 @@ static void record_view(struct gms *g, const struct neap_view *view)
     g->former_members[g->former_count++ % GMS_MAX_FORMER_MEMBERS] = view->left[i]->addr;
 }
 
-/* Stores for the log why members are missing from `view`. A failure detector's reason is kept,
- * unless the member asked to leave. */
+/* Stores for the log why members are missing from `view`. The reason of a failure detector or of
+ * the coordinator is kept, unless the member asked to leave or this member has cut it off. */
 static void explain_departures(const struct gms *g, const struct neap_view *view)
 {
   for (uint32_t i = 0; i < view->left_count; i++) {
     struct neap_peer *peer = view->left[i];
     const struct gms_peer *p = neap_peer_state_find(&g->layer, peer);
-    if (gms_is_departing(p) && (p->leaving || !peer->departure))
+    if (!gms_is_departing(p)) continue;
+    const char *bad_link = p->cut_off && !p->leaving ? gms_describe_bad_link(g, peer) : nullptr;
+    if (bad_link)
+      neap_peer_set_departure(peer, bad_link);
+    else if (p->leaving || !peer->departure)
       neap_peer_set_departure(peer, gms_departure_reason(p));
   }
 }

@@ -12,6 +12,7 @@ local coroutine = require "neap.base.coroutine"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local quantity = require "neap.base.quantity"
+local timeline = require "neap.runtime.timeline"
 
 local Activity = {}
 Activity.__index = Activity
@@ -113,7 +114,7 @@ end
 -- ---- The log ------------------------------------------------------------------------------------
 
 local function log(self, event, text)
-  self.world.logger:write("warning", event, text, self.channel)
+  timeline.log(self.channel, "warning", event, text)
   self.next_log_at = self.world:now() + C.NEAP_WARNING_INTERVAL_SECONDS * 1e9
 end
 
@@ -157,7 +158,6 @@ function Activity.new(channel)
     records = {}, -- the time of the callbacks that have returned, oldest first; see add_time
     step = {}, step_at = 0, -- the records of the current step by key, and when it began
     next_log_at = 0,
-    last_error = nil, -- `{ text, at }`
   }, Activity)
   world.on_call_yield = name_if_blocking
   self.timer = not world.is_sim and world:start_timer(STEP, function()
@@ -215,14 +215,14 @@ function Activity:call(call, ...)
   return end_call(self, call, errors.pcall(call.f, ...))
 end
 
---- Counts an error of the application, and keeps its first line and its place.
+--- Counts an error of the application, and adds its first line and its place to the timeline.
 ---@param text string with its traceback
 function Activity:note_error(text)
   if not self.private.pointer then return end
   self.totals.handler_errors = self.totals.handler_errors + 1
   local line = text:sub(1, MAX_ERROR_BYTES):match "^[^\n]*"
   local place = not line:find ":%d+: " and text:match "\n\t([^\n]-:%d+: )"
-  self.last_error = { text = (place or "") .. line, at = self.world:now() }
+  timeline.add(self.channel, "error", "handler_error", (place or "") .. line)
 end
 
 return Activity

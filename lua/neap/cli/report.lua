@@ -1,9 +1,13 @@
--- neap report: draws the HTML report from capture files.
+-- neap report: draws the HTML report from capture files, or from incident files.
 
 local capture_log = require "neap.debug.capture_log"
 local count_of = require("neap.base.format").count
 local declarations = require "neap.cli.declarations"
+local format = require "neap.base.format"
 local fs = require "neap.base.fs"
+local incident = require "neap.debug.timeline.incident"
+local incidents = require "neap.debug.report.incidents"
+local keys = require "neap.base.keys"
 local observed = require "neap.debug.report.observed"
 local pcap = require "neap.wire.pcap"
 local report = require "neap.debug.report"
@@ -24,6 +28,26 @@ local function is_capture(path)
   return frames ~= nil
 end
 
+local function is_incident(path) return path:find "%.incident$" ~= nil end
+
+local function report_incidents(args, path)
+  local files, groups = {}, {}
+  for _, name in ipairs(args.files) do
+    local file, problem = incident.read(name)
+    if not file then return 2, problem end
+    groups[file.group] = true
+    if file.group == (args.group or file.group) then table.insert(files, file) end
+  end
+  if not files[1] or not args.group and keys.sorted(groups)[2] then
+    return 2, "choose one of the files' groups with --group: " .. format.names(keys.sorted(groups))
+  end
+  if not args.out then os.remove(path) end -- A symbolic link may have come with the files.
+  local is_written, _, detail = report.write(incidents.source(files, args.title), path)
+  if not is_written then return 2, detail end
+  io.write(("wrote %s from %s\n"):format(path, count_of(#files, "incident file")))
+  return 0
+end
+
 --- Runs `neap report`. Prints warnings to standard error.
 ---@param args table `files`, `out`, `group`, `title`, `events`, `until`, `stacks` and `layers`
 ---@return integer status 1 if frames could not be read in full, 2 if no report was written
@@ -36,6 +60,10 @@ function command.main(args)
   end
   local path = args.out or args.files[1]:gsub("%.[^./]*$", "") .. ".html"
   if is_capture(path) then return 2, ("the report would overwrite the capture %s"):format(path) end
+  if is_incident(path) then return 2, ("the report would overwrite the file %s"):format(path) end
+  for _, file in ipairs(args.files) do
+    if is_incident(file) then return report_incidents(args, path) end
+  end
   local ok, problem = declarations.load(args)
   if not ok then return 2, problem end
   collectgarbage("setpause", GC_PAUSE_READING)

@@ -200,6 +200,18 @@ status:argument("target", "A member, or its process id or socket, as for `neap r
   .. "needed if there is only one process."):args "?"
 status:flag("--json", "Print an array with an object for each member, in seconds and bytes.")
 
+local timeline = add_command("timeline", "Show what has happened in a running group.", [[
+It lists views and their reasons, suspicions, merges, blocked loops, changes and warnings, in UTC.
+The process must have been started with `neap run --repl`. It asks the other members of its group.
+The exit status is 1 if that process cannot be reached.]])
+timeline:argument("target", "As for `neap status`."):args "?"
+timeline:option("--member", "Only what concerns this member."):argname "<name>"
+timeline:option("--since", "Only what has happened within this time, such as 10min.")
+  :argname "<time>"
+timeline:option("--kind", "Only entries of this kind, such as view or setting. May be repeated.")
+  :count "*":target "kinds"
+timeline:flag("--json", "Print an object with the entries, and the members that did not answer.")
+
 local doctor = add_command("doctor", "Check that this host can run a stack, and list groups.", [[
 It checks the interface, multicast, ports, MTU, socket buffers, keys and seeds, and says what to
 change. It joins no group and only listens for members, so it can miss one that is idle.
@@ -258,12 +270,14 @@ decode:mutex(decode:flag("--json", "Print one JSON object per packet."),
   decode:flag("--ladder", "Draw the packets of the busiest group as a ladder diagram."))
 add_declaration_options(decode)
 
-local report = add_command("report", "Draw an HTML report from capture files.", [[
-The report has the views, NAKs, traffic and a space-time diagram of one Neap or JGroups group.
+local report = add_command("report", "Draw an HTML report from captures or incident files.", [[
+The report of incident files (NEAP_INCIDENTS) has their merged timeline, and charts of the members.
+That of captures has the views, NAKs, traffic and a space-time diagram of one Neap or JGroups group.
 Given one capture per host, it also shows transit times and losses; the clocks need not agree.
 A truncated or corrupt file gives a warning, and a report of the part that is readable.
 The exit status is 1 if the report omits incomplete packets or frames of an unknown link type.]])
-report:argument("file", "A pcap or pcapng file."):args "+":target "files"
+report:argument("file", "A pcap or pcapng file, or one whose name ends in .incident.")
+  :args "+":target "files"
 report:option("--out -o", "Output file (default: NAME.html for NAME.pcap)."):argname "<file>"
 report:option("--group", "Name of the group (default: the one with the most packets).")
 report:option("--title", "Title of the page.")

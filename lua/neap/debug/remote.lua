@@ -137,6 +137,9 @@ function remote.answer(channel, path)
   if type(path) == "table" and path[1] == "periods" then
     return require("neap.channel.effect").answer(channel, path[2], path[3])
   end
+  if type(path) == "table" and path[1] == "timeline" then
+    return require("neap.debug.timeline.transfer").answer(channel, path[2], path[3])
+  end
   if type(path) == "table" and path[1] == "config" then return sources.answer(channel) end
   if type(path) == "table" and path[1] == "tasks" then
     return require("neap.debug.tasks").list(introspect.world(channel), channel.name)

@@ -13,12 +13,13 @@ local samples = {}
 
 -- With these limits, an answer fits into a message of a stack without fragmentation.
 local MAX_INTERVALS, MAX_CHANGES, MAX_TEXT_BYTES = 200, 32, 240
+local NO_VALUE = -1
 local MIN_INTERVAL = 100e6 -- In ns. Rates over a shorter time are mostly noise.
 
 --- Answers the request for a member's samples.
 ---@param channel neap.Channel
 ---@return table answer `span` is the age of the first sample, `ends` has that of each interval's
----  end, and `series` the values in the intervals for each of measures.SAMPLED, or false for none.
+---  end, and `series` the values in the intervals for each of measures.SAMPLED, or -1 for none.
 ---  `views` has the ages of the latest changes of view.
 function samples.answer(channel)
   local taken = effect.samples(channel)
@@ -31,7 +32,7 @@ function samples.answer(channel)
       table.insert(answer.ends, now - sample.time)
       local totals = measures.increase(first, sample)
       for index, measure in ipairs(measures.SAMPLED) do
-        table.insert(answer.series[index], measures.value(measure, totals) or false)
+        table.insert(answer.series[index], measures.value(measure, totals) or NO_VALUE)
       end
       first = sample
     end
@@ -57,10 +58,12 @@ local function to_number(value)
   return type(value) == "number" and value >= 0 and value < 2 ^ 63 and value
 end
 
-local function read_answer(name, answer)
-  local member = { name = name, span = assert(to_number(answer.span)), ends = {}, series = {} }
+-- `delay` is the age of the answer itself, in ns.
+local function read_answer(name, answer, delay)
+  local span = assert(to_number(answer.span))
+  local member = { name = name, span = span + delay, delay = delay, ends = {}, series = {} }
   for i = 1, math.min(#answer.ends, MAX_INTERVALS) do
-    member.ends[i] = assert(to_number(answer.ends[i]))
+    member.ends[i] = assert(to_number(answer.ends[i])) + delay
   end
   for index in ipairs(measures.SAMPLED) do
     local series = answer.series[index] or {} -- An older release has fewer measures.
@@ -69,25 +72,26 @@ local function read_answer(name, answer)
   end
   member.views = {}
   for i = 1, math.min(#answer.views, MAX_CHANGES) do
-    member.views[i] = math.min(assert(to_number(answer.views[i])), member.span)
+    member.views[i] = math.min(assert(to_number(answer.views[i])), span) + delay
   end
   local changes = {}
   for i = 1, math.min(#answer.changes, MAX_CHANGES) do
     local change = answer.changes[i]
-    changes[i] = { age = math.min(assert(to_number(change.age)), member.span),
+    changes[i] = { age = math.min(assert(to_number(change.age)), span) + delay,
       epoch = to_number(change.epoch), text = format.printable(change.text, MAX_TEXT_BYTES) }
   end
   return member, changes
 end
 
 --- Combines the members' answers. A group-wide change is listed once.
----@param results table[] `{ name, value }` or `{ name, problem }` for each member
+---@param results table[] `{ name, value }` or `{ name, problem }` for each member, with `age` in
+---  ns if the answer is older than the report
 ---@return table data `measures`, `members` and `changes`, for the page
 ---@return string[] missing the members without a valid answer
 function samples.combine(results)
   local data, missing, listed = { measures = measures.SAMPLED, members = {}, changes = {} }, {}, {}
   for _, result in ipairs(results) do
-    local ok, member, changes = pcall(read_answer, result.name, result.value)
+    local ok, member, changes = pcall(read_answer, result.name, result.value, result.age or 0)
     if ok then table.insert(data.members, member) else table.insert(missing, result.name) end
     for _, change in ipairs(ok and changes or {}) do
       if (listed[change.epoch] or member) == member then table.insert(data.changes, change) end

@@ -67,7 +67,8 @@ end
 
 local function list_warnings(snapshot, channel, row)
   local lines = {}
-  for _, find in ipairs { application.suspended, application.findings, application.exclusions } do
+  local finders = { application.suspended, application.findings, application.absent_members }
+  for _, find in ipairs(finders) do
     for _, finding in ipairs(find(snapshot, channel)) do table.insert(lines, finding.text) end
   end
   if row.retransmissions_per_second > MAX_RETRANSMISSIONS then

@@ -85,6 +85,7 @@ function readonly.wrap(channel, reason)
     if GETTERS[key] then -- User code must not modify the channel's own view table.
       return function() return keys.deep_copy(channel[key](channel), true) end
     end
+    if key == "timeline" then return function(_, options) return channel:timeline(options) end end
     if key == "stack" then return wrap_stack(channel, reason) end
     local value = channel[key]
     if type(value) == "function" then return refused_method(channel.name, key, reason) end

@@ -9,14 +9,20 @@ local input = require "neap.base.input"
 
 local real = {}
 
+--- Returns an observer for each new world, or nil. A module of a higher level replaces it.
+---@type fun(): Observer?
+function real.new_observer() end
+
 --- Creates an event loop with real sockets and timers. The caller releases it with World:finish.
 ---@return table world
 function real.new()
   World.check_not_in_stack_file()
+  local observer = real.new_observer()
   local handle, env = core.real()
   local world = World.new(handle, env)
   function world:default_name() return core.generate_name(self.handle) end
   world.wall_clock = C.neap_real_wall_clock -- For captures and map versions; never for layers.
+  if observer then world:add_observer(observer) end
   return world
 end
 

@@ -346,10 +346,11 @@ end
 ---@field on_view? fun(self, channel: neap.Channel, view: neap.View)
 ---@field on_leader? fun(self, channel: neap.Channel, term: integer, leader: string?)
 ---@field on_warning? fun(self, channel: neap.Channel, text: string)
+---@field on_layer_failure? fun(self, channel: neap.Channel)
 ---@field on_send? fun(self, channel: neap.Channel, bytes: integer, to: ffi.cdata*?, body: string?)
 ---@field on_deliver? fun(self, channel: neap.Channel, m: ffi.cdata*)
 local OBSERVER_METHODS = { "on_open", "on_close", "on_view", "on_leader", "on_warning",
-  "on_send", "on_deliver" }
+  "on_layer_failure", "on_send", "on_deliver" }
 
 --- Adds an observer, which is called after those that were added earlier.
 ---@param observer Observer

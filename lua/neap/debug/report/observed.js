@@ -1,7 +1,7 @@
 // The sections of the report that differ for a live group or a capture (see observed.lua). They say
 // what was observed, and claim nothing that packets cannot show.
 
-const SOURCE_NAMES = { live: "live group", capture: "packet capture" };
+const SOURCE_NAMES = { live: "live group", capture: "packet capture", incident: "incident files" };
 const LATENCY_NOTE = "from first transmission to first arrival";
 
 function observedNote() {

@@ -1,6 +1,6 @@
-// The charts of a live group's last minutes (see debug/samples.lua), with the
-// changes of settings numbered and those of views marked. They have a time axis of their own, which
-// ends at the report.
+// The timeline of a live group or of incident files, and the charts of its last minutes (see
+// debug/samples.lua), with the changes of settings numbered and those of views marked. They have a
+// time axis of their own, which ends at the report or at the last file.
 
 const RECENT_UNITS = {
   ns: durationText,
@@ -18,14 +18,14 @@ function ageText(ns) {
   return `${Math.floor(seconds / 60)} min${seconds % 60 ? ` ${seconds % 60} s` : ""}`;
 }
 
-function drawRecentAxis(span, changes, views, svg, width, x, height) {
+function drawRecentAxis(span, endText, changes, views, svg, width, x, height) {
   const bottom = height - FRAME.bottom;
   const minStep = span / NS.s * 90 / (width - FRAME.left - FRAME.right);
   const step = NS.s * (AGE_STEPS.find((item) => item >= minStep) ?? 60 * niceStep(minStep / 60));
   for (let age = 0; age <= span; age += step) {
     svg.append(svgNode("path", { class: "grid", d: `M${x(span - age)} ${bottom}v4` }));
     const text = svgNode("text", { x: x(span - age), y: height - 7, "text-anchor": "middle" });
-    text.textContent = age ? `\u2212${ageText(age)}` : "now";
+    text.textContent = age ? `\u2212${ageText(age)}` : endText;
     svg.append(text);
   }
   drawViewMarks(svg, views.map((age) => x(span - age)), bottom,
@@ -43,7 +43,18 @@ function drawRecentAxis(span, changes, views, svg, width, x, height) {
   }
 }
 
-function showRecentSamples({ measures, members, changes }) {
+function showEntries(id, entries = []) {
+  const table = element("table", "list");
+  for (const { time, member, kind, text } of entries) {
+    const cells = [[time, "mono"], [member, ""], [kind, "muted"], [text, ""]];
+    table.insertRow().append(...cells.map(([value, style]) => element("td", `left ${style}`, value)));
+  }
+  byId(id).append(table);
+  byId(id).parentElement.hidden = !entries.length;
+}
+
+function showRecentSamples({ measures, members, changes, timeline, answers, ends_at: endsAt }) {
+  const ago = (age) => `${ageText(age)} ${endsAt ? `before ${endsAt}` : "ago"}`;
   const span = Math.max(NS.s, ...members.map((member) => member.span));
   byId("recent").hidden = false;
   byId("packets-head").hidden = false;
@@ -51,23 +62,25 @@ function showRecentSamples({ measures, members, changes }) {
     byId("recent").parentElement.classList.add("recent-only");
     byId("foot").hidden = true;
   }
-  byId("recent-head").textContent = `The last ${ageText(span)}`;
+  showEntries("timeline", timeline);
+  showEntries("answers", answers);
+  byId("recent-head").textContent = endsAt ? `The ${ago(span)}` : `The last ${ageText(span)}`;
   byId("changes").parentElement.hidden = !changes.length;
   for (const { age, text } of changes) {
     const item = element("li");
-    item.append(element("span", "muted", `${ageText(age)} ago`), " ", text);
+    item.append(element("span", "muted", ago(age)), " ", text);
     byId("changes").prepend(item);
   }
   const views = members.flatMap((member) => member.views);
   const time = { axis: buildScale(span, []), parent: "recent-charts",
-    drawAxis: (...rest) => drawRecentAxis(span, changes, views, ...rest),
-    text: (at) => `${ageText(span - at)} ago` };
+    drawAxis: (...rest) => drawRecentAxis(span, endsAt ? "end" : "now", changes, views, ...rest),
+    text: (at) => ago(span - at) };
   // Members take their samples at different times, so all lines are read at common ones.
   const times = Array.from({ length: 2 * BUCKETS + 1 }, (_, i) => span * i / (2 * BUCKETS));
   for (const [index, { label, unit }] of measures.entries()) {
-    const pointsOf = ({ span: own, ends, series }) => times.map((at) => {
+    const pointsOf = ({ span: own, delay, ends, series }) => times.map((at) => {
       const i = Math.min(lowerBound(ends, (age) => -age, at - span), ends.length - 1);
-      return [at, span - at > own ? null : series[index][i] ?? null];
+      return [at, span - at > own || span - at < delay ? null : series[index][i] ?? null];
     });
     if (!members.some(({ series }) => series[index].some((value) => value !== null))) continue;
     const lines = memberLines(members.map((values) => ({ name: values.name, values })), pointsOf);

@@ -5,7 +5,6 @@
 local Activity = require "neap.channel.activity"
 local C = require "neap.base.cdef"
 local errors = require "neap.base.errors"
-local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
 local text = require "neap.debug.why.text"
@@ -13,6 +12,8 @@ local text = require "neap.debug.why.text"
 local application = {}
 
 local RECENT_NS = C.NEAP_RECENT_SECONDS * 1e9
+local EXCLUSION_NS = 3600e9 -- An operator often arrives well after an exclusion has healed.
+local MAX_EXCLUSIONS = 6 -- After a partition, each side has excluded every member of the other.
 
 --- Reports the callbacks that have made no progress for Activity.PERIOD. Calls of the same handler
 --- that are suspended at the same line share one finding.
@@ -52,23 +53,30 @@ local function find_overload(snapshot, channel)
 end
 
 local function find_errors(snapshot, channel)
-  local last = snapshot:activity(channel).last_error
-  if not last or snapshot.now - last.at >= RECENT_NS then return nil end
+  local last = snapshot:last_record(channel, "error", function(record)
+    return record.event == "handler_error"
+  end)
+  if not last or last.age >= RECENT_NS then return nil end
   return { cause = "handler error", text = ("%s has raised %s, the latest %s ago: %s"):format(
     channel.name, text.count(snapshot:handler_errors(channel), "error"),
-    text.elapsed(snapshot.now - last.at), last.text) }
+    text.elapsed(last.age), last.text) }
 end
 
 -- Reports the worst recent block of the event loop. The loop is running again, so the block cannot
 -- explain a current stall, and the finding has no `cause`.
 local function find_blocked_loop(snapshot, channel)
-  local lag = snapshot:worst_lag(channel)
-  if lag.length < C.NEAP_BLOCKED_LAG then return nil end
-  local handler = ffi.string(lag.blocked_by)
-  local age = snapshot.now - tonumber(lag.ended_at)
+  local worst, worst_length = nil, 0
+  for _, record in ipairs(snapshot:records(channel, "loop")) do
+    local length = record.event == "loop_blocked" and tonumber(record.length) or 0
+    if length > worst_length and record.age - length < RECENT_NS then
+      worst, worst_length = record, length
+    end
+  end
+  if not worst then return nil end
+  local age = math.max(worst.age - worst_length, 0)
   local line = ("%s's event loop was blocked for %s, until %s ago%s"):format(channel.name,
-    quantity.short(quantity.time(lag.length), 3), text.elapsed(age),
-    handler ~= "" and ", by " .. handler or "")
+    quantity.short(quantity.time(worst_length), 3), text.elapsed(age),
+    worst.handler and ", by " .. worst.handler or "")
   return { text = line, age = age }
 end
 
@@ -89,22 +97,76 @@ function application.findings(snapshot, channel)
   return findings
 end
 
---- Reports the members that the channel has recently excluded, and that have not come back.
----@return Finding[] findings
-function application.exclusions(snapshot, channel)
-  local findings, reasons, is_member = {}, {}, keys.set((channel:view() or {}).members or {})
-  for _, decision in ipairs(snapshot:inspect(channel, "gms", "decisions")) do
-    local name, action, age = decision.member, decision.action, tonumber(decision.age.ns)
-    if action == "suspected" or action == "cut_off" then reasons[name] = decision.reason end
-    if action == "excluded" and age < RECENT_NS and not is_member[name] then
-      local view, joined_age = snapshot:view_change(channel, "joined", name)
-      if not view or joined_age > age then
-        findings[#findings + 1] = { text = ("%s excluded %s %s ago: %s"):format(channel.name, name,
-          text.elapsed(age), reasons[name] or decision.reason) }
+--- The recent exclusions of one member by one coordinator.
+---@class Exclusion: Finding
+---@field member? string nil in a reply of release 0.3, like `by` and `count`
+---@field by? string
+---@field count? integer
+
+--- Reports the exclusions in a member's recent views, newest first.
+---@param max_age? number in ns; default: an hour
+---@return Exclusion[] exclusions
+function application.exclusions(snapshot, channel, max_age)
+  local list, by_pair, records = {}, {}, snapshot:records(channel, "view")
+  local is_member = keys.set((channel:view() or {}).members or {})
+  for index = #records, 1, -1 do
+    local record = records[index]
+    if record.action == "excluded" and record.by and record.peer
+      and record.age < (max_age or EXCLUSION_NS) then
+      local key = record.by .. "\0" .. record.peer
+      if not by_pair[key] then
+        by_pair[key] = { member = record.peer, by = record.by, count = 0, latest = record }
+        table.insert(list, by_pair[key])
       end
+      by_pair[key].count = by_pair[key].count + 1
+    end
+  end
+  for _, exclusion in ipairs(list) do
+    local latest, count = exclusion.latest, exclusion.count
+    exclusion.latest = nil
+    exclusion.text = ("%s excluded %s %s%s ago: %s%s"):format(latest.by, latest.peer,
+      count > 1 and count .. " times, the latest " or "", text.elapsed(latest.age),
+      latest.text ~= "" and latest.text or "reason unknown",
+      is_member[latest.peer] and "; it has returned" or "")
+  end
+  return list
+end
+
+--- Reports the members that a coordinator has just excluded, and that have not come back.
+---@return Finding[] findings
+function application.absent_members(snapshot, channel)
+  local findings, is_member = {}, keys.set((channel:view() or {}).members or {})
+  for _, exclusion in ipairs(application.exclusions(snapshot, channel, RECENT_NS)) do
+    if exclusion.by == channel.name and not is_member[exclusion.member] then
+      table.insert(findings, exclusion)
     end
   end
   return findings
+end
+
+--- Adds to an answer the recent exclusions that any visible member has recorded, each once.
+---@param answer neap.Answer
+---@param name? string only those of this member
+function application.add_exclusions(answer, snapshot, name)
+  local list, position = {}, {}
+  local function add(exclusions)
+    for _, exclusion in ipairs(exclusions) do
+      local key = exclusion.member and ("%s %s"):format(exclusion.by, exclusion.member)
+      local at = position[key] or #list + 1
+      local is_better = not list[at] or (exclusion.count or 0) > (list[at].count or 0)
+      if is_better and (not name or exclusion.member == name) then
+        list[at] = exclusion
+        if key then position[key] = at end
+      end
+    end
+  end
+  for _, channel in ipairs(snapshot.channels) do add(application.exclusions(snapshot, channel)) end
+  for _, report in ipairs(snapshot.survey and snapshot.survey.reports or {}) do
+    add(report.exclusions)
+  end
+  answer:add_findings { unpack(list, 1, math.min(#list, MAX_EXCLUSIONS)) }
+  if #list > MAX_EXCLUSIONS then answer:add("and %d more exclusions", #list - MAX_EXCLUSIONS) end
+  if list[1] then answer:suggest(name and "timeline { member = %q }" or "timeline()", name) end
 end
 
 return application

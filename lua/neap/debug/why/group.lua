@@ -30,6 +30,8 @@ local group = {}
 -- they fill at least this fraction of the send window, or when a fixed member does not ack them.
 local RETENTION_THRESHOLD = 0.5
 
+local MAX_REPORTED_EXCLUSIONS = 16 -- Keeps a reply to a survey small.
+
 local function has_high_retention(snapshot, channel)
   for _, connection in ipairs(snapshot:inspect(channel, "unicast", "windows")) do
     if connection.link_overdue then return true end
@@ -260,11 +262,9 @@ function group.explain_all(snapshot, survey)
   for _, channel in ipairs(snapshot.channels) do
     answer:add_findings(member.missing_connections(snapshot, channel))
     answer:add_findings(member.injected_faults(snapshot, channel))
-    answer:add_findings(application.exclusions(snapshot, channel))
   end
-  for _, report in ipairs(survey.reports) do
-    answer:add_findings(report.faults):add_findings(report.exclusions)
-  end
+  for _, report in ipairs(survey.reports) do answer:add_findings(report.faults) end
+  application.add_exclusions(answer, snapshot)
   return add_failures(answer, survey)
 end
 
@@ -277,6 +277,7 @@ function group.report(channel)
   local report = delivery.report(snapshot, channel)
   report.application = application.findings(snapshot, channel)
   report.exclusions = application.exclusions(snapshot, channel)
+  for index = #report.exclusions, MAX_REPORTED_EXCLUSIONS + 1, -1 do report.exclusions[index] = nil end
   report.faults, report.transfer = member.own_findings(snapshot, channel)
   local problem = diagnose_member(snapshot, channel)
   report.problem = problem and { summary = problem.summary, evidence = problem.evidence,

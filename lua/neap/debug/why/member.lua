@@ -11,6 +11,7 @@ local format_arguments = require("neap.base.format").arguments
 local introspect = require "neap.runtime.introspect"
 local quantity = require "neap.base.quantity"
 local text = require "neap.debug.why.text"
+local timeline = require "neap.runtime.timeline"
 
 --- One observation about a member.
 ---@class Finding
@@ -366,10 +367,12 @@ local function check_state_transfer(findings, snapshot, observer, name, channel)
   if not snapshot:layer_name(observer, "state_transfer") then return end
   local provider = channel and snapshot:inspect(channel, "state_transfer", "status").provider
     or snapshot:inspect(observer, "state_transfer", "status").requester == name and observer.name
-  local view, age = snapshot:view_change(observer, "joined", name)
+  local view = snapshot:last_record(observer, "view", function(record)
+    return table.remove(timeline.names(record.joined)) == name
+  end)
   -- The coordinator is the default provider, so it would know of a transfer.
-  local may_be_fetching = not channel and view and not view.merged and age < RECENT_JOIN_NS
-    and view.members[#view.members] == name and view.coordinator ~= observer.name
+  local may_be_fetching = not channel and view and view.age < RECENT_JOIN_NS
+    and timeline.names(view.members)[1] ~= observer.name
   local advice = "wait for the transfer, or give synchronous sends a longer timeout"
   if channel and snapshot:read(channel, "state_transfer", "backpressure") then
     advice = "wait for the transfer, or raise state_transfer.max_buffered_bytes at " .. name

@@ -18,6 +18,7 @@ local lua_layer = require "neap.layer"
 local message = require "neap.runtime.message"
 local quantity = require "neap.base.quantity"
 local result = require "neap.runtime.result"
+local timeline = require "neap.runtime.timeline"
 
 local Snapshot = {}
 Snapshot.__index = Snapshot
@@ -221,26 +222,38 @@ function Snapshot:last_heard(channel, member)
   return oldest
 end
 
---- Returns the recent decisions of the channel's gms layer about the named member, such as
---- admitting or excluding it, oldest first.
-function Snapshot:decisions(channel, name)
-  local list = {}
-  for _, decision in ipairs(self:inspect(channel, "gms", "decisions")) do
-    if decision.member == name then list[#list + 1] = decision end
+--- Returns the records of one kind in the channel's timeline, oldest first, with their `age` in ns.
+---@return TimelineRecord[] records
+function Snapshot:records(channel, kind)
+  local key = ("%d %s"):format(channel[PRIVATE].id, kind)
+  if not self.cache[key] then
+    self.cache[key] = timeline.read(channel, { kind = kind })
+    for _, record in ipairs(self.cache[key]) do record.age = self.now - record.time end
   end
-  return list
+  return self.cache[key]
 end
 
---- Finds the latest of the channel's recent views in which the named member joined or left.
----@param change "joined"|"left"
----@return neap.View|nil view
----@return number|nil age nanoseconds since the view was installed
-function Snapshot:view_change(channel, change, name)
-  for _, entry in ipairs(channel[PRIVATE].past_views) do
-    if keys.set(entry.view[change])[name] then
-      return entry.view, self.world:now() - entry.installed_at
+--- Returns the newest record of a kind for which `is_wanted` holds, or nil.
+---@param is_wanted fun(record: TimelineRecord): any
+---@return TimelineRecord|nil record
+function Snapshot:last_record(channel, kind, is_wanted)
+  local records = self:records(channel, kind)
+  for index = #records, 1, -1 do
+    if is_wanted(records[index]) then return records[index] end
+  end
+end
+
+--- Returns the recent decisions of the channel's gms layer about the named member, such as
+--- admitting or excluding it, oldest first. Each has `member`, `action`, `reason` and `age`.
+function Snapshot:decisions(channel, name)
+  local list = {}
+  for _, record in ipairs(self:records(channel, "suspicion")) do
+    if record.action and record.peer == name then
+      table.insert(list, { member = name, action = record.action, age = record.age,
+        reason = record.text:sub(#record.action + #": " + 1) })
     end
   end
+  return list
 end
 
 --- Returns how many more bytes and messages each layer lets the channel send before sends block.

@@ -24,6 +24,7 @@ local Survey = {}
 Survey.NONE = { reports = {}, failures = {} }
 
 local TIMEOUT = "2s" -- How long a member has to reply.
+Survey.TIMEOUT = TIMEOUT
 local MAX_TEXT = 400 -- Bytes that are kept of a string; twice as many as in a long diagnosis.
 local MAX_LINES = 64 -- Items that are kept of a list of texts; more than an answer prints.
 
@@ -109,7 +110,7 @@ Survey.readers = { text = text, number = number, lines = lines, optional = optio
 ---@field transfer Finding[] the state transfer for which it delivers no multicasts, if any
 ---@field faults Finding[] what may hold it up; see member.own_findings
 ---@field application Finding[] see application.findings
----@field exclusions Finding[] see application.exclusions
+---@field exclusions Exclusion[] see application.exclusions
 local read_reply = record {
   address = text,
   members = list(text, C.NEAP_MEMBERS_MAX), names = list(text, C.NEAP_MEMBERS_MAX),
@@ -132,7 +133,8 @@ local read_reply = record {
     is_likely = flag }, MAX_LINES),
   application = list(record { text = text, try = optional(text), cause = optional(text) },
     MAX_LINES),
-  exclusions = list(record { text = text }, MAX_LINES),
+  exclusions = list(record { text = text, member = optional(text), by = optional(text),
+    count = optional(count) }, MAX_LINES),
 }
 
 local function check_reply(reply, other)
@@ -164,8 +166,12 @@ function Survey.remote_members(snapshot)
   return members
 end
 
--- Sends an inspection request. Returns the checked reply, or nil, a code and perhaps a detail.
-local function ask(other, request, check)
+--- Sends an inspection request to an item of Survey.remote_members. Yields for at most TIMEOUT.
+---@param check fun(reply: any, other: table): table as for Survey.take
+---@return table|nil reply the result of `check`
+---@return string? code
+---@return string? detail
+function Survey.ask(other, request, check)
   local reply, code, detail = other.channel:call(other.address, Services.INSPECT, request,
     { timeout = TIMEOUT })
   if reply == nil and code then
@@ -189,7 +195,8 @@ function Survey.take(snapshot, request, check)
   end
   local others = Survey.remote_members(snapshot)
   local done = world:spawn_each(others, function(other)
-    other.report, other.code, other.detail = ask(other, request or "progress", check or check_reply)
+    other.report, other.code, other.detail =
+      Survey.ask(other, request or "progress", check or check_reply)
   end)
   world:wait(done)
   for _, other in ipairs(others) do

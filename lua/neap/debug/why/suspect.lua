@@ -2,6 +2,7 @@
 -- membership decisions of the other members.
 
 local Answer = require "neap.debug.why.answer"
+local application = require "neap.debug.why.application"
 local keys = require "neap.base.keys"
 local member = require "neap.debug.why.member"
 local text = require "neap.debug.why.text"
@@ -88,13 +89,12 @@ local function add_absence(answer, snapshot, observer, name, reason)
     end
   end
   if reason then return reason end
-  local view, age = snapshot:view_change(observer, "left", name)
-  if not view then return "no recent view or decision mentions it" end
-  if not snapshot.sim and not snapshot:member(view.coordinator, observer.group) then
-    answer:suggest("run why.suspected %q at %s, the coordinator of that view, for the reason", name,
-      view.coordinator)
-  end
-  return ("it was removed %s ago, in view %s"):format(text.elapsed(age), view.id)
+  local departure = snapshot:last_record(observer, "view", function(record)
+    return record.event == "departure" and record.peer == name
+  end)
+  if not departure then return "no recent view or decision mentions it" end
+  return ("it was %s %s ago, in view %s%s"):format(departure.action, text.elapsed(departure.age),
+    departure.view, departure.text ~= "" and ": " .. departure.text or "")
 end
 
 local function is_absent_everywhere(observers, name)
@@ -136,7 +136,9 @@ function suspect.explain(snapshot, group, name)
   else
     answer.summary, answer.stuck = name .. " is not suspected", member.has_fault(findings)
   end
-  return answer:blame(name):add_findings(findings)
+  answer:blame(name):add_findings(findings)
+  application.add_exclusions(answer, snapshot, name)
+  return answer
 end
 
 return suspect

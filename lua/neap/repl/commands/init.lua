@@ -32,6 +32,7 @@ local commands = {}
 local GROUPS = {
   require "neap.repl.commands.inspect",
   require "neap.repl.commands.why",
+  require "neap.repl.commands.timeline",
   require "neap.repl.commands.code",
   require "neap.repl.commands.remote",
   require "neap.repl.commands.watch",

@@ -1,0 +1,107 @@
+-- Draws the page for incident files: the merged timeline, the charts, and each file's `why`.
+--
+-- The hosts' clocks need not agree. All members install a view at nearly the same time, so each
+-- member's clock is corrected by the median difference at the views that it shares with the files
+-- before it. Without such a view, its time of day is trusted.
+
+local escape = require "neap.base.escape"
+local format = require "neap.base.format"
+local keys = require "neap.base.keys"
+local merge = require "neap.debug.timeline.merge"
+local observed = require "neap.debug.report.observed"
+local packet_log = require "neap.debug.packet_log"
+local samples = require "neap.debug.samples"
+
+local incidents = {}
+
+local function view_id(record)
+  return record.view and ("%s %s"):format(record.view, record.members)
+end
+
+-- Returns by how much the clock of a file is ahead of the `times` of views, or nil.
+local function estimate_skew(file, times)
+  local differences = {}
+  for _, record in ipairs(file.records) do
+    local time = times[view_id(record)]
+    differences[#differences + 1] = time and record.time + file.offset - time
+  end
+  table.sort(differences)
+  return differences[math.ceil(#differences / 2)]
+end
+
+-- Corrects the `offset` of each file. Returns the names of the members that could not be aligned.
+local function align_clocks(files)
+  local times, pending, unaligned = {}, { unpack(files) }, {}
+  while pending[1] do
+    local index, skew = 0, nil
+    while not skew and index < #pending do
+      index = index + 1
+      skew = estimate_skew(pending[index], times)
+    end
+    local file = table.remove(pending, skew and index or 1)
+    if not skew and file.name ~= files[1].name then unaligned[file.name] = true end
+    file.offset = file.offset - (skew or 0)
+    for _, record in ipairs(file.records) do
+      local id = view_id(record)
+      if id then times[id] = times[id] or record.time + file.offset end
+    end
+  end
+  return keys.sorted(unaligned)
+end
+
+-- Removes the records that a newer file of the same member has too.
+local function remove_duplicates(files)
+  local is_seen = {}
+  for index = #files, 1, -1 do
+    local file, kept = files[index], {}
+    for _, record in ipairs(file.records) do
+      local id = ("%s %.0f %.0f"):format(file.name, record.number, record.time)
+      if not is_seen[id] then table.insert(kept, record) end
+      is_seen[id] = true
+    end
+    file.records = kept
+  end
+end
+
+local function written_at(file) return file.now + file.offset end
+
+-- Returns the data of the charts, from each member's newest file. They end with the last file.
+local function combine_samples(files)
+  local results, position, stop = {}, {}, written_at(files[#files])
+  for _, file in ipairs(files) do
+    position[file.name] = position[file.name] or #results + 1
+    results[position[file.name]] =
+      { name = file.name, value = file.samples, age = stop - written_at(file) }
+  end
+  return samples.combine(results)
+end
+
+--- Returns the source of a report.
+---@param files Incident[] of one group, at least one; they are changed
+---@param title? string
+---@return report.Source source
+function incidents.source(files, title)
+  local unaligned = align_clocks(files)
+  table.sort(files, function(a, b) return written_at(a) < written_at(b) end)
+  remove_duplicates(files)
+  local recent, missing = combine_samples(files)
+  local names, warnings, answers = {}, merge.describe_gaps(files), {}
+  if missing[1] then table.insert(warnings, "no metrics from " .. format.names(missing)) end
+  if unaligned[1] then
+    table.insert(warnings, ("the clock of %s could not be compared with the others, because the "
+      .. "files have no view in common"):format(format.names(unaligned)))
+  end
+  for index, text in ipairs(warnings) do warnings[index] = text:gsub("^%l", string.upper) .. "." end
+  for index, file in ipairs(files) do
+    names[file.name] = true
+    answers[index] = { time = merge.time_text(written_at(file) / 1e9, true), member = file.name,
+      kind = file.cause, text = escape.lines(file.why) }
+  end
+  recent.ends_at = merge.time_text(written_at(files[#files]) / 1e9)
+  recent.timeline, recent.answers = merge.rows(merge.entries(files, 0)), answers
+  local _, _, merged = packet_log.merge({}, { members = keys.sorted(names) })
+  return observed.source(merged, { kind = "incident", warnings = warnings, recent_samples = recent,
+    title = title or "Incidents of group " .. files[1].group })
+end
+
+return incidents

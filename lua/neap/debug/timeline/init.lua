@@ -1,0 +1,147 @@
+-- channel:timeline: what has happened at all members of a group, in the order of time.
+
+local Options = require "neap.base.options"
+local errors = require "neap.base.errors"
+local format = require "neap.base.format"
+local introspect = require "neap.runtime.introspect"
+local json = require "neap.base.json"
+local keys = require "neap.base.keys"
+local merge = require "neap.debug.timeline.merge"
+local public = require "neap.base.public"
+local quantity = require "neap.base.quantity"
+local records = require "neap.runtime.timeline"
+local suggest = require "neap.base.suggest"
+local transfer = require "neap.debug.timeline.transfer"
+
+local timeline = {}
+
+local OPTIONS = { member = "string|table", since = "any", kind = "string|list" }
+local MAX_AGE_WITHOUT_DATE = 12 * 3600 -- In seconds.
+
+--- Options of channel:timeline.
+---@class neap.TimelineOptions: NeapStrict
+---@field member? string|neap.Channel Only what concerns this member, wherever it was recorded.
+---@field since? neap.DurationLike Only what has happened within this time, such as "10min".
+---@field kind? string|string[] Only these kinds of entries; see neap.TimelineEntry.
+
+--- The result of channel:timeline: a list of entries, oldest first, which prints as a table.
+---@class neap.Timeline
+---@field [integer] neap.TimelineEntry
+---@field missing table<string, string> By name, why the records of a member are missing.
+---@field notes string[] That, and the members that have overwritten old records, as sentences.
+---@field now number The time of the call, like that of an entry.
+local Timeline = {}
+Timeline.__index = Timeline
+
+function Timeline:__tostring()
+  local lines, width = {}, 0
+  local with_date = self[1] and self.now - self[1].time > MAX_AGE_WITHOUT_DATE
+  for _, entry in ipairs(self) do width = math.max(width, #entry.member) end
+  for index, entry in ipairs(self) do
+    lines[index] = ("%s  %s%s  %s"):format(merge.time_text(entry.time, with_date), entry.member,
+      (" "):rep(width - #entry.member), merge.entry_text(entry))
+  end
+  if not self[1] then lines[1] = "nothing is on record" end
+  for _, note in ipairs(self.notes) do table.insert(lines, note) end
+  return table.concat(lines, "\n")
+end
+
+--- Returns a JSON object with `entries`, `missing` (a list of names) and `notes`.
+---@return string
+function Timeline:json()
+  local entries = table.move(self, 1, #self, 1, {})
+  return json.encode({ entries = entries, missing = keys.sorted(self.missing), notes = self.notes },
+    13)
+end
+
+-- Returns the set of the wanted kinds.
+local function read_kinds(kind)
+  local known, kinds = keys.set(records.KINDS), type(kind) == "string" and { kind } or kind
+  for _, name in ipairs(kinds or {}) do
+    if not known[name] then
+      errors.raise("timeline: unknown kind '%s'%s", tostring(name),
+        suggest.choices(tostring(name), records.KINDS))
+    end
+  end
+  return kinds and keys.set(kinds) or known
+end
+
+local function describe_missing(missing)
+  local names_by_reason, notes = {}, {}
+  for _, name in ipairs(keys.sorted(missing)) do
+    names_by_reason[missing[name]] = names_by_reason[missing[name]] or {}
+    table.insert(names_by_reason[missing[name]], name)
+  end
+  for index, reason in ipairs(keys.sorted(names_by_reason)) do
+    notes[index] = format.printable(("no records from %s: %s"):format(
+      format.names(names_by_reason[reason]), reason))
+  end
+  return notes
+end
+
+-- Adds to `missing` the members that were excluded and have not returned, and so were not asked.
+local function add_excluded(missing, sources)
+  local is_present = {}
+  for _, source in ipairs(sources) do is_present[source.name] = true end
+  for _, source in ipairs(sources) do
+    for _, record in ipairs(source.records) do
+      local name = record.event == "departure" and record.action == "excluded" and record.peer
+      if name and not is_present[name] then missing[name] = missing[name] or "not in the view" end
+    end
+  end
+end
+
+-- Raises an error unless `member` is in the group or in one of the entries.
+local function check_member(member, sources, missing, entries)
+  local known = keys.copy(missing)
+  for _, source in ipairs(sources) do known[source.name] = true end
+  for _, entry in ipairs(entries) do
+    for _, name in ipairs(entry.concerns) do known[name] = true end
+  end
+  if known[member] then return end
+  errors.raise("timeline: '%s' is not a member, and no record of that time mentions it%s", member,
+    suggest.nearest(member, keys.sorted(known)))
+end
+
+--- Returns what has happened at all members of the group: views with their reasons, suspicions,
+--- merges, state transfers, blocked loops, changes of settings, elections, errors and warnings.
+--- Each member keeps about 1,500 records for this, whatever the log level. The hosts' clocks need
+--- not agree. Yields if there are members in other processes, which have 2 s to answer.
+---
+---     print(ann:timeline { member = "bob", since = "10min" })
+---@api channel:timeline
+---@param channel neap.Channel
+---@param options? neap.TimelineOptions
+---@return neap.Timeline timeline
+function timeline.timeline(channel, options)
+  options = Options.check("timeline", options, OPTIONS)
+  local kinds, member = read_kinds(options.kind), introspect.name_of(options.member)
+  if member ~= nil and type(member) ~= "string" then
+    errors.raise "timeline: option 'member' must be a member or its name"
+  end
+  member = member and format.printable(member)
+  local max_age = options.since ~= nil and quantity.ns(options.since) or nil
+  if introspect.is_closed(channel) then errors.raise("timeline: %s is closed", channel.name) end
+  local world = introspect.world(channel)
+  local sources, missing = transfer.collect(channel, max_age)
+  local now = world:now() / 1e9
+  local epoch = world.wall_clock and world.wall_clock() - now or 0
+  local entries = merge.entries(sources, epoch)
+  add_excluded(missing, sources)
+  if member then check_member(member, sources, missing, entries) end
+  local result = { missing = missing, notes = describe_missing(missing), now = epoch + now }
+  table.insert(result.notes, merge.describe_gaps(sources)[1])
+  for _, entry in ipairs(entries) do
+    if kinds[entry.kind] and (not member or keys.set(entry.concerns)[member]) then
+      result[#result + 1] = entry
+    end
+  end
+  return setmetatable(result, Timeline)
+end
+
+---@class (partial) neap.Channel
+---@field timeline fun(self: neap.Channel, options?: neap.TimelineOptions): neap.Timeline
+
+public.methods(timeline, "channel")
+
+return timeline

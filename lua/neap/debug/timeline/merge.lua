@@ -1,0 +1,252 @@
+-- Merges the records of several members into one list of entries, in the order of time.
+--
+-- All members record the same view, change or election, and a lasting fault repeats its warning.
+-- Each of these becomes one entry.
+
+local format = require "neap.base.format"
+local keys = require "neap.base.keys"
+local quantity = require "neap.base.quantity"
+local time_slice = require "neap.base.time_slice"
+local timeline = require "neap.runtime.timeline"
+
+local merge = {}
+
+--- Something that has happened in a group.
+---@class neap.TimelineEntry
+---@field time number In seconds since 1970, or since the start of a simulation.
+---@field member string The member that has acted, or has recorded it first.
+---@field kind string "view", "suspicion", "merge", "state", "loop", "setting", "election", "error",
+---  "warning" or "info".
+---@field text string Its wording may change between releases.
+---@field concerns string[] The members that it is about.
+---@field count integer How often it has happened in a row.
+---@field last_time number When it has happened for the last time.
+
+--- What a record adds to the timeline.
+---@class TimelineLine
+---@field text string
+---@field member? string default: the one that has the record
+---@field about? string[] further members that it concerns
+---@field key? string equal at all members that record the same thing
+---@field window? number for how many ns their records may be apart; default SHARED_WINDOW
+---@field is_own? boolean it concerns each member that records it
+---@field is_vague? boolean another member's record with the same key is better
+
+local SHARED_WINDOW = 600e9 -- A member that was paused or cut off learns of a view late.
+local SUSPICION_WINDOW = 5e9 -- A guess: failure detectors check more often than this.
+local REPEAT_WINDOW = 150e9 -- More than twice the interval at which layers repeat a warning.
+
+-- The decisions of gms that other records tell as well.
+local REDUNDANT_DECISIONS = keys.set { "founded", "admitted", "leaving", "removed", "suspected",
+  "unsuspected", "excluded", "merged", "rejoining", "replaced_as_coordinator" }
+
+local function view_line(record, text, about)
+  local members = timeline.names(record.members)
+  return { text = ("%s; view %s (%s)"):format(text, record.view, format.names(members)),
+    member = record.by or record.view:match "^(.*)|", about = about,
+    key = ("%s %s %s"):format(record.view, record.members, record.peer) }
+end
+
+--- By event, returns the line for a record, or false to omit it. With nil, the record is shown as
+--- it is: a user's layer may log the same event with other fields.
+---@type table<string, fun(record: TimelineRecord, name: string): TimelineLine|false|nil>
+local describe = {}
+
+function describe.join(record, name)
+  if not record.view then return nil end
+  local line = view_line(record, record.text)
+  line.member, line.is_vague = name, true
+  return line
+end
+
+function describe.view(record)
+  if not record.view then return nil end
+  local joined = timeline.names(record.joined)
+  if record.left and not joined[1] then return false end
+  return view_line(record, joined[1] and format.names(joined) .. " joined" or record.text, joined)
+end
+
+function describe.merge(record)
+  local parts = record.text:match("^[^;]*"):gsub(",", " ")
+  return record.view and view_line(record, parts, timeline.names(record.members))
+end
+
+function describe.departure(record)
+  if not (record.view and record.peer) then return nil end
+  local text = record.action ~= "excluded" and record.peer .. " left"
+    or ("excluded %s: %s"):format(record.peer, record.text ~= "" and record.text or "reason unknown")
+  local line = view_line(record, text)
+  line.is_vague = record.text == ""
+  return line
+end
+
+function describe.decision(record)
+  if not record.action then return nil end
+  return not REDUNDANT_DECISIONS[record.action]
+    and { text = ("%s: %s"):format(record.peer, record.text) }
+end
+
+local function suspicion_line(record, verb)
+  return record.peer and { text = ("%s %s: %s"):format(verb, record.peer, record.text),
+    key = record.event .. record.peer, window = SUSPICION_WINDOW, is_own = true }
+end
+
+function describe.suspect(record) return suspicion_line(record, "suspects") end
+function describe.unsuspect(record) return suspicion_line(record, "no longer suspects") end
+
+function describe.loop_blocked(record)
+  local length = tonumber(record.length)
+  if not (length and length >= 1 and length < 2 ^ 53) then return nil end
+  return { text = ("event loop blocked for %s, %s"):format(
+    quantity.short(quantity.time(length), 3),
+    record.handler and "by " .. record.handler or "outside any handler") }
+end
+
+function describe.setting(record, name)
+  if record.scope == "inherited" then return { text = record.text .. ", as the group had it" } end
+  return { member = record.by, key = record.change and record.change .. record.text, is_own = true,
+    about = { name },
+    text = record.text .. (record.scope == "group" and " at all members" or "") }
+end
+
+describe.layer_change = describe.setting
+
+function describe.trial(record) return { text = record.text, member = record.by, key = record.text } end
+
+function describe.leader(record) return { text = record.text, key = record.text, is_own = true } end
+
+function describe.state_begin(record)
+  return record.peer and { text = record.text .. " from " .. record.peer }
+end
+
+function describe.state_request() return false end
+function describe.close() return false end
+
+local function plain_line(record)
+  local text = record.text
+  if record.layer and record.event ~= "layer_failed" then text = record.layer .. ": " .. text end
+  if record.from then text = ("%s from %s"):format(text, record.from) end
+  return { text = record.reason and text .. ": " .. record.reason or text }
+end
+
+-- Returns what a record has in common with its repetitions: the text without its figures. A block
+-- of the event loop only repeats one of a similar length.
+local function repeat_key(record, name, text)
+  local magnitude = select(2, math.frexp(tonumber(record.length) or 0))
+  return ("%s %d %s"):format(name, magnitude, (text:gsub("%f[%w]%d[%w.]*", "")))
+end
+
+local function sorted_records(sources)
+  local items = {}
+  for _, source in ipairs(sources) do
+    for _, record in ipairs(source.records) do
+      items[#items + 1] = { record = record, name = source.name, order = #items,
+        time = record.time + source.offset }
+    end
+  end
+  table.sort(items, function(a, b)
+    if a.time ~= b.time then return a.time < b.time end
+    return a.order < b.order
+  end)
+  return items
+end
+
+-- Adds a record to the group of records that makes one entry, or starts a new group.
+local function add(state, item, line)
+  local record, name = item.record, item.name
+  local is_shared = line.key ~= nil
+  local by_key = is_shared and state.shared or state.repeated
+  local key = line.key or record.kind == "setting" and item.order
+    or repeat_key(record, name, line.text)
+  local group = by_key[key]
+  local window = line.window or is_shared and SHARED_WINDOW or REPEAT_WINDOW
+  if not group or item.time - group.last_time > window or is_shared and group.has[name] then
+    group = { line = line, record = record, time = item.time, count = 0, has = {}, recorders = {},
+      concerns = {} }
+    by_key[key] = group
+    table.insert(state.groups, group)
+    -- What repeats after a change of view gets a new entry, which shows that order.
+    if record.view then state.repeated = {} end
+  end
+  if group.line.is_vague and not line.is_vague then group.line = line end
+  if not group.has[name] then table.insert(group.recorders, name) end
+  if line.is_own then group.concerns[name] = true end
+  group.has[name], group.last_time = true, item.time
+  group.count = is_shared and 1 or group.count + 1
+end
+
+local function to_entry(group, epoch)
+  local line, recorders, concerns = group.line, group.recorders, group.concerns
+  local member, text = line.member or recorders[1], line.text
+  concerns[member], concerns[group.record.peer or member] = true, true
+  for _, name in ipairs(line.about or {}) do concerns[name] = true end
+  if group.record.kind == "suspicion" and recorders[2] then
+    text = ("%s; also at %s"):format(text, format.names { unpack(recorders, 2) })
+  elseif group.record.kind == "setting" and line.is_own and group.record.scope ~= "group" then
+    text = ("%s at %s"):format(text, format.names(recorders))
+  end
+  local last_time = group.count > 1 and group.last_time or group.time
+  return { time = epoch + group.time / 1e9, last_time = epoch + last_time / 1e9, member = member,
+    kind = group.record.kind, text = text, count = group.count, concerns = keys.sorted(concerns) }
+end
+
+--- Merges the records of members.
+---@param sources TimelineSource[]
+---@param epoch number the time of day at which their common clock was 0, in seconds
+---@return neap.TimelineEntry[] entries oldest first
+function merge.entries(sources, epoch)
+  local state, entries = { groups = {}, shared = {}, repeated = {} }, {}
+  for _, item in ipairs(sorted_records(sources)) do
+    time_slice.pause()
+    local line = (describe[item.record.event] or plain_line)(item.record, item.name)
+    if line ~= false then add(state, item, line or plain_line(item.record)) end
+  end
+  for index, group in ipairs(state.groups) do entries[index] = to_entry(group, epoch) end
+  return entries
+end
+
+--- Formats a time of an entry, in UTC like the log.
+---@param time number
+---@param with_date? boolean
+---@return string
+function merge.time_text(time, with_date)
+  local tenths = math.floor(time * 10)
+  return ("%s.%d"):format(os.date(with_date and "!%F %T" or "!%T", math.floor(tenths / 10)),
+    tenths % 10)
+end
+
+--- Returns the text of an entry, with its repetitions.
+---@param entry neap.TimelineEntry
+---@return string
+function merge.entry_text(entry)
+  if entry.count == 1 then return entry.text end
+  return ("%s (%d times until %s)"):format(entry.text, entry.count,
+    merge.time_text(entry.last_time))
+end
+
+--- Returns the rows of a table in a report.
+---@param entries neap.TimelineEntry[]
+---@return { time: string, member: string, kind: string, text: string }[] rows
+function merge.rows(entries)
+  local rows = {}
+  for index, entry in ipairs(entries) do
+    rows[index] = { time = merge.time_text(entry.time, true), member = entry.member,
+      kind = entry.kind, text = merge.entry_text(entry) }
+  end
+  return rows
+end
+
+--- Lists the sources that have lost old records, as sentences.
+---@param sources TimelineSource[]
+---@return string[] notes
+function merge.describe_gaps(sources)
+  local names, kinds = {}, {}
+  for _, source in ipairs(sources) do
+    for _, kind in ipairs(source.incomplete) do kinds[kind] = true end
+    if source.incomplete[1] then table.insert(names, source.name) end
+  end
+  return { names[1] and ("older records are overwritten at %s, of the kinds: %s"):format(
+    format.names(names), table.concat(keys.sorted(kinds), " ")) }
+end
+
+return merge
