@@ -6,6 +6,7 @@
 #include "base/text.h"
 #include "core/stack.h"
 #include "core/attr.h"
+#include "debug/fragments.h"
 #include "schema/items.h"
 #include "schema/protocols.h"
 #include "schema/value.h"
@@ -133,12 +134,19 @@ static bool header_matches(const struct neap_rule_context *ctx, const struct nea
   return true;
 }
 
+static bool body_matches(
+  const struct neap_rule *rule, const struct neap_rule_context *ctx, const struct neap_msg *m)
+{
+  if (m->len == rule->body_len) return !m->len || !memcmp(m->body, rule->body, m->len);
+  struct neap_slice body = {(const uint8_t *)rule->body, (uint32_t)rule->body_len};
+  const struct neap_addr *sender = m->from ? &m->from->addr : ctx->sender;
+  return sender && neap_fragments_match(rule->fragments, body, ctx->registry, sender, m);
+}
+
 bool neap_rule_matches(
   const struct neap_rule *rule, const struct neap_rule_context *ctx, const struct neap_msg *m)
 {
-  if (rule->body &&
-      (!m || m->len != rule->body_len || (m->len && memcmp(m->body, rule->body, m->len))))
-    return false;
+  if (rule->body && !(m && body_matches(rule, ctx, m))) return false;
   if (!rule->layer && !rule->field_count) return true;
   uint64_t mask = m ? m->present : 0;
   if (rule->seqno) mask &= ctx->registry->seqno_mask;
@@ -330,6 +338,7 @@ void neap_rule_free(struct neap_rule *rule)
   free(rule->to);
   free(rule->layer);
   free(rule->body);
+  neap_fragments_free(rule->fragments);
   *rule = (struct neap_rule){0};
 }
 
@@ -382,6 +391,7 @@ int neap_rule_init(struct neap_rule *rule, const struct neap_registry *registry,
   *rule = (struct neap_rule){.times = UINT64_MAX, .probability = 1};
   rule->fields = neap_calloc(count + 1, sizeof *rule->fields);
   int code = add_terms(rule, registry, terms, count, error, size);
+  if (rule->body) rule->fragments = neap_fragments_new();
   if (code < 0) neap_rule_free(rule);
   return code;
 }
@@ -481,5 +491,5 @@ static bool address_of(const void *context, const char *name, struct neap_addr *
 
 struct neap_rule_context neap_rule_context_of(const struct neap_stack *stack)
 {
-  return (struct neap_rule_context){&stack->registry, address_of, stack};
+  return (struct neap_rule_context){&stack->registry, address_of, stack, NULL};
 }

@@ -6,7 +6,7 @@
  *
  *     from, to      name of the sender and of the destination
  *     layer         the message has a header of this layer
- *     body          the exact payload
+ *     body          the exact payload; see debug/fragments.h if it is fragmented
  *     times         maximum number of hits
  *     probability   probability that a matching message is a hit
  *     by            the delay, for rules that delay or duplicate messages
@@ -51,6 +51,7 @@ struct neap_rule {
    * NULL matches anything. The rule owns the strings. */
   char *from, *to, *layer, *body;
   size_t body_len;
+  struct neap_fragments *fragments; /* Owned; set with `body`. Matching updates it. */
   /* Conditions on header fields, such as seqno=5. The rule owns the array and its strings. */
   struct neap_rule_term *fields;
   uint32_t field_count;
@@ -66,6 +67,7 @@ struct neap_rule_context {
   /* Resolves a member name to its address. Returns false if the name is unknown. */
   bool (*address)(const void *context, const char *name, struct neap_addr *addr);
   const void *context;
+  const struct neap_addr *sender; /* Of a decoded message, which has no `from`. */
 };
 
 /* Returns the context in which a name means the member of `stack` or a member of its view. */

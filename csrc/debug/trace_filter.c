@@ -40,7 +40,7 @@ static bool msg_matches(const struct neap_filter *filter, const struct neap_msg 
 static inline bool seqno_matches(const struct neap_rule *rule, const struct neap_msg *m)
 {
   const struct neap_registry *registry = &m->stack->registry;
-  if (!rule->seqno) return true;
+  if (!rule->seqno || rule->body) return true; /* A body is recognized by all its fragments. */
   for (uint64_t mask = m->present & registry->seqno_mask; mask; mask &= mask - 1) {
     const struct neap_slot *slot = &registry->slots[__builtin_ctzll(mask)];
     if (!slot->seqno) return true; /* Only the full match can find the field. */

@@ -39,9 +39,9 @@ static bool link_has_rules(const struct sim *sim, const struct host *from, const
 /* Returns the first fault rule that fires for message `m` and counts its hit, or returns NULL. `m`
  * is NULL if the packet could not be decoded. */
 static const struct rule *fire_rule(struct sim *sim, const struct host *from, const struct host *to,
-  const struct neap_msg *m, bool only_delays)
+  const struct decoder *decoder, const struct neap_msg *m, bool only_delays)
 {
-  struct neap_rule_context context = {&sim->registry, address_of, sim};
+  struct neap_rule_context context = {&sim->registry, address_of, sim, &decoder->arrival.src};
   for (uint32_t r = 0; r < sim->rule_count; r++) {
     struct rule *rule = &sim->rules[r];
     if (only_delays && rule->action != NEAP_RULE_DELAY) continue;
@@ -57,8 +57,8 @@ bool neap_sim_packet_matches(
   struct neap_world *world, const struct neap_rule *rule, const struct neap_trace_packet *packet)
 {
   struct sim *sim = neap_sim_of(world);
-  struct neap_rule_context context = {&sim->registry, address_of, sim};
   struct decoder decoder;
+  struct neap_rule_context context = {&sim->registry, address_of, sim, &decoder.arrival.src};
   const struct neap_msg *m;
   if (rule->from && strcmp(rule->from, packet->from) != 0) return false;
   if (rule->to && *packet->to && strcmp(rule->to, packet->to) != 0) return false;
@@ -249,11 +249,11 @@ static void schedule_copy(struct rewrite *s, const struct rule *rule)
 
 static void apply_to_message(struct rewrite *s, const struct neap_msg *m)
 {
-  const struct rule *rule = fire_rule(s->sim, s->packet->from, s->to->host, m, false);
+  const struct rule *rule = fire_rule(s->sim, s->packet->from, s->to->host, &s->decoder, m, false);
   if (rule && rule->action == NEAP_RULE_DUPLICATE) {
     s->sim->counts.duplicated++;
     schedule_copy(s, rule);
-    rule = fire_rule(s->sim, s->packet->from, s->to->host, m, true);
+    rule = fire_rule(s->sim, s->packet->from, s->to->host, &s->decoder, m, true);
   }
   if (!rule && s->copies_each) schedule_copy(s, NULL);
   if (rule && rule->action == NEAP_RULE_DELAY) s->sim->counts.delayed++;
