@@ -155,7 +155,7 @@ describe("shutdown #real #slow", function()
 
   it("reports such an error object if it is raised outside neap.run", function()
     local output, status = run "error(setmetatable({}, { __tostring = function() return {} end }))"
-    expect.has(output, "neap: (error value cannot be converted to a string)")
+    expect.has(output, "neap: (the table result of __tostring cannot be converted to a string)")
     assert.equal(1, status)
   end)
 

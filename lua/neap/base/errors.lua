@@ -188,7 +188,7 @@ end
 ---@return string
 function errors.describe(value)
   local ok, text = pcall(contents, value, 1)
-  return ok and type(text) == "string" and text or "(error value cannot be converted to a string)"
+  return ok and text or "(error value cannot be converted to a string)"
 end
 
 --- Converts any error value to a string.

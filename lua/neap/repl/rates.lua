@@ -71,7 +71,7 @@ local function sample(self, path, number, is_counter)
 end
 
 local function to_number(value)
-  if type(value) == "cdata" and tostring(value):find "^%d+U?LL$" then return tonumber(value) end
+  if type(value) == "cdata" and to_text(value):find "^%d+U?LL$" then return tonumber(value) end
   return type(value) == "number" and value or nil
 end
 

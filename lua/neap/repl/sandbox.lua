@@ -13,6 +13,7 @@ local api = require "neap.api"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
+local show = require "neap.repl.show"
 
 local LIBRARIES = { "string", "table", "math", "bit", "coroutine", "os", "io", "debug" }
 local READONLY_LIBRARIES = { "string", "table", "math", "bit", "coroutine" }
@@ -89,7 +90,7 @@ local function add_output(lib, session)
   local partial = ""
   function lib.print(...)
     local parts = {}
-    for index = 1, select("#", ...) do parts[index] = tostring((select(index, ...))) end
+    for index = 1, select("#", ...) do parts[index] = show.printed((select(index, ...))) end
     session.print(partial .. table.concat(parts, "\t"))
     partial = ""
   end
@@ -97,7 +98,9 @@ local function add_output(lib, session)
     if partial ~= "" then session.write "\n" end
   end
   function session.write(...)
-    partial = partial .. table.concat { ... }
+    local ok, text = pcall(table.concat, { ... })
+    if not ok then errors.raise "io.write: expected strings and numbers; print shows any value" end
+    partial = partial .. text
     local lines, last = partial:match "^(.*)\n([^\n]*)$"
     if not lines and #partial < MAX_PARTIAL_LINE then return end
     session.print(lines or partial)

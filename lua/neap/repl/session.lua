@@ -480,7 +480,7 @@ local function print_outcome(self, text, outcome)
   elseif not outcome[1] then
     self.printed = 0 -- The error must be printed even if the output was truncated.
     local err = format_error(self, text, errors.caught(outcome[2]))
-    self.print(self.paint("error", escape.lines(err)))
+    self.print(self.paint("error", show.error(err)))
   elseif outcome.n == 2 and outcome[2] == nil and is_name(text) and not text:find "%f[%w]nil%f[%W]"
     then
     local name = text:match "[%w_]+"
@@ -510,12 +510,12 @@ local function report(self, text, outcome)
   self.failed = self.failed or not (ok and outcome[1]) or returned_failure
   if ok or core.guard_interrupted() then return end -- report_stop reports Ctrl-C and timeouts.
   ok, err = pcall(format_error, self, text, err)
-  self.print(self.paint("error", ok and err or UNPRINTABLE))
+  self.print(self.paint("error", ok and show.error(err) or UNPRINTABLE))
 end
 
 -- Prints an error that did not end a chunk, such as that of a callback typed in this session.
 function report_error(self, err)
-  local text = escape.lines(format_error(self, "", errors.text(err)))
+  local text = show.error(format_error(self, "", errors.text(err)))
   -- A callback can outlive an attached session, whose output then goes nowhere.
   if self.is_detached then return self.world.logger:write("warning", "repl_error", text) end
   self.print(self.paint("error", text))

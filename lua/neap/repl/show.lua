@@ -3,11 +3,13 @@
 -- Table keys are sorted, cycles are marked, lists of records are shown in columns and 64-bit
 -- integers are exact. Large values are visibly truncated unless they are wrapped in show.full.
 --
--- The only metamethod called is __tostring. If it fails for a nested value, the error is shown in
--- place of that value.
+-- The only metamethod called is __tostring, whose text is limited like a string. If it raises an
+-- error for a nested value, the error is shown in place of that value.
 
 local core = require "neap.core"
+local errors = require "neap.base.errors"
 local escape = require "neap.base.escape"
+local ffi = require "ffi"
 local format = require "neap.base.format"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
@@ -28,11 +30,15 @@ local LIMITS = {
 local UNLIMITED = { depth = math.huge, width = 80, entries = math.huge, keys = math.huge,
   values = math.huge, bytes = math.huge, text = math.huge }
 
+local function truncate(text, bytes)
+  if #text <= bytes then return text end
+  return ("%s... (%d bytes; full(...) shows all)"):format(text:sub(1, bytes), #text)
+end
+
 local function text_of(value)
-  local ok, text = pcall(tostring, value)
-  if ok and type(text) == "string" then return text end
-  return ("(__tostring of a %s failed: %s)"):format(type(value),
-    ok and "the result is not a string" or type(text) == "string" and text or type(text))
+  local ok, text = pcall(to_text, value)
+  if ok then return text end
+  return ("(__tostring of a %s failed: %s)"):format(type(value), errors.text(text))
 end
 
 -- Returns up to `max` keys of `t`, sorted. Omits the array indexes 1 to `skip`, if given.
@@ -47,15 +53,11 @@ local function sorted_keys(t, skip, max)
     end
   end
   table.sort(list, function(a, b)
-    if type(a) == "number" and type(b) == "number" then return a < b end
+    if (type(a) == "number") ~= (type(b) == "number") then return type(a) == "number" end
+    if type(a) == "number" then return a < b end
     return texts[a] < texts[b]
   end)
   return list
-end
-
-local function truncate(text, bytes)
-  if #text <= bytes then return text end
-  return ("%s... (%d bytes; full(...) shows all)"):format(text:sub(1, bytes), #text)
 end
 
 -- Quotes a string. If it looks like binary data, also escapes the bytes above 127.
@@ -70,15 +72,16 @@ local function quoted(value, limits)
 end
 
 local function scalar(value, limits)
-  if type(value) == "string" then return quoted(value, limits or LIMITS) end
+  if type(value) == "string" then return quoted(value, limits) end
   if quantity.is(value) then return quantity.short(value) end
-  if type(value) == "number" then return to_text(value) end
-  return (text_of(value):gsub("^(-?%d+)U?LL$", "%1"))
+  local text = text_of(value)
+  local is_integer = ffi.istype("int64_t", value) or ffi.istype("uint64_t", value)
+  return is_integer and text:match "^-?%d+" or truncate(text, limits.bytes)
 end
 
-local function key_text(key)
+local function key_text(key, limits)
   if keys.is_name(key) then return key end
-  return "[" .. scalar(key) .. "]"
+  return "[" .. scalar(key, limits) .. "]"
 end
 
 local function meta_of(value)
@@ -89,7 +92,8 @@ end
 -- True if the value is printed without listing fields: it is not a table, or it has a __tostring.
 local function is_scalar(value)
   local meta = meta_of(value)
-  return type(value) ~= "table" or (meta and rawget(meta, "__tostring") ~= nil)
+  local kind = type(meta and rawget(meta, "__tostring"))
+  return type(value) ~= "table" or kind == "function" or kind == "table" -- Others cannot be called.
 end
 
 -- ---- Lists of records ---------------------------------------------------------------------------
@@ -144,7 +148,7 @@ end
 local function columns(list, limits)
   local names, rows, count = column_names(list), {}, #list
   rows[1] = {}
-  for c, name in ipairs(names) do rows[1][c] = text_of(name) end
+  for c, name in ipairs(names) do rows[1][c] = truncate(text_of(name), limits.bytes) end
   for index = 1, math.min(count, limits.entries) do
     local cells = {}
     for c, name in ipairs(names) do
@@ -176,7 +180,7 @@ local function entries(value, depth, state)
       break
     end
     local text = render(rawget(value, key), depth + 1, state)
-    parts[#parts + 1] = key_text(key) .. " = " .. text
+    parts[#parts + 1] = key_text(key, limits) .. " = " .. text
   end
   return parts
 end
@@ -208,7 +212,7 @@ local function value_text(value, limits)
   end
   if not is_scalar(value) and is_records(value) then return columns(value, limits) end
   if type(value) == "table" and is_scalar(value) and not quantity.is(value) then
-    return truncate(tostring(value), limits.text) -- Errors in __tostring propagate.
+    return truncate(to_text(value), limits.text) -- Errors in __tostring propagate.
   end
   return render(value, 0, { seen = {}, limits = limits, budget = limits.values })
 end
@@ -280,6 +284,24 @@ function Full.__tostring(full) return values_text(full, UNLIMITED) end
 ---@param ... any
 ---@return table wrapper
 function show.full(...) return setmetatable({ n = select("#", ...), ... }, Full) end
+
+--- Formats an argument of `print`. A string stays as it is; the text of an object is limited and
+--- escaped like that of a result. Raises any error in its __tostring.
+---@param value any
+---@return string
+function show.printed(value)
+  if type(value) == "string" or type(value) == "number" then return tostring(value) end
+  if not is_scalar(value) then return ("table: %p"):format(value) end
+  local limits = meta_of(value) == Full and UNLIMITED or LIMITS
+  return escape.lines(truncate(to_text(value), limits.text))
+end
+
+--- Limits and escapes the text of an error.
+---@param text string
+---@return string
+function show.error(text)
+  return escape.lines(#text > LIMITS.text and text:sub(1, LIMITS.text) .. "..." or text)
+end
 
 --- Formats the values that a REPL input returned, separated by tabs.
 ---@param list table the values, with their count in `n`

@@ -15,6 +15,30 @@ local function completions(t, text)
   return found and table.concat(found.words, " ") or ""
 end
 
+describe("the text of an object", function()
+  it("is shown unaltered, limited and escaped, whatever __tostring returns", function()
+    local t = repl_session.new { "ann" }
+    t:eval "function object(f) return setmetatable({}, { __tostring = f }) end"
+    for body, expected in pairs {
+      ["return 1250"] = "1250", ["return '5LL'"] = "5LL", ["return"] = "nil result of __tostring",
+      ["return {}"] = "table result of __tostring", ["return 'a\\27[2J'"] = "a\\x1b[2J",
+      ["return ('x'):rep(1e5)"] = "x...", ["error(('\\27'):rep(4e4))"] = "",
+    } do
+      t:eval(("o = object(function() %s end)"):format(body))
+      for _, input in ipairs { "o", "{ o }", "{ [o] = 1 }", "{ { a = o } }", "print(o)", "error(o)",
+        "watch(function() return { [o] = 1 } end, { count = 1 })" } do
+        local text = t:eval(input)
+        has(text, expected)
+        assert.is_nil(text:find "neap/%a+/" or text:find "\27", input .. " with " .. body)
+        assert.is_true(#text < 130000 and not text:find(("x"):rep(30001), 1, true), input)
+      end
+    end
+    assert.equal(1e5, #t:eval "print(full(object(function() return ('x'):rep(1e5) end)))")
+    assert.equal("{}", t:eval "object(5)")
+    t:close()
+  end)
+end)
+
 describe("input", function()
   it("prints an expression after its last semicolon", function()
     local t = repl_session.new { "ann" }

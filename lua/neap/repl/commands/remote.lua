@@ -103,7 +103,7 @@ end
 
 -- Returns the first line of an error, without the source position.
 local function first_line(err)
-  return (tostring(err):gsub("^[^\n:]*:%d+: ", ""):gsub("^[?: ]+", ""):match "^[^\n]*")
+  return (errors.text(err):gsub("^[^\n:]*:%d+: ", ""):gsub("^[?: ]+", ""):match "^[^\n]*")
 end
 
 -- Returns the validated `timeout` option, or the default.
@@ -211,7 +211,7 @@ local function all(session, path, options)
   local list, known, has_lines = {}, {}, false
   for index, result in ipairs(results) do
     list[index] = cells(result)
-    has_lines = has_lines or tostring(list[index].value):find "\n"
+    has_lines = has_lines or to_text(list[index].value):find "\n"
     for key in keys.each(list[index]) do known[key] = true end -- any order: builds a set
     list[index].name = result.name
   end

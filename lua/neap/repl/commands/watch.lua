@@ -8,9 +8,11 @@ local Options = require "neap.base.options"
 local Rates = require "neap.repl.rates"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
+local escape = require "neap.base.escape"
 local format = require "neap.base.format"
 local layers = require "neap.repl.layers"
 local quantity = require "neap.base.quantity"
+local show = require "neap.repl.show"
 
 local watch = { title = "Watch" }
 
@@ -74,10 +76,10 @@ local function check_interrupt()
 end
 
 local function draw(session, text)
-  text = text:gsub("\n$", "")
+  text = escape.lines((text:gsub("\n$", "")))
   session.printed = 0 -- The output limit applies to each frame.
   if not session.redraw then return session.print(text) end
-  text = text:gsub("\t", "  "):gsub("[^%C\n]", "?")
+  text = text:gsub("\t", "  ")
   local width = session.width and session.width()
   -- Wrap, because redraw cuts lines at the terminal's width.
   session.redraw((width and format.wrap(text, width - 1, "    ") or text) .. "\n")
@@ -111,7 +113,7 @@ local function show_frames(session, subject, f, title, interval, count)
     if not ok and frame == 1 then error(text, 0) end
     local time = session.sim and tostring(quantity.time(started)) or os.date "%H:%M:%S"
     draw(session, ("%s  every %s: %s\n%s"):format(time, tostring(quantity.time(interval)), title,
-      ok and text or "error: " .. tostring(text)))
+      ok and text or "error: " .. show.error(text)))
     if frame == count or session.sim and not advance(session, interval) then return end
     if not session.sim then
       -- After a slow frame, the application still gets half an interval.
