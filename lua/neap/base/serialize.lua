@@ -7,7 +7,9 @@ local C = require "neap.base.cdef"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
+local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
+local to_text = require "neap.base.to_text"
 
 local serialize = {}
 
@@ -35,7 +37,7 @@ end
 -- Returns the tag and the bits of a 64-bit integer, a duration or a size; otherwise nil.
 local function read_cdata(value)
   -- ffi.istype accepts a type itself too.
-  if type(value) ~= "cdata" or tostring(value):find "^ctype<" then return nil end
+  if type(value) ~= "cdata" or to_text(value):find "^ctype<" then return nil end
   if ffi.istype(signed, value) then return "i", unsigned(value) end
   if ffi.istype(unsigned, value) then return "u", unsigned(value) end
   if not quantity.is(value) then return nil end
@@ -129,6 +131,17 @@ function serialize.to_body(value, operation, path)
   local bytes, len = serialize.lend(value, TABLE_PREFIX, path or "body")
   if not bytes and operation then errors.raise("%s: %s", operation, len) end
   return serialize.keep(bytes, len) or value
+end
+
+--- Returns options whose field `body` is bytes instead of a table, and any other value as it is.
+---@param options any is not changed
+---@param operation string names the caller in the error for a table that cannot be serialized
+---@return any options
+function serialize.with_body(options, operation)
+  if type(options) ~= "table" or type(rawget(options, "body")) ~= "table" then return options end
+  local copy = keys.copy(options)
+  copy.body = serialize.to_body(copy.body, operation)
+  return copy
 end
 
 --- Tests whether the body of a message starts like a table.

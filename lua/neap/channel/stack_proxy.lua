@@ -23,6 +23,7 @@ local quantity = require "neap.base.quantity"
 local to_text = require "neap.base.to_text"
 local reject_self = require("neap.base.argument").reject_self
 local require_lazily = require "neap.base.lazy"
+local serialize = require "neap.base.serialize"
 local suggest = require "neap.base.suggest"
 
 ---@module "neap.runtime.recorder"
@@ -228,6 +229,7 @@ function Stack.run_operation(channel, layer, name, argument)
   local private = channel[PRIVATE]
   -- Raises if the channel has closed since the operation was looked up.
   local class = live_layer(channel, layer).class
+  argument = serialize.with_body(argument, name)
   if type(argument) == "table" then argument = format.arguments(argument) end
   record_operation(private, layer, name, argument)
   argument = argument ~= nil and to_text(argument) or ""

@@ -23,6 +23,7 @@ local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local ladder = require "neap.debug.ladder"
 local quantity = require "neap.base.quantity"
+local serialize = require "neap.base.serialize"
 local to_text = require "neap.base.to_text"
 local trace = require "neap.debug.trace"
 local wire_format = require "neap.wire.format"
@@ -111,9 +112,10 @@ local function format_condition(options)
   for _, name in ipairs(keys.sorted(options)) do
     local value = options[name]
     if type(value) == "function" then value = "function" end
-    if type(value) == "table" then value = value.name or table.concat(value, "..") end
+    local carried = name == "body" and wire_format.table_body(serialize.to_body(value))
+    if type(value) == "table" then value = carried or value.name or table.concat(value, "..") end
     parts[#parts + 1] = ("%s = %s"):format(tostring(name),
-      type(value) == "string" and ("%q"):format(value) or to_text(value))
+      carried or type(value) == "string" and ("%q"):format(value) or to_text(value))
   end
   return table.concat(parts, ", ")
 end
@@ -551,10 +553,11 @@ function Sim:held_edit(index, changes)
     errors.raise("held_edit: expected a table of changes, for example { body = \"x\" }, got %s",
       type(changes) == "table" and "an empty table" or type(changes))
   end
+  changes = serialize.with_body(changes, "held_edit")
   for _, name in ipairs(keys.sorted(changes)) do
     if name == "body" then
       if type(changes.body) ~= "string" then
-        errors.raise("held_edit: 'body' must be a string, got %s", type(changes.body))
+        errors.raise("held_edit: 'body' must be a string or a table, got %s", type(changes.body))
       end
       change_held(self, "body", index, changes.body)
     else

@@ -8,6 +8,7 @@ local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
+local serialize = require "neap.base.serialize"
 local slice = require "neap.wire.slice"
 local suggest = require "neap.base.suggest"
 local validators = require "neap.layer.validators"
@@ -130,8 +131,9 @@ function inject.packet(world, from, to, options)
         suggest.nearest(name, keys.sorted(channels)))
     end
   end
+  options = serialize.with_body(options, "inject")
   if options.body ~= nil and type(options.body) ~= "string" then
-    errors.raise("inject: option 'body' must be a string, got %s", type(options.body))
+    errors.raise("inject: option 'body' must be a string or a table, got %s", type(options.body))
   end
   local headers = {}
   for _, layer in ipairs(keys.sorted(options)) do

@@ -20,7 +20,8 @@
 ---@field direction? string "up" or "down"
 ---@field from? string sender of the message
 ---@field to? string destination of the message
----@field body? string body of the message
+---@field body? string|table<any, any> The whole body, as it was sent. Fragments match once all
+---  those of the message have been seen.
 ---@field header? string layer whose header the message must have
 ---@field event? string|true select layer events of this kind, such as "suspect"; true for any
 ---@field view? integer|true select the view event with this view number; true for any
@@ -69,6 +70,7 @@ local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
 local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
+local serialize = require "neap.base.serialize"
 local suggest = require "neap.base.suggest"
 
 local trace = {}
@@ -98,6 +100,7 @@ local worlds = setmetatable({}, { __mode = "kv" })
 -- ---- Filters ------------------------------------------------------------------------------------
 
 local function term_value(name, value)
+  if name == "body" then value = serialize.to_body(value, "filter field 'body'") end
   if name == "view" and value == true then return "any" end
   if type(value) == "boolean" then return value and 1 or 0 end
   -- A channel stands for its name.

@@ -10,9 +10,11 @@
 
 local Recorder = require "neap.runtime.recorder"
 local errors = require "neap.base.errors"
+local fault_rule = require "neap.runtime.fault_rule"
 local format = require "neap.base.format"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
+local serialize = require "neap.base.serialize"
 local stack_proxy = require "neap.channel.stack_proxy"
 local suggest = require "neap.base.suggest"
 local undo = require "neap.channel.undo"
@@ -156,7 +158,7 @@ end
 
 -- Returns remarks about a rule that may match less than its author expects.
 local function remarks(members, match)
-  local list, names, known = {}, {}, {}
+  local list, names, known = { fault_rule.body_warning(match, members) }, {}, {}
   for _, member in ipairs(members) do
     local view = member:view() or { members = { member.name }, addresses = { member.address } }
     for index, name in ipairs(view.members) do
@@ -228,6 +230,7 @@ function live_rules.add(session, rules, action, options)
   if type(options) ~= "table" then
     errors.raise("%s: expected a table, as in %s { layer = \"nakack\", times = 1 }", action, action)
   end
+  options = serialize.with_body(options, action)
   local rule, members = { action = action, match = Recorder.plain(options), sites = {} }, {}
   for _, member in ipairs(session.world and session.world:list_channels() or {}) do
     if member:is_open() then members[#members + 1] = member end

@@ -91,6 +91,21 @@ local function literal(value, depth)
 end
 function Recorder.text(value) return literal(value) end
 
+-- By action, the position in its step or entry of the options that may have a `body`.
+local OPTIONS_AT = { drop = 2, delay = 2, duplicate = 2, inject = 2, held_edit = 3 }
+
+-- Makes a copy of options stand for the same body. An invalid body becomes false, because `literal`
+-- could make a valid table of it, and a replay would then perform a call that has failed.
+local function keep_body(copy, body)
+  if type(body) ~= "table" and literal(copy.body) ~= "{}" then return end
+  local bytes = serialize.to_body(body)
+  if type(bytes) ~= "string" then
+    copy.body = false
+  elseif not keys.deep_equal(copy.body, body) then
+    copy.body = bytes
+  end
+end
+
 --- Deep-copies an argument, replacing channels by their names, and durations and sizes by text.
 ---@param value any
 ---@param depth? integer for recursive calls
@@ -107,6 +122,8 @@ local function plain(value, depth)
     local body = serialize.to_body(value[3])
     if body ~= value[3] then copy[1], copy[3] = "send_encoded", body end
   end
+  local at = OPTIONS_AT[value[1]]
+  if type(copy[at]) == "table" then keep_body(copy[at], value[at].body) end
   return copy
 end
 function Recorder.plain(value) return plain(value) end
@@ -301,9 +318,7 @@ end
 ---@param ... any arguments; copied, because the caller may modify them later
 ---@return table entry
 function Recorder.call(name, ...)
-  local entry = { name }
-  for index = 1, select("#", ...) do entry[index + 1] = plain((select(index, ...))) end
-  return entry
+  return plain { name, ... }
 end
 
 --- Records that the simulation starts to run.

@@ -19,6 +19,7 @@ local core = require "neap.core"
 local decode_result = require("neap.runtime.result").decode
 local dissect = require "neap.wire.dissect"
 local errors = require "neap.base.errors"
+local fault_rule = require "neap.runtime.fault_rule"
 local follow = require "neap.debug.follow"
 local inject = require "neap.debug.inject"
 local introspect = require "neap.runtime.introspect"
@@ -27,6 +28,7 @@ local manual = require "neap.sim.manual"
 local order = require "neap.sim.order"
 local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
+local serialize = require "neap.base.serialize"
 local suggest = require "neap.base.suggest"
 
 require "neap.debug" -- Adds channel methods, and lets other members inspect this process.
@@ -305,7 +307,7 @@ end
 
 local function add_rule(sim, action, method, options)
   if sim.world.manual then return manual[method](sim, options) end
-  options = Recorder.plain(options)
+  options = Recorder.plain(serialize.with_body(options, method))
   Options.check(method, argument.typed(method, "options", options, "table"), ANY_NAMES)
   local terms = {}
   for _, name in ipairs(keys.sorted(options)) do
@@ -318,6 +320,7 @@ local function add_rule(sim, action, method, options)
   if not id then errors.raise("%s: %s", method, problem) end
   sim.rules[id] = { action = method, match = options }
   return id, sim:warn_unknown(endpoints(options))
+    or fault_rule.body_warning(options, sim.world:list_channels())
 end
 
 --- Selects the messages that a fault rule applies to. All given fields must match.
@@ -326,7 +329,8 @@ end
 ---@field from? string|neap.Channel sending member
 ---@field to? string|neap.Channel receiving member
 ---@field layer? string layer whose header the message must have
----@field body? string body of the message
+---@field body? string|table<any, any> The whole body, as it was sent. If the message is fragmented,
+---  the rule applies from the fragment that completes it, normally the last one.
 ---@field times? integer maximum number of matches (default: no limit)
 ---@field probability? number probability that the rule applies to a matching message (default 1)
 ---@field by? neap.DurationLike for sim:delay, the additional delay
@@ -337,7 +341,7 @@ end
 ---@api sim:drop
 ---@param options neap.RuleOptions|integer in manual mode, the number of the one message to drop
 ---@return integer id for sim:hits and sim:clear
----@return string? warning if a named member has not joined yet
+---@return string? warning if a named member has not joined yet, or `raft` hides the body
 function Sim:drop(options) return add_rule(self, C.NEAP_RULE_DROP, "drop", options) end
 
 --- Adds a rule that delays matching messages by the time given in `by`.
@@ -524,7 +528,7 @@ end
 ---@field from string|neap.Channel
 ---@field to? string|neap.Channel A member (default: multicast).
 ---@field bytes? string
----@field body? string
+---@field body? string|table<any, any>
 ---@field [string] neap.Fields
 
 --- Sends a forged packet: either one message of a member, built from header fields, or raw bytes

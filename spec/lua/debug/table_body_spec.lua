@@ -5,7 +5,9 @@ local build = require "support.build"
 local expect = require "support.expect"
 local generate = require "neap.wire.wireshark.generate"
 local neap = require "neap"
+local group = require "support.group"
 local quantity = require "neap.base.quantity"
+local replay = require "neap.sim.replay"
 local sample = require "support.fixtures.sample_report"
 local scenario = require "neap.scenario"
 local schedule = require "neap.sim.schedule"
@@ -166,6 +168,81 @@ describe("a table as a message #once", function()
     options[1], options.stack, options.report = "tables", relay_stack, false
     function options.eventually(members) return (members.bob.received[1] or {}).count == 12 end
     assert.is_nil((scenario.try(options)))
+  end)
+end)
+
+describe("a table as the body of a rule or filter", function()
+  -- The fields `name`, 1 and 2 make it look like a channel and a range.
+  local function order(size, first, last)
+    return { first, 2, blob = ("x"):rep(size), name = "a\0b", z = { last, TIMED } }
+  end
+
+  for stack, size in pairs { lan = 0, secure = 3000, jgroups_udp_new = 130000 } do
+    it(("selects only an equal message of %d bytes on %s"):format(size, stack), function()
+      local g, traced = group.new { stack = stack }, 0
+      local body = order(size, 1, 1)
+      local rules = { g.sim:drop { to = "bob", body = body, times = 1 },
+        g.sim:delay { to = "cho", body = body, by = "1ms", times = 1 } }
+      g.sim:trace { member = "bob", layer = "app", body = body,
+        print = function() traced = traced + 1 end }
+      g.sim:stop_when { member = "bob", layer = "nakack", body = body, times = 1 }
+      -- Between them, these have every fragment of the wanted message.
+      g.ann:send(order(size, 0, 1))
+      g.ann:send(order(size, 1, 0))
+      g.cho:send(order(size, 1, 0))
+      assert.is_true(g.sim:run "1s")
+      assert.same({ 0, 0, 0 }, { g.sim:hits(rules[1]), g.sim:hits(rules[2]), traced })
+      g.ann:send(body)
+      assert.equal("stopped", select(2, g.sim:run "2s"))
+      g.sim:run "2s"
+      assert.same({ 1, 1, 1 }, { g.sim:hits(rules[1]), g.sim:hits(rules[2]), traced })
+      assert.equal(4, #g.bodies.bob)
+    end)
+  end
+
+  it("is replayed, also if it has a duration or was refused", function()
+    local sim, got = neap.sim { record = true }, {}
+    local on = { message = function(msg) table.insert(got, msg.value) end }
+    local ann = sim:join("group", { stack = "bare", name = "ann" })
+    sim:join("group", { stack = "bare", name = "bob", on = on })
+    for _, method in ipairs { "drop", "inject" } do
+      expect.fails(method .. ": body.f: cannot serialize a function", sim[method], sim,
+        { from = "ann", body = { f = print } })
+      expect.fails("got function", sim[method], sim, { from = "ann", body = print })
+    end
+    sim:drop { to = "bob", body = TIMED, times = 1 }
+    sim:stop_when { member = "bob", layer = "app", body = ORDER, times = 1 }
+    has(sim:stops()[1].when, "body = " .. TEXT)
+    ann:send(TIMED)
+    sim:run "10ms"
+    sim:inject { from = "ann", to = "bob", body = ORDER }
+    sim:run "10ms"
+    sim:held_edit(1, { body = { TIMED } })
+    sim:inject { from = "ann", to = "bob", body = TIMED }
+    sim:run "10ms"
+    assert.same({ { TIMED }, TIMED }, got)
+    local path = build.write("tables/rules.run", "")
+    sim:record(path)
+    local player = replay.open(replay.read(path))
+    player:play()
+    assert.same({ sim:hash(), 1 }, { player.sim:hash(), player.sim:hits(1) })
+    player.sim:close()
+    sim:close()
+  end)
+
+  it("gets a warning if raft hides it", function()
+    local sim = neap.sim {}
+    sim:join("group", { stack = "raft", name = "ann", with = { raft = { voters = "ann" } } })
+    has(select(2, sim:drop { body = ORDER }), "'body' matches only unicasts")
+    assert.is_nil((select(2, sim:drop { layer = "raft" })))
+    sim:close()
+  end)
+
+  it("is printed in a step that matches the same bytes again", function()
+    for _, body in ipairs { ORDER, TIMED } do
+      local step = assert(loadstring("return " .. schedule.text { "drop", { body = body } }))()
+      assert.equal(serialize.to_body(body), serialize.to_body(step[2].body))
+    end
   end)
 end)
 

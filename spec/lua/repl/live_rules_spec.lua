@@ -47,6 +47,19 @@ describe("a fault rule at a live REPL", function()
     end)
   end
 
+  it("matches a table, and refuses one that is too large", function()
+    local g, eval = start "secure"
+    eval "drop { to = bob, body = { item = 'a \"b\"\\0', n = { 1 } }, times = 1 }"
+    eval "delay { to = cho, body = { item = 'rice' } }"
+    g.ann:send { item = "rice" }
+    g.ann:send { item = 'a "b"\0', n = { 1 } }
+    g.sim:run "2ms"
+    assert.equal("1\t1", eval "hits(1), hits(2)")
+    has(eval "rules()", 'body={item=rice} to="cho"')
+    assert.equal(2, g.bob.drop:rule { body = { item = "tea" } })
+    has(eval "drop { body = { ('x'):rep(5000) } }", "at most 511 bytes")
+  end)
+
   it("delays only matching messages, once, and releases them on clear()", function()
     local g, eval = start "lan"
     eval "delay { from = ann, to = bob, body = 'a', by = '100ms' }"

@@ -7,7 +7,7 @@
 -- those of its reply to the snapshot's survey, if there is one.
 
 local application = require "neap.debug.why.application"
-local format_arguments = require("neap.base.format").arguments
+local fault_rule = require "neap.runtime.fault_rule"
 local introspect = require "neap.runtime.introspect"
 local quantity = require "neap.base.quantity"
 local text = require "neap.debug.why.text"
@@ -256,7 +256,7 @@ local function check_link(findings, snapshot, from, to)
   end
   for _, rule in ipairs(snapshot:fault_rules(from, to)) do
     add_fault(findings, "fault rule", ("sim:clear(%d)"):format(rule.id),
-      "fault rule %d, %s { %s }, matched %s", rule.id, rule.action, format_arguments(rule.match),
+      "fault rule %d, %s { %s }, matched %s", rule.id, rule.action, fault_rule.text(rule.match),
       text.count(rule.hits, "time"))
   end
 end

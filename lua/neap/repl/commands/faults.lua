@@ -6,7 +6,7 @@
 local argument = require "neap.base.argument"
 local changes = require "neap.repl.changes"
 local errors = require "neap.base.errors"
-local format = require "neap.base.format"
+local fault_rule = require "neap.runtime.fault_rule"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local live_rules = require "neap.repl.live_rules"
@@ -15,12 +15,14 @@ local faults = { title = "Inject faults", mutates = true }
 
 faults.usage = {
   { "drop", "drop { layer = \"nakack\", seqno = 5, times = 1 }",
-    "drop messages that match from, to, layer, header fields or body; returns a rule id" },
+    "drop messages that match from, to, layer, header fields or body (a string or a whole table); "
+    .. "returns a rule id" },
   { "delay", "delay { to = \"bob\", by = \"30ms\" }", "delay matching messages (see drop)" },
   { "duplicate", "duplicate { to = \"bob\", times = 3 }",
     "duplicate matching messages (see drop)" },
   { "inject", "inject { from = \"ann\", nakack = { type = \"highest\", seqno = 1 } }",
-    "send a forged message, given its body and header fields", simulated = true },
+    "send a forged message, given its body (a string or a table) and header fields",
+    simulated = true },
   { "rules", "rules()", "list the active faults and their match counts", readonly = true },
   { "hits", "hits(1)", "show how many times rule 1 has matched", readonly = true,
     example = "hits(drop { to = \"bob\" })" },
@@ -85,7 +87,7 @@ local function list(session)
   local lines = {}
   each_rule(session, function(rule, id)
     lines[#lines + 1] = { id = id, action = rule.action,
-      rule = format.arguments(rule.match), hits = hits_of(session, id) }
+      rule = fault_rule.text(rule.match), hits = hits_of(session, id) }
   end)
   for _, fault in ipairs(session.sim and session.sim.cuts or {}) do
     lines[#lines + 1] = { id = "-", action = fault.action, rule = fault.text .. "; heal() ends it",

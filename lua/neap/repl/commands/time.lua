@@ -24,8 +24,9 @@ time.usage = {
     .. "goes back ten, and in a replay back \"50ms\" that much time",
     example = "assert(not pcall(back))" },
   { "stop", "stop.when { member = \"bob\", layer = \"nakack\", type = \"msg\", seqno = 5 }",
-    "set a breakpoint; other keys are direction, event, view, timer, packet, from, body, times, "
-    .. "where (a function) and any header field (a value or a range such as \"5..9\")" },
+    "set a breakpoint; other keys are direction, event, view, timer, packet, from, body (a string "
+    .. "or a whole table), times, where (a function) and any header field (a value or a range such "
+    .. "as \"5..9\")" },
   { "stop", "stop.when { counter = \"bob.nakack.xmit_reqs_sent\" }",
     "stop when a metric changes, or when it crosses a threshold given as above = N or below = N" },
   { "stop", "stop.when { violation = true }", "stop when a checker reports a violation" },
