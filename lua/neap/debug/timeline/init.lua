@@ -1,6 +1,7 @@
 -- channel:timeline: what has happened at all members of a group, in the order of time.
 
 local Options = require "neap.base.options"
+local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
 local introspect = require "neap.runtime.introspect"
@@ -66,6 +67,14 @@ local function read_kinds(kind)
   return kinds and keys.set(kinds) or known
 end
 
+local function read_since(since)
+  local is_valid, ns = pcall(quantity.ns, since)
+  if not is_valid then
+    argument.reject("timeline", "option 'since'", "a time such as \"10min\"", since)
+  end
+  return ns
+end
+
 local function describe_missing(missing)
   local names_by_reason, notes = {}, {}
   for _, name in ipairs(keys.sorted(missing)) do
@@ -120,7 +129,7 @@ function timeline.timeline(channel, options)
     errors.raise "timeline: option 'member' must be a member or its name"
   end
   member = member and format.printable(member)
-  local max_age = options.since ~= nil and quantity.ns(options.since) or nil
+  local max_age = options.since ~= nil and read_since(options.since) or nil
   if introspect.is_closed(channel) then errors.raise("timeline: %s is closed", channel.name) end
   local world = introspect.world(channel)
   local sources, missing = transfer.collect(channel, max_age)

@@ -73,9 +73,9 @@ end
 
 function describe.departure(record)
   if not (record.view and record.peer) then return nil end
-  local text = record.action ~= "excluded" and record.peer .. " left"
-    or ("excluded %s: %s"):format(record.peer, record.text ~= "" and record.text or "reason unknown")
-  local line = view_line(record, text)
+  local reason = record.text ~= "" and record.text or "reason unknown"
+  local line = view_line(record, record.action ~= "excluded" and record.peer .. " left"
+    or ("excluded %s: %s"):format(record.peer, reason))
   line.is_vague = record.text == ""
   return line
 end
@@ -111,7 +111,9 @@ end
 
 describe.layer_change = describe.setting
 
-function describe.trial(record) return { text = record.text, member = record.by, key = record.text } end
+function describe.trial(record)
+  return { text = record.text, member = record.by, key = record.text }
+end
 
 function describe.leader(record) return { text = record.text, key = record.text, is_own = true } end
 

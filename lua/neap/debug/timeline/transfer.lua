@@ -66,7 +66,8 @@ function transfer.read_page(source, page)
   end
   source.incomplete = {}
   for index = 1, #timeline.KINDS do
-    if IS_KIND[page.incomplete[index]] then table.insert(source.incomplete, page.incomplete[index]) end
+    local kind = page.incomplete[index]
+    if IS_KIND[kind] then table.insert(source.incomplete, kind) end
   end
 end
 

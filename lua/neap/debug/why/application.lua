@@ -13,7 +13,9 @@ local application = {}
 
 local RECENT_NS = C.NEAP_RECENT_SECONDS * 1e9
 local EXCLUSION_NS = 3600e9 -- An operator often arrives well after an exclusion has healed.
-local MAX_EXCLUSIONS = 6 -- After a partition, each side has excluded every member of the other.
+-- The exclusions that a member lists, and that an answer shows. After a partition, each side has
+-- excluded every member of the other.
+local MAX_LISTED, MAX_SHOWN = 32, 6
 
 --- Reports the callbacks that have made no progress for Activity.PERIOD. Calls of the same handler
 --- that are suspended at the same line share one finding.
@@ -115,6 +117,7 @@ function application.exclusions(snapshot, channel, max_age)
       and record.age < (max_age or EXCLUSION_NS) then
       local key = record.by .. "\0" .. record.peer
       if not by_pair[key] then
+        if #list == MAX_LISTED then break end
         by_pair[key] = { member = record.peer, by = record.by, count = 0, latest = record }
         table.insert(list, by_pair[key])
       end
@@ -164,8 +167,8 @@ function application.add_exclusions(answer, snapshot, name)
   for _, report in ipairs(snapshot.survey and snapshot.survey.reports or {}) do
     add(report.exclusions)
   end
-  answer:add_findings { unpack(list, 1, math.min(#list, MAX_EXCLUSIONS)) }
-  if #list > MAX_EXCLUSIONS then answer:add("and %d more exclusions", #list - MAX_EXCLUSIONS) end
+  answer:add_findings { unpack(list, 1, math.min(#list, MAX_SHOWN)) }
+  if #list > MAX_SHOWN then answer:add "there were further exclusions" end
   if list[1] then answer:suggest(name and "timeline { member = %q }" or "timeline()", name) end
 end
 

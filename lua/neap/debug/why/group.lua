@@ -30,8 +30,6 @@ local group = {}
 -- they fill at least this fraction of the send window, or when a fixed member does not ack them.
 local RETENTION_THRESHOLD = 0.5
 
-local MAX_REPORTED_EXCLUSIONS = 16 -- Keeps a reply to a survey small.
-
 local function has_high_retention(snapshot, channel)
   for _, connection in ipairs(snapshot:inspect(channel, "unicast", "windows")) do
     if connection.link_overdue then return true end
@@ -277,7 +275,6 @@ function group.report(channel)
   local report = delivery.report(snapshot, channel)
   report.application = application.findings(snapshot, channel)
   report.exclusions = application.exclusions(snapshot, channel)
-  for index = #report.exclusions, MAX_REPORTED_EXCLUSIONS + 1, -1 do report.exclusions[index] = nil end
   report.faults, report.transfer = member.own_findings(snapshot, channel)
   local problem = diagnose_member(snapshot, channel)
   report.problem = problem and { summary = problem.summary, evidence = problem.evidence,
