@@ -48,6 +48,7 @@ function embed.start(repl)
   protect_host()
   repl = repl or real.is_repl_requested()
   world = real.new()
+  world.is_guest = true
   metrics.serve_if_requested(world)
   world.driving = true -- C runs the event loop, so code typed into the REPL must not.
   if repl then

@@ -17,7 +17,7 @@
 -- { "tasks" }, or one that concerns the packet buffer; see buffer_transfer.lua.
 --
 -- Invariant: no request executes code from the client, or changes anything at the inspected member
--- but its packet buffer.
+-- but its packet buffer, and the traces and profiles of { "probe", request }; see probe.lua.
 
 local Options = require "neap.base.options"
 local Services = require "neap.channel.services"
@@ -143,6 +143,9 @@ function remote.answer(channel, path)
   if type(path) == "table" and path[1] == "config" then return sources.answer(channel) end
   if type(path) == "table" and path[1] == "tasks" then
     return require("neap.debug.tasks").list(introspect.world(channel), channel.name)
+  end
+  if type(path) == "table" and path[1] == "probe" then
+    return require("neap.debug.probe").serve(channel, path[2])
   end
   if type(path) ~= "string" then
     errors.raise("remote inspection: expected a path such as \"nakack\", got %s", type(path))

@@ -183,23 +183,25 @@ local function to_stdout(text) io.write(text, "\n") end
 --- Starts a trace. Raises an error if an option is invalid or too many traces are active.
 ---@param world table
 ---@param options? neap.TraceOptions|neap.TraceFilter|function
+---@param source? table has functions to call in place of core.tap_open, tap_take and tap_close
 ---@return neap.Trace trace
 ---@return string|nil warning if the filter names a member that has not joined yet
-function trace.new(world, options)
+function trace.new(world, options, source)
   options = check_options(options)
-  local warning = trace.check_target(world, options)
+  local warning = not source and trace.check_target(world, options) or nil
   local count, time = options.count or DEFAULT_COUNT, options.time or DEFAULT_TIME
   -- With a `where` predicate, `count` is enforced in Lua rather than in C, because only the events
   -- that pass the predicate are counted.
   local max_events = options.where and MAX_COUNT or count
-  local tap, problem = core.tap_open(world.handle, trace.filter_terms(options, NON_FILTER_OPTIONS),
+  local open = (source or core).tap_open
+  local tap, problem = open(world.handle, trace.filter_terms(options, NON_FILTER_OPTIONS),
     max_events, math.min(quantity.limit(time), quantity.LONGEST), not options.internal)
   if not tap then errors.raise("trace: %s", problem) end
   world.last_trace = world.last_trace + 1
   local t = setmetatable({ id = world.last_trace, tap = tap, where = options.where, count = count,
     limit = tostring(time), show = options.print or to_stdout, shown = 0, suppressed = 0 }, Trace)
   if not world.is_sim then t.start_time = world:now() end
-  worlds[t] = world
+  worlds[t], t.source = world, source
   table.insert(world.traces, t)
   return t, warning
 end
@@ -236,7 +238,7 @@ local function print_events(self, events)
 end
 
 local function print_pending(self)
-  local events, ended, more = core.tap_take(worlds[self].handle, self.tap)
+  local events, ended, more = (self.source or core).tap_take(worlds[self].handle, self.tap)
   if not events then return end
   print_events(self, events)
   self.more = more + self.suppressed
@@ -269,7 +271,7 @@ function Trace:stop()
   local world = worlds[self]
   self.ended = true
   if not world then return end -- It has been collected.
-  if not world.finished then core.tap_close(world.handle, self.tap) end
+  if not world.finished then (self.source or core).tap_close(world.handle, self.tap) end
   for index, other in ipairs(world.traces) do
     if other == self then table.remove(world.traces, index) break end
   end

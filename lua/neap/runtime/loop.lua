@@ -275,6 +275,7 @@ function loop.start(main, options)
   local is_first = not loop.active
   local self, run = add_run(main, options)
   if not is_first then return run end
+  self.world.is_guest = true
   self.world.wait_advice = "must be called in a coroutine of Neap; use neap.spawn or run:spawn"
   local function attach()
     attach_to_luv(self, function(is_luv_idle, is_idle)

@@ -46,6 +46,7 @@ local store = require_lazily "neap.runtime.store"
 ---@field generated_names? integer the number of results of default_name
 ---@field wall_clock? fun(): number real worlds: the time of day
 ---@field wait_advice? string real worlds in another event loop: how its callbacks can wait
+---@field is_guest? boolean real worlds: a host program owns the event loop and the signals
 ---@field stdin? table real worlds: buffered standard input (stdin.lua)
 ---@field is_sim? boolean
 ---@field sim? neap.Sim

@@ -18,6 +18,7 @@ local function repl_at_ann(g, lines)
     lines[#lines + 1] = text
   end }
   commands.register(s)
+  s.env.sim = g.sim
   s.sequential, s.order = true, { "ann" }
   s.members = setmetatable({ ann = g.ann }, { __newindex = function() end })
   s.names = function() return { "ann" } end
@@ -34,7 +35,7 @@ describe("tracing everything during remote inspection #once", function()
   it("shows the inspection's own traffic only on request", function()
     local g = group.new {}
     local enter, env = repl_at_ann(g, {})
-    enter "function at_bob(own) return trace { member = 'bob', to = 'bob', layer = 'app', \z
+    enter "function at_bob(own) return sim:trace { member = 'bob', to = 'bob', layer = 'app', \z
       internal = own, print = function() end } end"
     enter "plain, named = at_bob(false), at_bob(true)"
     enter "answer = on('bob', 'view.id')"
@@ -50,7 +51,7 @@ describe("tracing everything during remote inspection #once", function()
     -- Disable the layers' invariant checks, which are too slow for this much traffic.
     g.sim.world.pointer.checking = false
     enter "everything = trace { count = 200, time = '61s' }"
-    enter "function at_bob(own) return trace { member = 'bob', to = 'bob', layer = 'app', \z
+    enter "function at_bob(own) return sim:trace { member = 'bob', to = 'bob', layer = 'app', \z
       internal = own, count = 1000, time = '61s', print = function() end } end"
     enter "plain, named, answers = at_bob(false), at_bob(true), 0"
     enter(("for _ = 1, %d do if on('bob', 'view.id') == 'ann|2' then answers = answers + 1 end \z

@@ -1,7 +1,8 @@
--- REPL commands that show message flow: trace, ladder, follow and packet_buffer. See
--- lua/neap/debug/.
+-- REPL commands that show what members are doing: trace, profile, ladder, follow and packet_buffer.
+-- See lua/neap/debug/.
 
 local Options = require "neap.base.options"
+local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
 local follow = require "neap.debug.follow"
 local format = require "neap.base.format"
@@ -9,21 +10,28 @@ local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local ladder = require "neap.debug.ladder"
 local live = require "neap.debug.live"
+local probes = require "neap.repl.probes"
 local readonly = require "neap.repl.readonly"
+local suggest = require "neap.base.suggest"
 local task = require "neap.repl.task"
 local trace = require "neap.debug.trace"
 
 local group = { title = "Trace" }
 
+local DEFAULT_PROFILE_TIME = "5s"
+
 group.usage = {
   { "trace", "trace { member = \"bob\", layer = \"nakack\", type = \"msg\", seqno = \"5..9\" }",
     "print matching messages and events as they pass between layers; takes the filters of "
     .. "stop.when, plus count (lines to print, default 100), time (duration, default \"10s\") and "
-    .. "internal = true (include the REPL's own queries)" },
+    .. "internal = true (include the REPL's own queries); a member in another process must have "
+    .. "been started with --repl" },
   { "trace", "trace(function(event) return (event.bytes or 0) > 1000 end)",
     "trace the events for which the function returns true" },
   { "trace", "trace { dropped = true }", "trace dropped messages and the layers that drop them" },
   { "trace", "trace.stop()", "stop all traces; trace.list() lists them" },
+  { "profile", "profile(bob, \"5s\")", "show the busiest functions of the handlers and Lua layers "
+    .. "in a member's process, for up to a minute; also profile \"5s\"" },
   { "ladder", "ladder()", "draw recent packets as a sequence diagram; also ladder(50), ladder(bob) "
     .. "or, with filter options, ladder { layer = \"nakack\", background = true }" },
   { "ladder", "ladder { lost = true }", "draw only the packets that were lost; a live group also "
@@ -94,14 +102,41 @@ local function guard_callbacks(session, options)
   return copy
 end
 
+-- Returns the local channel through which to reach a member, and whether it is in another process.
+local function locate(session, name)
+  local channel = session.member() -- This also refreshes session.members.
+  if session.sim or session.members[name] then return session.member(name), false end
+  if session.is_member(name) then return channel, true end
+  local view = channel:view()
+  errors.raise("unknown member '%s'%s", name, suggest.nearest(name, view and view.members or {}))
+end
+
+local function profile(session, member, time)
+  local is_name = type(member) == "string" and (member:find "^%a" or session.is_member(member))
+  if time == nil and not is_name and not introspect.is_channel(member) then
+    member, time = nil, member
+  end
+  local name = introspect.name_of(member or session.used or session.member())
+  argument.typed("profile", "the member", name, "string")
+  return probes.profile(session, (locate(session, name)), name, time or DEFAULT_PROFILE_TIME)
+end
+
 -- Defines `trace`, and session.end_traces(all), which stops this session's traces or all traces.
 local function register_trace(session, define)
   local world, owned = session.world, setmetatable({}, { __mode = "k" })
   define("trace", function(options)
     if type(options) == "function" then options = { where = options } end
+    if introspect.is_channel(options) or session.is_member(options) then
+      options = { member = options }
+    end
     if options ~= nil and type(options) ~= "table" then return trace.new(world, options) end
-    if introspect.is_channel(options) then options = { member = options.name } end
-    local t, hint = trace.new(world, guard_callbacks(session, options or {}))
+    options = guard_callbacks(session, options or {})
+    options.member = introspect.name_of(options.member) or session.used
+    if not session.sim and type(options.member) == "string" then
+      local _, is_remote = locate(session, options.member)
+      if is_remote then return probes.trace(session, options, owned) end
+    end
+    local t, hint = trace.new(world, options)
     owned[t] = true
     return t, hint
   end)
@@ -151,6 +186,7 @@ end
 --- Defines the REPL commands of this group by calling `define(name, f)` for each.
 function group.register(session, define)
   register_trace(session, define)
+  define("profile", function(member, time) return profile(session, member, time) end)
   if not session.sim then return register_live(session, define) end
   define("packet_buffer", function(setting)
     local state = "a simulation always records its packets"
