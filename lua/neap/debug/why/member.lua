@@ -287,6 +287,15 @@ local function suggest_clear(snapshot, channel, layer)
   return id and ("clear(%d)"):format(id)
 end
 
+-- Reports the parameter `direction` of a discard layer if it is losing `messages`.
+local function check_discard(findings, channel, layer, direction, messages)
+  local loss, path = layer.read(direction), layer.name .. "." .. direction
+  if loss == 0 or layer.read("dropped_" .. direction) == 0 then return end
+  add_likely(findings, ("%s.%s = 0"):format(text.variable(channel.name), path),
+    "layer %s of %s drops %g %% of %s (%s = %g)", layer.name, channel.name, loss * 100, messages,
+    path, loss)
+end
+
 --- Reports the channel's drop, discard and delay layers that are interfering with its messages.
 ---@return Finding[] findings only a message that is lost for good counts as a fault
 function member.injected_faults(snapshot, channel, findings)
@@ -303,11 +312,10 @@ function member.injected_faults(snapshot, channel, findings)
     end
   end
   for _, layer in ipairs(snapshot:instances(channel, "discard")) do
-    local loss = math.max(layer.read "up", layer.read "down")
-    if loss >= HIGH_LOSS then
-      add_likely(findings, nil, "layer %s of %s drops %.0f %% of its messages", layer.name,
-        channel.name, loss * 100)
-    end
+    local from = layer.read "from"
+    check_discard(findings, channel, layer, "up",
+      from == "" and "its incoming messages" or "the messages from " .. from)
+    check_discard(findings, channel, layer, "down", "its outgoing messages")
   end
   for _, layer in ipairs(snapshot:instances(channel, "delay")) do
     local held = layer.read "buffered_up" + layer.read "buffered_down"

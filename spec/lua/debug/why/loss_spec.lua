@@ -1,6 +1,7 @@
 -- why() and the log on links that lose packets, and why() on groups that are only busy.
 
 local PRIVATE = require "neap.runtime.private"
+local expect = require "support.expect"
 local from_own_process = require "support.fixtures.own_process"
 local group = require "support.group"
 local neap = require "neap"
@@ -50,6 +51,24 @@ describe("why() with a lossy link", function()
     g.sim:set { from = "dee", to = "bob", loss = 0 }
     g.sim:run "11s"
     assert.equal("nothing is stuck", ask(g))
+  end)
+
+  it("names a discard layer while it drops messages", function()
+    local g = new_group { stack = neap.stack(function(s)
+      return s.extend("lan", { s.before("udp", s.discard {}) })
+    end) }
+    g.bob.discard.up, g.dee.discard.down = 0.05, 0.1
+    g.cho.stack:set { discard = { up = 0.5, from = "nobody" } }
+    send_for(g, 1)
+    g.sim:run "2s"
+    for _, answer in ipairs { ask(g), tostring(from_own_process(g, why.group)) } do
+      expect.has_all(answer, "bob.discard.up = 0\n", "dee.discard.down = 0",
+        "layer discard of bob drops 5 % of its incoming messages (discard.up = 0.05)",
+        "layer discard of dee drops 10 % of its outgoing messages (discard.down = 0.1)")
+      assert.is_nil(answer:find "discard of cho")
+    end
+    g.bob.discard.up, g.dee.discard.down = 0, 0
+    assert.is_nil(ask(g):find "discard")
   end)
 
   for _, mode in ipairs { "nak", "ack" } do
