@@ -94,14 +94,6 @@ NEAP_EXPORT void neap_bind_in_flight_free(struct neap_in_flight *in_flight)
   free(in_flight);
 }
 
-/* Returns a record from the channel's journal, or NULL. `back` is 0 for the newest change, 1 for
- * the one before, and so on. */
-NEAP_EXPORT struct neap_journal_entry *neap_bind_journal(struct neap_channel *channel, int back)
-{
-  struct neap_journal *journal = &channel->journal;
-  return neap_journal_at(journal, journal->written - 1 - (uint64_t)back);
-}
-
 /* Stores the latest view event, so that Lua's pointers to the view's members stay valid. Takes
  * ownership of `event`, which may be NULL, and frees the event stored before. */
 NEAP_EXPORT void neap_bind_retain_view(struct neap_channel *channel, struct neap_event *event)

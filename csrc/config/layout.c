@@ -584,18 +584,17 @@ static struct neap_change *plan_reset(
 static int migrate(struct neap_stack *stack, const struct neap_layout *layout,
   const struct neap_set *changes, bool apply, struct neap_text *reason)
 {
-  char name[NEAP_ADDR_TEXT], text[REASON_SIZE] = "";
+  char text[REASON_SIZE] = "";
   struct migration *m = neap_calloc(1, sizeof *m);
   int code = plan_migration(stack, layout, m, reason);
   if (!code && m->count) {
-    struct neap_peer *requester = neap_peer_find(stack, &layout->requester);
     struct neap_edit_set set = {.edits = m->edits,
       .count = m->count,
       .changes = changes,
       .is_group_wide = true,
       .epoch = layout->epoch,
-      .by = requester ? neap_peer_text(requester, name) : neap_addr_text(&layout->requester, name),
-      .mine = requester && requester->self,
+      .by = neap_journal_author(stack->owner->journal, layout->epoch, &layout->creator),
+      .mine = neap_addr_equal(&layout->requester, &stack->self->addr),
       .undo = layout->undo};
     /* The layout takes precedence over a vote for parameters, which may refer to old layers. */
     const struct neap_set *prepared = stack->prepared;

@@ -143,9 +143,9 @@ static void log_change(const struct neap_layer *layer, const struct neap_journal
   const char *from = entry->secret ? neap_attr_mask() : entry->from;
   const char *to = entry->secret ? neap_attr_mask() : entry->to;
   snprintf(text, sizeof text, "%s.%s changed from %s to %s", entry->layer, entry->attr, from, to);
-  neap_layer_log(layer, &(struct neap_record){NEAP_LEVEL_INFO, "setting", text,
-                          .fields = {{"by", entry->by}, {"scope", entry->epoch ? "group" : "local"},
-                            {"parameter", entry->attr}, {"old", from}, {"new", to}}});
+  neap_journal_log(layer->stack, entry, "setting", text,
+    (struct neap_record_field[]){
+      {"parameter", entry->attr}, {"old", from}, {"new", to}, {"layer", entry->layer}, {0}});
 }
 
 /* Returns `value` as a text, which may be in `buffer`. */
@@ -159,16 +159,13 @@ static const char *format_value(
  * values are readable. */
 static void journal_set(struct neap_stack *stack, const struct neap_set *set)
 {
-  struct neap_journal *journal = stack->owner->journal;
   char from[TEXT_SIZE], to[TEXT_SIZE], replaced[TEXT_SIZE];
   for (unsigned i = 0; i < set->count; i++) {
     const struct neap_change *change = &set->changes[i];
     struct neap_value before = neap_attr_get(change->layer, change->attr);
     struct neap_journal_entry entry = {
-      .set = journal->sets,
-      .time = stack->world->now,
       .epoch = set->epoch,
-      .by = set->by ? set->by : stack->owner->name,
+      .by = set->by,
       .layer = change->layer->name,
       .attr = change->attr->name,
       .from = format_value(change->attr, &before, from),
@@ -177,14 +174,13 @@ static void journal_set(struct neap_stack *stack, const struct neap_set *set)
       .replaced = neap_assignment_get(change->layer, change->attr, change->assignment.scope),
       .was_in_force = neap_assignment_resolve(change->layer, change->attr, NULL),
       .live = change->attr->live,
-      .mine = !set->by || set->mine,
+      .mine = set->mine,
       .secret = change->attr->secret,
       .undo = set->undo,
     };
     entry.replaced.value.text = format_value(change->attr, &entry.replaced.value, replaced);
     entry.was_in_force.value.text = entry.from;
-    neap_journal_add(journal, &entry);
-    log_change(change->layer, neap_journal_at(journal, journal->written - 1));
+    log_change(change->layer, neap_journal_add(stack, &entry));
   }
   stack->owner->ops->sample(stack->owner);
 }
@@ -229,47 +225,48 @@ static struct neap_set *save_values(const struct neap_set *set)
   return saved;
 }
 
-static void log_trial(const struct neap_stack *stack, const char *text, const char *by)
-{
-  struct neap_record record = {NEAP_LEVEL_INFO, "trial", text, .member = stack->self->name,
-    .group = stack->cluster, .fields = {{by ? "by" : NULL, by}}};
-  neap_logger_write(stack->world->logger, &record);
-}
-
 static void begin_trial(struct neap_stack *stack, const struct neap_set *set)
 {
-  struct neap_journal *journal = stack->owner->journal;
   char buffer[TEXT_SIZE];
   struct neap_text text = neap_text_of(buffer, sizeof buffer);
   for (unsigned i = 0; i < set->count; i++)
     neap_text_add(&text, "%s %s.%s", i ? "," : "trial of", set->changes[i].layer->name,
       set->changes[i].attr->name);
   stack->before_trial = save_values(set);
-  neap_journal_start_set(journal, 0, false);
-  neap_journal_add(journal, &(struct neap_journal_entry){.set = journal->sets,
-                              .time = stack->world->now,
-                              .by = set->by,
-                              .to = buffer,
-                              .is_trial = true});
-  log_trial(stack, buffer, set->by);
+  neap_journal_start_set(stack->owner->journal, 0, false);
+  struct neap_journal_entry entry = {
+    .by = set->by, .to = buffer, .is_trial = true, .trial = set->trial};
+  neap_journal_log(
+    stack, neap_journal_add(stack, &entry), "trial", buffer, (struct neap_record_field[]){{0}});
   stack->owner->ops->sample(stack->owner);
 }
 
-void neap_stack_end_trial(struct neap_stack *stack)
+static void end_trial(struct neap_stack *stack, bool is_finished)
 {
   struct neap_set *saved = stack->before_trial;
   if (!saved) return;
   stack->before_trial = NULL;
   put_values(stack, saved);
   free(saved);
-  log_trial(stack, "the trial has ended", NULL);
+  struct neap_journal_entry *entry = stack->owner->journal->newest;
+  while (entry && !entry->is_trial) entry = entry->older;
+  if (entry) {
+    entry->is_finished = is_finished;
+    neap_journal_log(stack, entry, "trial", "the trial has ended",
+      (struct neap_record_field[]){{"outcome", is_finished ? "finished" : "interrupted"}, {0}});
+  }
   stack->owner->ops->sample(stack->owner);
+}
+
+void neap_stack_end_trial(struct neap_stack *stack)
+{
+  end_trial(stack, false);
 }
 
 int neap_stack_set(struct neap_stack *stack, const struct neap_set *set, char *reason, size_t size)
 {
   if (set->is_trial && !set->count) {
-    neap_stack_end_trial(stack);
+    end_trial(stack, set->is_finished);
     return 0;
   }
   int code = neap_stack_validate_set(stack, set, reason, size);
@@ -280,7 +277,7 @@ int neap_stack_set(struct neap_stack *stack, const struct neap_set *set, char *r
     return 0;
   }
   neap_stack_end_trial(stack);
-  neap_journal_start_set(stack->owner->journal, set->epoch, false);
+  neap_journal_start_set(stack->owner->journal, set->by ? set->epoch : 0, false);
   neap_stack_store_set(stack, set);
   return 0;
 }
@@ -288,6 +285,7 @@ int neap_stack_set(struct neap_stack *stack, const struct neap_set *set, char *r
 void neap_stack_restore_settings(struct neap_stack *stack)
 {
   struct neap_origins *origins = stack->owner->origins;
+  neap_journal_expect(stack->owner->journal, "on joining");
   if (!origins->overrides) return;
   char by[NEAP_NAME_MAX + sizeof " (restored)"], reason[NEAP_EVENT_TEXT];
   snprintf(by, sizeof by, "%s (restored)", stack->owner->name);
@@ -319,28 +317,64 @@ void neap_stack_restore_settings(struct neap_stack *stack)
 
 /* ---- Journal ---- */
 
-static void free_entry(struct neap_journal_entry *entry)
+static void drop_oldest_set(struct neap_journal *journal)
 {
-  if (!entry) return;
-  neap_stack_edit_free(entry->inverse);
-  free(entry);
+  uint64_t set = journal->oldest->set;
+  while (journal->oldest && journal->oldest->set == set) {
+    struct neap_journal_entry *entry = journal->oldest;
+    journal->oldest = entry->newer;
+    journal->count--;
+    neap_stack_edit_free(entry->inverse);
+    free(entry);
+  }
+  *(journal->oldest ? &journal->oldest->older : &journal->newest) = NULL;
+}
+
+void neap_journal_expect(struct neap_journal *journal, const char *occasion)
+{
+  journal->occasion = occasion;
+  journal->vote.epoch = 0;
+}
+
+const char *neap_journal_author(
+  const struct neap_journal *journal, uint64_t epoch, const struct neap_addr *creator)
+{
+  const struct neap_journal_vote *vote = &journal->vote;
+  return vote->epoch == epoch && neap_addr_equal(&vote->creator, creator) ? vote->by : NULL;
 }
 
 void neap_journal_start_set(struct neap_journal *journal, uint64_t epoch, bool is_edit)
 {
-  const struct neap_journal_entry *last = neap_journal_at(journal, journal->written - 1);
+  const struct neap_journal_entry *last = journal->newest;
   /* An edit is a change of layers, and only its entries have an `inverse`. The parameters and the
    * edits of one group-wide change have the same epoch, and share one set. */
   bool follows_edit = last && last->inverse;
-  if (!epoch || !last || last->epoch != epoch || follows_edit == is_edit) journal->sets++;
+  if (epoch && last && last->epoch == epoch && follows_edit != is_edit) return;
+  journal->sets++;
+  while (journal->oldest && (journal->sets - journal->oldest->set >= NEAP_JOURNAL_SIZE ||
+                              journal->count > NEAP_JOURNAL_MAX_ENTRIES))
+    drop_oldest_set(journal);
 }
 
 /* The entry and its strings share one allocation. */
-void neap_journal_add(struct neap_journal *journal, const struct neap_journal_entry *entry)
+const struct neap_journal_entry *neap_journal_add(
+  struct neap_stack *stack, const struct neap_journal_entry *entry)
 {
   static thread_local uint64_t order;
+  struct neap_journal *journal = stack->owner->journal;
   struct neap_journal_entry e = *entry;
+  e.older = journal->newest;
+  e.set = journal->sets;
   e.order = ++order;
+  e.time = stack->world->now;
+  if (!e.by && e.epoch) {
+    e.inherited = journal->occasion;
+    e.epoch = 0;
+    e.mine = e.undo = false;
+  } else if (!e.by) {
+    e.by = stack->owner->name;
+    e.mine = true;
+  }
   journal->version++;
   const char **strings[] = {&e.by, &e.layer, &e.attr, &e.from, &e.to, &e.member, &e.replaced.source,
     &e.replaced.value.text, &e.was_in_force.source, &e.was_in_force.value.text, &e.old_class_name};
@@ -357,25 +391,41 @@ void neap_journal_add(struct neap_journal *journal, const struct neap_journal_en
   }
   e.replaced.value.type = e.was_in_force.value.type = NEAP_TEXT;
   *copy = e;
-  struct neap_journal_entry **at = &journal->entries[journal->written++ % NEAP_JOURNAL_SIZE];
-  free_entry(*at);
-  *at = copy;
+  *(journal->newest ? &journal->newest->newer : &journal->oldest) = copy;
+  journal->newest = copy;
+  journal->written++;
+  journal->count++;
+  return copy;
 }
 
-struct neap_journal_entry *neap_journal_at(const struct neap_journal *journal, uint64_t n)
+static const char *scope_of(const struct neap_journal_entry *entry)
 {
-  if (n >= journal->written || journal->written - n > NEAP_JOURNAL_SIZE) return NULL;
-  return journal->entries[n % NEAP_JOURNAL_SIZE];
+  if (entry->inherited) return "inherited";
+  if (*entry->member) return "members";
+  return entry->epoch || entry->is_trial ? "group" : "local";
+}
+
+void neap_journal_log(const struct neap_stack *stack, const struct neap_journal_entry *entry,
+  const char *event, const char *text, const struct neap_record_field *fields)
+{
+  char change[NEAP_NUMBER_TEXT];
+  uint64_t id = entry->is_trial ? entry->trial : entry->epoch;
+  snprintf(change, sizeof change, "%llu", (unsigned long long)id);
+  struct neap_record record = {NEAP_LEVEL_INFO, event, text, stack->self->name, stack->cluster,
+    {{"by", entry->inherited ? NULL : entry->by}, {"scope", scope_of(entry)},
+      {"change", id ? change : NULL, true}}};
+  for (unsigned i = 3; fields->name; i++) record.fields[i] = *fields++;
+  neap_logger_write(stack->world->logger, &record);
 }
 
 void neap_journal_mark_undone(struct neap_journal *journal, uint64_t set)
 {
-  for (unsigned i = 0; i < NEAP_JOURNAL_SIZE; i++)
-    if (journal->entries[i] && journal->entries[i]->set == set) journal->entries[i]->undone = true;
+  for (struct neap_journal_entry *entry = journal->oldest; entry; entry = entry->newer)
+    if (entry->set == set) entry->undone = true;
 }
 
 void neap_journal_free(struct neap_journal *journal)
 {
-  for (unsigned i = 0; i < NEAP_JOURNAL_SIZE; i++) free_entry(journal->entries[i]);
+  while (journal->oldest) drop_oldest_set(journal);
   *journal = (struct neap_journal){0};
 }

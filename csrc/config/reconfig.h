@@ -8,6 +8,7 @@
 
 #include "config/origin.h"
 
+struct neap_record_field;
 struct neap_stack_edit;
 struct neap_text;
 
@@ -25,11 +26,13 @@ struct neap_change {
 struct neap_set {
   const struct neap_change *changes;
   unsigned count;
-  const char *by;   /* Name of the requester, or NULL for the local application. */
+  const char *by;   /* Name of the requester, or NULL; see neap_journal_add(). */
   bool mine;        /* The requester named in `by` is the local member. */
   bool undo;        /* This change set reverts an earlier one. */
   bool is_dry_run;  /* The members only vote on a group-wide change. */
   bool is_trial;    /* The values are temporary; see neap_stack_set(). */
+  bool is_finished; /* The trial that this set ends has run to its end. */
+  uint32_t trial;   /* Tells the requester's trials apart. */
   uint64_t epoch;   /* Version of the group-wide settings, or 0 for a local change. */
   uint64_t timeout; /* Timeout of a group-wide change in ns; 0 selects the stack's default. */
   /* If not 0, a group-wide change fails with NEAP_RESET if the settings have reached this epoch. */
@@ -84,17 +87,20 @@ void neap_stack_restore_settings(struct neap_stack *stack);
 
 /* ---- Journal ---- */
 
-/* Number of parameter changes that the journal retains. A new one overwrites the oldest. */
-enum { NEAP_JOURNAL_SIZE = 256 };
+/* The journal retains the latest NEAP_JOURNAL_SIZE change sets, or as many whole ones as fit into
+ * NEAP_JOURNAL_MAX_ENTRIES. */
+enum { NEAP_JOURNAL_SIZE = 256, NEAP_JOURNAL_MAX_ENTRIES = 32 * NEAP_JOURNAL_SIZE };
 
 struct neap_journal_entry {
+  struct neap_journal_entry *older, *newer;
   /* Number of the change set, from 1. Parameters that were changed together have the same
    * number. */
   uint64_t set;
   uint64_t order; /* Orders the entries of all journals, even at equal times. Set when added. */
   uint64_t time;  /* World time of the change in ns. */
-  uint64_t epoch; /* Version of the group-wide settings, or 0 for a local change. */
-  const char *by; /* Name of the requester. */
+  uint64_t epoch; /* Version of the group-wide settings; 0 for a local or an inherited change. */
+  const char *by; /* Name of the requester, or "" for an inherited change. */
+  const char *inherited; /* The journal's `occasion` for an inherited change, otherwise NULL. */
   /* The names of the layer and the parameter, and the old and new values as text. */
   const char *layer, *attr, *from, *to;
   const char *member; /* The member that a group-wide change names, or "". */
@@ -109,33 +115,58 @@ struct neap_journal_entry {
   uint8_t live; /* enum neap_live: when the change takes effect. */
   bool mine;    /* The local member requested the change. */
   bool secret;  /* The values are only for an undo, and must not be shown. */
-  /* The entry is about a line of the group settings instead of this member's value. Only the
-   * requester has these, which it needs for an undo. */
+  /* The entry is about a line of the group settings instead of this member's value. The requester
+   * needs these for an undo, and a member that the change names to tell its scope. */
   bool is_group_setting;
-  bool is_removal; /* The change has removed that line. */
-  bool is_trial;   /* A trial has begun. Only `by` and `to`, which describes it, are set. */
-  bool undo;       /* The change reverts an earlier one. */
-  bool undone;     /* The change has been reverted. */
+  bool is_removal;  /* The change has removed that line. */
+  bool is_trial;    /* A trial has begun. Only `by` and `to`, which describes it, are set. */
+  bool is_finished; /* That trial has run to its end. */
+  uint32_t trial;   /* Its number at the requester. */
+  bool undo;        /* The change reverts an earlier one. */
+  bool undone;      /* The change has been reverted. */
 };
 
-/* A ring buffer of the most recent parameter changes. A zeroed struct is an empty journal. */
+/* The most recent changes. A zeroed struct is an empty journal.
+ *
+ * The group's settings and layers are state, and name only the requester of their latest change. A
+ * member therefore knows the author and the time only of a change that it has voted on. Whatever
+ * else it gets from the group is "inherited". */
 struct neap_journal {
   uint64_t written, sets; /* Total numbers of entries and change sets ever recorded. */
   uint64_t version;       /* Increases with each entry, and with each step of a trial. */
-  /* Owned; entry n is at index n % NEAP_JOURNAL_SIZE. */
-  struct neap_journal_entry *entries[NEAP_JOURNAL_SIZE];
+  struct neap_journal_entry *oldest, *newest; /* Owned list of `count` entries. */
+  uint32_t count;
+  const char *occasion; /* Static; says when the member inherits now, such as "on joining". */
+  /* The latest vote since the join or merge. The requester may have left by the commit. */
+  struct neap_journal_vote {
+    uint64_t epoch;
+    struct neap_addr creator;
+    char by[NEAP_ADDR_TEXT];
+  } vote;
 };
+
+/* Forgets the vote, because the member is about to inherit on `occasion`, a static string. */
+void neap_journal_expect(struct neap_journal *journal, const char *occasion);
+
+/* Returns the name of the requester of a version of the group's settings or layers (borrowed), or
+ * NULL if this member's latest vote was not on that version. */
+const char *neap_journal_author(
+  const struct neap_journal *journal, uint64_t epoch, const struct neap_addr *creator);
 
 /* Starts the next change set. A group-wide change sets its parameters at the commit and changes its
  * layers at the flush, in either order; the later of these parts continues the set of the first. */
 void neap_journal_start_set(struct neap_journal *journal, uint64_t epoch, bool is_edit);
 
-/* Appends a copy of `entry` and its strings; NULL becomes "". Takes ownership of `inverse`. */
-void neap_journal_add(struct neap_journal *journal, const struct neap_journal_entry *entry);
+/* Appends a copy of `entry` and its strings to the current change set, with the present time, and
+ * returns it. A NULL string becomes "". Takes ownership of `inverse`. An entry without `by` is
+ * inherited if it has an epoch, and otherwise by the local application. */
+const struct neap_journal_entry *neap_journal_add(
+  struct neap_stack *stack, const struct neap_journal_entry *entry);
 
-/* Returns the `n`th parameter change ever recorded, counting from 0. Returns NULL if that entry was
- * overwritten or does not exist yet. */
-struct neap_journal_entry *neap_journal_at(const struct neap_journal *journal, uint64_t n);
+/* Writes the log record `event` with the author, scope and id of `entry`, followed by `fields`,
+ * which end with a NULL name. */
+void neap_journal_log(const struct neap_stack *stack, const struct neap_journal_entry *entry,
+  const char *event, const char *text, const struct neap_record_field *fields);
 
 /* Records that a group of parameter changes was reverted, by setting `undone` in every journal
  * entry whose `set` field equals `set`. */

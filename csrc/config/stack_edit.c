@@ -470,30 +470,18 @@ static const char *edit_text(const struct neap_stack_edit *edit,
   return text;
 }
 
-static void log_edit(const struct neap_stack *stack, const struct neap_journal_entry *entry)
-{
-  neap_logger_write(stack->world->logger,
-    &(struct neap_record){NEAP_LEVEL_INFO, "layer_change", entry->to, .member = stack->self->name,
-      .group = stack->cluster,
-      .fields = {
-        {"by", entry->by}, {"scope", entry->epoch ? "group" : "local"}, {"layer", entry->layer}}});
-}
-
 static void journal_edits(struct plan *plan)
 {
   const struct neap_edit_set *set = plan->set;
   struct neap_stack *stack = plan->stack;
-  struct neap_journal *journal = stack->owner->journal;
   char text[3 * LINE_SIZE];
-  neap_journal_start_set(journal, set->epoch, true);
+  neap_journal_start_set(stack->owner->journal, set->by ? set->epoch : 0, true);
   for (unsigned i = 0; i < set->count; i++) {
     const struct neap_stack_edit *edit = &set->edits[i];
     const struct neap_class *old_class = plan->inverses[i]->layer.class;
     struct neap_journal_entry entry = {
-      .set = journal->sets,
-      .time = stack->world->now,
       .epoch = set->epoch,
-      .by = set->by ? set->by : stack->owner->name,
+      .by = set->by,
       .layer = edit->op == NEAP_EDIT_INSERT ? neap_layer_spec_name(&edit->layer) : edit->target,
       .attr = "",
       .from = "",
@@ -501,14 +489,14 @@ static void journal_edits(struct plan *plan)
       .inverse = plan->inverses[i],
       .old_class_name = old_class ? old_class->name : NULL,
       .live = NEAP_NOW,
-      .mine = !set->by || set->mine,
+      .mine = set->mine,
       .undo = set->undo,
     };
     plan->inverses[i] = NULL;
     entry.inverse->layer.class = NULL;
-    neap_journal_add(journal, &entry);
+    neap_journal_log(stack, neap_journal_add(stack, &entry), "layer_change", entry.to,
+      (struct neap_record_field[]){{"layer", entry.layer}, {0}});
     neap_class_unref(old_class);
-    log_edit(stack, &entry);
   }
 }
 

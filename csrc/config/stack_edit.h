@@ -38,7 +38,7 @@ struct neap_edit_set {
   const struct neap_set *changes;
   bool is_group_wide; /* All members make the change at the same point. */
   uint64_t epoch;     /* For the journal: the epoch of a group-wide change, otherwise 0. */
-  const char *by;     /* Name of the requester, or NULL for the local application. */
+  const char *by;     /* Name of the requester, or NULL; see neap_journal_add(). */
   bool mine;          /* The requester named in `by` is the local member. */
   bool undo;          /* This set reverts an earlier one. */
 };

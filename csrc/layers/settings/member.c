@@ -17,6 +17,7 @@
 
 #include "base/minmax.h"
 
+#include <stdio.h>
 #include <string.h>
 
 /* A member waits this much longer than the coordinator before it gives up on a settings change. The
@@ -272,6 +273,18 @@ void settings_clear_prepared(struct settings *s)
   settings_layouts(s)->voted = false;
 }
 
+/* Tells the journal who has requested `table`, and that the join or merge is over. */
+static void note_vote(struct settings *s, const struct table *table)
+{
+  char name[NEAP_ADDR_TEXT];
+  struct neap_journal *journal = s->layer.stack->owner->journal;
+  const struct neap_peer *requester = neap_peer_find(s->layer.stack, &table->requester);
+  if (!s->join.is_waiting) journal->occasion = "late";
+  journal->vote = (struct neap_journal_vote){table->epoch, table->creator};
+  snprintf(journal->vote.by, sizeof journal->vote.by, "%s",
+    requester ? neap_peer_text(requester, name) : neap_addr_text(&table->requester, name));
+}
+
 /* Checks that this member can apply the proposed group settings in `table`, and the layers in
  * `layout` unless its epoch is 0. If so, returns 0, and the stack rejects conflicting local changes
  * until settings_clear_prepared(). Otherwise returns a negative error code and appends an
@@ -283,6 +296,7 @@ int settings_prepare(struct settings *s, const struct table *table,
   settings_clear_prepared(s);
   s->validated++;
   s->merging = false;
+  note_vote(s, table);
   neap_origins_precede(s->layer.stack->owner->origins, table->epoch);
   if (!s->prepared.plan) s->prepared.plan = neap_calloc(1, sizeof *s->prepared.plan);
   settings_make_plan(s, table, true, s->prepared.plan);
@@ -358,6 +372,7 @@ void settings_member_on_view(struct settings *s)
   if (s->layer.view->merged) {
     s->merge_view = s->layer.view->number;
     s->merging = true;
+    neap_journal_expect(s->layer.stack->owner->journal, "in a merge");
   }
   bool reunited = neap_is_reunited(s->layer.view, s->layer.view->members[0]);
   for (unsigned i = 0; i < SETTINGS_MAX_PENDING; i++) {

@@ -29,6 +29,7 @@
 
 #include "layers/settings/settings.h"
 
+#include "base/minmax.h"
 #include "core/sealer.h"
 
 #include <stdio.h>
@@ -452,8 +453,11 @@ void settings_make_plan(
   for (const char *at = text; next_own(s, text, &at, &new);) {
     struct neap_change change = {0};
     if (is_vote && is_earlier(s, table, new)) continue;
-    if (find_own(s, current, parameter_of(new), &old) && !compare_slices(old.line, new.line))
-      continue;
+    bool has_old = find_own(s, current, parameter_of(new), &old);
+    if (has_old && !compare_slices(old.line, new.line)) continue;
+    /* An older entry for all comes into force here because this member's own has ended. */
+    if (has_old && names_member(old) && new.epoch < table->epoch)
+      change.member = s->layer.stack->owner->name;
     if (find_attr(s, parameter_of(new), &change, &plan->problems)) add_change(plan, change, &new);
   }
   for (const char *at = current; next_own(s, current, &at, &old);) {
@@ -472,17 +476,31 @@ static void warn_not_applied(struct settings *s, const char *reason)
   neap_warn(&s->layer, NULL, "cannot apply a group setting at this member: %s", reason);
 }
 
-/* Applies all parameter changes in `plan` atomically. If the stack rejects them as a whole, applies
- * them one at a time and warns about each one that fails. */
-static void apply_plan(
-  struct settings *s, const struct plan *plan, const struct table *table, bool is_mine)
+/* Returns the name of the requester of `table`, or NULL unless this member has voted on it and has
+ * missed no change before it. */
+static const char *find_author(const struct settings *s, const struct table *table)
 {
-  char name[NEAP_ADDR_TEXT], reason[SETTINGS_REASON_SIZE];
+  struct entry old, new;
+  if (table->epoch > neap_max(s->current.epoch, settings_layouts(s)->applied.epoch) + 1)
+    return NULL;
+  /* After a merge, the missed change can have the epoch of this member's own table. */
+  for (const char *at = table->text; next_entry(&at, &new);) {
+    bool is_known = find_entry(s->current.text, new.name, &old) && old.epoch == new.epoch;
+    if (!is_known && is_earlier(s, table, new)) return NULL;
+  }
+  return neap_journal_author(s->layer.stack->owner->journal, table->epoch, &table->creator);
+}
+
+/* Applies all parameter changes in `plan` atomically. If the stack rejects them as a whole, applies
+ * them one at a time and warns about each one that fails. `by` is NULL if they are inherited. */
+static void apply_plan(struct settings *s, const struct plan *plan, const struct table *table,
+  const char *by, bool is_mine)
+{
+  char reason[SETTINGS_REASON_SIZE];
   struct neap_stack *stack = s->layer.stack;
-  struct neap_peer *requester = neap_peer_find(stack, &table->requester);
   struct neap_set set = {.changes = plan->changes,
     .count = plan->count,
-    .by = requester ? neap_peer_text(requester, name) : neap_addr_text(&table->requester, name),
+    .by = by,
     .mine = is_mine,
     .undo = table->undo,
     .epoch = table->epoch};
@@ -494,8 +512,8 @@ static void apply_plan(
   }
 }
 
-/* Records in the requester's journal that `table` replaces the entry `old` by `new`. One of the two
- * may be NULL. */
+/* Records in the journal that `table` replaces the entry `old` by `new`. One of the two may be
+ * NULL. */
 static void journal_entry(
   struct settings *s, const struct table *table, const struct entry *old, const struct entry *new)
 {
@@ -503,19 +521,17 @@ static void journal_entry(
   char name[VALUE_SIZE], from[VALUE_SIZE], to[VALUE_SIZE], source[VALUE_SIZE];
   char *member = copy_slice(old ? old->name : new->name, name);
   const char *layer = strsep(&member, "."), *attr = strsep(&member, "@");
-  const struct neap_journal_entry *last =
-    neap_journal_at(owner->journal, owner->journal->written - 1);
+  const struct neap_journal_entry *last = owner->journal->newest;
+  bool is_mine = settings_is_requested_here(s, table);
   if (!last || last->epoch != table->epoch) neap_journal_start_set(owner->journal, 0, false);
-  struct neap_journal_entry entry = {.set = owner->journal->sets,
-    .time = neap_now(&s->layer),
-    .epoch = table->epoch,
-    .by = owner->name,
+  struct neap_journal_entry entry = {.epoch = table->epoch,
+    .by = is_mine ? owner->name : owner->journal->vote.by,
     .layer = layer,
     .attr = attr,
     .to = new ? copy_slice(new->value, to) : NULL,
     .member = member,
     .live = NEAP_NOW,
-    .mine = true,
+    .mine = is_mine,
     .is_group_setting = true,
     .is_removal = !new,
     .undo = table->undo};
@@ -525,7 +541,7 @@ static void journal_entry(
       .value.text = copy_slice(old->value, from),
       .epoch = old->epoch,
       .incarnation = old->incarnation};
-  neap_journal_add(owner->journal, &entry);
+  neap_journal_add(s->layer.stack, &entry);
 }
 
 static void journal_entries(struct settings *s, const struct table *table)
@@ -533,7 +549,7 @@ static void journal_entries(struct settings *s, const struct table *table)
   struct entry old, new;
   for (const char *at = table->text; next_entry(&at, &new);) {
     bool has_old = find_entry(s->current.text, new.name, &old);
-    if (!has_old || compare_slices(old.line, new.line))
+    if ((!has_old || compare_slices(old.line, new.line)) && !is_earlier(s, table, new))
       journal_entry(s, table, has_old ? &old : NULL, &new);
   }
   for (const char *at = s->current.text; next_entry(&at, &old);)
@@ -585,7 +601,7 @@ static void plan_file_values(
 
 /* A layer that the group has added replaces its namesake in a joiner's stack, with all parameters.
  * If it came from a file that does not supersede the joiner's, restores the joiner's own values. */
-static void restore_file_values(struct settings *s)
+static void restore_file_values(struct settings *s, const char *by)
 {
   const struct neap_layouts *layouts = settings_layouts(s);
   struct plan plan;
@@ -597,7 +613,7 @@ static void restore_file_values(struct settings *s)
     uint64_t epoch = neap_layout_added_in(&layouts->applied, layer->name);
     if (epoch && skips_applied(s, s->current.text, "", epoch)) plan_file_values(&plan, layer, spec);
   }
-  if (plan.count) apply_plan(s, &plan, &s->current, false);
+  if (plan.count) apply_plan(s, &plan, &s->current, by, false);
 }
 
 /* Applies the current group settings again after a flush, which may have added layers. */
@@ -616,8 +632,8 @@ void settings_reapply(struct settings *s)
     s->has_unapplied = false;
     if (plan.problems.len) warn_not_applied(s, plan.problems_text);
   }
-  if (plan.count) apply_plan(s, &plan, &s->current, false);
-  restore_file_values(s);
+  if (plan.count) apply_plan(s, &plan, &s->current, NULL, false);
+  restore_file_values(s, NULL);
 }
 
 /* Copies `table` into the current group settings, sets this member's parameters accordingly, and
@@ -635,13 +651,16 @@ void settings_adopt(struct settings *s, const struct table *table)
   if (request && !request->is_edit) request->epoch = table->epoch;
   if (s->merging) warn_replaced(s, &plan);
   if (s->join.is_waiting && !s->current.epoch) warn_if_superseded(s, table);
-  if (plan.count) apply_plan(s, &plan, table, settings_is_requested_here(s, table));
-  if (settings_is_requested_here(s, table)) journal_entries(s, table);
+  const char *by = find_author(s, table);
+  bool is_mine = settings_is_requested_here(s, table), is_named = false;
+  for (unsigned i = 0; i < plan.count; i++) is_named |= plan.changes[i].member != NULL;
+  if (plan.count) apply_plan(s, &plan, table, by, is_mine);
+  if (by ? is_mine || is_named : request != NULL) journal_entries(s, table);
   s->current = *table;
   s->epoch = table->epoch;
   s->entries = settings_count(table->text);
   s->adopted++;
-  restore_file_values(s);
+  restore_file_values(s, by);
   settings_annotate(s);
   neap_event_up(
     &s->layer, &NEAP_EVENT(settings_changed, .epoch = table->epoch, .creator = table->creator,

@@ -249,7 +249,7 @@ local function record_step(private, plans, options)
   end
   private.world:input { "change", private.label, items, all = options.all, undo = options.undo,
     timeout = timeout, below_epoch = options.below_epoch, is_dry_run = options.is_dry_run,
-    trial_by = options.trial_by }
+    trial_by = options.trial_by, trial = options.trial, is_finished = options.is_finished }
 end
 
 -- Fills in a struct neap_change, which then points into `item`.
@@ -288,6 +288,7 @@ local function submit(channel, plans, options)
   set.changes, set.count, set.undo = list, #plans, options.undo or false
   set.below_epoch, set.is_dry_run = options.below_epoch or 0, options.is_dry_run or false
   set.is_trial, set.by = options.trial_by ~= nil, options.trial_by
+  set.trial, set.is_finished = options.trial or 0, options.is_finished or false
   set.timeout = options.timeout and math.min(quantity.limit(options.timeout), quantity.LONGEST) or 0
   -- The last arguments keep the memory that `set` points to alive while Lua layers run.
   local code, problem = core.set(private.world.handle, private.id, set, edit_set,
@@ -309,10 +310,11 @@ end
 --- Applies a step of a trial at this member, without waiting; see neap_stack_set.
 ---@param channel neap.Channel
 ---@param plans table[] empty to end the trial
----@param by string the name of the trial's requester
+---@param trial { by: string, number: integer, is_finished: boolean? }
 ---@return string|nil problem
-function reconfig.apply_trial_step(channel, plans, by)
-  local code, problem = submit(channel, plans, { trial_by = by })
+function reconfig.apply_trial_step(channel, plans, trial)
+  local code, problem = submit(channel, plans,
+    { trial_by = trial.by, trial = trial.number, is_finished = trial.is_finished })
   return code < 0 and select(3, errors.failure(code, problem)) or nil
 end
 
@@ -325,12 +327,15 @@ end
 --- named members also has a `member` line for each of them. A trial of stack:tune has one
 --- `{ text }`.
 ---@class neap.JournalEntry
----@field time number When the change was applied, in nanoseconds of the monotonic or virtual clock.
+---@field time number When this member applied it, in nanoseconds of the monotonic or virtual clock.
 ---@field unix_time? number The same in seconds since 1970; nil in a simulation.
----@field by string Name of the member that requested it.
+---@field by string Name of the member that requested it; "the group" if it is inherited.
+---@field inherited? string The member has adopted what the group had changed without it: "on
+---  joining", "in a merge", or "late" after lost messages. The authors and times are unknown.
 ---@field all boolean The change is group-wide.
 ---@field epoch? integer Version of the group's settings after a group-wide change.
 ---@field trial? boolean The entry is the start of a trial, whose changes do not last.
+---@field outcome? string That of a trial: "running", "finished" or "interrupted".
 ---@field undo boolean The change reverts an earlier one.
 ---@field undone boolean The change has been reverted.
 local Entry, Journal = {}, {}
@@ -340,6 +345,7 @@ local function format_value(given)
 end
 
 local MS = 1e6 -- One millisecond, in nanoseconds.
+local RECENT_SETS = 4 -- A search tries these first, as reading a full journal is slow. A guess.
 
 -- Formats the time of a journal entry: in UTC like the log, or else as virtual time.
 local function format_time(entry)
@@ -348,18 +354,19 @@ local function format_time(entry)
 end
 
 -- Formats the changes of an entry, and the members at which they are in force. A change at named
--- members has a line for each. The last is shown, because only the local one has an old value.
+-- members has a line for each. The requester shows the last, as only its own has an old value.
 function Entry.__tostring(entry)
   local texts, index_of, named = {}, {}, {}
   for _, line in ipairs(entry) do
     local subject = line.name and line.layer .. "." .. line.name or line.text
     index_of[subject] = index_of[subject] or #texts + 1
-    texts[index_of[subject]] = line.text
-    table.insert(named, line.member or line.only_at)
+    if entry.mine or not texts[index_of[subject]] then texts[index_of[subject]] = line.text end
+    table.insert(named, line.member)
   end
   local where = named[1] and format.names(keys.sorted(keys.set(named))) or entry.where
   local text = texts[1] and table.concat(texts, ", ") .. " at " .. where
-  return escape.line(text or "no change at this member") .. (entry.undone and " [undone]" or "")
+  local mark = entry.undone and "undone" or entry.outcome ~= "finished" and entry.outcome
+  return escape.line(text or "no change at this member") .. (mark and (" [%s]"):format(mark) or "")
     .. (entry.remark and "\n" .. escape.lines(entry.remark) or "")
 end
 
@@ -367,7 +374,8 @@ end
 ---@param entry neap.JournalEntry
 ---@return string
 function reconfig.format_entry(entry)
-  return ("%s by %s  %s%s"):format(format_time(entry), entry.by, tostring(entry),
+  local cause = entry.inherited and "adopted " .. entry.inherited or "by " .. escape.line(entry.by)
+  return ("%s %s  %s%s"):format(format_time(entry), cause, tostring(entry),
     entry.undo and " [undo]" or "")
 end
 
@@ -380,15 +388,18 @@ end
 local function entry_of(channel, item)
   local world = channel[PRIVATE].world
   local age = tonumber(world:now() - item.time) / 1e9
+  local inherited = item.inherited ~= nil and ffi.string(item.inherited) or nil
   return setmetatable({
     unix_time = world.wall_clock and world.wall_clock() - age or nil,
-    set = tonumber(item.set), time = tonumber(item.time), by = ffi.string(item.by),
+    set = tonumber(item.set), time = tonumber(item.time), inherited = inherited,
+    by = inherited and "the group" or ffi.string(item.by),
     all = item.epoch ~= 0, epoch = item.epoch ~= 0 and tonumber(item.epoch) or nil,
     undo = item.undo, undone = item.undone, mine = item.mine, order = tonumber(item.order),
     trial = item.is_trial or nil,
+    outcome = item.is_trial and (item.is_finished and "finished" or "interrupted") or nil,
     -- The REPL lists the names of all members.
     where = (item.epoch ~= 0 or item.is_trial) and "all members" or channel.name,
-    group_settings = {}, -- At the requester, a line for each group setting that has changed.
+    group_settings = {}, -- At the requester and at named members, a line for each that has changed.
   }, Entry)
 end
 
@@ -401,7 +412,7 @@ local function parameter_line(channel, item)
   local from, to, mask = ffi.string(item.from), ffi.string(item.to), item.secret and attribute.MASK
   local line = { layer = layer, name = name, from_text = mask or from, to_text = mask or to,
     live = ffi.string(C.neap_live_text(item.live)), is_removal = item.is_removal,
-    member = item.member[0] ~= 0 and ffi.string(item.member) or nil }
+    member = item.epoch ~= 0 and item.member[0] ~= 0 and ffi.string(item.member) or nil }
   line.from = attribute.from_text(channel, layer, name, line.from_text)
   line.to = attribute.from_text(channel, layer, name, line.to_text)
   line.effect = attribute.effect(line.name, line.live)
@@ -414,8 +425,7 @@ local function parameter_line(channel, item)
   elseif item.mine and item.epoch ~= 0 and not item.undo then
     line.text = path .. " = " .. value -- Unchanged here, but perhaps changed at other members.
   else
-    line.text = path .. " stays " .. value
-    line.only_at = item.epoch ~= 0 and channel.name or nil -- Others may differ.
+    line.text = path .. (item.epoch ~= 0 and " = %s (unchanged here)" or " stays %s"):format(value)
   end
   return with_undo_fields(line, { assigned = to, replaced = origin.assignment(item.replaced),
     was_in_force = origin.assignment(item.was_in_force) })
@@ -473,18 +483,37 @@ local function is_first_part(item, entry)
   return entry.epoch == tonumber(item.epoch) and starts_with_edit ~= (item.inverse ~= nil)
 end
 
+-- Marks the change that another member's undo at `position` has reverted. An undo is refused if the
+-- group has changed the same parameter or layer since, so that is the latest such entry.
+local function mark_reverted(entries, position)
+  local undo, subjects = entries[position], {}
+  for _, line in ipairs(undo) do subjects[line.layer .. "." .. (line.name or "")] = true end
+  for index = position - 1, 1, -1 do
+    local entry = entries[index]
+    local is_candidate = entry.inherited or entry.all and not entry.undo and not entry.undone
+    for _, line in ipairs(is_candidate and entry or {}) do
+      local layer = line.op == "replace" and line.inverse.target or line.layer
+      if subjects[layer .. "." .. (line.name or "")] then
+        entry.undone = entry.all and entry.by == undo.by
+        return
+      end
+    end
+  end
+end
+
 --- Returns the journal of changes. Parameters that were set together form one entry.
 ---@param channel neap.Channel
+---@param min_set? integer entries with a lower `set` may be left out, which saves time
 ---@return neap.JournalEntry[] entries oldest first
-function reconfig.journal(channel)
+function reconfig.journal(channel, min_set)
   local pointer = channel[PRIVATE].pointer
-  local entries, back = {}, 0
-  local item = pointer and C.neap_bind_journal(pointer, back) or nil
-  local set, last, last_group_wide
+  local item = pointer and pointer.journal.newest or nil
+  local entries, set, last, last_group_wide, last_trial = {}, nil, nil, nil, nil
   while item ~= nil do
     if set ~= item.set and last_group_wide and is_first_part(item, last_group_wide) then
       last = last_group_wide
     elseif set ~= item.set then
+      if item.set < (min_set or 0) and (item.epoch ~= 0 or not last_group_wide) then break end
       last = entry_of(channel, item)
       table.insert(entries, 1, last)
     end
@@ -492,11 +521,14 @@ function reconfig.journal(channel)
     table.insert(item.is_group_setting and last.group_settings or last, 1,
       item.is_trial and { text = ffi.string(item.to) }
         or item.inverse ~= nil and edit_line(item) or parameter_line(channel, item))
-    back = back + 1
-    item = C.neap_bind_journal(pointer, back)
+    item, last_trial = item.older, last_trial or last.trial and last
   end
-  -- The oldest entry of a full journal may have lost lines.
-  if back == C.NEAP_JOURNAL_SIZE then last.is_incomplete = true end
+  if last_trial and introspect.has_stack(channel) and introspect.is_on_trial(channel) then
+    last_trial.outcome = "running"
+  end
+  for position, entry in ipairs(entries) do
+    if entry.undo and not entry.mine then mark_reverted(entries, position) end
+  end
   for _, entry in ipairs(entries) do list_named_members(channel, entry) end
   return setmetatable(entries, Journal)
 end
@@ -511,10 +543,15 @@ function reconfig.empty_entry(channel, epoch)
 end
 
 --- Returns the newest journal entry that satisfies a predicate, or nil.
-function reconfig.last_entry(channel, predicate)
-  local journal = reconfig.journal(channel)
-  for index = #journal, 1, -1 do
-    if predicate(journal[index]) then return journal[index] end
+---@param min_set? integer as for reconfig.journal
+function reconfig.last_entry(channel, predicate, min_set)
+  local pointer = channel[PRIVATE].pointer
+  local recent = pointer and tonumber(pointer.journal.sets) - RECENT_SETS or 0
+  for _, first in ipairs { math.max(recent, 0), min_set or 0 } do
+    local journal = reconfig.journal(channel, first)
+    for index = #journal, 1, -1 do
+      if predicate(journal[index]) then return journal[index] end
+    end
   end
 end
 
@@ -741,7 +778,8 @@ function reconfig.replay(channel, entry, edit)
   private.replayed_step = entry.more and plans or nil
   if entry.more then return end
   submit(channel, plans, { all = entry.all, undo = entry.undo, timeout = entry.timeout,
-    below_epoch = entry.below_epoch, is_dry_run = entry.is_dry_run, trial_by = entry.trial_by })
+    below_epoch = entry.below_epoch, is_dry_run = entry.is_dry_run, trial_by = entry.trial_by,
+    trial = entry.trial, is_finished = entry.is_finished })
 end
 
 --- Implements stack:set, which documents the parameters and results.

@@ -471,7 +471,7 @@ function methods:save(path, options) return save.write(channel_of(self, "save"),
 function methods:undo() return undo.last(channel_of(self, "undo")) end
 
 --- Returns the last 256 changes of parameters and layers, including those that other members made
---- for the whole group.
+--- for this one or the whole group. It keeps fewer if they average more than 16 parameters.
 ---@api stack:journal
 ---@return neap.JournalEntry[] entries oldest first
 function methods:journal() return reconfig.journal(channel_of(self, "journal")) end

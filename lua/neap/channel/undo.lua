@@ -81,7 +81,7 @@ local function invert_parameter(channel, entry, line, settings)
     for _, item in ipairs(other.set > entry.set and other or {}) do
       if item.op and item.layer == line.layer then return true end
     end
-  end)
+  end, entry.set)
   -- An undo has brought the layer back, with the changed value as its initial one.
   for _, own in ipairs(is_reinserted and not line.member and entry or {}) do
     local now = C.neap_attr_get(layer, attr)
@@ -111,7 +111,7 @@ local function edited_since(channel, entry)
       if line.op and names[line.layer] then found = line end
     end
     return found
-  end)
+  end, entry.set)
   return newer and ("%s has since %s"):format(newer.by, found.text)
 end
 
@@ -169,7 +169,6 @@ function undo.candidate(channel)
     return entry.mine and not entry.undo and not entry.undone
   end)
   if not entry then return nil, ("%s has no change to undo"):format(channel.name) end
-  if entry.is_incomplete then return nil, "the change is too old for the journal" end
   local conflict = edited_since(channel, entry)
   if conflict then return nil, conflict end
   return entry

@@ -173,7 +173,7 @@ describe("settings", function()
       assert.equal("5s", tostring(g.dee.stable.interval))
       g.sim:run "1s"
       settings_group.assert_consistent(g)
-      assert.equal("cho", g.dee.stack:journal()[1].by)
+      assert.equal("on joining", g.dee.stack:journal()[1].inherited)
     end)
   end)
 
