@@ -411,11 +411,11 @@ void neap_journal_log(const struct neap_stack *stack, const struct neap_journal_
   char change[NEAP_NUMBER_TEXT];
   uint64_t id = entry->is_trial ? entry->trial : entry->epoch;
   snprintf(change, sizeof change, "%llu", (unsigned long long)id);
-  struct neap_record record = {NEAP_LEVEL_INFO, event, text, stack->self->name, stack->cluster,
-    {{"by", entry->inherited ? NULL : entry->by}, {"scope", scope_of(entry)},
+  struct neap_record record = {NEAP_LEVEL_INFO, event, text,
+    .fields = {{"by", entry->inherited ? NULL : entry->by}, {"scope", scope_of(entry)},
       {"change", id ? change : NULL, true}}};
   for (unsigned i = 3; fields->name; i++) record.fields[i] = *fields++;
-  neap_logger_write(stack->world->logger, &record);
+  neap_stack_log(stack, &record);
 }
 
 void neap_journal_mark_undone(struct neap_journal *journal, uint64_t set)

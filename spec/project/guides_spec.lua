@@ -35,7 +35,7 @@ local PAGES = {
   ["12-security.md"] = { lua_blocks = 1, sessions = 2, real = true },
   ["13-operating-raft.md"] = { lua_blocks = 2, commands = 20, sessions = 1, real = true },
   ["14-reconfiguring.md"] = { lua_blocks = 1, commands = 6, sessions = 1, real = true },
-  ["15-troubleshooting.md"] = { sessions = 1 },
+  ["15-troubleshooting.md"] = { sessions = 2 },
   ["16-debugging.md"] = { commands = 12, sessions = 7, reports = { "hello.html" } },
   ["17-live-groups.md"] = { lua_blocks = 2, sessions = 4, real = true },
   ["18-layers.md"] = { lua_blocks = 4, sessions = 2 },

@@ -16,7 +16,7 @@ local input = require "neap.base.input"
 local introspect = require "neap.runtime.introspect"
 local json = require "neap.base.json"
 local require_lazily = require "neap.base.lazy"
-local timeline = require "neap.runtime.timeline"
+local ring = require "neap.debug.timeline.ring"
 
 ---@module "neap.debug.samples"
 local samples = require_lazily "neap.debug.samples"
@@ -54,7 +54,7 @@ end
 local function encode(channel, cause)
   local world = introspect.world(channel)
   local why = tostring(require "neap.debug.why"(channel))
-  local records, incomplete = timeline.read(channel)
+  local records, incomplete = ring.read(channel)
   for index, record in ipairs(records) do
     local text = own_part(channel, record)
     if text then
@@ -117,7 +117,7 @@ function Writer:on_open(channel) self.states[channel] = { seen = 0, next_at = 0 
 function Writer:on_view(channel)
   local state, world = self.states[channel], introspect.world(channel)
   local is_due = state.cause ~= nil
-  for _, record in ipairs((timeline.read(channel, { after = state.seen }))) do
+  for _, record in ipairs((ring.read(channel, { after = state.seen }))) do
     local is_exclusion = record.event == "rejoin"
       or record.event == "departure" and record.action == "excluded"
     state.cause = state.cause or is_exclusion and "exclusion" or record.event == "merge" and "merge"

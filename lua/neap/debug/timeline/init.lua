@@ -10,7 +10,7 @@ local keys = require "neap.base.keys"
 local merge = require "neap.debug.timeline.merge"
 local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
-local records = require "neap.runtime.timeline"
+local ring = require "neap.debug.timeline.ring"
 local suggest = require "neap.base.suggest"
 local transfer = require "neap.debug.timeline.transfer"
 
@@ -57,11 +57,11 @@ end
 
 -- Returns the set of the wanted kinds.
 local function read_kinds(kind)
-  local known, kinds = keys.set(records.KINDS), type(kind) == "string" and { kind } or kind
+  local known, kinds = keys.set(ring.KINDS), type(kind) == "string" and { kind } or kind
   for _, name in ipairs(kinds or {}) do
     if not known[name] then
       errors.raise("timeline: unknown kind '%s'%s", tostring(name),
-        suggest.choices(tostring(name), records.KINDS))
+        suggest.choices(tostring(name), ring.KINDS))
     end
   end
   return kinds and keys.set(kinds) or known

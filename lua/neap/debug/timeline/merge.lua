@@ -6,8 +6,8 @@
 local format = require "neap.base.format"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
+local ring = require "neap.debug.timeline.ring"
 local time_slice = require "neap.base.time_slice"
-local timeline = require "neap.runtime.timeline"
 
 local merge = {}
 
@@ -41,7 +41,7 @@ local REDUNDANT_DECISIONS = keys.set { "founded", "admitted", "leaving", "remove
   "unsuspected", "excluded", "merged", "rejoining", "replaced_as_coordinator" }
 
 local function view_line(record, text, about)
-  local members = timeline.names(record.members)
+  local members = ring.names(record.members)
   return { text = ("%s; view %s (%s)"):format(text, record.view, format.names(members)),
     member = record.by or record.view:match "^(.*)|", about = about,
     key = ("%s %s %s"):format(record.view, record.members, record.peer) }
@@ -61,14 +61,14 @@ end
 
 function describe.view(record)
   if not record.view then return nil end
-  local joined = timeline.names(record.joined)
+  local joined = ring.names(record.joined)
   if record.left and not joined[1] then return false end
   return view_line(record, joined[1] and format.names(joined) .. " joined" or record.text, joined)
 end
 
 function describe.merge(record)
   local parts = record.text:match("^[^;]*"):gsub(",", " ")
-  return record.view and view_line(record, parts, timeline.names(record.members))
+  return record.view and view_line(record, parts, ring.names(record.members))
 end
 
 function describe.departure(record)
@@ -82,8 +82,8 @@ end
 
 function describe.decision(record)
   if not record.action then return nil end
-  return not REDUNDANT_DECISIONS[record.action]
-    and { text = ("%s: %s"):format(record.peer, record.text) }
+  local text = ("decision about %s: %s"):format(record.peer, record.text)
+  return not REDUNDANT_DECISIONS[record.action] and { text = text }
 end
 
 local function suspicion_line(record, verb)
@@ -102,18 +102,16 @@ function describe.loop_blocked(record)
     record.handler and "by " .. record.handler or "outside any handler") }
 end
 
-function describe.setting(record, name)
-  if record.scope == "inherited" then return { text = record.text .. ", as the group had it" } end
-  return { member = record.by, key = record.change and record.change .. record.text, is_own = true,
-    about = { name },
-    text = record.text .. (record.scope == "group" and " at all members" or "") }
+-- The members that have made a change are added to its line once all have been seen.
+function describe.setting(record)
+  if not record.scope then return nil end
+  local text = record.outcome == "interrupted" and "the trial was interrupted" or record.text
+  if record.scope == "inherited" then text = text .. ", to the group's value," end
+  local key = record.change and ("%s %s %s"):format(record.by, record.change, text)
+  return { text = text, member = record.by, key = key, is_own = true }
 end
 
-describe.layer_change = describe.setting
-
-function describe.trial(record)
-  return { text = record.text, member = record.by, key = record.text }
-end
+describe.layer_change, describe.trial = describe.setting, describe.setting
 
 function describe.leader(record) return { text = record.text, key = record.text, is_own = true } end
 
@@ -158,7 +156,7 @@ local function add(state, item, line)
   local record, name = item.record, item.name
   local is_shared = line.key ~= nil
   local by_key = is_shared and state.shared or state.repeated
-  local key = line.key or record.kind == "setting" and item.order
+  local key = line.key or record.scope and item.order
     or repeat_key(record, name, line.text)
   local group = by_key[key]
   local window = line.window or is_shared and SHARED_WINDOW or REPEAT_WINDOW
@@ -184,8 +182,9 @@ local function to_entry(group, epoch)
   for _, name in ipairs(line.about or {}) do concerns[name] = true end
   if group.record.kind == "suspicion" and recorders[2] then
     text = ("%s; also at %s"):format(text, format.names { unpack(recorders, 2) })
-  elseif group.record.kind == "setting" and line.is_own and group.record.scope ~= "group" then
-    text = ("%s at %s"):format(text, format.names(recorders))
+  elseif group.record.scope then
+    local is_for_all = group.record.scope == "group"
+    text = ("%s at %s"):format(text, is_for_all and "all members" or format.names(recorders))
   end
   local last_time = group.count > 1 and group.last_time or group.time
   return { time = epoch + group.time / 1e9, last_time = epoch + last_time / 1e9, member = member,

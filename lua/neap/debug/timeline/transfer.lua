@@ -10,7 +10,7 @@ local Survey = require "neap.debug.why.survey"
 local format = require "neap.base.format"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
-local timeline = require "neap.runtime.timeline"
+local ring = require "neap.debug.timeline.ring"
 
 local transfer = {}
 
@@ -24,7 +24,7 @@ local transfer = {}
 local PAGE_BYTES = 40 * 1024
 local MAX_PAGES, MAX_RECORDS = 16, 4096 -- More than a member keeps.
 local MAX_TEXT_BYTES = 400
-local IS_KIND = keys.set(timeline.KINDS)
+local IS_KIND = keys.set(ring.KINDS)
 
 local function is_amount(value) return type(value) == "number" and value >= 0 and value < 2 ^ 63 end
 
@@ -34,7 +34,7 @@ local function is_amount(value) return type(value) == "number" and value >= 0 an
 ---@param max_age any in ns, or nil
 ---@return table page
 function transfer.answer(channel, after, max_age)
-  local records, incomplete, has_more = timeline.read(channel, { max_bytes = PAGE_BYTES,
+  local records, incomplete, has_more = ring.read(channel, { max_bytes = PAGE_BYTES,
     after = is_amount(after) and after or nil, max_age = is_amount(max_age) and max_age or nil })
   return { now = introspect.world(channel):now(), records = records, incomplete = incomplete,
     has_more = has_more }
@@ -59,13 +59,13 @@ function transfer.read_page(source, page)
     local copy = { number = record.number, time = math.min(record.time, page.now),
       kind = IS_KIND[record.kind] and record.kind or "info", -- A later release may have more kinds.
       event = printable(record.event), text = printable(record.text) }
-    for _, name in ipairs(timeline.FIELDS) do
+    for _, name in ipairs(ring.FIELDS) do
       if record[name] ~= nil then copy[name] = printable(record[name]) end
     end
     table.insert(source.records, copy)
   end
   source.incomplete = {}
-  for index = 1, #timeline.KINDS do
+  for index = 1, #ring.KINDS do
     local kind = page.incomplete[index]
     if IS_KIND[kind] then table.insert(source.incomplete, kind) end
   end
@@ -106,7 +106,7 @@ function transfer.collect(channel, max_age)
   for _, own in ipairs(world:list_channels()) do
     if own.group == channel.group and not introspect.is_closed(own) then
       local source = new_source(own.name, 0)
-      local records, incomplete = timeline.read(own, { max_age = max_age })
+      local records, incomplete = ring.read(own, { max_age = max_age })
       transfer.read_page(source, { now = snapshot.now, records = records, incomplete = incomplete })
       table.insert(sources, source)
       if Snapshot.is_running(own) then table.insert(channels, own) end

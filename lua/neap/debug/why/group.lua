@@ -199,6 +199,7 @@ function group.explain_member(snapshot, channel, survey)
         .. "at their sender"
     end
   end
+  answer:add_findings(member.injected_faults(snapshot, channel))
   return add_failures(answer:include(departed.compare(reports, channel.address)), survey)
 end
 

@@ -10,8 +10,8 @@ local application = require "neap.debug.why.application"
 local fault_rule = require "neap.runtime.fault_rule"
 local introspect = require "neap.runtime.introspect"
 local quantity = require "neap.base.quantity"
+local ring = require "neap.debug.timeline.ring"
 local text = require "neap.debug.why.text"
-local timeline = require "neap.runtime.timeline"
 
 --- One observation about a member.
 ---@class Finding
@@ -376,11 +376,11 @@ local function check_state_transfer(findings, snapshot, observer, name, channel)
   local provider = channel and snapshot:inspect(channel, "state_transfer", "status").provider
     or snapshot:inspect(observer, "state_transfer", "status").requester == name and observer.name
   local view = snapshot:last_record(observer, "view", function(record)
-    return table.remove(timeline.names(record.joined)) == name
+    return table.remove(ring.names(record.joined)) == name
   end)
   -- The coordinator is the default provider, so it would know of a transfer.
   local may_be_fetching = not channel and view and view.age < RECENT_JOIN_NS
-    and timeline.names(view.members)[1] ~= observer.name
+    and ring.names(view.members)[1] ~= observer.name
   local advice = "wait for the transfer, or give synchronous sends a longer timeout"
   if channel and snapshot:read(channel, "state_transfer", "backpressure") then
     advice = "wait for the transfer, or raise state_transfer.max_buffered_bytes at " .. name

@@ -18,7 +18,7 @@ local lua_layer = require "neap.layer"
 local message = require "neap.runtime.message"
 local quantity = require "neap.base.quantity"
 local result = require "neap.runtime.result"
-local timeline = require "neap.runtime.timeline"
+local ring = require "neap.debug.timeline.ring"
 
 local Snapshot = {}
 Snapshot.__index = Snapshot
@@ -227,7 +227,7 @@ end
 function Snapshot:records(channel, kind)
   local key = ("%d %s"):format(channel[PRIVATE].id, kind)
   if not self.cache[key] then
-    self.cache[key] = timeline.read(channel, { kind = kind })
+    self.cache[key] = ring.read(channel, { kind = kind })
     for _, record in ipairs(self.cache[key]) do record.age = self.now - record.time end
   end
   return self.cache[key]
