@@ -6,6 +6,21 @@
 
 #include <stdlib.h>
 
+void neap_bind_visit_exposed(const struct neap_world *world, uint32_t channel_id,
+  void (*visit)(void *context, const char *path, double value), void *context)
+{
+  const struct neap_bind *bind = world->host;
+  lua_State *L = bind->L;
+  if (!L || !lua_checkstack(L, 4)) return;
+  int top = lua_gettop(L);
+  lua_rawgeti(L, bind->env, NEAP_ENV_EXPOSED);
+  lua_pushinteger(L, channel_id);
+  if (lua_isfunction(L, -2) && !lua_pcall(L, 1, 1, 0) && lua_istable(L, -1))
+    for (lua_pushnil(L); lua_next(L, -2); lua_pop(L, 1))
+      visit(context, lua_tostring(L, -2), lua_tonumber(L, -1));
+  lua_settop(L, top);
+}
+
 /* core.metrics_text(world, channel_id?) -> text
  * See neap_metrics_text(). An unknown id raises an error. */
 static int metrics_text(lua_State *L)
@@ -13,10 +28,19 @@ static int metrics_text(lua_State *L)
   struct neap_world *world = neap_bind_check_world(L);
   struct neap_channel *only = NULL;
   uint32_t id = (uint32_t)luaL_optint(L, 2, 0);
-  for (struct neap_bind_channel *c = ((struct neap_bind *)world->host)->channels; c; c = c->next)
+  struct neap_bind *bind = world->host;
+  for (struct neap_bind_channel *c = bind->channels; c; c = c->next)
     if (c->channel->id == id) only = c->channel;
   luaL_argcheck(L, only || !id, 2, "unknown channel");
+  /* Unlike neap_bind_enter(), this also works in a layer's handler. */
+  lua_State *outer_thread = bind->L;
+  int outer_env = bind->env;
+  lua_getfenv(L, 1);
+  bind->L = L;
+  bind->env = lua_gettop(L);
   char *text = neap_metrics_text(world, only);
+  bind->L = outer_thread;
+  bind->env = outer_env;
   lua_pushstring(L, text);
   free(text);
   return 1;
@@ -40,11 +64,14 @@ static int metrics_serve(lua_State *L)
   return 2;
 }
 
-/* core.metrics_close(server): closes and frees a server whose world is still open. */
+/* core.metrics_close(world, server): closes and frees a server. Raises an error in an exposed
+ * function, which the server may be calling. */
 static int metrics_close(lua_State *L)
 {
-  luaL_checktype(L, 1, LUA_TLIGHTUSERDATA);
-  neap_metrics_server_close(lua_touserdata(L, 1));
+  const struct neap_bind *bind = neap_bind_check_world(L)->host;
+  luaL_checktype(L, 2, LUA_TLIGHTUSERDATA);
+  if (bind->L) return luaL_error(L, "cannot close the server in a layer or an exposed function");
+  neap_metrics_server_close(lua_touserdata(L, 2));
   return 0;
 }
 

@@ -315,6 +315,7 @@ static int world_sim(lua_State *L)
   bind->world->host = bind;
   bind->world->known_classes = neap_classes;
   bind->world->find_class = find_class;
+  bind->world->visit_exposed = neap_bind_visit_exposed;
   lua_getfenv(L, -1);
   return 2;
 }
@@ -341,6 +342,7 @@ static int world_real(lua_State *L)
   bind->world->host = bind;
   bind->world->known_classes = neap_classes;
   bind->world->find_class = find_class;
+  bind->world->visit_exposed = neap_bind_visit_exposed;
   bind->world->heap_bytes = heap_bytes;
   lua_getfenv(L, -1);
   bind->idle_thread = lua_newthread(L);

@@ -262,6 +262,7 @@ static void add_labels(
       strcmp(sample->layer, neap_stack_layer(channel->stack, sample->layer)->class->name))
     add_label(buffer, ",layer", sample->layer);
   if (sample->text) add_label(buffer, ",value", sample->text);
+  if (sample->path) add_label(buffer, ",path", sample->path);
 }
 
 /* Terminates the current string and returns the offset of the next one. */
@@ -286,6 +287,16 @@ static void collect(void *context, const struct neap_sample *sample)
   next_string(&c->strings);
   NEAP_ARRAY_RESERVE(c->series, c->capacity, c->count + 1);
   c->series[c->count++] = series;
+}
+
+static void collect_exposed(void *context, const char *path, double value)
+{
+  struct neap_sample sample = {.name = "neap_exposed_value",
+    .help = "A number of channel:expose; NaN for a table that is too large or a failed function.",
+    .path = path,
+    .kind = NEAP_GAUGE,
+    .value = value};
+  collect(context, &sample);
 }
 
 /* Orders by name, then by labels, and then in the order of collection. */
@@ -327,7 +338,7 @@ static void add_line(struct buffer *out, const char *name, const char *suffix, c
   else
     neap_text_number(value, text, sizeof text);
   add(out, " ");
-  add(out, isnan(value) ? "NaN" : text);
+  add(out, isnan(value) ? "NaN" : isinf(value) ? (value > 0 ? "+Inf" : "-Inf") : text);
   add(out, "\n");
 }
 
@@ -375,8 +386,9 @@ char *neap_metrics_text(const struct neap_world *world, const struct neap_channe
   struct collection c = {0};
   for (const struct neap_link *l = world->channels.next; l != &world->channels; l = l->next) {
     c.channel = NEAP_CONTAINER_OF(l, struct neap_channel, link);
-    if (c.channel->state != NEAP_CHANNEL_CLOSED && (!only || c.channel == only))
-      neap_metrics_visit(c.channel, collect, &c);
+    if (c.channel->state == NEAP_CHANNEL_CLOSED || (only && c.channel != only)) continue;
+    neap_metrics_visit(c.channel, collect, &c);
+    if (world->visit_exposed) world->visit_exposed(world, c.channel->id, collect_exposed, &c);
   }
 
   struct buffer out = {0};

@@ -396,6 +396,9 @@ struct neap_world {
   char blocked_by[NEAP_BLOCKED_BY_SIZE];
   /* Optional. Returns the size of the language binding's heap. */
   uint64_t (*heap_bytes)(const struct neap_world *world);
+  /* Optional. Calls `visit` for each number that the application exposes at a channel. */
+  void (*visit_exposed)(const struct neap_world *world, uint32_t channel_id,
+    void (*visit)(void *context, const char *path, double value), void *context);
   uint64_t (*cpu_time)(void); /* Optional. Returns the CPU time of the calling thread, in ns. */
 };
 

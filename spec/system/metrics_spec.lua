@@ -132,6 +132,18 @@ describe("the metrics endpoint #real", function()
     local samples = prometheus.parse(body_of(response))
     assert.equal(1, samples['neap_channel_joined{group="metrics",member="ann"}'])
   end)
+
+  it("serves exposed numbers, whose functions cannot close it", function()
+    local response
+    with_server(function(port, server)
+      local ann = neap.assert(neap.join("metrics", { stack = "bare", name = "ann" }))
+      ann:expose("orders", function() return 7 end)
+      ann:expose("closing", function() server:close() end)
+      response = request(port, GET)
+    end)
+    assert.matches('member="ann",path="orders"} 7\n', response)
+    assert.matches('member="ann",path="closing"} NaN\n', response)
+  end)
 end)
 
 describe("the metrics endpoint #real #slow", function()

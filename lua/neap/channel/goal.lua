@@ -4,11 +4,10 @@
 -- Both become the totals `goal_sum` and `goal_count` (runtime/measures.lua).
 
 local C = require "neap.base.cdef"
-local PRIVATE = require "neap.runtime.private"
-local argument = require "neap.base.argument"
 local attribute = require "neap.runtime.attribute"
 local errors = require "neap.base.errors"
 local escape = require "neap.base.escape"
+local exposed = require "neap.channel.exposed"
 local ffi = require "ffi"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
@@ -60,33 +59,19 @@ local function read_amount(value, path)
   return value
 end
 
----@param f function
+---@param value any the result of an exposed function
 ---@param path string
 ---@return MetricReading|nil
-local function read_exposed(f, path)
-  local value = f()
+local function read_exposed(value, path)
   for key in path:gmatch "%.([^.]*)" do
     if type(value) ~= "table" then return nil end
-    value = value[key]
+    value = rawget(value, key)
   end
   if value == nil then return nil end
   local is_histogram = type(value) == "table"
-  local sum, unit = read_amount(is_histogram and value.sum or value, path)
-  return { sum = sum, unit = unit, count = is_histogram and read_amount(value.count, path) or nil }
-end
-
---- Implements channel:expose.
----@param channel neap.Channel
----@param name string
----@param f function|nil
-function goal.expose(channel, name, f)
-  if not keys.is_name(name) or channel.stack[attribute.LAYER](name) or measures.LIVE[name] then
-    argument.reject("expose", "the name", "an identifier that no layer or measure has", name)
-  end
-  if f ~= nil then argument.typed("expose", "the second argument", f, "function") end
-  local private = channel[PRIVATE]
-  private.exposed = private.exposed or {}
-  private.exposed[name] = f and errors.with_repl_limit(f)
+  local sum, unit = read_amount(is_histogram and rawget(value, "sum") or value, path)
+  local count = is_histogram and read_amount(rawget(value, "count"), path) or nil
+  return { sum = sum, unit = unit, count = count }
 end
 
 --- Reads a metric at this member. Returns nil if the member lacks it, and raises an error if the
@@ -96,9 +81,9 @@ end
 ---@return MetricReading|nil
 function goal.read(channel, path)
   local name = path:match "^[^.]*"
-  local layer, f = introspect.layer(channel, name), (channel[PRIVATE].exposed or {})[name]
+  local layer = introspect.layer(channel, name)
   if layer then return read_attribute(layer, path) end
-  return f and read_exposed(f, path)
+  return exposed.has(channel, name) and read_exposed(exposed.call(channel, name), path) or nil
 end
 
 --- Returns the measure for a metric.
@@ -120,10 +105,10 @@ end
 ---@param channel neap.Channel
 ---@param name string
 function goal.reject(channel, name)
-  local known, exposed = keys.sorted(measures.LIVE), keys.sorted(channel[PRIVATE].exposed or {})
+  local known, names = keys.sorted(measures.LIVE), exposed.names(channel)
   errors.raise("tune: unknown goal '%s'%s; a goal can also be a layer's counter or histogram, or a "
     .. "number from channel:expose", name, suggest.choices(name, known)
-    .. (exposed[1] and "; exposed here: " .. table.concat(exposed, ", ") or ""))
+    .. (names[1] and "; exposed here: " .. table.concat(names, ", ") or ""))
 end
 
 return goal

@@ -8,6 +8,7 @@ local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
 local classes = require "neap.stack.classes"
 local errors = require "neap.base.errors"
+local exposed = require "neap.channel.exposed"
 local introspect = require "neap.runtime.introspect"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
@@ -65,6 +66,9 @@ local function new_layer(channel, op, given)
   local stack_dir = introspect.description(channel).directory or false
   local problem = classes.check_hides_no_file(layer.class, stack_dir)
   if problem then errors.raise("%s: %s", op, problem) end
+  if exposed.has(channel, layer.name) then
+    errors.raise("%s: %s exposes '%s'; give the layer another name", op, channel.name, layer.name)
+  end
   if layer.class.process then -- The caller may have named another process's copy.
     layer = keys.copy(layer)
     layer.class = classes.find(layer.class.name, introspect.world(channel).processes[channel.name])

@@ -2,7 +2,7 @@
 --
 -- The state is the layer's own fields of `self`, and `peers`, its per-member state by name. Readers
 -- get a copy that consists of plain data. Copying runs none of the layer's code, not even a
--- metamethod, so it cannot change the layer.
+-- metamethod, so it cannot change the layer. Exposed values are copied in the same way.
 
 local Timers = require "neap.layer.timer"
 local argument = require "neap.base.argument"
@@ -24,6 +24,9 @@ local state = {}
 --- table from stalling the event loop. The second keeps a reply below the size limit of an RPC.
 local LOCAL = { values = 200000, bytes = math.huge }
 state.REMOTE = { values = 2000, bytes = 200 }
+
+--- The key that marks the copy of a table as incomplete.
+state.CUT = "..."
 
 local MAX_DEPTH = 20 -- Less than neap.base.serialize allows.
 local MAX_FIELDS = 200
@@ -110,26 +113,43 @@ end
 
 local copy
 
-local function copy_table(copier, original, depth)
-  local instance = copier.instance
+local function cut(copier, result, reason)
+  copier.is_cut, result[state.CUT] = true, reason
+  return result
+end
+
+-- Returns a note in place of a table of the layer API, or nil.
+local function describe_object(instance, original)
   if original == instance.object or original == instance then return "(the layer)" end
   if Timers.is_timer(original) then return ("(%s)"):format(tostring(original)) end
   if layer_api.is_tracker(original) then return "(receipts or byte counter)" end
-  if copier.path[original] then return "(cycle)" end
-  if depth > MAX_DEPTH then return "(nested too deeply)" end
+end
+
+local function copy_table(copier, original, depth)
+  local instance = copier.instance
+  local note = instance and describe_object(instance, original) or copier.path[original]
+    and "(cycle)" or depth > MAX_DEPTH and "(nested too deeply)"
+  if note then return instance and note or cut(copier, {}, note) end
   copier.path[original] = true
   local result, others = {}, 0
+  local entries_left = depth > 1 and copier.nested_entries or math.huge
   for key, value in keys.each(original) do -- any order: the array part comes first in any case
-    if copier.values_left <= 0 then
-      result["..."] = "truncated"
+    if copier.values_left <= 0 or entries_left == 0 then
+      cut(copier, result, "truncated")
       break
     end
-    if type(key) == "string" then
+    entries_left = entries_left - 1
+    local kind = type(key)
+    local is_exact = kind == "number" or kind == "boolean"
+      or kind == "string" and #key <= copier.max_bytes
+    if not (is_exact or instance) then -- A key that stands for another could not be compared.
+      key, value = state.CUT, cut(copier, result, "truncated")[state.CUT]
+    elseif kind == "string" then
       key = copy(copier, key)
-    elseif type(key) ~= "number" and type(key) ~= "boolean" then
+    elseif not is_exact then
       others = others + 1
       key = argument.is_integer(key, -2 ^ 63, 2 ^ 64) and wire_format.number(key)
-        or ("(%s %d)"):format(type(key), others)
+        or ("(%s %d)"):format(kind, others)
     end
     result[key] = copy(copier, value, depth + 1)
   end
@@ -141,18 +161,34 @@ function copy(copier, value, depth)
   local kind = type(value)
   copier.values_left = copier.values_left - 1
   if kind == "string" and #value > copier.max_bytes then
+    copier.is_cut = true
     return ("%s... (%d bytes)"):format(value:sub(1, copier.max_bytes), #value)
-  elseif kind == "string" or kind == "number" or kind == "boolean" then
+  elseif kind == "string" or kind == "number" or kind == "boolean" or kind == "nil" then
     return value
   elseif kind == "table" then
     return copy_table(copier, value, depth)
-  elseif ffi.istype(message.box, value) then
+  elseif copier.instance and ffi.istype(message.box, value) then
     if value.m == nil then return "(a message that was passed on or freed)" end
     return copy_table(copier, message_record(copier, value), depth)
-  elseif quantity.is(value) or ffi.istype("int64_t", value) or ffi.istype("uint64_t", value) then
+  elseif quantity.is(value) or ffi.istype(0LL, value) or ffi.istype(0ULL, value) then
     return value
   end
+  copier.is_cut = copier.is_cut or kind ~= "function" -- It may hold data.
   return ("(%s)"):format(kind)
+end
+
+--- Returns a bounded copy of any value. Each table that lacks entries has the key state.CUT.
+---@param value any
+---@param limits table as state.REMOTE; `nested_entries` also limits each table but the outermost
+---@param instance? LayerInstance the layer whose state it is
+---@return any copy
+---@return boolean? is_cut
+---@return boolean is_full it has reached the limit on the number of values
+function state.copy_data(value, limits, instance)
+  local copier = { instance = instance, path = {}, values_left = limits.values,
+    max_bytes = limits.bytes, nested_entries = limits.nested_entries }
+  local result = copy(copier, value, 1)
+  return result, copier.is_cut, copier.values_left <= 0
 end
 
 --- Returns a copy of one part of a layer's state. A message becomes a table with `from`, `to`,
@@ -164,9 +200,7 @@ end
 function state.copy(instance, name, limits)
   local original = instance and find(instance, name)
   if original == nil then return nil end
-  limits = limits or LOCAL
-  return copy({ instance = instance, path = {}, values_left = limits.values,
-    max_bytes = limits.bytes }, original, 1)
+  return (state.copy_data(original, limits or LOCAL, instance))
 end
 
 --- Describes one part of a layer's state in a few words, such as "3 entries".

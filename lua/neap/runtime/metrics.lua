@@ -30,7 +30,7 @@ local function open(world, address, port)
   if not pointer then return nil, port_or_code, detail end
   local server = { port = port_or_code }
   function server.close(_)
-    if pointer and not world.finished then core.metrics_close(pointer) end
+    if pointer and not world.finished then core.metrics_close(world.handle, pointer) end
     pointer = nil
   end
   public.methods(server, "server")

@@ -253,6 +253,7 @@ function World.new(handle, env, is_sim)
   env[1] = errors.traceback
   env[2] = failure_collector(world.layer_failures)
   env[3], env[4] = class_finder(world), layer_factory(world.classes)
+  env[C.NEAP_ENV_EXPOSED] = false -- Keeps luaL_ref from taking the slot.
   return world
 end
 

@@ -17,7 +17,7 @@ local UNUSED = {
   ["channel:report"] = "needs a real network",
   ["stack:save"] = "writes a file, and neither sends nor changes anything",
   ["stack:tune"] = "has a long test of its own, WHAT=tune",
-  ["channel:expose"] = "only stores a function for stack:tune",
+  ["channel:expose"] = "only stores a function for readers",
 }
 
 local function public_methods()

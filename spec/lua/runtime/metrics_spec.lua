@@ -239,7 +239,9 @@ describe("neap.metrics.text", function()
 
   it("has every metric that the guide names", function()
     local guide = require("neap.base.fs").read_file "examples/guides/09-services.md"
-    local _, types = prometheus.parse(neap.metrics.text(join "ann"))
+    local ann = join "ann"
+    ann:expose("orders", function() return 7 end)
+    local _, types = prometheus.parse(neap.metrics.text(ann))
     -- Only a real process has these; see spec/system/status_spec.lua.
     local real_only = { neap_channel_loop_lag_seconds = true, neap_channel_lua_heap_bytes = true }
     for name in guide:match("\n## Exporting metrics\n(.*)"):gmatch "neap_%l[%l_]+" do
