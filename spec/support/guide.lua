@@ -35,6 +35,7 @@ local function parse_console(body)
   local commands = {}
   for line in body:gmatch "[^\n]+" do
     local command, input = commands[#commands], line:match "^neap> (.*)"
+    input = input or line:match "^n%d> (.*)" -- The prompt after use "n3".
     local host, shell_line = line:match "^(%l*)%$ (.*)"
     if host then
       table.insert(commands, { host = host, line = shell_line, input = "", expected = "" })

@@ -14,6 +14,8 @@
 --     LAYER:op ARGUMENT   an operation that the layer's class declares as read-only
 --
 -- A request may also be a table: { "effect", n }, { "periods", epoch, age }, { "config" },
+-- { "exposed" } for the exposed names, { "exposed", keys } for a value, { "query", name, argument }
+-- for the text of one of queries.lua,
 -- { "tasks" }, or one that concerns the packet buffer; see buffer_transfer.lua.
 --
 -- Invariant: no request executes code from the client, or changes anything at the inspected member
@@ -24,6 +26,7 @@ local Services = require "neap.channel.services"
 local attribute = require "neap.runtime.attribute"
 local buffer_transfer = require "neap.debug.buffer_transfer"
 local errors = require "neap.base.errors"
+local exposed = require "neap.channel.exposed"
 local ffi = require "ffi"
 local format = require "neap.base.format"
 local samples = require "neap.debug.samples"
@@ -44,6 +47,10 @@ local remote = {}
 local SERVICE = Services.INSPECT
 local DEFAULT_TIMEOUT = "2s"
 local MAX_ERROR_BYTES = 1000
+-- How every version refuses a request in the form of a table that it does not know.
+local UNKNOWN_REQUEST = 'remote inspection: expected a path such as "nakack", got '
+-- An honest reading is within these limits, even with its notes about cuts.
+local RECEIVED = { values = 3 * layer_state.REMOTE.values, bytes = 2 * layer_state.REMOTE.bytes }
 
 -- ---- Server -------------------------------------------------------------------------------------
 
@@ -147,9 +154,13 @@ function remote.answer(channel, path)
   if type(path) == "table" and path[1] == "probe" then
     return require("neap.debug.probe").serve(channel, path[2])
   end
-  if type(path) ~= "string" then
-    errors.raise("remote inspection: expected a path such as \"nakack\", got %s", type(path))
+  if type(path) == "table" and path[1] == "exposed" then
+    return path[2] and exposed.read(channel, path[2]) or exposed.names(channel)
   end
+  local query = type(path) == "table" and path[1] == "query"
+    and require("neap.debug.queries")[path[2]]
+  if query then return tostring(query(channel, path[3])) end
+  if type(path) ~= "string" then errors.raise("%s%s", UNKNOWN_REQUEST, type(path)) end
   if handlers[path] then return handlers[path](channel) end
   local name, op, argument = path:match "^([%w_]+):([%w_]+) ?(.*)$"
   if name then return run_operation(channel, name, op, argument) end
@@ -173,14 +184,21 @@ local function new_proxy(fields, class, query, cache)
 end
 
 -- Returns a function that sends an inspection request to member `name` and waits for the reply. All
--- its calls share one deadline, which is `limit` from now.
+-- its calls share one deadline, which is `limit` from now. Its second argument is the type that the
+-- reply must have, if any.
 local function new_query(channel, name, limit)
   local world = introspect.world(channel)
   local deadline = world:now() + quantity.limit(limit)
-  return function(path)
+  return function(path, expected)
     local timeout = quantity.time_left(deadline, world:now())
     local value, code, detail = channel:call(name, SERVICE, path, { timeout = timeout })
+    if not code and expected and type(value) ~= expected then
+      errors.raise("%s sent a malformed reply: expected a %s, got %s", name, expected, type(value))
+    end
     if not code then return value end
+    if to_text(detail):find(UNKNOWN_REQUEST .. "table", 1, true) then
+      errors.raise("%s runs an older version of Neap, which does not know this request", name)
+    end
     if code == "timeout" then
       errors.raise("timed out after %s", tostring(quantity.time(quantity.ns(limit))))
     end
@@ -215,7 +233,8 @@ function Layer.__index(self, key)
   for _, op in ipairs(cache.ops) do
     if op == key then
       return function(_, argument)
-        local reply = queries[self](("%s:%s %s"):format(cache.name, op, to_text(argument or "")))
+        local reply = queries[self](("%s:%s %s"):format(cache.name, op, to_text(argument or "")),
+          "table")
         if reply.code then return reply.value, reply.code, reply.detail end
         return result.wrap(reply.value, reply.order)
       end
@@ -248,7 +267,11 @@ local function layer_proxy(self, name)
   local layers = caches[self]
   if not layers[name] then
     local query = queries[self]
-    local snapshot = query(name)
+    local snapshot = query(name, "table")
+    local has_lists = type(snapshot.values) == "table" and type(snapshot.ops) == "table"
+    if not has_lists or type(snapshot.text) ~= "string" then
+      errors.raise("the reply has a malformed description of the layer '%s'", name)
+    end
     layers[name] = new_proxy({}, Layer, query, { name = name, values = snapshot.values,
       ops = snapshot.ops, text = snapshot.text, class = snapshot.class,
       state = snapshot.state or {}, is_lua = snapshot.is_lua })
@@ -257,19 +280,20 @@ local function layer_proxy(self, name)
 end
 
 local Stack = { __newindex = reject_write }
+local REPLY_TYPES = { layers = "table", metrics = "table", journal = "string", show = "string" }
 for _, path in ipairs { "layers", "applied", "journal", "metrics", "show" } do
-  stack_methods[path] = function(self) return queries[self](path) end
+  stack_methods[path] = function(self) return queries[self](path, REPLY_TYPES[path]) end
 end
 
-function stack_methods.effect(self, n) return queries[self] { "effect", n } end
+function stack_methods.effect(self, n) return queries[self]({ "effect", n }, "string") end
 
 function Stack.__index(self, key) return stack_methods[key] or layer_proxy(self, key) end
 
 local Member = { __newindex = reject_write }
 
 function Member.view(self) return queries[self] "view" end
-function Member.why(self) return queries[self] "why" end
-function Member.params(self) return queries[self] "params" end
+function Member.why(self) return queries[self]("why", "string") end
+function Member.params(self) return queries[self]("params", "table") end
 
 local FIELDS = keys.set { "name", "address", "group" }
 
@@ -307,9 +331,58 @@ function remote.member(channel, name, options)
   return new_proxy({ stack = new_proxy({}, Stack, query, {}) }, Member, query)
 end
 
+local function request(member, path, expected)
+  if introspect.is_channel(member) then return remote.answer(member, path) end
+  return queries[member](path, expected)
+end
+
+--- Runs a read-only command of the REPL at another member, and returns its result. Yields.
+---@param proxy table from remote.member
+---@param name string "view", "show", "journal", "why" or a name in queries.lua
+---@param argument any
+---@return string|table result text, except for a view
+function remote.run(proxy, name, argument)
+  local path = handlers[name] and name or { "query", name, argument }
+  return request(proxy, path, name == "view" and "table" or "string")
+end
+
+--- Like exposed.read, for a member that may be in another process.
+---@param member table a channel, or a proxy from remote.member
+---@param path any[]
+---@return { value: any, is_cut: boolean? } reading
+function remote.read_exposed(member, path)
+  local reply = request(member, { "exposed", path }, "table")
+  local value, is_cut = layer_state.copy_data(reply.value, RECEIVED)
+  return { value = value, is_cut = is_cut or reply.is_cut == true }
+end
+
+--- Like exposed.names, for a member that may be in another process.
+---@param member table a channel, or a proxy from remote.member
+---@return string[] names
+function remote.exposed_names(member)
+  local names = {}
+  for index, name in ipairs(request(member, { "exposed" }, "table")) do
+    if index > exposed.MAX_NAMES or not keys.is_name(name) or #name > exposed.MAX_NAME_BYTES then
+      errors.raise "the reply has a malformed list of exposed names"
+    end
+    names[index] = name
+  end
+  return names
+end
+
+--- Tests whether `name` can only mean an exposed value of a member, and not a layer or a field.
+---@param channel neap.Channel a member of this process
+---@param member table that channel, or a proxy from remote.member
+---@param name string
+---@return boolean
+function remote.means_exposed(channel, member, name)
+  if exposed.is_reserved(channel, name) then return false end
+  return exposed.has(channel, name) or not keys.set(member.stack:layers())[name]
+end
+
 --- Answers a request of another member. Yields.
 function remote.serve(channel, path)
-  if path == "why" or path == "progress" then
+  if path == "why" or path == "progress" or type(path) == "table" and path[1] == "query" then
     -- Let the channel free this request first, or it would count as a message in flight.
     local world = introspect.world(channel)
     world:wait(world:waiter(), 0)

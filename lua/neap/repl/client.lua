@@ -71,6 +71,7 @@ local function await(conn, wanted, ms)
       if kind == "lost" then report_incomplete(conn, text) end
       if kind == "frame" then core.line_frame(text) end
       if kind == "secret" then conn.is_secret = true end
+      if kind == "used" then conn.used = text ~= "" and text or nil end
       if kind == "watching" then conn.is_watching = true end
       if kind == "data" then conn.data = { table.concat(conn.data or {}), text } end
       if kind == "file" then write_file(conn, text) end
@@ -275,6 +276,7 @@ local function terminal(conn)
     run = function(text) return handle_status(run(conn, text)) end,
     complete = function(text) return complete(conn, text) end,
     should_exit = function() return conn.closed end,
+    member = function() return conn.used end,
     history = input_history.open(),
     paint = session.painter(reader.colour()),
   }

@@ -7,6 +7,7 @@
 
 local attribute = require "neap.runtime.attribute"
 local core = require "neap.core"
+local exposed = require "neap.channel.exposed"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local layers = require "neap.repl.layers"
@@ -19,6 +20,8 @@ local WORDS_MAX, KEYS_MAX = 200, 5000
 
 local CHANNEL_FIELDS = { "address", "close", "expose", "flush", "flush_sent", "get_state",
   "is_open", "leave", "name", "on", "read_barrier", "send", "stack", "view" }
+local TAKES_ANY_MEMBER = keys.set { "on", "use", "effect", "journal", "view", "stack", "show",
+  "tasks", "why" }
 local STACK_METHODS = stack_proxy.METHODS
 
 -- ---- Known names --------------------------------------------------------------------------------
@@ -38,6 +41,7 @@ end
 ---@return string[] names sorted; may contain duplicates
 function complete.globals(session)
   local list = session.names()
+  append_keys(keys.set(layers.exposed_names(session)), list)
   append_keys(session.globals, list)
   append_keys(session.builtins, list)
   if session.scope then session.scope.append_names(list) end
@@ -72,6 +76,7 @@ function complete.known(session)
   append(session.names())
   append(keys.sorted(session.globals))
   append(CHANNEL_FIELDS)
+  append(layers.exposed_names(session))
   append(STACK_METHODS)
   for _, name in ipairs(session.names()) do append(session.members[name].stack:layers()) end
   return list
@@ -161,6 +166,7 @@ local function add_fields(found, value, methods)
   if introspect.is_channel(value) then
     found:add_all(CHANNEL_FIELDS)
     if not methods then found:add_all(value.stack:layers()) end
+    if not methods then found:add_all(exposed.names(value)) end
   elseif stack_proxy.is_stack(value) then
     found:add_all(STACK_METHODS)
     if not methods then found:add_all(value:layers()) end
@@ -292,11 +298,12 @@ local function in_string(session, word, before)
     local layer = word:match "^([%w_]+)[.]"
     found = new_candidates(word, layer and #layer + 2 or 1)
     if not layer then add_layers(found, session) end
+    if not layer then found:add_all(layers.exposed_names(session)) end
     if layer then add_attributes(found, reference.layer(class_of(session, layer))) end
     return found
   end
   found:add_all(session.names())
-  if call == "on" or call == "effect" or call == "journal" then
+  if TAKES_ANY_MEMBER[call] then
     for _, name in ipairs(session.names()) do
       found:add_all((session.members[name]:view() or {}).members or {})
     end
@@ -335,6 +342,11 @@ function complete.at(session, text)
     found:add_all(keys.KEYWORDS)
     table.sort(found.words)
     found.labels = found.words
+    return found
+  end
+  if session.is_remote(base:match "^([%w_]+)%.$") then
+    add_layers(found, session)
+    found:add_all(layers.exposed_names(session))
     return found
   end
   local value

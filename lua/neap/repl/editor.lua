@@ -16,7 +16,8 @@ local format = require "neap.base.format"
 local Editor = {}
 Editor.__index = Editor
 
-local PROMPT, CONTINUATION = "neap>", "      "
+local PROMPT, CONTINUATION = "neap", "      "
+local MAX_PROMPT_BYTES = 40
 local PASTE, PASTE_END = "\27[200~", "\27[201~"
 local CTRL_D, CTRL_G, CTRL_R = "\4", "\7", "\18"
 local BACKSPACE, DELETE = "\8", "\127"
@@ -28,12 +29,13 @@ local LIST_MAX = 60 -- Maximum number of completion candidates to list.
 ---  must not be saved.
 ---  `complete(text)`: returns ReplCandidates or nil.
 ---  `should_exit()`: checked after each key.
+---  `member()`: returns the name that the prompt is to show, if any; optional.
 ---  `history`, `paint`: results of input_history.open and session.painter.
 ---@return table editor
 function Editor.new(options)
   local self = setmetatable({ buffer = "", pending = nil, exiting = false }, Editor)
   self.run, self.complete, self.should_exit = options.run, options.complete, options.should_exit
-  self.history, self.paint = options.history, options.paint
+  self.history, self.paint, self.member = options.history, options.paint, options.member
   for _, entry in ipairs(self.history.entries) do core.line_history(entry) end
   return self
 end
@@ -41,7 +43,8 @@ end
 -- Returns the prompt. libedit needs escape sequences enclosed in \1 to compute its width.
 local function prompt_of(self)
   if self.pending then return CONTINUATION end
-  return (self.paint("prompt", PROMPT):gsub("\27%[[%d;]*m", "\1%0\1")) .. " "
+  local name = format.printable(self.member and self.member() or PROMPT, MAX_PROMPT_BYTES)
+  return (self.paint("prompt", name .. ">"):gsub("\27%[[%d;]*m", "\1%0\1")) .. " "
 end
 
 --- Shows the prompt and starts editing a line, unless one is already being edited.

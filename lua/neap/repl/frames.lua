@@ -12,6 +12,7 @@
 -- the client sends `interrupt`. If the client has appended " redraw" to its hello, the watch
 -- sends `frame` with each text to show, and with "" at its end. " width=N" then gives the
 -- width of the terminal. A `secret` frame before `done` keeps the input out of the history.
+-- A `used` frame there names the member that the prompt is to show from now on, or is empty.
 --
 -- The server may send output in `print` frames at any time. The client may append " colour" and
 -- " piped" to its hello; " piped" delays `done` until a suspended chunk has finished. The server

@@ -1,4 +1,4 @@
--- The REPL's variables for layers and for members in other processes:
+-- The REPL's variables for layers, exposed values and members in other processes:
 --
 --     stable.interval = "5s"           -- changes the group
 --     stable.interval                  -- the value, or each member's if they differ
@@ -6,11 +6,14 @@
 --     set { stable { interval = "5s" } }
 --     ann.stack:insert(discard { up = 0.1 }, { above = "udp" })
 --
+-- After use "bob", the first two mean bob.stable.interval.
+--
 -- A command with the name of a layer, such as delay, also stands for that layer.
 
 local changes = require "neap.repl.changes"
 local classes = require "neap.stack.classes"
 local errors = require "neap.base.errors"
+local exposed = require "neap.channel.exposed"
 local format = require "neap.base.format"
 local inspector = require "neap.debug.remote"
 local introspect = require "neap.runtime.introspect"
@@ -27,7 +30,35 @@ local layers = {}
 
 local function assign(session, values, options)
   if session.readonly then readonly.refuse "changing a parameter" end
+  if options.all and session.used then
+    options = session.members[session.used] and {} or { members = { session.used } }
+  end
   changes.assign(session, session.member(), values, options)
+end
+
+-- Returns the variable of the member that `use` has chosen.
+local function used_variable(session)
+  if session.is_remote(session.used) then return layers.remote_member(session, session.used) end
+  return session.wrap(session.member(session.used))
+end
+
+-- Returns an attribute or an operation of a layer of the member that `use` has chosen.
+local function read_used(session, name, key)
+  local layer = used_variable(session).stack[name]
+  local value = layer[key]
+  return type(value) == "function" and function(_, ...) return value(layer, ...) end or value
+end
+
+--- Lists the names that are variables for exposed values. Sends no request, so for a member in
+--- another process, they are those that `use` has found and those that this process exposes.
+---@param session ReplSession
+---@return string[] names may contain duplicates
+function layers.exposed_names(session)
+  local names = keys.copy(session.used_names)
+  for _, member in ipairs(session.order) do
+    for _, name in ipairs(exposed.names(session.members[member])) do table.insert(names, name) end
+  end
+  return names
 end
 
 --- Returns a member of the session that has a layer called `name`, or nil.
@@ -79,7 +110,8 @@ function layers.of_group(session, name)
   if not class then return nil end
   return setmetatable({}, {
     __index = function(_, key)
-      if type(key) == "string" then return read_all(session, name, key) end
+      if type(key) ~= "string" then return nil end
+      return (session.used and read_used or read_all)(session, name, key)
     end,
     __newindex = function(_, key, value)
       assign(session, reconfig.values_of(name, key, value), { all = true })
@@ -97,6 +129,9 @@ function layers.of_group(session, name)
       return setmetatable(stacks.layer(class, params), Layer)
     end,
     __tostring = function()
+      if owner and session.used then
+        return session.used .. "." .. tostring(used_variable(session).stack[name])
+      end
       if not owner then return ("layer %s; add it with stack:insert"):format(name) end
       return ("%s.%s"):format(owner.name, tostring(owner.stack[name]))
     end,
@@ -122,6 +157,9 @@ end
 ---@return boolean is_done false if the variable has yet to be set
 function layers.assign_global(session, name, value)
   local owner = layers.find_owner(session, name)
+  if not owner and keys.set(layers.exposed_names(session))[name] then
+    errors.raise("cannot assign to '%s', which is an exposed value and read-only", name)
+  end
   local is_definition = type(value) == "table" and rawget(value, "class")
     and not rawget(value, "settings") -- The result of neap.layer.
   if owner and not is_definition then
@@ -145,6 +183,19 @@ local remote_names = setmetatable({}, { __mode = "k" })
 local function inspect(session, name)
   session.enter_foreground()
   return inspector.member(session.member(), name)
+end
+
+--- Returns the value that a member exposes as `name`. Raises an error if it has none. May yield.
+---@param session ReplSession
+---@param name string
+---@param member? string by default, the one that `use` has chosen, or else the default member
+---@return any copy
+function layers.read_exposed(session, name, member)
+  member = member or session.used
+  return exposed.browse(function(path)
+    return inspector.read_exposed(session.is_remote(member) and inspect(session, member)
+      or session.member(member), path)
+  end, { name })
 end
 
 local function remote_layer(session, name, layer, class)
@@ -175,6 +226,8 @@ local function remote_object(session, name, fields, readable, find)
         local object = find(inspect(session, name))
         local value = object[key]
         return type(value) == "function" and function(_, ...) return value(object, ...) end or value
+      elseif fields.stack and inspector.means_exposed(member, inspect(session, name), key) then
+        return layers.read_exposed(session, key, name)
       elseif type(member[key]) == "function" or keys.set(stack_proxy.METHODS)[key] then
         errors.raise("%s is in another process; to call %s there, attach to it", name, key)
       end
@@ -184,7 +237,11 @@ local function remote_object(session, name, fields, readable, find)
       assign(session, stack_proxy.assigned_values(session.member(), name .. ".", key, value),
         { members = { name } })
     end,
-    __tostring = function() return name .. ", a member in another process" end,
+    __tostring = function()
+      local text = name .. ", a member in another process"
+      if not (fields.stack and session.world:can_wait()) then return text end
+      return text .. "; " .. select(2, query.list_exposed(session, name))
+    end,
   })
 end
 

@@ -49,6 +49,7 @@ local function terminal(self, wait, run_until)
       return ok and found or nil
     end,
     should_exit = function() return self.exiting end,
+    member = function() return self.used end,
     history = input_history.open(),
     paint = self.paint,
   }

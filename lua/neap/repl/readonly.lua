@@ -3,6 +3,7 @@
 -- A proxy exposes views, attributes and the operations that a layer declares `readonly`. Any other
 -- method, and any assignment, raises an error. A proxy never returns the object that it wraps.
 
+local exposed = require "neap.channel.exposed"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local stack_proxy = require "neap.channel.stack_proxy"
@@ -88,6 +89,7 @@ function readonly.wrap(channel, reason)
     if key == "timeline" then return function(_, options) return channel:timeline(options) end end
     if key == "stack" then return wrap_stack(channel, reason) end
     local value = channel[key]
+    if exposed.has(channel, key) then return value end -- A copy.
     if type(value) == "function" then return refused_method(channel.name, key, reason) end
     if stack_proxy.class_of(value) then return wrap_layer(value, key, reason) end
     return nil

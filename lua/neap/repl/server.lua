@@ -163,6 +163,10 @@ local function send_done(client, result)
   elseif result == "done" and client.session.failed then
     result = "failed"
   end
+  if client.used ~= client.session.used then
+    client.used = client.session.used
+    send(client, "used", client.used or "")
+  end
   send(client, "done", result)
 end
 

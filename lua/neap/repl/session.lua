@@ -47,6 +47,8 @@ local user_input = require "neap.base.input"
 ---@class ReplSession
 ---@field members table<string,table> channels by member name, including closed channels
 ---@field order string[] member names in join order
+---@field used? string the name of the member that `use` has chosen, which may be in another process
+---@field used_names string[] the names that it exposed then
 ---@field env table the environment of chunks
 ---@field globals table REPL commands and the user's global variables
 ---@field builtins table the sandboxed standard library
@@ -122,7 +124,8 @@ end
 -- Resolves a command argument (a channel, a member name or nil) to a channel, or raises an error.
 local function resolve_member(self, member)
   if member == nil then
-    return default_member(self) or errors.raise "this REPL session has no members"
+    return self.members[self.used] or default_member(self)
+      or errors.raise "this REPL session has no members"
   end
   if introspect.is_channel(member) then return member end
   if type(member) ~= "string" then
@@ -131,8 +134,9 @@ local function resolve_member(self, member)
   local names = self.names()
   check_has_joined(self, member)
   if not self.members[member] and is_remote_member(self, member) then
-    errors.raise("%s is in another process, and this command needs a local member; attach to it, "
-      .. "or inspect it remotely, for example with on(%q, \"why\")", member, member)
+    errors.raise("%s is in another process; attach to it for this command", member)
+  elseif not self.members[member] and member == self.used then
+    errors.raise("%s is no longer in the view; use() goes back to this process", member)
   end
   return self.members[member]
     or errors.raise("unknown member '%s'%s", member, suggest.nearest(member, names))
@@ -210,10 +214,14 @@ local function find_member(self, name)
   return self.members[name]
 end
 
+local function is_exposed(self, name)
+  return keys.set(layers.exposed_names(self))[name] and not layers.find_owner(self, name)
+end
+
 -- Creates the global environment for code typed in the REPL. A name is looked up among the locals
--- of neap.repl's caller, the session's globals, members, the sandbox, _G and the layers, in that
--- order. An undefined name raises an error if it looks like a misspelling or is passed to a
--- function, and is nil otherwise.
+-- of neap.repl's caller, the session's globals, members, the sandbox, exposed values, _G and the
+-- layers, in that order; after `use`, exposed values precede the locals. An undefined name raises
+-- an error if it looks like a misspelling or is passed to a function, and is nil otherwise.
 local function environment(self)
   local env, assigned = {}, {}
   self.globals, self.builtins = {}, sandbox(self)
@@ -221,10 +229,11 @@ local function environment(self)
   return setmetatable(env, { __index = function(_, key)
     local found, value
     if self.scope then found, value = self.scope.get(key) end
-    if found then return value end
+    if found and not (self.used and is_exposed(self, key)) then return value end
     value = rawget(self.globals, key)
     if value == nil then value = self.wrap(find_member(self, key)) end
     if value == nil then value = rawget(self.builtins, key) end
+    if value == nil and is_exposed(self, key) then return layers.read_exposed(self, key) end
     if value == nil and not self.readonly then value = rawget(_G, key) end
     if value ~= nil then return value end
     if is_remote_member(self, key) then return layers.remote_member(self, key) end
@@ -289,9 +298,10 @@ local function identity(...) return ... end
 function session.new(options)
   local self = { members = {}, order = {}, world = options.world, sim = options.sim,
     limit = options.limit or 0, readonly = options.readonly, scope = options.scope,
-    printed = 0, max_lines = LINES_MAX, paint = session.painter(options.colour) }
+    used_names = {}, printed = 0, max_lines = LINES_MAX, paint = session.painter(options.colour) }
   self.member = function(member) return resolve_member(self, member) end
   self.is_member = function(name) return self.members[name] or is_remote_member(self, name) end
+  self.is_remote = function(name) return not self.members[name] and is_remote_member(self, name) end
   self.names = function()
     refresh_members(self)
     return { unpack(self.order) }

@@ -14,6 +14,7 @@ local function session_of(g, names, is_readonly)
   local session = { members = {}, world = g.sim.world, globals = {} }
   for _, name in ipairs(names) do session.members[name] = g[name] end
   function session.names() return { unpack(names) } end
+  function session.is_remote(name) return g[name] and not session.members[name] end
   function session.drive(f) f() end
   session.wrap = is_readonly and readonly.wrap or function(channel) return channel end
   session.unwrap, session.watched = readonly.unwrap, 0

@@ -26,15 +26,24 @@ describe("a REPL with its own group #real", function()
       local neap = require "neap"
       neap.run(function()
         neap.join(%q, { stack = "lan", name = arg[1] })
+          :expose("stock", function() return { owner = "shop of " .. arg[1] } end)
         print "ready"
       end)]]):format(home:match "%w+$"))
     start(run .. " ann", "ready")
     local bob = start(run .. " bob", "ready")
     local t = start "repl --attach ann"
-    for _, line in ipairs { "view(bob)", "why.blocked 'bob'" } do
-      has(t:eval(line), "bob is in another process, and this command needs a local member; "
-        .. "attach to it, or inspect it remotely, for example with on(")
+    for line, expected in pairs { ["view(bob)"] = "coordinator", ["stack 'bob'"] = "nakack",
+      ["bob.stock.owner"] = "shop of bob" } do
+      t:type(line .. "\r")
+      t:expect(expected)
     end
+    t:type "use 'bob'\r"
+    t:expect "using bob; exposes stock"
+    t:expect "bob>"
+    t:type "stoc\t.owner\r"
+    t:expect "shop of bob"
+    t:type "use()\r"
+    t:expect "neap>"
     for _, line in ipairs { "why(bob)", "why 'bob'" } do has(t:eval(line), "bob is not stuck") end
     for _, line in ipairs { "ann:send 'x'", "ann.stable.interval = '1s'", "ann:leave()" } do
       has(t:eval(line), "this REPL is read-only")

@@ -119,11 +119,10 @@ local function locals(session, number)
 end
 
 local function list_tasks(session, member)
-  local name, world = introspect.name_of(member), session.world
+  local name, world = introspect.name_of(member or session.used), session.world
   if not world then errors.raise "tasks: this REPL has no event loop or simulation" end
   if name == nil or world.processes[name] then return tasks.list(world, name) end
-  local is_remote = session.is_member(name) and not session.members[name]
-  if not is_remote then return tasks.list(world, session.member(name).name) end
+  if not session.is_remote(name) then return tasks.list(world, session.member(name).name) end
   return task.run(session, "tasks", inspector.ask, session.member(), name, { "tasks" })
 end
 

@@ -1,10 +1,8 @@
 -- REPL commands that show the members of the session, their views and their stacks.
 
-local attribute = require "neap.runtime.attribute"
-local classes = require "neap.stack.classes"
-local config = require "neap.stack.config"
-local format = require "neap.base.format"
 local keys = require "neap.base.keys"
+local queries = require "neap.debug.queries"
+local remote = require "neap.repl.commands.remote"
 local status = require "neap.debug.status"
 local task = require "neap.repl.task"
 
@@ -30,40 +28,23 @@ local function show_status(session, subject)
   for _, channel in ipairs(world and world.open_channels or {}) do
     if channel.group == subject then group = subject end
   end
+  if not group and session.is_remote(subject) then subject = nil end
   local has_only_programs = names[1] and not session.names()[1]
   if not (group or has_only_programs) then group = session.member(subject).group end
   if session.sim then return status.of(world, group, names) end
   return task.run(session, "status", status.of, world, group, names)
 end
 
--- Returns the names of a member's layers, as a list that prints with their changed parameters.
-local function stack(member)
-  local names, rows = member.stack:layers(), {}
-  for index, name in ipairs(names) do
-    local layer, changed = attribute.layer(member, name), {}
-    local running = config.of_layer(layer)
-    for _, parameter in ipairs(config.parameters(layer.class)) do
-      local value = config.value(running, parameter)
-      if not config.is_equal(value, parameter.default) then
-        table.insert(changed, parameter.name .. "=" .. value.text)
-      end
-    end
-    table.sort(changed)
-    if running.variant then
-      table.insert(changed, 1, ("(%s)"):format(classes.describe_code(running.variant)))
-    end
-    rows[index] = { name, table.concat(changed, " ") }
-  end
-  local text = names[1] and format.columns(rows, 80):gsub(" +%f[\n%z]", "") or "no layers"
-  return setmetatable(names, { __tostring = function() return text end })
-end
-
 --- Defines the REPL commands status, view and stack by calling `define(name, f)` for each.
 function inspect.register(session, define)
   local resolve = session.member
   define("status", function(subject) return show_status(session, subject) end)
-  define("view", function(member) return keys.deep_copy(resolve(member):view(), true) end)
-  define("stack", function(member) return stack(resolve(member)) end)
+  define("view", remote.at_member(session, "view", function(member)
+    return keys.deep_copy(resolve(member):view(), true)
+  end))
+  define("stack", remote.at_member(session, "stack", function(member)
+    return queries.stack(resolve(member))
+  end))
 end
 
 return inspect

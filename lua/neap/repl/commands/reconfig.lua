@@ -12,7 +12,7 @@ local keys = require "neap.base.keys"
 local origin = require "neap.runtime.origin"
 local remote = require "neap.repl.commands.remote"
 
-local reconfig = { title = "Send and reconfigure", mutates = true }
+local reconfig = { title = "Send and reconfigure", mutates = true, configures = true }
 
 reconfig.usage = {
   { "send", "ann:send(\"hello\")", "multicast a message; as a second argument, pass "
@@ -166,7 +166,7 @@ function reconfig.register(session, define)
     if layer and introspect.layer(session.member(), layer) then
       errors.raise("show takes a member; for one value, write show().%s.%s", layer, name)
     end
-    return remote.on(session, member or session.member(), "stack.show")
+    return remote.on(session, member or session.used or session.member(), "stack.show")
   end)
   define("apply", function(member, source, options)
     if source == nil or type(source) == "table" and not source.layers then
@@ -182,12 +182,9 @@ function reconfig.register(session, define)
     return table.concat({ "wrote " .. path, unpack(notes or {}) }, "\n")
   end)
   define("undo", function(member) return undo(session, member) end)
-  define("journal", function(member)
-    if type(member) == "string" and not session.members[member] then
-      return remote.on(session, member, "stack.journal")
-    end
+  define("journal", remote.at_member(session, "journal", function(member)
     return session.member(member).stack:journal()
-  end)
+  end))
   define("reload", function(name) return reload(session, name) end)
 end
 

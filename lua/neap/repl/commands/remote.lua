@@ -1,4 +1,4 @@
--- REPL commands that inspect and compare any members of the group: on, all, diff and effect.
+-- REPL commands that inspect and compare any members of the group: on, all, use, diff and effect.
 --
 -- A query is a function that runs in this process. For a local member it receives the channel. For
 -- a member in another process it receives a read-only proxy (neap.debug.remote) that fetches values
@@ -6,8 +6,10 @@
 -- Users give only paths: their functions could return a value of this process as another member's.
 
 local Options = require "neap.base.options"
+local agreement = require "neap.repl.agreement"
 local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
+local exposed = require "neap.channel.exposed"
 local format = require "neap.base.format"
 local inspector = require "neap.debug.remote"
 local introspect = require "neap.runtime.introspect"
@@ -30,7 +32,9 @@ remote.usage = {
   { "on", "on(\"bob\", \"nakack.sent\")", "read a value of one member, even a remote one; other "
     .. "paths are \"view.id\", \"stack.layers\", \"nakack:windows()\" and \"why\"" },
   { "all", "all \"view.id\"",
-    "like on(), for every member; waits up to 2s for responses" },
+    "like on(), for every member; waits up to 2s, and compares the values of channel:expose" },
+  { "use", "use \"bob\"", "make any member the default for layers, exposed values and commands "
+    .. "that read, and list what it exposes; use() goes back", example = "use \"bob\"; use()" },
   { "diff", "diff(ann, bob)", "compare parameters, layers, views and wire versions" },
   { "diff", "diff \"tuned.lua\"", "list what apply would change; diff(ann, FILE) for one member",
     example = "diff \"./stacks/lossy.lua\"" },
@@ -57,48 +61,68 @@ local function locate(session, target)
   for _, name in ipairs(view and view.members or {}) do
     if name == target then return nil, first end
   end
+  if target == session.used then return session.member(target) end -- Raises: it has left.
   errors.raise("unknown member '%s'%s", target, suggest.nearest(target, view and view.members
     or session.names()))
 end
 
--- Splits a path such as "nakack.sent" or "view().members[1]" into its names and indexes. Raises an
--- error for anything else.
+-- Reads the index in brackets at the start of `text`. Returns it and the rest of the text, or nil.
+local function parse_index(text)
+  local masked = text:gsub("\\.", "__")
+  local after = masked:match '^%["[^"]*"%]()' or masked:match "^%['[^']*'%]()"
+    or masked:match "^%[%-?[%d.]+%]()" or masked:match "^%[true%]()" or masked:match "^%[false%]()"
+  local literal = after and load("return " .. text:sub(2, after - 2))
+  if literal then return literal(), text:sub(after) end
+end
+
+-- Splits a path such as "nakack.sent", "view().members[1]" or 'stock["green tea"]' into its keys.
+-- Raises an error for anything else.
 local function parse_path(command, path)
-  local steps = {}
-  local rest = type(path) == "string" and ("." .. path):gsub("[.:]([%w_]+)%(%)", ".%1")
-    :gsub("%[(%d+)%]", ".%1"):gsub("[.:]([%w_]+)", function(step)
-      table.insert(steps, step)
-      return ""
-    end)
-  if rest == "" then return steps end
+  local steps, rest = {}, type(path) == "string" and "." .. path
+  while rest and rest ~= "" do
+    local key, after = rest:match "^[.:]([%w_]+)(.*)"
+    if key then
+      key, rest = key:find "^%d+$" and tonumber(key) or key, after:gsub("^%(%)", "")
+    else
+      key, rest = parse_index(rest)
+    end
+    steps[#steps + 1] = key
+  end
+  if rest then return steps end
   errors.raise("%s: expected a path, as in %s(%s\"nakack.sent\"), got %s; code cannot be run at "
     .. "another member", command, command, command == "on" and "\"bob\", " or "",
     argument.describe(path))
 end
 
--- Converts a path to a query. Methods along the path are called without arguments.
-local function to_query(command, path)
+-- Converts a path to a query. Methods along the path are called without arguments. For an exposed
+-- value, the second result of the query is the whole reading.
+local function to_query(session, command, path)
   local steps = parse_path(command, path)
+  local function prefix(count) return exposed.format_path { unpack(steps, 1, count) } end
   return function(member)
-    if path == "why" and introspect.is_channel(member) then -- Only a proxy has that method.
+    local channel = introspect.is_channel(member) and member or session.member()
+    if path == "why" and channel == member then -- Only a proxy has that method.
       return inspector.answer(member, path)
+    elseif inspector.means_exposed(channel, member, steps[1]) then
+      local reading = inspector.read_exposed(member, steps)
+      return reading.value, reading
     end
     local value = readonly.wrap(member, PATH_IS_READONLY)
     for index, step in ipairs(steps) do
       if type(value) ~= "table" then
-        errors.raise("%s: cannot read '%s': %s is %s", member.name, path,
-          table.concat(steps, ".", 1, index - 1), tostring(value))
+        errors.raise("%s: cannot read '%s': %s is %s", member.name, path, prefix(index - 1),
+          tostring(value))
       end
-      local next_value = value[tonumber(step) or step]
+      local next_value = value[step]
       if next_value == nil then
         errors.raise("%s has no %s '%s'", member.name, index == 1 and "layer" or "value",
-          table.concat(steps, ".", 1, index))
+          prefix(index))
       end
       if type(next_value) == "function" then next_value = next_value(value) end
       value = next_value
     end
     return value
-  end
+  end, steps
 end
 
 -- Returns the first line of an error, without the source position.
@@ -115,7 +139,7 @@ local function timeout_of(options)
 end
 
 -- Evaluates f for each member, querying remote members concurrently. Returns a list of
--- { name, ok, value }, where `value` is the error if `ok` is false. May yield.
+-- { name, ok, value, reading }, where `value` is the error if `ok` is false. May yield.
 local function gather(session, names, f, timeout)
   local results, remotes, world = {}, {}, session.world
   for index, name in ipairs(names) do
@@ -123,7 +147,7 @@ local function gather(session, names, f, timeout)
     results[index] = result
     local channel, via = locate(session, name)
     if channel then
-      result.ok, result.value = pcall(f, channel)
+      result.ok, result.value, result.reading = pcall(f, channel)
     else
       -- world.guards is weak, so the reference to the session keeps its guard alive.
       table.insert(remotes, { result = result, via = via, session = session })
@@ -131,7 +155,7 @@ local function gather(session, names, f, timeout)
   end
   local done, coroutines = world:spawn_each(remotes, function(query)
     local member = inspector.member(query.via, query.result.name, { timeout = timeout })
-    query.result.ok, query.result.value = pcall(f, member)
+    query.result.ok, query.result.value, query.result.reading = pcall(f, member)
   end)
   for _, co in ipairs(coroutines) do session.guard_coroutine(co) end
   local limit = quantity.limit(timeout) * 2
@@ -165,7 +189,49 @@ end
 
 --- Implements the command `on`. Returns the value at `path` for one member, or nil and an error.
 function remote.on(session, target, path, options)
-  return query_one(session, target, to_query("on", path), options)
+  return query_one(session, target, to_query(session, "on", path), options)
+end
+
+--- Makes a read-only command about one member work at any. Without a member, it concerns the one
+--- that `use` has chosen. A member in another process runs it itself; see inspector.run.
+---@param session ReplSession
+---@param name string
+---@param f fun(member: any, argument: any): any the command for a member of this process
+---@return function command
+function remote.at_member(session, name, f)
+  return function(...)
+    public.check_count(name, debug.getinfo(f, "u").nparams, ...)
+    local member, value = ...
+    if member == nil then member = session.used end
+    if not session.is_remote(member) then return f(member, value) end
+    return query_one(session, member, function(proxy) return inspector.run(proxy, name, value) end)
+  end
+end
+
+--- Returns the names that a member exposes, and a text that lists them or says why it cannot.
+--- May yield.
+---@param session ReplSession
+---@param name string
+---@return string[] names
+---@return string text
+function remote.list_exposed(session, name)
+  local channel = session.members[name]
+  if not channel then session.enter_foreground() end
+  local ok, names = pcall(inspector.exposed_names,
+    channel or inspector.member(session.member(), name))
+  if not ok then return {}, "cannot list its exposed values: " .. first_line(names) end
+  return names, "exposes " .. (names[1] and table.concat(names, ", ") or "nothing")
+end
+
+local function use(session, member)
+  if member == nil then
+    session.used, session.used_names = nil, {}
+    return
+  end
+  local name = session.is_remote(member) and member or session.member(member).name
+  local names, text = remote.list_exposed(session, name)
+  session.used, session.used_names = name, names
+  return ("using %s; %s"):format(name, text)
 end
 
 local function all_names(session)
@@ -206,8 +272,31 @@ local function format_blocks(list)
   return table.concat(lines, "\n")
 end
 
+-- Returns the result of all() for an exposed value, or nil if no member has read one.
+local function compare_exposed(steps, results)
+  local list, members, failures = {}, {}, {}
+  for index, result in ipairs(results) do
+    local name, reading = result.name, result.reading
+    if reading then
+      list[index] = { name = name, value = reading.value, is_cut = reading.is_cut }
+      table.insert(members, list[index])
+    else
+      list[index] = { name = name, error = result.ok and "a layer has that name"
+        or first_line(result.value) }
+      table.insert(failures, name .. ": " .. list[index].error)
+    end
+  end
+  if not members[1] then return nil end
+  local lines = agreement(steps, members)
+  for _, line in ipairs(failures) do table.insert(lines, line) end
+  return setmetatable(list, { __tostring = function() return table.concat(lines, "\n") end })
+end
+
 local function all(session, path, options)
-  local results = gather(session, all_names(session), to_query("all", path), timeout_of(options))
+  local query, steps = to_query(session, "all", path)
+  local results = gather(session, all_names(session), query, timeout_of(options))
+  local comparison = compare_exposed(steps, results)
+  if comparison then return comparison end
   local list, known, has_lines = {}, {}, false
   for index, result in ipairs(results) do
     list[index] = cells(result)
@@ -332,6 +421,9 @@ local function diff(session, ...)
   if is_file(first) or is_file(second) then
     public.check_count("diff", is_file(second) and 3 or 2, ...)
   end
+  if is_file(second) and session.is_remote(first) then
+    return session.member().stack:diff(second, third or { members = { first } })
+  end
   if is_file(second) then return session.member(first).stack:diff(second, third) end
   if is_file(first) and session.sim and not second
     and not introspect.has_membership(session.member()) then
@@ -351,6 +443,7 @@ local function diff(session, ...)
     names[index] = introspect.name_of(target)
   end
   if #names == 0 then names = open_names(session) end
+  if #names == 1 and names[1] ~= session.used then names[2] = session.used end
   if #names == 1 then errors.raise("diff: expected at least two members, as in diff(ann, bob)") end
   local function compared(member) return properties(session, member) end
   local failures, keys_seen = {}, {}
@@ -385,7 +478,7 @@ local function is_options(value) return public.is_plain(value) and not rawget(va
 -- Takes the arguments of stack:effect, or a member and the options.
 local function group_effect(session, n, options)
   local is_member = introspect.is_channel(n) or session.is_member(n)
-  local stack = session.member(is_member and n or nil).stack
+  local stack = session.member(is_member and not session.is_remote(n) and n or nil).stack
   if is_member then n = nil end
   local function run() return { stack:effect(n, options) } end
   return unpack(task.run(session, "effect", run), 1, 3)
@@ -397,16 +490,17 @@ local function effect(session, target, n)
     public.check_count("effect", 1, target, n)
     target, n = nil, target
   end
-  return query_one(session, target or session.member(), function(member)
+  return query_one(session, target or session.used or session.member(), function(member)
     local result, _, detail = member.stack:effect(n)
     return result or errors.raise("%s", detail)
   end)
 end
 
---- Defines the REPL commands on, all, diff and effect by calling `define(name, f)` for each.
+--- Defines the REPL commands on, all, use, diff and effect by calling `define(name, f)` for each.
 function remote.register(session, define)
   define("on", function(target, path, options) return remote.on(session, target, path, options) end)
   define("all", function(path, options) return all(session, path, options) end)
+  define("use", function(member) return use(session, member) end)
   define("effect", function(target, n) return effect(session, target, n) end)
   define("diff", function(...) return diff(session, ...) end)
 end

@@ -76,7 +76,7 @@ local function check_interrupt()
 end
 
 local function draw(session, text)
-  text = escape.lines((text:gsub("\n$", "")))
+  text = escape.lines((text:gsub("\n$", ""))) -- It may come from another member.
   session.printed = 0 -- The output limit applies to each frame.
   if not session.redraw then return session.print(text) end
   text = text:gsub("\t", "  ")

@@ -39,9 +39,7 @@ function group.register(session, define)
     session.enter_foreground()
     return Snapshot.with_survey(Survey.take(Snapshot.of(session.world)), query, ...)
   end
-  define("why", function(value)
-    local is_remote = session.is_member(value) and not session.members[value]
-    if is_remote then return remote.on(session, value, "why") end
+  define("why", remote.at_member(session, "why", function(value)
     local subject, channel = resolve(value), default_member()
     local is_member = introspect.is_channel(subject)
     if subject ~= nil and not is_member or not can_survey() then
@@ -49,7 +47,7 @@ function group.register(session, define)
     end
     session.enter_foreground()
     return why.group(subject or channel, { only_this_member = is_member })
-  end)
+  end))
   local queries = session.globals.why
   for _, query in ipairs(QUERIES) do
     -- Without a member argument, a query such as why.blocked() reports on the first member for
@@ -64,14 +62,20 @@ function group.register(session, define)
       end
       return first_answer or why[query](default_member())
     end
-    queries[query] = function(value)
+    queries[query] = remote.at_member(session, "why." .. query, function(value)
       if value == nil then return ask(find_first_problem) end
       return ask(why[query], resolve(value))
-    end
+    end)
   end
-  queries.message = function(value, seqno) return ask(why.message, resolve(value), seqno) end
+  local message = remote.at_member(session, "why.message", function(value, seqno)
+    return ask(why.message, resolve(value), seqno)
+  end)
+  queries.message = function(value, seqno)
+    if session.used and seqno == nil then return message(nil, value) end
+    return message(value, seqno)
+  end
   queries.suspected = function(value)
-    return ask(why.suspected, introspect.name_of(value), default_member())
+    return ask(why.suspected, introspect.name_of(value or session.used), default_member())
   end
 end
 
