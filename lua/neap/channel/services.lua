@@ -55,6 +55,8 @@ Services.__index = Services
 
 --- The service through which other members inspect this one; see debug/remote.lua.
 Services.INSPECT = "neap.look"
+--- How every release begins its refusal of such a request that it does not know.
+Services.UNKNOWN_REQUEST = 'remote inspection: expected a path such as "nakack", got '
 --- The service through which this member takes part in trials; see trial.lua.
 Services.TRIAL = "neap.trial"
 

@@ -14,9 +14,9 @@
 --     LAYER:op ARGUMENT   an operation that the layer's class declares as read-only
 --
 -- A request may also be a table: { "effect", n }, { "periods", epoch, age }, { "config" },
--- { "exposed" } for the exposed names, { "exposed", keys } for a value, { "query", name, argument }
--- for the text of one of queries.lua,
--- { "tasks" }, or one that concerns the packet buffer; see buffer_transfer.lua.
+-- { "tasks" }, { "exposed" } for the exposed names, { "exposed", keys } for a value,
+-- { "query", name, argument } for the text of one of queries.lua, or one that
+-- timeline/transfer.lua or buffer_transfer.lua describes.
 --
 -- Invariant: no request executes code from the client, or changes anything at the inspected member
 -- but its packet buffer, and the traces and profiles of { "probe", request }; see probe.lua.
@@ -47,8 +47,6 @@ local remote = {}
 local SERVICE = Services.INSPECT
 local DEFAULT_TIMEOUT = "2s"
 local MAX_ERROR_BYTES = 1000
--- How every version refuses a request in the form of a table that it does not know.
-local UNKNOWN_REQUEST = 'remote inspection: expected a path such as "nakack", got '
 -- An honest reading is within these limits, even with its notes about cuts.
 local RECEIVED = { values = 3 * layer_state.REMOTE.values, bytes = 2 * layer_state.REMOTE.bytes }
 
@@ -133,34 +131,35 @@ local function copy_state(channel, name, part)
   return layer_state.copy(instance, part, layer_state.REMOTE)
 end
 
+-- Functions that answer a request in the form of a table, by its first item.
+local requests = { effect = handlers.effect, config = sources.answer }
+
+function requests.periods(...) return require("neap.channel.effect").answer(...) end
+function requests.timeline(...) return require("neap.debug.timeline.transfer").answer(...) end
+function requests.probe(...) return require("neap.debug.probe").serve(...) end
+
+function requests.tasks(channel)
+  return require("neap.debug.tasks").list(introspect.world(channel), channel.name)
+end
+
+function requests.exposed(channel, path)
+  return path and exposed.read(channel, path) or exposed.names(channel)
+end
+
+function requests.query(channel, name, argument)
+  local query = require("neap.debug.queries")[name]
+    or errors.raise("%stable", Services.UNKNOWN_REQUEST)
+  return tostring(query(channel, argument))
+end
+
 --- Answers an inspection request about a local member. Raises an error if the request is invalid.
 ---@param channel neap.Channel
 ---@param path string|table the requested data, such as "view", "nakack" or "nakack:windows"
 ---@return any value
 function remote.answer(channel, path)
-  local buffer_handler = type(path) == "table" and buffer_transfer.handlers[path[1]]
-  if buffer_handler then return buffer_handler(channel, path[2], path[3]) end
-  if type(path) == "table" and path[1] == "effect" then return handlers.effect(channel, path[2]) end
-  if type(path) == "table" and path[1] == "periods" then
-    return require("neap.channel.effect").answer(channel, path[2], path[3])
-  end
-  if type(path) == "table" and path[1] == "timeline" then
-    return require("neap.debug.timeline.transfer").answer(channel, path[2], path[3])
-  end
-  if type(path) == "table" and path[1] == "config" then return sources.answer(channel) end
-  if type(path) == "table" and path[1] == "tasks" then
-    return require("neap.debug.tasks").list(introspect.world(channel), channel.name)
-  end
-  if type(path) == "table" and path[1] == "probe" then
-    return require("neap.debug.probe").serve(channel, path[2])
-  end
-  if type(path) == "table" and path[1] == "exposed" then
-    return path[2] and exposed.read(channel, path[2]) or exposed.names(channel)
-  end
-  local query = type(path) == "table" and path[1] == "query"
-    and require("neap.debug.queries")[path[2]]
-  if query then return tostring(query(channel, path[3])) end
-  if type(path) ~= "string" then errors.raise("%s%s", UNKNOWN_REQUEST, type(path)) end
+  local answer = type(path) == "table" and (requests[path[1]] or buffer_transfer.handlers[path[1]])
+  if answer then return answer(channel, path[2], path[3]) end
+  if type(path) ~= "string" then errors.raise("%s%s", Services.UNKNOWN_REQUEST, type(path)) end
   if handlers[path] then return handlers[path](channel) end
   local name, op, argument = path:match "^([%w_]+):([%w_]+) ?(.*)$"
   if name then return run_operation(channel, name, op, argument) end
@@ -196,7 +195,7 @@ local function new_query(channel, name, limit)
       errors.raise("%s sent a malformed reply: expected a %s, got %s", name, expected, type(value))
     end
     if not code then return value end
-    if to_text(detail):find(UNKNOWN_REQUEST .. "table", 1, true) then
+    if to_text(detail):find(Services.UNKNOWN_REQUEST .. "table", 1, true) then
       errors.raise("%s runs an older version of Neap, which does not know this request", name)
     end
     if code == "timeout" then

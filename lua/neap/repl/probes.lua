@@ -29,9 +29,7 @@ end
 
 -- Returns an error without its place, which is of no use if the cause is at another member.
 local function explain(problem)
-  local text = tostring(problem):gsub("^[?: ]+", ""):gsub("^[^:]*:%d+: ", "")
-  -- This is how 0.3 rejects a request that it does not know.
-  return text:find "expected a path" and "it runs an older version of Neap; upgrade it" or text
+  return (tostring(problem):gsub("^[?: ]+", ""):gsub("^[^:]*:%d+: ", ""))
 end
 
 local function new_asker(channel, name)

@@ -5,6 +5,7 @@
 -- sending, so the difference between the clocks is known to within the latency of one message.
 -- Pages are untrusted.
 
+local Services = require "neap.channel.services"
 local Snapshot = require "neap.debug.why.snapshot"
 local Survey = require "neap.debug.why.survey"
 local format = require "neap.base.format"
@@ -88,7 +89,9 @@ local function fetch(world, other, max_age)
     local page, code, detail = Survey.ask(other, { "timeline", last and last.number or 0, max_age },
       read)
     if code == "timeout" then return nil, "no answer within " .. Survey.TIMEOUT end
-    if detail and detail:find "expected a path" then return nil, "release 0.3 keeps no timeline" end
+    if detail and detail:find(Services.UNKNOWN_REQUEST, 1, true) then
+      return nil, "it runs an older version of Neap, which keeps none"
+    end
     if not page then return nil, detail or code end
     if not page.has_more then return source end
   end
