@@ -1,5 +1,5 @@
 /* A member's recent log records, kept whatever the level of the log. timeline(), why() and incident
- * files read them through lua/neap/debug/timeline/ring.lua.
+ * files read them through lua/neap.channel.ring.lua.
  *
  * Each kind of record has its own FIFO list. When the lists together exceed NEAP_TIMELINE_BYTES,
  * the largest one loses its oldest record. A kind that is frequent therefore cannot push out

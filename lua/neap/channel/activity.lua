@@ -12,7 +12,7 @@ local coroutine = require "neap.base.coroutine"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local quantity = require "neap.base.quantity"
-local timeline = require "neap.runtime.timeline"
+local timeline = require "neap.channel.timeline"
 
 local Activity = {}
 Activity.__index = Activity

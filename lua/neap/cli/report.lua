@@ -6,7 +6,7 @@ local declarations = require "neap.cli.declarations"
 local format = require "neap.base.format"
 local fs = require "neap.base.fs"
 local incident = require "neap.debug.timeline.incident"
-local incidents = require "neap.debug.report.incidents"
+local incident_page = require "neap.debug.timeline.page"
 local keys = require "neap.base.keys"
 local observed = require "neap.debug.report.observed"
 local pcap = require "neap.wire.pcap"
@@ -42,7 +42,7 @@ local function report_incidents(args, path)
     return 2, "choose one of the files' groups with --group: " .. format.names(keys.sorted(groups))
   end
   if not args.out then os.remove(path) end -- A symbolic link may have come with the files.
-  local is_written, _, detail = report.write(incidents.source(files, args.title), path)
+  local is_written, _, detail = report.write(incident_page.source(files, args.title), path)
   if not is_written then return 2, detail end
   io.write(("wrote %s from %s\n"):format(path, count_of(#files, "incident file")))
   return 0

@@ -420,8 +420,9 @@ describe("a view after a merge", function()
       local is_relevant = packet.multicast and packet.sent >= since
       for _, message in ipairs(is_relevant and dissect.packet(packet.bytes).messages or {}) do
         for _, header in ipairs(message.headers) do
-          -- The list of leavers is a message of its own, and omitted if an outsider is heard.
-          assert.is_true(header.protocol < 1024 or header.fields.leavers ~= nil)
+          -- The leavers and the reasons for exclusions are omitted if an outsider is heard.
+          local departures = header.fields.leavers or header.fields.reasons
+          assert.is_true(header.protocol < 1024 or departures ~= nil)
           if header.name == "gms" then views = views + 1 end
         end
       end

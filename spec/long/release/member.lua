@@ -86,6 +86,16 @@ local function exercise_status(channel)
   for _, row in ipairs(rows) do expect("the problem of " .. row.name, nil, row.problem) end
 end
 
+-- A member of the last release keeps no timeline, and must not spoil that of the others.
+local function exercise_timeline(channel)
+  if not channel.timeline then return end
+  local timeline = channel:timeline { kind = "view" }
+  assert(timeline[1], "the timeline has no view")
+  for _, row in ipairs(channel:status()) do
+    expect("the records of " .. row.name, row.release == nil, timeline.missing[row.name] ~= nil)
+  end
+end
+
 local function exercise_eventual_map(map, round)
   for earlier = 1, round - 1 do
     expect("the value in the map", earlier, (map:get("key " .. earlier) or {})[1])
@@ -157,6 +167,7 @@ local function join_group()
     exercise_calls(channel)
     exercise_settings(channel, round)
     exercise_status(channel)
+    exercise_timeline(channel)
     if map then exercise_eventual_map(map, round) end
     log("complete", now())
   end

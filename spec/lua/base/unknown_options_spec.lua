@@ -126,6 +126,7 @@ local MAIN_CALLS = {
 local REAL_CALLS = {
   ["neap.metrics.serve"] = function() neap.metrics.serve(with { port = 0 }) end,
   ["channel:follow"] = function(channel) channel:follow(QUERY, with {}) end,
+  ["channel:timeline"] = function(channel) channel:timeline(with {}) end,
   ["channel:ladder"] = function(channel) channel:ladder(with {}) end,
   ["channel:packet_buffer"] = function(channel) channel:packet_buffer(true, with {}) end,
   ["channel:report"] = function(channel) channel:report(PATH, with {}) end,

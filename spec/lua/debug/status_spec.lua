@@ -199,7 +199,8 @@ describe("the status of a simulated group", function()
     sim:run "3s"
     sim:spawn(function() cho:leave() end)
     sim:run "3s"
-    assert.equal("nothing is stuck", tostring(why(nil, ann)))
+    assert.is_nil(tostring(ann:status()):find "excluded")
+    assert.matches("bob excluded cho [^\n]*; it has returned", tostring(why(nil, ann)))
   end)
 
   it("says that a JGroups member cannot be asked", function()

@@ -19,8 +19,9 @@ local function repl_at_ann(g, lines)
   end }
   commands.register(s)
   s.env.sim = g.sim
-  s.sequential, s.order = true, { "ann" }
-  s.members = setmetatable({ ann = g.ann }, { __newindex = function() end })
+  local fixed = { __newindex = function() end }
+  s.sequential, s.order = true, setmetatable({ "ann" }, fixed)
+  s.members = setmetatable({ ann = g.ann }, fixed)
   s.names = function() return { "ann" } end
   return function(text) session.run(s, text) end, s.env
 end

@@ -36,6 +36,8 @@ local ENVIRONMENT = {
   { "NEAP_DATA_DIR", "The directory of a member's stores, such as the log of the stack raft. The "
     .. "default is neap-data/NAME." },
   { "NEAP_HOSTS", "The hosts at which a TCP stack looks for members, separated by commas." },
+  { "NEAP_INCIDENTS", "A directory in which a member leaves a file for `neap report` at an "
+    .. "exclusion, a merge or the failure of a layer." },
   { "NEAP_INTERFACE", "The network interface of the shipped stacks. The default is loopback." },
   { "NEAP_JGROUPS_VERSION", "The version of the cluster that a jgroups stack joins." },
   { "NEAP_KEY_FILE", "The key file of an encrypted stack; see `neap keygen`." },

@@ -16,7 +16,7 @@ local input = require "neap.base.input"
 local introspect = require "neap.runtime.introspect"
 local json = require "neap.base.json"
 local require_lazily = require "neap.base.lazy"
-local ring = require "neap.debug.timeline.ring"
+local ring = require "neap.channel.ring"
 
 ---@module "neap.debug.samples"
 local samples = require_lazily "neap.debug.samples"

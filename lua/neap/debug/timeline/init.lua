@@ -10,7 +10,7 @@ local keys = require "neap.base.keys"
 local merge = require "neap.debug.timeline.merge"
 local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
-local ring = require "neap.debug.timeline.ring"
+local ring = require "neap.channel.ring"
 local suggest = require "neap.base.suggest"
 local transfer = require "neap.debug.timeline.transfer"
 
@@ -119,7 +119,6 @@ end
 ---
 ---     print(ann:timeline { member = "bob", since = "10min" })
 ---@api channel:timeline
----@param channel neap.Channel
 ---@param options? neap.TimelineOptions
 ---@return neap.Timeline timeline
 function timeline.timeline(channel, options)

@@ -6,7 +6,7 @@
 local format = require "neap.base.format"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
-local ring = require "neap.debug.timeline.ring"
+local ring = require "neap.channel.ring"
 local time_slice = require "neap.base.time_slice"
 
 local merge = {}

@@ -11,7 +11,7 @@ local Survey = require "neap.debug.why.survey"
 local format = require "neap.base.format"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
-local ring = require "neap.debug.timeline.ring"
+local ring = require "neap.channel.ring"
 
 local transfer = {}
 

@@ -104,21 +104,24 @@ end
 ---@field member? string nil in a reply of release 0.3, like `by` and `count`
 ---@field by? string
 ---@field count? integer
+---@field is_back? boolean the member has returned since
 
 --- Reports the exclusions in a member's recent views, newest first.
 ---@param max_age? number in ns; default: an hour
 ---@return Exclusion[] exclusions
 function application.exclusions(snapshot, channel, max_age)
   local list, by_pair, records = {}, {}, snapshot:records(channel, "view")
-  local is_member = keys.set((channel:view() or {}).members or {})
+  local is_back = keys.set((channel:view() or {}).members or {})
   for index = #records, 1, -1 do
     local record = records[index]
+    if record.action == "removed" and record.peer then is_back[record.peer] = true end
     if record.action == "excluded" and record.by and record.peer
       and record.age < (max_age or EXCLUSION_NS) then
       local key = record.by .. "\0" .. record.peer
       if not by_pair[key] then
         if #list == MAX_LISTED then break end
-        by_pair[key] = { member = record.peer, by = record.by, count = 0, latest = record }
+        by_pair[key] = { member = record.peer, by = record.by, count = 0, latest = record,
+          is_back = is_back[record.peer] }
         table.insert(list, by_pair[key])
       end
       by_pair[key].count = by_pair[key].count + 1
@@ -130,7 +133,7 @@ function application.exclusions(snapshot, channel, max_age)
     exclusion.text = ("%s excluded %s %s%s ago: %s%s"):format(latest.by, latest.peer,
       count > 1 and count .. " times, the latest " or "", text.elapsed(latest.age),
       latest.text ~= "" and latest.text or "reason unknown",
-      is_member[latest.peer] and "; it has returned" or "")
+      exclusion.is_back and "; it has returned" or "")
   end
   return list
 end
@@ -138,9 +141,9 @@ end
 --- Reports the members that a coordinator has just excluded, and that have not come back.
 ---@return Finding[] findings
 function application.absent_members(snapshot, channel)
-  local findings, is_member = {}, keys.set((channel:view() or {}).members or {})
+  local findings = {}
   for _, exclusion in ipairs(application.exclusions(snapshot, channel, RECENT_NS)) do
-    if exclusion.by == channel.name and not is_member[exclusion.member] then
+    if exclusion.by == channel.name and not exclusion.is_back then
       table.insert(findings, exclusion)
     end
   end

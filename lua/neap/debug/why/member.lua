@@ -10,7 +10,7 @@ local application = require "neap.debug.why.application"
 local fault_rule = require "neap.runtime.fault_rule"
 local introspect = require "neap.runtime.introspect"
 local quantity = require "neap.base.quantity"
-local ring = require "neap.debug.timeline.ring"
+local ring = require "neap.channel.ring"
 local text = require "neap.debug.why.text"
 
 --- One observation about a member.

@@ -18,7 +18,7 @@ local lua_layer = require "neap.layer"
 local message = require "neap.runtime.message"
 local quantity = require "neap.base.quantity"
 local result = require "neap.runtime.result"
-local ring = require "neap.debug.timeline.ring"
+local ring = require "neap.channel.ring"
 
 local Snapshot = {}
 Snapshot.__index = Snapshot

@@ -260,7 +260,7 @@ describe("why.not_joined", function()
     g.sim:run "15s"
     local answer = why(nil, g.ann)
     assert.matches("^cho is paused", answer.summary)
-    assert.same({ 'sim:resume "cho"' }, answer.try)
+    assert.same({ 'sim:resume "cho"', "timeline()" }, answer.try)
   end)
 
   it("detects two groups on one multicast address", function()
@@ -330,18 +330,19 @@ describe("why, with the other members in other processes,", function()
     g.sim:run "30500ms"
     local answer = suspect.explain(seen_by(g, g.ann), "chat", "cho")
     assert.matches("cho excluded %b(), 30%.%d s ago", tostring(answer))
-    assert.same({ "restart cho if it has stopped; otherwise check its network" }, answer.try)
+    assert.same({ "restart cho if it has stopped; otherwise check its network",
+      'timeline { member = "cho" }' }, answer.try)
   end)
 
-  it("names the view that removed a member, if the reason is known only elsewhere", function()
+  it("names the view that removed a member, with the coordinator's reason", function()
     local g = group.new {}
     g.sim:cut { from = "cho", to = "ann" }
     g.ann.gms:suspect "cho"
     g.sim:run "20s"
     local answer = suspect.explain(seen_by(g, g.bob), "chat", "cho")
-    assert.matches("^cho is not in the view of bob: it was removed [%d.]+ s ago, in view ann|3$",
-      answer.summary)
-    has(answer, "bob hears of cho in another subgroup", 'run why.suspected "cho" at ann')
+    assert.matches("^cho is not in the view of bob: it was excluded [%d.]+ s ago, in view "
+      .. "ann|3: requested by gms:suspect$", answer.summary)
+    has(answer, "bob hears of cho in another subgroup", "ann excluded cho")
     assert.equal("zoe is not in the view of bob: no recent view or decision mentions it",
       suspect.explain(seen_by(g, g.bob), "chat", "zoe").summary)
   end)

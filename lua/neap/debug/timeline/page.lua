@@ -12,7 +12,7 @@ local observed = require "neap.debug.report.observed"
 local packet_log = require "neap.debug.packet_log"
 local samples = require "neap.debug.samples"
 
-local incidents = {}
+local page = {}
 
 local function view_id(record)
   return record.view and ("%s %s"):format(record.view, record.members)
@@ -80,7 +80,7 @@ end
 ---@param files Incident[] of one group, at least one; they are changed
 ---@param title? string
 ---@return report.Source source
-function incidents.source(files, title)
+function page.source(files, title)
   local unaligned = align_clocks(files)
   table.sort(files, function(a, b) return written_at(a) < written_at(b) end)
   remove_duplicates(files)
@@ -104,4 +104,4 @@ function incidents.source(files, title)
     title = title or "Incidents of group " .. files[1].group })
 end
 
-return incidents
+return page
