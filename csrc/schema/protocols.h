@@ -211,7 +211,7 @@ enum { NEAP_GMS_HAS_MERGE_ID = 4, NEAP_GMS_MERGE_REJECTED = 16 };
  * confirms a merge view; LINEAGE_REQ also wants a reply. NAMES accompanies a view with joiners.
  * DETAILS describes one member, on its own or with a join request. DETAILS_REQ asks for that.
  * LEAVERS is sent on its own, just before a view that removes leavers. REASONS takes the place of
- * NAMES with a view that excludes members. */
+ * NAMES with a view that excludes members; release 0.3 skips it, and looks any names up. */
 #define NEAP_GMS_EXT_HDR(FIELD, WHEN)                                                              \
   FIELD(u8, type,                                                                                  \
     "1 epochs, 2 installed, 3 excluded, 4 merge, 5 lineage, 6 lineage request, 7 names, "          \

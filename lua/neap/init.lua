@@ -24,6 +24,7 @@ local neap = require "neap.api"
 local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
 local real = require "neap.runtime.real"
+local timeline = require "neap.channel.timeline"
 
 local RUN_OPTIONS = { repl = "any", signals = "boolean", shutdown_timeout = "any" }
 local START_OPTIONS = keys.copy(RUN_OPTIONS)
@@ -80,7 +81,10 @@ local function check_arguments(operation, f, options, schema)
   local timeout = options.shutdown_timeout
     and math.min(quantity.limit(options.shutdown_timeout), quantity.LONGEST)
   return { signals = options.signals, shutdown_timeout = timeout, done = options.done,
-    reload = function(channel) return require("neap.channel.apply").reload(channel) end,
+    reload = function(channel)
+      local level, text = require("neap.channel.apply").reload(channel)
+      timeline.log(channel, level, "reload", ("SIGHUP: %s: %s"):format(channel.name, text))
+    end,
     open_server = repl and function(world) require("neap.repl.server").open(world, repl) end }
 end
 

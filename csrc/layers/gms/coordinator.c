@@ -623,7 +623,7 @@ static void multicast_view(struct gms *g, const struct neap_view *previous)
   if (all_can(view, USE_EXTENSION) && non_members_can(g->layer.stack, USE_EXTENSION)) {
     gms_announce_details(g, NULL, view->joined, view->joined_count);
     gms_announce_leavers(g, NULL);
-    gms_put_names(g, m);
+    gms_annotate_view(g, m);
   } else {
     for (uint32_t i = 0; i < view->count; i++) gms_announce_leavers(g, view->members[i]);
   }

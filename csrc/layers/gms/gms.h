@@ -536,7 +536,7 @@ void gms_prune_links(struct gms *g);
 void gms_deliver_view(struct gms *g, struct neap_view *view);
 void gms_deliver_messages(struct gms *g, struct neap_batch *batch);
 void gms_write_names(struct neap_writer *w, struct neap_peer *const *peers, uint32_t count);
-void gms_put_names(struct gms *g, struct neap_msg *m);
+void gms_annotate_view(struct gms *g, struct neap_msg *m);
 void gms_read_names(struct neap_slice names, const struct neap_view *view);
 bool gms_defer_event(struct gms *g, const struct neap_event *event);
 void gms_deliver_all_deferred(struct gms *g);

@@ -56,7 +56,7 @@ void gms_write_names(struct neap_writer *w, struct neap_peer *const *peers, uint
 
 /* Adds the names of the current view's joiners, which are its last members, and the reasons for its
  * exclusions to the VIEW message `m`. Its receivers must be able to read extensions. */
-void gms_put_names(struct gms *g, struct neap_msg *m)
+void gms_annotate_view(struct gms *g, struct neap_msg *m)
 {
   const struct neap_view *view = gms_view(g);
   uint8_t bytes[MAX_NAME_BYTES + NEAP_MEMBERS_MAX];

@@ -94,7 +94,7 @@ static void send_full_view(struct gms *g, struct neap_peer *to, unsigned flags)
   struct neap_msg *m = gms_msg_new(g, to, NEAP_OOB | NEAP_NO_FC | flags, NEAP_GMS_VIEW, NULL);
   gms_put_lineage(g, m);
   neap_msg_init_body(m, bytes, neap_written(&w, bytes));
-  if (peer_can(to, USE_EXTENSION)) gms_put_names(g, m);
+  if (peer_can(to, USE_EXTENSION)) gms_annotate_view(g, m);
   gms_send(g, m);
 }
 

@@ -24,7 +24,6 @@ Activity.PERIOD = 5e9
 local PERIOD, BLOCKED_LAG = Activity.PERIOD, C.NEAP_BLOCKED_LAG
 local STEP = PERIOD / 5 -- The period slides in steps of this length.
 local BUSY_SHARE = 0.5 -- Handlers that take this share of the time cannot absorb twice their load.
-local MAX_ERROR_BYTES = 200
 local C_CALL = { name = "C callback" } -- Stands for the message and request callbacks of the C API.
 
 --- A callback that has started. Consecutive messages of one sender are timed together as one Call,
@@ -220,9 +219,7 @@ end
 function Activity:note_error(text)
   if not self.private.pointer then return end
   self.totals.handler_errors = self.totals.handler_errors + 1
-  local line = text:sub(1, MAX_ERROR_BYTES):match "^[^\n]*"
-  local place = not line:find ":%d+: " and text:match "\n\t([^\n]-:%d+: )"
-  timeline.add(self.channel, "error", "handler_error", (place or "") .. line)
+  timeline.add_error(self.channel, "handler_error", text)
 end
 
 return Activity

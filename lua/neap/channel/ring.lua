@@ -25,7 +25,7 @@ end
 
 --- The fields that are read. A user's layer may log any others.
 ring.FIELDS = { "action", "by", "change", "from", "handler", "joined", "layer", "left",
-  "length", "members", "outcome", "peer", "reason", "scope", "view" }
+  "length", "members", "peer", "place", "reason", "scope", "view" }
 local IS_FIELD = keys.set(ring.FIELDS)
 
 local RECORD_OVERHEAD = 100 -- What serializing a record adds to its strings, in bytes.

@@ -8,6 +8,8 @@ local keys = require "neap.base.keys"
 
 local timeline = {}
 
+local MAX_ERROR_BYTES = 200
+
 --- Adds a record to a member's timeline, but not to the log.
 ---@param channel neap.Channel
 ---@param level string
@@ -23,6 +25,18 @@ function timeline.add(channel, level, event, text, fields)
     record.fields[index - 1] = { name, fields and fields[name] }
   end
   C.neap_timeline_add(private.pointer.owner.timeline, record, private.world:now())
+end
+
+--- Adds the first line of an error of the user's code. Its message may quote anything, so the field
+--- `place` comes only from the traceback.
+---@param channel neap.Channel
+---@param event string
+---@param text string with its traceback
+---@param layer? string the layer that has raised it
+function timeline.add_error(channel, event, text, layer)
+  local frames = text:match "^.*\nstack traceback:(\n.*)" or ""
+  timeline.add(channel, "error", event, text:sub(1, MAX_ERROR_BYTES):match "^[^\n]*",
+    { place = frames:match "\n\t([^\n]-:%d+): ", layer = layer })
 end
 
 --- Like timeline.add, and also logs the record.

@@ -372,7 +372,6 @@ local function render_report(channel, options)
   -- The samples come first, so that they do not show the transfer of the packets.
   local recent, missing = samples.combine(for_each_member(introspect.world(channel),
     member_names(channel), function(name) return new_ask(channel, name, fetch, 0.5) "history" end))
-  recent.timeline = require("neap.debug.timeline.merge").rows(channel:timeline())
   local run = collect("report", channel, fetch, { starts_at_zero = true, may_be_empty = true })
   if missing[1] then table.insert(run.notes, "no metrics from " .. format.names(missing)) end
   local members, warnings = {}, {}

@@ -210,27 +210,16 @@ function Status:json() return json.encode(self, 6) end
 ---@param expected string[] members that get a row even if they have no open channel
 ---@return neap.StatusRow[] rows
 function status.of(world, group, expected)
-  local snapshot, channels, rows, is_listed = Snapshot.of(world), {}, {}, {}
+  local snapshot, rows, is_listed = Snapshot.of_group(world, group), {}, {}
   local function add(name, row)
     row.name, row.group, row.warnings = name, group, row.warnings or {}
     rows[#rows + 1], is_listed[name] = row, true
   end
-  for _, channel in ipairs(snapshot.channels) do
-    is_listed[channel.name] = true
-    if channel.group == group then
-      table.insert(channels, channel)
-      add(channel.name, local_row(snapshot, channel))
-    end
-  end
-  snapshot.channels = channels -- Only this group is asked.
+  for _, channel in ipairs(world.open_channels) do is_listed[channel.name] = true end
+  for _, channel in ipairs(snapshot.channels) do add(channel.name, local_row(snapshot, channel)) end
   -- A raft stack also has configured members, which get a row even though they cannot be asked.
-  for _, channel in ipairs(channels) do
-    for _, other in ipairs(snapshot:inspect(channel, "raft", "status").members or {}) do
-      if not is_listed[other.name] then
-        add(other.name, { problem = snapshot.sim and explain_absence(snapshot, other.name)
-          or CANNOT_ASK_RAFT })
-      end
-    end
+  for _, name in ipairs(Survey.raft_members(snapshot)) do
+    add(name, { problem = snapshot.sim and explain_absence(snapshot, name) or CANNOT_ASK_RAFT })
   end
   local others, survey = Survey.remote_members(snapshot), nil
   if others[1] and not snapshot.sim then

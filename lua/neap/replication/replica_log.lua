@@ -32,6 +32,7 @@ local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
 local read_barrier = require "neap.channel.read_barrier"
+local timeline = require "neap.channel.timeline"
 
 local Log = {}
 Log.__index = Log
@@ -401,9 +402,9 @@ local function check_verdict(self)
     .. '"Replicas that differ" in the guide "Operating a raft cluster"'):format(
     self.difference or "the replicas differ",
     self.outvoted and "; " .. self.outvoted or "")
-  if self.dispatcher.handlers.error then -- Otherwise it is logged as an unhandled error.
-    self.world.logger:write("error", "replicas_differ", text, self.channel)
-  end
+  -- Without a handler, it is logged as an unhandled error.
+  local write = self.dispatcher.handlers.error and timeline.log or timeline.add
+  write(self.channel, "error", "replicas_differ", text)
   self:spawn(self.dispatcher.report, self.dispatcher, text)
 end
 

@@ -71,10 +71,7 @@ end
 local function reload_stacks(self)
   local world = self.world
   for _, channel in ipairs(world:list_channels()) do
-    world:spawn(function()
-      local level, text = self.reload(channel)
-      world.logger:write(level, "reload", ("SIGHUP: %s: %s"):format(channel.name, text))
-    end)
+    world:spawn(self.reload, nil, channel)
   end
 end
 
@@ -132,7 +129,7 @@ end
 ---@field signals? boolean
 ---@field shutdown_timeout? number in nanoseconds
 ---@field open_server? fun(world: World) opens the REPL server
----@field reload fun(channel: neap.Channel): string, string Called for each channel on SIGHUP.
+---@field reload fun(channel: neap.Channel) Called for each channel on SIGHUP.
 ---  Returns the level and text of a log record.
 ---@field done? function see neap.RunOptions
 

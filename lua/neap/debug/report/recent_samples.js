@@ -1,6 +1,6 @@
-// The timeline of a live group or of incident files, and the charts of its last minutes (see
-// debug/samples.lua), with the changes of settings numbered and those of views marked. They have a
-// time axis of their own, which ends at the report or at the last file.
+// The charts of a live group's last minutes (see debug/samples.lua), with the changes of settings
+// numbered and those of views marked. They have a time axis of their own, which ends at the report
+// or at the last incident file. Such files also have a timeline.
 
 const RECENT_UNITS = {
   ns: durationText,

@@ -6,7 +6,7 @@
 -- was 0. Files are data, and are checked like the replies of another member.
 --
 -- An error or a log record of the user's code can quote a message or a secret, so a file has only
--- the place in the source that such a text begins with.
+-- the layer and the place of such a record.
 
 local classes = require "neap.stack.classes"
 local errors = require "neap.base.errors"
@@ -29,9 +29,12 @@ local FORMAT = "neap incident 1"
 local FILE_PATTERN = "^%d+T%d+%.%d+Z%-.*%.incident$"
 local MAX_FILES = 100 -- In the directory, which the members of a host may share.
 local MAX_FILE_BYTES = 2 ^ 21 -- More than a full timeline takes if every byte needs an escape.
+local MAX_EPOCH = 2 ^ 34 -- In seconds; keeps the times of a damaged file printable.
 local MAX_WHY_BYTES = 16 * 1024
 local MIN_INTERVAL = 5e9 -- In ns. A peer can cause incidents, so later ones share a file.
-local OMITTED = "(the rest is only in the log)"
+local CAUSES = { excluded = "exclusion", rejoin = "exclusion", merge = "merge",
+  layer_failed = "failure", layers_refused = "failure", raft_stopped = "failure" }
+local OMITTED = "(its text is only in the log)"
 
 -- ---- Writing ------------------------------------------------------------------------------------
 
@@ -41,31 +44,25 @@ local function is_users_layer(channel, name)
   return class ~= nil and not classes.is_built_in(class.name)
 end
 
--- Returns the part of a record's text that Neap has written, if the rest comes from the user.
-local function own_part(channel, record)
+-- Returns the record without its text and unknown fields if those come from the user's code.
+local function redact(channel, record)
+  local layer = record.event == "warning" and record.text:match "^([%w_]+): " or record.layer
   local is_error = record.event == "handler_error" or record.event == "layer_failed"
-  if is_error then return record.text:match "^[^\"']-%.lua:%d+: " or "" end
-  local layer = record.event == "warning" and record.text:match "^([%w_]+): "
-  if layer and is_users_layer(channel, layer) then return layer .. ": " end
-  local is_change = record.kind == "setting" and record.scope
-  return record.layer and not is_change and is_users_layer(channel, record.layer) and "" or nil
+  if not is_error and (record.scope or not layer or not is_users_layer(channel, layer)) then
+    return record
+  end
+  return { number = record.number, time = record.time, kind = record.kind, event = "omitted",
+    place = record.place, layer = layer, text = is_error and "an error " .. OMITTED or OMITTED }
 end
 
 local function encode(channel, cause)
-  local world = introspect.world(channel)
-  local why = tostring(require "neap.debug.why"(channel))
+  local world, why = introspect.world(channel), tostring(require "neap.debug.why"(channel))
   local records, incomplete = ring.read(channel)
   for index, record in ipairs(records) do
-    local text = own_part(channel, record)
-    if text then
-      records[index] = { number = record.number, time = record.time, kind = record.kind,
-        event = record.kind == "error" and record.event or "omitted", layer = record.layer,
-        text = text .. OMITTED }
-      -- why() quotes errors, up to the end of a line.
-      local quoted = record.text:match "^[ -~]*":sub(1, 64):gsub("%p", "%%%0")
-      if record.kind == "error" then
-        why = why:gsub(": " .. quoted .. "[^\n]*", function() return ": " .. text .. OMITTED end)
-      end
+    records[index] = redact(channel, record)
+    if record.kind == "error" and records[index] ~= record then -- why() quotes the line.
+      local start = record.text:sub(1, 64):match "^[ -~]*":gsub("%p", "%%%0")
+      why = why:gsub(": " .. start .. "[^\n]*", ": " .. OMITTED)
     end
   end
   return json.encode({ format = FORMAT, group = channel.group, member = channel.name, cause = cause,
@@ -114,16 +111,20 @@ end
 
 function Writer:on_open(channel) self.states[channel] = { seen = 0, next_at = 0 } end
 
+-- Notes the cause of an incident among the records that have been added since the last call.
+function Writer:examine(channel)
+  local state = self.states[channel]
+  for _, record in ipairs(state and ring.read(channel, { after = state.seen }) or {}) do
+    local cause = CAUSES[record.event == "departure" and record.action or record.event]
+    if cause == "failure" or not state.cause then state.cause = cause end
+    state.seen = record.number
+  end
+end
+
 function Writer:on_view(channel)
   local state, world = self.states[channel], introspect.world(channel)
   local is_due = state.cause ~= nil
-  for _, record in ipairs((ring.read(channel, { after = state.seen }))) do
-    local is_exclusion = record.event == "rejoin"
-      or record.event == "departure" and record.action == "excluded"
-    state.cause = state.cause or is_exclusion and "exclusion" or record.event == "merge" and "merge"
-      or nil
-    state.seen = record.number
-  end
+  self:examine(channel)
   if is_due or not state.cause then return end
   if world:now() >= state.next_at then return self:write(channel) end
   world:start_timer(state.next_at - world:now(), function()
@@ -133,12 +134,12 @@ function Writer:on_view(channel)
 end
 
 function Writer:on_layer_failure(channel)
-  if self.states[channel] then self.states[channel].cause = "failure" end
+  self:examine(channel)
   self:write(channel)
 end
 
 function Writer:on_close(channel)
-  self:write(channel)
+  self:on_layer_failure(channel) -- raft and flush close the channel if they fail.
   self.states[channel] = nil
 end
 
@@ -169,16 +170,13 @@ local function decode(bytes)
   if data then data, problem = json.decode(data) end
   if type(data) ~= "table" then error(problem or "expected a JSON object", 0) end
   if data.format ~= FORMAT then error(("its format is not '%s'"):format(FORMAT), 0) end
-  if not (type(data.epoch) == "number" and math.abs(data.epoch) < 2 ^ 34) then
-    error("it has no time", 0)
-  end
-  local result = { offset = data.epoch * 1e9, now = data.now, samples = data.samples, records = {} }
-  for _, name in ipairs { "member", "group", "cause", "why" } do
-    if type(data[name]) ~= "string" then error(("it has no '%s'"):format(name), 0) end
-  end
-  result.name, result.group = format.printable(data.member, 200), format.printable(data.group, 200)
-  result.cause, result.why = format.printable(data.cause, 200), data.why:sub(1, MAX_WHY_BYTES)
-  transfer.read_page(result, data)
+  local read = require("neap.debug.why.survey").readers
+  local head = read.record { member = read.text, group = read.text, cause = read.text,
+    why = read.text, epoch = read.number } (data, "file")
+  local result = { name = head.member, group = head.group, cause = head.cause, records = {},
+    offset = math.min(head.epoch, MAX_EPOCH) * 1e9, why = data.why:sub(1, MAX_WHY_BYTES),
+    samples = data.samples }
+  result.now = transfer.read_page(result, data).now
   return result
 end
 

@@ -23,11 +23,11 @@ local MAX_AGE_WITHOUT_DATE = 12 * 3600 -- In seconds.
 ---@class neap.TimelineOptions: NeapStrict
 ---@field member? string|neap.Channel Only what concerns this member, wherever it was recorded.
 ---@field since? neap.DurationLike Only what has happened within this time, such as "10min".
----@field kind? string|string[] Only these kinds of entries; see neap.TimelineEntry.
+---@field kind? string|string[] Only these kinds of entries; see neap.GroupTimelineEntry.
 
 --- The result of channel:timeline: a list of entries, oldest first, which prints as a table.
----@class neap.Timeline
----@field [integer] neap.TimelineEntry
+---@class neap.GroupTimeline
+---@field [integer] neap.GroupTimelineEntry
 ---@field missing table<string, string> By name, why the records of a member are missing.
 ---@field notes string[] That, and the members that have overwritten old records, as sentences.
 ---@field now number The time of the call, like that of an entry.
@@ -58,6 +58,7 @@ end
 -- Returns the set of the wanted kinds.
 local function read_kinds(kind)
   local known, kinds = keys.set(ring.KINDS), type(kind) == "string" and { kind } or kind
+  if kinds and not kinds[1] then errors.raise "timeline: option 'kind' must list a kind" end
   for _, name in ipairs(kinds or {}) do
     if not known[name] then
       errors.raise("timeline: unknown kind '%s'%s", tostring(name),
@@ -120,7 +121,7 @@ end
 ---     print(ann:timeline { member = "bob", since = "10min" })
 ---@api channel:timeline
 ---@param options? neap.TimelineOptions
----@return neap.Timeline timeline
+---@return neap.GroupTimeline timeline
 function timeline.timeline(channel, options)
   options = Options.check("timeline", options, OPTIONS)
   local kinds, member = read_kinds(options.kind), introspect.name_of(options.member)
@@ -148,7 +149,7 @@ function timeline.timeline(channel, options)
 end
 
 ---@class (partial) neap.Channel
----@field timeline fun(self: neap.Channel, options?: neap.TimelineOptions): neap.Timeline
+---@field timeline fun(self: neap.Channel, options?: neap.TimelineOptions): neap.GroupTimeline
 
 public.methods(timeline, "channel")
 

@@ -12,7 +12,7 @@ local time_slice = require "neap.base.time_slice"
 local merge = {}
 
 --- Something that has happened in a group.
----@class neap.TimelineEntry
+---@class neap.GroupTimelineEntry
 ---@field time number In seconds since 1970, or since the start of a simulation.
 ---@field member string The member that has acted, or has recorded it first.
 ---@field kind string "view", "suspicion", "merge", "state", "loop", "setting", "election", "error",
@@ -105,9 +105,9 @@ end
 -- The members that have made a change are added to its line once all have been seen.
 function describe.setting(record)
   if not record.scope then return nil end
-  local text = record.outcome == "interrupted" and "the trial was interrupted" or record.text
-  if record.scope == "inherited" then text = text .. ", to the group's value," end
-  local key = record.change and ("%s %s %s"):format(record.by, record.change, text)
+  local text = record.text .. (record.scope == "inherited" and ", adopted from the group," or "")
+  local is_shared = record.change or record.event == "trial"
+  local key = is_shared and ("%s %s %s"):format(record.by, record.change, text) or nil
   return { text = text, member = record.by, key = key, is_own = true }
 end
 
@@ -125,6 +125,9 @@ function describe.close() return false end
 local function plain_line(record)
   local text = record.text
   if record.layer and record.event ~= "layer_failed" then text = record.layer .. ": " .. text end
+  if record.place and not text:find(record.place, 1, true) then
+    text = ("%s (at %s)"):format(text, record.place)
+  end
   if record.from then text = ("%s from %s"):format(text, record.from) end
   return { text = record.reason and text .. ": " .. record.reason or text }
 end
@@ -133,7 +136,8 @@ end
 -- of the event loop only repeats one of a similar length.
 local function repeat_key(record, name, text)
   local magnitude = select(2, math.frexp(tonumber(record.length) or 0))
-  return ("%s %d %s"):format(name, magnitude, (text:gsub("%f[%w]%d[%w.]*", "")))
+  local wording = text:gsub("%f[%S]%d[%w.]*", "") -- A name such as web-2 stays whole.
+  return ("%s %s %d %s"):format(name, record.peer, magnitude, wording)
 end
 
 local function sorted_records(sources)
@@ -194,7 +198,7 @@ end
 --- Merges the records of members.
 ---@param sources TimelineSource[]
 ---@param epoch number the time of day at which their common clock was 0, in seconds
----@return neap.TimelineEntry[] entries oldest first
+---@return neap.GroupTimelineEntry[] entries oldest first
 function merge.entries(sources, epoch)
   local state, entries = { groups = {}, shared = {}, repeated = {} }, {}
   for _, item in ipairs(sorted_records(sources)) do
@@ -217,24 +221,12 @@ function merge.time_text(time, with_date)
 end
 
 --- Returns the text of an entry, with its repetitions.
----@param entry neap.TimelineEntry
+---@param entry neap.GroupTimelineEntry
 ---@return string
 function merge.entry_text(entry)
   if entry.count == 1 then return entry.text end
   return ("%s (%d times until %s)"):format(entry.text, entry.count,
     merge.time_text(entry.last_time))
-end
-
---- Returns the rows of a table in a report.
----@param entries neap.TimelineEntry[]
----@return { time: string, member: string, kind: string, text: string }[] rows
-function merge.rows(entries)
-  local rows = {}
-  for index, entry in ipairs(entries) do
-    rows[index] = { time = merge.time_text(entry.time, true), member = entry.member,
-      kind = entry.kind, text = merge.entry_text(entry) }
-  end
-  return rows
 end
 
 --- Lists the sources that have lost old records, as sentences.

@@ -98,7 +98,11 @@ function page.source(files, title)
       kind = file.cause, text = escape.lines(file.why) }
   end
   recent.ends_at = merge.time_text(written_at(files[#files]) / 1e9)
-  recent.timeline, recent.answers = merge.rows(merge.entries(files, 0)), answers
+  recent.timeline, recent.answers = {}, answers
+  for index, entry in ipairs(merge.entries(files, 0)) do
+    recent.timeline[index] = { time = merge.time_text(entry.time, true), member = entry.member,
+      kind = entry.kind, text = merge.entry_text(entry) }
+  end
   local _, _, merged = packet_log.merge({}, { members = keys.sorted(names) })
   return observed.source(merged, { kind = "incident", warnings = warnings, recent_samples = recent,
     title = title or "Incidents of group " .. files[1].group })

@@ -1,6 +1,6 @@
 -- Fetches the records of all members of a group, for timeline().
 --
--- A member in another process answers { "timeline", after, max_age } with one page of its records,
+-- A member in another process answers { "timeline", filter } with one page of its records,
 -- which fits into a message of a stack without fragmentation. The page has the member's time of
 -- sending, so the difference between the clocks is known to within the latency of one message.
 -- Pages are untrusted.
@@ -24,52 +24,42 @@ local transfer = {}
 
 local PAGE_BYTES = 40 * 1024
 local MAX_PAGES, MAX_RECORDS = 16, 4096 -- More than a member keeps.
-local MAX_TEXT_BYTES = 400
 local IS_KIND = keys.set(ring.KINDS)
 
-local function is_amount(value) return type(value) == "number" and value >= 0 and value < 2 ^ 63 end
+local read = Survey.readers
+local fields = { number = read.number, time = read.time, kind = read.text, event = read.text,
+  text = read.text }
+for _, name in ipairs(ring.FIELDS) do fields[name] = read.optional(read.text) end
+local read_page = read.record { now = read.time, has_more = read.flag,
+  records = read.list(read.record(fields), MAX_RECORDS), incomplete = read.lines }
+local read_filter = read.record { after = read.number, max_age = read.optional(read.time) }
 
 --- Answers a request for a page.
 ---@param channel neap.Channel
----@param after any the number of the last record that the client has
----@param max_age any in ns, or nil
+---@param filter any `after` and `max_age`, as for ring.read
 ---@return table page
-function transfer.answer(channel, after, max_age)
-  local records, incomplete, has_more = ring.read(channel, { max_bytes = PAGE_BYTES,
-    after = is_amount(after) and after or nil, max_age = is_amount(max_age) and max_age or nil })
+function transfer.answer(channel, filter)
+  filter = read_filter(filter, "filter")
+  filter.max_bytes = PAGE_BYTES
+  local records, incomplete, has_more = ring.read(channel, filter)
   return { now = introspect.world(channel):now(), records = records, incomplete = incomplete,
     has_more = has_more }
-end
-
-local function printable(text)
-  if type(text) ~= "string" then error("a field of a record is not a string", 0) end
-  return format.printable(text, MAX_TEXT_BYTES)
 end
 
 --- Appends checked copies of the records of a page to a source. Raises an error if it is invalid.
 ---@param source TimelineSource
 ---@param page any has `now`, `records` and `incomplete`
+---@return table page its checked copy
 function transfer.read_page(source, page)
-  local is_page = type(page) == "table" and is_amount(page.now) and type(page.records) == "table"
-  if not is_page or type(page.incomplete) ~= "table" then error("expected a list of records", 0) end
-  if #source.records + #page.records > MAX_RECORDS then error("there are too many records", 0) end
+  page = read_page(page, "reply")
+  if #source.records + #page.records >= MAX_RECORDS then error("there are too many records", 0) end
   for _, record in ipairs(page.records) do
-    if not (type(record) == "table" and is_amount(record.number) and is_amount(record.time)) then
-      error("a record has no number or time", 0)
-    end
-    local copy = { number = record.number, time = math.min(record.time, page.now),
-      kind = IS_KIND[record.kind] and record.kind or "info", -- A later release may have more kinds.
-      event = printable(record.event), text = printable(record.text) }
-    for _, name in ipairs(ring.FIELDS) do
-      if record[name] ~= nil then copy[name] = printable(record[name]) end
-    end
-    table.insert(source.records, copy)
+    record.time = math.min(record.time, page.now)
+    record.kind = IS_KIND[record.kind] and record.kind or "info" -- A later release may have more.
+    table.insert(source.records, record)
   end
-  source.incomplete = {}
-  for index = 1, #ring.KINDS do
-    local kind = page.incomplete[index]
-    if IS_KIND[kind] then table.insert(source.incomplete, kind) end
-  end
+  source.incomplete = page.incomplete
+  return page
 end
 
 local function new_source(name, offset)
@@ -79,15 +69,15 @@ end
 -- Returns the source for an item of Survey.remote_members, or nil and the reason. Yields.
 local function fetch(world, other, max_age)
   local source = new_source(other.name, math.huge)
-  local function read(page)
-    transfer.read_page(source, page)
+  local function add_page(reply)
+    local page = transfer.read_page(source, reply)
     source.offset = math.min(source.offset, world:now() - page.now)
     return page
   end
   for _ = 1, MAX_PAGES do
     local last = source.records[#source.records]
-    local page, code, detail = Survey.ask(other, { "timeline", last and last.number or 0, max_age },
-      read)
+    local filter = { after = last and last.number or 0, max_age = max_age }
+    local page, code, detail = Survey.ask(other, { "timeline", filter }, add_page)
     if code == "timeout" then return nil, "no answer within " .. Survey.TIMEOUT end
     if detail and detail:find(Services.UNKNOWN_REQUEST, 1, true) then
       return nil, "it runs an older version of Neap, which keeps none"
@@ -105,21 +95,17 @@ end
 ---@return table<string, string> missing by name, why a member has no source
 function transfer.collect(channel, max_age)
   local world = introspect.world(channel)
-  local snapshot, sources, missing, channels = Snapshot.of(world), {}, {}, {}
+  local snapshot, sources, missing = Snapshot.of_group(world, channel.group), {}, {}
   for _, own in ipairs(world:list_channels()) do
     if own.group == channel.group and not introspect.is_closed(own) then
       local source = new_source(own.name, 0)
       local records, incomplete = ring.read(own, { max_age = max_age })
       transfer.read_page(source, { now = snapshot.now, records = records, incomplete = incomplete })
       table.insert(sources, source)
-      if Snapshot.is_running(own) then table.insert(channels, own) end
     end
   end
-  snapshot.channels = channels -- Only this group is asked.
-  for _, own in ipairs(channels) do
-    for _, other in ipairs(snapshot:inspect(own, "raft", "status").members or {}) do
-      missing[other.name] = snapshot.sim and "it is not running" or "it cannot be asked over raft"
-    end
+  for _, name in ipairs(Survey.raft_members(snapshot)) do
+    missing[name] = snapshot.sim and "it is not running" or "it cannot be asked over raft"
   end
   local others = {}
   for _, other in ipairs(Survey.remote_members(snapshot)) do
@@ -127,7 +113,6 @@ function transfer.collect(channel, max_age)
       or snapshot:is_jgroups(other.channel, other.address) and "it runs JGroups" or nil
     if not missing[other.name] then table.insert(others, other) end
   end
-  for _, own in ipairs(channels) do missing[own.name] = nil end
   if not others[1] then return sources, missing end
   world:check_can_wait "timeline"
   world:wait((world:spawn_each(others, function(other)

@@ -59,9 +59,10 @@ local function find_errors(snapshot, channel)
     return record.event == "handler_error"
   end)
   if not last or last.age >= RECENT_NS then return nil end
-  return { cause = "handler error", text = ("%s has raised %s, the latest %s ago: %s"):format(
+  local place = last.place and not last.text:find ":%d+: " and last.place .. ": " or ""
+  return { cause = "handler error", text = ("%s has raised %s, the latest %s ago: %s%s"):format(
     channel.name, text.count(snapshot:handler_errors(channel), "error"),
-    text.elapsed(last.age), last.text) }
+    text.elapsed(last.age), place, last.text) }
 end
 
 -- Reports the worst recent block of the event loop. The loop is running again, so the block cannot

@@ -37,12 +37,16 @@ end
 --- results, so it is valid only until the event loop runs again.
 ---@param world table
 ---@return table snapshot has `world`, `channels` (in order of creation) and, if simulated, `sim`
-function Snapshot.of(world)
+function Snapshot.of(world) return Snapshot.of_group(world, nil) end
+
+--- Like Snapshot.of, for the channels of one group.
+---@param group string|nil nil for all
+function Snapshot.of_group(world, group)
   local self = setmetatable({ world = world, sim = world.is_sim and world.sim or nil,
     channels = {}, by_name = {}, by_address = {}, cache = {}, survey = current_survey,
     now = world:now() }, Snapshot)
   for _, channel in ipairs(world:list_channels()) do
-    if Snapshot.is_running(channel) then
+    if Snapshot.is_running(channel) and channel.group == (group or channel.group) then
       table.insert(self.channels, channel)
       self.by_name[channel.group .. "\0" .. channel.name] = channel -- The newest wins.
       self.by_address[channel.address] = channel

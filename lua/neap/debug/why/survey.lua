@@ -7,6 +7,7 @@ local C = require "neap.base.cdef"
 local Services = require "neap.channel.services"
 local argument = require "neap.base.argument"
 local delivery = require "neap.debug.why.delivery"
+local ffi = require "ffi"
 local format = require "neap.base.format"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
@@ -54,6 +55,13 @@ local function number(value, path)
   return expect(is_valid, "a non-negative number", value, path)
 end
 
+-- A clock in ns exceeds 2^53 after 104 days, and JSON then gives a 64-bit integer.
+local function time(value, path)
+  local ns = (type(value) == "number" or ffi.istype(0LL, value) or ffi.istype(0ULL, value))
+    and tonumber(value)
+  return expect(ns and ns >= 0 and ns < 2 ^ 63, "a time", value, path) and ns
+end
+
 local function duration(value, path)
   return expect(quantity.is(value) and quantity.unit(value) == "ns", "a duration", value, path)
 end
@@ -67,10 +75,11 @@ local function optional(read)
 end
 
 local function record(readers)
+  local names = keys.sorted(readers)
   return function(value, path)
     expect(type(value) == "table", "a table", value, path)
     local copy = {}
-    for _, name in ipairs(keys.sorted(readers)) do
+    for _, name in ipairs(names) do
       copy[name] = readers[name](value[name], path .. "." .. name)
     end
     return copy
@@ -101,8 +110,8 @@ local congestion = optional(record { rtt = optional(duration), silent_for = opti
 local lines = list(text, MAX_LINES)
 
 --- The readers, for the replies to other requests.
-Survey.readers = { text = text, number = number, lines = lines, optional = optional,
-  record = record, list = list }
+Survey.readers = { text = text, number = number, time = time, flag = flag, lines = lines,
+  optional = optional, record = record, list = list }
 
 --- A member's windows, and its diagnosis of itself.
 ---@class SurveyReply: DeliveryReport
@@ -164,6 +173,18 @@ function Survey.remote_members(snapshot)
     end
   end
   return members
+end
+
+--- Lists the other members that the local ones know from raft, whose stack has no calls.
+---@return string[] names
+function Survey.raft_members(snapshot)
+  local names = {}
+  for _, channel in ipairs(snapshot.channels) do
+    for _, other in ipairs(snapshot:inspect(channel, "raft", "status").members or {}) do
+      names[other.name] = not snapshot:member(other.name, channel.group) or nil
+    end
+  end
+  return keys.sorted(names)
 end
 
 --- Sends an inspection request to an item of Survey.remote_members. Yields for at most TIMEOUT.

@@ -53,48 +53,32 @@ local function add_connections(answer, snapshot, observers, name)
 end
 
 -- Adds evidence to `answer`: the recent membership decisions, such as suspicions, that the channels
--- in `observers` made about member `name`. Returns the most likely reason why that member is
--- missing from their views, or nil if they made no decision that removes a member.
+-- in `observers` made about member `name`.
 local function add_decisions(answer, snapshot, observers, name)
-  local suspicion, latest
   for _, observer in ipairs(observers) do
     local decisions = snapshot:decisions(observer, name)
     for index = math.max(1, #decisions - MAX_DECISIONS + 1), #decisions do
-      local decision = decisions[index]
-      answer:add("%s", text.decision(observer.name, decision))
-      latest = decision.action ~= "admitted"
-        and ("%s (%s)"):format(decision.action, decision.reason)
-      if decision.action == "suspected" or decision.action == "cut_off" then
-        suspicion = decision.reason
-      end
+      answer:add("%s", text.decision(observer.name, decisions[index]))
     end
   end
-  -- A coordinator with bad links removes itself, so only its own log has the reason.
-  local own = observers[1] and snapshot:member(name, observers[1].group)
-  local last = own and table.remove(snapshot:decisions(own, name))
-  if last and last.action == "cut_off" then
-    answer:add("%s", text.decision(name, last))
-    suspicion = last.reason
-  end
-  return suspicion or latest or nil
 end
 
--- Adds to `answer` what `observer` knows about member `name`, which is not in its view. `reason` is
--- the result of add_decisions. Returns the explanation for the summary.
-local function add_absence(answer, snapshot, observer, name, reason)
+-- Adds to `answer` what `observer` knows about member `name`, which is not in its view. Returns the
+-- explanation for the summary.
+local function add_absence(answer, snapshot, observer, name)
   for _, subgroup in ipairs(snapshot:inspect(observer, "merge", "subgroups")) do
     if keys.set(subgroup.members)[name] then
       answer:add("%s hears of %s in another subgroup", observer.name, name)
       answer:suggest("why.not_joined(%s)", text.variable(observer.name))
     end
   end
-  if reason then return reason end
   local departure = snapshot:last_record(observer, "view", function(record)
     return record.event == "departure" and record.peer == name
   end)
-  if not departure then return "no recent view or decision mentions it" end
-  return ("it was %s %s ago, in view %s%s"):format(departure.action, text.elapsed(departure.age),
-    departure.view, departure.text ~= "" and ": " .. departure.text or "")
+  if not departure then return "no recent view mentions it" end
+  if departure.action == "removed" then return "it has left" end
+  return departure.text ~= "" and departure.text
+    or ("it was excluded %s ago, in view %s"):format(text.elapsed(departure.age), departure.view)
 end
 
 local function is_absent_everywhere(observers, name)
@@ -122,7 +106,7 @@ function suspect.explain(snapshot, group, name)
   local answer = Answer.problem()
   local suspecting, silence = add_last_heard(answer, snapshot, observers, name)
   local disconnected, evidence = add_connections(answer, snapshot, observers, name)
-  local reason = add_decisions(answer, snapshot, observers, name)
+  add_decisions(answer, snapshot, observers, name)
   local findings = observers[1] and member.findings(snapshot, observers[1], name) or {}
   if #suspecting > 0 then
     answer.summary = ("%s is suspected by %s: silent for %s"):format(name, text.names(suspecting),
@@ -132,7 +116,7 @@ function suspect.explain(snapshot, group, name)
   elseif is_absent_everywhere(observers, name) then
     answer.summary = ("%s is not in %s: %s"):format(name,
       snapshot.sim and "any member's view" or "the view of " .. observers[1].name,
-      add_absence(answer, snapshot, observers[1], name, reason))
+      add_absence(answer, snapshot, observers[1], name))
   else
     answer.summary, answer.stuck = name .. " is not suspected", member.has_fault(findings)
   end

@@ -67,7 +67,7 @@ end
 
 --- Describes a decision of gms about a member, such as admitting or excluding it.
 ---@param decider string name of the member that made it
----@param decision table a record of gms:decisions()
+---@param decision table an item of Snapshot:decisions
 ---@return string text
 function text.decision(decider, decision)
   return ("decision at %s: %s %s (%s), %s ago"):format(decider, decision.member, decision.action,

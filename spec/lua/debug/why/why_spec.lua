@@ -340,10 +340,9 @@ describe("why, with the other members in other processes,", function()
     g.ann.gms:suspect "cho"
     g.sim:run "20s"
     local answer = suspect.explain(seen_by(g, g.bob), "chat", "cho")
-    assert.matches("^cho is not in the view of bob: it was excluded [%d.]+ s ago, in view "
-      .. "ann|3: requested by gms:suspect$", answer.summary)
+    assert.equal("cho is not in the view of bob: requested by gms:suspect", answer.summary)
     has(answer, "bob hears of cho in another subgroup", "ann excluded cho")
-    assert.equal("zoe is not in the view of bob: no recent view or decision mentions it",
+    assert.equal("zoe is not in the view of bob: no recent view mentions it",
       suspect.explain(seen_by(g, g.bob), "chat", "zoe").summary)
   end)
 

@@ -1,0 +1,168 @@
+-- Incident files, their report, and `neap timeline`, with real channels.
+
+local build = require "support.build"
+local chromium = require "support.chromium"
+local expect = require "support.expect"
+local fs = require "neap.base.fs"
+local json = require "neap.base.json"
+local pty = require "support.pty"
+
+local has = expect.has_all
+
+-- bob is excluded on request and merges back. Then a layer of cho fails, and quotes a message.
+local GROUP = [[
+local neap = require "neap"
+neap.layer { name = "audit", doc = "Fails on request.",
+  params = { token = { "hunter2", secret = true, doc = "A secret." } },
+  up = function(self, m)
+    if m.body == "CARD-4711" then self:log("warning", "saw " .. m.body, { reason = m.body }) end
+    if m.body == "CARD-0815" and fails then error("bad " .. m.body .. ": x.lua:1: y", 0) end
+    self:pass_up(m)
+  end }
+local function await(condition) while not condition() do neap.sleep "10ms" end end
+neap.run(function()
+  local members, errors = {}, 0
+  for _, name in ipairs { "ann", "bob" } do
+    members[name] = neap.assert(neap.join(arg[1], { stack = "lan", name = name,
+      with = { gms = { join_timeout = "200ms" }, fd_all = { timeout = "5min" } },
+      on = { message = function(msg) error("cannot handle " .. msg.body) end,
+        error = function() errors = errors + 1 end } }))
+  end
+  local ann = members.ann
+  await(function() return #ann:view().members == 2 end)
+  ann.stack:insert({ "audit" }, { above = "gms" })
+  ann.audit.token = "swordfish"
+  ann:send("CARD-4711", { to = "ann" })
+  await(function() return errors == 1 end)
+  ann.gms:suspect "bob"
+  await(function() return #ann:view().members == 1 end)
+  fails = true
+  ann:send("CARD-0815", { to = "ann" })
+  await(function() return errors == 2 end)
+  ann:close()
+  members.bob:close()
+end)
+]]
+
+-- Returns the contents of a file whose member's clock is `skew` seconds ahead.
+local function file_of(member, skew, records)
+  for number, record in ipairs(records) do record.number = number end
+  return { format = "neap incident 1", group = "g", member = member, cause = "merge", why = "ok",
+    now = 60e9, epoch = 1800000000 + skew, records = records, incomplete = {},
+    samples = { span = 2e9, ends = { 1e9, 0 }, series = { { 5, -1 } }, views = {}, changes = {} } }
+end
+
+local function view_at(time)
+  return { time = time, kind = "view", event = "view", text = "", view = "ann|1", joined = "bob",
+    members = "ann,bob" }
+end
+
+describe("an incident #real #slow", function()
+  local directory
+
+  local function report(...)
+    return build.run(("cd %s && %s report %s -o page.html"):format(directory,
+      fs.absolute(build.neap), table.concat({ ... }, " ")))
+  end
+
+  local function save(name, data)
+    assert(fs.write_file(directory .. "/" .. name, type(data) == "table" and json.encode(data)
+      or data))
+    return name
+  end
+
+  before_each(function() directory = build.temp_dir() end)
+  after_each(function() build.run("rm -rf " .. directory) end)
+
+  it("leaves private files without bodies or secrets, and a bounded number of them", function()
+    for n = 1, 100 do save(("20200101T000000.%06dZ-old.incident"):format(n), "") end
+    save("notes.txt", "")
+    local text, code = build.run(("env NEAP_INCIDENTS=%s %s run %s incident-%d"):format(directory,
+      build.neap, build.write("incident.lua", GROUP), os.time()))
+    assert.equal(0, code, text)
+    assert.equal(101, #fs.list(directory))
+    local files = fs.find(directory, "%-ann%-.*%.incident$")
+    assert.matches("^%S+exclusion.incident %S+failure.incident$", table.concat(files, " "))
+    for _, path in ipairs(files) do
+      assert.equal("600\n", (build.run("stat -c %a " .. path)))
+      local contents = build.read(path)
+      has(contents, "audit.token changed", "requested by gms:suspect", "incident.lua:")
+      for _, secret in ipairs { "CARD", "hunter2", "swordfish" } do
+        assert.is_nil(contents:find(secret), contents)
+      end
+    end
+    has(report(unpack(files)), "wrote page.html from 2 incident files")
+    local page = build.read(directory .. "/page.html")
+    assert.equal(1, select(2, page:gsub("excluded bob: requested by gms:suspect", "")))
+  end)
+
+  it("needs a directory that can be written", function()
+    local text, code = build.run(("env NEAP_INCIDENTS=%s/%s/x %s run %s g"):format(directory,
+      save("file", ""), build.neap, build.write("incident.lua", GROUP)))
+    assert.equal(1, code)
+    has(text, "NEAP_INCIDENTS: cannot write to the directory")
+  end)
+
+  it("is drawn in the true order if the hosts' clocks differ, and its texts stay texts", function()
+    local attack = "</script><img src=x onerror=\"document.title='hacked'\">\27[2J"
+    local ann = file_of("ann", 0, { view_at(10e9),
+      { time = 30e9, kind = "warning", event = "warning", text = "second" } })
+    local bob = file_of("bob", 3600, { view_at(10e9),
+      { time = 20e9, kind = "warning", event = "warning", text = "first " .. attack } })
+    bob.why, bob.cause = attack, attack
+    local _, code = report(save("a.incident", ann), save("b.incident", "\239\187\191"
+      .. json.encode(bob) .. "\r\n"))
+    assert.equal(0, code)
+    expect.has_in_order(build.read(directory .. "/page.html"), '"first ', '"second"')
+    if chromium.missing() then return end
+    local page = chromium.start { width = 1280, height = 900 }
+    finally(function() page:close() end)
+    page:visit(directory .. "/page.html")
+    has(page:value 'document.getElementById("timeline").innerText', "bob joined", "</script><img")
+    assert.equal("Incidents of group g", page:value "document.title")
+    assert.equal(1, page:value 'document.querySelectorAll("#recent-charts svg").length > 0 ? 1 : 0')
+    assert.same({}, page:errors())
+  end)
+
+  it("is refused by name if its file is damaged, too large or of another group", function()
+    local good = file_of("ann", 0, { view_at(2 ^ 60) })
+    good.now = 2 ^ 60
+    assert.equal(0, select(2, report(save("good.incident", good))))
+    good.group = "other"
+    for contents, problem in pairs { [json.encode(good):sub(1, -9)] = "bad.incident is not a valid",
+      [(" "):rep(2 ^ 21 + 1)] = "larger than 2 MiB", ["{}"] = "its format is not",
+      [json.encode(good)] = "choose one of the files' groups with --group: g other" } do
+      local text, code = report("good.incident", save("bad.incident", contents))
+      assert.equal(2, code)
+      has(text, problem)
+    end
+  end)
+end)
+
+it("`neap timeline` shows a blocked loop of another process #real #slow #serial", function()
+  local path = build.write("timeline.lua", [[
+    local neap = require "neap"
+    neap.run(function()
+      local channel = neap.assert(neap.join(arg[1], { stack = "lan", name = arg[2],
+        with = { gms = { join_timeout = "300ms" }, fd_all = { timeout = "5min" } } }))
+      print "joined"
+      while #channel:view().members < 2 do neap.sleep "10ms" end
+      if arg[2] == "bob" then os.execute "sleep 0.6" end
+      while not channel:timeline { kind = "loop" }[1] do neap.sleep "10ms" end
+      print "ready"
+    end, { repl = true })
+  ]])
+  local members = {}
+  finally(function() for _, member in ipairs(members) do member:close() end end)
+  local group = "timeline-" .. os.time()
+  for index, name in ipairs { "ann", "bob" } do
+    members[index] = pty.start(("%s run %s %s %s"):format(build.neap, path, group, name), {})
+    members[index]:expect "joined"
+  end
+  members[2]:expect "ready"
+  local command = ("%s timeline %d --member bob --kind loop --since 1h"):format(build.neap,
+    members[1].pid)
+  assert.matches("%d%d:%d%d:%d%d%.%d  bob  event loop blocked for %S+, outside any handler",
+    (build.run(command)))
+  assert.equal("loop", json.decode(build.run(command .. " --json")).entries[1].kind)
+end)
