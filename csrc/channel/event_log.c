@@ -12,20 +12,32 @@
  * formatter truncates a long list and adds "...". */
 enum { LIST_SIZE = 1100 };
 
-static void log_record(struct neap_channel *channel, struct neap_record *record)
+static void log_record(const struct neap_channel *channel, struct neap_record *record)
 {
-  neap_timeline_add(&channel->owner.timeline, record, channel->world->now);
   record->member = channel->name;
   record->group = channel->cluster;
   neap_logger_write(channel->world->logger, record);
 }
 
+/* `author` is the layer that has written the text, or NULL. */
+static void log_text(struct neap_channel *channel, const struct neap_layer *author,
+  struct neap_record record, const struct neap_peer *peer)
+{
+  char name[NEAP_ADDR_TEXT];
+  record.fields[0] = (struct neap_record_field){"peer", peer ? neap_peer_text(peer, name) : NULL};
+  /* The warning that comes with a paused stack repeats the error of its layer. */
+  bool is_repetition = channel->stack && channel->stack->paused && !strcmp(record.event, "warning");
+  if (author)
+    neap_log_to_timeline(author->stack, author, &record);
+  else if (!is_repetition)
+    neap_timeline_add(&channel->owner.timeline, &record, channel->world->now);
+  log_record(channel, &record);
+}
+
 void neap_channel_log(struct neap_channel *channel, enum neap_level level, const char *event,
   const char *text, const struct neap_peer *peer)
 {
-  char name[NEAP_ADDR_TEXT];
-  log_record(channel, &(struct neap_record){level, event, text,
-                        .fields = {{"peer", peer ? neap_peer_text(peer, name) : NULL}}});
+  log_text(channel, nullptr, (struct neap_record){level, event, text}, peer);
 }
 
 /* ---- Views ---- */
@@ -33,11 +45,8 @@ void neap_channel_log(struct neap_channel *channel, enum neap_level level, const
 static void add_names(struct neap_text *text, struct neap_peer *const *peers, uint32_t count)
 {
   char name[NEAP_ADDR_TEXT];
-  for (uint32_t i = 0; i < count && !text->truncated; i++) {
-    const char *member = neap_peer_text(peers[i], name);
-    if (i) neap_text_add_bytes(text, ",", 1);
-    neap_text_add_bytes(text, member, strlen(member));
-  }
+  for (uint32_t i = 0; i < count; i++)
+    neap_text_add(text, "%s%s", i ? "," : "", neap_peer_text(peers[i], name));
 }
 
 /* Returns the names of `peers` in `list`, or NULL if there are none. */
@@ -87,23 +96,13 @@ static bool is_first_view(const struct neap_view *view)
   return false;
 }
 
-/* Gives each member that `view` removes a record of its own in the timeline, with the reason. */
-static void record_departures(
-  struct neap_channel *channel, const struct neap_view *view, const char *id, const char *members)
+static const char *describe_join(const struct neap_channel *channel, const struct neap_view *view)
 {
-  char name[NEAP_ADDR_TEXT], coordinator[NEAP_ADDR_TEXT];
-  const struct neap_peer *creator = neap_peer_find(view->stack, &view->creator);
-  for (uint32_t i = 0; i < view->left_count; i++) {
-    const struct neap_peer *peer = view->left[i];
-    struct neap_record record = {NEAP_LEVEL_INFO, "departure", neap_log_departure_reason(peer),
-      .fields = {{"peer", neap_peer_text(peer, name)},
-        {"action", peer->is_leaving ? "removed" : "excluded"}, {"view", id}, {"members", members},
-        {"by", neap_peer_text(creator ? creator : view->members[0], coordinator)}}};
-    neap_timeline_add(&channel->owner.timeline, &record, channel->world->now);
-  }
+  bool is_alone = view->count == 1 && !channel->has_consensus;
+  return is_alone ? "joined the group as its only member" : "joined the group";
 }
 
-static void log_view(struct neap_channel *channel, const struct neap_view *view)
+static void log_view(const struct neap_channel *channel, const struct neap_view *view)
 {
   char buffer[NEAP_LINE_SIZE], id[2 * NEAP_ADDR_TEXT], address[NEAP_ADDR_TEXT], size[16];
   char members[LIST_SIZE], joined[LIST_SIZE], left[LIST_SIZE];
@@ -115,18 +114,85 @@ static void log_view(struct neap_channel *channel, const struct neap_view *view)
   struct neap_record_field *more = &record.fields[3];
   if (is_first_view(view)) {
     record.event = "join";
-    bool is_alone = view->count == 1 && !channel->has_consensus;
-    record.text = is_alone ? "joined the group as its only member" : "joined the group";
+    record.text = describe_join(channel, view);
     *more =
       (struct neap_record_field){"address", neap_addr_text(&view->stack->self->addr, address)};
   } else {
     describe_change(&text, view);
-    record_departures(channel, view, id, members);
     *more++ =
       (struct neap_record_field){"joined", list_names(joined, view->joined, view->joined_count)};
     *more = (struct neap_record_field){"left", list_names(left, view->left, view->left_count)};
   }
   log_record(channel, &record);
+}
+
+/* ---- Views in the timeline ---- */
+
+/* Appends names in brackets, and abbreviates them so that several lists fit into one record. */
+static void add_short_list(
+  struct neap_text *text, const char brackets[2], struct neap_peer *const *peers, uint32_t count)
+{
+  char name[NEAP_ADDR_TEXT];
+  size_t limit = text->len + NEAP_TIMELINE_STRING / 4;
+  uint32_t i = 0;
+  neap_text_add(text, "%c", brackets[0]);
+  for (; i < count && text->len < limit; i++)
+    neap_text_add(text, "%s%s", i ? " " : "", neap_peer_text(peers[i], name));
+  if (i < count) neap_text_add(text, " and %" PRIu32 " more", count - i);
+  neap_text_add(text, "%c", brackets[1]);
+}
+
+/* Unlike the log, the timeline has one record for each member that joins or leaves, and none for a
+ * view that only ends a flush. The field `id` tells the view from those of other runs, whose members
+ * may have the same names. */
+static void record_view(struct neap_channel *channel, const struct neap_view *view)
+{
+  char label[NEAP_TIMELINE_STRING], parts[NEAP_TIMELINE_STRING], id[2 * NEAP_ADDR_TEXT];
+  char name[NEAP_ADDR_TEXT], creator_name[NEAP_ADDR_TEXT];
+  struct neap_text text = neap_text_of(label, sizeof label);
+  neap_text_add(&text, "%s ", neap_view_text(view, id, sizeof id));
+  add_short_list(&text, "()", view->members, view->count);
+  snprintf(id, sizeof id, "%s|%" PRIu64, neap_addr_text(&view->creator, name), view->number);
+  const struct neap_peer *creator = neap_peer_find(view->stack, &view->creator);
+  struct neap_record record = {
+    NEAP_LEVEL_INFO, .fields = {{"view", label}, {"id", id},
+                       {"by", neap_peer_text(creator ? creator : view->members[0], creator_name)},
+                       {"peer"}, {"action"}}};
+  struct neap_record_field *peer = &record.fields[3], *action = &record.fields[4];
+  struct neap_timeline *timeline = &channel->owner.timeline;
+  uint64_t now = channel->world->now;
+
+  if (is_first_view(view)) {
+    record.event = "join";
+    record.text = describe_join(channel, view);
+    peer->value = channel->name;
+    neap_timeline_add(timeline, &record, now);
+    return;
+  }
+  if (view->merged) {
+    text = neap_text_of(parts, sizeof parts);
+    neap_text_add(&text, "merged");
+    for (uint32_t i = 0; i < view->part_count; i++) {
+      neap_text_add(&text, " ");
+      add_short_list(&text, "[]", view->parts[i].members, view->parts[i].count);
+    }
+    record.event = "merge";
+    record.text = parts;
+    neap_timeline_add(timeline, &record, now);
+  }
+  record.event = "arrival";
+  record.text = "";
+  for (uint32_t i = 0; i < view->joined_count && !view->merged; i++) {
+    peer->value = neap_peer_text(view->joined[i], name);
+    neap_timeline_add(timeline, &record, now);
+  }
+  record.event = "departure";
+  for (uint32_t i = 0; i < view->left_count; i++) {
+    record.text = neap_log_departure_reason(view->left[i]);
+    peer->value = neap_peer_text(view->left[i], name);
+    action->value = view->left[i]->is_leaving ? "removed" : "excluded";
+    neap_timeline_add(timeline, &record, now);
+  }
 }
 
 /* ---- Events ---- */
@@ -135,7 +201,9 @@ void neap_channel_log_event(struct neap_channel *channel, const struct neap_even
 {
   switch (event->kind) {
   case NEAP_EVENT_VIEW:
-    log_view(channel, event->view.view);
+    record_view(channel, event->view.view);
+    if (neap_logger_enabled(channel->world->logger, NEAP_LEVEL_INFO))
+      log_view(channel, event->view.view);
     break;
   case NEAP_EVENT_CONNECT_FAILED:
     /* A member that has a view was not joining. The layer that made it leave has logged why. */
@@ -152,8 +220,9 @@ void neap_channel_log_event(struct neap_channel *channel, const struct neap_even
     neap_channel_log(channel, NEAP_LEVEL_INFO, "close", "the channel is closed", NULL);
     break;
   case NEAP_EVENT_WARNING:
-    neap_channel_log(
-      channel, NEAP_LEVEL_WARNING, "warning", event->warning.text, event->warning.peer);
+    log_text(channel, event->origin,
+      (struct neap_record){NEAP_LEVEL_WARNING, "warning", event->warning.text},
+      event->warning.peer);
     break;
   case NEAP_EVENT_STATE_REQUEST:
     neap_channel_log(channel, NEAP_LEVEL_INFO, "state_request",

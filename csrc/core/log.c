@@ -13,14 +13,38 @@
 
 #define SUSPECTED_BY "suspected by "
 
+/* Tests whether a layer is compiled into Neap, or is a variant of one. */
+static bool is_built_in(const struct neap_layer *layer)
+{
+  const struct neap_class *const *class = layer->stack->world->known_classes;
+  while (class && *class && strcmp((*class)->name, layer->class->name) != 0) class++;
+  return class && *class;
+}
+
+void neap_log_to_timeline(
+  const struct neap_stack *stack, const struct neap_layer *author, const struct neap_record *record)
+{
+  if (!stack->owner) return;
+  struct neap_record plain = {record->level, "layer", record->text};
+  if (author && !is_built_in(author)) {
+    plain.fields[0] = (struct neap_record_field){"layer", author->name};
+    record = &plain;
+  }
+  neap_timeline_add(&stack->owner->timeline, record, stack->world->now);
+}
+
+static void log_record(
+  const struct neap_stack *stack, const struct neap_layer *author, struct neap_record record)
+{
+  if (record.level < NEAP_LEVEL_DEBUG) neap_log_to_timeline(stack, author, &record);
+  record.member = stack->self->name;
+  record.group = stack->cluster;
+  neap_logger_write(stack->world->logger, &record);
+}
+
 void neap_stack_log(const struct neap_stack *stack, const struct neap_record *record)
 {
-  if (record->level < NEAP_LEVEL_DEBUG && stack->owner)
-    neap_timeline_add(&stack->owner->timeline, record, stack->world->now);
-  struct neap_record copy = *record;
-  copy.member = stack->self->name;
-  copy.group = stack->cluster;
-  neap_logger_write(stack->world->logger, &copy);
+  log_record(stack, nullptr, *record);
 }
 
 void neap_layer_log(const struct neap_layer *layer, const struct neap_record *record)
@@ -29,7 +53,7 @@ void neap_layer_log(const struct neap_layer *layer, const struct neap_record *re
   unsigned count = 0;
   while (count < NEAP_RECORD_FIELDS - 1 && copy.fields[count].name) count++;
   copy.fields[count] = (struct neap_record_field){"layer", layer->name};
-  neap_stack_log(layer->stack, &copy);
+  log_record(layer->stack, layer, copy);
 }
 
 void neap_log_suspicion(const struct neap_layer *layer, struct neap_peer *peer, const char *reason)

@@ -17,6 +17,12 @@ void neap_stack_log(const struct neap_stack *stack, const struct neap_record *re
 /* Like neap_stack_log(), with the layer's name as the additional field "layer". */
 void neap_layer_log(const struct neap_layer *layer, const struct neap_record *record);
 
+/* Adds `record` only to the timeline. If `author`, which may be NULL, is a user's layer, only the
+ * text is kept, under the event "layer". It then cannot pass for a record of Neap, and incident
+ * files can omit it. */
+void neap_log_to_timeline(const struct neap_stack *stack, const struct neap_layer *author,
+  const struct neap_record *record);
+
 /* Logs that the failure detector `layer` suspects `peer`, and stores the reason in
  * peer->departure. */
 void neap_log_suspicion(const struct neap_layer *layer, struct neap_peer *peer, const char *reason);

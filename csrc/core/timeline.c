@@ -12,7 +12,7 @@ enum { MALLOC_OVERHEAD = 24 }; /* The most that glibc adds to an allocation. */
 static const struct {
   const char *name, *events;
 } kinds[NEAP_TIMELINE_KINDS] = {
-  [NEAP_TIMELINE_VIEW] = {"view", " join view departure leave rejoin join_failed "},
+  [NEAP_TIMELINE_VIEW] = {"view", " join arrival departure leave rejoin join_failed "},
   [NEAP_TIMELINE_SUSPICION] = {"suspicion", " suspect unsuspect decision "},
   [NEAP_TIMELINE_MERGE] = {"merge", " merge "},
   [NEAP_TIMELINE_STATE] = {"state",
@@ -55,7 +55,7 @@ static void drop_oldest(struct neap_timeline_list *list)
   struct neap_timeline_record *oldest = list->first;
   list->first = oldest->next;
   list->bytes -= size_of(oldest);
-  list->dropped_at = oldest->time;
+  list->has_dropped = true;
   free(oldest);
 }
 

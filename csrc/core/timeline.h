@@ -44,7 +44,7 @@ struct neap_timeline_record {
 struct neap_timeline_list {
   struct neap_timeline_record *first, *last; /* Owned, oldest first. */
   uint32_t bytes;
-  double dropped_at; /* The time of the newest record that was dropped, or 0. */
+  bool has_dropped;
 };
 
 /* A zero-initialized timeline is empty. */

@@ -12,11 +12,15 @@ local has = expect.has_all
 -- bob is excluded on request and merges back. Then a layer of cho fails, and quotes a message.
 local GROUP = [[
 local neap = require "neap"
-neap.layer { name = "audit", doc = "Fails on request.",
-  params = { token = { "hunter2", secret = true, doc = "A secret." } },
-  up = function(self, m)
-    if m.body == "CARD-4711" then self:log("warning", "saw " .. m.body, { reason = m.body }) end
-    if m.body == "CARD-0815" and fails then error("bad " .. m.body .. ": x.lua:1: y", 0) end
+neap.layer "audit" { doc = "Fails on request.",
+  attrs = { neap.param { "token", default = "hunter2", secret = true, live = "now",
+    doc = "A secret." } },
+  each_up = function(self, m)
+    if m.body == "CARD-4711" then
+      self:log("warning", "saw " .. m.body, { reason = m.body })
+      self:event_up("warning", { text = m.body })
+    end
+    if m.body == "CARD-0815" then error("bad " .. m.body .. ": x.lua:1: y", 0) end
     self:pass_up(m)
   end }
 local function await(condition) while not condition() do neap.sleep "10ms" end end
@@ -36,7 +40,6 @@ neap.run(function()
   await(function() return errors == 1 end)
   ann.gms:suspect "bob"
   await(function() return #ann:view().members == 1 end)
-  fails = true
   ann:send("CARD-0815", { to = "ann" })
   await(function() return errors == 2 end)
   ann:close()
@@ -52,9 +55,9 @@ local function file_of(member, skew, records)
     samples = { span = 2e9, ends = { 1e9, 0 }, series = { { 5, -1 } }, views = {}, changes = {} } }
 end
 
-local function view_at(time)
-  return { time = time, kind = "view", event = "view", text = "", view = "ann|1", joined = "bob",
-    members = "ann,bob" }
+local function view_at(time, id)
+  return { time = time, kind = "view", event = "arrival", text = "", view = "ann|1 (ann bob)",
+    id = id or "run 1", by = "ann", peer = "bob" }
 end
 
 describe("an incident #real #slow", function()
@@ -122,6 +125,14 @@ describe("an incident #real #slow", function()
     assert.equal("Incidents of group g", page:value "document.title")
     assert.equal(1, page:value 'document.querySelectorAll("#recent-charts svg").length > 0 ? 1 : 0')
     assert.same({}, page:errors())
+  end)
+
+  it("keeps its time beside one of another run with the same names", function()
+    local _, code = report(save("a.incident", file_of("ann", 0, { view_at(10e9) })),
+      save("b.incident", file_of("ann", 3600, { view_at(11e9, "run 2") })))
+    assert.equal(0, code)
+    has(build.read(directory .. "/page.html"):match '"timeline":%b[]', "2027-01-15 08:00:10.0",
+      "2027-01-15 09:00:11.0")
   end)
 
   it("is refused by name if its file is damaged, too large or of another group", function()

@@ -294,7 +294,7 @@ static void log_decision(struct gms *g, enum neap_level level, struct neap_peer 
     .fields = {{"peer", decision->member}, {"action", action}}};
   neap_layer_log(&g->layer, &record);
   if (level == NEAP_LEVEL_DEBUG) /* why() needs the routine decisions too. */
-    neap_timeline_add(&g->layer.stack->owner->timeline, &record, decision->made_at);
+    neap_log_to_timeline(g->layer.stack, &g->layer, &record);
   neap_event_up(&g->layer, &event);
 }
 

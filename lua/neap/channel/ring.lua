@@ -23,9 +23,9 @@ for kind = 0, C.NEAP_TIMELINE_KINDS - 1 do
   ring.KINDS[kind + 1] = ffi.string(C.neap_timeline_kind_name(kind))
 end
 
---- The fields that are read. A user's layer may log any others.
-ring.FIELDS = { "action", "by", "change", "from", "handler", "joined", "layer", "left",
-  "length", "members", "peer", "place", "reason", "scope", "view" }
+--- The fields that are read.
+ring.FIELDS = { "action", "by", "change", "from", "handler", "id", "layer", "length", "peer",
+  "place", "reason", "scope", "view" }
 local IS_FIELD = keys.set(ring.FIELDS)
 
 local RECORD_OVERHEAD = 100 -- What serializing a record adds to its strings, in bytes.
@@ -47,21 +47,20 @@ local function is_earlier(a, b) return a.number < b.number end
 
 --- Returns a member's records, in the order in which they were added.
 ---@param channel neap.Channel
----@param filter? { kind?: string, after?: integer, max_age?: number, max_bytes?: integer }
----  `after` is the number of a record, and `max_age` is in ns
+---@param filter? { kind?: string, after?: integer, max_bytes?: integer }
+---  `after` is the number of a record
 ---@return TimelineRecord[] records
----@return string[] incomplete the kinds that have lost records of the wanted age
+---@return string[] incomplete the kinds that have lost old records
 ---@return boolean has_more `max_bytes` was reached
 function ring.read(channel, filter)
   filter = filter or {}
   local pointer, items, incomplete = channel[PRIVATE].pointer, {}, {}
-  local start = channel[PRIVATE].world:now() - (filter.max_age or math.huge)
   for index, kind in ipairs(pointer and ring.KINDS or {}) do
     local list = pointer.owner.timeline.lists[index - 1]
     local at = (filter.kind or kind) == kind and list.first or nil
-    if at ~= nil and list.dropped_at > math.max(start, 0) then table.insert(incomplete, kind) end
+    if at ~= nil and list.has_dropped then table.insert(incomplete, kind) end
     while at ~= nil do
-      if at.number > (filter.after or 0) and at.time >= start then
+      if at.number > (filter.after or 0) then
         items[#items + 1] = { pointer = at, kind = kind, number = at.number }
       end
       at = at.next
@@ -75,15 +74,6 @@ function ring.read(channel, filter)
     records[index] = decode(item)
   end
   return records, incomplete, false
-end
-
---- Splits the value of a field that lists members, such as `joined`.
----@param list string?
----@return string[] names
-function ring.names(list)
-  local names = {}
-  for name in (list or ""):gmatch "[^,]+" do names[#names + 1] = name end
-  return names
 end
 
 return ring

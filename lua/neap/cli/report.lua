@@ -31,6 +31,9 @@ end
 local function is_incident(path) return path:find "%.incident$" ~= nil end
 
 local function report_incidents(args, path)
+  if args.events or args["until"] or args.stacks[1] or args.layers[1] then
+    return 2, "with incident files, the only options are --out, --group and --title"
+  end
   local files, groups = {}, {}
   for _, name in ipairs(args.files) do
     local file, problem = incident.read(name)

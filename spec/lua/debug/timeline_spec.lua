@@ -57,6 +57,15 @@ describe("the timeline", function()
     has(why.suspected("dee", g.bob), "the link from cho to dee fails")
   end)
 
+  it("is suggested by why() for a slow handler that is over, as is comparing the state", function()
+    g = group.new {}
+    writer.add(g.bob, "warning", "handler_busy", "bob's handlers are busy")
+    g.ann:expose("stock", function() return {} end)
+    g.sim:run "10min"
+    assert.equal("nothing is stuck\n  earlier at bob, 600.0 s ago: bob's handlers are busy\n"
+      .. 'Try: timeline()\n     all "stock" -- compares the replicas', tostring(why(nil, g.ann)))
+  end)
+
   it("tells a leave from an exclusion", function()
     g = group.new {}
     g:leave "cho"
@@ -76,9 +85,10 @@ describe("the timeline", function()
     for index, entry in ipairs(g.ann:timeline { kind = "setting" }) do
       lines[index] = entry.member .. ": " .. entry.text
     end
-    assert.same({ "cho: stable.interval changed from 20s to 5s at all members",
+    assert.same({
+      "cho: stable.interval changed from 20s to 5s at ann bob cho (set for the group)",
       "bob: stable.interval changed from 5s to 4s at bob",
-      "dee: stable.interval changed from 20s to 5s, adopted from the group, at dee" }, lines)
+      "dee: stable.interval changed from 20s to 5s at dee (adopted from the group)" }, lines)
   end)
 
   it("has the errors of handlers, but not the application's log", function()
@@ -113,7 +123,9 @@ describe("the timeline", function()
     g.sim:run "1min"
     g.sim:kill "cho"
     g.sim:run "1min"
-    assert.equal(0, #g.ann:timeline { since = "10s" })
+    assert.equal("nothing is on record", tostring(g.ann:timeline { since = "10s" }))
+    assert.same({ cho = "not in the view" },
+      g.ann:timeline { since = "1s", member = "cho" }.missing)
     assert.equal(1, #g.ann:timeline { since = "90s", kind = "view", member = "cho" })
     assert.equal(0, #g.ann:timeline { since = "90s", kind = "view", member = g.bob })
     local data = json.decode(g.ann:timeline { kind = "view", member = "cho" }:json())
@@ -132,6 +144,31 @@ describe("the timeline", function()
     assert.is_true(bytes > 190 * 1024 and bytes <= 200 * 1024)
     assert.equal(3, #ring.read(g.ann, { kind = "view" }))
     has(g.ann:timeline(), " w5000\n", "older records are overwritten at ann, of the kinds: warning")
+  end)
+
+  it("does not let a user's layer imitate or displace a view", function()
+    neap.layer "noisy" { doc = "Logs.", open = function(self)
+      local fields = { event = "departure", peer = "zed", view = "v" }
+      for _ = 1, 3000 do self:log("info", "x", fields) end
+    end }
+    g = group.new {}
+    assert(g.ann.stack:insert({ "noisy" }, { above = "gms" }))
+    assert.equal(3, #g.ann:timeline { kind = "view" })
+    has(g.ann:timeline { kind = "info" }, "ann  noisy: x (")
+  end)
+
+  it("finds every member of a merge, whatever its name", function()
+    local names = { "a,b", "c;d e" }
+    for n = 3, 12 do names[n] = ("member-with-a-long-name-of-a-pod-%02d"):format(n) end
+    g = group.new { names = names }
+    g.sim:partition({ unpack(names, 1, 11) }, { names[12] })
+    g.sim:run "15s"
+    g.sim:heal()
+    g.sim:run "30s"
+    for _, name in ipairs { names[1], names[2], names[11], names[12] } do
+      has(g[names[3]]:timeline { member = name, kind = "merge" }, "merged [a,b c;d e member-",
+        " more] [" .. names[12] .. "]")
+    end
   end)
 
   it("folds the repetitions of a warning, but not those about another member", function()
@@ -219,8 +256,8 @@ describe("the timeline", function()
 end)
 
 it("merges records with any events and fields", function()
-  local events = { "join", "view", "merge", "departure", "decision", "suspect", "loop_blocked",
-    "setting", "trial", "leader", "state_begin", "other" }
+  local events = { "join", "view", "arrival", "merge", "departure", "decision", "suspect",
+    "loop_blocked", "setting", "trial", "leader", "state_begin", "other" }
   local values = { "", "a,b", "|", "%s", "excluded", "group", "inherited", "1e999", "nan", "-1" }
   seeds.each(5, function(seed)
     math.randomseed(seed)

@@ -8,13 +8,13 @@
 -- An error or a log record of the user's code can quote a message or a secret, so a file has only
 -- the layer and the place of such a record.
 
-local classes = require "neap.stack.classes"
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
 local fs = require "neap.base.fs"
 local input = require "neap.base.input"
 local introspect = require "neap.runtime.introspect"
 local json = require "neap.base.json"
+local keys = require "neap.base.keys"
 local require_lazily = require "neap.base.lazy"
 local ring = require "neap.channel.ring"
 
@@ -34,33 +34,27 @@ local MAX_WHY_BYTES = 16 * 1024
 local MIN_INTERVAL = 5e9 -- In ns. A peer can cause incidents, so later ones share a file.
 local CAUSES = { excluded = "exclusion", rejoin = "exclusion", merge = "merge",
   layer_failed = "failure", layers_refused = "failure", raft_stopped = "failure" }
+-- The events whose text the user's code writes, with what a file says instead.
+local USERS_TEXTS = { handler_error = "an error ", layer_failed = "an error ", layer = "a record ",
+  state_aborted = "the transfer was aborted ", state_failed = "the transfer has failed " }
 local OMITTED = "(its text is only in the log)"
 
 -- ---- Writing ------------------------------------------------------------------------------------
 
-local function is_users_layer(channel, name)
-  local layer = introspect.layer(channel, name)
-  local class = layer and classes.of_layer(layer) or classes.find(name)
-  return class ~= nil and not classes.is_built_in(class.name)
-end
-
--- Returns the record without its text and unknown fields if those come from the user's code.
-local function redact(channel, record)
-  local layer = record.event == "warning" and record.text:match "^([%w_]+): " or record.layer
-  local is_error = record.event == "handler_error" or record.event == "layer_failed"
-  if not is_error and (record.scope or not layer or not is_users_layer(channel, layer)) then
-    return record
-  end
-  return { number = record.number, time = record.time, kind = record.kind, event = "omitted",
-    place = record.place, layer = layer, text = is_error and "an error " .. OMITTED or OMITTED }
+-- Returns the record without the text that comes from the user's code.
+local function redact(record)
+  local copy = keys.copy(record)
+  copy.text = USERS_TEXTS[record.event] and USERS_TEXTS[record.event] .. OMITTED
+    or record.text:gsub(" has failed: .*", " has failed " .. OMITTED) -- A snapshot's handler.
+  return copy
 end
 
 local function encode(channel, cause)
   local world, why = introspect.world(channel), tostring(require "neap.debug.why"(channel))
   local records, incomplete = ring.read(channel)
   for index, record in ipairs(records) do
-    records[index] = redact(channel, record)
-    if record.kind == "error" and records[index] ~= record then -- why() quotes the line.
+    records[index] = redact(record)
+    if record.kind == "error" and USERS_TEXTS[record.event] then -- why() quotes the line.
       local start = record.text:sub(1, 64):match "^[ -~]*":gsub("%p", "%%%0")
       why = why:gsub(": " .. start .. "[^\n]*", ": " .. OMITTED)
     end
@@ -71,9 +65,14 @@ local function encode(channel, cause)
     13)
 end
 
-local function remove_old_files(directory)
-  local names = {}
-  for _, name in ipairs(fs.list(directory)) do names[#names + 1] = name:match(FILE_PATTERN) end
+-- Makes room for one file. Those with a date after `today` come from a wrong clock, and go first.
+local function remove_old_files(directory, today)
+  local names, earlier = {}, {}
+  for _, name in ipairs(fs.list(directory)) do
+    local list = name:sub(1, #today) > today and names or earlier
+    list[#list + 1] = name:match(FILE_PATTERN)
+  end
+  table.move(earlier, 1, #earlier, #names + 1, names)
   for index = 1, #names - MAX_FILES + 1 do os.remove(directory .. "/" .. names[index]) end
 end
 
@@ -83,7 +82,7 @@ local function write_file(directory, channel, cause)
   local path = ("%s/%s.%06dZ-%s-%s.incident"):format(directory,
     os.date("!%Y%m%dT%H%M%S", math.floor(now)), now % 1 * 1e6, name, cause)
   local contents = encode(channel, cause)
-  remove_old_files(directory)
+  remove_old_files(directory, os.date "!%Y%m%d")
   local ok, problem = fs.create_private_file(path)
   if ok then ok, problem = fs.write_file(path, contents) end
   if ok then return path end

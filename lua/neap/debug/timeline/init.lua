@@ -89,16 +89,18 @@ local function describe_missing(missing)
   return notes
 end
 
--- Adds to `missing` the members that were excluded and have not returned, and so were not asked.
-local function add_excluded(missing, sources)
-  local is_present = {}
-  for _, source in ipairs(sources) do is_present[source.name] = true end
+-- Returns the set of the members that were excluded and have not returned, and so were not asked.
+local function find_excluded(sources)
+  local is_excluded = {}
   for _, source in ipairs(sources) do
     for _, record in ipairs(source.records) do
-      local name = record.event == "departure" and record.action == "excluded" and record.peer
-      if name and not is_present[name] then missing[name] = missing[name] or "not in the view" end
+      if record.event == "departure" and record.peer and record.action == "excluded" then
+        is_excluded[record.peer] = true
+      end
     end
   end
+  for _, source in ipairs(sources) do is_excluded[source.name] = nil end
+  return is_excluded
 end
 
 -- Raises an error unless `member` is in the group or in one of the entries.
@@ -109,7 +111,7 @@ local function check_member(member, sources, missing, entries)
     for _, name in ipairs(entry.concerns) do known[name] = true end
   end
   if known[member] then return end
-  errors.raise("timeline: '%s' is not a member, and no record of that time mentions it%s", member,
+  errors.raise("timeline: '%s' is not a member, and no record mentions it%s", member,
     suggest.nearest(member, keys.sorted(known)))
 end
 
@@ -129,22 +131,28 @@ function timeline.timeline(channel, options)
     errors.raise "timeline: option 'member' must be a member or its name"
   end
   member = member and format.printable(member)
-  local max_age = options.since ~= nil and read_since(options.since) or nil
+  local max_age = options.since ~= nil and read_since(options.since) or math.huge
   if introspect.is_closed(channel) then errors.raise("timeline: %s is closed", channel.name) end
   local world = introspect.world(channel)
-  local sources, missing = transfer.collect(channel, max_age)
+  local sources, missing = transfer.collect(channel)
   local now = world:now() / 1e9
   local epoch = world.wall_clock and world.wall_clock() - now or 0
   local entries = merge.entries(sources, epoch)
-  add_excluded(missing, sources)
   if member then check_member(member, sources, missing, entries) end
-  local result = { missing = missing, notes = describe_missing(missing), now = epoch + now }
-  table.insert(result.notes, merge.describe_gaps(sources)[1])
+  local result, is_excluded = { missing = missing, now = epoch + now }, find_excluded(sources)
+  local function note_absence(name)
+    if is_excluded[name] then missing[name] = missing[name] or "not in the view" end
+  end
   for _, entry in ipairs(entries) do
-    if kinds[entry.kind] and (not member or keys.set(entry.concerns)[member]) then
+    local is_recent = result.now - entry.last_time <= max_age / 1e9
+    if is_recent and kinds[entry.kind] and (not member or keys.set(entry.concerns)[member]) then
       result[#result + 1] = entry
+      for _, name in ipairs(entry.concerns) do note_absence(name) end
     end
   end
+  note_absence(member or "")
+  result.notes = describe_missing(missing)
+  table.insert(result.notes, merge.describe_gaps(sources)[1])
   return setmetatable(result, Timeline)
 end
 

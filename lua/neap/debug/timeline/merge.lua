@@ -6,7 +6,6 @@
 local format = require "neap.base.format"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
-local ring = require "neap.channel.ring"
 local time_slice = require "neap.base.time_slice"
 
 local merge = {}
@@ -26,7 +25,6 @@ local merge = {}
 ---@class TimelineLine
 ---@field text string
 ---@field member? string default: the one that has the record
----@field about? string[] further members that it concerns
 ---@field key? string equal at all members that record the same thing
 ---@field window? number for how many ns their records may be apart; default SHARED_WINDOW
 ---@field is_own? boolean it concerns each member that records it
@@ -36,54 +34,45 @@ local SHARED_WINDOW = 600e9 -- A member that was paused or cut off learns of a v
 local SUSPICION_WINDOW = 5e9 -- A guess: failure detectors check more often than this.
 local REPEAT_WINDOW = 150e9 -- More than twice the interval at which layers repeat a warning.
 
+local SCOPES = { group = " (set for the group)", inherited = " (adopted from the group)" }
+
 -- The decisions of gms that other records tell as well.
 local REDUNDANT_DECISIONS = keys.set { "founded", "admitted", "leaving", "removed", "suspected",
   "unsuspected", "excluded", "merged", "rejoining", "replaced_as_coordinator" }
 
-local function view_line(record, text, about)
-  local members = ring.names(record.members)
-  return { text = ("%s; view %s (%s)"):format(text, record.view, format.names(members)),
-    member = record.by or record.view:match "^(.*)|", about = about,
-    key = ("%s %s %s"):format(record.view, record.members, record.peer) }
+local function view_line(record, text)
+  return { text = ("%s; view %s"):format(text, record.view), member = record.by,
+    key = ("%s %s"):format(record.id, record.peer), is_own = record.event == "merge" }
 end
 
 --- By event, returns the line for a record, or false to omit it. With nil, the record is shown as
---- it is: a user's layer may log the same event with other fields.
----@type table<string, fun(record: TimelineRecord, name: string): TimelineLine|false|nil>
+--- it is. A record from another member may lack any field.
+---@type table<string, fun(record: TimelineRecord): TimelineLine|false|nil>
 local describe = {}
 
-function describe.join(record, name)
-  if not record.view then return nil end
+function describe.merge(record) return view_line(record, record.text) end
+
+function describe.arrival(record) return view_line(record, ("%s joined"):format(record.peer)) end
+
+function describe.join(record)
   local line = view_line(record, record.text)
-  line.member, line.is_vague = name, true
+  line.member, line.is_vague = record.peer, true
   return line
 end
 
-function describe.view(record)
-  if not record.view then return nil end
-  local joined = ring.names(record.joined)
-  if record.left and not joined[1] then return false end
-  return view_line(record, joined[1] and format.names(joined) .. " joined" or record.text, joined)
-end
-
-function describe.merge(record)
-  local parts = record.text:match("^[^;]*"):gsub(",", " ")
-  return record.view and view_line(record, parts, ring.names(record.members))
-end
-
 function describe.departure(record)
-  if not (record.view and record.peer) then return nil end
   local reason = record.text ~= "" and record.text or "reason unknown"
-  local line = view_line(record, record.action ~= "excluded" and record.peer .. " left"
-    or ("excluded %s: %s"):format(record.peer, reason))
+  local template = record.action == "excluded" and "excluded %s: %s" or "%s left"
+  local line = view_line(record, template:format(record.peer, reason))
   line.is_vague = record.text == ""
   return line
 end
 
 function describe.decision(record)
-  if not record.action then return nil end
-  local text = ("decision about %s: %s"):format(record.peer, record.text)
-  return not REDUNDANT_DECISIONS[record.action] and { text = text }
+  local template = record.action == "diverged" and "learns that %s has a view without this member"
+    or "decision about %s: %s"
+  local text = template:format(record.peer, record.text)
+  return not REDUNDANT_DECISIONS[record.action or ""] and { text = text }
 end
 
 local function suspicion_line(record, verb)
@@ -105,10 +94,9 @@ end
 -- The members that have made a change are added to its line once all have been seen.
 function describe.setting(record)
   if not record.scope then return nil end
-  local text = record.text .. (record.scope == "inherited" and ", adopted from the group," or "")
   local is_shared = record.change or record.event == "trial"
-  local key = is_shared and ("%s %s %s"):format(record.by, record.change, text) or nil
-  return { text = text, member = record.by, key = key, is_own = true }
+  local key = is_shared and ("%s %s %s"):format(record.by, record.change, record.text) or nil
+  return { text = record.text, member = record.by, key = key, is_own = true }
 end
 
 describe.layer_change, describe.trial = describe.setting, describe.setting
@@ -121,10 +109,13 @@ end
 
 function describe.state_request() return false end
 function describe.close() return false end
+function describe.no_response() return false end -- The founder of a group gets none.
 
 local function plain_line(record)
   local text = record.text
-  if record.layer and record.event ~= "layer_failed" then text = record.layer .. ": " .. text end
+  if record.layer and not text:find(record.layer, 1, true) then
+    text = record.layer .. ": " .. text
+  end
   if record.place and not text:find(record.place, 1, true) then
     text = ("%s (at %s)"):format(text, record.place)
   end
@@ -183,12 +174,10 @@ local function to_entry(group, epoch)
   local line, recorders, concerns = group.line, group.recorders, group.concerns
   local member, text = line.member or recorders[1], line.text
   concerns[member], concerns[group.record.peer or member] = true, true
-  for _, name in ipairs(line.about or {}) do concerns[name] = true end
   if group.record.kind == "suspicion" and recorders[2] then
     text = ("%s; also at %s"):format(text, format.names { unpack(recorders, 2) })
   elseif group.record.scope then
-    local is_for_all = group.record.scope == "group"
-    text = ("%s at %s"):format(text, is_for_all and "all members" or format.names(recorders))
+    text = ("%s at %s%s"):format(text, format.names(recorders), SCOPES[group.record.scope] or "")
   end
   local last_time = group.count > 1 and group.last_time or group.time
   return { time = epoch + group.time / 1e9, last_time = epoch + last_time / 1e9, member = member,
@@ -203,7 +192,7 @@ function merge.entries(sources, epoch)
   local state, entries = { groups = {}, shared = {}, repeated = {} }, {}
   for _, item in ipairs(sorted_records(sources)) do
     time_slice.pause()
-    local line = (describe[item.record.event] or plain_line)(item.record, item.name)
+    local line = (describe[item.record.event] or plain_line)(item.record)
     if line ~= false then add(state, item, line or plain_line(item.record)) end
   end
   for index, group in ipairs(state.groups) do entries[index] = to_entry(group, epoch) end
@@ -215,7 +204,7 @@ end
 ---@param with_date? boolean
 ---@return string
 function merge.time_text(time, with_date)
-  local tenths = math.floor(time * 10)
+  local tenths = math.floor(time * 10 + 0.5)
   return ("%s.%d"):format(os.date(with_date and "!%F %T" or "!%T", math.floor(tenths / 10)),
     tenths % 10)
 end

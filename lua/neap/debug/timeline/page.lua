@@ -14,15 +14,11 @@ local samples = require "neap.debug.samples"
 
 local page = {}
 
-local function view_id(record)
-  return record.view and ("%s %s"):format(record.view, record.members)
-end
-
 -- Returns by how much the clock of a file is ahead of the `times` of views, or nil.
 local function estimate_skew(file, times)
   local differences = {}
   for _, record in ipairs(file.records) do
-    local time = times[view_id(record)]
+    local time = times[record.id]
     differences[#differences + 1] = time and record.time + file.offset - time
   end
   table.sort(differences)
@@ -42,8 +38,7 @@ local function align_clocks(files)
     if not skew and file.name ~= files[1].name then unaligned[file.name] = true end
     file.offset = file.offset - (skew or 0)
     for _, record in ipairs(file.records) do
-      local id = view_id(record)
-      if id then times[id] = times[id] or record.time + file.offset end
+      if record.id then times[record.id] = times[record.id] or record.time + file.offset end
     end
   end
   return keys.sorted(unaligned)

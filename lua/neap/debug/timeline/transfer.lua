@@ -1,6 +1,6 @@
 -- Fetches the records of all members of a group, for timeline().
 --
--- A member in another process answers { "timeline", filter } with one page of its records,
+-- A member in another process answers { "timeline", after } with one page of its records,
 -- which fits into a message of a stack without fragmentation. The page has the member's time of
 -- sending, so the difference between the clocks is known to within the latency of one message.
 -- Pages are untrusted.
@@ -32,15 +32,13 @@ local fields = { number = read.number, time = read.time, kind = read.text, event
 for _, name in ipairs(ring.FIELDS) do fields[name] = read.optional(read.text) end
 local read_page = read.record { now = read.time, has_more = read.flag,
   records = read.list(read.record(fields), MAX_RECORDS), incomplete = read.lines }
-local read_filter = read.record { after = read.number, max_age = read.optional(read.time) }
 
 --- Answers a request for a page.
 ---@param channel neap.Channel
----@param filter any `after` and `max_age`, as for ring.read
+---@param after any the number of the last record that the client has
 ---@return table page
-function transfer.answer(channel, filter)
-  filter = read_filter(filter, "filter")
-  filter.max_bytes = PAGE_BYTES
+function transfer.answer(channel, after)
+  local filter = { after = read.number(after, "the last record"), max_bytes = PAGE_BYTES }
   local records, incomplete, has_more = ring.read(channel, filter)
   return { now = introspect.world(channel):now(), records = records, incomplete = incomplete,
     has_more = has_more }
@@ -67,7 +65,7 @@ local function new_source(name, offset)
 end
 
 -- Returns the source for an item of Survey.remote_members, or nil and the reason. Yields.
-local function fetch(world, other, max_age)
+local function fetch(world, other)
   local source = new_source(other.name, math.huge)
   local function add_page(reply)
     local page = transfer.read_page(source, reply)
@@ -75,9 +73,8 @@ local function fetch(world, other, max_age)
     return page
   end
   for _ = 1, MAX_PAGES do
-    local last = source.records[#source.records]
-    local filter = { after = last and last.number or 0, max_age = max_age }
-    local page, code, detail = Survey.ask(other, { "timeline", filter }, add_page)
+    local last = source.records[#source.records] or { number = 0 }
+    local page, code, detail = Survey.ask(other, { "timeline", last.number }, add_page)
     if code == "timeout" then return nil, "no answer within " .. Survey.TIMEOUT end
     if detail and detail:find(Services.UNKNOWN_REQUEST, 1, true) then
       return nil, "it runs an older version of Neap, which keeps none"
@@ -90,16 +87,15 @@ end
 
 --- Collects the records of the members of a channel's group. Yields if some are in other processes.
 ---@param channel neap.Channel
----@param max_age? number in ns
 ---@return TimelineSource[] sources whose common clock is that of the channel's world
 ---@return table<string, string> missing by name, why a member has no source
-function transfer.collect(channel, max_age)
+function transfer.collect(channel)
   local world = introspect.world(channel)
   local snapshot, sources, missing = Snapshot.of_group(world, channel.group), {}, {}
   for _, own in ipairs(world:list_channels()) do
     if own.group == channel.group and not introspect.is_closed(own) then
       local source = new_source(own.name, 0)
-      local records, incomplete = ring.read(own, { max_age = max_age })
+      local records, incomplete = ring.read(own)
       transfer.read_page(source, { now = snapshot.now, records = records, incomplete = incomplete })
       table.insert(sources, source)
     end
@@ -116,7 +112,7 @@ function transfer.collect(channel, max_age)
   if not others[1] then return sources, missing end
   world:check_can_wait "timeline"
   world:wait((world:spawn_each(others, function(other)
-    other.source, missing[other.name] = fetch(world, other, max_age)
+    other.source, missing[other.name] = fetch(world, other)
   end)))
   for _, other in ipairs(others) do sources[#sources + 1] = other.source end
   return sources, missing

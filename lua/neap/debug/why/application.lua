@@ -12,7 +12,7 @@ local text = require "neap.debug.why.text"
 local application = {}
 
 local RECENT_NS = C.NEAP_RECENT_SECONDS * 1e9
-local EXCLUSION_NS = 3600e9 -- An operator often arrives well after an exclusion has healed.
+local PAST_NS = 3600e9 -- An operator often arrives well after a fault has healed.
 -- The exclusions that a member lists, and that an answer shows. After a partition, each side has
 -- excluded every member of the other.
 local MAX_LISTED, MAX_SHOWN = 32, 6
@@ -65,20 +65,26 @@ local function find_errors(snapshot, channel)
     text.elapsed(last.age), place, last.text) }
 end
 
--- Reports the worst recent block of the event loop. The loop is running again, so the block cannot
--- explain a current stall, and the finding has no `cause`.
-local function find_blocked_loop(snapshot, channel)
+-- Returns the record of the longest block of the event loop within `max_age` ns, and its length.
+local function find_worst_block(snapshot, channel, max_age)
   local worst, worst_length = nil, 0
   for _, record in ipairs(snapshot:records(channel, "loop")) do
-    local length = record.event == "loop_blocked" and tonumber(record.length) or 0
-    if length > worst_length and record.age - length < RECENT_NS then
+    local length = tonumber(record.length) or 0
+    if length > worst_length and record.age - length < max_age then
       worst, worst_length = record, length
     end
   end
+  return worst, worst_length
+end
+
+-- Reports the worst recent block of the event loop. The loop is running again, so the block cannot
+-- explain a current stall, and the finding has no `cause`.
+local function find_blocked_loop(snapshot, channel)
+  local worst, length = find_worst_block(snapshot, channel, RECENT_NS)
   if not worst then return nil end
-  local age = math.max(worst.age - worst_length, 0)
+  local age = math.max(worst.age - length, 0)
   local line = ("%s's event loop was blocked for %s, until %s ago%s"):format(channel.name,
-    quantity.short(quantity.time(worst_length), 3), text.elapsed(age),
+    quantity.short(quantity.time(length), 3), text.elapsed(age),
     worst.handler and ", by " .. worst.handler or "")
   return { text = line, age = age }
 end
@@ -100,6 +106,18 @@ function application.findings(snapshot, channel)
   return findings
 end
 
+--- Reports a blocked loop or a slow handler of the last hour, unless the member has a fault now.
+---@return Finding[] findings
+function application.earlier_stall(snapshot, channel)
+  local records = snapshot:records(channel, "loop")
+  local record = find_worst_block(snapshot, channel, PAST_NS) or records[#records]
+  if not record or record.age >= PAST_NS or application.findings(snapshot, channel)[1] then
+    return {}
+  end
+  return { { try = "timeline()", text = ("earlier at %s, %s ago: %s"):format(channel.name,
+    text.elapsed(record.age), record.text) } }
+end
+
 --- The recent exclusions of one member by one coordinator.
 ---@class Exclusion: Finding
 ---@field member? string nil in a reply of release 0.3, like `by` and `count`
@@ -117,7 +135,7 @@ function application.exclusions(snapshot, channel, max_age)
     local record = records[index]
     if record.action == "removed" and record.peer then is_back[record.peer] = true end
     if record.action == "excluded" and record.by and record.peer
-      and record.age < (max_age or EXCLUSION_NS) then
+      and record.age < (max_age or PAST_NS) then
       local key = record.by .. "\0" .. record.peer
       if not by_pair[key] then
         if #list == MAX_LISTED then break end
@@ -134,7 +152,7 @@ function application.exclusions(snapshot, channel, max_age)
     exclusion.text = ("%s excluded %s %s%s ago: %s%s"):format(latest.by, latest.peer,
       count > 1 and count .. " times, the latest " or "", text.elapsed(latest.age),
       latest.text ~= "" and latest.text or "reason unknown",
-      exclusion.is_back and "; it has returned" or "")
+      exclusion.is_back and "; it has returned" or "; it has not returned")
   end
   return list
 end
@@ -158,7 +176,8 @@ function application.add_exclusions(answer, snapshot, name)
   local list, position = {}, {}
   local function add(exclusions)
     for _, exclusion in ipairs(exclusions) do
-      local key = exclusion.member and ("%s %s"):format(exclusion.by, exclusion.member)
+      local key = exclusion.member and ("%s excluded %s"):format(exclusion.by, exclusion.member)
+        or exclusion.text:match "^%S+ excluded %S+"
       local at = position[key] or #list + 1
       local is_better = not list[at] or (exclusion.count or 0) > (list[at].count or 0)
       if is_better and (not name or exclusion.member == name) then

@@ -10,6 +10,7 @@ local application = require "neap.debug.why.application"
 local delivery = require "neap.debug.why.delivery"
 local departed = require "neap.debug.why.departed"
 local discovery = require "neap.debug.why.discovery"
+local exposed = require "neap.channel.exposed"
 local flush = require "neap.debug.why.flush"
 local introspect = require "neap.runtime.introspect"
 local join = require "neap.debug.why.join"
@@ -29,6 +30,8 @@ local group = {}
 -- Retaining sent messages for retransmission is normal. why() reports it as a problem only when
 -- they fill at least this fraction of the send window, or when a fixed member does not ack them.
 local RETENTION_THRESHOLD = 0.5
+
+local MAX_SUGGESTED_NAMES = 3 -- Of the exposed values.
 
 local function has_high_retention(snapshot, channel)
   for _, connection in ipairs(snapshot:inspect(channel, "unicast", "windows")) do
@@ -261,9 +264,18 @@ function group.explain_all(snapshot, survey)
   for _, channel in ipairs(snapshot.channels) do
     answer:add_findings(member.missing_connections(snapshot, channel))
     answer:add_findings(member.injected_faults(snapshot, channel))
+    answer:add_findings(application.earlier_stall(snapshot, channel))
   end
-  for _, report in ipairs(survey.reports) do answer:add_findings(report.faults) end
+  for _, report in ipairs(survey.reports) do
+    answer:add_findings(report.faults):add_findings(report.earlier or {})
+  end
   application.add_exclusions(answer, snapshot)
+  -- Replicas that differ stall nothing.
+  for _, channel in ipairs(answer.stuck and {} or snapshot.channels) do
+    for _, name in ipairs { unpack(exposed.names(channel), 1, MAX_SUGGESTED_NAMES) } do
+      answer:suggest("all %q -- compares the replicas", name)
+    end
+  end
   return add_failures(answer, survey)
 end
 
@@ -276,6 +288,7 @@ function group.report(channel)
   local report = delivery.report(snapshot, channel)
   report.application = application.findings(snapshot, channel)
   report.exclusions = application.exclusions(snapshot, channel)
+  report.earlier = application.earlier_stall(snapshot, channel)
   report.faults, report.transfer = member.own_findings(snapshot, channel)
   local problem = diagnose_member(snapshot, channel)
   report.problem = problem and { summary = problem.summary, evidence = problem.evidence,

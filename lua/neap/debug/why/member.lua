@@ -10,7 +10,6 @@ local application = require "neap.debug.why.application"
 local fault_rule = require "neap.runtime.fault_rule"
 local introspect = require "neap.runtime.introspect"
 local quantity = require "neap.base.quantity"
-local ring = require "neap.channel.ring"
 local text = require "neap.debug.why.text"
 
 --- One observation about a member.
@@ -375,12 +374,12 @@ local function check_state_transfer(findings, snapshot, observer, name, channel)
   if not snapshot:layer_name(observer, "state_transfer") then return end
   local provider = channel and snapshot:inspect(channel, "state_transfer", "status").provider
     or snapshot:inspect(observer, "state_transfer", "status").requester == name and observer.name
-  local view = snapshot:last_record(observer, "view", function(record)
-    return table.remove(ring.names(record.joined)) == name
+  local arrival = snapshot:last_record(observer, "view", function(record)
+    return record.event == "arrival" and record.peer == name
   end)
   -- The coordinator is the default provider, so it would know of a transfer.
-  local may_be_fetching = not channel and view and view.age < RECENT_JOIN_NS
-    and ring.names(view.members)[1] ~= observer.name
+  local may_be_fetching = not channel and arrival and arrival.age < RECENT_JOIN_NS
+    and arrival.by ~= observer.name
   local advice = "wait for the transfer, or give synchronous sends a longer timeout"
   if channel and snapshot:read(channel, "state_transfer", "backpressure") then
     advice = "wait for the transfer, or raise state_transfer.max_buffered_bytes at " .. name

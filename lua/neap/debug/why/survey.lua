@@ -119,6 +119,7 @@ Survey.readers = { text = text, number = number, time = time, flag = flag, lines
 ---@field transfer Finding[] the state transfer for which it delivers no multicasts, if any
 ---@field faults Finding[] what may hold it up; see member.own_findings
 ---@field application Finding[] see application.findings
+---@field earlier? Finding[] see application.earlier_stall
 ---@field exclusions Exclusion[] see application.exclusions
 local read_reply = record {
   address = text,
@@ -142,6 +143,7 @@ local read_reply = record {
     is_likely = flag }, MAX_LINES),
   application = list(record { text = text, try = optional(text), cause = optional(text) },
     MAX_LINES),
+  earlier = optional(list(record { text = text, try = optional(text) }, 1)),
   exclusions = list(record { text = text, member = optional(text), by = optional(text),
     count = optional(count) }, MAX_LINES),
 }

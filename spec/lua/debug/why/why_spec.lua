@@ -60,7 +60,7 @@ describe("why(send)", function()
     local time = answer.try[1]:match "^sim:run \"(%d+s)\""
     g.sim:run(time)
     assert.same({ "ann", "cho" }, g.ann:view().members)
-    has(why.suspected("bob", g.ann), "bob is not in any member's view: silent for 8",
+    has(why.suspected("bob", g.ann), "bob is not in any member's view: silent for 9",
       "join \"bob\"")
   end)
 
