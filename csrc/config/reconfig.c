@@ -234,39 +234,31 @@ static void begin_trial(struct neap_stack *stack, const struct neap_set *set)
       set->changes[i].attr->name);
   stack->before_trial = save_values(set);
   neap_journal_start_set(stack->owner->journal, 0, false);
-  struct neap_journal_entry entry = {
-    .by = set->by, .to = buffer, .is_trial = true, .trial = set->trial};
+  struct neap_journal_entry entry = {.by = set->by, .to = buffer, .is_trial = true};
   neap_journal_log(
     stack, neap_journal_add(stack, &entry), "trial", buffer, (struct neap_record_field[]){{0}});
   stack->owner->ops->sample(stack->owner);
 }
 
-static void end_trial(struct neap_stack *stack, bool is_finished)
+void neap_stack_end_trial(struct neap_stack *stack)
 {
   struct neap_set *saved = stack->before_trial;
   if (!saved) return;
   stack->before_trial = NULL;
   put_values(stack, saved);
   free(saved);
-  struct neap_journal_entry *entry = stack->owner->journal->newest;
+  const struct neap_journal_entry *entry = stack->owner->journal->newest;
   while (entry && !entry->is_trial) entry = entry->older;
-  if (entry) {
-    entry->is_finished = is_finished;
-    neap_journal_log(stack, entry, "trial", "the trial has ended",
-      (struct neap_record_field[]){{"outcome", is_finished ? "finished" : "interrupted"}, {0}});
-  }
+  if (entry)
+    neap_journal_log(
+      stack, entry, "trial", "the trial has ended", (struct neap_record_field[]){{0}});
   stack->owner->ops->sample(stack->owner);
-}
-
-void neap_stack_end_trial(struct neap_stack *stack)
-{
-  end_trial(stack, false);
 }
 
 int neap_stack_set(struct neap_stack *stack, const struct neap_set *set, char *reason, size_t size)
 {
   if (set->is_trial && !set->count) {
-    end_trial(stack, set->is_finished);
+    neap_stack_end_trial(stack);
     return 0;
   }
   int code = neap_stack_validate_set(stack, set, reason, size);
@@ -409,11 +401,10 @@ void neap_journal_log(const struct neap_stack *stack, const struct neap_journal_
   const char *event, const char *text, const struct neap_record_field *fields)
 {
   char change[NEAP_NUMBER_TEXT];
-  uint64_t id = entry->is_trial ? entry->trial : entry->epoch;
-  snprintf(change, sizeof change, "%llu", (unsigned long long)id);
+  snprintf(change, sizeof change, "%llu", (unsigned long long)entry->epoch);
   struct neap_record record = {NEAP_LEVEL_INFO, event, text,
     .fields = {{"by", entry->inherited ? NULL : entry->by}, {"scope", scope_of(entry)},
-      {"change", id ? change : NULL, true}}};
+      {"change", entry->epoch ? change : NULL, true}}};
   for (unsigned i = 3; fields->name; i++) record.fields[i] = *fields++;
   neap_stack_log(stack, &record);
 }

@@ -31,8 +31,6 @@ struct neap_set {
   bool undo;        /* This change set reverts an earlier one. */
   bool is_dry_run;  /* The members only vote on a group-wide change. */
   bool is_trial;    /* The values are temporary; see neap_stack_set(). */
-  bool is_finished; /* The trial that this set ends has run to its end. */
-  uint32_t trial;   /* Tells the requester's trials apart. */
   uint64_t epoch;   /* Version of the group-wide settings, or 0 for a local change. */
   uint64_t timeout; /* Timeout of a group-wide change in ns; 0 selects the stack's default. */
   /* If not 0, a group-wide change fails with NEAP_RESET if the settings have reached this epoch. */
@@ -118,12 +116,10 @@ struct neap_journal_entry {
   /* The entry is about a line of the group settings instead of this member's value. The requester
    * needs these for an undo, and a member that the change names to tell its scope. */
   bool is_group_setting;
-  bool is_removal;  /* The change has removed that line. */
-  bool is_trial;    /* A trial has begun. Only `by` and `to`, which describes it, are set. */
-  bool is_finished; /* That trial has run to its end. */
-  uint32_t trial;   /* Its number at the requester. */
-  bool undo;        /* The change reverts an earlier one. */
-  bool undone;      /* The change has been reverted. */
+  bool is_removal; /* The change has removed that line. */
+  bool is_trial;   /* A trial has begun. Only `by` and `to`, which describes it, are set. */
+  bool undo;       /* The change reverts an earlier one. */
+  bool undone;     /* The change has been reverted. */
 };
 
 /* The most recent changes. A zeroed struct is an empty journal.
@@ -163,7 +159,7 @@ void neap_journal_start_set(struct neap_journal *journal, uint64_t epoch, bool i
 const struct neap_journal_entry *neap_journal_add(
   struct neap_stack *stack, const struct neap_journal_entry *entry);
 
-/* Writes the log record `event` with the author, scope and id of `entry`, followed by `fields`,
+/* Writes the log record `event` with the author, scope and epoch of `entry`, followed by `fields`,
  * which end with a NULL name. */
 void neap_journal_log(const struct neap_stack *stack, const struct neap_journal_entry *entry,
   const char *event, const char *text, const struct neap_record_field *fields);

@@ -249,7 +249,7 @@ local function record_step(private, plans, options)
   end
   private.world:input { "change", private.label, items, all = options.all, undo = options.undo,
     timeout = timeout, below_epoch = options.below_epoch, is_dry_run = options.is_dry_run,
-    trial_by = options.trial_by, trial = options.trial, is_finished = options.is_finished }
+    trial_by = options.trial_by }
 end
 
 -- Fills in a struct neap_change, which then points into `item`.
@@ -288,7 +288,6 @@ local function submit(channel, plans, options)
   set.changes, set.count, set.undo = list, #plans, options.undo or false
   set.below_epoch, set.is_dry_run = options.below_epoch or 0, options.is_dry_run or false
   set.is_trial, set.by = options.trial_by ~= nil, options.trial_by
-  set.trial, set.is_finished = options.trial or 0, options.is_finished or false
   set.timeout = options.timeout and math.min(quantity.limit(options.timeout), quantity.LONGEST) or 0
   -- The last arguments keep the memory that `set` points to alive while Lua layers run.
   local code, problem = core.set(private.world.handle, private.id, set, edit_set,
@@ -310,11 +309,10 @@ end
 --- Applies a step of a trial at this member, without waiting; see neap_stack_set.
 ---@param channel neap.Channel
 ---@param plans table[] empty to end the trial
----@param trial { by: string, number: integer, is_finished: boolean? }
+---@param by string the name of the trial's requester
 ---@return string|nil problem
-function reconfig.apply_trial_step(channel, plans, trial)
-  local code, problem = submit(channel, plans,
-    { trial_by = trial.by, trial = trial.number, is_finished = trial.is_finished })
+function reconfig.apply_trial_step(channel, plans, by)
+  local code, problem = submit(channel, plans, { trial_by = by })
   return code < 0 and select(3, errors.failure(code, problem)) or nil
 end
 
@@ -335,7 +333,6 @@ end
 ---@field all boolean The change is group-wide.
 ---@field epoch? integer Version of the group's settings after a group-wide change.
 ---@field trial? boolean The entry is the start of a trial, whose changes do not last.
----@field outcome? string That of a trial: "running", "finished" or "interrupted".
 ---@field undo boolean The change reverts an earlier one.
 ---@field undone boolean The change has been reverted.
 local Entry, Journal = {}, {}
@@ -365,8 +362,7 @@ function Entry.__tostring(entry)
   end
   local where = named[1] and format.names(keys.sorted(keys.set(named))) or entry.where
   local text = texts[1] and table.concat(texts, ", ") .. " at " .. where
-  local mark = entry.undone and "undone" or entry.outcome ~= "finished" and entry.outcome
-  return escape.line(text or "no change at this member") .. (mark and (" [%s]"):format(mark) or "")
+  return escape.line(text or "no change at this member") .. (entry.undone and " [undone]" or "")
     .. (entry.remark and "\n" .. escape.lines(entry.remark) or "")
 end
 
@@ -396,7 +392,6 @@ local function entry_of(channel, item)
     all = item.epoch ~= 0, epoch = item.epoch ~= 0 and tonumber(item.epoch) or nil,
     undo = item.undo, undone = item.undone, mine = item.mine, order = tonumber(item.order),
     trial = item.is_trial or nil,
-    outcome = item.is_trial and (item.is_finished and "finished" or "interrupted") or nil,
     -- The REPL lists the names of all members.
     where = (item.epoch ~= 0 or item.is_trial) and "all members" or channel.name,
     group_settings = {}, -- At the requester and at named members, a line for each that has changed.
@@ -508,7 +503,7 @@ end
 function reconfig.journal(channel, min_set)
   local pointer = channel[PRIVATE].pointer
   local item = pointer and pointer.journal.newest or nil
-  local entries, set, last, last_group_wide, last_trial = {}, nil, nil, nil, nil
+  local entries, set, last, last_group_wide = {}, nil, nil, nil
   while item ~= nil do
     if set ~= item.set and last_group_wide and is_first_part(item, last_group_wide) then
       last = last_group_wide
@@ -521,10 +516,7 @@ function reconfig.journal(channel, min_set)
     table.insert(item.is_group_setting and last.group_settings or last, 1,
       item.is_trial and { text = ffi.string(item.to) }
         or item.inverse ~= nil and edit_line(item) or parameter_line(channel, item))
-    item, last_trial = item.older, last_trial or last.trial and last
-  end
-  if last_trial and introspect.has_stack(channel) and introspect.is_on_trial(channel) then
-    last_trial.outcome = "running"
+    item = item.older
   end
   for position, entry in ipairs(entries) do
     if entry.undo and not entry.mine then mark_reverted(entries, position) end
@@ -778,8 +770,7 @@ function reconfig.replay(channel, entry, edit)
   private.replayed_step = entry.more and plans or nil
   if entry.more then return end
   submit(channel, plans, { all = entry.all, undo = entry.undo, timeout = entry.timeout,
-    below_epoch = entry.below_epoch, is_dry_run = entry.is_dry_run, trial_by = entry.trial_by,
-    trial = entry.trial, is_finished = entry.is_finished })
+    below_epoch = entry.below_epoch, is_dry_run = entry.is_dry_run, trial_by = entry.trial_by })
 end
 
 --- Implements stack:set, which documents the parameters and results.

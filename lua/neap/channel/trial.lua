@@ -42,7 +42,6 @@ local SWITCH_TIMEOUT = participant.TIMEOUT - 1e9 -- The rest is for the reply.
 ---@field original table<string, string> their values before the trial
 ---@field goal? string the path of a metric
 ---@field row? integer the number of the row that is in force
----@field is_finished? boolean the requester has run it to its end
 ---@field change_count integer that of the stack after the trial's latest step
 ---@field expires_at number
 ---@field timer table
@@ -88,7 +87,7 @@ function participant.finish(channel, requester)
   if not trial or (requester or trial.requester) ~= trial.requester then return end
   channel[PRIVATE].trial = nil
   trial.timer.wake()
-  if trial.row then reconfig.apply_trial_step(channel, {}, trial) end
+  if trial.row then reconfig.apply_trial_step(channel, {}, trial.by) end
 end
 
 -- Raises an error unless `trial` is still running here, and nothing else has changed the stack.
@@ -149,7 +148,7 @@ end
 function handlers.set(channel, trial, request)
   local plans = plan_row(channel, trial, request.values)
   local row = assert(tonumber(request.row), "invalid row")
-  local problem = reconfig.apply_trial_step(channel, plans, trial)
+  local problem = reconfig.apply_trial_step(channel, plans, trial.by)
   if problem then error(problem, 0) end
   trial.row, trial.change_count = row, introspect.change_count(channel)
   local deadline = introspect.world(channel):now() + SWITCH_TIMEOUT
@@ -199,9 +198,7 @@ local function answer(channel, request, by, requester)
   assert(type(request.number) == "number", "invalid request")
   if trial and (trial.requester ~= requester or trial.number ~= request.number) then trial = nil end
   if request[1] == "finish" then
-    if not trial then return {} end
-    trial.is_finished = request.is_finished == true
-    participant.finish(channel)
+    if trial then participant.finish(channel) end
     return {}
   end
   if request[1] == "prepare" then trial = trial or reserve(channel, request, by, requester) end

@@ -326,8 +326,7 @@ local function run_trial(channel, trial_plan, progress)
     shares_clock = true, rounds = {}, skipped = {}, unconfirmed = {} }
   local ok, problem = pcall(time_slice.run, world, run_rounds, run, progress)
   local results, _, _, partial = channel:call(nil, Services.TRIAL,
-    { "finish", number = run.number, is_finished = ok },
-    { timeout = quantity.time(participant.TIMEOUT) })
+    { "finish", number = run.number }, { timeout = quantity.time(participant.TIMEOUT) })
   for _, result in ipairs(results or partial or {}) do
     if result.code == "timeout" then table.insert(run.unconfirmed, result.member) end
   end

@@ -226,15 +226,6 @@ describe("stack:tune", function()
     assert(tune({ MODES }, "bob"))
   end)
 
-  it("is marked in the journal while it runs, and if it is interrupted", function()
-    start()
-    begin({ MODES }, "cho")
-    await_ack()
-    assert.matches("by cho  trial of .* %[running%]$", tostring(g.bob.stack:journal()))
-    g:kill("cho"):run "15s"
-    assert.matches("by cho  trial of .* %[interrupted%]$", tostring(g.bob.stack:journal()))
-  end)
-
   it("ends at any other change, which lasts and can be undone", function()
     start()
     local result = begin { MODES, { "stable.interval", { "1s" } } }
