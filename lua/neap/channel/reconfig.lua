@@ -342,7 +342,6 @@ local function format_value(given)
 end
 
 local MS = 1e6 -- One millisecond, in nanoseconds.
-local RECENT_SETS = 4 -- A search tries these first, as reading a full journal is slow. A guess.
 
 -- Formats the time of a journal entry: in UTC like the log, or else as virtual time.
 local function format_time(entry)
@@ -496,28 +495,44 @@ local function mark_reverted(entries, position)
   end
 end
 
---- Returns the journal of changes. Parameters that were set together form one entry.
----@param channel neap.Channel
----@param min_set? integer entries with a lower `set` may be left out, which saves time
----@return neap.JournalEntry[] entries oldest first
-function reconfig.journal(channel, min_set)
-  local pointer = channel[PRIVATE].pointer
-  local item = pointer and pointer.journal.newest or nil
-  local entries, set, last, last_group_wide = {}, nil, nil, nil
-  while item ~= nil do
-    if set ~= item.set and last_group_wide and is_first_part(item, last_group_wide) then
-      last = last_group_wide
-    elseif set ~= item.set then
-      if item.set < (min_set or 0) and (item.epoch ~= 0 or not last_group_wide) then break end
-      last = entry_of(channel, item)
-      table.insert(entries, 1, last)
-    end
-    set, last_group_wide = item.set, last.all and last or last_group_wide
-    table.insert(item.is_group_setting and last.group_settings or last, 1,
+-- Puts the lines of the change set that ends with `item` at the front of `entry`. Returns the item
+-- before that set.
+local function read_set(channel, item, entry)
+  local set = item.set
+  while item ~= nil and item.set == set do
+    table.insert(item.is_group_setting and entry.group_settings or entry, 1,
       item.is_trial and { text = ffi.string(item.to) }
         or item.inverse ~= nil and edit_line(item) or parameter_line(channel, item))
     item = item.older
   end
+  return item
+end
+
+-- Iterates over the journal from its newest entry. Reading all of a full journal is slow.
+local function each_entry(channel)
+  local pointer = channel[PRIVATE].pointer
+  local item, merged_set = pointer and pointer.journal.newest or nil, nil
+  return function()
+    while item ~= nil and item.set == merged_set do item = item.older end
+    if item == nil then return nil end
+    local entry = entry_of(channel, item)
+    item = read_set(channel, item, entry)
+    local before = entry.all and item or nil
+    while before ~= nil and before.epoch == 0 do before = before.older end
+    if before ~= nil and is_first_part(before, entry) then
+      merged_set = before.set
+      read_set(channel, before, entry)
+    end
+    return entry
+  end
+end
+
+--- Returns the journal of changes. Parameters that were set together form one entry.
+---@param channel neap.Channel
+---@return neap.JournalEntry[] entries oldest first
+function reconfig.journal(channel)
+  local entries = {}
+  for entry in each_entry(channel) do table.insert(entries, 1, entry) end
   for position, entry in ipairs(entries) do
     if entry.undo and not entry.mine then mark_reverted(entries, position) end
   end
@@ -534,16 +549,12 @@ function reconfig.empty_entry(channel, epoch)
     epoch = epoch, where = channel.name }, Entry)
 end
 
---- Returns the newest journal entry that satisfies a predicate, or nil.
----@param min_set? integer as for reconfig.journal
-function reconfig.last_entry(channel, predicate, min_set)
-  local pointer = channel[PRIVATE].pointer
-  local recent = pointer and tonumber(pointer.journal.sets) - RECENT_SETS or 0
-  for _, first in ipairs { math.max(recent, 0), min_set or 0 } do
-    local journal = reconfig.journal(channel, first)
-    for index = #journal, 1, -1 do
-      if predicate(journal[index]) then return journal[index] end
-    end
+--- Returns the newest journal entry that satisfies a predicate, or nil. Its `undone` tells only of
+--- this member's own undos.
+function reconfig.last_entry(channel, predicate)
+  for entry in each_entry(channel) do
+    list_named_members(channel, entry)
+    if predicate(entry) then return entry end
   end
 end
 

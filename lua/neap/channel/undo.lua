@@ -73,15 +73,23 @@ local function describe_conflict(channel, entry, line)
   return ("%s has since been set to %s by %s"):format(key, found.to_text, newest.by)
 end
 
+-- Returns the newest journal entry after `entry` that satisfies a predicate, or nil.
+local function find_newer(channel, entry, predicate)
+  local found = reconfig.last_entry(channel, function(other)
+    return other.set <= entry.set or predicate(other)
+  end)
+  return found and found.set > entry.set and found or nil
+end
+
 -- Returns the plan that reverts a line of `entry`, or nil and a problem.
 local function invert_parameter(channel, entry, line, settings)
   local layer = attribute.layer(channel, line.layer)
   local attr = attribute.find(layer, line.name)
-  local is_reinserted = attr and reconfig.last_entry(channel, function(other)
-    for _, item in ipairs(other.set > entry.set and other or {}) do
+  local is_reinserted = attr and find_newer(channel, entry, function(other)
+    for _, item in ipairs(other) do
       if item.op and item.layer == line.layer then return true end
     end
-  end, entry.set)
+  end)
   -- An undo has brought the layer back, with the changed value as its initial one.
   for _, own in ipairs(is_reinserted and not line.member and entry or {}) do
     local now = C.neap_attr_get(layer, attr)
@@ -105,13 +113,13 @@ local function edited_since(channel, entry)
   for _, line in ipairs(entry) do
     names[line.op == "replace" and line.inverse.target or line.layer] = true
   end
-  local newer = reconfig.last_entry(channel, function(other)
-    if other.set <= entry.set or other.mine then return false end
+  local newer = find_newer(channel, entry, function(other)
+    if other.mine then return false end
     for _, line in ipairs(other) do
       if line.op and names[line.layer] then found = line end
     end
     return found
-  end, entry.set)
+  end)
   return newer and ("%s has since %s"):format(newer.by, found.text)
 end
 
