@@ -28,11 +28,6 @@ exposed.MAX_NAMES, exposed.MAX_NAME_BYTES = 100, 64
 local MAX_KEYS = 100 -- Of a path.
 local MAX_TEXT_BYTES = 200 -- Of a path or an error in a message, and of a path as a metric's label.
 
--- The limits of a second copy, if the first was full. One large table must not crowd out the
--- values beside it.
-local OVERVIEW = keys.copy(layer_state.REMOTE)
-OVERVIEW.nested_entries = 20
-
 -- Each number is a time series, so metrics cover only small tables, and few entries per member.
 local MAX_METRIC_TABLE, MAX_METRIC_ENTRIES, MAX_METRIC_KEYS = 100, 1000, 5
 
@@ -144,8 +139,7 @@ function exposed.read(channel, path)
     end
     value = rawget(value, path[index])
   end
-  local copy, is_cut, is_full = layer_state.copy_data(value, layer_state.REMOTE)
-  if is_cut and is_full then copy = layer_state.copy_data(value, OVERVIEW) end
+  local copy, is_cut = layer_state.copy_data(value, layer_state.REMOTE)
   return { value = copy, is_cut = is_cut }
 end
 
@@ -182,11 +176,9 @@ local function metric_keys(t, max)
   return list
 end
 
---- Returns the exposed numbers, with durations in seconds. NaN stands for a table that exceeds a
---- limit, and for a function that has failed.
----@param channel neap.Channel
----@return table<string, number> by_path
-function exposed.metrics(channel)
+-- Returns the exposed numbers by path, with durations in seconds. NaN stands for a table that
+-- exceeds a limit, and for a function that has failed.
+local function read_metrics(channel)
   local numbers, entries_left = {}, MAX_METRIC_ENTRIES
   local function visit(value, path, depth)
     if #path > MAX_TEXT_BYTES then return end
@@ -230,7 +222,7 @@ function exposed.set(channel, name, f)
   end
   private.exposed, sources[name] = sources, f and { f = errors.with_repl_limit(f) }
   debug.getfenv(world.handle)[C.NEAP_ENV_EXPOSED] = function(id)
-    return world.channels[id] and exposed.metrics(world.channels[id])
+    return world.channels[id] and read_metrics(world.channels[id])
   end
 end
 

@@ -519,7 +519,7 @@ end
 --- Returns a snapshot of all gauges and counters.
 ---@api stack:metrics
 ---@return table<string, table<string, any>> metrics by layer name and attribute name, as in
----  `metrics.nakack.sent`; `exposed` has the numbers of channel:expose by path, if there are any
+---  `metrics.nakack.sent`
 function methods:metrics()
   local all, channel = {}, channel_of(self, "metrics")
   for _, name in ipairs(self:layers()) do
@@ -529,8 +529,6 @@ function methods:metrics()
       if attr.kind ~= C.NEAP_PARAM then all[name][attr_name] = read(layer, attr) end
     end
   end
-  local numbers = require("neap.channel.exposed").metrics(channel)
-  all.exposed = all.exposed or keys.next(numbers) and numbers
   return all
 end
 

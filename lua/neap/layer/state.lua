@@ -132,13 +132,11 @@ local function copy_table(copier, original, depth)
   if note then return instance and note or cut(copier, {}, note) end
   copier.path[original] = true
   local result, others = {}, 0
-  local entries_left = depth > 1 and copier.nested_entries or math.huge
   for key, value in keys.each(original) do -- any order: the array part comes first in any case
-    if copier.values_left <= 0 or entries_left == 0 then
+    if copier.values_left <= 0 then
       cut(copier, result, "truncated")
       break
     end
-    entries_left = entries_left - 1
     local kind = type(key)
     local is_exact = kind == "number" or kind == "boolean"
       or kind == "string" and #key <= copier.max_bytes
@@ -179,16 +177,15 @@ end
 
 --- Returns a bounded copy of any value. Each table that lacks entries has the key state.CUT.
 ---@param value any
----@param limits table as state.REMOTE; `nested_entries` also limits each table but the outermost
+---@param limits table as state.REMOTE
 ---@param instance? LayerInstance the layer whose state it is
 ---@return any copy
 ---@return boolean? is_cut
----@return boolean is_full it has reached the limit on the number of values
 function state.copy_data(value, limits, instance)
   local copier = { instance = instance, path = {}, values_left = limits.values,
-    max_bytes = limits.bytes, nested_entries = limits.nested_entries }
+    max_bytes = limits.bytes }
   local result = copy(copier, value, 1)
-  return result, copier.is_cut, copier.values_left <= 0
+  return result, copier.is_cut
 end
 
 --- Returns a copy of one part of a layer's state. A message becomes a table with `from`, `to`,

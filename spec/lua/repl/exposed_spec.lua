@@ -130,9 +130,9 @@ describe("channel:expose", function()
     assert.same({ 228, 40, 0.005, 3 }, { sample "stock.left.tea",
       sample 'stock.left[\\"green tea\\"]', sample "stock.wait", sample "stock.big" })
     assert.same({ "nan", "nan" }, { tostring(sample "stock.list"), tostring(sample "broken") })
-    assert.equal(7, g.bob.stack:metrics().exposed["stock.sum"])
     for index = 1, 90 do stocks.bob[index] = sequence(100) end
-    assert.is_true(#keys.sorted(g.bob.stack:metrics().exposed) <= 1000)
+    local _, count = neap.metrics.text(g.bob):gsub("\nneap_exposed_value{", "")
+    assert.is_true(count > 500 and count <= 1000)
   end)
 
   it("leaves the handlers of Lua layers alone", function()
@@ -172,7 +172,6 @@ for title, options in pairs { ["in another process"] = {},
         assert.equal(value, eval(("on('bob', %q)"):format("stock." .. path)))
       end
       has(eval "bob.stock", '["..."] = "truncated"')
-      has(eval "bob.stock", "sum = 7")
       has(eval "on('bob', 'stock.sum.x')", "expected a table at stock.sum, got number")
       has(eval "on('bob', 'stok')", "did you mean 'stock'")
       has(eval "bob", "exposes stock")
@@ -248,7 +247,8 @@ describe("all, for an exposed value,", function()
       assert.equal(path .. " was cut at ann bob cho, so only a part was compared; compare a "
         .. "smaller part or a checksum", eval(("all %q"):format(path)))
     end
-    assert.matches("^  stock.sum  7 at ann bob; 8 at cho\nstock was cut", eval "all 'stock'")
+    has(eval "all 'stock'", "stock was cut at ann bob cho")
+    assert.equal("7 at ann bob\n8 at cho", eval "all 'stock.sum'")
   end)
 
   it("takes any key in the form in which it prints it", function()
