@@ -157,6 +157,16 @@ local function change_each(session, members, method, argument)
   return first and rawset(first, "where", format.names(names)) or "no changes"
 end
 
+--- Refuses a change that names no member while the prompt names one: it would not act on that one.
+---@param session ReplSession
+---@param change string a command, or the target of an assignment
+---@param is_assignment? boolean
+function changes.check_unnamed(session, change, is_assignment)
+  if not session.used then return end
+  errors.raise("%s: changes do not follow use; type %suse() and then repeat this", change,
+    is_assignment and ("%s.%s = ... for that member, or "):format(session.used, change) or "")
+end
+
 --- Calls stack:set or stack:apply. Returns what to print, or nil, a code and a detail.
 ---@param session ReplSession
 ---@param member neap.Channel

@@ -6,7 +6,7 @@
 --     set { stable { interval = "5s" } }
 --     ann.stack:insert(discard { up = 0.1 }, { above = "udp" })
 --
--- After use "bob", the first two mean bob.stable.interval.
+-- After use "bob", the first is refused, and the second means bob.stable.interval.
 --
 -- A command with the name of a layer, such as delay, also stands for that layer.
 
@@ -28,11 +28,11 @@ local stacks = require "neap.stack"
 
 local layers = {}
 
-local function assign(session, values, options)
+-- Makes a change at `member`. Without one, it is for all members, and was typed as `target` = ...
+local function assign(session, values, member, target)
   if session.readonly then readonly.refuse "changing a parameter" end
-  if options.all and session.used then
-    options = session.members[session.used] and {} or { members = { session.used } }
-  end
+  if not member then changes.check_unnamed(session, target, true) end
+  local options = member and { members = { member } } or { all = true }
   changes.assign(session, session.member(), values, options)
 end
 
@@ -114,7 +114,7 @@ function layers.of_group(session, name)
       return (session.used and read_used or read_all)(session, name, key)
     end,
     __newindex = function(_, key, value)
-      assign(session, reconfig.values_of(name, key, value), { all = true })
+      assign(session, reconfig.values_of(name, key, value), nil, name .. "." .. key)
     end,
     __call = function(_, params, surplus)
       if surplus ~= nil then errors.raise("%s: put all parameters into one table", name) end
@@ -163,7 +163,7 @@ function layers.assign_global(session, name, value)
   local is_definition = type(value) == "table" and rawget(value, "class")
     and not rawget(value, "settings") -- The result of neap.layer.
   if owner and not is_definition then
-    assign(session, stack_proxy.assigned_values(owner, "", name, value), { all = true })
+    assign(session, stack_proxy.assigned_values(owner, "", name, value), nil, name)
     return true
   end
   local member = type(value) ~= "table" and type(value) ~= "function" and session.names()[1]
@@ -205,7 +205,7 @@ local function remote_layer(session, name, layer, class)
       if not class and inspect(session, name).stack[layer] then -- Raises if it has none either.
         errors.raise("this process has no layer '%s'; to change it, attach to %s", layer, name)
       end
-      assign(session, reconfig.values_of(layer, key, value), { members = { name } })
+      assign(session, reconfig.values_of(layer, key, value), name)
     end,
     __call = function()
       errors.raise("%s is a layer; to change a parameter, write %s.%s.NAME = VALUE", layer,
@@ -234,8 +234,7 @@ local function remote_object(session, name, fields, readable, find)
       return remote_layer(session, name, key, stack_proxy.class_of(member[key]))
     end,
     __newindex = function(_, key, value)
-      assign(session, stack_proxy.assigned_values(session.member(), name .. ".", key, value),
-        { members = { name } })
+      assign(session, stack_proxy.assigned_values(session.member(), name .. ".", key, value), name)
     end,
     __tostring = function()
       local text = name .. ", a member in another process"

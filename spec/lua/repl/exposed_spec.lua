@@ -210,13 +210,16 @@ for title, options in pairs { ["in another process"] = {},
       assert.is_nil(repl.used)
     end)
 
-    it("is the only one that changes while the prompt names it", function()
+    it("changes only if it is named, while the prompt names it", function()
       local eval = start(options)
       eval "use(bob)"
-      for _, input in ipairs { "set { stable { interval = '1s' } }", "undo()", "apply 'lan'" } do
-        has(eval(input), options.readonly and "read-only" or "would not act on bob alone")
+      for input, advice in pairs { ["set { stable { interval = '1s' } }"] = "use()",
+        ["undo()"] = "use()", ["apply 'lan'"] = "use()", ["drop { to = 'cho' }"] = "use()",
+        ["stable.interval = '1s'"] = "bob.stable.interval = ...",
+        ["stable = { interval = '1s' }"] = "bob.stable = ..." } do
+        has(eval(input), options.readonly and "read-only" or "do not follow use; type " .. advice)
       end
-      eval "stable.interval = '5s'"
+      eval "bob.stable.interval = '5s'"
       g.sim:run "1s"
       assert.same({ "20s", options.readonly and "20s" or "5s" },
         { tostring(g.ann.stable.interval), tostring(g.bob.stable.interval) })

@@ -7,7 +7,6 @@
 --     register    function(session, define); calls define(name, f) for each command
 --     simulated   true if the commands need a simulation; may also be set on one usage entry
 --     mutates     true if read-only sessions reject the commands, except entries marked `readonly`
---     configures  true if the commands change settings, and so choose members even in a simulation
 --
 -- The specs run every synopsis in a session with the members ann, bob and cho on the lan stack. An
 -- entry whose synopsis cannot run there provides an `example` instead.
@@ -17,6 +16,7 @@
 -- session.guarded(f), which enforces the time limit of the session.
 
 local argument = require "neap.base.argument"
+local changes = require "neap.repl.changes"
 local classes = require "neap.stack.classes"
 local guide = require "neap.repl.guide"
 local errors = require "neap.base.errors"
@@ -216,20 +216,6 @@ local function is_mutating(name)
   return false
 end
 
--- A command of a `mutates` group does not follow `use`: it acts on this process or on the group.
--- Raises an error if the prompt would suggest otherwise. `target` is the first argument.
-local function check_follows_prompt(session, name, target)
-  local used = session.used
-  if not used or introspect.is_channel(target) or session.is_member(target) then return end
-  local is_refused = (name == "rules" or name == "hits") and session.is_remote(used)
-  for _, group in ipairs(commands.groups) do
-    local is_concerned = (group.configures or not session.sim) and find_usage(group.usage, name)[1]
-    is_refused = is_refused or is_concerned and is_mutating(name)
-  end
-  if not is_refused then return end
-  errors.raise("%s would not act on %s alone, which the prompt names; call use() first", name, used)
-end
-
 -- Defines a command as a callable table, so that typing only its name prints its usage. If a layer
 -- has the same name, as for delay, the command also stands for that layer.
 local function define_command(session, name, f)
@@ -248,8 +234,10 @@ local function define_command(session, name, f)
   session.globals[name] = setmetatable({}, {
     __call = function(_, ...)
       if layers.is_layer_call(name, ...) then return layers.of_group(session, name)(...) end
-      if not (session.readonly and is_mutating(name)) then
-        check_follows_prompt(session, name, (session.unwrap(...)))
+      if session.used and not session.readonly and is_mutating(name) then
+        local target = session.unwrap(...)
+        local is_named = introspect.is_channel(target) or session.is_member(target)
+        if not is_named then changes.check_unnamed(session, name) end
       end
       return note_failure(f(session.unwrap(...)))
     end,

@@ -12,7 +12,7 @@ local keys = require "neap.base.keys"
 local origin = require "neap.runtime.origin"
 local remote = require "neap.repl.commands.remote"
 
-local reconfig = { title = "Send and reconfigure", mutates = true, configures = true }
+local reconfig = { title = "Send and reconfigure", mutates = true }
 
 reconfig.usage = {
   { "send", "ann:send(\"hello\")", "multicast a message; as a second argument, pass "

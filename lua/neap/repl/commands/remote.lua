@@ -33,8 +33,8 @@ remote.usage = {
     .. "paths are \"view.id\", \"stack.layers\", \"nakack:windows()\" and \"why\"" },
   { "all", "all \"view.id\"",
     "like on(), for every member; waits up to 2s, and compares the values of channel:expose" },
-  { "use", "use \"bob\"", "make any member the default for layers, exposed values and commands "
-    .. "that read, and list what it exposes; use() goes back", example = "use \"bob\"; use()" },
+  { "use", "use \"bob\"", "make any member the default for whatever only reads, and list what it "
+    .. "exposes; use() goes back", example = "use \"bob\"; use()" },
   { "diff", "diff(ann, bob)", "compare parameters, layers, views and wire versions" },
   { "diff", "diff \"tuned.lua\"", "list what apply would change; diff(ann, FILE) for one member",
     example = "diff \"./stacks/lossy.lua\"" },

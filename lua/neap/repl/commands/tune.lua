@@ -9,7 +9,7 @@ local participant = require "neap.channel.trial"
 local requester = require "neap.tune.requester"
 local task = require "neap.repl.task"
 
-local group = { title = "Tune", mutates = true, configures = true }
+local group = { title = "Tune", mutates = true }
 
 group.usage = {
   { "tune", "tune { \"nakack.retransmission\", goal = \"packets\" }", "try settings on the whole "
