@@ -159,8 +159,13 @@ function trace.check_target(world, options)
     return world.sim:warn_unknown(names)
   end
   if type(wanted) ~= "string" then return nil end
-  for _, channel in ipairs(world:list_channels()) do names[#names + 1] = channel.name end
-  for _, name in ipairs(names) do if name == wanted then return nil end end
+  for _, channel in ipairs(world:list_channels()) do
+    if channel.name == wanted then return nil end
+    local view = channel:view()
+    for _, name in ipairs(view and view.members or { channel.name }) do
+      if name ~= wanted then table.insert(names, name) end
+    end
+  end
   return ("member '%s' has not joined yet%s; this applies once it joins"):format(wanted,
     suggest.nearest(wanted, names))
 end

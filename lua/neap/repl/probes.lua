@@ -3,6 +3,7 @@
 
 local Survey = require "neap.debug.why.survey"
 local errors = require "neap.base.errors"
+local first_line = require("neap.repl.commands.remote").first_line
 local format = require "neap.base.format"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
@@ -25,11 +26,6 @@ local function check_duration(kind, duration)
   if duration <= probe.MAX_TIME[kind] then return duration end
   errors.raise("%s: the duration must be above 0 and at most %s", kind,
     tostring(quantity.time(probe.MAX_TIME[kind])))
-end
-
--- Returns an error without its place, which is of no use if the cause is at another member.
-local function explain(problem)
-  return (tostring(problem):gsub("^[?: ]+", ""):gsub("^[^:]*:%d+: ", ""))
 end
 
 local function new_asker(channel, name)
@@ -58,17 +54,17 @@ end
 -- Runs `f` as the task of a command, and names the member in its error.
 local function run(session, kind, name, f)
   local ok, result = pcall(task.run, session, kind, f)
-  if not ok then errors.raise("%s at %s: %s", kind, name, explain(result)) end
+  if not ok then errors.raise("%s at %s: %s", kind, name, first_line(result)) end
   return result
 end
 
 --- Profiles the process of a member. Yields or runs the event loop.
 ---@param session table a ReplSession
----@param channel neap.Channel the member itself, or a local one that has it in its view
 ---@param name string
 ---@param time neap.DurationLike
 ---@return string text
-function probes.profile(session, channel, name, time)
+function probes.profile(session, name, time)
+  local channel = session.is_remote(name) and session.member() or session.member(name)
   local duration, ask = check_duration("profile", quantity.limit(time)), new_asker(channel, name)
   return run(session, "profile", name, function()
     local id, figures = open(ask, { open = "profile" }), nil
@@ -134,7 +130,7 @@ function probes.trace(session, options, owned)
   end
   local function follow(id)
     local ok, problem = pcall(poll, world, ask, id, duration, fetch)
-    is_over, t.failed = true, not ok and name .. ": " .. explain(problem) or nil
+    is_over, t.failed = true, not ok and name .. ": " .. first_line(problem) or nil
     show {}
   end
   return run(session, "trace", name, function()

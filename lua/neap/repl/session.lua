@@ -108,11 +108,15 @@ local function default_member(self)
   return self.members[names[1]]
 end
 
--- Tests whether `name` is in the view of a live group, so that it may be in another process.
-local function is_remote_member(self, name)
+-- Lists the members in the view of a live group, which may be in other processes.
+local function view_members(self)
   local member = not self.sim and default_member(self)
-  local view = member and member:view()
-  return view and keys.set(view.members)[name]
+  local view = member and (self.members[self.used] or member):view()
+  return view and view.members or {}
+end
+
+local function is_remote_member(self, name)
+  return keys.set(view_members(self))[name] and not self.members[name]
 end
 
 -- Raises an error if `name` is a simulated program that has never had a channel.
@@ -133,13 +137,16 @@ local function resolve_member(self, member)
   end
   local names = self.names()
   check_has_joined(self, member)
-  if not self.members[member] and is_remote_member(self, member) then
+  if is_remote_member(self, member) then
     errors.raise("%s is in another process; attach to it for this command", member)
   elseif not self.members[member] and member == self.used then
     errors.raise("%s is no longer in the view; use() goes back to this process", member)
   end
-  return self.members[member]
-    or errors.raise("unknown member '%s'%s", member, suggest.nearest(member, names))
+  if self.members[member] then return self.members[member] end
+  for _, name in ipairs(view_members(self)) do
+    if not self.members[name] then table.insert(names, name) end
+  end
+  errors.raise("unknown member '%s'%s", member, suggest.nearest(member, names))
 end
 
 -- Tests whether a word of the current input may be a secret, so that no error may quote it. That
@@ -300,8 +307,8 @@ function session.new(options)
     limit = options.limit or 0, readonly = options.readonly, scope = options.scope,
     used_names = {}, printed = 0, max_lines = LINES_MAX, paint = session.painter(options.colour) }
   self.member = function(member) return resolve_member(self, member) end
-  self.is_member = function(name) return self.members[name] or is_remote_member(self, name) end
-  self.is_remote = function(name) return not self.members[name] and is_remote_member(self, name) end
+  self.is_member = function(name) return is_remote_member(self, name) or self.members[name] end
+  self.is_remote = function(name) return is_remote_member(self, name) end
   self.names = function()
     refresh_members(self)
     return { unpack(self.order) }

@@ -23,7 +23,9 @@ local function session_of(g, names, is_readonly)
     session.watched = session.watched + 1
   end
   if #names == #g.names then session.sim = g.sim end
-  function session.member() return session.members[session.names()[1]] end
+  function session.member(name)
+    return session.members[name or names[1]] or error(("unknown member '%s'"):format(name))
+  end
   remote_commands.register(session, function(name, f) session.globals[name] = f end)
   return session.globals, session
 end

@@ -156,9 +156,17 @@ describe("a REPL", function()
     end)
   end)
 
+  it("traces the join of a member that is not in the view yet", function()
+    world.sim = nil -- A simulation has a warning of its own.
+    local text = enter "trace { member = 'rob', layer = 'gms' }"
+    world.sim = g.sim
+    has(text, "member 'rob' has not joined yet (did you mean 'bob'?)")
+    g:join("rob"):run "1s"
+    assert.matches("ms rob +gms ", table.concat(lines, "\n"))
+  end)
+
   it("explains bad input", function()
     for input, text in pairs {
-      ["trace { member = 'bib' }"] = "unknown member 'bib' (did you mean 'bob'?)",
       ["profile 'bib'"] = "unknown member 'bib' (did you mean 'bob'?)",
       ["profile(true, '1s')"] = "the member must be a string",
       ["profile '61s'"] = "above 0 and at most 60s",

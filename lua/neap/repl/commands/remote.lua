@@ -18,7 +18,6 @@ local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
 local readonly = require "neap.repl.readonly"
 local show = require "neap.repl.show"
-local suggest = require "neap.base.suggest"
 local task = require "neap.repl.task"
 local to_text = require "neap.base.to_text"
 
@@ -49,21 +48,6 @@ remote.usage = {
 
 local function raise_not_member(value)
   errors.raise("expected a member or its name, got %s; see status()", type(value))
-end
-
--- Returns the channel of a local member. For a remote member, returns nil and the local channel
--- through which to query it.
-local function locate(session, target)
-  if type(target) ~= "string" then raise_not_member(target) end
-  if session.members[target] then return session.members[target] end
-  local first = session.member()
-  local view = first:view()
-  for _, name in ipairs(view and view.members or {}) do
-    if name == target then return nil, first end
-  end
-  if target == session.used then return session.member(target) end -- Raises: it has left.
-  errors.raise("unknown member '%s'%s", target, suggest.nearest(target, view and view.members
-    or session.names()))
 end
 
 -- Reads the index in brackets at the start of `text`. Returns it and the rest of the text, or nil.
@@ -125,9 +109,11 @@ local function to_query(session, command, path)
   end, steps
 end
 
--- Returns the first line of an error, without the source position.
-local function first_line(err)
-  return (errors.text(err):gsub("^[^\n:]*:%d+: ", ""):gsub("^[?: ]+", ""):match "^[^\n]*")
+--- Returns the first line of an error without its position, which may be at another member.
+---@param err any
+---@return string
+function remote.first_line(err)
+  return (errors.text(err):gsub("^[?: ]+", ""):gsub("^[^\n:]*:%d+: [?: ]*", ""):match "^[^\n]*")
 end
 
 -- Returns the validated `timeout` option, or the default.
@@ -145,12 +131,11 @@ local function gather(session, names, f, timeout)
   for index, name in ipairs(names) do
     local result = { name = name }
     results[index] = result
-    local channel, via = locate(session, name)
-    if channel then
-      result.ok, result.value, result.reading = pcall(f, channel)
-    else
+    if session.is_remote(name) then
       -- world.guards is weak, so the reference to the session keeps its guard alive.
-      table.insert(remotes, { result = result, via = via, session = session })
+      table.insert(remotes, { result = result, via = session.member(), session = session })
+    else
+      result.ok, result.value, result.reading = pcall(f, session.member(name))
     end
   end
   local done, coroutines = world:spawn_each(remotes, function(query)
@@ -184,7 +169,7 @@ local function query_one(session, target, f, options)
   if name == nil then raise_not_member(target) end
   local result = gather(session, { name }, f, timeout_of(options))[1]
   if result.ok then return result.value end
-  return nil, first_line(result.value)
+  return nil, remote.first_line(result.value)
 end
 
 --- Implements the command `on`. Returns the value at `path` for one member, or nil and an error.
@@ -219,7 +204,7 @@ function remote.list_exposed(session, name)
   if not channel then session.enter_foreground() end
   local ok, names = pcall(inspector.exposed_names,
     channel or inspector.member(session.member(), name))
-  if not ok then return {}, "cannot list its exposed values: " .. first_line(names) end
+  if not ok then return {}, "cannot list its exposed values: " .. remote.first_line(names) end
   return names, "exposes " .. (names[1] and table.concat(names, ", ") or "nothing")
 end
 
@@ -250,7 +235,7 @@ end
 -- Converts one member's query result to the cells of its row in the output of all(). A plain table
 -- gives one cell per field; any other value gives a single cell.
 local function cells(result)
-  if not result.ok then return { error = first_line(result.value) } end
+  if not result.ok then return { error = remote.first_line(result.value) } end
   if not public.is_plain(result.value) then return { value = result.value } end
   local fields = {}
   for key, value in keys.each(result.value) do -- any order: only copies the fields
@@ -282,7 +267,7 @@ local function compare_exposed(steps, results)
       table.insert(members, list[index])
     else
       list[index] = { name = name, error = result.ok and "a layer has that name"
-        or first_line(result.value) }
+        or remote.first_line(result.value) }
       table.insert(failures, name .. ": " .. list[index].error)
     end
   end
@@ -348,7 +333,7 @@ function remote.read(session, layer, name)
   local results = gather(session, open_names(session), read, TIMEOUT)
   results.is_uniform = true
   for _, result in ipairs(results) do
-    result.text = result.ok and show.value(result.value) or "(" .. first_line(result.value) .. ")"
+    result.text = result.ok and show.value(result.value) or "(" .. remote.first_line(result.value) .. ")"
     if not result.ok or to_text(result.value) ~= to_text(results[1].value) then
       results.is_uniform = false
     end
@@ -449,7 +434,7 @@ local function diff(session, ...)
   local failures, keys_seen = {}, {}
   for index, result in ipairs(gather(session, names, compared, TIMEOUT)) do
     if not result.ok then
-      failures[#failures + 1] = ("%s: %s"):format(result.name, first_line(result.value))
+      failures[#failures + 1] = ("%s: %s"):format(result.name, remote.first_line(result.value))
     end
     members[index] = result.value
   end

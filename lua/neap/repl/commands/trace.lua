@@ -12,7 +12,6 @@ local ladder = require "neap.debug.ladder"
 local live = require "neap.debug.live"
 local probes = require "neap.repl.probes"
 local readonly = require "neap.repl.readonly"
-local suggest = require "neap.base.suggest"
 local task = require "neap.repl.task"
 local trace = require "neap.debug.trace"
 
@@ -102,15 +101,6 @@ local function guard_callbacks(session, options)
   return copy
 end
 
--- Returns the local channel through which to reach a member, and whether it is in another process.
-local function locate(session, name)
-  local channel = session.member() -- This also refreshes session.members.
-  if session.sim or session.members[name] then return session.member(name), false end
-  if session.is_member(name) then return channel, true end
-  local view = channel:view()
-  errors.raise("unknown member '%s'%s", name, suggest.nearest(name, view and view.members or {}))
-end
-
 local function profile(session, member, time)
   local is_name = type(member) == "string" and (member:find "^%a" or session.is_member(member))
   if time == nil and not is_name and not introspect.is_channel(member) then
@@ -118,7 +108,7 @@ local function profile(session, member, time)
   end
   local name = introspect.name_of(member or session.used or session.member())
   argument.typed("profile", "the member", name, "string")
-  return probes.profile(session, (locate(session, name)), name, time or DEFAULT_PROFILE_TIME)
+  return probes.profile(session, name, time or DEFAULT_PROFILE_TIME)
 end
 
 -- Defines `trace`, and session.end_traces(all), which stops this session's traces or all traces.
@@ -132,10 +122,7 @@ local function register_trace(session, define)
     if options ~= nil and type(options) ~= "table" then return trace.new(world, options) end
     options = guard_callbacks(session, options or {})
     options.member = introspect.name_of(options.member) or session.used
-    if not session.sim and type(options.member) == "string" then
-      local _, is_remote = locate(session, options.member)
-      if is_remote then return probes.trace(session, options, owned) end
-    end
+    if session.is_remote(options.member) then return probes.trace(session, options, owned) end
     local t, hint = trace.new(world, options)
     owned[t] = true
     return t, hint
