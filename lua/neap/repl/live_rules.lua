@@ -10,7 +10,6 @@
 
 local Recorder = require "neap.runtime.recorder"
 local errors = require "neap.base.errors"
-local fault_rule = require "neap.runtime.fault_rule"
 local format = require "neap.base.format"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
@@ -158,7 +157,7 @@ end
 
 -- Returns remarks about a rule that may match less than its author expects.
 local function remarks(members, match)
-  local list, names, known = { fault_rule.body_warning(match, members) }, {}, {}
+  local list, names, known = {}, {}, {}
   for _, member in ipairs(members) do
     local view = member:view() or { members = { member.name }, addresses = { member.address } }
     for index, name in ipairs(view.members) do

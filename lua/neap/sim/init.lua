@@ -19,7 +19,6 @@ local core = require "neap.core"
 local decode_result = require("neap.runtime.result").decode
 local dissect = require "neap.wire.dissect"
 local errors = require "neap.base.errors"
-local fault_rule = require "neap.runtime.fault_rule"
 local follow = require "neap.debug.follow"
 local inject = require "neap.debug.inject"
 local introspect = require "neap.runtime.introspect"
@@ -320,7 +319,6 @@ local function add_rule(sim, action, method, options)
   if not id then errors.raise("%s: %s", method, problem) end
   sim.rules[id] = { action = method, match = options }
   return id, sim:warn_unknown(endpoints(options))
-    or fault_rule.body_warning(options, sim.world:list_channels())
 end
 
 --- Selects the messages that a fault rule applies to. All given fields must match.
@@ -341,7 +339,7 @@ end
 ---@api sim:drop
 ---@param options neap.RuleOptions|integer in manual mode, the number of the one message to drop
 ---@return integer id for sim:hits and sim:clear
----@return string? warning if a named member has not joined yet, or `raft` hides the body
+---@return string? warning if a named member has not joined yet
 function Sim:drop(options) return add_rule(self, C.NEAP_RULE_DROP, "drop", options) end
 
 --- Adds a rule that delays matching messages by the time given in `by`.

@@ -230,14 +230,6 @@ describe("a table as the body of a rule or filter", function()
     sim:close()
   end)
 
-  it("gets a warning if raft hides it", function()
-    local sim = neap.sim {}
-    sim:join("group", { stack = "raft", name = "ann", with = { raft = { voters = "ann" } } })
-    has(select(2, sim:drop { body = ORDER }), "'body' matches only unicasts")
-    assert.is_nil((select(2, sim:drop { layer = "raft" })))
-    sim:close()
-  end)
-
   it("is printed in a step that matches the same bytes again", function()
     for _, body in ipairs { ORDER, TIMED } do
       local step = assert(loadstring("return " .. schedule.text { "drop", { body = body } }))()
