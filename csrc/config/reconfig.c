@@ -277,7 +277,7 @@ int neap_stack_set(struct neap_stack *stack, const struct neap_set *set, char *r
 void neap_stack_restore_settings(struct neap_stack *stack)
 {
   struct neap_origins *origins = stack->owner->origins;
-  neap_journal_expect(stack->owner->journal, "on joining");
+  neap_journal_begin_inheriting(stack->owner->journal, "on joining");
   if (!origins->overrides) return;
   char by[NEAP_NAME_MAX + sizeof " (restored)"], reason[NEAP_EVENT_TEXT];
   snprintf(by, sizeof by, "%s (restored)", stack->owner->name);
@@ -322,7 +322,7 @@ static void drop_oldest_set(struct neap_journal *journal)
   *(journal->oldest ? &journal->oldest->older : &journal->newest) = NULL;
 }
 
-void neap_journal_expect(struct neap_journal *journal, const char *occasion)
+void neap_journal_begin_inheriting(struct neap_journal *journal, const char *occasion)
 {
   journal->occasion = occasion;
   journal->vote.epoch = 0;

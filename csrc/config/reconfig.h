@@ -141,8 +141,9 @@ struct neap_journal {
   } vote;
 };
 
-/* Forgets the vote, because the member is about to inherit on `occasion`, a static string. */
-void neap_journal_expect(struct neap_journal *journal, const char *occasion);
+/* Sets `occasion`, a static string, for the changes that the member inherits from now on, and
+ * forgets the vote. */
+void neap_journal_begin_inheriting(struct neap_journal *journal, const char *occasion);
 
 /* Returns the name of the requester of a version of the group's settings or layers (borrowed), or
  * NULL if this member's latest vote was not on that version. */

@@ -372,7 +372,7 @@ void settings_member_on_view(struct settings *s)
   if (s->layer.view->merged) {
     s->merge_view = s->layer.view->number;
     s->merging = true;
-    neap_journal_expect(s->layer.stack->owner->journal, "in a merge");
+    neap_journal_begin_inheriting(s->layer.stack->owner->journal, "in a merge");
   }
   bool reunited = neap_is_reunited(s->layer.view, s->layer.view->members[0]);
   for (unsigned i = 0; i < SETTINGS_MAX_PENDING; i++) {

@@ -229,9 +229,9 @@ end
 --- Returns the source of a report of packets that were observed on a real network.
 ---@param merged debug.MergedLog the third result of packet_log.merge
 ---@param about table `kind` is "live", "capture" or "incident". Optional: `title`; `warnings`,
----  sentences for the top of the page; and `members`, which maps a name to what is known of that
----  member: `stack` (a name), `layers` (a list of names) and `view` (an id). `recent_samples`
----  is the data of debug/samples.lua.
+---  a list of sentences for the top of the page; and `members`, which maps a name to what is known
+---  of that member: `stack` (a name), `layers` (a list of names) and `view` (an id).
+---  `recent_samples` is the data of debug/samples.lua.
 ---@return report.Source source
 function observed.source(merged, about)
   local self, members, samples, metrics = scan(merged), {}, {}, {}

@@ -10,7 +10,7 @@ local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local ladder = require "neap.debug.ladder"
 local live = require "neap.debug.live"
-local probes = require "neap.repl.probes"
+local probe_client = require "neap.repl.probe_client"
 local readonly = require "neap.repl.readonly"
 local task = require "neap.repl.task"
 local trace = require "neap.debug.trace"
@@ -108,7 +108,7 @@ local function profile(session, member, time)
   end
   local name = introspect.name_of(member or session.used or session.member())
   argument.typed("profile", "the member", name, "string")
-  return probes.profile(session, name, time or DEFAULT_PROFILE_TIME)
+  return probe_client.profile(session, name, time or DEFAULT_PROFILE_TIME)
 end
 
 -- Defines `trace`, and session.end_traces(all), which stops this session's traces or all traces.
@@ -122,7 +122,7 @@ local function register_trace(session, define)
     if options ~= nil and type(options) ~= "table" then return trace.new(world, options) end
     options = guard_callbacks(session, options or {})
     options.member = introspect.name_of(options.member) or session.used
-    if session.is_remote(options.member) then return probes.trace(session, options, owned) end
+    if session.is_remote(options.member) then return probe_client.trace(session, options, owned) end
     local t, hint = trace.new(world, options)
     owned[t] = true
     return t, hint

@@ -15,7 +15,7 @@ local task = require "neap.repl.task"
 local time_slice = require "neap.base.time_slice"
 local trace = require "neap.debug.trace"
 
-local probes = {}
+local probe_client = {}
 
 local POLL_INTERVAL = 200e6 -- Nanoseconds; short enough for a trace to seem live.
 local TIMEOUT = "10s" -- The member may well be blocked by a slow handler.
@@ -63,7 +63,7 @@ end
 ---@param name string
 ---@param time neap.DurationLike
 ---@return string text
-function probes.profile(session, name, time)
+function probe_client.profile(session, name, time)
   local channel = session.is_remote(name) and session.member() or session.member(name)
   local duration, ask = check_duration("profile", quantity.limit(time)), new_asker(channel, name)
   return run(session, "profile", name, function()
@@ -92,7 +92,7 @@ local read_events = read.record { events = read.list(read_event, probe.EVENTS_PE
 ---@param options table as for trace.new; `member` is a name
 ---@param owned table<neap.Trace, true> gets the trace at once, so that it can be stopped
 ---@return neap.Trace
-function probes.trace(session, options, owned)
+function probe_client.trace(session, options, owned)
   local world, channel, name = session.world, session.member(), options.member
   local filter, ask = keys.copy(options), new_asker(channel, name)
   filter.where, filter.print, filter.count, filter.time = nil, nil, nil, nil
@@ -147,4 +147,4 @@ function probes.trace(session, options, owned)
   end)
 end
 
-return probes
+return probe_client

@@ -19,7 +19,7 @@ local function spin(seconds)
   until os.clock() > deadline
   return sum
 end
-local SPIN = "probes_spec.lua:" .. debug.getinfo(spin, "S").linedefined .. " spin < "
+local SPIN = "probe_client_spec.lua:" .. debug.getinfo(spin, "S").linedefined .. " spin < "
 
 describe("a REPL", function()
   local g, world, repl, lines
