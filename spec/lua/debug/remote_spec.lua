@@ -143,7 +143,7 @@ describe("the commands on and all", function()
       via_rpc.on("bob", "nakack:windows()")[1].name)
     assert.equal(3, #via_rpc.all "view.id")
     assert.equal("cho", via_rpc.all("view.id")[3].name)
-    fails("unknown member 'bbo' (did you mean 'bob'?)", via_rpc.on, "bbo", "view")
+    fails("unknown member 'bbo'", via_rpc.on, "bbo", "view")
   end)
 
   it("report a path that leads to no value", function()

@@ -207,6 +207,7 @@ for title, options in pairs { ["in another process"] = {},
       assert.equal("ann", eval "stock.owner")
       has(eval "stack(bob)", "interval=7s")
       has(eval "use 'bbo'", "unknown member 'bbo'")
+      has(eval "on('bbo', 'view.id')", "unknown member 'bbo' (did you mean 'bob'?)")
       assert.is_nil(repl.used)
     end)
 

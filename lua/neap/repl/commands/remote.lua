@@ -333,7 +333,8 @@ function remote.read(session, layer, name)
   local results = gather(session, open_names(session), read, TIMEOUT)
   results.is_uniform = true
   for _, result in ipairs(results) do
-    result.text = result.ok and show.value(result.value) or "(" .. remote.first_line(result.value) .. ")"
+    result.text = result.ok and show.value(result.value)
+      or "(" .. remote.first_line(result.value) .. ")"
     if not result.ok or to_text(result.value) ~= to_text(results[1].value) then
       results.is_uniform = false
     end
