@@ -242,9 +242,9 @@ end
 local function warn_restored(self, key, from)
   if self.warned_in_view == self.view_number then return end
   self.warned_in_view = self.view_number
-  self.channel[PRIVATE].dispatcher:warn({ peer = self.members[from],
-    text = "map: a partition lasted longer than removals are remembered; removed keys may have "
-      .. "returned" }, (", such as %q from %s"):format(key:sub(1, 40), self.members[from] or from))
+  self.channel[PRIVATE].dispatcher:warn { peer = self.members[from],
+    text = ("map: a partition lasted longer than removals are remembered; removed keys may have "
+      .. "returned, such as %q from %s"):format(key:sub(1, 40), self.members[from] or from) }
 end
 
 -- The handlers of requests. They append "1" to `flags` for a selected item, and "0" for another.

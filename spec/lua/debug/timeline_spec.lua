@@ -102,6 +102,13 @@ describe("the timeline", function()
     assert.matches("timeline_spec.lua:%d+: disk full %(3 times until ", tostring(timeline))
   end)
 
+  it("has a map's warning without its key", function()
+    g = group.new {}
+    g.ann[PRIVATE].dispatcher:warn { text = [[map: bob wrote "a" b" ahead of this host's clock]] }
+    assert.equal("map: bob wrote a key ahead of this host's clock",
+      g.ann:timeline { kind = "warning" }[1].text)
+  end)
+
   it("has the elections of raft", function()
     g = { sim = neap.sim {} }
     local voters = {}
