@@ -143,8 +143,8 @@ static void add_short_list(
 }
 
 /* Unlike the log, the timeline has one record for each member that joins or leaves, and none for a
- * view that only ends a flush. The field `id` tells the view from those of other runs, whose members
- * may have the same names. */
+ * view that only ends a flush. The field `id` tells the view from those of other runs, whose
+ * members may have the same names. */
 static void record_view(struct neap_channel *channel, const struct neap_view *view)
 {
   char label[NEAP_TIMELINE_STRING], parts[NEAP_TIMELINE_STRING], id[2 * NEAP_ADDR_TEXT];

@@ -135,7 +135,8 @@ local function sorted_records(sources)
   local items = {}
   for _, source in ipairs(sources) do
     for _, record in ipairs(source.records) do
-      items[#items + 1] = { record = record, name = source.name, order = #items,
+      local order = #items + 1
+      items[order] = { record = record, name = source.name, order = order,
         time = record.time + source.offset }
     end
   end
