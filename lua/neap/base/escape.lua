@@ -11,8 +11,8 @@ local escape = {}
 
 local MAX_GROWTH = 4 -- A byte becomes at most "\xff".
 
-local function escape_run(run)
-  local size = MAX_GROWTH * #run + 1
+local function escape_run(run, max_bytes)
+  local size = (max_bytes or MAX_GROWTH * #run) + 1
   local buffer = ffi.new("char[?]", size)
   C.neap_text_add_printable(ffi.new("struct neap_text", buffer, size), run, #run)
   return ffi.string(buffer)
@@ -22,6 +22,10 @@ end
 ---@param text string
 ---@return string line
 function escape.line(text) return (text:gsub("[^ -~]+", escape_run)) end
+
+--- Like escape.line, but stops before the result would exceed `max_bytes`.
+---@type fun(text: string, max_bytes: integer): string
+escape.prefix = escape_run
 
 --- Like escape.line, but keeps newlines and tabs.
 ---@param text string

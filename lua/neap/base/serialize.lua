@@ -135,10 +135,15 @@ end
 
 --- Returns options whose field `body` is bytes instead of a table, and any other value as it is.
 ---@param options any is not changed
----@param operation string names the caller in the error for a table that cannot be serialized
+---@param operation string names the caller in the error for an invalid body
 ---@return any options
 function serialize.with_body(options, operation)
-  if type(options) ~= "table" or type(rawget(options, "body")) ~= "table" then return options end
+  if type(options) ~= "table" then return options end
+  local kind = type(rawget(options, "body"))
+  if kind == "nil" or kind == "string" then return options end
+  if kind ~= "table" then
+    errors.raise("%s: option 'body' must be a string or a table, got %s", operation, kind)
+  end
   local copy = keys.copy(options)
   copy.body = serialize.to_body(copy.body, operation)
   return copy

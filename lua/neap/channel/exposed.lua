@@ -2,7 +2,7 @@
 --
 -- A reader gives a path as a list of keys, such as { "stock", "left", "tea" }. It is resolved here,
 -- with rawget, and only the value at its end is copied. Apart from the exposed function, no code of
--- the application runs, and the work does not depend on the size of its tables.
+-- the application runs, and the work is bounded, except for the scan of one table's empty slots.
 
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
@@ -27,6 +27,8 @@ local exposed = {}
 exposed.MAX_NAMES, exposed.MAX_NAME_BYTES = 100, 64
 local MAX_KEYS = 100 -- Of a path.
 local MAX_TEXT_BYTES = 200 -- Of a path or an error in a message, and of a path as a metric's label.
+-- A table that was once large is slow to scan even if it is empty, so counts do not bound the work.
+local MAX_CPU_SECONDS = 0.005 -- Half of the 10 ms for which a reading may block the member.
 
 -- Each number is a time series, so metrics cover only small tables, and few entries per member.
 local MAX_METRIC_TABLE, MAX_METRIC_ENTRIES, MAX_METRIC_KEYS = 100, 1000, 5
@@ -74,7 +76,9 @@ local function format_key(key)
   if type(key) ~= "string" then return "[" .. to_text(key) .. "]" end
   key = key:sub(1, MAX_TEXT_BYTES)
   if keys.is_name(key) then return "." .. key end
-  return '["' .. escape.line((key:gsub('["\\]', "\\%0"))) .. '"]'
+  key = key:gsub('["\\]', "\\%0")
+  -- An escape has up to 10 bytes, so a key that is cut still exceeds the limit of a path.
+  return '["' .. (key:find "[^ -~]" and escape.prefix(key, MAX_TEXT_BYTES + 10) or key) .. '"]'
 end
 
 --- Writes a path as in Lua.
@@ -125,6 +129,8 @@ function exposed.read(channel, path)
   local name = type(path) == "table" and path[1]
   if type(name) ~= "string" or #path > MAX_KEYS then
     errors.raise("expected the path of an exposed value, with at most %d keys", MAX_KEYS)
+  elseif introspect.is_closed(channel) then
+    errors.raise("%s is closed", channel.name)
   elseif not exposed.has(channel, name) then
     name = name:sub(1, exposed.MAX_NAME_BYTES)
     errors.raise("%s has no layer or exposed value '%s'%s", channel.name, name,
@@ -139,7 +145,8 @@ function exposed.read(channel, path)
     end
     value = rawget(value, path[index])
   end
-  local copy, is_cut = layer_state.copy_data(value, layer_state.REMOTE)
+  local copy, is_cut = layer_state.copy_data(value, layer_state.REMOTE, nil,
+    os.clock() + MAX_CPU_SECONDS)
   return { value = copy, is_cut = is_cut }
 end
 
@@ -179,12 +186,12 @@ end
 -- Returns the exposed numbers by path, with durations in seconds. NaN stands for a table that
 -- exceeds a limit, and for a function that has failed.
 local function read_metrics(channel)
-  local numbers, entries_left = {}, MAX_METRIC_ENTRIES
+  local numbers, entries_left, deadline = {}, MAX_METRIC_ENTRIES, os.clock() + MAX_CPU_SECONDS
   local function visit(value, path, depth)
     if #path > MAX_TEXT_BYTES then return end
     if type(value) == "table" then
       local max = depth < MAX_METRIC_KEYS and math.min(entries_left, MAX_METRIC_TABLE) or 0
-      local list = metric_keys(value, max)
+      local list = os.clock() <= deadline and metric_keys(value, max)
       if not list then numbers[path] = 0 / 0 end
       entries_left = entries_left - (list and #list or max)
       for _, key in ipairs(list or {}) do
@@ -197,7 +204,9 @@ local function read_metrics(channel)
     end
   end
   for _, name in ipairs(exposed.names(channel)) do
+    local seconds_left = deadline - os.clock()
     local ok, value = pcall(exposed.call, channel, name)
+    deadline = os.clock() + seconds_left
     if ok then visit(value, name, 1) else numbers[name] = 0 / 0 end
   end
   return numbers

@@ -229,7 +229,8 @@ function Stack.run_operation(channel, layer, name, argument)
   local private = channel[PRIVATE]
   -- Raises if the channel has closed since the operation was looked up.
   local class = live_layer(channel, layer).class
-  argument = serialize.with_body(argument, name)
+  local has_table_body = type(argument) == "table" and type(argument.body) == "table"
+  if has_table_body then argument = serialize.with_body(argument, name) end
   if type(argument) == "table" then argument = format.arguments(argument) end
   record_operation(private, layer, name, argument)
   argument = argument ~= nil and to_text(argument) or ""

@@ -556,9 +556,6 @@ function Sim:held_edit(index, changes)
   changes = serialize.with_body(changes, "held_edit")
   for _, name in ipairs(keys.sorted(changes)) do
     if name == "body" then
-      if type(changes.body) ~= "string" then
-        errors.raise("held_edit: 'body' must be a string or a table, got %s", type(changes.body))
-      end
       change_held(self, "body", index, changes.body)
     else
       edit_header(self, index, tostring(name), changes[name])

@@ -132,9 +132,6 @@ function inject.packet(world, from, to, options)
     end
   end
   options = serialize.with_body(options, "inject")
-  if options.body ~= nil and type(options.body) ~= "string" then
-    errors.raise("inject: option 'body' must be a string or a table, got %s", type(options.body))
-  end
   local headers = {}
   for _, layer in ipairs(keys.sorted(options)) do
     if not NOT_HEADERS[layer] and layer ~= "tp" then

@@ -23,6 +23,7 @@
 
 local Options = require "neap.base.options"
 local Services = require "neap.channel.services"
+local Survey = require "neap.debug.why.survey"
 local attribute = require "neap.runtime.attribute"
 local buffer_transfer = require "neap.debug.buffer_transfer"
 local errors = require "neap.base.errors"
@@ -175,6 +176,18 @@ end
 -- metatable keeps them alive.
 local queries, caches = setmetatable({}, { __mode = "kv" }), setmetatable({}, { __mode = "kv" })
 
+-- Checks of replies, whose lists are bounded by the size of a call's result.
+local read = Survey.readers
+local check_names, check_table = read.list(read.text, math.huge), read.record {}
+local function check_fields(value, path)
+  check_table(value, path)
+  check_names(keys.sorted(value), "the keys of " .. path)
+end
+local check_view = read.optional(read.record { id = read.text, members = check_names })
+local check_result = read.record { order = read.optional(check_names) }
+local check_layer = read.record { values = check_fields, ops = check_names, text = read.text,
+  class = read.optional(read.text), state = read.optional(check_names) }
+
 local function new_proxy(fields, class, query, cache)
   queries[fields], caches[fields] = query, cache
   local meta = keys.copy(class)
@@ -183,16 +196,17 @@ local function new_proxy(fields, class, query, cache)
 end
 
 -- Returns a function that sends an inspection request to member `name` and waits for the reply. All
--- its calls share one deadline, which is `limit` from now. Its second argument is the type that the
--- reply must have, if any.
+-- its calls share one deadline, which is `limit` from now. Its second argument is a reader that
+-- must accept the reply, if any.
 local function new_query(channel, name, limit)
   local world = introspect.world(channel)
   local deadline = world:now() + quantity.limit(limit)
-  return function(path, expected)
+  return function(path, check)
     local timeout = quantity.time_left(deadline, world:now())
     local value, code, detail = channel:call(name, SERVICE, path, { timeout = timeout })
-    if not code and expected and type(value) ~= expected then
-      errors.raise("%s sent a malformed reply: expected a %s, got %s", name, expected, type(value))
+    if not code and check then
+      local is_valid, problem = pcall(check, value, "reply")
+      if not is_valid then errors.raise("%s sent a malformed reply: %s", name, problem) end
     end
     if not code then return value end
     if to_text(detail):find(Services.UNKNOWN_REQUEST .. "table", 1, true) then
@@ -233,7 +247,7 @@ function Layer.__index(self, key)
     if op == key then
       return function(_, argument)
         local reply = queries[self](("%s:%s %s"):format(cache.name, op, to_text(argument or "")),
-          "table")
+          check_result)
         if reply.code then return reply.value, reply.code, reply.detail end
         return result.wrap(reply.value, reply.order)
       end
@@ -266,11 +280,7 @@ local function layer_proxy(self, name)
   local layers = caches[self]
   if not layers[name] then
     local query = queries[self]
-    local snapshot = query(name, "table")
-    local has_lists = type(snapshot.values) == "table" and type(snapshot.ops) == "table"
-    if not has_lists or type(snapshot.text) ~= "string" then
-      errors.raise("the reply has a malformed description of the layer '%s'", name)
-    end
+    local snapshot = query(name, check_layer)
     layers[name] = new_proxy({}, Layer, query, { name = name, values = snapshot.values,
       ops = snapshot.ops, text = snapshot.text, class = snapshot.class,
       state = snapshot.state or {}, is_lua = snapshot.is_lua })
@@ -279,20 +289,21 @@ local function layer_proxy(self, name)
 end
 
 local Stack = { __newindex = reject_write }
-local REPLY_TYPES = { layers = "table", metrics = "table", journal = "string", show = "string" }
+local CHECKS = { layers = check_names, metrics = check_table, journal = read.text,
+  show = read.text }
 for _, path in ipairs { "layers", "applied", "journal", "metrics", "show" } do
-  stack_methods[path] = function(self) return queries[self](path, REPLY_TYPES[path]) end
+  stack_methods[path] = function(self) return queries[self](path, CHECKS[path]) end
 end
 
-function stack_methods.effect(self, n) return queries[self]({ "effect", n }, "string") end
+function stack_methods.effect(self, n) return queries[self]({ "effect", n }, read.text) end
 
 function Stack.__index(self, key) return stack_methods[key] or layer_proxy(self, key) end
 
 local Member = { __newindex = reject_write }
 
-function Member.view(self) return queries[self] "view" end
-function Member.why(self) return queries[self]("why", "string") end
-function Member.params(self) return queries[self]("params", "table") end
+function Member.view(self) return queries[self]("view", check_view) end
+function Member.why(self) return queries[self]("why", read.text) end
+function Member.params(self) return queries[self]("params", check_fields) end
 
 local FIELDS = keys.set { "name", "address", "group" }
 
@@ -330,9 +341,9 @@ function remote.member(channel, name, options)
   return new_proxy({ stack = new_proxy({}, Stack, query, {}) }, Member, query)
 end
 
-local function request(member, path, expected)
+local function request(member, path, check)
   if introspect.is_channel(member) then return remote.answer(member, path) end
-  return queries[member](path, expected)
+  return queries[member](path, check)
 end
 
 --- Runs a read-only command of the REPL at another member, and returns its result. Yields.
@@ -342,7 +353,7 @@ end
 ---@return string|table result text, except for a view
 function remote.run(proxy, name, argument)
   local path = handlers[name] and name or { "query", name, argument }
-  return request(proxy, path, name == "view" and "table" or "string")
+  return request(proxy, path, name == "view" and check_view or read.text)
 end
 
 --- Like exposed.read, for a member that may be in another process.
@@ -350,7 +361,7 @@ end
 ---@param path any[]
 ---@return { value: any, is_cut: boolean? } reading
 function remote.read_exposed(member, path)
-  local reply = request(member, { "exposed", path }, "table")
+  local reply = request(member, { "exposed", path }, check_table)
   local value, is_cut = layer_state.copy_data(reply.value, RECEIVED)
   return { value = value, is_cut = is_cut or reply.is_cut == true }
 end
@@ -360,7 +371,7 @@ end
 ---@return string[] names
 function remote.exposed_names(member)
   local names = {}
-  for index, name in ipairs(request(member, { "exposed" }, "table")) do
+  for index, name in ipairs(request(member, { "exposed" }, check_table)) do
     if index > exposed.MAX_NAMES or not keys.is_name(name) or #name > exposed.MAX_NAME_BYTES then
       errors.raise "the reply has a malformed list of exposed names"
     end
@@ -377,6 +388,7 @@ end
 function remote.means_exposed(channel, member, name)
   if exposed.is_reserved(channel, name) then return false end
   return exposed.has(channel, name) or not keys.set(member.stack:layers())[name]
+    and (pcall(remote.exposed_names, member)) -- An older version has only layers.
 end
 
 --- Answers a request of another member. Yields.

@@ -100,7 +100,7 @@ local worlds = setmetatable({}, { __mode = "kv" })
 -- ---- Filters ------------------------------------------------------------------------------------
 
 local function term_value(name, value)
-  if name == "body" then value = serialize.to_body(value, "filter field 'body'") end
+  if name == "body" then value = serialize.with_body({ body = value }, "filter").body end
   if name == "view" and value == true then return "any" end
   if type(value) == "boolean" then return value and 1 or 0 end
   -- A channel stands for its name.

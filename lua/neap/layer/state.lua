@@ -129,6 +129,7 @@ local function copy_table(copier, original, depth)
   local instance = copier.instance
   local note = instance and describe_object(instance, original) or copier.path[original]
     and "(cycle)" or depth > MAX_DEPTH and "(nested too deeply)"
+    or copier.deadline and os.clock() > copier.deadline and "(out of time)"
   if note then return instance and note or cut(copier, {}, note) end
   copier.path[original] = true
   local result, others = {}, 0
@@ -179,11 +180,12 @@ end
 ---@param value any
 ---@param limits table as state.REMOTE
 ---@param instance? LayerInstance the layer whose state it is
+---@param deadline? number for os.clock; later tables are cut
 ---@return any copy
 ---@return boolean? is_cut
-function state.copy_data(value, limits, instance)
+function state.copy_data(value, limits, instance, deadline)
   local copier = { instance = instance, path = {}, values_left = limits.values,
-    max_bytes = limits.bytes }
+    max_bytes = limits.bytes, deadline = deadline }
   local result = copy(copier, value, 1)
   return result, copier.is_cut
 end

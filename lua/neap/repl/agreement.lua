@@ -29,7 +29,8 @@ local function list_values(members)
   end
   table.sort(groups, function(a, b) return #a > #b or #a == #b and a.position < b.position end)
   for index, group in ipairs(groups) do
-    texts[index] = format.printable(show.line(group.value), MAX_VALUE_BYTES) .. " at "
+    local to_line = groups[2] and type(group.value) == "cdata" and tostring or show.line -- 1 or 1LL
+    texts[index] = format.printable(to_line(group.value), MAX_VALUE_BYTES) .. " at "
       .. format.names(group)
   end
   return texts
@@ -77,6 +78,8 @@ return function(path, members)
   if rows[1] and rows[1][1] ~= exposed.format_path(path) then
     lines[1] = format.columns { unpack(rows, 1, math.min(#rows, MAX_DIFFERENCES)) }
     lines[2] = #rows > MAX_DIFFERENCES and "  ... and more differences" or nil
+  elseif path[2] and not rows[1] and members[1].value == nil then
+    lines[1] = "no member that answered has " .. exposed.format_path(path)
   elseif rows[1] or not cut[1] then
     lines = list_values(members)
   end

@@ -174,6 +174,8 @@ end
 ---@param argument any
 ---@param options table
 function changes.make(session, member, method, argument, options)
+  local is_used = type(options.members) == "table" and keys.set(options.members)[session.used]
+  if is_used and not session.is_remote(session.used) then session.member(session.used) end -- Left?
   local is_direct = session.sim and introspect.has_stack(member)
     and not introspect.layer(member, "settings") and not (options.timeout or options.wait == false)
   if is_direct and reconfig.check_options(method, options).all then

@@ -10,10 +10,10 @@
 
 local Recorder = require "neap.runtime.recorder"
 local errors = require "neap.base.errors"
+local fault_rule = require "neap.runtime.fault_rule"
 local format = require "neap.base.format"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
-local serialize = require "neap.base.serialize"
 local stack_proxy = require "neap.channel.stack_proxy"
 local suggest = require "neap.base.suggest"
 local undo = require "neap.channel.undo"
@@ -229,7 +229,7 @@ function live_rules.add(session, rules, action, options)
   if type(options) ~= "table" then
     errors.raise("%s: expected a table, as in %s { layer = \"nakack\", times = 1 }", action, action)
   end
-  options = serialize.with_body(options, action)
+  options = fault_rule.options(action, options)
   local rule, members = { action = action, match = Recorder.plain(options), sites = {} }, {}
   for _, member in ipairs(session.world and session.world:list_channels() or {}) do
     if member:is_open() then members[#members + 1] = member end

@@ -128,7 +128,8 @@ end
 -- Resolves a command argument (a channel, a member name or nil) to a channel, or raises an error.
 local function resolve_member(self, member)
   if member == nil then
-    return self.members[self.used] or default_member(self)
+    local default, used = default_member(self), self.members[self.used]
+    return used and not introspect.is_closed(used) and used or default
       or errors.raise "this REPL session has no members"
   end
   if introspect.is_channel(member) then return member end
@@ -225,6 +226,16 @@ local function is_exposed(self, name)
   return keys.set(layers.exposed_names(self))[name] and not layers.find_owner(self, name)
 end
 
+-- An exposed value is read as a copy, so `stock.tea = 9` or `bob.stock.tea = 9` would do nothing.
+-- Raises an error if the input has such an assignment that starts with the variable `key`.
+local function check_not_copy(self, key)
+  local code = (self.input or ""):gsub("([\"']).-%1", ""):gsub("%b[]", ".key")
+  for first, second, rest in code:gmatch "([%w_]+)%.([%w_]+)([%w_.]*)%s*=[^=]" do
+    local name = first == key and (rest ~= "" and self.is_member(key) and second or key)
+    if name and is_exposed(self, name) then layers.assign_global(self, name) end -- It refuses.
+  end
+end
+
 -- Creates the global environment for code typed in the REPL. A name is looked up among the locals
 -- of neap.repl's caller, the session's globals, members, the sandbox, exposed values, _G and the
 -- layers, in that order; after `use`, exposed values precede the locals. An undefined name raises
@@ -238,12 +249,14 @@ local function environment(self)
     if self.scope then found, value = self.scope.get(key) end
     if found and not (self.used and is_exposed(self, key)) then return value end
     value = rawget(self.globals, key)
+    if value == nil and rawget(self.builtins, key) == nil then check_not_copy(self, key) end
     if value == nil then value = self.wrap(find_member(self, key)) end
     if value == nil then value = rawget(self.builtins, key) end
     if value == nil and is_exposed(self, key) then return layers.read_exposed(self, key) end
     if value == nil and not self.readonly then value = rawget(_G, key) end
     if value ~= nil then return value end
     if is_remote_member(self, key) then return layers.remote_member(self, key) end
+    if key == self.used then return resolve_member(self, key) end -- Raises that it has left.
     value = layers.of_group(self, key)
     if value then return value end
     if STACK_EDITS[key] then

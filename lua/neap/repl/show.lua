@@ -35,10 +35,22 @@ local function truncate(text, bytes)
   return ("%s... (%d bytes; full(...) shows all)"):format(text:sub(1, bytes), #text)
 end
 
+-- Lua blames the caller of a __tostring that is no Lua function. Returns the problem in that case.
+local function call_problem(err)
+  local problem = err:match "^[^\n]-to_text%.lua:%d+: ([^\n]*)"
+  return problem and (problem:gsub("upvalue ", ""):gsub("'tostring'", "__tostring"))
+end
+
 local function text_of(value)
   local ok, text = pcall(to_text, value)
   if ok then return text end
-  return ("(__tostring of a %s failed: %s)"):format(type(value), errors.text(text))
+  text = errors.text(text)
+  return ("(__tostring of a %s failed: %s)"):format(type(value), call_problem(text) or text)
+end
+
+local function text_or_raise(value)
+  local ok, text = errors.pcall(to_text, value)
+  return ok and text or error(call_problem(text) or text, 0)
 end
 
 -- Returns up to `max` keys of `t`, sorted. Omits the array indexes 1 to `skip`, if given.
@@ -212,7 +224,7 @@ local function value_text(value, limits)
   end
   if not is_scalar(value) and is_records(value) then return columns(value, limits) end
   if type(value) == "table" and is_scalar(value) and not quantity.is(value) then
-    return truncate(to_text(value), limits.text) -- Errors in __tostring propagate.
+    return truncate(text_or_raise(value), limits.text)
   end
   return render(value, 0, { seen = {}, limits = limits, budget = limits.values })
 end
@@ -293,7 +305,7 @@ function show.printed(value)
   if type(value) == "string" or type(value) == "number" then return tostring(value) end
   if not is_scalar(value) then return ("table: %p"):format(value) end
   local limits = meta_of(value) == Full and UNLIMITED or LIMITS
-  return escape.lines(truncate(to_text(value), limits.text))
+  return escape.lines(truncate(text_or_raise(value), limits.text))
 end
 
 --- Limits and escapes the text of an error.

@@ -19,6 +19,7 @@ local core = require "neap.core"
 local decode_result = require("neap.runtime.result").decode
 local dissect = require "neap.wire.dissect"
 local errors = require "neap.base.errors"
+local fault_rule = require "neap.runtime.fault_rule"
 local follow = require "neap.debug.follow"
 local inject = require "neap.debug.inject"
 local introspect = require "neap.runtime.introspect"
@@ -27,7 +28,6 @@ local manual = require "neap.sim.manual"
 local order = require "neap.sim.order"
 local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
-local serialize = require "neap.base.serialize"
 local suggest = require "neap.base.suggest"
 
 require "neap.debug" -- Adds channel methods, and lets other members inspect this process.
@@ -306,7 +306,7 @@ end
 
 local function add_rule(sim, action, method, options)
   if sim.world.manual then return manual[method](sim, options) end
-  options = Recorder.plain(serialize.with_body(options, method))
+  options = Recorder.plain(fault_rule.options(method, options))
   Options.check(method, argument.typed(method, "options", options, "table"), ANY_NAMES)
   local terms = {}
   for _, name in ipairs(keys.sorted(options)) do

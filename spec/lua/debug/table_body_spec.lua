@@ -210,6 +210,9 @@ describe("a table as the body of a rule or filter", function()
         { from = "ann", body = { f = print } })
       expect.fails("got function", sim[method], sim, { from = "ann", body = print })
     end
+    expect.fails("drop: option 'body' must be a string or a table", sim.drop, sim, { body = 5 })
+    expect.fails("'body' must be a string or a table", sim.trace, sim, { body = 5 })
+    expect.fails("drop: a rule has no 'where'", sim.drop, sim, { where = print })
     sim:drop { to = "bob", body = TIMED, times = 1 }
     sim:stop_when { member = "bob", layer = "app", body = ORDER, times = 1 }
     has(sim:stops()[1].when, "body = " .. TEXT)

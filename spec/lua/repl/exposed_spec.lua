@@ -135,6 +135,31 @@ describe("channel:expose", function()
     assert.is_true(count > 500 and count <= 1000)
   end)
 
+  it("stops scanning emptied tables when its time is up #slow", function()
+    start()
+    local emptied, stock = {}, stocks.bob
+    for index = 1, 3e5 do emptied[-index] = true end
+    for index = 1, 3e5 do emptied[-index] = nil end
+    for index = 1, 90 do stock[index] = emptied end
+    assert.same({ ["..."] = "(out of time)" }, exposed.read(g.bob, { "stock" }).value[90])
+    has(neap.metrics.text(g.bob), 'path="stock[90]"} NaN')
+  end)
+
+  it("escapes no more of a key than a path shows", function()
+    start()
+    assert.equal('a["' .. ("\\x01"):rep(52) .. '"]', exposed.format_path { "a", ("\1"):rep(190) })
+  end)
+
+  it("gives no stale values of a killed member in use", function()
+    local eval = start { is_local = true }
+    eval "use 'bob'"
+    g.sim:kill "bob"
+    for _, input in ipairs { "stock.sum", "view()", "journal()", "why()" } do
+      has(eval(input), "bob is closed")
+    end
+    has(eval "timeline()", "view ")
+  end)
+
   it("leaves the handlers of Lua layers alone", function()
     g = group.bare { stack = neap.stack(function(s)
       return s.stack "t" { "Test.", s.fifo_lua {}, s.udp {} }
@@ -202,7 +227,14 @@ for title, options in pairs { ["in another process"] = {},
       end
       assert.same({ "only" }, complete.at(repl, "onl").words)
       assert.same({ "bob.stock" }, complete.at(repl, "bob.sto").words)
-      has(eval "stock = 1", "read-only")
+      for _, target in ipairs { "stock", "stock.sum", "stock['left'].tea", "ann.stock.sum" } do
+        has(eval(target .. " = 1"), "'stock', which is an exposed value and read-only")
+      end
+      assert.equal("stock.sum =\t7", eval "local t = {}; t[stock.sum] = 1; print('stock.sum =', 7)")
+      if not options.is_local then
+        has(eval "packet_buffer(true)", "packet_buffer: changes do not follow use")
+        has(eval "packet_buffer()", "for a real network") -- It is not refused for `use`.
+      end
       assert.equal("", eval "use()")
       assert.equal("ann", eval "stock.owner")
       has(eval "stack(bob)", "interval=7s")
@@ -233,6 +265,9 @@ describe("all, for an exposed value,", function()
     local eval = start()
     assert.equal("7 at ann bob cho", eval "all 'stock.sum'")
     assert.equal('{ ["green tea"] = 40, tea = 228 } at ann bob cho', eval "all 'stock.left'")
+    assert.equal("no member that answered has stock.typo", eval "all 'stock.typo'")
+    stocks.ann.left.tea = 228LL
+    assert.equal("228 at bob cho\n228LL at ann", eval "all 'stock.left.tea'")
     stocks.ann.left.tea, stocks.cho.left["green tea"] = 227, nil
     assert.equal("228 at bob cho\n227 at ann", eval "all 'stock.left.tea'")
     assert.equal('  stock.left["green tea"]  40 at ann bob; nil at cho\n'
@@ -289,6 +324,20 @@ describe("a remote command", function()
     assert.equal("228", eval "cho.stock.left.tea")
   end)
 
+  it("checks the descriptions of layers and views", function()
+    local eval = start()
+    for _, case in ipairs { { "bob.nakack:windows()", "nakack", "ops" },
+      { "bob.nakack.x", "nakack", "values" }, { "diff()", "view", "members" },
+      { "diff()", "params", 1 }, { "bob.nakack:windows()", "nakack:windows ", "order" } } do
+      g.bob:serve("neap.look", function(path)
+        local reply = keys.copy(remote.answer(g.bob, path))
+        if path == case[2] then reply[case[3]] = { {} } end
+        return reply
+      end)
+      has(eval(case[1]), "bob sent a malformed reply")
+    end
+  end)
+
   it("says that a member of 0.3 does not know it, and still reads its layers", function()
     local eval = start()
     g.bob:serve("neap.look", function(path)
@@ -297,16 +346,18 @@ describe("a remote command", function()
     for _, input in ipairs { "bob.stock", "all 'stock'", "stack(bob)", "use 'bob'" } do
       has(eval(input), "bob runs an older version of Neap")
     end
+    has(eval "on('bob', 'nakak.sent')", "bob has no layer 'nakak' (did you mean 'nakack'?)")
     assert.equal("20s", eval "stable.interval")
     has(eval "why()", "bob is not stuck")
   end)
 
   it("says that the member in use has left", function()
     local eval = start()
-    eval "use 'bob'"
+    eval "b = bob; use 'bob'"
     g.sim:kill "bob"
     g.sim:run "1min"
-    for _, input in ipairs { "stock", "view()", "show()", "why()", "nakack.sent", "tasks()" } do
+    for _, input in ipairs { "stock", "view()", "show()", "why()", "nakack.sent", "tasks()",
+      "bob.stable.interval = '5s'", "b.stack:set { ['stable.interval'] = '5s' }" } do
       has(eval(input), "bob is no longer in the view")
     end
   end)

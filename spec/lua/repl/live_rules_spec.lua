@@ -57,6 +57,8 @@ describe("a fault rule at a live REPL", function()
     assert.equal("1\t1", eval "hits(1), hits(2)")
     has(eval "rules()", 'body={item=rice} to="cho"')
     assert.equal(2, g.bob.drop:rule { body = { item = "tea" } })
+    has(eval "drop { body = 5 }", "must be a string or a table")
+    has(eval "drop { where = print }", "a rule has no 'where'")
     has(eval "drop { body = { ('x'):rep(5000) } }", "at most 511 bytes")
   end)
 

@@ -35,6 +35,10 @@ describe("the text of an object", function()
     end
     assert.equal(1e5, #t:eval "print(full(object(function() return ('x'):rep(1e5) end)))")
     assert.equal("{}", t:eval "object(5)")
+    for _, input in ipairs { "object {}", "print(object {})", "object(string.rep)" } do
+      assert.matches("^[^\n/]* __tostring [^\n/]*$", t:eval(input))
+    end
+    has(t:eval "{ object {} }", "failed: attempt to call __tostring (a table value)")
     t:close()
   end)
 end)

@@ -187,7 +187,11 @@ function remote.at_member(session, name, f)
   return function(...)
     public.check_count(name, debug.getinfo(f, "u").nparams, ...)
     local member, value = ...
-    if member == nil then member = session.used end
+    if member == nil and session.used then
+      member = session.used
+      local is_closed = not session.is_remote(member) and not session.member(member):is_open()
+      if is_closed and not name:find "^why" then errors.raise("%s is closed", member) end
+    end
     if not session.is_remote(member) then return f(member, value) end
     return query_one(session, member, function(proxy) return inspector.run(proxy, name, value) end)
   end
@@ -311,7 +315,6 @@ local function properties(session, member)
   local results, view = keys.copy(params), member:view()
   results["(view)"] = view and ("%s { %s }"):format(view.id, format.names(view.members)) or "none"
   local layers = member.stack:layers()
-  for _, layer in ipairs(layers) do argument.typed("diff", "a layer's name", layer, "string") end
   return { values = results, layers = layers, has = keys.set(layers) }
 end
 

@@ -3,6 +3,7 @@
 
 local Options = require "neap.base.options"
 local argument = require "neap.base.argument"
+local changes = require "neap.repl.changes"
 local errors = require "neap.base.errors"
 local follow = require "neap.debug.follow"
 local format = require "neap.base.format"
@@ -151,6 +152,7 @@ local function switch_buffers(session, setting, options)
     readonly.refuse "choosing the size of the packet buffer"
   end
   local member = Options.check("packet_buffer", options, { member = "any" }).member
+  if setting ~= nil and not member then changes.check_unnamed(session, "packet_buffer") end
   return task.run(session, "packet_buffer", live.packet_buffer, session.member(), setting,
     { all = true, member = introspect.name_of(member) })
 end
