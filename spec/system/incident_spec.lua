@@ -150,7 +150,7 @@ describe("an incident #real #slow", function()
   end)
 end)
 
-it("`neap timeline` shows a blocked loop of another process #real #slow #serial", function()
+it("`neap timeline` and why() show the past of another process #real #slow #serial", function()
   local path = build.write("timeline.lua", [[
     local neap = require "neap"
     neap.run(function()
@@ -176,4 +176,10 @@ it("`neap timeline` shows a blocked loop of another process #real #slow #serial"
   assert.matches("%d%d:%d%d:%d%d%.%d  bob  event loop blocked for %S+, outside any handler",
     (build.run(command)))
   assert.equal("loop", json.decode(build.run(command .. " --json")).entries[1].kind)
+  local function attach(member, input)
+    return (build.run(("echo '%s' | %s repl --attach %d --write"):format(input, build.neap,
+      member.pid)))
+  end
+  attach(members[2], 'stable.interval = "1h"')
+  has(attach(members[1], "why()"), "bob has made 1 change", "from 20s to 1h", "timeline()")
 end)

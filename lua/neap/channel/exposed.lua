@@ -25,6 +25,7 @@ local exposed = {}
 
 --- Limits on the number of a member's exposed names, and on the length of each.
 exposed.MAX_NAMES, exposed.MAX_NAME_BYTES = 100, 64
+local INT64, UINT64 = ffi.typeof "int64_t", ffi.typeof "uint64_t"
 local MAX_KEYS = 100 -- Of a path.
 local MAX_TEXT_BYTES = 200 -- Of a path or an error in a message, and of a path as a metric's label.
 -- A table that was once large is slow to scan even if it is empty, so counts do not bound the work.
@@ -137,7 +138,7 @@ function exposed.read(channel, path)
       suggest.nearest(name, table.concat(channel.stack:layers(), " ") .. " "
         .. table.concat(exposed.names(channel), " ")))
   end
-  local value = exposed.call(channel, name)
+  local value = exposed.call(channel, path[1])
   for index = 2, #path do
     if type(value) ~= "table" then
       errors.raise("%s: expected a table at %s, got %s", channel.name,
@@ -184,14 +185,15 @@ local function metric_keys(t, max)
 end
 
 -- Returns the exposed numbers by path, with durations in seconds. NaN stands for a table that
--- exceeds a limit, and for a function that has failed.
+-- exceeds a limit, and for a function that has failed. There is no limit of time, with which a
+-- garbage collection could make ordinary numbers vanish from one scrape.
 local function read_metrics(channel)
-  local numbers, entries_left, deadline = {}, MAX_METRIC_ENTRIES, os.clock() + MAX_CPU_SECONDS
+  local numbers, entries_left = {}, MAX_METRIC_ENTRIES
   local function visit(value, path, depth)
     if #path > MAX_TEXT_BYTES then return end
     if type(value) == "table" then
       local max = depth < MAX_METRIC_KEYS and math.min(entries_left, MAX_METRIC_TABLE) or 0
-      local list = os.clock() <= deadline and metric_keys(value, max)
+      local list = metric_keys(value, max)
       if not list then numbers[path] = 0 / 0 end
       entries_left = entries_left - (list and #list or max)
       for _, key in ipairs(list or {}) do
@@ -199,14 +201,12 @@ local function read_metrics(channel)
       end
     elseif quantity.is(value) then
       numbers[path] = tonumber(value.number) / (quantity.unit(value) == "ns" and 1e9 or 1)
-    elseif type(value) == "number" or ffi.istype(0LL, value) or ffi.istype(0ULL, value) then
+    elseif type(value) == "number" or ffi.istype(INT64, value) or ffi.istype(UINT64, value) then
       numbers[path] = tonumber(value)
     end
   end
   for _, name in ipairs(exposed.names(channel)) do
-    local seconds_left = deadline - os.clock()
     local ok, value = pcall(exposed.call, channel, name)
-    deadline = os.clock() + seconds_left
     if ok then visit(value, name, 1) else numbers[name] = 0 / 0 end
   end
   return numbers

@@ -33,12 +33,17 @@ local RECORD_OVERHEAD = 100 -- What serializing a record adds to its strings, in
 ---@param item { pointer: table, kind: string, number: integer }
 ---@return TimelineRecord
 local function decode(item)
-  local next_string = ffi.string(item.pointer.strings, item.pointer.len):gmatch "(%Z*)%z"
-  local record = { number = item.number, time = item.pointer.time, kind = item.kind,
-    event = next_string(), text = next_string() }
-  for name in next_string do
-    local value = next_string()
+  local pointer = item.pointer
+  local event = ffi.string(pointer.strings)
+  local text = ffi.string(pointer.strings + #event + 1)
+  local record = { number = item.number, time = pointer.time, kind = item.kind, event = event,
+    text = text }
+  local at = #event + #text + 2
+  while at < pointer.len do
+    local name = ffi.string(pointer.strings + at)
+    local value = ffi.string(pointer.strings + at + #name + 1)
     if IS_FIELD[name] then record[name] = value end
+    at = at + #name + #value + 2
   end
   return record
 end

@@ -15,7 +15,7 @@ local MAX_ERROR_BYTES = 200
 ---@param level string
 ---@param event string
 ---@param text string
----@param fields? table<string, string>
+---@param fields? table<string, string?>
 function timeline.add(channel, level, event, text, fields)
   local private = channel[PRIVATE]
   if not private.pointer then return end
@@ -44,7 +44,7 @@ end
 ---@param level string
 ---@param event string
 ---@param text string
----@param fields? table<string, string>
+---@param fields? table<string, string?>
 function timeline.log(channel, level, event, text, fields)
   timeline.add(channel, level, event, text, fields)
   channel[PRIVATE].world.logger:write(level, event, text, channel, fields)

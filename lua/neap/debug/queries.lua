@@ -14,7 +14,7 @@ local queries = {}
 function queries.stack(member)
   local names, rows = member.stack:layers(), {}
   for index, name in ipairs(names) do
-    local layer, changed = attribute.layer(member, name), {}
+    local layer, changed = attribute.layer(member, name) --[[@as table]], {}
     local running = config.of_layer(layer)
     for _, parameter in ipairs(config.parameters(layer.class)) do
       local value = config.value(running, parameter)

@@ -63,7 +63,7 @@ describe("the timeline", function()
     g.ann:expose("stock", function() return {} end)
     g.sim:run "10min"
     assert.equal("nothing is stuck\n  earlier at bob, 600.0 s ago: bob's handlers are busy\n"
-      .. 'Try: timeline()\n     all "stock" -- compares the replicas', tostring(why(nil, g.ann)))
+      .. 'Try: timeline()\n     all "stock" -- compares the members', tostring(why(nil, g.ann)))
   end)
 
   it("tells a leave from an exclusion", function()

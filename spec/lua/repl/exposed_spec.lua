@@ -142,7 +142,6 @@ describe("channel:expose", function()
     for index = 1, 3e5 do emptied[-index] = nil end
     for index = 1, 90 do stock[index] = emptied end
     assert.same({ ["..."] = "(out of time)" }, exposed.read(g.bob, { "stock" }).value[90])
-    has(neap.metrics.text(g.bob), 'path="stock[90]"} NaN')
   end)
 
   it("escapes no more of a key than a path shows", function()

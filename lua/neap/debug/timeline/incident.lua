@@ -190,7 +190,8 @@ function incident.read(path)
   file:close()
   local ok, result = pcall(decode, bytes or "")
   if ok then return result end
-  return nil, ("%s is not a valid incident file: %s"):format(path, format.printable(result, 200))
+  problem = format.printable(tostring(result), 200)
+  return nil, ("%s is not a valid incident file: %s"):format(path, problem)
 end
 
 return incident

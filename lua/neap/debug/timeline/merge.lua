@@ -127,7 +127,7 @@ end
 -- of the event loop only repeats one of a similar length.
 local function repeat_key(record, name, text)
   local magnitude = select(2, math.frexp(tonumber(record.length) or 0))
-  local wording = text:gsub("%f[%S]%d[%w.]*", "") -- A name such as web-2 stays whole.
+  local wording = text:gsub(" %d[%w.]*", "") -- A name such as web-2 stays whole.
   return ("%s %s %d %s"):format(name, record.peer, magnitude, wording)
 end
 
@@ -156,25 +156,27 @@ local function add(state, item, line)
     or repeat_key(record, name, line.text)
   local group = by_key[key]
   local window = line.window or is_shared and SHARED_WINDOW or REPEAT_WINDOW
-  if not group or item.time - group.last_time > window or is_shared and group.has[name] then
-    group = { line = line, record = record, time = item.time, count = 0, has = {}, recorders = {},
-      concerns = {} }
+  if not group or item.time - group.last_time > window or is_shared and group.recorders[name] then
+    group = { line = line, record = record, time = item.time, count = 0, recorders = {} }
     by_key[key] = group
     table.insert(state.groups, group)
     -- What repeats after a change of view gets a new entry, which shows that order.
     if record.view then state.repeated = {} end
   end
   if group.line.is_vague and not line.is_vague then group.line = line end
-  if not group.has[name] then table.insert(group.recorders, name) end
-  if line.is_own then group.concerns[name] = true end
-  group.has[name], group.last_time = true, item.time
+  if not group.recorders[name] then table.insert(group.recorders, name) end -- A list and a set.
+  group.recorders[name], group.last_time = true, item.time
   group.count = is_shared and 1 or group.count + 1
 end
 
 local function to_entry(group, epoch)
-  local line, recorders, concerns = group.line, group.recorders, group.concerns
+  local line, recorders, peer = group.line, group.recorders, group.record.peer
   local member, text = line.member or recorders[1], line.text
-  concerns[member], concerns[group.record.peer or member] = true, true
+  local concerns = { member, peer ~= member and peer or nil }
+  for index = 1, line.is_own and #recorders or 0 do
+    local name = recorders[index]
+    if name ~= member and name ~= peer then table.insert(concerns, name) end
+  end
   if group.record.kind == "suspicion" and recorders[2] then
     text = ("%s; also at %s"):format(text, format.names { unpack(recorders, 2) })
   elseif group.record.scope then
@@ -182,7 +184,7 @@ local function to_entry(group, epoch)
   end
   local last_time = group.count > 1 and group.last_time or group.time
   return { time = epoch + group.time / 1e9, last_time = epoch + last_time / 1e9, member = member,
-    kind = group.record.kind, text = text, count = group.count, concerns = keys.sorted(concerns) }
+    kind = group.record.kind, text = text, count = group.count, concerns = concerns }
 end
 
 --- Merges the records of members.

@@ -100,7 +100,7 @@ function page.source(files, title)
   end
   local _, _, merged = packet_log.merge({}, { members = keys.sorted(names) })
   return observed.source(merged, { kind = "incident", warnings = warnings, recent_samples = recent,
-    title = title or "Incidents of group " .. files[1].group })
+    title = title or ("Incidents of group " .. files[1].group) })
 end
 
 return page

@@ -106,16 +106,37 @@ function application.findings(snapshot, channel)
   return findings
 end
 
---- Reports a blocked loop or a slow handler of the last hour, unless the member has a fault now.
----@return Finding[] findings
-function application.earlier_stall(snapshot, channel)
+local function find_earlier_stall(snapshot, channel)
   local records = snapshot:records(channel, "loop")
   local record = find_worst_block(snapshot, channel, PAST_NS) or records[#records]
   if not record or record.age >= PAST_NS or application.findings(snapshot, channel)[1] then
-    return {}
+    return nil
   end
-  return { { try = "timeline()", text = ("earlier at %s, %s ago: %s"):format(channel.name,
-    text.elapsed(record.age), record.text) } }
+  return ("earlier at %s, %s ago: %s"):format(channel.name, text.elapsed(record.age), record.text)
+end
+
+-- In a simulation, the user has made all changes, and needs no reminder.
+local function find_changes(snapshot, channel)
+  local count, latest = 0, nil
+  for _, record in ipairs(snapshot.sim and {} or snapshot:records(channel, "setting")) do
+    if record.by == channel.name and record.event ~= "trial" and record.age < PAST_NS then
+      count, latest = count + 1, record
+    end
+  end
+  return latest and ("%s has made %s, the latest %s ago: %s"):format(channel.name,
+    text.count(count, "change"), text.elapsed(latest.age), latest.text)
+end
+
+--- Reports what a member has done in the last hour: changes of settings, and a blocked loop or a
+--- slow handler, unless it has a fault now.
+---@return Finding[] findings
+function application.last_hour(snapshot, channel)
+  local findings = {}
+  for _, find in ipairs { find_earlier_stall, find_changes } do
+    local line = find(snapshot, channel)
+    findings[#findings + 1] = line and { text = line, try = "timeline()" }
+  end
+  return findings
 end
 
 --- The recent exclusions of one member by one coordinator.

@@ -264,16 +264,16 @@ function group.explain_all(snapshot, survey)
   for _, channel in ipairs(snapshot.channels) do
     answer:add_findings(member.missing_connections(snapshot, channel))
     answer:add_findings(member.injected_faults(snapshot, channel))
-    answer:add_findings(application.earlier_stall(snapshot, channel))
+    answer:add_findings(application.last_hour(snapshot, channel))
   end
   for _, report in ipairs(survey.reports) do
-    answer:add_findings(report.faults):add_findings(report.earlier or {})
+    answer:add_findings(report.faults):add_findings(report.last_hour or {})
   end
   application.add_exclusions(answer, snapshot)
   -- Replicas that differ stall nothing.
   for _, channel in ipairs(answer.stuck and {} or snapshot.channels) do
     for _, name in ipairs { unpack(exposed.names(channel), 1, MAX_SUGGESTED_NAMES) } do
-      answer:suggest("all %q -- compares the replicas", name)
+      answer:suggest("all %q -- compares the members", name)
     end
   end
   return add_failures(answer, survey)
@@ -288,7 +288,7 @@ function group.report(channel)
   local report = delivery.report(snapshot, channel)
   report.application = application.findings(snapshot, channel)
   report.exclusions = application.exclusions(snapshot, channel)
-  report.earlier = application.earlier_stall(snapshot, channel)
+  report.last_hour = application.last_hour(snapshot, channel)
   report.faults, report.transfer = member.own_findings(snapshot, channel)
   local problem = diagnose_member(snapshot, channel)
   report.problem = problem and { summary = problem.summary, evidence = problem.evidence,

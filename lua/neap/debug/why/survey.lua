@@ -68,10 +68,14 @@ end
 
 local function flag(value) return value == true end
 
+local is_optional = setmetatable({}, { __mode = "k" }) -- Lets `record` skip the absent fields.
+
 local function optional(read)
-  return function(value, path)
+  local function read_optional(value, path)
     if value ~= nil then return read(value, path) end
   end
+  is_optional[read_optional] = true
+  return read_optional
 end
 
 local function record(readers)
@@ -80,7 +84,9 @@ local function record(readers)
     expect(type(value) == "table", "a table", value, path)
     local copy = {}
     for _, name in ipairs(names) do
-      copy[name] = readers[name](value[name], path .. "." .. name)
+      if value[name] ~= nil or not is_optional[readers[name]] then
+        copy[name] = readers[name](value[name], path .. "." .. name)
+      end
     end
     return copy
   end
@@ -119,7 +125,7 @@ Survey.readers = { text = text, number = number, time = time, flag = flag, lines
 ---@field transfer Finding[] the state transfer for which it delivers no multicasts, if any
 ---@field faults Finding[] what may hold it up; see member.own_findings
 ---@field application Finding[] see application.findings
----@field earlier? Finding[] see application.earlier_stall
+---@field last_hour? Finding[] see application.last_hour
 ---@field exclusions Exclusion[] see application.exclusions
 local read_reply = record {
   address = text,
@@ -143,7 +149,7 @@ local read_reply = record {
     is_likely = flag }, MAX_LINES),
   application = list(record { text = text, try = optional(text), cause = optional(text) },
     MAX_LINES),
-  earlier = optional(list(record { text = text, try = optional(text) }, 1)),
+  last_hour = optional(list(record { text = text, try = optional(text) }, MAX_LINES)),
   exclusions = list(record { text = text, member = optional(text), by = optional(text),
     count = optional(count) }, MAX_LINES),
 }
