@@ -23,7 +23,6 @@ local quantity = require "neap.base.quantity"
 local to_text = require "neap.base.to_text"
 local reject_self = require("neap.base.argument").reject_self
 local require_lazily = require "neap.base.lazy"
-local serialize = require "neap.base.serialize"
 local suggest = require "neap.base.suggest"
 
 ---@module "neap.runtime.recorder"
@@ -52,6 +51,8 @@ local reference = require_lazily "neap.stack.reference"
 local result = require_lazily "neap.runtime.result"
 ---@module "neap.channel.save"
 local save = require_lazily "neap.channel.save"
+---@module "neap.base.serialize"
+local serialize = require_lazily "neap.base.serialize"
 ---@module "neap.channel.undo"
 local undo = require_lazily "neap.channel.undo"
 
