@@ -169,6 +169,14 @@ function exposed.browse(read, path)
   return reading.is_cut and link(reading.value, path) or reading.value
 end
 
+--- Returns exposed.browse for one of this member's own names.
+---@param channel neap.Channel
+---@param name string
+---@return any copy
+function exposed.value(channel, name)
+  return exposed.browse(function(path) return exposed.read(channel, path) end, { name })
+end
+
 -- ---- Metrics ------------------------------------------------------------------------------------
 
 -- Lists the keys that can be part of a metric's path. Returns nil if there are more than `max`.
