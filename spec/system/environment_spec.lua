@@ -41,6 +41,7 @@ local PROBES = {
   NEAP_MEMBERS = { "ann,bob", ("%s new protocol p && %s show p_stack.lua"):format(NEAP, NEAP) },
   NEAP_CLUSTER_LABEL = { "test", on_channel "c.group" },
   NEAP_DATA_DIR = { "ids", OPEN_STORE .. " && find . -name '*.db'" },
+  NEAP_INCIDENTS = { "past", script "neap.run(function() end)" .. " && ls" },
   NEAP_LAYERS = { "lib", ("mkdir lib && (cd lib && %s new layer mine) && %s help mine")
     :format(NEAP, NEAP) },
   NEAP_LOG = { "error", LOG },
