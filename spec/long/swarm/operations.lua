@@ -81,7 +81,11 @@ function operations.inspect(scenario, name)
 end
 
 local function read_stack(scenario, name)
-  local stack = scenario.channels[name].stack
+  local channel = scenario.channels[name]
+  local stack = channel.stack
+  if #channel:timeline { member = channel, kind = "view" } == 0 then
+    scenario.oracle:fail("timeline: no view of %s is on record", name)
+  end
   for _, method in ipairs { "show", "journal", "effect", "applied", "metrics" } do
     attempt(scenario, name, method, nil, function() return stack[method](stack) end)
   end
