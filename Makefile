@@ -8,6 +8,11 @@ LUAJIT ?= luajit
 CLANG ?= clang-22
 CLANG_FORMAT ?= clang-format-22
 CLANG_TIDY ?= clang-tidy-22
+# Debian's gcc is too old, but Debian has a package of clang 22.
+ifeq ($(origin CC)$(wildcard /etc/debian_version),default/etc/debian_version)
+export CC := $(shell cc -dumpversion 2>/dev/null | grep -qE '^(1[6-9]|[2-9][0-9])' && echo cc \
+  || echo $(CLANG))
+endif
 JOBS ?= $(shell nproc 2>/dev/null || echo 2)
 VERSION := $(shell sed -n 's/^.define NEAP_VERSION_[A-Z]* //p' csrc/neap.h | paste -sd.)
 # The commit of the last release, with which this version must stay compatible.

@@ -36,7 +36,10 @@ choose_luajit() {
 family=$(detect_family)
 luajit=$(choose_luajit)
 uid=$(id -u)
-case $CC in *clang*) cc=clang cc_min=22 ;; *) cc=gcc cc_min=16 ;; esac
+case $CC in
+*clang*) cc=clang cc_min=22 debian_cc=clang-22 ;;
+*) cc=gcc cc_min=16 debian_cc=gcc ;;
+esac
 
 # ---- The dependencies ----
 
@@ -51,7 +54,7 @@ TABLE="
 build      coreutils:coreutils -    coreutils = = =
 build      module:argparse 0.6      lua-argparse @argparse lua5.1-argparse lua51-argparse
 build      program:luajit -         $luajit luajit luajit luajit
-libraries  compiler:$cc $cc_min     $cc,libc6-dev $cc $cc,musl-dev,linux-headers $cc
+libraries  compiler:$cc $cc_min     $debian_cc,libc6-dev $cc $cc,musl-dev,linux-headers $cc
 libraries  pkg_config:pkg-config -  pkg-config pkgconf-pkg-config pkgconf pkgconf
 libraries  library:luajit 2.1       lib$luajit-5.1-dev luajit-devel luajit-dev luajit
 libraries  library:libuv 1.44       libuv1-dev libuv-devel libuv-dev libuv
@@ -64,6 +67,7 @@ namespaces program:ip -             iproute2 iproute = =
 namespaces program:nft -            nftables = = =
 test       buffer:string.buffer -   $luajit luajit luajit luajit
 test       busted:busted 2.0        lua-busted @busted @busted @busted
+test       program:cc -             gcc = = =
 test       program:setpriv -        util-linux = setpriv =
 test       program:prlimit -        util-linux = util-linux-misc =
 test       module:lfs -             lua-filesystem @luafilesystem lua5.1-filesystem lua51-filesystem
@@ -214,7 +218,7 @@ add_packages() {
 
 check_installed() {
   if ! version=$("trial_$kind" "$name" 2>/dev/null); then
-    if [ "$kind" = compiler ] && ! contains "cc gcc clang" "$CC"; then
+    if [ "$kind" = compiler ] && ! contains "cc gcc clang $CLANG" "$CC"; then
       add_problem "cannot compile with CC=$CC"
     fi
     contains "$missing" "$name" || missing="$missing $name"

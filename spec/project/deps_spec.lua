@@ -24,7 +24,7 @@ local function answering(word, answer)
 end
 
 -- Returns the output and exit code of deps.sh, and the packages that it has installed, if any.
-local function run(arguments, os_release, programs)
+local function run(arguments, os_release, programs, compiler)
   local directory = build.temp_dir()
   for _, files in ipairs { PROGRAMS, programs, { ["os-release"] = os_release } } do
     for name, text in pairs(files) do
@@ -35,8 +35,8 @@ local function run(arguments, os_release, programs)
   end
   local text, code = build.run(([[d=%s; chmod +x $d/*
     ln -s $(for p in sh env fold grep head sed sort tr; do command -v $p; done) $d
-    env -i PATH=$d OS_RELEASE=$d/os-release sh csrc/deps.sh %s]])
-    :format(directory, arguments))
+    env -i PATH=$d OS_RELEASE=$d/os-release CC=%s sh csrc/deps.sh %s]])
+    :format(directory, compiler or "", arguments))
   local installed = build.run(("cat %s/installed; rm -r %s"):format(directory, directory))
   return { text = text, code = code, installed = installed:match "recommends ([^\n]*)" }
 end
@@ -82,6 +82,12 @@ describe("deps.sh #once", function()
       { ["pkg-config"] = answering("libsodium", "1.0.8"), luajit = lacking "argparse" }))
     assert_refused("libuv 1.43.0 is too old: 1.44 or later",
       run("--check libraries", DEBIAN_13, { ["pkg-config"] = answering("libuv", "1.43.0") }))
+  end)
+
+  it("installs clang 22 if that is the compiler #slow", function()
+    local result = run("build", DEBIAN_13, { ["clang-22"] = lacking "-E" }, "clang-22")
+    assert.equal(0, result.code, result.text)
+    assert.equal("clang-22 libc6-dev", result.installed)
   end)
 
   it("refuses a compiler, a JDK or a Maven that is too old", function()

@@ -3,7 +3,7 @@
 # has only make. "user" runs them as a user with sudo, in a path with a space. Needs root and
 # debootstrap.
 #
-#     sh spec/support/minimal_debian.sh RELEASE [root|user]     RELEASE: 11, 12, 13 or a codename
+#     sh spec/support/minimal_debian.sh RELEASE [root|user]     RELEASE: 12, 13 or a codename
 set -eu
 
 fail() {
@@ -11,9 +11,8 @@ fail() {
   exit 1
 }
 
-USAGE="usage: minimal_debian.sh 11|12|13|CODENAME [root|user]"
+USAGE="usage: minimal_debian.sh 12|13|CODENAME [root|user]"
 case ${1:-} in
-11) release=bullseye ;;
 12) release=bookworm ;;
 13) release=trixie ;;
 [a-z]*) release=$1 ;;
@@ -56,6 +55,9 @@ if ! unshare --mount debootstrap --variant=minbase --include=$packages "$release
 fi
 chmod 755 "$root"
 echo "127.0.0.1 localhost $(uname -n)" >"$root/etc/hosts"
+# An installed system has the security updates, which are where Debian 12 has clang 22.
+mirror=$(awk '{ print $2; exit }' "$root/etc/apt/sources.list")
+echo "deb $mirror-security $release-security main" >>"$root/etc/apt/sources.list"
 # The package lists of a release that is no longer updated may have expired.
 echo 'Acquire::Check-Valid-Until "false";' >"$root/etc/apt/apt.conf.d/99expired"
 if [ "$account" = user ]; then
