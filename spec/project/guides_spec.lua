@@ -19,7 +19,8 @@ end
 -- Without them, a change of markup could skip the examples unnoticed. `reports` are the HTML files
 -- that a page says are written.
 local PAGES = {
-  ["README.md"] = { lua_blocks = 3, commands = 5, sessions = 1, reports = { "bug.html" } },
+  ["README.md"] = { lua_blocks = 4, commands = 6, sessions = 2, real = true,
+    reports = { "bug.html" } },
   ["01-tutorial.md"] =
     { lua_blocks = 1, commands = 5, sessions = 2, real = true, reports = { "loss.html" } },
   ["02-stacks.md"] = { lua_blocks = 7, commands = 6 },
