@@ -272,7 +272,9 @@ end
 
 --- Like neap.start, in a worker of nginx. Call it from init_worker_by_lua; nginx.conf needs
 --- `thread_pool neap threads=1;` and `lua_thread_cache_max_entries 0;`, or else the run fails
---- before it calls `f`. The module is `neap.nginx`.
+--- before it calls `f`, and the error log and each request get the reason. With its thread cache,
+--- nginx would give the local variables of the next request to a function of member:await whose
+--- request has ended. The module is `neap.nginx`.
 --- When nginx reloads or quits, the run stops with the reason "exit" after the worker's last
 --- request. In `f` and in handlers, a function of `ngx` that needs a request raises an error.
 ---@api nginx.start

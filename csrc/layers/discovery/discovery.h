@@ -206,7 +206,10 @@ struct discovery {
       NEAP_S(3600), .live = NEAP_NOW,                                                              \
       .doc =                                                                                       \
         "Time to look up the seeds before a warning. A joiner waits for a result, or for this "    \
-        "long, before the time for discovery starts."},                                            \
+        "long, before the time for discovery starts. A late answer is still used. A lookup that "  \
+        "has run for 30 s, or for this time if it is longer, is replaced at the next refresh. A "  \
+        "TCP connection to a name server gets the same timeout as a query over UDP, and the "      \
+        "next server is then asked."},                                                             \
     {NEAP_COUNTER, "refreshes", DISCOVERY_AT(refresh.count), "times",                              \
       .doc = "Number of times the seeds were looked up."},                                         \
     {NEAP_COUNTER, "source_failures", DISCOVERY_AT(refresh.failures), "errors",                    \

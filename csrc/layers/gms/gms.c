@@ -48,7 +48,8 @@ static const struct neap_attr gms_attrs[] = {
            "response. A round without responses lasts up to ten times as long while other packets "
            "of the group arrive. One that has found no coordinator lasts up to three times as long "
            "while a TCP or encryption handshake is under way. Over TCP, it also allows for the "
-           "round trip to each seed's host. A change does not affect a running timer."},
+           "round trip to each seed's host. A change does not affect a running timer. The stack "
+           "`lan`, and those that extend it, set 1s."},
   {NEAP_PARAM, "max_join_attempts", AT(params.max_join_attempts), "attempts", 10, 0, 1000000,
     .live = NEAP_NOW,
     .doc = "Number of failed join attempts after which this member forms a group of its own; 0 "

@@ -30,7 +30,8 @@ static const struct neap_attr raft_attrs[] = {
            "found the cluster once all of them run. Other members are learners. A new member "
            "joins only a cluster that has had exactly these voters. A member whose "
            "directory has no cluster is refused without a list, even if it is the only voter. "
-           "Three voters survive the failure of one, and five that of "
+           "One that has heard a cluster name it as a voter never founds another with the same "
+           "directory. Three voters survive the failure of one, and five that of "
            "two. `neap help recover` covers replacing a voter, backup and recovery."},
   {NEAP_PARAM, "directory", AT(directory), "", .type = NEAP_TEXT, .text = "", .is_path = true,
     .visibility = NEAP_COMMON,

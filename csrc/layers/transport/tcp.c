@@ -14,7 +14,8 @@ static const struct neap_attr tcp_attrs[] = {
       "Time limit for establishing a connection, and for the first valid packet on an "
       "accepted one. It is up to four times as long for connects to Neap members, after connects "
       "have timed out, and for the handshake of `encrypt`. A packet that keeps arriving gets up to "
-      "`idle_timeout`. A change applies to later connections."},
+      "`idle_timeout`. A joiner tries 128 seeds at a time, and at first gives each batch 50 ms "
+      "while others wait. A change applies to later connections."},
   {NEAP_PARAM, "stall_timeout", AT(stall_timeout), "ns", NEAP_S(5), NEAP_MS(1), NEAP_S(3600),
     .live = NEAP_NOW,
     .doc = "Time after which a connection is closed if the other host accepts none of its data "

@@ -98,7 +98,11 @@ end
 ---@field visibility? "common"|"advanced"|"hidden" Help lists "common" parameters first, and omits
 ---  "hidden" ones, which are for tests. Default: "advanced".
 ---@field secret? boolean Only the layer can read the value. It is shown as `<secret>`, is not sent,
----  saved or recorded, and cannot be changed for the group.
+---  saved or recorded, and cannot be changed for the group. An error in a stack file gives the
+---  file, line and parameter instead of a word that may be such a value, even after a syntax error
+---  or a misspelled name. So does the REPL while a layer with a secret runs, and it saves no input
+---  that assigns a secret or starts with a space. To replay a recording, set the variable from
+---  `env`, or else `NEAP_SECRET_1`, `NEAP_SECRET_2` and so on, in the order of first use.
 
 --- Declares a parameter in a layer's `attrs`. The layer reads its value as `self.NAME`.
 ---

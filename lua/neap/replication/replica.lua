@@ -218,8 +218,9 @@ function Replica.__tostring(replica) return "replica at " .. tostring(replica.ch
 ---  replica stops and closes its channel.
 ---@field snapshot? fun(): any Returns the whole state, as a plain value. Tables may be shared or
 ---  cyclic, but have no metatables. The result is read later, so only `apply` may change it. Until
----  it is encoded, commands wait, while maps and locks go on. If it raises an error or returns
----  `nil, reason`, no snapshot is stored and the log is kept.
+---  it is encoded, commands and replica:read wait, while maps and locks go on unless 64 MiB of
+---  commands are waiting. If it raises an error or returns `nil, reason`, no snapshot is stored and
+---  the log is kept.
 ---@field restore? fun(state: any): any Replaces the whole state with a copy of a result of
 ---  `snapshot`. If it raises an error or returns `nil, reason`, the replica stops.
 ---@field compare? boolean Compare the state with the other members at snapshots (default true). A

@@ -87,7 +87,8 @@ local address, name, prepare_heap = message.address, message.name, message.prepa
 ---  decodes a new table, which the application may keep and change. A malformed table raises an
 ---  error, and counts in the channel's metric `malformed_values`.
 ---@field body string|nil The bytes of the payload; nil if the message has none. For a Java byte
----  array or string that a JGroups member sent as an object, its content.
+---  array or string that a JGroups member sent as an object, its content. A process that reads
+---  bodies of 128 KiB or more keeps up to 16 MiB of Lua's heap for them.
 ---@field literal boolean The body is a string that starts like a table. A layer that carries `body`
 ---  in a header or a store must carry this too, and pass it to self:new.
 ---@field data ffi.cdata*|nil The payload as a `const uint8_t *` to `len` bytes, without a copy; nil
