@@ -27,14 +27,14 @@ local PAGES = {
   ["03-tuning.md"] = { lua_blocks = 3, sessions = 4, real = true, check = check_effects },
   ["04-first-protocol.md"] =
     { lua_blocks = 5, commands = 8, sessions = 1, real = true, reports = { "bug.html" } },
-  ["05-applications.md"] = { lua_blocks = 3, commands = 4 },
-  ["06-replication.md"] = { lua_blocks = 4, commands = 2 },
-  ["07-consensus.md"] = { lua_blocks = 4, commands = 4, real = true },
-  ["09-services.md"] = { lua_blocks = 1, commands = 1, real = true },
-  ["10-networks.md"] = { lua_blocks = 3, commands = 3 },
-  ["11-discovery.md"] = { lua_blocks = 1, commands = 1 },
-  ["12-security.md"] = { lua_blocks = 1, sessions = 2, real = true },
-  ["13-operating-raft.md"] = { lua_blocks = 2, commands = 20, sessions = 1, real = true },
+  ["05-applications.md"] = { lua_blocks = 11, commands = 11 },
+  ["06-replication.md"] = { lua_blocks = 7, commands = 6 },
+  ["07-consensus.md"] = { lua_blocks = 7, commands = 7, real = true },
+  ["09-services.md"] = { lua_blocks = 3, commands = 3, real = true },
+  ["10-networks.md"] = { lua_blocks = 4, commands = 6, sessions = 1, real = true },
+  ["11-discovery.md"] = { lua_blocks = 6, commands = 7, sessions = 5, real = true },
+  ["12-security.md"] = { lua_blocks = 3, commands = 7, sessions = 2, real = true },
+  ["13-operating-raft.md"] = { lua_blocks = 3, commands = 28, sessions = 3, real = true },
   ["14-reconfiguring.md"] = { lua_blocks = 1, commands = 6, sessions = 1, real = true },
   ["15-troubleshooting.md"] = { sessions = 2 },
   ["16-debugging.md"] = { commands = 12, sessions = 7, reports = { "hello.html" } },
@@ -45,14 +45,15 @@ local PAGES = {
     { lua_blocks = 2, commands = 5, sessions = 1, reports = { "my_nakack.html" } },
   ["21-jgroups.md"] = { commands = 2 },
   ["22-mechanisms.md"] = { sessions = 4 },
+  ["compatibility.md"] = { commands = 1 },
+  ["environment.md"] = { commands = 1 },
   ["solutions.md"] = { sessions = 5 },
 }
 
 local IS_QUICK = { ["README.md"] = true, ["01-tutorial.md"] = true, ["02-stacks.md"] = true,
   ["12-security.md"] = true, ["03-tuning.md"] = true, ["07-consensus.md"] = true }
 
-local WITHOUT_CODE = { ["README.md"] = true, ["compatibility.md"] = true,
-  ["contributing.md"] = true, ["environment.md"] = true }
+local WITHOUT_CODE = { ["README.md"] = true, ["contributing.md"] = true }
 
 local paths = { "README.md" }
 for _, path in ipairs(fs.find("examples/guides", "%.md$")) do

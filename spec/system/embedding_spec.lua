@@ -27,7 +27,7 @@ describe("the embedding guide #real #once", function()
       :format(prefix, build.make("install PREFIX=" .. prefix)))
     assert.equal(0, status, text)
     namespace.enter()
-    guide.run(PATH, function(run) assert.equal(9, run.commands) end, nil,
+    guide.run(PATH, function(run) assert.equal(10, run.commands) end, nil,
       (SETUP:gsub("%$P%f[/]", prefix)))
   end)
 
