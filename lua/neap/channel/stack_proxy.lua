@@ -286,6 +286,11 @@ end
 --- change and commits it if all agree. Members that join later adopt the group's settings. Other
 --- parameters are not touched, and at each member the latest change of a parameter is in force.
 --- A secret parameter can be changed only by the member itself.
+---
+--- A join waits one round trip for the group's settings, which hold 4 kB. If the coordinator
+--- crashes meanwhile, its successor supplies them, and a joiner that is left alone starts a new
+--- group with its own file. After settings.timeout plus three times fd_all.timeout, the join fails
+--- with "timeout" and names the member that it waited for.
 ---@api stack:set
 ---@param values neap.Parameters|table<integer, neap.StackLayer> New values, by layer name and
 ---  parameter name. At the REPL, also a list of layers as in a stack file: `{ stable { interval =
@@ -318,6 +323,19 @@ end
 --- A layer without a wire header can be inserted at one member, on any stack; the call then does
 --- not yield. A layer with a header needs `all = true` and a stack with `flush`. It must go above
 --- `flush`, unless it is a failure detector.
+---
+--- With `all`:
+---
+--- - Layers above `flush`, failure detectors and layers without a header can be changed, but
+---   fragmentation and flow control cannot. A layer with a header must be below `state_transfer`.
+--- - A member that cannot run the group's layers logs `layers_refused` and leaves, fails to join,
+---   or keeps its subgroup from merging. After you edit and reload a layer that the group has
+---   added, replace it by itself so that new processes can join.
+--- - A member whose earlier unicasts need more than four times flush.timeout is excluded and merges
+---   back.
+--- - After a merge, all members have the layers of the first part: by default the older group or,
+---   if one group has split, its largest part. The other parts' changes are reverted, however
+---   recent.
 ---@api stack:insert
 ---@param layer string|neap.StackLayer|{ [1]: string, [string]: any } A name, a table with a name
 ---  and parameters, or a layer defined with neap.layer, as in `my_layer { limit = 3 }`. The
@@ -422,14 +440,24 @@ end
 ---
 --- Each member gets the settings that a restart with the file would give it: run-time changes are
 --- reset, and its environment and join option `with` still count. Only `encrypt.key_id` stays.
---- Layers change at this member or at all, by the rules of stack:insert. The file's modules are
---- read again, and without `all` so is the key file. New code of a running layer is left alone.
---- A later joiner gets the values only if its own file is one that the change has superseded.
+--- Layers change at this member or at all, by the rules of stack:insert. New code of a running
+--- layer is named and left alone; restart, or reload it at the REPL.
+---
+--- Files are read again, by the paths that they had at the join. A module runs again for the stack
+--- file, and the program keeps its copy; one that the program had loaded first does so only if its
+--- source has changed. A copy beside the applied file that differs from the member's module is
+--- refused. Without `all`, the key file is reloaded too, which stack:undo does not revert.
+---
+--- A later joiner gets the values only if its own file is superseded. That holds for the files that
+--- the members run, at most 27, and for those that earlier applies have superseded, unless restarts
+--- have brought in another file since. A member of 0.3 takes every applied value, and the values
+--- that it applies override every file until the next apply.
 ---
 --- With `all` or `members`, the file runs with this process's variables only. The change leaves
 --- alone secrets, parameters that the file takes from `env` or `find_address`, and those that a
 --- member has from its environment; these need an apply at each member. It is refused if the file
---- calls `env` and its layers differ from a member's.
+--- calls `env` and its layers differ from a member's. A value that depends on comparing an unset
+--- variable, as in `env("NAME", "") == "fast"`, is applied like a literal one.
 ---@api stack:apply
 ---@param source neap.StackSource As for neap.stack.
 ---@param options? neap.SetOptions
@@ -474,13 +502,21 @@ function methods:undo() return undo.last(channel_of(self, "undo")) end
 
 --- Returns the last 256 changes of parameters and layers, including those that other members made
 --- for this one or the whole group. It keeps fewer if they average more than 16 parameters.
+---
+--- A change for named members appears only at those and at its requester. In the log, the records
+--- `setting`, `layer_change` and `trial` have these fields:
+---
+--- - `scope`: "local", "group", "members" for named members, or "inherited" for an adopted change
+--- - `by`: the requester; absent if inherited
+--- - `change`: a number that, with `by`, identifies the change at all members; absent if it is
+---   local, inherited or a trial
 ---@api stack:journal
 ---@return neap.JournalEntry[] entries oldest first
 function methods:journal() return reconfig.journal(channel_of(self, "journal")) end
 
 --- Compares this member's traffic, memory and latencies before and after a change in its journal.
---- Each period ends at the neighbouring change, and lasts at most 30 s. Every member keeps the
---- necessary samples for about 8 minutes. To choose between settings, use stack:tune instead.
+--- Each period ends at the neighbouring change, trial or view, and lasts at most 30 s. Every member
+--- keeps the necessary samples for about 8 minutes. To choose between settings, use stack:tune.
 ---
 ---     print(ann.stack:effect())
 ---     print(ann.stack:effect().retained.after)

@@ -101,7 +101,20 @@ run:argument("args", "Passed to the script in `arg` and `...`."):args "*"
 
 local repl = add_command("repl", "Start a REPL for a simulated or live group.", [[
 By default the members are simulated, and time advances only on commands such as run "1s".
-Piped input is executed line by line; the exit status is 1 if any line fails.]])
+Piped input is executed line by line; the exit status is 1 if any line fails.
+
+Only the owner of a process and root can attach to it. A service of another user needs the path
+of its socket, which it logs at level info. With --write, the session reads the program's global
+variables, and changes one as package.loaded._G.NAME. Input runs on the program's event loop,
+and is interrupted after two seconds, except in a call into C or a callback that you install.
+Its errors do not stop the program.
+
+`profile` samples the CPU time of a whole process with LuaJIT's profiler, and discards compiled
+code before and after. A process runs one at a time, and none while the program uses the
+profiler, or inside nginx, the C API or neap.start. It ends within 5 s if the REPL dies.
+
+For a member in another process, commands other than `view` return text. After `use`,
+`diff(ann)` compares ann with the chosen member.]])
 repl:argument("target", "A stack name or file (default: lan). With --attach, a member name, a "
   .. "process id, or the path of a socket (with a slash)."):args "?"
 repl:group("Simulated group",
@@ -225,7 +238,13 @@ add_option(doctor, "--listen", "How long to listen for groups.", "a time from 10
 
 local import = add_command("import", "Print a JGroups XML configuration as a Lua stack.", [[
 A member with that stack can join the JGroups cluster. Included files must be next to the file.
-An unsupported protocol is an error. This command needs the Lua module lxp (lua-expat).]])
+An unsupported protocol is an error. This command needs the Lua module lxp (lua-expat).
+
+${shop.hosts} becomes the environment variable SHOP_HOSTS; a name of only letters, digits and _
+stays as it is. Values have the syntax of JGroups, so 20000, 1m, 8M and True mean what they mean
+to a JVM. With an IPv6 bind_addr, the default multicast groups are IPv6 too. FD_ALL, FD_ALL2 and
+VERIFY_SUSPECT become the parameter `protocol` of fd_all and verify_suspect. FD_SOCK is left
+out, so the file needs one of the FD_ALL protocols too.]])
 import:argument("file", "The XML file.")
 add_option(import, "--jgroups", "The JGroups version of the cluster, for example 5.4.12. The "
   .. "default is 5.5.6.", "a JGroups version such as 5.4.12", function(text)
@@ -263,8 +282,18 @@ The guide is examples/guides/13-operating-raft.md.]])
 recover:argument("directory", "The member's data directory, or one with a backup called raft.db.")
 recover:flag("--force", "Recover. Otherwise it only describes the log, and the exit status is 1.")
 
-local decode = add_command("decode", "Print the packets in a capture file.",
-  "The exit status is 1 if a packet is damaged or incomplete, or a link type is unknown.")
+local decode = add_command("decode", "Print the packets in a capture file.", [[
+The exit status is 1 if a packet is damaged or incomplete, or a link type is unknown.
+
+The summary, like that of `neap report`, counts every frame. Those of other protocols,
+connections without data, and fragments that were captured twice are no errors. Missing TCP
+bytes are, and so are frames that are truncated by the snapshot length, that lack an IP
+fragment, or whose TCP packet has a gap or lies partly outside the capture. The known link types
+are Ethernet, Linux cooked, raw IP, BSD loopback and NFLOG.
+
+Fragments expire as in Linux: after 30 s for IPv4 and 60 s for IPv6, and for IPv4 also after 64
+other fragments from the same host. Checksums are not verified. A datagram whose first bytes are
+damaged counts as another protocol, unless earlier packets have used both its endpoints.]])
 decode:argument("file", "A pcap or pcapng file.")
 decode:mutex(decode:flag("--json", "Print one JSON object per packet."),
   decode:flag("--ladder", "Draw the packets of the busiest group as a ladder diagram."))
@@ -275,7 +304,12 @@ The report of incident files (NEAP_INCIDENTS) has their merged timeline, and cha
 That of captures has the views, NAKs, traffic and a space-time diagram of one Neap or JGroups group.
 Given one capture per host, it also shows transit times and losses; the clocks need not agree.
 A truncated or corrupt file gives a warning, and a report of the part that is readable.
-The exit status is 1 if the report omits incomplete packets or frames of an unknown link type.]])
+The exit status is 1 if the report omits incomplete packets or frames of an unknown link type.
+
+A member writes at most one incident file in 5 s, except for a failed layer, and none in a
+simulation. Its directory keeps the newest 100 files, which are JSON of at most 2 MiB. The
+report corrects the hosts' clocks by the views that the files have in common, and charts each
+member's newest file.]])
 report:argument("file", "A pcap or pcapng file, or one whose name ends in .incident.")
   :args "+":target "files"
 report:option("--out -o", "Output file (default: NAME.html for NAME.pcap)."):argname "<file>"

@@ -464,6 +464,9 @@ function live.html(channel, options) return run_tool("report", render_report, ch
 --- Writes an HTML report of the group. It charts the measures of stack:effect over the last
 --- minutes, with the changes marked, and draws the recent packets of the members whose packet
 --- buffer is on. Yields.
+---
+--- The charts cover as much time as the samples of stack:effect, or less after many changes, of
+--- which the last 32 are marked.
 ---@api channel:report
 ---@param path string
 ---@param options? neap.LiveReportOptions

@@ -25,6 +25,10 @@ local MAX_RETRANSMISSIONS = 2
 local CANNOT_ASK_RAFT = "cannot be asked over raft; see why(), or run `neap status` on its host"
 
 --- A member in the result of channel:status. Rates and handler times cover the last 5 s.
+---
+--- The digest in `file` covers the code of the file, of the files that it extends and of their
+--- modules, but not names, comments or line endings. For a stack with a secret or from a function,
+--- it covers the layers and their other values instead.
 ---@class neap.StatusRow
 ---@field name string
 ---@field group string
@@ -239,6 +243,10 @@ end
 --- processes. A JGroups member, or another process on a "raft" stack, cannot be asked.
 ---
 ---     print(ann:status())
+---
+--- Below the table, it warns of errors and a blocked event loop for five minutes, of busy handlers,
+--- and of over 2 retransmissions per second. The time of a service that yields is not counted. At
+--- the REPL of a process with several groups, `status "GROUP"` selects one.
 ---@api channel:status
 ---@return neap.StatusRow[] rows
 function status.status(channel)

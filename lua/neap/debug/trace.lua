@@ -27,12 +27,21 @@
 ---@field view? integer|true select the view event with this view number; true for any
 ---@field timer? true select expiring timers
 ---@field packet? string|true select packets: "sent", "arrived" or "lost"; true for any
----@field dropped? true select messages that a layer has just dropped
+---@field dropped? true Select the messages that a fault layer drops, and those without its own
+---  header that your layer drops at once. Most built-in layers only count their drops.
 
 --- A function that returns true for the events that it selects.
 ---@alias neap.TracePredicate fun(event: neap.TraceEvent): any
 
 --- Options of a trace. They go in the same table as the fields of neap.TraceFilter.
+---
+--- At the REPL, a trace reaches a member in another process that was started with `--repl`. For one
+--- inside nginx, the C API or neap.start, attach to its process instead. A trace in another process
+--- lasts at most 10 min, and ends within 5 s if the REPL dies. A process runs four such traces, and
+--- holds 1,000 events for each; the trace counts those that were dropped. Events have no bodies,
+--- `body` selects only those of up to 48 bytes, and `where` runs at the REPL. Packets and unicast
+--- acks between the two processes need `internal`. A name that is not in the view is awaited in the
+--- REPL's own process.
 ---@class neap.TraceOptions
 ---@field count? integer number of events to print; later ones are only counted (default 100)
 ---@field time? neap.DurationLike time after which the trace ends (default "10s"; 0 for never)

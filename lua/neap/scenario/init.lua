@@ -367,6 +367,9 @@ end
 ---       "Ack or nak?", members = 5, net = { loss = 0.02 }, workload = { rate = 100 },
 ---       grid = { { "nakack.retransmission", { "ack", "nak" } } }, html = "modes.html",
 ---     })
+---
+--- If a layer rebuilds messages from their bodies, as raft does, equal bodies are matched in the
+--- order of sending.
 ---@api scenario.compare
 ---@param options neap.CompareOptions
 ---@return neap.Comparison result
@@ -441,6 +444,10 @@ end
 ---       schedule = { scenario.at "0ms" { "send", "ann", "hello" } },
 ---       eventually = function(members) return members.bob.received[1] == "hello" end,
 ---     }
+---
+--- A failure's steps count their times from the start of the schedule, and its timeline from the
+--- start of the members. The steps omit the last requests of a `workload`. The timeline also has a
+--- program's output, and marks a message that is a copy or was sent before its sender's restart.
 ---@api scenario
 ---@param spec neap.ScenarioOptions
 return public.module(setmetatable(scenario, { __call = function(_, spec, ...)

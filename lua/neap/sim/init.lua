@@ -193,6 +193,12 @@ end
 --- strings, numbers or booleans.
 ---
 ---     local sim = neap.sim { seed = 7, latency = "1ms", loss = 0.05 }
+---
+--- The order is false, true, numbers and strings, ascending. Requiring neap.scenario has the same
+--- effect. It reaches copies such as `local pairs = pairs`, but not those stored in a table, nor
+--- code that has run earlier. Other keys come last, in an order that a seed does not repeat. After
+--- many unfinished loops or `next(t)` tests on a table with more than 32 keys, its new keys can
+--- come after the others; a seed repeats that too.
 ---@api neap.sim
 ---@param options? neap.SimOptions
 ---@return neap.Sim sim
@@ -323,6 +329,12 @@ end
 
 --- Selects the messages that a fault rule applies to. All given fields must match.
 --- Any other key is a field of the layer's header, as in `type = "msg"` or `seqno = 5`.
+---
+--- `body` cannot see a body that a layer has wrapped, and gives no warning. On "raft", it thus
+--- matches only unicasts; a trace of the layer "app" sees multicasts too. In a live group, each
+--- rule is a layer above the transport, and one of `drop` or `duplicate` may have 511 bytes with
+--- its body. At the REPL, `drop` and `delay` give the layers of those names if their table is empty
+--- or has a parameter of the layer, as in `delay { up = "1ms" }`.
 ---@class neap.RuleOptions
 ---@field from? string|neap.Channel sending member
 ---@field to? string|neap.Channel receiving member

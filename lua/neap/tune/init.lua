@@ -26,7 +26,12 @@ local requester = require_lazily "neap.tune.requester"
 ---     if trial.best then neap.assert(trial:keep(trial.best[1])) end
 ---
 --- The group ends with the settings that it began with. A member that stops hearing from this one
---- restores its own after 10 s and one slot. Any other change of a member's stack ends the trial.
+--- restores its own after 10 s and one slot. Joiners, stack:save and stack:show never get a row's
+--- values. The trial is one entry in the journal.
+---
+--- Any other change of a member's stack ends the trial, and lasts. A joiner with other values than
+--- row 1 ends it too. A round does not count if the view changes or a slot has no traffic, and the
+--- trial stops if its first round has none at all.
 ---@api stack:tune
 ---@param options? neap.TuneOptions|string A string is a grid with that bare name.
 ---@return neap.Trial|nil trial

@@ -148,6 +148,13 @@ end
 ---
 ---     local why = require "neap.why"
 ---     print(why(ann))
+---
+--- It reports an error or a blocked loop as a fault for five minutes. For an hour, it mentions
+--- exclusions, blocked loops, slow handlers and, in a live group, changes of settings.
+---
+--- A link is lossy if nakack or unicast had to repair 2 % of a sender's messages in at least four
+--- gaps, within the last interval of at least 5 s and 200 messages. The finding ends after 10 s
+--- without loss. A member measures none for 10 s after its own buffers have overflowed.
 ---@api why
 ---@param subject? neap.Channel|neap.Handle a channel, the handle of a send with `wait = false`, or
 ---  nil for all channels of this process or simulation

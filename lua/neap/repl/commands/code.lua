@@ -28,7 +28,8 @@ local code = { title = "Debug Lua code" }
 
 code.usage = {
   { "tasks", "tasks(bob)", "list bob's coroutines, with what each waits for and where; tasks() "
-    .. "lists those of this process or simulation" },
+    .. "lists those of this process or simulation; one that nothing can resume is listed only "
+    .. "until it is collected" },
   { "locals", "locals()", "show the variables where the latest error occurred, or at neap.repl(); "
     .. "locals(2) shows those of the caller",
     example = "pcall(run_until, function() local price = 5; error(price) end); locals()" },

@@ -4,6 +4,27 @@
 
 --- The bounds of an exhaustive check. Each counts for the whole group. Those that are omitted are
 --- raised in turn, until `search.time` is up or the check uses 2 GB of memory.
+---
+--- The check takes up to 8 members, by default three. It tests `always`, `never`, `sometimes`, the
+--- workload, and the layer's `check`, errors and self:violation. `seeds` and `model` have no
+--- effect, and `search.max_faults` limits the restarts. Before it calls a state stuck, all messages
+--- in flight are lost, if the network may lose any. A state from which a bound is reached is not
+--- stuck, and the workload "log" has no such test.
+---
+--- It refuses, by name, whatever it cannot follow:
+---
+--- - self:now, views, events, stores, held messages, addresses, and the callbacks `up`, `down`,
+---   `event`, `end_turn` and `peer`. timer:due only tells whether the timer is running.
+--- - Changes of variables outside `self`, also in a condition, and `os`, `io`, `math.random` or the
+---   FFI.
+--- - State that holds coroutines, weak tables or FFI objects. Closures and metatables are fine.
+--- - Reading a counter other than to raise it. Counters are no part of a state, but gauges are.
+--- - self:others. Compare members in a condition, or keep copies of plain data in self:shared.
+--- - A random choice that matters in the first call of `open`.
+--- - The checkers of what the layer `provides`; set `checkers = false`.
+--- - The workload "convergence", the fault "wipe", `search.vary`, and programs.
+---
+--- It does not notice if a layer depends on `#` of a table with holes, which Lua leaves undefined.
 ---@class neap.ExhaustiveOptions: NeapStrict
 ---@field requests? integer sends of the application, at any members
 ---@field timeouts? integer Timers that fire. If messages may be duplicated and reordered, one that
