@@ -4,7 +4,7 @@
 --     neap run examples/debugging/puzzles.lua       lists the symptoms
 --     neap run examples/debugging/puzzles.lua 1     starts the first exercise
 --
--- The code below gives the answers away. Solutions are in guides/solutions.md.
+-- The code below gives the answers away. Solutions are in guides/17-exercises.md.
 
 local neap = require "neap"
 

@@ -3,7 +3,7 @@
 local fs = require "neap.base.fs"
 local guide = require "support.guide"
 
--- Checks that the table of `effect` in the tuning guide shows the direction that the text claims.
+-- Checks that the table of `effect` in guide 14 shows the direction that the text claims.
 local function check_effects(run)
   local SCALE = { [""] = 1, B = 1, kB = 1e3, MB = 1e6, us = 1e3, ms = 1e6, s = 1e9 }
   local function ratio(change, label)
@@ -24,9 +24,9 @@ local PAGES = {
   ["01-tutorial.md"] =
     { lua_blocks = 1, commands = 5, sessions = 2, real = true, reports = { "loss.html" } },
   ["02-stacks.md"] = { lua_blocks = 7, commands = 6 },
-  ["03-tuning.md"] = { lua_blocks = 3, sessions = 4, real = true, check = check_effects },
+  ["03-tuning.md"] = { lua_blocks = 3, commands = 7, sessions = 4, real = true },
   ["04-first-protocol.md"] =
-    { lua_blocks = 5, commands = 8, sessions = 1, real = true, reports = { "bug.html" } },
+    { lua_blocks = 5, commands = 9, sessions = 2, real = true, reports = { "bug.html" } },
   ["05-applications.md"] = { lua_blocks = 11, commands = 11 },
   ["06-replication.md"] = { lua_blocks = 7, commands = 6 },
   ["07-consensus.md"] = { lua_blocks = 7, commands = 7, real = true },
@@ -35,19 +35,21 @@ local PAGES = {
   ["11-discovery.md"] = { lua_blocks = 6, commands = 7, sessions = 5, real = true },
   ["12-security.md"] = { lua_blocks = 3, commands = 7, sessions = 2, real = true },
   ["13-operating-raft.md"] = { lua_blocks = 3, commands = 28, sessions = 3, real = true },
-  ["14-reconfiguring.md"] = { lua_blocks = 1, commands = 6, sessions = 1, real = true },
-  ["15-troubleshooting.md"] = { sessions = 2 },
-  ["16-debugging.md"] = { commands = 12, sessions = 7, reports = { "hello.html" } },
-  ["17-live-groups.md"] = { lua_blocks = 2, sessions = 4, real = true },
+  ["14-reconfiguring.md"] =
+    { lua_blocks = 5, commands = 23, sessions = 8, real = true, check = check_effects },
+  ["15-troubleshooting.md"] =
+    { lua_blocks = 2, commands = 14, sessions = 11, real = true, reports = { "incident.html" } },
+  ["16-debugging.md"] = { lua_blocks = 4, commands = 24, sessions = 12, real = true,
+    reports = { "hello.html", "run.html" } },
+  ["17-exercises.md"] = { commands = 6, sessions = 5 },
   ["18-layers.md"] = { lua_blocks = 4, sessions = 2 },
-  ["19-testing.md"] = { lua_blocks = 3, commands = 2 },
+  ["19-testing.md"] = { lua_blocks = 11, commands = 17, sessions = 1 },
   ["20-variants.md"] =
     { lua_blocks = 2, commands = 5, sessions = 1, reports = { "my_nakack.html" } },
-  ["21-jgroups.md"] = { commands = 2 },
+  ["21-jgroups.md"] = { commands = 3 }, -- system/interop/guide_spec.lua runs those with Java.
   ["22-mechanisms.md"] = { sessions = 4 },
   ["compatibility.md"] = { commands = 1 },
   ["environment.md"] = { commands = 1 },
-  ["solutions.md"] = { sessions = 5 },
 }
 
 local IS_QUICK = { ["README.md"] = true, ["01-tutorial.md"] = true, ["02-stacks.md"] = true,

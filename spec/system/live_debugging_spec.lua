@@ -1,4 +1,4 @@
--- Runs the worked example of 17-live-groups.md on three hosts, whose clocks differ by hours.
+-- Runs the worked example of 16-debugging.md on three hosts, whose clocks differ by hours.
 
 local build = require "support.build"
 local dkjson = require "dkjson"
@@ -67,7 +67,7 @@ describe("debugging a live group #real #slow #serial", function()
         return ("nsenter --net=%s %s"):format(net:path(host),
           has_time_namespaces and with_clock(CLOCK_OFFSETS[host]) or "")
       end
-      guide.run("examples/guides/17-live-groups.md", check_report,
+      guide.run("examples/guides/16-debugging.md", check_report,
         { prefix = prefix, normalize = without_timing })
     end)
   end)
