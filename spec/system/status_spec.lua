@@ -95,11 +95,15 @@ it("a raft voter has a row for the voters that it cannot ask #real #slow #serial
     build.run("rm -rf " .. directory)
   end)
   for index, name in ipairs { "ann", "bob" } do
-    voters[index] = pty.start(("%s run %s %s"):format(build.neap, path, name),
-      { NEAP_VOTERS = "ann,bob", NEAP_DATA_DIR = directory .. "/" .. name })
+    voters[index] = pty.start(("%s run --repl %s %s"):format(build.neap, path, name),
+      { NEAP_VOTERS = "ann,bob", NEAP_DATA_DIR = directory .. "/" .. name,
+        XDG_RUNTIME_DIR = directory })
   end
   voters[1]:expect "bob   cannot be asked over raft"
   voters[2]:expect "ann   cannot be asked over raft"
+  local output = build.run(([[echo 'all "raft.term"; on("bob", "view")' | tr ';' '\n' |
+    XDG_RUNTIME_DIR=%s %s repl --attach ann]]):format(directory, build.neap))
+  assert.matches('\n  bob +it cannot be asked over raft.*\nnil\t"it cannot be asked', output)
 end)
 
 describe("a blocked event loop #real #slow", function()

@@ -25,6 +25,8 @@
 -- loop it must not block, so there the guard enforces a time limit instead.
 
 local C = require "neap.base.cdef"
+local Snapshot = require "neap.debug.why.snapshot"
+local Survey = require "neap.debug.why.survey"
 local attribute = require "neap.runtime.attribute"
 local changes = require "neap.repl.changes"
 local classes = require "neap.stack.classes"
@@ -108,11 +110,14 @@ local function default_member(self)
   return self.members[names[1]]
 end
 
--- Lists the members in the view of a live group, which may be in other processes.
+-- Lists the members of a live group, which may be in other processes. On a raft stack, the view
+-- has only the member itself.
 local function view_members(self)
   local member = not self.sim and default_member(self)
   local view = member and (self.members[self.used] or member):view()
-  return view and view.members or {}
+  if not view then return {} end
+  if introspect.has_membership(member) then return view.members end
+  return Survey.raft_members(Snapshot.of_group(self.world, member.group))
 end
 
 local function is_remote_member(self, name)
@@ -322,6 +327,7 @@ function session.new(options)
   self.member = function(member) return resolve_member(self, member) end
   self.is_member = function(name) return is_remote_member(self, name) or self.members[name] end
   self.is_remote = function(name) return is_remote_member(self, name) end
+  self.view_members = function() return view_members(self) end
   self.names = function()
     refresh_members(self)
     return { unpack(self.order) }

@@ -230,9 +230,7 @@ local function all_names(session)
     seen[name] = true
   end
   for _, name in ipairs(session.names()) do add(name) end
-  if session.sim then return list end
-  local view = list[1] and session.member():view()
-  for _, name in ipairs(view and view.members or {}) do add(name) end
+  for _, name in ipairs(session.view_members()) do add(name) end
   return list
 end
 
