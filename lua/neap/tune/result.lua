@@ -89,7 +89,7 @@ end
 ---@param fraction number
 local function format_resolution(fraction)
   if fraction >= 0.5 then return "a factor of " .. measures.format(1 + fraction, "") end
-  return (fraction < 0.1 and "%.1f%%" or "%.0f%%"):format(100 * fraction)
+  return (fraction < 0.1 and "%.1f%%" or "%.0f%%"):format(math.max(100 * fraction, 0.1))
 end
 
 ---@param trial neap.Trial
@@ -122,7 +122,7 @@ local function add_verdict(trial, run, values)
     table.insert(sentences, ("%s promise%s less than row 1."):format(
       Trial.format_numbers("Row", weaker), weaker[2] and "" or "s"))
   end
-  if #failing < #trial.rows - 1 then
+  if #failing < #trial.rows - 1 and resolution > 0 then
     table.insert(sentences, ("The trial could not have seen a difference below %s%s."):format(
       is_relative and format_resolution(resolution) or measures.format(resolution, run.goal.unit),
       best[2] and "; for a smaller one, run a new trial with more rounds" or ""))
