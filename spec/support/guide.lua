@@ -68,10 +68,11 @@ local function start_background(run, command)
   return output
 end
 
--- Removes the progress lines of a fault search. They depend on the speed of the machine, and a
--- terminal erases them.
+-- Removes the progress lines of a fault search or an exhaustive check. They depend on the speed of
+-- the machine, and a terminal erases them.
 local function without_progress(output)
-  return (output:gsub("%f[^\n%z]%l+ing: %d+/%d+ runs[^\n]*\n", ""))
+  return (output:gsub("%f[^\n%z]%l+ing: %d+/%d+ runs[^\n]*\n", "")
+    :gsub("%f[^\n%z]checking: [^\n]*\n", ""))
 end
 
 local function run_command(run, command)
