@@ -1,6 +1,7 @@
 -- The handle of an operation that was started with `wait = false`.
 
 local argument = require "neap.base.argument"
+local errors = require "neap.base.errors"
 local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
 
@@ -25,9 +26,22 @@ end
 ---@package
 function Handle.refusal(_, _) return nil end
 
---- Returns the detail for a wait that has timed out.
+--- Returns the detail for a wait that has timed out, or for a failure whose cause is `text`.
 ---@package
-function Handle.progress(_) return "the operation is still in progress" end
+function Handle.progress(_, text) return text or "the operation is still in progress" end
+
+--- Yields until a request to the stack has ended, and returns the arguments of Handle:finish.
+---@param private table the channel's private state
+---@param handle table becomes its handle; `handle:on_done(payload)` gets the event that ends it
+---@param id integer of the request, or the error code for `reason` if it has not started
+---@package
+function Handle.await(private, handle, id, reason)
+  if id < 0 then return errors.failure(id, reason) end
+  handle.waiters = { private.world:waiter() }
+  private.requests[id] = setmetatable(handle, Handle)
+  private.world:wait(handle.waiters[1])
+  return unpack(handle.result, 1, table.maxn(handle.result))
+end
 
 --- Completes the operation and wakes its waiters. Only the first call has an effect.
 --- The arguments are the results for handle:wait.

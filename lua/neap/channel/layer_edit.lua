@@ -132,12 +132,4 @@ function layer_edit.replace(channel, name, layer, options)
   return submit(channel, edit, check_options("replace", options))
 end
 
---- Repeats an edit while a recorded simulation is replayed.
----@param channel neap.Channel
----@param entry table an "edit" entry of a recording
----@param layer? table the entry's layer, as an element of a stack description's `layers`
-function layer_edit.replay(channel, entry, layer)
-  reconfig.replay(channel, entry, layer_edit.new(entry[3], entry[4], entry.below, layer))
-end
-
 return layer_edit

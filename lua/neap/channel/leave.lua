@@ -4,6 +4,7 @@
 
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
+local commands = require "neap.channel.commands"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
@@ -101,8 +102,7 @@ function leave.run(channel, timeout)
   elseif has_stalled then
     timeout = LAST_WAIT
   end
-  world:input { "leave", private.label, timeout }
-  core.leave(world.handle, private.id, timeout)
+  commands.run(private, "leave", { timeout = timeout })
   return channel:wait_for_close()
 end
 

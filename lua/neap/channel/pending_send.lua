@@ -3,6 +3,7 @@
 local C = require "neap.base.cdef"
 local Handle = require "neap.channel.handle"
 local errors = require "neap.base.errors"
+local keys = require "neap.base.keys"
 local message = require "neap.runtime.message"
 local quantity = require "neap.base.quantity"
 
@@ -116,21 +117,34 @@ function PendingSend:progress(text)
 end
 
 --- Records an acknowledgement.
----@param name string the member that sent it
----@param time number nanoseconds since the send
----@param key string the member's key in `acked`
+---@param ack ffi.cdata* the payload of an rsvp_ack event; borrowed
 ---@package
-function PendingSend:on_acked(name, time, key)
-  self.acked[key] = quantity.time(time)
+function PendingSend:on_ack(ack)
+  local peer, name = ack.peer, message.name(ack.peer)
+  local newest = C.neap_channel_find_member(self.sender.private.pointer, name)
+  local key = (newest == nil or newest == peer) and name or message.address(peer)
+  self.acked[key] = quantity.time(tonumber(ack.elapsed))
   if self.acked_names then table.insert(self.acked_names, name) end
   self.missing = without(self.missing, name)
 end
 
+-- Completes a proposal with the result of the consensus layer.
+local function finish_proposal(self, done)
+  if done.code < 0 then
+    local unsent = done.withdrawn and errors.detail({ sent = false, left = {} },
+      "the entry has gone to no leader, and is never committed")
+    return self:finish(nil, errors.code_name(done.code), unsent or self:progress())
+  end
+  self.missing = {}
+  self:finish(true, quantity.exact(done.index))
+end
+
 --- Completes the send with the stack's result. Members that left do not count as missing.
----@param code integer 0 or a negative error code
----@param outcomes table[] per-member outcomes
+---@param done ffi.cdata* the payload of an rsvp_done event; borrowed
 ---@package
-function PendingSend:on_done(code, outcomes)
+function PendingSend:on_done(done)
+  if self.sender.private.has_consensus then return finish_proposal(self, done) end
+  local code, outcomes = done.code, PendingSend.read_outcomes(done.members)
   if self.departures[1] then outcomes = combine(self.departures, outcomes) end
   if code >= 0 and not outcomes[1] then
     self.missing = {}
@@ -169,19 +183,9 @@ function PendingSend:on_done(code, outcomes)
   errors.detail(result, cause)
   self:finish(nil, text,
     is_unsupported and "flush_sent cannot ask a JGroups member for a confirmation" or result)
-end
-
---- Completes a proposal with the result of the consensus layer.
----@param done ffi.cdata* the payload of an rsvp_done event; borrowed
----@package
-function PendingSend:on_applied(done)
-  if done.code < 0 then
-    local unsent = done.withdrawn and errors.detail({ sent = false, left = {} },
-      "the entry has gone to no leader, and is never committed")
-    return self:finish(nil, errors.code_name(done.code), unsent or self:progress())
+  if code == C.NEAP_TIMEOUT and keys.set(self.missing)[self.channel.name] then
+    self.sender:warn_no_handler "a synchronous send timed out"
   end
-  self.missing = {}
-  self:finish(true, quantity.exact(done.index))
 end
 
 --- Returns why waiting for the send would deadlock, or nil.

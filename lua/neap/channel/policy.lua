@@ -8,10 +8,8 @@
 -- The view change waits for the handler, which must not yield. It must list every member exactly
 -- once, by name or address. Otherwise an error is reported and the default order (by age) applies.
 
-local C = require "neap.base.cdef"
 local errors = require "neap.base.errors"
 local escape = require "neap.base.escape"
-local ffi = require "ffi"
 local view_of = require "neap.runtime.view"
 
 local policy = {}
@@ -75,17 +73,6 @@ function policy.run(payload, handler, report)
   end
   if problem then report(problem) end
   return ranks or {}
-end
-
---- Tells the gms layer in which order to list the members of the proposed view.
----@param pointer ffi.cdata* struct neap_channel
----@param number integer identifies the proposed view
----@param ranks integer[] zero-based indices into the proposed member list, in the new order; empty
----  for the default order
-function policy.order(pointer, number, ranks)
-  local list = ffi.new("uint16_t[?]", math.max(#ranks, 1))
-  for index = 1, #ranks do list[index - 1] = ranks[index] end
-  C.neap_channel_order_view(pointer, number, list, #ranks)
 end
 
 return policy

@@ -18,6 +18,7 @@ local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
 local World = require "neap.runtime.world"
 local attribute = require "neap.runtime.attribute"
+local commands = require "neap.channel.commands"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local escape = require "neap.base.escape"
@@ -228,18 +229,23 @@ end
 
 -- ---- Submitting ---------------------------------------------------------------------------------
 
+-- The options of a step that a recording has. A replay passes them back to `submit`.
+local STEP_OPTIONS = { "all", "undo", "timeout", "below_epoch", "is_dry_run", "trial_by" }
+
+local function record(private, options, entry)
+  for _, name in ipairs(STEP_OPTIONS) do entry[name] = Recorder.plain(options[name]) end
+  private.world:input(entry)
+end
+
 -- Adds a step to the simulation's recording, with the values still unparsed: an entry for each
 -- edit, then one for the parameters. `more` marks an entry that does not complete the step.
 local function record_step(private, plans, options)
-  local timeout, items = options.timeout and Recorder.plain(options.timeout), {}
   for index, edit in ipairs(plans.edits or {}) do
-    private.world:input { "edit", private.label, edit.op, edit.target, edit.layer,
-      below = edit.below, all = options.all, undo = options.undo, timeout = timeout,
-      is_dry_run = options.is_dry_run, below_epoch = options.below_epoch,
-      more = index < #plans.edits or #plans > 0 or nil }
+    record(private, options, { "edit", private.label, edit.op, edit.target, edit.layer,
+      below = edit.below, more = index < #plans.edits or #plans > 0 or nil })
   end
   if #plans == 0 and not options.trial_by then return end
-  local known = private.world.recorder and private.world.recorder.secrets or {}
+  local items, known = {}, private.world.recorder and private.world.recorder.secrets or {}
   for index, item in ipairs(plans) do
     local new = item.assignment
     local value = Recorder.plain(new.secret_text or new.text)
@@ -247,9 +253,7 @@ local function record_step(private, plans, options)
       member = item.member, origin = new.origin, source = new.source, epoch = new.epoch,
       incarnation = new.incarnation }
   end
-  private.world:input { "change", private.label, items, all = options.all, undo = options.undo,
-    timeout = timeout, below_epoch = options.below_epoch, is_dry_run = options.is_dry_run,
-    trial_by = options.trial_by }
+  record(private, options, { "change", private.label, items })
 end
 
 -- Fills in a struct neap_change, which then points into `item`.
@@ -558,13 +562,6 @@ function reconfig.last_entry(channel, predicate)
   end
 end
 
--- Marks a parameter change as reverted in the journal. `set` is the number of that change.
-local function mark_undone(channel, set)
-  local private = channel[PRIVATE]
-  private.world:input { "undone", private.label, tonumber(set) }
-  C.neap_journal_mark_undone(private.pointer.journal, set)
-end
-
 -- ---- Mode switches ------------------------------------------------------------------------------
 
 -- Checks the layers named in `plans`, a list of parameter changes. Returns the name of a layer that
@@ -592,7 +589,8 @@ function reconfig.await_mode_switch(channel, plans, deadline)
   local layer, gone = switching_layer(channel, plans)
   while layer do
     local waiter = private.world:waiter()
-    table.insert(private.mode_waiters, { layer = layer, waiter = waiter })
+    waiter.layer = layer
+    table.insert(private.mode_waiters, waiter)
     local ok, code, detail = reconfig.wait(channel, waiter, deadline)
     if not ok then return nil, code, detail or errors.detail { missing = {}, committed = true } end
     layer, gone = switching_layer(channel, plans)
@@ -610,16 +608,16 @@ function reconfig.on_mode_switched(channel, layer, code, unconfirmed)
   local private = channel[PRIVATE]
   local waiting = private.mode_waiters
   private.mode_waiters = {}
-  for _, entry in ipairs(waiting) do
-    if layer ~= "" and layer ~= entry.layer then
-      table.insert(private.mode_waiters, entry)
+  for _, waiter in ipairs(waiting) do
+    if layer ~= "" and layer ~= waiter.layer then
+      table.insert(private.mode_waiters, waiter)
     elseif code < 0 then
       local missing = {}
       for index, item in ipairs(unconfirmed) do missing[index] = item.name end
-      entry.waiter.wake(nil, errors.code_name(code),
-        errors.detail { missing = missing, committed = true })
+      local detail = errors.detail { missing = missing, committed = true }
+      waiter.wake(nil, errors.code_name(code), detail)
     else
-      entry.waiter.wake(true)
+      waiter.wake(true)
     end
   end
 end
@@ -629,8 +627,9 @@ end
 -- The handle of a parameter change that is being applied at all members.
 local Request = Handle.subclass()
 
-function Request.new(world, id, undoes)
-  return setmetatable({ world = world, waiters = {}, id = id, undoes = undoes }, Request)
+function Request.new(channel, id, undoes)
+  return setmetatable({ channel = channel, world = channel[PRIVATE].world, waiters = {}, id = id,
+    undoes = undoes }, Request)
 end
 
 function Request.__tostring(request)
@@ -656,8 +655,14 @@ function reconfig.group_settings(channel)
   return settings, tonumber(group.epoch)
 end
 
-local function finish(channel, request, code, epoch, text)
-  if request.undoes and epoch > 0 then mark_undone(channel, request.undoes) end
+-- Completes a group-wide change with the payload of a settings_done event.
+function Request.on_done(request, payload)
+  local channel, code, epoch = request.channel, payload.code, tonumber(payload.epoch)
+  local m = payload.detail
+  local text = m ~= nil and m.len > 0 and ffi.string(m.body, m.len) or ""
+  if request.undoes and epoch > 0 then
+    commands.run(channel[PRIVATE], "undone", { set = request.undoes })
+  end
   if code == C.NEAP_TIMEOUT then
     local missing = {}
     for name in text:gmatch "[^\n]+" do missing[#missing + 1] = name end
@@ -672,32 +677,6 @@ local function finish(channel, request, code, epoch, text)
   request:finish(true, entry or reconfig.empty_entry(channel, epoch))
 end
 
---- Completes a group-wide parameter change with the result that the settings layer reported.
----@param channel neap.Channel
----@param payload ffi.cdata* of the settings_done event
-function reconfig.on_group_result(channel, payload)
-  local requests = channel[PRIVATE].pending_changes
-  local request = requests[payload.request_id]
-  requests[payload.request_id] = nil
-  local m = payload.detail
-  local text = m ~= nil and m.len > 0 and ffi.string(m.body, m.len) or ""
-  if request then finish(channel, request, payload.code, tonumber(payload.epoch), text) end
-end
-
---- Fails all pending parameter changes, because the stack has closed, failed or restarted.
----@param private table the channel's private state
----@param code string
----@param detail? string
-function reconfig.fail_pending(private, code, detail)
-  for _, entry in ipairs(private.mode_waiters) do entry.waiter.wake(nil, code, detail) end
-  private.mode_waiters = {}
-  for _, request_id in ipairs(keys.sorted(private.pending_changes)) do
-    local request = private.pending_changes[request_id]
-    private.pending_changes[request_id] = nil
-    request:finish(nil, code, detail)
-  end
-end
-
 -- Submits a group-wide change and waits for it, unless `options.wait` is false. Returns the results
 -- of stack:set.
 local function request_change(channel, plans, options)
@@ -705,8 +684,8 @@ local function request_change(channel, plans, options)
   options.timeout = reconfig.time_left(channel, options)
   local request_id, problem = submit(channel, plans, options)
   if request_id < 0 then return errors.failure(request_id, problem) end
-  local request = Request.new(private.world, request_id, options.undoes)
-  private.pending_changes[request_id] = request
+  local request = Request.new(channel, request_id, options.undoes)
+  private.requests[request_id] = request
   if options.wait == false then return request end
   request.waiters[1] = private.world:waiter()
   reconfig.wait(channel, request.waiters[1])
@@ -737,7 +716,7 @@ function reconfig.apply_step(channel, plans, options)
   local code, problem = submit(channel, plans, options)
   if code < 0 then return errors.failure(code, problem) end
   local entry = reconfig.last_entry(channel, function() return true end)
-  if options.undoes then mark_undone(channel, options.undoes) end
+  if options.undoes then commands.run(channel[PRIVATE], "undone", { set = options.undoes }) end
   local ok, detail
   ok, code, detail = reconfig.await_mode_switch(channel, plans)
   if not ok then return nil, code, detail end
@@ -779,9 +758,7 @@ function reconfig.replay(channel, entry, edit)
     plans[index] = reconfig.plan(channel, item[1], item[2], assignment, item.member)
   end
   private.replayed_step = entry.more and plans or nil
-  if entry.more then return end
-  submit(channel, plans, { all = entry.all, undo = entry.undo, timeout = entry.timeout,
-    below_epoch = entry.below_epoch, is_dry_run = entry.is_dry_run, trial_by = entry.trial_by })
+  if not entry.more then submit(channel, plans, entry) end
 end
 
 --- Implements stack:set, which documents the parameters and results.
@@ -801,7 +778,7 @@ end
 ---@param f function
 ---@return neap.Handle handle
 function reconfig.start(channel, f)
-  local request = Request.new(channel[PRIVATE].world)
+  local request = Request.new(channel)
   request.world:spawn(function() request:finish(f()) end,
     function(problem) request:finish(nil, "refused", errors.text(problem)) end)
   return request

@@ -9,11 +9,13 @@ local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
 local Services = require "neap.channel.services"
 local argument = require "neap.base.argument"
+local commands = require "neap.channel.commands"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local message = require "neap.runtime.message"
 local quantity = require "neap.base.quantity"
 local require_lazily = require "neap.base.lazy"
+local send_options = require "neap.channel.send_options"
 
 ---@module "neap.base.serialize"
 local serialize = require_lazily "neap.base.serialize"
@@ -23,7 +25,6 @@ local describe = errors.describe
 local Rpc = {}
 Rpc.__index = Rpc
 
-local DEFAULT_TIMEOUT = bit.bnot(0ULL)
 local STATUS = { [C.NEAP_CALL_NOT_RUN] = "not run", [C.NEAP_CALL_UNKNOWN] = "unknown",
   [C.NEAP_CALL_RAN] = "ran" }
 local MODES = { all = C.NEAP_CALL_ALL, first = C.NEAP_CALL_FIRST, majority = C.NEAP_CALL_MAJORITY }
@@ -152,7 +153,7 @@ end
 --- Fails all pending calls, because the stack has closed, failed or restarted.
 ---@param code string
 ---@param detail? string
-function Rpc:fail_pending(code, detail)
+function Rpc:fail_calls(code, detail)
   for _, waiting in ipairs(self:list_pending()) do wake(waiting, code, detail) end
   self.waiting, self.first_free = {}, 1
 end
@@ -176,29 +177,24 @@ local function to_names(self, to)
   return names
 end
 
---- Starts a call in the C channel, without sending its request. A replay calls this too.
+--- Starts a call in the C channel, without sending its request. This is the command "call".
 ---@param args table the fields of struct neap_call_args, with `to` as a list of strings
----@return ffi.cdata*|nil call struct neap_call, borrowed
----@return string? code
+---@return integer code 0 if `self.started[0]` is the call, or a negative error code
 ---@return string? detail
 function Rpc:start(args)
   local private, to = self.private, args.to
-  if private.closed or private.layer_error then
-    return errors.failure("closed", private.layer_error)
-  end
-  if not private.view then return errors.failure "not joined" end
-  if self.world.tracks_input then self.world:input { "call", private.label, args } end
+  if not private.view then return C.NEAP_NOT_JOINED end
   local names = to and to_names(self, to)
   self.names = names -- The struct does not keep the array from being collected.
-  local call, c_args = self.started, self.c_args
+  local c_args = self.c_args
   c_args.to, c_args.to_count = names, to and #to or 0
   c_args.no_loopback, c_args.mode = args.no_loopback or false, args.mode
   c_args.correlator, c_args.len = args.correlator, args.len
   c_args.is_from_handler = args.is_from_handler or false
-  c_args.timeout = args.timeout or DEFAULT_TIMEOUT
+  c_args.timeout = send_options.c_timeout(args.timeout)
   self.world:now() -- Updates the clock from which the timeout counts.
-  local code = C.neap_channel_call(private.pointer, c_args, call)
-  if code == 0 then return call[0] end
+  local code = C.neap_channel_call(private.pointer, c_args, self.started)
+  if code == 0 then return 0 end
   local detail = code == C.NEAP_WOULD_BLOCK
       and ("%d calls are pending at %s; make fewer at a time"):format(
         private.pointer.calls.pending_count, self.channel.name)
@@ -206,7 +202,7 @@ function Rpc:start(args)
       and "with consensus, there are no calls; join a second group for them"
     or code == C.NEAP_REFUSED and ("%d members are more than a view has"):format(#to)
     or code == C.NEAP_TOO_BIG and private.sender:describe_too_big(args.len) or nil
-  return errors.failure(code, detail)
+  return code, detail
 end
 
 local function is_list(to) return type(to) == "table" and not to.stack end
@@ -266,7 +262,7 @@ local function send_to(self, call, body, args, result)
   local is_inspection = args.correlator == C.NEAP_CORRELATOR_INSPECTION
   local entry = sender:send_request { body = body, to = peer, stream = false,
     borrowed_len = type(body) == "cdata" and args.len,
-    flags = is_inspection and C.NEAP_INSPECTION + C.NEAP_OOB or 0,
+    flags = is_inspection and C.NEAP_INSPECTION + C.NEAP_OOB,
     no_loopback = args.no_loopback and not peer or false, correlator = args.correlator,
     call_id = tonumber(call.id) }
   return entry
@@ -311,9 +307,10 @@ end
 
 -- Makes a call. Returns its results, and a code and a detail if it has failed; see also `wake`.
 local function perform(self, args, body, is_single)
-  local call, code, detail = nil, "refused", deadlock_reason(self, args)
-  if not detail then call, code, detail = self:start(args) end
-  if not call then return not_started(self, args, code, detail) end
+  local code, detail = "refused", deadlock_reason(self, args)
+  if not detail then code, detail = commands.run(self.private, "call", args) end
+  if code ~= 0 then return not_started(self, args, select(2, errors.failure(code, detail))) end
+  local call = self.started[0]
   local waiter = add_waiting(self, call, args.correlator ~= BYTES, is_single)
   local queued = send_request(self, call, body, args)
   serialize.give_back(body)

@@ -13,6 +13,7 @@
 
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
+local commands = require "neap.channel.commands"
 local coroutine = require "neap.base.coroutine"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
@@ -50,6 +51,7 @@ local describe = errors.describe
 ---@field running_count integer the number of those that are not idle
 ---@field idle_runner Runner|false
 ---@field dispatch any struct neap_dispatch
+---@field reply_args table of the command "reply"; reused, so that a reply allocates nothing
 local Services = {}
 Services.__index = Services
 
@@ -83,7 +85,7 @@ function Services.new(channel)
   local self = setmetatable({
     channel = channel, private = channel[PRIVATE], world = channel[PRIVATE].world,
     by_name = {}, by_id = {}, last_id = 0, running = {}, running_count = 0, idle_runner = false,
-    dispatch = ffi.new "struct neap_dispatch",
+    dispatch = ffi.new "struct neap_dispatch", reply_args = {},
   }, Services)
   for _, name in ipairs(keys.sorted(Services.defaults)) do
     self:serve(name, function(...) return Services.defaults[name](channel, ...) end)
@@ -127,19 +129,17 @@ end
 
 -- ---- Replies ------------------------------------------------------------------------------------
 
---- Answers a request, as neap_channel_reply does. A replay calls this too.
+--- Answers a request, as neap_channel_reply does.
 ---@param id integer
 ---@param code integer 0, or a negative error code
 ---@param body? string|ffi.cdata* the result, or the explanation of the error; see serialize.lend
 ---@param len? integer its size, if it is not a string
 function Services:reply(id, code, body, len)
-  local private, world = self.private, self.world
-  if private.closed or private.layer_error then return end
-  if world.tracks_input then
-    body = serialize.keep(body, len)
-    world:input { "reply", private.label, id, code, body = body }
-  end
-  C.neap_channel_reply(private.pointer, id, code, body, len or body and #body or 0)
+  if self.world.tracks_input then body = serialize.keep(body, len) end
+  local args = self.reply_args
+  args.id, args.code, args.body, args.len = id, code, body, len or false
+  commands.run(self.private, "reply", args)
+  args.body = nil
   serialize.give_back(body)
 end
 

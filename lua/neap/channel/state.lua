@@ -16,9 +16,9 @@ local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
 local StateWatch = require "neap.channel.state_watch"
+local commands = require "neap.channel.commands"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
-local events = require "neap.runtime.events"
 local ffi = require "ffi"
 local message = require "neap.runtime.message"
 local quantity = require "neap.base.quantity"
@@ -72,7 +72,6 @@ function State.new(channel)
     loading = nil, -- The name of the requester's handler that has not returned.
     loader = nil, -- The coroutine that runs it.
     event_waiters = {}, -- Woken by every event; see wait_for_event.
-    args = ffi.new "struct neap_state_args",
   }, State)
 end
 
@@ -94,13 +93,8 @@ end
 ---@param bytes? number bytes read so far (state_consumed)
 ---@return integer code 0 or a negative error code
 function State:send_event(name, request_id, reason, bytes)
-  if self.private.closed then return C.NEAP_CLOSED end
-  -- The recording format stores the number in every "state" entry under the key `time`.
-  self.world:input { "state", self.private.label, name, request_id, bytes = reason, time = bytes }
-  local args = self.args
-  args.request_id, args.consumed_bytes = request_id, bytes or 0
-  args.data, args.len = reason, reason and #reason or 0
-  return C.neap_channel_send_state(self.private.pointer, events.describe(name).kind, args)
+  return commands.run(self.private, "state_event",
+    { event = name, request_id = request_id, reason = reason, consumed_bytes = bytes })
 end
 
 local function wait_for_event(self)
@@ -136,24 +130,12 @@ end
 
 -- ---- Provider -----------------------------------------------------------------------------------
 
---- Sends as much of `text` from `offset` on as flow control allows. Never yields.
----@param total number size of the whole state, or 0
----@return integer accepted bytes, or a negative error code
-function State:try_write(request_id, text, offset, total)
-  local accepted = tonumber(C.neap_channel_write_state(self.private.pointer, request_id,
-    ffi.cast("const char *", text) + offset, #text - offset, total))
-  if accepted > 0 and self.world.tracks_input then
-    self.world:input { "state", self.private.label, "state_write", request_id,
-      bytes = text:sub(offset + 1, offset + accepted), time = tonumber(total) }
-  end
-  return accepted
-end
-
 -- Sends `text`, and yields while flow control holds it back. Fails if the transfer was cancelled.
 local function write(self, session, text)
   local offset = 0
   while not session.stopped and not self.private.closed do
-    local accepted = self:try_write(session.request_id, text, offset, session.total)
+    local accepted = commands.run(self.private, "state_write", { request_id = session.request_id,
+      bytes = text, offset = offset, total_bytes = tonumber(session.total) })
     session.stopped = accepted < 0 -- The event state_stop may still be on its way.
     if session.stopped then break end
     offset = offset + accepted
@@ -189,9 +171,7 @@ local function new_writer(self, session)
 end
 
 local function digest(self, kind, request_id)
-  self.world:input { "digest", self.private.label, kind, request_id }
-  return core.state_digest(self.world.handle, self.private.id, events.describe(kind).kind,
-    request_id)
+  return commands.run(self.private, "digest", { event = kind, request_id = request_id })
 end
 
 --- Tells the layer that the running "state_request" handler has a copy of the state, so that a raft
@@ -506,16 +486,14 @@ end
 ---@param payload ffi.cdata* borrowed
 function State:on_drain(payload)
   if self.world.player then return end
-  local barrier_id = payload.barrier_id
+  local barrier_id = tonumber(payload.barrier_id)
   local timer = payload.peer ~= nil and watch(self, payload.request_id,
     message.address(payload.peer), function(it) return not it.is_transfer end, true)
   self.world:start(function()
     local ok = self.private.dispatcher:drain()
     if timer then timer.wake() end
-    if self.private.closed then return end
     local code = ok and 0 or C.NEAP_TIMEOUT
-    self.world:input { "drained", self.private.label, tonumber(barrier_id), code }
-    C.neap_channel_drained(self.private.pointer, barrier_id, code)
+    commands.run(self.private, "drained", { barrier_id = barrier_id, code = code })
   end)
 end
 
@@ -532,20 +510,6 @@ local function refusal(self)
   elseif self.private.services:in_service() then
     return "refused", "get_state in a service would wait for itself; use neap.spawn"
   end
-end
-
---- Asks the C channel to start a transfer. Never yields.
----@param provider? ffi.cdata* struct neap_peer
----@return integer result a request id, 0 if there is nothing to fetch, or a negative error code
----@return string? reason
-function State:start(provider)
-  local reason = ffi.new "const char *[1]"
-  local id = tonumber(C.neap_channel_get_state(self.private.pointer, provider, 0, reason))
-  if id >= 0 then
-    self.world:input { "state", self.private.label, "get_state", id,
-      to = provider and message.address(provider) }
-  end
-  return id, reason[0] ~= nil and ffi.string(reason[0]) or nil
 end
 
 -- Ends a fetch that has reached its time limit, and returns the detail for get_state. The limit of
@@ -584,7 +548,7 @@ function State:get(options)
     peer, code, detail = self.private.sender:peer(options.from)
     if not peer then return nil, code, detail end
   end
-  local id, reason = self:start(peer)
+  local id, reason = commands.run(self.private, "get_state", { to = peer })
   if id < 0 then return errors.failure(id, reason) end
   if id == 0 then return true, { from = peer and self.channel.name, bytes = 0 } end
   local fetch = { request_id = id, chunks = {}, bytes = 0, attempt = 1,
@@ -620,7 +584,7 @@ end
 --- Ends incoming and outgoing state transfers, because the stack has closed, failed or restarted.
 ---@param code string the error code that a pending channel:get_state returns
 ---@param detail? string the explanation returned with it
-function State:fail_pending(code, detail)
+function State:end_transfers(code, detail)
   local fetch, session = self.fetch, self.session
   self.fetch, self.session = nil, nil
   if session then

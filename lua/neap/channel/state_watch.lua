@@ -32,9 +32,9 @@ end
 -- Does the same for the synchronous multicasts that lack the ack of the member `name`, or of the
 -- provider, which delivers no multicasts either.
 local function add_multicasts(waits, private, name, provider)
-  for _, handle in keys.each(private.pending_sends) do -- any order: the result is a set
-    local missing = keys.set(handle.missing)
-    if not handle.entry.to and (missing[name] or missing[provider]) then
+  for _, handle in keys.each(private.requests) do -- any order: the result is a set
+    local missing = handle.entry and not handle.entry.to and keys.set(handle.missing)
+    if missing and (missing[name] or missing[provider]) then
       for _, waiter in ipairs(handle.waiters) do
         if not waiter.done then waits[waiter.co] = waiter end
       end

@@ -25,9 +25,9 @@ local Sim = require "neap.sim"
 local argument = require "neap.base.argument"
 local attribute = require "neap.runtime.attribute"
 local classes = require "neap.stack.classes"
+local commands = require "neap.channel.commands"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
-local events = require "neap.runtime.events"
 local format = require "neap.base.format"
 local fs = require "neap.base.fs"
 local guarantees = require "neap.runtime.guarantees"
@@ -204,68 +204,26 @@ function actions.takes(self, entry)
   private.handlers[entry[3]] = entry[4] and handler or nil
 end
 
--- Delivers the messages that were queued while the channel had no message handler. The recorded
--- application set a handler at this point.
-function actions.serve(self, entry)
+local function play_command(self, entry)
   local _, private = channel_of(self, entry)
-  private.dispatcher:deliver_waiting()
+  if entry.to and not private.by_address[entry.to] then
+    self:diverged(entry.to .. " is not a member")
+  end
+  commands.replay(private, entry)
 end
 
-function actions.hold(self, entry)
-  local _, private = channel_of(self, entry)
-  private.dispatcher.is_held = entry[3]
-end
+for name in keys.each(commands.declared) do actions[name] = play_command end -- any order
 
--- Replays the yield or the later return of a view, block or unblock callback in ordered delivery.
-function actions.event_waits(self, entry)
-  local _, private = channel_of(self, entry)
-  private.dispatcher:set_event_waits(entry[3])
+-- In the recordings of 0.3, this entry stands for three commands. It has the number as `time`, and
+-- the text as `bytes`.
+function actions.state(self, entry)
+  local label, event, id, text, number = entry[2], entry[3], entry[4], entry.bytes, entry.time
+  if event == "get_state" then return play_command(self, { event, label, to = entry.to }) end
+  if event == "state_write" and text then
+    return play_command(self, { event, label, id, bytes = text, total_bytes = number })
+  end
+  play_command(self, { "state_event", label, event, id, reason = text, consumed_bytes = number })
 end
-
--- Tells the stack whether the recorded application had a "membership" handler from this point on.
--- That handler chooses the order of the members in a new view.
-function actions.policy(self, entry)
-  local _, private = channel_of(self, entry)
-  if private.pointer then C.neap_channel_set_policy(private.pointer, entry[3]) end
-end
-
--- Replays the member order that the application's "membership" handler chose for a new view.
-function actions.ordered(self, entry)
-  local _, private = channel_of(self, entry)
-  require("neap.channel.policy").order(private.pointer, entry[3], entry[4])
-end
-
-local function peer_of(self, private, address)
-  if address == nil then return nil end
-  return private.by_address[address] or self:diverged(address .. " is not a member")
-end
-
-function actions.send(self, entry)
-  local _, private = channel_of(self, entry)
-  private.sender:try {
-    body = entry.body, flags = entry.flags or 0, stream = entry.to or "all",
-    to = peer_of(self, private, entry.to), no_loopback = entry.no_loopback, rsvp = entry.rsvp,
-    ack_on = entry.ack_on, wait_for = entry.wait_for, timeout = entry.timeout, flush = entry.flush,
-    correlator = entry.correlator, call_id = entry.call_id, is_table = entry.is_table,
-  }
-end
-
-function actions.flush(self, entry)
-  local _, private = channel_of(self, entry)
-  require("neap.channel.flush").start(private, entry[3])
-end
-
-function actions.barrier(self, entry)
-  local _, private = channel_of(self, entry)
-  require("neap.channel.read_barrier").start(private, entry[3])
-end
-
-function actions.leave(self, entry)
-  local _, private = channel_of(self, entry)
-  core.leave(private.world.handle, private.id, entry[3])
-end
-
-function actions.close(self, entry) channel_of(self, entry):close() end
 
 function actions.change(self, entry)
   local channel, copy = channel_of(self, entry), keys.deep_copy(entry)
@@ -277,54 +235,14 @@ end
 
 function actions.edit(self, entry)
   local layer = entry[5] and layer_of(self, entry[5])
-  require("neap.channel.layer_edit").replay(channel_of(self, entry), entry, layer)
-end
-
--- Flags a parameter change as reverted in the channel's journal, as stack:undo did in the recorded
--- run.
-function actions.undone(self, entry)
-  local _, private = channel_of(self, entry)
-  if private.pointer then C.neap_journal_mark_undone(private.pointer.journal, entry[3]) end
+  local edit = require("neap.channel.layer_edit").new(entry[3], entry[4], entry.below, layer)
+  require("neap.channel.reconfig").replay(channel_of(self, entry), entry, edit)
 end
 
 function actions.op(self, entry)
   local channel = channel_of(self, entry)
   local stack = channel.stack
   pcall(function() return stack[entry[3]][entry[4]](stack[entry[3]], unpack(entry[5])) end)
-end
-
-function actions.state(self, entry)
-  local channel, private = channel_of(self, entry)
-  local name, state = entry[3], channel:state_transfers()
-  if name == "get_state" then
-    state:start(peer_of(self, private, entry.to))
-  elseif name == "state_write" and entry.bytes then
-    state:try_write(entry[4], entry.bytes, 0, entry.time or 0)
-  else
-    state:send_event(name, entry[4], entry.bytes, entry.time)
-  end
-end
-
--- Replays a "digest" entry: tells the stack that the application began or finished reading its
--- state for a state transfer. The stack takes a digest at both points.
-function actions.digest(self, entry)
-  local _, private = channel_of(self, entry)
-  local event = events.describe(entry[3])
-  core.state_digest(private.world.handle, private.id, event.kind, entry[4])
-end
-
-function actions.drained(self, entry)
-  local _, private = channel_of(self, entry)
-  C.neap_channel_drained(private.pointer, entry[3], entry[4])
-end
-
-function actions.call(self, entry)
-  channel_of(self, entry):call_endpoint():start(entry[3])
-end
-
-function actions.reply(self, entry)
-  local _, private = channel_of(self, entry)
-  private.services:reply(entry[3], entry[4], entry.body)
 end
 
 function actions.stop(self) self.world:stop() end
@@ -643,6 +561,14 @@ local function drive(self, limit)
   end
 end
 
+-- Plays the next entry while the event loop is not running.
+local function play_next(self)
+  local entry = self.entries[self.index]
+  if not entry or entry[1] == "end" then return finish(self, entry) end
+  if entry[1] ~= "run" and entry[1] ~= "settle" then return perform(self, entry) end
+  self.driving, self.index = entry, self.index + 1
+end
+
 --- Continues the replay. Raises an error if it diverges from the recording.
 ---@api player:play
 ---@param time? number virtual time at which to pause, in nanoseconds (default: play to the end)
@@ -654,17 +580,10 @@ function Player:play(time)
     local result = self.driving and drive(self, limit)
     if result then return result end
     local entry = self.entries[self.index]
-    local is_drive = entry and (entry[1] == "run" or entry[1] == "settle")
-    if not entry or entry[1] == "end" then
-      finish(self, entry)
-    elseif self.world:now() >= limit and limit ~= (self.failure and self.failure.time) then
-      return "time" -- A failure, in contrast, follows the calls that were made at its time.
-    elseif is_drive then
-      self.driving = entry
-      self.index = self.index + 1
-    else
-      perform(self, entry)
-    end
+    local is_over = self.world:now() >= limit and limit ~= (self.failure and self.failure.time)
+    -- A failure follows the calls that were made at its time, so those are still played.
+    if is_over and entry and entry[1] ~= "end" then return "time" end
+    play_next(self)
   end
   return "end"
 end
@@ -673,8 +592,8 @@ end
 --- The parameters and the result are those of World:drive.
 function Player:step(goal, stepping)
   while not self.detached do
-    local entry = self.driving or self.entries[self.index]
-    if self.driving then
+    local entry = self.driving
+    if entry then
       local position, to = find_halt(self), entry.to or FOREVER
       local result = self.world:drive(math.min(to, goal), entry[1] == "settle", nil, { once = true,
         again = stepping.again, steps = position and position.steps,
@@ -682,12 +601,8 @@ function Player:step(goal, stepping)
       if result ~= "halt" and goal < to then return result end
       if result ~= "halt" or is_at(self, position) then self.driving = nil end
       if result == "halt" then return result end
-    elseif not entry or entry[1] == "end" then
-      finish(self, entry)
-    elseif entry[1] == "run" or entry[1] == "settle" then
-      self.driving, self.index = entry, self.index + 1
     else
-      perform(self, entry)
+      play_next(self)
     end
   end
   return self.world:drive(goal, false, nil, stepping)

@@ -3114,7 +3114,7 @@ return {
     { name = "rpc-call-out-of-band",
       specs = { "lua/channel/rpc_spec" },
       doc = "Ordinary calls are sent out of band, and overtake the caller's earlier messages.",
-      from = "flags = is_inspection and C.NEAP_INSPECTION + C.NEAP_OOB or 0",
+      from = "flags = is_inspection and C.NEAP_INSPECTION + C.NEAP_OOB",
       to = "flags = C.NEAP_INSPECTION + C.NEAP_OOB" },
   },
   ["lua/neap/debug/linearizability/values.lua"] = {

@@ -304,11 +304,15 @@ function Snapshot.undelivered_bytes(_, channel)
 end
 
 --- Returns the handle of the synchronous send with a request id, or nil.
-function Snapshot.send_handle(_, channel, id) return channel[PRIVATE].pending_sends[id] end
+function Snapshot.send_handle(_, channel, id) return channel[PRIVATE].requests[id] end
 
 --- Returns the number of calls of channel:read_barrier that have not returned.
 function Snapshot.pending_reads(_, channel)
-  return #keys.sorted(channel[PRIVATE].pending_reads)
+  local count = 0
+  for _, handle in keys.each(channel[PRIVATE].requests) do -- any order: a count
+    if handle.is_barrier then count = count + 1 end
+  end
+  return count
 end
 
 --- Returns the number of sends that wait for capacity.
