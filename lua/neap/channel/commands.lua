@@ -124,7 +124,7 @@ end }
 -- Replies to the layer with an event. state_stop has a `reason`, and state_consumed a byte count.
 rows.state_event = { "event", "request_id", named = { "reason", "consumed_bytes" },
   needs = "channel", run = function(private, args)
-    local c_args = ffi.new "struct neap_state_args"
+    local c_args = ffi.new "struct neap_state_args" --[[@as any]]
     c_args.request_id, c_args.consumed_bytes = args.request_id, args.consumed_bytes or 0
     c_args.data, c_args.len = args.reason, args.reason and #args.reason or 0
     return C.neap_channel_send_state(private.pointer, events.describe(args.event).kind, c_args)
@@ -161,7 +161,7 @@ local function record(private, name, args)
   local entry = { name, private.label, row.is_nested and args or nil }
   for index, field in ipairs(row) do entry[index + 2] = args[field] end
   for _, field in ipairs(row.named or {}) do entry[field] = args[field] or nil end
-  entry.to = entry.to and message.address(entry.to)
+  entry.to = entry.to and message.address(args.to)
   private.world:input(entry)
 end
 
