@@ -79,6 +79,7 @@ local NO_STEPPING = {}
 -- On a real network, how long (ns) coroutines that keep waking each other may delay sockets and
 -- timers. A guess: long compared to one poll, and short compared to the timers of the layers.
 local TIME_SLICE = 200e3
+World.TIME_SLICE = TIME_SLICE
 -- In a simulation, how many coroutines may be woken before virtual time must advance. A guess.
 local MAX_WAKEUPS = 1000000
 local UNHANDLED_MAX = 16 -- Further unhandled errors are only counted.
@@ -92,6 +93,10 @@ local current_coroutine
 --- Returns the world (event loop or simulation) that resumed the running coroutine.
 ---@return table|nil world
 function World.current() return current end
+
+--- Returns the running coroutine if this world has resumed it.
+---@return thread|false
+function World:running() return current == self and current_coroutine end
 
 --- Returns the simulated program to which the running code belongs, if any.
 ---@return Program|nil
@@ -192,13 +197,13 @@ function World.each() return keys.each(worlds) end -- any order: as documented
 --- Creates the Lua object for a C event loop or simulator, as returned by core.real or core.sim.
 ---@param handle userdata
 ---@param env table receives the functions that C calls
----@param is_sim? boolean
+---@param kind table the methods and constants of this kind of world
 ---@return table world
-function World.new(handle, env, is_sim)
+function World.new(handle, env, kind)
   local world = setmetatable({
     handle = handle,
     pointer = ffi.cast("struct neap_world *", core.pointer(handle)),
-    logger = Logger.attach(handle, is_sim),
+    logger = Logger.attach(handle, kind.is_sim),
     next_item = ffi.new "struct neap_delivery", -- output parameter for World:drain
     channels = {}, -- by channel id
     classes = {}, -- by its address, the Lua code for each struct neap_class that C may refer to
@@ -248,6 +253,7 @@ function World.new(handle, env, is_sim)
     guards = setmetatable({}, { __mode = "kv" }),
     failure_handlers = setmetatable({}, { __mode = "k" }), -- by coroutine, until it ends
   }, World)
+  for name, value in keys.each(kind) do world[name] = value end -- any order: a copy
   world.finalizer = new_finalizer(world)
   worlds[address_of(world.pointer)] = world
   env[1] = errors.traceback
@@ -499,23 +505,6 @@ function World:start(f, ...)
   return co
 end
 
---- Gives the calling coroutine to the process of a member that it has created with neap.join,
---- unless it has an owner. If it then creates another member, it is a test and not a member's code.
----@param process Process
-function World:adopt(process)
-  local co = current_coroutine
-  if self.owner ~= process then self:disown() end
-  if self.owner or self.adopted[co] == false then return end
-  self.adopted[co], self.owners[co], self.owner = true, process, process
-end
-
---- Undoes World:adopt for good, because the calling coroutine acts as a test.
-function World:disown()
-  local co = current == self and current_coroutine
-  if not (co and self.adopted[co]) then return end
-  self.adopted[co], self.owners[co], self.owner = false, nil, nil
-end
-
 --- Queues a function for the event loop to call, in order with the coroutines that are ready.
 ---@param f function must not yield
 function World:defer(f)
@@ -543,7 +532,7 @@ local function run_queued(world)
   end
 end
 
-local function raise_livelock(world, cause)
+function World.raise_livelock(world, cause)
   world.is_livelocked = true
   errors.raise("livelock: virtual time has stopped at %.6fs (seed %d), because %s",
     world:now() / 1e9,
@@ -557,7 +546,7 @@ function World:run_ready()
   local max_last = self.last + MAX_WAKEUPS
   while self.first <= self.last do
     if self.is_sim and self.first > max_last then
-      raise_livelock(self, "coroutines keep spawning or waking each other; use neap.sleep to wait")
+      self:raise_livelock("coroutines keep spawning or waking each other; use neap.sleep to wait")
     end
     run_queued(self)
     if self.first <= self.last and not self.is_sim then
@@ -775,21 +764,9 @@ function World:drain()
   if #self.layer_failures > 0 then self:report_layer_failures() end
 end
 
---- Passes pending events and messages to the application and runs the coroutines that are ready.
---- Unlike World:drive, it processes no packets or timers.
-function World:deliver_pending()
-  self.driving = true
-  local ok, problem = pcall(function()
-    self:drain()
-    self:run_ready()
-  end)
-  self.driving = false
-  if not ok then error(problem, 0) end
-end
-
 -- Wakes the coroutines whose deadline has passed or whose store has synced. Returns the next
 -- deadline, or FOREVER if none.
-local function wake_sleepers(world)
+function World.wake_sleepers(world)
   if world.stores[1] then store.wake_all(world.stores) end
   local sleepers = world.sleepers
   if not sleepers[1] then return FOREVER end
@@ -808,22 +785,13 @@ local function wake_sleepers(world)
   return sleepers[1] and sleepers[1].at or FOREVER
 end
 
-local function emit_output(world)
+function World.emit_output(world)
   world.logger:dispatch()
   local traces = world.traces
   for index = #traces, 1, -1 do traces[index]:print_buffered() end
 end
 
---- Does the Lua side's share of one iteration, for a world whose event loop runs in C: resumes the
---- coroutines that are due, serves the REPL, and writes out log records and traces.
-function World:run_due()
-  wake_sleepers(self)
-  self:run_ready()
-  if self.repl_server then self.repl_server:serve() end
-  emit_output(self)
-end
-
-local function next_due(world)
+function World.next_due(world)
   local sleeper = world.sleepers[1]
   return sleeper and sleeper.at or FOREVER
 end
@@ -840,7 +808,7 @@ local function run_loop(world, goal, settle, finished, stepping)
     if world.stopping or (finished and finished()) then
       result = "stop"
     else
-      local due = world.suspended and next_due(world) or wake_sleepers(world)
+      local due = world.suspended and world:next_due() or world:wake_sleepers()
       if world.first > world.last then
         result = world:step(goal, due, settle, stepping)
       elseif not world.is_sim then
@@ -888,116 +856,6 @@ function World:drive(goal, settle, finished, stepping)
 end
 
 errors.event_loop = World.drive
-
--- Runs the C event loop until the time `limit` at the latest, then prints any new trace events.
--- Returns the reason why the loop ended. `settle` and `stepping` are further conditions for ending
--- it, described at World:drive.
-local function run_engine(world, limit, settle, stepping)
-  limit = limit < FOREVER and limit or nil
-  local outcome = world.is_sim
-    and core.run(world.handle, limit, settle, stepping.once, stepping.steps, stepping.items)
-    or core.step(world.handle, limit)
-  world.suspended = outcome == "stop"
-  emit_output(world)
-  if outcome == "livelock" then
-    raise_livelock(world, "layers, timers or callbacks keep creating work without any delay")
-  end
-  return outcome
-end
-
--- Like run_engine, but pauses at regular times to sample the metrics for the HTML report.
-local function run_sampled(world, limit, settle, stepping)
-  local collector = world.collector
-  if not collector or limit == FOREVER then return run_engine(world, limit, settle, stepping) end
-  while true do
-    -- Ctrl-C takes effect only at the next simulated event, which may be far in the future. Go
-    -- straight there instead of pausing for every metrics sample on the way.
-    local slice_end = core.guard_interrupted() and limit or math.min(limit, collector.due)
-    if collector.states then collector.states:poll() end -- The application may have run.
-    local outcome = run_engine(world, slice_end, settle, stepping)
-    if collector.states then collector.states:poll() end
-    if world:now() >= collector.due then collector:sample(world:now()) end
-    if outcome ~= "time" or slice_end >= limit then return outcome end
-  end
-end
-
--- Passes pending events and messages to the application, which the debugger counts as one step.
--- Returns "halt" if `stepping` (see World:drive) asks to stop after this step, otherwise nil.
-local function deliver_step(world, stepping)
-  world:drain()
-  if stepping.once then return "halt" end
-  if not stepping.steps then return end
-  local steps, items = core.sim_position(world.handle)
-  if stepping.steps == steps and stepping.items == items then return "halt" end
-end
-
---- Runs one iteration of World:drive, which documents the other parameters: lets C process packets
---- and timers, then passes the resulting events and messages to the application.
----@param due number time at which the next sleeping coroutine must be woken
----@return string|nil reason the result for World:drive, or nil to keep running
-function World:step(goal, due, settle, stepping)
-  local player, recorder = self.player, self.recorder
-  if player then due = math.min(due, player:next_time()) end
-  if recorder then recorder:write_new_entries() end
-  local limit = math.min(goal, due)
-  local outcome = run_sampled(self, limit, settle, stepping)
-  self.quiet = outcome ~= "work"
-  if outcome == "idle" and player then limit, due = player:on_idle(limit, due) end
-  if outcome == "stop" then
-    return "halt"
-  elseif outcome == "work" then
-    return deliver_step(self, stepping)
-  elseif outcome == "idle" and limit < FOREVER and due < FOREVER then
-    -- Only background timers remain, but a coroutine is sleeping: advance to its deadline.
-    if recorder then recorder:idle(limit) end
-    outcome = run_sampled(self, limit, false, stepping)
-    if outcome == "stop" then return "halt" end
-    if outcome == "work" then return deliver_step(self, stepping) end
-    if due > goal then return "time" end
-  elseif outcome == "idle" then
-    return "idle"
-  elseif self:now() >= goal and due > goal then
-    return "time"
-  end
-end
-
-local function poll(world)
-  world:step(FOREVER, 0, false, NO_STEPPING)
-  wake_sleepers(world)
-  world:run_ready()
-end
-
---- Runs one iteration of a real event loop without blocking, on behalf of another event loop.
-function World:poll()
-  if self:is_inherited() then return end
-  self.driving, self.armed = true, false
-  local ok, problem = pcall(poll, self)
-  self.driving = false
-  if not ok then error(problem, 0) end
-end
-
---- Prepares for another event loop to block until the descriptor of core.loop_fd is readable, and
---- then call World:poll. Work that is created in the meantime also makes the descriptor readable.
----@return string state "work" if World:poll must be called without blocking, "idle" if there is
----  nothing to wait for, or "waiting"
-function World:arm()
-  local due = self.first <= self.last and 0 or next_due(self)
-  local state = C.neap_bind_loop_arm(self.pointer, due)
-  self.armed = state ~= C.NEAP_STEP_WORK
-  return not self.armed and "work" or state == C.NEAP_STEP_IDLE and "idle" or "waiting"
-end
-
---- Repeats World:poll for about TIME_SLICE while there is work. A message and its ack take several
---- iterations, and a round through the host's loop can be much slower than one of them.
-function World:poll_for_host()
-  local deadline = self:now() + TIME_SLICE
-  repeat self:poll() until self:arm() ~= "work" or self:now() >= deadline
-end
-
---- Like World:arm, but the descriptor also becomes readable if there is work already.
-function World:arm_for_host()
-  if self:arm() == "work" then C.neap_bind_loop_signal(self.pointer) end
-end
 
 --- Makes the running event loop (World:drive) return before its next iteration.
 function World:stop()

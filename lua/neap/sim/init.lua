@@ -12,6 +12,7 @@ local C = require "neap.base.cdef"
 local Logger = require "neap.runtime.logger"
 local Options = require "neap.base.options"
 local Recorder = require "neap.runtime.recorder"
+local SimWorld = require "neap.sim.world"
 local World = require "neap.runtime.world"
 local argument = require "neap.base.argument"
 local capture = require "neap.runtime.capture"
@@ -222,9 +223,8 @@ function Sim.new(options)
   Logger.warn_of_luajit()
   order.install()
   if World.seeds_math_random then math.randomseed(seed) end
-  local handle, env = core.sim(seed, log)
-  local world = World.new(handle, env, true)
-  world.is_sim, world.seed, world.log_size = true, seed, log
+  local world = SimWorld.new(seed, log)
+  world.seed, world.log_size = seed, log
   world.pointer.checking = options.checking ~= false
   world.pointer.samples_checks = not package.loaded.busted
   world.pointer.direct = options.direct == true
@@ -233,7 +233,7 @@ function Sim.new(options)
     return "m" .. self.generated_names
   end
   local sim = setmetatable({
-    handle = handle, world = world,
+    handle = world.handle, world = world,
     hosts = {},         -- names of all hosts, in order of first appearance
     awaited = {}, -- names that were used before they joined; see Sim:warn_unknown
     named_early = {}, -- set of all names that have been in `awaited`
