@@ -101,6 +101,11 @@ describe("dependencies between Lua modules #once", function()
       "neap.runtime.introspect", "neap.sim.replay" }, readers)
   end)
 
+  it("keep the simulator from the scheduler", function()
+    local source = require("neap.base.fs").read_file "lua/neap/runtime/world.lua"
+    for _, word in ipairs { "is_sim", "recorder", "player" } do assert.not_matches(word, source) end
+  end)
+
   it("include a require inside a function", function()
     local faulty = {
       "neap.base.a", "neap.sim",

@@ -46,7 +46,8 @@ local function run_script(path, arguments)
     io.stdout:flush()
     io.stderr:write("neap: ", escape.lines(tostring(err)), "\n")
   end
-  for _, sim in ipairs(World.list_open_sims()) do sim:close() end
+  local sim_world = package.loaded["neap.sim.world"]
+  if sim_world then sim_world.close_all() end
   return ok
 end
 
@@ -73,9 +74,10 @@ function run.main(args)
   if ok and saved_case and saved_case.is_unused then
     return 1, "NEAP_CASE: no scenario has the title of the saved case"
   end
-  if ok and World.unread_violation then
+  local sim_world = package.loaded["neap.sim.world"]
+  if ok and sim_world and sim_world.unread_violation then
     return 1, ("a checker has reported a violation: %s\nif that is intended, read sim:violations()")
-      :format(World.unread_violation)
+      :format(sim_world.unread_violation)
   end
   return ok and has_left and 0 or 1
 end

@@ -44,15 +44,8 @@ function Logger.of_process()
   return process_logger
 end
 
---- Gives a C world its logger. Raises like Logger.of_process.
----@param handle userdata the world
----@param is_sim boolean?
----@return table logger
-function Logger.attach(handle, is_sim)
-  local logger = is_sim and new(core.logger(handle)) or Logger.of_process()
-  core.set_logger(handle, logger.handle)
-  return logger
-end
+--- Creates a logger that uses the clock of a simulation. Raises like Logger.of_process.
+function Logger.for_simulation(handle) return new(core.logger(handle)) end
 
 --- Creates a logger for a simulated program, which passes its lines to `sink` by default.
 function Logger.for_program(handle, sink)

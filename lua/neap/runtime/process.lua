@@ -2,7 +2,7 @@
 --
 -- A coroutine belongs to the process that was running when it was created, world.owner. That is
 -- the member's process while a channel's messages and events are handled, and while one of its
--- coroutines runs. Coroutines of sim:spawn belong to no process; see also World:adopt.
+-- coroutines runs. Coroutines of sim:spawn belong to no process; see also SimWorld:adopt.
 --
 -- The scheduler (world.lua) sets aside the coroutines of a paused process when they become ready,
 -- and never resumes those of a dead one. A real world has runs (run.lua) instead.

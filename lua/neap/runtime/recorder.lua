@@ -326,7 +326,6 @@ end
 ---@param settle? boolean true if the run ends as soon as the simulation is idle
 function Recorder:drive(goal, settle)
   self.delivery = nil
-  if not self.world.is_sim then return end
   self.drive_entry = self:add { settle and "settle" or "run", to = goal < math.huge and goal
     or nil }
 end

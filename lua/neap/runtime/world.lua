@@ -1,5 +1,5 @@
 -- The event loop and the coroutine scheduler. A world is the environment in which channels run: it
--- provides the clock, timers and network, either real or simulated.
+-- provides the clock, timers and network. Its kind, such as that of real.lua, decides how it steps.
 --
 -- World:drive repeats three steps:
 --
@@ -9,13 +9,6 @@
 --
 -- C never calls application code, and waking a coroutine only queues it. The order of execution is
 -- therefore deterministic.
---
--- On a real network, step 1 is limited in time and step 2 always follows it, without blocking if a
--- coroutine is still ready. Coroutines that keep waking each other therefore starve nothing.
--- Step 3 is limited in time as well (csrc/core/time_slice.h), so slow handlers do not either.
---
--- A simulation can halt at a breakpoint in the middle of a step (debug/breakpoint.lua). Sleeping
--- coroutines are not woken until that step has completed, so halting does not change the run.
 
 local C = require "neap.base.cdef"
 local Logger = require "neap.runtime.logger"
@@ -31,40 +24,33 @@ local require_lazily = require "neap.base.lazy"
 ---@module "neap.runtime.store"
 local store = require_lazily "neap.runtime.store"
 
---- World.new describes the fields that every world starts with. These are set later:
+--- World.new describes the fields that every world starts with. Its kind supplies these:
 ---@class World
+---@field default_name fun(self: World): string names a member
+---@field member_of fun(self: World, owner: Process|Run?): table? the only member of an owner
+---@field run_ready fun(self: World) calls World:run_queued while coroutines are ready
+---@field step fun(self: World, goal: number, ...): string? steps 2 and 3; a result ends the drive
+---@field report_error fun(self: World, text: string, channel: table?, owner: Process|Run?) Calls
+---  World:keep_error, which describes the arguments.
+---@field wait_advice string completes the error message for code that cannot yield
+---@field wrap_resume? fun(self: World, resume: function, co: thread, ...): boolean, any
+---@field on_drive? fun(self: World, goal: number, ...) World:drive is about to run the loop
+---@field after_drive? fun(self: World, result: any) the loop has returned or raised `result`
+---@field on_finish? fun(self: World, is_collected: boolean) the channels are about to be closed
+--- These are set later:
 ---@field driving? boolean the event loop is running
 ---@field stopping? boolean World:stop was called during this World:drive
----@field between_steps? boolean the callback `again` of World:drive is running
 ---@field finalizer userdata see new_finalizer
 ---@field finished? boolean
 ---@field ended_at? number the time at which the world was finished
 ---@field first_error_time? number when the first of `unhandled` was reported
 ---@field has_failed_layer? boolean a Lua layer has stopped its stack
 ---@field hidden_layers? string see World:hide_layers
----@field default_name fun(self: World): string names a member; set by real.lua and sim/init.lua
----@field generated_names? integer the number of results of default_name
----@field wall_clock? fun(): number real worlds: the time of day
----@field wait_advice? string real worlds in another event loop: how its callbacks can wait
----@field is_guest? boolean real worlds: a host program owns the event loop and the signals
----@field stdin? table real worlds: buffered standard input (stdin.lua)
----@field is_sim? boolean
----@field sim? neap.Sim
+---@field wall_clock? fun(): number the time of day
+---@field is_guest? boolean a host program owns the event loop and the signals
+---@field stdin? table buffered standard input (stdin.lua)
 ---@field owner? Process|Run The owner of the code that is running, which also owns what that code
----  creates: a process in a simulation (process.lua), and otherwise a run (run.lua).
----@field seed? integer simulations
----@field on_fault? fun(method: string, ...) simulations: observes restarts and Sim.INPUT_METHODS
----@field on_output? fun(line: string) simulations: takes the output of programs (sim/program.lua)
----@field adapt_stack? function Simulations: gets the stack with which a program joins, and returns
----  the options `stack` and `with` to use instead.
----@field log_size? integer simulations: the capacity of the packet log
----@field in_turn? boolean simulations: a breakpoint's condition is running (debug/breakpoint.lua)
----@field collector? table simulations: samples metrics for a report (report/collector.lua)
----@field manual? ManualMode simulations: the state of manual mode (sim/manual.lua)
----@field cover_points? ffi.cdata* simulations: see scenario/coverage.lua
----@field wrap_apply? function simulations: see scenario/snapshots.lua
----@field is_stalled? boolean simulations: a test has given up waiting, and neap.why may know more
----@field is_livelocked? boolean simulations: a livelock has been reported
+---  creates (process.lua, run.lua).
 ---@field trial_count? integer the number of trials that its members have requested
 ---@field last_trial? neap.Trial the latest result of the REPL's command tune
 ---@field repl_server? table serves attached REPLs (repl/server.lua)
@@ -75,30 +61,22 @@ World.__index = World
 local unpack = unpack -- A REPL may spawn coroutines in a program that has reused this name.
 
 local FOREVER = math.huge
-local NO_STEPPING = {}
--- On a real network, how long (ns) coroutines that keep waking each other may delay sockets and
--- timers. A guess: long compared to one poll, and short compared to the timers of the layers.
-local TIME_SLICE = 200e3
-World.TIME_SLICE = TIME_SLICE
--- In a simulation, how many coroutines may be woken before virtual time must advance. A guess.
-local MAX_WAKEUPS = 1000000
 local UNHANDLED_MAX = 16 -- Further unhandled errors are only counted.
 
--- The world (event loop or simulation) that resumed the running coroutine, or nil.
+-- The world that resumed the running coroutine, or nil.
 local current
 -- The coroutine that `current` resumed. It may in turn have resumed one of the application's own,
 -- which cannot yield to the scheduler.
 local current_coroutine
 
---- Returns the world (event loop or simulation) that resumed the running coroutine.
+--- Returns the world that resumed the running coroutine.
 ---@return table|nil world
 function World.current() return current end
 
---- Returns the running coroutine if this world has resumed it.
----@return thread|false
+--- Returns the coroutine that this world has resumed, or false.
 function World:running() return current == self and current_coroutine end
 
---- Returns the simulated program to which the running code belongs, if any.
+--- Returns the program of the process (process.lua) to which the running code belongs, if any.
 ---@return Program|nil
 function World.program() return current and current.owner and current.owner.program end
 
@@ -119,20 +97,6 @@ local function failure_collector(failures)
   end
 end
 
--- The results of new_finalizer, in order of creation. The collector removes a userdata from a weak
--- table as soon as it schedules the finalizer, whereas the world's table stays in `worlds`.
-local finalizers, finalizers_created = setmetatable({}, { __mode = "v" }), 0
-
---- A checker's violation in a simulation that has ended without anyone asking for its violations.
----@type string?
-World.unread_violation = nil
-
-local function note_unread_violation(world)
-  if not world.is_sim or world.finished or world.are_violations_read then return end
-  local first = core.sim_violations(world.handle)[1]
-  World.unread_violation = World.unread_violation or first and first.text
-end
-
 -- A world that is not finished is freed by the finalizer of its handle, but the application may
 -- still hold a message, or reach a channel in a later finalizer of its own. Finalizers run in
 -- reverse order of creation, so this one runs before that of the handle.
@@ -140,13 +104,11 @@ local function new_finalizer(world)
   local proxy = newproxy(true)
   getmetatable(proxy).world = world
   getmetatable(proxy).__gc = function()
-    note_unread_violation(world)
+    if world.on_finish and not world.finished then world:on_finish(true) end
     world.finished, world.ended_at = true, world:now()
     for _, channel in ipairs(world:list_channels()) do channel:detach() end
     world.pointer, world.armed = nil, false
   end
-  finalizers_created = finalizers_created + 1
-  finalizers[finalizers_created] = proxy
   return proxy
 end
 
@@ -162,7 +124,7 @@ World.passive_callback = false
 ---@type string|nil
 World.stack_file = nil
 
---- Whether a new simulation also seeds math.random. The `neap` commands set this.
+--- Whether a new world with a seed also seeds math.random. The `neap` commands set this.
 World.seeds_math_random = false
 
 --- The REPL of each coroutine that runs a REPL input; changes.attach describes its functions.
@@ -194,34 +156,26 @@ end
 --- Iterates over all worlds that have not been collected, in any order, as `address, world`.
 function World.each() return keys.each(worlds) end -- any order: as documented
 
---- Creates the Lua object for a C event loop or simulator, as returned by core.real or core.sim.
+--- Creates the Lua object for a C world.
 ---@param handle userdata
 ---@param env table receives the functions that C calls
----@param kind table the methods and constants of this kind of world
+---@param logger table
+---@param kind table Methods that add to those of World, or replace them. They are copied into the
+---  world, because a second metatable would slow down every lookup.
 ---@return table world
-function World.new(handle, env, kind)
-  local world = setmetatable({
+function World.new(handle, env, logger, kind)
+  core.set_logger(handle, logger.handle)
+  ---@class World
+  local world = {
     handle = handle,
     pointer = ffi.cast("struct neap_world *", core.pointer(handle)),
-    logger = Logger.attach(handle, kind.is_sim),
+    logger = logger,
     next_item = ffi.new "struct neap_delivery", -- output parameter for World:drain
     channels = {}, -- by channel id
     classes = {}, -- by its address, the Lua code for each struct neap_class that C may refer to
-    closed_stacks = {}, -- in a simulation, a description of each kind of stack that has closed
     shared = {}, -- the results of self:shared, by layer class
     last_id = nil, -- id of the newest channel
-    -- The number of times that C has passed an event or a sender's messages to a channel. When a
-    -- simulation is recorded, this count identifies the point at which each application call was
-    -- made.
-    items_taken = 0,
-    draining = false, -- World:drain is running
-    quiet = true, -- the last engine step produced nothing for the application
-    recorder = nil, -- records this run (recorder.lua)
-    player = nil, -- replays a recording (sim/replay.lua)
-    -- True if application calls such as sends must be reported to World:input. That is the case
-    -- while a simulation is recorded or replayed, and while a breakpoint condition runs.
-    tracks_input = false,
-    are_violations_read = false, -- see World.unread_violation
+    tracks_input = false, -- application calls such as sends must be reported to World:input
     open_channels = {}, -- in order of creation
     ready = {}, first = 1, last = 0, -- queue of coroutines to resume and functions to call
     cancellable = setmetatable({}, { __mode = "k" }), -- set of coroutines; see spawn_cancellable
@@ -230,21 +184,17 @@ function World.new(handle, env, kind)
     calls = setmetatable({}, { __mode = "kv" }),
     call_resumed_at = 0, -- when a coroutine in `calls` was last resumed
     on_call_yield = nil, -- gets the world and the callback when such a coroutine has yielded
-    processes = {}, -- in a simulation, the live processes by member name (process.lua)
-    is_test = false, -- a scenario runs in this world, so the error of a service fails it
+    processes = {}, -- the live processes by member name (process.lua)
     runs = {}, -- on a real network, the runs that are not closed, oldest first (run.lua)
     owners = setmetatable({}, { __mode = "k" }), -- by coroutine, channel or store; see `owner`
-    adopted = setmetatable({}, { __mode = "k" }), -- see World:adopt; false if it was disowned
+    adopted = setmetatable({}, { __mode = "k" }), -- has the coroutines that changed their owner
     stores = {}, -- on a real network, the application's open stores
     cancelled = false, -- stands in for the field of an owner, for coroutines that have none
-    armed = false, -- another event loop may be about to block; see World:arm
+    armed = false, -- another event loop may be about to block; see real.lua
     sleepers = heap(), -- waiters that have a deadline, earliest first
     layer_failures = {}, -- errors raised by Lua layers and not yet reported
     unhandled = {}, -- messages of the first unhandled errors
     unhandled_count = 0,
-    halted = false, -- World:drive last returned at a breakpoint or after a single step
-    -- True if a breakpoint has stopped the simulator partway through a step.
-    suspended = false,
     observers = {}, -- by method name, the list of observers that have it; nil if there is none
     traces = {}, last_trace = 0, -- active traces and the id of the newest (debug/trace.lua)
     rules = {}, -- on a real network, the fault rules by id (repl/live_rules.lua)
@@ -252,7 +202,8 @@ function World.new(handle, env, kind)
     -- collects a weak key that its own value leads to, so the values are weak too.
     guards = setmetatable({}, { __mode = "kv" }),
     failure_handlers = setmetatable({}, { __mode = "k" }), -- by coroutine, until it ends
-  }, World)
+  }
+  setmetatable(world, World)
   for name, value in keys.each(kind) do world[name] = value end -- any order: a copy
   world.finalizer = new_finalizer(world)
   worlds[address_of(world.pointer)] = world
@@ -293,25 +244,12 @@ function World:list_channels()
   return list
 end
 
---- Lists the simulations that are neither closed nor garbage collected, in order of creation.
----@return neap.Sim[]
-function World.list_open_sims()
-  local sims, proxies = {}, keys.copy(finalizers)
-  for _, number in ipairs(keys.sorted(proxies)) do
-    local world = getmetatable(proxies[number]).world
-    if not world.finished then sims[#sims + 1] = world.sim end
-  end
-  return sims
-end
-
---- Closes all channels, completes the recording and frees the C world, which invalidates all
---- pointers into it. Idempotent.
+--- Closes all channels and frees the C world, which invalidates all pointers into it. Idempotent.
 function World:finish()
   if self.driving then errors.raise("close: the world is still running; call neap.stop()") end
   if self.finished then return end
   if core.in_finalizer() then errors.raise "close: not allowed in a finalizer" end
-  note_unread_violation(self)
-  if self.recorder then self.recorder:finish() end
+  if self.on_finish then self:on_finish(false) end
   if self:is_debugged() then errors.debugger = nil end
   self.finished, self.ended_at = true, self:now()
   for _, channel in ipairs(self:list_channels()) do channel:abandon() end
@@ -406,21 +344,6 @@ end
 --- Puts an entry that a paused process has set aside back into the ready queue.
 World.enqueue = push
 
---- Finds the member whose code an owner runs.
----@param owner? Process|Run
----@return Process|neap.Channel|nil member nil if there is none, or several
-function World:member_of(owner)
-  if self.is_sim then return owner end
-  local found
-  for _, channel in ipairs(self.open_channels) do
-    if self.owners[channel] == owner then
-      if found and found.name ~= channel.name then return nil end
-      found = channel
-    end
-  end
-  return found
-end
-
 --- What a coroutine yields that waits for nothing, such as a delivery worker without messages.
 World.IDLE = {}
 
@@ -446,15 +369,13 @@ function World:resume(co, ...)
   local owner, outer_owner = self.owners[co], self.owner
   if (owner or self).cancelled and self.cancellable[co] then return end
   if owner and owner.dead then return end
-  local outer_world, outer_coroutine, recorder = current, current_coroutine, self.recorder
-  local delivery = recorder and recorder.delivery
+  local outer_world, outer_coroutine = current, current_coroutine
   current, current_coroutine, self.owner = self, co, owner
   if self.calls[co] then self.call_resumed_at = self:now() end
-  local guard = self.guards[co]
+  local resume, wrap = self.guards[co] or coroutine.resume, self.wrap_resume
   local ok, result
-  if guard then ok, result = guard(co, ...) else ok, result = coroutine.resume(co, ...) end
+  if wrap then ok, result = wrap(self, resume, co, ...) else ok, result = resume(co, ...) end
   current, current_coroutine, self.owner = outer_world, outer_coroutine, outer_owner
-  if recorder then recorder:after_resume(delivery) end
   if ok then return note_suspension(self, co, result) end
   local text, on_failure = errors.traceback(result, co), self.failure_handlers[co]
   self.failure_handlers[co] = nil
@@ -511,51 +432,25 @@ function World:defer(f)
   push(self, { f = f })
 end
 
--- Runs the entries that are in the ready queue now, but not those that they add.
-local function run_queued(world)
-  local ready, last = world.ready, world.last
+--- Runs the entries that are in the ready queue now, but not those that they add.
+function World:run_queued()
+  local ready, last = self.ready, self.last
   -- A nested World:run_ready may empty the queue, hence the second condition.
-  while world.first <= last and world.first <= world.last do
-    local entry = ready[world.first]
-    ready[world.first] = nil
-    world.first = world.first + 1
-    local owner = world.is_sim and world.owners[entry.co]
+  while self.first <= last and self.first <= self.last do
+    local entry = ready[self.first]
+    ready[self.first] = nil
+    self.first = self.first + 1
+    local owner = self.owners[entry.co]
     if entry.f then
       entry.f()
     elseif owner and owner.paused then
       table.insert(owner.parked, entry)
     elseif entry.n then
-      world:resume(entry.co, unpack(entry, 1, entry.n))
+      self:resume(entry.co, unpack(entry, 1, entry.n))
     else
-      world:resume(entry.co)
+      self:resume(entry.co)
     end
   end
-end
-
-function World.raise_livelock(world, cause)
-  world.is_livelocked = true
-  errors.raise("livelock: virtual time has stopped at %.6fs (seed %d), because %s",
-    world:now() / 1e9,
-    world.seed, cause)
-end
-
---- Runs queued coroutines and functions until the ready queue is empty. On a real network, those
---- that are queued meanwhile run only for about TIME_SLICE, and the rest stay in the queue.
-function World:run_ready()
-  local deadline
-  local max_last = self.last + MAX_WAKEUPS
-  while self.first <= self.last do
-    if self.is_sim and self.first > max_last then
-      self:raise_livelock("coroutines keep spawning or waking each other; use neap.sleep to wait")
-    end
-    run_queued(self)
-    if self.first <= self.last and not self.is_sim then
-      local now = self:now()
-      deadline = deadline or now + TIME_SLICE
-      if now >= deadline then return end
-    end
-  end
-  self.first, self.last = 1, 0
 end
 
 -- ---- Waiting ------------------------------------------------------------------------------------
@@ -576,11 +471,8 @@ local function raise_cannot_wait(world, operation)
     errors.raise("%s may yield and cannot be called from a C function or a finalizer", operation)
   elseif current then
     errors.raise("%s: called from a coroutine of another world", operation)
-  elseif world.wait_advice then
-    errors.raise("%s may yield and %s", operation, world.wait_advice)
   end
-  local where = world.is_sim and "sim:spawn(function() ... end)" or "neap.run or neap.spawn"
-  errors.raise("%s may yield and must be called inside %s", operation, where)
+  errors.raise("%s may yield and %s", operation, world.wait_advice)
 end
 
 --- Raises a usage error unless the caller can yield.
@@ -663,17 +555,11 @@ end
 
 -- ---- Errors -------------------------------------------------------------------------------------
 
-local function store_error(holder, text, time)
-  holder.unhandled_count = holder.unhandled_count + 1
-  if holder.unhandled_count == 1 then holder.first_error_time = time end
-  if #holder.unhandled < UNHANDLED_MAX then table.insert(holder.unhandled, text) end
-end
-
---- Tests whether this is the simulation that a REPL debugs.
+--- Tests whether a REPL debugs this world.
 function World:is_debugged() return errors.debugger ~= nil and errors.debugger.world == self end
 
 --- Logs an error of the application that Neap has caught, and that fails no run. Nothing else
---- shows its traceback, so a simulation whose log is off uses that of the process.
+--- shows its traceback, so a world whose log is off uses that of the process.
 ---@param member { name: string, group: string }
 function World:log_caught_error(event, text, member)
   local is_off = self.logger.level == Logger.CONSTANTS.level.off
@@ -682,17 +568,18 @@ function World:log_caught_error(event, text, member)
   logger:dispatch()
 end
 
---- Logs an unhandled error and stores it for World:raise_errors. If there are several runs, an
---- error in code that belongs to none of them is only logged.
+--- Logs an unhandled error and stores it for World:raise_errors.
+---@param holder World|Run|false where to store it, if anywhere
 ---@param text string
 ---@param channel? neap.Channel|{ name: string } the member whose callback or layer raised it
 ---@param owner? Process|Run the owner of the code that raised it, if that is no longer running
-function World:report_error(text, channel, owner)
-  if self.is_sim and core.guard_interrupted() then return end -- World:drive reports Ctrl-C itself.
-  local run = not self.is_sim and (self.owners[channel] or owner or self.owner)
-  local member = channel or self:member_of(owner or run)
-  if run or not self.runs[2] then
-    store_error(run or self.runs[1] or self, errors.prefix_member(member, text), self:now())
+function World:keep_error(holder, text, channel, owner)
+  local member = channel or self:member_of(owner)
+  if holder then
+    holder.unhandled_count = holder.unhandled_count + 1
+    if holder.unhandled_count == 1 then holder.first_error_time = self:now() end
+    local list = holder.unhandled
+    if #list < UNHANDLED_MAX then table.insert(list, errors.prefix_member(member, text)) end
   end
   for _, own in ipairs(member and not channel and self.open_channels or {}) do
     if own.name == member.name then own:on_coroutine_error(text) end
@@ -720,10 +607,10 @@ function World:report_layer_failures()
   end
 end
 
---- Raises the first of the unhandled errors, with a count of the others, and forgets them all. Does
---- nothing if there are none.
+--- Returns the first of the unhandled errors, with a count of the others, and forgets them all.
 ---@param run? Run selects the errors of its code, instead of those that belong to no run
-function World:raise_errors(run)
+---@return string|nil text
+function World:take_errors(run)
   -- A Lua layer may have raised an error while closing, after World:drain last checked.
   self:report_layer_failures()
   local holder = run or self
@@ -731,46 +618,52 @@ function World:raise_errors(run)
   if count == 0 then return end
   local more = count > 1 and ("\n(and %d more)"):format(count - 1) or ""
   holder.unhandled, holder.unhandled_count = {}, 0
-  if self.recorder and not self.player then
-    self.recorder:add_error(unhandled[1] .. more, self.first_error_time)
-  end
-  error(unhandled[1] .. more, 0)
+  return unhandled[1] .. more
+end
+
+--- Raises the result of World:take_errors, if any.
+function World:raise_errors(run)
+  local text = self:take_errors(run)
+  if text then error(text, 0) end
 end
 
 -- ---- Driving ------------------------------------------------------------------------------------
 
+--- Passes `next_item` to its channel, and runs the coroutines that this wakes.
+---@param channel neap.Channel
+function World:deliver(channel)
+  self.owner = self.owners[channel]
+  if self.next_item.event ~= nil then
+    channel:on_event(self.next_item.event)
+  elseif self.next_item.inbox ~= nil then
+    channel:on_messages(self.next_item.inbox.peer.slot)
+  else
+    channel:on_call_entry(self.next_item)
+  end
+  self.owner = nil
+  if self.first <= self.last then self:run_ready() end
+end
+
 --- Passes the pending events and messages to their channels, in the order they left the stacks. On
 --- a real network, stops when the time slice expires.
 function World:drain()
-  self.draining = true
   while true do
     local pointer = C.neap_bind_next_delivery(self.pointer, self.next_item)
     if pointer == nil then break end
-    self.items_taken, self.quiet = self.items_taken + 1, false
-    local channel = self.channels[pointer.id]
-    self.owner = self.owners[channel]
-    if self.next_item.event ~= nil then
-      channel:on_event(self.next_item.event)
-    elseif self.next_item.inbox ~= nil then
-      channel:on_messages(self.next_item.inbox.peer.slot)
-    else
-      channel:on_call_entry(self.next_item)
-    end
-    self.owner = nil
-    if self.first <= self.last then self:run_ready() end
-    if self.player then self.player:play_due() end
+    self:deliver(self.channels[pointer.id])
   end
-  self.draining = false
   if #self.layer_failures > 0 then self:report_layer_failures() end
 end
 
--- Wakes the coroutines whose deadline has passed or whose store has synced. Returns the next
--- deadline, or FOREVER if none.
-function World.wake_sleepers(world)
-  if world.stores[1] then store.wake_all(world.stores) end
-  local sleepers = world.sleepers
-  if not sleepers[1] then return FOREVER end
-  local now = world:now()
+--- Returns the earliest deadline of a waiter, or math.huge.
+function World:next_due() return self.sleepers[1] and self.sleepers[1].at or FOREVER end
+
+--- Wakes the coroutines whose deadline has passed or whose store has synced.
+function World:wake_sleepers()
+  if self.stores[1] then store.wake_all(self.stores) end
+  local sleepers = self.sleepers
+  if not sleepers[1] then return end
+  local now = self:now()
   while sleepers[1] and sleepers[1].at <= now do
     local w = sleepers[1]
     local extra = w.extend and w.extend() or 0
@@ -782,74 +675,43 @@ function World.wake_sleepers(world)
       w.wake(nil, "timeout")
     end
   end
-  return sleepers[1] and sleepers[1].at or FOREVER
 end
 
-function World.emit_output(world)
-  world.logger:dispatch()
-  local traces = world.traces
+--- Writes out the log records and trace events that C has buffered.
+function World:emit_output()
+  self.logger:dispatch()
+  local traces = self.traces
   for index = #traces, 1, -1 do traces[index]:print_buffered() end
 end
 
-function World.next_due(world)
-  local sleeper = world.sleepers[1]
-  return sleeper and sleeper.at or FOREVER
-end
+--- Does step 1 of World:drive.
+function World:prepare_step() self:run_ready() end
 
-local function run_loop(world, goal, settle, finished, stepping)
-  local result
-  repeat
-    world:run_ready()
-    if world.player then world.player:play_due() end
-    if world.unhandled_count > 0 and world:is_debugged() and not world.player then
-      errors.debugger.stop_time = world:now()
-      world:stop()
-    end
-    if world.stopping or (finished and finished()) then
-      result = "stop"
-    else
-      local due = world.suspended and world:next_due() or world:wake_sleepers()
-      if world.first > world.last then
-        result = world:step(goal, due, settle, stepping)
-      elseif not world.is_sim then
-        result = world:step(goal, 0, settle, stepping)
-      end
-      -- A step returns "time" only when there is no work, which may never happen under load.
-      if goal < FOREVER and not world.is_sim and world:now() >= goal + TIME_SLICE then
-        result = result or "time"
-      end
-    end
-    if result == "halt" and stepping.again and not core.guard_interrupted() then
-      world.between_steps = true
-      if stepping.again() then result = nil end
-      world.between_steps = false
-    end
-  until result
-  return result
+local function run_loop(world, goal, settle, finished, how)
+  while true do
+    world:prepare_step()
+    if world.stopping or (finished and finished()) then return "stop" end
+    local result = world:step(goal, settle, how)
+    if result then return result end
+  end
 end
 
 --- Runs the event loop. Not reentrant. Raises "interrupted" after Ctrl-C in a REPL.
 ---@param goal number time at which to return, in nanoseconds; may be math.huge
 ---@param settle? boolean return when only background timers, such as heartbeats, remain
 ---@param finished? function polled before every step; a true result makes this function return
----@param stepping? table Tells a simulation when to halt. If `once` is true, it halts after each
----  step. If `steps` and `items` are set, it halts when sim:position() has these values. If the
----  function `again` is set, it is called at each halt and can return true to keep running.
----@return string reason "time", "idle", "stop" (`finished` or World:stop) or "halt"
-function World:drive(goal, settle, finished, stepping)
+---@param how? table passed to `step`
+---@return string reason "stop" (`finished` or World:stop), or that of `step`, as "time" or "idle"
+function World:drive(goal, settle, finished, how)
   if self.finished then errors.raise("cannot run: the world is closed") end
   if self.driving then errors.raise("cannot run: the world is already running") end
   if core.in_finalizer() then errors.raise "cannot run: not allowed in a finalizer" end
-  local recorder = self.recorder
-  if recorder then recorder:drive(goal, settle) end
+  if self.on_drive then self:on_drive(goal, settle) end
   self.driving, self.stopping = true, false
-  local ok, result = pcall(run_loop, self, goal, settle, finished, stepping or NO_STEPPING)
-  -- Remember whether the run stopped early, so that a replay of its recording can stop at the same
-  -- point. between_steps is still set if the stepping.again callback ended the run with an error.
-  self.halted = result == "halt" or self.between_steps == true
-  self.driving, self.between_steps, self.owner = false, false, nil
+  local ok, result = pcall(run_loop, self, goal, settle, finished, how)
+  self.driving, self.owner = false, nil
   self:release_classes()
-  if self.halted and recorder then recorder:halt(core.sim_position(self.handle)) end
+  if self.after_drive then self:after_drive(result) end
   if not ok then error(result, 0) end
   if core.guard_interrupted() then error("interrupted", 0) end
   return result
@@ -857,34 +719,25 @@ end
 
 errors.event_loop = World.drive
 
+--- Calls `f` with the world, in place of World:drive: the event loop counts as running meanwhile.
+function World:drive_with(f)
+  self.driving = true
+  local ok, problem = pcall(f, self)
+  self.driving = false
+  if not ok then error(problem, 0) end
+end
+
 --- Makes the running event loop (World:drive) return before its next iteration.
 function World:stop()
   self:input { "stop" }
   self.stopping = true
 end
 
---- Raises a usage error if called from a breakpoint's condition function. Such a function runs
---- while a protocol stack is processing messages, so it must not send or change parameters.
-function World:check_not_in_turn()
-  if not self.in_turn then return end
-  errors.raise("a breakpoint condition may only read attributes; "
-    .. "send messages or make changes after the simulation has stopped")
-end
+--- Is told of each application call that changes the run, such as a send. A kind may replace it.
+---@type fun(self: World, entry: table): table?
+function World.input() end
 
---- Records an application call that affects the simulation, such as a send. If a recording is being
---- replayed, a new call from the user ends the replay. Does nothing unless self.tracks_input is
---- set, which callers test first only if the entry is costly to build.
----@param entry table describes the call
----@return table|nil entry as recorded; nil if recording is off or the replay itself made the call
-function World:input(entry)
-  if not self.tracks_input then return nil end
-  self:check_not_in_turn()
-  local player = self.player
-  -- Ignore a call that comes from the recording being replayed rather than from the user. The
-  -- player records such calls itself, with Recorder:add_replayed.
-  if player and player.perform_depth > 0 then return end
-  if player then player:detach() end
-  return self.recorder and self.recorder:add(entry)
-end
+--- Is called before a change. A kind may replace it to refuse one while a stack is running.
+function World.check_not_in_turn() end
 
 return World

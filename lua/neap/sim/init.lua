@@ -12,7 +12,6 @@ local C = require "neap.base.cdef"
 local Logger = require "neap.runtime.logger"
 local Options = require "neap.base.options"
 local Recorder = require "neap.runtime.recorder"
-local SimWorld = require "neap.sim.world"
 local World = require "neap.runtime.world"
 local argument = require "neap.base.argument"
 local capture = require "neap.runtime.capture"
@@ -29,6 +28,7 @@ local manual = require "neap.sim.manual"
 local order = require "neap.sim.order"
 local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
+local sim_world = require "neap.sim.world"
 local suggest = require "neap.base.suggest"
 
 require "neap.debug" -- Adds channel methods, and lets other members inspect this process.
@@ -223,15 +223,10 @@ function Sim.new(options)
   Logger.warn_of_luajit()
   order.install()
   if World.seeds_math_random then math.randomseed(seed) end
-  local world = SimWorld.new(seed, log)
-  world.seed, world.log_size = seed, log
+  local world = sim_world.new(seed, log)
   world.pointer.checking = options.checking ~= false
   world.pointer.samples_checks = not package.loaded.busted
   world.pointer.direct = options.direct == true
-  function world:default_name()
-    self.generated_names = (self.generated_names or 0) + 1
-    return "m" .. self.generated_names
-  end
   local sim = setmetatable({
     handle = world.handle, world = world,
     hosts = {},         -- names of all hosts, in order of first appearance

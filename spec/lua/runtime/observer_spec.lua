@@ -28,12 +28,13 @@ describe("an observer of a world", function()
   end)
 end)
 
-it("world.lua declares every field that another module sets in a world #once", function()
+it("the worlds declare every field that another module sets in them #once", function()
   local source = fs.read_file "lua/neap/runtime/world.lua"
+    .. fs.read_file "lua/neap/runtime/real.lua" .. fs.read_file "lua/neap/sim/world.lua"
   local assignments = build.run "grep -rhE --include='*.lua' 'world\\.[a-z_]+(,.*)? = ' lua/neap"
   assert.matches("world.repl_server = server", assignments, 1, true)
   for targets in assignments:gmatch "([^\n=]*) = [^\n]*" do
-    for name in targets:gmatch "%f[%w]world%.([%l_]+)[, ]?" do
+    for name in targets:gmatch "%f[%w_]world%.([%l_]+)[, ]?" do
       assert(source:find("@field " .. name .. "%f[^%w_]") or source:find("[ ,] " .. name .. " = ")
         or source:find("function World:" .. name .. "(", 1, true), name)
     end
