@@ -27,13 +27,6 @@ static int in_finalizer(lua_State *L)
   return 1;
 }
 
-/* core.is_yieldable() -> boolean: coroutine.isyieldable, which nginx removes. */
-static int is_yieldable(lua_State *L)
-{
-  lua_pushboolean(L, lua_isyieldable(L));
-  return 1;
-}
-
 /* core.can_yield_from(co) -> boolean: tests whether `co` is running, and can yield. */
 static int can_yield_from(lua_State *L)
 {
@@ -53,6 +46,5 @@ const luaL_Reg neap_bind_luajit_functions[] = {
   {"call", call},
   {"in_finalizer", in_finalizer},
   {"can_yield_from", can_yield_from},
-  {"is_yieldable", is_yieldable},
   {NULL, NULL},
 };

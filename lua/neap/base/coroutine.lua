@@ -5,13 +5,10 @@
 -- creator. Neap's threads get none: they outlive requests, and a function such as ngx.sleep would
 -- crash the worker by yielding to the wrong scheduler. Without a request, it raises an error.
 
-local core = require "neap.core"
-
 local original = {}
 for _, name in ipairs { "create", "resume", "yield", "status", "running" } do
   original[name] = rawget(coroutine, "_" .. name) or coroutine[name]
 end
-original.isyieldable = rawget(coroutine, "isyieldable") or core.is_yieldable
 
 local has_exdata, exdata = pcall(require, "thread.exdata") -- nginx keeps the request there.
 if has_exdata and original.create ~= coroutine.create then
