@@ -396,42 +396,12 @@ function Sim:run_until(f, limit)
   return nil, "timeout", "the predicate is still false at " .. milliseconds(self.world:now())
 end
 
---- Returns how far the simulation has progressed (its time and step count), for sim:run_to.
+--- Returns how far the simulation has progressed: its time and step count.
 ---@package
 ---@return table position plain data that is valid in every run with the same seed and inputs
 function Sim:position()
   local steps, items = core.sim_position(self.handle)
   return { time = self.world:now(), steps = steps, items = items, halted = self.world.halted }
-end
-
-local function is_at(sim, position)
-  local steps, items = core.sim_position(sim.handle)
-  return steps == position.steps and items == (position.items or 0)
-end
-
---- Advances to a point that sim:position returned in another simulation. Both must have the same
---- seed and inputs. Ignores breakpoints.
----@package
----@param position table result of sim:position
----@return true|nil ok
----@return neap.ErrorCode? code "timeout" if the run does not reach the position
----@return string? detail
-function Sim:run_to(position)
-  self:check_not_inside "run_to"
-  local function is_count(n) return type(n) == "number" and n >= 0 and n < 2 ^ 63 end
-  if type(position) ~= "table" or not is_count(position.steps) or not is_count(position.time)
-    or not is_count(position.items or 0) then
-    errors.raise("run_to: expected a position returned by sim:position(), got %s",
-      type(position) == "table" and "a different table" or type(position))
-  end
-  local stepping = { steps = position.steps, items = position.items or 0 }
-  while position.halted and not is_at(self, position) do
-    local result = self.world:drive(position.time, false, nil, stepping)
-    if result ~= "halt" then return nil, "timeout", "the run did not reach the given position" end
-  end
-  while not position.halted and self.world:drive(position.time) == "halt" do end
-  self.world:raise_errors()
-  return true
 end
 
 -- ---- Held messages ------------------------------------------------------------------------------

@@ -5,6 +5,7 @@ local core = require "neap.core"
 local fails = require("support.expect").fails
 local group = require "support.group"
 local neap = require "neap"
+local run_to = require "support.run_to"
 
 -- Sets a breakpoint, has ann send five messages, and runs until the breakpoint is hit.
 local function stop_at(when, options)
@@ -310,7 +311,7 @@ describe("a simulation that was halted", function()
     assert.is_true(#positions > 10)
     for index = 1, #positions, 3 do
       local sim = begin()
-      assert.is_true(sim:run_to(positions[index]))
+      run_to(sim, positions[index])
       assert.equal(states[index], sim:hash() .. " " .. tostring(sim:held()))
     end
   end)

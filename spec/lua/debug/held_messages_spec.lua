@@ -2,6 +2,7 @@
 
 local fails = require("support.expect").fails
 local group = require "support.group"
+local run_to = require "support.run_to"
 
 -- Sets a breakpoint, has ann send five messages, and runs until the breakpoint is hit.
 local function stop_at(when)
@@ -143,7 +144,7 @@ describe("a held message", function()
         g.sim:stop_when { member = "bob", layer = "nakack", header = "nakack", times = 1 }
       end
       for i = 1, 5 do g.ann:send(tostring(i)) end
-      if n == 1 then g.sim:run "1s" else g.sim:run_to(position) end
+      if n == 1 then g.sim:run "1s" else run_to(g.sim, position) end
       position = position or g.sim:position()
       if n < 3 then
         g.sim:held_edit(3, { body = "x", nakack = { seqno = 3 } })

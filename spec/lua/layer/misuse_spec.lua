@@ -188,8 +188,7 @@ describe("misuse of the Lua API", function()
     expect.has(problems[1], "cannot run or change a stack while layers are running")
   end)
 
-  it("rejects a position or a step with an invalid time", function()
-    expect.fails("expected a position", sim.run_to, sim, { steps = 1, time = -1 })
+  it("rejects a step with an invalid time", function()
     expect.fails("step 1: its time must be set with scenario.at", require "neap.scenario".try,
       { "title", stack = "lan", members = { "ann" }, schedule = { { "heal", at = "1s" } } })
   end)

@@ -223,7 +223,6 @@ application.calls = {
   ["sim:reset"] = sim_link,
   ["sim:resume"] = sim_member,
   ["sim:run"] = function(f) return f.sim, "10ms" end,
-  ["sim:run_to"] = function(f) return f.sim, f:recall "position" end,
   ["sim:run_until"] = function(f) return f.sim, nothing, "10ms" end,
   ["sim:set"] = function(f)
     local settings = f.random:pick { { loss = 0.1 }, { latency = "2ms" }, { jitter = "1ms" },
@@ -283,7 +282,7 @@ application.calls = {
 application.results = { ["neap.join"] = "channel", ["sim:join"] = "channel",
   ["neap.eventual_map"] = "map",
   ["channel:send"] = "handle", ["sim:trace"] = "trace",
-  ["sim:position"] = "position", ["neap.open_store"] = "store" }
+  ["neap.open_store"] = "store" }
 
 --- The functions to call on a real network too.
 application.live = { "channel:follow", "channel:ladder", "channel:packet_buffer", "channel:report",
@@ -335,10 +334,6 @@ application.wrappers = {
     local ok, problem = pcall(player.play, player)
     player.sim:close()
     if not ok then error(problem, 0) end
-  end,
-  ["sim:run_to"] = function(object, position)
-    local is_far = type(position) == "table" and rawget(position, "time") == 2 ^ 53
-    if not is_far then require "neap.sim".run_to(object, position) end
   end,
   ["replay.play"] = function(text) replay.play(text).sim:close() end,
   ["remote.member"] = function(...) tostring(remote.member(...).fuzz1) end,
