@@ -103,6 +103,13 @@ function keys.set(list)
   return set
 end
 
+--- Lists one field of each record of a list, in the same order.
+function keys.pluck(records, field)
+  local values = {}
+  for index, record in ipairs(records) do values[index] = record[field] end
+  return values
+end
+
 --- Lua's reserved words.
 keys.KEYWORDS = { "and", "break", "do", "else", "elseif", "end", "false", "for",
   "function", "goto", "if", "in", "local", "nil", "not", "or", "repeat", "return", "then", "true",

@@ -283,8 +283,7 @@ local EventList = {}
 EventList.__index = EventList
 
 function EventList:__tostring()
-  local lines = {}
-  for index, event in ipairs(self) do lines[index] = event.text end
+  local lines = keys.pluck(self, "text")
   if #lines == 0 then return self.empty end
   return table.concat(lines, "\n")
 end

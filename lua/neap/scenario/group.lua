@@ -93,8 +93,7 @@ function Group.find_layer(spec)
   if spec.workload == "convergence" then Group.decline "the workload 'convergence'" end
   ---@type table[]
   local layers = stacks.describe(spec.stack).layers
-  local names = {}
-  for index, layer in ipairs(layers) do names[index] = layer.name end
+  local names = keys.pluck(layers, "name")
   local definition = layers[1].class.definition or {}
   local is_plain = #layers == 3 and not classes.is_users(layers[2].class)
     and layers[3].class.name == "udp"

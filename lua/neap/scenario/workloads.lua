@@ -74,9 +74,7 @@ function Workload:running_channels()
 end
 
 function Workload:find_waiting()
-  local names = {}
-  for index, channel in ipairs(self:running_channels()) do names[index] = channel.name end
-  return self.check:find_waiting(names)
+  return self.check:find_waiting(keys.pluck(self:running_channels(), "name"))
 end
 
 function Workload:send(channel, body)

@@ -638,11 +638,7 @@ function Sim:hash() return core.sim_hash(self.handle) end
 --- `neap run` fails if a simulation has violations that the program has not read.
 ---@api sim:violations
 ---@return string[] descriptions
-function Sim:violations()
-  local lines = {}
-  for index, violation in ipairs(self:violation_records()) do lines[index] = violation.text end
-  return lines
-end
+function Sim:violations() return keys.pluck(self:violation_records(), "text") end
 
 --- Returns the violations that the checker layers have reported, each with its member and layer.
 ---@package

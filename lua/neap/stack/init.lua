@@ -413,12 +413,6 @@ local function find_class(layers, class_name)
   end
 end
 
-local function names_of(layers)
-  local names = {}
-  for index, layer in ipairs(layers) do names[index] = layer.name end
-  return names
-end
-
 local function merge_settings(layer, settings)
   for _, new in ipairs(settings) do
     local found
@@ -470,7 +464,7 @@ local function find_target(description, edit, name, problems)
     report(problems, edit.at, "the stack has no layer called 'encrypt'; add it with encrypted {}")
   elseif not index then
     report(problems, edit.at, "the stack has no layer called '%s'%s%s", name,
-      suggest.nearest(name, names_of(description.layers)),
+      suggest.nearest(name, keys.pluck(description.layers, "name")),
       is_layer(edit) and "; add it with before() or after(), or use replace()" or "")
   end
   return index, layer

@@ -126,8 +126,7 @@ end
 -- Prepares the members of the present view. Returns their replies, or nil if the view changes.
 ---@param run TrialRun
 local function prepare(run)
-  local names, rows, sent_at = run.plan.names, {}, run.world:now()
-  for index, cell in ipairs(run.plan.cells) do rows[index] = cell.values end
+  local names, rows, sent_at = run.plan.names, keys.pluck(run.plan.cells, "values"), run.world:now()
   run.view = view_of(run)
   local request = { "prepare", names = names, rows = rows,
     goal = not measures.LIVE[run.plan.goal] and run.plan.goal or nil }

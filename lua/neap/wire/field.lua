@@ -355,9 +355,7 @@ function builders.addrs32(list) return write_list("i32", "addr", list) end
 function builders.seq2s(list) return write_list("i16", "seq2", seqno_pairs(list)) end
 
 function builders.digest(list)
-  local members = {}
-  for n, item in ipairs(list) do members[n] = item.address end
-  return builders.addrs(members) .. builders.seq2s(list):sub(3)
+  return builders.addrs(keys.pluck(list, "address")) .. builders.seq2s(list):sub(3)
 end
 
 function builders.view_id(id) return write("addr", id.creator) .. write("clong", id.number) end

@@ -156,12 +156,11 @@ end
 -- ---- Entries ------------------------------------------------------------------------------------
 
 local function describe(bytes)
-  local summaries, texts = dissect.summaries(bytes), {}
-  for index, summary in ipairs(summaries) do texts[index] = summary.text end
-  local text, header = table.concat(texts, " | "), sealed.header(bytes)
+  local summaries = dissect.summaries(bytes)
+  local text, header = table.concat(keys.pluck(summaries, "text"), " | "), sealed.header(bytes)
   if header then
     text = ("encrypted %s, %d B"):format(header.kind, header.len)
-  elseif not texts[1] then
+  elseif not summaries[1] then
     text = ("%d undecodable bytes"):format(#bytes)
   end
   return { summaries = summaries, text = text,

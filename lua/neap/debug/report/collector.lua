@@ -200,9 +200,8 @@ function Collector:on_open(channel)
   member.channel = channel
   member.sources = {}
   update_sources(self, member)
-  local description, layers = introspect.description(channel), {}
-  for index, layer in ipairs(description.layers) do layers[index] = layer.name end
-  member.stack, member.layers = description.name, layers
+  local description = introspect.description(channel)
+  member.stack, member.layers = description.name, keys.pluck(description.layers, "name")
 end
 
 local function read_source(channel, source)

@@ -96,9 +96,8 @@ local function describe_members(sim)
     return list
   end
   for _, channel in ipairs(open_channels(sim)) do
-    local description, layers = introspect.description(channel), {}
-    for index, layer in ipairs(description.layers) do layers[index] = layer.name end
-    add(channel.name, description.name, layers)
+    local description = introspect.description(channel)
+    add(channel.name, description.name, keys.pluck(description.layers, "name"))
   end
   return list
 end

@@ -7,6 +7,7 @@
 
 local Answer = require "neap.debug.why.answer"
 local discovery = require "neap.debug.why.discovery"
+local keys = require "neap.base.keys"
 local member = require "neap.debug.why.member"
 local text = require "neap.debug.why.text"
 
@@ -30,11 +31,7 @@ local function missing_voters(snapshot, channel, status)
   return missing, count
 end
 
-local function names_of(records)
-  local names = {}
-  for index, record in ipairs(records) do names[index] = record.name end
-  return text.names(names)
-end
+local function names_of(records) return text.names(keys.pluck(records, "name")) end
 
 local function voters_of(status)
   local voters = {}

@@ -162,8 +162,7 @@ local function describe_stack(name)
   if not loader.is_shipped(name) and loader.path(name) ~= name then return nil end
   local problems, description = stack.problems(name)
   if #problems > 0 then return nil end
-  local layers = {}
-  for index, layer in ipairs(description.layers) do layers[index] = layer.name end
+  local layers = keys.pluck(description.layers, "name")
   return ("stack %s - %s\nLayers: %s\n`neap show %s` prints all its parameters."):format(name,
     description.summary, table.concat(layers, " "), name)
 end
