@@ -110,6 +110,13 @@ function keys.pluck(records, field)
   return values
 end
 
+--- Returns the first record of a list that has a given `name`, and its index.
+function keys.find_named(records, name)
+  for index, record in ipairs(records) do
+    if record.name == name then return record, index end
+  end
+end
+
 --- Lua's reserved words.
 keys.KEYWORDS = { "and", "break", "do", "else", "elseif", "end", "false", "for",
   "function", "goto", "if", "in", "local", "nil", "not", "or", "repeat", "return", "then", "true",

@@ -8,6 +8,7 @@
 local C = require "neap.base.cdef"
 local classes = require "neap.stack.classes"
 local fs = require "neap.base.fs"
+local keys = require "neap.base.keys"
 local stacks = require "neap.stack"
 local suggest = require "neap.base.suggest"
 
@@ -227,9 +228,7 @@ local BASES = { "lan", "state", "vsync", "total" }
 
 local function find_base(original)
   for _, base in ipairs(BASES) do
-    for _, layer in ipairs(stacks.describe(base).layers) do
-      if layer.name == original then return base end
-    end
+    if keys.find_named(stacks.describe(base).layers, original) then return base end
   end
 end
 

@@ -133,11 +133,7 @@ end
 
 --- Finds a layer of a configuration by its name.
 ---@return table|nil layer
-function config.find(layers, name)
-  for _, layer in ipairs(layers) do
-    if layer.name == name then return layer end
-  end
-end
+function config.find(layers, name) return (keys.find_named(layers, name)) end
 
 --- Returns the code for a value in a stack file.
 ---@param text string

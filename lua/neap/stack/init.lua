@@ -401,12 +401,6 @@ end
 
 local function is_transport(layer) return layer.class.name == "udp" or layer.class.name == "tcp" end
 
-local function find_layer(layers, name)
-  for index, layer in ipairs(layers) do
-    if layer.name == name then return index, layer end
-  end
-end
-
 local function find_class(layers, class_name)
   for index, layer in ipairs(layers) do
     if layer.class.name == class_name then return index, layer end
@@ -455,7 +449,7 @@ end
 -- Finds a layer named in extend() or in the join option `with`. Returns its index and its
 -- element of description.layers, or reports that it is missing.
 local function find_target(description, edit, name, problems)
-  local index, layer = find_layer(description.layers, name)
+  local layer, index = keys.find_named(description.layers, name)
   local bottom = description.layers[#description.layers]
   if not index and (name == "udp" or name == "tcp") and bottom then
     report(problems, edit.at, "the stack has no layer called '%s'; its transport is %s%s", name,

@@ -4,6 +4,7 @@
 -- expand or name other files.
 
 local fs = require "neap.base.fs"
+local keys = require "neap.base.keys"
 local lxp = require "lxp"
 local value = require "neap.stack.jgroups.value"
 
@@ -104,11 +105,7 @@ end
 ---@param name string
 ---@return { name: string, text: string, at: string }? attribute
 ---@return integer? index
-function xml.attribute(element, name)
-  for index, attribute in ipairs(element.attributes) do
-    if attribute.name == name then return attribute, index end
-  end
-end
+function xml.attribute(element, name) return keys.find_named(element.attributes, name) end
 
 -- Returns the protocols that an <include> stands for, or nil and an error. Its other attributes
 -- override theirs.

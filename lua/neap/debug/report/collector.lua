@@ -370,8 +370,7 @@ function Collector:all_marks()
     if a.mark.time ~= b.mark.time then return a.mark.time < b.mark.time end
     return a.index < b.index
   end)
-  for index, entry in ipairs(all) do all[index] = entry.mark end
-  return all
+  return keys.pluck(all, "mark")
 end
 
 -- ---- Samples ------------------------------------------------------------------------------------

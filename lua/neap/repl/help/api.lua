@@ -103,11 +103,7 @@ end
 ---@return string? text
 function api.describe(name, width)
   local short = name:match("[%w_]*$"):lower()
-  local function has_field(entry)
-    for _, field in ipairs(entry.fields) do
-      if field.name == short then return true end
-    end
-  end
+  local function has_field(entry) return keys.find_named(entry.fields, short) ~= nil end
   local function is_exact(entry) return entry.name == name end
   local function is_same(entry) return entry.name:lower() == name:lower() end
   local function has_short_name(entry) return short_name(entry):lower() == short end
