@@ -71,7 +71,7 @@ end
 --- unless it has an owner. If it then creates another member, it is a test and not a member's code.
 ---@param process Process
 function SimWorld:adopt(process)
-  local co = assert(self:running())
+  local co = self:running() --[[@as thread]]
   if self.owner ~= process then self:disown() end
   if self.owner or self.adopted[co] == false then return end
   self.adopted[co], self.owners[co], self.owner = true, process, process
