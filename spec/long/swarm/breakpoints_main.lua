@@ -8,10 +8,7 @@
 --     changes   also modify held messages at random; guarantees may then be violated, so this
 --               checks only that the process does not crash or fail a C assertion
 
-local root = debug.getinfo(1, "S").source:match "^@(.*)spec/long/swarm/" or "./"
-package.path = ("%slua/?.lua;%slua/?/init.lua;%sspec/?.lua;"):format(root, root, root)
-  .. package.path
-package.cpath = (os.getenv "NEAP_LIB" or root .. "build/lib") .. "/?.so;" .. package.cpath
+package.path = "spec/?.lua;" .. package.path
 
 local World = require "neap.runtime.world"
 local random = require "support.random"
@@ -83,4 +80,5 @@ for seed = tonumber(first), tonumber(last) do
     os.exit(1)
   end
 end
+if mode == "changes" then require("neap.sim.world").unread_violation = nil end
 io.write(("%s..%s, %s: %d halts\n"):format(first, last, mode, halts))
