@@ -31,6 +31,7 @@ local group = {}
 -- they fill at least this fraction of the send window, or when a fixed member does not ack them.
 local RETENTION_THRESHOLD = 0.5
 
+local OVERDUE_CALL = 5e9 -- In ns. A call without a timeout fails after this time without progress.
 local MAX_SUGGESTED_NAMES = 3 -- Of the exposed values.
 
 local function has_high_retention(snapshot, channel)
@@ -183,6 +184,17 @@ local function add_failures(answer, survey)
   return answer
 end
 
+-- Describes the member's oldest call if it is overdue, or returns nil. That is not a stall by
+-- itself, because its request or reply may still be moving.
+local function explain_call(snapshot, channel)
+  local age, names = snapshot:oldest_call(channel)
+  if not age or age < OVERDUE_CALL then return nil end
+  local answer = Answer.ok("a call of %s has waited for %s for at least %s", channel.name,
+    text.names(names), text.elapsed(age))
+  for _, name in ipairs(names) do answer:blame(name) end
+  return answer:suggest "why() -- finds a service that has not returned"
+end
+
 --- Explains what a member is waiting for, including the messages from and to it.
 ---@param survey Survey
 ---@return neap.Answer answer
@@ -193,7 +205,7 @@ function group.explain_member(snapshot, channel, survey)
   answer = answer and answer:include(lags) or lags
   answer = add_applications(answer, snapshot, { channel }, {})
   local links = loss.describe_links(reports, channel.address)
-  answer = answer and answer:include(links) or links
+  answer = answer and answer:include(links) or links or explain_call(snapshot, channel)
   if not answer then
     local verdict = channel.name .. " is not stuck"
     answer = raft.describe(snapshot, channel, verdict) or Answer.ok("%s", verdict)

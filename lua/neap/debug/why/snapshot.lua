@@ -306,6 +306,19 @@ end
 --- Returns the handle of the synchronous send with a request id, or nil.
 function Snapshot.send_handle(_, channel, id) return channel[PRIVATE].requests[id] end
 
+--- Returns a lower bound on the age of the oldest pending call, and the names of the members that
+--- have not answered it. Returns nil if no call is pending.
+function Snapshot:oldest_call(channel)
+  local rpc, names = channel[PRIVATE].rpc, {}
+  local oldest = rpc and rpc:list_pending()[1]
+  if not oldest then return nil end
+  for index = 0, oldest.call.count - 1 do
+    local target = oldest.call.results[index]
+    names[#names + 1] = target.code == C.NEAP_CALL_PENDING and ffi.string(target.name) or nil
+  end
+  return self.now - tonumber(oldest.call.progress_at), names
+end
+
 --- Returns the number of calls of channel:read_barrier that have not returned.
 function Snapshot.pending_reads(_, channel)
   local count = 0

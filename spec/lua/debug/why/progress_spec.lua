@@ -233,3 +233,15 @@ describe("why, after a host dies during a stream in nak mode,", function()
     assert.not_matches("bandwidth from ann to cho", answer)
   end)
 end)
+
+it("why names the members for which an overdue call waits", function()
+  local g = require("support.group").new {}
+  g.bob:serve("credit", function() neap.sleep "10min" end)
+  for _, name in ipairs { "ann", "cho" } do g[name]:serve("credit", function() end) end
+  g.sim:spawn(function() g.ann:call(nil, "credit", {}, { timeout = "60s" }) end)
+  g.sim:run "1s"
+  assert.equal("ann is not stuck", why(g.ann).summary)
+  g.sim:run "19s"
+  assert.equal("a call of ann has waited for bob for at least 20.0 s", why(g.ann).summary)
+  assert.same({ "bob" }, why(g.ann).responsible)
+end)
