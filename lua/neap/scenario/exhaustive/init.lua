@@ -127,7 +127,7 @@ local function tick(self)
   if elapsed >= self.time then error { ended_by = "time" } end
   if bytes >= verdict.max_bytes then error { ended_by = "memory" } end
   if not running then return end
-  self.show(elapsed, self.time, ("%s: %s states, depth %d, %d MB"):format(
+  self.show(elapsed, self.time, ("%s: %s states so far, depth %d, %d MB"):format(
     verdict.bounds_text(named_bounds(self, running.bounds)),
     verdict.number(running.search.states.count), running.search.depth, bytes / 1e6))
 end

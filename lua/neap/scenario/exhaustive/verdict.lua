@@ -34,7 +34,7 @@ local verdict = {}
 --- The names of the bounds that are counts, by enum neap_bound plus 1.
 verdict.BOUNDS = { "requests", "timeouts", "restarts", "duplicates" }
 
-local ENDINGS = { bounds = "no bound is left to raise", time = "search.time is used up",
+local ENDINGS = { bounds = "the given bounds are finished", time = "search.time is used up",
   memory = "the memory limit of %s is reached",
   messages = ("%d messages wait at one member"):format(C.NEAP_SEARCH_MESSAGES_MAX) }
 local MAX_SAMPLES = 2000 -- Of the latest states or messages, to find what grows.
@@ -144,7 +144,8 @@ function verdict.incomplete(moves, monitors, bounds, ended_by)
     summary = ("the check is incomplete, so this is no pass: %s after %s states with %s"):format(
       ending_text(ended_by), verdict.number(bounds.states), verdict.bounds_text(bounds)),
     detail = ("%s grows the most, with at least %d values; bound it with exhaustive = { limit = "
-      .. "function(self) return ... end }, or allow fewer faults or more time")
+      .. "function(self) return ... end }, restrict the requests with search.workload, or allow "
+      .. "fewer faults or more time")
       :format(part, count) }
 end
 
