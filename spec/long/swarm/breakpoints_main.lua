@@ -12,6 +12,7 @@ package.path = "spec/?.lua;" .. package.path
 
 local World = require "neap.runtime.world"
 local random = require "support.random"
+local sim_world = require "neap.sim.world"
 local swarm = require "long.swarm.swarm"
 
 local first, last = (arg[1] or "1..10"):match "^(%d+)%.%.(%d+)$"
@@ -80,5 +81,8 @@ for seed = tonumber(first), tonumber(last) do
     os.exit(1)
   end
 end
-if mode == "changes" then require("neap.sim.world").unread_violation = nil end
+if mode == "changes" then
+  sim_world.close_all()
+  sim_world.unread_violation = nil
+end
 io.write(("%s..%s, %s: %d halts\n"):format(first, last, mode, halts))
