@@ -238,9 +238,11 @@ local function replace_variables(replacements)
       queue[#queue + 1], is_queued[value] = value, true
     end
   end
+  -- A program's own package.path may have led to this file under another name than Neap's others.
+  local own_source = debug.getinfo(1, "S").source
   local function is_users(f)
     local info = debug.getinfo(f, "S")
-    return info.what ~= "C" and not errors.is_internal(info.source)
+    return info.what ~= "C" and info.source ~= own_source and not errors.is_internal(info.source)
   end
   local function visit_function(f)
     add(debug.getfenv(f))

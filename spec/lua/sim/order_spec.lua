@@ -250,3 +250,12 @@ describe("a process", function()
     has(build.run(("echo '%s' | %s repl"):format(input, build.neap)), "abcdef")
   end)
 end)
+
+it("pairs works if a script finds Neap's modules by another path #slow #once", function()
+  local script = build.write("order/other_path.lua", [[
+    package.path = "lua/?.lua;lua/?/init.lua;" .. package.path
+    require("neap").sim {}
+    for key in pairs { b = 1, a = 1 } do io.write(key) end
+  ]])
+  assert.same({ "ab", 0 }, { build.run(("%s run %s"):format(build.neap, script)) })
+end)
