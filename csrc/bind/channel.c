@@ -255,10 +255,12 @@ NEAP_EXPORT const struct neap_class *neap_bind_class(int index)
 }
 
 /* Returns the name of the delivery guarantee (such as "mcast_fifo") with this 0-based index, and
- * stores its description in `*doc`. Returns NULL just after the last one. */
-NEAP_EXPORT const char *neap_bind_guarantee(int index, const char **doc)
+ * stores its description and its duties in `texts`. Returns NULL just after the last one. */
+NEAP_EXPORT const char *neap_bind_guarantee(int index, const char **texts)
 {
-  if (neap_guarantees[index].name) *doc = neap_guarantees[index].doc;
+  if (!neap_guarantees[index].name) return NULL;
+  texts[0] = neap_guarantees[index].doc;
+  texts[1] = neap_guarantees[index].duties;
   return neap_guarantees[index].name;
 }
 

@@ -320,6 +320,7 @@ NEAP_EXPORT void neap_bind_layer_up(struct neap_layer *layer, struct neap_batch 
 NEAP_EXPORT void neap_bind_layer_down(struct neap_layer *layer, struct neap_batch *in)
 {
   process_batch(layer, in, lua_layer(layer)->down, NEAP_CALLBACK_DOWN);
+  neap_custody_after_down(layer);
 }
 
 NEAP_EXPORT int neap_bind_layer_event(struct neap_layer *layer, struct neap_event *event, bool up)
@@ -463,6 +464,8 @@ NEAP_EXPORT void neap_bind_pass_output(struct neap_bind_layer *l)
  * the event does not overtake earlier messages. */
 NEAP_EXPORT void neap_bind_event_send(struct neap_bind_layer *l, struct neap_event *event, bool up)
 {
+  if (event->kind == NEAP_EVENT_PURGED) /* Lua cannot put a view into an event. */
+    event->purged.view = neap_view_ref(l->layer.view);
   neap_bind_move_runs(l);
   pass_output(l);
   if (up)

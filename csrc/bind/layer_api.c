@@ -101,6 +101,29 @@ NEAP_EXPORT int neap_bind_rank(const struct neap_layer *layer, const struct neap
   return neap_rank(layer->view, peer);
 }
 
+/* ---- Progress ---- */
+
+NEAP_EXPORT void neap_bind_note_received(struct neap_peer *peer, bool is_multicast)
+{
+  neap_note_received(peer, is_multicast);
+}
+
+NEAP_EXPORT void neap_bind_note_acked(struct neap_peer *peer, bool is_multicast)
+{
+  neap_note_acked(peer, is_multicast);
+}
+
+NEAP_EXPORT void neap_bind_note_alive(struct neap_peer *peer)
+{
+  neap_note_alive(peer);
+}
+
+NEAP_EXPORT void neap_bind_note_round_trip(
+  struct neap_peer *peer, uint64_t base_rtt, uint64_t base_reply_time, uint64_t reply_time)
+{
+  neap_note_round_trip(peer, base_rtt, base_reply_time, reply_time);
+}
+
 /* ---- Events and their fields ---- */
 
 /* Returns the C declaration of a field type, for ffi.typeof. */

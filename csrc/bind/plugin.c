@@ -48,6 +48,8 @@ static void validate_class(const struct neap_class *class, struct neap_text *err
       error, "the plug-in's layer class needs a .name of 1 to %d bytes", NEAP_NAME_MAX - 1);
   else if (!class->doc)
     neap_text_add(error, "layer class %s must have a .doc string", class->name);
+  else if (class->max_body_param && !neap_attr_find(class, class->max_body_param))
+    neap_text_add(error, "%s: .max_body_param must name one of its parameters", class->name);
   else if (class->size < sizeof(struct neap_layer))
     neap_text_add(error,
       "%s: .size is too small; the layer's struct must start with a struct neap_layer",
@@ -158,6 +160,7 @@ static void plugin_down(struct neap_layer *layer, struct neap_batch *batch)
     original_of(layer)->down(layer, batch);
   else
     neap_pass_down(layer, batch);
+  neap_custody_after_down(layer);
 }
 
 static void init_custody(struct neap_class *class)

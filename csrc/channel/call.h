@@ -39,6 +39,7 @@
 
 #include "base/list.h"
 #include "core/byte_map.h"
+#include "core/progress.h"
 #include "core/rate_limit.h"
 #include "core/stack.h"
 

@@ -194,8 +194,7 @@ static void put_values(struct neap_stack *stack, const struct neap_set *set)
     if (!set->is_trial) neap_assignment_put(c->layer, c->attr, &c->assignment);
   }
   for (unsigned i = 0; i < set->count; i++)
-    if (set->changes[i].layer->class->changed)
-      set->changes[i].layer->class->changed(set->changes[i].layer, set->changes[i].attr);
+    neap_layer_on_change(set->changes[i].layer, set->changes[i].attr);
   neap_stack_ready(stack);
 }
 

@@ -413,11 +413,8 @@ static void take_out(struct neap_layer *layer, bool replaced)
   if (replaced) { /* What the old layer has just passed up must not go through the new one too. */
     struct neap_layer *replacement = stack->layers[layer->position - 1];
     neap_mailbox_move(stack, replacement->up_box, neap_mailbox_above(replacement));
-    if (replacement->max_body_below && layer->max_body_below)
-      replacement->max_body_below = layer->max_body_below;
-    if (replacement->max_body_below) layer->max_body_below = 0;
   }
-  if (layer->max_body_below) stack->max_body = layer->max_body_below;
+  neap_layer_restore_max_body(layer);
   neap_mailbox_move(stack, layer->up_box, neap_mailbox_above(layer));
   neap_mailbox_move(stack, layer->down_box, stack->layers[layer->position + 1]->down_box);
 

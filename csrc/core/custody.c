@@ -10,6 +10,7 @@
 #include "core/custody.h"
 
 #include "base/alloc.h"
+#include "base/array.h"
 #include "core/guarantee.h"
 #include "core/layer.h"
 #include "core/log.h"
@@ -27,10 +28,23 @@ enum { DEFERRED_MAX = 16384 };
 /* Indexes of the arrays that have an element for each kind of message. */
 enum { MCAST, UCAST, KINDS };
 
+/* The outgoing messages to one destination that need reliable delivery. It outlives the peer, and
+ * then continues for the next one in the same slot. */
+struct stream {
+  struct neap_link held; /* The records of which the layer still has a copy, oldest first. */
+  uint64_t held_bytes;
+  uint64_t highest;     /* The number of messages so far, which is the seqno of the latest. */
+  uint64_t advanced_at; /* When the oldest held message became the oldest. */
+};
+
+/* Who reports on a reliable layer's streams, with `sent` and the answer to get_send_status. */
+enum reporter { NOT_ASKED_YET, ENGINE_REPORTS, LAYER_REPORTS };
+
 struct neap_custody {
-  struct neap_link link; /* In neap_custodian.pending, while it is pending and reliable. */
-  /* In neap_custodian.sent, while the layer holds a copy of the application's reliable message. */
-  struct neap_link sent_link;
+  struct neap_link link;        /* In neap_custodian.pending, while it is pending and reliable. */
+  struct neap_link stream_link; /* In stream.held. */
+  struct stream *stream;        /* Borrowed; NULL if the message is incoming or unreliable. */
+  uint64_t seqno;               /* In that stream. The layer's own seqno may differ. */
   struct neap_layer *layer;
   struct neap_msg *first;    /* Borrowed; the message as it arrived, until it is cloned. */
   struct neap_msg *origin;   /* The holder of the trackers, once the message has been cloned. */
@@ -44,7 +58,7 @@ struct neap_custody {
   uint32_t piece_request_id;    /* Of a synchronous send whose first piece has been. */
   uint32_t len;                 /* Of the body that arrived. */
   uint8_t charge_count;
-  bool up, is_pending, is_reliable, is_call;
+  bool up, is_pending, is_reliable, is_call, is_internal;
   bool has_continued; /* A copy has been passed on in the direction of travel. */
   bool has_companion; /* The layer has sent a new message of the same stream while it held this. */
   bool has_new_body;  /* The layer has replaced the body of a copy. */
@@ -69,7 +83,7 @@ struct neighbors {
   /* The nearest providers of these guarantees above the layer. */
   const struct neap_layer *frag, *sync, *total, *state;
   bool has_sync_below, has_reliable_above[KINDS], has_rsvp_above, has_flow_above;
-  bool provides_reliable[KINDS], provides_filter, provides_order,
+  bool provides_reliable[KINDS], provides_filter, provides_frag, provides_order,
     breaks_digest; /* Of the layer itself. */
 };
 
@@ -85,8 +99,12 @@ struct neap_custodian {
   struct neap_link pending[2][KINDS]; /* The pending records of reliable messages, oldest first. */
   struct neap_link deferred[2];       /* Owned, oldest first. */
   uint32_t deferred_count;
-  struct neap_link sent; /* The records that have a sent_link. */
-  bool retains[KINDS];   /* The layer has kept a copy of such a message after passing it down. */
+  struct stream **streams; /* Owned, or NULL until used; see stream_index(). */
+  uint32_t streams_capacity;
+  bool retains[KINDS]; /* The layer has kept a copy of such a message after passing it down. */
+  enum reporter reporter[KINDS];
+  uint64_t handled;             /* `arrivals` when the layer last returned from `down`. */
+  struct neap_batch unreported; /* Owned; clones for `sent` events, until `down` returns. */
   struct neap_timer due_timer, stall_timer;
   struct neap_rate_limit warning_limit;
 };
@@ -116,6 +134,7 @@ static __attribute__((noinline)) void find_neighbors(struct neap_custodian *c)
     .has_flow_above = find_provider(stack, 0, at, "flow"),
     .breaks_digest = neap_layer_breaks(c->layer, "digest"),
     .provides_filter = find_provider(stack, at, at + 1, "filter"),
+    .provides_frag = find_provider(stack, at, at + 1, "frag"),
     .provides_order = find_provider(stack, at, at + 1, "ordered") ||
                       find_provider(stack, at, at + 1, "causal") ||
                       find_provider(stack, at, at + 1, "total")};
@@ -135,7 +154,7 @@ static inline const struct neighbors *neighbors_of(struct neap_custodian *c)
   return &c->neighbors;
 }
 
-void neap_custody_on_arrange(struct neap_layer *layer)
+void neap_custody_forget_neighbors(struct neap_layer *layer)
 {
   if (layer->custodian) layer->custodian->knows_neighbors = false;
 }
@@ -413,6 +432,7 @@ static void replace_held_messages(struct neap_event *event)
 bool neap_custody_defer(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct neap_custodian *c = layer->custodian;
+  if (event->kind == NEAP_EVENT_SENT) c->reporter[kind_of(event->sent.peer)] = LAYER_REPORTS;
   if (!c->copies && !c->deferred_count) return false;
   replace_held_messages(event);
   unsigned flags = neap_event_describe(event->kind)->flags;
@@ -431,6 +451,120 @@ bool neap_custody_defer(struct neap_layer *layer, struct neap_event *event, bool
   if (!is_behind && !must_wait(c, &entry)) return false;
   add_deferred(c, &entry);
   neap_timer_reduce(layer, &c->due_timer, 0);
+  return true;
+}
+
+/* ---- Outgoing streams ---- */
+
+/* Returns true if the layer is the one that makes such messages reliable. */
+static bool is_reliable_layer(struct neap_custodian *c, unsigned kind)
+{
+  const struct neighbors *n = neighbors_of(c);
+  return n->provides_reliable[kind] && !n->reliable_below[kind];
+}
+
+static uint32_t stream_index(const struct neap_peer *to)
+{
+  return to ? to->slot + 1 : 0;
+}
+
+/* Returns NULL if the layer has not had a message for the destination. */
+static struct stream *find_stream(const struct neap_custodian *c, const struct neap_peer *to)
+{
+  return stream_index(to) < c->streams_capacity ? c->streams[stream_index(to)] : NULL;
+}
+
+/* Returns the record that follows `at`, a link of s->held, or NULL. */
+static struct neap_custody *held_after(const struct stream *s, const struct neap_link *at)
+{
+  return neap_list_after(&s->held, at, offsetof(struct neap_custody, stream_link));
+}
+
+/* Appends the new record of `m` to its stream. */
+static void add_to_stream(struct neap_custodian *c, struct neap_msg *m)
+{
+  struct neap_custody *r = m->custody;
+  struct stream *s = find_stream(c, r->to);
+  if (!s) {
+    NEAP_ARRAY_RESERVE(c->streams, c->streams_capacity, stream_index(r->to) + 1);
+    s = c->streams[stream_index(r->to)] = neap_calloc(1, sizeof *s);
+    neap_link_init(&s->held);
+  }
+  if (neap_list_empty(&s->held)) s->advanced_at = neap_now(c->layer);
+  neap_link_insert_before(&s->held, &r->stream_link);
+  s->held_bytes += r->len;
+  r->stream = s;
+  r->seqno = ++s->highest;
+  if (!(m->flags & NEAP_RSVP) || c->reporter[kind_of(r->to)] != ENGINE_REPORTS) return;
+  struct neap_msg *copy = clone_without_record(m);
+  copy->seqno = r->seqno;
+  neap_batch_push(&c->unreported, copy);
+}
+
+static void note_acked(const struct neap_custody *r)
+{
+  const struct neap_view *view = r->layer->view;
+  if (r->to) neap_note_acked(r->to, false);
+  for (uint32_t i = 0; !r->to && view && i < view->count; i++)
+    neap_note_acked(view->members[i], true);
+}
+
+/* Removes a record whose last copy the layer has freed, or else passed on, from its stream. */
+static void remove_from_stream(struct neap_custody *r, bool is_freed)
+{
+  struct neap_custodian *c = r->layer->custodian;
+  struct stream *s = r->stream;
+  bool is_oldest = s->held.next == &r->stream_link;
+  const struct neap_custody *next = held_after(s, &r->stream_link);
+  neap_link_remove(&r->stream_link);
+  s->held_bytes -= r->len;
+  /* Only the oldest message counts. Otherwise later traffic would hide that it is stuck. */
+  if (!is_oldest || !next || !r->layer->open) return;
+  s->advanced_at = neap_now(r->layer);
+  /* A layer that frees a message on its arrival has kept it in another form, if at all. */
+  bool is_acked = is_freed && r->arrival <= c->handled;
+  if (is_acked && next->len && is_reliable_layer(c, kind_of(r->to))) note_acked(r);
+}
+
+void neap_custody_after_down(struct neap_layer *layer)
+{
+  struct neap_custodian *c = layer->custodian;
+  struct neap_msg *m;
+  c->handled = c->arrivals;
+  while ((m = neap_batch_pop(&c->unreported))) {
+    if (c->reporter[kind_of(m->to)] == LAYER_REPORTS) {
+      neap_msg_free(m);
+      continue;
+    }
+    struct neap_event sent =
+      NEAP_EVENT(sent, .msg = m, .peer = neap_peer_ref(m->to), .seqno = m->seqno);
+    sent.origin = layer;
+    neap_event_forward_now(layer, &sent, true);
+  }
+}
+
+bool neap_custody_answer_send_status(
+  struct neap_layer *layer, struct neap_get_send_status_event *status, bool has_answered)
+{
+  struct neap_custodian *c = layer->custodian;
+  unsigned kind = kind_of(status->peer);
+  if (has_answered) c->reporter[kind] = LAYER_REPORTS;
+  if (c->reporter[kind] == LAYER_REPORTS || !is_reliable_layer(c, kind)) return false;
+  c->reporter[kind] = ENGINE_REPORTS;
+  const struct stream *s = find_stream(c, status->peer);
+  if (!s) return false;
+  status->highest_sent = s->highest;
+  status->unacked_bytes = status->peer ? s->held_bytes : 0;
+  const struct neap_custody *oldest = held_after(s, &s->held);
+  if (!oldest) return true;
+  /* A free does not tell which members have acked a multicast, so all of them count as lagging. */
+  uint32_t count = status->peer ? 1 : layer->view ? layer->view->count : 0;
+  status->laggards = neap_member_list_new(count);
+  for (uint32_t i = 0; i < count; i++)
+    neap_member_list_add(status->laggards,
+      (struct neap_member_info){.peer = status->peer ? status->peer : layer->view->members[i],
+        .seqno = oldest->seqno - 1,
+        .stalled_for = neap_now(layer) - s->advanced_at});
   return true;
 }
 
@@ -467,12 +601,15 @@ struct neap_msg *neap_custody_take(struct neap_layer *layer, struct neap_msg *m,
     .up = up,
     .is_pending = true,
     .is_call = m->present & NEAP_CALL_HEADERS,
+    .is_internal = m->marks & NEAP_INTERNAL,
     .is_reliable = up ? neap_msg_is_reliable(m) : neap_custody_reliable_below(layer, m) != NULL};
   neap_link_init(&r->link);
-  if (r->is_reliable) neap_link_insert_before(&c->pending[up][kind_of(m->to)], &r->link);
-  neap_link_init(&r->sent_link);
-  if (!up && !(m->marks & NEAP_INTERNAL) && !(m->flags & NEAP_NO_RELIABILITY))
-    neap_link_insert_before(&c->sent, &r->sent_link);
+  /* No event waits for a fragment: the rest of its message may take any time, or never arrive. */
+  bool is_fragment = up && neighbors_of(c)->provides_frag && has_header_of(m, layer);
+  if (r->is_reliable && !is_fragment)
+    neap_link_insert_before(&c->pending[up][kind_of(m->to)], &r->link);
+  neap_link_init(&r->stream_link);
+  if (!up && !(m->flags & NEAP_NO_RELIABILITY)) add_to_stream(c, m);
   c->copies++;
   layer->trackers++;
   return m;
@@ -627,8 +764,8 @@ static void free_if_unused(struct neap_custody *r)
   free(r);
 }
 
-/* Removes `m`, which the layer held, from its record. */
-static void remove_copy(struct neap_msg *m)
+/* Removes `m`, which the layer has freed or else passed on, from its record. */
+static void remove_copy(struct neap_msg *m, bool is_freed)
 {
   struct neap_custody *r = m->custody;
   bool is_running = r->layer->open && !r->layer->stack->closing;
@@ -637,7 +774,7 @@ static void remove_copy(struct neap_msg *m)
   if (r->copies == 1 && r->received) neap_msg_free(r->received);
   m->custody = NULL;
   r->first = NULL;
-  if (r->copies == 1) neap_link_remove(&r->sent_link);
+  if (r->copies == 1 && r->stream) remove_from_stream(r, is_freed);
   r->copies--;
   r->layer->custodian->copies--;
   free_if_unused(r);
@@ -652,10 +789,10 @@ bool neap_custody_answer_unconfirmed(struct neap_stack *stack, struct neap_uncon
     const struct neap_custodian *c = stack->layers[i]->custodian;
     if (!c) continue;
     has_retainer |= c->retains[kind_of(to)];
-    for (const struct neap_link *at = c->sent.next; at != &c->sent; at = at->next) {
-      const struct neap_custody *r = NEAP_CONTAINER_OF(at, struct neap_custody, sent_link);
-      if (r->to == to && (query->counts_calls || !r->is_call)) return true;
-    }
+    const struct stream *s = find_stream(c, to);
+    if (!s) continue;
+    for (struct neap_custody *r = held_after(s, &s->held); r; r = held_after(s, &r->stream_link))
+      if (!r->is_internal && (query->counts_calls || !r->is_call)) return true;
   }
   query->has_any = stack->gate.backlog > 0; /* A message is still in the top mailbox. */
   return has_retainer || query->has_any;
@@ -665,7 +802,7 @@ void neap_custody_on_destroy(struct neap_msg *m)
 {
   struct neap_custody *r = m->custody;
   if (m != r->origin) {
-    remove_copy(m);
+    remove_copy(m, true);
     return;
   }
   r->origin = NULL;
@@ -678,7 +815,7 @@ void neap_custody_on_charge(struct neap_layer *layer, struct neap_msg *m)
   if (m->custody) { /* It no longer stands for the message that arrived. */
     m->custody->is_forwarded = true;
     m->custody->request_id = 0;
-    remove_copy(m);
+    remove_copy(m, false);
   }
   neap_custody_take(layer, m, false);
 }
@@ -781,9 +918,9 @@ void neap_custody_release(struct neap_layer *layer, struct neap_msg *m, bool up)
   const bool *above = neighbors_of(c)->has_reliable_above;
   if (up && m->receipts && (above[MCAST] || above[UCAST])) m->origin = move_trackers(m);
   if (!r) return;
-  if (!up && r->copies > 1 && !neap_list_empty(&r->sent_link)) c->retains[kind_of(r->to)] = true;
+  if (!up && r->copies > 1 && r->stream && !r->is_internal) c->retains[kind_of(r->to)] = true;
   r->is_forwarded = true;
-  remove_copy(m);
+  remove_copy(m, false);
 }
 
 void neap_custody_pass(struct neap_layer *layer, struct neap_batch *batch, bool up)
@@ -803,8 +940,10 @@ void neap_custody_pass(struct neap_layer *layer, struct neap_batch *batch, bool 
     bool continues = r && r->up == up && r->is_reliable;
     uint64_t arrival = continues ? r->arrival : UINT64_MAX;
     if (r || !c->is_lazy) neap_custody_release(layer, m, up);
-    if (up && is_provider[kind_of(m->to)] && !(m->flags & NEAP_NO_RELIABILITY))
+    if (up && is_provider[kind_of(m->to)] && !(m->flags & NEAP_NO_RELIABILITY)) {
       m->marks |= NEAP_RELIABLE;
+      if (m->len && !m->from->self) neap_note_received(m->from, !m->to);
+    }
     bool may_wait = (up || continues) && (c->deferred_count || m->marks & NEAP_INTERNAL);
     if (!may_wait || !defer_message(c, m, arrival, up)) neap_batch_push(&out, m);
   }
@@ -819,7 +958,6 @@ void neap_custody_open(struct neap_layer *layer, bool is_lazy)
   struct neap_custodian *c = layer->custodian = neap_calloc(1, sizeof *c);
   c->layer = layer;
   c->is_lazy = is_lazy;
-  neap_link_init(&c->sent);
   for (unsigned up = 0; up < 2; up++) {
     neap_link_init(&c->deferred[up]);
     for (unsigned kind = 0; kind < KINDS; kind++) neap_link_init(&c->pending[up][kind]);
@@ -832,6 +970,7 @@ void neap_custody_close(struct neap_layer *layer)
 {
   if (!layer->custodian) return;
   layer->custodian->is_closed = true;
+  neap_batch_free(&layer->custodian->unreported);
   forward_deferred(layer->custodian, true);
 }
 
@@ -846,6 +985,10 @@ void neap_custody_check_closed(struct neap_layer *layer)
 
 void neap_custody_free(struct neap_layer *layer)
 {
-  NEAP_ASSERT(!layer->custodian || !layer->custodian->copies);
-  free(layer->custodian);
+  struct neap_custodian *c = layer->custodian;
+  if (!c) return;
+  NEAP_ASSERT(!c->copies);
+  for (uint32_t i = 0; i < c->streams_capacity; i++) free(c->streams[i]);
+  free(c->streams);
+  free(c);
 }

@@ -17,10 +17,22 @@
  *         its output      E   m3  m1  m2
  *         passed on       m1  m2  E  m3
  *
+ *     No event waits for the incoming messages that have the header of a provider of "frag".
+ *
  *   - Likewise, a protocol message of a higher layer does not overtake the outgoing messages of its
  *     stream. A layer can therefore delay only the application's messages.
  *   - The arrival of one piece must not confirm a synchronous send. Above rsvp, the pieces are
  *     marked NEAP_PIECE. Below it, they lose NEAP_RSVP, so that no `stored` event reports them.
+ *
+ * For a provider of ucast_reliable or mcast_reliable, the records also show the progress that the
+ * timeouts of other layers need (core/progress.h):
+ *
+ *   - A message that the layer passes up has been received.
+ *   - A message from above is unacked while the layer holds a copy. Freeing the last copy of the
+ *     oldest message of a stream is an ack, for a multicast by all members.
+ *   - The engine numbers the messages of each stream. If the layer has neither answered
+ *     get_send_status nor sent `sent`, the engine does both with those numbers. It sends `sent`
+ *     only after a first query, which rsvp makes before each synchronous send.
  *
  * The engine also reports a layer that breaks one of the rules in core/layer.h, with a warning. If
  * world->checking is set, it also stores the text in stack->broken_rule.
@@ -51,8 +63,8 @@ void neap_custody_check_closed(struct neap_layer *layer);
 /* Frees what neap_custody_open() has allocated. The layer must have no messages left. */
 void neap_custody_free(struct neap_layer *layer);
 
-/* Forgets what is known about the neighbors of a layer, because the layers have changed. */
-void neap_custody_on_arrange(struct neap_layer *layer);
+/* Forgets what is known about the neighbors of a layer, because the stack has changed. */
+void neap_custody_forget_neighbors(struct neap_layer *layer);
 
 /* Creates the record for a message that has reached `layer`, from below if `up`. Takes ownership of
  * `m`, which must not be in a batch, and returns a message that nothing else refers to. */
@@ -60,6 +72,9 @@ struct neap_msg *neap_custody_take(struct neap_layer *layer, struct neap_msg *m,
 
 /* Calls neap_custody_take() for each message of a batch, in place. */
 void neap_custody_take_batch(struct neap_layer *layer, struct neap_batch *batch, bool up);
+
+/* Call this after each call of the layer's `down` handler, once its dropped messages are freed. */
+void neap_custody_after_down(struct neap_layer *layer);
 
 /* Returns 0 unless `m` has a pending record. Otherwise returns its position in the order of
  * arrival, from 1, which is negated for a message from above. */
@@ -92,6 +107,11 @@ void neap_custody_pass(struct neap_layer *layer, struct neap_batch *batch, bool 
 
 /* Returns true if the layer's output event must wait. The event's references are then taken. */
 bool neap_custody_defer(struct neap_layer *layer, struct neap_event *event, bool up);
+
+/* Follows the layer's own handling of get_send_status. Returns true if it has answered in the
+ * layer's place. */
+bool neap_custody_answer_send_status(
+  struct neap_layer *layer, struct neap_get_send_status_event *status, bool has_answered);
 
 /* Adds `copy` to the record of `m`, which must have one. */
 void neap_custody_on_clone(const struct neap_msg *m, struct neap_msg *copy);

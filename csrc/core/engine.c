@@ -75,9 +75,21 @@ void neap_event_forward(struct neap_layer *layer, struct neap_event *event, bool
     neap_event_forward_now(layer, event, up);
 }
 
-static void dispatch_event(struct neap_layer *layer, struct neap_event *event, bool up)
+/* Shows an event that is not an answer to a layer. The engine may answer a query in its place. */
+static enum neap_verdict handle_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   enum neap_verdict verdict = NEAP_PASS;
+  if (layer->class->event) verdict = layer->class->event(layer, event, up);
+  if (!layer->custodian || event->kind != NEAP_EVENT_GET_SEND_STATUS || !event->query)
+    return verdict;
+  bool has_answered = verdict == NEAP_ANSWER;
+  if (neap_custody_answer_send_status(layer, &event->get_send_status, has_answered))
+    return NEAP_ANSWER;
+  return verdict;
+}
+
+static void dispatch_event(struct neap_layer *layer, struct neap_event *event, bool up)
+{
   if (event->kind == NEAP_EVENT_UNBLOCK) neap_cork_on_unblock(layer);
   if (event->answered) { /* An answer is shown only to the layer that sent the query. */
     if (event->origin != layer) {
@@ -95,7 +107,7 @@ static void dispatch_event(struct neap_layer *layer, struct neap_event *event, b
     if (previous) neap_view_unref(previous);
     layer->stack->collect_due = true;
   }
-  if (layer->class->event) verdict = layer->class->event(layer, event, up);
+  enum neap_verdict verdict = handle_event(layer, event, up);
   if (verdict == NEAP_PASS) {
     neap_event_forward(layer, event, up);
   } else if (verdict == NEAP_ANSWER) {
@@ -380,7 +392,7 @@ static bool ask(struct neap_stack *stack, const struct neap_layer *origin, int p
   for (int i = position; i >= 0 && i < (int)stack->count && verdict != NEAP_ANSWER;
     i += up ? -1 : 1) {
     struct neap_layer *layer = stack->layers[i];
-    if (layer->open && layer->class->event) verdict = layer->class->event(layer, query, up);
+    if (layer->open) verdict = handle_event(layer, query, up);
   }
   if (stack->pending > pending) neap_stack_ready(stack); /* A handler has sent something. */
   return verdict == NEAP_ANSWER;

@@ -11,36 +11,93 @@
 #include <stdatomic.h>
 #include <string.h>
 
+#define RELIABLE_DUTIES                                                                            \
+  "Hold a copy of each outgoing message, and free it when its arrival is acked. The engine "       \
+  "derives the progress of a Lua layer or plug-in from that, and from what it passes up.\n"        \
+  "A layer that keeps no copy, or keeps it longer, must send sent, answer get_send_status and "    \
+  "call note_acked. Without copies, it answers unconfirmed too.\n"                                 \
+  "A built-in layer or variant makes all these reports, and calls note_received.\n"                \
+  "After measuring a round trip, call note_round_trip.\n"
+
+/* The duties name events, fields of a message or class, and the functions of core/progress.h. */
 struct neap_guarantee neap_guarantees[NEAP_GUARANTEES_MAX + 1] = {
-  {"unicast", "best-effort delivery to one member"},
-  {"multicast", "best-effort delivery to all members"},
-  {"discovery", "members can be discovered before a view is installed"},
-  {"suspicion", "a crashed member is eventually suspected"},
-  {"verification", "a suspected member that still responds is not excluded"},
-  {"mcast_reliable", "multicasts reach all members that stay in the group with the sender"},
+  {"unicast", "best-effort delivery to one member",
+    "As a transport, which needs C: set stack->max_body and stack->transport, pass up unicasts "
+    "to this member, answer get_physical_addr, and handle add_physical_addr and add_seed.\n"},
+  {"multicast", "best-effort delivery to all members",
+    "As a transport: pass up this member's own multicasts while stack->transport.loopback is "
+    "set.\n"},
+  {"discovery", "members can be discovered before a view is installed",
+    "Follow find_members with members_found, and resolve_peer with peer_resolved. Give the "
+    "transport each address with add_physical_addr.\n"},
+  {"suspicion", "a crashed member is eventually suspected",
+    "Send suspect up for a silent member, and unsuspect if it turns out to be alive.\n"
+    "Call note_alive for each message that arrives, and answer get_detection_time.\n"},
+  {"verification", "a suspected member that still responds is not excluded",
+    "Pass suspect up only for a member that does not respond. Test one on verify_member too.\n"},
+  {"mcast_reliable", "multicasts reach all members that stay in the group with the sender",
+    "Pass up one copy of each outgoing multicast that has needs_loopback. The transport does "
+    "not.\n" RELIABLE_DUTIES},
   {"mcast_fifo", "each sender's multicasts are delivered in order, without duplicates"},
-  {"ucast_reliable", "a unicast is delivered if both members stay in the group"},
+  {"ucast_reliable", "a unicast is delivered if both members stay in the group",
+    RELIABLE_DUTIES
+    "Send connection_reset up on giving up unacked messages, and connection_changed on "
+    "skipping incoming ones.\n"},
   {"ucast_fifo", "unicasts between two members are delivered in order, without duplicates"},
-  {"digest", "the highest delivered and received seqno of each sender can be queried"},
-  {"stable", "senders learn which multicasts all members have delivered"},
-  {"idle_stable", "stability rounds continue in an idle group, and reveal a lost last multicast"},
-  {"view", "members install views in the same order, but without sync a member may skip some"},
+  {"digest", "the highest delivered and received seqno of each sender can be queried",
+    "Attach a receipt to each multicast, and answer get_digest with the applied and received "
+    "seqnos.\n"
+    "Start the streams at set_digest. Answer prepare_merge, advance to merge_digest, and send "
+    "skipped.\n"
+    "From hold or prepare_merge until release, let no sender purge the later multicasts.\n"
+    "Send purged when all members have applied this member's multicasts. The event stable "
+    "tells that too.\n"
+    "For state_transfer, except in mode flush: follow replay, and report it with "
+    "replay_status.\n"},
+  {"stable", "senders learn which multicasts all members have delivered",
+    "Send stable down, with the lowest seqnos of the members' get_digest within_holds.\n"},
+  {"idle_stable", "stability rounds continue in an idle group, and reveal a lost last multicast",
+    "Repeat stable although no multicast is sent.\n"},
+  {"view", "members install views in the same order, but without sync a member may skip some",
+    "This needs C, because Lua cannot create a view. Follow connect and disconnect, exclude a "
+    "suspect, lead a merge, and send each view up and down, after set_digest or merge_digest.\n"},
   {"members", "the members are known, from a Lua layer with fixed_members = true or from gms"},
-  {"rsvp", "a send can wait for acknowledgements from its receivers"},
-  {"flow", "flow control keeps a fast sender from overrunning slow receivers"},
-  {"frag", "messages larger than a packet are fragmented and reassembled"},
-  {"total", "all members deliver multicasts in the same order"},
-  {"sync", "virtual synchrony: surviving members deliver the same messages in each view"},
+  {"rsvp", "a send can wait for acknowledgements from its receivers",
+    "End each rsvp_request and flush_sent with rsvp_done, also after msg_dropped.\n"},
+  {"flow", "flow control keeps a fast sender from overrunning slow receivers",
+    "Limit senders with set_send_limit, and return the credits of a message on msg_dropped.\n"},
+  {"frag", "messages larger than a packet are fragmented and reassembled",
+    "Declare max_body. Without it, a send is still limited to one datagram.\n"
+    "Keep a message's first piece until the last has arrived, and pass that up with the whole "
+    "body. Reassemble replayed pieces apart from the others.\n"
+    "Discard a partial message when its sender leaves, and on skipped, connection_changed, "
+    "unicasts_skipped and the end of a replay.\n"},
+  {"total", "all members deliver multicasts in the same order",
+    "Order the multicasts that are still held at end_of_view by the same rule at all members.\n"},
+  {"sync", "virtual synchrony: surviving members deliver the same messages in each view",
+    "This needs C. Send block, prepare_flush, end_of_view, the view and unblock, in that "
+    "order. End flush_request with flush_done, answer get_awaited, and put annotate into the "
+    "view.\n"},
   {"causal", "a multicast is delivered after those that its sender had sent or delivered before"},
   {"ordered", "callbacks run one at a time, in the order in which the stack delivers"},
-  {"consensus", "multicasts form one durable log, even in partitions and across restarts"},
-  {"barrier", "delivery can be paused while a state is transferred"},
-  {"state", "a joining member can fetch the application state"},
-  {"settings", "parameters can be changed atomically on all members"},
-  {"merge", "subgroups merge after a network partition heals"},
-  {"filter", "some of the application's messages are dropped on purpose"},
-  {"sealed", "without a key, packets cannot be read, forged or replayed"},
-  {"open_multicast", "multicasts also reach non-members; without it, replace ping with tcpping"},
+  {"consensus", "multicasts form one durable log, even in partitions and across restarts",
+    "End rsvp_request, flush_sent and read_barrier with rsvp_done, and follow disconnect. "
+    "Answer unconfirmed, send leader, and declare max_body.\n"},
+  {"barrier", "delivery can be paused while a state is transferred",
+    "Answer close_barrier, send drain and return drained, follow open_barrier, and delay "
+    "await_queued.\n"},
+  {"state", "a joining member can fetch the application state",
+    "Follow get_state, and exchange the state_* events with the application.\n"},
+  {"settings", "parameters can be changed atomically on all members",
+    "End each settings_request with settings_done.\n"},
+  {"merge", "subgroups merge after a network partition heals",
+    "Send merge up at one member when the members report different views.\n"},
+  {"filter", "some of the application's messages are dropped on purpose",
+    "Drop whole messages only. The engine tells the other layers with msg_dropped.\n"},
+  {"sealed", "without a key, packets cannot be read, forged or replayed",
+    "This needs C. Set stack->sealer, and declare the trait NEAP_SEALS.\n"},
+  {"open_multicast", "multicasts also reach non-members; without it, replace ping with tcpping",
+    "Above a transport without IP multicast, give it the addresses with add_seed.\n"},
   {"jgroups5", "JGroups 5 can parse all traffic; its members must also have the same protocols"},
 };
 

@@ -21,6 +21,8 @@ enum { NEAP_GUARANTEES_MAX = 64 };
 struct neap_guarantee {
   const char *_Atomic name;
   const char *doc;
+  /* What a provider owes to the other layers beyond `doc`, one duty per line; NULL if nothing. */
+  const char *duties;
 };
 
 /* The properties that a layer can provide or require, such as "mcast_fifo". The table ends with an

@@ -5,7 +5,8 @@
  * batch on only queues it in the next layer's mailbox, so handlers are never re-entered.
  *
  * Every layer follows these rules:
- *   - It communicates with other layers only through messages and events.
+ *   - It communicates with other layers only through messages, events and core/progress.h.
+ *   - It fulfils the duties of each guarantee that it provides; core/guarantee.c lists them.
  *   - It never blocks and never rejects a batch. Backpressure is applied by core/gate.h.
  *   - It gets time, random numbers and I/O from the world, so that a seed reproduces a run.
  *
@@ -28,6 +29,7 @@
 #include "core/guarantee.h"
 #include "core/log.h"
 #include "core/names.h"
+#include "core/progress.h"
 #include "core/receipt.h"
 #include "core/registry.h"
 #include "core/result.h"
@@ -41,6 +43,9 @@ enum { NEAP_ABI = 25 };
 /* Maximum number of headers per layer. Forms (the same fields under different wire ids) count
  * once. */
 enum { NEAP_LAYER_HEADERS = 6 };
+
+/* Upper bound of neap_class.max_body. */
+enum { NEAP_BODY_MAX = 64 << 20 };
 
 /* Buffer size, including the NUL, for C code that builds the argument string of a layer
  * operation. */
@@ -112,6 +117,12 @@ struct neap_class {
   uint32_t abi;     /* ABI version, for information only. The loader checks neap_plugin.abi. */
   size_t size;      /* Size of the instance struct, which is zeroed before parameters are set. */
   size_t peer_size; /* Size of the state returned by neap_peer_state(); 0 if unused. */
+
+  /* The largest body that the layer accepts from above, up to NEAP_BODY_MAX, or the name of the
+   * parameter that has it. With 0, the limit of the layers below applies. The highest such layer
+   * sets the application's limit, so a provider of "frag" must declare one to raise that. */
+  uint64_t max_body;
+  const char *max_body_param;
 
   /* Releases the resources in the per-peer `state`, which the core then frees. Called when the
    * peer has left all views, and for every remaining peer after `close`. */
@@ -208,7 +219,7 @@ struct neap_layer {
   struct neap_custodian *custodian; /* Owned; NULL for a built-in C layer. See core/custody.h. */
   uint32_t trackers;         /* Number of trackers and custody records that point to this layer. */
   uint64_t malformed_logged; /* The `malformed` counter at the last neap_log_malformed(). */
-  uint64_t max_body_below;   /* stack->max_body before `open` if that changed it; otherwise 0. */
+  uint64_t max_body_below;   /* The lower layers' limit if this one has its own; otherwise 0. */
   void (*after_sweep)(struct neap_layer *layer); /* See neap_layer_after_sweep(). */
   struct neap_layer *next_removed;               /* Link in stack->removed. */
 };

@@ -317,6 +317,13 @@ static inline bool neap_msg_is_replayed(struct neap_msg *m)
   return (m->marks & NEAP_REPLAYED) != 0;
 }
 
+/* Returns true if the provider of mcast_reliable must pass up a copy of the outgoing multicast. */
+static inline bool neap_msg_needs_loopback(const struct neap_msg *m)
+{
+  if (m->to || m->marks & NEAP_NO_LOOPBACK) return false;
+  return !(m->marks & NEAP_INTERNAL && m->flags & NEAP_NO_RELIABILITY);
+}
+
 /* Returns true if freeing `m` may notify a layer (core/receipt.h). */
 static inline bool neap_msg_is_tracked(const struct neap_msg *m)
 {

@@ -34,10 +34,8 @@ struct neap_stack;
 /* When reliable data last moved between this member and a peer, or 0 if it never has. A peer has
  * one record for multicasts and one for unicasts. A request or its answer can be queued behind any
  * amount of such data, so a timeout for the answer is measured from the latest progress, and not
- * from the time of the request.
- *
- * Heartbeats, duplicates, empty messages and messages that a full application queue refuses do not
- * advance received_at. A stuck peer stops advancing sent_at once the send windows are full. */
+ * from the time of the request. A stuck peer stops advancing sent_at once the send windows are
+ * full. */
 struct neap_progress {
   uint64_t received_at; /* A new message or fragment from the peer arrived, in any order. */
   /* This member had more data to send, and the peer received or acked further data. Its answer to a
@@ -71,15 +69,18 @@ struct neap_peer {
   char *departure;
   uint64_t suspected_at; /* When a layer last began to suspect the peer, or 0. */
   uint64_t heard_at;     /* Time of the peer's last packet, or 0. Set by the transport. */
+
+  /* Only the functions of core/progress.h write the fields of this group. */
   /* When a message of the peer last reached a layer that detects failures, or 0. Unlike heard_at,
    * it excludes the messages that a lower layer has dropped, for example to imitate a partition.
    * `tcp` also sets it while a frame arrives slowly. */
   uint64_t alive_at;
-  struct neap_progress mcast_progress, ucast_progress; /* Set by the layers that move the data. */
-  /* Round-trip times in ns, or 0 until a pacer has measured them. `base_rtt` excludes the time in
+  struct neap_progress mcast_progress, ucast_progress;
+  /* Round-trip times in ns, or 0 until a layer has measured them. `base_rtt` excludes the time in
    * queues. `base_reply_time` adds the retries that packet loss requires. `reply_time` is the
    * recent maximum, with both queues and retries. */
   uint64_t base_rtt, base_reply_time, reply_time;
+
   /* When a stall of `tcp` on the way to the peer last ended, or 0. Not authenticated. */
   uint64_t resumed_at;
   /* If the peer's stack has no fd_all, its transport answers that layer's pings. This is the time
@@ -145,38 +146,6 @@ static inline bool neap_peer_is_incompatible(const struct neap_peer *peer)
 
 /* Sets peer->stack_difference to a copy of `text`. */
 void neap_peer_set_stack_difference(struct neap_peer *peer, const char *text);
-
-/* Returns the time of the latest progress in either direction. */
-static inline uint64_t neap_progress_at(struct neap_progress progress)
-{
-  return progress.received_at > progress.sent_at ? progress.received_at : progress.sent_at;
-}
-
-/* Returns the time by which this member's multicasts or unicasts to `peer` should have made further
- * progress, or 0 if they have never made any. While lost packets are being retransmitted and acked,
- * no progress is visible, so the result allows several round trips. At 20 % loss, the unluckiest of
- * a thousand packets needs about five. */
-static inline uint64_t neap_progress_due(const struct neap_peer *peer, bool is_multicast)
-{
-  const unsigned round_trips = 8;
-  uint64_t at = (is_multicast ? peer->mcast_progress : peer->ucast_progress).sent_at;
-  return at ? at + round_trips * peer->reply_time : 0;
-}
-
-/* How far an outgoing message has come on its way to one member. */
-struct neap_transit {
-  uint64_t position; /* The seqno that the member had acked at the last neap_transit_update(). */
-  bool was_reached;  /* The message has arrived, so later data no longer counts as its progress. */
-};
-
-struct neap_get_send_status_event;
-
-/* Updates `t`, and returns the time from which a timeout for the outgoing message `seqno` should
- * count, or 0 if the message has made no progress towards `peer`. `seqno` is 0 if it is not known.
- * Until the message has arrived (with `until_acked`, until it is acked), any data that moves in its
- * stream is progress, as in neap_progress_due(). After that, only acks for earlier messages are. */
-uint64_t neap_transit_update(struct neap_transit *t, const struct neap_peer *peer, uint64_t seqno,
-  const struct neap_get_send_status_event *status, bool until_acked);
 
 /* Returns true if `a` is a newer incarnation than `b`, for two members that have the same name.
  *

@@ -7,6 +7,7 @@
 #include "core/stack.h"
 
 #include "base/alloc.h"
+#include "base/minmax.h"
 #include "core/custody.h"
 #include "core/guarantee.h"
 #include "core/layer.h"
@@ -85,10 +86,52 @@ void neap_layer_bind_headers(struct neap_layer *layer)
   for (int h = 0; h < NEAP_LAYER_HEADERS; h++) layer->at[h] = registry->slots[layer->slots[h]].at;
 }
 
+/* Returns where the limit on bodies directly above `layer` is stored. */
+static uint64_t *max_body_above(const struct neap_layer *layer)
+{
+  struct neap_stack *stack = layer->stack;
+  for (uint32_t i = layer->position; i--;)
+    if (stack->layers[i]->max_body_below) return &stack->layers[i]->max_body_below;
+  return &stack->max_body;
+}
+
+static void apply_max_body(struct neap_layer *layer)
+{
+  const struct neap_class *class = layer->class;
+  const struct neap_attr *param =
+    class->max_body_param ? neap_attr_find(class, class->max_body_param) : NULL;
+  uint64_t declared = param ? neap_attr_get(layer, param).number : class->max_body;
+  if (!param && !declared) return;
+  uint64_t *limit = max_body_above(layer);
+  if (!layer->max_body_below) layer->max_body_below = *limit;
+  *limit = declared ? neap_min(declared, (uint64_t)NEAP_BODY_MAX) : layer->max_body_below;
+}
+
+void neap_layer_restore_max_body(struct neap_layer *layer)
+{
+  if (layer->max_body_below) *max_body_above(layer) = layer->max_body_below;
+}
+
+/* Updates what depends on who provides a guarantee, which can depend on parameters. */
+static void update_providers(struct neap_stack *stack)
+{
+  for (uint32_t i = 0; i < stack->count; i++) neap_custody_forget_neighbors(stack->layers[i]);
+  stack->transport.loopback = neap_find_provider(stack->layers, stack->count, "mcast_reliable") < 0;
+}
+
+void neap_layer_on_change(struct neap_layer *layer, const struct neap_attr *attr)
+{
+  apply_max_body(layer);
+  update_providers(layer->stack);
+  if (layer->class->changed) layer->class->changed(layer, attr);
+}
+
 int neap_layer_open(struct neap_layer *layer, struct neap_error *err)
 {
+  apply_max_body(layer);
   uint64_t max_body = layer->stack->max_body;
   int code = layer->class->open ? layer->class->open(layer, err) : 0;
+  /* The transport, like a plug-in of Neap 0.3, stores its limit instead of declaring it. */
   if (layer->stack->max_body != max_body) layer->max_body_below = max_body;
   layer->open = code == 0;
   if (code) neap_error(err, code, "%s: cannot open", layer->name);
@@ -123,13 +166,13 @@ void neap_stack_arrange(struct neap_stack *stack, struct neap_layer *const *laye
     hdr_masks[i] = layer->hdr_mask;
     if (layer->class->traits & NEAP_OPTIONAL)
       mark_optional_slots(&stack->registry, layer->hdr_mask);
-    neap_custody_on_arrange(layer);
   }
   stack->count = count;
   memcpy(stack->boxes, boxes, sizeof boxes);
   for (uint32_t i = 0; i < 2 * count; i++)
     if (boxes[i].first) stack->nonempty_mask |= (uint64_t)1 << i;
   neap_registry_set_owners(&stack->registry, hdr_masks, count);
+  update_providers(stack);
 }
 
 static void create_layers(struct neap_stack *stack, const struct neap_stack_spec *spec)

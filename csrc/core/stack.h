@@ -243,6 +243,9 @@ struct neap_transport_info {
   const uint64_t *queued_bytes;
   bool fan_out;      /* The transport has no IP multicast, and sends to each member in turn. */
   bool is_tentative; /* The local address cannot be used yet; see struct neap_port. */
+  /* The transport delivers this member's own multicasts, because no layer provides mcast_reliable.
+   * The core sets this. */
+  bool loopback;
 };
 
 struct neap_stack {
@@ -308,8 +311,8 @@ struct neap_stack {
   uint64_t malformed_due; /* The time of the next neap_log_malformed(). */
   uint64_t turns;
   uint64_t rx_space; /* Free bytes in the application's receive queues, set by the channel. */
-  /* Largest body that the application may send. The transport sets it in `open`, and layers above
-   * it, such as frag, may then adjust it. */
+  /* Largest body that the application may send: that of the highest layer whose class declares one,
+   * or else what the transport has set in `open`. */
   uint64_t max_body;
   struct neap_sealer *sealer; /* Borrowed; NULL unless the stack encrypts its packets. */
 
@@ -416,6 +419,12 @@ struct neap_layer *neap_layer_new(struct neap_stack *stack, const struct neap_la
 
 /* Calls the layer's `open` handler. Returns 0, or a negative code with a message in `err`. */
 int neap_layer_open(struct neap_layer *layer, struct neap_error *err);
+
+/* Tells a layer and its stack that the parameter `attr` has a new value. */
+void neap_layer_on_change(struct neap_layer *layer, const struct neap_attr *attr);
+
+/* Undoes the effect of a layer, which is being removed, on stack->max_body. */
+void neap_layer_restore_max_body(struct neap_layer *layer);
 
 /* Frees a layer that is not open. */
 void neap_layer_free(struct neap_layer *layer);

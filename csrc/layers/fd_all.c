@@ -831,8 +831,8 @@ static void fd_all_up(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct fd_all *f = (struct fd_all *)layer;
   struct neap_batch out = {0};
-  batch->first->from->alive_at = neap_now(layer); /* A batch has only one sender. */
-  if (!neap_batch_has(batch, layer, 0)) {         /* Fast path: no heartbeats to remove. */
+  neap_note_alive(batch->first->from);    /* A batch has only one sender. */
+  if (!neap_batch_has(batch, layer, 0)) { /* Fast path: no heartbeats to remove. */
     on_traffic(f, batch->first);
     neap_pass_up(layer, batch);
     return;

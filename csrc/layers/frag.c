@@ -53,7 +53,7 @@
 #include "wire/nested.h"
 
 /* Upper bound of max_message. At the Ethernet MTU, NEAP_FRAG_COUNT_MAX fragments can carry it. */
-enum { MESSAGE_MAX = 64 << 20 };
+enum { MESSAGE_MAX = NEAP_BODY_MAX };
 
 /* Limits on the partial messages of one member, as a defence against forged fragments. A Neap
  * member cannot reach the size with any settings: nakack and unicast each admit at most half a
@@ -492,7 +492,6 @@ static void update_frag_size(struct frag *f)
 {
   f->effective_frag_size =
     neap_min(f->frag_size, neap_max(f->layer.stack->transport.packet_body, NEAP_FRAG_SIZE_MIN));
-  f->layer.stack->max_body = f->max_message;
 }
 
 /* Splits the `len` bytes at `at`, which lie in `slab`, into fragments. Appends the fragments to
@@ -910,6 +909,7 @@ const struct neap_class neap_frag = {
   .requires = "mcast_reliable mcast_fifo ucast_reliable ucast_fifo",
   .conflicts = "state", /* A transferred state could include only some fragments of a message. */
   .provides = "frag",
+  .max_body_param = "max_message",
   .size = sizeof(struct frag),
   .peer_size = sizeof(struct peer),
   .headers = neap_frag_headers,

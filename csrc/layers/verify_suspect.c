@@ -296,7 +296,7 @@ static void verify_suspect_up(struct neap_layer *layer, struct neap_batch *batch
   struct verify_suspect *v = (struct verify_suspect *)layer;
   struct neap_batch out = {0};
   struct neap_msg *m;
-  batch->first->from->alive_at = neap_now(layer); /* A batch has only one sender. */
+  neap_note_alive(batch->first->from); /* A batch has only one sender. */
   if (!neap_batch_has(batch, layer, 0)) {
     neap_pass_up(layer, batch);
     return;

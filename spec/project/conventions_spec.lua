@@ -60,6 +60,13 @@ describe("C code #once #slow", function()
   it("takes randomness from the world and never sleeps",
     forbid_calls(C, "rand random drand48 usleep sleep gettimeofday"))
 
+  it("writes what the layers share about a peer only in core/progress.h", source.line_rule(
+    source.files("csrc", "%.c$"), function(line)
+      return line:find "cast_progress[%w_.]* = " or line:find "progress%->%w+_at = "
+        or line:find "%f[%w]peer%->[%w_]*reply_time = " or line:find "%f[%w]peer%->base_rtt = "
+        or line:find "%w%w%->alive_at = "
+    end))
+
   it("reads the clock only in csrc/real", forbid_calls(C, "time clock_gettime uv_hrtime",
     function(path) return path:find "^csrc/real/" end))
 end)

@@ -234,7 +234,7 @@ static void on_stable_timer(struct neap_layer *layer, struct neap_timer *timer)
 static void on_purged(struct flush *f, const struct neap_purged_event *event)
 {
   /* A newer view may lack a member that is missing these multicasts and that may yet need them. */
-  if (!f->installed || !neap_view_same_id(event->view, f->installed)) return;
+  if (!f->installed || !event->view || !neap_view_same_id(event->view, f->installed)) return;
   struct flush_stream *s = stream_of(f, neap_self(&f->layer));
   uint64_t position = s->stable;
   for (; position < s->stored; position++) {

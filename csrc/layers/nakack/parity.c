@@ -519,7 +519,8 @@ void nakack_parity_receive(
   }
   memcpy(symbol->bytes, r.at, symbol->len);
   if (!add_symbol(s->parity, b, symbol)) return;
-  s->gaps.repaired_at = s->peer->mcast_progress.received_at = neap_now(&n->layer);
+  s->gaps.repaired_at = neap_now(&n->layer);
+  neap_note_received(s->peer, true);
   recover(n, s, b, recovered);
 }
 

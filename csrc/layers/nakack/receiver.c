@@ -303,7 +303,7 @@ static void on_data(
     /* A join or merge skips the sender's backlog, but later multicasts still wait behind that. */
     if (m->len && !is_xmit && seqno > s->highest_skipped && seqno <= s->receipts->start) {
       s->highest_skipped = seqno;
-      s->peer->mcast_progress.received_at = neap_now(&n->layer);
+      neap_note_received(s->peer, true);
     }
     n->metrics.duplicates++;
     neap_gaps_on_duplicate(&s->gaps, seqno, m->len, is_xmit);
@@ -312,7 +312,7 @@ static void on_data(
     /* A message can have more fragments than the window has seqnos, and the repair that fills the
      * gap can wait behind them. The sender's own window ends this, unless it has purged the gap. */
     if (m->len && !is_xmit && !s->unrecoverable && neap_receipts_can_track(s->receipts, seqno))
-      s->peer->mcast_progress.received_at = neap_now(&n->layer);
+      neap_note_received(s->peer, true);
     n->metrics.dropped_out_of_window++;
     nakack_learn_seqno(s, seqno, false);
     neap_msg_free(m);
@@ -321,7 +321,7 @@ static void on_data(
     neap_msg_free(m);
   } else {
     n->metrics.received++;
-    if (m->len) s->peer->mcast_progress.received_at = neap_now(&n->layer);
+    if (m->len) neap_note_received(s->peer, true);
     if (neap_oob(m) && !neap_nak_ext_hdr_get(m, &n->layer)) {
       deliver_oob(n, s, m, seqno, out);
     } else {
@@ -517,7 +517,7 @@ static bool deliver_run(struct nakack *n, struct stream *s, struct header_filter
   n->repair.turn_bytes += bytes;
   s->gaps.received_size += neap_pacer_size(bytes, count);
   n->metrics.received += count;
-  if (bytes) s->peer->mcast_progress.received_at = neap_now(&n->layer);
+  if (bytes) neap_note_received(s->peer, true);
   return true;
 }
 
@@ -535,7 +535,7 @@ static bool buffer_run(struct nakack *n, struct stream *s, struct header_filter 
   s->gaps.received_size += neap_pacer_size(bytes - batch->bytes, seqno - first);
   n->metrics.buffered += seqno - first;
   n->metrics.received += seqno - first;
-  if (bytes > batch->bytes) s->peer->mcast_progress.received_at = neap_now(&n->layer);
+  if (bytes > batch->bytes) neap_note_received(s->peer, true);
   neap_gaps_on_data(&s->gaps, seqno - 1, false);
   return true;
 }

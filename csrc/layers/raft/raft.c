@@ -634,7 +634,6 @@ static int raft_open(struct neap_layer *layer, struct neap_error *err)
   }
   r->self->heard_at = r->searched_at = r->led_at = raft_now(r);
   r->metrics.outvoted = r->state.hashes.is_outvoted;
-  layer->stack->max_body = RAFT_MAX_PROPOSAL;
   layer->stack->names.scope = r->state.cluster;
   neap_require_names(layer);
   raft_election_open(r);
@@ -673,6 +672,7 @@ const struct neap_class neap_raft = {
   .requires = "unicast multicast discovery",
   .conflicts = "view", /* A rejoin would deliver the log again. */
   .provides = "consensus",
+  .max_body = RAFT_MAX_PROPOSAL,
   .breaks = "jgroups5",
   .size = sizeof(struct raft),
   .headers = neap_raft_headers,

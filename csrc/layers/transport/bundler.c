@@ -372,7 +372,8 @@ static void send_batch_fast(struct neap_transport *t, struct neap_batch *batch)
 {
   struct neap_bundle *b = &t->bundler.bundles[0];
   const struct neap_msg *first = batch->first;
-  if (!first || !b->slab || first->to || first->from != t->layer.stack->self || t->loopback) return;
+  if (!first || !b->slab || first->to || first->from != t->layer.stack->self) return;
+  if (t->layer.stack->transport.loopback) return;
   if (b->marks & NEAP_EXPEDITED || needs_unreliable_lane(t, first) != b->is_unreliable) return;
   uint32_t count = neap_fastpath_write_batch(&t->tx_fastpath, &b->w, first, &b->background);
   b->count += count;
@@ -398,7 +399,8 @@ void neap_transport_down(struct neap_layer *layer, struct neap_batch *batch)
       continue;
     } else {
       send_msg(t, m);
-      if (!m->to && t->loopback && !(m->marks & (NEAP_INTERNAL | NEAP_NO_LOOPBACK)))
+      if (!m->to && layer->stack->transport.loopback &&
+          !(m->marks & (NEAP_INTERNAL | NEAP_NO_LOOPBACK)))
         loop_back(t, m, &up);
     }
     neap_msg_free(m);

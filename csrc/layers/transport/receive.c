@@ -539,17 +539,6 @@ bool neap_transport_receive(struct neap_transport *t, struct neap_slab *slab, co
 
 /* ---- Lifecycle ---- */
 
-/* Returns true if the stack has a reliable multicast layer. Such a layer delivers this member's own
- * multicasts locally, so the transport must not loop them back too. */
-static bool looped_above(const struct neap_stack *stack)
-{
-  for (uint32_t i = 0; i < stack->count; i++) {
-    const char *provides = stack->layers[i] ? stack->layers[i]->class->provides : NULL;
-    if (provides && strstr(provides, "mcast_reliable")) return true;
-  }
-  return false;
-}
-
 /* Recomputes effective_max_packet after a change of max_packet, auto_packet or path_limit. */
 void neap_transport_update_max_packet(struct neap_transport *t)
 {
@@ -574,7 +563,6 @@ void neap_transport_open(struct neap_transport *t)
 {
   struct neap_stack *stack = t->layer.stack;
   stack->transport.fan_out = t->fan_out;
-  t->loopback = !looped_above(stack);
   /* Limit payloads to what fits in one datagram. A frag layer, if present, raises the limit
    * later. */
   stack->max_body = t->max_datagram - NEAP_PACKET_OVERHEAD - neap_transport_overhead(t);

@@ -332,7 +332,7 @@ static void record_slow_frame(struct tcp *tcp, const struct tcp_connection *c)
   struct neap_peer *member = tcp_member_at(tcp, &c->addr);
   if (!member) return;
   uint64_t since = member->heard_at ? member->heard_at : c->opened_at;
-  if (c->heard_at - since < tcp->idle_timeout) member->alive_at = c->heard_at;
+  if (c->heard_at - since < tcp->idle_timeout) neap_note_alive(member);
 }
 
 /* Handles `len` bytes that have been read into the buffer from get_buffer(). */

@@ -672,9 +672,9 @@ static void record_progress(struct tcp *tcp, const struct tcp_route *r)
 {
   struct neap_peer *member = r->end ? tcp_member_at(tcp, &r->addr) : NULL;
   if (!member) return;
-  uint64_t start = r->frames[r->first].start, now = neap_now(&tcp->t.layer);
-  if (r->lane_end[NEAP_LANE_MULTICAST] > start) member->mcast_progress.sent_at = now;
-  if (r->lane_end[NEAP_LANE_UNICAST] > start) member->ucast_progress.sent_at = now;
+  uint64_t start = r->frames[r->first].start;
+  if (r->lane_end[NEAP_LANE_MULTICAST] > start) neap_note_acked(member, true);
+  if (r->lane_end[NEAP_LANE_UNICAST] > start) neap_note_acked(member, false);
 }
 
 /* Called when a host has accepted or refused the first connect `c` to one of its ports. Either

@@ -265,9 +265,6 @@ struct neap_transport {
   struct neap_rate_limit unreachable_warnings;
   struct neap_error outage; /* The outage of the interface that was last reported. */
   uint16_t version;
-  /* True if the transport delivers this member's own multicasts locally. It does so only if the
-   * stack has no reliable multicast layer to do that. */
-  bool loopback;
   uint32_t auto_packet;       /* Largest packet that fits the MTU, in bytes. */
   uint32_t max_datagram;      /* Largest packet that the socket accepts, in bytes. */
   uint32_t local_limit;       /* Packet size limit given by max_packet and the interface. */

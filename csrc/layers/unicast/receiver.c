@@ -137,7 +137,7 @@ void neap_unicast_store(
   enum neap_add_result added = neap_window_add(&in->window, seqno, entry);
   NEAP_ASSERT(added == NEAP_ADDED);
   u->metrics.received++;
-  if (m->len) p->peer->ucast_progress.received_at = neap_now(&u->layer);
+  if (m->len) neap_note_received(p->peer, false);
   u->metrics.buffered++;
   if (has_rsvp_flag(m)) emit_stored(u, p, m, seqno, seqno == in->window.hd + 1, true);
   if (entry != m) deliver(u, in, m, seqno, up);
@@ -245,7 +245,7 @@ bool neap_unicast_try_fast_path(struct unicast *u, struct peer *p, struct neap_b
   u->repair.turn_bytes += batch->bytes;
   p->in.gaps.received_size += neap_pacer_size(batch->bytes, batch->count);
   u->metrics.received += batch->count;
-  if (batch->bytes) p->peer->ucast_progress.received_at = neap_now(&u->layer);
+  if (batch->bytes) neap_note_received(p->peer, false);
   return true;
 }
 

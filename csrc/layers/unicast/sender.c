@@ -289,7 +289,7 @@ void neap_unicast_apply_ack(struct unicast *u, struct peer *p, uint64_t seqno)
   }
   neap_unicast_purge(u, p, seqno);
   const struct neap_msg *next = neap_window_get(&out->window, seqno + 1);
-  if (next && next->len) p->peer->ucast_progress.sent_at = now;
+  if (next && next->len) neap_note_acked(p->peer, false);
   out->unacked_since = now;
   neap_announcer_reset(&out->announcer);
   neap_unicast_update_tail_timer(u, p);

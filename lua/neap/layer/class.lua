@@ -44,12 +44,18 @@ local quantity = require "neap.base.quantity"
 ---@field conflicts? string Guarantees that must not hold below this layer.
 ---@field provides? string Guarantees that hold above this layer.
 ---@field breaks? string Guarantees that no longer hold above this layer.
+---@field max_body? neap.SizeLike The largest body that the layer accepts from above, up to 64 MiB,
+---  or the name of the size parameter that has it. The highest such layer sets the limit of `send`,
+---  so a provider of `frag` must declare it to raise that. Default: the limit of the layers below.
 ---@field headers? neap.HeaderDeclaration|neap.HeaderDeclaration[] One header, or a list of up to
 ---  255.
 ---@field optional? boolean Lets members that lack this layer share a group with those that have it,
 ---  which its headers would otherwise prevent. Such members skip the headers, and discard the
 ---  messages that the layer creates. The layer must therefore leave bodies unchanged. Its own
----  messages are exempt from flow control and total order.
+---  messages are exempt from flow control and total order, keep FIFO order, and unlike clones never
+---  reach an application. Its headers can change in a rolling restart: a message whose sender
+---  declares other fields arrives without the header. If that has an explicit `id`, the transport
+---  counts this in `changed_headers`, and warns.
 ---@field attrs? neap.Attribute[] Up to 32 results of neap.param, neap.gauge and neap.counter.
 ---@field on? table<string, neap.HeaderHandler> A handler for each header, by its name. Only
 ---  messages without any of the layer's headers go to `up` or `each_up`. Needs a discovery layer
@@ -59,7 +65,9 @@ local quantity = require "neap.base.quantity"
 ---  senders are dropped with a warning. Needs a discovery layer below.
 ---@field durable? table<string,any> The initial values of fields of `self` that survive restarts.
 ---  They are restored before `open`. The changes that a callback makes, at any depth, are synced
----  atomically before any message of that callback or a later one leaves the layer.
+---  atomically before any message of that callback or a later one leaves the layer. Timers and
+---  most events do not wait for that. The fields hold booleans, numbers, strings and tables of
+---  those, without metatables. A table that two fields share is two tables after a restart.
 ---@field constraints? neap.Constraint[] Pairs of parameters that must not contradict each other.
 ---@field ops? table<string,neap.OperationDeclaration> Operations, by name.
 ---@field events? table<string,neap.EventDeclaration> New kinds of event, by name.
@@ -190,6 +198,7 @@ local DEFINITION = { doc = "string", requires = "string", requires_above = "stri
   provides = "string", conflicts = "string", breaks = "string", bypass = "string",
   headers = "table", attrs = "table", ops = "table", events = "table", constraints = "table",
   on = "table", durable = "table", fixed_members = "boolean", optional = "boolean",
+  max_body = "any",
   open = "function", removing = "function", close = "function", down = "function", up = "function",
   each_down = "function", each_up = "function", event = "function", peer = "function",
   peer_gone = "function", end_turn = "function", validate = "function", changed = "function",
@@ -393,6 +402,20 @@ local function parse_bypass(layer, list)
   return bits
 end
 
+local function set_max_body(class, value)
+  local param = type(value) == "string" and C.neap_attr_find(class.class, value) or nil
+  if param ~= nil and param.kind == C.NEAP_PARAM and ffi.string(param.unit) == "bytes" then
+    class.class.max_body_param = param.name
+    return
+  end
+  local bytes = quantity.read(value, "bytes")
+  if not bytes or bytes < 1 or bytes > C.NEAP_BODY_MAX then
+    argument.reject(class.name, "'max_body'", "a size from 1B to 64MiB, or the name of a "
+      .. "parameter with the unit bytes", value)
+  end
+  class.class.max_body = bytes
+end
+
 --- Builds a layer class and registers its events. Raises a usage error for an invalid definition.
 ---@param name string
 ---@param definition neap.LayerDefinition
@@ -421,6 +444,7 @@ return function(name, definition, methods)
   c.peer_size = 8
   class.attrs, class.metrics = build_attrs(name, class.attr_defs, methods)
   c.attrs = class.attrs
+  if definition.max_body then set_max_body(class, definition.max_body) end
   class.constraints = build_constraints(name, definition.constraints or {})
   c.constraints = class.constraints
   class.header = {}

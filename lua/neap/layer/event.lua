@@ -58,7 +58,7 @@ event.IN_EVENT = -2
 -- The boolean and numeric fields of struct neap_member_info.
 local MEMBER_FLAGS = { "has_joined", "is_coordinator", "left", "split", "ignored_ack_on",
   "is_exact" }
-local MEMBER_NUMBERS = { "view_size", "seqno", "stalled_for" }
+local MEMBER_NUMBERS = { "view_size", "seqno", "stalled_for", "reached" }
 
 local function address_key(field)
   return field.name == "peer" and "address" or field.name .. "_address"

@@ -425,12 +425,13 @@ local function find_destination(instance, to) return to and find_peer(instance, 
 ---@field loopback? boolean Whether a multicast is also delivered to its sender. True also makes a
 ---  message from self:new reach the sender's application like that of any other member.
 ---@field background? boolean True marks periodic traffic, which sim:settle does not wait for.
+---@field replayed? boolean Sets m.replayed, for a multicast that the event `replay` has asked for.
 ---@field type? integer The JGroups message type.
 ---@field request_id? integer The id of the synchronous send that the message belongs to.
 
 local function message_options(schema)
   for _, flag in ipairs(FLAGS) do schema[flag[1]] = "boolean" end
-  schema.loopback, schema.background = "boolean", "boolean"
+  schema.loopback, schema.background, schema.replayed = "boolean", "boolean", "boolean"
   schema.to, schema.from = "any", "any"
   schema.type, schema.request_id = "number", "number"
   return schema
@@ -478,6 +479,10 @@ local function apply_options(m, options)
   if options.background ~= nil then
     marks = options.background and bit.bor(marks, C.NEAP_BACKGROUND) or
       bit.band(marks, bit.bnot(C.NEAP_BACKGROUND))
+  end
+  if options.replayed ~= nil then
+    marks = options.replayed and bit.bor(marks, C.NEAP_REPLAYED) or
+      bit.band(marks, bit.bnot(C.NEAP_REPLAYED))
   end
   m.flags, m.marks = flags, marks
   if options.type then m.type = options.type end
@@ -586,6 +591,15 @@ end
 --- Replaces the body of a message. It keeps its headers and flags, and retransmission, flow control
 --- and synchronous sends are not affected. A Java object becomes plain bytes. Raises an error if
 --- the layer is optional or has no header, unless the message is its own or the body is the same.
+---
+--- Such a layer also cannot pass on a body from self:new or self:unpack while it has *kept back*
+--- messages in that direction, unless one of them has that body. A message is kept back until the
+--- layer passes on it or a copy of its body: while it is handled or held, and for good if it is
+--- dropped. An optional layer can always send messages with its header, but cannot pass up a new
+--- body with another member as `from`.
+---
+--- A C layer gets a warning instead of the error, and fails a simulation. A layer above `raft`
+--- cannot have a header, so encode the entries of a log in the application.
 ---@api self:set_body
 ---@param m neap.Message
 ---@param body string
@@ -856,7 +870,12 @@ function Layer:now()
 end
 
 --- Opens or creates a store of this member, which survives restarts. Raises an error if that fails,
---- for example because it is open already.
+--- for example because it is open already. A new store is logged at level `info`, with its absolute
+--- directory.
+---
+--- A directory without a store is refused if its path looks like a mistake: it has quotes, starts
+--- with `~` or `$`, or has white space around it or an invisible character next to a slash or at an
+--- end. So is a path that differs from that of an existing store only by white space or quotes.
 ---@api self:open_store
 ---@param name string Up to 63 letters, digits, "_" and "-".
 ---@param options? { failed?: fun(self: neap.Layer, text: string), directory?: string }
@@ -1058,6 +1077,60 @@ end
 ---@param fields? table<string, any> As for neap.log.info. The default `event` is "layer".
 function Layer:log(level, text, fields)
   Logger.write_for_layer(pointer(instance_of(self)), level, text, fields)
+end
+
+-- ---- Progress (see csrc/core/progress.h) ----
+
+local function check_kind(operation, is_multicast)
+  return is_multicast ~= nil and argument.typed(operation, "is_multicast", is_multicast, "boolean")
+end
+
+--- Tells the other layers that data is arriving from a member, so that calls and flushes keep
+--- waiting for it. A reliable layer calls it when a message with a body arrives for the first time,
+--- and it does not pass the message up at once. The engine notes those that it passes up. Do not
+--- call it for a duplicate. Like the other note methods, it raises an error for an unknown member.
+---@api self:note_received
+---@param member string|neap.Message The sender.
+---@param is_multicast? boolean Default: false, for a unicast.
+function Layer:note_received(member, is_multicast)
+  local peer = find_peer(instance_of(self), member)
+  C.neap_bind_note_received(peer, check_kind("note_received", is_multicast))
+end
+
+--- Tells the other layers that data is reaching a member, so that synchronous sends, calls and a
+--- leave keep waiting. A reliable layer calls it when the member confirms more of a stream, without
+--- a gap, and further data waits. The engine does so if the layer then frees its last copy of the
+--- oldest message. A layer that keeps its copies longer, or keeps only self:pack(m), must also send
+--- the event `sent` and answer `get_send_status`, so that later traffic does not count for a stuck
+--- message. Without copies, it must answer `unconfirmed` too.
+---@api self:note_acked
+---@param member string|neap.Message The receiver, or its ack.
+---@param is_multicast? boolean Default: false, for the unicasts to the member.
+function Layer:note_acked(member, is_multicast)
+  local peer = find_peer(instance_of(self), member)
+  C.neap_bind_note_acked(peer, check_kind("note_acked", is_multicast))
+end
+
+--- Tells the other layers that a member is alive. A failure detector calls it for each message, or
+--- batch, that it receives. A flush that times out has the other members verified.
+---@api self:note_alive
+---@param member string|neap.Message
+function Layer:note_alive(member) C.neap_bind_note_alive(find_peer(instance_of(self), member)) end
+
+--- Tells the other layers how long a round trip to a member takes. A reliable layer that measures
+--- this calls it after each sample. Otherwise credits and timeouts do not grow on a long path.
+---@api self:note_round_trip
+---@param member string|neap.Message
+---@param base_rtt integer In nanoseconds, without the time in queues.
+---@param base_reply_time? integer With the retries that loss requires. Default: `base_rtt`.
+---@param reply_time? integer The recent maximum, with queues too. Default: `base_reply_time`.
+function Layer:note_round_trip(member, base_rtt, base_reply_time, reply_time)
+  local peer = find_peer(instance_of(self), member)
+  local function check(name, ns) return argument.integer("note_round_trip", name, ns, 0, 2 ^ 53) end
+  base_rtt = check("base_rtt", base_rtt)
+  base_reply_time = check("base_reply_time", base_reply_time or base_rtt)
+  reply_time = check("reply_time", reply_time or base_reply_time)
+  C.neap_bind_note_round_trip(peer, base_rtt, base_reply_time, reply_time)
 end
 
 -- ---- Completion tracking (see csrc/core/receipt.h) ----

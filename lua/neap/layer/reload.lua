@@ -52,6 +52,7 @@ end
 
 local SIGNATURES = { attributes = attrs_signature, headers = headers_signature,
   operations = ops_signature, ["durable fields"] = durable_signature,
+  ["'max_body'"] = function(class) return tostring(class.definition.max_body) end,
   ["options 'on' and 'fixed_members'"] = function(class) return not class.uses_names end }
 
 -- Returns the name of a declaration that differs between two versions of a layer, or nil.

@@ -108,6 +108,8 @@ local address, name, prepare_heap = message.address, message.name, message.prepa
 ---@field replayed boolean Its effect may already be in a state from JGroups or Neap 0.3. For
 ---  layers: get_state is repeating the multicast, so the layer has seen it before.
 ---@field loopback boolean For layers: a multicast that is also delivered to its sender.
+---@field needs_loopback boolean For a provider of mcast_reliable: it must pass up a copy of this
+---  multicast from above. Unlike `loopback`, it is also true for reliable protocol messages.
 ---@field background boolean For layers: periodic traffic that sim:settle does not wait for.
 ---@field internal boolean For layers: created by a layer rather than by the application.
 ---@field request_id integer For layers: identifies a synchronous send at its sender.
@@ -131,6 +133,12 @@ function fields.reliable(m) return bit.band(m.flags, C.NEAP_NO_RELIABILITY) == 0
 function fields.loopback(m) return bit.band(m.marks, C.NEAP_NO_LOOPBACK + C.NEAP_INTERNAL) == 0 end
 function fields.background(m) return bit.band(m.marks, C.NEAP_BACKGROUND) ~= 0 end
 function fields.to_address(m) if m.to ~= nil then return address(m.to) end end
+
+-- Like neap_msg_needs_loopback().
+function fields.needs_loopback(m)
+  if m.to ~= nil or bit.band(m.marks, C.NEAP_NO_LOOPBACK) ~= 0 then return false end
+  return fields.reliable(m) or not fields.internal(m)
+end
 
 -- Like neap_msg_is_replayed().
 function fields.replayed(m)

@@ -213,16 +213,19 @@ function reference.setting(layer, name)
 end
 
 --- Returns all guarantees that a layer can provide or require, in the order of their declaration.
----@return { name: string, doc: string, checker: string? }[] `checker` is from neap.guarantee
+---@return { name: string, doc: string, duties: string[], checker: string? }[] `checker` is from
+---  neap.guarantee
 function reference.guarantees()
-  local result, index, doc = {}, 0, ffi.new "const char *[1]"
-  local name = C.neap_bind_guarantee(index, doc)
+  local result, index, texts = {}, 0, ffi.new "const char *[2]"
+  local name = C.neap_bind_guarantee(index, texts)
   while name ~= nil do
-    local defined = guarantees.defined[ffi.string(name)] or {}
-    result[#result + 1] = { name = ffi.string(name), doc = defined.doc or str(doc[0]),
-      checker = defined.checker }
+    local defined, duties = guarantees.defined[ffi.string(name)] or {}, {}
+    local lines = (str(texts[1]) or "") .. (defined.duties or "")
+    for duty in lines:gmatch "[^\n]+" do table.insert(duties, duty) end
+    result[#result + 1] = { name = ffi.string(name), doc = defined.doc or str(texts[0]),
+      duties = duties, checker = defined.checker }
     index = index + 1
-    name = C.neap_bind_guarantee(index, doc)
+    name = C.neap_bind_guarantee(index, texts)
   end
   return result
 end

@@ -104,7 +104,7 @@ local function layer_reference()
     index[n] = { ("[%s](#%s)"):format(name, name), reference.layer(name).doc }
   end
   for n, guarantee in ipairs(reference.guarantees()) do
-    guarantees[n] = { code(guarantee.name), guarantee.doc }
+    guarantees[n] = { code(guarantee.name), guarantee.doc, table.concat(guarantee.duties, " ") }
   end
   for n, mode in ipairs(keys.sorted(attribute.TAKES_EFFECT)) do
     modes[n] = { mode, attribute.TAKES_EFFECT[mode] }
@@ -113,8 +113,9 @@ local function layer_reference()
   add_table(out, { "Common parameter", "Default", "Description" }, common)
   out[#out + 1] = "The section on each layer has all its parameters, metrics and operations:"
   add_table(out, { "Layer", "Description" }, index)
-  out[#out + 1] = "Layers declare which of these guarantees they require, provide and break:"
-  add_table(out, { "Guarantee", "Meaning" }, guarantees)
+  out[#out + 1] = "Layers declare which of these guarantees they require, provide and break. The "
+    .. "duties name [events](events.md), and [fields and methods](lua-api.md#writing-a-layer):"
+  add_table(out, { "Guarantee", "Meaning", "Further duties of a provider" }, guarantees)
   out[#out + 1] = "The column Live says how a parameter can be changed while the stack is running:"
   add_table(out, { "Live", "New value" }, modes)
   for _, name in ipairs(names) do add_layer(out, reference.layer(name), sources[name]) end

@@ -140,7 +140,7 @@ local function describe_member(layer, name)
   end
 end
 
-local function describe_guarantee(guarantee, layers)
+local function describe_guarantee(guarantee, layers, width)
   local lines = { ("%s - %s"):format(guarantee.name, guarantee.doc) }
   for _, relation in ipairs(reference.RELATIONS) do
     local names = {}
@@ -153,6 +153,10 @@ local function describe_guarantee(guarantee, layers)
     if #names > 0 then lines[#lines + 1] = relation.inverse .. ": " .. table.concat(names, " ") end
   end
   if guarantee.checker then lines[#lines + 1] = "Checked by: " .. guarantee.checker end
+  if guarantee.duties[1] then lines[#lines + 1] = "Duties of a provider:" end
+  for _, duty in ipairs(guarantee.duties) do
+    lines[#lines + 1] = format.wrap("  - " .. duty, width, "    ")
+  end
   return table.concat(lines, "\n")
 end
 
@@ -318,7 +322,7 @@ local function describe_name(topic, name, width, running)
   if named_layer then add(summarize_layer(named_layer, width)) end
   add(describe_list(name, width))
   for _, guarantee in ipairs(reference.guarantees()) do
-    if guarantee.name:lower() == name then add(describe_guarantee(guarantee, layers)) end
+    if guarantee.name:lower() == name then add(describe_guarantee(guarantee, layers, width)) end
   end
   add(describe_stack(topic) or loader.is_shipped(name) and describe_stack(name) or nil)
   for _, layer in ipairs(layers) do add(describe_member(layer, name)) end
