@@ -12,7 +12,8 @@
 --   5. The network splits and heals, and the group merges.
 --   6. A member fetches the state of the merged group.
 --   7. A member switches the key, applies the stack file, inspects another member and flushes.
---   8. A member leaves directly after its last send.
+--   8. Over slow links without faults, large synchronous sends and a call outlast their timeouts.
+--   9. A member leaves directly after its last send.
 --
 -- In the end, the group must become idle. conformance_app.lua and the checkers judge the run.
 
@@ -47,6 +48,10 @@ local TIMEOUT = "60s"
 local LEVELS = { "reception", "completion", "delivery" }
 local MAX_PIECES = 8 -- A large message has three fragments, which a layer may split again.
 local OUTAGE_NS = 60 * MS -- Enough for an ack, also through a layer that delays messages.
+-- The body takes 7.5 s, and a call's timeout is 5 s. Short queues let heartbeats through.
+local SLOW_NETWORK = { loss = 0, duplicate = 0, reorder = 0, capacity = "32kB", queue = "32kB",
+  tcp_window = "16kB" }
+local SLOW_BYTES, SLOW_RSVP_TIMEOUT = 240000, "5s"
 
 -- Parameters by layer class. Small windows make a sender block soon if the accounting leaks, and
 -- short timeouts save virtual time.
@@ -269,6 +274,33 @@ local function administer(run)
   if run.provides.sync then check(run, channel, "flush_group", channel:flush_group(limit)) end
 end
 
+-- The default timeouts must measure the lack of progress, which only the reliable layers can see.
+-- Large bodies are a feature that a stack may lack.
+local function use_slow_links(run)
+  local channel, to = run.channels[run.names[1]], run.channels[run.names[2]].address
+  run.sim:set(SLOW_NETWORK)
+  try_set(run, channel.name, "rsvp", { timeout = SLOW_RSVP_TIMEOUT })
+  for _, options in ipairs(run.provides.rsvp and { { to = to }, {} } or {}) do
+    options.rsvp = "delivery"
+    local message = run.app:new_message(channel, SLOW_BYTES, options)
+    local ok, result, detail = channel:send(message.body, options)
+    message.is_accepted = ok
+    if ok then run.app:on_confirmed(message, result) end
+    if not message.may_drop and result ~= "too big" then
+      check(run, channel, "slow send", ok, result, detail)
+    end
+  end
+  local request = run.app:new_message(channel, SLOW_BYTES, { to = to })
+  if not request.may_drop then -- The reply is as large as the request.
+    local reply, code, detail = channel:call(to, nil, request.body)
+    local ok = reply == request.body
+    if code ~= "too big" then check(run, channel, "slow call", ok, code, detail) end
+  end
+  try_set(run, channel.name, "rsvp", { timeout = TIMEOUT })
+  run.sim:set { capacity = 0, tcp_window = 0 }
+  run.sim:set(NETWORK)
+end
+
 local function join(run)
   run.join "dan"
   run.app:serve "dan"
@@ -343,6 +375,7 @@ local function run_phases(run)
   if run.provides.merge then phase(run, split_and_heal, true) end
   phase(run, function() fetch_state(run, run.names[1], run.names[2]) end)
   if run.has_calls then phase(run, administer) end
+  if run.has_calls then use_slow_links(run) end
   leave(run)
 end
 
@@ -416,6 +449,16 @@ function conformance.insertions(layer, source)
   return cells
 end
 
+-- Like conformance.insertions, with one cell in which the layer takes the place of `replaced`.
+local function replacements(layer, source, replaced)
+  local base = stacks.describe(source)
+  local problems, description = stacks.problems(function(s)
+    return s.extend(base, { s.replace(replaced, layer) })
+  end)
+  return { { rejected = problems[1], description = description, title = ("%s for %s in %s")
+    :format(layer.name, replaced, type(source) == "string" and source or base.name) } }
+end
+
 --- Lists the shipped stacks, but none from the working directory.
 ---@return string[] names
 function conformance.shipped_stacks()
@@ -429,9 +472,11 @@ end
 local ADVICE = [[
 
 If the layer cannot work at this position, declare what it `requires`, `breaks` or `conflicts` with.
-If it drops messages on purpose, declare provides = "filter" and give the option may_drop.]]
+If it drops messages on purpose, declare provides = "filter" and give the option may_drop.
+For each guarantee that it provides, `neap help GUARANTEE` lists its duties.]]
 
-local OPTIONS = { "any", stacks = "list", seeds = "number|list", may_drop = "function" }
+local OPTIONS = { "any", stacks = "list", seeds = "number|list", may_drop = "function",
+  replaces = "string" }
 
 --- Implements scenario.conformance.
 ---@param options neap.ConformanceOptions
@@ -445,7 +490,9 @@ function conformance.run(options, try)
   end
   local result = { passed = {}, rejected = {} }
   for _, source in ipairs(options.stacks or conformance.shipped_stacks()) do
-    for _, cell in ipairs(conformance.insertions(layer, source)) do
+    local cells = options.replaces and replacements(layer, source, options.replaces)
+      or conformance.insertions(layer, source)
+    for _, cell in ipairs(cells) do
       if cell.rejected then
         table.insert(result.rejected, cell.title .. ": " .. cell.rejected)
       else

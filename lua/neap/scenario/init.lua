@@ -410,6 +410,8 @@ end
 --- Options of scenario.conformance. The first element is the layer, such as `my_layer {}`.
 ---@class neap.ConformanceOptions: NeapStrict
 ---@field stacks? any[] stacks as for neap.join, without the layer (default: all shipped stacks)
+---@field replaces? string The name of a layer, such as "unicast". The tested layer takes its place,
+---  instead of being inserted at each position. A stack without that layer counts as rejected.
 ---@field seeds? integer|integer[] Number of seeds for each position, or a list of them. By default,
 ---  each position gets one, and no two the same.
 ---@field may_drop? fun(body:string):boolean For a filter: true if it may drop this message. A body
@@ -417,8 +419,8 @@ end
 
 --- Tests that a layer keeps the guarantees of a stack, wherever validation accepts it.
 --- At each position, it runs a scenario with packet faults, synchronous sends, switches between
---- acks and NAKs, state transfers, a join, a crash, a merge and a leave. The first failure is
---- raised as an error, as by `scenario`. So is a layer that no position accepts.
+--- acks and NAKs, state transfers, a join, a crash, a merge, slow links and a leave. The first
+--- failure is raised as an error, as by `scenario`. So is a layer that no position accepts.
 ---
 ---     scenario.conformance { my_layer {}, stacks = { "lan", "total" } }
 ---@api scenario.conformance

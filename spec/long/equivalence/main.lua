@@ -35,7 +35,8 @@ run(("git rev-parse --verify '%s^{commit}' >/dev/null"):format(commit))
 local tree = ("%s/equivalence/%s"):format(build,
   output_of(("git rev-parse --short '%s^{commit}'"):format(commit)))
 local base = ("%s/traces-%d-%s"):format(tree, seeds,
-  output_of "cksum <spec/long/equivalence/trace.lua":match "%d+")
+  output_of "cat spec/long/equivalence/trace.lua lua/neap/scenario/conformance*.lua | cksum"
+    :match "%d+")
 local current = build .. "/equivalence/current"
 
 if os.execute("test -d " .. base) ~= 0 then

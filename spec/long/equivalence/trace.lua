@@ -4,9 +4,12 @@
 --
 -- The file "STACK-SEED" has a line for each callback of the application, and then one for each
 -- packet on each link. Text after a tab describes the line and is not compared. The script uses the
--- Neap of the command that runs it, which can be that of another commit.
+-- Neap of the command that runs it, which can be that of another commit. The scenario is always
+-- that of the working directory, so that both commits do the same things.
 
-local conformance = require "neap.scenario.conformance"
+package.loaded["neap.scenario.conformance_app"] = dofile "lua/neap/scenario/conformance_app.lua"
+
+local conformance = dofile "lua/neap/scenario/conformance.lua"
 local neap = require "neap"
 local runner = require "neap.scenario.runner"
 
