@@ -131,7 +131,7 @@ int neap_layer_open(struct neap_layer *layer, struct neap_error *err)
   apply_max_body(layer);
   uint64_t max_body = layer->stack->max_body;
   int code = layer->class->open ? layer->class->open(layer, err) : 0;
-  /* The transport, like a plug-in of Neap 0.3, stores its limit instead of declaring it. */
+  /* A transport or plug-in may store its limit in `open` instead of declaring it. */
   if (layer->stack->max_body != max_body) layer->max_body_below = max_body;
   layer->open = code == 0;
   if (code) neap_error(err, code, "%s: cannot open", layer->name);

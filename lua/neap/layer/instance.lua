@@ -1112,7 +1112,8 @@ function Layer:note_acked(member, is_multicast)
 end
 
 --- Tells the other layers that a member is alive. A failure detector calls it for each message, or
---- batch, that it receives. A flush that times out has the other members verified.
+--- batch, that it receives. When a flush times out, it asks for the verification of only those
+--- members that have been silent.
 ---@api self:note_alive
 ---@param member string|neap.Message
 function Layer:note_alive(member) C.neap_bind_note_alive(find_peer(instance_of(self), member)) end
