@@ -7,6 +7,7 @@ local Options = require "neap.base.options"
 local PendingSend = require "neap.channel.pending_send"
 local commands = require "neap.channel.commands"
 local errors = require "neap.base.errors"
+local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
 
 local flush = {}
@@ -16,10 +17,7 @@ local OPTIONS = { timeout = "any" }
 -- Handles a flush_done event.
 local function on_done(handle, payload)
   if payload.code == 0 then return handle:finish(true) end
-  local missing = {}
-  for index, member in ipairs(PendingSend.read_outcomes(payload.missing)) do
-    missing[index] = member.name
-  end
+  local missing = keys.pluck(PendingSend.read_outcomes(payload.missing), "name")
   handle:finish(nil, errors.code_name(payload.code), errors.detail { missing = missing })
 end
 

@@ -612,9 +612,7 @@ function reconfig.on_mode_switched(channel, layer, code, unconfirmed)
     if layer ~= "" and layer ~= waiter.layer then
       table.insert(private.mode_waiters, waiter)
     elseif code < 0 then
-      local missing = {}
-      for index, item in ipairs(unconfirmed) do missing[index] = item.name end
-      local detail = errors.detail { missing = missing, committed = true }
+      local detail = errors.detail { missing = keys.pluck(unconfirmed, "name"), committed = true }
       waiter.wake(nil, errors.code_name(code), detail)
     else
       waiter.wake(true)
