@@ -4,6 +4,7 @@
 -- lagging receivers, which are usually their symptoms.
 
 local Answer = require "neap.debug.why.answer"
+local C = require "neap.base.cdef"
 local Snapshot = require "neap.debug.why.snapshot"
 local Survey = require "neap.debug.why.survey"
 local application = require "neap.debug.why.application"
@@ -31,7 +32,6 @@ local group = {}
 -- they fill at least this fraction of the send window, or when a fixed member does not ack them.
 local RETENTION_THRESHOLD = 0.5
 
-local OVERDUE_CALL = 5e9 -- In ns. A call without a timeout fails after this time without progress.
 local MAX_SUGGESTED_NAMES = 3 -- Of the exposed values.
 
 local function has_high_retention(snapshot, channel)
@@ -184,11 +184,11 @@ local function add_failures(answer, survey)
   return answer
 end
 
--- Describes the member's oldest call if it is overdue, or returns nil. That is not a stall by
--- itself, because its request or reply may still be moving.
+-- Describes the member's oldest call if it has outlasted the default timeout, or returns nil. That
+-- is not a stall by itself, because its request or reply may still be moving.
 local function explain_call(snapshot, channel)
   local age, names = snapshot:oldest_call(channel)
-  if not age or age < OVERDUE_CALL then return nil end
+  if not age or age < C.NEAP_CALL_TIMEOUT_SECONDS * 1e9 then return nil end
   local answer = Answer.ok("a call of %s has waited for %s for at least %s", channel.name,
     text.names(names), text.elapsed(age))
   for _, name in ipairs(names) do answer:blame(name) end
