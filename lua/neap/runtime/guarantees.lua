@@ -11,8 +11,8 @@ local public = require "neap.base.public"
 
 local guarantees = {}
 
---- The definitions `{ name, doc, duties, checker, directory }`, as a list and by name. `directory`
---- is that of the defining file.
+--- The definitions `{ name, doc, checker, directory }`, as a list and by name. `directory` is that
+--- of the defining file.
 guarantees.defined = {}
 
 --- Returns the guarantees that a layer class names. Conditions are dropped, so "stable(mode=nak)"
@@ -36,7 +36,6 @@ end
 --- The argument of neap.guarantee.
 ---@class neap.GuaranteeDefinition: NeapStrict
 ---@field doc string What holds above a layer that provides the guarantee.
----@field duties? string What else a provider owes to other layers, one duty per line, for `help`.
 ---@field checker? neap.LayerConstructor|string The layer that verifies it: a result of neap.layer,
 ---  or a name, which is looked up as in a stack file, starting next to the file that defines the
 ---  guarantee. Scenarios and the simulated REPL insert it directly above the topmost provider. If
@@ -70,8 +69,7 @@ function guarantees.define(name)
   return function(definition, ...)
     local operation = "guarantee " .. name
     public.check_count(operation, 1, definition, ...)
-    definition = Options.check(operation, definition,
-      { doc = "string", duties = "string", checker = "string|table" })
+    definition = Options.check(operation, definition, { doc = "string", checker = "string|table" })
     if not definition.doc then errors.raise("%s: the definition must have a 'doc'", operation) end
     local checker = checker_name(name, definition.checker)
     if not C.neap_guarantee_define(name, definition.doc) then
@@ -83,7 +81,7 @@ function guarantees.define(name)
       table.insert(defined, defined[name])
     end
     defined[name].doc, defined[name].checker = definition.doc, checker
-    defined[name].duties, defined[name].directory = definition.duties, directory
+    defined[name].directory = directory
   end
 end
 

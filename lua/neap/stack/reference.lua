@@ -220,8 +220,7 @@ function reference.guarantees()
   local name = C.neap_bind_guarantee(index, texts)
   while name ~= nil do
     local defined, duties = guarantees.defined[ffi.string(name)] or {}, {}
-    local lines = (str(texts[1]) or "") .. (defined.duties or "")
-    for duty in lines:gmatch "[^\n]+" do table.insert(duties, duty) end
+    for duty in (str(texts[1]) or ""):gmatch "[^\n]+" do table.insert(duties, duty) end
     result[#result + 1] = { name = ffi.string(name), doc = defined.doc or str(texts[0]),
       duties = duties, checker = defined.checker }
     index = index + 1
