@@ -419,8 +419,9 @@ end
 
 --- Tests that a layer keeps the guarantees of a stack, wherever validation accepts it.
 --- At each position, it runs a scenario with packet faults, synchronous sends, switches between
---- acks and NAKs, state transfers, a join, a crash, a merge, slow links and a leave. The first
---- failure is raised as an error, as by `scenario`. So is a layer that no position accepts.
+--- acks and NAKs, state transfers, a join, a crash, a merge, slow links and a leave, as far as the
+--- stack supports them. The first failure is raised as an error, as by `scenario`. So is a layer
+--- that no position accepts.
 ---
 ---     scenario.conformance { my_layer {}, stacks = { "lan", "total" } }
 ---@api scenario.conformance
