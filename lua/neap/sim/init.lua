@@ -754,7 +754,7 @@ function Sim:record(path)
     errors.raise("record: the run has already started; use neap.sim { record = \"%s\" }", path)
   elseif not recorder then
     Recorder.new(self.world)
-    self:set(self.settings)
+    self.world:input(Recorder.call("set", self.settings)) -- They have been applied already.
   end
   recorder = self.world.recorder
   if at_start then recorder:record_to(path) else recorder:save(path) end

@@ -189,6 +189,16 @@ describe("a recording", function()
     os.remove(path)
   end)
 
+  it("has the network settings once if sim:record starts it", function()
+    local path = os.tmpname()
+    local sim = neap.sim { seed = 3, latency = "1ms" }
+    sim:record(path)
+    pair(sim)
+    sim:close()
+    assert_replays(replay.read(path))
+    os.remove(path)
+  end)
+
   it("contains the error that ended the run", function()
     local path = os.tmpname()
     local sim = neap.sim { seed = 3, latency = "1ms", record = path }
