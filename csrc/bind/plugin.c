@@ -38,6 +38,13 @@ static void validate_attrs_and_ops(const struct neap_class *class, struct neap_t
   }
 }
 
+/* A limit replaces that of the lower layers, so only a layer that splits bodies may have one. */
+static bool may_have_max_body(const struct neap_class *class)
+{
+  return class->provides &&
+         (strstr(class->provides, "frag") || strstr(class->provides, "consensus"));
+}
+
 /* Writes a message to `error` for the first problem with a class, if any. */
 static void validate_class(const struct neap_class *class, struct neap_text *error)
 {
@@ -48,6 +55,8 @@ static void validate_class(const struct neap_class *class, struct neap_text *err
       error, "the plug-in's layer class needs a .name of 1 to %d bytes", NEAP_NAME_MAX - 1);
   else if (!class->doc)
     neap_text_add(error, "layer class %s must have a .doc string", class->name);
+  else if ((class->max_body || class->max_body_param) && !may_have_max_body(class))
+    neap_text_add(error, "%s: only a provider of frag or consensus has a max_body", class->name);
   else if (class->max_body_param && !neap_attr_find(class, class->max_body_param))
     neap_text_add(error, "%s: .max_body_param must name one of its parameters", class->name);
   else if (class->size < sizeof(struct neap_layer))

@@ -118,9 +118,9 @@ struct neap_class {
   size_t size;      /* Size of the instance struct, which is zeroed before parameters are set. */
   size_t peer_size; /* Size of the state returned by neap_peer_state(); 0 if unused. */
 
-  /* The largest body that the layer accepts from above, up to NEAP_BODY_MAX, or the name of the
-   * parameter that has it. With 0, the limit of the layers below applies. The highest such layer
-   * sets the application's limit, so a provider of "frag" must declare one to raise that. */
+  /* For a provider of "frag" or "consensus": the largest body that it accepts from above, up to
+   * NEAP_BODY_MAX, or the name of the parameter that has it. The highest such layer sets the
+   * application's limit. With 0, the limit of the layers below applies. */
   uint64_t max_body;
   const char *max_body_param;
 

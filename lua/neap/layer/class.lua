@@ -44,9 +44,9 @@ local quantity = require "neap.base.quantity"
 ---@field conflicts? string Guarantees that must not hold below this layer.
 ---@field provides? string Guarantees that hold above this layer.
 ---@field breaks? string Guarantees that no longer hold above this layer.
----@field max_body? neap.SizeLike The largest body that the layer accepts from above, up to 64 MiB,
----  or the name of the size parameter that has it. The highest such layer sets the limit of `send`,
----  so a provider of `frag` must declare it to raise that. Default: the limit of the layers below.
+---@field max_body? neap.SizeLike For a provider of `frag` or `consensus`: the largest body that it
+---  accepts from above, up to 64 MiB, or the name of the size parameter that has it. The highest
+---  such layer sets the limit of `send`. Default: the limit of the layers below.
 ---@field headers? neap.HeaderDeclaration|neap.HeaderDeclaration[] One header, or a list of up to
 ---  255.
 ---@field optional? boolean Lets members that lack this layer share a group with those that have it,
@@ -402,7 +402,12 @@ local function parse_bypass(layer, list)
   return bits
 end
 
+-- A limit replaces that of the lower layers, so only a layer that splits bodies may have one.
 local function set_max_body(class, value)
+  local provides = " " .. class.provides .. " "
+  if not (provides:find "%sfrag%s" or provides:find "%sconsensus%s") then
+    errors.raise("%s: only a provider of frag or consensus has a 'max_body'", class.name)
+  end
   local param = type(value) == "string" and C.neap_attr_find(class.class, value) or nil
   if param ~= nil and param.kind == C.NEAP_PARAM and ffi.string(param.unit) == "bytes" then
     class.class.max_body_param = param.name

@@ -362,9 +362,10 @@ describe("max_body", function()
   it("is that of the highest layer, as parameters and layers change", function()
     local g = new_group "lan"
     local stack = g.ann.stack
-    assert(stack:insert(define("low_limit", { max_body = "10B" }) {}, { above = "udp" }))
+    local low_limit = define("low_limit", { provides = "frag", max_body = "10B" })
+    assert(stack:insert(low_limit {}, { above = "udp" }))
     assert.is_true(accepts(g, 11))
-    assert(stack:insert(define("high_limit", { max_body = "limit", attrs = {
+    assert(stack:insert(define("high_limit", { provides = "frag", max_body = "limit", attrs = {
       neap.param { "limit", unit = "bytes", default = "100B", live = "now", doc = "The limit." },
     } }) {}, { above = "frag" }))
     assert.same({ true, false }, { accepts(g, 100), accepts(g, 101) })
@@ -378,8 +379,13 @@ describe("max_body", function()
 
   it("must be a size or the name of a size parameter", function()
     for _, value in ipairs { "1GB", 0, "limit", true } do
-      expect.fails("'max_body' must be a size", define, "unlimited", { max_body = value })
+      expect.fails("'max_body' must be a size", define, "unlimited",
+        { provides = "frag", max_body = value })
     end
+  end)
+
+  it("is refused for a layer that does not split bodies", function()
+    expect.fails("only a provider of frag or consensus", define, "cap", { max_body = "1MB" })
   end)
 end)
 
