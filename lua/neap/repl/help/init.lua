@@ -328,7 +328,8 @@ local function describe_name(topic, name, width, running)
   for _, layer in ipairs(layers) do add(describe_member(layer, name)) end
   add(describe_jgroups_attribute(name))
   add(api.describe(topic:gsub("[ -]", "_"), width))
-  return join(texts) or describe_event(name, width)
+  add(describe_event(name, width))
+  return join(texts)
 end
 
 local function describe_topic(topic, width, names_only, other_topics, running)
