@@ -26,7 +26,7 @@ end
 
 local function subject(name, mistake, bounds, faults)
   local definition = subjects[name].scenario(mistake)
-  definition.exhaustive, definition.search = bounds, { faults = faults }
+  definition.exhaustive, definition.search = bounds, { faults = faults, time = "10min" }
   return definition
 end
 
