@@ -16,7 +16,8 @@
   "derives the progress of a Lua layer or plug-in from that, and from what it passes up.\n"        \
   "A layer that keeps no copy, or keeps it longer, must send sent, answer get_send_status and "    \
   "call note_acked. Without copies, it answers unconfirmed too.\n"                                 \
-  "A built-in layer or variant makes all these reports, and calls note_received.\n"                \
+  "A layer that buffers incoming messages calls note_received for each new one.\n"                 \
+  "A built-in layer or variant makes all these reports.\n"                                         \
   "After measuring a round trip, call note_round_trip.\n"
 
 /* The duties name events, fields of a message or class, and the functions of core/progress.h. */

@@ -2,7 +2,7 @@
 -- one that a member lacks. `neap help mcast_reliable` and `neap help digest` list its duties.
 local neap = require "neap"
 
-local WINDOW = 8 -- Multicasts on their way to one member.
+local WINDOW = 4 -- Multicasts on their way to one member. Each can be a fragment of 60 kB.
 local MIN_TIMEOUT, MAX_TIMEOUT = 50e6, 4e9 -- In nanoseconds.
 local TIME_PER_BYTE = 40e3 -- Added to the timeout, so that a slow link gets no needless copies.
 local START, ABORT, EXTEND = 0, 2, 3 -- Actions of the event replay.

@@ -1,7 +1,7 @@
 -- go_back_n.lua
 local neap = require "neap"
 
-local WINDOW = 8 -- Unacknowledged messages on their way to one member.
+local WINDOW = 4 -- Unacknowledged messages to one member. Each can be a fragment of 60 kB.
 local MIN_TIMEOUT, MAX_TIMEOUT = 50e6, 4e9 -- In nanoseconds.
 local TIME_PER_BYTE = 40e3 -- Added to the timeout, so that a slow link gets no needless copies.
 

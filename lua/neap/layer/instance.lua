@@ -1120,6 +1120,7 @@ function Layer:note_alive(member) C.neap_bind_note_alive(find_peer(instance_of(s
 
 --- Tells the other layers how long a round trip to a member takes. A reliable layer that measures
 --- this calls it after each sample. Otherwise credits and timeouts do not grow on a long path.
+--- After each ack, an outgoing stream gets eight times `reply_time` before it counts as stalled.
 ---@api self:note_round_trip
 ---@param member string|neap.Message
 ---@param base_rtt integer In nanoseconds, without the time in queues.

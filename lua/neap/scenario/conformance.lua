@@ -455,7 +455,8 @@ local function replacements(layer, source, replaced)
   local problems, description = stacks.problems(function(s)
     return s.extend(base, { s.replace(replaced, layer) })
   end)
-  return { { rejected = problems[1], description = description, title = ("%s for %s in %s")
+  local problem = problems[1] and problems[1]:gsub("^[^\n]-%.lua:%d+: ", "")
+  return { { rejected = problem, description = description, title = ("%s for %s in %s")
     :format(layer.name, replaced, type(source) == "string" and source or base.name) } }
 end
 
