@@ -42,7 +42,7 @@ local PAGES = {
   ["16-debugging.md"] = { lua_blocks = 4, commands = 24, sessions = 12, real = true,
     reports = { "hello.html", "run.html" } },
   ["17-exercises.md"] = { commands = 6, sessions = 5 },
-  ["18-layers.md"] = { lua_blocks = 23, commands = 12, sessions = 10 },
+  ["18-layers.md"] = { lua_blocks = 22, commands = 12, sessions = 10 },
   ["19-testing.md"] = { lua_blocks = 11, commands = 17, sessions = 1 },
   ["20-variants.md"] =
     { lua_blocks = 5, commands = 7, sessions = 1, reports = { "my_nakack.html" } },

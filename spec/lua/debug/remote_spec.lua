@@ -15,6 +15,7 @@ local function session_of(g, names, is_readonly)
   for _, name in ipairs(names) do session.members[name] = g[name] end
   function session.names() return { unpack(names) } end
   function session.is_remote(name) return g[name] and not session.members[name] end
+  function session.view_members() return session.sim and {} or g[names[1]]:view().members end
   function session.drive(f) f() end
   session.wrap = is_readonly and readonly.wrap or function(channel) return channel end
   session.unwrap, session.watched = readonly.unwrap, 0
