@@ -375,7 +375,8 @@ local function run_phases(run)
   if run.provides.merge then phase(run, split_and_heal, true) end
   phase(run, function() fetch_state(run, run.names[1], run.names[2]) end)
   if run.has_calls then phase(run, administer) end
-  if run.has_calls then use_slow_links(run) end
+  -- With heavy loss, a slow link can really stand still for as long as the timeouts.
+  if run.has_calls and not run.layers.discard then use_slow_links(run) end
   leave(run)
 end
 
