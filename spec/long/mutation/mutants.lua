@@ -1008,7 +1008,7 @@ return {
     { name = "flush-frees-copies-early",
       specs = { "layers/flush/flush_spec" },
       doc = "Copies are freed during a flush, when stability refers to another membership.",
-      from = "!f->installed || !neap_view_same_id(event->view, f->installed)",
+      from = "!f->installed || !event->view || !neap_view_same_id(event->view, f->installed)",
       to = "!f->installed" },
     { name = "flush-unicast-overtakes-view",
       specs = { "layers/flush/flush_spec" },

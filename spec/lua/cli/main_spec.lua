@@ -79,7 +79,8 @@ describe("neap help", function()
       .. "Provided by: state_transfer\n")
     has(text, "stack state - The lan stack")
     has(neap "help sync", "Provided by: flush\n", "Not allowed below: barrier flush\n"
-      .. "Broken by: delay discard drop dupl fifo shuffle\n\nunicast.sync - ")
+      .. "Broken by: delay discard drop dupl fifo shuffle\nDuties of a provider:\n",
+      "\n\nunicast.sync - ")
     has(neap "help causal", "Provided by: no layer")
   end)
 
