@@ -20,6 +20,12 @@ local function purge(self, s, seq)
   s.acked, s.sent = seq, math.max(s.sent, seq)
 end
 
+local function give_up(self, s)
+  s.timer:cancel()
+  s.timeout, s.resent_at, s.is_for_member = MIN_TIMEOUT, nil, false
+  purge(self, s, s.highest)
+end
+
 local function send_copy(self, s, seq)
   local data = { seq = seq, low = s.acked, time = self:now() }
   self:pass_down(self:put(self:clone(s.unacked[seq]), data, "data"))
@@ -38,10 +44,9 @@ local function transmit(self, s)
 end
 
 function on_timeout(self, s)
-  if s.timeout == MAX_TIMEOUT and not self:rank(s.address) then -- Gives up on a non-member.
+  if s.timeout == MAX_TIMEOUT and not self:rank(s.address) then
     self:event_up("connection_reset", { peer = s.address })
-    s.timeout = MIN_TIMEOUT
-    return purge(self, s, s.highest)
+    return give_up(self, s)
   end
   send_copy(self, s, s.acked + 1)
   s.resent_at, s.timeout = s.resent_at or self:now(), math.min(1.5 * s.timeout, MAX_TIMEOUT)
@@ -80,7 +85,7 @@ return neap.layer "go_back_n" {
   each_down = function(self, m)
     if not (m.to and m.reliable) then return self:pass_down(m) end
     local s = stream_of(self, m.to_address)
-    s.highest = s.highest + 1
+    s.highest, s.is_for_member = s.highest + 1, self:rank(s.address) ~= nil
     s.unacked[s.highest] = self:hold(m)
     transmit(self, s)
   end,
@@ -90,5 +95,12 @@ return neap.layer "go_back_n" {
     if data then return on_data(self, stream_of(self, m.from_address), m, data) end
     if ack then return on_ack(self, stream_of(self, m.from_address), ack) end
     self:pass_up(m)
+  end,
+
+  event = function(self, e)
+    if e.kind ~= "view" then return end
+    for _, s in pairs(self.streams) do
+      if s.is_for_member and not self:rank(s.address) then give_up(self, s) end
+    end
   end,
 }

@@ -455,12 +455,10 @@ describe("scenario.conformance #once #slow", function()
 
   it("finds a reliable layer whose progress is hidden", function()
     local source = assert(fs.read_file(EXAMPLES .. "go_back_n.lua"))
-    local hidden = source:gsub('"go_back_n"', '"hiding"'):gsub("  open =", [[
-      event = function(_, e)
-        e.highest_sent, e.laggards = 1, {}
-        if e.kind == "get_send_status" and e.peer then return "answer" end
-      end,
-      open =]])
+    local hidden = source:gsub('"go_back_n"', '"hiding"'):gsub('if e.kind ~= "view"', [[
+      e.highest_sent, e.laggards = 1, {}
+      if e.kind == "get_send_status" and e.peer then return "answer" end
+      %0]])
     expect.fails("slow call failed: timeout", scenario.conformance,
       { assert(loadstring(hidden))() {}, replaces = "unicast", stacks = { "lan" } })
   end)
