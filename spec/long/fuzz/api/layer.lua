@@ -177,6 +177,12 @@ layer.calls = {
   ["self:mark"] = function(f, self) return self, message(f, self), flags(f, {}) end,
   ["self:name_of"] = with_member,
   ["self:new"] = function(f, self) return self, flags(f, { to = member(f, self), body = "b" }) end,
+  ["self:note_acked"] = function(f, self) return self, member(f, self), f.random:chance(0.5) end,
+  ["self:note_alive"] = with_member,
+  ["self:note_received"] = function(f, self) return self, member(f, self), f.random:chance(0.5) end,
+  ["self:note_round_trip"] = function(f, self)
+    return self, member(f, self), number(f.random), number(f.random), number(f.random)
+  end,
   ["self:now"] = plain,
   ["self:others"] = plain,
   ["self:pack"] = with_message,
