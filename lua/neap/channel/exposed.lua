@@ -133,9 +133,9 @@ function exposed.read(channel, path)
   elseif introspect.is_closed(channel) then
     errors.raise("%s is closed", channel.name)
   elseif not exposed.has(channel, name) then
-    name = name:sub(1, exposed.MAX_NAME_BYTES)
-    errors.raise("%s has no layer or exposed value '%s'%s", channel.name, name,
-      suggest.nearest(name, table.concat(channel.stack:layers(), " ") .. " "
+    local shown = tostring(name):sub(1, exposed.MAX_NAME_BYTES)
+    errors.raise("%s has no layer or exposed value '%s'%s", channel.name, shown,
+      suggest.nearest(shown, table.concat(channel.stack:layers(), " ") .. " "
         .. table.concat(exposed.names(channel), " ")))
   end
   local value = exposed.call(channel, path[1])
