@@ -104,7 +104,7 @@ local SET_UP = [[
   for name in transit template; do
     cc -shared -fPIC -Icsrc -o DIR/examples/$name.so examples/layers/plugin/$name.c
   done && cd DIR/examples &&
-  $neap editor --stack layers/flow-control/stack.lua --stack protocols/causal/stack.lua \
+  "$neap" editor --stack layers/flow-control/stack.lua --stack protocols/causal/stack.lua \
     --stack valid.lua --layer transit.so --layer template.so]]
 
 -- Returns the warnings for the examples, the shipped stacks and the files above, by "FILE:LINE".

@@ -65,9 +65,10 @@ describe("SIGHUP #real #once", function()
           ann:leave()
         end)]],
     } do assert(fs.write_file(dir .. "/" .. name, text)) end
-    local output, status = build.run(("cd %s && neap=%s && $neap keygen group.key && "
-      .. "cp group.key two.key && $neap keygen two.key && "
-      .. "NEAP_LOG=info timeout 60 $neap run main.lua"):format(dir, fs.absolute(build.neap)))
+    local output, status = build.run(("cd %s && neap=%s && \"$neap\" keygen group.key && "
+      .. 'cp group.key two.key && "$neap" keygen two.key && '
+      .. 'NEAP_LOG=info timeout 60 "$neap" run main.lua')
+      :format(dir, build.quote(fs.absolute(build.neap))))
     assert(status == 0, output)
     assert.matches("7s\t2\tSIGHUP: ann: app.lua applied; encrypt: keys ", output)
   end)

@@ -200,7 +200,7 @@ describe("a plug-in", function()
       end]])
     local text, code = build.run(("neap=$(realpath %s) && cd %s && for r in r1 r2 r3; do mkdir $r "
       .. "&& cp counting.so $r; done && echo >>r3/counting.so && ln -s r1 current "
-      .. "&& $neap run flip.lua"):format(build.neap, dir))
+      .. '&& "$neap" run flip.lua'):format(build.neap, dir))
     assert(code == 0, text)
     has(text, "r2: no changes\nr3: ", "ann: counting: the new code in counting.so")
   end)
