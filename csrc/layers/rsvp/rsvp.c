@@ -345,7 +345,8 @@ static const struct neap_op rsvp_ops[] = {
 const struct neap_class neap_rsvp = {
   .name = "rsvp",
   .doc = "Provides synchronous sends, which complete when all destinations have acked.",
-  .requires = "mcast_reliable ucast_reliable view",
+  /* The ack of a beacon confirms the earlier messages, so a beacon must not overtake them. */
+  .requires = "mcast_reliable mcast_fifo ucast_reliable ucast_fifo view",
   .conflicts = "state", /* The layer must see the requests that a transferred state includes. */
   .provides = "rsvp",
   .size = sizeof(struct rsvp),

@@ -181,8 +181,18 @@ describe("a replacement for unicast", function()
     end
   end)
 
+  it("is refused below rsvp if a beacon could overtake a lost message", function()
+    local acked = dofile "examples/layers/acked/acked.lua"
+    local problems = stacks.problems(function(s)
+      return s.extend(group.MINIMAL, { s.before("gms", s.rsvp {}), s.replace("unicast", acked {}) })
+    end)
+    assert.matches("rsvp requires 'ucast_fifo'", problems[1])
+  end)
+
   it("does not count the acks of later messages for one that is stuck", function()
-    local acked = dofile "examples/layers/acked/acked.lua" -- It does not keep the order.
+    -- The layer does not keep the order. It may claim to, because rsvp sends no beacons here.
+    local source = assert(fs.read_file "examples/layers/acked/acked.lua")
+    local acked = assert(loadstring((source:gsub('"ucast_reliable', "%0 ucast_fifo"))))()
     local g = new_group(neap.stack(function(s)
       return s.extend(group.MINIMAL,
         { s.before("gms", s.rsvp { resend = "off" }),
