@@ -11,8 +11,9 @@ local ON_THE_WIRE = { udp = "group multicast version", tcp = "bind_port version"
 
 -- Lists the layers of a stack, and the values of those parameters. Credits may differ, as far as
 -- flood_spec.lua allows.
-local function wire_settings(stack)
-  local text, code = build.run(("%s show %s"):format(build.neap, stack))
+local function wire_settings(stack, version)
+  local text, code =
+    build.run(("NEAP_JGROUPS_VERSION=%s %s show %s"):format(version, build.neap, stack))
   assert(code == 0, text)
   local list, wanted = {}, ""
   for indent, name, value in text:gmatch "\n( *)(%S+) +(%S+)" do
@@ -57,7 +58,8 @@ interop.each("import", { roles = { "joiner" }, versions = jgroups.VERSIONS }, fu
 
   if setting.version == jgroups.VERSIONS[1] then
     it("it agrees with the shipped stack", function()
-      assert.same(wire_settings(setting.stack), wire_settings(imported))
+      assert.same(wire_settings(setting.stack, setting.version),
+        wire_settings(imported, setting.version))
     end)
   end
 end)

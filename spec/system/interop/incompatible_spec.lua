@@ -101,8 +101,8 @@ interop.each("unreachable members", { configs = { "udp" }, roles = { "joiner" } 
   it("another wire version fails the join of a cluster with traffic", function()
     interop.with(setting, function(cluster)
       cluster:join("j1"):send { count = math.huge, interval_ms = 50 }
-      assert.matches("uses JGroups 5.5; set udp.version, or NEAP_JGROUPS_VERSION .* to 5.5.6",
-        refusal(cluster, { edits = 'udp { version = "5.4.12" }' }))
+      assert.matches("uses JGroups 5.5; set udp.version, or NEAP_JGROUPS_VERSION .* to "
+        .. setting.version, refusal(cluster, { edits = 'udp { version = "5.4.12" }' }))
     end)
   end)
 
