@@ -67,11 +67,11 @@ end
 ---@return string
 function applied_files.joined(channel) return ffi.string(channel[PRIVATE].pointer.origins.file) end
 
---- Tests whether a value from an apply at this member only is in force.
----@param channel neap.Channel
+--- Tests whether a value from an apply at one member only is in force there.
+---@param layers table[] the member's configuration
 ---@return boolean
-local function has_local_value(channel)
-  for _, layer in ipairs(config.of_channel(channel)) do
+local function has_local_value(layers)
+  for _, layer in ipairs(layers) do
     for _, value in keys.each(layer.values) do -- any order: any one decides
       if value.is_local and not origin.is_change(value.origin) then return true end
     end
@@ -92,7 +92,7 @@ function applied_files.current(channel)
     if not is_undone[applied.set] then latest = applied end
   end
   -- A newer list can come from another partition, or leave this member's own values alone.
-  if latest and has_local_value(channel) then return latest.file end
+  if latest and has_local_value(config.of_channel(channel)) then return latest.file end
   local settings = reconfig.group_settings(channel)
   for _, list in ipairs { find_list(settings) or {}, find_list(settings, channel.name) } do
     if keys.set(list)[joined] and list.epoch > (latest and latest.epoch or 0) then
@@ -136,8 +136,11 @@ end
 function applied_files.needs_list(settings, members)
   local list, file = find_list(settings), nil
   for _, member in ipairs(members) do
-    if file and member.current_file and member.current_file ~= file then return true end
-    file = file or member.current_file
+    -- A member whose own values are left alone keeps its file, so listing that once is enough.
+    local is_listed = keys.set(list or {})[member.current_file or ""]
+    local current = not (is_listed and has_local_value(member.layers)) and member.current_file
+    if file and current and current ~= file then return true end
+    file = file or current
   end
   for name, setting in keys.each(settings) do -- any order: any one decides
     local is_for_all = is_from_file(name, setting) and not name:find "@"

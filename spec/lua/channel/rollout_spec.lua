@@ -440,6 +440,16 @@ describe("channel:status", function()
     assert.is_false(shows_different_files(g))
   end)
 
+  it("needs only one apply to list a member that keeps a value of its own file", function()
+    local g = start(with_interval "1s")
+    ffi.C.setenv("ROLLOUT_INTERVAL", "3s", 1)
+    finally(function() ffi.C.unsetenv "ROLLOUT_INTERVAL" end)
+    assert(call(g, "cho", "apply", with_interval "2s"))
+    local path = write_stack 'stable { interval = env("ROLLOUT_INTERVAL", "1s") }'
+    assert.is_table((select(2, call(g, "bob", "apply", path, ALL))))
+    assert.is_nil((select(2, call(g, "bob", "apply", path, ALL))))
+  end)
+
   it("shows a member whose release does not report itself", function()
     local rows = start("lan").ann:status()
     assert.is_nil(tostring(rows):find "releases")
