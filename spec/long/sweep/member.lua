@@ -90,7 +90,8 @@ local function send_unpaced(member, load, options)
   end
   repeat
     member.offered = member.offered + #batch * load.size
-  until not member.channel:send_batch(batch, options) or neap.now() >= deadline
+    -- A member that is left alone would send without waiting, and virtual time would stop.
+  until not member.channel:send_batch(batch, options) or member.excluded or neap.now() >= deadline
 end
 
 --- Sends messages of `load.size` bytes. Yields until they are sent.
