@@ -16,7 +16,7 @@ endif
 JOBS ?= $(shell nproc 2>/dev/null || echo 2)
 VERSION := $(shell sed -n 's/^.define NEAP_VERSION_[A-Z]* //p' csrc/neap.h | paste -sd.)
 # The commit of the last release, with which this version must stay compatible.
-LAST_RELEASE = 31f6abcd
+LAST_RELEASE = ea6c5338
 
 # CPPFLAGS, CFLAGS and LDFLAGS belong to the user. They follow the required flags, so they win.
 pkg = $(shell $(PKG_CONFIG) $(1) 2>/dev/null)

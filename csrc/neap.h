@@ -83,7 +83,7 @@
 /** The major version of this header. */
 #define NEAP_VERSION_MAJOR 0
 /** The minor version of this header. */
-#define NEAP_VERSION_MINOR 4
+#define NEAP_VERSION_MINOR 5
 /** The patch level of this header. */
 #define NEAP_VERSION_PATCH 0
 

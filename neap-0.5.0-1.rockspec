@@ -8,7 +8,7 @@
 
 rockspec_format = "3.0"
 package = "neap"
-version = "0.4.0-1"
+version = "0.5.0-1"
 source = { url = "file://." }
 description = {
   summary = "Reliable group communication for LuaJIT",
