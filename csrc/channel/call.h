@@ -45,19 +45,6 @@
 
 struct neap_channel;
 
-/* Values of the header field `type`. */
-enum neap_call_type { NEAP_CALL_REQUEST, NEAP_CALL_REPLY, NEAP_CALL_EXCEPTION };
-enum { NEAP_CALL_PING = 64, NEAP_CALL_ECHO }; /* Only between Neap members. */
-
-/* Values of the header field `correlator`. Only the first goes to JGroups members. */
-enum neap_correlator {
-  NEAP_CORRELATOR_BYTES = 200,       /* The application's own payloads, as in MessageDispatcher. */
-  NEAP_CORRELATOR_NAMED = 1024,      /* Values for and from a service with a name. */
-  NEAP_CORRELATOR_INSPECTION = 1025, /* The same, for remote inspection. */
-  /* An exception that says that the replies to all calls up to its id may have been lost. */
-  NEAP_CORRELATOR_RESET = 1026,
-};
-
 /* How many of the called members must answer without an error. */
 enum neap_call_mode { NEAP_CALL_ALL, NEAP_CALL_FIRST, NEAP_CALL_MAJORITY };
 

@@ -38,7 +38,7 @@
 #include "core/world.h"
 
 /* Version of the plug-in interface. Increment it on every incompatible change. */
-enum { NEAP_ABI = 25 };
+enum { NEAP_ABI = 26 };
 
 /* Maximum number of headers per layer. Forms (the same fields under different wire ids) count
  * once. */

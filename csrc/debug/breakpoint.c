@@ -471,14 +471,6 @@ static void put_number(const struct neap_field *field, void *at, int64_t number)
   }
 }
 
-/* Looks up a message type by name. Returns false if the header has no such type. */
-static bool find_type(const struct neap_header *header, const char *name, int64_t *number)
-{
-  for (*number = 0; *number < 32; ++*number)
-    if (neap_header_type_matches(header, *number, name)) return true;
-  return false;
-}
-
 /* Parses `text` into the header field at `at`. An enumerated field takes a name such as
  * "xmit_req". An address field takes a member's name or address. Returns false for invalid text or
  * any other field. */
@@ -487,8 +479,7 @@ static bool put_text(struct neap_msg *m, const struct neap_field *field,
 {
   int64_t number;
   if (neap_field_is_number(field->type)) {
-    bool is_type = !strcmp(field->name, "type") && find_type(header, text, &number);
-    if (!is_type && !neap_field_enum_parse(header, field->name, text, &number)) return false;
+    if (!neap_field_parse_name(neap_header_enum(header, field->name), text, &number)) return false;
     put_number(field, at, number);
     return true;
   }

@@ -15,8 +15,6 @@
 #include <stdio.h>
 #include <string.h>
 
-enum { TYPES_MAX = 31 }; /* Highest message type number that can have a name. */
-
 /* ---- Matching ---- */
 
 static bool is_address(unsigned type)
@@ -69,11 +67,10 @@ static bool value_matches(const struct neap_rule_context *ctx, const struct neap
     int64_t number = neap_field_number(field, hdr);
     if (term->range) return number >= (int64_t)term->number && number <= (int64_t)term->last;
     if (!term->text) return number == (int64_t)term->number;
+    const struct neap_field *names = neap_header_enum(header, term->name);
     int64_t named;
-    if (neap_field_enum_parse(header, term->name, term->text, &named))
-      return neap_field_enum_of(header, term->name)->is_bits ? (number & named) != 0
-                                                             : number == named;
-    return !strcmp(term->name, "type") && neap_header_type_matches(header, number, term->text);
+    if (!neap_field_parse_name(names, term->text, &named)) return false;
+    return names->is_bits ? (number & named) != 0 : number == named;
   }
   const struct neap_slice *slice = at;
   if (field->type == NEAP_FIELD_value) {
@@ -178,7 +175,8 @@ static bool comparable(const struct neap_field *field, const struct neap_rule_te
 static bool names_value(const struct neap_rule_term *term, const struct neap_header *header)
 {
   int64_t value;
-  return term->text && neap_field_enum_parse(header, term->name, term->text, &value);
+  return term->text &&
+         neap_field_parse_name(neap_header_enum(header, term->name), term->text, &value);
 }
 
 /* Returns true if a header of `layer` (NULL: any layer) has a field whose name and type suit the
@@ -214,7 +212,7 @@ static int report_unknown_field(const struct neap_registry *registry, const char
       const struct neap_field *fields = neap_header_fields(header, &count);
       if (layer && strcmp(layer, header->name) != 0) continue;
       for (unsigned f = 0; f < count; f++) neap_suggestion_consider(&suggestion, fields[f].name);
-      const struct neap_field_enum *names = neap_field_enum_of(header, term->name);
+      const struct neap_field *names = neap_header_enum(header, term->name);
       if (!names || !term->text) continue;
       neap_text_add(&text, "%s: unknown value '%s'; %s has", term->name, term->text, header->name);
       for (unsigned i = 0; names->values[i].name; i++)
@@ -260,12 +258,8 @@ static int validate_type(const struct neap_registry *registry, const char *layer
       if (layer && strcmp(layer, slot->forms[f].name) != 0) continue;
       if (names_header(term, &slot->forms[f]) || names_value(term, &slot->forms[f])) return 0;
       if (slot->forms[f].label) neap_suggestion_consider(&suggestion, slot->forms[f].label);
-      for (int type = 0; type <= TYPES_MAX; type++) {
-        const char *type_name = neap_header_type_name(&slot->forms[f], type);
-        if (!type_name) continue;
-        if (neap_header_type_matches(&slot->forms[f], type, term->text)) return 0;
-        neap_suggestion_consider(&suggestion, type_name);
-      }
+      const struct neap_value_name *types = neap_header_types(&slot->forms[f]);
+      for (unsigned i = 0; types[i].name; i++) neap_suggestion_consider(&suggestion, types[i].name);
     }
   }
   struct neap_text text = neap_text_of(error, size);

@@ -43,9 +43,6 @@
 
 #include <stdio.h>
 
-/* Values of the header's type field. */
-enum { ARE_YOU_DEAD = 1, I_AM_NOT_DEAD = 2 };
-
 /* Requests per timeout. Even with 20 % loss in each direction, the probability that all of them go
  * unanswered is only about 1e-9. */
 enum { NUM_REQUESTS = 20 };
@@ -147,7 +144,7 @@ static void send_message(struct verify_suspect *v, struct neap_peer *to, int16_t
 
 static void send_request(struct verify_suspect *v, struct verification *entry)
 {
-  send_message(v, entry->peer, ARE_YOU_DEAD);
+  send_message(v, entry->peer, NEAP_VERIFY_ARE_YOU_DEAD);
   v->requests_sent++;
   uint64_t interval = (v->timeout + NUM_REQUESTS - 1) / NUM_REQUESTS;
   if (entry->is_confirmed) {
@@ -307,10 +304,10 @@ static void verify_suspect_up(struct neap_layer *layer, struct neap_batch *batch
       neap_batch_push(&out, m);
       continue;
     }
-    if (hdr->type == ARE_YOU_DEAD) {
+    if (hdr->type == NEAP_VERIFY_ARE_YOU_DEAD) {
       v->responses_sent++;
-      send_message(v, m->from, I_AM_NOT_DEAD);
-    } else if (hdr->type == I_AM_NOT_DEAD) {
+      send_message(v, m->from, NEAP_VERIFY_NOT_DEAD);
+    } else if (hdr->type == NEAP_VERIFY_NOT_DEAD) {
       on_response(v, m->from);
     }
     neap_msg_free(m);

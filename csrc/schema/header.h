@@ -9,8 +9,8 @@
  * This defines `struct fifo_hdr { uint64_t seq; }` and the function fifo_hdr_fields(). WHEN
  * declares a field whose presence depends on an earlier field:
  *
- *     WHEN(clong, seqno, type, NEAP_IN(1) | NEAP_IN(3), "...")    present if type is 1 or 3
- *     WHEN(addr, merger, bits, NEAP_BITS(4), "...")               present if bits & 4
+ *     WHEN(clong, seqno, type, NEAP_IN(1, 3), "...")    present if type is 1 or 3
+ *     WHEN(addr, merger, bits, NEAP_BITS(4), "...")     present if bits & 4
  *
  * A layer lists its headers in a table and defines fifo_hdr_put() and fifo_hdr_get() with
  * NEAP_HEADER_ACCESSORS (core/layer.h). Its second argument is the number of the header:
@@ -143,10 +143,22 @@ union neap_field_value {
 };
 
 /* Conditions for WHEN, which declares a field whose presence depends on an earlier, controlling
- * field. NEAP_IN(v) holds if the controlling field equals v (0 to 30); alternatives are combined
- * with |. NEAP_BITS(mask) holds if the controlling field has any bit of `mask` set. */
-#define NEAP_IN(value) ((uint32_t)1 << (value))
+ * field. NEAP_IN holds if the controlling field equals one of up to five values (0 to 30); | adds
+ * alternatives. NEAP_BITS(mask) holds if the controlling field has any bit of `mask` set. */
+#define NEAP_IN(...)                                                                               \
+  NEAP_SIXTH_ARG(__VA_ARGS__, NEAP_IN5, NEAP_IN4, NEAP_IN3, NEAP_IN2, NEAP_IN1, 0)(__VA_ARGS__)
+#define NEAP_SIXTH_ARG(a, b, c, d, e, sixth, ...) sixth
+#define NEAP_IN1(value) ((uint32_t)1 << (value))
+#define NEAP_IN2(value, ...) (NEAP_IN1(value) | NEAP_IN1(__VA_ARGS__))
+#define NEAP_IN3(value, ...) (NEAP_IN1(value) | NEAP_IN2(__VA_ARGS__))
+#define NEAP_IN4(value, ...) (NEAP_IN1(value) | NEAP_IN3(__VA_ARGS__))
+#define NEAP_IN5(value, ...) (NEAP_IN1(value) | NEAP_IN4(__VA_ARGS__))
 #define NEAP_BITS(mask) ((uint32_t)0x80000000u | (uint32_t)(mask))
+
+struct neap_value_name {
+  int32_t value;
+  const char *name;
+};
 
 /* Definition of one header field. */
 struct neap_field {
@@ -161,6 +173,10 @@ struct neap_field {
    * NEAP_BITS. 0 if this field is always present. */
   uint32_t when_mask;
   const char *of; /* The item type of a list or map (items.h); otherwise NULL. */
+  /* The names of the values of a known header's field (protocols.h), terminated by an entry whose
+   * name is NULL. May be NULL. */
+  const struct neap_value_name *values;
+  bool is_bits; /* The field is a combination of `values`. */
 };
 
 /* Returns a static array of field definitions and stores its length in `*count`. */

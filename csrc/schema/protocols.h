@@ -8,7 +8,39 @@
 #ifndef NEAP_SCHEMA_PROTOCOLS_H
 #define NEAP_SCHEMA_PROTOCOLS_H
 
+#include "base/error.h"
 #include "schema/header.h"
+
+/* ---- enumerated fields ----
+ *
+ * The message types of a header, or the values of another field, are declared once, in a list of
+ * T(constant, value, name). Rules, traces, packet logs and the dissector use the name. The field's
+ * description has it too, unless a fourth argument gives other words for that.
+ *
+ * A header's message type is its first field, if that is called `type`. */
+
+/* Defines `enum tag` and the names of the values in LIST. */
+#define NEAP_ENUM(tag, LIST)                                                                       \
+  enum tag { LIST(NEAP_ENUM_CONSTANT) };                                                           \
+  NEAP_VALUE_NAMES(LIST)
+
+/* Defines only the names. It is for the values of a parameter, whose layer defines the enum. */
+#define NEAP_VALUE_NAMES(LIST)                                                                     \
+  static const struct neap_value_name LIST##_names[] = {LIST(NEAP_ENUM_NAME){0}};
+
+/* The last argument of FIELD or WHEN. NEAP_VALUES gives the field the names in LIST, and a
+ * description such as "1 request, 2 response". NEAP_NAMES follows a description of its own. */
+#define NEAP_VALUES(LIST) &LIST(NEAP_ENUM_DOC)[sizeof ", " - 1], NEAP_NAMES(LIST)
+#define NEAP_NAMES(LIST) .values = LIST##_names
+
+/* These expand one entry of a list. In NEAP_ENUM_DOC, the repeated arguments make the name the
+ * second one if the entry has no other words. */
+#define NEAP_ENUM_CONSTANT(constant, value, ...) constant = (value),
+#define NEAP_ENUM_NAME(constant, value, ...) {value, NEAP_FIRST_ARG(__VA_ARGS__, 0)},
+#define NEAP_ENUM_DOC(constant, value, ...)                                                        \
+  ", " #value " " NEAP_SECOND_ARG(__VA_ARGS__, __VA_ARGS__, 0)
+#define NEAP_FIRST_ARG(first, ...) first
+#define NEAP_SECOND_ARG(first, second, ...) second
 
 /* ---- ids ---- */
 
@@ -114,53 +146,62 @@ enum { NEAP_PING_CLASS = 53, NEAP_GMS_CLASS = 55, NEAP_MERGE_CLASS = 75 };
 /* ---- field lists ---- */
 
 /* Transport header, present on every message. */
+#define NEAP_TP_FLAGS(T)                                                                           \
+  T(NEAP_TP_NORMAL, 0, "normal", "normal message")                                                 \
+  T(NEAP_TP_RTT_REQUEST, 1, "rtt_request", "RTT request")                                          \
+  T(NEAP_TP_RTT_RESPONSE, 2, "rtt_response", "RTT response")
+NEAP_ENUM(neap_tp_flag, NEAP_TP_FLAGS)
+
 #define NEAP_TP_HDR(FIELD, WHEN)                                                                   \
   FIELD(ascii, cluster, "cluster name")                                                            \
-  FIELD(i8, flag, "0 normal message, 1 RTT request, 2 RTT response")                               \
+  FIELD(i8, flag, NEAP_VALUES(NEAP_TP_FLAGS))                                                      \
   WHEN(i32, index, flag, NEAP_BITS(0x7f), "index of the RTT ping")
 NEAP_HEADER(neap_tp_hdr, NEAP_TP_HDR)
 
 /* A message from one Neap transport to another, always alone in its packet. */
+#define NEAP_TP_TYPES(T)                                                                           \
+  T(NEAP_TP_QUERY, 1, "query", "path query")                                                       \
+  T(NEAP_TP_REPORT, 2, "report", "path report")                                                    \
+  T(NEAP_TP_PADDING, 3, "padding")                                                                 \
+  T(NEAP_TP_SEGMENT, 4, "segment")                                                                 \
+  T(NEAP_TP_REFUSAL, 5, "refusal")                                                                 \
+  T(NEAP_TP_UNREACHABLE, 6, "unreachable")                                                         \
+  T(NEAP_TP_LEAVING, 7, "leaving")                                                                 \
+  T(NEAP_TP_NOTICE, 8, "notice", "size notice")                                                    \
+  T(NEAP_TP_MISSED, 9, "missed", "size missed")                                                    \
+  T(NEAP_TP_SIGNATURE_REQ, 10, "signature_req", "signature request")                               \
+  T(NEAP_TP_SIGNATURE, 11, "signature")                                                            \
+  T(NEAP_TP_ALIVE, 12, "alive")
+NEAP_ENUM(neap_tp_type, NEAP_TP_TYPES)
+
 #define NEAP_TP_EXT_HDR(FIELD, WHEN)                                                               \
-  FIELD(u8, type,                                                                                  \
-    "1 path query, 2 path report, 3 padding, 4 segment, 5 refusal, 6 unreachable, 7 leaving, "     \
-    "8 size notice, 9 size missed, 10 signature request, 11 signature, 12 alive")                  \
+  FIELD(u8, type, NEAP_VALUES(NEAP_TP_TYPES))                                                      \
   WHEN(u8, index, type, NEAP_TP_NUMBERED, "round of the check, or index of the segment")           \
-  WHEN(u16, size, type, NEAP_IN(2) | NEAP_IN(4) | NEAP_IN(8),                                      \
+  WHEN(u16, size, type, NEAP_IN(NEAP_TP_REPORT, NEAP_TP_SEGMENT, NEAP_TP_NOTICE),                  \
     "largest unicast received, or size of a whole packet")                                         \
-  WHEN(u16, multicast_size, type, NEAP_IN(2), "largest multicast received")                        \
+  WHEN(u16, multicast_size, type, NEAP_IN(NEAP_TP_REPORT), "largest multicast received")           \
   WHEN(u32, id, type, NEAP_TP_NUMBERED, "id of the check, or hash of the packet")                  \
-  WHEN(u8, count, type, NEAP_IN(4), "total number of segments")                                    \
-  WHEN(flag, multicast, type, NEAP_IN(1) | NEAP_IN(2) | NEAP_IN(8),                                \
+  WHEN(u8, count, type, NEAP_IN(NEAP_TP_SEGMENT), "total number of segments")                      \
+  WHEN(flag, multicast, type, NEAP_IN(NEAP_TP_QUERY, NEAP_TP_REPORT, NEAP_TP_NOTICE),              \
     "a multicast is requested, or was sent")                                                       \
-  WHEN(addr, refused, type, NEAP_IN(5), "physical address that has refused a datagram")            \
-  WHEN(addr, source, type, NEAP_IN(6), "address from which the receiver's packets arrive")
-#define NEAP_TP_NUMBERED (NEAP_IN(1) | NEAP_IN(2) | NEAP_IN(4))
+  WHEN(                                                                                            \
+    addr, refused, type, NEAP_IN(NEAP_TP_REFUSAL), "physical address that has refused a datagram") \
+  WHEN(addr, source, type, NEAP_IN(NEAP_TP_UNREACHABLE),                                           \
+    "address from which the receiver's packets arrive")
+#define NEAP_TP_NUMBERED NEAP_IN(NEAP_TP_QUERY, NEAP_TP_REPORT, NEAP_TP_SEGMENT)
 NEAP_HEADER(neap_tp_ext_hdr, NEAP_TP_EXT_HDR)
 
-enum {
-  NEAP_TP_QUERY = 1,
-  NEAP_TP_REPORT = 2,
-  NEAP_TP_PADDING = 3,
-  NEAP_TP_SEGMENT = 4,
-  NEAP_TP_REFUSAL = 5,
-  NEAP_TP_UNREACHABLE = 6,
-  NEAP_TP_LEAVING = 7,
-  NEAP_TP_NOTICE = 8,
-  NEAP_TP_MISSED = 9,
-  NEAP_TP_SIGNATURE_REQ = 10,
-  NEAP_TP_SIGNATURE = 11,
-  NEAP_TP_ALIVE = 12,
-};
-
 /* Discovery request or response. The payload is a list of NEAP_PING_RECORD. */
+#define NEAP_PING_TYPES(T)                                                                         \
+  T(NEAP_PING_REQUEST, 1, "request")                                                               \
+  T(NEAP_PING_RESPONSE, 2, "response")
+NEAP_ENUM(neap_ping_type, NEAP_PING_TYPES)
+
 #define NEAP_PING_HDR(FIELD, WHEN)                                                                 \
-  FIELD(i8, type, "1 request, 2 response")                                                         \
+  FIELD(i8, type, NEAP_VALUES(NEAP_PING_TYPES))                                                    \
   FIELD(str, cluster, "cluster name; null in a response")                                          \
   FIELD(flag, initial, "true if the requester has not joined yet")
 NEAP_HEADER(neap_ping_hdr, NEAP_PING_HDR)
-
-enum { NEAP_PING_REQUEST = 1, NEAP_PING_RESPONSE = 2 };
 
 /* Extension of a discovery response, which lets a joiner prefer the largest group. */
 #define NEAP_PING_EXT_HDR(FIELD, WHEN) FIELD(cint, members, "size of the responder's view")
@@ -176,154 +217,191 @@ NEAP_HEADER(neap_ping_ext_hdr, NEAP_PING_EXT_HDR)
 NEAP_HEADER(neap_ping_record, NEAP_PING_RECORD)
 
 /* Group membership. Views and digests are in the payload, see wire/payload.h. */
+#define NEAP_GMS_TYPES(T)                                                                          \
+  T(NEAP_GMS_JOIN_REQ, 1, "join_req")                                                              \
+  T(NEAP_GMS_JOIN_RSP, 2, "join_rsp")                                                              \
+  T(NEAP_GMS_LEAVE_REQ, 3, "leave_req")                                                            \
+  T(NEAP_GMS_LEAVE_RSP, 4, "leave_rsp")                                                            \
+  T(NEAP_GMS_VIEW, 5, "view")                                                                      \
+  T(NEAP_GMS_MERGE_REQ, 6, "merge_req")                                                            \
+  T(NEAP_GMS_MERGE_RSP, 7, "merge_rsp")                                                            \
+  T(NEAP_GMS_INSTALL_MERGE, 8, "install_merge")                                                    \
+  T(NEAP_GMS_CANCEL_MERGE, 9, "cancel_merge")                                                      \
+  T(NEAP_GMS_VIEW_ACK, 10, "view_ack")                                                             \
+  T(NEAP_GMS_JOIN_STATE, 11, "join_state")                                                         \
+  T(NEAP_GMS_GET_DIGEST, 13, "get_digest")                                                         \
+  T(NEAP_GMS_DIGEST_RSP, 14, "digest_rsp")                                                         \
+  T(NEAP_GMS_INSTALL_DIGEST, 15, "install_digest")                                                 \
+  T(NEAP_GMS_GET_VIEW, 16, "get_view")
+NEAP_ENUM(neap_gms_type, NEAP_GMS_TYPES)
+
+#define NEAP_GMS_BITS(T)                                                                           \
+  T(NEAP_GMS_HAS_MERGE_ID, 4, "merge_id", "merge id present")                                      \
+  T(NEAP_GMS_MERGE_REJECTED, 16, "merge_rejected", "merge rejected")
+NEAP_ENUM(neap_gms_bit, NEAP_GMS_BITS)
+
 #define NEAP_GMS_HDR(FIELD, WHEN)                                                                  \
-  FIELD(i8, type, "message type (enum neap_gms_type)")                                             \
-  FIELD(i16, bits, "4 merge id present, 16 merge rejected")                                        \
+  FIELD(i8, type, "message type (enum neap_gms_type)", NEAP_NAMES(NEAP_GMS_TYPES))                 \
+  FIELD(i16, bits, NEAP_VALUES(NEAP_GMS_BITS), .is_bits = true)                                    \
   FIELD(addr, member, "joiner, leaver or merge leader")                                            \
-  WHEN(addr, initiator, bits, NEAP_BITS(4), "member that started the merge")                       \
-  WHEN(i32, merge, bits, NEAP_BITS(4), "merge id, unique per initiator")
+  WHEN(addr, initiator, bits, NEAP_BITS(NEAP_GMS_HAS_MERGE_ID), "member that started the merge")   \
+  WHEN(i32, merge, bits, NEAP_BITS(NEAP_GMS_HAS_MERGE_ID), "merge id, unique per initiator")
 NEAP_HEADER(neap_gms_hdr, NEAP_GMS_HDR)
 
-enum neap_gms_type {
-  NEAP_GMS_JOIN_REQ = 1,
-  NEAP_GMS_JOIN_RSP = 2,
-  NEAP_GMS_LEAVE_REQ = 3,
-  NEAP_GMS_LEAVE_RSP = 4,
-  NEAP_GMS_VIEW = 5,
-  NEAP_GMS_MERGE_REQ = 6,
-  NEAP_GMS_MERGE_RSP = 7,
-  NEAP_GMS_INSTALL_MERGE = 8,
-  NEAP_GMS_CANCEL_MERGE = 9,
-  NEAP_GMS_VIEW_ACK = 10,
-  NEAP_GMS_JOIN_STATE = 11,
-  NEAP_GMS_GET_DIGEST = 13,
-  NEAP_GMS_DIGEST_RSP = 14,
-  NEAP_GMS_INSTALL_DIGEST = 15,
-  NEAP_GMS_GET_VIEW = 16,
-};
+/* Neap's extension of the GMS header. */
+#define NEAP_GMS_EXT_TYPES(T)                                                                      \
+  T(NEAP_GMS_EPOCHS, 1, "epochs") /* With a join response: each sender's retransmission mode. */   \
+  T(NEAP_GMS_INSTALLED, 2, "installed") /* With a view ack. */                                     \
+  T(NEAP_GMS_EXCLUDED, 3, "excluded")   /* Alone, to a member removed from the view. */            \
+  T(NEAP_GMS_MERGE, 4, "merge")         /* With a merge response or merge view. */                 \
+  T(NEAP_GMS_LINEAGE, 5, "lineage")     /* Confirms a merge view. */                               \
+  T(NEAP_GMS_LINEAGE_REQ, 6, "lineage_req", "lineage request") /* The same, and wants a reply. */  \
+  T(NEAP_GMS_NAMES, 7, "names")                                /* With a view that has joiners. */ \
+  T(NEAP_GMS_DETAILS, 8, "details") /* Describes one member, alone or with a join request. */      \
+  T(NEAP_GMS_DETAILS_REQ, 9, "details_req", "details request")                                     \
+  T(NEAP_GMS_LEAVERS, 10, "leavers") /* Alone, just before a view that removes leavers. */         \
+  T(NEAP_GMS_REASONS, 11, "reasons") /* In place of NAMES, with a view that excludes members. */
+NEAP_ENUM(neap_gms_ext_type, NEAP_GMS_EXT_TYPES)
 
-/* Flags in the `bits` field of the GMS header. */
-enum { NEAP_GMS_HAS_MERGE_ID = 4, NEAP_GMS_MERGE_REJECTED = 16 };
-
-/* Neap's extension of the GMS header. Type EPOCHS accompanies a join response and gives each
- * sender's retransmission mode. INSTALLED accompanies a view ack. EXCLUDED is sent on its own, to a
- * member that was removed from the view. MERGE accompanies a merge response or merge view. LINEAGE
- * confirms a merge view; LINEAGE_REQ also wants a reply. NAMES accompanies a view with joiners.
- * DETAILS describes one member, on its own or with a join request. DETAILS_REQ asks for that.
- * LEAVERS is sent on its own, just before a view that removes leavers. REASONS takes the place of
- * NAMES with a view that excludes members; release 0.3 skips it, and looks any names up. */
 #define NEAP_GMS_EXT_HDR(FIELD, WHEN)                                                              \
-  FIELD(u8, type,                                                                                  \
-    "1 epochs, 2 installed, 3 excluded, 4 merge, 5 lineage, 6 lineage request, 7 names, "          \
-    "8 details, 9 details request, 10 leavers, 11 reasons")                                        \
-  WHEN(bytes, epochs, type, NEAP_IN(1) | NEAP_IN(4), "u32 epoch and u8 mode per digest entry")     \
-  WHEN(bytes, names, type, NEAP_IN(1) | NEAP_IN(7) | NEAP_IN(11),                                  \
+  FIELD(u8, type, NEAP_VALUES(NEAP_GMS_EXT_TYPES))                                                 \
+  WHEN(bytes, epochs, type, NEAP_IN(NEAP_GMS_EPOCHS, NEAP_GMS_MERGE),                              \
+    "u32 epoch and u8 mode per digest entry")                                                      \
+  WHEN(bytes, names, type, NEAP_IN(NEAP_GMS_EPOCHS, NEAP_GMS_NAMES, NEAP_GMS_REASONS),             \
     "u8 length (0 if omitted) and name of each of the view's last members")                        \
-  WHEN(clong, number, type, NEAP_IN(2) | NEAP_IN(3), "number of the installed or excluding view")  \
-  WHEN(addr, creator, type, NEAP_IN(3), "creator of the excluding view")                           \
-  WHEN(addrs, members, type, NEAP_IN(3), "members of the excluding view")                          \
-  WHEN(clong, lineage, type, NEAP_IN(1) | NEAP_IN(4) | NEAP_IN(5) | NEAP_IN(6),                    \
+  WHEN(clong, number, type, NEAP_IN(NEAP_GMS_INSTALLED, NEAP_GMS_EXCLUDED),                        \
+    "number of the installed or excluding view")                                                   \
+  WHEN(addr, creator, type, NEAP_IN(NEAP_GMS_EXCLUDED), "creator of the excluding view")           \
+  WHEN(addrs, members, type, NEAP_IN(NEAP_GMS_EXCLUDED), "members of the excluding view")          \
+  WHEN(clong, lineage, type,                                                                       \
+    NEAP_IN(NEAP_GMS_EPOCHS, NEAP_GMS_MERGE, NEAP_GMS_LINEAGE, NEAP_GMS_LINEAGE_REQ),              \
     "identifies the last merge view in the ancestry of the sender's view")                         \
-  WHEN(clong, founder, type, NEAP_IN(1) | NEAP_IN(4), "identifies the founder of the group")       \
-  WHEN(clong, age, type, NEAP_IN(1) | NEAP_IN(4), "nanoseconds since the group was founded")       \
-  WHEN(clong, priority, type, NEAP_IN(4), "gms.merge_priority of the sender")                      \
-  WHEN(addrs, leavers, type, NEAP_IN(10), "the removed members that have asked to leave")          \
-  WHEN(bytes, reasons, type, NEAP_IN(11), "address, u8 length and reason of excluded members")     \
-  WHEN(addr, member, type, NEAP_IN(8) | NEAP_IN(9), "the member that is described or asked about") \
-  WHEN(addr, physical_addr, type, NEAP_IN(8), "its IP address and port; null if unknown")          \
-  WHEN(bytes, metadata, type, NEAP_IN(8), "its metadata; null if it has none or that is unknown")
+  WHEN(clong, founder, type, NEAP_IN(NEAP_GMS_EPOCHS, NEAP_GMS_MERGE),                             \
+    "identifies the founder of the group")                                                         \
+  WHEN(clong, age, type, NEAP_IN(NEAP_GMS_EPOCHS, NEAP_GMS_MERGE),                                 \
+    "nanoseconds since the group was founded")                                                     \
+  WHEN(clong, priority, type, NEAP_IN(NEAP_GMS_MERGE), "gms.merge_priority of the sender")         \
+  WHEN(addrs, leavers, type, NEAP_IN(NEAP_GMS_LEAVERS),                                            \
+    "the removed members that have asked to leave")                                                \
+  WHEN(bytes, reasons, type, NEAP_IN(NEAP_GMS_REASONS),                                            \
+    "address, u8 length and reason of excluded members")                                           \
+  WHEN(addr, member, type, NEAP_IN(NEAP_GMS_DETAILS, NEAP_GMS_DETAILS_REQ),                        \
+    "the member that is described or asked about")                                                 \
+  WHEN(addr, physical_addr, type, NEAP_IN(NEAP_GMS_DETAILS),                                       \
+    "its IP address and port; null if unknown")                                                    \
+  WHEN(bytes, metadata, type, NEAP_IN(NEAP_GMS_DETAILS),                                           \
+    "its metadata; null if it has none or that is unknown")
 NEAP_HEADER(neap_gms_ext_hdr, NEAP_GMS_EXT_HDR)
 
-enum {
-  NEAP_GMS_EPOCHS = 1,
-  NEAP_GMS_INSTALLED = 2,
-  NEAP_GMS_EXCLUDED = 3,
-  NEAP_GMS_MERGE = 4,
-  NEAP_GMS_LINEAGE = 5,
-  NEAP_GMS_LINEAGE_REQ = 6,
-  NEAP_GMS_NAMES = 7,
-  NEAP_GMS_DETAILS = 8,
-  NEAP_GMS_DETAILS_REQ = 9,
-  NEAP_GMS_LEAVERS = 10,
-  NEAP_GMS_REASONS = 11,
-};
-
 /* Stability protocol. The payload is a digest. */
+#define NEAP_STABLE_TYPES(T)                                                                       \
+  T(NEAP_STABLE_VOTE, 1, "vote", "vote (gossip)")                                                  \
+  T(NEAP_STABLE_STABILITY, 2, "stability")
+NEAP_ENUM(neap_stable_type, NEAP_STABLE_TYPES)
+
 #define NEAP_STABLE_HDR(FIELD, WHEN)                                                               \
-  FIELD(i8, type, "1 vote (gossip), 2 stability")                                                  \
+  FIELD(i8, type, NEAP_VALUES(NEAP_STABLE_TYPES))                                                  \
   FIELD(view_id_opt, view, "id of the view that the digest refers to")
 NEAP_HEADER(neap_stable_hdr, NEAP_STABLE_HDR)
 
-enum { NEAP_STABLE_VOTE = 1, NEAP_STABLE_STABILITY = 2 };
-
 /* Extension for on-demand stability rounds. A sender whose window is filling up sends WANTED to the
  * coordinator, which requests the members' digests with COLLECT. */
+#define NEAP_STABLE_EXT_TYPES(T)                                                                   \
+  T(NEAP_STABLE_WANTED, 1, "wanted", "WANTED (start a round)")                                     \
+  T(NEAP_STABLE_COLLECT, 2, "collect", "COLLECT (vote now)")
+NEAP_ENUM(neap_stable_ext_type, NEAP_STABLE_EXT_TYPES)
+
 #define NEAP_STABLE_EXT_HDR(FIELD, WHEN)                                                           \
-  FIELD(u8, type, "1 WANTED (start a round), 2 COLLECT (vote now)")                                \
+  FIELD(u8, type, NEAP_VALUES(NEAP_STABLE_EXT_TYPES))                                              \
   FIELD(view_id, view, "id of the sender's view")
 NEAP_HEADER(neap_stable_ext_hdr, NEAP_STABLE_EXT_HDR)
 
-enum { NEAP_STABLE_WANTED = 1, NEAP_STABLE_COLLECT = 2 };
-
 /* JGroups STATE_TRANSFER, which sends the state in one message. */
+#define NEAP_STATE_JGROUPS_TYPES(T)                                                                \
+  T(NEAP_STATE_JGROUPS_REQ, 1, "state_req", "request")                                             \
+  T(NEAP_STATE_JGROUPS_RSP, 2, "state_rsp", "response")                                            \
+  T(NEAP_STATE_JGROUPS_EX, 3, "state_ex", "exception")
+NEAP_ENUM(neap_state_jgroups_type, NEAP_STATE_JGROUPS_TYPES)
+
 #define NEAP_STATE_HDR(FIELD, WHEN)                                                                \
-  FIELD(i8, type, "1 request, 2 response, 3 exception")                                            \
+  FIELD(i8, type, NEAP_VALUES(NEAP_STATE_JGROUPS_TYPES))                                           \
   FIELD(digest_opt, digest, "digest of the state provider")
 NEAP_HEADER(neap_state_hdr, NEAP_STATE_HDR)
 
-enum { NEAP_STATE_JGROUPS_REQ = 1, NEAP_STATE_JGROUPS_RSP = 2, NEAP_STATE_JGROUPS_EX = 3 };
-
 /* Neap's chunked state transfer. Both sides identify a transfer by a number that the requester
  * assigns. */
+#define NEAP_STATE_TYPES(T)                                                                        \
+  T(NEAP_STATE_REQUEST, 1, "request") /* The requester asks for the state. */                      \
+  T(NEAP_STATE_DIGEST, 2, "digest")   /* The provider's digest at the start of the transfer. */    \
+  T(NEAP_STATE_CHUNK, 3, "chunk")     /* The provider sends one chunk of the state. */             \
+  T(NEAP_STATE_END, 4, "end")       /* The provider has sent all chunks; has the final digest. */  \
+  T(NEAP_STATE_REFUSE, 5, "refuse") /* The provider refuses or aborts the transfer. */             \
+  /* The requester has received the multicasts that are newer than the transferred state. The \
+   * provider no longer needs to keep them from being purged. */    \
+  T(NEAP_STATE_STORED, 6, "stored")                                                                \
+  T(NEAP_STATE_CHUNK_ACK, 7, "chunk_ack") /* The requester acks chunks, for flow control. */       \
+  T(NEAP_STATE_CANCEL, 8, "cancel")       /* The requester cancels the transfer. */                \
+  T(NEAP_STATE_QUEUED, 9, "queued") /* The request waits its turn, or the provider catches up. */  \
+  T(NEAP_STATE_RENEW, 10, "renew")  /* The requester still receives multicasts, or is flushing. */ \
+  /* The sender has waited for stall_timeout, and not because of the network. Its other unicasts \
+   * do not count as progress of the transfer. */ \
+  T(NEAP_STATE_STALLED, 11, "stalled")
+NEAP_ENUM(neap_state_type, NEAP_STATE_TYPES)
+
+#define NEAP_STATE_MODES(T)                                                                        \
+  T(STATE_APPLIED, 0, "applied")                                                                   \
+  T(STATE_BARRIER, 1, "barrier")                                                                   \
+  T(STATE_FLUSH, 2, "flush")
+NEAP_VALUE_NAMES(NEAP_STATE_MODES)
+
+#define NEAP_NEGATED_CODE(name, value, text) {-(value), text},
+static const struct neap_value_name neap_negated_codes[] = {NEAP_CODES(NEAP_NEGATED_CODE){0}};
+
 #define NEAP_STATE_EXT_HDR(FIELD, WHEN)                                                            \
-  FIELD(u8, type, "message type (enum neap_state_type)")                                           \
+  FIELD(u8, type, "message type (enum neap_state_type)", NEAP_NAMES(NEAP_STATE_TYPES))             \
   FIELD(cint, number, "transfer number, assigned by the requester")                                \
-  WHEN(u8, mode, type, NEAP_IN(1) | NEAP_IN(2), "0 applied, 1 barrier, 2 flush")                   \
-  WHEN(clong, view, type, NEAP_IN(1) | NEAP_IN(2), "number of the sender's view")                  \
-  WHEN(clong, total, type, NEAP_IN(3), "size of the state in bytes; 0 if unknown")                 \
-  WHEN(clong, bytes, type, NEAP_IN(7), "total bytes consumed by the requester's application")      \
-  WHEN(u8, code, type, NEAP_IN(5), "reason for the refusal (negated enum neap_code)")
+  WHEN(                                                                                            \
+    u8, mode, type, NEAP_IN(NEAP_STATE_REQUEST, NEAP_STATE_DIGEST), NEAP_VALUES(NEAP_STATE_MODES)) \
+  WHEN(clong, view, type, NEAP_IN(NEAP_STATE_REQUEST, NEAP_STATE_DIGEST),                          \
+    "number of the sender's view")                                                                 \
+  WHEN(clong, total, type, NEAP_IN(NEAP_STATE_CHUNK), "size of the state in bytes; 0 if unknown")  \
+  WHEN(clong, bytes, type, NEAP_IN(NEAP_STATE_CHUNK_ACK),                                          \
+    "total bytes consumed by the requester's application")                                         \
+  WHEN(u8, code, type, NEAP_IN(NEAP_STATE_REFUSE),                                                 \
+    "reason for the refusal (negated enum neap_code)", .values = neap_negated_codes)
 NEAP_HEADER(neap_state_ext_hdr, NEAP_STATE_EXT_HDR)
 
-enum neap_state_type {
-  NEAP_STATE_REQUEST = 1, /* The requester asks for the state. */
-  NEAP_STATE_DIGEST = 2,  /* The provider sends the digest at the start of the transfer. */
-  NEAP_STATE_CHUNK = 3,   /* The provider sends one chunk of the state. */
-  NEAP_STATE_END = 4,     /* The provider has sent all chunks; carries the final digest. */
-  NEAP_STATE_REFUSE = 5,  /* The provider refuses or aborts the transfer. */
-  /* The requester has received the multicasts that are newer than the transferred state. The
-   * provider no longer needs to keep them from being purged. */
-  NEAP_STATE_STORED = 6,
-  NEAP_STATE_CHUNK_ACK = 7, /* The requester acks chunks, for flow control. */
-  NEAP_STATE_CANCEL = 8,    /* The requester cancels the transfer. */
-  NEAP_STATE_QUEUED = 9,    /* The request waits for its turn, or the provider is catching up. */
-  NEAP_STATE_RENEW = 10,    /* The requester is still receiving multicasts, or is flushing. */
-  /* The sender has waited for stall_timeout, and not because of the network. Its other unicasts
-   * do not count as progress of the transfer. */
-  NEAP_STATE_STALLED = 11,
-};
-
 /* JGroups STATE and STATE_SOCK, which send the state in chunks. */
+#define NEAP_STREAM_STATE_TYPES(T)                                                                 \
+  T(NEAP_STREAM_STATE_REQ, 1, "state_req", "request")                                              \
+  T(NEAP_STREAM_STATE_RSP, 2, "state_rsp", "response")                                             \
+  T(NEAP_STREAM_STATE_PART, 3, "state_part", "part")                                               \
+  T(NEAP_STREAM_STATE_END, 4, "state_end", "end")                                                  \
+  T(NEAP_STREAM_STATE_EX, 5, "state_ex", "exception")
+NEAP_ENUM(neap_stream_state_type, NEAP_STREAM_STATE_TYPES)
+
 #define NEAP_STREAM_STATE_HDR(FIELD, WHEN)                                                         \
-  FIELD(i8, type, "1 request, 2 response, 3 part, 4 end, 5 exception")                             \
+  FIELD(i8, type, NEAP_VALUES(NEAP_STREAM_STATE_TYPES))                                            \
   FIELD(digest_opt, digest, "digest of the state provider")                                        \
   FIELD(ip_opt, physical_addr, "TCP address from which to fetch the state")
 NEAP_HEADER(neap_stream_state_hdr, NEAP_STREAM_STATE_HDR)
 
 /* Reliable multicast. The forms are NAKACK2, NAKACK3 and NAKACK4; NAKACK2 has no acks. */
+#define NEAP_NAK_TYPES(T)                                                                          \
+  T(NEAP_NAK_MSG, 1, "msg", "message")                                                             \
+  T(NEAP_NAK_XMIT_REQ, 2, "xmit_req", "request")                                                   \
+  T(NEAP_NAK_XMIT_RSP, 3, "xmit_rsp", "retransmission")                                            \
+  T(NEAP_NAK_HIGHEST, 4, "highest", "highest seqno")                                               \
+  T(NEAP_NAK_ACK, 5, "ack")
+NEAP_ENUM(neap_nak_type, NEAP_NAK_TYPES)
+
 #define NEAP_NAK_HDR(FIELD, WHEN)                                                                  \
-  FIELD(i8, type, "1 message, 2 request, 3 retransmission, 4 highest seqno, 5 ack")                \
-  WHEN(clong, seqno, type, NEAP_IN(1) | NEAP_IN(3) | NEAP_IN(4) | NEAP_IN(5), "multicast seqno")   \
-  WHEN(addr, sender, type, NEAP_IN(2), "original sender of the requested messages")
+  FIELD(i8, type, NEAP_VALUES(NEAP_NAK_TYPES))                                                     \
+  WHEN(clong, seqno, type,                                                                         \
+    NEAP_IN(NEAP_NAK_MSG, NEAP_NAK_XMIT_RSP, NEAP_NAK_HIGHEST, NEAP_NAK_ACK), "multicast seqno")   \
+  WHEN(addr, sender, type, NEAP_IN(NEAP_NAK_XMIT_REQ), "original sender of the requested messages")
 NEAP_HEADER(neap_nak_hdr, NEAP_NAK_HDR)
 
-enum neap_nak_type {
-  NEAP_NAK_MSG = 1,
-  NEAP_NAK_XMIT_REQ = 2,
-  NEAP_NAK_XMIT_RSP = 3,
-  NEAP_NAK_HIGHEST = 4,
-  NEAP_NAK_ACK = 5,
-};
 enum neap_nak_form { NEAP_NAK_FORM_2, NEAP_NAK_FORM_3, NEAP_NAK_FORM_4 };
 
 /* The fields of struct neap_checkpoint, for the set of header types `echoes` and the type
@@ -341,37 +419,52 @@ enum neap_nak_form { NEAP_NAK_FORM_2, NEAP_NAK_FORM_3, NEAP_NAK_FORM_4 };
  * which messages it does not need. PARITY repairs any one message of a block. PARITY_OFFER offers
  * such repairs, PARITY_ECHO is an ECHO that accepts them, and PARITY_END withdraws the offer; see
  * layers/nakack/parity.c. */
-#define NEAP_NAK_EXT_HDR(FIELD, WHEN)                                                              \
-  FIELD(u8, type,                                                                                  \
-    "1 MODE, 2 PURGED, 3 WINDOW, 4 ECHO, 5 CHECKPOINT, 6 START, 7 PARITY, 8 PARITY_ECHO, "         \
-    "9 PARITY_OFFER, 10 PARITY_END")                                                               \
-  WHEN(u32, epoch, type, NEAP_IN(1) | NEAP_IN(3) | NEAP_IN(6),                                     \
-    "mode epoch, incremented by every mode change")                                                \
-  WHEN(u8, mode, type, NEAP_IN(1) | NEAP_IN(6), "0 nak, 1 ack")                                    \
-  WHEN(addr, sender, type, NEAP_IN(2), "member that purged its messages")                          \
-  WHEN(clong, low, type, NEAP_IN(2) | NEAP_IN(6), "highest purged or unneeded seqno")              \
-  WHEN(flag, excluded, type, NEAP_IN(2), "true if the destination is not in the sender's view")    \
-  WHEN(clong, bytes, type, NEAP_IN(3), "receive window per sender, in bytes")                      \
-  WHEN(clong, received, type, NEAP_IN(3), "highest seqno received from the destination")           \
-  WHEN(u8, votes, type, NEAP_IN(3), "takes part in stability rounds: 1 yes, 2 no, 0 unspecified")  \
-  NEAP_CHECKPOINT_FIELDS(WHEN, NEAP_IN(4) | NEAP_IN(8), 5)                                         \
-  WHEN(clong, first, type, NEAP_IN(7), "first seqno of the block")                                 \
-  WHEN(clong, last, type, NEAP_IN(7), "last seqno that the parity can repair")                     \
-  WHEN(bytes, held, type, NEAP_IN(8), "per block of the NAK: parity received, or 255 to decline")
-NEAP_HEADER(neap_nak_ext_hdr, NEAP_NAK_EXT_HDR)
+#define NEAP_NAK_EXT_TYPES(T)                                                                      \
+  T(NEAP_NAK_MODE, 1, "mode", "MODE")                                                              \
+  T(NEAP_NAK_PURGED, 2, "purged", "PURGED")                                                        \
+  T(NEAP_NAK_WINDOW, 3, "window", "WINDOW")                                                        \
+  T(NEAP_NAK_ECHO, 4, "echo", "ECHO")                                                              \
+  T(NEAP_NAK_CHECKPOINT, 5, "checkpoint", "CHECKPOINT")                                            \
+  T(NEAP_NAK_START, 6, "start", "START")                                                           \
+  T(NEAP_NAK_PARITY, 7, "parity", "PARITY")                                                        \
+  T(NEAP_NAK_PARITY_ECHO, 8, "parity_echo", "PARITY_ECHO")                                         \
+  T(NEAP_NAK_PARITY_OFFER, 9, "parity_offer", "PARITY_OFFER")                                      \
+  T(NEAP_NAK_PARITY_END, 10, "parity_end", "PARITY_END")
+NEAP_ENUM(neap_nak_ext_type, NEAP_NAK_EXT_TYPES)
 
-enum {
-  NEAP_NAK_MODE = 1,
-  NEAP_NAK_PURGED = 2,
-  NEAP_NAK_WINDOW = 3,
-  NEAP_NAK_ECHO = 4,
-  NEAP_NAK_CHECKPOINT = 5,
-  NEAP_NAK_START = 6,
-  NEAP_NAK_PARITY = 7,
-  NEAP_NAK_PARITY_ECHO = 8,
-  NEAP_NAK_PARITY_OFFER = 9,
-  NEAP_NAK_PARITY_END = 10,
-};
+#define NEAP_NAK_MODES(T)                                                                          \
+  T(NAKACK_NAK, 0, "nak")                                                                          \
+  T(NAKACK_ACK, 1, "ack")
+NEAP_VALUE_NAMES(NEAP_NAK_MODES)
+
+/* A receiver's acks say whether its stack has a layer that takes part in stability rounds. */
+#define NEAP_NAK_VOTES(T)                                                                          \
+  T(NEAP_NAK_VOTES_UNKNOWN, 0, "unspecified")                                                      \
+  T(NEAP_NAK_VOTES_YES, 1, "yes")                                                                  \
+  T(NEAP_NAK_VOTES_NO, 2, "no")
+NEAP_ENUM(neap_nak_vote, NEAP_NAK_VOTES)
+
+#define NEAP_NAK_EXT_HDR(FIELD, WHEN)                                                              \
+  FIELD(u8, type, NEAP_VALUES(NEAP_NAK_EXT_TYPES))                                                 \
+  WHEN(u32, epoch, type, NEAP_IN(NEAP_NAK_MODE, NEAP_NAK_WINDOW, NEAP_NAK_START),                  \
+    "mode epoch, incremented by every mode change")                                                \
+  WHEN(u8, mode, type, NEAP_IN(NEAP_NAK_MODE, NEAP_NAK_START), NEAP_VALUES(NEAP_NAK_MODES))        \
+  WHEN(addr, sender, type, NEAP_IN(NEAP_NAK_PURGED), "member that purged its messages")            \
+  WHEN(clong, low, type, NEAP_IN(NEAP_NAK_PURGED, NEAP_NAK_START),                                 \
+    "highest purged or unneeded seqno")                                                            \
+  WHEN(flag, excluded, type, NEAP_IN(NEAP_NAK_PURGED),                                             \
+    "true if the destination is not in the sender's view")                                         \
+  WHEN(clong, bytes, type, NEAP_IN(NEAP_NAK_WINDOW), "receive window per sender, in bytes")        \
+  WHEN(clong, received, type, NEAP_IN(NEAP_NAK_WINDOW),                                            \
+    "highest seqno received from the destination")                                                 \
+  WHEN(u8, votes, type, NEAP_IN(NEAP_NAK_WINDOW),                                                  \
+    "takes part in stability rounds: 1 yes, 2 no, 0 unspecified", NEAP_NAMES(NEAP_NAK_VOTES))      \
+  NEAP_CHECKPOINT_FIELDS(WHEN, NEAP_IN(NEAP_NAK_ECHO, NEAP_NAK_PARITY_ECHO), NEAP_NAK_CHECKPOINT)  \
+  WHEN(clong, first, type, NEAP_IN(NEAP_NAK_PARITY), "first seqno of the block")                   \
+  WHEN(clong, last, type, NEAP_IN(NEAP_NAK_PARITY), "last seqno that the parity can repair")       \
+  WHEN(bytes, held, type, NEAP_IN(NEAP_NAK_PARITY_ECHO),                                           \
+    "per block of the NAK: parity received, or 255 to decline")
+NEAP_HEADER(neap_nak_ext_hdr, NEAP_NAK_EXT_HDR)
 
 /* Returns true if `ext`, which may be NULL, is the header that accompanies a NAK. */
 static inline bool neap_nak_has_echo(const struct neap_nak_ext_hdr *ext)
@@ -381,98 +474,175 @@ static inline bool neap_nak_has_echo(const struct neap_nak_ext_hdr *ext)
 
 /* Reliable unicast. The forms are UNICAST3 and UNICAST4. */
 enum neap_uni_form { NEAP_UNI_FORM_3, NEAP_UNI_FORM_4 };
-#define NEAP_UNI_HDR(FIELD, WHEN)                                                                  \
-  FIELD(i8, type, "0 data, 1 ack, 2 send-first-seqno, 3 request, 4 close")                         \
-  WHEN(clong, seqno, type, NEAP_IN(0) | NEAP_IN(1), "seqno of the data, or cumulative ack")        \
-  WHEN(i16, conn, type, NEAP_IN(0) | NEAP_IN(1) | NEAP_IN(4), "connection id")                     \
-  WHEN(flag, first, type, NEAP_IN(0), "true if the receive window may start at this message")      \
-  WHEN(cint, stamp, type, NEAP_IN(1) | NEAP_IN(2), "logical timestamp, to detect stale messages")
-NEAP_HEADER(neap_uni_hdr, NEAP_UNI_HDR)
+#define NEAP_UNI_TYPES(T)                                                                          \
+  T(NEAP_UNI_DATA, 0, "data")                                                                      \
+  T(NEAP_UNI_ACK, 1, "ack")                                                                        \
+  T(NEAP_UNI_SEND_FIRST_SEQNO, 2, "send_first", "send-first-seqno")                                \
+  T(NEAP_UNI_XMIT_REQ, 3, "xmit_req", "request")                                                   \
+  T(NEAP_UNI_CLOSE, 4, "close")
+NEAP_ENUM(neap_uni_type, NEAP_UNI_TYPES)
 
-enum neap_uni_type {
-  NEAP_UNI_DATA = 0,
-  NEAP_UNI_ACK = 1,
-  NEAP_UNI_SEND_FIRST_SEQNO = 2,
-  NEAP_UNI_XMIT_REQ = 3,
-  NEAP_UNI_CLOSE = 4,
-};
+#define NEAP_UNI_HDR(FIELD, WHEN)                                                                  \
+  FIELD(i8, type, NEAP_VALUES(NEAP_UNI_TYPES))                                                     \
+  WHEN(clong, seqno, type, NEAP_IN(NEAP_UNI_DATA, NEAP_UNI_ACK),                                   \
+    "seqno of the data, or cumulative ack")                                                        \
+  WHEN(i16, conn, type, NEAP_IN(NEAP_UNI_DATA, NEAP_UNI_ACK, NEAP_UNI_CLOSE), "connection id")     \
+  WHEN(flag, first, type, NEAP_IN(NEAP_UNI_DATA),                                                  \
+    "true if the receive window may start at this message")                                        \
+  WHEN(cint, stamp, type, NEAP_IN(NEAP_UNI_ACK, NEAP_UNI_SEND_FIRST_SEQNO),                        \
+    "logical timestamp, to detect stale messages")
+NEAP_HEADER(neap_uni_hdr, NEAP_UNI_HDR)
 
 /* Neap's extension of the UNICAST header. It switches a connection between ack-based and NAK-based
  * retransmission, carries acks in NAK mode, and resynchronizes the two ends of a connection. */
+#define NEAP_UNI_EXT_TYPES(T)                                                                      \
+  /* The sender switches the connection between ack mode (prompt acks) and nak mode (infrequent \
+   * acks). This message has a seqno, so it is ordered and retransmitted like data. */  \
+  T(NEAP_UNI_MODE, 1, "mode", "MODE")                                                              \
+  T(NEAP_UNI_STABLE, 2, "stable", "STABLE") /* In nak mode, acks all messages up to `low`. */      \
+  /* The sender has no unacked messages. The receiver should start its window after `high`. */     \
+  T(NEAP_UNI_EMPTY, 3, "empty", "EMPTY")                                                           \
+  /* The sender's reply to a resynchronization request when it has no open connection. */          \
+  T(NEAP_UNI_NONE, 4, "none", "NONE")                                                              \
+  T(NEAP_UNI_SYNC, 5, "sync", "SYNC") /* The receiver asks to resynchronize the connection. */     \
+  /* The sender's reply to SYNC, with the new connection id and the range of unacked seqnos. */    \
+  T(NEAP_UNI_SYNC_OK, 6, "sync_ok", "SYNC-OK")                                                     \
+  T(NEAP_UNI_SYNC_ACK, 7, "sync_ack", "SYNC-ACK") /* The receiver confirms SYNC_OK. */             \
+  /* Accompanies the DATA message at which the receiver must start its window. The header has \
+   * the connection's mode and the id that it had before any resynchronization. */    \
+  T(NEAP_UNI_EPOCH, 8, "epoch")                                                                    \
+  /* A congestion probe and its answer; the body is a neap_probe. A probe announces `high`. */     \
+  T(NEAP_UNI_PROBE, 9, "probe")                                                                    \
+  T(NEAP_UNI_REPORT, 10, "report")                                                                 \
+  T(NEAP_UNI_ECHO, 11, "echo")             /* Accompanies a NAK. */                                \
+  T(NEAP_UNI_CHECKPOINT, 12, "checkpoint") /* Answers a NAK; see reliable/repair.h. */             \
+  T(NEAP_UNI_HIGHEST, 13, "highest")       /* An idle sender announces its unacked seqnos. */
+NEAP_ENUM(neap_uni_ext_type, NEAP_UNI_EXT_TYPES)
+
+#define NEAP_UNI_MODES(T)                                                                          \
+  T(NEAP_UNI_ACK_MODE, 0, "ack")                                                                   \
+  T(NEAP_UNI_NAK_MODE, 1, "nak")
+NEAP_VALUE_NAMES(NEAP_UNI_MODES)
+
 #define NEAP_UNI_EXT_HDR(FIELD, WHEN)                                                              \
-  FIELD(u8, type,                                                                                  \
-    "1 MODE, 2 STABLE, 3 EMPTY, 4 NONE, 5 SYNC, 6 SYNC-OK, 7 SYNC-ACK, 8 epoch, "                  \
-    "9 probe, 10 report, 11 echo, 12 checkpoint, 13 highest")                                      \
+  FIELD(u8, type, NEAP_VALUES(NEAP_UNI_EXT_TYPES))                                                 \
   FIELD(i16, conn, "connection id")                                                                \
   FIELD(i16, base, "connection id with which the send window was opened")                          \
   FIELD(u32, epoch, "mode epoch, incremented by every mode change")                                \
-  FIELD(u8, mode, "0 ack, 1 nak")                                                                  \
+  FIELD(u8, mode, NEAP_VALUES(NEAP_UNI_MODES))                                                     \
   FIELD(u32, stamp, "logical timestamp of this message or of the request it answers")              \
-  WHEN(u32, nonce, type, NEAP_IN(5) | NEAP_IN(6) | NEAP_IN(7), "random id of the handshake")       \
-  WHEN(clong, low, type, NEAP_IN(2) | NEAP_IN(3) | NEAP_IN(5) | NEAP_IN(6) | NEAP_IN(13),          \
+  WHEN(u32, nonce, type, NEAP_IN(NEAP_UNI_SYNC, NEAP_UNI_SYNC_OK, NEAP_UNI_SYNC_ACK),              \
+    "random id of the handshake")                                                                  \
+  WHEN(clong, low, type,                                                                           \
+    NEAP_IN(NEAP_UNI_STABLE, NEAP_UNI_EMPTY, NEAP_UNI_SYNC, NEAP_UNI_SYNC_OK, NEAP_UNI_HIGHEST),   \
     "highest seqno applied by the receiver, or purged by the sender")                              \
-  WHEN(                                                                                            \
-    clong, high, type, NEAP_IN(3) | NEAP_IN(6) | NEAP_IN(9) | NEAP_IN(13), "highest seqno sent")   \
-  WHEN(flag, first, type, NEAP_IN(13), "true if the receive window may start after `low`")         \
-  WHEN(flag, wants_ack, type, NEAP_IN(13), "true if the receiver should ack")                      \
-  NEAP_CHECKPOINT_FIELDS(WHEN, NEAP_IN(11), 12)
+  WHEN(clong, high, type,                                                                          \
+    NEAP_IN(NEAP_UNI_EMPTY, NEAP_UNI_SYNC_OK, NEAP_UNI_PROBE, NEAP_UNI_HIGHEST),                   \
+    "highest seqno sent")                                                                          \
+  WHEN(flag, first, type, NEAP_IN(NEAP_UNI_HIGHEST),                                               \
+    "true if the receive window may start after `low`")                                            \
+  WHEN(flag, wants_ack, type, NEAP_IN(NEAP_UNI_HIGHEST), "true if the receiver should ack")        \
+  NEAP_CHECKPOINT_FIELDS(WHEN, NEAP_IN(NEAP_UNI_ECHO), NEAP_UNI_CHECKPOINT)
 NEAP_HEADER(neap_uni_ext_hdr, NEAP_UNI_EXT_HDR)
 
 /* Heartbeat of the fd_all failure detector. */
 NEAP_HEADER_EMPTY(neap_heartbeat_hdr)
 
 /* Neap's extension of the heartbeat, for the unicasts that monitor the links within a view. */
+#define NEAP_LINK_TYPES(T)                                                                         \
+  T(NEAP_LINK_PING, 1, "link_ping", "link ping")                                                   \
+  T(NEAP_LINK_REPLY, 2, "reply")                                                                   \
+  T(NEAP_LINK_REPORT, 3, "report")                                                                 \
+  T(NEAP_LINK_VOUCH, 4, "vouch")                                                                   \
+  T(NEAP_LINK_TCP_PING, 5, "tcp_ping", "ping over TCP")
+NEAP_ENUM(neap_link_type, NEAP_LINK_TYPES)
+
 #define NEAP_LINK_HDR(FIELD, WHEN)                                                                 \
-  FIELD(u8, type, "1 link ping, 2 reply, 3 report, 4 vouch, 5 ping over TCP")                      \
-  WHEN(flag, wants_heartbeat, type, NEAP_IN(1), "true to request a multicast heartbeat too")       \
-  WHEN(addrs, members, type, NEAP_IN(3) | NEAP_IN(4), "silent members, or those vouched for")      \
-  WHEN(cint, bad, type, NEAP_IN(3), "number of leading members whose link is bad")                 \
-  WHEN(clong, timeout, type, NEAP_IN(3), "the sender's failure timeout in ns")                     \
-  WHEN(clong, view, type, NEAP_IN(3) | NEAP_IN(5), "number of the sender's view")
+  FIELD(u8, type, NEAP_VALUES(NEAP_LINK_TYPES))                                                    \
+  WHEN(flag, wants_heartbeat, type, NEAP_IN(NEAP_LINK_PING),                                       \
+    "true to request a multicast heartbeat too")                                                   \
+  WHEN(addrs, members, type, NEAP_IN(NEAP_LINK_REPORT, NEAP_LINK_VOUCH),                           \
+    "silent members, or those vouched for")                                                        \
+  WHEN(cint, bad, type, NEAP_IN(NEAP_LINK_REPORT), "number of leading members whose link is bad")  \
+  WHEN(clong, timeout, type, NEAP_IN(NEAP_LINK_REPORT), "the sender's failure timeout in ns")      \
+  WHEN(clong, view, type, NEAP_IN(NEAP_LINK_REPORT, NEAP_LINK_TCP_PING),                           \
+    "number of the sender's view")
 NEAP_HEADER(neap_link_hdr, NEAP_LINK_HDR)
 
-enum { NEAP_LINK_PING = 1, NEAP_LINK_REPLY, NEAP_LINK_REPORT, NEAP_LINK_VOUCH, NEAP_LINK_TCP_PING };
-
 /* Verification of a suspected member. */
+#define NEAP_VERIFY_TYPES(T)                                                                       \
+  T(NEAP_VERIFY_ARE_YOU_DEAD, 1, "are_you_dead", "are you dead")                                   \
+  T(NEAP_VERIFY_NOT_DEAD, 2, "not_dead", "I am not dead")
+NEAP_ENUM(neap_verify_type, NEAP_VERIFY_TYPES)
+
 #define NEAP_VERIFY_HDR(FIELD, WHEN)                                                               \
-  FIELD(i16, type, "1 are you dead, 2 I am not dead")                                              \
+  FIELD(i16, type, NEAP_VALUES(NEAP_VERIFY_TYPES))                                                 \
   FIELD(addr, from, "member that sends the ping or the reply")
 NEAP_HEADER(neap_verify_hdr, NEAP_VERIFY_HDR)
 
 /* JGroups FD_SOCK2: failure detection through TCP connections. */
+#define NEAP_FD_SOCK_TYPES(T)                                                                      \
+  T(NEAP_FD_SOCK_SUSPECT, 1, "suspect")                                                            \
+  T(NEAP_FD_SOCK_UNSUSPECT, 2, "unsuspect")                                                        \
+  T(NEAP_FD_SOCK_CONNECT, 3, "connect")                                                            \
+  T(NEAP_FD_SOCK_CONNECT_RSP, 4, "connect_rsp", "connect response")
+NEAP_ENUM(neap_fd_sock_type, NEAP_FD_SOCK_TYPES)
+
 #define NEAP_FD_SOCK_HDR(FIELD, WHEN)                                                              \
-  FIELD(i8, type, "1 suspect, 2 unsuspect, 3 connect, 4 connect response")                         \
+  FIELD(i8, type, NEAP_VALUES(NEAP_FD_SOCK_TYPES))                                                 \
   FIELD(addrs32, members, "members that are suspected or no longer suspected")                     \
   FIELD(str, cluster, "cluster name")                                                              \
   FIELD(addr, server, "member to connect to, or member that accepted the connection")
 NEAP_HEADER(neap_fd_sock_hdr, NEAP_FD_SOCK_HDR)
 
 /* JGroups FD_SOCK, the predecessor of FD_SOCK2. Neap only skips its messages. */
+#define NEAP_FD_SOCK_OLD_TYPES(T)                                                                  \
+  T(NEAP_FD_SOCK_OLD_SUSPECT, 10, "suspect")                                                       \
+  T(NEAP_FD_SOCK_OLD_UNSUSPECT, 11, "unsuspect")                                                   \
+  T(NEAP_FD_SOCK_OLD_WHO_HAS_SOCK, 12, "who_has_sock")                                             \
+  T(NEAP_FD_SOCK_OLD_I_HAVE_SOCK, 13, "i_have_sock")                                               \
+  T(NEAP_FD_SOCK_OLD_GET_CACHE, 14, "get_cache")                                                   \
+  T(NEAP_FD_SOCK_OLD_GET_CACHE_RSP, 15, "get_cache_rsp")
+NEAP_ENUM(neap_fd_sock_old_type, NEAP_FD_SOCK_OLD_TYPES)
+
 #define NEAP_FD_SOCK_OLD_HDR(FIELD, WHEN)                                                          \
-  FIELD(i8, type, "10 suspect, 11 unsuspect, 12 and 13 one address, 14 and 15 all addresses")      \
+  FIELD(i8, type, "10 suspect, 11 unsuspect, 12 and 13 one address, 14 and 15 all addresses",      \
+    NEAP_NAMES(NEAP_FD_SOCK_OLD_TYPES))                                                            \
   FIELD(addr, member, "member whose TCP address is requested or announced")                        \
   FIELD(ip_opt, physical_addr, "TCP address at which that member listens")                         \
   FIELD(addrs32, members, "members that are suspected or no longer suspected")
 NEAP_HEADER(neap_fd_sock_old_hdr, NEAP_FD_SOCK_OLD_HDR)
 
 /* JGroups MERGE3: discovery of subgroups after a partition. */
+#define NEAP_MERGE_TYPES(T)                                                                        \
+  T(NEAP_MERGE_INFO, 0, "info")                                                                    \
+  T(NEAP_MERGE_VIEW_REQ, 1, "view_req", "view request")                                            \
+  T(NEAP_MERGE_VIEW_RSP, 2, "view_rsp", "view response")
+NEAP_ENUM(neap_merge_type, NEAP_MERGE_TYPES)
+
 #define NEAP_MERGE_HDR(FIELD, WHEN)                                                                \
-  FIELD(i8, type, "0 info, 1 view request, 2 view response")                                       \
+  FIELD(i8, type, NEAP_VALUES(NEAP_MERGE_TYPES))                                                   \
   FIELD(view_id_opt, view, "id of the sender's view")                                              \
   FIELD(str, name, "logical name")                                                                 \
   FIELD(addr, physical_addr, "physical address of the sender")
 NEAP_HEADER(neap_merge_hdr, NEAP_MERGE_HDR)
 
-enum { NEAP_MERGE_INFO = 0, NEAP_MERGE_VIEW_REQ = 1, NEAP_MERGE_VIEW_RSP = 2 };
-
 /* Neap's extension of the MERGE3 header. Type ACK marks a unicast INFO that answers a multicast
  * one. LINKS accompanies a view response. */
+#define NEAP_MERGE_EXT_TYPES(T)                                                                    \
+  T(NEAP_MERGE_ACK, 1, "ack")                                                                      \
+  T(NEAP_MERGE_LINKS, 2, "links")
+NEAP_ENUM(neap_merge_ext_type, NEAP_MERGE_EXT_TYPES)
+
 #define NEAP_MERGE_EXT_HDR(FIELD, WHEN)                                                            \
-  FIELD(u8, type, "1 ack, 2 links")                                                                \
-  WHEN(addrs, acked_by, type, NEAP_IN(2), "members that have recently acked the sender's INFO")
+  FIELD(u8, type, NEAP_VALUES(NEAP_MERGE_EXT_TYPES))                                               \
+  WHEN(addrs, acked_by, type, NEAP_IN(NEAP_MERGE_LINKS),                                           \
+    "members that have recently acked the sender's INFO")
 NEAP_HEADER(neap_merge_ext_hdr, NEAP_MERGE_EXT_HDR)
 
-enum { NEAP_MERGE_ACK = 1, NEAP_MERGE_LINKS = 2 };
+/* The names of enum neap_msg_type (core/msg.h), which JGroups defines. */
+static const struct neap_value_name neap_payload_types[] = {{0, "bytes"}, {1, "nio"}, {2, "empty"},
+  {3, "object"}, {4, "long"}, {5, "composite"}, {6, "fragment"}, {7, "early_batch"}, {0}};
 
 /* Fragmentation, as in JGroups FRAG2 and FRAG4. */
 #define NEAP_FRAG_HDR(FIELD, WHEN)                                                                 \
@@ -480,7 +650,7 @@ enum { NEAP_MERGE_ACK = 1, NEAP_MERGE_LINKS = 2 };
   FIELD(cint, index, "index of this fragment, starting at 0")                                      \
   FIELD(cint, count, "total number of fragments")                                                  \
   FIELD(flag, encoded, "true if the fragments hold a serialized message, not just its body")       \
-  FIELD(i16, type, "message type of the original message")
+  FIELD(i16, type, "message type of the original message", .values = neap_payload_types)
 NEAP_HEADER(neap_frag_hdr, NEAP_FRAG_HDR)
 
 /* JGroups FRAG3, whose fragments carry their offset. */
@@ -494,19 +664,26 @@ NEAP_HEADER(neap_frag_hdr, NEAP_FRAG_HDR)
 NEAP_HEADER(neap_frag3_hdr, NEAP_FRAG3_HDR)
 
 /* Flow control. The payload is the number of credits, in bytes. */
-#define NEAP_FC_HDR(FIELD, WHEN) FIELD(i8, type, "1 replenish credits, 2 request credits")
-NEAP_HEADER(neap_fc_hdr, NEAP_FC_HDR)
+#define NEAP_FC_TYPES(T)                                                                           \
+  T(NEAP_FC_REPLENISH, 1, "replenish", "replenish credits")                                        \
+  T(NEAP_FC_REQUEST, 2, "request", "request credits")
+NEAP_ENUM(neap_fc_type, NEAP_FC_TYPES)
 
-enum { NEAP_FC_REPLENISH = 1, NEAP_FC_REQUEST = 2 };
+#define NEAP_FC_HDR(FIELD, WHEN) FIELD(i8, type, NEAP_VALUES(NEAP_FC_TYPES))
+NEAP_HEADER(neap_fc_hdr, NEAP_FC_HDR)
 
 /* The RSVP header, which requests or carries the ack of a synchronous send. A beacon repeats a
  * request that has not been acked. */
+#define NEAP_RSVP_TYPES(T)                                                                         \
+  T(NEAP_RSVP_REQUEST, 1, "request")                                                               \
+  T(NEAP_RSVP_BEACON, 2, "beacon")                                                                 \
+  T(NEAP_RSVP_RESPONSE, 3, "response")
+NEAP_ENUM(neap_rsvp_type, NEAP_RSVP_TYPES)
+
 #define NEAP_RSVP_HDR(FIELD, WHEN)                                                                 \
-  FIELD(i8, type, "1 request, 2 beacon, 3 response")                                               \
+  FIELD(i8, type, NEAP_VALUES(NEAP_RSVP_TYPES))                                                    \
   FIELD(i16, id, "request id; ids are reused")
 NEAP_HEADER(neap_rsvp_hdr, NEAP_RSVP_HDR)
-
-enum { NEAP_RSVP_REQUEST = 1, NEAP_RSVP_BEACON = 2, NEAP_RSVP_RESPONSE = 3 };
 
 /* Extension of RSVP requests, beacons and responses. Unlike the 16-bit id, `number` is never
  * reused, so a late response cannot complete a newer request. A seqno cannot serve this purpose:
@@ -514,74 +691,110 @@ enum { NEAP_RSVP_REQUEST = 1, NEAP_RSVP_BEACON = 2, NEAP_RSVP_RESPONSE = 3 };
  *
  * A message with this extension but no RSVP header is a notice that its sender's acks may have been
  * lost. The destination should then request those acks again. */
-#define NEAP_RSVP_EXT_HDR(FIELD, WHEN)                                                             \
-  FIELD(u8, ack_on, "0 reception, 1 completion, 2 delivery; 3 ack after a merge; 4 later piece")   \
-  FIELD(clong, number, "request number, unique per sender and echoed in the response")             \
-  WHEN(clong, view, ack_on, NEAP_IN(1) | NEAP_IN(3), "view number of a beacon's responder, or 0")  \
-  WHEN(clong, reunited_in, ack_on, NEAP_IN(3), "number of the last view that reunited the two")
-NEAP_HEADER(neap_rsvp_ext_hdr, NEAP_RSVP_EXT_HDR)
+#define NEAP_RSVP_ACK_POINTS(T)                                                                    \
+  T(NEAP_RSVP_RECEPTION, 0, "reception") /* The first three are those of enum neap_ack_on. */      \
+  T(NEAP_RSVP_COMPLETION, 1, "completion")                                                         \
+  T(NEAP_RSVP_DELIVERY, 2, "delivery")                                                             \
+  T(NEAP_RSVP_REUNITED, 3, "reunited")                                                             \
+  T(NEAP_RSVP_LATER_PIECE, 4, "later_piece")
+NEAP_ENUM(neap_rsvp_ack_point, NEAP_RSVP_ACK_POINTS)
 
-enum { NEAP_RSVP_REUNITED = 3, NEAP_RSVP_LATER_PIECE = 4 };
+#define NEAP_RSVP_EXT_HDR(FIELD, WHEN)                                                             \
+  FIELD(u8, ack_on, "0 reception, 1 completion, 2 delivery; 3 ack after a merge; 4 later piece",   \
+    NEAP_NAMES(NEAP_RSVP_ACK_POINTS))                                                              \
+  FIELD(clong, number, "request number, unique per sender and echoed in the response")             \
+  WHEN(clong, view, ack_on, NEAP_IN(NEAP_RSVP_COMPLETION, NEAP_RSVP_REUNITED),                     \
+    "view number of a beacon's responder, or 0")                                                   \
+  WHEN(clong, reunited_in, ack_on, NEAP_IN(NEAP_RSVP_REUNITED),                                    \
+    "number of the last view that reunited the two")
+NEAP_HEADER(neap_rsvp_ext_hdr, NEAP_RSVP_EXT_HDR)
 
 /* Two-phase commit of group-wide settings. The body holds the settings table, the requested change
  * or the reason for a refusal, as text. */
+#define NEAP_SETTINGS_TYPES(T)                                                                     \
+  T(NEAP_SETTINGS_STATUS, 1, "status")   /* A member reports its settings after a view change. */  \
+  T(NEAP_SETTINGS_REQUEST, 2, "request") /* A member requests a change from the coordinator. */    \
+  T(NEAP_SETTINGS_PREPARE, 3, "prepare") /* The coordinator proposes new settings. */              \
+  T(NEAP_SETTINGS_VOTE, 4, "vote")       /* A member accepts or refuses the proposal. */           \
+  T(NEAP_SETTINGS_COMMIT, 5, "commit")   /* The coordinator commits the proposed settings. */      \
+  T(NEAP_SETTINGS_DONE, 6, "done")       /* A member has applied the committed settings. */        \
+  T(NEAP_SETTINGS_ABORT, 7, "abort")     /* The coordinator or the requester cancels a change. */  \
+  T(NEAP_SETTINGS_TABLE, 8, "table")     /* The coordinator's settings, outside a commit. */       \
+  T(NEAP_SETTINGS_RESULT, 9, "result")   /* The coordinator tells the requester the outcome. */
+NEAP_ENUM(neap_settings_type, NEAP_SETTINGS_TYPES)
+
+#define NEAP_SETTINGS_BITS(T)                                                                      \
+  T(NEAP_SETTINGS_UNDO, 1, "undo")                                                                 \
+  T(NEAP_SETTINGS_HAS_ORPHANS, 2, "has_orphans", "sender awaits a result")                         \
+  T(NEAP_SETTINGS_ALL_STATUSES, 4, "all_statuses", "all statuses")                                 \
+  T(NEAP_SETTINGS_STATUS_WANTED, 8, "status_wanted", "status wanted")                              \
+  T(NEAP_SETTINGS_LAYERS, 16, "layers") /* The request, or the table's round, changes layers. */
+NEAP_ENUM(neap_settings_bit, NEAP_SETTINGS_BITS)
+
+#define NEAP_CODE_NAME(name, value, text) {value, text},
+static const struct neap_value_name neap_code_names[] = {{0, "ok"}, NEAP_CODES(NEAP_CODE_NAME){0}};
+
 #define NEAP_SETTINGS_EXT_HDR(FIELD, WHEN)                                                         \
-  FIELD(u8, type, "message type (enum neap_settings_type)")                                        \
-  FIELD(u8, bits, "1 undo, 2 sender awaits a result, 4 all statuses, 8 status wanted, 16 layers")  \
+  FIELD(u8, type, "message type (enum neap_settings_type)", NEAP_NAMES(NEAP_SETTINGS_TYPES))       \
+  FIELD(u8, bits, NEAP_VALUES(NEAP_SETTINGS_BITS), .is_bits = true)                                \
   FIELD(clong, view, "number of the sender's view")                                                \
   FIELD(clong, epoch, "version of the group settings, or 0; in a request, one not to be reached")  \
   FIELD(clong, round, "round number assigned by the coordinator; 0 outside a round")               \
   FIELD(cint, request_id, "id of the change, assigned by its requester")                           \
   WHEN(addr, creator, type, NEAP_SETTINGS_TABLES, "coordinator that created the settings table")   \
   WHEN(addr, requester, type, NEAP_SETTINGS_TABLES, "member that requested the latest change")     \
-  WHEN(                                                                                            \
-    clong, time, type, NEAP_IN(2) | NEAP_IN(3), "timeout in ns; 0 for the coordinator's default")  \
-  WHEN(clong, serial, type, NEAP_IN(2), "increases with each request of the sender")               \
-  WHEN(i16, code, type, NEAP_IN(4) | NEAP_IN(9), "0 on success, or a negative error code")
-/* The types of settings message whose body lists all group-wide parameter values: STATUS, PREPARE,
- * COMMIT and TABLE. */
-#define NEAP_SETTINGS_TABLES (NEAP_IN(1) | NEAP_IN(3) | NEAP_IN(5) | NEAP_IN(8))
+  WHEN(clong, time, type, NEAP_IN(NEAP_SETTINGS_REQUEST, NEAP_SETTINGS_PREPARE),                   \
+    "timeout in ns; 0 for the coordinator's default")                                              \
+  WHEN(clong, serial, type, NEAP_IN(NEAP_SETTINGS_REQUEST),                                        \
+    "increases with each request of the sender")                                                   \
+  WHEN(i16, code, type, NEAP_IN(NEAP_SETTINGS_VOTE, NEAP_SETTINGS_RESULT),                         \
+    "0 on success, or a negative error code", .values = neap_code_names)
+/* The types of settings message whose body lists all group-wide parameter values. */
+#define NEAP_SETTINGS_TABLES                                                                       \
+  NEAP_IN(NEAP_SETTINGS_STATUS, NEAP_SETTINGS_PREPARE, NEAP_SETTINGS_COMMIT, NEAP_SETTINGS_TABLE)
 NEAP_HEADER(neap_settings_ext_hdr, NEAP_SETTINGS_EXT_HDR)
 
-enum neap_settings_type {
-  NEAP_SETTINGS_STATUS = 1,  /* A member reports its settings after a view change. */
-  NEAP_SETTINGS_REQUEST = 2, /* A member requests a change from the coordinator. */
-  NEAP_SETTINGS_PREPARE = 3, /* The coordinator proposes new settings. */
-  NEAP_SETTINGS_VOTE = 4,    /* A member accepts or refuses the proposal. */
-  NEAP_SETTINGS_COMMIT = 5,  /* The coordinator commits the proposed settings. */
-  NEAP_SETTINGS_DONE = 6,    /* A member has applied the committed settings. */
-  NEAP_SETTINGS_ABORT = 7,   /* The coordinator or the requester cancels a change. */
-  /* The coordinator sends its current settings outside a two-phase commit. */
-  NEAP_SETTINGS_TABLE = 8,
-  NEAP_SETTINGS_RESULT = 9, /* The coordinator reports the outcome to the requester. */
-};
-enum {
-  NEAP_SETTINGS_UNDO = 1,
-  NEAP_SETTINGS_HAS_ORPHANS = 2,
-  NEAP_SETTINGS_ALL_STATUSES = 4,
-  NEAP_SETTINGS_STATUS_WANTED = 8,
-  NEAP_SETTINGS_LAYERS = 16, /* The request, or the table's round, changes the layers. */
-};
-
 /* JGroups SEQUENCER (total order). This layout has not been verified against a capture. */
+#define NEAP_SEQUENCER_JGROUPS_TYPES(T)                                                            \
+  T(NEAP_SEQUENCER_FORWARD, 1, "forward")                                                          \
+  T(NEAP_SEQUENCER_FLUSH, 2, "flush")                                                              \
+  T(NEAP_SEQUENCER_BCAST, 3, "bcast", "broadcast")                                                 \
+  T(NEAP_SEQUENCER_WRAPPED_BCAST, 4, "wrapped_bcast", "broadcast of a forwarded message")
+NEAP_ENUM(neap_sequencer_jgroups_type, NEAP_SEQUENCER_JGROUPS_TYPES)
+
 #define NEAP_SEQUENCER_HDR(FIELD, WHEN)                                                            \
-  FIELD(i8, type, "1 forward, 2 flush, 3 broadcast, 4 broadcast of a forwarded message")           \
+  FIELD(i8, type, NEAP_VALUES(NEAP_SEQUENCER_JGROUPS_TYPES))                                       \
   FIELD(clong, seqno, "seqno assigned by the original sender")                                     \
   FIELD(flag, flush_ack, "true if the message acknowledges a flush")
 NEAP_HEADER(neap_sequencer_hdr, NEAP_SEQUENCER_HDR)
 
 /* JGroups RequestCorrelator, which the channel uses for calls; see channel/call.h. */
+#define NEAP_CALL_TYPES(T)                                                                         \
+  T(NEAP_CALL_REQUEST, 0, "request")                                                               \
+  T(NEAP_CALL_REPLY, 1, "response")                                                                \
+  T(NEAP_CALL_EXCEPTION, 2, "exception")                                                           \
+  T(NEAP_CALL_PING, 64, "call_ping") /* This and the next go only to Neap members. */              \
+  T(NEAP_CALL_ECHO, 65, "call_echo")
+NEAP_ENUM(neap_call_type, NEAP_CALL_TYPES)
+
+/* What the payload is. Only the first goes to JGroups members, where MessageDispatcher uses it. */
+#define NEAP_CORRELATORS(T)                                                                        \
+  T(NEAP_CORRELATOR_BYTES, 200, "bytes")                   /* The application's own payloads. */   \
+  T(NEAP_CORRELATOR_NAMED, 1024, "service", "Lua service") /* Values, for a named service. */      \
+  T(NEAP_CORRELATOR_INSPECTION, 1025, "inspection")        /* The same, for remote inspection. */  \
+  /* An exception that says that the replies to all calls up to its id may have been lost. */      \
+  T(NEAP_CORRELATOR_RESET, 1026, "lost_replies", "lost replies")
+NEAP_ENUM(neap_correlator, NEAP_CORRELATORS)
+
 #define NEAP_CORRELATOR_HDR(FIELD, WHEN)                                                           \
-  FIELD(i8, type, "0 request, 1 response, 2 exception")                                            \
+  FIELD(i8, type, NEAP_VALUES(NEAP_CALL_TYPES))                                                    \
   FIELD(clong, id, "request id; 0 if no response is expected")                                     \
-  FIELD(i16, correlator, "200 bytes, 1024 Lua service, 1025 inspection, 1026 lost replies")
+  FIELD(i16, correlator, NEAP_VALUES(NEAP_CORRELATORS))
 NEAP_HEADER(neap_correlator_hdr, NEAP_CORRELATOR_HDR)
 
 /* RPC request to several members. */
 #define NEAP_CORRELATOR_MANY_HDR(FIELD, WHEN)                                                      \
-  FIELD(i8, type, "0 request, 1 response, 2 exception")                                            \
-  FIELD(clong, id, "request id; 0 if no response is expected")                                     \
-  FIELD(i16, correlator, "200 bytes, 1024 Lua service, 1025 inspection, 1026 lost replies")        \
+  NEAP_CORRELATOR_HDR(FIELD, WHEN)                                                                 \
   FIELD(addrs, excluded, "members that should not respond")
 NEAP_HEADER(neap_correlator_many_hdr, NEAP_CORRELATOR_MANY_HDR)
 
@@ -605,31 +818,37 @@ NEAP_HEADER(neap_fork_hdr, NEAP_FORK_HDR)
   FIELD(flag, no_loopback, "true if the sender does not deliver the multicast to itself")
 NEAP_HEADER(neap_flush_hdr, NEAP_FLUSH_HDR)
 
-enum neap_flush_type {
-  NEAP_FLUSH_REPORT = 1,
-  NEAP_FLUSH_READY,
-  NEAP_FLUSH_REQUEST,
-  NEAP_FLUSH_FETCH,
-  NEAP_FLUSH_FORWARD,
-  NEAP_FLUSH_STABLE,
-  NEAP_FLUSH_QUIESCED,
-  NEAP_FLUSH_DRAINING,   /* The sender is still receiving data that its READY must wait for. */
-  NEAP_FLUSH_REPORTED,   /* The sender's REPORT is queued behind its data, or has been sent. */
-  NEAP_FLUSH_UNREPORTED, /* Over TCP, answers a REPORTED if the sender has no REPORT to send yet. */
-  NEAP_FLUSH_REFUSED, /* The sender leaves because it cannot run the layers; the body says why. */
-};
-
 /* The messages of the flush protocol. layers/flush/report.c describes the body of REPORT. The body
  * of FORWARD is a nested message (wire/nested.h). */
+#define NEAP_FLUSH_TYPES(T)                                                                        \
+  T(NEAP_FLUSH_REPORT, 1, "report")                                                                \
+  T(NEAP_FLUSH_READY, 2, "ready")                                                                  \
+  T(NEAP_FLUSH_REQUEST, 3, "request")                                                              \
+  T(NEAP_FLUSH_FETCH, 4, "fetch")                                                                  \
+  T(NEAP_FLUSH_FORWARD, 5, "forward")                                                              \
+  T(NEAP_FLUSH_STABLE, 6, "stable")                                                                \
+  T(NEAP_FLUSH_QUIESCED, 7, "quiesced")                                                            \
+  /* The sender is still receiving data that its READY must wait for. */                           \
+  T(NEAP_FLUSH_DRAINING, 8, "draining")                                                            \
+  /* The sender's REPORT is queued behind its data, or has been sent. */                           \
+  T(NEAP_FLUSH_REPORTED, 9, "reported")                                                            \
+  /* Over TCP, answers a REPORTED if the sender has no REPORT to send yet. */                      \
+  T(NEAP_FLUSH_UNREPORTED, 10, "unreported")                                                       \
+  /* The sender leaves because it cannot run the layers; the body says why. */                     \
+  T(NEAP_FLUSH_REFUSED, 11, "refused")
+NEAP_ENUM(neap_flush_type, NEAP_FLUSH_TYPES)
+
 #define NEAP_FLUSH_CONTROL_HDR(FIELD, WHEN)                                                        \
-  FIELD(u8, type, "message type (enum neap_flush_type)")                                           \
+  FIELD(u8, type, "message type (enum neap_flush_type)", NEAP_NAMES(NEAP_FLUSH_TYPES))             \
   FIELD(addr, creator, "creator of the view")                                                      \
   FIELD(clong, view, "number of the view")                                                         \
-  WHEN(addr, sender, type, NEAP_IN(4) | NEAP_IN(5), "original sender of the multicasts")           \
-  WHEN(clong, count, type, NEAP_IN(4) | NEAP_IN(5) | NEAP_IN(6),                                   \
+  WHEN(addr, sender, type, NEAP_IN(NEAP_FLUSH_FETCH, NEAP_FLUSH_FORWARD),                          \
+    "original sender of the multicasts")                                                           \
+  WHEN(clong, count, type, NEAP_IN(NEAP_FLUSH_FETCH, NEAP_FLUSH_FORWARD, NEAP_FLUSH_STABLE),       \
     "position of the first requested, the forwarded or the last stable multicast")                 \
-  WHEN(clong, last, type, NEAP_IN(4), "position of the last requested multicast")                  \
-  WHEN(clong, original_seqno, type, NEAP_IN(5), "seqno of the multicast in its sender's stream")
+  WHEN(clong, last, type, NEAP_IN(NEAP_FLUSH_FETCH), "position of the last requested multicast")   \
+  WHEN(clong, original_seqno, type, NEAP_IN(NEAP_FLUSH_FORWARD),                                   \
+    "seqno of the multicast in its sender's stream")
 NEAP_HEADER(neap_flush_control_hdr, NEAP_FLUSH_CONTROL_HDR)
 
 /* A unicast or an unreliable multicast that has passed the flush layer. */
@@ -638,68 +857,81 @@ NEAP_HEADER(neap_flush_control_hdr, NEAP_FLUSH_CONTROL_HDR)
   FIELD(u32, version, "id of the sender's layers; 0 if they have never changed")
 NEAP_HEADER(neap_flush_version_hdr, NEAP_FLUSH_VERSION_HDR)
 
-enum neap_sequencer_type { NEAP_SEQUENCER_ORDER = 1, NEAP_SEQUENCER_NO_LOOPBACK };
-
 /* The body of ORDER is a sequence of pairs: a sender's rank in the view (u16) and the number of its
  * multicasts to deliver next (u16). The rank is never 0, that of the sequencer. NO_LOOPBACK marks a
  * multicast that its sender does not deliver. Other multicasts have no header. */
+#define NEAP_SEQUENCER_TYPES(T)                                                                    \
+  T(NEAP_SEQUENCER_ORDER, 1, "order")                                                              \
+  T(NEAP_SEQUENCER_NO_LOOPBACK, 2, "no_loopback")
+NEAP_ENUM(neap_sequencer_type, NEAP_SEQUENCER_TYPES)
+
 #define NEAP_SEQUENCER_EXT_HDR(FIELD, WHEN)                                                        \
-  FIELD(u8, type, "message type (enum neap_sequencer_type)")
+  FIELD(u8, type, "message type (enum neap_sequencer_type)", NEAP_NAMES(NEAP_SEQUENCER_TYPES))
 NEAP_HEADER(neap_sequencer_ext_hdr, NEAP_SEQUENCER_EXT_HDR)
 
-enum neap_raft_type {
-  NEAP_RAFT_HELLO = 1, /* The sender has no leader, or has missed a heartbeat. */
-  NEAP_RAFT_PREVOTE,   /* Asks whether the receiver would vote for the sender in the next term. */
-  NEAP_RAFT_PREVOTE_OK,
-  NEAP_RAFT_VOTE,
-  NEAP_RAFT_VOTE_OK,
-  NEAP_RAFT_APPEND,   /* The body has the entries after `index`, or none in a heartbeat. */
-  NEAP_RAFT_SNAPSHOT, /* The body is a chunk of the snapshot that ends with `index`. */
-  NEAP_RAFT_ACK,      /* The log is durable up to `index`. */
-  NEAP_RAFT_REJECT,   /* The leader must continue after `index` or `offset`. */
-  NEAP_RAFT_PROPOSE,  /* The body has entries for the log. */
-  NEAP_RAFT_REPORT,   /* The body has a bit for each seqno from `base` on that has arrived. */
-  NEAP_RAFT_READ,
-  NEAP_RAFT_READ_OK,     /* The read may proceed when `index` has been applied. */
-  NEAP_RAFT_TIMEOUT_NOW, /* The leader asks its successor to campaign. */
-  NEAP_RAFT_PROBE,       /* Asks for a REPORT. */
-  NEAP_RAFT_CLUSTER,     /* Answers a member outside the cluster. The body has the voters. */
-  NEAP_RAFT_HASHES,      /* The body has hashes of the sender's state. */
-  NEAP_RAFT_VERDICT,     /* The body has the result of comparing them. */
-};
+/* Consensus. layers/raft/format.h describes the bodies. */
+#define NEAP_RAFT_TYPES(T)                                                                         \
+  T(NEAP_RAFT_HELLO, 1, "hello")     /* The sender has no leader, or has missed a heartbeat. */    \
+  T(NEAP_RAFT_PREVOTE, 2, "prevote") /* Would the receiver vote for the sender next term? */       \
+  T(NEAP_RAFT_PREVOTE_OK, 3, "prevote_ok")                                                         \
+  T(NEAP_RAFT_VOTE, 4, "vote")                                                                     \
+  T(NEAP_RAFT_VOTE_OK, 5, "vote_ok")                                                               \
+  T(NEAP_RAFT_APPEND, 6, "append")     /* The entries after `index`, or none in a heartbeat. */    \
+  T(NEAP_RAFT_SNAPSHOT, 7, "snapshot") /* A chunk of the snapshot that ends with `index`. */       \
+  T(NEAP_RAFT_ACK, 8, "ack")           /* The log is durable up to `index`. */                     \
+  T(NEAP_RAFT_REJECT, 9, "reject")     /* The leader must continue after `index` or `offset`. */   \
+  T(NEAP_RAFT_PROPOSE, 10, "propose")  /* The body has entries for the log. */                     \
+  T(NEAP_RAFT_REPORT, 11, "report")    /* A bit for each seqno from `base` on that has arrived. */ \
+  T(NEAP_RAFT_READ, 12, "read")                                                                    \
+  T(NEAP_RAFT_READ_OK, 13, "read_ok")         /* The read may proceed once `index` is applied. */  \
+  T(NEAP_RAFT_TIMEOUT_NOW, 14, "timeout_now") /* The leader's successor is to campaign. */         \
+  T(NEAP_RAFT_PROBE, 15, "probe")             /* Asks for a REPORT. */                             \
+  T(NEAP_RAFT_CLUSTER, 16, "cluster")         /* The voters, for a member outside the cluster. */  \
+  T(NEAP_RAFT_HASHES, 17, "hashes")           /* The body has hashes of the sender's state. */     \
+  T(NEAP_RAFT_VERDICT, 18, "verdict")         /* The body has the result of comparing them. */
+NEAP_ENUM(neap_raft_type, NEAP_RAFT_TYPES)
 
-/* Consensus. layers/raft/format.h describes the bodies. The macros are sets of types. */
-#define NEAP_RAFT_FROM_LEADER (NEAP_IN(6) | NEAP_IN(7))
-#define NEAP_RAFT_REPLIES (NEAP_IN(8) | NEAP_IN(9))
-#define NEAP_RAFT_WITH_TERM (NEAP_IN(2) | NEAP_IN(4) | NEAP_RAFT_FROM_LEADER)
-#define NEAP_RAFT_STREAMED (NEAP_RAFT_FROM_LEADER | NEAP_IN(10))
-#define NEAP_RAFT_STAMPED (NEAP_RAFT_STREAMED | NEAP_IN(11) | NEAP_IN(15))
+/* Sets of types. */
+#define NEAP_RAFT_FROM_LEADER NEAP_IN(NEAP_RAFT_APPEND, NEAP_RAFT_SNAPSHOT)
+#define NEAP_RAFT_REPLIES NEAP_IN(NEAP_RAFT_ACK, NEAP_RAFT_REJECT)
+#define NEAP_RAFT_WITH_TERM (NEAP_IN(NEAP_RAFT_PREVOTE, NEAP_RAFT_VOTE) | NEAP_RAFT_FROM_LEADER)
+#define NEAP_RAFT_STREAMED (NEAP_RAFT_FROM_LEADER | NEAP_IN(NEAP_RAFT_PROPOSE))
+#define NEAP_RAFT_STAMPED (NEAP_RAFT_STREAMED | NEAP_IN(NEAP_RAFT_REPORT, NEAP_RAFT_PROBE))
 #define NEAP_RAFT_HDR(FIELD, WHEN)                                                                 \
-  FIELD(u8, type, "message type (enum neap_raft_type)")                                            \
+  FIELD(u8, type, "message type (enum neap_raft_type)", NEAP_NAMES(NEAP_RAFT_TYPES))               \
   FIELD(clong, term, "the sender's current term")                                                  \
-  WHEN(clong, index, type, NEAP_RAFT_WITH_TERM | NEAP_RAFT_REPLIES | NEAP_IN(13),                  \
+  WHEN(clong, index, type, NEAP_RAFT_WITH_TERM | NEAP_RAFT_REPLIES | NEAP_IN(NEAP_RAFT_READ_OK),   \
     "index of an entry")                                                                           \
   WHEN(clong, log_term, type, NEAP_RAFT_WITH_TERM, "term of that entry")                           \
   WHEN(clong, commit, type, NEAP_RAFT_FROM_LEADER, "the leader's commit index")                    \
   WHEN(clong, round, type, NEAP_RAFT_FROM_LEADER | NEAP_RAFT_REPLIES, "set by the leader; echoed") \
   WHEN(u8, health, type, NEAP_RAFT_FROM_LEADER, "in a heartbeat, the receiver's enum raft_health") \
   WHEN(u8, spare, type, NEAP_RAFT_FROM_LEADER, "in a heartbeat, the voters that may still fail")   \
-  WHEN(clong, syncing, type, NEAP_IN(8), "age of an overdue sync in nanoseconds, or 0")            \
-  WHEN(clong, snapshot, type, NEAP_IN(7) | NEAP_IN(9), "checksum of the whole snapshot, or 0")     \
-  WHEN(clong, offset, type, NEAP_IN(7) | NEAP_IN(9), "position in the snapshot, in bytes")         \
-  WHEN(clong, size, type, NEAP_IN(7), "size of the snapshot in bytes")                             \
-  WHEN(clong, sync_time, type, NEAP_IN(8), "the sender's longest recent sync, in nanoseconds")     \
-  WHEN(clong, session, type, NEAP_IN(10), "the proposer's session, or 0 to open one")              \
-  WHEN(clong, counter, type, NEAP_IN(10), "counter of the first entry; the others follow it")      \
+  WHEN(                                                                                            \
+    clong, syncing, type, NEAP_IN(NEAP_RAFT_ACK), "age of an overdue sync in nanoseconds, or 0")   \
+  WHEN(clong, snapshot, type, NEAP_IN(NEAP_RAFT_SNAPSHOT, NEAP_RAFT_REJECT),                       \
+    "checksum of the whole snapshot, or 0")                                                        \
+  WHEN(clong, offset, type, NEAP_IN(NEAP_RAFT_SNAPSHOT, NEAP_RAFT_REJECT),                         \
+    "position in the snapshot, in bytes")                                                          \
+  WHEN(clong, size, type, NEAP_IN(NEAP_RAFT_SNAPSHOT), "size of the snapshot in bytes")            \
+  WHEN(clong, sync_time, type, NEAP_IN(NEAP_RAFT_ACK),                                             \
+    "the sender's longest recent sync, in nanoseconds")                                            \
+  WHEN(                                                                                            \
+    clong, session, type, NEAP_IN(NEAP_RAFT_PROPOSE), "the proposer's session, or 0 to open one")  \
+  WHEN(clong, counter, type, NEAP_IN(NEAP_RAFT_PROPOSE),                                           \
+    "counter of the first entry; the others follow it")                                            \
   WHEN(clong, seqno, type, NEAP_RAFT_STREAMED, "position in the stream, or 0 in a heartbeat")      \
   WHEN(clong, base, type, NEAP_RAFT_STAMPED, "lowest seqno that is not known to be delivered")     \
   WHEN(clong, stamp, type, NEAP_RAFT_STAMPED, "time of sending; a report echoes the highest")      \
-  WHEN(clong, delay, type, NEAP_IN(11), "nanoseconds since that stamp arrived")                    \
-  WHEN(clong, read, type, NEAP_IN(12) | NEAP_IN(13), "identifies the read")                        \
-  WHEN(clong, listed, type, NEAP_IN(1) | NEAP_IN(16), "hash of the voters; echoed if known")       \
+  WHEN(clong, delay, type, NEAP_IN(NEAP_RAFT_REPORT), "nanoseconds since that stamp arrived")      \
+  WHEN(clong, read, type, NEAP_IN(NEAP_RAFT_READ, NEAP_RAFT_READ_OK), "identifies the read")       \
+  WHEN(clong, listed, type, NEAP_IN(NEAP_RAFT_HELLO, NEAP_RAFT_CLUSTER),                           \
+    "hash of the voters; echoed if known")                                                         \
   WHEN(clong, acked, type, NEAP_RAFT_FROM_LEADER, "last entry that the receiver must have")        \
-  WHEN(clong, retired, type, NEAP_IN(8), "the sender's storage id before it lost entries, or 0")   \
-  WHEN(clong, accepted, type, NEAP_IN(1), "the cluster that the sender has agreed to found, or 0") \
+  WHEN(clong, retired, type, NEAP_IN(NEAP_RAFT_ACK),                                               \
+    "the sender's storage id before it lost entries, or 0")                                        \
+  WHEN(clong, accepted, type, NEAP_IN(NEAP_RAFT_HELLO),                                            \
+    "the cluster that the sender has agreed to found, or 0")                                       \
   FIELD(clong, cluster, "id of the sender's cluster, or 0 if it has none")                         \
   FIELD(clong, storage, "id of the sender's storage")                                              \
   FIELD(clong, target, "id of the receiver's storage, or 0 in a multicast")
@@ -737,47 +969,18 @@ extern const struct neap_header neap_known_headers[];
 /* Returns the definition of the header with these ids, or NULL if it is unknown. */
 NEAP_EXPORT const struct neap_header *neap_known_header(uint16_t protocol, uint16_t class);
 
-/* Names for the values of a header's `type` field, such as "msg" for nakack type 1. Message filter
- * rules, traces and sequence diagrams use these names. */
-struct neap_type_name_table {
-  uint16_t protocol; /* Protocol id of the header. */
-  /* The value of the header's `type` field that names[0] stands for. Later names follow in
-   * order. */
-  int16_t first;
-  const char *const *names; /* NULL-terminated; "" for an unused value. */
-};
+/* Returns the field called `name` if its values have names, or NULL. A header that a user's layer
+ * declares with the ids of a known one has the names of that one. */
+const struct neap_field *neap_header_enum(const struct neap_header *header, const char *name);
 
-/* The type names of all protocols, terminated by a zeroed entry. */
-extern const struct neap_type_name_table neap_type_name_tables[];
+/* Returns a header's message types, terminated by an entry whose name is NULL. */
+NEAP_EXPORT const struct neap_value_name *neap_header_types(const struct neap_header *header);
 
-/* Returns the static name for the value `type` of a header's type field, or NULL if it has none. */
+/* Returns the static name for the message type `type` of a header, or NULL if it has none. */
 NEAP_EXPORT const char *neap_header_type_name(const struct neap_header *header, int64_t type);
 
-/* Returns true if `name` is the name of `type`, ignoring case. */
-bool neap_header_type_matches(const struct neap_header *header, int64_t type, const char *name);
-
-struct neap_value_name {
-  int32_t value;
-  const char *name;
-};
-
-/* Names for the values of a field other than the header's own type, such as `ack_on` of rsvp. */
-struct neap_field_enum {
-  uint16_t protocol; /* Protocol id of the header. */
-  const char *field;
-  const struct neap_value_name *values; /* Terminated by an entry whose name is NULL. */
-  bool is_bits;                         /* The field is a combination of the values. */
-};
-
-/* Returns the static table of all such fields, terminated by a zeroed entry. */
-NEAP_EXPORT const struct neap_field_enum *neap_field_enums(void);
-
-/* Returns the names of the values of a header's field, or NULL if they have none. */
-const struct neap_field_enum *neap_field_enum_of(
-  const struct neap_header *header, const char *field);
-
-/* Looks up a value of a header's field by its name, ignoring case. Returns false if none has it. */
-bool neap_field_enum_parse(
-  const struct neap_header *header, const char *field, const char *name, int64_t *value);
+/* Looks up a value of a field, which may be NULL, by its name, ignoring case. Returns false if none
+ * has it. */
+bool neap_field_parse_name(const struct neap_field *field, const char *name, int64_t *value);
 
 #endif

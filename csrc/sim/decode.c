@@ -115,13 +115,11 @@ static bool is_omitted(const struct neap_header *header, const char *field, cons
            strcmp(field, "repairs");
   if (header->protocol != NEAP_EXT_UNICAST) return false;
   const struct neap_uni_ext_hdr *unicast = hdr;
-  if (neap_header_type_matches(header, unicast->type, "highest"))
-    return strcmp(field, "high") && strcmp(field, "wants_ack");
+  if (unicast->type == NEAP_UNI_HIGHEST) return strcmp(field, "high") && strcmp(field, "wants_ack");
   /* Of the other types that belong to no connection, only the last has a field of interest. */
-  static const char *const types[] = {"probe", "report", "checkpoint"};
-  for (size_t i = 0; i < sizeof types / sizeof *types; i++)
-    if (neap_header_type_matches(header, unicast->type, types[i]))
-      return strcmp(field, "repairs") != 0;
+  if (unicast->type == NEAP_UNI_PROBE || unicast->type == NEAP_UNI_REPORT ||
+      unicast->type == NEAP_UNI_CHECKPOINT)
+    return strcmp(field, "repairs") != 0;
   return false;
 }
 
@@ -130,11 +128,11 @@ static bool is_echo(const struct neap_header *header, const void *hdr)
 {
   if (header->protocol == NEAP_EXT_NAKACK) return neap_nak_has_echo(hdr);
   return header->protocol == NEAP_EXT_UNICAST &&
-         neap_header_type_matches(header, ((const struct neap_uni_ext_hdr *)hdr)->type, "echo");
+         ((const struct neap_uni_ext_hdr *)hdr)->type == NEAP_UNI_ECHO;
 }
 
 /* Appends the name of a value, or those of its bits. What has no name stays a number. */
-static void add_value(struct neap_text *text, const struct neap_field_enum *names, int64_t number)
+static void add_value(struct neap_text *text, const struct neap_field *names, int64_t number)
 {
   for (unsigned i = 0; names && names->values[i].name; i++) {
     const struct neap_value_name *entry = &names->values[i];
@@ -170,7 +168,7 @@ static void add_number(struct neap_text *text, const struct neap_header *header,
     summary->prefix_len = text->len;
     summary->seqno = (uint64_t)number;
   }
-  add_value(text, neap_field_enum_of(header, field->name), number);
+  add_value(text, neap_header_enum(header, field->name), number);
 }
 
 /* Maximum number of seqno ranges in the summary of a retransmission request. For example, "5 7..9"

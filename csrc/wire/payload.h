@@ -63,14 +63,11 @@ NEAP_HEADER(neap_delta_view_parts, NEAP_DELTA_VIEW_PARTS)
  * is a combination of the NEAP_VD_ flags. */
 #define NEAP_VIEW_DIGEST(FIELD, WHEN)                                                              \
   FIELD(i16, bits, "1 view, 2 digest, 4 merge view, 8 delta view, 16 digest with members")         \
-  WHEN(view, view, bits, NEAP_IN(1) | NEAP_IN(3) | NEAP_IN(17) | NEAP_IN(19), "full view")         \
-  WHEN(merge_view, merge_view, bits, NEAP_IN(5) | NEAP_IN(7) | NEAP_IN(21) | NEAP_IN(23),          \
-    "view that results from a merge")                                                              \
-  WHEN(delta_view, delta_view, bits, NEAP_IN(9) | NEAP_IN(11) | NEAP_IN(25) | NEAP_IN(27),         \
-    "changes since the previous view")                                                             \
-  WHEN(seq2s, pairs, bits, NEAP_IN(3) | NEAP_IN(7) | NEAP_IN(11), "digest of the view's members")  \
-  WHEN(digest, digest, bits, NEAP_IN(18) | NEAP_IN(19) | NEAP_IN(23) | NEAP_IN(27),                \
-    "digest with its own member list")
+  WHEN(view, view, bits, NEAP_IN(1, 3, 17, 19), "full view")                                       \
+  WHEN(merge_view, merge_view, bits, NEAP_IN(5, 7, 21, 23), "view that results from a merge")      \
+  WHEN(delta_view, delta_view, bits, NEAP_IN(9, 11, 25, 27), "changes since the previous view")    \
+  WHEN(seq2s, pairs, bits, NEAP_IN(3, 7, 11), "digest of the view's members")                      \
+  WHEN(digest, digest, bits, NEAP_IN(18, 19, 23, 27), "digest with its own member list")
 NEAP_HEADER(neap_view_digest, NEAP_VIEW_DIGEST)
 
 enum {

@@ -99,8 +99,8 @@ static void send_frame(struct fd_sock *f, struct fd_sock_connection *c, int8_t t
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
   struct neap_msg *m = neap_msg_new_internal(&f->layer, NULL, 0);
   struct neap_fd_sock_hdr *hdr = fd_sock_put_header(f, m, type);
-  hdr->server = type == FD_SOCK_CONNECT ? f->neighbor->addr : stack->self->addr;
-  if (type == FD_SOCK_CONNECT_RSP)
+  hdr->server = type == NEAP_FD_SOCK_CONNECT ? f->neighbor->addr : stack->self->addr;
+  if (type == NEAP_FD_SOCK_CONNECT_RSP)
     hdr->cluster = (struct neap_slice){(uint8_t *)stack->cluster, (uint32_t)strlen(stack->cluster)};
   neap_packet_write_bare(&w, &stack->registry, m, NULL, &stack->self->addr);
   neap_msg_free(m);
@@ -214,14 +214,14 @@ static enum input_result on_frame(struct fd_sock *f, struct fd_sock_connection *
   if (!hdr || from->kind != NEAP_ADDR_UUID) return INPUT_MALFORMED;
   c->member = *from;
   update_shared(f, c);
-  if (hdr->type == FD_SOCK_CONNECT) {
+  if (hdr->type == NEAP_FD_SOCK_CONNECT) {
     if (neap_addr_none(&c->monitored_by) &&
         neap_addr_equal(&hdr->server, &neap_self(&f->layer)->addr))
       c->monitored_by = *from;
-    send_frame(f, c, FD_SOCK_CONNECT_RSP);
+    send_frame(f, c, NEAP_FD_SOCK_CONNECT_RSP);
     return INPUT_OK;
   }
-  if (hdr->type != FD_SOCK_CONNECT_RSP) return INPUT_MALFORMED;
+  if (hdr->type != NEAP_FD_SOCK_CONNECT_RSP) return INPUT_MALFORMED;
   if (c != f->neighbor_conn || f->connected) return INPUT_OK;
   if (!neap_addr_equal(&hdr->server, &f->neighbor->addr)) return INPUT_WRONG_MEMBER;
   fd_sock_on_connected(f);
@@ -256,7 +256,7 @@ static enum input_result unseal_frame(
   if (plain.slab) result = decode_frame(f, c, (struct neap_slice){plain.at, plain.len});
   if (answer.slab) write_frame(f, c, answer.at, answer.len);
   /* The sealer limits the rate of its answers, and with that these repetitions. */
-  if (answer.slab && c == f->neighbor_conn && !f->connected) send_frame(f, c, FD_SOCK_CONNECT);
+  if (answer.slab && c == f->neighbor_conn && !f->connected) send_frame(f, c, NEAP_FD_SOCK_CONNECT);
   neap_buffer_free(stack->world, &plain);
   neap_buffer_free(stack->world, &answer);
   return result;
@@ -349,7 +349,7 @@ static void on_socket_event(
   case NEAP_TCP_CONNECTED:
     world_of(f)->tcp_set_timeout(socket, SOCKET_TIMEOUT);
     if (!f->layer.stack->sealer) send_greeting(f, c);
-    send_frame(f, c, FD_SOCK_CONNECT);
+    send_frame(f, c, NEAP_FD_SOCK_CONNECT);
     break;
   case NEAP_TCP_DATA:
     on_data(f, c, data);
@@ -396,7 +396,7 @@ bool fd_sock_connect(struct fd_sock *f, const struct neap_addr *to)
     bool is_neighbor = neap_addr_equal(&c->member, &f->neighbor->addr);
     if (is_neighbor ? c->remote.port != to->port : !neap_addr_equal(&c->remote, to)) continue;
     f->neighbor_conn = c;
-    send_frame(f, c, FD_SOCK_CONNECT);
+    send_frame(f, c, NEAP_FD_SOCK_CONNECT);
     return true;
   }
   if (world_of(f)->tcp_connect(&f->layer, &f->local, to, 0, on_socket_event, &socket, &ignored))

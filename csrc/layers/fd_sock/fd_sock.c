@@ -161,7 +161,7 @@ static void on_round_failed(struct fd_sock *f)
   reconnect(f, fd_sock_backoff(++p->failures));
   p->heard = false;
   f->layer.bypass_disabled = true; /* fd_sock_up() must see all traffic in order to set `heard`. */
-  send_port_test(f, p->peer, FD_SOCK_CONNECT); /* This also looks up an unknown address. */
+  send_port_test(f, p->peer, NEAP_FD_SOCK_CONNECT); /* This also looks up an unknown address. */
   suspect_if_dead(f, p);
 }
 
@@ -287,7 +287,7 @@ static void on_suspect_timer(struct neap_layer *layer, struct neap_timer *timer)
   struct fd_sock *f = (struct fd_sock *)layer;
   struct ring_peer *p;
   neap_each_peer (layer, p) {
-    if (p->first_hand) multicast(f, FD_SOCK_SUSPECT, p->peer);
+    if (p->first_hand) multicast(f, NEAP_FD_SOCK_SUSPECT, p->peer);
     if (p->suspicion) pass_up_suspicion(f, p);
   }
   f->suspect_delay = neap_min(2 * f->suspect_delay, MAX_SUSPECT_DELAY);
@@ -311,7 +311,7 @@ static void suspect_neighbor(struct fd_sock *f, const char *reason)
 {
   struct ring_peer *p = peer_state(f, f->neighbor);
   p->first_hand = true;
-  multicast(f, FD_SOCK_SUSPECT, p->peer);
+  multicast(f, NEAP_FD_SOCK_SUSPECT, p->peer);
   suspect(f, p, reason);
 }
 
@@ -419,7 +419,7 @@ static void on_report(struct fd_sock *f, const struct neap_fd_sock_hdr *hdr)
     struct neap_peer *peer = neap_peer_find(f->layer.stack, &addr);
     if (!peer || peer->self || !neap_in_view(f->layer.view, peer)) continue;
     struct ring_peer *p = peer_state(f, peer);
-    if (hdr->type == FD_SOCK_SUSPECT)
+    if (hdr->type == NEAP_FD_SOCK_SUSPECT)
       suspect(f, p, "its connection to another member closed");
     else if (p->suspicion && !p->passed_up) /* Otherwise the local verification decides. */
       unsuspect(f, p);
@@ -430,11 +430,11 @@ static void on_message(
   struct fd_sock *f, struct neap_peer *from, const struct neap_fd_sock_hdr *hdr)
 {
   if (!neap_in_view(f->layer.view, from)) return; /* An excluded member cannot accuse anyone. */
-  if (hdr->type == FD_SOCK_SUSPECT || hdr->type == FD_SOCK_UNSUSPECT)
+  if (hdr->type == NEAP_FD_SOCK_SUSPECT || hdr->type == NEAP_FD_SOCK_UNSUSPECT)
     on_report(f, hdr);
-  else if (hdr->type == FD_SOCK_CONNECT)
-    send_port_test(f, from, FD_SOCK_CONNECT_RSP);
-  else if (hdr->type != FD_SOCK_CONNECT_RSP)
+  else if (hdr->type == NEAP_FD_SOCK_CONNECT)
+    send_port_test(f, from, NEAP_FD_SOCK_CONNECT_RSP);
+  else if (hdr->type != NEAP_FD_SOCK_CONNECT_RSP)
     f->malformed++;
 }
 
@@ -482,7 +482,7 @@ static void on_verified_alive(struct fd_sock *f, const struct neap_peer *peer)
 {
   struct ring_peer *p = neap_peer_state_find(&f->layer, peer);
   if (!p || !p->suspicion) return;
-  multicast(f, FD_SOCK_UNSUSPECT, peer);
+  multicast(f, NEAP_FD_SOCK_UNSUSPECT, peer);
   unsuspect(f, p);
 }
 

@@ -44,9 +44,6 @@
 #include "core/layer.h"
 #include "schema/protocols.h"
 
-/* Values of the header's type field. */
-enum { FD_SOCK_SUSPECT = 1, FD_SOCK_UNSUSPECT, FD_SOCK_CONNECT, FD_SOCK_CONNECT_RSP };
-
 enum {
   FD_SOCK_MAX_CONNECTIONS = 16, /* A member needs two, and a few more while the ring changes. */
   FD_SOCK_MAX_FRAME = 256,      /* Bytes for a sealed frame with the longest cluster name. */

@@ -29,14 +29,10 @@
 #include "reliable/seqno_list.h"
 #include "schema/protocols.h"
 
-/* Values of the `retransmission` parameter. */
-enum {
-  /* The sender frees a multicast when the `stable` layer reports that all members have processed
-   * it. */
-  NAKACK_NAK,
-  /* The sender frees a multicast when every receiver has acked it. */
-  NAKACK_ACK,
-};
+/* Values of the `retransmission` parameter. With NAKACK_NAK, the sender frees a multicast when the
+ * `stable` layer reports that all members have processed it. With NAKACK_ACK, it does so when every
+ * receiver has acked it. */
+enum { NEAP_NAK_MODES(NEAP_ENUM_CONSTANT) };
 
 /* Value `auto` of the `protocol` parameter. Any other value is an enum neap_nak_form plus 1. */
 enum { NAKACK_PROTOCOL_AUTO };
@@ -46,10 +42,6 @@ enum { NAKACK_MCAST_NAK_OFF, NAKACK_MCAST_NAK_ON, NAKACK_MCAST_NAK_AUTO };
 
 /* Values of the `parity` parameter. */
 enum { NAKACK_PARITY_OFF, NAKACK_PARITY_ON, NAKACK_PARITY_AUTO };
-
-/* Values of the `votes` field, which a receiver adds to its acks. The field tells the sender
- * whether the receiver's stack has a layer that takes part in stability rounds. */
-enum { NAKACK_VOTES_UNKNOWN, NAKACK_VOTES_YES, NAKACK_VOTES_NO };
 
 enum {
   /* Upper limit of the parameters that are given in bytes, such as window_bytes. */
@@ -275,7 +267,7 @@ struct nakack_announce {
 /* Receive state that is not specific to one sender. */
 struct nakack_receiver {
   uint64_t capacity; /* Receive window advertised to each sender, in bytes. */
-  /* Caches whether this stack takes part in stability rounds, as a NAKACK_VOTES_* value. */
+  /* Caches whether this stack takes part in stability rounds, as an enum neap_nak_vote. */
   uint8_t votes;
   uint64_t votes_checked_at;
   /* Multicasts that wait for a view with their sender; owned. Once this member has a view, the

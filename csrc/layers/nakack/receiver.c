@@ -610,7 +610,7 @@ void nakack_receive_early(struct nakack *n)
  * allowed in transit. In both ack and nak mode, a receiver also acks when the sender asks it to,
  * and to confirm that the sender has switched modes. */
 
-/* Returns NAKACK_VOTES_YES if this member takes part in stability rounds, else NAKACK_VOTES_NO. */
+/* Returns whether this member takes part in stability rounds, as an enum neap_nak_vote. */
 static uint8_t local_votes(struct nakack *n)
 {
   uint64_t now = neap_now(&n->layer);
@@ -618,7 +618,7 @@ static uint8_t local_votes(struct nakack *n)
     return n->receiver.votes;
   n->receiver.votes_checked_at = now;
   n->receiver.votes =
-    neap_stack_provides(n->layer.stack, "stable") ? NAKACK_VOTES_YES : NAKACK_VOTES_NO;
+    neap_stack_provides(n->layer.stack, "stable") ? NEAP_NAK_VOTES_YES : NEAP_NAK_VOTES_NO;
   return n->receiver.votes;
 }
 

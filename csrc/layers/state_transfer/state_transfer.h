@@ -25,7 +25,7 @@ NEAP_HEADER_ACCESSORS(neap_state_hdr, 1);
 /* Values of the `mode` parameter. With STATE_APPLIED, only the provider's channel pauses the
  * multicasts. With STATE_BARRIER, both sides also close their barrier. With STATE_FLUSH, both pause
  * at the start of the same view. */
-enum { STATE_APPLIED, STATE_BARRIER, STATE_FLUSH };
+enum { NEAP_STATE_MODES(NEAP_ENUM_CONSTANT) };
 
 /* Size of the buffer for encoding a digest, enough for NEAP_MEMBERS_MAX entries. */
 enum { STATE_DIGEST_BYTES_MAX = NEAP_SLAB_BYTES };

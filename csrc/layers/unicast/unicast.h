@@ -37,42 +37,10 @@ static_assert(NEAP_GATE_SEQNOS(NEAP_UNI_BYTES_MAX, NEAP_UNI_MESSAGES_MAX) <= NEA
 /* Number of connection ids. They are 15 bits wide and wrap around. */
 enum { NEAP_UNI_CONNS = 1 << 15 };
 
-/* Message types of the extension header, which only Neap members receive. */
-enum neap_uni_ext_type {
-  /* The sender switches the connection between ack mode (prompt acks) and nak mode (infrequent
-   * acks). This message has a seqno, so it is ordered and retransmitted like data. */
-  NEAP_UNI_MODE = 1,
-  /* The ack that a receiver sends in nak mode. The header's `low` field acks all messages up to
-   * that seqno. */
-  NEAP_UNI_STABLE = 2,
-  /* The sender has no unacked messages. The receiver should start its window after the seqno in the
-   * header's `high` field. */
-  NEAP_UNI_EMPTY = 3,
-  /* The sender's reply to a resynchronization request when it has no open connection. */
-  NEAP_UNI_NONE = 4,
-  NEAP_UNI_SYNC = 5, /* The receiver asks to resynchronize the connection. */
-  /* The sender's reply to SYNC. It carries the new connection id and the range of unacked
-   * seqnos. */
-  NEAP_UNI_SYNC_OK = 6,
-  NEAP_UNI_SYNC_ACK = 7, /* The receiver confirms SYNC_OK. */
-  /* Accompanies the DATA message at which the receiver must start its window. The header carries
-   * the connection's mode (ack or nak) and the id that it had before any resynchronization. */
-  NEAP_UNI_EPOCH = 8,
-  /* A congestion probe and its answer; the body is a neap_probe. A probe also announces `high`. */
-  NEAP_UNI_PROBE = 9,
-  NEAP_UNI_REPORT = 10,
-  /* The echo that accompanies a NAK, and the checkpoint that answers it; see reliable/repair.h. */
-  NEAP_UNI_ECHO = 11,
-  NEAP_UNI_CHECKPOINT = 12,
-  NEAP_UNI_HIGHEST = 13, /* An idle sender announces the range of its unacked seqnos. */
-};
-
-/* How often the receiver of a connection sends acks. Do not renumber the values: they are sent on
- * the wire, and they index the choices of the `retransmission` parameter. */
-enum neap_uni_mode {
-  NEAP_UNI_ACK_MODE, /* Prompt acks; the sender announces its highest seqno when one is overdue. */
-  NEAP_UNI_NAK_MODE, /* Infrequent acks; the sender announces its highest seqno when it pauses. */
-};
+/* How often the receiver of a connection sends acks: promptly in NEAP_UNI_ACK_MODE, and seldom in
+ * NEAP_UNI_NAK_MODE. The sender announces its highest seqno when an ack is overdue, or when it
+ * pauses, respectively. The values index the choices of the `retransmission` parameter. */
+enum neap_uni_mode { NEAP_UNI_MODES(NEAP_ENUM_CONSTANT) };
 
 /* How a receiver that has lost its connection state learns at which seqno to resume. The order
  * matches the choices of the `sync` parameter. */

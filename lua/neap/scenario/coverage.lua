@@ -45,7 +45,7 @@ local Coverage = {}
 Coverage.__index = Coverage
 
 local IS_MANUAL = keys.set(manual.STEPS)
-local MAX_TYPE, MAX_LISTED = 255, 12
+local MAX_LISTED = 12
 local point_array = ffi.typeof "struct neap_cover_point[?]"
 -- The faults that the search composes from those that a user can name.
 local PARTS = { outlive = { "pause", "restart" }, hold = { "delay" }, heal = {}, none = {} }
@@ -65,12 +65,12 @@ local function add_header_points(points, layer, header)
     table.insert(points, { list = "unsent", class = layer.class.class, header = header,
       value = value, name = layer.name .. (kind ~= nil and " " .. ffi.string(kind) or "") })
   end
-  local count = #points
-  for value = 0, MAX_TYPE do
-    local kind = C.neap_header_type_name(header, value)
-    if kind ~= nil then add_point(kind, value) end
+  local entry = C.neap_header_types(header)
+  if entry.name == nil then add_point(header.label, -1) end
+  while entry.name ~= nil do
+    add_point(entry.name, entry.value)
+    entry = entry + 1
   end
-  if #points == count then add_point(header.label, -1) end
 end
 
 local function add_layer_points(points, layer)

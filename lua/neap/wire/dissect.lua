@@ -43,6 +43,7 @@ local Field = require "neap.wire.field"
 local format = require "neap.wire.format"
 local payload = require "neap.wire.payload"
 local user_headers = require "neap.wire.user_headers"
+local value_names = require "neap.wire.value_names"
 
 local dissect = {}
 
@@ -52,14 +53,11 @@ local message_t = ffi.typeof "struct neap_wire_message"
 local value_t = ffi.typeof "struct neap_wire_value"
 
 local DIRECT_BODY = C.NEAP_DIRECT_BODY
-local HEADER_TYPE_MAX = 127
 
-local message_types = { [C.NEAP_TYPE_BYTES] = "bytes", [C.NEAP_TYPE_NIO] = "nio",
-  [C.NEAP_TYPE_EMPTY] = "empty", [C.NEAP_TYPE_OBJECT] = "object", [C.NEAP_TYPE_LONG] = "long",
-  [C.NEAP_TYPE_COMPOSITE] = "composite", [C.NEAP_TYPE_FRAGMENT] = "fragment",
-  [C.NEAP_TYPE_EARLY_BATCH] = "early_batch" }
-local type_ids = {}
-for number = 0, #message_types do type_ids[message_types[number]] = number end
+local message_types, type_ids = {}, {} -- The types of payload, which a fragment's header names.
+for _, entry in ipairs(value_names[C.NEAP_P_FRAG].type) do
+  message_types[entry.value], type_ids[entry.name] = entry.name, entry.value
+end
 
 local wires = {} -- One codec context for each level of message nesting.
 local function wire_at(depth)
@@ -392,12 +390,11 @@ local function read_declaration(hdr)
     fields[n] = add_condition({ name = ffi.string(value.name), type = Field.type_of(value),
       doc = ffi.string(value.doc) }, value, fields)
   end
-  for type = 0, HEADER_TYPE_MAX do
-    local type_name = hdr.protocol > 0 and C.neap_header_type_name(hdr.header, type) or nil
-    if type_name ~= nil then
-      type_names = type_names or {}
-      type_names[type] = ffi.string(type_name)
-    end
+  local entry = C.neap_header_types(hdr.header)
+  while entry.name ~= nil do
+    type_names = type_names or {}
+    type_names[entry.value] = ffi.string(entry.name)
+    entry = entry + 1
   end
   return { name = ffi.string(hdr.name), label = label_of(hdr), doc = ffi.string(hdr.doc),
     protocol = hdr.protocol, class = hdr.class_, fields = fields, type_names = type_names }, memory
