@@ -6,6 +6,10 @@ local build = require "support.build"
 local classes = require "neap.stack.classes"
 local core = require "neap.core"
 local dissect = require "neap.wire.dissect"
+local has = require("support.expect").has
+local history = require "neap.history"
+local incident = require "neap.debug.timeline.incident"
+local json = require "neap.base.json"
 local neap = require "neap"
 local release = require "support.release"
 local stack = require "neap.stack"
@@ -26,7 +30,7 @@ describe("the version #once", function()
   end)
 end)
 
--- Members share a group only if these numbers are equal. They are those of release 0.3.
+-- Members share a group only if these numbers are equal. They are those of release 0.4.
 describe("what a member's address says #once", function()
   local NO_SIGNATURE = "811c9dc5"
   local LAYERS = { fifo = "6062000f", flush = "acb6a7f3", frag = "8fae3d8e", gms = "6013fc61",
@@ -64,7 +68,7 @@ describe("what a member's address says #once", function()
   end)
 end)
 
-describe("the recorded packets of this protocol version #once", function()
+describe("the recorded packets of the last release #once", function()
   local GROUP = { "view: ann bob, of ann", "state: the state", "price: 3",
     "price: sold out gin", "ann: multicast (9)",
     "ann: confirmed (9)", "ann: unicast (7)", "ann: fragments (3600)", "call: tea 1.5 true",
@@ -116,7 +120,7 @@ describe("the recorded packets of this protocol version #once", function()
   end
 end)
 
-describe("the recorded TCP connection of this protocol version #once", function()
+describe("the recorded TCP connection of the last release #once", function()
   local GREETING_BYTES, LENGTH_BYTES = 15, 4
 
   -- Returns the name of the first header in each frame, and the bytes after the last whole frame.
@@ -146,24 +150,64 @@ describe("the recorded TCP connection of this protocol version #once", function(
   end)
 end)
 
-describe("the recorded store of this format version #once #real", function()
-  it("has its snapshot and log read by this build", function()
+for _, version in ipairs { "0.2", "0.4" } do
+  it(("the store of release %s is read with its snapshot and log #once #real"):format(version),
+    function()
+      local directory = build.temp_dir()
+      finally(function() build.run("rm -r " .. directory) end)
+      local copy = ("cp %s%s/raft.db* %s"):format(release.STORED, version, directory)
+      assert.same({ "", 0 }, { build.run(copy) })
+      local found
+      neap.run(function()
+        local replica, list = release.open_replica(directory)
+        local map = replica:linearizable_map "stock"
+        found = { snapshot = map:get "snapshot", log = map:get "log", large = #map:get "large",
+          list = replica:read(list), quota = replica:usage().quota,
+          holders = { (replica:lock("snapshot"):holder()), (replica:lock("log"):holder()) } }
+        found.swapped = map:cas("snapshot", { count = 2 }, 3) and map:cas("log", { count = 2 }, 3)
+        replica:leave()
+      end)
+      assert.same({ snapshot = { count = 2 }, log = { count = 2 }, large = 2000, quota = 2e6,
+        list = { release.COMMAND, release.COMMAND }, holders = { "ann", "ann" }, swapped = true },
+        found)
+    end)
+end
+
+describe("the stored data of release 0.4 #once", function()
+  local DIR = release.STORED .. "0.4/"
+
+  it("has an incident file that is read and drawn whole", function()
+    local path = DIR .. "ann.incident"
+    local written = json.decode(build.read(path))
+    local read = assert(incident.read(path))
+    assert.same({ "ann", "exclusion", written.why }, { read.name, read.cause, read.why })
+    assert.is_true(#written.records > 2)
+    assert.equal(#written.records, #read.records)
+    for index, record in ipairs(written.records) do
+      for field, value in pairs(record) do assert.same(value, read.records[index][field], field) end
+    end
+    local page = build.write("incident.html", "")
+    has(build.run(("%s report %s -o %s"):format(build.neap, path, page)), "from 1 incident file")
+    has(build.read(page), "excluded bob: requested by gms:suspect")
+  end)
+
+  it("has a history that is read and checked", function()
+    local read = neap.assert(history.read { DIR .. "history.jsonl" })
+    local outcomes = {}
+    for index, operation in ipairs(read.operations) do
+      outcomes[index] = ("%s %s %s"):format(operation.client, operation.op, operation.status)
+    end
+    assert.same({ "ann write ok", "bob write fail", "bob read ok", "cho write unknown" }, outcomes)
+    assert.same({ 1, "two" }, read.operations[3].result)
+    neap.assert(read:check { model = "register" })
+  end)
+
+  it("has a saved case that fails again #slow", function()
     local directory = build.temp_dir()
     finally(function() build.run("rm -r " .. directory) end)
-    local copy = ("cp %s/* %s"):format(release.store_path(directory), directory)
-    assert.same({ "", 0 }, { build.run(copy) })
-    local found
-    neap.run(function()
-      local replica, list = release.open_replica(directory)
-      local map = replica:linearizable_map "stock"
-      found = { snapshot = map:get "snapshot", log = map:get "log", large = #map:get "large",
-        list = replica:read(list), quota = replica:usage().quota,
-        holders = { (replica:lock("snapshot"):holder()), (replica:lock("log"):holder()) } }
-      found.swapped = map:cas("snapshot", { count = 2 }, 3) and map:cas("log", { count = 2 }, 3)
-      replica:leave()
-    end)
-    assert.same({ snapshot = { count = 2 }, log = { count = 2 }, large = 2000, quota = 2e6,
-      list = { release.COMMAND, release.COMMAND }, holders = { "ann", "ann" }, swapped = true },
-      found)
+    local output, status = build.run(("TMPDIR=%s NEAP_CASE=%sscenario.case %s run %s")
+      :format(directory, DIR, build.neap, "spec/support/fixtures/stored_scenario.lua"))
+    assert.equal(1, status)
+    has(output, "two messages: seed 1", "because it comes from NEAP_CASE")
   end)
 end)

@@ -1,21 +1,22 @@
--- Produces the packets and the store that spec/project/release_spec.lua holds later versions to.
+-- Produces the packets and the stored data to which spec/project/release_spec.lua holds a build.
 --
 --     build/neap run spec/support/release.lua record
 --
--- writes the fixtures of the current protocol version and store format, unless they exist. Those of
--- a released version must never be recorded again. The recording "secure" is encrypted with the
--- test key of all simulations: the text "neap simulation key", padded with zeros.
+-- writes those of this build, so run it only at the commit of a release. Its packets replace the
+-- earlier ones, because only consecutive releases share a group. Its stored data gets a directory
+-- of its own, which must never change. The recording "secure" is encrypted with the test key of all
+-- simulations: the text "neap simulation key", padded with zeros.
 
 package.path = "spec/?.lua;" .. package.path
 
-local C = require "neap.base.cdef"
 local Field = require "neap.wire.field"
 local MapStore = require "neap.replication.eventual_map_store"
 local MapSync = require "neap.replication.eventual_map_sync"
+local build = require "support.build"
 local core = require "neap.core"
 local dissect = require "neap.wire.dissect"
 local fs = require "neap.base.fs"
-local jgroups_member = require "support.fixtures.jgroups_member"
+local history = require "neap.history"
 local neap = require "neap"
 local sealing = require "support.sealing"
 local tcp_peer = require "support.tcp_peer"
@@ -274,25 +275,6 @@ function release.run_as_recorded(name)
   return assert(ok and packets, packets)
 end
 
--- The recorded bob did not ask whether the group has settings, so no recorded packet answers that.
--- Adds the answer "none" to a join response, which keeps the times and seqnos of the recording.
--- Returns true if the packet has changed.
-local function answer_settings_probe(decoded)
-  for _, message in ipairs(decoded.messages) do
-    local gms = message.headers[1]
-    if gms.name == "gms" and gms.type_name == "join_rsp" then
-      if not decoded.list then
-        decoded.list, decoded.cluster = true, "g"
-        decoded.dest, decoded.src = message.dest, message.src
-      end
-      table.insert(decoded.messages, { type = "empty", flags = C.NEAP_NO_RELIABILITY,
-        dest = message.dest, src = message.src,
-        headers = { jgroups_member.header("settings", { type = C.NEAP_SETTINGS_RESULT }) } })
-      return true
-    end
-  end
-end
-
 -- Returns a recorded packet of ann, in which the values of own_ids() replace the `recorded` ones.
 local function readdress(sim, bytes, recorded, own_ids)
   local plain = unseal(bytes)
@@ -304,7 +286,6 @@ local function readdress(sim, bytes, recorded, own_ids)
   end
   local function own_storage() return own_ids().storage end
   local decoded = dissect.packet(plain)
-  if answer_settings_probe(decoded) then plain = dissect.encode(decoded) end
   each_raft_header(decoded, function(raft)
     if raft.target ~= recorded.storage then return end
     assert(sim:run_until(own_storage))
@@ -392,7 +373,10 @@ function release.replay_connection(bytes)
   return answer
 end
 
--- ---- The store ----
+-- ---- Stored data ----
+
+--- Has a directory for each release whose data is pinned, such as "0.4".
+release.STORED = DIR .. "stored/"
 
 --- Starts a single voter on `directory`, with a state machine that appends its commands to a list.
 ---@return neap.Replica replica
@@ -434,32 +418,48 @@ local function write_store(directory)
   end)
 end
 
---- Returns the format version in the header of an SQLite file.
-function release.store_version(path)
-  return tonumber(Field.hex(assert(fs.read_file(path)):sub(61, 64)), 16)
+-- Runs a fixture with the command that runs this file, and returns its output.
+local function run_program(variable, name)
+  return build.run(("env %s %s run spec/support/fixtures/%s"):format(variable, build.neap, name))
 end
 
---- Returns the directory of the store with the format of this build. `scratch` is a new directory.
-function release.store_path(scratch)
-  neap.run(function() neap.assert(neap.open_store("new", { directory = scratch })):close() end)
-  return ("%sstore-%d"):format(DIR, release.store_version(scratch .. "/new.db"))
+local function write_incident(path)
+  local directory = build.temp_dir()
+  local output = run_program("NEAP_INCIDENTS=" .. directory, "exclusion.lua")
+  local written = assert(fs.find(directory, "%-ann%-exclusion%.incident$")[1], output)
+  assert(fs.write_file(path, build.read(written)))
+  build.run("rm -r " .. directory)
 end
 
-if ... == "record" then
+local function write_case(path)
+  local output = run_program("", "stored_scenario.lua")
+  assert(fs.write_file(path, build.read(assert(output:match "NEAP_CASE=(%S+)", output))))
+end
+
+local function write_history(path)
+  local recorded = neap.assert(history.new(path))
+  recorded:invoke { client = "ann", op = "write", key = "x", value = { 1, "two" } }:ok()
+  recorded:invoke { client = "bob", op = "write", key = "x", value = 3 }:fail()
+  recorded:invoke { client = "bob", op = "read", key = "x" }:ok { 1, "two" }
+  recorded:invoke { client = "cho", op = "write", key = "x", value = 4 }
+end
+
+local function record()
   for name in pairs(release.PROGRAMS) do
     local path = release.packets_path(name)
     assert(os.execute("mkdir -p " .. path:match "^.*/") == 0)
-    if not fs.read_file(path) then
-      assert(fs.write_file(path, format_packets(release.run(name))))
-    end
+    assert(fs.write_file(path, format_packets(release.run(name))))
   end
-  local path = release.packets_path "tcp-connection"
-  if not fs.read_file(path) then
-    assert(fs.write_file(path, Field.hex(release.run_connection()) .. "\n"))
-  end
-  local directory = release.store_path "build/new-store"
-  os.execute "rm -r build/new-store"
-  if not fs.read_file(directory .. "/raft.db") then write_store(directory) end
+  local connection = Field.hex(release.run_connection())
+  assert(fs.write_file(release.packets_path "tcp-connection", connection .. "\n"))
+  local directory = release.STORED .. neap.version:match "^%d+%.%d+"
+  if fs.type(directory) then return end
+  write_store(directory)
+  write_incident(directory .. "/ann.incident")
+  write_case(directory .. "/scenario.case")
+  write_history(directory .. "/history.jsonl")
 end
+
+if ... == "record" then record() end
 
 return release

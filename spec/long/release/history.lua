@@ -10,7 +10,7 @@
 --     deliver LABEL           the label is appended to the member's state
 --     state                   a transfer replaces the state with the labels that follow
 --     complete TIME           the member should have whatever was confirmed before TIME
---     left TIME NAME...       a leave has confirmed all multicasts, but warns about these members
+--     left TIME               a leave has confirmed all multicasts
 --     exercised ROUND         the member has used the other features of its stack
 --     error TEXT              a handler or a feature has failed
 
@@ -23,7 +23,6 @@
 ---@field promises? table<string, boolean> set once the member is ready
 ---@field has_fetched_state? boolean
 ---@field round? integer the last one that the member has exercised
----@field missing string[] the members at which its leave has reported a possible loss
 ---@field problem? string the first error
 local History = {}
 History.__index = History
@@ -32,7 +31,7 @@ History.__index = History
 ---@return release.History
 function History.new(id)
   return setmetatable({ id = id, labels = {}, counts = {}, sent_at = {}, confirmed_at = {},
-    accepted = {}, missing = {}, confirmed_count = 0, longest_pause = 0 }, History)
+    accepted = {}, confirmed_count = 0, longest_pause = 0 }, History)
 end
 
 local READERS = {}
@@ -66,8 +65,7 @@ function READERS:state() self.labels, self.has_fetched_state = {}, true end
 
 function READERS:complete(time) self.complete_at = tonumber(time) end
 
-function READERS:left(time, rest)
-  for name in rest:gmatch "%S+" do table.insert(self.missing, name) end
+function READERS:left(time)
   for _, label in ipairs(self.accepted) do
     self.confirmed_at[label] = self.confirmed_at[label] or tonumber(time)
   end

@@ -17,7 +17,7 @@ local LARGE_EVERY, LARGE_BYTES = 101, 100000 -- These are fragmented.
 
 io.stdout:setvbuf "line" -- SIGKILL must not lose any lines.
 
-local is_leaving, is_sending = false, false
+local is_leaving = false
 
 local function now() return ("%.6f"):format(uv.hrtime() / 1e9) end
 
@@ -83,17 +83,22 @@ end
 local function exercise_status(channel)
   local rows = channel:status()
   expect("the rows of status()", #NAMES, #rows)
-  for _, row in ipairs(rows) do expect("the problem of " .. row.name, nil, row.problem) end
+  for _, row in ipairs(rows) do
+    expect("the problem of " .. row.name, nil, row.problem)
+    assert(row.release and row.file, row.name .. " does not report its release and its stack file")
+  end
 end
 
--- A member of the last release keeps no timeline, and must not spoil that of the others.
+-- A dry run asks all members for their configuration, and for their votes.
+local function exercise_diff(channel)
+  local diff = neap.assert(channel.stack:diff(stack, { all = true }))
+  assert(tostring(diff):find "merge.max_interval", "the diff lacks the changed setting")
+end
+
 local function exercise_timeline(channel)
-  if not channel.timeline then return end
   local timeline = channel:timeline { kind = "view" }
   assert(timeline[1], "the timeline has no view")
-  for _, row in ipairs(channel:status()) do
-    expect("the records of " .. row.name, row.release == nil, timeline.missing[row.name] ~= nil)
-  end
+  expect("a member without records", nil, (next(timeline.missing)))
 end
 
 local function exercise_eventual_map(map, round)
@@ -132,12 +137,8 @@ local function join_group()
   neap.on_shutdown(function()
     log("complete", now())
     is_leaving = true
-    -- Without rsvp, a leave of release 0.3 confirms nothing, so the last burst must do that itself.
-    while is_sending and not has.rsvp and id:find "%.old$" do neap.sleep "1ms" end
-    local ok, result, detail = channel:leave()
-    local missing = (ok and result or detail or {}).missing or {}
-    assert(ok or missing[1], detail)
-    log("left", now(), unpack(missing))
+    neap.assert(channel:leave())
+    log("left", now())
   end)
   log("ready", now(), has.state_transfer and "with_state" or "-",
     has.sequencer and "total" or "-", has.gms and "reliable" or "-", has.fifo and "fifo" or "-")
@@ -167,6 +168,7 @@ local function join_group()
     exercise_calls(channel)
     exercise_settings(channel, round)
     exercise_status(channel)
+    exercise_diff(channel)
     exercise_timeline(channel)
     if map then exercise_eventual_map(map, round) end
     log("complete", now())
@@ -234,9 +236,7 @@ neap.run(function()
     end
   end)
   while not is_leaving do
-    is_sending = true
     member.send()
-    is_sending = false
     neap.sleep "10ms"
   end
 end)

@@ -55,10 +55,6 @@ local function stop(name)
   local member = members[name]
   members[name] = nil
   if member.process:wait "sigterm" ~= 0 then error(member.process:describe(), 0) end
-  local missing = member.history.missing[1]
-  if missing then
-    error(("the leave of %s is not confirmed by %s"):format(member.id, missing), 0)
-  end
 end
 
 -- Waits until each member has delivered further multicasts of each, and had its own confirmed.

@@ -53,11 +53,20 @@ local function back_up(voter, name)
   assert(status == 0, output)
 end
 
--- The release has kept the white space around a variable in the path. This build must refuse to
--- start beside that store, even if the variable has been corrected, and its step must keep it.
+local function move_files(from, to)
+  from, to = build.quote(from), build.quote(to)
+  local output, status = build.run(("cd %s && mkdir -p %s && mv %s/* %s")
+    :format(directory, to, from, to))
+  assert(status == 0, output)
+end
+
+-- Neap 0.3 kept the white space around a variable in the path, and its stores may still be there.
+-- This build must refuse to start beside such a store, even if the variable has been corrected, and
+-- its step must keep it.
 local function check_untrimmed(value)
-  variable = "NEAP_DATA_DIR=" .. value
+  variable = "NEAP_DATA_DIR=unmoved"
   run_and_crash(OLD, "application.lua", "0", OLD_ROUNDS)
+  move_files("unmoved", value)
   local from, to
   value = value:gsub('"', "") -- With them, the error only asks to remove them.
   for _, given in ipairs { value, value:match "%S+" or "" } do
@@ -67,10 +76,7 @@ local function check_untrimmed(value)
     from, to = process.errors:match "in the directory '(.-)'.*move its files to '(.-)'"
     if not from then error(process:describe(), 0) end
   end
-  from, to = build.quote((from:gsub("\\r", "\r"))), build.quote(to)
-  local output, status = build.run(("cd %s && mkdir -p %s && mv %s/* %s")
-    :format(directory, to, from, to))
-  assert(status == 0, output)
+  move_files((from:gsub("\\r", "\r")), to)
   read_and_extend "application.lua"
   variable = nil
 end
