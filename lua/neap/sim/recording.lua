@@ -5,6 +5,7 @@
 
 local Recorder = require "neap.runtime.recorder"
 local argument = require "neap.base.argument"
+local core = require "neap.core"
 local errors = require "neap.base.errors"
 local fs = require "neap.base.fs"
 local input = require "neap.base.input"
@@ -75,7 +76,19 @@ recording.parse_entry = parse_entry
 ---@class neap.RecordingEntry
 ---@field [1] string its kind
 
---- Parses a recording. Raises an error if it is malformed or has an unsupported version.
+--- Raises an error unless `header` is the first entry of a recording of this release.
+---@param header neap.RecordingEntry
+---@param name string of the recording, for the message
+function recording.check_header(header, name)
+  if header[1] ~= "neap run" then errors.raise("%s is not a Neap recording", name) end
+  if header[2] == core.version then return end
+  local release = type(header[2]) == "string" and header[2]:match "^%d+%.%d+%.%d+$"
+  -- Recordings name their release since 0.5.
+  errors.raise("%s is from Neap %.20s, but this is Neap %s; replay it with the release that wrote "
+    .. "it, or record the run again", name, release or "0.4 or older", core.version)
+end
+
+--- Parses a recording. Raises an error if it is malformed or from another release.
 --- A last line that was truncated by a crash is ignored.
 ---@api replay.parse
 ---@param text string
@@ -91,18 +104,16 @@ function recording.parse(text, path)
       entries.truncated_at = ("%s:%d"):format(path, number)
     elseif line ~= "" and not line:match "^%-%-" then
       entries[#entries + 1] = parse_entry(line, ("%s:%d"):format(path, number))
+      -- At once, because the entries of another release may not be valid in this one.
+      if #entries == 1 then recording.check_header(entries[1], path) end
     end
   end
-  local header = entries[1]
-  if not header or header[1] ~= "neap run" then errors.raise("%s is not a Neap recording", path) end
-  if header[2] ~= Recorder.VERSION then
-    errors.raise("%s has recording format version %s, expected %d", path, tostring(header[2]),
-      Recorder.VERSION)
-  end
+  if not entries[1] then errors.raise("%s is not a Neap recording", path) end
   return entries
 end
 
---- Reads and parses a recording. Raises an error if the file is unreadable or malformed.
+--- Reads and parses a recording. Raises an error if the file is unreadable, malformed or from
+--- another release.
 ---@api replay.read
 ---@param path string
 ---@return neap.RecordingEntry[] entries for replay.open

@@ -214,17 +214,6 @@ end
 
 for name in keys.each(commands.declared) do actions[name] = play_command end -- any order
 
--- In the recordings of 0.3, this entry stands for three commands. It has the number as `time`, and
--- the text as `bytes`.
-function actions.state(self, entry)
-  local label, event, id, text, number = entry[2], entry[3], entry[4], entry.bytes, entry.time
-  if event == "get_state" then return play_command(self, { event, label, to = entry.to }) end
-  if event == "state_write" and text then
-    return play_command(self, { event, label, id, bytes = text, total_bytes = number })
-  end
-  play_command(self, { "state_event", label, event, id, reason = text, consumed_bytes = number })
-end
-
 function actions.change(self, entry)
   local channel, copy = channel_of(self, entry), keys.deep_copy(entry)
   for _, item in ipairs(copy[3]) do
@@ -459,8 +448,9 @@ function replay.open(entries, options)
   if not argument.is_list(entries, recording.is_entry) or not entries[1] then
     argument.reject("replay.open", "the entries", "a parsed recording", entries)
   end
-  if not options.trust then check_is_data(entries, options.now) end
   local header = entries[1]
+  recording.check_header(header, "replay.open: the list of entries")
+  if not options.trust then check_is_data(entries, options.now) end
   local ok, sim = pcall(Sim.new, { seed = header.seed, checking = header.checking,
     direct = header.direct, log = options.log, report = options.report, record = options.record })
   if not ok then recording.raise_at(header, sim) end

@@ -118,8 +118,10 @@ local MAIN_CALLS = {
   ["scenario.compare"] = function()
     scenario.compare(with { "title", members = 2, workload = {}, grid = { { "net.loss", { 0 } } } })
   end,
-  ["replay.open"] = function() replay.open(replay.parse '{ "neap run", 1 }', with {}) end,
-  ["replay.play"] = function() replay.play('{ "neap run", 1 }', with {}) end,
+  ["replay.open"] = function() replay.open({ { "neap run", neap.version } }, with {}) end,
+  ["replay.play"] = function()
+    replay.play(('{ "neap run", %q }'):format(neap.version), with {})
+  end,
 }
 
 -- These need a member on a real network.

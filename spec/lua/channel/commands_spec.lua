@@ -122,31 +122,6 @@ describe("a command", function()
       assert.same(args, replayed)
     end
   end)
-
-  it("of a state transfer is replayed from the entries of 0.3 too", function()
-    local text = record("state", function(sim, ann, bob)
-      bob:on("state", function() end)
-      for _, provide in ipairs { function() return "abc" end, function() return nil, "no" end } do
-        ann:on("error", function() end)
-        ann:on("state_request", provide)
-        sim:spawn(function() bob:get_state { from = "ann" } end)
-        sim:run "200ms"
-      end
-    end)
-    play(text)
-    for new, old in pairs {
-      ['"get_state", "bob"'] = '"state", "bob", "get_state", 1',
-      ['"state_write", "ann"'] = '"state", "ann", "state_write"',
-      ['"state_event"'] = '"state"',
-      [" reason ="] = " bytes =",
-      [" consumed_bytes ="] = " time =",
-      [" total_bytes ="] = " time =",
-    } do
-      assert.matches(new, text, 1, true)
-      text = text:gsub(new, old)
-    end
-    play(text)
-  end)
 end)
 
 describe("pending requests", function()

@@ -2,6 +2,7 @@
 -- every call made by a callback or coroutine has to be repeated at the same point in the run.
 
 local classes = require "neap.stack.classes"
+local expect = require "support.expect"
 local neap = require "neap"
 local random = require "support.random"
 local replay = require "neap.sim.replay"
@@ -498,13 +499,30 @@ return neap.layer "replay_third" { doc = "Drops a third.", peer = function() ret
     end
   end)
 
+  for _, case in ipairs {
+    { "a later release", '"7.0.0"', "7.0.0" },
+    { "another patch release", ('"%s1"'):format(neap.version), neap.version .. "1" },
+    { "a release that wrote a format number", "1", "0.4 or older" },
+    { "no release", "nil", "0.4 or older" },
+  } do
+    it("is refused if it is from " .. case[1], function()
+      local header = ('{ "neap run", %s, seed = 1 }'):format(case[2])
+      local text = header .. '\n{ "run", to = {} }\n' -- This entry may be valid in that release.
+      local expected = ("is from Neap %s, but this is Neap %s; replay it with the release that "
+        .. "wrote it, or record the run again"):format(case[3], neap.version)
+      expect.fails("a.run " .. expected, replay.parse, text, "a.run")
+      expect.fails(expected, replay.play, text)
+      expect.fails(expected, replay.open, { loadstring("return " .. header)() })
+    end)
+  end
+
   it("is rejected if the file is malformed or contains code", function()
     local path = os.tmpname()
-    local header = '{ "neap run", 1 }\n'
+    local header = ('{ "neap run", %q }\n'):format(neap.version)
     for text, expected in pairs {
       ["hello\n"] = ":1 is not a valid recording entry",
       ["{ \"run\" }\n"] = "is not a Neap recording",
-      ["{ \"neap run\", 99 }\n"] = "has recording format version 99, expected 1",
+      ["-- Nothing.\n"] = "is not a Neap recording",
       ["{ os.exit(1) }\n"] = ":1 is not a valid recording entry",
       ["{ \"x\", (function() while true do end end)() }\n"] = ":1 is not a valid recording entry",
       ["{ 'x', '\"' .. f() .. '\"' }\n"] = ":1 is not a valid recording entry",
