@@ -191,7 +191,7 @@ struct neap_message {
   const void *body;         /**< Payload, or NULL if there is none. An empty payload is not NULL. */
   size_t len;               /**< Size of the payload in bytes. */
   int oob;                  /**< Non-zero if the message was sent with NEAP_SEND_OOB. */
-  int replayed;             /**< Non-zero if a state from JGroups or Neap 0.3 may include it. */
+  int replayed;             /**< Non-zero if a state from JGroups may include it. */
   const char *from_address; /**< Address of the sender. Unlike a name, it is unique. */
   const char *to_address;   /**< Address of the destination, or NULL for a multicast. */
   uint64_t seqno;           /**< Position in the sender's multicasts, or in its unicasts to us. */

@@ -4,9 +4,7 @@
 -- back multicasts and calls until the state is installed, and then gets the multicasts that the
 -- state does not include, even those that it had before.
 --
--- The two layers send nothing until the state is requested. barrier is needed for mode = "barrier",
--- which is also the fallback if a provider of Neap 0.3 has sent an inexact state. If the next state
--- is inexact too, it is installed, and the multicasts that it may include have msg.replayed set.
+-- The two layers send nothing until the state is requested. barrier is needed for mode = "barrier".
 
 return extend("lan", {
   "The lan stack with state transfer; no multicast is missed or applied twice.",

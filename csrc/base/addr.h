@@ -30,11 +30,11 @@ enum neap_addr_kind {
 
 /* The version of Neap's protocols. It is stored in the low six bits of byte 4 of a member address.
  * Members of different protocol versions exchange only discovery messages, whose format must
- * therefore never change. Versions 1 and 2 are Neap 0.1, 3 is Neap 0.2, and 4 is Neap 0.3. */
+ * therefore never change. Versions 1 and 2 are Neap 0.1, 3 is Neap 0.2, and 4 began with 0.3. */
 enum { NEAP_PROTOCOL_VERSION = 4 };
 
 /* What a member can do beyond the first release of its protocol version. The address has it in
- * byte 7 if the top bit of byte 4 is set. Release 0.3 ignores both, and has level 0. */
+ * byte 7 if the top bit of byte 4 is set, and otherwise has level 0. Release 0.4 has level 1. */
 enum neap_feature_level {
   NEAP_LEVEL_LEAVERS = 1, /* As coordinator, it says which members have left (gms/leave.c). */
   NEAP_FEATURE_LEVEL = NEAP_LEVEL_LEAVERS, /* That of this build. */

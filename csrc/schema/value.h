@@ -24,8 +24,8 @@ enum { NEAP_VALUE_SIZE_MAX = 1000000 };
  * prefix is in the body rather than in a header, so that layers need not know about it. Neither
  * UTF-8 text nor MessagePack can start with the first byte.
  *
- * The channel sends a string that starts with them unchanged, with the flag NEAP_LITERAL. Neap 0.3
- * and JGroups ignore that flag, and keep it when they pass the message on. */
+ * The channel sends a string that starts with them unchanged, with the flag NEAP_LITERAL. JGroups
+ * ignores that flag, and keeps it when it passes the message on. */
 #define NEAP_TABLE_PREFIX "\301Lua"
 
 static inline bool neap_has_table_prefix(const void *body, size_t len)

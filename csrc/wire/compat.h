@@ -31,7 +31,7 @@ int neap_compat_encode_cluster(const struct neap_stack *stack, uint8_t buffer[NE
   struct neap_slice *name, struct neap_error *err);
 
 /* Returns the name of `peer` for a JGroups header or record, which may be in `buffer`. It is in
- * modified UTF-8 only if the stack joins JGroups, because Neap 0.3 would not convert it back. */
+ * modified UTF-8 only if the stack joins JGroups. */
 struct neap_slice neap_compat_encode_name(
   const struct neap_peer *peer, uint8_t buffer[2 * NEAP_NAME_MAX]);
 

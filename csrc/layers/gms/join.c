@@ -173,14 +173,11 @@ void gms_on_join_timer(struct neap_layer *layer, struct neap_timer *timer)
 }
 
 /* Fails the join and returns true if this member cannot share a group with `peer`. The joiner must
- * check too, because coordinators of JGroups and of version 1 admit every member. */
+ * check too, because a coordinator of JGroups admits every member. */
 static bool fail_if_incompatible(struct gms *g, struct neap_peer *peer)
 {
   char reason[NEAP_EVENT_TEXT];
   if (!neap_compat_is_incompatible(peer, reason)) return false;
-  /* Version 2 logs the refusal only on a request, and version 1 would grant one. */
-  if (peer->protocol_version == 2)
-    gms_send(g, gms_msg_new(g, peer, NEAP_OOB, NEAP_GMS_JOIN_REQ, &gms_self(g)->addr));
   fail_join(g, reason);
   return true;
 }

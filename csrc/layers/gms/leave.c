@@ -286,15 +286,13 @@ void gms_on_leavers(struct gms *g, const struct neap_msg *m, const struct neap_g
   }
 }
 
-/* Call this before installing the view of `creator`. A coordinator of JGroups or of release 0.3
- * sends no LEAVERS, so this member's own suspicions are all the evidence. A leaver of JGroups 5.4
- * is suspected too, because it just closes its connections, but the view then follows without a
- * verification. Neap can verify a crash at once, so that proves nothing under its coordinators. */
+/* Call this before installing the view of `creator`. A coordinator of JGroups sends no LEAVERS, so
+ * this member's own suspicions are all the evidence. A leaver of JGroups 5.4 is suspected too,
+ * because it just closes its connections, but the view then follows without a verification. */
 void gms_infer_leavers(struct gms *g, const struct neap_view *view, const struct neap_peer *creator)
 {
-  if (neap_addr_feature_level(&creator->addr) >= NEAP_LEVEL_LEAVERS) return;
-  bool verifies =
-    !peer_can(creator, USE_EXTENSION) && neap_stack_provides(g->layer.stack, "verification");
+  if (peer_can(creator, USE_EXTENSION)) return;
+  bool verifies = neap_stack_provides(g->layer.stack, "verification");
   for (uint32_t i = 0; i < view->left_count; i++) {
     struct neap_peer *peer = view->left[i];
     uint64_t age = neap_now(&g->layer) - peer->suspected_at;

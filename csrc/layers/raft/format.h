@@ -50,8 +50,7 @@ enum raft_entry_kind {
    * number of sessions that may exist afterwards. */
   RAFT_ENTRY_OPEN,
   RAFT_ENTRY_PART, /* A part of a proposal, which continues with the session's next counter. */
-  /* A proposal, or its last part. An empty last part stands for the flag NEAP_LITERAL. Neap 0.3
-   * never proposes one, but stores it and delivers the same body. */
+  /* A proposal, or its last part. An empty last part stands for the flag NEAP_LITERAL. */
   RAFT_ENTRY_DATA,
   RAFT_ENTRY_JUMP, /* Adds `counter` to the indexes that the application sees from here on. */
 };

@@ -20,7 +20,7 @@
  * It has the digests of that file and of those that it supersedes. The entries from files, up to
  * the list's epoch, apply only to a member that has joined with a listed file. The entries for a
  * named member can have a list of their own, with its name after the colon. A list has the form of
- * an entry for an absent member, so members of 0.3 keep and ignore it.
+ * an entry for an absent member, so it sets no parameter.
  *
  * A change request has the same format but need not be sorted. In a request, a name without "="
  * removes the entry from the table, and the epoch 0 stands for that of the change.

@@ -52,13 +52,13 @@ end
 --- Tests whether a group setting, or with `epoch` a layer that the group has added, is from a file
 --- that does not supersede the file `file`.
 ---@param settings table<string, table>
----@param file string|nil a digest; nil for a member of 0.3, which takes every value
+---@param file string a digest
 ---@param name string of the setting
 ---@param epoch? number
 ---@return boolean
 function applied_files.is_skipped(settings, file, name, epoch)
   if not (epoch or is_from_file(name, settings[name])) then return false end
-  local list = file and (find_list(settings, name:match "@(.*)") or find_list(settings))
+  local list = find_list(settings, name:match "@(.*)") or find_list(settings)
   return list ~= nil and (epoch or settings[name].epoch) <= list.epoch and not keys.set(list)[file]
 end
 
@@ -123,13 +123,13 @@ end
 function applied_files.has_unlisted(settings, members, target)
   local list = find_list(settings, target)
   for _, member in ipairs(list and members or {}) do
-    if member.joined_file and not keys.set(list or {})[member.joined_file] then return true end
+    if not keys.set(list or {})[member.joined_file] then return true end
   end
   return false
 end
 
 --- Tests whether an apply for all must write a file list even if no value changes: the members run
---- different files, or a member of 0.3, which writes none, has applied values.
+--- different files.
 ---@param settings table<string, table>
 ---@param members table[]
 ---@return boolean
@@ -137,14 +137,10 @@ function applied_files.needs_list(settings, members)
   local list, file = find_list(settings), nil
   for _, member in ipairs(members) do
     -- A member whose own values are left alone keeps its file, so listing that once is enough.
-    local is_listed = keys.set(list or {})[member.current_file or ""]
+    local is_listed = keys.set(list or {})[member.current_file]
     local current = not (is_listed and has_local_value(member.layers)) and member.current_file
     if file and current and current ~= file then return true end
     file = file or current
-  end
-  for name, setting in keys.each(settings) do -- any order: any one decides
-    local is_for_all = is_from_file(name, setting) and not name:find "@"
-    if is_for_all and setting.epoch > (list and list.epoch or 0) then return true end
   end
   return false
 end
@@ -159,7 +155,7 @@ end
 function applied_files.add_list(channel, step, file, members, target)
   local settings, digests = reconfig.group_settings(channel), { file }
   local function add(digest)
-    if digest and not keys.set(digests)[digest] then table.insert(digests, digest) end
+    if not keys.set(digests)[digest] then table.insert(digests, digest) end
   end
   for _, member in ipairs(members) do add(member.joined_file) end
   if #digests > MAX_DIGESTS then

@@ -316,7 +316,7 @@ end
 
 -- Adds the lines for a member's changed keys and code. Only its own apply reloads the keys.
 local function add_outdated(diff, member, options)
-  for _, file in ipairs(member.outdated or {}) do
+  for _, file in ipairs(member.outdated) do
     local text = quote(file.text)
     local reason = file.problem and quote(file.problem)
       or options.all and "keys are secret; apply the file at each member"

@@ -41,7 +41,7 @@ end
 --- the rules of csrc/layers/settings/table.c, or nil if it would give none.
 ---@param channel neap.Channel
 ---@param settings table<string, table> from reconfig.group_settings
----@param file string|nil as for applied_files.is_skipped
+---@param file string as for applied_files.is_skipped
 ---@param member table
 ---@param layer table of its wanted configuration
 ---@param parameter table from config.parameters
@@ -74,18 +74,17 @@ end
 ---@param obstacles string[]
 ---@param unknowns string[]
 local function check_parameters(channel, file, member, obstacles, unknowns)
-  local settings, digest = reconfig.group_settings(channel), member.joined_file and file.digest
+  local settings = reconfig.group_settings(channel)
   for _, layer in ipairs(member.wanted) do
     local class, running = layer.described.class, config.find(member.layers, layer.name)
     local is_discovery = guarantees.of(class, "provides").discovery
     for _, parameter in ipairs(config.parameters(class.class)) do
       local key, wanted = layer.name .. "." .. parameter.name, config.value(layer, parameter)
       local text = not parameter.is_key
-        and find_group_value(channel, settings, digest, member, layer, parameter)
+        and find_group_value(channel, settings, file.digest, member, layer, parameter)
       if text and text ~= wanted.text then
         add(obstacles, "the group's %s = %s would override the file%s", key, text,
-          parameter.live == "no" and ", so replace that layer at all members"
-          or not digest and " at members of release 0.3" or "")
+          parameter.live == "no" and ", so replace that layer at all members" or "")
       end
       local is_hosts_own = file.is_dependent and (wanted.code or origin.is_own(wanted.origin))
       local is_place = parameter.is_host or is_discovery and parameter.live == "no"
@@ -124,7 +123,7 @@ function restarts.check(channel, file, members)
   end
   for _, member in ipairs(members) do
     check_parameters(channel, file, member, obstacles, unknowns)
-    for _, changed in ipairs(member.outdated or {}) do
+    for _, changed in ipairs(member.outdated) do
       if changed.is_foreign then add(obstacles, "%s's key file lacks its keys", member.name) end
       if changed.is_code then add(unknowns, "the headers of the new %s", changed.layer) end
     end

@@ -74,9 +74,8 @@ end
 --- Describes a member for a comparison with a stack file.
 ---@param channel neap.Channel
 ---@param wanted? neap.StackDescription as for outdated.list
----@return table member `layers` (a configuration), `with` (the join option), `incarnation`, and
----  the following, which release 0.3 lacks: the digests `joined_file` and `current_file`, and
----  `outdated` from outdated.list
+---@return table member `layers` (a configuration), `with` (the join option), `incarnation`, the
+---  digests `joined_file` and `current_file`, and `outdated` from outdated.list
 function sources.report(channel, wanted)
   local private, with = channel[PRIVATE], {}
   for _, layer in ipairs(config.of_description(private.description)) do
@@ -137,7 +136,7 @@ local function is_layer(layer)
 end
 
 local function is_digest(value)
-  return value == nil or type(value) == "string" and #value == 8 and not value:find "%X"
+  return type(value) == "string" and #value == 8 and not value:find "%X"
 end
 
 local function is_outdated_file(file)
@@ -151,7 +150,7 @@ function sources.is_report(reply)
     and #reply.layers <= C.NEAP_LAYERS_MAX and #reply.layers == #keys.sorted(reply.layers)
     and is_map_of(is_values, reply.with) and type(reply.incarnation) == "number"
     and is_digest(reply.joined_file) and is_digest(reply.current_file)
-    and is_map_of(is_outdated_file, reply.outdated or {})
+    and is_map_of(is_outdated_file, reply.outdated)
 end
 
 --- Returns the configuration of `description`, with the member's join option `with` applied. Each

@@ -105,8 +105,8 @@ local address, name, prepare_heap = message.address, message.name, message.prepa
 ---@field oob boolean Sent out of band, so it may overtake earlier messages.
 ---@field rsvp boolean The sender waits for an acknowledgement.
 ---@field reliable boolean Retransmitted if lost.
----@field replayed boolean Its effect may already be in a state from JGroups or Neap 0.3. For
----  layers: get_state is repeating the multicast, so the layer has seen it before.
+---@field replayed boolean Its effect may already be in a state from JGroups. For layers:
+---  get_state is repeating the multicast, so the layer has seen it before.
 ---@field loopback boolean For layers: a multicast that is also delivered to its sender.
 ---@field needs_loopback boolean For a provider of mcast_reliable: it must pass up a copy of this
 ---  multicast from above. Unlike `loopback`, it is also true for reliable protocol messages.

@@ -29,7 +29,7 @@ static void test_feature_level(struct neap_random *r, bool has_metadata)
   NEAP_ASSERT(neap_addr_feature_level(&a) == NEAP_FEATURE_LEVEL);
   NEAP_ASSERT(neap_addr_protocol_version(&a) == 4 && neap_addr_has_metadata(&a) == has_metadata);
 
-  struct neap_addr old = a; /* In release 0.3, the top bit is clear and byte 7 is random. */
+  struct neap_addr old = a; /* If the top bit is clear, byte 7 is not a level. */
   old.bytes[4] &= 0x7f;
   old.bytes[7] = 0xab;
   NEAP_ASSERT(neap_addr_feature_level(&old) == 0);

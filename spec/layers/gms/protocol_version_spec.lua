@@ -86,8 +86,8 @@ describe("a member of another protocol version", function()
     expect.has((tostring(why.not_joined(bob)):gsub("%s+", " ")), "ann runs an incompatible")
   end)
 
-  for version, count in pairs { [1] = 0, [2] = 1, [5] = 0 } do
-    it(("of version %d gets %d join requests"):format(version, count), function()
+  for _, version in ipairs { 1, 2, 5 } do
+    it(("of version %d gets no join request"):format(version), function()
       start "lan"
       relay(sim, { [ann] = version }, 2)
       local requests = 0
@@ -96,7 +96,7 @@ describe("a member of another protocol version", function()
           if packet.from == "bob" and header.name == "gms" then requests = requests + 1 end
         end
       end
-      assert.same({ nil, count }, { bob:view(), requests })
+      assert.same({ nil, 0 }, { bob:view(), requests })
     end)
   end
 

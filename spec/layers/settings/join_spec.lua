@@ -38,7 +38,7 @@ local function await_admission(g, name)
   g:run "5ms"
 end
 
--- Makes the coordinator refuse a joiner's probe, as one of release 0.3 does.
+-- Makes the coordinator refuse a joiner's probe.
 local unrecognized_probe = neap.layer "unrecognized_probe" {
   doc = "Changes the text of the probes of the settings layer.",
   headers = { { "changed" } },
@@ -163,14 +163,15 @@ describe("a joiner", function()
     g:wait({ "ann", "bob", "cho" }, 100 * MS)
   end))
 
-  it("takes a refusal of its probe for an answer, under loss", group.seeds(function()
+  it("does not take a refusal of its probe for the settings", function()
     local stack = group.stack_with(unrecognized_probe {}, "gms", "lan")
-    local g = tuned_group(nil, stack)
-    local refused = g.ann.settings.refused
-    g.sim:set { loss = 0.2 }
-    assert_joins_tuned(g, start_join(g, "dee", stack))
-    assert.is_true(g.ann.settings.refused > refused)
-  end))
+    local g = group.new { stack = stack, names = { "ann" } }
+    local channel, code = g:call(function()
+      return neap.join("chat", { stack = stack, name = "dee" })
+    end)
+    assert.same({ nil, "timeout" }, { channel, code })
+    assert.is_true(g.ann.settings.refused > 0)
+  end)
 
   it("waits one round trip, even if another member is silent", group.seeds(function()
     local g = group.new { latency = "1ms" }

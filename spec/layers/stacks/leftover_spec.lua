@@ -9,7 +9,7 @@ local has = expect.has
 local ALL = { all = true }
 local HEALTHY = { "ann", "bob", "cho" }
 
--- Removes the layout from announcements, which then look like those of release 0.3.
+-- Removes the layout from announcements, as if it had changed after the last of them.
 local terse = neap.layer "terse" {
   doc = "Empties the bodies of announcements.",
   headers = { { "unused" } },

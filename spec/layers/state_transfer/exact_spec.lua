@@ -503,39 +503,31 @@ describe("a requester", function()
     g:close()
   end)
 
-  for count, name in ipairs { "asks again after an inexact state",
-    "installs a second inexact state, and marks the doubtful multicasts" } do
-    it(name, function()
-      -- ann's first DIGEST replaces the next `outdated` ones, so that END lists later multicasts.
-      local first, outdated, is_start, replayed = nil, 0, false, {}
-      local outdater = neap.layer "outdater" { doc = "Repeats an old start digest.",
-        headers = { { "changed" } },
-        each_down = function(self, m)
-          if m.from == "ann" and m.to == "cho" and (m.body or ""):find "^%z\3" then
-            first, is_start = first or m.body, not is_start
-            if is_start and outdated > 0 then
-              outdated = outdated - 1
-              self:set_body(m, first)
-            end
-          end
-          self:pass_down(m)
-        end }
-      local g = new(group.stack_with(outdater {}, "gms", "state"),
-        { nakack = { retransmission = "nak" }, stable = { interval = "1h" } })
-      fetch(g)
-      g:run "100ms".sim:drop { from = "ann", to = "bob" } -- bob must not purge "x".
-      g.bob:send "x"
-      outdated = count
-      g:run "100ms".cho:on("message", function(msg) replayed[msg.body] = msg.replayed end)
-      local result = fetch(g)
-      g:run "300ms".bob:send "y"
-      g:run "100ms"
-      assert.same({ true, 1 }, { result.value, g.cho.state_transfer.restarts })
-      assert.same({ x = count == 2 or nil, y = false }, replayed)
-      assert.equal(2, g.totals.cho)
-      g:close()
-    end)
-  end
+  it("is not given a state whose end digest is above its start digest", function()
+    -- ann's first DIGEST replaces the next one, so that END lists a later multicast.
+    local first, is_start = nil, false
+    local outdater = neap.layer "outdater" { doc = "Repeats an old start digest.",
+      headers = { { "changed" } },
+      each_down = function(self, m)
+        if m.from == "ann" and m.to == "cho" and (m.body or ""):find "^%z\3" then
+          first, is_start = first or m.body, not is_start
+          if is_start then self:set_body(m, first) end
+        end
+        self:pass_down(m)
+      end }
+    local g = new(group.stack_with(outdater {}, "gms", "state"),
+      { nakack = { retransmission = "nak" }, stable = { interval = "1h" } })
+    fetch(g)
+    g:run "100ms".sim:drop { from = "ann", to = "bob" } -- bob must not purge "x".
+    g.bob:send "x"
+    g:run "100ms"
+    local result = fetch(g)
+    g:run "300ms"
+    assert.same({ "refused", "the state provider sent an inexact state" },
+      { result.code, result.detail })
+    assert.equal(2, g.totals.cho) -- "x" has been applied once.
+    g:close()
+  end)
 end)
 
 describe("a state callback that returns nil, reason", function()

@@ -2199,8 +2199,8 @@ return {
   ["csrc/layers/state_transfer/requester.c"] = {
     { name = "state-installed-although-inexact",
       specs = { "layers/state_transfer/exact_spec" },
-      doc = "The first state is installed although its end digest is above its start digest.",
-      from = "} else if (!is_exact(r) && !r->had_inexact_state) {",
+      doc = "A state is installed although its end digest is above its start digest.",
+      from = "} else if (!is_exact(r)) {",
       to = "} else if (!is_exact(r) && false) {" },
     { name = "state-drops-partly-covered",
       specs = { "layers/state_transfer/jgroups_spec" },

@@ -121,7 +121,7 @@ describe("names beyond ASCII", function()
     assert.is_truthy(bytes:find "\6b\252cher" and bytes:find "a\237\160\189\237\184\128")
   end)
 
-  it("are sent in UTF-8 on other stacks, as Neap 0.3 expects", function()
+  it("are sent in UTF-8 on other stacks, as in the last release", function()
     local bytes, members = form "lan"
     assert.same({ NAME, "bob" }, members)
     assert.is_nil(bytes:find "b\252cher" or bytes:find "\237\160\189\237\184\128")

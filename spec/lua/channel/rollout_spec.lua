@@ -8,6 +8,7 @@ local group = require "support.group"
 local has = require("support.expect").has
 local key_file = require "support.key_file"
 local neap = require "neap"
+local reconfig = require "neap.channel.reconfig"
 local replay = require "neap.sim.replay"
 
 ffi.cdef "int setenv(const char *, const char *, int); int unsetenv(const char *);"
@@ -110,6 +111,20 @@ describe("a value that the group has applied from a file", function()
     assert.is_false(shows_different_files(g))
     assert.same({ 1, 1 }, { g.ann.settings.entries, #g.ann.settings:group().settings })
     assert.equal(1, #g.ann.settings:group().files)
+  end)
+
+  it("overrides every file while the group has no list of files", function()
+    local g = start(with_interval "20s")
+    local plan = reconfig.plan(g.ann, "stable", "interval", { origin = "file", text = "1s" })
+    assert(g:call(function() return reconfig.apply_step(g.ann, { plan }, ALL) end))
+    assert.same({}, g.ann.settings:group().files)
+    local path = with_interval "3s"
+    has(tostring(call(g, "ann", "diff", path, ALL)), "stable.interval = 1s would override the file")
+    restart(g, "bob", path)
+    assert.equal("1s 1s 1s", intervals(g))
+    assert(call(g, "ann", "apply", path, ALL))
+    restart(g, "cho", with_interval "4s")
+    assert.equal("3s 3s 4s", intervals(g))
   end)
 
   it("overrides a withdrawn file after the group has gone back", function()
