@@ -283,11 +283,11 @@ describe("the packet buffer #real #slow", function()
         end
       end
       for _, case in ipairs {
-        { "malformed %(not a table%)", function() return 42 end },
-        { "malformed %(names%)", change("names", 7) },
-        { "malformed %(ends%)", change("ends", 0 / 0) },
-        { "malformed %(size%)", change("size", 8e6) },
-        { "malformed %(length of a chunk%)", function(request, answer)
+        { "reply must be a table", function() return 42 end },
+        { "reply.names must be", change("names", 7) },
+        { "reply.ends must be", change("ends", 0 / 0) },
+        { "reply.size must be", change("size", 8e6) },
+        { "reply must be %d+ bytes", function(request, answer)
           return request[1] == "read" and "x" or answer
         end },
         { "\\x1b%[2J", function() error("\27[2J", 0) end },
@@ -300,7 +300,7 @@ describe("the packet buffer #real #slow", function()
         assert.is_nil(ladder:find "\27")
       end
       cho:serve("neap.look", function() return {} end)
-      assert_has(ann:packet_buffer(nil, { all = true })[3].buffer, "malformed")
+      assert_has(ann:packet_buffer(nil, { all = true })[3].buffer, "invalid reply")
     end)
   end)
 

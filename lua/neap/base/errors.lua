@@ -199,6 +199,13 @@ function errors.text(value)
   return type(text) == "string" and text or errors.describe(value)
 end
 
+--- Returns the first line of an error without its position, which may be at another member.
+---@param err any
+---@return string
+function errors.first_line(err)
+  return (errors.text(err):gsub("^[?: ]+", ""):gsub("^[^\n:]*:%d+: [?: ]*", ""):match "^[^\n]*")
+end
+
 -- A deeper call stack is taken for a runaway recursion, of which only the innermost frames are
 -- listed. Reaching a level takes time in proportion to its depth.
 local MAX_LEVELS, RUNAWAY_FRAMES = 1000, 20

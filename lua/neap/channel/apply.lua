@@ -9,13 +9,13 @@
 -- would match neither; the comparison is then repeated.
 
 local PRIVATE = require "neap.runtime.private"
-local Services = require "neap.channel.services"
 local applied_files = require "neap.channel.applied_files"
 local attribute = require "neap.runtime.attribute"
 local classes = require "neap.stack.classes"
 local config = require "neap.stack.config"
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
+local inquiry = require "neap.channel.inquiry"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local layer_edit = require "neap.channel.layer_edit"
@@ -37,30 +37,29 @@ local RESTART = "needs a restart"
 local function survey(channel, file, options)
   local names, code, detail = reconfig.targets(channel, options)
   if not names then return nil, code, detail end
-  local world, replies = channel[PRIVATE].world, {}
-  local timeout = reconfig.time_left(channel, options)
+  local timeout, replies = reconfig.time_left(channel, options), {}
   if options.all then
-    reconfig.wait(channel, (world:spawn_each(names, function(name)
-      if name == channel.name then return end
-      replies[name] = { pcall(channel.call, channel, name, Services.INSPECT,
-        { "config" }, { timeout = timeout }) }
-    end)))
+    local done, results = inquiry.each(channel[PRIVATE].world, names, function(name)
+      if name == channel.name then return nil end
+      return inquiry.ask(channel, name, { "config" }, sources.REPORT, timeout)
+    end)
+    reconfig.wait(channel, done)
+    for _, result in ipairs(results) do replies[result.member] = result end
   end
   local remaining
   remaining, code, detail = reconfig.targets(channel, options)
   if not remaining then return nil, code, detail end
   local members, missing = {}, {}
   for _, name in ipairs(remaining) do
-    local _, report, failure, reason = unpack(replies[name] or {}, 1, 4)
-    if name == channel.name then report = sources.report(channel, file.description) end
-    if name == channel.name or sources.is_report(report) then
+    local reply = replies[name] or {} -- One that has just joined gets the change like any joiner.
+    local report = name == channel.name and sources.report(channel, file.description) or reply.value
+    if report then
       report.name = name
       table.insert(members, report)
-    elseif failure == "timeout" then
+    elseif reply.code == "timeout" then
       table.insert(missing, name)
-    elseif replies[name] then -- Otherwise it has just joined, and gets the change like any joiner.
-      return nil, "refused", ("%s: cannot read its configuration: %s"):format(name,
-        format.printable(tostring(reason or failure or report), 200))
+    elseif reply.code then
+      return nil, "refused", ("%s: cannot read its configuration: %s"):format(name, reply.detail)
     end
   end
   if not missing[1] then return members end

@@ -13,14 +13,15 @@
 local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
-local Services = require "neap.channel.services"
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
+local inquiry = require "neap.channel.inquiry"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local measures = require "neap.runtime.measures"
 local quantity = require "neap.base.quantity"
 local reconfig = require "neap.channel.reconfig"
+local shape = require "neap.base.shape"
 
 local effect = {}
 
@@ -31,7 +32,6 @@ local MIN_PERIOD = 100e6
 -- share of the sum of their ranges once in 100 times.
 local PARTS, CRITICAL_SHARE = 5, 0.448
 local SIDES = { "before", "after" }
-local TIMEOUT = "2s" -- For the answers of other members, as for any inspection.
 
 --- Returns the samples of an open channel, oldest first. The last one has the current totals.
 ---@param channel neap.Channel
@@ -220,30 +220,22 @@ function effect.answer(channel, epoch, age)
   return periods
 end
 
--- Returns a checked copy of an answer. Raises an error if it lacks a period that `own` has.
-local function read_answer(answer, own)
-  local periods = {}
-  for _, side in ipairs(SIDES) do
-    periods[side] = own[side] and { measures.check_totals(answer[side][1]) }
-    for index = 2, own[side] and answer[side][2] and PARTS + 1 or 0 do
-      periods[side][index] = measures.check_totals(answer[side][index])
-    end
-  end
-  return periods
-end
+local PERIOD = shape.where(shape.list(measures.INCREASE), "a period with all parts or none",
+  function(period) return #period == 1 or #period == PARTS + 1 end)
 
 -- Adds the totals of the other members to `periods`, and names all in `result`. Yields.
 local function add_other_members(channel, result, periods)
   local entry, names, missing = result.entry, { channel.name }, {}
   local request = { "periods", entry.epoch or false, channel[PRIVATE].world:now() - entry.time }
-  local replies, _, _, partial = channel:call(nil, Services.INSPECT, request,
-    { loopback = false, timeout = TIMEOUT })
-  for _, reply in ipairs(replies or partial) do
-    local ok, other = pcall(read_answer, reply.value, periods)
-    table.insert(ok and names or missing, reply.member)
-    for _, side in ipairs(ok and keys.sorted(other) or {}) do
+  local reply_shape = shape.record { before = periods.before and PERIOD,
+    after = periods.after and PERIOD }
+  local replies = inquiry.ask_each(channel, nil, request, reply_shape,
+    { loopback = false, timeout = inquiry.TIMEOUT })
+  for _, reply in ipairs(replies) do
+    table.insert(reply.code and missing or names, reply.member)
+    for _, side in ipairs(keys.sorted(reply.value or {})) do
       for index, totals in ipairs(keys.copy(periods[side])) do
-        local more = other[side][index]
+        local more = reply.value[side][index]
         periods[side][index] = more and measures.sum({ totals, more }, true)
       end
     end
@@ -251,8 +243,8 @@ local function add_other_members(channel, result, periods)
   table.sort(names)
   result.member = format.names(names)
   if not missing[1] then return end
-  table.insert(result.notes, ("Without %s: no answer, no samples from both periods, or an older "
-    .. "release."):format(format.names(missing)))
+  table.insert(result.notes, ("Without %s: no answer, or no samples from both periods.")
+    :format(format.names(missing)))
 end
 
 --- The result of stack:effect. Its array part has one `{ name, label, unit, before, after,

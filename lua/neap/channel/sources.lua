@@ -17,6 +17,7 @@ local keys = require "neap.base.keys"
 local loader = require "neap.stack.loader"
 local modules = require "neap.stack.modules"
 local outdated = require "neap.channel.outdated"
+local shape = require "neap.base.shape"
 local stacks = require "neap.stack"
 
 local sources = {}
@@ -108,50 +109,35 @@ function sources.answer(channel)
   return report
 end
 
-local function is_map_of(is_valid, map)
-  if type(map) ~= "table" then return false end
-  for _, value in keys.each(map) do -- any order: all must pass
-    if not is_valid(value) then return false end
-  end
-  return true
+-- The strings of a report are compared and applied, so they stay exact. Code that shows one must
+-- escape it.
+local exact, optional, record = shape.string, shape.optional, shape.record
+local flag, time = optional(shape.flag), optional(shape.time)
+local absent = shape.where(shape.any, "absent", function() return false end)
+
+local function assignment(initial)
+  return record { text = exact, origin = exact, source = optional(exact), code = optional(exact),
+    epoch = time, incarnation = time, is_local = flag, secret_text = optional(absent),
+    initial = optional(initial) }
 end
 
-local function is_assignment(value)
-  return type(value) == "table" and type(value.text) == "string" and type(value.origin) == "string"
-    and type(value.source or "") == "string" and value.secret_text == nil
-    and (not value.initial or is_assignment(value.initial))
-end
+local assignments = shape.map(exact, assignment(assignment(absent)))
+local layer_name = shape.where(exact, "a name", function(name) return name:find "^[%w_]+$" end)
+local file_digest = shape.where(exact, "a digest", function(text)
+  return text:find "^%x%x%x%x%x%x%x%x$"
+end)
+local configuration = shape.list(record { name = layer_name, class = exact, values = assignments,
+  origin = optional(exact), variant = optional(record { file = exact, build = exact }) },
+  C.NEAP_LAYERS_MAX)
 
-local function is_values(values) return is_map_of(is_assignment, values) end
-
-local function is_variant(variant)
-  return type(variant) == "table" and type(variant.file) == "string"
-    and type(variant.build) == "string"
-end
-
-local function is_layer(layer)
-  return type(layer) == "table" and type(layer.name) == "string" and not layer.name:find "[^%w_]"
-    and type(layer.class) == "string" and is_values(layer.values)
-    and (layer.variant == nil or is_variant(layer.variant))
-end
-
-local function is_digest(value)
-  return type(value) == "string" and #value == 8 and not value:find "%X"
-end
-
-local function is_outdated_file(file)
-  return type(file) == "table" and type(file.layer) == "string" and type(file.text) == "string"
-    and type(file.problem or "") == "string"
-end
-
---- Tests whether another member's reply has the form of a result of sources.answer.
-function sources.is_report(reply)
-  return type(reply) == "table" and is_map_of(is_layer, reply.layers) and #reply.layers > 0
-    and #reply.layers <= C.NEAP_LAYERS_MAX and #reply.layers == #keys.sorted(reply.layers)
-    and is_map_of(is_values, reply.with) and type(reply.incarnation) == "number"
-    and is_digest(reply.joined_file) and is_digest(reply.current_file)
-    and is_map_of(is_outdated_file, reply.outdated)
-end
+--- The shape of a result of sources.answer.
+sources.REPORT = record {
+  layers = shape.where(configuration, "a stack", function(layers) return layers[1] end),
+  with = shape.map(exact, assignments), incarnation = shape.time,
+  joined_file = file_digest, current_file = file_digest,
+  outdated = shape.list(record { layer = exact, text = exact, problem = optional(exact),
+    is_code = flag, is_foreign = flag }),
+}
 
 --- Returns the configuration of `description`, with the member's join option `with` applied. Each
 --- layer also has `in_file.values`, which are its values without that option.

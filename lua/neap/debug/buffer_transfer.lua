@@ -6,16 +6,14 @@
 --     { "select", request }    copies an excerpt, and returns its description and the copy's id
 --     { "read", id, offset }   returns the next chunk of that copy
 --
--- The client does not trust the answers. It checks their types and sizes, and makes their text safe
--- for a terminal. Its functions take `ask`, which sends one request and returns the answer.
+-- The client does not trust the answers. Its functions take ask(request, shape), which sends one
+-- request, and returns the checked answer or raises an error.
 
 local C = require "neap.base.cdef"
-local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
-local format = require "neap.base.format"
 local introspect = require "neap.runtime.introspect"
-local keys = require "neap.base.keys"
 local packet_buffer = require "neap.channel.packet_buffer"
+local shape = require "neap.base.shape"
 local time_slice = require "neap.base.time_slice"
 
 local buffer_transfer = {}
@@ -23,7 +21,6 @@ local buffer_transfer = {}
 local CHUNK_BYTES = 32000 -- Fits in a message even on a stack without fragmentation.
 local MAX_COPIES = 4 -- Copies that are kept for clients; older ones are freed.
 local COPY_LIFETIME = 30e9 -- Nanoseconds. A copy has plaintext, and its client may have given up.
-local MAX_TEXT_BYTES = 200
 
 --- The largest `history` of a request, in bytes.
 buffer_transfer.MAX_EXCERPT_BYTES = 2 ^ 22
@@ -109,23 +106,21 @@ end
 
 -- ---- Client -------------------------------------------------------------------------------------
 
-local function expect(condition, what)
-  if not condition then error(("its answer is malformed (%s)"):format(what), 0) end
-end
+local number, text, optional = shape.range(0, 2 ^ 63), shape.text, shape.optional
 
-local function check_number(value, what)
-  expect(type(value) == "number" and value >= 0 and value < 2 ^ 63, what)
-  return value
-end
-
-local function check_text(value, what)
-  expect(type(value) == "string", what)
-  return format.printable(value, MAX_TEXT_BYTES)
-end
-
-local function check_table(value, what)
-  expect(type(value) == "table", what)
-  return value
+-- Returns the shape of the answer to "select".
+local function excerpt_shape(history)
+  -- An excerpt around an anchor is half as long again, and consists of whole blocks.
+  local max_size = math.ceil(1.5 * history + 4 * C.NEAP_BUFFER_BLOCK_BYTES)
+  local fields = shape.record { id = number, size = shape.integer(0, max_size), since = number,
+    oldest = number, begins = number, ends = number, now = number, ago = number,
+    truncated = shape.flag, anchor = optional(shape.record { from = text, seqno = number }),
+    address = text, group = optional(text), stack = optional(text), view = optional(text),
+    names = shape.map(text, text), layers = shape.list(text, C.NEAP_LAYERS_MAX) }
+  local excerpt = shape.where(fields, "an excerpt of the past", function(copy)
+    return copy.ends <= copy.now
+  end)
+  return function(answer, path) return answer ~= false and excerpt(answer, path) or nil end
 end
 
 --- Switches a member's buffer. Raises an error if the answer is malformed.
@@ -133,9 +128,7 @@ end
 ---@param setting? boolean|neap.SizeLike as for packet_buffer.set
 ---@return number bytes the size of the buffer, or 0 if it is off
 function buffer_transfer.switch(ask, setting)
-  local bytes = ask { "switch", setting }
-  expect(argument.is_integer(bytes, 0, 2 ^ 32), "size")
-  return bytes
+  return ask({ "switch", setting }, shape.integer(0, 2 ^ 32))
 end
 
 --- Has a member copy an excerpt of its buffer. Raises an error if the answer is malformed.
@@ -144,33 +137,7 @@ end
 ---@return debug.Excerpt? excerpt nil if the buffer is off. It lacks `bytes`, but has their `size`,
 ---  the copy's `id`, and the member's `address`, `group`, `names`, `stack`, `layers` and `view`.
 function buffer_transfer.select(ask, request)
-  local answer = ask { "select", request }
-  if answer == false then return nil end
-  check_table(answer, "not a table")
-  local excerpt = { truncated = answer.truncated == true, names = {}, layers = {} }
-  for _, field in ipairs { "id", "size", "since", "oldest", "begins", "ends", "now", "ago" } do
-    excerpt[field] = check_number(answer[field], field)
-  end
-  expect(excerpt.ends <= excerpt.now, "ends")
-  -- An excerpt around an anchor is half as long again, and consists of whole blocks.
-  expect(argument.is_integer(excerpt.size, 0,
-    1.5 * request.history + 4 * C.NEAP_BUFFER_BLOCK_BYTES), "size")
-  excerpt.address = check_text(answer.address, "address")
-  for _, field in ipairs { "group", "stack", "view" } do
-    if answer[field] ~= nil then excerpt[field] = check_text(answer[field], field) end
-  end
-  for address, name in keys.each(check_table(answer.names, "names")) do -- any order: a copy
-    excerpt.names[check_text(address, "names")] = check_text(name, "names")
-  end
-  for index, name in ipairs(check_table(answer.layers, "layers")) do
-    excerpt.layers[index] = check_text(name, "layers")
-  end
-  if answer.anchor ~= nil then
-    local anchor = check_table(answer.anchor, "anchor")
-    excerpt.anchor = { from = check_text(anchor.from, "anchor"),
-      seqno = check_number(anchor.seqno, "anchor") }
-  end
-  return excerpt
+  return ask({ "select", request }, excerpt_shape(request.history))
 end
 
 --- Reads the copy that buffer_transfer.select has described into `excerpt.bytes`. Raises an error
@@ -180,10 +147,9 @@ end
 function buffer_transfer.read(ask, excerpt)
   local chunks = {}
   for offset = 0, math.max(excerpt.size - 1, 0), CHUNK_BYTES do
-    local chunk = ask { "read", excerpt.id, offset }
-    expect(type(chunk) == "string" and #chunk == math.min(CHUNK_BYTES, excerpt.size - offset),
-      "length of a chunk")
-    chunks[#chunks + 1] = chunk
+    local length = math.min(CHUNK_BYTES, excerpt.size - offset)
+    local chunk = shape.where(shape.string, length .. " bytes", function(s) return #s == length end)
+    chunks[#chunks + 1] = ask({ "read", excerpt.id, offset }, chunk)
   end
   excerpt.bytes = table.concat(chunks)
 end

@@ -14,6 +14,7 @@ local buffer_transfer = require "neap.debug.buffer_transfer"
 local dissect = require "neap.wire.dissect"
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
+local inquiry = require "neap.channel.inquiry"
 local samples = require "neap.debug.samples"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
@@ -79,17 +80,9 @@ local function check_member(what, names, name)
   errors.raise("%s: unknown member '%s'%s", what, tostring(name), suggest.nearest(name, names))
 end
 
-local function attempt(f, name)
-  local ok, value = pcall(f, name)
-  if ok then return { name = name, value = value } end
-  local text = tostring(value):gsub("^[^\n]-:%d+: ", ""):gsub("^%?: ", "")
-  return { name = name, problem = format.printable(text:match "^[^\n]*") }
-end
-
--- Calls f(name) for all names concurrently. Returns `{ name, value }` or `{ name, problem }` each.
+-- Returns the results of inquiry.each. Yields, and can be cancelled.
 local function for_each_member(world, names, f)
-  local results = {}
-  local done = world:spawn_each(names, function(name, index) results[index] = attempt(f, name) end)
+  local done, results = inquiry.each(world, names, f)
   time_slice.wait(world, done)
   return results
 end
@@ -118,10 +111,10 @@ local function new_ask(channel, name, fetch, share)
   local limit = fetch.deadline and math.max(fetch.deadline - world:now(), 0) * share
     or MEMBER_TIMEOUT
   local deadline = world:now() + limit
-  return function(request)
+  return function(request, shape)
     if fetch.is_over then error("cancelled", 0) end
     local ok, answer = pcall(remote.ask, channel, name, request,
-      fetch.deadline and quantity.time_left(deadline, world:now()))
+      fetch.deadline and quantity.time_left(deadline, world:now()), shape)
     if name ~= channel.name and world:now() >= deadline then
       error("timed out after " .. (fetch.timeout or quantity.time(limit)), 0)
     end
@@ -147,7 +140,7 @@ local function fetch_excerpts(channel, fetch, lead, anchor)
     request.anchor, request.ago = request.anchor or first.value.anchor, first.value.ago
   end
   return for_each_member(world, names, function(name)
-    if name == lead and first.problem then error(first.problem, 0) end
+    if name == lead and first.code then return nil, first.code, first.detail end
     local ask, excerpt = new_ask(channel, name, fetch, 1), first.value
     if name ~= lead then excerpt = buffer_transfer.select(ask, request) end
     if excerpt then buffer_transfer.read(ask, excerpt) end
@@ -240,13 +233,13 @@ local function collect(what, channel, fetch, options)
   if not ok then error(results, 0) end
   local budget = math.max(MAX_TOTAL_RESTORED / #results, MIN_RESTORED)
   for _, result in ipairs(results) do
-    if result.problem then
-      problems[result.problem] = problems[result.problem] or {}
-      table.insert(problems[result.problem], result.name)
+    if result.code then
+      problems[result.detail] = problems[result.detail] or {}
+      table.insert(problems[result.detail], result.member)
     elseif not result.value then
-      off[#off + 1] = result.name
+      off[#off + 1] = result.member
     else
-      inputs[#inputs + 1] = to_observer(result.name, result.value, budget)
+      inputs[#inputs + 1] = to_observer(result.member, result.value, budget)
       for address, name in keys.each(result.value.names) do -- any order: independent entries
         names[address] = names[address] or name
       end
@@ -421,19 +414,19 @@ function live.packet_buffer(channel, setting, options)
   local names = options.all and not options.member and member_names(channel)
     or { options.member or channel.name }
   local function switch(name)
-    return buffer_transfer.switch(function(request) return remote.ask(channel, name, request) end,
-      setting)
+    local function ask(request, shape) return remote.ask(channel, name, request, nil, shape) end
+    return buffer_transfer.switch(ask, setting)
   end
   local results
   if not names[2] and names[1] == channel.name then
-    results = { { name = channel.name, value = switch(channel.name) } }
+    results = { { member = channel.name, value = switch(channel.name) } }
   else
     world:check_can_wait "packet_buffer"
     results = for_each_member(world, names, switch)
   end
   local rows = {}
   for index, result in ipairs(results) do
-    rows[index] = { name = result.name, buffer = result.problem or result.value == 0 and "off"
+    rows[index] = { name = result.member, buffer = result.detail or result.value == 0 and "off"
       or quantity.size(result.value) }
   end
   return rows

@@ -23,13 +23,12 @@
 
 local Options = require "neap.base.options"
 local Services = require "neap.channel.services"
-local Survey = require "neap.debug.why.survey"
 local attribute = require "neap.runtime.attribute"
 local buffer_transfer = require "neap.debug.buffer_transfer"
 local errors = require "neap.base.errors"
 local exposed = require "neap.channel.exposed"
 local ffi = require "ffi"
-local format = require "neap.base.format"
+local inquiry = require "neap.channel.inquiry"
 local samples = require "neap.debug.samples"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
@@ -38,6 +37,7 @@ local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
 local reference = require "neap.stack.reference"
 local result = require "neap.runtime.result"
+local shape = require "neap.base.shape"
 local sources = require "neap.channel.sources"
 local stack_proxy = require "neap.channel.stack_proxy"
 local suggest = require "neap.base.suggest"
@@ -45,9 +45,6 @@ local to_text = require "neap.base.to_text"
 
 local remote = {}
 
-local SERVICE = Services.INSPECT
-local DEFAULT_TIMEOUT = "2s"
-local MAX_ERROR_BYTES = 1000
 -- An honest reading is within these limits, even with its notes about cuts.
 local RECEIVED = { values = 3 * layer_state.REMOTE.values, bytes = 2 * layer_state.REMOTE.bytes }
 
@@ -176,17 +173,21 @@ end
 -- metatable keeps them alive.
 local queries, caches = setmetatable({}, { __mode = "kv" }), setmetatable({}, { __mode = "kv" })
 
--- Checks of replies, whose lists are bounded by the size of a call's result.
-local read = Survey.readers
-local check_names, check_table = read.list(read.text, math.huge), read.record {}
-local function check_fields(value, path)
-  check_table(value, path)
-  check_names(keys.sorted(value), "the keys of " .. path)
-end
-local check_view = read.optional(read.record { id = read.text, members = check_names })
-local check_result = read.record { order = read.optional(check_names) }
-local check_layer = read.record { values = check_fields, ops = check_names, text = read.text,
-  class = read.optional(read.text), state = read.optional(check_names) }
+-- The shapes of replies. A proxy returns the member's values exactly, as a channel would, so code
+-- that prints them must escape them. Their lists are bounded by the size of a call's result.
+local any, exact = shape.any, shape.string
+local NAMES, FIELD_VALUES = shape.list(exact), shape.map(exact, any)
+local RESULT = shape.record { value = any, order = shape.optional(NAMES), code = any, detail = any }
+local LAYER = shape.record { values = FIELD_VALUES, ops = NAMES, text = exact, class = exact,
+  state = NAMES, is_lua = shape.flag }
+local READING = shape.record { value = any, is_cut = shape.flag }
+local EXPOSED_NAMES = shape.list(shape.where(exact, "a name", function(name)
+  return keys.is_name(name) and #name <= exposed.MAX_NAME_BYTES
+end), exposed.MAX_NAMES)
+local check_view = shape.optional(shape.record { id = exact, members = NAMES })
+
+-- Keeps all the fields of a view, although only those that the REPL relies on are checked.
+local function whole_view(view, path) return check_view(view, path) and view end
 
 local function new_proxy(fields, class, query, cache)
   queries[fields], caches[fields] = query, cache
@@ -196,22 +197,15 @@ local function new_proxy(fields, class, query, cache)
 end
 
 -- Returns a function that sends an inspection request to member `name` and waits for the reply. All
--- its calls share one deadline, which is `limit` from now. Its second argument is a reader that
--- must accept the reply, if any.
+-- its calls share one deadline, which is `limit` from now. Its second argument is the shape of
+-- the reply.
 local function new_query(channel, name, limit)
   local world = introspect.world(channel)
   local deadline = world:now() + quantity.limit(limit)
-  return function(path, check)
+  return function(path, reply_shape)
     local timeout = quantity.time_left(deadline, world:now())
-    local value, code, detail = channel:call(name, SERVICE, path, { timeout = timeout })
-    if not code and check then
-      local is_valid, problem = pcall(check, value, "reply")
-      if not is_valid then errors.raise("%s sent a malformed reply: %s", name, problem) end
-    end
+    local value, code, detail = inquiry.ask(channel, name, path, reply_shape, timeout)
     if not code then return value end
-    if to_text(detail):find(Services.UNKNOWN_REQUEST .. "table", 1, true) then
-      errors.raise("%s runs an older version of Neap, which does not know this request", name)
-    end
     if code == "timeout" then
       errors.raise("timed out after %s", tostring(quantity.time(quantity.ns(limit))))
     end
@@ -219,7 +213,7 @@ local function new_query(channel, name, limit)
       errors.raise "it cannot be asked over raft; attach to its process"
     end
     if code == "left" then errors.raise("%s left the view before it answered", name) end
-    errors.raise("%s", format.printable(to_text(detail or code), MAX_ERROR_BYTES))
+    errors.raise("%s", detail)
   end
 end
 
@@ -229,10 +223,12 @@ end
 ---@param name string
 ---@param request string|table
 ---@param timeout? neap.DurationLike default "2s"
+---@param reply_shape? Shape without it, the caller must check the answer
 ---@return any value
-function remote.ask(channel, name, request, timeout)
-  if name == channel.name then return remote.answer(channel, request) end
-  return new_query(channel, name, timeout or DEFAULT_TIMEOUT)(request)
+function remote.ask(channel, name, request, timeout, reply_shape)
+  reply_shape = reply_shape or any
+  if name == channel.name then return reply_shape(remote.answer(channel, request), "reply") end
+  return new_query(channel, name, timeout or inquiry.TIMEOUT)(request, reply_shape)
 end
 
 local function reject_write()
@@ -250,13 +246,13 @@ function Layer.__index(self, key)
     if op == key then
       return function(_, argument)
         local reply = queries[self](("%s:%s %s"):format(cache.name, op, to_text(argument or "")),
-          check_result)
+          RESULT)
         if reply.code then return reply.value, reply.code, reply.detail end
         return result.wrap(reply.value, reply.order)
       end
     end
   end
-  if keys.set(cache.state)[key] then return queries[self](cache.name .. "." .. key) end
+  if keys.set(cache.state)[key] then return queries[self](cache.name .. "." .. key, any) end
   if cache.is_lua then return nil end -- A field of its state that is now nil.
   local names = keys.sorted(cache.values)
   for _, op in ipairs(cache.ops) do names[#names + 1] = op end
@@ -283,36 +279,35 @@ local function layer_proxy(self, name)
   local layers = caches[self]
   if not layers[name] then
     local query = queries[self]
-    local snapshot = query(name, check_layer)
-    layers[name] = new_proxy({}, Layer, query, { name = name, values = snapshot.values,
-      ops = snapshot.ops, text = snapshot.text, class = snapshot.class,
-      state = snapshot.state or {}, is_lua = snapshot.is_lua })
+    local snapshot = query(name, LAYER)
+    snapshot.name = name
+    layers[name] = new_proxy({}, Layer, query, snapshot)
   end
   return layers[name]
 end
 
 local Stack = { __newindex = reject_write }
-local CHECKS = { layers = check_names, metrics = check_table, journal = read.text,
-  show = read.text }
-for _, path in ipairs { "layers", "applied", "journal", "metrics", "show" } do
-  stack_methods[path] = function(self) return queries[self](path, CHECKS[path]) end
+local STACK_REPLIES = { layers = NAMES, applied = any, journal = exact, show = exact,
+  metrics = shape.map(any, any) }
+for path, reply_shape in keys.each(STACK_REPLIES) do -- any order: independent
+  stack_methods[path] = function(self) return queries[self](path, reply_shape) end
 end
 
-function stack_methods.effect(self, n) return queries[self]({ "effect", n }, read.text) end
+function stack_methods.effect(self, n) return queries[self]({ "effect", n }, exact) end
 
 function Stack.__index(self, key) return stack_methods[key] or layer_proxy(self, key) end
 
 local Member = { __newindex = reject_write }
 
-function Member.view(self) return queries[self]("view", check_view) end
-function Member.why(self) return queries[self]("why", read.text) end
-function Member.params(self) return queries[self]("params", check_fields) end
+function Member.view(self) return queries[self]("view", whole_view) end
+function Member.why(self) return queries[self]("why", exact) end
+function Member.params(self) return queries[self]("params", shape.map(exact, exact)) end
 
 local FIELDS = keys.set { "name", "address", "group" }
 
 function Member.__index(self, key)
   if Member[key] then return Member[key] end
-  if FIELDS[key] then return queries[self](key) end
+  if FIELDS[key] then return queries[self](key, exact) end
   return layer_proxy(rawget(self, "stack"), key)
 end
 
@@ -340,13 +335,13 @@ function remote.member(channel, name, options)
     errors.raise("remote.member: expected a member name, got %s", type(name))
   end
   options = Options.check("remote.member", options, { timeout = "any" })
-  local query = new_query(channel, name, options.timeout or DEFAULT_TIMEOUT)
+  local query = new_query(channel, name, options.timeout or inquiry.TIMEOUT)
   return new_proxy({ stack = new_proxy({}, Stack, query, {}) }, Member, query)
 end
 
-local function request(member, path, check)
+local function request(member, path, reply_shape)
   if introspect.is_channel(member) then return remote.answer(member, path) end
-  return queries[member](path, check)
+  return queries[member](path, reply_shape)
 end
 
 --- Runs a read-only command of the REPL at another member, and returns its result. Yields.
@@ -356,7 +351,7 @@ end
 ---@return string|table result text, except for a view
 function remote.run(proxy, name, argument)
   local path = handlers[name] and name or { "query", name, argument }
-  return request(proxy, path, name == "view" and check_view or read.text)
+  return request(proxy, path, name == "view" and whole_view or exact)
 end
 
 --- Like exposed.read, for a member that may be in another process.
@@ -364,7 +359,7 @@ end
 ---@param path any[]
 ---@return { value: any, is_cut: boolean? } reading
 function remote.read_exposed(member, path)
-  local reply = request(member, { "exposed", path }, check_table)
+  local reply = request(member, { "exposed", path }, READING)
   local value, is_cut = layer_state.copy_data(reply.value, RECEIVED)
   return { value = value, is_cut = is_cut or reply.is_cut == true }
 end
@@ -372,16 +367,7 @@ end
 --- Like exposed.names, for a member that may be in another process.
 ---@param member table a channel, or a proxy from remote.member
 ---@return string[] names
-function remote.exposed_names(member)
-  local names = {}
-  for index, name in ipairs(request(member, { "exposed" }, check_table)) do
-    if index > exposed.MAX_NAMES or not keys.is_name(name) or #name > exposed.MAX_NAME_BYTES then
-      errors.raise "the reply has a malformed list of exposed names"
-    end
-    names[index] = name
-  end
-  return names
-end
+function remote.exposed_names(member) return request(member, { "exposed" }, EXPOSED_NAMES) end
 
 --- Tests whether `name` can only mean an exposed value of a member, and not a layer or a field.
 ---@param channel neap.Channel a member of this process
@@ -391,7 +377,6 @@ end
 function remote.means_exposed(channel, member, name)
   if exposed.is_reserved(channel, name) then return false end
   return exposed.has(channel, name) or not keys.set(member.stack:layers())[name]
-    and (pcall(remote.exposed_names, member)) -- An older version has only layers.
 end
 
 --- Answers a request of another member. Yields.

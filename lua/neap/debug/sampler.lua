@@ -4,7 +4,6 @@
 -- the innermost function of the application on the stack, together with the outermost one, which is
 -- the handler. Neap's functions and C functions thus count for the function that has called them.
 
-local Survey = require "neap.debug.why.survey"
 local World = require "neap.runtime.world"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
@@ -12,6 +11,7 @@ local format = require "neap.base.format"
 local keys = require "neap.base.keys"
 local loop = require "neap.runtime.loop"
 local profile = require "jit.profile"
+local shape = require "neap.base.shape"
 local text = require "neap.debug.why.text"
 
 local sampler = {}
@@ -81,11 +81,10 @@ function sampler.start(world)
   return read, function() if is_installed(on_sample) then profile.stop() end end
 end
 
-local read = Survey.readers
-local read_row = read.record { samples = read.number, place = read.text,
-  caller = read.optional(read.text) }
-local read_reply = read.record { rows = read.list(read_row, MAX_ROWS), total = read.number,
-  own = read.number, cpu = read.number, elapsed = read.number }
+local read_row = shape.record { samples = shape.number, place = shape.text,
+  caller = shape.optional(shape.text) }
+local read_reply = shape.record { rows = shape.cut_list(read_row, MAX_ROWS), total = shape.number,
+  own = shape.number, cpu = shape.number, elapsed = shape.number }
 
 --- Formats the figures, which may come from another member. Raises an error if they are malformed.
 ---@param reply any

@@ -5,9 +5,9 @@
 -- as ages, so the members' clocks need not agree. An answer is untrusted input.
 
 local effect = require "neap.channel.effect"
-local format = require "neap.base.format"
 local measures = require "neap.runtime.measures"
 local reconfig = require "neap.channel.reconfig"
+local shape = require "neap.base.shape"
 
 local samples = {}
 
@@ -54,45 +54,42 @@ function samples.answer(channel)
   return answer
 end
 
-local function to_number(value)
-  return type(value) == "number" and value >= 0 and value < 2 ^ 63 and value
-end
+local VALUES = shape.cut_list(shape.range(-2 ^ 63, 2 ^ 63), MAX_INTERVALS)
+local CHANGE = shape.record { age = shape.time, epoch = shape.optional(shape.time),
+  text = shape.text }
+local ANSWER = shape.record { span = shape.time, ends = shape.cut_list(shape.time, MAX_INTERVALS),
+  series = shape.cut_list(VALUES, #measures.SAMPLED), -- Their number depends on the release.
+  views = shape.cut_list(shape.time, MAX_CHANGES), changes = shape.cut_list(CHANGE, MAX_CHANGES) }
 
--- `delay` is the age of the answer itself, in ns.
+-- `delay` is the age of the answer itself, in ns. Raises an error if the answer is invalid.
 local function read_answer(name, answer, delay)
-  local span = assert(to_number(answer.span))
-  local member = { name = name, span = span + delay, delay = delay, ends = {}, series = {} }
-  for i = 1, math.min(#answer.ends, MAX_INTERVALS) do
-    member.ends[i] = assert(to_number(answer.ends[i])) + delay
-  end
+  answer = ANSWER(answer, "answer")
+  local span = answer.span
+  local member = { name = name, span = span + delay, delay = delay, ends = {}, series = {},
+    views = {} }
+  for i, age in ipairs(answer.ends) do member.ends[i] = age + delay end
   for index in ipairs(measures.SAMPLED) do
-    local series = answer.series[index] or {} -- An older release has fewer measures.
-    member.series[index] = {}
-    for i = 1, #member.ends do member.series[index][i] = to_number(series[i]) end
+    local given, values = answer.series[index] or {}, {}
+    for i = 1, #member.ends do values[i] = (given[i] or NO_VALUE) >= 0 and given[i] end
+    member.series[index] = values
   end
-  member.views = {}
-  for i = 1, math.min(#answer.views, MAX_CHANGES) do
-    member.views[i] = math.min(assert(to_number(answer.views[i])), span) + delay
+  for i, age in ipairs(answer.views) do member.views[i] = math.min(age, span) + delay end
+  for _, change in ipairs(answer.changes) do
+    change.age, change.epoch = math.min(change.age, span) + delay, change.epoch or false
   end
-  local changes = {}
-  for i = 1, math.min(#answer.changes, MAX_CHANGES) do
-    local change = answer.changes[i]
-    changes[i] = { age = math.min(assert(to_number(change.age)), span) + delay,
-      epoch = to_number(change.epoch), text = format.printable(change.text, MAX_TEXT_BYTES) }
-  end
-  return member, changes
+  return member, answer.changes
 end
 
 --- Combines the members' answers. A group-wide change is listed once.
----@param results table[] `{ name, value }` or `{ name, problem }` for each member, with `age` in
----  ns if the answer is older than the report
+---@param results table[] an InquiryResult for each member, whose `value` is not yet checked, with
+---  `age` in ns if the answer is older than the report
 ---@return table data `measures`, `members` and `changes`, for the page
 ---@return string[] missing the members without a valid answer
 function samples.combine(results)
   local data, missing, listed = { measures = measures.SAMPLED, members = {}, changes = {} }, {}, {}
   for _, result in ipairs(results) do
-    local ok, member, changes = pcall(read_answer, result.name, result.value, result.age or 0)
-    if ok then table.insert(data.members, member) else table.insert(missing, result.name) end
+    local ok, member, changes = pcall(read_answer, result.member, result.value, result.age or 0)
+    if ok then table.insert(data.members, member) else table.insert(missing, result.member) end
     for _, change in ipairs(ok and changes or {}) do
       if (listed[change.epoch] or member) == member then table.insert(data.changes, change) end
       if change.epoch then listed[change.epoch] = listed[change.epoch] or member end

@@ -2,7 +2,7 @@
 --
 -- The figures of the members in this process, which in a simulation are all members, are read
 -- directly. Members in other processes are asked for their rows by concurrent RPCs. Their replies
--- are untrusted, so read_row validates them.
+-- are untrusted, so ROW checks them.
 
 local Activity = require "neap.channel.activity"
 local Snapshot = require "neap.debug.why.snapshot"
@@ -11,10 +11,12 @@ local application = require "neap.debug.why.application"
 local applied_files = require "neap.channel.applied_files"
 local core = require "neap.core"
 local format = require "neap.base.format"
+local inquiry = require "neap.channel.inquiry"
 local introspect = require "neap.runtime.introspect"
 local json = require "neap.base.json"
 local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
+local shape = require "neap.base.shape"
 
 local status = {}
 
@@ -46,9 +48,9 @@ local CANNOT_ASK_RAFT = "cannot be asked over raft; see why(), or run `neap stat
 ---@field loop_lag_seconds? number The longest delay of its event loop in up to the last five
 ---  minutes; nil in a simulation.
 ---@field heap_bytes? integer The Lua heap of its process, with garbage; nil in a simulation.
----@field release? string Its version of Neap; nil for 0.3.0, which does not tell.
+---@field release? string Its version of Neap.
 ---@field file? string A digest of the stack file that it runs: the one that was applied to it last,
----  or else that of its join. nil for release 0.3.0.
+---  or else that of its join.
 ---@field warnings string[] Its warnings, which are printed below the table.
 
 -- ---- Rows ---------------------------------------------------------------------------------------
@@ -114,14 +116,13 @@ function status.answer(channel)
   return local_row(Snapshot.of((introspect.world(channel))), channel)
 end
 
-local read = Survey.readers
-local figure = read.optional(read.number)
-local read_row = read.record {
-  problem = read.optional(read.text), view = read.optional(read.text), view_size = figure,
+local figure = shape.optional(shape.number)
+local ROW = shape.record {
+  problem = shape.optional(shape.text), view = shape.optional(shape.text), view_size = figure,
   sent_per_second = figure, received_per_second = figure, retransmissions_per_second = figure,
   queue_bytes = figure, handler_share = figure, handler_seconds = figure, handler_errors = figure,
-  loop_lag_seconds = figure, heap_bytes = figure, warnings = read.optional(read.lines),
-  release = read.optional(read.text), file = read.optional(read.text),
+  loop_lag_seconds = figure, heap_bytes = figure, warnings = shape.optional(shape.lines),
+  release = shape.optional(shape.text), file = shape.optional(shape.text),
 }
 
 -- Explains why a member of this process or simulation has no open channel, and so no figures.
@@ -141,8 +142,8 @@ local function remote_row(snapshot, other, survey)
     return { problem = ("cannot be asked, because %s has stopped"):format(other.channel.name) }
   end
   local reply = survey.by_address[other.address]
-  if reply.code == "timeout" then return { problem = "no answer within " .. survey.timeout } end
-  return reply.report or { problem = "cannot be asked: " .. (reply.detail or reply.code) }
+  if reply.code == "timeout" then return { problem = "no answer within " .. inquiry.TIMEOUT } end
+  return reply.report or { problem = "cannot be asked: " .. reply.detail }
 end
 
 -- ---- The table ----------------------------------------------------------------------------------
@@ -173,10 +174,10 @@ end
 
 -- Returns a line that lists the members by their value of a field, if they differ. On a raft stack,
 -- each host can only show its own, so that is listed too.
-local function compare_rows(rows, field, plural, default)
+local function compare_rows(rows, field, plural)
   local values, names, is_incomplete = {}, {}, false
   for _, row in ipairs(rows) do
-    local value = not row.problem and (row[field] or default)
+    local value = not row.problem and row[field]
     if value and not names[value] then values[#values + 1], names[value] = value, {} end
     if value then table.insert(names[value], row.name) end
     is_incomplete = is_incomplete or row.problem == CANNOT_ASK_RAFT
@@ -199,7 +200,7 @@ function Status:__tostring()
     table.insert(rows, cells(row))
     for _, line in ipairs(row.warnings) do table.insert(lines, format.printable(line)) end
   end
-  lines[#lines + 1] = compare_rows(self, "release", "releases", "an older build")
+  lines[#lines + 1] = compare_rows(self, "release", "releases")
   lines[#lines + 1] = compare_rows(self, "file", "stack files")
   table.insert(lines, 1, format.columns(rows))
   return table.concat(lines, "\n")
@@ -228,7 +229,7 @@ function status.of(world, group, expected)
   local others, survey = Survey.remote_members(snapshot), nil
   if others[1] and not snapshot.sim then
     world:check_can_wait "status"
-    survey = Survey.take(snapshot, "status", function(reply) return read_row(reply, "reply") end)
+    survey = Survey.take(snapshot, function(other) return Survey.ask(other, "status", ROW) end)
   end
   for _, other in ipairs(others) do add(other.name, remote_row(snapshot, other, survey)) end
   for _, name in ipairs(expected) do

@@ -6,10 +6,10 @@
 -- frame of the application, and are left out.
 
 local Snapshot = require "neap.debug.why.snapshot"
-local Survey = require "neap.debug.why.survey"
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
 local keys = require "neap.base.keys"
+local shape = require "neap.base.shape"
 local text = require "neap.debug.why.text"
 
 local tasks = {}
@@ -78,10 +78,9 @@ function tasks.list(world, name)
   return { total = #list, rows = { unpack(list, 1, MAX_TASKS) } }
 end
 
-local read = Survey.readers
-local read_row = read.record { member = read.text, task = read.text, waits_in = read.text,
-  ns = read.number, where = read.text }
-local read_reply = read.record { total = read.number, rows = read.list(read_row, MAX_TASKS) }
+local read_row = shape.record { member = shape.text, task = shape.text, waits_in = shape.text,
+  ns = shape.number, where = shape.text }
+local read_reply = shape.record { total = shape.number, rows = shape.cut_list(read_row, MAX_TASKS) }
 
 --- Formats a result of tasks.list, which may come from another member. Raises if it is malformed.
 ---@param reply any

@@ -3,6 +3,8 @@
 
 local Services = require "neap.channel.services"
 local State = require "neap.channel.state"
+local inquiry = require "neap.channel.inquiry"
+local shape = require "neap.base.shape"
 local show = require "neap.repl.show"
 
 local application = {}
@@ -32,7 +34,7 @@ local function provide_only_to_repls(channel, provide)
   -- The test lives as long as `provide`, which the channel holds, so it must not hold the channel.
   local weak = setmetatable({ channel = channel }, { __mode = "v" })
   State.restrict(provide, function(requester)
-    return weak.channel:call(requester, inspect, IS_REPL) == true
+    return inquiry.ask(weak.channel, requester, IS_REPL, shape.flag) == true
   end)
 end
 

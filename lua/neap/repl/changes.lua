@@ -104,7 +104,7 @@ local function list_exceptions(session, member, entry)
       and query.read(session, line.layer, line.name)
     seen[key] = true
     if results and not results.is_uniform then
-      for index, result in ipairs(results) do results[index] = result.name .. " " .. result.text end
+      for i, result in ipairs(results) do results[i] = result.member .. " " .. result.text end
       table.insert(lines, ("%s is now: %s"):format(key, table.concat(results, ", ")))
     end
   end

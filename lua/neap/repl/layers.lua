@@ -93,8 +93,8 @@ local function read_all(session, layer, name)
   local results, values, rows = query.read(session, layer, name), {}, {}
   if results.is_uniform then return results[1].value end
   for index, result in ipairs(results) do
-    if result.ok then values[result.name] = result.value end
-    rows[index] = { result.name, result.text }
+    values[result.member] = result.value
+    rows[index] = { result.member, result.text }
   end
   return setmetatable(values, { __tostring = function() return format.columns(rows) end })
 end

@@ -1,9 +1,7 @@
 -- The REPL's side of a profile, and of a trace at a member in another process. It polls a probe
 -- (debug/probe.lua), whose replies it does not trust.
 
-local Survey = require "neap.debug.why.survey"
 local errors = require "neap.base.errors"
-local first_line = require("neap.repl.commands.remote").first_line
 local format = require "neap.base.format"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
@@ -11,6 +9,7 @@ local probe = require "neap.debug.probe"
 local quantity = require "neap.base.quantity"
 local remote = require "neap.debug.remote"
 local sampler = require "neap.debug.sampler"
+local shape = require "neap.base.shape"
 local task = require "neap.repl.task"
 local time_slice = require "neap.base.time_slice"
 local trace = require "neap.debug.trace"
@@ -19,8 +18,6 @@ local probe_client = {}
 
 local POLL_INTERVAL = 200e6 -- Nanoseconds; short enough for a trace to seem live.
 local TIMEOUT = "10s" -- The member may well be blocked by a slow handler.
-
-local read = Survey.readers
 
 local function check_duration(kind, duration)
   if duration <= probe.MAX_TIME[kind] then return duration end
@@ -35,7 +32,7 @@ local function new_asker(channel, name)
   end
 end
 
-local function open(ask, request) return read.number(ask(request), "the reply") end
+local function open(ask, request) return shape.number(ask(request), "the reply") end
 
 -- Calls step(id) at intervals and after `duration`, and closes the probe. Ends early if the
 -- coroutine is cancelled. After an error, the probe is left to expire.
@@ -54,7 +51,7 @@ end
 -- Runs `f` as the task of a command, and names the member in its error.
 local function run(session, kind, name, f)
   local ok, result = pcall(task.run, session, kind, f)
-  if not ok then errors.raise("%s at %s: %s", kind, name, first_line(result)) end
+  if not ok then errors.raise("%s at %s: %s", kind, name, errors.first_line(result)) end
   return result
 end
 
@@ -75,17 +72,17 @@ end
 
 -- A seqno or view number that is too large for a Lua number is a string.
 local function read_serial(value, path)
-  return (type(value) == "string" and read.text or read.number)(value, path)
+  return (type(value) == "string" and shape.text or shape.number)(value, path)
 end
 
-local text, number = read.optional(read.text), read.optional(read.number)
-local serial = read.optional(read_serial)
-local read_event = read.record { time = read.number, text = read.text, kind = read.text,
+local text, number = shape.optional(shape.text), shape.optional(shape.number)
+local serial = shape.optional(read_serial)
+local read_event = shape.record { time = shape.number, text = shape.text, kind = shape.text,
   member = text, layer = text, label = text, header = text, type = text, from = text, to = text,
   coordinator = text, turn = number, count = number, bytes = number, seqno = serial, last = serial,
   view = serial }
-local read_events = read.record { events = read.list(read_event, probe.EVENTS_PER_REPLY),
-  dropped = read.number }
+local read_events = shape.record { events = shape.cut_list(read_event, probe.EVENTS_PER_REPLY),
+  dropped = shape.number }
 
 --- Starts a trace at a member in another process. Yields or runs the event loop until it has begun.
 ---@param session table a ReplSession
@@ -130,7 +127,7 @@ function probe_client.trace(session, options, owned)
   end
   local function follow(id)
     local ok, problem = pcall(poll, world, ask, id, duration, fetch)
-    is_over, t.failed = true, not ok and name .. ": " .. first_line(problem) or nil
+    is_over, t.failed = true, not ok and name .. ": " .. errors.first_line(problem) or nil
     show {}
   end
   return run(session, "trace", name, function()

@@ -7,6 +7,7 @@
 local ffi = require "ffi"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
+local shape = require "neap.base.shape"
 
 local measures = {}
 
@@ -133,6 +134,7 @@ local FIELDS = { "time", "sent", "received", "packets", "acks_sent", "acks_recei
 -- `goal_sum` and `goal_count` are those of a trial's goal, if that is a metric.
 local TOTALS = { "messages", "member_time", "cpu_messages", "goal_sum", "goal_count",
   unpack(FIELDS) }
+local MAX_TOTAL = 2 ^ 128 -- `retained` is a product of bytes and ns, which have 64 bits each.
 
 local sample = ffi.new "struct neap_sampled_totals" --[[@as table]]
 
@@ -160,19 +162,13 @@ function measures.increase(first, last)
   return totals
 end
 
---- Copies totals that have come from another member. Raises an error unless they are valid.
----@param given any
----@return table<string, number> totals
-function measures.check_totals(given)
-  local totals = {}
-  for _, name in ipairs(TOTALS) do
-    local value = given[name]
-    assert(type(value) == "number" and value >= 0 and value < 2 ^ 128, "invalid total")
-    totals[name] = value
-  end
-  assert(totals.time >= 1, "invalid total")
-  return totals
+local total_shapes = { time = shape.range(1, MAX_TOTAL) } -- measures.sum divides by it.
+for _, name in ipairs(TOTALS) do
+  total_shapes[name] = total_shapes[name] or shape.range(0, MAX_TOTAL)
 end
+
+--- The shape of a result of measures.increase.
+measures.INCREASE = shape.record(total_shapes)
 
 --- Adds up the totals of consecutive periods, or with `is_concurrent` those of several members.
 --- The members' periods differ in length, so their totals are first scaled to that of the first.

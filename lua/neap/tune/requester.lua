@@ -16,6 +16,7 @@ local Trial = require "neap.tune.result"
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
 local goal = require "neap.channel.goal"
+local inquiry = require "neap.channel.inquiry"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local measures = require "neap.runtime.measures"
@@ -23,6 +24,7 @@ local new_progress = require "neap.runtime.progress"
 local participant = require "neap.channel.trial"
 local plan = require "neap.tune.plan"
 local quantity = require "neap.base.quantity"
+local shape = require "neap.base.shape"
 local time_slice = require "neap.base.time_slice"
 
 local requester = {}
@@ -31,7 +33,6 @@ local requester = {}
 -- arrive. A guess: several repairs in a LAN.
 local SETTLE = 150e6
 local QUIET_SIMULATED_SECONDS = 2 -- A simulated trial usually ends before it needs a progress line.
-local MAX_TEXT_BYTES = 400
 
 ---@class TrialRun
 ---@field channel neap.Channel
@@ -60,45 +61,42 @@ end
 ---@param run TrialRun
 local function has_new_view(run) return view_of(run).id ~= run.view.id end
 
--- Returns what `read` makes of a member's reply, or nil and the problem.
----@param result neap.CallResult
----@param read fun(reply: table): any, string?
-local function read_result(result, read)
-  if result.code == "refused" then
-    return nil, ("a member needs a release after 0.3, and its service '%s'"):format(Services.TRIAL)
-  end
-  local ok, value, problem = pcall(function()
-    if result.code then return nil, result.detail or result.code end
-    if result.value.problem then return nil, result.value.problem end
-    return read(result.value)
-  end)
-  if not ok then return nil, "its reply is invalid" end
-  return value, problem and format.printable(errors.describe(problem), MAX_TEXT_BYTES)
-end
-
--- Sends a request to all members, and returns what `read` makes of their replies. Returns nil
--- if the view has changed meanwhile. `length` is the time in ns that the request measures.
+-- Sends a request to all members. Yields for at most participant.TIMEOUT and `length`.
 ---@param run TrialRun
 ---@param request table
----@param read fun(reply: table): any, string?
+---@param reply_shape Shape
+---@param length number the time in ns that the request measures
+---@return InquiryResult[]
+local function ask_members(run, request, reply_shape, length)
+  request.number = run.number
+  return inquiry.ask_each(run.channel, nil, request, reply_shape,
+    { service = Services.TRIAL, timeout = quantity.time(participant.TIMEOUT + length) })
+end
+
+local REFUSAL = shape.record { problem = shape.optional(shape.text) }
+
+-- Like ask_members, but returns only the replies, or nil if the view has changed meanwhile. Ends
+-- the trial if a member is silent, or its reply has a `problem`.
+---@param run TrialRun
+---@param request table
+---@param reply_shape Shape
 ---@param length? number
 ---@return any[]|nil
-local function call_all(run, request, read, length)
-  local done, timeout = run.world:waiter(), quantity.time(participant.TIMEOUT + (length or 0))
-  request.number = run.number
+local function call_all(run, request, reply_shape, length)
+  local function read_reply(reply, path)
+    local refusal = REFUSAL(reply, path)
+    return refusal.problem and refusal or reply_shape(reply, path)
+  end
+  local done = run.world:waiter()
   -- Ctrl-C cannot cancel a coroutine that waits in a call, but it can one that waits for another.
-  run.world:spawn(function()
-    local results, _, _, partial = run.channel:call(nil, Services.TRIAL, request,
-      { timeout = timeout })
-    done.wake(results or partial)
-  end)
+  run.world:spawn(function() done.wake(ask_members(run, request, read_reply, length or 0)) end)
   time_slice.wait(run.world, done)
   if not run.channel:is_open() then fail "closed" end
   local values, missing, problems = {}, {}, {}
   local is_new_view, prepared = has_new_view(run), keys.set(run.view.members)
   for index, result in ipairs(done.result) do
-    local value, problem = read_result(result, read)
-    values[index] = value
+    local problem = result.detail or result.value.problem
+    values[index] = result.value
     if is_new_view and (result.code or not prepared[result.member]) then
       values[index] = nil -- It may have left or joined. Only the others' own problems count.
     elseif result.code == "timeout" then
@@ -123,6 +121,11 @@ end
 
 -- ---- Preparing ----------------------------------------------------------------------------------
 
+-- A present value is compared with those of the rows, so it is not escaped. Only its start is kept,
+-- because the members restore their own values.
+---@type Shape
+local function read_setting(value, path) return shape.string(value, path):sub(1, shape.MAX_TEXT) end
+
 -- Prepares the members of the present view. Returns their replies, or nil if the view changes.
 ---@param run TrialRun
 local function prepare(run)
@@ -130,20 +133,23 @@ local function prepare(run)
   run.view = view_of(run)
   local request = { "prepare", names = names, rows = rows,
     goal = not measures.LIVE[run.plan.goal] and run.plan.goal or nil }
-  local replies = call_all(run, request, function(reply)
-    local original, metric = {}, reply.metric
+  local original_shapes = {}
+  for _, name in ipairs(names) do original_shapes[name] = read_setting end
+  local prepared = shape.record { original = shape.record(original_shapes), clock = shape.time,
+    metric = shape.optional(shape.record { unit = shape.any, count = shape.any }) }
+  local replies = call_all(run, request, function(value, path)
+    local reply = prepared(value, path)
     for _, name in ipairs(names) do
-      original[name] = reply.original[name]:sub(1, MAX_TEXT_BYTES)
-      if run.shared and (run.shared[name] or original[name]) ~= original[name] then
-        return nil, ("its %s is not that of row 1"):format(name)
+      local original = reply.original[name]
+      if run.shared and (run.shared[name] or original) ~= original then
+        return { problem = ("its %s is not that of row 1"):format(name) }
       end
     end
-    -- Monotonic clocks count from a boot, so those of different hosts do not agree by chance.
-    return { original = original, metric = metric and { unit = metric.unit, count = metric.count },
-      shares_clock = reply.clock >= sent_at and reply.clock <= run.world:now() }
+    return reply
   end)
   for _, reply in ipairs(replies or {}) do
-    run.shares_clock = run.shares_clock and reply.shares_clock
+    -- Monotonic clocks count from a boot, so those of different hosts do not agree by chance.
+    if reply.clock < sent_at or reply.clock > run.world:now() then run.shares_clock = false end
   end
   if run.plan.goal == "latency" and not run.shares_clock then
     fail("refused", "the goal 'latency' needs one clock, so all members must be on one host; use "
@@ -191,7 +197,7 @@ end
 ---@param settle number
 local function measure_slot(run, number, settle)
   local request = { "measure", row = number, settle = settle, slot = run.plan.slot }
-  local list = call_all(run, request, measures.check_totals, settle + request.slot)
+  local list = call_all(run, request, measures.INCREASE, settle + request.slot)
   return list and measures.sum(list, true)
 end
 
@@ -217,7 +223,7 @@ end
 local function measure_row(run, number)
   local row = run.rows[number]
   local limit = max_stable_round(run, row)
-  if not call_all(run, { "set", row = number, values = row.values }, next) then return nil end
+  if not call_all(run, { "set", row = number, values = row.values }, REFUSAL) then return nil end
   if limit == 0 then return measure_slot(run, number, SETTLE) end
   -- The first round frees what the previous row has retained.
   return measure_stable_round(run, number, limit) and measure_stable_round(run, number, limit)
@@ -324,9 +330,7 @@ local function run_trial(channel, trial_plan, progress)
   local run = { channel = channel, world = world, plan = trial_plan, number = world.trial_count,
     shares_clock = true, rounds = {}, skipped = {}, unconfirmed = {} }
   local ok, problem = pcall(time_slice.run, world, run_rounds, run, progress)
-  local results, _, _, partial = channel:call(nil, Services.TRIAL,
-    { "finish", number = run.number }, { timeout = quantity.time(participant.TIMEOUT) })
-  for _, result in ipairs(results or partial or {}) do
+  for _, result in ipairs(ask_members(run, { "finish" }, shape.any, 0)) do
     if result.code == "timeout" then table.insert(run.unconfirmed, result.member) end
   end
   if ok then return { Trial.new(run) } end

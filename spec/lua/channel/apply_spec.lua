@@ -285,6 +285,21 @@ describe("stack:apply", function()
     assert.equal(0, #assert(call(g, "ann", "diff", file, ALL)))
   end)
 
+  it("reads a member's report exactly, and refuses a secret or too many layers", function()
+    local sources = require "neap.channel.sources"
+    local g = group.new { names = { "ann", "bob" }, with = { rsvp = { timeout = "3s" } } }
+    assert(call(g, "ann", "set", { stable = { interval = "5s" } }, ALL))
+    g.bob.stable.interval = "6s"
+    local report = sources.answer(g.bob)
+    report.with.rsvp.timeout.source = "\n" .. ("x"):rep(1000)
+    assert.same(report, sources.REPORT(report, "report"))
+    g.bob:serve("neap.look", function() return report end)
+    report.with.rsvp.timeout.secret_text = "9s"
+    assert_refused("secret_text must be absent", call(g, "ann", "diff", "lan", ALL))
+    for index = 2, 100 do report.layers[index] = report.layers[1] end
+    assert_refused("reply.layers's length must be", call(g, "ann", "diff", "lan", ALL))
+  end)
+
   it("changes nothing if only a member's vote finds a problem", function()
     local is_vetoed = false
     neap.layer "veto" { doc = "Refuses every second value.",

@@ -465,11 +465,11 @@ describe("channel:status", function()
     assert.is_nil((select(2, call(g, "bob", "apply", path, ALL))))
   end)
 
-  it("shows a member whose release does not report itself", function()
+  it("shows a member that runs another release", function()
     local rows = start("lan").ann:status()
     assert.is_nil(tostring(rows):find "releases")
-    rows[2].release = nil
-    has(tostring(rows), ("different releases: %s at ann cho; an older build at bob")
+    rows[2].release = "9.9.9"
+    has(tostring(rows), ("different releases: %s at ann cho; 9.9.9 at bob")
       :format(neap.version))
   end)
 end)

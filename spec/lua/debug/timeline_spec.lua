@@ -224,7 +224,7 @@ describe("the timeline", function()
       end)
       g.cho:on("error", function() end)
       has(timeline_at_ann(), "cho joined", "no records from bob: no answer within 2s",
-        "no records from cho: it runs an older version")
+        "no records from cho: cho runs an older version")
     end)
 
     it("survives hostile replies", function()

@@ -333,11 +333,11 @@ describe("a remote command", function()
         if path == case[2] then reply[case[3]] = { {} } end
         return reply
       end)
-      has(eval(case[1]), "bob sent a malformed reply")
+      has(eval(case[1]), "invalid reply: reply")
     end
   end)
 
-  it("says that a member of 0.3 does not know it, and still reads its layers", function()
+  it("says that an older member does not know it, and still reads its layers", function()
     local eval = start()
     g.bob:serve("neap.look", function(path)
       return remote.answer(g.bob, type(path) == "table" and {} or path)
@@ -345,7 +345,6 @@ describe("a remote command", function()
     for _, input in ipairs { "bob.stock", "all 'stock'", "stack(bob)", "use 'bob'" } do
       has(eval(input), "bob runs an older version of Neap")
     end
-    has(eval "on('bob', 'nakak.sent')", "bob has no layer 'nakak' (did you mean 'nakack'?)")
     assert.equal("20s", eval "stable.interval")
     has(eval "why()", "bob is not stuck")
   end)

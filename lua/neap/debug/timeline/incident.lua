@@ -17,6 +17,7 @@ local json = require "neap.base.json"
 local keys = require "neap.base.keys"
 local require_lazily = require "neap.base.lazy"
 local ring = require "neap.channel.ring"
+local shape = require "neap.base.shape"
 
 ---@module "neap.debug.samples"
 local samples = require_lazily "neap.debug.samples"
@@ -169,9 +170,8 @@ local function decode(bytes)
   if data then data, problem = json.decode(data) end
   if type(data) ~= "table" then error(problem or "expected a JSON object", 0) end
   if data.format ~= FORMAT then error(("its format is not '%s'"):format(FORMAT), 0) end
-  local read = require("neap.debug.why.survey").readers
-  local head = read.record { member = read.text, group = read.text, cause = read.text,
-    why = read.text, epoch = read.number } (data, "file")
+  local head = shape.record { member = shape.text, group = shape.text, cause = shape.text,
+    why = shape.text, epoch = shape.number } (data, "file")
   local result = { name = head.member, group = head.group, cause = head.cause, records = {},
     offset = math.min(head.epoch, MAX_EPOCH) * 1e9, why = data.why:sub(1, MAX_WHY_BYTES),
     samples = data.samples }

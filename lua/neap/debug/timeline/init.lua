@@ -125,8 +125,8 @@ end
 --- What all members record is one entry, and so is a warning that repeats. Times are those of this
 --- process, to within the latency of a message. The records take 200 KiB until the member closes,
 --- and omit neap.log and the level "debug". The kind that takes most room loses its oldest record
---- first, so warnings cannot push out views. Members that run Neap 0.3 have none. The view carries
---- the reason for an exclusion, so the others know it in any case.
+--- first, so warnings cannot push out views. The view carries the reason for an exclusion, so the
+--- others know it in any case.
 ---@api channel:timeline
 ---@param options? neap.TimelineOptions
 ---@return neap.GroupTimeline timeline

@@ -66,7 +66,7 @@ local function combine_samples(files)
   for _, file in ipairs(files) do
     position[file.name] = position[file.name] or #results + 1
     results[position[file.name]] =
-      { name = file.name, value = file.samples, age = stop - written_at(file) }
+      { member = file.name, value = file.samples, age = stop - written_at(file) }
   end
   return samples.combine(results)
 end

@@ -5,13 +5,14 @@
 -- sending, so the difference between the clocks is known to within the latency of one message.
 -- Pages are untrusted.
 
-local Services = require "neap.channel.services"
 local Snapshot = require "neap.debug.why.snapshot"
 local Survey = require "neap.debug.why.survey"
 local format = require "neap.base.format"
+local inquiry = require "neap.channel.inquiry"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local ring = require "neap.channel.ring"
+local shape = require "neap.base.shape"
 
 local transfer = {}
 
@@ -26,19 +27,18 @@ local PAGE_BYTES = 40 * 1024
 local MAX_PAGES, MAX_RECORDS = 16, 4096 -- More than a member keeps.
 local IS_KIND = keys.set(ring.KINDS)
 
-local read = Survey.readers
-local fields = { number = read.number, time = read.time, kind = read.text, event = read.text,
-  text = read.text }
-for _, name in ipairs(ring.FIELDS) do fields[name] = read.optional(read.text) end
-local read_page = read.record { now = read.time, has_more = read.flag,
-  records = read.list(read.record(fields), MAX_RECORDS), incomplete = read.lines }
+local fields = { number = shape.number, time = shape.time, kind = shape.text, event = shape.text,
+  text = shape.text }
+for _, name in ipairs(ring.FIELDS) do fields[name] = shape.optional(shape.text) end
+local read_page = shape.record { now = shape.time, has_more = shape.flag,
+  records = shape.cut_list(shape.record(fields), MAX_RECORDS), incomplete = shape.lines }
 
 --- Answers a request for a page.
 ---@param channel neap.Channel
 ---@param after any the number of the last record that the client has
 ---@return table page
 function transfer.answer(channel, after)
-  local filter = { after = read.number(after, "the last record"), max_bytes = PAGE_BYTES }
+  local filter = { after = shape.number(after, "the last record"), max_bytes = PAGE_BYTES }
   local records, incomplete, has_more = ring.read(channel, filter)
   return { now = introspect.world(channel):now(), records = records, incomplete = incomplete,
     has_more = has_more }
@@ -64,7 +64,7 @@ local function new_source(name, offset)
   return { name = format.printable(name), records = {}, incomplete = {}, offset = offset }
 end
 
--- Returns the source for an item of Survey.remote_members, or nil and the reason. Yields.
+-- Returns the source for an item of Survey.remote_members, or nil, a code and a detail. Yields.
 local function fetch(world, other)
   local source = new_source(other.name, math.huge)
   local function add_page(reply)
@@ -75,14 +75,10 @@ local function fetch(world, other)
   for _ = 1, MAX_PAGES do
     local last = source.records[#source.records] or { number = 0 }
     local page, code, detail = Survey.ask(other, { "timeline", last.number }, add_page)
-    if code == "timeout" then return nil, "no answer within " .. Survey.TIMEOUT end
-    if detail and detail:find(Services.UNKNOWN_REQUEST, 1, true) then
-      return nil, "it runs an older version of Neap, which keeps none"
-    end
-    if not page then return nil, detail or code end
+    if not page then return nil, code, detail end
     if not page.has_more then return source end
   end
-  return nil, "invalid reply: there are too many pages"
+  return nil, "invalid", "invalid reply: there are too many pages"
 end
 
 --- Collects the records of the members of a channel's group. Yields if some are in other processes.
@@ -111,10 +107,13 @@ function transfer.collect(channel)
   end
   if not others[1] then return sources, missing end
   world:check_can_wait "timeline"
-  world:wait((world:spawn_each(others, function(other)
-    other.source, missing[other.name] = fetch(world, other)
-  end)))
-  for _, other in ipairs(others) do sources[#sources + 1] = other.source end
+  local done, results = inquiry.each(world, others, function(other) return fetch(world, other) end)
+  world:wait(done)
+  for _, result in ipairs(results) do
+    sources[#sources + 1] = result.value
+    missing[result.member.name] = result.code == "timeout"
+      and "no answer within " .. inquiry.TIMEOUT or result.detail
+  end
   return sources, missing
 end
 

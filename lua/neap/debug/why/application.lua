@@ -141,9 +141,9 @@ end
 
 --- The recent exclusions of one member by one coordinator.
 ---@class Exclusion: Finding
----@field member? string nil in a reply of release 0.3, like `by` and `count`
----@field by? string
----@field count? integer
+---@field member string
+---@field by string
+---@field count integer
 ---@field is_back? boolean the member has returned since
 
 --- Reports the exclusions in a member's recent views, newest first.
@@ -197,13 +197,11 @@ function application.add_exclusions(answer, snapshot, name)
   local list, position = {}, {}
   local function add(exclusions)
     for _, exclusion in ipairs(exclusions) do
-      local key = exclusion.member and ("%s excluded %s"):format(exclusion.by, exclusion.member)
-        or exclusion.text:match "^%S+ excluded %S+"
+      local key = ("%s excluded %s"):format(exclusion.by, exclusion.member)
       local at = position[key] or #list + 1
-      local is_better = not list[at] or (exclusion.count or 0) > (list[at].count or 0)
+      local is_better = not list[at] or exclusion.count > list[at].count
       if is_better and (not name or exclusion.member == name) then
-        list[at] = exclusion
-        if key then position[key] = at end
+        list[at], position[key] = exclusion, at
       end
     end
   end

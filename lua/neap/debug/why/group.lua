@@ -178,7 +178,7 @@ end
 local function add_failures(answer, survey)
   for _, failure in ipairs(survey.failures) do
     if failure.code ~= "timeout" then
-      answer:add("%s could not be examined: %s", failure.name, failure.detail or failure.code)
+      answer:add("%s could not be examined: %s", failure.name, failure.detail)
     end
   end
   return answer

@@ -8,6 +8,7 @@
 
 local application = require "neap.debug.why.application"
 local fault_rule = require "neap.runtime.fault_rule"
+local inquiry = require "neap.channel.inquiry"
 local introspect = require "neap.runtime.introspect"
 local quantity = require "neap.base.quantity"
 local text = require "neap.debug.why.text"
@@ -451,7 +452,7 @@ function member.surveyed(snapshot, name, address, findings)
   if code == "timeout" then
     add_likely(findings, ("check the process and the network of %s"):format(name),
       "%s did not answer within %s: it is stopped, blocks its event loop or is cut off", name,
-      snapshot.survey.timeout)
+      inquiry.TIMEOUT)
     findings[#findings].cause = "no response"
   end
   return findings

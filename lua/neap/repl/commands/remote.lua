@@ -11,6 +11,7 @@ local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
 local exposed = require "neap.channel.exposed"
 local format = require "neap.base.format"
+local inquiry = require "neap.channel.inquiry"
 local inspector = require "neap.debug.remote"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
@@ -23,7 +24,6 @@ local to_text = require "neap.base.to_text"
 
 local remote = { title = "Query the group" }
 
-local TIMEOUT = "2s"
 local COLUMNS = 6 -- With more members than this, diff prints one line per value instead of columns.
 local PATH_IS_READONLY = "paths given to on() and all() are read-only"
 
@@ -78,18 +78,19 @@ local function parse_path(command, path)
     argument.describe(path))
 end
 
--- Converts a path to a query. Methods along the path are called without arguments. For an exposed
--- value, the second result of the query is the whole reading.
+-- Converts a path to a query, and also returns its steps and a table. If the path is that of an
+-- exposed value, the query puts the whole reading into that table, by the member's name. Methods
+-- along the path are called without arguments.
 local function to_query(session, command, path)
-  local steps = parse_path(command, path)
+  local steps, readings = parse_path(command, path), {}
   local function prefix(count) return exposed.format_path { unpack(steps, 1, count) } end
-  return function(member)
+  return function(member, name)
     local channel = introspect.is_channel(member) and member or session.member()
     if path == "why" and channel == member then -- Only a proxy has that method.
       return inspector.answer(member, path)
     elseif inspector.means_exposed(channel, member, steps[1]) then
-      local reading = inspector.read_exposed(member, steps)
-      return reading.value, reading
+      readings[name] = inspector.read_exposed(member, steps)
+      return readings[name].value
     end
     local value = readonly.wrap(member, PATH_IS_READONLY)
     for index, step in ipairs(steps) do
@@ -106,41 +107,33 @@ local function to_query(session, command, path)
       value = next_value
     end
     return value
-  end, steps
-end
-
---- Returns the first line of an error without its position, which may be at another member.
----@param err any
----@return string
-function remote.first_line(err)
-  return (errors.text(err):gsub("^[?: ]+", ""):gsub("^[^\n:]*:%d+: [?: ]*", ""):match "^[^\n]*")
+  end, steps, readings
 end
 
 -- Returns the validated `timeout` option, or the default.
 local function timeout_of(options)
   local timeout = Options.check("remote inspection", options, { timeout = "any" }).timeout
-    or TIMEOUT
+    or inquiry.TIMEOUT
   quantity.ns(timeout) -- Raises an error if the duration is invalid.
   return timeout
 end
 
--- Evaluates f for each member, querying remote members concurrently. Returns a list of
--- { name, ok, value, reading }, where `value` is the error if `ok` is false. May yield.
+-- Evaluates f(member, name) for each member, querying remote members concurrently. Returns an
+-- InquiryResult for each. May yield.
 local function gather(session, names, f, timeout)
-  local results, remotes, world = {}, {}, session.world
+  local results, remotes, positions, world = {}, {}, {}, session.world
   for index, name in ipairs(names) do
-    local result = { name = name }
-    results[index] = result
     if session.is_remote(name) then
-      -- world.guards is weak, so the reference to the session keeps its guard alive.
-      table.insert(remotes, { result = result, via = session.member(), session = session })
+      table.insert(remotes, name)
+      table.insert(positions, index)
     else
-      result.ok, result.value, result.reading = pcall(f, session.member(name))
+      local channel = session.member(name)
+      results[index] = inquiry.attempt(name, function() return (f(channel, name)) end)
     end
   end
-  local done, coroutines = world:spawn_each(remotes, function(query)
-    local member = inspector.member(query.via, query.result.name, { timeout = timeout })
-    query.result.ok, query.result.value, query.result.reading = pcall(f, member)
+  -- world.guards is weak, so the reference to the session keeps its guard alive.
+  local done, replies, coroutines = inquiry.each(world, remotes, function(name)
+    return (f(inspector.member(session.member(), name, { timeout = timeout }), name))
   end)
   for _, co in ipairs(coroutines) do session.guard_coroutine(co) end
   local limit = quantity.limit(timeout) * 2
@@ -153,10 +146,9 @@ local function gather(session, names, f, timeout)
       world:drive(world:now() + limit, false, function() return done.done end)
     end)
   end
-  for _, result in ipairs(results) do
-    if result.ok == nil then
-      result.ok, result.value = false, "timed out after " .. tostring(timeout)
-    end
+  for index, result in ipairs(replies) do
+    if result.code == "timeout" then result.detail = "timed out after " .. tostring(timeout) end
+    results[positions[index]] = result
   end
   return results
 end
@@ -168,8 +160,8 @@ local function query_one(session, target, f, options)
   local name = introspect.name_of(target)
   if name == nil then raise_not_member(target) end
   local result = gather(session, { name }, f, timeout_of(options))[1]
-  if result.ok then return result.value end
-  return nil, remote.first_line(result.value)
+  if result.code then return nil, result.detail end
+  return result.value
 end
 
 --- Implements the command `on`. Returns the value at `path` for one member, or nil and an error.
@@ -208,7 +200,7 @@ function remote.list_exposed(session, name)
   if not channel then session.enter_foreground() end
   local ok, names = pcall(inspector.exposed_names,
     channel or inspector.member(session.member(), name))
-  if not ok then return {}, "cannot list its exposed values: " .. remote.first_line(names) end
+  if not ok then return {}, "cannot list its exposed values: " .. errors.first_line(names) end
   return names, "exposes " .. (names[1] and table.concat(names, ", ") or "nothing")
 end
 
@@ -237,7 +229,7 @@ end
 -- Converts one member's query result to the cells of its row in the output of all(). A plain table
 -- gives one cell per field; any other value gives a single cell.
 local function cells(result)
-  if not result.ok then return { error = remote.first_line(result.value) } end
+  if result.code then return { error = result.detail } end
   if not public.is_plain(result.value) then return { value = result.value } end
   local fields = {}
   for key, value in keys.each(result.value) do -- any order: only copies the fields
@@ -260,16 +252,15 @@ local function format_blocks(list)
 end
 
 -- Returns the result of all() for an exposed value, or nil if no member has read one.
-local function compare_exposed(steps, results)
+local function compare_exposed(steps, readings, results)
   local list, members, failures = {}, {}, {}
   for index, result in ipairs(results) do
-    local name, reading = result.name, result.reading
+    local name, reading = result.member, readings[result.member]
     if reading then
       list[index] = { name = name, value = reading.value, is_cut = reading.is_cut }
       table.insert(members, list[index])
     else
-      list[index] = { name = name, error = result.ok and "a layer has that name"
-        or remote.first_line(result.value) }
+      list[index] = { name = name, error = result.detail or "a layer has that name" }
       table.insert(failures, name .. ": " .. list[index].error)
     end
   end
@@ -280,16 +271,16 @@ local function compare_exposed(steps, results)
 end
 
 local function all(session, path, options)
-  local query, steps = to_query(session, "all", path)
+  local query, steps, readings = to_query(session, "all", path)
   local results = gather(session, all_names(session), query, timeout_of(options))
-  local comparison = compare_exposed(steps, results)
+  local comparison = compare_exposed(steps, readings, results)
   if comparison then return comparison end
   local list, known, has_lines = {}, {}, false
   for index, result in ipairs(results) do
     list[index] = cells(result)
     has_lines = has_lines or to_text(list[index].value):find "\n"
     for key in keys.each(list[index]) do known[key] = true end -- any order: builds a set
-    list[index].name = result.name
+    list[index].name = result.member
   end
   for _, fields in ipairs(list) do
     for key in keys.each(known) do -- any order: fills in missing cells
@@ -327,16 +318,15 @@ local function open_names(session)
 end
 
 --- Reads an attribute at each open member, local or remote. May yield.
----@return table[] results each with `name`, `ok`, `value`, and `text` for the value or the error.
+---@return table[] results each an InquiryResult with `text`, for the value or the failure.
 ---  The list's `is_uniform` is true if all have the same value.
 function remote.read(session, layer, name)
   local function read(member) return member.stack[layer][name] end
-  local results = gather(session, open_names(session), read, TIMEOUT)
+  local results = gather(session, open_names(session), read, inquiry.TIMEOUT)
   results.is_uniform = true
   for _, result in ipairs(results) do
-    result.text = result.ok and show.value(result.value)
-      or "(" .. remote.first_line(result.value) .. ")"
-    if not result.ok or to_text(result.value) ~= to_text(results[1].value) then
+    result.text = result.code and "(" .. result.detail .. ")" or show.value(result.value)
+    if result.code or to_text(result.value) ~= to_text(results[1].value) then
       results.is_uniform = false
     end
   end
@@ -434,10 +424,8 @@ local function diff(session, ...)
   if #names == 1 then errors.raise("diff: expected at least two members, as in diff(ann, bob)") end
   local function compared(member) return properties(session, member) end
   local failures, keys_seen = {}, {}
-  for index, result in ipairs(gather(session, names, compared, TIMEOUT)) do
-    if not result.ok then
-      failures[#failures + 1] = ("%s: %s"):format(result.name, remote.first_line(result.value))
-    end
+  for index, result in ipairs(gather(session, names, compared, inquiry.TIMEOUT)) do
+    if result.code then table.insert(failures, result.member .. ": " .. result.detail) end
     members[index] = result.value
   end
   if failures[1] then return nil, table.concat(failures, "; ") end
