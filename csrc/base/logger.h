@@ -36,8 +36,8 @@ enum neap_level {
 enum neap_line_format { NEAP_LINE_TEXT, NEAP_LINE_JSON };
 
 /* The names of the levels and formats, indexed by value and terminated by NULL. */
-extern const char *const neap_level_names[];
-extern const char *const neap_line_format_names[];
+NEAP_EXPORT extern const char *const neap_level_names[];
+NEAP_EXPORT extern const char *const neap_line_format_names[];
 
 enum {
   /* Size of a line with its terminator. This is PIPE_BUF, up to which a write is atomic. */

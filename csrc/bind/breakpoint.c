@@ -91,17 +91,6 @@ static int stop_clear(lua_State *L)
   return 1;
 }
 
-/* core.stop_hits(world, id) -> count | nothing
- * Returns how often a breakpoint has been hit, or nothing if the id is unknown. */
-static int stop_hits(lua_State *L)
-{
-  const struct neap_breakpoint *bp =
-    neap_breakpoint_find(neap_bind_check_world(L), (uint32_t)luaL_checkinteger(L, 2));
-  if (!bp) return 0;
-  lua_pushnumber(L, (lua_Number)bp->hits);
-  return 1;
-}
-
 /* core.halted(world) -> table | nothing
  * If the simulation is halted, returns the trace entry for that point, with these extra fields:
  *   stop      id of the breakpoint that was hit, or 0
@@ -124,27 +113,11 @@ static int halted(lua_State *L)
   return 1;
 }
 
-/* core.sim_position(world) -> steps, items
- * Returns how far the simulation has run: the number of completed scheduler steps and, if it is
- * halted inside a step, the index of the next batch or event. See debug/breakpoint.h. */
-static int sim_position(lua_State *L)
-{
-  const struct neap_world *world = neap_bind_check_world(L);
-  const struct neap_halt *halt = world->breakpoints ? &world->breakpoints->halt : NULL;
-  bool mid_turn = halt && halt->active && halt->mid_turn;
-  lua_pushnumber(L, (lua_Number)world->steps);
-  lua_Number items = 0;
-  if (mid_turn && halt->stack) items = (lua_Number)halt->stack->sweep.processed + 1;
-  if (halt && halt->active && halt->timer) items = NEAP_BEFORE_TIMER;
-  lua_pushnumber(L, items);
-  return 2;
-}
-
 /* core.run(world, until?, settle?, once?, steps?, items?) -> "work" | "time" | "idle" | "stop"
  * Runs a simulation until there is work for the application ("work") or virtual time reaches
  * `until` ns ("time"). With `settle`, returns "idle" when only periodic activity remains. Returns
  * "stop" at a breakpoint, after one step if `once` is true, or on reaching the position
- * (steps, items) that core.sim_position reported. Returns "livelock" if the clock has stopped. */
+ * (steps, items) that SimWorld:position reported. Returns "livelock" if the clock has stopped. */
 static int run(lua_State *L)
 {
   static const char *const results[] = {"work", "time", "idle", "stop", "livelock"};
@@ -172,19 +145,6 @@ static int member_step(lua_State *L)
   int code = neap_sim_step(bind->world, name);
   neap_bind_leave(bind);
   lua_pushinteger(L, code);
-  return 1;
-}
-
-/* core.turns(world, name) -> count | nothing
- * Returns the number of turns of member `name`'s stack, if that stack is open. A turn is one pass
- * of the scheduler, in which the layers process their queued messages and events. */
-static int turns_of(lua_State *L)
-{
-  const struct neap_world *world = neap_bind_check_world(L);
-  const char *name = luaL_checkstring(L, 2);
-  const struct neap_stack *stack = neap_stack_find(world, NULL, name);
-  if (!stack) return 0;
-  lua_pushnumber(L, (lua_Number)stack->turns);
   return 1;
 }
 
@@ -241,12 +201,9 @@ static int held_modify(lua_State *L)
 const luaL_Reg neap_bind_breakpoint_functions[] = {
   {"stop_add", stop_add},
   {"stop_clear", stop_clear},
-  {"stop_hits", stop_hits},
   {"halted", halted},
-  {"sim_position", sim_position},
   {"run", run},
   {"sim_step", member_step},
-  {"turns", turns_of},
   {"held", held},
   {"held_modify", held_modify},
   {NULL, NULL},

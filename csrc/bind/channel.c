@@ -280,29 +280,14 @@ static int state_digest(lua_State *L)
   return 1;
 }
 
-/* core.applied(world, channel_id) -> { address, name, seqno, ... } | nothing
- * Returns, for each sender, the highest multicast seqno that the application has finished
- * processing. A seqno is a string with the bytes of a uint64_t, which a number could not hold.
- * Returns nothing if no layer provides a digest. */
+/* core.applied(world, channel_id) -> pointer
+ * Returns a struct neap_digest, which the caller must release, with the highest multicast seqno of
+ * each sender that the application has finished processing. It is NULL if no layer provides one. */
 static int applied(lua_State *L)
 {
   struct neap_bind *bind = neap_bind_enter(L);
-  struct neap_digest *digest = neap_channel_get_digest(neap_bind_check_channel(bind), false);
-  int n = 0;
+  lua_pushlightuserdata(L, neap_channel_get_digest(neap_bind_check_channel(bind), false));
   neap_bind_leave(bind);
-  if (!digest) return 0;
-  lua_newtable(L);
-  for (uint32_t i = 0; i < digest->count; i++) {
-    char address[NEAP_ADDR_TEXT];
-    neap_addr_text(&digest->entries[i].peer->addr, address);
-    lua_pushstring(L, address);
-    lua_rawseti(L, -2, ++n);
-    lua_pushstring(L, digest->entries[i].peer->name);
-    lua_rawseti(L, -2, ++n);
-    lua_pushlstring(L, (const char *)&digest->entries[i].delivered, sizeof(uint64_t));
-    lua_rawseti(L, -2, ++n);
-  }
-  neap_digest_unref(digest);
   return 1;
 }
 

@@ -72,7 +72,7 @@ static int signal_pipe[2] = {-1, -1};
  * pending, and interrupt.c aborts the callback. */
 static volatile sig_atomic_t sigint_pending;
 static struct sigaction saved_sigint, saved_sigwinch;
-/* True while our handlers are installed: from core.line_start until core.line_end. */
+/* True while our handlers are installed: from core.line_start until neap_bind_line_end(). */
 static bool handler_installed;
 static lua_State *editing; /* The Lua thread that edits a line, or NULL. */
 
@@ -217,16 +217,15 @@ static int line_start(lua_State *L)
   return 0;
 }
 
-/* core.line_stop(): stops editing the current line and restores the terminal mode. */
-static int line_stop(lua_State *L)
+/* Stops editing the current line and restores the terminal mode. */
+NEAP_EXPORT void neap_bind_line_stop(void)
 {
-  if (!line.started) return 0;
+  if (!line.started) return;
   el_set(line.el, EL_UNBUFFERED, 0);
   set_bracketed_paste(false);
   editing = NULL;
   consume_signals();
   line.started = false;
-  return 0;
 }
 
 /* Turns the echo of typed keys on or off. Returns true if it was on. */
@@ -248,22 +247,21 @@ static void end_frame(void)
   frame.text = NULL;
 }
 
-/* core.line_end(): frees the editor and its input history, and restores the signal handlers. */
-static int line_end(lua_State *L)
+/* Frees the editor and its input history, and restores the signal handlers. */
+NEAP_EXPORT void neap_bind_line_end(void)
 {
-  line_stop(L);
+  neap_bind_line_stop();
   end_frame();
   if (handler_installed) {
     sigaction(SIGINT, &saved_sigint, NULL);
     sigaction(SIGWINCH, &saved_sigwinch, NULL);
   }
   handler_installed = false;
-  if (!line.el) return 0;
+  if (!line.el) return;
   el_end(line.el);
   history_end(line.history);
   line.el = NULL;
   line.history = NULL;
-  return 0;
 }
 
 /* core.line_key(bytes) -> line | nothing: processes one key. Returns the line if it was Enter. */
@@ -301,13 +299,12 @@ static int line_text(lua_State *L)
   return 2;
 }
 
-/* core.line_history(text): adds an entry to the input history. */
-static int line_history(lua_State *L)
+/* Adds an entry to the input history. */
+NEAP_EXPORT void neap_bind_line_history(const char *text)
 {
   HistEvent event;
   init_editor();
-  history(line.history, &event, H_ENTER, luaL_checkstring(L, 1));
-  return 0;
+  history(line.history, &event, H_ENTER, text);
 }
 
 /* ---- Output ---- */
@@ -437,24 +434,22 @@ static bool handle_signals(void)
   return interrupted;
 }
 
-/* core.line_clear(): erases the current line from the screen and stops editing it. */
-static int line_clear(lua_State *L)
+/* Erases the current line from the screen and stops editing it. */
+NEAP_EXPORT void neap_bind_line_clear(void)
 {
-  if (!line.started) return 0;
+  if (!line.started) return;
   erase();
   fflush(stdout);
-  return line_stop(L);
+  neap_bind_line_stop();
 }
 
-/* core.line_insert(text): inserts text at the cursor. */
-static int line_insert(lua_State *L)
+/* Inserts text at the cursor. */
+NEAP_EXPORT void neap_bind_line_insert(const char *text)
 {
-  const char *text = luaL_checkstring(L, 1);
-  if (!line.started) return 0;
+  if (!line.started) return;
   erase(); /* libedit redraws the prompt as well, wherever the cursor is. */
   el_insertstr(line.el, text);
   draw();
-  return 0;
 }
 
 /* core.line_print_above(text) -> boolean
@@ -470,14 +465,13 @@ static int line_print_above(lua_State *L)
   return 1;
 }
 
-/* core.line_frame(text): replaces the frame by `text`, whose lines each end in a newline and have
- * no other control characters. "" ends the frame. Does nothing while a line is being edited. */
-static int line_frame(lua_State *L)
+/* Replaces the frame by `text`, whose lines each end in a newline and have no other control
+ * characters. "" ends the frame. Does nothing while a line is being edited. */
+NEAP_EXPORT void neap_bind_line_frame(const char *text)
 {
-  const char *text = luaL_checkstring(L, 1);
   if (!*text || line.started) {
     end_frame();
-    return 0;
+    return;
   }
   if (frame.text)
     erase();
@@ -486,14 +480,12 @@ static int line_frame(lua_State *L)
   free(frame.text);
   frame.text = neap_strdup(text);
   draw();
-  return 0;
 }
 
-/* core.line_width() -> columns: returns the width of the terminal, or 80 if it is unknown. */
-static int line_width(lua_State *L)
+/* Returns the width of the terminal, or 80 if it is unknown. */
+NEAP_EXPORT int neap_bind_line_width(void)
 {
-  lua_pushinteger(L, (lua_Integer)terminal_size().ws_col);
-  return 1;
+  return terminal_size().ws_col;
 }
 
 /* ---- Input ---- */
@@ -548,15 +540,13 @@ static int line_bytes(lua_State *L)
   return 1;
 }
 
-/* core.line_interrupted(timeout_ms?) -> boolean
- * For use while no input is read: waits for a signal for up to `timeout_ms` (default 0), handles a
- * resize, and returns true once after Ctrl-C. */
-static int line_interrupted(lua_State *L)
+/* For use while no input is read: waits for a signal for up to `timeout_ms`, handles a resize,
+ * and returns true once after Ctrl-C. */
+NEAP_EXPORT bool neap_bind_line_interrupted(int timeout_ms)
 {
   struct pollfd signals = {.fd = signal_pipe[0], .events = POLLIN};
-  poll(&signals, 1, luaL_optint(L, 1, 0));
-  lua_pushboolean(L, handle_signals());
-  return 1;
+  poll(&signals, 1, timeout_ms);
+  return handle_signals();
 }
 
 /* core.line_files(directory) -> names
@@ -608,48 +598,34 @@ static int line_watch(lua_State *L)
   return 1;
 }
 
-/* core.line_unwatch(watch)
- * Stops and frees a descriptor watcher that core.line_watch returned. */
-static int line_unwatch(lua_State *L)
+/* Stops and frees a descriptor watcher that core.line_watch returned. */
+NEAP_EXPORT void neap_bind_line_unwatch(struct neap_watch *watch)
 {
-  struct neap_watch *watch = lua_touserdata(L, 1);
   if (watch == stdin_watch) stdin_watch = NULL;
   neap_real_unwatch(watch);
-  return 0;
 }
 
-/* core.line_input() -> boolean
- * Returns true if a core.line_watch fired since the previous call and its input is unread. */
-static int line_input(lua_State *L)
+/* Returns true if a core.line_watch fired since the previous call and its input is unread. */
+NEAP_EXPORT bool neap_bind_line_input(void)
 {
   struct pollfd fds[] = {
     {.fd = STDIN_FILENO, .events = POLLIN},
     {.fd = signal_pipe[0], .events = POLLIN},
   };
-  lua_pushboolean(L, was_readable && poll(fds, 2, 0) > 0);
+  bool has_input = was_readable && poll(fds, 2, 0) > 0;
   was_readable = false;
-  return 1;
+  return has_input;
 }
 
 const luaL_Reg neap_bind_line_functions[] = {
   {"line_start", line_start},
-  {"line_stop", line_stop},
-  {"line_end", line_end},
   {"line_key", line_key},
   {"line_text", line_text},
-  {"line_insert", line_insert},
-  {"line_clear", line_clear},
   {"line_print_above", line_print_above},
-  {"line_frame", line_frame},
-  {"line_interrupted", line_interrupted},
-  {"line_width", line_width},
-  {"line_history", line_history},
   {"line_read", line_read},
   {"line_bytes", line_bytes},
   {"line_files", line_files},
   {"is_tty", is_tty},
   {"line_watch", line_watch},
-  {"line_unwatch", line_unwatch},
-  {"line_input", line_input},
   {NULL, NULL},
 };

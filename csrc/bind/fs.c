@@ -9,8 +9,6 @@
 #include "layers/raft/recover.h"
 
 #include <dirent.h>
-#include <errno.h>
-#include <string.h>
 #include <sys/stat.h>
 
 /* core.file_type(path) -> "file" | "directory" | "other", permissions
@@ -45,14 +43,6 @@ static int list_directory(lua_State *L)
   return 1;
 }
 
-/* core.make_directory(path) -> true | nil, error: creates one directory. */
-static int make_directory(lua_State *L)
-{
-  if (mkdir(luaL_checkstring(L, 1), 0775) < 0) return neap_bind_fail(L, strerror(errno));
-  lua_pushboolean(L, 1);
-  return 1;
-}
-
 /* core.keygen(path) -> key id | nil, message: see neap_encrypt_keygen(). */
 static int keygen(lua_State *L)
 {
@@ -81,6 +71,5 @@ const luaL_Reg neap_bind_fs_functions[] = {
   {"file_type", file_type},
   {"keygen", keygen},
   {"list_directory", list_directory},
-  {"make_directory", make_directory},
   {NULL, NULL},
 };

@@ -55,78 +55,18 @@ static int inspect(lua_State *L)
   return neap_bind_push_result(L, code, &result);
 }
 
-static uint64_t remaining(uint64_t limit, uint64_t position)
+/* Returns the flow control state (borrowed) for unicasts to `address`, or for multicasts if it is
+ * NULL. Returns NULL if there is none. */
+NEAP_EXPORT const struct neap_gate_class *neap_bind_gate_class(
+  struct neap_stack *stack, const char *address)
 {
-  return limit > position ? limit - position : 0;
-}
-
-/* Appends one flow control limit to the list on top of the Lua stack: the name of a layer, and how
- * many more bytes and messages that layer lets the application send. `class` holds the limits of
- * all layers for one destination, and `owner` selects the layer. */
-static void push_send_limit(
-  lua_State *L, const struct neap_stack *stack, const struct neap_gate_class *class, unsigned owner)
-{
-  const struct neap_gate_position *limit = &class->owner_limit[owner];
-  lua_newtable(L);
-  neap_bind_set_string(L, "layer", stack->gate.owners[owner]->name);
-  neap_bind_set_number(L, "bytes", remaining(limit->bytes, class->admitted.bytes));
-  neap_bind_set_number(L, "messages", remaining(limit->messages, class->admitted.messages));
-  neap_bind_set_number(L, "max_space", class->max_space[owner]);
-  lua_rawseti(L, -2, (int)lua_objlen(L, -2) + 1);
-}
-
-/* core.gate(world, channel_id, address?) -> limits | nothing
- * Lists the limits that layers impose on unicasts to `address`, or on multicasts if it is nil:
- *   layer            the layer that imposes the limit
- *   bytes, messages  how much more the layer allows to be sent
- *   max_space        the highest value that `bytes` has had
- * The list's field `wanted` is true if a sender is blocked.
- * Returns nothing if there is no flow control state for the destination. */
-static int gate(lua_State *L)
-{
-  const char *address = luaL_optstring(L, 3, NULL);
-  struct neap_bind *bind = neap_bind_enter(L);
-  struct neap_stack *stack = neap_bind_check_channel(bind)->stack;
   struct neap_peer *peer = NULL;
   struct neap_addr addr;
-  neap_bind_leave(bind);
-  if (stack && address && neap_addr_parse(address, &addr)) peer = neap_peer_find(stack, &addr);
-  if (!stack || (address && !peer)) return 0;
+  if (address && neap_addr_parse(address, &addr)) peer = neap_peer_find(stack, &addr);
+  if (address && !peer) return NULL;
   if (peer && neap_in_view(stack->view, peer)) neap_gate_space(stack, peer); /* Opens its class. */
   uint32_t position = peer ? peer->slot + 1 : 0;
-  const struct neap_gate_class *class =
-    position < stack->gate.capacity ? stack->gate.classes[position] : NULL;
-  if (!class) return 0;
-  lua_newtable(L);
-  for (unsigned owner = 0; owner < NEAP_GATE_OWNERS; owner++)
-    if (class->owned[owner] && stack->gate.owners[owner]) push_send_limit(L, stack, class, owner);
-  neap_bind_set_boolean(L, "wanted", class->has_waiter);
-  return 1;
-}
-
-/* core.inboxes(world, channel_id) -> { { address, name, count, deliverable, bytes }, ... }
- * Lists the senders whose messages are queued for the application. */
-static int inboxes(lua_State *L)
-{
-  struct neap_bind *bind = neap_bind_enter(L);
-  const struct neap_channel *channel = neap_bind_check_channel(bind);
-  char address[NEAP_ADDR_TEXT];
-  int n = 0;
-  neap_bind_leave(bind);
-  lua_newtable(L);
-  for (uint32_t slot = 0; slot < channel->inboxes_capacity; slot++) {
-    const struct neap_inbox *inbox = channel->inboxes[slot];
-    if (!inbox || !inbox->count) continue;
-    lua_newtable(L);
-    neap_addr_text(&inbox->peer->addr, address);
-    neap_bind_set_string(L, "address", address);
-    neap_bind_set_string(L, "name", *inbox->peer->name ? inbox->peer->name : address);
-    neap_bind_set_number(L, "count", inbox->count);
-    neap_bind_set_number(L, "deliverable", inbox->deliverable);
-    neap_bind_set_number(L, "bytes", inbox->bytes);
-    lua_rawseti(L, -2, ++n);
-  }
-  return 1;
+  return position < stack->gate.capacity ? stack->gate.classes[position] : NULL;
 }
 
 /* core.packet_buffer(world, channel_id, blocks) -> ok
@@ -142,32 +82,8 @@ static int packet_buffer(lua_State *L)
   return 1;
 }
 
-/* core.packet_blocks(world, channel_id) -> blocks, overwritten | nothing
- * Copies the blocks of the channel's packet buffer, newest first, and tells whether it once had
- * older ones. Returns nothing if the buffer is off. */
-static int packet_blocks(lua_State *L)
-{
-  struct neap_bind *bind = neap_bind_enter(L);
-  const struct neap_packet_buffer *buffer = neap_bind_check_channel(bind)->owner.packet_buffer;
-  neap_bind_leave(bind);
-  if (!buffer) return 0;
-  lua_newtable(L);
-  uint64_t left = neap_packet_buffer_blocks(buffer);
-  for (int n = 1; left; left--, n++) {
-    struct neap_slice block = neap_packet_buffer_block(buffer, left - 1);
-    if (!block.at) break;
-    lua_pushlstring(L, (const char *)block.at, block.len);
-    lua_rawseti(L, -2, n);
-  }
-  lua_pushboolean(L, left > 0);
-  return 2;
-}
-
 const luaL_Reg neap_bind_inspect_functions[] = {
   {"packet_buffer", packet_buffer},
-  {"packet_blocks", packet_blocks},
   {"inspect", inspect},
-  {"gate", gate},
-  {"inboxes", inboxes},
   {NULL, NULL},
 };

@@ -160,32 +160,10 @@ static int layer_log(lua_State *L)
   return 0;
 }
 
-static void set_names(lua_State *L, const char *key, const char *const *names)
-{
-  lua_newtable(L);
-  for (int i = 0; names[i]; i++) {
-    lua_pushinteger(L, i);
-    lua_setfield(L, -2, names[i]);
-  }
-  lua_setfield(L, -2, key);
-}
-
-/* core.log_constants() -> { level, format, max_fields }; the first two map names to numbers. */
-static int log_constants(lua_State *L)
-{
-  lua_newtable(L);
-  set_names(L, "level", neap_level_names);
-  set_names(L, "format", neap_line_format_names);
-  lua_pushinteger(L, NEAP_RECORD_FIELDS);
-  lua_setfield(L, -2, "max_fields");
-  return 1;
-}
-
 const luaL_Reg neap_bind_logger_functions[] = {
   {"logger", logger_new},
   {"set_logger", set_logger},
   {"log_configure", log_configure},
-  {"log_constants", log_constants},
   {"log_dispatch", log_dispatch},
   {"log", log_write},
   {"layer_log", layer_log},

@@ -46,38 +46,18 @@ static int metrics_text(lua_State *L)
   return 1;
 }
 
-/* core.metrics_serve(world, address?, port?) -> server, port | nil, code, detail
- * The world must be real. See neap_metrics_server_open(). */
-static int metrics_serve(lua_State *L)
-{
-  struct neap_metrics_server *server;
-  struct neap_error err = {""};
-  int code = neap_metrics_server_open(neap_bind_check_world(L), luaL_optstring(L, 2, NULL),
-    (uint16_t)luaL_optint(L, 3, NEAP_METRICS_PORT), &server, &err);
-  if (code < 0) {
-    neap_bind_fail(L, neap_code_text(code));
-    lua_pushstring(L, err.text);
-    return 3;
-  }
-  lua_pushlightuserdata(L, server);
-  lua_pushinteger(L, neap_metrics_server_port(server));
-  return 2;
-}
-
-/* core.metrics_close(world, server): closes and frees a server. Raises an error in an exposed
- * function, which the server may be calling. */
+/* core.metrics_close(world, server): closes and frees a server, given as a cdata pointer. Raises an
+ * error in an exposed function, which the server may be calling. */
 static int metrics_close(lua_State *L)
 {
   const struct neap_bind *bind = neap_bind_check_world(L)->host;
-  luaL_checktype(L, 2, LUA_TLIGHTUSERDATA);
   if (bind->L) return luaL_error(L, "cannot close the server in a layer or an exposed function");
-  neap_metrics_server_close(lua_touserdata(L, 2));
+  neap_metrics_server_close(*(struct neap_metrics_server *const *)lua_topointer(L, 2));
   return 0;
 }
 
 const luaL_Reg neap_bind_metrics_functions[] = {
   {"metrics_text", metrics_text},
-  {"metrics_serve", metrics_serve},
   {"metrics_close", metrics_close},
   {NULL, NULL},
 };

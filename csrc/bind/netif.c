@@ -1,4 +1,4 @@
-/* The host's network interfaces and what they reach, for find_address and `neap doctor`. */
+/* The host's network interfaces, for find_address and `neap doctor`. */
 
 #include "bind/bind.h"
 #include "real/real.h"
@@ -70,42 +70,8 @@ static int regex_matches(lua_State *L)
   return 1;
 }
 
-static struct neap_addr check_addr(lua_State *L, int index)
-{
-  struct neap_addr addr;
-  const char *text = luaL_checkstring(L, index);
-  if (!neap_addr_parse(text, &addr)) luaL_error(L, "invalid address '%s'", text);
-  return addr;
-}
-
-/* core.reach(local, addresses, timeout) -> list of { error, is_refused }
- * `error` is nil if the address accepts a connection; see neap_real_reach(). */
-static int reach(lua_State *L)
-{
-  struct neap_addr local = check_addr(L, 1), addrs[NEAP_REACH_MAX];
-  int errors[NEAP_REACH_MAX];
-  luaL_checktype(L, 2, LUA_TTABLE);
-  int count = (int)lua_objlen(L, 2);
-  luaL_argcheck(L, count <= NEAP_REACH_MAX, 2, "too many addresses");
-  for (int i = 0; i < count; i++) {
-    lua_rawgeti(L, 2, i + 1);
-    addrs[i] = check_addr(L, -1);
-    lua_pop(L, 1);
-  }
-  neap_real_reach(&local, addrs, errors, (uint32_t)count, (uint64_t)luaL_checknumber(L, 3));
-  lua_newtable(L);
-  for (int i = 0; i < count; i++) {
-    lua_newtable(L);
-    neap_bind_set_boolean(L, "is_refused", errors[i] == ECONNREFUSED);
-    if (errors[i]) neap_bind_set_string(L, "error", strerror(errors[i]));
-    lua_rawseti(L, -2, i + 1);
-  }
-  return 1;
-}
-
 const luaL_Reg neap_bind_netif_functions[] = {
   {"interface_addresses", interface_addresses},
-  {"reach", reach},
   {"regex_matches", regex_matches},
   {NULL, NULL},
 };

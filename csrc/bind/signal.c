@@ -28,7 +28,7 @@ static const int SIGNALS[] = {SIGTERM, SIGINT};
 enum { SIGNAL_COUNT = sizeof SIGNALS / sizeof *SIGNALS };
 
 static struct sigaction saved[SIGNAL_COUNT];
-static volatile sig_atomic_t catching; /* True from core.signal_catch to core.signal_release. */
+static volatile sig_atomic_t catching; /* True while the handlers are installed. */
 static volatile sig_atomic_t caught;   /* The first signal, or 0. */
 static volatile sig_atomic_t hangup;   /* A SIGHUP has not been taken yet. */
 static struct sigaction saved_hangup;
@@ -128,9 +128,8 @@ static int signal_catch(lua_State *L)
   return 0;
 }
 
-/* core.signal_release()
- * Restores the previous handlers, except where the program has installed its own since. */
-static int signal_release(lua_State *L)
+/* Restores the previous handlers, except where the program has installed its own since. */
+NEAP_EXPORT void neap_bind_signal_release(void)
 {
   struct sigaction installed;
   sigaction(SIGHUP, NULL, &installed);
@@ -141,7 +140,6 @@ static int signal_release(lua_State *L)
   }
   replace_sigpipe_handler(on_sigpipe, SIG_DFL);
   catching = false;
-  return 0;
 }
 
 /* Returns the number of the first signal since core.signal_catch, or 0. */
@@ -158,18 +156,14 @@ NEAP_EXPORT bool neap_bind_signal_take_hangup(void)
   return true;
 }
 
-/* core.signal_die(number): flushes stdio buffers and lets a signal end the process. */
-static int signal_die(lua_State *L)
+/* Flushes stdio buffers and lets a signal end the process. */
+NEAP_EXPORT void neap_bind_signal_die(int number)
 {
-  int number = (int)luaL_checkinteger(L, 1);
   fflush(NULL);
   die(number);
-  return 0;
 }
 
 const luaL_Reg neap_bind_signal_functions[] = {
   {"signal_catch", signal_catch},
-  {"signal_release", signal_release},
-  {"signal_die", signal_die},
   {NULL, NULL},
 };

@@ -291,15 +291,6 @@ static int tap_close(lua_State *L)
 
 /* ---- Ring buffer ---- */
 
-/* core.trace_ring(world, capacity)
- * Starts recording the latest `capacity` trace entries, with headers and addresses, in a new ring
- * buffer. 0 stops tracing. */
-static int trace_ring(lua_State *L)
-{
-  neap_trace_start(neap_bind_check_world(L), (uint32_t)luaL_checknumber(L, 2), true);
-  return 0;
-}
-
 static bool entry_matches(const struct neap_trace_entry *entry, const char *from,
   const char *header, uint64_t first, uint64_t last)
 {
@@ -361,7 +352,6 @@ static int trace_outgoing(lua_State *L)
 }
 
 const luaL_Reg neap_bind_trace_functions[] = {
-  {"trace_ring", trace_ring},
   {"trace_find", trace_find},
   {"trace_outgoing", trace_outgoing},
   {"tap_open", tap_open},

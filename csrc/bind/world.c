@@ -6,7 +6,7 @@
 #include "bind/bind.h"
 
 #include "base/alloc.h"
-#include "debug/capture.h"
+#include "debug/capture.h" /* For the FFI declarations. */
 #include "core/byte_map.h" /* For the FFI declarations. */
 #include "core/guarantee.h"
 #include "core/signature.h"
@@ -364,26 +364,10 @@ static int monotonic_clock(lua_State *L)
   return 1;
 }
 
-/* core.boot_clock() -> number: returns the host's CLOCK_BOOTTIME in nanoseconds. */
-static int boot_clock(lua_State *L)
-{
-  lua_pushnumber(L, (double)neap_real_boot_clock());
-  return 1;
-}
-
 /* core.pid() -> integer: returns the process id. */
 static int pid(lua_State *L)
 {
   lua_pushinteger(L, getpid());
-  return 1;
-}
-
-/* core.generate_name(world) -> string: see neap_real_generate_name(). */
-static int generate_name(lua_State *L)
-{
-  char name[NEAP_NAME_MAX];
-  neap_real_generate_name(neap_bind_check_world(L), name);
-  lua_pushstring(L, name);
   return 1;
 }
 
@@ -427,33 +411,6 @@ static int world_gc(lua_State *L)
   return world_close(L);
 }
 
-/* core.capture(world, path, bytes, seconds, arrivals) -> true | nil, error
- * Starts a packet capture. The arguments are those of struct neap_capture_options. */
-static int world_capture(lua_State *L)
-{
-  struct neap_bind *bind = luaL_checkudata(L, 1, "neap.world");
-  struct neap_capture_options options = {luaL_checkstring(L, 2), (uint64_t)luaL_checknumber(L, 3),
-    (uint64_t)luaL_checknumber(L, 4), lua_toboolean(L, 5)};
-  int error = bind->world ? neap_capture_start(bind->world, &options) : EINVAL;
-  if (error) return neap_bind_fail(L, strerror(error));
-  lua_pushboolean(L, 1);
-  return 1;
-}
-
-/* core.capture_stop(world) -> frames, bytes, dropped, error? | nothing
- * Stops the running capture, if there is one. `error` is set if the file is incomplete. */
-static int world_capture_stop(lua_State *L)
-{
-  struct neap_bind *bind = luaL_checkudata(L, 1, "neap.world");
-  struct neap_capture_counts counts;
-  if (!bind->world || !neap_capture_stop(bind->world, &counts)) return 0;
-  lua_pushnumber(L, (lua_Number)counts.frames);
-  lua_pushnumber(L, (lua_Number)counts.bytes);
-  lua_pushnumber(L, (lua_Number)counts.dropped);
-  lua_pushstring(L, counts.error ? strerror(counts.error) : NULL);
-  return 4;
-}
-
 const luaL_Reg neap_bind_world_functions[] = {
   {"open", channel_open},
   {"leave", channel_leave},
@@ -469,13 +426,9 @@ const luaL_Reg neap_bind_world_functions[] = {
   {"sim", world_sim},
   {"real", world_real},
   {"monotonic_clock", monotonic_clock},
-  {"boot_clock", boot_clock},
   {"pid", pid},
-  {"generate_name", generate_name},
   {"step", world_step},
   {"finish", world_close},
-  {"capture", world_capture},
-  {"capture_stop", world_capture_stop},
   {NULL, NULL},
 };
 

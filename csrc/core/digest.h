@@ -31,7 +31,7 @@ NEAP_EXPORT struct neap_digest *neap_digest_new(uint32_t capacity);
 struct neap_digest *neap_digest_ref(struct neap_digest *digest);
 
 /* Releases a reference, and frees the digest if it was the last one. Accepts NULL. */
-void neap_digest_unref(struct neap_digest *digest);
+NEAP_EXPORT void neap_digest_unref(struct neap_digest *digest);
 
 /* Appends an entry and adds a reference to its peer. Asserts that the digest is not full and that
  * delivered <= received. */

@@ -388,7 +388,7 @@ bool neap_stack_ask_down(struct neap_stack *stack, struct neap_event *query);
 
 /* Returns the oldest open stack of the member with this name, or NULL. A member can have several
  * stacks; to get the next one, pass the previous result as `after` instead of NULL. */
-struct neap_stack *neap_stack_find(
+NEAP_EXPORT struct neap_stack *neap_stack_find(
   const struct neap_world *world, const struct neap_stack *after, const char *member);
 
 /* Returns the layer with the given instance name, or NULL. */

@@ -24,7 +24,7 @@
 #include "debug/trace.h"
 
 enum { NEAP_BREAKPOINTS_MAX = 64, NEAP_HALT_REASON_SIZE = 320 };
-#define NEAP_BEFORE_TIMER UINT32_MAX
+enum { NEAP_BEFORE_TIMER = UINT32_MAX };
 
 enum neap_breakpoint_kind { NEAP_BREAK_ON_TRACE, NEAP_BREAK_ON_COUNTER, NEAP_BREAK_ON_VIOLATION };
 /* Selects whether a counter breakpoint hits on every change or when the value crosses `limit`. */
@@ -103,7 +103,8 @@ struct neap_breakpoints *neap_breakpoints_of(struct neap_world *world);
 void neap_breakpoints_free(struct neap_world *world);
 
 /* Returns a breakpoint, or NULL. The pointer is valid until a breakpoint is cleared. */
-struct neap_breakpoint *neap_breakpoint_find(const struct neap_world *world, uint32_t id);
+NEAP_EXPORT struct neap_breakpoint *neap_breakpoint_find(
+  const struct neap_world *world, uint32_t id);
 /* Adds a copy of `bp`, takes ownership of its filter and counter name, and returns its id. Returns
  * 0, leaving ownership with the caller, if NEAP_BREAKPOINTS_MAX breakpoints exist. */
 uint32_t neap_breakpoint_add(struct neap_world *world, struct neap_breakpoint *bp);

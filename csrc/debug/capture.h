@@ -29,9 +29,10 @@ struct neap_capture_counts {
 };
 
 /* Stops any running capture and starts a new one. Returns 0 or a positive errno value. */
-int neap_capture_start(struct neap_world *world, const struct neap_capture_options *options);
+NEAP_EXPORT int neap_capture_start(
+  struct neap_world *world, const struct neap_capture_options *options);
 /* Closes the file and fills in `counts`. Returns false if no capture was running. */
-bool neap_capture_stop(struct neap_world *world, struct neap_capture_counts *counts);
+NEAP_EXPORT bool neap_capture_stop(struct neap_world *world, struct neap_capture_counts *counts);
 
 /* Records an outgoing datagram of `len` bytes, if a capture is running. */
 void neap_capture_sent(struct neap_world *world, const struct neap_addr *from,

@@ -55,11 +55,11 @@ enum neap_buffer_record {
 bool neap_packet_buffer_start(struct neap_stack_owner *owner, uint32_t blocks);
 
 /* Returns the number of blocks that have been started, including those since overwritten. */
-uint64_t neap_packet_buffer_blocks(const struct neap_packet_buffer *buffer);
+NEAP_EXPORT uint64_t neap_packet_buffer_blocks(const struct neap_packet_buffer *buffer);
 
 /* Returns the records of the block with this number, counted from 0, or a null slice if the buffer
  * does not have it. The bytes are valid until the stack next runs. */
-struct neap_slice neap_packet_buffer_block(
+NEAP_EXPORT struct neap_slice neap_packet_buffer_block(
   const struct neap_packet_buffer *buffer, uint64_t number);
 
 /* The hooks. Call them only if NEAP_BUFFERED(stack) is true. All arguments are borrowed. */

@@ -53,7 +53,7 @@ struct neap_trace {
 /* Replaces the trace ring buffer with an empty one for `max_entries`, rounded up to a power of two.
  * 0 disables tracing. With `detailed`, entries for batches include headers, addresses and the
  * view. */
-void neap_trace_start(struct neap_world *world, uint32_t max_entries, bool detailed);
+NEAP_EXPORT void neap_trace_start(struct neap_world *world, uint32_t max_entries, bool detailed);
 
 /* ---- Recording ---- */
 

@@ -18,11 +18,11 @@ struct neap_metrics_server;
  * or NULL for 127.0.0.1. `world` must be a real world, and owns the server that is stored in
  * *server. Returns 0, or sets `err` and returns NEAP_CONFIG (invalid address), NEAP_ADDRESS
  * (address in use or not local) or NEAP_SYSTEM. */
-int neap_metrics_server_open(struct neap_world *world, const char *address, uint16_t port,
-  struct neap_metrics_server **server, struct neap_error *err);
+NEAP_EXPORT int neap_metrics_server_open(struct neap_world *world, const char *address,
+  uint16_t port, struct neap_metrics_server **server, struct neap_error *err);
 
 /* Returns the port on which the server listens. */
-uint16_t neap_metrics_server_port(const struct neap_metrics_server *server);
+NEAP_EXPORT uint16_t neap_metrics_server_port(const struct neap_metrics_server *server);
 
 /* Closes the listener and all connections at once, and frees the server. Freeing the world does
  * this for the servers that are still open. */

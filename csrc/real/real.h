@@ -28,7 +28,7 @@ bool neap_real_reserve_stdio(void);
 struct neap_world *neap_real_new(uint64_t seed, struct neap_error *err);
 
 /* Makes a new name for a member that has none. It differs at each start of the process. */
-void neap_real_generate_name(struct neap_world *world, char name[NEAP_NAME_MAX]);
+NEAP_EXPORT void neap_real_generate_name(struct neap_world *world, char name[NEAP_NAME_MAX]);
 
 /* Increases in the child of each fork(). Comparing it is cheaper than calling getpid(). */
 extern unsigned neap_real_fork_depth;
@@ -45,7 +45,7 @@ struct neap_watch *neap_real_watch(
   struct neap_world *world, int fd, neap_real_ready *ready, void *context);
 
 /* Makes the watcher of a socket wait until it is writable instead of readable, or the reverse. */
-void neap_real_watch_set_writable(struct neap_watch *watch, bool writable);
+NEAP_EXPORT void neap_real_watch_set_writable(struct neap_watch *watch, bool writable);
 
 /* Lets a step return NEAP_STEP_IDLE even though this watcher is open. */
 void neap_real_watch_set_background(struct neap_watch *watch);
@@ -61,7 +61,7 @@ ssize_t neap_real_read_stdin(void *bytes, size_t size, bool may_block);
 uint64_t neap_real_clock(void);
 
 /* Returns CLOCK_BOOTTIME in nanoseconds, which also advances while the system is suspended. */
-uint64_t neap_real_boot_clock(void);
+NEAP_EXPORT uint64_t neap_real_boot_clock(void);
 
 /* Sets world->now to the current time. Call it before starting timers outside a step, because the
  * application may have been busy since the last one. Does nothing in a simulation. */
@@ -97,8 +97,8 @@ enum { NEAP_REACH_MAX = 256 };
 /* Connects by TCP from the IP address of `local` to each of `count` addresses, at most
  * NEAP_REACH_MAX, and closes the connections. Blocks for up to `timeout` ns. Stores 0 or an errno
  * value for each address in `errors`. */
-void neap_real_reach(const struct neap_addr *local, const struct neap_addr *addrs, int *errors,
-  uint32_t count, uint64_t timeout);
+NEAP_EXPORT void neap_real_reach(const struct neap_addr *local, const struct neap_addr *addrs,
+  int *errors, uint32_t count, uint64_t timeout);
 
 /* Returns the Unix time in seconds. It can jump, so timers and layers must not use it. */
 NEAP_EXPORT double neap_real_wall_clock(void);

@@ -91,9 +91,9 @@ int neap_unix_connect(const char *path)
   return fd;
 }
 
-ssize_t neap_unix_send(int fd, const char *bytes, size_t len)
+int neap_unix_send(int fd, const char *bytes, size_t len)
 {
   ssize_t sent = send(fd, bytes, len, MSG_NOSIGNAL);
-  if (sent >= 0) return sent;
+  if (sent >= 0) return (int)sent; /* Linux sends less than 2 GiB at a time. */
   return errno == EAGAIN || errno == EINTR ? 0 : -errno;
 }

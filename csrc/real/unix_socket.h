@@ -6,22 +6,23 @@
 #ifndef NEAP_REAL_UNIX_SOCKET_H
 #define NEAP_REAL_UNIX_SOCKET_H
 
+#include "base/export.h"
+
 #include <stddef.h>
-#include <sys/types.h>
 
 /* Writes the socket directory to `path` and creates it if necessary. It is $XDG_RUNTIME_DIR/neap,
  * or /tmp/neap-UID without that variable. Returns 0, or -errno with a static string in `reason`. */
-int neap_unix_directory(char *path, size_t size, const char **reason);
+NEAP_EXPORT int neap_unix_directory(char *path, size_t size, const char **reason);
 
 /* Listens at `path`, replacing any existing file. Returns a descriptor or -errno. */
-int neap_unix_listen(const char *path);
+NEAP_EXPORT int neap_unix_listen(const char *path);
 /* Accepts a connection on the listening socket `fd`. Returns the new descriptor or -errno. A client
  * that runs as neither the current user nor root is disconnected, and the result is -EPERM. */
-int neap_unix_accept(int fd);
+NEAP_EXPORT int neap_unix_accept(int fd);
 /* Connects to the socket at `path`. Returns a descriptor or -errno. */
-int neap_unix_connect(const char *path);
+NEAP_EXPORT int neap_unix_connect(const char *path);
 
 /* Sends as many bytes as fit into the socket buffer. Returns their number, or -errno. */
-ssize_t neap_unix_send(int fd, const char *bytes, size_t len);
+NEAP_EXPORT int neap_unix_send(int fd, const char *bytes, size_t len);
 
 #endif

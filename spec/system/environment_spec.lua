@@ -59,7 +59,7 @@ local PROBES = {
     :format(lfs.currentdir() .. "/" .. build.lib .. "/libneap.so"))) },
   NEAP_COMMAND = { "x", script 'print(os.getenv "NEAP_COMMAND")', is_hidden = true },
   NEAP_LIB = { "x", script 'print(os.getenv "NEAP_LIB")', is_hidden = true },
-  XDG_RUNTIME_DIR = { ".", script 'print(require("neap.core").unix_socket_dir())' },
+  XDG_RUNTIME_DIR = { ".", script 'print(require("neap.repl.frames").directory())' },
   XDG_STATE_HOME = { "/state", HISTORY },
   HOME = { "/home", "unset XDG_STATE_HOME; " .. HISTORY },
   PWD = { "/srv", HISTORY, is_hidden = true }, -- The shell of the command replaces a wrong value.

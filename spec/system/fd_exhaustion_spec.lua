@@ -3,10 +3,12 @@
 -- Existing members must keep working without spinning. A new join must fail with the system's
 -- error, leak no descriptor, and succeed once descriptors are available again.
 
+local C = require "neap.base.cdef"
 local World = require "neap.runtime.world"
 local build = require "support.build"
 local core = require "neap.core"
 local frames = require "neap.repl.frames"
+local fs = require "neap.base.fs"
 local namespace = require "support.namespace"
 local neap = require "neap"
 
@@ -109,19 +111,20 @@ describe("out of file descriptors #real #slow", function()
   it("the REPL server waits without spinning, and then serves the client", function()
     local cpu, was_early, is_answered
     neap.run(function()
-      local fd = assert(core.unix_connect(World.current().repl_server.path))
+      local fd = C.neap_unix_connect(World.current().repl_server.path)
+      assert(fd >= 0)
       frames.writer(fd):write("hello", "read")
       local files = exhaust()
       local start = os.clock()
       neap.sleep "500ms"
-      cpu, was_early = os.clock() - start, core.unix_wait(fd, 0)
+      cpu, was_early = os.clock() - start, C.neap_bind_unix_wait(fd, 0)
       release(files)
       local deadline = neap.now() + 5e9
       repeat
         neap.sleep "10ms"
-        is_answered = core.unix_wait(fd, 0)
+        is_answered = C.neap_bind_unix_wait(fd, 0)
       until is_answered or neap.now() > deadline
-      core.unix_close(fd)
+      fs.close_fd(fd)
     end, { repl = true })
     assert.same({ false, true }, { was_early, is_answered })
     assert(cpu < 0.05, cpu)

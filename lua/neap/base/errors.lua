@@ -140,6 +140,11 @@ end
 ---@return string
 function errors.code_name(code) return ffi.string(C.neap_code_text(code)) end
 
+ffi.cdef 'const char *neap_errors_strerror(int number) asm("strerror");'
+
+--- Describes an errno value.
+function errors.strerror(number) return ffi.string(ffi.C.neap_errors_strerror(number)) end
+
 local DEFAULT_DETAILS = {
   closed = "the channel is closed",
   ["not joined"] = "this member has no view; wait until it has joined",

@@ -1,12 +1,14 @@
 -- File system helpers. All of them block, so they are for start-up and tools only.
 
 local core = require "neap.core"
+local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local input = require "neap.base.input"
 
 ffi.cdef [[
   unsigned umask(unsigned mask);
   int neap_fs_mkstemp(char *template) asm("mkstemp");
+  int neap_fs_mkdir(const char *path, unsigned mode) asm("mkdir");
   int neap_fs_close(int fd) asm("close");
   char *neap_fs_realpath(const char *path, char *resolved) asm("realpath");
   int neap_fs_fchmod(int fd, unsigned mode) asm("fchmod");
@@ -14,10 +16,13 @@ ffi.cdef [[
   int neap_fs_fsync(int fd) asm("fsync");
 ]]
 
-local PATH_MAX = 4096
+local DIRECTORY_MODE = tonumber("775", 8)
 local TEXT_PROBE_BYTES = 4 -- Enough for any byte order mark.
 
-local fs = {}
+local fs = { PATH_MAX = 4096 }
+
+--- Closes a file descriptor.
+function fs.close_fd(fd) ffi.C.neap_fs_close(fd) end
 
 --- Reads a whole file.
 ---@param path string
@@ -100,7 +105,7 @@ end
 ---@param path string
 ---@return string? path nil if the file does not exist
 function fs.real_path(path)
-  local buffer = ffi.new("char[?]", PATH_MAX)
+  local buffer = ffi.new("char[?]", fs.PATH_MAX)
   return ffi.C.neap_fs_realpath(path, buffer) ~= nil and ffi.string(buffer) or nil
 end
 
@@ -186,7 +191,8 @@ function fs.make_directory(path)
   if fs.type(path) == "directory" then return true end
   local parent = path:match "^(.*[^/])/+[^/]+/*$"
   if parent then fs.make_directory(parent) end
-  return core.make_directory(path)
+  if ffi.C.neap_fs_mkdir(path, DIRECTORY_MODE) == 0 then return true end
+  return nil, errors.strerror(ffi.errno())
 end
 
 --- Creates an empty file and any missing parent directories, accessible only to the current user.

@@ -15,8 +15,10 @@ local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
+local ffi = require "ffi"
 local format = require "neap.base.format"
 local input = require "neap.base.input"
+local introspect = require "neap.runtime.introspect"
 local quantity = require "neap.base.quantity"
 local require_lazily = require "neap.base.lazy"
 local time_slice = require "neap.base.time_slice"
@@ -267,6 +269,17 @@ end
 ---@field anchor? table with `ago`, selects the same excerpt at other members
 ---@field ago number `now` minus `ends`
 
+-- Returns a buffer's blocks as strings, newest first, and whether it once had older ones.
+local function copy_blocks(buffer)
+  local blocks = {}
+  for number = tonumber(C.neap_packet_buffer_blocks(buffer)) - 1, 0, -1 do
+    local block = C.neap_packet_buffer_block(buffer, number)
+    if block.at == nil then return blocks, true end
+    blocks[#blocks + 1] = ffi.string(block.at, block.len)
+  end
+  return blocks, false
+end
+
 --- Copies an excerpt of a channel's buffer. May yield; see base/time_slice.lua.
 ---@param channel neap.Channel
 ---@param request table `history`: about how many bytes of records to take. `anchor`: the message
@@ -274,9 +287,9 @@ end
 ---  `ago`: the age in ns of the newest record to take if the anchor is absent or not found.
 ---@return debug.Excerpt? excerpt nil if the buffer is off
 function packet_buffer.excerpt(channel, request)
-  local private = channel[PRIVATE]
-  local blocks, overwritten = core.packet_blocks(private.world.handle, private.id)
-  if not blocks then return nil end
+  local private, buffer = channel[PRIVATE], introspect.pointer(channel).owner.packet_buffer
+  if buffer == nil then return nil end
+  local blocks, overwritten = copy_blocks(buffer)
   local now = private.world:now()
   local newest, oldest, middle = choose_blocks(blocks, request, now)
   local chosen = {}

@@ -568,16 +568,17 @@ end
 --- Implements stack:applied, which documents the results.
 function State:applied()
   if self.private.closed then return errors.failure "closed" end
-  local triples = core.applied(self.world.handle, self.private.id)
-  if not triples then return nil, "refused", "the stack has no layer that provides digests" end
-  local positions, seqno = {}, ffi.new "uint64_t[1]"
-  for at = 1, #triples, 3 do
-    local address, name, bytes = unpack(triples, at, at + 2)
+  local found = ffi.cast("struct neap_digest *", core.applied(self.world.handle, self.private.id))
+  if found == nil then return nil, "refused", "the stack has no layer that provides digests" end
+  local positions = {}
+  for index = 0, found.count - 1 do
+    local entry = found.entries[index]
+    local address, name = message.address(entry.peer), ffi.string(entry.peer.name)
     local newest = C.neap_channel_find_member(self.private.pointer, name)
     local has_name = newest ~= nil and message.address(newest) == address
-    ffi.copy(seqno, bytes, ffi.sizeof(seqno))
-    positions[has_name and name or address] = quantity.exact(seqno[0])
+    positions[has_name and name or address] = quantity.exact(entry.delivered)
   end
+  C.neap_digest_unref(found)
   return positions
 end
 

@@ -187,7 +187,9 @@ end
 function Sim:stops()
   local list = {}
   for index, stop in ipairs(self.breakpoints or {}) do
-    list[index] = { id = stop.id, when = stop.when, hits = core.stop_hits(self.handle, stop.id) }
+    local found = C.neap_breakpoint_find(self.world:c(), stop.id)
+    local hits = found ~= nil and tonumber(found.hits) or nil
+    list[index] = { id = stop.id, when = stop.when, hits = hits }
   end
   return list
 end
@@ -332,6 +334,12 @@ function Sim:step_paused(member)
   return code == 1
 end
 
+-- Returns the number of turns of a member's stack, or nil if it has no open stack.
+local function turns_of(sim, name)
+  local stack = C.neap_stack_find(sim.world:c(), nil, name)
+  return stack ~= nil and tonumber(stack.turns) or nil
+end
+
 local function step_member(sim, name, events)
   if type(name) ~= "string" then
     errors.raise("step: expected a member name or channel, got %s", type(name))
@@ -339,12 +347,12 @@ local function step_member(sim, name, events)
   local done, code = sim:step_paused(name)
   if done == false then events.empty = ("%s has no pending work"):format(name) end
   if done ~= nil then return end
-  local before = core.turns(sim.handle, name)
+  local before = turns_of(sim, name)
   if not before then errors.raise("step: unknown member '%s' (%s)", name, code) end
   -- The member is not paused, so step the whole simulation until the member's stack has run.
   local remaining, deadline = MAX_STEPS_UNTIL_TURN, sim:now() + MAX_NS_UNTIL_TURN
   run_steps(sim, nil, function()
-    if core.turns(sim.handle, name) ~= before then return false end
+    if turns_of(sim, name) ~= before then return false end
     remaining = sim:now() < deadline and remaining - 1 or 0
     return remaining > 0
   end)
@@ -399,7 +407,7 @@ end
 ---@package
 ---@return table position plain data that is valid in every run with the same seed and inputs
 function Sim:position()
-  local steps, items = core.sim_position(self.handle)
+  local steps, items = self.world:position()
   return { time = self.world:now(), steps = steps, items = items, halted = self.world.halted }
 end
 

@@ -16,6 +16,7 @@
 -- fragmented message, all fragments are followed. A member that restarts has the same name and the
 -- same seqnos again, so the latest matching message is chosen, and then identified by addresses.
 
+local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
 local core = require "neap.core"
 local dissect = require "neap.wire.dissect"
@@ -63,7 +64,7 @@ end
 --- Starts retaining trace events, so that sim:follow can show what happened inside the stacks.
 ---@param sim neap.Sim
 function follow.prepare(sim)
-  core.trace_ring(sim.handle, RING_SIZE)
+  C.neap_trace_start(sim.world:c(), RING_SIZE, true)
   if not sends_of[sim.world] then remember_sends(sim.world) end
 end
 

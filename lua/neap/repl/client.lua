@@ -5,8 +5,10 @@
 -- runtime directory and asks for the member names, unless it is given the path of a socket.
 -- frames.lua describes the protocol.
 
+local C = require "neap.base.cdef"
 local Editor = require "neap.repl.editor"
 local core = require "neap.core"
+local errors = require "neap.base.errors"
 local frames = require "neap.repl.frames"
 local fs = require "neap.base.fs"
 local input_history = require "neap.repl.input_history"
@@ -69,7 +71,7 @@ local function await(conn, wanted, ms)
       if kind == wanted and conn.outstanding[kind] == 0 then return text end
       if kind == "print" then print_output(conn, text) end
       if kind == "lost" then report_incomplete(conn, text) end
-      if kind == "frame" then core.line_frame(text) end
+      if kind == "frame" then C.neap_bind_line_frame(text) end
       if kind == "secret" then conn.is_secret = true end
       if kind == "used" then conn.used = text ~= "" and text or nil end
       if kind == "watching" then conn.is_watching = true end
@@ -77,8 +79,8 @@ local function await(conn, wanted, ms)
       if kind == "file" then write_file(conn, text) end
     elseif core.guard_interrupted() then
       return nil
-    elseif not core.unix_wait(conn.fd, ms == 0 and 0 or POLL_INTERVAL_MS) then
-      if wanted == "done" then core.line_interrupted() end -- Redraws a frame after a resize.
+    elseif not C.neap_bind_unix_wait(conn.fd, ms == 0 and 0 or POLL_INTERVAL_MS) then
+      if wanted == "done" then C.neap_bind_line_interrupted(0) end -- Redraws after a resize.
       waited = waited + POLL_INTERVAL_MS
       if ms and waited > ms then return nil end
     else
@@ -101,8 +103,8 @@ end
 
 -- Connects to a process and sends hello. Returns the connection, or nil and the system's error.
 local function connect(path, mode)
-  local fd, err = core.unix_connect(path)
-  if not fd then return nil, err end
+  local fd = C.neap_unix_connect(path)
+  if fd < 0 then return nil, errors.strerror(-fd) end
   local conn = { fd = fd, bytes = "", pid = path:match "[^/]*$", outstanding = {},
     writer = frames.writer(fd) }
   request(conn, "hello", mode, "hello")
@@ -134,7 +136,7 @@ local function await_hellos(conns, name)
       end
     end
     if not pending or remaining <= 0 then return end
-    core.unix_wait(pending.fd, HELLO_POLL_MS)
+    C.neap_bind_unix_wait(pending.fd, HELLO_POLL_MS)
     remaining = remaining - HELLO_POLL_MS
   end
 end
@@ -155,7 +157,7 @@ local function open_path(path, mode)
   if not conn then return nil, ("cannot connect to %s: %s"):format(path, err) end
   await_hellos { conn }
   if conn.names then return conn end
-  core.unix_close(conn.fd)
+  fs.close_fd(conn.fd)
   return nil, NOT_RESPONDING:format("at " .. path)
 end
 
@@ -182,7 +184,7 @@ end
 -- Connects to the process whose pid or member name is `name`. Returns the connection, or nil and an
 -- error message unless exactly one process matches.
 local function find(name, mode)
-  local directory, err = core.unix_socket_dir()
+  local directory, err = frames.directory()
   if not directory then return nil, err end
   local all, found, known, unresponsive = {}, {}, {}, {}
   local pids = core.line_files(directory)
@@ -205,7 +207,7 @@ local function find(name, mode)
     end
   end
   for _, conn in ipairs(conns) do
-    if conn ~= found[1] or found[2] then core.unix_close(conn.fd) end
+    if conn ~= found[1] or found[2] then fs.close_fd(conn.fd) end
   end
   if found[2] then
     return nil, ("several processes match; specify a member name or pid:\n%s")
@@ -243,7 +245,7 @@ local function run(conn, text, files)
     end
     result = core.is_tty(0) and "done" or "quit"
   end
-  core.line_frame ""
+  C.neap_bind_line_frame ""
   if conn.closed then report_incomplete(conn, "the attached process closed the connection") end
   return result
 end
@@ -295,7 +297,7 @@ local function terminal(conn)
       end
     end
   end
-  core.line_end()
+  C.neap_bind_line_end()
   if not conn.closed then
     request(conn, "detach", "", "done")
     await(conn, "done", INTERRUPT_TIMEOUT_MS)
@@ -321,7 +323,7 @@ end
 
 -- Returns the part of a hello that offers to redraw frames in place.
 local function redraw_mode()
-  return reader.can_redraw() and " redraw width=" .. core.line_width() or ""
+  return reader.can_redraw() and " redraw width=" .. C.neap_bind_line_width() or ""
 end
 
 -- A member's name may have a slash too, so a relative path must start with a dot or name a file.

@@ -10,6 +10,7 @@
 --
 -- The continuation prompt is blank, so that multi-line input can be copied from the screen.
 
+local C = require "neap.base.cdef"
 local core = require "neap.core"
 local format = require "neap.base.format"
 
@@ -36,7 +37,7 @@ function Editor.new(options)
   local self = setmetatable({ buffer = "", pending = nil, exiting = false }, Editor)
   self.run, self.complete, self.should_exit = options.run, options.complete, options.should_exit
   self.history, self.paint, self.member = options.history, options.paint, options.member
-  for _, entry in ipairs(self.history.entries) do core.line_history(entry) end
+  for _, entry in ipairs(self.history.entries) do C.neap_bind_line_history(entry) end
   return self
 end
 
@@ -55,18 +56,18 @@ end
 
 -- Redraws the prompt and replaces the contents of the line with `text`.
 local function restart(self, text)
-  core.line_clear()
+  C.neap_bind_line_clear()
   self:start()
-  if text ~= "" then core.line_insert(text) end
+  if text ~= "" then C.neap_bind_line_insert(text) end
 end
 
 --- Stops editing and restores the terminal mode.
-function Editor:stop() core.line_stop() end
+function Editor:stop() C.neap_bind_line_stop() end
 
 -- ---- Multi-line input ---------------------------------------------------------------------------
 
 local function submit(self, line)
-  core.line_stop()
+  C.neap_bind_line_stop()
   local text = self.pending and self.pending .. "\n" .. line or line
   self.pending = nil
   if text:match "^%s*$" then return end
@@ -75,12 +76,12 @@ local function submit(self, line)
     self.pending = text
   else
     if status ~= "secret" then self.history:add(text) end
-    core.line_history(text)
+    C.neap_bind_line_history(text)
   end
 end
 
 local function discard_input(self)
-  core.line_stop()
+  C.neap_bind_line_stop()
   self.pending, self.searching, self.in_paste, self.buffer = nil, nil, nil, ""
   core.line_print_above "\n"
 end
@@ -90,15 +91,15 @@ end
 local function paste(self, text)
   text = text:gsub("\r\n?", "\n")
   local lines, last = text:match "^(.*)\n([^\n]*)$"
-  if not lines then return core.line_insert(text) end
+  if not lines then return C.neap_bind_line_insert(text) end
   local line, point = core.line_text()
   lines = line:sub(1, point) .. lines
-  core.line_clear()
+  C.neap_bind_line_clear()
   local prompt = prompt_of(self):gsub("\1", "")
   core.line_print_above(prompt .. lines:gsub("\n", "\n" .. CONTINUATION) .. "\n")
   self.pending = self.pending and self.pending .. "\n" .. lines or lines
   self:start()
-  core.line_insert(last .. line:sub(point + 1))
+  C.neap_bind_line_insert(last .. line:sub(point + 1))
 end
 
 -- ---- Completion ---------------------------------------------------------------------------------
@@ -122,8 +123,8 @@ local function format_candidates(found)
   end
   local omitted = #found.labels - LIST_MAX
   local more = omitted > 0 and ("\n  ... and %d more"):format(omitted) or ""
-  if has_details then return format.columns(rows, core.line_width()) .. more end
-  local per_line = math.max(1, math.floor((core.line_width() - 2) / width))
+  if has_details then return format.columns(rows, C.neap_bind_line_width()) .. more end
+  local per_line = math.max(1, math.floor((C.neap_bind_line_width() - 2) / width))
   local lines, line = {}, "  "
   for index, row in ipairs(rows) do
     line = line .. row[1] .. (" "):rep(width - #row[1])
@@ -143,7 +144,7 @@ local function complete(self)
   if not found or #found.words == 0 then return end
   local more = common_prefix(found.words):sub(#found.word + 1)
   if more ~= "" then
-    core.line_insert(more)
+    C.neap_bind_line_insert(more)
   elseif #found.words > 1 then
     core.line_print_above(format_candidates(found) .. "\n")
   end
@@ -211,7 +212,7 @@ local function handle_key(self, key)
     self.searching = { text = "", line = (core.line_text()), entry = "" }
     restart(self, "")
   elseif key == CTRL_D and core.line_text() == "" then
-    core.line_stop()
+    C.neap_bind_line_stop()
     core.line_print_above "\n" -- Start the shell's prompt on a new line.
     self.exiting = true
   else
@@ -228,7 +229,7 @@ function Editor:feed(bytes)
     return
   end
   if bytes == false then
-    core.line_stop()
+    C.neap_bind_line_stop()
     core.line_print_above "\n"
     self.exiting = true
     return

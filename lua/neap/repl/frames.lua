@@ -22,8 +22,11 @@
 -- To have the client write a file, the server sends its contents in `data` frames, and then its
 -- path in a `file` frame.
 
+local C = require "neap.base.cdef"
 local core = require "neap.core"
 local escape = require "neap.base.escape"
+local ffi = require "ffi"
+local fs = require "neap.base.fs"
 
 local setmetatable = setmetatable -- Accepting a client must not depend on global variables.
 
@@ -53,8 +56,9 @@ function Writer:send_queued()
   for _ = 1, MAX_WRITES do
     local frame = self.queue[self.first]
     if not frame then return end
-    local sent = core.unix_send(self.fd, frame, self.offset)
-    if not sent then return self:close() end
+    local rest = ffi.cast("const char *", frame) + self.offset
+    local sent = C.neap_unix_send(self.fd, rest, #frame - self.offset)
+    if sent < 0 then return self:close() end
     self.offset = self.offset + sent
     if self.offset < #frame then return end
     self.queue[self.first] = nil
@@ -103,9 +107,18 @@ end
 ---@param bytes string the buffer
 ---@return string|nil bytes nil if the peer has closed the connection and all its input was read
 function frames.read(fd, bytes)
-  if not core.unix_wait(fd, 0) then return bytes end
+  if not C.neap_bind_unix_wait(fd, 0) then return bytes end
   local more = core.line_read(fd)
   return more and bytes .. more or nil
+end
+
+--- Returns the directory of this user's sockets, which is created if necessary.
+---@return string? path
+---@return string? error
+function frames.directory()
+  local path, reason = ffi.new("char[?]", fs.PATH_MAX), ffi.new "const char *[1]"
+  if C.neap_unix_directory(path, fs.PATH_MAX, reason) == 0 then return ffi.string(path) end
+  return nil, ffi.string(path) .. ": " .. ffi.string(reason[0])
 end
 
 --- Returns a member's name as it stands in `hello`, where spaces separate the names.

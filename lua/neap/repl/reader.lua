@@ -1,6 +1,7 @@
 -- Feeds standard input to a REPL session: through the line editor if it is a terminal, and line by
 -- line otherwise.
 
+local C = require "neap.base.cdef"
 local Editor = require "neap.repl.editor"
 local complete = require "neap.repl.complete"
 local core = require "neap.core"
@@ -35,7 +36,7 @@ end
 
 local function terminal(self, wait, run_until)
   local function finished()
-    if core.line_interrupted() then session.interrupt(self) end
+    if C.neap_bind_line_interrupted(0) then session.interrupt(self) end
     return not session.is_busy(self)
   end
   local editor = Editor.new {
@@ -103,15 +104,17 @@ end
 ---@return integer status 1 if any piped input failed, otherwise 0
 function reader.read(self, wait, run_until)
   local restore = redirect_output(self)
-  self.redraw = reader.can_redraw() and core.line_frame or nil
-  self.width = reader.can_redraw() and core.line_width or nil
+  self.redraw = reader.can_redraw() and C.neap_bind_line_frame or nil
+  self.width = reader.can_redraw() and C.neap_bind_line_width or nil
   local read = core.is_tty(0) and terminal or piped
   local ok, result = xpcall(read, debug.traceback, self, wait, run_until)
   restore()
-  core.line_end()
+  C.neap_bind_line_end()
   if ok then return result end
   error(result, 0)
 end
+
+local function has_input() return (C.neap_bind_line_input()) end
 
 --- Like reader.read, but keeps the session's real event loop running while it waits for input.
 ---@param self ReplSession
@@ -124,16 +127,16 @@ function reader.read_live(self, run_until, poll)
   local watch = core.line_watch(handle)
   local interrupts = core.is_tty(0) and core.line_watch(handle, true)
   local ok, result = pcall(reader.read, self, function()
-    if watch then run_until(core.line_input) elseif poll then poll() end
+    if watch then run_until(has_input) elseif poll then poll() end
   end, function(finished)
     -- Stop polling standard input while a REPL command is blocked. Otherwise unread input would
     -- wake the event loop continuously.
-    if watch then core.line_unwatch(watch) end
+    if watch then C.neap_bind_line_unwatch(watch) end
     run_until(finished)
     watch = watch and core.line_watch(handle)
   end)
-  if watch then core.line_unwatch(watch) end
-  if interrupts then core.line_unwatch(interrupts) end
+  if watch then C.neap_bind_line_unwatch(watch) end
+  if interrupts then C.neap_bind_line_unwatch(interrupts) end
   if not ok then error(result, 0) end
   return result
 end

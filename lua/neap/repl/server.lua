@@ -8,11 +8,13 @@
 -- The server never waits for a client. It queues output, and while a queue is full, it discards
 -- further output and reads no requests. No error reaches the event loop: see `protect`.
 
+local C = require "neap.base.cdef"
 local commands = require "neap.repl.commands"
 local complete = require "neap.repl.complete"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local frames = require "neap.repl.frames"
+local fs = require "neap.base.fs"
 local introspect = require "neap.runtime.introspect"
 local live_rules = require "neap.repl.live_rules"
 local secrets = require "neap.runtime.secrets"
@@ -20,7 +22,7 @@ local session = require "neap.repl.session"
 local show = require "neap.repl.show"
 
 -- The code outside `protect` must work even if the application reuses the names of these globals.
-local pcall, table = pcall, table
+local os, pcall, table = os, pcall, table
 
 local Server = {}
 Server.__index = Server
@@ -33,18 +35,24 @@ local QUEUE_MAX_BYTES = 32e6 -- Per client. A guess: more than anyone reads in a
 local QUEUE_FULL = ("the process discarded output while %d MB were unread; print less at a time")
   :format(QUEUE_MAX_BYTES / 1e6)
 
+-- Returns "PID" for the first server of the process, then "PID.2", "PID.3" and so on.
+local function socket_name()
+  local number = C.neap_bind_unix_next_number()
+  return core.pid() .. (number == 1 and "" or "." .. number)
+end
+
 --- Starts listening and sets `world.repl_server`. On failure, prints a warning to standard error
 --- so that the application can continue without a REPL.
 ---@param world table a real world
 ---@param limit? number|true time limit for client code in nanoseconds; default: 2 seconds
 ---@return table|nil server
 function Server.open(world, limit)
-  local directory, err = core.unix_socket_dir()
-  local path = directory and directory .. "/" .. core.unix_socket_name()
-  local fd
-  if path then fd, err = core.unix_listen(path) end
-  if not fd then
-    io.stderr:write(("neap: cannot start the REPL server: %s\n"):format(err))
+  local directory, err = frames.directory()
+  local path = directory and directory .. "/" .. socket_name()
+  local fd = path and C.neap_unix_listen(path)
+  if not fd or fd < 0 then
+    io.stderr:write(("neap: cannot start the REPL server: %s\n")
+      :format(err or errors.strerror(-fd)))
     return nil
   end
   local server = setmetatable({ world = world, fd = fd, path = path, clients = {},
@@ -74,7 +82,7 @@ local function update_watch(client)
   local has_output = client.writer.queued_bytes > 0
   if client.closed or has_output == client.has_output then return end
   client.has_output = has_output
-  core.unix_watch_writable(client.watch, has_output)
+  C.neap_real_watch_set_writable(client.watch, has_output)
 end
 
 local function send(client, kind, text)
@@ -105,7 +113,7 @@ local function disconnect(client, reason)
   client.closed = true
   client.writer:close()
   core.unix_unwatch(client.watch)
-  core.unix_close(client.fd)
+  fs.close_fd(client.fd)
 end
 
 -- Calls f(server, client, ...). An error ends only that client's session.
@@ -274,17 +282,17 @@ end
 -- Accepts a pending connection. A connection over the limit is accepted and closed, because it
 -- would wake the event loop continuously if it stayed in the backlog.
 local function accept(server)
-  if not server.watch or not core.unix_wait(server.fd, 0) then return end
-  local fd = core.unix_accept(server.fd)
-  if not fd then return back_off(server) end
+  if not server.watch or not C.neap_bind_unix_wait(server.fd, 0) then return end
+  local fd = C.neap_unix_accept(server.fd)
+  if fd < 0 then return back_off(server) end
   local watch = #server.clients < CLIENTS_MAX and core.unix_watch(server.world.handle, fd)
-  if not watch then return core.unix_close(fd) end
+  if not watch then return fs.close_fd(fd) end
   table.insert(server.clients, { fd = fd, bytes = "", watch = watch, writer = frames.writer(fd) })
 end
 
 --- Handles pending REPL requests and connections. Called from the application's event loop.
 function Server:serve()
-  local is_ready = core.unix_was_ready()
+  local is_ready = C.neap_bind_unix_was_ready()
   for index = #self.clients, 1, -1 do
     local client = self.clients[index]
     protect(serve_client, self, client, is_ready)
@@ -300,7 +308,8 @@ function Server:close()
     disconnect(self.clients[index])
   end
   if self.watch then core.unix_unwatch(self.watch) end
-  core.unix_close(self.fd, self.path)
+  fs.close_fd(self.fd)
+  os.remove(self.path)
   self.world.repl_server = nil
   self.world:remove_observer(self)
 end

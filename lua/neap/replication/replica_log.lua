@@ -21,6 +21,7 @@
 -- An error in a machine stops the replica. Skipping the entry instead would let replicas differ,
 -- because the error need not occur at all of them.
 
+local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
 local buffer = require "string.buffer"
@@ -83,7 +84,9 @@ end
 -- ---- Time and coroutines ------------------------------------------------------------------------
 
 --- Returns the time in nanoseconds on a clock that also runs while the host is suspended.
-function Log:now() return self.world.is_sim and self.owner:now() or core.boot_clock() end
+function Log:now()
+  return self.world.is_sim and self.owner:now() or tonumber(C.neap_real_boot_clock())
+end
 
 --- Yields for `length` nanoseconds, if that is positive.
 function Log:sleep(length)

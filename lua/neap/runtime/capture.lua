@@ -4,9 +4,10 @@
 -- A simulation captures each packet once, when it is sent, even if the network then drops it. On
 -- a real network, both sent and received packets are captured.
 
+local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
-local core = require "neap.core"
 local errors = require "neap.base.errors"
+local ffi = require "ffi"
 local quantity = require "neap.base.quantity"
 
 local DEFAULT_BYTES = 64 * 1024 * 1024
@@ -33,21 +34,27 @@ local function max_bytes(options)
   return bytes
 end
 
+local function stop(world)
+  local counts = ffi.new "struct neap_capture_counts"
+  if not world.pointer or not C.neap_capture_stop(world:c(), counts) then return nil end
+  if counts.error ~= 0 then
+    return nil, "system", "the capture file is incomplete: " .. errors.strerror(counts.error)
+  end
+  return { frames = tonumber(counts.frames), bytes = tonumber(counts.bytes),
+    dropped = tonumber(counts.dropped) }
+end
+
 --- Starts or stops capturing packets. See neap.capture for the parameters and results.
 return function(world, path, options)
-  if path == false then
-    local frames, bytes, dropped, problem = core.capture_stop(world.handle)
-    if problem then return nil, "system", "the capture file is incomplete: " .. problem end
-    return frames and { frames = frames, bytes = bytes, dropped = dropped } or nil
-  end
+  if path == false then return stop(world) end
   if type(path) ~= "string" or path == "" then
     errors.raise("capture: expected a file name, or false to stop capturing, got %s",
       path == "" and "an empty string" or type(path))
   end
   local bytes, wall_clock = max_bytes(options or {}), world.wall_clock
   local seconds = wall_clock and math.floor(wall_clock()) or 0
-  local ok, problem = core.capture(world.handle, path, bytes, seconds,
-    not world.is_sim)
-  if not ok then return nil, "system", ("%s: %s"):format(path, problem) end
+  local capture = ffi.new("struct neap_capture_options", path, bytes, seconds, not world.is_sim)
+  local errno = C.neap_capture_start(world:c(), capture)
+  if errno ~= 0 then return nil, "system", ("%s: %s"):format(path, errors.strerror(errno)) end
   return true
 end

@@ -33,6 +33,11 @@ function introspect.name_of(value) return type(value) == "table" and value.name 
 --- Returns the channel's world (runtime/world.lua) and its id there.
 function introspect.world(channel) return channel[PRIVATE].world, channel[PRIVATE].id end
 
+--- Returns the struct neap_channel, for use with the FFI. Raises an error once it has been freed.
+function introspect.pointer(channel)
+  return channel[PRIVATE].pointer or errors.raise("%s is closed", channel.name)
+end
+
 --- Returns the description of the stack with which the channel was opened.
 function introspect.description(channel) return channel[PRIVATE].description end
 

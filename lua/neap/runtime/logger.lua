@@ -3,8 +3,10 @@
 -- One logger serves the real network and all code outside a world. Each simulation has its own,
 -- which uses virtual time. All of them share the same settings, except those of programs.
 
+local C = require "neap.base.cdef"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
+local ffi = require "ffi"
 local input = require "neap.base.input"
 local keys = require "neap.base.keys"
 local luajit = require "neap.base.luajit"
@@ -13,7 +15,18 @@ local to_text = require "neap.base.to_text"
 local Logger = {}
 Logger.__index = Logger
 
-Logger.CONSTANTS = core.log_constants()
+-- Maps each name in a C array that ends with NULL to its index.
+local function index_by_name(names)
+  local indexes, index = {}, 0
+  while names[index] ~= nil do
+    indexes[ffi.string(names[index])] = index
+    index = index + 1
+  end
+  return indexes
+end
+
+Logger.CONSTANTS = { level = index_by_name(C.neap_level_names),
+  format = index_by_name(C.neap_line_format_names) }
 local LEVELS = Logger.CONSTANTS.level
 
 local settings = {} -- as for core.log_configure
@@ -139,9 +152,9 @@ local function check_fields(operation, fields)
     errors.raise("%s: the fields must be a table, got %s", operation, type(fields))
   end
   local names = keys.sorted(fields)
-  if #names >= Logger.CONSTANTS.max_fields then
+  if #names >= C.NEAP_RECORD_FIELDS then
     errors.raise("%s: a record has at most %d fields, got %d", operation,
-      Logger.CONSTANTS.max_fields - 1, #names)
+      C.NEAP_RECORD_FIELDS - 1, #names)
   end
   for _, name in ipairs(names) do
     if type(name) ~= "string" or not name:find "^[%w_.-]+$" then

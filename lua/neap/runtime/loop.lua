@@ -89,7 +89,7 @@ end
 local function exit_if_signalled(self)
   local signal = self.is_closed and caught_signal(self)
   -- A shell stops a script after Ctrl-C only if the command was ended by the signal.
-  if signal == "SIGINT" then core.signal_die(C.NEAP_BIND_SIGINT) end
+  if signal == "SIGINT" then C.neap_bind_signal_die(C.NEAP_BIND_SIGINT) end
   if signal then os.exit(0) end
 end
 
@@ -112,7 +112,7 @@ local function close_loop(self)
     if world.repl_server then world.repl_server:close() end
     world:finish()
   end
-  if self.catches_signals then core.signal_release() end
+  if self.catches_signals then C.neap_bind_signal_release() end
 end
 
 local function apply_options(self, options)

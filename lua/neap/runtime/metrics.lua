@@ -1,8 +1,10 @@
 -- Opens the HTTP endpoint for metrics, which is implemented in csrc/real/metrics_server.c.
 
+local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
+local ffi = require "ffi"
 local input = require "neap.base.input"
 local public = require "neap.base.public"
 
@@ -26,9 +28,12 @@ metrics.endpoint_flag = nil
 ---@field close fun(self: neap.MetricsServer) Closes the listener and all connections. Idempotent.
 
 local function open(world, address, port)
-  local pointer, port_or_code, detail = core.metrics_serve(world.handle, address, port)
-  if not pointer then return nil, port_or_code, detail end
-  local server = { port = port_or_code }
+  local opened, err = ffi.new "struct neap_metrics_server *[1]", ffi.new "struct neap_error"
+  local code =
+    C.neap_metrics_server_open(world:c(), address, port or C.NEAP_METRICS_PORT, opened, err)
+  if code < 0 then return errors.failure(code, ffi.string(err.text)) end
+  local pointer = opened[0]
+  local server = { port = C.neap_metrics_server_port(pointer) }
   function server.close(_)
     if pointer and not world.finished then core.metrics_close(world.handle, pointer) end
     pointer = nil

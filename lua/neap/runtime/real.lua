@@ -10,6 +10,7 @@ local Logger = require "neap.runtime.logger"
 local World = require "neap.runtime.world"
 local core = require "neap.core"
 local escape = require "neap.base.escape"
+local ffi = require "ffi"
 local input = require "neap.base.input"
 
 local real = {}
@@ -25,7 +26,11 @@ local FOREVER = math.huge
 -- compared to one poll, and short compared to the timers of the layers.
 local TIME_SLICE = 200e3
 
-function RealWorld:default_name() return core.generate_name(self.handle) end
+function RealWorld:default_name()
+  local name = ffi.new("char[?]", C.NEAP_NAME_MAX)
+  C.neap_real_generate_name(self:c(), name)
+  return ffi.string(name)
+end
 
 function RealWorld:member_of(run)
   local found

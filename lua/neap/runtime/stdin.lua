@@ -1,5 +1,6 @@
 -- Reads lines from standard input without blocking the event loop.
 
+local C = require "neap.base.cdef"
 local core = require "neap.core"
 
 local stdin = {}
@@ -26,7 +27,7 @@ local function fill_buffer(state)
   local bytes = core.line_read(0)
   if bytes then state.bytes = state.bytes .. bytes else state.ended = true end
   if state.ended and state.watch then
-    core.line_unwatch(state.watch)
+    C.neap_bind_line_unwatch(state.watch)
     state.watch = nil
   end
 end
@@ -57,7 +58,7 @@ function stdin.poll(world)
   if world.repl_server then world.repl_server:serve() end
   if world.poll_repl then return world.poll_repl() end
   local state = world.stdin
-  if not state or not state.watch or not core.line_input() then return end
+  if not state or not state.watch or not C.neap_bind_line_input() then return end
   fill_buffer(state)
   if state.waiter then state.waiter.wake() end
 end

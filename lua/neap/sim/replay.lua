@@ -512,7 +512,7 @@ end
 -- Tests whether the simulation is at `position`, a point where the recorded run halted. This tells
 -- a recorded halt from a breakpoint that the user set during the replay.
 local function is_at(self, position)
-  local steps, items = core.sim_position(self.world.handle)
+  local steps, items = self.world:position()
   return position and position.steps == steps and position.items == items
 end
 

@@ -1,5 +1,6 @@
 -- Breakpoints and single-stepping, and the invariant that they do not change a run.
 
+local PRIVATE = require "neap.runtime.private"
 local World = require "neap.runtime.world"
 local core = require "neap.core"
 local fails = require("support.expect").fails
@@ -21,6 +22,8 @@ end
 local function run_without_stop(g)
   assert.is_true(g.sim:run "2s")
 end
+
+local function turns_of(channel) return tonumber(channel[PRIVATE].pointer.stack.turns) end
 
 describe("a breakpoint", function()
   it("stops before a message enters a layer and reports the location", function()
@@ -371,8 +374,8 @@ describe("sim:step", function()
   it("leaves the simulation usable after an invalid argument", function()
     local g = group.new()
     fails("step_paused: expected a member name or channel", g.sim.step_paused, g.sim, true)
-    for _, call in ipairs { "sim_step", "sim_kill", "sim_view", "inspect", "op", "gate", "open",
-      "run", "step", "state_digest" } do
+    for _, call in ipairs { "sim_step", "sim_kill", "sim_view", "inspect", "op", "packet_buffer",
+      "open", "run", "step", "state_digest" } do
       fails("bad argument", core[call], g.sim.handle, {}, {}, {}, {}, {})
     end
     fails("there is no channel 0", core.leave, g.sim.handle, {})
@@ -386,7 +389,7 @@ describe("sim:step", function()
     g.ann:send "x"
     run_without_stop(g)
     local now, received = g.sim:now(), ""
-    local turns = core.turns(g.sim.handle, "ann")
+    local turns = turns_of(g.ann)
     for _ = 1, 40 do
       local events = g.sim:step "bob"
       for _, event in ipairs(events) do assert.equal("bob", event.member) end
@@ -395,15 +398,15 @@ describe("sim:step", function()
     end
     assert.equal("x", received)
     assert.equal(now, g.sim:now())
-    assert.equal(turns, core.turns(g.sim.handle, "ann"))
+    assert.equal(turns, turns_of(g.ann))
     for _ = 1, 100 do
       if tostring(g.sim:step(g.bob)) == "bob has no pending work" then break end
     end
     assert.equal("bob has no pending work", tostring(g.sim:step "bob"))
     g.sim:resume "bob"
-    local before = core.turns(g.sim.handle, "bob")
+    local before = turns_of(g.bob)
     g.sim:step "bob"
-    assert.equal(before + 1, core.turns(g.sim.handle, "bob"))
+    assert.equal(before + 1, turns_of(g.bob))
     fails("step: unknown member 'bo'", g.sim.step, g.sim, "bo")
   end)
 end)

@@ -1,9 +1,10 @@
 -- Tests `neap repl --attach` against a real process: read-only and write access, the time limit,
 -- and connection handling. The cases share one process, which the last case stops.
 
+local C = require "neap.base.cdef"
 local build = require "support.build"
-local core = require "neap.core"
 local frames = require "neap.repl.frames"
+local fs = require "neap.base.fs"
 local has = require("support.expect").has_all
 local lfs = require "lfs"
 local pty = require "support.pty"
@@ -185,11 +186,12 @@ describe("an attached REPL #real #serial", function()
 
   it("is disconnected when the client limit is reached #slow", function()
     local fds = {}
-    finally(function() for _, fd in ipairs(fds) do core.unix_close(fd) end end)
+    finally(function() for _, fd in ipairs(fds) do fs.close_fd(fd) end end)
     for n = 1, 9 do
-      fds[n] = assert(core.unix_connect(("%s/neap/%d"):format(home, member.pid)))
+      fds[n] = C.neap_unix_connect(("%s/neap/%d"):format(home, member.pid))
+      assert(fds[n] >= 0)
       frames.writer(fds[n]):write("hello", "read")
-      assert(core.unix_wait(fds[n], 10000))
+      assert(C.neap_bind_unix_wait(fds[n], 10000))
     end
     has(frames.read(fds[8], ""), "bob")
     assert.is_nil(frames.read(fds[9], ""))

@@ -1,9 +1,10 @@
 -- Errors and slow readers of an attached REPL do not affect the service. After each case, the
 -- service must still answer, and must exit with status 0.
 
+local C = require "neap.base.cdef"
 local build = require "support.build"
-local core = require "neap.core"
 local frames = require "neap.repl.frames"
+local fs = require "neap.base.fs"
 local has = require("support.expect").has_all
 local pty = require "support.pty"
 
@@ -141,14 +142,14 @@ describe("a service with an attached REPL #real", function()
 
   it("disconnects a client that breaks the protocol, and says why #slow", function()
     for _, bytes in ipairs { "\n", "run 1\n1", "hello 0\nhello 0\n", "hello 99999999\n" } do
-      local fd, received = core.unix_connect(("%s/neap/%d"):format(home, service.pid)), ""
-      core.unix_send(fd, bytes, 0)
+      local fd, received = C.neap_unix_connect(("%s/neap/%d"):format(home, service.pid)), ""
+      C.neap_unix_send(fd, bytes, #bytes)
       repeat
-        assert(core.unix_wait(fd, 10000))
+        assert(C.neap_bind_unix_wait(fd, 10000))
         local more = frames.read(fd, received)
         received = more or received
       until not more
-      core.unix_close(fd)
+      fs.close_fd(fd)
       has(received, "malformed")
     end
   end)

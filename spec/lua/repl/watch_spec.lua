@@ -1,8 +1,9 @@
 -- The command `watch` in a simulation and through a pipe. screen_spec.lua covers terminals.
 
+local C = require "neap.base.cdef"
 local build = require "support.build"
-local core = require "neap.core"
 local frames = require "neap.repl.frames"
+local fs = require "neap.base.fs"
 local has = require("support.expect").has
 local pty = require "support.pty"
 local repl_session = require "support.repl_session"
@@ -109,11 +110,11 @@ describe("watch in a running process #real #slow", function()
   end)
 
   it("ends when its client vanishes", function()
-    local fd = core.unix_connect(build.run(("ls %s/neap/*"):format(home)):match "%S+")
+    local fd = C.neap_unix_connect(build.run(("ls %s/neap/*"):format(home)):match "%S+")
     frames.writer(fd):write("hello", "write")
     frames.writer(fd):write("run", "watch(function() stats.frames = stats.frames + 1 end, '10ms')")
     attach("--write", "repeat neap.sleep '10ms' until stats.frames > 1")
-    core.unix_close(fd)
+    fs.close_fd(fd)
     assert.equal("0\n", (attach("--write",
       "before = stats.frames\nneap.sleep '100ms'\nstats.frames - before")))
   end)

@@ -1,8 +1,9 @@
 -- Checks the source of a discovery layer, and whether the seeds that it finds can be reached.
 
 local C = require "neap.base.cdef"
-local core = require "neap.core"
 local count_of = require("neap.base.format").count
+local errors = require "neap.base.errors"
+local ffi = require "ffi"
 local fs = require "neap.base.fs"
 local list_of = require("neap.debug.why.text").names
 local neap = require "neap"
@@ -116,13 +117,23 @@ local function hosts_of(exam, addresses)
   return hosts
 end
 
--- Returns the result of core.reach for each address.
+local function parse_address(text)
+  local addr = ffi.new "struct neap_addr"
+  if not C.neap_addr_parse(assert(text), addr) then errors.raise("invalid address '%s'", text) end
+  return addr
+end
+
+-- Returns `{ error, is_refused }` by address. `error` is nil if the address accepts a connection.
 local function reach(exam, addresses)
-  local results = {}
+  local results, from = {}, parse_address(exam.local_address)
   for first = 1, #addresses, C.NEAP_REACH_MAX do
-    local batch = { unpack(addresses, first, math.min(first + C.NEAP_REACH_MAX - 1, #addresses)) }
-    for index, result in ipairs(core.reach(exam.local_address, batch, CONNECT_TIMEOUT)) do
-      results[batch[index]] = result
+    local count = math.min(C.NEAP_REACH_MAX, #addresses - first + 1)
+    local addrs, errnos = ffi.new("struct neap_addr[?]", count), ffi.new("int[?]", count)
+    for i = 0, count - 1 do addrs[i] = parse_address(addresses[first + i]) end
+    C.neap_real_reach(from, addrs, errnos, count, CONNECT_TIMEOUT)
+    for i = 0, count - 1 do
+      results[addresses[first + i]] = { is_refused = errnos[i] == C.NEAP_BIND_ECONNREFUSED,
+        error = errnos[i] ~= 0 and errors.strerror(errnos[i]) or nil }
     end
   end
   return results

@@ -4,6 +4,7 @@
 -- and the session's time limit applies to each frame separately. In a simulation, each frame
 -- advances virtual time by the interval.
 
+local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
 local Rates = require "neap.repl.rates"
 local core = require "neap.core"
@@ -89,7 +90,7 @@ end
 local function advance(session, interval)
   local pace = session.redraw and math.max(MIN_PACE_MS, math.min(interval / 1e6, MAX_PACE_MS)) or 0
   for _ = 1, pace / POLL_MS do
-    core.line_interrupted(POLL_MS)
+    C.neap_bind_line_interrupted(POLL_MS)
     check_interrupt()
   end
   session.drive(function()
