@@ -194,6 +194,15 @@ describe("the simulated network", function()
     assert.equal(51e6, at)
   end)
 
+  it("does not mistake an invalid rule id for the one that it would be truncated to", function()
+    local id = sim:drop({ from = "ann" })
+    for _, other in ipairs { id + 0.5, id + 2 ^ 32, id - 2 ^ 32, 0 / 0, math.huge } do
+      assert.is_false(sim:clear(other))
+      fails("hits: unknown rule id", sim.hits, sim, other)
+    end
+    assert.is_true(sim:clear(id))
+  end)
+
   it("drops messages that match a rule, up to `times`, and counts the hits", function()
     sim:run "1ms"
     local id = sim:drop { from = "ann", to = "bob", body = "x", times = 1 }

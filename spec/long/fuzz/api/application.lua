@@ -2,6 +2,7 @@
 -- block the process by design, such as neap.run, neap.repl and neap.read_line, are left out.
 
 local layer = require "long.fuzz.api.layer"
+local manual_sim = require "support.fixtures.manual_sim"
 local neap = require "neap"
 local remote = require "neap.debug.remote"
 local replay = require "neap.sim.replay"
@@ -84,6 +85,7 @@ end
 application.calls = {
   ["neap.assert"] = function() return nil, "timeout", { missing = { "ann" } } end,
   ["neap.await"] = function() return function(resume) resume(1) end end,
+  ["neap.capture"] = function(f) return f.random:chance(0.7) and "cap", { bytes = "9kB" } end,
   ["neap.counter"] = function() return { "count", unit = "messages", doc = "." } end,
   ["neap.duration"] = function(f) return 100 / 3, maybe(f, "ms") end,
   ["neap.gauge"] = function() return { "level", unit = "messages", doc = "." } end,
@@ -99,6 +101,7 @@ application.calls = {
   ["neap.eventual_map"] = function(f)
     return "map", { name = "r" .. f.random:below(3), stack = "state" }
   end,
+  ["neap.metrics.serve"] = function(f) return { port = 0, address = maybe(f, "127.0.0.1") } end,
   ["neap.metrics.text"] = channel,
   ["neap.now"] = nothing,
   ["neap.open_store"] = function() return "app" end,
@@ -183,8 +186,12 @@ application.calls = {
   ["sim:counts"] = sim,
   ["sim:cut"] = sim_link,
   ["sim:delay"] = function(f) return f.sim, { to = name(f), by = "10ms" } end,
+  ["sim:deliver"] = function(f)
+    if f.random:chance(0.5) then return f.sim, f.random:below(4) end
+    return f.sim, "bob", "note", maybe(f, "ann"), maybe(f, { text = "hello" })
+  end,
   ["sim:dns"] = function(f)
-    return f.sim, { name = "x.test", records = { "ann" }, delay = "1ms" }
+    return f.sim, { name = "x.test", records = { "ann" }, delay = "1ms", answer = maybe(f, false) }
   end,
   ["sim:drop"] = rule,
   ["sim:duplicate"] = rule,
@@ -220,7 +227,9 @@ application.calls = {
   ["sim:position"] = sim,
   ["sim:record"] = function(f) return f.sim, "run" end,
   ["sim:report"] = function(f) return f.sim, "report", { title = "title", events = 50 } end,
-  ["sim:reset"] = sim_link,
+  ["sim:reset"] = function(f)
+    return f.sim, { from = name(f), to = name(f), silent = maybe(f, true) }
+  end,
   ["sim:resume"] = sim_member,
   ["sim:run"] = function(f) return f.sim, "10ms" end,
   ["sim:run_until"] = function(f) return f.sim, nothing, "10ms" end,
@@ -229,6 +238,7 @@ application.calls = {
       { mtu = 1500 }, { reorder = 0.1, from = name(f), to = name(f) } }
     return f.sim, settings
   end,
+  ["sim:settle"] = sim,
   ["sim:spawn"] = function(f) return f.sim, f.callback end,
   ["sim:step"] = sim_member,
   ["sim:step_paused"] = sim_member,
@@ -243,7 +253,7 @@ application.calls = {
     return f.sim, { layer = layer_name(f), print = nothing, count = 5 }
   end,
   ["sim:violations"] = sim,
-  ["sim:write_file"] = function(f) return f.sim, "path", "content" end,
+  ["sim:write_file"] = function(f) return f.sim, "path", maybe(f, "content") end,
   ["trace:stop"] = function(f) return f:recall "trace" end,
 
   ["scenario.at"] = function() return "1s" end,
@@ -286,14 +296,14 @@ application.results = { ["neap.join"] = "channel", ["sim:join"] = "channel",
 
 --- The functions to call on a real network too.
 application.live = { "channel:follow", "channel:ladder", "channel:packet_buffer", "channel:report",
-  "remote.member", "why.group" }
+  "neap.capture", "neap.metrics.serve", "remote.member", "why.group" }
 
 --- The probability with which a function is called when it is picked. These end most activity,
---- or are slow.
+--- or are slow. Those with 0 are for a real network or a closed simulation.
 application.rarely = { ["sim:close"] = 0.05, ["channel:close"] = 0.3, ["channel:leave"] = 0.3,
   ["sim:restart"] = 0.2, ["sim:wipe"] = 0.1,
   ["sim:kill"] = 0.3, ["sim:pause"] = 0.3, ["eventual_map:leave"] = 0.3,
-  ["scenario.compare"] = 0.5 }
+  ["scenario.compare"] = 0.5, ["neap.capture"] = 0, ["neap.metrics.serve"] = 0, ["sim:settle"] = 0 }
 
 --- Where to find the functions that are not methods, by the first part of their name.
 application.modules = { neap = neap, why = why, scenario = scenario, replay = replay,
@@ -327,6 +337,17 @@ application.wrappers = {
   ["scenario.compare"] = function(spec)
     if is_large(spec, "seeds", 3) or is_large(spec, "members", 7) then return end
     scenario.compare(spec):text()
+  end,
+  ["sim:deliver"] = function(_, ...) -- The group of a round is not in manual mode.
+    local manual = manual_sim()
+    local ok, problem = pcall(manual.deliver, manual, ...)
+    manual:run "100ms"
+    manual:close()
+    if not ok then error(problem, 0) end
+  end,
+  ["neap.metrics.serve"] = function(options)
+    local server = neap.metrics.serve(options)
+    if server then server:close() end
   end,
   ["neap.guarantee"] = function(guarantee, definition) neap.guarantee(guarantee)(definition) end,
   ["replay.open"] = function(entries, options)

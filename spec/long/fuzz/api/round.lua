@@ -4,7 +4,8 @@
 --   layer        the layer API, from every callback, from operations and from outside
 --   messages     dropping, duplicating, delaying, reflecting and rewriting messages
 --   events       forging, repeating, dropping and answering events
---   application  the rest of the API, from coroutines, callbacks, layers and the main chunk
+--   application  the rest of the API, from coroutines, callbacks, layers and the main chunk, and
+--                then each method of the closed simulation
 --
 -- A call may succeed, raise a usage error, or stop the stack. A round fails if the process aborts,
 -- hangs or leaks a message, or if an error is raised at a line of Neap instead of the caller's.
@@ -249,6 +250,10 @@ return function(seed, covered, verbose)
   for _ = 1, self.handles.channel and 20 or 0 do
     self.rate, self.budget = 1, 1
     self:act()
+  end
+  for _, name in ipairs(self.kind == "application" and APPLICATION_CALLS or {}) do
+    local uses_world = name:find "^sim:" or name:find "^why%."
+    if uses_world then self:call(name, application, application.calls[name](self)) end
   end
   if (seed + 1) % LIVE_INTERVAL == 0 then neap.run(function() call_live(self, seed) end) end
   return self.problems
