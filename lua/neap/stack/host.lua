@@ -7,6 +7,7 @@
 -- input. A file can also compute with an input, which is a plain string. Such a file is evaluated
 -- once more without that input, and the values that differ get the same origin.
 
+local cache = require "neap.stack.cache"
 local errors = require "neap.base.errors"
 local fs = require "neap.base.fs"
 local keys = require "neap.base.keys"
@@ -124,7 +125,8 @@ end
 ---@return any value
 function host.getenv(name, default, at)
   local literal = type(default) == "string" and ("%q"):format(default) or to_text(default)
-  return host.read { key = name, input = variable(name), default = default, argument = default,
+  local input = cache.observe(variable, name)
+  return host.read { key = name, input = input, default = default, argument = default,
     code = ("env(%q%s)"):format(name, default == nil and "" or ", " .. literal), at = at }
 end
 

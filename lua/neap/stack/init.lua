@@ -11,6 +11,7 @@
 local C = require "neap.base.cdef"
 local World = require "neap.runtime.world"
 local attribute = require "neap.runtime.attribute"
+local cache = require "neap.stack.cache"
 local classes = require "neap.stack.classes"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
@@ -595,9 +596,15 @@ end
 -- The standard globals that a stack file can use. `os` and `io` are left out to discourage side
 -- effects. This is not a security boundary: `require` is available.
 local STANDARD_GLOBALS = keys.set {
-  "assert", "error", "ipairs", "math", "next", "pairs", "pcall", "print", "require", "select",
-  "string", "table", "tonumber", "tostring", "type", "unpack",
+  "assert", "error", "ipairs", "next", "pairs", "pcall", "print", "require", "select", "string",
+  "table", "tonumber", "tostring", "type", "unpack",
 }
+
+-- A stack file's `math`. A file that draws a random number draws another one at each join.
+local MATH = setmetatable({}, { __index = function(_, name)
+  if name == "random" then cache.set_volatile() end
+  return math[name]
+end })
 
 local TRIAL_GLOBALS = { print = function() end }
 
@@ -790,7 +797,8 @@ end
 local function find_address(rules, ip_version, at, problems)
   local address, problem = nil, "expected a string of rules and optionally the IP version, 4 or 6"
   if type(rules) == "string" and (ip_version == 4 or ip_version == 6) then
-    address, problem = netif.find(rules, ip_version)
+    address = cache.observe(netif.find, rules, ip_version)
+    problem = not address and select(2, netif.find(rules, ip_version))
   end
   local code = ("find_address(%q, %s)"):format(tostring(rules), ip_version)
   address = host.read { key = code, code = code, input = address, argument = rules, at = at }
@@ -872,6 +880,16 @@ local function describe_unknown_global(name)
     .. "before, after, replace and remove"):format(name, name)
 end
 
+-- Makes the cached result of the running file depend on what its global `name` stands for.
+local function observe_class(name, class, stack_dir, is_internal)
+  if class.process then return cache.set_volatile() end -- It would keep a simulation alive.
+  if not cache.observe(classes.find, name) then
+    cache.observe(classes.find_file, name, stack_dir) -- A variant is not registered.
+  elseif not is_internal then
+    cache.observe(classes.check_hides_no_file, class, stack_dir)
+  end
+end
+
 --- The edits that take the parameters of a layer, and the name of that layer.
 stack.LAYER_OF_EDIT = { over_tcp = "tcp", encrypted = "encrypt" }
 
@@ -887,7 +905,7 @@ local ARGUMENT_LIMITS = {
 -- Creates the globals of a stack file. locate() returns the "file:line" being executed. `stack_dir`
 -- is the file's directory, "" for the working directory, or false if the stack is not in a file.
 local function environment(file, problems, locate, unhooked, stack_dir, is_internal, require_module)
-  local globals = { require = require_module }
+  local globals = { require = require_module, math = MATH }
   -- Returns `f` with a check that it gets at most `count` arguments.
   local function limited(name, count, remedy, f)
     return function(...)
@@ -926,7 +944,7 @@ local function environment(file, problems, locate, unhooked, stack_dir, is_inter
     end
     if getmetatable(base) == Description then use_stack(base) end
     if stack_dir and type(base) == "string" and base:find "^[^/]" and loader.is_path(base)
-      and loader.readable(host.path(stack_dir .. base)) then
+      and cache.observe(loader.readable, host.path(stack_dir .. base)) then
       base = stack_dir .. base
     end
     local take = list_taker("extend", extend, base, where)
@@ -966,8 +984,10 @@ local function environment(file, problems, locate, unhooked, stack_dir, is_inter
       report(problems, where, "plugin: expected the path of a shared object, got %s", type(path))
       return placeholder()
     end
-    local class = try_load(where, problems,
-      path:find "%.lua$" and classes.load_file or classes.plugin,
+    local is_lua = path:find "%.lua$"
+    if is_lua then cache.set_volatile() end -- Each load defines the layer again.
+    local class = try_load(where, problems, cache.observe,
+      is_lua and classes.load_file or classes.plugin,
       host.path(path:match "^/" and path or (stack_dir or "") .. path))
     return class and constructor(class, locate, problems) or placeholder()
   end
@@ -986,7 +1006,10 @@ local function environment(file, problems, locate, unhooked, stack_dir, is_inter
         local problem = unhooked(classes.check_hides_no_file, class, stack_dir)
         if problem then report(problems, locate(), "%s", problem) end
       end
-      if class then return constructor(class, locate, problems) end
+      if class then
+        unhooked(observe_class, name, class, stack_dir, is_internal)
+        return constructor(class, locate, problems)
+      end
       local pasted = input.explain_pasted(name)
       if pasted then report(problems, locate(), "%s", pasted) end
       if failed or pasted then return placeholder() end
@@ -1027,7 +1050,7 @@ local function describe_result(result)
 end
 
 -- Runs a stack file or function. Returns its description, or nil after reporting a problem.
-local function evaluate(chunk, file, problems)
+local function run_chunk(chunk, file, problems)
   local globals
   local function body()
     local results = { chunk(globals) } -- Not a tail call: loader.monitor looks for this frame.
@@ -1080,10 +1103,17 @@ local function evaluate(chunk, file, problems)
   result.modules = result.modules or module_sources
   host.attribute_computed(result, reads, function()
     local others = {}
-    local description = evaluate(chunk, file, others)
+    local description = run_chunk(chunk, file, others)
     return not others[1] and description or nil
   end)
   return result
+end
+
+-- Like run_chunk, with the present source of any module that has been edited since it was loaded.
+local function evaluate(chunk, file, problems)
+  local is_internal = loader.is_internal(debug.getinfo(chunk, "S").source)
+  if is_internal then return run_chunk(chunk, file, problems) end
+  return modules.reread(function() return run_chunk(chunk, file, problems) end)
 end
 
 local function check_dropped_fields(chunk, path, problems)
@@ -1104,6 +1134,8 @@ local function load_file(path, at, problems)
     report(problems, at or errors.where(), "%s extends itself", loader.short_path(path))
     return nil
   end
+  local text = fs.type(real_path) == "file" and cache.observe(fs.read_text, path)
+  if not text then cache.set_volatile() end -- A pipe can be read only once.
   local chunk, problem = loadfile(path)
   if not chunk then
     problems[#problems + 1] = redact.file_error(problem, path)
@@ -1114,12 +1146,22 @@ local function load_file(path, at, problems)
   local description = evaluate(chunk, loader.short_path(path), problems)
   loading[real_path], World.stack_file = nil, outer_file
   if description and not description.source and fs.type(real_path) == "file" then
-    description.path = fs.absolute(path)
-    description.text = fs.read_text(path)
+    description.path = cache.observe(fs.absolute, path)
+    description.text = text or nil
     description.is_shipped = loader.is_internal("@" .. path)
   end
   check_dropped_fields(chunk, path, problems)
   return description
+end
+
+-- Like load_file, but does not evaluate a file whose result would be the same as before.
+local function load_cached(path, at, problems)
+  if host.reading or host.is_trial then return load_file(path, at, problems) end
+  local shared = cache.get(path, function() return load_file(path, at, problems), #problems > 0 end)
+  if not shared then return nil end
+  local description = keys.copy(shared)
+  description.layers = copy(shared).layers
+  return setmetatable(description, Description)
 end
 
 local function label(description, source)
@@ -1144,7 +1186,7 @@ function stack.load(source, problems, at)
       "a stack must be a name, path, function or the result of neap.stack, got %s", type(source))
     return nil
   end
-  local path = loader.path(source)
+  local path = cache.observe(loader.path, source)
   if source:find "[={]" and not (path and loader.readable(path)) then
     report(problems, at or errors.where(), "expected the name or path of a stack, got the text %q",
       redact.name(source))
@@ -1161,7 +1203,7 @@ function stack.load(source, problems, at)
     return nil
   end
   if not loader.is_shipped(source) then host.check_load(path) end
-  return label(load_file(path, at, problems), source)
+  return label(load_cached(path, at, problems), source)
 end
 
 -- ---- Overrides ----

@@ -4,9 +4,12 @@
 -- some are hidden from package.loaded, so that they run again and the program keeps its copies:
 --
 --   - those whose source has changed, and those that require such a module;
---   - those that a stack file has loaded before the program did, because they may read other files.
---     Layers are exempt, and so are installed libraries that only other modules require.
+--   - for stack:apply, those that a stack file has loaded before the program did, because they may
+--     read other files. Layers are exempt, and so are installed libraries that only other modules
+--     require.
 
+local cache = require "neap.stack.cache"
+local classes = require "neap.stack.classes"
 local fs = require "neap.base.fs"
 local host = require "neap.stack.host"
 local keys = require "neap.base.keys"
@@ -21,6 +24,21 @@ local modules = {}
 
 ---@type table<string, NotedModule>
 local noted = {}
+
+--- During modules.reread, the program's copies of the hidden modules, or false if it has none.
+---@type table<string, any>|nil
+local hidden
+
+-- Tables that are nested deeper may have a cycle, so the file that reads them is not cached.
+local MAX_DATA_DEPTH = 8
+
+--- Returns the class of a module that is a layer.
+---@param value any
+---@return LayerClass|nil
+local function class_of(value)
+  local class = type(value) == "table" and rawget(value, "class")
+  return classes.is_class(class) and class or nil
+end
 
 --- Returns the file in which Lua finds a user's module, or nil for any other module.
 ---@param name string
@@ -53,9 +71,8 @@ local function note(names, may_rerun)
     local path = value and not noted[name] and find_file(name, package.loaders)
     local text = path and fs.read_text(path)
     if path and text then
-      local is_layer = type(value) == "table" and rawget(value, "class") ~= nil
-      noted[name] =
-        { path = fs.absolute(path), text = text, always_runs = may_rerun[name] and not is_layer }
+      local always_runs = may_rerun[name] and not class_of(value)
+      noted[name] = { path = fs.absolute(path), text = text, always_runs = always_runs }
       note(required_by(text), may_rerun)
     end
   end
@@ -70,7 +87,9 @@ local function closure(names)
     if noted[name] and not is_listed[name] then
       is_listed[name] = true
       table.insert(list, noted[name])
-      for _, used in ipairs(required_by(noted[name].text)) do table.insert(queue, used) end
+      local required = required_by(fs.read_text(noted[name].path) or noted[name].text)
+      note(required, {}) -- An edit may have added some.
+      for _, used in ipairs(required) do table.insert(queue, used) end
     end
   end
   return list
@@ -110,6 +129,36 @@ local function is_installed(name, directory)
   return path:find "^/" ~= nil and path:sub(1, #own) ~= own
 end
 
+--- Tests whether a value consists only of plain tables, strings, numbers and booleans.
+---@param value any
+---@param depth integer
+---@return boolean
+local function is_data(value, depth)
+  local kind = type(value)
+  if kind ~= "table" then return kind == "string" or kind == "number" or kind == "boolean" end
+  if getmetatable(value) or depth > MAX_DATA_DEPTH then return false end
+  for _, item in keys.each(value) do -- any order: all must pass
+    if not is_data(item, depth + 1) then return false end
+  end
+  return true
+end
+
+--- Makes the cached result of the running stack file depend on the value of a module, which the
+--- program may change. A function of a module can read anything, so no result is cached then.
+---@param name string
+local function observe_value(name)
+  local value, class = package.loaded[name], class_of(package.loaded[name])
+  if class and class.process or not (class or is_data(value, 0)) then
+    return cache.set_volatile()
+  end
+  if hidden and hidden[name] ~= nil then return end -- The program cannot reach this copy.
+  local copy = not class and keys.deep_copy(value)
+  cache.observe(function()
+    if class then return package.loaded[name] == value end
+    return keys.deep_equal(package.loaded[name], copy)
+  end)
+end
+
 --- Starts noting the modules of one stack file or function.
 ---@param directory string|false that of the file, ending in "/", or ""
 ---@return fun(name: string): any require for its globals
@@ -133,26 +182,39 @@ function modules.record(directory)
     note(keys.sorted(may_rerun), may_rerun)
     note(names, may_rerun)
     for index, module in ipairs(closure(names)) do
-      sources[index] = host.reading and fs.read_text(module.path) or module.text
+      sources[index] = cache.observe(fs.read_text, module.path) or module.text
     end
+    for _, name in ipairs(names) do observe_value(name) end
     return sources, host.reading and directory and check_namesakes(names, directory) or nil
   end
 end
 
---- Calls f(), while modules are read as by a new process. Call it within host.reread. Returns the
---- first result.
+--- Tests whether a stack file must not get the program's copy of a module.
+---@param name string
+---@return boolean
+local function must_rerun(name)
+  local module, class = noted[name], class_of(package.loaded[name])
+  local text = fs.read_text(module.path)
+  if host.reading and (module.always_runs or text ~= module.text) then return true end
+  if not text then return false end -- A join needs no file for a module that is loaded.
+  local is_reloaded = class and class.text == text
+  return text ~= module.text and not is_reloaded or modules.find_changed(module.text) ~= nil
+end
+
+--- Calls f(), while `require` runs edited modules again. Returns the first result.
 ---@param f function
 function modules.reread(f)
-  local hidden, searchers = {}, keys.copy(package.loaders)
-  for name, module in keys.each(noted) do -- any order: independent
-    local is_changed = fs.read_text(module.path) ~= module.text or modules.find_changed(module.text)
-    if module.always_runs or is_changed then
-      hidden[name], package.loaded[name] = package.loaded[name] or false, nil
-    end
+  if hidden then return f() end
+  local copies, searchers = {}, keys.copy(package.loaders)
+  for _, name in ipairs(keys.sorted(noted)) do
+    if must_rerun(name) then copies[name] = package.loaded[name] or false end
   end
+  for name in keys.each(copies) do package.loaded[name] = nil end -- any order: independent
+  hidden = copies
   -- Lua's own searchers would look in the present working directory.
   table.insert(package.loaders, 1, function(name)
-    local path = noted[name] and noted[name].path ---@type string|nil
+    local is_known = noted[name] and (host.reading or copies[name])
+    local path = is_known and noted[name].path or nil
     if not path and host.has_moved() and name:match "^[^.]*" ~= "neap" then
       path = find_file(name, searchers) or package.searchpath(name, host.path "./?.lua")
     end
@@ -162,7 +224,8 @@ function modules.reread(f)
   end)
   local ok, result = pcall(f)
   table.remove(package.loaders, 1)
-  for name, value in keys.each(hidden) do -- any order: independent
+  hidden = nil
+  for name, value in keys.each(copies) do -- any order: independent
     package.loaded[name] = value or nil
   end
   if not ok then error(result, 0) end
