@@ -2,7 +2,6 @@
 
 BUILD ?= build
 PREFIX ?= /usr/local
-OPT ?= -O2 -g
 PKG_CONFIG ?= pkg-config
 LUAJIT ?= luajit
 CLANG ?= clang-22
@@ -18,24 +17,14 @@ VERSION := $(shell sed -n 's/^.define NEAP_VERSION_[A-Z]* //p' csrc/neap.h | pas
 # The commit of the last release, with which this version must stay compatible.
 LAST_RELEASE = ea6c5338
 
-# CPPFLAGS, CFLAGS and LDFLAGS belong to the user. They follow the required flags, so they win.
-pkg = $(shell $(PKG_CONFIG) $(1) 2>/dev/null)
-LIBRARIES = libuv libedit libsodium sqlite3
-SANITIZE = -fsanitize=address,undefined -fno-omit-frame-pointer
-WARNINGS = -Wall -Wextra -Wshadow -Wconversion -Wno-missing-field-initializers -Wno-unused-parameter
-LANGUAGE := -std=c23 -D_GNU_SOURCE -Icsrc $(call pkg,--cflags luajit $(LIBRARIES))
-VISIBILITY = hidden
-ALL_CFLAGS = $(OPT) -fPIC -fvisibility=$(VISIBILITY) -fno-semantic-interposition -pthread \
-  $(if $(SAN),$(SANITIZE)) $(CFLAGS)
-COMPILE = $(CC) $(LANGUAGE) $(WARNINGS) $(if $(WERROR),-Werror) $(CPPFLAGS) $(ALL_CFLAGS)
+.DEFAULT_GOAL = all
+include csrc/compile.mk
+
 LINK = $(CC) $(ALL_CFLAGS) $(LDFLAGS)
 # References to exported symbols stay direct, and within the library. It is never unloaded, because
 # a thread may still be waiting for a name server.
 SHARED = -shared -Wl,-Bsymbolic,-z,nodelete
 LIBS = $(call pkg,--libs $(LIBRARIES)) -lresolv -pthread -ldl -lm $(LDLIBS)
-
-# The version, for the parts of the engine that do not include neap.h.
-LANGUAGE += -DNEAP_BUILD_VERSION=\"$(VERSION)\"
 
 # Prints "CC file" instead of the whole command, unless V=1. Prints nothing under `make -s`.
 ifneq ($(V),1)
@@ -44,7 +33,8 @@ brief = @$(if $(SILENT),,echo "$(1)";)
 endif
 
 # Targets that install packages build in a sub-make, because pkg-config must run afterwards.
-SUBMAKE = $(MAKE) --no-print-directory -s $(if $(filter -j%,$(MAKEFLAGS)),,-j$(JOBS))
+SUBMAKE = $(MAKE) --no-print-directory -s $(if $(filter -j%,$(MAKEFLAGS)),,-j$(JOBS)) \
+  PROGRESS=1
 DEPS = CC='$(CC)' PKG_CONFIG='$(PKG_CONFIG)' CLANG='$(CLANG)' CLANG_FORMAT='$(CLANG_FORMAT)' \
   CLANG_TIDY='$(CLANG_TIDY)' sh csrc/deps.sh
 WITH_BUILD = NEAP_LIB=$(BUILD)/lib
@@ -67,14 +57,6 @@ all: $(BUILD)/lib/neap/core.so $(BUILD)/lib/libneap.so $(BUILD)/neap $(DEFINITIO
 # For a compiler whose libraries are not installed.
 objects: $(OBJ) $(API_OBJ)
 
-$(BUILD)/obj/%.o: csrc/%.c Makefile | check-libraries
-	@mkdir -p $(@D)
-	$(call brief,CC $<)$(COMPILE) -MMD -MP -c -o $@ $<
-
-# A plug-in may call whatever a built-in layer may. The layers themselves stay hidden.
-PLUGIN_DIRS = base schema core config wire reliable debug
-$(foreach dir,$(PLUGIN_DIRS),$(BUILD)/obj/$(dir)/%.o): VISIBILITY = default
-
 # Plug-ins and their loader compile in a checksum of these headers. It is written next to them, so
 # that -Icsrc is enough to build a plug-in for a Neap that is not installed.
 PLUGIN_HEADERS = $(sort $(wildcard $(PLUGIN_DIRS:%=csrc/%/*.h) $(PLUGIN_DIRS:%=csrc/%/*.def)) \
@@ -89,16 +71,12 @@ $(BUILD)/obj/bind/plugin.o $(CDEF).o: $(CHECKSUM)
 $(addprefix $(BUILD)/obj/,channel/metrics.o wire/compat.o): csrc/neap.h
 
 # The declarations for LuaJIT's FFI, which are extracted from the sources of bind/ and their headers.
-$(CDEF).o: csrc/bind/cdef.lua $(BIND_SRC) | check-libraries
+$(CDEF).o: csrc/bind/cdef.lua $(BIND_SRC) csrc/compile.mk | check-libraries
 	@mkdir -p $(@D)
 	$(call brief,GEN $(CDEF).c)printf '#include "%s"\n' $(BIND_SRC:csrc/%=%) \
 	  | $(COMPILE) -w -E -MMD -MP -MF $(CDEF).d -MT $@ -o $(CDEF).i -x c -
 	@$(LUAJIT) $< <$(CDEF).i >$(CDEF).c
 	@$(COMPILE) -c -o $@ $(CDEF).c
-
-$(BUILD)/obj/spec/%.o: spec/%.c
-	@mkdir -p $(@D)
-	$(call brief,CC $<)$(COMPILE) -Ispec -MMD -MP -c -o $@ $<
 
 # The module links no Lua library: it uses the interpreter that loads it.
 $(BUILD)/lib/neap/core.so: $(OBJ)
@@ -260,7 +238,7 @@ built-for-tests: built $(filter doc,$(MAKECMDGOALS))
 
 built-with-sanitizers: built-for-tests
 	@echo "neap: building with sanitizers" >&2
-	+@$(SUBMAKE) BUILD=$(BUILD)/san SAN=1 CC=gcc OPT="-O1 -g" all
+	+@$(SUBMAKE) BUILD=$(BUILD)/san SAN=1 CC=gcc all
 
 quote = '$(subst ','\'',$(1))'
 # Stops if the command line sets one of the variables $(1), which belong to other targets.
@@ -294,19 +272,22 @@ test-full: built-for-tests $(if $(filter sanitizers,$(VARIANTS)),built-with-sani
 	@SANITIZER_ENV="$(WITH_SANITIZERS)" $(RUN_SPECS) $(VARIANTS)
 
 ## lint: check compiler warnings, Lua style, the formatting of C and the types in new files
-lint: deps $(filter format,$(MAKECMDGOALS))
+lint: built $(filter format,$(MAKECMDGOALS))
 	@$(DEPS) lint test
 	@luacheck -q csrc lua spec stacks examples
 	@luajit "$$(command -v busted)" --ignore-lua spec/project/conventions_spec.lua
 	@$(CLANG_FORMAT) --dry-run -Werror $(C_FILES)
-	+@$(SUBMAKE) BUILD=$(BUILD)/lint WERROR=1 all bench-programs
+	+@$(SUBMAKE) bench-programs
+	@! grep -h '' $(addsuffix .warnings,$(filter-out $(CDEF).o,$(sort $(OBJ) $(API_OBJ) \
+	  $(BENCH_OBJ) $(BENCH_MEMBERS)))) 2>&1 | grep .
+	@$(COMPILE) -Werror -fsyntax-only -DNEAP_DEFAULT_ROOT='""' csrc/api/root.c
 	@$(CC) $(LANGUAGE) -Ispec -Wall -Wextra -Wno-missing-field-initializers -Wno-unused-parameter \
 	  -Werror -fsyntax-only -DNAME='"lint"' -DBEHAVIOUR=1 \
 	  $(filter-out csrc/% spec/bench/% %.h,$(C_FILES))
 	@$(CC) $(LANGUAGE) -std=c11 $(WARNINGS) -Wc11-c23-compat -Werror -fsyntax-only \
 	  $(addprefix -include ,neap.h $(filter %.h,$(PLUGIN_HEADERS))) -x c /dev/null
-	@CLANG_TIDY='$(CLANG_TIDY)' JOBS=$(JOBS) LAST_RELEASE=$(LAST_RELEASE) sh spec/lint/types.sh \
-	  $(BUILD)/lint/lib/neap/definitions.lua $(LANGUAGE) $(CPPFLAGS)
+	@CLANG_TIDY='$(CLANG_TIDY)' JOBS=$(JOBS) EXEMPT_RELEASE=31f6abcd sh spec/lint/types.sh \
+	  $(BUILD)/lib/neap/definitions.lua $(LANGUAGE) $(CPPFLAGS)
 
 ## format: reformat the C sources with clang-format 22
 format:
@@ -337,13 +318,13 @@ $(BUILD)/neap-bench: $(BENCH_OBJ)
 
 # These see only what an application sees: neap.h and libneap.
 BENCH_MEMBERS = $(addprefix $(BUILD)/bench/,member voter one_process raw_udp cipher)
+LINK_LIBNEAP = -L$(BUILD)/lib -lneap -Wl,-rpath,'$$ORIGIN/../lib'
 $(BUILD)/bench/cipher: BENCH_LIBS = $(call pkg,--libs libsodium)
 $(BUILD)/bench/member: $(wildcard spec/bench/members/values.[ch])
 $(BENCH_MEMBERS): $(BUILD)/bench/%: spec/bench/members/%.c $(wildcard spec/bench/members/harness.*) \
   $(BUILD)/lib/libneap.so
 	@mkdir -p $(@D)
-	$(call brief,CC $<)$(COMPILE) $(LDFLAGS) -o $@ $(filter %.c,$^) -L$(BUILD)/lib -lneap \
-	  $(BENCH_LIBS) -Wl,-rpath,'$$ORIGIN/../lib'
+	$(call brief,CC $<)$(call compile,$(LDFLAGS) -o $@ $(filter %.c,$^) $(LINK_LIBNEAP) $(BENCH_LIBS))
 
 bench-programs: $(BUILD)/neap-bench $(BENCH_MEMBERS)
 
@@ -354,9 +335,10 @@ bench: built-for-tests
 	@$(DEPS) spin || true # Not every system has a package, and its rows are then skipped.
 	+@$(SUBMAKE) bench-programs
 	+@! $(BUILD)/neap run spec/bench/main.lua --list $(ROWS) | grep -q "tracing off" || \
-	  $(SUBMAKE) BUILD=$(BUILD)/untraced OPT="$(OPT) -DNEAP_UNTRACED" $(BUILD)/untraced/neap-bench
+	  $(SUBMAKE) BUILD=$(BUILD)/untraced CPPFLAGS="$(CPPFLAGS) -DNEAP_UNTRACED" \
+	    $(BUILD)/untraced/neap-bench
 	+@! $(BUILD)/neap run spec/bench/main.lua --list $(ROWS) | grep -q "packet buffer off" || \
-	  $(SUBMAKE) BUILD=$(BUILD)/unbuffered OPT="$(OPT) -DNEAP_UNBUFFERED" \
+	  $(SUBMAKE) BUILD=$(BUILD)/unbuffered CPPFLAGS="$(CPPFLAGS) -DNEAP_UNBUFFERED" \
 	    $(BUILD)/unbuffered/neap-bench
 	@$(BUILD)/neap run spec/bench/main.lua $(ROWS)
 
@@ -372,7 +354,7 @@ help:
 	@echo
 	@echo "CC, CFLAGS, CPPFLAGS, LDFLAGS and LDLIBS have their usual meaning. BUILD=dir builds in dir,"
 	@echo "JOBS=n sets the parallelism, SAN=1 enables sanitizers, and V=1 prints full commands."
-	@echo "OPT=-O0 replaces the default optimization flags, -O2 -g."
+	@echo "OPT='-O0 -g' replaces the default flags, -O2 -g1, for a debugger. Run make clean first."
 	@echo "BINDIR, LIBDIR, INCLUDEDIR, DATADIR, MANDIR, LUADIR and LUALIBDIR override parts of PREFIX."
 
 -include $(wildcard $(sort $(OBJ:.o=.d) $(API_OBJ:.o=.d) $(BENCH_OBJ:.o=.d)))

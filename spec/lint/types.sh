@@ -3,7 +3,7 @@
 #
 #     sh spec/lint/types.sh DEFINITIONS COMPILER_FLAG...
 #
-# DEFINITIONS is the definitions.lua of a build. If git has the commit $LAST_RELEASE, the list must
+# DEFINITIONS is the definitions.lua of a build. If git has the commit $EXEMPT_RELEASE, the list must
 # not be longer than that of its sources.
 set -eu
 : "${CLANG_TIDY:=clang-tidy-22}" "${JOBS:=1}"
@@ -22,10 +22,11 @@ sed '/^#/d; /^$/d' $list | sort >"$work/listed"
 if comm -13 "$work/all" "$work/listed" | sed "s|^|$list: no such source file: |" | grep . >&2; then
   exit 1
 fi
-if git cat-file -e "${LAST_RELEASE:-}^{commit}" 2>/dev/null; then
-  released=$(git ls-tree -r --name-only "$LAST_RELEASE" | grep -cE '^(csrc/.*\.[ch]|lua/.*\.lua)$')
+if git cat-file -e "${EXEMPT_RELEASE:-}^{commit}" 2>/dev/null; then
+  sources='^(csrc/.*\.[ch]|lua/.*\.lua)$'
+  released=$(git ls-tree -r --name-only "$EXEMPT_RELEASE" | grep -cE "$sources")
   if [ "$(wc -l <"$work/listed")" -gt "$released" ]; then
-    echo "$list: lists more than the $released sources of $LAST_RELEASE; add no new file" >&2
+    echo "$list: lists more than the $released sources of $EXEMPT_RELEASE; add no new file" >&2
     exit 1
   fi
 fi

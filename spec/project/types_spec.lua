@@ -73,10 +73,10 @@ describe("the type check #real #slow #once", function()
     assert.same({ "", 0 }, { check("lua/neap/wrong.lua", "csrc/leak.c", "csrc/null.h") })
   end)
 
-  it("fails if more files are exempt than the last release has", function()
+  it("fails if more files are exempt than the exempt release has", function()
     if select(2, build.run "git --version") ~= 0 then return pending "git is not installed" end
     local text, code = check_after("git init -q && git add lua/neap/library.lua csrc/null.h && git "
-      .. "-c user.name=ann -c user.email=ann@example.org commit -qm release && LAST_RELEASE=HEAD",
+      .. "-c user.name=ann -c user.email=ann@example.org commit -qm release && EXEMPT_RELEASE=HEAD",
       "csrc/null.h", "csrc/leak.c")
     expect.has(text, "unchecked.txt: lists more than the 2 sources of HEAD")
     assert.equal(1, code)
