@@ -3,6 +3,7 @@
 local build = require "support.build"
 local expect = require "support.expect"
 local pool = require "support.pool"
+local selection = require "support.selection"
 local share = require "support.share"
 
 local GOOD = [[
@@ -16,7 +17,8 @@ local function run(specs, arguments)
   build.run("rm -rf " .. tree)
   for name, text in pairs(specs) do build.write(("tree/spec/%s_spec.lua"):format(name), text) end
   return build.run(('cd %s && ln -s "$OLDPWD/lua" . && ln -s "$OLDPWD/spec/support" spec && '
-    .. "env -u NEAP_LIB -u LUA_INIT luajit spec/support/run_specs.lua %s"):format(tree, arguments))
+    .. "env -u NEAP_LIB -u LUA_INIT -u NEAP_SEEDS luajit spec/support/run_specs.lua %s")
+    :format(tree, arguments))
 end
 
 describe("the spec runner #once", function()
@@ -48,6 +50,52 @@ describe("the spec runner #once", function()
     expect.has_all(text, "FAILED spec/fails", "FAILED spec/crashes", "FAILED spec/exits",
       "FAILED spec/broken", "\n1 passed")
     assert.equal(1, status)
+  end)
+
+  it("starts no process for a file without a selected case #slow", function()
+    local text = run({ good = GOOD, slow = [[
+describe("a subject #slow", function()
+  error "this file was loaded"
+  it("has a case", function() end)
+end)]] }, "quick")
+    expect.has(text, "\n1 passed, 0 failed")
+  end)
+
+  it("omits no file in which busted finds a case #slow", function()
+    local paths = build.run "find spec -name '*_spec.lua' ! -path 'spec/system/interop/*'"
+    for _, job in ipairs {
+      { {}, { "slow", "sweep", "real" }, "--exclude-tags=slow,sweep,real" },
+      { { "real" }, { "slow", "sweep" }, "--tags=real --exclude-tags=slow,sweep" },
+      { { "slow" }, { "sweep", "real" }, "--tags=slow --exclude-tags=sweep,real" },
+      { {}, { "once", "real" }, "--exclude-tags=once,real" },
+    } do
+      local omitted = {}
+      for path in paths:gmatch "[^\n]+" do
+        local text = build.read(path)
+        local has_tag = not job[1][1] or text:find("#" .. job[1][1])
+        if has_tag and not selection.may_have_case(text, job[1], job[2]) then
+          table.insert(omitted, path)
+        end
+      end
+      assert.is_true(#omitted > 0)
+      assert.same({ "", 0 }, { build.run(('luajit "$(command -v busted)" --ignore-lua --list %s %s')
+        :format(job[3], table.concat(omitted, " "))) })
+    end
+  end)
+
+  it("reports the quick cases that exceed the limit, alone or in a loop #slow", function()
+    local text, status = run({ a = [[
+      local function spin(seconds)
+        local deadline = os.clock() + seconds
+        repeat until os.clock() > deadline
+      end
+      it("is cheap", function() end)
+      it("is costly", function() spin(0.3) end)
+      for i = 1, 3 do it("is in a loop " .. i, function() spin(0.06) end) end
+      it("is tagged #slow", function() spin(0.3) end)]] }, "quick --only=spec/a")
+    expect.has_in_order(text, "the tag #slow: 2 (see ", "a_spec.lua:6: is costly\n",
+      "a_spec.lua:7: is in a loop 1\n6 passed")
+    assert.equal(0, status)
   end)
 
   it("puts each item in exactly one share", function()

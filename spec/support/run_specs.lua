@@ -9,7 +9,7 @@
 --
 -- Real jobs use the same ports, so each gets a network namespace. Without the privileges for that,
 -- they are all serial. The output is kept in build/test/VARIANT/, and the wall and CPU seconds of
--- each job in build/test/VARIANT.times.
+-- each job in build/test/VARIANT.times. A job is not started if its file has no case for it.
 
 package.path = "spec/?.lua;lua/?.lua;" .. package.path
 local argparse = require "argparse"
@@ -17,6 +17,7 @@ local build = require "support.build"
 local keys = require "neap.base.keys"
 local namespace = require "support.namespace"
 local pool = require "support.pool"
+local selection = require "support.selection"
 local share = require "support.share"
 local tap = require "support.tap"
 
@@ -25,6 +26,8 @@ local FEW_SEEDS = 3
 -- These limits are far above the needs of the slowest jobs, so that they only end a hang.
 local MAX_CPU_SECONDS = 1800
 local MAX_REAL_SECONDS = 600
+local MAX_QUICK_SECONDS = 0.1 -- Of CPU time, for a case without the tag #slow.
+local MAX_CASES_REPORTED = 5
 local MEMCHECK = "valgrind -q --error-exitcode=9"
 
 -- The ways to run the specs, by name. All fields are optional:
@@ -37,7 +40,7 @@ local MEMCHECK = "valgrind -q --error-exitcode=9"
 --     helper     a file that busted runs first
 --     simulated  leaves out the real jobs
 local VARIANTS = {
-  quick = { seeds = 1, exclude = "slow,sweep" },
+  quick = { seeds = 1, exclude = "slow,sweep", helper = "spec/support/case_times.lua" },
   slow = { tag = "slow", exclude = "sweep" },
   seeds = { seeds = "all", exclude = "sweep" },
   sweep = { tag = "sweep" },
@@ -145,14 +148,23 @@ local function new_job(variant, log_dir, path, kind)
   }
 end
 
+-- Returns false if the text of a file shows that its real or its simulated job would run no case.
+local function may_have_case(variant, text, is_real)
+  local required, excluded = { variant.tag }, {}
+  for tag in (variant.exclude or ""):gmatch "%a+" do table.insert(excluded, tag) end
+  table.insert(is_real and required or excluded, "real")
+  return selection.may_have_case(text, required, excluded)
+end
+
 local function plan_jobs(variant, log_dir)
   local jobs = {}
   for _, path in ipairs(share.select(find_specs(variant.paths or "spec"), options.share)) do
     local text = build.read(path)
-    local has_cases = not variant.tag or text:find("#" .. variant.tag)
-    if has_cases and (not only_paths or only_paths[path]) then
-      table.insert(jobs, new_job(variant, log_dir, path, "simulated"))
-      if text:find "#real" and not variant.simulated then
+    if not only_paths or only_paths[path] then
+      if may_have_case(variant, text, false) then
+        table.insert(jobs, new_job(variant, log_dir, path, "simulated"))
+      end
+      if not variant.simulated and may_have_case(variant, text, true) then
         local kind = isolate and not text:find "#serial" and "real" or "serial"
         table.insert(jobs, new_job(variant, log_dir, path, kind))
       end
@@ -182,12 +194,50 @@ local function write_times(jobs, path)
   return total
 end
 
+-- Lists the quick cases of a job that exceed the limit, as { place, seconds, name }. The cases of
+-- one line count together. Each job may keep its cheapest case, whatever that costs.
+local function find_costly_cases(job)
+  local by_line, list = {}, {}
+  for _, case in ipairs(job.cases) do
+    if case.line and not case.name:find "#slow" then
+      if not by_line[case.line] then
+        by_line[case.line] = { place = job.path .. ":" .. case.line, seconds = 0, name = case.name }
+        table.insert(list, by_line[case.line])
+      end
+      by_line[case.line].seconds = by_line[case.line].seconds + case.cpu_seconds
+    end
+  end
+  table.sort(list, function(a, b) return a.seconds > b.seconds end)
+  table.remove(list)
+  while list[1] and list[#list].seconds <= MAX_QUICK_SECONDS do table.remove(list) end
+  return list
+end
+
+-- Writes the quick cases that exceed the limit to a file, and prints the most costly ones.
+local function report_costly_cases(jobs, path)
+  local cases, lines = {}, {}
+  for _, job in ipairs(jobs) do
+    for _, case in ipairs(find_costly_cases(job)) do table.insert(cases, case) end
+  end
+  table.sort(cases, function(a, b) return a.seconds > b.seconds end)
+  for i, case in ipairs(cases) do
+    lines[i] = ("%6.2f s  %s: %s\n"):format(case.seconds, case.place, case.name)
+  end
+  local file = assert(io.open(path, "w"))
+  file:write(table.concat(lines))
+  file:close()
+  if not cases[1] then return end
+  print(("Quick cases over %g s of CPU time, which may need the tag #slow: %d (see %s)")
+    :format(MAX_QUICK_SECONDS, #cases, path))
+  io.write(table.concat(lines, "", 1, math.min(#lines, MAX_CASES_REPORTED)))
+end
+
 local counts = { passed = 0, failed = 0, skipped = 0 }
 local skip_reasons, failed_paths = {}, {}
 
 local function on_exit(job, result)
-  job.result = result
-  for _, case in ipairs(tap.cases(result)) do
+  job.result, job.cases = result, tap.cases(result)
+  for _, case in ipairs(job.cases) do
     counts[case.outcome] = counts[case.outcome] + 1
     if case.outcome == "failed" then
       failed_paths[job.path] = true
@@ -211,6 +261,7 @@ local function run_variant(name)
   print(("Ran %d cases in %d s (%d s of CPU time)"):format(
     counts.passed + counts.failed - earlier_cases, os.time() - started,
     write_times(jobs, log_dir .. ".times")))
+  if name == "quick" and not SEEDS then report_costly_cases(jobs, log_dir .. ".slow") end
   if next(failed_paths) then
     local target = name == "quick" and "test" or "test-full VARIANTS=" .. name
     if SEEDS then target = target .. " NEAP_SEEDS=" .. SEEDS end

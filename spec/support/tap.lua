@@ -12,6 +12,8 @@ tap.BUSTED = '"$(command -v busted)" --ignore-lua -o TAP'
 ---@field name string for a skipped case, the reason
 ---@field details string[] the lines that follow a failure
 ---@field notes string[] what the case has printed after "# note: "
+---@field cpu_seconds? number if case_times.lua has measured it
+---@field line? integer likewise, where the case is declared
 
 --- Lists the cases that a busted process has run. A crash, a timeout or a leak report counts as one
 --- more failed case.
@@ -19,19 +21,23 @@ tap.BUSTED = '"$(command -v busted)" --ignore-lua -o TAP'
 ---@return tap.Case[]
 function tap.cases(result)
   local cases, notes, planned, has_failed = {}, {}, nil, false
+  local seconds, declared_at
   for line in result.output:gmatch "[^\n]+" do
     -- A case may have printed an unfinished line, or one that looks like a result.
     local next_result = ("ok %d %%- (.*)"):format(#cases + 1)
     local failed, name = line:match("not " .. next_result), line:match(next_result)
     if name then
       local case = { outcome = failed and "failed" or "passed", name = name,
-        details = {}, notes = notes }
+        details = {}, notes = notes, cpu_seconds = tonumber(seconds), line = tonumber(declared_at) }
       if not failed and name:find "^# SKIP" then
         case.outcome = "skipped"
         case.name = name:match "^# SKIP .-%.lua:%d+: (.*)" or name:match "^# SKIP ?(.*)"
       end
       table.insert(cases, case)
       notes, has_failed = {}, has_failed or failed ~= nil
+      seconds, declared_at = nil, nil
+    elseif line:find "^# cpu: " then
+      seconds, declared_at = line:match ": (%S+) (%d+)"
     elseif line:find "^# note: " then
       table.insert(notes, line:match ": (.*)")
     elseif line:find "^1%.%.%d+$" then
