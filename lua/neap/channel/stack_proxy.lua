@@ -23,7 +23,6 @@ local quantity = require "neap.base.quantity"
 local to_text = require "neap.base.to_text"
 local reject_self = require("neap.base.argument").reject_self
 local require_lazily = require "neap.base.lazy"
-local stacks = require "neap.stack"
 local suggest = require "neap.base.suggest"
 
 ---@module "neap.runtime.recorder"
@@ -451,7 +450,8 @@ end
 ---
 --- A later joiner gets the values only if its own file is superseded. That holds for the files that
 --- the members run, at most 27, and for those that earlier applies have superseded, unless restarts
---- have brought in another file since.
+--- have brought in another file since. A member of 0.3 takes every applied value, and the values
+--- that it applies override every file until the next apply.
 ---
 --- With `all` or `members`, the file runs with this process's variables only. The change leaves
 --- alone secrets, parameters that the file takes from `env` or `find_address`, and those that a
@@ -572,7 +572,6 @@ end
 
 public.methods(methods, "stack")
 Stack.METHODS = keys.sorted(methods)
-stacks.reserve_names("stacks", methods)
 
 --- Adds a method that a higher module implements as f(channel, options).
 ---@param name string

@@ -7,10 +7,7 @@ local errors = require "neap.base.errors"
 local fs = require "neap.base.fs"
 local keys = require "neap.base.keys"
 local reference = require "neap.stack.reference"
-local stacks = require "neap.stack"
 local variant = require "neap.cli.variant"
-
-require "neap" -- Channels and stacks reserve the names of their methods.
 
 local new = {}
 
@@ -356,7 +353,6 @@ local function check_name(name)
   end
   if not keys.is_name(name) then return "it is a Lua keyword" end
   if rawget(_G, name) ~= nil or RESERVED[name] then return "it is reserved in stack files" end
-  return stacks.find_name_conflict(name)
 end
 
 -- Returns the directory with the C headers and layers of this Neap, which may not be installed.

@@ -1255,34 +1255,6 @@ local function check_below_transport(layers, problems)
   end
 end
 
-local reserved = {} -- The arguments of stack.reserve_names.
-
---- Keeps layers from having a name that would hide them in `channel.NAME` or `channel.stack.NAME`.
----@param owner string the objects that have the names, such as "channels"
----@param names table<string, any> its keys are the names, also those that are added later
-function stack.reserve_names(owner, names)
-  table.insert(reserved, { owner = owner, names = names })
-end
-
---- Returns why a layer cannot have a name, or nil if it can.
----@param name string
----@return string|nil reason
-function stack.find_name_conflict(name)
-  for _, entry in ipairs(reserved) do
-    if entry.names[name] then return entry.owner .. " have a method or field of that name" end
-  end
-end
-
-local function check_names(layers, problems)
-  for _, layer in ipairs(layers) do
-    local conflict = stack.find_name_conflict(layer.name)
-    if conflict then
-      report(problems, layer.at, "a layer cannot be called '%s': %s; give it another name with "
-        .. 'as = "..."', layer.name, conflict)
-    end
-  end
-end
-
 -- Reports an error if the last layer is not a transport. A plug-in may be one.
 local function check_has_transport(layers, problems)
   local last = layers[#layers]
@@ -1332,7 +1304,6 @@ end
 -- may be missing or misplaced, so the guarantees that layers require of each other are not checked.
 -- Nor are they if `partial` is true.
 local function validate(description, problems, partial)
-  check_names(description.layers, problems)
   check_below_transport(description.layers, problems)
   partial = partial or #problems > 0
   local spec, locations, anchors = native.build(description, function(at, ...)

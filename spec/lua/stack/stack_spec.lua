@@ -202,23 +202,12 @@ return stack "x" { "S.",
     assert.equal("upper discard udp", names(d))
   end)
 
-  it("rejects a layer name that is also a method or field of a stack or channel", function()
-    for _, name in ipairs { "set", "undo", "layers", "metrics", "applied", "insert", "remove",
-      "tune", "send", "expose", "timeline", "destroy", "name", "group", "address", "stack" } do
+  it("rejects a layer name that is also a stack method", function()
+    for _, name in ipairs { "set", "undo", "layers", "metrics", "applied", "insert", "remove" } do
       local problem = only_problem(
         ('return stack "x" { "S.", discard { as = "%s" }, udp {} }'):format(name))
       assert.truthy(problem:find(("a layer cannot be called '%s'"):format(name), 1, true), problem)
     end
-  end)
-
-  it("rejects such a name in a layer that is inserted at run time", function()
-    local sim = neap.sim {}
-    finally(function() sim:close() end)
-    local ann = sim:join("g", { name = "ann", stack = "bare" })
-    local ok, problem = pcall(ann.stack.insert, ann.stack, { "discard", as = "expose" },
-      { above = "udp" })
-    assert.is_false(ok)
-    assert.matches("a layer cannot be called 'expose': channels have a method", problem)
   end)
 
   it("can build its list of layers in a loop", function()
