@@ -354,7 +354,7 @@ help:
 	@echo
 	@echo "CC, CFLAGS, CPPFLAGS, LDFLAGS and LDLIBS have their usual meaning. BUILD=dir builds in dir,"
 	@echo "JOBS=n sets the parallelism, SAN=1 enables sanitizers, and V=1 prints full commands."
-	@echo "OPT='-O0 -g' replaces the default flags, -O2 -g1, for a debugger. Run make clean first."
+	@echo "OPT='-O0 -g' replaces the default optimization flags, -O2 -g1, in files that are compiled."
 	@echo "BINDIR, LIBDIR, INCLUDEDIR, DATADIR, MANDIR, LUADIR and LUALIBDIR override parts of PREFIX."
 
 -include $(wildcard $(sort $(OBJ:.o=.d) $(API_OBJ:.o=.d) $(BENCH_OBJ:.o=.d)))
