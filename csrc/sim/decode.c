@@ -45,11 +45,14 @@ static struct neap_slice unseal(
   return (struct neap_slice){sim->plain, packet.len - NEAP_SEAL_OVERHEAD};
 }
 
-struct neap_slice neap_sim_plaintext(struct neap_world *world, struct neap_slice packet)
+void neap_sim_decrypt(struct neap_world *world, struct neap_sim_packet *packet)
 {
   struct neap_sealed_header header;
-  struct neap_slice plain = unseal(neap_sim_of(world), packet, NEAP_SEALED_PACKET, &header);
-  return plain.at ? plain : packet;
+  struct neap_slice bytes = {packet->at, packet->len};
+  struct neap_slice plain = unseal(neap_sim_of(world), bytes, NEAP_SEALED_PACKET, &header);
+  if (!plain.at) return;
+  packet->at = plain.at;
+  packet->len = plain.len;
 }
 
 /* Returns a description of a challenge or reply of the encrypt layer, or NULL for other packets. */

@@ -37,10 +37,11 @@ bool neap_sim_held(struct neap_world *world, uint32_t index, struct neap_sim_pac
   const struct sim *sim = neap_sim_of(world);
   if (index >= sim->held_count) return false;
   const struct held_packet *held = &sim->held[index];
-  struct neap_slice plain =
-    neap_sim_plaintext(world, (struct neap_slice){held->packet.bytes, held->packet.len});
-  *packet = (struct neap_sim_packet){
-    .from = held->packet.from->name, .to = held->to->host->name, .at = plain.at, .len = plain.len};
+  *packet = (struct neap_sim_packet){.from = held->packet.from->name,
+    .to = held->to->host->name,
+    .at = held->packet.bytes,
+    .len = held->packet.len};
+  neap_sim_decrypt(world, packet);
   return true;
 }
 
