@@ -9,12 +9,13 @@ local loss = require "bench.loss"
 local namespace = require "support.namespace"
 local netns = require "support.netns"
 
-lazy_setup(function()
+local function build_programs()
   local text, code = build.run(build.make "bench-programs")
   assert(code == 0, text)
-end)
+end
 
 describe("neap-bench #once #slow", function()
+  lazy_setup(build_programs)
   for _, command in ipairs { "path", "flow" } do
     it(("delivers messages in its %s workload"):format(command), function()
       local text, code = build.run(("%s/neap-bench %s"):format(build.dir, command))
@@ -33,6 +34,7 @@ describe("neap-bench #once #slow", function()
 end)
 
 describe("a benchmark group #once #slow", function()
+  lazy_setup(build_programs)
   setup(namespace.enter)
   teardown(namespace.leave)
   after_each(group.close)
@@ -144,6 +146,7 @@ describe("a benchmark group #once #slow", function()
 end)
 
 describe("the check of packet loss #once #slow", function()
+  lazy_setup(build_programs)
   local function with_datagrams(probability, f)
     if netns.unavailable() then return pending(netns.unavailable()) end
     netns.with({ "ann", "bob" }, function(net)
@@ -209,6 +212,7 @@ describe("the published throughput #once", function()
 end)
 
 describe("the benchmark of neap report #once #slow", function()
+  lazy_setup(build_programs)
   it("measures time and memory", function()
     for _, figure in ipairs(require("bench.report")[1].measure(500)) do
       assert.is_true(figure[2] > 0, figure[1])
@@ -217,6 +221,7 @@ describe("the benchmark of neap report #once #slow", function()
 end)
 
 describe("the benchmark of the exhaustive check #once #slow", function()
+  lazy_setup(build_programs)
   -- Stateright 0.31 counts the same for its example with two clients.
   it("has as many states of the register as Stateright", function()
     assert.equal(16668, exhaustive.run_neap("register 2 none").states)
@@ -244,6 +249,7 @@ describe("the benchmark of the exhaustive check #once #slow", function()
 end)
 
 describe("the benchmark driver #once #slow", function()
+  lazy_setup(build_programs)
   local function drive(words)
     return build.run(("QUICK=1 %s run spec/bench/main.lua %s"):format(build.neap, words))
   end

@@ -29,7 +29,7 @@ local function run_group(seed, prepare, stack)
 end
 
 describe("packet capture", function()
-  it("does not change the hash of a run", function()
+  it("does not change the hash of a run #slow", function()
     seeds.each(5, function(seed)
       local path = scratch_file "run.pcapng"
       local hash, sim = run_group(seed, function(s) assert(s:capture(path)) end)
@@ -145,7 +145,7 @@ describe("packet capture", function()
 end)
 
 describe("a full disk", function()
-  it("is reported when a capture starts or stops, and when a recording fails", function()
+  it("is reported when a capture starts or stops, and when a recording fails #slow", function()
     local script = build.write("full.lua", [[
       local sim = require("neap").sim { record = "/dev/full" }
       local ann, path = sim:join("chat", { stack = "lan" }), arg[0] .. ".pcap"

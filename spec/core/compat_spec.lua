@@ -134,7 +134,7 @@ describe("the failure detectors of a JGroups member", function()
   end
 
   for _, name in ipairs { "FD_ALL", "FD_ALL2" } do
-    it("can be " .. name .. ", VERIFY_SUSPECT and FD_SOCK, without a warning", function()
+    it("can be " .. name .. ", VERIFY_SUSPECT and FD_SOCK, without a warning #slow", function()
       local warnings, sent = run(neap.stack(function(s)
         return s.extend("jgroups_udp", { "Old detectors.", s.remove "fd_sock",
           s.fd_all { protocol = name, timeout = "5s" },
@@ -160,7 +160,7 @@ describe("the failure detectors of a JGroups member", function()
 end)
 
 describe("a flood of invented senders", function()
-  it("causes one warning when the peer table is full", function()
+  it("causes one warning when the peer table is full #slow", function()
     local g = group.new { names = { "ann" } }
     local warnings = record_warnings(g.ann)
     for n = 1, 3000 do

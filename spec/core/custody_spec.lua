@@ -41,7 +41,8 @@ local function slow(_, _, msg) if msg.body:find "slow" then neap.sleep "1s" end 
 describe("a dropped message", function()
   for _, above in ipairs { "rsvp", "frag", "mfc", "settings", "unicast" } do
     for _, direction in ipairs { "down", "up" } do
-      it(("frees its window and credits going %s above %s"):format(direction, above), function()
+      it(("frees its window and credits going %s above %s #slow"):format(direction, above),
+        function()
         local definition = { ["each_" .. direction] = filter("pass_" .. direction) }
         local g = group_with("lan", above, definition,
           { with = { mfc = { max_credits = "20kB" }, ufc = { max_credits = "20kB" },
@@ -60,7 +61,7 @@ describe("a dropped message", function()
       end)
     end
 
-    it("ends its synchronous send at once above " .. above, function()
+    it("ends its synchronous send at once above " .. above .. " #slow", function()
       local g = group_with("lan", above, { each_down = filter "pass_down" })
       for _, to in ipairs { false, "bob" } do
         assert.same({ nil, "refused", 0 },
@@ -159,7 +160,7 @@ describe("a received message counts as processed", function()
     end,
   }
   for name, way in pairs(WAYS) do
-    it("when the application has processed " .. name, function()
+    it("when the application has processed " .. name .. " #slow", function()
       local g = group_with("lan", "rsvp", { each_up = way, headers = CHANGED }, { message = slow })
       local ok, _, ms = elapsed(g, function() return g.ann:send("slow", { rsvp = "delivery" }) end)
       assert.is_true(ok and ms > 1000 and ms < 1010, ms)
@@ -357,7 +358,7 @@ describe("a state transfer", function()
   end
 
   for _, above in ipairs { "state_transfer", "frag", "unicast" } do
-    it("repeats no protocol message without a body above " .. above, function()
+    it("repeats no protocol message without a body above " .. above .. " #slow", function()
       assert.equal(1, replay(above, nil, false))
     end)
 
@@ -394,7 +395,7 @@ describe("the simulator names a layer that", function()
   end)
 
   for _, base in ipairs { "lan", "tcp" } do
-    it("makes a fragment too large for a packet of " .. base, function()
+    it("makes a fragment too large for a packet of " .. base .. " #slow", function()
       local function pad(self, m)
         self:pass_down(is_comment(m) and self:set_body(m, m.body .. ("p"):rep(66000)) or m)
       end

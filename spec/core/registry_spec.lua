@@ -50,15 +50,15 @@ end
 local STRAY = 16
 
 describe("header registry", function()
-  it("keeps the headers of the data path in the prefetched part of a descriptor", function()
+  it("keeps the headers of the data path in the prefetched part of a descriptor #slow", function()
     unit "registry"
   end)
 
-  it("keeps the slots of pooled descriptors apart, and frees them after a burst", function()
+  it("keeps the slots of pooled descriptors apart, and frees them after a burst #slow", function()
     unit "msg_pool"
   end)
 
-  it("encodes the headers of upper layers first, regardless of insertion order", function()
+  it("encodes the headers of upper layers first, regardless of insertion order #slow", function()
     local wire = stack "rsvp frag nakack tp"
     C.neap_wire_begin(wire)
     local hdr = ffi.new "struct neap_wire_hdr"

@@ -68,7 +68,7 @@ local ipv6 = real("[::1]", { bind_addr = "::1", group = "[ff15::7]:7600" })
 for _, world in ipairs { { "the simulator", simulated }, { "IPv4 #real", ipv4 },
   { "IPv6 #real", ipv6 } } do
   describe("a socket on " .. world[1], function()
-    local function case(name, f) it(name, function() world[2](f) end) end
+    local function case(name, f) it(name .. " #slow", function() world[2](f) end) end
 
     case("delivers bytes both ways, and those written just before a close", function(p)
       p:connect()

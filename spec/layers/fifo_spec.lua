@@ -51,7 +51,7 @@ end
 
 for _, layer in ipairs { "fifo", "fifo_lua" } do
   describe(layer, function()
-    it("delivers in order despite loss, duplication and reordering", function()
+    it("delivers in order despite loss, duplication and reordering #slow", function()
       group.each_seed(50, function(seed)
         local received = run_scenario(layer, seed)
         assert(is_increasing(received), table.concat(received, " "))

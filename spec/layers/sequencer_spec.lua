@@ -10,7 +10,7 @@ describe("sequencer", function()
   local g
   after_each(function() g:close() end)
 
-  it("delivers in the order in which multicasts reach the sequencer", function()
+  it("delivers in the order in which multicasts reach the sequencer #slow", function()
     g = form(THREE, { stack = "total" })
     g.sim:delay { from = "bob", to = "ann", body = "b1", by = "500us" }
     g.bob:send "b1"

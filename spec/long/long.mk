@@ -74,7 +74,7 @@ long-release: built-for-tests built-release
 	  $(if $(SHARE),--share=$(SHARE)), \
 	  echo "release: skipped, because there is no git history with commit $(LAST_RELEASE)")
 
-## variants: run the quick specs of seven layers against copies from `neap new layer --from`
+## variants: run the specs of seven layers against copies from `neap new layer --from`
 long-variants: built-for-tests
 	+@sh spec/long/variants/main.sh $(BUILD) $(JOBS)
 

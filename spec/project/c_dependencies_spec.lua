@@ -36,7 +36,7 @@ end
 describe("C dependencies #once", function()
   local files = source.files("csrc", "%.[ch]$")
 
-  it("follow the directory order in #include lines", source.rule(function(report)
+  it("follow the directory order in #include lines #slow", source.rule(function(report)
     for _, path in ipairs(files) do
       for header in source.read(path):gmatch '#include "([^"]+)"' do
         if not may_use(module_path(path), module_path(header)) then

@@ -55,7 +55,7 @@ describe("deps.sh #once", function()
     return result.installed
   end
 
-  it("prefers luajit2 to Debian 12's luajit", function()
+  it("prefers luajit2 to Debian 12's luajit #slow", function()
     assert.equal("libluajit2-5.1-dev", choose_luajit(DEBIAN_12))
   end)
 
@@ -77,7 +77,7 @@ describe("deps.sh #once", function()
     assert_refused("the specs need a LuaJIT with string.buffer", run("test", DEBIAN_13, old))
   end)
 
-  it("installs nothing if an installed library is too old", function()
+  it("installs nothing if an installed library is too old #slow", function()
     assert_refused("libsodium 1.0.8 is too old: 1.0.12 or later", run("build", DEBIAN_13,
       { ["pkg-config"] = answering("libsodium", "1.0.8"), luajit = lacking "argparse" }))
     assert_refused("libuv 1.43.0 is too old: 1.44 or later",
@@ -90,7 +90,7 @@ describe("deps.sh #once", function()
     assert.equal("clang-22 libc6-dev", result.installed)
   end)
 
-  it("refuses a compiler, a JDK or a Maven that is too old", function()
+  it("refuses a compiler, a JDK or a Maven that is too old #slow", function()
     assert_refused("gcc 12 is too old: 16 or later is needed; select it with CC",
       run("--check libraries", DEBIAN_12, { cc = "echo 12" }))
     local function check(javac, maven)
@@ -102,14 +102,14 @@ describe("deps.sh #once", function()
     assert_refused("mvn 3.9.9 is too old: 3.10 or later", check("25.0.3", "3.9.9"))
   end)
 
-  it("installs nothing if apt's version is too old", function()
+  it("installs nothing if apt's version is too old #slow", function()
     assert_refused("apt's lua-luv 2:1.36.0-1 is too old", run("test", DEBIAN_13,
       { luajit = lacking "luv", ["apt-cache"] = "echo Candidate: 2:1.36.0-1" }))
     assert_refused("string.buffer", run("test", "ID=debian",
       { luajit = lacking "buffer", ["apt-cache"] = "echo Candidate: 2.1.0~beta3+dfsg-5.3" }))
   end)
 
-  it("accepts only version 22 of the formatter", function()
+  it("accepts only version 22 of the formatter #slow", function()
     local function check(version)
       return run("format", DEBIAN_13, { ["clang-format-22"] = "echo x version " .. version })
     end
@@ -118,7 +118,8 @@ describe("deps.sh #once", function()
     assert_refused("is version 23.1.0; set CLANG_FORMAT", check "23.1.0")
   end)
 
-  it("installs the analyzer, and says how to get a language server that has no package", function()
+  it("installs the analyzer, and says how to get a language server that has no package #slow",
+    function()
     local programs = { luacheck = ":", ["clang-format-22"] = "echo x version 22.1.8",
       ["clang-tidy-22"] = lacking "version" }
     assert_refused("-c conda-forge lua-language-server\n", run("lint", DEBIAN_13, programs))
@@ -130,7 +131,7 @@ describe("deps.sh #once", function()
     assert.equal("clang-tidy-22", run("lint", DEBIAN_13, programs).installed)
   end)
 
-  it("installs through sudo, but not with --check", function()
+  it("installs through sudo, but not with --check #slow", function()
     local programs = { id = "echo 1000", sudo = '[ "$1" != -n ] || shift; "$@"',
       ["pkg-config"] = lacking "libuv" }
     assert.equal("libuv1-dev", run("build", DEBIAN_13, programs).installed)

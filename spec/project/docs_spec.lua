@@ -97,17 +97,17 @@ describe("the documentation #once", function()
   it("lists every shipped stack",
     lists("examples/guides/02-stacks.md", "stacks", "%.lua$", "](../../stacks/%s)"))
 
-  it("lists every environment variable",
+  it("lists every environment variable #slow",
     lists_variables("examples/guides/environment.md", ".*", "\n| (`[^|]*)"))
-  it("lists every environment variable in neap(1)",
+  it("lists every environment variable in neap(1) #slow",
     lists_variables("examples/reference/neap.1", "%.SH ENVIRONMENT(.-)%.SH", "%.TP\n%.B ([^\n]*)"))
 
-  it("lists only valid stacks", function()
+  it("lists only valid stacks #slow", function()
     local text, code = build.run(build.neap .. " check stacks/*.lua")
     assert(code == 0, text)
   end)
 
-  it("has up-to-date generated pages", function()
+  it("has up-to-date generated pages #slow", function()
     local text, code = build.run(build.neap .. " run spec/support/doc/main.lua --check")
     assert(code == 0, text)
   end)

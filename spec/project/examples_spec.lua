@@ -35,14 +35,14 @@ describe("examples", function()
     assert_matches(text, "ann %(to you%): psst")
   end)
 
-  it("retransmission.lua draws the retransmission of two lost messages", function()
+  it("retransmission.lua draws the retransmission of two lost messages #slow", function()
     local text = example "basics/retransmission.lua"
     assert_matches(text, "bob: dropped by a rule")
     assert_matches(text, "xmit_req")
     assert_matches(text, "cho received: message 1, message 2, message 3, message 4")
   end)
 
-  it("lua-layer.lua drops messages in a Lua layer, and nakack recovers them", function()
+  it("lua-layer.lua drops messages in a Lua layer, and nakack recovers them #slow", function()
     local text = example "layers/lua-layer.lua"
     assert_matches(text, "bare: +bob received 1 2 4 5 7 8 ")
     assert_matches(text, "below nakack: +bob received 1 2 3 4 5 6 7 8 9 ")
@@ -68,7 +68,7 @@ describe("examples", function()
     assert.is_true(count >= 3)
   end)
 
-  it("causal delivers the question before the answer only with the causal layer", function()
+  it("causal delivers the question before the answer only with the causal layer #slow", function()
     local text = example "protocols/causal/main.lua"
     assert_matches(text, "with causal: cho received question, answer\n  no violations")
     assert_matches(text, "without: cho received answer, question\n  cho check_causal: ann's")
@@ -98,7 +98,7 @@ describe("examples", function()
     assert_matches(text, "ann has bought tea")
   end)
 
-  it("rsvp.lua prints the ack times for each RSVP policy", function()
+  it("rsvp.lua prints the ack times for each RSVP policy #slow", function()
     local text = example "basics/rsvp.lua"
     assert_matches(text, "\nreception +0 ms +2 ms +61 ms +2 ms +after 61 ms: true\n")
     assert_matches(text, "\ncompletion +0 ms +2 ms +61 ms +1%d ms +after 61 ms: true\n")
@@ -108,14 +108,14 @@ describe("examples", function()
     assert_matches(text, "\n5min .* true, left cho\n")
   end)
 
-  it("state-transfer.lua transfers the state and reports progress", function()
+  it("state-transfer.lua transfers the state and reports progress #slow", function()
     local text = example "basics/state-transfer.lua"
     assert_matches(text, "%[#####     %]  50 %%")
     assert_matches(text, "done: true, 2160004 bytes")
     assert_matches(text, "final count: ann 1500, cho 1500")
   end)
 
-  it("fault-injection.lua exposes only the faults that are injected above nakack", function()
+  it("fault-injection.lua exposes only the faults that are injected above nakack #slow", function()
     local text = example "debugging/fault-injection.lua"
     for _, row in ipairs { "drop     1 2 3 4 5 6 7 8   1 2 4 5 6 7 8",
       "dupl     1 2 3 4 5 6 7 8   1 2 3 3 4 5 6 7 8", "delay    1 2 3 4 5 6 7 8   1 2 4 5 6 7 8 3",
@@ -129,7 +129,7 @@ describe("examples", function()
     for n = 1, 8 do assert_matches(shuffled, tostring(n)) end
   end)
 
-  it("map.lua replicates a map, also to a member that joins later", function()
+  it("map.lua replicates a map, also to a member that joins later #slow", function()
     local text = example "basics/map.lua"
     assert_matches(text, "changed at bob: rum 9 %-> nil")
     assert_matches(text, "replicas agree: true")
@@ -159,7 +159,7 @@ describe("examples", function()
     assert(#run.packets > 4000 and #run.checks.checkers == 3)
   end)
 
-  it("acked runs a group on a 45-line unicast protocol and checks it", function()
+  it("acked runs a group on a 45-line unicast protocol and checks it #slow", function()
     local lines = 0
     for _ in io.lines "examples/layers/acked/acked.lua" do lines = lines + 1 end
     assert(lines <= 45, lines)
@@ -191,7 +191,7 @@ describe("examples", function()
     end)
   end
 
-  it("gossip reaches all members with fanout 3 but not with fanout 1", function()
+  it("gossip reaches all members with fanout 3 but not with fanout 1 #slow", function()
     local text = example "protocols/gossip/main.lua"
     assert_matches(text, "fanout 3: reached 12 of 12 members")
     assert_matches(text, "gossip origin=m01 seq=1 hops=4")
@@ -199,7 +199,7 @@ describe("examples", function()
     assert_matches(text, "check_reach: multicast #2 reached only %d of 12 members")
   end)
 
-  it("why.lua logs each stall and the recovery", function()
+  it("why.lua logs each stall and the recovery #slow", function()
     local text = example "debugging/why.lua"
     assert_matches(text, "4%.0 s  waiting for bob to acknowledge ann#%d+, sent 1%.0 s ago")
     assert_matches(text, 'Try: sim:resume "bob"')
@@ -207,7 +207,7 @@ describe("examples", function()
     assert_matches(text, "13%.0 s  ann has recovered")
   end)
 
-  it("scenario.lua finds a bug with a random schedule and shrinks it", function()
+  it("scenario.lua finds a bug with a random schedule and shrinks it #slow", function()
     local text = example "debugging/scenario.lua"
     assert_matches(text, "'never' condition became true: bob skips a message")
     assert_matches(text, "101%.0 +bob +gets impatient seq=3 from ann: passes.*skipped=1")
@@ -216,7 +216,7 @@ describe("examples", function()
     os.remove(text:match "neap replay (%S+)")
   end)
 
-  it("swim suspects nobody across a broken link, and excludes a member that hangs", function()
+  it("swim suspects nobody across a broken link, and excludes a member that hangs #slow", function()
     require("support.seeds").each(10, function(seed)
       local text = example("protocols/swim/main.lua", seed)
       assert_matches(text, "healthy: %d+ probes, 0 indirect, 0 failed; 8 members")
@@ -225,14 +225,14 @@ describe("examples", function()
     end)
   end)
 
-  it("compress delivers the same messages with a fraction of the traffic", function()
+  it("compress delivers the same messages with a fraction of the traffic #slow", function()
     local text = example "layers/compress/main.lua"
     local plain = text:match "plain: 180 of 180 delivered intact, (%d+) bytes"
     local compressed = text:match "compressed: 180 of 180 delivered intact, (%d+) bytes"
     assert(plain and compressed and compressed * 4 < tonumber(plain), text)
   end)
 
-  it("flow-control keeps a sender within its window", function()
+  it("flow-control keeps a sender within its window #slow", function()
     local text = example "layers/flow-control/main.lua"
     assert_matches(text, "plain: bob processed 200 of 200, and ann was at most 200 ahead")
     assert_matches(text, "window: bob processed 200 of 200, and ann was at most 10 ahead")
@@ -275,7 +275,7 @@ describe("examples", function()
       assert(changes >= 4 and changes <= 12, changing) -- It follows the load, and does not flap.
     end)
 
-  it("puzzles.lua lists the puzzles unless one is chosen", function()
+  it("puzzles.lua lists the puzzles unless one is chosen #slow", function()
     assert_matches(example("debugging/puzzles.lua", "6"), "^1  ann sends large.*\n5  eve and fay")
   end)
 end)

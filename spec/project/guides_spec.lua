@@ -52,8 +52,7 @@ local PAGES = {
   ["environment.md"] = { commands = 1 },
 }
 
-local IS_QUICK = { ["README.md"] = true, ["01-tutorial.md"] = true, ["02-stacks.md"] = true,
-  ["12-security.md"] = true, ["03-tuning.md"] = true, ["07-consensus.md"] = true }
+local IS_QUICK = { ["01-tutorial.md"] = true }
 
 local WITHOUT_CODE = { ["README.md"] = true, ["contributing.md"] = true }
 

@@ -54,7 +54,7 @@ describe("what a member's address says #once", function()
     assert.same(LAYERS, found)
   end)
 
-  it("has protocol 4 and the hash of each shipped stack", function()
+  it("has protocol 4 and the hash of each shipped stack #slow", function()
     local found = {}
     for name in build.run("ls stacks"):gmatch "(%S+)%.lua" do
       local sim = neap.sim {}
@@ -77,7 +77,7 @@ describe("the recorded packets of the last release #once", function()
     raft = { "tea: 16", "tea: 17", "tea: 18", "tea: 19", "tea: 20", "gin: 7" } }
 
   for name in pairs(release.PROGRAMS) do
-    it("are decoded and encoded exactly: " .. name, function()
+    it("are decoded and encoded exactly: " .. name .. " #slow", function()
       local packets = release.read_packets(name)
       assert.is_true(#packets > 10)
       for _, packet in ipairs(packets) do
@@ -90,7 +90,7 @@ describe("the recorded packets of the last release #once", function()
       end
     end)
 
-    it("are understood by a member of this build: " .. name, function()
+    it("are understood by a member of this build: " .. name .. " #slow", function()
       assert.same(EXPECTED[name], release.replay(name, 2))
     end)
   end
@@ -112,7 +112,7 @@ describe("the recorded packets of the last release #once", function()
   end
 
   for _, name in ipairs { "state", "map" } do
-    it("have the payloads that this build sends: " .. name, function()
+    it("have the payloads that this build sends: " .. name .. " #slow", function()
       local recorded = payloads(release.read_packets(name))
       assert.is_not_nil(next(recorded))
       assert.same(recorded, payloads(release.run_as_recorded(name)))
@@ -176,7 +176,7 @@ end
 describe("the stored data of release 0.4 #once", function()
   local DIR = release.STORED .. "0.4/"
 
-  it("has an incident file that is read and drawn whole", function()
+  it("has an incident file that is read and drawn whole #slow", function()
     local path = DIR .. "ann.incident"
     local written = json.decode(build.read(path))
     local read = assert(incident.read(path))

@@ -22,7 +22,7 @@ local function run(specs, arguments)
 end
 
 describe("the spec runner #once", function()
-  it("divides the cases between its variants, and sums up the skipped ones", function()
+  it("divides the cases between its variants, and sums up the skipped ones #slow", function()
     local text, status = run({ a = GOOD, b = GOOD }, "quick slow")
     expect.has_in_order(text, "Ran 2 cases", "Ran 2 cases", "\nSkipped: needs a tool (2)\n",
       "4 passed, 0 failed, 2 skipped")

@@ -1,4 +1,4 @@
--- A busted helper that prints the CPU time of each case, as "# cpu: SECONDS LINE" before its result.
+-- A busted helper that prints each case's CPU time before its result, as "# cpu: SECONDS LINE".
 --
 -- The time includes that of the processes that the case has waited for. It excludes the loading of
 -- modules, for which the first case of a file would otherwise pay.

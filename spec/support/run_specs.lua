@@ -55,7 +55,7 @@ local VARIANTS = {
     paths = "spec/layers/gms spec/layers/nakack spec/layers/reliable spec/layers/rsvp "
       .. "spec/layers/stable spec/layers/state_transfer spec/layers/unicast",
     seeds = 1,
-    exclude = "slow,sweep",
+    exclude = "sweep",
     helper = "spec/long/variants/substitute.lua",
   },
   valgrind = {
@@ -119,7 +119,8 @@ local isolate = namespace.command_prefix()
 
 -- Returns the options by which busted selects the cases of a job.
 local function filters(variant, is_real)
-  local words = { is_real and "--tags=real" or "--exclude-tags=real" }
+  -- With --lazy, a `setup` runs only if a case of its block does.
+  local words = { "--lazy", is_real and "--tags=real" or "--exclude-tags=real" }
   if variant.exclude then table.insert(words, "--exclude-tags=" .. variant.exclude) end
   if variant.helper then table.insert(words, "--helper=" .. variant.helper) end
   local tag = variant.tag and "#" .. variant.tag

@@ -86,7 +86,7 @@ local function expect(status, expected, text, code)
 end
 
 describe("neap doctor on any host #real", function()
-  it("runs its checks and sums them up", function()
+  it("runs its checks and sums them up #slow", function()
     local text = build.run(build.neap .. " doctor --listen 100ms")
     has(text, "interface", "multicast")
     assert.matches("lan: %d+ problems?, %d+ warnings?\n", text)

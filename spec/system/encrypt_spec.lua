@@ -45,7 +45,7 @@ describe("encrypt on a real network #real", function()
     end
   end)
 
-  it("is required of a member that has a key file", function()
+  it("is required of a member that has a key file #slow", function()
     local path = build.write("encrypt/plain.lua", [[
       local neap = require "neap"
       neap.run(function()

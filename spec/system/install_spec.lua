@@ -71,13 +71,13 @@ describe("make install", function()
   end)
   lazy_teardown(function() build.run("rm -rf " .. root) end)
 
-  it("prints the version that pkg-config reports", function()
+  it("prints the version that pkg-config reports #slow", function()
     local version = output(prefix, "PKG_CONFIG_PATH=lib/pkgconfig pkg-config --modversion neap")
     assert_matches(output("/", prefix .. "/bin/neap --version"),
       "^neap " .. version:match "%d+%.%d+%.%d+" .. " ")
   end)
 
-  it("reports the lines of the shipped stack files #once", function()
+  it("reports the lines of the shipped stack files #once #slow", function()
     local function lines_of(text) return (text:gsub("/[^\n]*/lan%.lua:", ""):gsub(" +", " ")) end
     assert.equal(lines_of(output(".", build.neap .. " show lan")),
       lines_of(output(root, "usr/bin/neap show lan")))

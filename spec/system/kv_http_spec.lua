@@ -39,14 +39,14 @@ local function run(source)
 end
 
 describe("the HTTP server of the example service #real", function()
-  it("omits the body for HEAD and keeps the connection", function()
+  it("omits the body for HEAD and keeps the connection #slow", function()
     local text = run [[
       print(exchange "HEAD / HTTP/1.1\r\n\r\nGET / HTTP/1.0\r\n\r\n")
       server:drain()]]
     assert.matches("Length: 4\r\n\r\nHTTP/1.1 200 OK\r\n.*\r\n\r\nbody\n$", text)
   end)
 
-  it("accepts a URL as the target, and close among other options", function()
+  it("accepts a URL as the target, and close among other options #slow", function()
     assert.matches("\r\n\r\n/a/bHTTP/1.1 200 .*Connection: close\r\n\r\n/\n$", run [[
       print(exchange("GET http://kv:80/a/b?echo HTTP/1.1\r\nConnection: x-close\r\n\r\n"
         .. "GET HTTP://kv?echo HTTP/1.1\r\nConnection: TE, Close\r\n\r\n"))
@@ -83,13 +83,13 @@ describe("the HTTP server of the example service #real", function()
     ["a control character"] = "Transfer-Encoding\0: chunked",
     ["two lengths"] = "Content-Length: 0\r\nContent-Length: 21",
   } do
-    it("refuses a head with " .. name .. ", which could hide a second request", function()
+    it("refuses a head with " .. name .. ", which could hide a second request #slow", function()
       assert.matches("^HTTP/1.1 400 ", run(("print(exchange(%q)) server:drain()")
         :format("PUT / HTTP/1.1\r\n" .. field .. "\r\n\r\nDELETE / HTTP/1.0\r\n\r\n")))
     end)
   end
 
-  it("accepts empty values, and whitespace around a value", function()
+  it("accepts empty values, and whitespace around a value #slow", function()
     assert.matches("^handled PUT\nhandled GET\n", run [[
       exchange "PUT / HTTP/1.1\r\nX-A:\r\nContent-Length:\t1 \t\r\n\r\nxGET / HTTP/1.0\r\n\r\n"
       server:drain()]])

@@ -84,7 +84,7 @@ local function group_of(names, args, each)
 end
 
 describe("members in separate processes #real", function()
-  it("deliver all messages between two members", function()
+  it("deliver all messages between two members #slow", function()
     local results = processes.run(group_of({ "ann", "bob" },
       { multicasts = 2000, unicasts = 200,  }))
     assert_complete(results, { "ann", "bob" }, 2000, 200)

@@ -7,8 +7,7 @@ local source = require "project.source"
 
 local FILES = { "arguments", "messages", "callbacks", "loop", "management", "state", "flush",
   "calls", "raft", "guest", "values", "services" }
-local IS_QUICK = { arguments = true, callbacks = true, calls = true, state = true, raft = true,
-  values = true, services = true }
+local IS_QUICK = { arguments = true, callbacks = true }
 local HEADER = source.code "csrc/neap.h"
 local LIBNEAP = ("-L%s -lneap -Wl,-rpath,\"$PWD\"/%s"):format(build.lib, build.lib)
 if build.lib:find "^/" then LIBNEAP = ("-L%s -lneap -Wl,-rpath,%s"):format(build.lib, build.lib) end
@@ -54,7 +53,7 @@ describe("the C API #real", function()
     end
   end
 
-  it("has a case that calls each function", function()
+  it("has a case that calls each function #slow", function()
     local called, count = run("nm -uP " .. program), 0
     for name in HEADER:gmatch "\nNEAP_API [^(]-([%w_]+)%(" do
       assert(("\n" .. called):find("\n" .. name .. "[ @]"), name .. " is never called")
@@ -64,7 +63,7 @@ describe("the C API #real", function()
     assert.is_true(count > 0)
   end)
 
-  it("has a case that expects each error code", function()
+  it("has a case that expects each error code #slow", function()
     local cases = run("cat " .. case_files())
     assert.matches("NEAP_E_TIMEOUT =", HEADER)
     for code in HEADER:gmatch "(NEAP_E_[%w_]+) =" do

@@ -378,7 +378,7 @@ describe("loss in bursts", function()
     assert.near(8, length, 1.4)
   end)
 
-  it("ends when the link is idle", function()
+  it("ends when the link is idle #slow", function()
     local share, length = measure(8, "100ms")
     assert.near(0.2, share, 0.02)
     assert.near(1 / 0.8, length, 0.05)

@@ -111,7 +111,7 @@ describe("a simulated process #once", function()
     assert.is_true(player.same)
   end)
 
-  it("replays a pause and a crash in the middle of a message handler", function()
+  it("replays a pause and a crash in the middle of a message handler #slow", function()
     local sim, replies = new_sim { record = true }, 0
     local ann = sim:join("g", { stack = "lan", name = "ann", on = { message = function(msg)
       if msg.body == "reply" then replies = replies + 1 end

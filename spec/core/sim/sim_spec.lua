@@ -62,7 +62,7 @@ describe("sim:settle", function()
     assert.equal("on its way", received)
   end)
 
-  it("waits for sleeping coroutines", function()
+  it("waits for sleeping coroutines #slow", function()
     local sim = pair { seed = 2 }
     local woke = false
     sim:spawn(function()
@@ -121,7 +121,7 @@ describe("the run hash", function()
     end
   end)
 
-  it("differs between seeds", function()
+  it("differs between seeds #slow", function()
     assert.are_not.equal(run("luajit", 1), run("luajit", 2))
   end)
 

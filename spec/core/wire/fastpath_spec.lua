@@ -141,7 +141,8 @@ describe("the codec fast path", function()
     assert.same({ 18, 18 }, { read, written })
   end)
 
-  it("agrees with the generic codec for any fields of users' layers, and on damage", function()
+  it("agrees with the generic codec for any fields of users' layers, and on damage #slow",
+    function()
     unit "fastpath"
   end)
 end)

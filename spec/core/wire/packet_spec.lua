@@ -282,7 +282,7 @@ describe("the packet codec", function()
     assert.equal("value", fault_of "\41\70\2\0\2\0\0\0\0\2\0\70\0\62\0\70\0\62") -- repeated header
   end)
 
-  it("finds the end of a method call whose arguments use Java's serialization", function()
+  it("finds the end of a method call whose arguments use Java's serialization #slow", function()
     local function packet(stream)
       -- An object message with a call of method 5 that has two arguments; the second is null.
       return "\41\70\2\0\3\0\0\0\0\0\1\0\18\1\0\5\2\51\172\237\0\5" .. stream .. "\0"

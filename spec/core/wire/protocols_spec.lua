@@ -150,7 +150,7 @@ local function format_field(field, value)
 end
 
 describe("headers and payloads", function()
-  it("decode and re-encode every JGroups vector exactly", function()
+  it("decode and re-encode every JGroups vector exactly #slow", function()
     local count = 0
     for _, vector in ipairs(golden.records "vectors.jsonl") do
       local bytes, def = Field.bytes(vector.hex), plain[vector.kind]

@@ -95,7 +95,7 @@ local function violations_of(stack, body, options)
 end
 
 describe("checker layers", function()
-  it("report no violation for a correct stack on a faulty network", function()
+  it("report no violation for a correct stack on a faulty network #slow", function()
     group.each_seed(20, function(seed)
       local g = group.new {
         seed = seed, stack = CHECKED, loss = 0.1, reorder = 0.1, duplicate = 0.1, jitter = "2ms",

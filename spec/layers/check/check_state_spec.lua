@@ -108,7 +108,7 @@ describe("check_state in mode flush", function()
     return table.concat(g.sim:violations(), "\n")
   end
 
-  it("detects a multicast that is delivered while the state is read or received", function()
+  it("detects a multicast that is delivered while the state is read or received #slow", function()
     assert.equal("", violations_with(nil))
     assert.matches("the state was read after 1 multicasts of the new view", violations_with "ann")
     assert.matches("the state was installed after 1 multicasts", violations_with "cho")

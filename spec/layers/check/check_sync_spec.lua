@@ -83,7 +83,7 @@ local function change_view(g, stack)
 end
 
 describe("the checkers of a stack with virtual synchrony", function()
-  it("are at the top, and only in such stacks", function()
+  it("are at the top, and only in such stacks #slow", function()
     local function top(name)
       local layers = checkers.add_to(name).layers
       return layers[1].name .. " " .. layers[2].name
@@ -133,7 +133,7 @@ describe("the checkers of a stack with virtual synchrony", function()
     assert.same({}, g.sim:violations())
   end))
 
-  it("accept several messages that a layer has sent in one multicast", function()
+  it("accept several messages that a layer has sent in one multicast #slow", function()
     local pairing = neap.layer "pairing" {
       doc = "Sends two messages of one byte in one.",
       headers = { { "changed" } },
@@ -187,7 +187,7 @@ describe("the checkers of a stack with virtual synchrony", function()
     assert.matches("cho is still missing earlier messages", violations(g, "check_rsvp"))
   end)
 
-  it("leave no record of a synchronous multicast without loopback", group.seeds(function()
+  it("leave no record of a synchronous multicast without loopback #slow", group.seeds(function()
     local g = group.new { stack = checkers.add_to "vsync" }
     assert(g:call(function() return g.ann:send("1", { rsvp = "reception", loopback = false }) end))
     assert.equal(0, g.ann.stack.rsvp.pending_acks)
@@ -219,12 +219,12 @@ describe("check_sync", function()
       run("sync_loses", nil, nil, "ann", "1", "ann", "lost"))
   end))
 
-  it("detects that a sender does not deliver its own multicast", group.seeds(function()
+  it("detects that a sender does not deliver its own multicast #slow", group.seeds(function()
     assert.matches("^ann check_sync: left view ann|2 without delivering its own multicast #1",
       run("sync_loses", { at = "ann bob cho" }, nil, "ann", "lost"))
   end))
 
-  it("detects delivery in a later view", group.seeds(function()
+  it("detects delivery in a later view #slow", group.seeds(function()
     assert.matches("cho .*delivered a multicast in view ann|3 that ann did not send in that view",
       run("sync_postpones", nil, nil, "ann", "late"))
   end))
@@ -249,7 +249,7 @@ describe("check_sync", function()
     assert.matches("comes to view ann|3 from another view .* there was no partition", text)
   end))
 
-  it("compares the survivors' deliveries from a crashed sender", group.seeds(function()
+  it("compares the survivors' deliveries from a crashed sender #slow", group.seeds(function()
     local g = group.new { stack = stack_with("vsync", "sync_loses") }
     send(g, "ann", "lost")
     g.sim:kill "ann"
@@ -286,7 +286,8 @@ describe("check_total", function()
     end
   end))
 
-  it("detects different endings of a view at members that stay together", group.seeds(function()
+  it("detects different endings of a view at members that stay together #slow",
+    group.seeds(function()
     local g = group.new { stack = stack_with("total", "sync_swaps") }
     g.sim:drop { layer = "sequencer", type = "order", from = "ann" }
     send(g, "bob", "swap 1", "cho", "swap 2")

@@ -14,7 +14,7 @@ local function new_group(seed, stack)
 end
 
 describe("a joiner that discovers no coordinator", function()
-  it("joins the surviving member after the coordinator has crashed", function()
+  it("joins the surviving member after the coordinator has crashed #slow", function()
     group.each_seed(20, function(seed)
       local g = new_group(seed)
       g:form { "ann", "eve" }

@@ -14,7 +14,7 @@ end
 describe("dns_ping", function()
   local records = { "10.9.9.1", "fd00::91", "10.9.9.2:9000" }
 
-  it("tries the addresses of A and AAAA records at the transport's ports", function()
+  it("tries the addresses of A and AAAA records at the transport's ports #slow", function()
     assert.same({ "10.9.9.1:7800", "10.9.9.1:7801" }, seeds_of({ port_range = 1 }, records))
     assert.same({ "[fd00::91]:7800" },
       seeds_of({ port_range = 0, dns_record_type = "AAAA" }, records, { bind_addr = "::1" }))

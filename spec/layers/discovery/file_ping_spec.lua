@@ -104,7 +104,8 @@ describe("file_ping", function()
     g:close()
   end)
 
-  it("removes a Neap member's file after a day without renewal, but not JGroups' #once", function()
+  it("removes a Neap member's file after a day without renewal, but not JGroups' #once #slow",
+    function()
     local g = new_group { with = { fd_all = { interval = "1h", timeout = "4h" },
       merge = { max_interval = "1h" }, file_ping = { refresh_interval = "10min" } } }
     g:join("ann"):join("bob"):join("cho").sim:partition({ "ann" }, { "bob" }, { "cho" })
@@ -134,7 +135,7 @@ describe("file_ping", function()
     end
   end)
 
-  it("warns once about a corrupt or oversized file, and still joins", function()
+  it("warns once about a corrupt or oversized file, and still joins #slow", function()
     for _, content in ipairs { "\0\1\2", "a b c d\n", "a 1 10.0.0.1:99999 T\n", "a 1 b:1 T\n",
       "a 1 10.0.0.1:1 T x\n", "a 1\n", "a x 10.0.0.1:1 T\n", (" "):rep(300000) } do
       local g = new_group():form { "ann" }

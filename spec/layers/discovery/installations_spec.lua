@@ -29,7 +29,7 @@ for _, transport in ipairs { "tcp", "udp" } do
       { "crashed ten minutes ago", "kill", "10min" }, { "is still in the view", "kill", "1ms" },
     } do
       local title, method, delay = unpack(case)
-      it("does not count for a member that " .. title, group.seeds(function()
+      it("does not count for a member that " .. title .. " #slow", group.seeds(function()
         local g = production { fd_all = { timeout = "30s", interval = "5s" } }
         start_staging(g[method](g, "cho"):run(delay), "10.0.0.3"):run "1min"
         g:agree({ "ann", "bob" }):agree { "xia", "yan" }
@@ -74,7 +74,8 @@ describe("a label", function()
   for title, stack in pairs {
     udp = "lan", tcp = "tcp", mping = discovery.stack("mping", {}, { transport = "tcp" }),
   } do
-    it("separates installations over " .. title .. ", with one warning", group.seeds(function()
+    it("separates installations over " .. title .. ", with one warning #slow",
+      group.seeds(function()
       local g = group.empty()
       local ann = join(g, "ann", "shop@prod", stack)
       local warnings = sealing.warnings(ann)

@@ -8,7 +8,7 @@ local NAMES = { "ann", "bob", "cho" }
 local function mping(g, name) return g[name].stack.mping end
 
 describe("mping", function()
-  it("joins without seeds, over IPv4 and IPv6", function()
+  it("joins without seeds, over IPv4 and IPv6 #slow", function()
     for _, bind_addr in ipairs { "127.0.0.1", "::1" } do
       local g = discovery.group("mping", {}, { latency = "1ms", bind_addr = bind_addr })
       assert.is_true(g:form({ "ann", "bob" }):join("cho"):wait(NAMES, 1e9) <= 20e6)

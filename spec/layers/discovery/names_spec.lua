@@ -47,7 +47,8 @@ describe("addressing by name #once", function()
   for _, variant in ipairs { "udp", "tcp", "udp, encrypted", "tcp, encrypted" } do
     local function stack() return stack_of(variant:find "tcp", variant:find "enc" and key_file) end
 
-    it("waits for a member that starts later, and follows its restarts: " .. variant, function()
+    it("waits for a member that starts later, and follows its restarts: " .. variant .. " #slow",
+      function()
       local ann = join("ann", stack())
       ann.by_name:tell("bob", "1")
       ann.by_name:tell("bob", "2")

@@ -28,7 +28,7 @@ describe("ping", function()
     end
   end)
 
-  it("answers other joiners only after sending its own last request", function()
+  it("answers other joiners only after sending its own last request #slow", function()
     for _, case in ipairs { { 1, 90 }, { 8, 90 } } do
       local runs, expected = unpack(case)
       local g = group.empty { with = {

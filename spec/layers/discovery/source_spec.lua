@@ -44,7 +44,8 @@ describe("a discovery layer", function()
   end
 
   for _, transport in ipairs { "udp", "tcp" } do
-    it(("mping over %s sends and accepts no plaintext with encrypt"):format(transport), function()
+    it(("mping over %s sends and accepts no plaintext with encrypt #slow"):format(transport),
+      function()
       local options = { transport = transport, latency = "1ms", log = 10000 }
       local plain = discovery.stack("mping", {}, options)
       local g = discovery.group("mping", {}, options)

@@ -25,7 +25,7 @@ end
 describe("tcpping", function()
   for _, hosts in ipairs { "10.0.0.1[7800]", "10.0.0.1:7799", "10.9.9.9, 10.0.0.1", "ann",
     "127.0.0.1[7800]", "localhost" } do
-    it(("joins through %q"):format(hosts), function()
+    it(("joins through %q #slow"):format(hosts), function()
       local g = new_group(hosts, { latency = "1ms" }):form { "ann" }
       assert.is_true(g:join("bob"):wait({ "ann", "bob" }, 1e9) <= 20e6)
       assert.same({}, g.warnings)
@@ -196,7 +196,7 @@ describe("tcpping", function()
   end
 
   for _, stack in ipairs { "udp", "tcp" } do
-    it("follows the IP version of a name's records over " .. stack, function()
+    it("follows the IP version of a name's records over " .. stack .. " #slow", function()
       local g = stack == "udp" and new_group "seed"
         or group.empty { stack = stack, with = { tcpping = { initial_hosts = "seed" } } }
       local function assert_hosts(pattern)
@@ -401,7 +401,8 @@ for _, transport in ipairs { "tcp", "udp" } do
       assert.equal(requests, members.m7.tcpping.requests_sent)
     end)
 
-    it("asks the transport for the voters' addresses only once per search interval", function()
+    it("asks the transport for the voters' addresses only once per search interval #slow",
+      function()
       local queries = 0
       local counter = neap.layer("address_queries_" .. transport) { doc = "Counts queries.",
         event = function(_, e) queries = queries + (e.kind == "get_physical_addr" and 1 or 0) end }
@@ -468,7 +469,7 @@ for _, transport in ipairs { "tcp", "udp" } do
       await_leader()
     end)
 
-    it("admits an unlisted member after a long encryption handshake", function()
+    it("admits an unlisted member after a long encryption handshake #slow", function()
       create("m1,m2", "m1,m2", { count = 2, encrypted = true, latency = "150ms" })
       await_leader()
       sim:run "15s"

@@ -76,7 +76,8 @@ for _, network in ipairs(sealing.NETWORKS) do
       end))
     end
 
-    it("merges a member that lacks the key which the others have taken", group.seeds(function()
+    it("merges a member that lacks the key which the others have taken #slow",
+      group.seeds(function()
       local g = new_group(network)
       g.write(NEW, OLD)
       for _, name in ipairs { "ann", "bob" } do g.restart(name, "leave") end
@@ -117,7 +118,7 @@ describe("key rotation by restarts", function()
     assert.same({}, g.sim:violations())
   end))
 
-  it("keeps fd_sock connected to members that need different keys", group.seeds(function()
+  it("keeps fd_sock connected to members that need different keys #slow", group.seeds(function()
     local g = new_group "tcp"
     g.write(OLD, NEW)
     for _, name in ipairs(NAMES) do g.restart(name, "leave") end
@@ -220,7 +221,7 @@ describe("an explicit key_id", function()
     ["a later auto"] = { before = OLD.id, other = "auto" },
     ["a conflicting key"] = { other = OLD.id },
   } do
-    it("survives a merge with a part that has " .. name, group.seeds(function()
+    it("survives a merge with a part that has " .. name .. " #slow", group.seeds(function()
       local g = with_both_keys "udp"
       if case.before then set_all(g, "ann", { encrypt = { key_id = case.before } }) end
       g.sim:partition({ "ann", "bob" }, { "cho" })
@@ -236,7 +237,7 @@ describe("an explicit key_id", function()
 end)
 
 describe("key rotation in the running members of raft", function()
-  it("keeps the leader once each member has set key_id, and causes no warning", function()
+  it("keeps the leader once each member has set key_id, and causes no warning #slow", function()
     local path, sim, members, warnings = sealing.write(nil, OLD), neap.sim {}, {}, {}
     local stack = neap.stack(function(s)
       return s.extend("raft",

@@ -69,7 +69,7 @@ for _, network in ipairs(sealing.NETWORKS) do
       assert.same({}, g.sim:violations())
     end))
 
-    it("adds about one round trip to the discovery of a joiner", group.seeds(function()
+    it("adds about one round trip to the discovery of a joiner #slow", group.seeds(function()
       local g = new_group()
       g:join("dee", { stack = sealing.checked_stack(network) })
       -- Without the event, discovery would repeat its request after 125 ms.
@@ -81,7 +81,7 @@ for _, network in ipairs(sealing.NETWORKS) do
       assert.equal(1, g.dee.fd_sock.connected)
     end))
 
-    it("detects a crash at once, and admits the restarted member", group.seeds(function()
+    it("detects a crash at once, and admits the restarted member #slow", group.seeds(function()
       local g = new_group()
       g.sim:kill "bob"
       assert.is_true(time_to_view(g.sim, g.ann, 2) < 400)
@@ -90,7 +90,7 @@ for _, network in ipairs(sealing.NETWORKS) do
       assert.same({}, g.sim:violations())
     end))
 
-    it("lets fault rules and ladder diagrams see messages", group.seeds(function()
+    it("lets fault rules and ladder diagrams see messages #slow", group.seeds(function()
       local g = new_group()
       local seqno = tonumber(g.ann.nakack.sent) + 2
       local dropped = g.sim:drop { to = "bob", layer = "nakack", seqno = seqno, times = 1 }
@@ -237,7 +237,7 @@ describe("encrypt", function()
     assert.is_true(time_to_view(g.sim, g.cho, 4) < 30)
   end))
 
-  it("keeps packets within the MTU, and notices its own multicasts", function()
+  it("keeps packets within the MTU, and notices its own multicasts #slow", function()
     local g = new_group { mtu = "1472B" }
     local warnings, largest = sealing.warnings(g.ann), 0
     for size = 1200, 1500, 3 do g.ann:send(("x"):rep(size)) end
@@ -251,7 +251,8 @@ describe("encrypt", function()
   end)
 
   for _, limit in ipairs { 1252, 548 } do
-    it(("finds a path limit of %d bytes and sends segments"):format(limit), group.seeds(function()
+    it(("finds a path limit of %d bytes and sends segments #slow"):format(limit),
+      group.seeds(function()
       local g, body = new_group { mtu = "1472B" }, group.sequence(3000)
       g.sim:set { from = "ann", to = "bob", black_hole = limit .. "B" }
       assert(g:call(function() return g.ann:send(body, { rsvp = true, timeout = "20s" }) end))
@@ -274,7 +275,7 @@ describe("encrypt", function()
     sim:close()
   end)
 
-  it("gives the same run for the same seed, and other sessions for another", function()
+  it("gives the same run for the same seed, and other sessions for another #slow", function()
     local function run(seed)
       local g = new_group { seed = seed, loss = 0.1 }
       send_numbers(g, 10)

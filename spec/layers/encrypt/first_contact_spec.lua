@@ -52,7 +52,8 @@ describe("encrypt without views", function()
   for _, case in ipairs { { "bare", 1 }, { "bare", 300 }, { "teaching", 2, "3ms" } } do
     local base, latency, jitter = unpack(case)
     for _, wait in ipairs { 0, 2 * latency, 10000 } do
-      it(("delivers a burst after %d ms on %s, at %d ms"):format(wait, base, latency), function()
+      it(("delivers a burst after %d ms on %s, at %d ms #slow"):format(wait, base, latency),
+        function()
         local w = new_world(base, { latency = latency .. "ms", jitter = jitter })
         for _, name in ipairs { "ann", "bob", "cho" } do w.start(name) end
         if wait > 0 then w.sim:run(wait .. "ms") end
@@ -102,7 +103,7 @@ describe("encrypt without views", function()
     w.close()
   end)
 
-  it("does not let copies of one packet displace the held ones", function()
+  it("does not let copies of one packet displace the held ones #slow", function()
     local w = burst_to_stranger "2s"
     local recorded = ""
     for _, packet in ipairs(w.sim:log()) do

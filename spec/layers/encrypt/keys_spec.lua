@@ -18,7 +18,7 @@ describe("neap keygen #once", function()
 
   local function keygen(path) return build.run(("%s keygen %s"):format(build.neap, path)) end
 
-  it("creates a private file, appends to it, and prints only the id", function()
+  it("creates a private file, appends to it, and prints only the id #slow", function()
     local path = dir .. "/group.key"
     local first = build.run(("umask 0; %s keygen %s"):format(build.neap, path))
     assert.equal("600\n", (build.run("stat -c %a " .. path)))
@@ -215,7 +215,7 @@ for _, network in ipairs(sealing.NETWORKS) do
 
   if network == "udp" then
     describe("key rotation", function()
-      it("is refused by a member that lacks the key", function()
+      it("is refused by a member that lacks the key #slow", function()
         local g = new_group()
         assert(g.load("ann", OLD, NEW) and g.load("bob", OLD, NEW))
         local ok, code, detail = g.switch(NEW)

@@ -119,7 +119,7 @@ describe("an encrypt session", function()
     assert.is_table(s:handshake { challenge = value, counter = 2e6 + 2 })
   end)
 
-  it("challenges a replayed capture a few times, and not at all when it repeats", function()
+  it("challenges a replayed capture a few times, and not at all when it repeats #slow", function()
     for _ = 1, 2 do
       for counter = 1, 1000 do
         s:send { counter = counter }
@@ -160,7 +160,7 @@ describe("an encrypt session", function()
     assert.same({ true, false }, { s:accepts(11, false, 1), s:accepts(11, false, 2) })
   end)
 
-  it("holds only the latest 4 MiB until it is confirmed", function()
+  it("holds only the latest 4 MiB until it is confirmed #slow", function()
     local answer, plain = s:send { counter = 1 }, sealing.plain_packet(("x"):rep(60000))
     for counter = 2, 100 do s:send { counter = counter, plain = plain } end
     assert.equal(0, s.e.accepted)

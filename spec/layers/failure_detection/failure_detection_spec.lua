@@ -45,7 +45,7 @@ describe("a dead host", function()
     end
   end
 
-  it("has 40 s on the stacks for JGroups clusters", function()
+  it("has 40 s on the stacks for JGroups clusters #slow", function()
     for _, stack in ipairs { "jgroups_udp", "jgroups_udp_new", "jgroups_tcp" } do
       local g = group.empty { stack = stack }:join "ann"
       assert.equal("40s", tostring(g.ann.fd_all.timeout))
@@ -67,12 +67,12 @@ describe("a member whose messages a layer discards", function()
 end)
 
 describe("a live member", function()
-  it("stays in the view at 50% loss", keeps_view("lan", 2, function(g)
+  it("stays in the view at 50% loss #slow", keeps_view("lan", 2, function(g)
     g.sim:set { loss = 0.5 }
     g:run "30min"
   end))
 
-  it("stays at 30% loss in bursts", keeps_view("lan", 2, function(g)
+  it("stays at 30% loss in bursts #slow", keeps_view("lan", 2, function(g)
     g.sim:set { loss = 0.3, loss_burst = 8 }
     g:run "30min"
   end))
@@ -122,7 +122,8 @@ describe("a live member", function()
 
   for _, case in ipairs { { "125kB", 3e5 }, { "125kB", 1e6 }, { "1MB", 3e6 } } do
     local capacity, size = unpack(case)
-    it(("stays if its connection is reset while %d B wait for a link of %s/s to it"):format(size,
+    it(("stays if its connection is reset while %d B wait for a link of %s/s to it #slow")
+      :format(size,
       capacity), keeps_view("lan", 2, function(g)
       g.sim:set { capacity = capacity }
       g.ann.unicast.congestion = "off"

@@ -11,7 +11,8 @@ local function ticks(g, name)
 end
 
 describe("fd_all", function()
-  it("suspects a member between timeout and timeout + interval after its last message", function()
+  it("suspects a member between timeout and timeout + interval after its last message #slow",
+    function()
     group.each_seed(20, function(seed)
       local g = group.empty { seed = seed }
       g:form { "ann", "bob" }:run(seed * 97 .. "ms")

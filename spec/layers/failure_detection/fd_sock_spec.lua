@@ -44,7 +44,7 @@ end
 describe("fd_sock", function()
   for _, victims in ipairs { "ann", "cho", "eve", "ann bob", "cho dee", "eve ann", "ann cho",
     "ann bob cho dee" } do
-    it("detects the crash of " .. victims .. " at once", with_group(FIVE, function(g)
+    it("detects the crash of " .. victims .. " at once #slow", with_group(FIVE, function(g)
       local survivors = {}
       for _, name in ipairs(FIVE) do
         if victims:find(name) then g.sim:kill(name) else table.insert(survivors, name) end
@@ -165,7 +165,7 @@ describe("fd_sock", function()
   for _, case in ipairs { { "proxy", 0 }, { "proxy", 0.15 }, { "proxy", 0.3 }, { "firewall", 0 },
     { "firewall", 0.3 } } do
     local middlebox, loss = unpack(case)
-    it(("excludes nobody if a %s ends connections at a loss of %g"):format(middlebox, loss),
+    it(("excludes nobody if a %s ends connections at a loss of %g #slow"):format(middlebox, loss),
       with_group(THREE, function(g)
         local view, resets = g:view "ann", 0
         g.sim:set { loss = loss, middlebox = middlebox }
@@ -241,7 +241,8 @@ describe("fd_sock", function()
     end))
 
   for _, firewall in ipairs { "drop_tcp", "reject_tcp" } do
-    it("warns once and backs off with firewall = " .. firewall, with_group({}, function(g)
+    it("warns once and backs off with firewall = " .. firewall .. " #slow",
+      with_group({}, function(g)
       local warnings = {}
       g.sim:set { from = "ann", to = "bob", firewall = firewall }
       g:form(THREE).ann:on("warning", function(w) table.insert(warnings, w) end)
@@ -260,7 +261,7 @@ describe("fd_sock", function()
   for _, case in ipairs { { "lan", "from the start" }, { "lan", "later" },
     { "tcp", "from the start" }, { "tcp", "later" } } do
     local stack, when = unpack(case)
-    it(("takes ports that are rejected %s for no sign of a crash, on %s"):format(when, stack),
+    it(("takes ports that are rejected %s for no sign of a crash, on %s #slow"):format(when, stack),
       group.seeds(function()
         local g = group.empty { stack = stack }
         local function set(firewall) g.sim:set { from = "ann", to = "bob", firewall = firewall } end
@@ -330,7 +331,7 @@ describe("a connection of fd_sock", function()
     return id
   end
 
-  it("has the frames of a JGroups capture", with_group({ "ann" }, function(g)
+  it("has the frames of a JGroups capture #slow", with_group({ "ann" }, function(g)
     local capture = hex(golden.text "udp-basic.pcap")
     for _, frame in ipairs { GREETING, CONNECT, CONNECT_RSP } do expect.has(capture, frame) end
     local raw, ann = raw_sockets(g, "bob"), encoded(g.ann)

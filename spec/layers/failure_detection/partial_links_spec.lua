@@ -72,7 +72,8 @@ local function start_senders(g, names)
 end
 
 describe("a group with bad links", function()
-  it("removes one end of a cut within 3.5 timeouts although the other links lose 30 %", function()
+  it("removes one end of a cut within 3.5 timeouts although the other links lose 30 % #slow",
+    function()
     seeds.each(20, function(seed)
       local g = new_group(seed, { "ann", "bob", "cho" })
       g.sim:set { loss = 0.3 }
@@ -116,7 +117,7 @@ describe("a group with bad links", function()
     end
   end
 
-  it("frees a removed member that is never told", function()
+  it("frees a removed member that is never told #slow", function()
     local g = new_group(1)
     g.sim:drop { layer = "gms", to = "cho" }
     cut(g, "cho", "ann bob dee eve")
@@ -126,7 +127,8 @@ describe("a group with bad links", function()
     g:close()
   end)
 
-  it("removes nobody for cuts and pauses shorter than the timeout, or for 30% loss", function()
+  it("removes nobody for cuts and pauses shorter than the timeout, or for 30% loss #slow",
+    function()
     seeds.each(5, function(seed)
       local g = new_group(seed)
       local views = #g.history
@@ -261,7 +263,7 @@ describe("a large group #once", function()
     end)
   end
 
-  it("finds an unused link that drops unicasts within the documented time", function()
+  it("finds an unused link that drops unicasts within the documented time #slow", function()
     local g, names = large_group(24)
     cut(g, "m20", table.remove(names), "unicast")
     g:wait(names, (24 + 8) / 6 * 8e9)

@@ -16,7 +16,7 @@ local function time_to_exclude(g, survivors)
 end
 
 describe("verify_suspect", function()
-  it("confirms a suspicion after one to two timeouts (JGRP-1429)", function()
+  it("confirms a suspicion after one to two timeouts (JGRP-1429) #slow", function()
     for _, timeout in ipairs { "500ms", "1s", "3s" } do
       local g = group.empty {
         latency = "1ms", with = { verify_suspect = { timeout = timeout } },

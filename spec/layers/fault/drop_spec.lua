@@ -17,7 +17,7 @@ local function error_of(f, ...)
 end
 
 describe("drop", function()
-  it("drops nothing without a rule", function()
+  it("drops nothing without a rule #slow", function()
     local g = group.new { stack = stack "udp" }
     for n = 1, 20 do g.ann:send(tostring(n)) end
     g.sim:settle()

@@ -100,7 +100,8 @@ describe("dupl", function()
 
   -- All members concurrently send regular and OOB messages to the group and to each member.
   for _, mode in ipairs { "nak", "ack" } do
-    it("causes no duplicate delivery with three concurrent senders: " .. mode, function()
+    it("causes no duplicate delivery with three concurrent senders: " .. mode .. " #slow",
+      function()
       group.each_seed(20, function(seed)
         local g = group.new { stack = stack("udp", { up = 0.5, down = 0.5 }), seed = seed,
           with = { nakack = { retransmission = mode }, unicast = { retransmission = mode } } }

@@ -92,7 +92,8 @@ describe("shuffle", function()
   end)
 
   for _, mode in ipairs { "nak", "ack" } do
-    it("preserves FIFO delivery when placed below the reliable layers: " .. mode, function()
+    it("preserves FIFO delivery when placed below the reliable layers: " .. mode .. " #slow",
+      function()
       local mixed = neap.stack(function(s)
         return s.extend("lan", { "Mixes.", s.before("udp", s.shuffle { up = 6, down = 4 }) })
       end)

@@ -26,7 +26,7 @@ describe("ufc with a lost unicast", function()
     return g.sim:drop { from = "ann", to = "bob", layer = "unicast", seqno = 10 }
   end
 
-  it("allows up to max_credits of additional data behind the gap", function()
+  it("allows up to max_credits of additional data behind the gap #slow", function()
     local lost = form_with_gap()
     send(300)
     assert(#g.bodies.bob < 10, #g.bodies.bob)

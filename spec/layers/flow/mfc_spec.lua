@@ -5,7 +5,7 @@ local group = require "support.group"
 local neap = require "neap"
 
 describe("mfc", function()
-  for _, case in ipairs(credits.cases "mfc") do it(case.title, case.run) end
+  for _, case in ipairs(credits.cases "mfc") do it(case.title .. " #slow", case.run) end
 
   -- In JGroups, MFC below NAKACK could block retransmissions for lack of credits.
   it("is rejected below the reliable multicast layer", function()

@@ -4,7 +4,7 @@ local group = require "support.group"
 
 describe("a sender with a lower max_credits than its receivers", function()
   for _, layer in ipairs { "mfc", "ufc" } do
-    it("stalls for max_block_time only once: " .. layer, group.seeds(function()
+    it("stalls for max_block_time only once: " .. layer .. " #slow", group.seeds(function()
       local g = group.new {}
       g.ann[layer].max_credits = "10kB"
       g.sim:spawn(function()

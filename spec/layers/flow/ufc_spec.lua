@@ -4,7 +4,7 @@ local credits = require "support.credits"
 local group = require "support.group"
 
 describe("ufc", function()
-  for _, case in ipairs(credits.cases "ufc") do it(case.title, case.run) end
+  for _, case in ipairs(credits.cases "ufc") do it(case.title .. " #slow", case.run) end
 
   it("blocks only the sends addressed to a slow member", function()
     local g = credits.members "ufc"

@@ -23,7 +23,7 @@ describe("flush", function()
   end
 
   describe("after a sender crashes", function()
-    it("forwards a multicast that reached only some members", function()
+    it("forwards a multicast that reached only some members #slow", function()
       g = form(THREE)
       crash_while_sending("cho", "bob", "c1")
       g:wait_idle { "ann", "bob" }
@@ -464,7 +464,8 @@ describe("flush", function()
     end)
 
     for _, route in ipairs { { "ann", "bob" }, { "bob", "ann" } } do
-      it(("is not caused by a backlog of unicasts from %s to %s"):format(unpack(route)), function()
+      it(("is not caused by a backlog of unicasts from %s to %s #slow"):format(unpack(route)),
+        function()
         g = form(THREE, { with = { flush = { timeout = "1s" } } })
         local from, to = unpack(route)
         g.sim:drop { from = "cho", to = "bob" }

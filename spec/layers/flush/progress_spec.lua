@@ -65,7 +65,8 @@ describe("a flush behind a transfer", function()
       assert.equal(0, g.dan.flush.timeouts)
     end)
 
-    it("delivers unicasts at the member whose multicast it waits for, on " .. stack, function()
+    it("delivers unicasts at the member whose multicast it waits for, on " .. stack .. " #slow",
+      function()
       form(THREE, stack)
       g.sim:set(SLOW)
       assert(g.ann:send(LARGE))
@@ -171,13 +172,13 @@ describe("a flush behind a transfer", function()
       g:run "200ms"
     end
 
-    it(("does not wait for %s's unicasts to %s over TCP"):format(unpack(pair)), function()
+    it(("does not wait for %s's unicasts to %s over TCP #slow"):format(unpack(pair)), function()
       start_unicasts()
       local elapsed, ok = g:timed(function() return g.bob:flush_group() end)
       assert.is_true(ok and elapsed < 5000)
     end)
 
-    it(("forwards ahead of %s's unicasts to %s over TCP"):format(unpack(pair)), function()
+    it(("forwards ahead of %s's unicasts to %s over TCP #slow"):format(unpack(pair)), function()
       start_unicasts()
       for _, name in ipairs { "ann", "bob" } do g.sim:cut { from = "dan", to = name } end
       assert(g.dan:send "last")

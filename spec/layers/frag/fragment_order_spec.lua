@@ -48,7 +48,7 @@ describe("fragmented messages among small ones", function()
   for _, mode in ipairs { "nak", "ack" } do
     for _, to in ipairs { "bob", "all" } do
       local name = ("are delivered in order, %s mode, to %s"):format(mode, to)
-      it(name .. ", in one batch", function()
+      it(name .. ", in one batch #slow", function()
         group.each_seed(20, function(seed)
           run_scenario(seed, mode, { to = to ~= "all" and to or nil, rounds = 1 })
         end)

@@ -25,7 +25,7 @@ describe("a full inbox", function()
       assert.is_true(g.ann[layer].xmit_rsps_sent < 5 * 2000, g.ann[layer].xmit_rsps_sent)
     end)
 
-    it("asks " .. layer .. " for fewer messages while it drops the repairs", function()
+    it("asks " .. layer .. " for fewer messages while it drops the repairs #slow", function()
       local received = 0
       local g = group.new { names = { "ann", "bob" }, message = function(_, name)
         if name ~= "bob" then return end

@@ -29,7 +29,7 @@ describe("gms with a backlog", function()
         g:run_until(function() return #g.bodies.bob == 2 end, "100ms")
       end)
 
-    it(stack .. ": admits a joiner over a round trip of 600 ms", function()
+    it(stack .. ": admits a joiner over a round trip of 600 ms #slow", function()
       form(stack)
       g.sim:set { latency = "300ms" }
       assert(g.ann:send(BACKLOG))
@@ -137,7 +137,7 @@ describe("gms with a backlog", function()
     end)
   end
 
-  it("merges with a member that was alone and multicasts as fast as it can", function()
+  it("merges with a member that was alone and multicasts as fast as it can #slow", function()
     form "vsync"
     g.sim:partition({ "ann" }, { "bob", "cho" })
     g:wait({ "ann" }, 30e9)
@@ -227,7 +227,7 @@ describe("gms with a backlog", function()
     assert.equal(1, g.bob.stack.nakack.malformed) -- The multicast.
   end)
 
-  it("founds a group in bounded time if the members that it hears cannot hear it", function()
+  it("founds a group in bounded time if the members that it hears cannot hear it #slow", function()
     form "lan"
     g:join "dan"
     g.sim:drop { from = "dan" }

@@ -30,7 +30,7 @@ end
 
 for _, mode in ipairs { "nak", "ack" } do
   describe("a join survives a coordinator crash, in " .. mode .. " mode,", function()
-    it("when the join request has just arrived", function()
+    it("when the join request has just arrived #slow", function()
       group.each_seed(20, function(seed)
         local g = new_group(seed, mode)
         g:join "dee"
@@ -40,7 +40,7 @@ for _, mode in ipairs { "nak", "ack" } do
     end)
 
     for _, receiver in ipairs { "bob", "cho" } do
-      it("after the new view was sent to " .. receiver .. " only", function()
+      it("after the new view was sent to " .. receiver .. " only #slow", function()
         group.each_seed(20, function(seed)
           local g = new_group(seed, mode)
           g.sim:drop { layer = "gms", type = "view", to = receiver == "bob" and "cho" or "bob" }

@@ -37,7 +37,7 @@ end
 describe("a leave with lost messages", function()
   for _, lost in ipairs(LOST) do
     for _, mode in ipairs { "nak", "ack" } do
-      it(("ends in one view when %s is lost, in %s mode"):format(lost[1], mode), function()
+      it(("ends in one view when %s is lost, in %s mode #slow"):format(lost[1], mode), function()
         group.each_seed(20, function(seed) run_scenario(seed, mode, lost) end)
       end)
     end

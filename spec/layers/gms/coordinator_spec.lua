@@ -161,7 +161,7 @@ describe("gms recovers from a coordinator crash", function()
     crash_at_each_step(function(g) g:leave "bob" end, { "cho" }, 30)
   end)
 
-  it("at any step of its own leave", function()
+  it("at any step of its own leave #slow", function()
     crash_at_each_step(function(g) g:leave "ann" end, { "bob", "cho" }, 7)
   end)
 

@@ -89,7 +89,7 @@ describe("gms decisions", function()
     g:close()
   end)
 
-  it("are listed oldest first, up to the last 32", function()
+  it("are listed oldest first, up to the last 32 #slow", function()
     local g = group.empty():form { "ann", "bob" }
     local before = g:gms("ann"):decisions()
     g:run "2s"

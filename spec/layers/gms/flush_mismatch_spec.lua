@@ -26,7 +26,7 @@ describe("members with and without flush", function()
     { "vsync", "state", "bob lacks flush" },
     { "lan", "total", "ann lacks state_transfer, sequencer, flush" },
   } do
-    it(("a %s group refuses a joiner with the stack %s"):format(case[1], case[2]), function()
+    it(("a %s group refuses a joiner with the stack %s #slow"):format(case[1], case[2]), function()
       g = group.new { names = { "ann" }, stack = case[1] }
       local joined, code, detail = join(g, case[2])
       assert.same({ nil, "refused", "incompatible stacks: " .. case[3] }, { joined, code, detail })

@@ -39,7 +39,7 @@ local function within_two_round_trips(time)
 end
 
 describe("gms view change in a group of eight", function()
-  it("completes within two round trips of a join request", function()
+  it("completes within two round trips of a join request #slow", function()
     local g = group_of(8)
     g:join "new"
     local all = { "new", unpack(names) }
@@ -48,7 +48,7 @@ describe("gms view change in a group of eight", function()
     g:close()
   end)
 
-  it("completes within two round trips of a leave request", function()
+  it("completes within two round trips of a leave request #slow", function()
     for _, name in ipairs { "m1", "m5", "m8" } do
       local g = group_of(8)
       g:leave(name)
@@ -71,7 +71,7 @@ describe("gms view change in a group of eight", function()
 end)
 
 describe("gms view change traffic", function()
-  it("does not grow with the size of the group", function()
+  it("does not grow with the size of the group #slow", function()
     local sent = {}
     for _, count in ipairs { 8, 40 } do
       local g = group_of(count)

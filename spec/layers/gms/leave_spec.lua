@@ -32,7 +32,7 @@ local function check_leave(options, leavers, interval)
 end
 
 describe("gms leave", function()
-  it("removes an ordinary member", function() check_leave({}, { "dee" }) end)
+  it("removes an ordinary member #slow", function() check_leave({}, { "dee" }) end)
   it("removes the coordinator", function() check_leave({}, { "ann" }) end)
   it("works for the only member", function() check_leave({ of = { "ann" } }, { "ann" }) end)
 

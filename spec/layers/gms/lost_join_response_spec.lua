@@ -27,7 +27,7 @@ local function lose_join_response(seed)
 end
 
 describe("gms lost join response", function()
-  it("is resent with the original digest, so the joiner misses no message", function()
+  it("is resent with the original digest, so the joiner misses no message #slow", function()
     group.each_seed(20, function(seed)
       local g = lose_join_response(seed)
       g.ann.stack.unicast:close "cho" -- Keep unicast from retransmitting the join response.
@@ -57,7 +57,8 @@ describe("gms lost join response", function()
   end)
 
   for _, stack in ipairs { "lan", "tcp" } do
-    it("shows a sender that the joiner starts afresh if the successor missed it, on " .. stack,
+    it("shows a sender that the joiner starts afresh if the successor missed it, on " .. stack
+      .. " #slow",
       group.seeds(function()
         local g = group.new { stack = stack }
         g.sim:drop { from = "ann", to = "bob", layer = "gms" }

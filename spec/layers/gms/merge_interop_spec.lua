@@ -52,7 +52,7 @@ end
 local function entry(seqno) return { delivered = seqno, received = seqno } end
 
 describe("gms merge with JGroups", function()
-  it("answers for its subgroup, and installs a view with overlapping subviews", function()
+  it("answers for its subgroup, and installs a view with overlapping subviews #slow", function()
     local g, fay, send = start()
     local ann, bob = g.ann.address, g.bob.address
     fay:start()
@@ -133,7 +133,7 @@ describe("gms merge with JGroups", function()
       end
     end
 
-    it("is skipped, because the member may have purged it during the merge", function()
+    it("is skipped, because the member may have purged it during the merge #slow", function()
       local g, multicast = merge "ack"
       for _, seqno in ipairs { 41, 44, 46 } do multicast(seqno) end
       g.sim:run "9s"
@@ -161,7 +161,7 @@ describe("gms merge with JGroups", function()
       assert.equal("1 2 3", g:received "bob")
     end)
 
-    it("is not skipped if a message has arrived in order well after the merge", function()
+    it("is not skipped if a message has arrived in order well after the merge #slow", function()
       local g, multicast = merge "ack"
       g.sim:run "6s"
       multicast(41)

@@ -21,7 +21,7 @@ local function assert_explained(g, name, expected)
 end
 
 describe("gms merge", function()
-  it("unites the sides in one view change and keeps their addresses", seeded(function(seed)
+  it("unites the sides in one view change and keeps their addresses #slow", seeded(function(seed)
     local g, addresses = split_group(seed, { merge = {} }), {}
     for _, name in ipairs(g.names) do addresses[name] = g[name].address end
     merging.send(g, g.names, "apart", 5)
@@ -201,7 +201,7 @@ describe("gms merge", function()
       end)
   end
 
-  it("delays a join until it has ended", seeded(function(seed)
+  it("delays a join until it has ended #slow", seeded(function(seed)
     local g = split_group(seed)
     local _, rule = merging.stall(g)
     g:join("fay"):run "500ms"

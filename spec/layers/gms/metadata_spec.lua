@@ -61,7 +61,7 @@ end
 
 describe("every view has the IP addresses and metadata", function()
   for _, stack in ipairs { "lan", "tcp", "secure", "vsync" } do
-    it("after joins and a merge on " .. stack, group.seeds(function()
+    it("after joins and a merge on " .. stack .. " #slow", group.seeds(function()
       local g = form_apart({ stack = stack }, { "ann", "cho" }, { "bob", "dee", "eve" })
       g.sim:heal()
       g:wait(FIVE, 120e9)
@@ -140,7 +140,7 @@ describe("every view has the IP addresses and metadata", function()
     g:close()
   end)
 
-  it("in a group with a JGroups member, which gets none of it", function()
+  it("in a group with a JGroups member, which gets none of it #slow", function()
     local g = form({ stack = "lan", log = 1024 }, { "ann" })
     local fay = foreign.new(g.sim, "fay", "chat")
     fay:join(g.ann.address)

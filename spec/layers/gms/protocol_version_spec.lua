@@ -65,7 +65,7 @@ describe("a member of another protocol version", function()
     end
   end
 
-  it("cannot join, and both sides say why", function()
+  it("cannot join, and both sides say why #slow", function()
     start "lan"
     relay(sim, { [ann] = 2, [bob] = 5 }, 2)
     assert.is_nil(bob:view())
@@ -75,7 +75,7 @@ describe("a member of another protocol version", function()
     expect_warnings("older", "newer")
   end)
 
-  it("cannot join a group that also has a JGroups member", function()
+  it("cannot join a group that also has a JGroups member #slow", function()
     start "lan"
     local fay = foreign.new(sim, "fay", "g")
     for _ = 1, 10 do
@@ -87,7 +87,7 @@ describe("a member of another protocol version", function()
   end)
 
   for _, version in ipairs { 1, 2, 5 } do
-    it(("of version %d gets no join request"):format(version), function()
+    it(("of version %d gets no join request #slow"):format(version), function()
       start "lan"
       relay(sim, { [ann] = version }, 2)
       local requests = 0
@@ -124,7 +124,7 @@ describe("a member of another protocol version", function()
     end
 
     for _, delay in ipairs { "15ms", "100ms" } do -- The relay takes 10 ms.
-      it("that is smaller and answers after " .. delay, function()
+      it("that is smaller and answers after " .. delay .. " #slow", function()
         local members = start_groups { "cho", "bob" }
         sim:delay { from = "cho", to = "bob", by = delay }
         relay(sim, { [members.ann] = 2 }, 2)
@@ -132,7 +132,7 @@ describe("a member of another protocol version", function()
       end)
     end
 
-    it("that has not received the first join request", function()
+    it("that has not received the first join request #slow", function()
       local members = start_groups { "cho", "bob" }
       sim:delay { from = "cho", to = "bob", by = "15ms" } -- Both coordinators answer in time.
       local rule = sim:drop { from = "bob", to = "cho", layer = "gms" }
@@ -143,7 +143,7 @@ describe("a member of another protocol version", function()
       assert.same({ "cho", "bob" }, members.bob:view().members)
     end)
 
-    it("whose coordinator has just failed", function()
+    it("whose coordinator has just failed #slow", function()
       local members = start_groups { "cho", "eve", "bob" }
       sim:partition({ "ann", "dee" }, { "cho" }, { "eve", "bob" })
       relay(sim, { [members.ann] = 2 }, 15)
@@ -151,7 +151,7 @@ describe("a member of another protocol version", function()
     end)
   end)
 
-  it("is not the member that its name stands for", function()
+  it("is not the member that its name stands for #slow", function()
     local direct = neap.layer "direct" { doc = "Sends to ann.", fixed_members = true,
       headers = { { "data", "body" } }, on = { data = function() end },
       each_down = function(self, m) self:send("ann", "data", { body = m.body }) end }
@@ -168,7 +168,7 @@ describe("a member of another protocol version", function()
     end
   end)
 
-  it("is not merged with", function()
+  it("is not merged with #slow", function()
     start "lan"
     sim:run "2s"
     relay(sim, { [ann] = 5, [bob] = 2 }, 15)
@@ -177,7 +177,7 @@ describe("a member of another protocol version", function()
   end)
 
   for version, count in pairs { [4] = 100, [5] = 0 } do
-    it(("delivers %d of 100 bundled messages without gms"):format(count), function()
+    it(("delivers %d of 100 bundled messages without gms #slow"):format(count), function()
       start "bare"
       for _ = 1, 100 do ann:send "x" end
       relay(sim, { [ann] = version }, 1)
@@ -185,7 +185,7 @@ describe("a member of another protocol version", function()
     end)
   end
 
-  it("has no say in raft", function()
+  it("has no say in raft #slow", function()
     start(neap.stack(function(s) return s.extend("raft", { s.raft { voters = "ann,bob" } }) end))
     relay(sim, { [ann] = 5, [bob] = 2 }, 5)
     assert.same({ 0, 0 }, { ann.raft:status().term, bob.raft:status().term })

@@ -40,7 +40,8 @@ describe("a joiner that cannot reach the coordinator", function()
         end)
     end
 
-    it(("waits for the successor of a coordinator whose host died (%s)"):format(stack), function()
+    it(("waits for the successor of a coordinator whose host died (%s) #slow"):format(stack),
+      function()
       group.each_seed(3, function(seed)
         local g = new_group(stack, seed, { join_timeout = "200ms" })
         g:kill "ann":join "cho":wait({ "bob", "cho" }, 24e9)

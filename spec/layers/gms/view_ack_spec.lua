@@ -9,7 +9,7 @@ local NO_SUSPICION = { timeout = "1000s" } -- fd_all settings that prevent any s
 local RSVP = { gms = { view_ack = "rsvp" } }
 
 describe("gms with view_ack = rsvp", function()
-  it("confirms promptly that all members, including joiners, have the view", function()
+  it("confirms promptly that all members, including joiners, have the view #slow", function()
     group.each_seed(20, function(seed)
       local g = group.new { seed = seed, with = RSVP }
       local gms = g.ann.stack.gms

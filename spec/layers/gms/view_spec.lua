@@ -168,7 +168,7 @@ describe("gms, a paused member", function()
 end)
 
 describe("gms, competing coordinators", function()
-  it("converge when a crashed coordinator's last view reached only one member", function()
+  it("converge when a crashed coordinator's last view reached only one member #slow", function()
     for _, recipient in ipairs { "bob", "cho", "dee" } do
       group.each_seed(5, function(seed)
         local g = group.empty { seed = seed, jitter = "1ms" }:form { "ann", "bob", "cho", "dee" }

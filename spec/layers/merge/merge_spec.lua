@@ -24,7 +24,8 @@ local function three_founders(seed)
 end
 
 describe("merge", function()
-  it("reunites 8 members within max_interval and one second, with default settings", function()
+  it("reunites 8 members within max_interval and one second, with default settings #slow",
+    function()
     seeds.each(10, function(seed)
       local names = { "a", "b", "c", "d", "e", "f", "g", "h" }
       local left, right = { unpack(names, 1, 4) }, { unpack(names, 5) }

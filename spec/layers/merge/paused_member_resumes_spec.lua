@@ -55,7 +55,7 @@ end
 
 describe("a member that resumes after a long pause", function()
   for _, mode in ipairs { "nak", "ack" } do
-    it("merges without suspecting the others, in " .. mode .. " mode", function()
+    it("merges without suspecting the others, in " .. mode .. " mode #slow", function()
       group.each_seed(20, function(seed) run_scenario(seed, mode) end)
     end)
   end

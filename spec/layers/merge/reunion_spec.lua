@@ -82,7 +82,7 @@ describe("multicasts across a merge", function()
     assert.equal(0, g.bob.nakack.retained)
   end))
 
-  it("skip the rest of a fragmented message", group.modes(function()
+  it("skip the rest of a fragmented message #slow", group.modes(function()
     local g = overlapping("ann", function(g)
       g.sim:drop { from = "ann", layer = "frag", index = 1 }
       g.ann:send(("x"):rep(200000))
@@ -96,7 +96,8 @@ describe("multicasts across a merge", function()
     assert.equal(0, g.bob.mfc.unapplied_bytes)
   end))
 
-  it("restore the credits of a sender that kept the receiver in its view", group.modes(function()
+  it("restore the credits of a sender that kept the receiver in its view #slow",
+    group.modes(function()
     local g = overlapping("bob", nil, { mfc = { max_credits = "10kB", max_block_time = "1h" } })
     local sent = 0
     g.sim:spawn(function()
@@ -128,7 +129,7 @@ describe("multicasts across a merge", function()
     assert.same({}, g.sim:violations())
   end))
 
-  it("follow a mode change that was skipped", group.seeds(function()
+  it("follow a mode change that was skipped #slow", group.seeds(function()
     local g = new_group()
     split(g, { "ann", "bob" }, { "cho" })
     assert(g:call(function() return g.bob.stack:set { nakack = { retransmission = "ack" } } end))
@@ -205,7 +206,7 @@ describe("unicasts across a merge", function()
     assert.equal(group.sequence(10), g:received "bob")
   end))
 
-  it("are acked if the first fragments were discarded", group.modes(function()
+  it("are acked if the first fragments were discarded #slow", group.modes(function()
     local gap
     local g = overlapping("bob", function(g)
       gap = g.sim:drop { from = "ann", layer = "frag", index = 1 }

@@ -128,7 +128,8 @@ describe("recovery of a lost last multicast (JGRP-1904)", function()
         end
       end)
 
-      it(("repairs it as fast at any send interval: %s in %s mode"):format(layer, mode), function()
+      it(("repairs it as fast at any send interval: %s in %s mode #slow"):format(layer, mode),
+        function()
         for _, interval in ipairs { "11ms", "100ms", "400ms", "2s" } do
           local g = new()
           for _ = 1, 20 do
@@ -145,7 +146,7 @@ describe("recovery of a lost last multicast (JGRP-1904)", function()
     end
   end
 
-  it("backs off without asking for acks while the view has a JGroups member", function()
+  it("backs off without asking for acks while the view has a JGroups member #slow", function()
     local g = group.new { with = { stable = { interval = "1h" } } }
     local fay = jgroups_member.new(g.sim, "fay", "chat")
     fay:join(g.ann.address)
@@ -270,7 +271,7 @@ describe("recovery of a lost last multicast (JGRP-1904)", function()
     end))
   end))
 
-  it("recovers messages dropped by a full inbox within one xmit_interval after it drains",
+  it("recovers messages dropped by a full inbox within one xmit_interval after it drains #slow",
     group.seeds(function()
     local awake = false
     local stack = neap.stack(function(s)

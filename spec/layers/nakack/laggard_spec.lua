@@ -68,7 +68,7 @@ local FAULTS = {
 }
 
 describe("a receiver that holds back a sender", function()
-  it("does not respond if it gets nothing, although its own packets arrive", function()
+  it("does not respond if it gets nothing, although its own packets arrive #slow", function()
     local g = new_group("lan", "nak")
     g.sim:set { capacity = "500kB", queue = "50kB" }
     flood(g, "bob"):run("1s").sim:cut { from = "bob", to = "cho" }
@@ -92,7 +92,7 @@ describe("a receiver that holds back a sender", function()
 
     -- Over TCP, loss at the only receiver looks like a full link.
     for _, fault in ipairs { FAULTS[3], stack == "lan" and FAULTS[1] or nil } do
-      it(("is named on %s in a group of two: %s"):format(stack, fault.cause), function()
+      it(("is named on %s in a group of two: %s #slow"):format(stack, fault.cause), function()
         local g = new_group(stack, "nak", { "bob", "cho" })
         fault.apply(g, "cho")
         assert.same({ "cho" }, warnings(flood(g, "bob"):run "15s"))

@@ -11,7 +11,7 @@ local MSG, XMIT_REQ, HIGHEST, ACK = 1, 2, 4, 5
 local VIEW, INSTALL_DIGEST, GET_VIEW = 5, 15, 16
 
 describe("a JGroups joiner that needs multicasts from a group of Neap members", function()
-  it("gets them without Neap's headers", function()
+  it("gets them without Neap's headers #slow", function()
     local g = group.new { names = { "ann" }, log = 4096, message = function(_, name)
       if name == "ann" then neap.sleep "10s" end -- The join digests stay behind this message.
     end }

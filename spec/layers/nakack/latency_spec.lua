@@ -9,7 +9,7 @@ local ONE_WAY = 1 -- Network latency in milliseconds.
 describe("a mode change under load", function()
   for _, first in ipairs { "nak", "ack" } do
     local other = first == "nak" and "ack" or "nak"
-    it(("to %s pauses delivery far less than draining before the switch"):format(
+    it(("to %s pauses delivery far less than draining before the switch #slow"):format(
       other), function()
       seeds.each(20, function(seed)
         local pause = measure.mode_switch { seed = seed, first = first }
@@ -33,7 +33,7 @@ end)
 
 describe("an idle group", function()
   for _, mode in ipairs { "nak", "ack" } do
-    it(("sends only periodic messages, in %s mode"):format(mode), function()
+    it(("sends only periodic messages, in %s mode #slow"):format(mode), function()
       local traffic = measure.idle { seed = 7, mode = mode }
       assert.equal(0, traffic.repairs)
       assert(traffic.pings <= 6 * 150, traffic.pings) -- One per direction and half timeout.

@@ -20,7 +20,7 @@ local function seqno_of(g, name) return nakack(g, name).current_seqno end
 
 describe("nakack", function()
   for _, mode in ipairs(MODES) do
-    it(("delivers exactly once and in order on a faulty network, in %s mode"):format(mode),
+    it(("delivers exactly once and in order on a faulty network, in %s mode #slow"):format(mode),
       function()
         group.each_seed(20, function(seed)
           local g = new {

@@ -62,7 +62,7 @@ describe("OOB multicasts among ordered ones", function()
         end)
       end)
 
-      it("reach a joiner without gaps or duplicates: " .. variant, function()
+      it("reach a joiner without gaps or duplicates: " .. variant .. " #slow", function()
         local early = 0
         group.each_seed(20, function(seed)
           local with = { nakack = { retransmission = mode, become_server_queue_size = 1000 } }

@@ -15,7 +15,7 @@ describe("nakack pacing", function()
         window_bytes = "200KB" } }
     end
 
-    it(("blocks the sender at max_in_flight_bytes, in %s mode"):format(mode), function()
+    it(("blocks the sender at max_in_flight_bytes, in %s mode #slow"):format(mode), function()
       local g = new { latency = "5ms", with = with() }
       start_sender(g, 300)
       g.sim:run "1us"
@@ -26,7 +26,7 @@ describe("nakack pacing", function()
       for _, name in ipairs(g.names) do assert_in_order(g.bodies[name], 300) end
     end)
 
-    it(("keeps sending while a receiver has a gap, in %s mode"):format(mode), function()
+    it(("keeps sending while a receiver has a gap, in %s mode #slow"):format(mode), function()
       local g = new { with = with() }
       local lost = g.sim:drop {
         from = "ann", to = "cho", layer = "nakack", seqno = nakack(g, "ann").current_seqno + 5 }

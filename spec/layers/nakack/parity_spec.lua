@@ -160,7 +160,7 @@ describe("repair by parity", function()
       g:close()
     end
 
-    it("does not stall a send window that is smaller than a block", function()
+    it("does not stall a send window that is smaller than a block #slow", function()
       local g = form(3, { with = { nakack = { parity = "on", window_messages = 16 } } })
       expect_delivery(g, flood(g, 600))
       assert.is_true(g.m1.nakack.parity_sent > 0)

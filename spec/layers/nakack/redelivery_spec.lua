@@ -119,7 +119,7 @@ describe("nakack redelivery", function()
       end)
   end
 
-  it("redelivers an OOB message beyond a gap if the state does not cover it", function()
+  it("redelivers an OOB message beyond a gap if the state does not cover it #slow", function()
     for _, mode in ipairs { "applied", "barrier" } do
       local sim = neap.sim { latency = "1ms" }
       local members, applied = {}, {}

@@ -9,7 +9,8 @@ local assert_in_order, start_sender = nakack_group.assert_in_order, nakack_group
 
 describe("the nakack send window", function()
   for _, mode in ipairs { "nak", "ack" } do
-    it(("blocks the sender at window_bytes until it is purged, in %s mode"):format(mode), function()
+    it(("blocks the sender at window_bytes until it is purged, in %s mode #slow"):format(mode),
+      function()
       group.each_seed(20, function(seed)
         local g = new { seed = seed, loss = seed % 3 * 0.05, with = {
           nakack = { retransmission = mode, window_bytes = "10KB" },

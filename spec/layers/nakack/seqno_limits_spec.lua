@@ -51,7 +51,8 @@ end
 describe("multicast near integer limits", function()
   for _, mode in ipairs { "nak", "ack" } do
     for _, first in ipairs(FIRST_SEQNOS) do
-      it(("delivers, retransmits and purges starting at seqno %s, in %s mode"):format(first, mode),
+      it(("delivers, retransmits and purges starting at seqno %s, in %s mode #slow")
+        :format(first, mode),
         function()
           group.each_seed(20, function(seed) run_scenario(seed, mode, first) end)
         end)

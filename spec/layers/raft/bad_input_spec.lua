@@ -14,7 +14,8 @@ end
 
 describe("a raft member", function()
   for _, operation in ipairs { "write", "sync" } do
-    it("stops when a " .. operation .. " fails, and loses nothing", test({}, function(c, leader, a)
+    it("stops when a " .. operation .. " fails, and loses nothing #slow",
+      test({}, function(c, leader, a)
       for count, name in ipairs { a, leader } do
         c.sim:fail_disk(name, operation)
         assert(c:write(name == a and leader or a, "x=" .. count))

@@ -13,7 +13,7 @@ local function time_write(c, name)
 end
 
 describe("a raft cluster", function()
-  it("tells each member the term and its leader", test({ empty = true }, function(c)
+  it("tells each member the term and its leader #slow", test({ empty = true }, function(c)
     local seen = {}
     for _, name in ipairs { "ann", "bob", "cho" } do
       c:start(name, { on = { leader = function(term, leader) seen[name] = { term, leader } end } })
@@ -48,7 +48,7 @@ describe("a raft cluster", function()
     ["voters and a learner"] = { learners = { "dan" } },
     ["five voters"] = { voters = { "ann", "bob", "cho", "dan", "eve" } } } do
     for _, latency in ipairs { "500us", "20ms" } do
-      it(("lets %s send and leave together, at a latency of %s"):format(label, latency),
+      it(("lets %s send and leave together, at a latency of %s #slow"):format(label, latency),
         test(options, function(c)
           c.sim:set { latency = latency }
           c:run "1s"
@@ -75,7 +75,7 @@ describe("a raft cluster", function()
     assert.same({ true, done = true }, leave)
   end))
 
-  it("lets its leader leave under a steady load", test({}, function(c, leader, a)
+  it("lets its leader leave under a steady load #slow", test({}, function(c, leader, a)
     c:spawn(function()
       while c:is_up(leader) do
         assert(c[a]:send "x=1")

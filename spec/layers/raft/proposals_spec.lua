@@ -18,7 +18,7 @@ describe("a raft proposal", function()
       end))
   end
 
-  it("survives a power failure of all members", test({}, function(c, leader)
+  it("survives a power failure of all members #slow", test({}, function(c, leader)
     assert(c:write(leader, "x=1"))
     for _, name in ipairs(c.names) do c.sim:restart(name, { silent = true }) end
     assert.equal(1, c:run "1ms":converge())

@@ -11,7 +11,7 @@ local LARGE = ("."):rep(150000) -- It needs several packets.
 local function last_index(c, name) return c[name].raft:status().last_index end
 
 describe("a raft voter", function()
-  it("votes once in a term, also after a restart", test({}, function(c)
+  it("votes once in a term, also after a restart #slow", test({}, function(c)
     c.sim:partition({ "ann" }, { "cho" })
     c:drop("prevote", { from = "bob" })
     local hello = c:drop("hello", { to = "bob" })

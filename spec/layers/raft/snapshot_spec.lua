@@ -14,7 +14,8 @@ end
 local function fill_streams(c, name) fill(c, name, 20, 5000) end
 
 describe("a raft snapshot", function()
-  it("replaces the start of the log at a restart", test({ raft = SMALL_LOG }, function(c, leader, a)
+  it("replaces the start of the log at a restart #slow",
+    test({ raft = SMALL_LOG }, function(c, leader, a)
     for round = 1, 4 do
       fill(c, leader, 5)
       c:run "50ms".sim:restart(a)

@@ -114,7 +114,8 @@ describe("a raft stream", function()
     c:close()
   end)
 
-  it("holds entries back while a follower's disk is slow", test({}, function(c, leader, follower)
+  it("holds entries back while a follower's disk is slow #slow",
+    test({}, function(c, leader, follower)
     c:set_sync_time(follower, "3s")
     send_bulk(c, leader, 8e6)
     assert.equal(800, c:run "2s".states[leader].count)

@@ -33,7 +33,8 @@ describe("founding a raft cluster", function()
   end
 
   for _, tcp in ipairs { false, true } do
-    it("needs no list again once the directories have it" .. (tcp and ", over TCP" or ""),
+    it("needs no list again once the directories have it" .. (tcp and ", over TCP" or "")
+      .. " #slow",
       test({ learners = { "dan" }, tcp = tcp }, function(c, leader)
         assert(c:write(leader, "x=1"))
         c:run "100ms"
@@ -270,7 +271,7 @@ describe("the voters of raft", function()
         assert.matches("outcome is unknown", results[3])
       end))
 
-    it("name the disks that keep " .. operation .. " from being committed",
+    it("name the disks that keep " .. operation .. " from being committed #slow",
       test(WITH_DAN, function(c, leader, a, b)
         local results, outcome = start_change(c, leader, a)
         for _, name in ipairs { a, b, "dan" } do c:set_sync_time(name, "20s") end

@@ -149,7 +149,7 @@ for _, layer in ipairs { "nakack", "unicast" } do
       assert.equal(1, #warnings)
     end)
 
-    it("names the loss that limits it, and the setting that ends that", function()
+    it("names the loss that limits it, and the setting that ends that #slow", function()
       form({ mbits = 10, rtt_ms = 10, queue = "64kB", loss = 0.25 }, { names = { "ann", "cho" } })
       local warnings = collect_loss_warnings()
       flood("ann", to)
@@ -165,7 +165,7 @@ for _, layer in ipairs { "nakack", "unicast" } do
       assert.not_matches("loss_tolerance", tostring(why(members.ann)))
     end)
 
-    it("does not report the loss of an earlier transfer", function()
+    it("does not report the loss of an earlier transfer #slow", function()
       form({ mbits = 10, rtt_ms = 10, queue = "4MB", loss = 0.25 }, { names = { "ann", "cho" } })
       local warnings = collect_loss_warnings()
       for _ = 1, 2 do
@@ -226,7 +226,7 @@ for _, layer in ipairs { "nakack", "unicast" } do
       assert.equal(3e6, received.ann)
     end)
 
-    it("sends little during an outage and recovers promptly", function()
+    it("sends little during an outage and recovers promptly #slow", function()
       form(SLOW)
       flood("ann", to)
       sim:run "1s"
@@ -239,7 +239,7 @@ for _, layer in ipairs { "nakack", "unicast" } do
       at_least(0.7, (goodput(0.5)))
     end)
 
-    it("keeps its window when a receiver stalls", function()
+    it("keeps its window when a receiver stalls #slow", function()
       form { mbits = 100, rtt_ms = 1, queue = "8MB" }
       flood("ann", to)
       sim:run "100ms"
@@ -342,7 +342,7 @@ for _, layer in ipairs { "nakack", "unicast" } do
         end
       end)
 
-    it("follows a tenfold drop in capacity", function()
+    it("follows a tenfold drop in capacity #slow", function()
       form(SLOW)
       flood("ann", to)
       sim:run "1s"
@@ -369,7 +369,7 @@ for _, layer in ipairs { "nakack", "unicast" } do
       assert.is_nil((members.bob:leave()))
     end)
 
-    it("lets `why` name a receiver that ignores probes", function()
+    it("lets `why` name a receiver that ignores probes #slow", function()
       form(SLOW)
       sim:drop { from = "cho", layer = layer, type = to and "report" or "ack" }
       assert(members.ann:send(("x"):rep(5e6), { to = to }))
@@ -378,7 +378,7 @@ for _, layer in ipairs { "nakack", "unicast" } do
       assert.matches("cho has not answered congestion probes", tostring(why.blocked(members.ann)))
     end)
 
-    it("follows the slowest receiver, which `why` names", function()
+    it("follows the slowest receiver, which `why` names #slow", function()
       form(SLOW)
       sim:set { from = "ann", to = "bob", bottleneck = 0, capacity = "100MB" }
       flood("ann", to)
@@ -462,7 +462,8 @@ describe("congestion control", function()
   end)
 
   for _, mode in ipairs { "nak", "ack" } do
-    it("announces no unicasts between the packets of a slow link in " .. mode .. " mode", function()
+    it("announces no unicasts between the packets of a slow link in " .. mode .. " mode #slow",
+      function()
       form({ mbits = 1, rtt_ms = 100, queue = "32kB" },
         { with = { unicast = { retransmission = mode } } })
       flood("ann", "cho")
@@ -513,7 +514,7 @@ describe("congestion control", function()
     at_most(700000, bytes / 6)
   end)
 
-  it("applies to a state transfer", function()
+  it("applies to a state transfer #slow", function()
     form(SLOW, { stack = "state" })
     members.ann:on("state_request", function(out) out:write(("x"):rep(2e6)) end)
     local ok, size

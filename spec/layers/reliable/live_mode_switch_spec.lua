@@ -151,7 +151,7 @@ describe("a group-wide change of the retransmission mode", function()
 end)
 
 describe("a mode change under full load", function()
-  it("preserves reliable FIFO delivery when one member switches", function()
+  it("preserves reliable FIFO delivery when one member switches #slow", function()
     under_load(function(g, mode, n)
       assert(g[g.names[n % 3 + 1]].stack:set(mode_settings(mode)))
     end)

@@ -27,7 +27,7 @@ describe("on a long path", function()
       g:close()
     end)
 
-    it(layer .. " reports an unconfirmed mode switch as committed", function()
+    it(layer .. " reports an unconfirmed mode switch as committed #slow", function()
       local g = new()
       assert(g.ann:send("first", { to = to }))
       g:run "2s"
@@ -40,7 +40,7 @@ describe("on a long path", function()
     end)
   end
 
-  it("why blames only the slowest receiver", function()
+  it("why blames only the slowest receiver #slow", function()
     local g = new()
     assert(g.ann:send(LARGE))
     g:run "6s"

@@ -88,7 +88,7 @@ for _, layer in ipairs(LAYERS) do
         end
       end)
 
-      it("repairs a lost last message in three one-way trips after 5 ms", function()
+      it("repairs a lost last message in three one-way trips after 5 ms #slow", function()
         for _, one_way in ipairs { 10, 50, 300 } do
           local g = new(mode)
           g.sim:set { latency = one_way .. "ms" }
@@ -118,7 +118,7 @@ for _, layer in ipairs(LAYERS) do
         end
       end)
 
-      it("waits less for late data again once messages are really lost", function()
+      it("waits less for late data again once messages are really lost #slow", function()
         local g = new(mode)
         local rules = delay_data(g, "100ms")
         g:send("ann", 1, 1, layer.options):run "1s"
@@ -206,7 +206,7 @@ for _, layer in ipairs(LAYERS) do
         end
       end)
 
-      it("sends copies of a repair that has been lost several times", function()
+      it("sends copies of a repair that has been lost several times #slow", function()
         for _, one_way in ipairs { 20, 150 } do
           local g = new(mode)
           g.sim:set { latency = one_way .. "ms" }
@@ -325,7 +325,7 @@ describe("a joiner", function()
 end)
 
 describe("NAKs that bring no repair", function()
-  it("back off also if each one follows a repair for another member", function()
+  it("back off also if each one follows a repair for another member #slow", function()
     local names = {}
     for i = 1, 10 do names[i] = "m" .. i end
     local g = group.new { names = names }

@@ -35,7 +35,7 @@ local function both_modes(f)
 end
 
 describe("synchronous sends blocked by an unresponsive member", function()
-  it("return within 100 ms of its exclusion, and unicasts to it fail", function()
+  it("return within 100 ms of its exclusion, and unicasts to it fail #slow", function()
     both_modes(function(seed, mode)
       local g, results = blocked_group(seed, mode)
       assert.equal("would block", (select(2, g.ann:send("y", { rsvp = true, wait = false }))))

@@ -23,7 +23,7 @@ end
 
 describe("flush_sent", function()
   for _, form in ipairs { { name = "all" }, { name = "one", to = "bob" } } do
-    it("to " .. form.name .. " fails once after a reset has lost a unicast", function()
+    it("to " .. form.name .. " fails once after a reset has lost a unicast #slow", function()
       local g = group.new {}
       lose_unicast(g)
       assert.is_true((flush_sent(g, "cho")))
@@ -35,7 +35,8 @@ describe("flush_sent", function()
       g:close()
     end)
 
-    it("to " .. form.name .. " lists a member that a partition made miss a message", function()
+    it("to " .. form.name .. " lists a member that a partition made miss a message #slow",
+      function()
       local g = group.new {}
       separate_bob(g, function() g:send("ann", 1, 1, { to = form.to }) end)
       g:send("ann", 2, 2, { to = form.to })

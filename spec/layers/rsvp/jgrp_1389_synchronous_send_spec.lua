@@ -54,7 +54,7 @@ local function send(g, first, last, lost)
 end
 
 describe("a synchronous send (JGRP-1389)", function()
-  it("reveals its own loss with a beacon in NAK mode", function()
+  it("reveals its own loss with a beacon in NAK mode #slow", function()
     group.each_seed(20, function(seed)
       local g = new_group(seed, "nak", "delivery")
       local elapsed = send(g, 1, 5, { 5 })
@@ -81,7 +81,7 @@ describe("a synchronous send (JGRP-1389)", function()
 
   for _, ack_on in ipairs { "completion", "delivery" } do
     for _, mode in ipairs { "nak", "ack" } do
-      it(("also waits for earlier lost messages, with ack on %s in %s mode")
+      it(("also waits for earlier lost messages, with ack on %s in %s mode #slow")
         :format(ack_on, mode), function()
           group.each_seed(20, function(seed)
             local g = new_group(seed, mode, ack_on)

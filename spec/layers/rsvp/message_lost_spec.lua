@@ -32,7 +32,7 @@ end
 
 describe("a synchronous send with lost messages", function()
   for _, mode in ipairs { "nak", "ack" } do
-    it("with 'completion' waits for all earlier messages, mode " .. mode, function()
+    it("with 'completion' waits for all earlier messages, mode " .. mode .. " #slow", function()
       group.each_seed(20, function(seed)
         local g = new_group(seed, mode)
         local _, elapsed = run_scenario(g, "completion")

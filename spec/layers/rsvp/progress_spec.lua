@@ -25,7 +25,7 @@ describe("flush_sent", function()
     to = to or nil
     local kind = to and "unicasts" or "multicasts"
 
-    it("confirms a full window of " .. kind .. " without a reminder", function()
+    it("confirms a full window of " .. kind .. " without a reminder #slow", function()
       form("lan", { rsvp = { resend = "off" }, nakack = { window_messages = 64 },
         unicast = { window_messages = 64 } })
       local elapsed, ok = g:timed(function()
@@ -53,7 +53,7 @@ describe("flush_sent", function()
       assert.is_true(select(2, flush_sent("ann", to)))
     end)
 
-    it("times out when the receiver of " .. kind .. " hangs", function()
+    it("times out when the receiver of " .. kind .. " hangs #slow", function()
       form("lan", { fd_all = { timeout = "30s" } })
       slow_down()
       assert(g.ann:send(LARGE, { to = to }))
@@ -79,7 +79,7 @@ describe("flush_sent", function()
     assert.is_true(select(2, flush_sent "ann"))
   end)
 
-  it("waits for an order that follows the sequencer's backlog", function()
+  it("waits for an order that follows the sequencer's backlog #slow", function()
     form "total"
     slow_down()
     assert(g.ann:send(LARGE))
@@ -135,7 +135,7 @@ describe("flush_sent", function()
   end
 
   for _, end_of_stall in ipairs { "resume", "kill" } do
-    it("passes a flooding sender after many timeouts and a " .. end_of_stall, function()
+    it("passes a flooding sender after many timeouts and a " .. end_of_stall .. " #slow", function()
       g = group.new { with = { rsvp = { max_pending = 4 }, nakack = { window_messages = 64 } } }
       g.sim:pause "cho"
       g:call(function()

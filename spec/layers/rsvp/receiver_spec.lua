@@ -24,7 +24,7 @@ describe("an rsvp receiver", function()
     end
   end)
 
-  it("acks delivery even if the callback raises an error", group.seeds(function()
+  it("acks delivery even if the callback raises an error #slow", group.seeds(function()
     for _, mode in ipairs(MODES) do
       local g = group.new { with = { nakack = { retransmission = mode } },
         message = function(_, name, msg)

@@ -22,7 +22,7 @@ local function drop_once(g, body)
 end
 
 describe("rsvp with resend = payload", function()
-  it("reveals a tail loss by resending the payload, which is delivered only once", function()
+  it("reveals a tail loss by resending the payload, which is delivered only once #slow", function()
     group.each_seed(20, function(seed)
       local g = quiet_group(seed, { resend = "payload" })
       drop_once(g, "x")

@@ -184,7 +184,7 @@ describe("rsvp", function()
     assert.is_nil(handle.acked.cho)
   end))
 
-  it("waits indefinitely with a timeout of 0", group.modes(function()
+  it("waits indefinitely with a timeout of 0 #slow", group.modes(function()
     local g = group.new { with = { fd_all = { timeout = "1000s" } } }
     g.sim:pause "cho"
     local handle = g.ann:send("x", { rsvp = true, wait = false, timeout = 0 })

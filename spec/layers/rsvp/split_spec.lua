@@ -76,7 +76,7 @@ describe("a synchronous send of a split message", function()
     local name = splitter[1]
     local layer = define(name, 3400 + index, unpack(splitter, 2))
     for _, above in ipairs { "rsvp", "frag" } do
-      it(("waits for the last piece of %s above %s"):format(name, above), function()
+      it(("waits for the last piece of %s above %s #slow"):format(name, above), function()
         local g = new_group(layer, above)
         for _, level in ipairs { "reception", "completion", "delivery" } do
           for _, options in ipairs { {}, { to = "bob" } } do

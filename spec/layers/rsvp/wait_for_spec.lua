@@ -48,7 +48,8 @@ local function send(g, options, body) return outcome(g, start(g, options, body))
 
 describe("a multicast with wait_for", function()
   for _, stack in ipairs { "checked", "checked_vsync", "checked_total" } do
-    it("succeeds with a majority, and still reaches the others, on " .. stack, function()
+    it("succeeds with a majority, and still reaches the others, on " .. stack .. " #slow",
+      function()
       for _, level in ipairs { "reception", "completion", "delivery" } do
         for _, body in ipairs { "x", ("x"):rep(150000) } do
           local g = new_group { stack = ("spec/support/fixtures/%s.lua"):format(stack) }
@@ -117,7 +118,7 @@ describe("a multicast with wait_for", function()
     assert.equal("x", g:received "eve")
   end)
 
-  it("fails if its sender is cut off with one other member", function()
+  it("fails if its sender is cut off with one other member #slow", function()
     for _, wait_for in ipairs { 3, "majority" } do
       local g = new_group()
       g.sim:partition({ "ann", "bob" }, { "cho", "dee", "eve" })
@@ -275,7 +276,7 @@ describe("the parameter rsvp.wait_for", function()
     assert.same({ "cho", "dee" }, g.ann.rsvp:list_pending()[1].missing)
   end)
 
-  it("hides the latency of one member in five, as effect() shows", function()
+  it("hides the latency of one member in five, as effect() shows #slow", function()
     local function measure(names)
       local g = new_group { stack = "lan", names = names }
       if g.eve then g.sim:set { from = "ann", to = "eve", latency = "100ms" } end

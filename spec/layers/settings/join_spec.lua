@@ -50,7 +50,8 @@ local unrecognized_probe = neap.layer "unrecognized_probe" {
 
 describe("a joiner", function()
   for _, stack in ipairs { "lan", "state", "tcp", "secure", "vsync", "total" } do
-    it("runs no callback with the values of its file, under loss on " .. stack, function()
+    it("runs no callback with the values of its file, under loss on " .. stack .. " #slow",
+      function()
       group.each_seed(10, function(seed)
         local g = tuned_group(seed, stack)
         g.sim:set { loss = 0.1 }
@@ -67,7 +68,7 @@ describe("a joiner", function()
 
   for _, stack in ipairs { "lan", "total" } do
     for how, remove in pairs { crashes = "kill", leaves = "leave" } do
-      it(("gets the settings if the coordinator %s, on %s"):format(how, stack), function()
+      it(("gets the settings if the coordinator %s, on %s #slow"):format(how, stack), function()
         group.each_seed(5, function(seed)
           local g = tuned_group(seed, stack)
           g.sim:drop { from = "ann", to = "dee", layer = "settings" }

@@ -122,7 +122,7 @@ local function count_unicasts(g, name)
 end
 
 describe("a group-wide change of layers", function()
-  it("is in effect at every member when the call returns", function()
+  it("is in effect at every member when the call returns #slow", function()
     local g = new_group {}
     g:call(function()
       local ok, entry = assert(g.bob.stack:insert("sequencer", ABOVE_FLUSH))
@@ -214,7 +214,7 @@ describe("a group-wide change of layers", function()
     assert.same({ "bob" }, excluded)
   end)
 
-  it("excludes nobody while another member receives a long backlog of unicasts", function()
+  it("excludes nobody while another member receives a long backlog of unicasts #slow", function()
     local g, received = new_group { with = { flush = { timeout = "1s" } } }, 0
     g.cho:on("message", function() received = received + 1 end)
     for n = 1, 12 do
@@ -263,7 +263,7 @@ describe("a group-wide change of layers", function()
     end)
   end
 
-  it("waits for a unicast of the old layers that has to be retransmitted", function()
+  it("waits for a unicast of the old layers that has to be retransmitted #slow", function()
     local g = new_group {}
     assert(change(g, "ann", "insert", wrap { key = 1 }, ABOVE_FLUSH))
     local rule = g.sim:drop { from = "bob", to = "cho", body = "late" }
@@ -413,7 +413,8 @@ describe("a group-wide change of layers", function()
     { { above = "flush" }, "state_transfer rsvp wrap passes" },
   } do
     local position, expected = unpack(case)
-    it("is not misled by a local layer of the same name " .. table.concat({ next(position) }, " "),
+    it("is not misled by a local layer of the same name " .. table.concat({ next(position) }, " ")
+      .. " #slow",
       function()
         local g = new_group {}
         local pass = neap.layer "passes" { doc = "Passes everything on." }
@@ -709,7 +710,7 @@ describe("a joiner", function()
     end)
   end)
 
-  it("may have a stack file that already reflects a change", function()
+  it("may have a stack file that already reflects a change #slow", function()
     local g = new_group {}
     assert(change(g, "bob", "insert", "sequencer", ABOVE_FLUSH))
     add_member(g, "dee", TOTAL)
@@ -764,7 +765,7 @@ describe("a joiner", function()
     finish_traffic(g)
   end
 
-  it("fails if it has a layer with a header that the group lacks", function()
+  it("fails if it has a layer with a header that the group lacks #slow", function()
     assert_join_fails(new_group {}, TOTAL, "incompatible stacks: the group lacks sequencer")
   end)
 
@@ -774,7 +775,7 @@ describe("a joiner", function()
     assert_join_fails(g, VSYNC, "incompatible stacks: dee lacks sequencer")
   end)
 
-  it("fails if it has not loaded one of the group's layers", function()
+  it("fails if it has not loaded one of the group's layers #slow", function()
     local g = new_group {}
     assert(change(g, "bob", "insert", neap.layer "rare" { doc = "Passes." } {}, ABOVE_FLUSH))
     classes.remove "rare"
@@ -784,7 +785,7 @@ end)
 
 describe("a member whose new layer does not open", function()
   for _, victim in ipairs { "ann", "cho" } do
-    it("leaves with an error, and the others continue: " .. victim, function()
+    it("leaves with an error, and the others continue: " .. victim .. " #slow", function()
       local g, warnings = new_group {}, {}
       local fragile = neap.layer "fragile" { doc = "Fails to open at one member.",
         open = function(self) assert(self:name_of(self:address()) ~= victim, "no device") end }

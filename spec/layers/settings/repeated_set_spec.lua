@@ -25,7 +25,7 @@ describe("a parameter that is set more often than a timer expires", function()
     end)
   end
 
-  it("does not stop the heartbeats of fd_all", function()
+  it("does not stop the heartbeats of fd_all #slow", function()
     g = group.new {}
     assert.is_near(15, growth("fd_all", "heartbeats_sent", "timeout", "10s"), 3)
   end)

@@ -249,7 +249,8 @@ describe("stable.interval as a group setting", function()
   end
 
   for _, mode in ipairs { "nak", "ack" } do
-    it("stops stability votes at 0 and resumes them afterwards, in " .. mode .. " mode", function()
+    it("stops stability votes at 0 and resumes them afterwards, in " .. mode .. " mode #slow",
+      function()
       each_seed(20, function(seed)
         local g = settings_group.group { seed = seed, loss = 0.05,
           with = { nakack = { retransmission = mode } } }
@@ -329,7 +330,7 @@ describe("settings, a crash during a change #slow", function()
 end)
 
 describe("settings, an interrupted change", function()
-  it("completes one round trip after the next view if COMMIT reached one survivor", function()
+  it("completes one round trip after the next view if COMMIT reached one survivor #slow", function()
     each_seed(20, function(seed)
       local g = settings_group.group { seed = seed, names = { "ann", "bob", "cho", "dee" } }
       for _, name in ipairs { "cho", "dee" } do

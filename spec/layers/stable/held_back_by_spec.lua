@@ -29,7 +29,7 @@ describe("stable held_back_by", function()
       return group.new(options)
     end
 
-    it("is empty when everything is stable, in " .. mode .. " mode", function()
+    it("is empty when everything is stable, in " .. mode .. " mode #slow", function()
       local g = new()
       for i = 1, 10 do g.ann:send(tostring(i)) end
       g.sim:run "10s"

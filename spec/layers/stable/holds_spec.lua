@@ -9,7 +9,7 @@ local coordinator, all_purged, other, quiet, total =
   voting.coordinator, voting.all_purged, voting.other, voting.quiet, voting.total
 
 describe("stable", function()
-  it("caps its votes at a join digest until the hold is released", function()
+  it("caps its votes at a join digest until the hold is released #slow", function()
     local g = group.new { with = quiet() }
     local coord = g.ann:view().coordinator
     local sender = coord == "ann" and "bob" or "ann"
@@ -141,7 +141,7 @@ describe("stable", function()
     assert.matches("a time such as", detail)
   end)
 
-  it("treats a hold as a suspension while the view has a JGroups member", function()
+  it("treats a hold as a suspension while the view has a JGroups member #slow", function()
     local g = group.new { names = { "ann", "bob" }, with = quiet { interval = "100ms" } }
     local fay = jgroups_member.new(g.sim, "fay", "chat")
     fay:join(g.ann.address)

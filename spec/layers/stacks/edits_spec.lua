@@ -83,7 +83,7 @@ for _, path in ipairs(fs.find("stacks", "%.lua$")) do
           end
         end)
       else
-        it("delivers with " .. table.concat(edits, " and "), function()
+        it("delivers with " .. table.concat(edits, " and ") .. " #slow", function()
           local layers = contents(stack)
           for _, edit in ipairs(edits) do
             if edit == "over_tcp" then assert.equal("tcp", layers[#layers][1]) end

@@ -75,7 +75,7 @@ describe("a member that receives forged packets", function()
     end)
   end
 
-  it("drops a STABILITY digest whose range is too wide to compare", function()
+  it("drops a STABILITY digest whose range is too wide to compare #slow", function()
     forge_stable(2, 0, HALF_RANGE)
     assert.equal(1, bob.stable.dropped)
   end)

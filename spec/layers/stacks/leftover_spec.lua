@@ -65,7 +65,7 @@ for _, is_announced in ipairs { true, false } do
     for title, leftovers in pairs { smaller = { "old" }, larger = { "o1", "o2", "o3", "o4" } } do
       for _, is_older in ipairs { true, false } do
         local age = is_older and "older" or "younger #slow"
-        it(("stay apart from one that is %s and %s"):format(title, age),
+        it(("stay apart from one that is %s and %s #slow"):format(title, age),
           group.seeds(function()
             local parts = { { stack = total, unpack(HEALTHY) } }
             table.insert(parts, is_older and 1 or 2, { stack = vsync, unpack(leftovers) })
@@ -131,7 +131,7 @@ describe("subgroups with other layers", function()
     assert_working(g, { "old", unpack(HEALTHY) })
   end))
 
-  it("stay whole while one member cannot adopt the layers", group.seeds(function()
+  it("stay whole while one member cannot adopt the layers #slow", group.seeds(function()
     local g = form_apart { { "old", stack = "vsync" }, { stack = "vsync", unpack(HEALTHY) } }
     g.cho.stack.state_transfer.mode = "applied" -- This rules out a sequencer.
     change(g, "old", "insert", "sequencer", { above = "flush", all = true })
@@ -147,7 +147,7 @@ describe("subgroups with other layers", function()
 end)
 
 describe("a joiner", function()
-  it("passes over larger groups whose layers above flush differ", group.seeds(function()
+  it("passes over larger groups whose layers above flush differ #slow", group.seeds(function()
     local no_rsvp =
       neap.stack(function(s) return s.extend("vsync", { "Less.", s.remove "rsvp" }) end)
     local g = form_apart { { "o1", "o2", "o3", stack = "vsync" }, { "p1", "p2", stack = no_rsvp },

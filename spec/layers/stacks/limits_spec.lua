@@ -48,7 +48,7 @@ describe("a value that only one member has", function()
     { "udp", max_packet = "512B" },
   } do
     local layer = table.remove(case)
-    it("allows messages, state transfer and a merge: " .. layer, group.seeds(function()
+    it("allows messages, state transfer and a merge: " .. layer .. " #slow", group.seeds(function()
       local g = group.new { names = { "ann" }, stack = "state", mtu = "1472B" }
       g:join("bob", { stack = "state", with = { [layer] = case } })
       g.names[2] = "bob"
@@ -155,7 +155,7 @@ end)
 
 describe("a long failure detection time", function()
   for _, timeout in ipairs { "1min", "10min" } do
-    it("does not make a crash exclude a joiner: " .. timeout, group.seeds(function()
+    it("does not make a crash exclude a joiner: " .. timeout .. " #slow", group.seeds(function()
       local options = { with = { fd_all = { timeout = timeout } } }
       local g = group.new(options)
       g.sim:kill("cho", { silent = true })

@@ -236,7 +236,7 @@ describe("a member may lack", function()
   end)
 
   for base, name in pairs { lan = "ann", state = "cho", tcp = "ann" } do
-    it("fd_all, and is excluded only when it hangs, on " .. base, function()
+    it("fd_all, and is excluded only when it hangs, on " .. base .. " #slow", function()
       local detector = neap.layer "trusting" { doc = "Suspects nobody.", provides = "suspicion" }
       local stack = edited(base, function(s)
         return s.before("fd_all", detector {}), s.remove "fd_all"

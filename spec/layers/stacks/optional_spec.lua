@@ -44,7 +44,7 @@ describe("a layer that other members may lack", function()
 
   for _, kind in ipairs(KINDS) do
     for _, direction in ipairs { "down", "up" } do
-      it(("cannot change a body on its way %s %s"):format(direction, kind[1]), function()
+      it(("cannot change a body on its way %s %s #slow"):format(direction, kind[1]), function()
         for _, change in ipairs(CHANGES) do
           local problem
           local g = exchange { optional = kind.optional, headers = kind.headers,
@@ -75,7 +75,7 @@ describe("a layer that other members may lack", function()
   for _, direction in ipairs { "down", "up" } do
     local receiver = direction == "up" and "ann" or "bob"
 
-    it(("cannot pass a changed body %s later"):format(direction), function()
+    it(("cannot pass a changed body %s later #slow"):format(direction), function()
       for _, kind in ipairs(KINDS) do
         for _, keep_back in ipairs { "free", "hold", "pack" } do
           local problem
@@ -196,7 +196,7 @@ describe("an optional layer with an explicit header id", function()
   end
 
   for title, fields in pairs(VERSIONS) do
-    it("is skipped by name in both directions after " .. title, group.seeds(function()
+    it("is skipped by name in both directions after " .. title .. " #slow", group.seeds(function()
       for _, base in ipairs { "lan", "total" } do
         local at_old, at_new = {}, {}
         local old = stamping({ AT, SIZE }, at_old, base)

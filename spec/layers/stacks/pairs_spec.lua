@@ -7,7 +7,7 @@ local stack_pairs = require "support.stack_pairs"
 describe("a stack and another with one more layer #once", function()
   after_each(function() neap.log.configure { level = false, sink = false } end)
 
-  it("refuse each other, and name that layer", function()
+  it("refuse each other, and name that layer #slow", function()
     assert.equal("refused", stack_pairs.run("lan", "state", "state_transfer", false, 1))
   end)
 

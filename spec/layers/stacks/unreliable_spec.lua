@@ -46,7 +46,8 @@ describe("lost unreliable messages", function()
   for _, case in ipairs { { "lan" }, { "lan", "bob" }, { "vsync" }, { "total", "bob" },
     { "jgroups_udp" } } do
     local stack, to = unpack(case)
-    it(("cost no credits as %s on %s"):format(to and "unicasts" or "multicasts", stack), function()
+    it(("cost no credits as %s on %s #slow"):format(to and "unicasts" or "multicasts", stack),
+      function()
       local g = new_group(stack, SMALL_CREDITS)
       g.sim:cut { from = "ann", to = "bob" }
       local sends = stream(g, "ann", 30, "1ms", SAMPLE:rep(4), { to = to, reliable = false })
@@ -134,7 +135,7 @@ describe("a slow receiver of unreliable messages", function()
 
   for _, case in ipairs { { "lan", "ann" }, { "vsync", "cho" }, { "total", "cho", "bob" } } do
     local stack, sender, to = unpack(case)
-    it(("does not delay the reliable messages of %s for long on %s"):format(sender, stack),
+    it(("does not delay the reliable messages of %s for long on %s #slow"):format(sender, stack),
       function()
         local g = new_group(stack, nil, "100ms")
         stream(g, "ann", 300, "10ms", "x", { to = to, reliable = false })

@@ -14,7 +14,8 @@ local function send_range(g, from, to)
 end
 
 describe("barrier", function()
-  it("buffers messages while closed and delivers them in order, despite network faults", function()
+  it("buffers messages while closed and delivers them in order, despite network faults #slow",
+    function()
     group.each_seed(20, function(seed)
       local g = members { seed = seed, loss = 0.1, jitter = "2ms", duplicate = 0.05 }
       send_range(g, 1, 20)

@@ -66,7 +66,7 @@ describe("the buffer limit of a state transfer", function()
     { "total", "flush", "nak", "cho", 300 },
   } do
     local stack, mode, retransmission, writer, size = unpack(case)
-    it(("blocks writers, and can be raised: %s, %s, %s, %s sends %d B"):format(unpack(case)),
+    it(("blocks writers, and can be raised: %s, %s, %s, %s sends %d B #slow"):format(unpack(case)),
       function()
         local g, count = new(stack, mode, retransmission), math.ceil(3 * LIMIT / math.max(size, 64))
         write(g, writer, count, size)

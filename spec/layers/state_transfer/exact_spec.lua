@@ -59,7 +59,7 @@ end
 
 for _, stack in ipairs(STACKS) do
   describe("a transferred state, on " .. stack, function()
-    it("is exact under constant load if all handlers yield", group.seeds(function()
+    it("is exact under constant load if all handlers yield #slow", group.seeds(function()
       local g, count = new(stack), 0
       function g.work(name) neap.sleep(name == "ann" and "300ms" or "20ms") end
       read_slowly(g, "400ms")
@@ -81,7 +81,7 @@ for _, stack in ipairs(STACKS) do
       expect_totals(g:run "1min", count)
     end))
 
-    it("is only delayed by a slow state_request, up to drain_timeout", function()
+    it("is only delayed by a slow state_request, up to drain_timeout #slow", function()
       local g = new(stack)
       read_slowly(g, "170s")
       local result = fetch(g)
@@ -100,7 +100,7 @@ for _, stack in ipairs(STACKS) do
         return g.bob:send "slow"
       end
 
-      it("is only delayed by a slow " .. kind, function()
+      it("is only delayed by a slow " .. kind .. " #slow", function()
         local g = new(stack)
         function g.work(name) if name == "ann" then neap.sleep "2min" end end
         start(g, function() return send(g) end)
@@ -112,7 +112,7 @@ for _, stack in ipairs(STACKS) do
         expect_totals(g, 1)
       end)
 
-      it("fails and names a " .. kind .. " that calls the requester", function()
+      it("fails and names a " .. kind .. " that calls the requester #slow", function()
         local g, call = new(stack), {}
         function g.work(name)
           if name ~= "ann" then return end
@@ -146,7 +146,7 @@ for _, stack in ipairs(STACKS) do
       expect_totals(g, 51)
     end)
 
-    it("gives no result to those calls if the transfer fails, but loses no update", function()
+    it("gives no result to those calls if the transfer fails, but loses no update #slow", function()
       for _, timeout in ipairs { "500ms", 0 } do
         local g = new(stack)
         g.ann:on("error", function() end)
@@ -237,7 +237,7 @@ describe("a provider that waits for its handlers", function()
     expect_totals(g, 1)
   end)
 
-  it("gives up after drain_timeout, and names the handler", function()
+  it("gives up after drain_timeout, and names the handler #slow", function()
     local g = new "state"
     function g.work(name) if name == "ann" then neap.sleep "10min" end end
     g.bob:send "stuck"
@@ -487,7 +487,7 @@ describe("a requester", function()
     g:close()
   end)
 
-  it("limits the calls that wait for its state", function()
+  it("limits the calls that wait for its state #slow", function()
     local g, refused = new "state", 0
     read_slowly(g, "1s")
     fetch(g)

@@ -107,7 +107,8 @@ describe("state transfer in mode flush", function()
     end)
   end
 
-  it("keeps multicasts and views in order, and the gate closed until the last view", function()
+  it("keeps multicasts and views in order, and the gate closed until the last view #slow",
+    function()
     local c = new { write_delay = "500ms" }
     local logs = { ann = record(c, "ann"), dee = record(c, "dee") }
     local result = c:get "dee"
@@ -321,7 +322,8 @@ describe("state transfer over the flush layer", function()
       assert.equal(10, c.states.dee.cho.n)
     end)
 
-    it("delivers the old view's multicasts first if a flush meets the commit, " .. mode, function()
+    it("delivers the old view's multicasts first if a flush meets the commit, " .. mode .. " #slow",
+      function()
       local c = new { filler = 0, write_delay = "50ms",
         with = { state_transfer = { mode = mode } } }
       local log, committing = record(c, "dee"), false

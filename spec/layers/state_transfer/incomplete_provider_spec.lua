@@ -35,7 +35,7 @@ end
 
 for _, mode in ipairs { "applied", "barrier" } do
   describe("in mode " .. mode .. ", a requester delivers a multicast that the provider", function()
-    it("lacks because it joined later", group.seeds(function()
+    it("lacks because it joined later #slow", group.seeds(function()
       local g = new_group(mode, { "ann", "bob", "cho" })
       local rule, handle = send_past_cho(g)
       keep_state(g:form { "dee" }, "dee")
@@ -52,7 +52,7 @@ for _, mode in ipairs { "applied", "barrier" } do
       assert_delivered_before_state(g, "ann", rule, handle)
     end))
 
-    it("missed in a partition", group.seeds(function()
+    it("missed in a partition #slow", group.seeds(function()
       local g = new_group(mode, { "ann", "bob", "cho", "dee" })
       g.sim:partition({ "ann", "bob", "cho" }, { "dee" })
       g:run_until(function() return g:agrees { "ann", "bob", "cho" } and g:agrees { "dee" } end)

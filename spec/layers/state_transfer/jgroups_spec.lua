@@ -68,7 +68,7 @@ describe("a Neap requester with a JGroups provider", function()
     g.sim:run "100ms"
   end
 
-  it("sends the request that JGroups sends, and nothing else", function()
+  it("sends the request that JGroups sends, and nothing else #slow", function()
     local g = mixed_group()
     local result = fetch(g)
     local recorded
@@ -244,7 +244,7 @@ describe("a Neap provider with a JGroups requester", function()
     assert.same({ RSP, "" }, { response.fields.type, response.body })
   end)
 
-  it("holds multicasts until jgroups_hold_time after the ack of the whole state", function()
+  it("holds multicasts until jgroups_hold_time after the ack of the whole state #slow", function()
     local g = mixed_group { frag = { frag_size = "1000B" } }
     g.ann:on("state_request", function() return ("a"):rep(2000) .. "end" end)
     local rule = g.sim:drop { from = "fay", to = "ann", layer = "unicast", type = "ack" }

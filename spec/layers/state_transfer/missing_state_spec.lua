@@ -22,7 +22,8 @@ local function fetch(g, name, options)
 end
 
 for _, stack in ipairs { "state", "total" } do
-  it("lets a joiner fetch although a request waits for its handler, on " .. stack, function()
+  it("lets a joiner fetch although a request waits for its handler, on " .. stack .. " #slow",
+    function()
     local g, refusal = new(stack), nil
     g.bob:on("message", function() neap.sleep "2s" end)
     g.ann:send "x"

@@ -52,7 +52,7 @@ for _, mode in ipairs { "applied", "barrier" } do
       c:check { "ann", "bob", "cho" }
     end)
 
-    it("restarts if the requester has purged own multicasts that the state lacks", function()
+    it("restarts if the requester has purged own multicasts that the state lacks #slow", function()
       local c = counters.new { names = { "ann", "bob" }, with = {
         state_transfer = { mode = mode, hold_timeout = "200ms" },
         nakack = { retransmission = "ack" } } }
@@ -68,7 +68,7 @@ for _, mode in ipairs { "applied", "barrier" } do
       c:check { "ann", "bob" }
     end)
 
-    it("turns to the next provider if the first is alive but stuck", function()
+    it("turns to the next provider if the first is alive but stuck #slow", function()
       local g = new()
       serve_slowly(g.ann, "1h")
       local result = state_group.get(g, "cho")
@@ -78,7 +78,7 @@ for _, mode in ipairs { "applied", "barrier" } do
       assert.equal("bob", result.code.from)
     end)
 
-    it("fails and names the chosen provider if that is stuck", function()
+    it("fails and names the chosen provider if that is stuck #slow", function()
       local g = new()
       serve_slowly(g.ann, "1h")
       local result = state_group.get(g, "cho", { from = "ann" })
@@ -105,7 +105,7 @@ for _, mode in ipairs { "applied", "barrier" } do
     end)
 
     for _, kind in ipairs { "digest", "end" } do
-      it(("turns to the next provider after a malformed %s message"):format(kind), function()
+      it(("turns to the next provider after a malformed %s message #slow"):format(kind), function()
         local g = new()
         g.sim:stop_when { member = "cho", layer = "state_transfer", direction = "up",
           header = "state_transfer", type = kind, times = 1 }
@@ -183,7 +183,7 @@ describe("a state transfer with the default failure timeout", function()
   }
   for _, stack in ipairs { "state", "tcp" } do
     for _, name in ipairs { "outages from the provider", "outages to the provider" } do
-      it(("turns to the next provider in lasting %s (%s)"):format(name, stack), function()
+      it(("turns to the next provider in lasting %s (%s) #slow"):format(name, stack), function()
         local g = state_group.new { stack = stack }
         serve_slowly(g.ann, "1s")
         local result = state_group.get(g, "cho")
@@ -275,7 +275,8 @@ describe("a state transfer behind other data", function()
       end
     end
 
-    it("does not take unicasts for the progress of a stuck provider, in mode " .. mode, function()
+    it("does not take unicasts for the progress of a stuck provider, in mode " .. mode .. " #slow",
+      function()
       local g = new(stack, mode)
       g.ann.state_transfer.drain_timeout = "3s"
       serve_slowly(g.ann, "1h")
@@ -287,7 +288,8 @@ describe("a state transfer behind other data", function()
       assert.equal("bob", result.code.from)
     end)
 
-    it("does not take unicasts for the progress of a stuck requester, in mode " .. mode, function()
+    it("does not take unicasts for the progress of a stuck requester, in mode " .. mode .. " #slow",
+      function()
       local g = new(stack, mode)
       g.cho.barrier.max_close_time = 0
       g.cho:on("state", { chunk = function() neap.sleep "1h" end })
@@ -384,7 +386,8 @@ end)
 
 describe("a state transfer that stalls for longer than nakack.hold_timeout", function()
   for _, mode in ipairs { "ack", "nak" } do
-    it("keeps the senders from purging what it has buffered, in " .. mode .. " mode", function()
+    it("keeps the senders from purging what it has buffered, in " .. mode .. " mode #slow",
+      function()
       local g = state_group.new { with = { nakack = { retransmission = mode },
         unicast = { conn_expiry_timeout = "1h" },
         state_transfer = { drain_timeout = "1h", max_buffered_bytes = "1kB" } } }

@@ -19,7 +19,7 @@ end
 
 describe("state provider", function()
   for _, mode in ipairs { "applied", "barrier" } do
-    it("holds back purging until the requester catches up, mode " .. mode, function()
+    it("holds back purging until the requester catches up, mode " .. mode .. " #slow", function()
       counters.each_seed(20, function(seed)
         local c, rule = lagging_provider(seed, mode)
         local result = c:get("cho", { from = "ann", timeout = "1min" })

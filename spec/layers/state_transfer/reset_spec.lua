@@ -11,7 +11,7 @@ local NAMES = { "ann", "bob" }
 describe("a state transfer whose connection is reset", function()
   for _, op in ipairs { "drop_sender", "drop_receiver", "close" } do
     for rank, name in ipairs(NAMES) do
-      it(("delivers an intact state after %s at %s"):format(op, name), function()
+      it(("delivers an intact state after %s at %s #slow"):format(op, name), function()
         seeds.each(20, function(seed)
           local g = state_group.new { seed = seed, names = NAMES, loss = 0.3, jitter = "500us",
             with = { state_transfer = { mode = seed % 2 == 0 and "applied" or "barrier" },

@@ -24,7 +24,7 @@ local function transfer(provide, params)
 end
 
 describe("small writes of the state", function()
-  it("fill chunks, and stay within the window", function()
+  it("fill chunks, and stay within the window #slow", function()
     local written = 0
     local results, chunks = transfer(function(out, ann)
       for _ = 1, 10000 do
@@ -37,7 +37,7 @@ describe("small writes of the state", function()
     assert.equal(100, #chunks)
   end)
 
-  it("keep their order among large ones, and are not split", function()
+  it("keep their order among large ones, and are not split #slow", function()
     for seed = 1, 10 do
       local rng, pieces, ends, length = random.new(seed), {}, {}, 0
       for n = 1, 300 do

@@ -6,7 +6,8 @@ local group = require "support.group"
 local neap = require "neap"
 
 describe("a state transfer without a timeout", function()
-  it("completes if the provider's view does not yet contain the requester", group.seeds(function()
+  it("completes if the provider's view does not yet contain the requester #slow",
+    group.seeds(function()
     local g = state_group.new {}
     local rule = g.sim:drop { to = "bob", layer = "gms", type = "view" }
     g:join("dee", { stack = "state" })
@@ -52,7 +53,7 @@ describe("a state transfer without a timeout", function()
     end)
   end
 
-  it("fails with a warning for each provider if none gets the request", function()
+  it("fails with a warning for each provider if none gets the request #slow", function()
     local g, peers = group.new { stack = "state" }, {}
     g:join("dee", { stack = "state" })
     g.sim:run "2s"

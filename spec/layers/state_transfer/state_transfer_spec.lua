@@ -30,7 +30,8 @@ end
 
 describe("state_transfer", function()
   each_mode(function(mode)
-    it("gives a joiner the state and applies each multicast once, mode " .. mode, function()
+    it("gives a joiner the state and applies each multicast once, mode " .. mode .. " #slow",
+      function()
       counters.each_seed(20, function(seed)
         local c, result = run_scenario { seed = seed, chatty = seed % 2 == 0,
           with = { state_transfer = { mode = mode } } }
@@ -346,7 +347,7 @@ describe("state request", function()
     assert.matches("is fetching the state itself", result.detail)
   end)
 
-  it("times out without affecting message delivery", function()
+  it("times out without affecting message delivery #slow", function()
     for _, mode in ipairs { "applied", "barrier" } do
       counters.each_seed(20, function(seed)
         local c = counters.new { seed = seed, names = ALL, filler = 500000, write_delay = "50ms",

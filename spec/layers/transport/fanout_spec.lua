@@ -26,7 +26,7 @@ local ALL = { "10.0.0.1:7800", "10.0.0.2:7800", "10.0.0.3:7800" }
 local function size(channel) return #channel:view().members end
 
 describe("udp without IP multicast", function()
-  it("delivers multicasts under loss, and repairs them by unicast", group.modes(function()
+  it("delivers multicasts under loss, and repairs them by unicast #slow", group.modes(function()
     local g = group.new { stack = unicast_stack(ALL), loss = 0.2, reorder = 0.1 }
     for i = 1, 200 do
       g.ann:send(tostring(i))
@@ -53,7 +53,8 @@ describe("udp without IP multicast", function()
     assert.is_true(outsider.udp.packets_received - before <= 2)
   end)
 
-  it("heals a long partition between members that are not configured seeds", group.seeds(function()
+  it("heals a long partition between members that are not configured seeds #slow",
+    group.seeds(function()
     local g = group.new { stack = unicast_stack(ALL, "10s") }
     g.sim:partition({ "ann" }, { "bob", "cho" })
     g.sim:run "20min" -- Longer than the address cache keeps a non-member.
@@ -93,7 +94,7 @@ describe("udp without IP multicast", function()
     assert.same(expected, listed)
   end)
 
-  it("keeps a bounded number of seeds", function()
+  it("keeps a bounded number of seeds #slow", function()
     local seeds, sim = {}, neap.sim {}
     for port = 1, 3000 do seeds[port] = "10.9.9.9:" .. port end
     local ann = sim:join("chat", { stack = unicast_stack(seeds), name = "ann" })
@@ -112,7 +113,7 @@ describe("a member with a wrong external address", function()
     { "tcp with encrypt", "tcp", sealed },
   } do
     local title, transport, stack = unpack(case)
-    it("stays alone over " .. title .. ", and both sides name it", group.seeds(function()
+    it("stays alone over " .. title .. ", and both sides name it #slow", group.seeds(function()
       local g, warnings = group.new { stack = stack, names = { "ann", "bob" } }, {}
       local view = g.ann:view().id
       g:join("cho", { stack = stack, with = { [transport] = { external_addr = "192.0.2.7" } } })

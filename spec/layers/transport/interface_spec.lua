@@ -21,7 +21,7 @@ local function assert_connected(g)
 end
 
 describe("a member whose address changes", function()
-  it("announces the new one and stays in the view", group.seeds(function()
+  it("announces the new one and stays in the view #slow", group.seeds(function()
     local g = group.new {}
     local view, warnings = g.ann:view().id, warnings_of(g.bob)
     g.sim:interface("bob", { address = "10.9.9.9" })
@@ -114,7 +114,7 @@ describe("udp warns once", function()
 end)
 
 describe("NEAP_INTERFACE", function()
-  it("selects the interface of every shipped stack", function()
+  it("selects the interface of every shipped stack #slow", function()
     for _, name in ipairs { "bare", "lan", "lossy", "state", "teaching", "total", "vsync" } do
       local text = build.run(("NEAP_INTERFACE=eth7 %s show %s"):format(build.neap, name))
       assert.matches('interface%s+"?eth7', text)

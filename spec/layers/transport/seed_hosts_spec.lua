@@ -33,7 +33,7 @@ describe("a founder with seeds on other hosts", function()
     { "no encrypt layer", "secure_tcp", {} },
     { "an encrypt layer that the group lacks", "tcp", { stack = "secure_tcp" } },
   } do
-    it("warns once if it has " .. case[1], function()
+    it("warns once if it has " .. case[1] .. " #slow", function()
       start_ann(case[2])
       local bob = start_bob("ann", case[3])
       sim:run "2min"

@@ -8,7 +8,7 @@ local neap = require "neap"
 
 describe("an overloaded link", function()
   for _, mode in ipairs { "ack", "nak" } do
-    it("delivers every accepted unicast, in " .. mode .. " mode", function()
+    it("delivers every accepted unicast, in " .. mode .. " mode #slow", function()
       group.each_seed(20, function(seed)
         local g = group.new { names = { "ann", "bob" }, seed = seed, capacity = "1MB",
           with = { unicast = { retransmission = mode, window_bytes = "200KB" } } }

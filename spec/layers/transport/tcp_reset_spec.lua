@@ -21,7 +21,7 @@ local function flood(options, send_options)
 end
 
 describe("a reset of the connections of a busy sender", function()
-  it("excludes nobody, although the response waits behind data on a slow link", function()
+  it("excludes nobody, although the response waits behind data on a slow link #slow", function()
     for _, capacity in ipairs { "20kB", "40kB" } do
       local g = group.new { stack = "tcp", names = { "ann", "bob" } }
       g.sim:set { capacity = capacity, middlebox = "proxy" } -- This also raises a suspicion.
@@ -92,7 +92,7 @@ describe("a reset of the connections of a busy sender", function()
   for _, gap_delay in ipairs { "1ms", "tick" } do
     for _, mode in ipairs { "nak", "ack" } do
       local name = "repeats no repair that is still queued, in %s mode with gap_delay = %s"
-      it(name:format(mode, gap_delay), function()
+      it(name:format(mode, gap_delay) .. " #slow", function()
         local g = group.new { stack = "tcp", names = { "ann", "bob", "cho" },
           with = { nakack = { gap_delay = gap_delay, retransmission = mode } } }
         g.sim:set { capacity = "125kB" }
@@ -113,7 +113,7 @@ describe("a reset of the connections of a busy sender", function()
 end)
 
 describe("a stack without views", function()
-  it("replaces the connections that a proxy has forgotten", function()
+  it("replaces the connections that a proxy has forgotten #slow", function()
     local names, members = { "ann", "bob", "cho" }, {}
     local stack = neap.stack(function(s)
       return s.extend("raft", { s.over_tcp {}, s.raft { voters = "ann,bob,cho" },

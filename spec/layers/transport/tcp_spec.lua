@@ -68,7 +68,7 @@ local function assert_received(g, name, count, size)
 end
 
 describe("tcp", function()
-  it("uses one connection per pair, and settles", with_group(THREE, {}, function(g)
+  it("uses one connection per pair, and settles #slow", with_group(THREE, {}, function(g)
     g:run "5s"
     flood(g, "ann", 100, 1000)
     g.sim:settle()
@@ -371,7 +371,7 @@ describe("tcp after an outage", function()
   end))
 
   for _, limit in ipairs { "1040B", "1272B", "1420B" } do
-    it("continues with small segments to a member whose paths end at " .. limit,
+    it("continues with small segments to a member whose paths end at " .. limit .. " #slow",
       with_group(THREE, {}, function(g)
         g:run("3s").sim:set { mtu = "1472B" }
         for _, name in ipairs(TWO) do g.sim:set { from = name, to = "cho", black_hole = limit } end
@@ -473,7 +473,7 @@ end
 for _, middlebox in ipairs { "firewall", "proxy" } do
   describe("tcp behind a " .. middlebox, function()
     for kind, stack in pairs { plain = "tcp", encrypted = SEALED } do
-      it("replaces forgotten connections before any suspicion: " .. kind,
+      it("replaces forgotten connections before any suspicion: " .. kind .. " #slow",
         with_group(THREE, { seeds = 2, stack = stack }, function(g)
           g:run("3s").sim:set { middlebox = middlebox }
           forget_all(g, THREE)
@@ -552,7 +552,8 @@ describe("tcp on a link of 1 Mbit/s", function()
     assert.equal(0, g:total("nakack", "xmit_rsps_sent") + g:total("unicast", "xmit_rsps_sent"))
   end
 
-  it("sends a unicast that exceeds send_queue once", with_group(TWO, { seeds = 1 }, function(g)
+  it("sends a unicast that exceeds send_queue once #slow",
+    with_group(TWO, { seeds = 1 }, function(g)
     g.sim:set { capacity = "125kB" }
     flood(g, "ann", 1, 12e6, "bob")
     assert_sent_once(g, 12e6, 110)
@@ -578,7 +579,7 @@ describe("tcp on a link of 1 Mbit/s", function()
     end
   end
 
-  it("repeats no queued multicast that a stability round has overtaken",
+  it("repeats no queued multicast that a stability round has overtaken #slow",
     with_group(THREE, { seeds = 1 }, function(g)
       g.sim:set { from = "cho", to = "bob", capacity = "100kB" }
       flood(g, "cho", 1, 6e6)
@@ -624,7 +625,7 @@ describe("tcp with 100 silent hosts as seeds", function()
     g:close()
   end)
 
-  it("reaches a distant one in the end", function()
+  it("reaches a distant one in the end #slow", function()
     local g = new_group("150ms", 50):form { "bob" }
     g:wait(TWO, 60e9)
     g:close()
@@ -647,7 +648,7 @@ describe("a tcp connection that is identified by a relayed packet", function()
       assert.equal("", impostor:input())
     end))
 
-  it("is closed if the member keeps using its own", with_group(TWO, {}, function(g)
+  it("is closed if the member keeps using its own #slow", with_group(TWO, {}, function(g)
     local eve = tcp_peer.new(g:run("3s").sim, "eve")
     local impostor = eve:connect(ANN, greeting(BOB) .. multicast "hi")
     flood(g, "ann", 10, 1000)
@@ -812,7 +813,7 @@ describe("the simulator's tools over tcp", function()
     assert.same({ "c", "c", "a" }, g:run("1s").bodies.bob)
   end))
 
-  it("show frames in a ladder and in a capture", function()
+  it("show frames in a ladder and in a capture #slow", function()
     local path = build.write("tcp.pcapng", "")
     local sim = neap.sim { log = 1000 }
     sim:capture(path)

@@ -23,7 +23,8 @@ local function send_mid_connection(fay, to, seqno)
 end
 
 describe("unicast with a JGroups member", function()
-  it("requests the first seqno five times, then drops and counts the early message", function()
+  it("requests the first seqno five times, then drops and counts the early message #slow",
+    function()
     local g, fay = new_mixed_group()
     local unicast = g.bob.stack.unicast
     send_mid_connection(fay, g.bob.address, 5)

@@ -63,7 +63,7 @@ end
 
 describe("unicast resynchronization (JGRP-1875)", function()
   each_variant(function(sync, mode)
-    it(("ignores an ack from before the window was lost, with %s sync in %s mode"):format(
+    it(("ignores an ack from before the window was lost, with %s sync in %s mode #slow"):format(
       sync, mode), function()
       group.each_seed(SEEDS, function(seed)
         local g = new_group(sync, mode, seed)
@@ -113,7 +113,7 @@ describe("unicast resynchronization (JGRP-1875)", function()
       assert_drained(g)
     end))
 
-    it(("sends one request for 1000 messages in flight, with %s sync in %s mode"):format(
+    it(("sends one request for 1000 messages in flight, with %s sync in %s mode #slow"):format(
       sync, mode), group.seeds(function()
       local g = new_group(sync, mode)
       g.bob.stack.unicast:drop_receiver "ann"

@@ -95,7 +95,7 @@ describe("unicast with fixed members", function()
     assert.same({}, warnings)
   end)
 
-  it("loses nothing in a long partition", function()
+  it("loses nothing in a long partition #slow", function()
     local ann, bob = join "ann", join "bob"
     sim:run "100ms"
     sim:partition({ "ann" }, { "bob" })
@@ -212,7 +212,7 @@ describe("unicast with fixed members", function()
     end
 
     for _, size in ipairs { 100, 1000 } do
-      it("paces messages of " .. size .. " bytes on a slow path", function()
+      it("paces messages of " .. size .. " bytes on a slow path #slow", function()
         sim:close()
         sim = neap.sim { seed = 1, mtu = "1472B", capacity = "1MB", queue = "64kB" }
         local ann, bob = start()
@@ -288,7 +288,7 @@ describe("unicast with fixed members", function()
     assert.equal(0, ann.stack.unicast.resets)
   end)
 
-  it("frees the state of old incarnations", function()
+  it("frees the state of old incarnations #slow", function()
     local ann = join "ann"
     for _ = 1, 30 do
       local bob = join "bob"

@@ -11,7 +11,8 @@ local FIRST_SEQNOS = { "2147483638", "4294967286", "9007199254740982", "92233720
 describe("unicast near integer limits", function()
   for _, mode in ipairs { "ack", "nak" } do
     for _, first in ipairs(FIRST_SEQNOS) do
-      it(("delivers, retransmits and purges starting at seqno %s, in %s mode"):format(first, mode),
+      it(("delivers, retransmits and purges starting at seqno %s, in %s mode #slow")
+        :format(first, mode),
         function()
           group.each_seed(20, function(seed)
             local g = pair.new { seed = seed, loss = 0.1, with = { unicast = {

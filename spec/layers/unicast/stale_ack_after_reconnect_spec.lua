@@ -75,7 +75,8 @@ describe("a unicast connection with a delayed ack", function()
     for _, mode in ipairs { "ack", "nak" } do
       local variant = (", with %s sync in %s mode"):format(sync, mode)
 
-      it("redelivers from 1 if the resync request overtakes the ack" .. variant, function()
+      it("redelivers from 1 if the resync request overtakes the ack" .. variant .. " #slow",
+        function()
         group.each_seed(20, function(seed)
           local g = new_group(seed, sync, mode)
           run_scenario(g, sync, mode, "60ms", "1us")
@@ -84,7 +85,7 @@ describe("a unicast connection with a delayed ack", function()
         end)
       end)
 
-      it("delivers no duplicates after a mere view change" .. variant, function()
+      it("delivers no duplicates after a mere view change" .. variant .. " #slow", function()
         group.each_seed(20, function(seed)
           for _, ack_delay in ipairs { "35ms", "200ms" } do
             run_view_change(new_group(seed, sync, mode), mode, ack_delay)

@@ -77,7 +77,7 @@ for _, method in ipairs(METHODS) do
       assert.is_true(dropped > 0)
     end)
 
-    it("sends one request per sync_min_interval regardless of traffic",
+    it("sends one request per sync_min_interval regardless of traffic #slow",
       group.modes(function()
       local g = new_group(method, { with = { unicast = { sync_min_interval = "500ms" } } })
       send(g, "ann", "bob", 1, 3)

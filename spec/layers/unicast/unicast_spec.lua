@@ -10,7 +10,7 @@ local assert_drained, await_count = unicast_pair.assert_drained, unicast_pair.aw
 local ONE_TO_TEN = group.sequence(10)
 
 describe("unicast", function()
-  it("delivers exactly once and in order despite loss, duplication and reordering", function()
+  it("delivers exactly once and in order despite loss, duplication and reordering #slow", function()
     group.each_seed(20, function(seed)
       local g = pair { seed = seed, names = { "ann", "bob", "cho" }, loss = 0.2, duplicate = 0.1,
         reorder = 0.2, jitter = "2ms" }

@@ -16,7 +16,7 @@ describe("the check of a release's programs #once", function()
 
   teardown(function() build.run("rm -r " .. dir) end)
 
-  it("fails if a valid stack file cannot share a group with today's", function()
+  it("fails if a valid stack file cannot share a group with today's #slow", function()
     local job = jobs["the release's stack files"]
     for base, can_share in pairs { lan = true, state = false } do
       local text = ("return extend(%q, {})"):format(fs.absolute("stacks/" .. base .. ".lua"))

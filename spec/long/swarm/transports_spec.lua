@@ -7,7 +7,7 @@ local transports = require "long.swarm.transports"
 
 for _, stacks in ipairs { "tcp", "secure" } do
   describe("the swarm on " .. stacks, function()
-    it("upholds all guarantees", function()
+    it("upholds all guarantees #slow", function()
       seeds.each(20, function(seed)
         local failure, plan = swarm.try(seed, false, transports[stacks .. "_plan"])
         assert(not failure,

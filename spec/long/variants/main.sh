@@ -1,5 +1,5 @@
 #!/bin/sh
-# Copies the central layers with an installed Neap, and runs their quick specs and their generated
+# Copies the central layers with an installed Neap, and runs their specs and their generated
 # tests against the unchanged variants: sh spec/long/variants/main.sh BUILD JOBS
 
 set -eu

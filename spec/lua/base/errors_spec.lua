@@ -123,7 +123,7 @@ describe("diagnostics", function()
     has(warning_of("down", function(self, m) self:pass_down(m) end), "in batch:each()")
   end)
 
-  it("list the valid names when none is similar", function()
+  it("list the valid names when none is similar #slow", function()
     local sim, ann = single_member()
     fails("expected one of: message batch view", ann.on, ann, "receive", print)
     fails("one of: metadata name on stack with", sim.join, sim, "g", { on_message = print })

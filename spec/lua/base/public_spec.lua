@@ -280,7 +280,7 @@ describe("every public function", function()
     fails(hint, g.sim.follow, g.sim, { from = "bobb", seqno = 1 })
   end)
 
-  it("logs a fault's member that is still unknown when time has passed", function()
+  it("logs a fault's member that is still unknown when time has passed #slow", function()
     local script = build.write("unknown_member.lua", [[
       local sim = require("neap").sim()
       sim:partition({ "ann" }, { "bobb" })
@@ -312,7 +312,7 @@ describe("every REPL command", function()
     assert.is_true(t:failed(), input)
   end
 
-  it("rejects a surplus argument and an assignment", function()
+  it("rejects a surplus argument and an assignment #slow", function()
     assert.is_true(#paths > 60)
     for _, path in ipairs(paths) do
       if not VARIADIC[path] then rejects(path .. "(nil, nil, nil, nil, 1)", "surplus argument") end
@@ -330,7 +330,7 @@ describe("every REPL command", function()
     rejects("packet_buffer(false)", "only a live group")
   end)
 
-  it("fails for a table with an unknown option", function()
+  it("fails for a table with an unknown option #slow", function()
     local accepted = {}
     for _, path in ipairs(paths) do
       local output = t:eval(path .. " { bogus = 1 }")

@@ -109,7 +109,7 @@ describe("serialize", function()
     assert.equal(30, select(2, text:gsub("s%d+:[%d.]+i%d+;", ""))) -- The entries are intact.
   end)
 
-  it("converts numbers exactly like string.format and tonumber", function()
+  it("converts numbers exactly like string.format and tonumber #slow", function()
     local r, pun = random.new(3), ffi.new "union { double number; uint32_t halves[2]; }"
     for index = 1, 30000 do
       pun.halves[0], pun.halves[1] = r:below(2 ^ 32), r:below(0x7ff00000) -- Not NaN.
@@ -158,7 +158,8 @@ describe("serialize", function()
     assert(rejected > 500 and rejected < 1950, rejected)
   end
 
-  it("stays within bounds on truncated or corrupted input", function() seeds.each(20, fuzz) end)
+  it("stays within bounds on truncated or corrupted input #slow",
+    function() seeds.each(20, fuzz) end)
 
   it("skips entries without a value, each of which could rehash the table", function()
     local parts = {}

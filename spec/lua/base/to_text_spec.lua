@@ -42,7 +42,7 @@ describe("the text of a number", function()
   end)
 
   for seed = 1, seeds.count(3) do
-    it("reads back from JSON and from errors, seed " .. seed, function()
+    it("reads back from JSON and from errors, seed " .. seed .. " #slow", function()
       for _, number in ipairs(numbers(seed, 3000)) do
         assert_reads_back(number, to_text(number))
         assert_reads_back(number, json.encode(number))

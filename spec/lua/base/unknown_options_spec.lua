@@ -147,7 +147,7 @@ describe("an unknown option", function()
   after_each(function() sim = sim and sim:close() and nil end)
 
   for _, name in ipairs(keys.sorted(CALLS)) do
-    it("is rejected by " .. name, function()
+    it("is rejected by " .. name .. " #slow", function()
       local ok, problem
       sim = neap.sim { log = 10 }
       sim:spawn(function()

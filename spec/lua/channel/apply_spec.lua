@@ -64,7 +64,7 @@ after_each(function()
 end)
 
 describe("stack:diff", function()
-  it("lists each change and when it takes effect, and makes none", function()
+  it("lists each change and when it takes effect, and makes none #slow", function()
     local g = alone(write("old.lua", "lan", 'mfc { max_credits = "8MB" }'))
     local diff = g.ann.stack:diff(write("new.lua", "lan", [[stable { interval = "5000ms" },
       udp { ip_ttl = 3 }, rsvp { timeout = "10000ms" }, before("udp", discard { up = 0.1 })]]))
@@ -83,7 +83,7 @@ describe("stack:apply", function()
   local MIXED = [[stable { interval = "5s" }, nakack { retransmission = "ack" },
     before("udp", discard { up = 0.01 }), before("udp", delay { up = "1ms" }), remove "barrier",]]
 
-  it("stays one step if a local change comes before its flush", function()
+  it("stays one step if a local change comes before its flush #slow", function()
     local g = group.new { stack = "vsync" }
     g.ann:on("block", function() g.ann.gms.leave_timeout = "3s" end)
     local file = write("new.lua", "vsync",
@@ -97,7 +97,7 @@ describe("stack:apply", function()
     g:close()
   end)
 
-  it("changes parameters and layers of one member in one undoable step", function()
+  it("changes parameters and layers of one member in one undoable step #slow", function()
     local g = group.new { stack = "state" }
     local before, file = running(g.ann), write("new.lua", "state", MIXED)
     assert.equal(5, #select(2, assert(call(g, "ann", "apply", file))))
@@ -158,7 +158,7 @@ describe("stack:apply", function()
     assert.matches(" stable.interval stays 5s at dee$", tostring(dee.stack:journal()))
   end)
 
-  it("changes named members only, until the parameter is set for all", function()
+  it("changes named members only, until the parameter is set for all #slow", function()
     local g, file = group.new {}, write("new.lua", "lan", 'stable { interval = "5s" }')
     local _, entry = assert(call(g, "ann", "apply", file, { members = { "bob", g.cho } }))
     assert.matches("stable.interval = 5s at bob cho", tostring(entry))
@@ -178,7 +178,7 @@ describe("stack:apply", function()
       call(g, "ann", "apply", file, { members = { "bo" } }))
   end)
 
-  it("leaves each member its values from env, even computed ones, and from `with`", function()
+  it("leaves each member its values from env, even computed ones, and from `with` #slow", function()
     local OWN = [[rsvp { timeout = tonumber(env "APPLY_SPEC") * 2 .. "s" },
       udp { ip_ttl = env "APPLY_SPEC" },]]
     local g = group.empty { stack = write("old.lua", "lan", OWN) }
@@ -193,7 +193,7 @@ describe("stack:apply", function()
       each(g, "gms", "join_timeout"), each(g, "stable", "interval"), g.ann.settings.entries })
   end)
 
-  it("leaves a member a value that the file sets only if a variable is set", function()
+  it("leaves a member a value that the file sets only if a variable is set #slow", function()
     local OWN = 'mfc { max_credits = env("APPLY_SPEC", "") ~= "" and "8MB" or nil },'
     local g = group.empty { stack = write("old.lua", "lan", OWN) }:form { "ann" }
     ffi.C.setenv("APPLY_SPEC", "1", 1)
@@ -220,7 +220,8 @@ describe("stack:apply", function()
       '(function() local n = env "APPLY_SPEC" '
         .. 'return { gms { max_join_attempts = n }, rsvp { timeout = n .. "s" } } end)()',
   } do
-    it(("leaves alone and lists a parameter that the file takes from %s"):format(title), function()
+    it(("leaves alone and lists a parameter that the file takes from %s #slow"):format(title),
+      function()
       local g = group.new { names = { "ann", "bob" } }
       ffi.C.setenv("APPLY_SPEC", "4", 1)
       local file = write("new.lua", "lan", code .. ', stable { interval = "5s" }')
@@ -235,7 +236,8 @@ describe("stack:apply", function()
     end)
   end
 
-  it("leaves a member a value that it has from its environment, joined with or applied", function()
+  it("leaves a member a value that it has from its environment, joined with or applied #slow",
+    function()
     local own = write("own.lua", "lan", 'rsvp { timeout = env "APPLY_SPEC" }')
     ffi.C.setenv("APPLY_SPEC", "4s", 1)
     local g = alone("lan"):join("bob", { stack = own }):run "2s"
@@ -249,7 +251,8 @@ describe("stack:apply", function()
     end
   end)
 
-  it("refuses to change layers if the file, or one that it extends, reads a variable", function()
+  it("refuses to change layers if the file, or one that it extends, reads a variable #slow",
+    function()
     local g = group.synchronous { "ann", "bob" }
     write("base.lua", "vsync", 'env("APPLY_SPEC", "") == "" and before("flush", sequencer {})')
     for _, file in ipairs { dir .. "/base.lua", write("new.lua", "./base.lua", "") } do
@@ -578,7 +581,7 @@ return extend("lan", {
     assert(status == 0, output)
   end)
 
-  it("keeps the text and permissions of the original when it overwrites that", function()
+  it("keeps the text and permissions of the original when it overwrites that #slow", function()
     local path = write("old.lua", "lan", 'rsvp { timeout = env("APPLY_SPEC", "3s") }, -- Mine.')
     build.run("chmod 640 " .. path)
     local g = alone(path)

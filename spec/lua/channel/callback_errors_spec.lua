@@ -27,7 +27,8 @@ describe("a channel with a failing callback", function()
   for _, kind in ipairs(ERROR_KINDS) do
     local name, fail, text = unpack(kind)
 
-    it("delivers the other 99 messages when the 50th callback raises " .. name, function()
+    it("delivers the other 99 messages when the 50th callback raises " .. name .. " #slow",
+      function()
       local m, sim = group.together()
       local delivered, errors = 0, {}
       m.bob:on("message", function(msg)
@@ -46,7 +47,8 @@ describe("a channel with a failing callback", function()
     end)
   end
 
-  it("reports each stack overflow as such, whatever the frame size and in compiled code", function()
+  it("reports each stack overflow as such, whatever the frame size and in compiled code #slow",
+    function()
     local m, sim = group.together()
     local errors = {}
     m.bob:on("message", function(msg)

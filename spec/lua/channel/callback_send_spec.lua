@@ -52,14 +52,14 @@ describe("a message callback that sends into a full window", function()
     end)
   end
 
-  it("queues if the window waits for the callback itself", function()
+  it("queues if the window waits for the callback itself #slow", function()
     for _, name in ipairs(g.names) do receive(name, burst(name, 300)) end
     g.bob:send("go", { to = "bob" })
     g:run "5s"
     assert.same({ ann = 300, bob = 300, cho = 300 }, counts)
   end)
 
-  it("queues if two members wait for each other", function()
+  it("queues if two members wait for each other #slow", function()
     receive("ann", burst("ann", 300, "bob"))
     receive("bob", burst("bob", 300, "ann"))
     g.ann:send("go", { to = "bob" })

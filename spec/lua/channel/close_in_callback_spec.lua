@@ -70,7 +70,7 @@ local CONTEXTS = {
 describe("a channel shut down from its own callback", function()
   for _, context in ipairs(CONTEXTS) do
     for _, shutdown in ipairs(SHUTDOWNS) do
-      it(("%s in %s"):format(shutdown[1], context[1]), function()
+      it(("%s in %s #slow"):format(shutdown[1], context[1]), function()
         local m, sim = group.together { names = NAMES, seed = 5 }
         context[2](sim, m, shutdown[2])
         assert.is_false(m.bob:is_open())

@@ -57,7 +57,8 @@ describe("a send option", function()
     end)
 
     if option.field then
-      it(("reaches C in a send, a batch, a queued send and a replay (%s)"):format(name), function()
+      it(("reaches C in a send, a batch, a queued send and a replay (%s) #slow"):format(name),
+        function()
         local sends, replayed
         local text = record("vsync", function(sim, ann)
           sends = watch_sends(sim)

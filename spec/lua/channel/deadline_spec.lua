@@ -31,7 +31,8 @@ describe("on a slow link,", function()
   end
 
   for _, case in ipairs { { 1, 1000 }, { 8, 1000 }, { 2, 12000 } } do
-    it(("flush_sent behind %d MB fails at its deadline of %d ms"):format(unpack(case)), function()
+    it(("flush_sent behind %d MB fails at its deadline of %d ms #slow"):format(unpack(case)),
+      function()
       form "lan"
       send_large(case[1])
       assert.same({ "bob" }, time_out("flush_sent", case[2]).missing)

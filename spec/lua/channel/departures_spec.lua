@@ -60,7 +60,8 @@ describe("the result of a synchronous send", function()
     for obstacle, block in pairs(OBSTACLES) do
       local has_flush = stack == "vsync" or stack == "total"
       for call, run in pairs((has_flush or obstacle ~= "a flush") and CALLS or {}) do
-        it(("lists those that left during a wait for %s (%s, %s)"):format(obstacle, stack, call),
+        it(("lists those that left during a wait for %s (%s, %s) #slow")
+          :format(obstacle, stack, call),
           function()
             local m, sim = new_group(stack)
             sim:partition({ "ann" }, { "bob", "cho" })

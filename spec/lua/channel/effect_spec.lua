@@ -29,7 +29,7 @@ describe("stack:effect", function()
     end
   end
 
-  it("shows a switch to ack mode at the sender and at a receiver", function()
+  it("shows a switch to ack mode at the sender and at a receiver #slow", function()
     g = group.new { latency = "1ms" }
     load(3)
     g:call(function()
@@ -53,7 +53,7 @@ describe("stack:effect", function()
       tostring(ann))
   end)
 
-  it("marks the changes that are within the noise", function()
+  it("marks the changes that are within the noise #slow", function()
     g = group.new { latency = "1ms" }
     g.sim:set { loss = 0.05 }
     load(4)

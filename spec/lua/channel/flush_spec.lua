@@ -51,7 +51,7 @@ for _, stack in ipairs { "vsync", "total" } do
     end))
 
     for _, source in ipairs { "a coroutine", "a callback" } do
-      it(("begins a flush although the sends of %s wait for a paused member"):format(source),
+      it(("begins a flush although the sends of %s wait for a paused member #slow"):format(source),
         function()
           local g = new_group { with = { nakack = { window_messages = 16 } } }
           local function send_many() for n = 1, 100 do g.bob:send(n) end end

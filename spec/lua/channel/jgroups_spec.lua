@@ -23,7 +23,7 @@ local function delivered(type, body)
 end
 
 describe("the payload of a Java object", function()
-  it("is the content of a byte array or string", function()
+  it("is the content of a byte array or string #slow", function()
     assert.same({ "abc", 3 }, delivered("object", WRAPPED .. "\18\0\0\0\3abc"))
     assert.same({ "", 0 }, delivered("object", WRAPPED .. "\18\0\0\0\0"))
     assert.same({ "abc", 3 }, delivered("object", WRAPPED .. "\17\1\0\0\0\3abc"))

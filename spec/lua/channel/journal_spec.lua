@@ -129,7 +129,7 @@ describe("the journal", function()
     assert.equal("the trial has ended", records[#records].text)
   end)
 
-  it("keeps 256 whole changes of several parameters", function()
+  it("keeps 256 whole changes of several parameters #slow", function()
     start()
     for n = 1, 257 do
       local time = n + 10 .. "s"

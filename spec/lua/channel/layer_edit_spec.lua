@@ -480,7 +480,8 @@ describe("changing layers during a state transfer", function()
     end)
   end)
 
-  it("aborts the transfer, and loses or repeats nothing, if one is the closed barrier", function()
+  it("aborts the transfer, and loses or repeats nothing, if one is the closed barrier #slow",
+    function()
     local aborts
     local result = transfer(3, "barrier", function(members)
       local bob = members.bob

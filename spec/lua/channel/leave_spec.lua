@@ -183,7 +183,8 @@ describe("an exclusion with unconfirmed messages", function()
   end)
 
   for _, to in ipairs { "cho", false } do
-    it(("is reported if a handler sends to %s during its flush"):format(to or "all"), function()
+    it(("is reported if a handler sends to %s during its flush #slow"):format(to or "all"),
+      function()
       local g = group.new { stack = "vsync" }
       g.bob:on("message", function()
         g:kill "cho"

@@ -43,7 +43,8 @@ local function log_of(g) return table.concat(g.log, " ") end
 
 describe("ordered delivery", function()
   for _, guarantee in ipairs { "ordered", "causal", "total", "sync" } do
-    it("makes senders and views wait for a callback if a layer provides " .. guarantee, function()
+    it("makes senders and views wait for a callback if a layer provides " .. guarantee .. " #slow",
+      function()
       local g = new_group(sleeps_at("1", "5s"),
         { stack = guarantee == "ordered" and ORDERED or stack_with(guarantee) })
       send(g, "ann", "1")
@@ -220,7 +221,7 @@ describe("ordered delivery", function()
     for n = 1, sent do assert.equal(n .. padding, g.bodies.bob[n + 1]) end
   end)
 
-  it("is replayed from a recording", function()
+  it("is replayed from a recording #slow", function()
     local path = os.tmpname()
     finally(function() os.remove(path) end)
     local sim = neap.sim { seed = 1, latency = "1ms", loss = 0.05, record = path }

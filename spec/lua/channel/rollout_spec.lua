@@ -81,7 +81,7 @@ after_each(function()
 end)
 
 describe("a value that the group has applied from a file", function()
-  it("gives way to a newer file, one restart at a time", function()
+  it("gives way to a newer file, one restart at a time #slow", function()
     group.each_seed(3, function(seed)
       local g = start(with_interval "20s", { seed = seed, loss = 0.05 })
       assert(call(g, "ann", "apply", with_interval "1s", ALL))
@@ -98,7 +98,7 @@ describe("a value that the group has applied from a file", function()
     end)
   end)
 
-  it("overrides each file that it has superseded, however that is saved", function()
+  it("overrides each file that it has superseded, however that is saved #slow", function()
     local g = start(with_interval "20s")
     for _, interval in ipairs { "1s", "2s", "4s" } do
       assert(call(g, "ann", "apply", with_interval(interval), ALL))
@@ -113,7 +113,7 @@ describe("a value that the group has applied from a file", function()
     assert.equal(1, #g.ann.settings:group().files)
   end)
 
-  it("overrides every file while the group has no list of files", function()
+  it("overrides every file while the group has no list of files #slow", function()
     local g = start(with_interval "20s")
     local plan = reconfig.plan(g.ann, "stable", "interval", { origin = "file", text = "1s" })
     assert(g:call(function() return reconfig.apply_step(g.ann, { plan }, ALL) end))
@@ -135,7 +135,7 @@ describe("a value that the group has applied from a file", function()
     assert.equal("20s 20s 20s", intervals(g))
   end)
 
-  it("ends once restarts have replaced its file, and the next is applied", function()
+  it("ends once restarts have replaced its file, and the next is applied #slow", function()
     local function file(body) return write_stack(body or 'stable { interval = "1s" }') end
     local NEWER = 'stable { interval = env("ROLLOUT_SPEC", "3s") }, fd_all { timeout = "%ds" }'
     local g = start(with_interval "20s")
@@ -148,13 +148,13 @@ describe("a value that the group has applied from a file", function()
     assert.is_true(shows_different_files(g))
   end)
 
-  it("takes no more room in the group settings with each apply", function()
+  it("takes no more room in the group settings with each apply #slow", function()
     local g = start(with_interval "20s")
     for count = 1, 60 do assert(call(g, "ann", "apply", with_interval(count .. "s"), ALL)) end
     assert.same({ 1, 1 }, { g.ann.settings.entries, #g.ann.settings:group().files })
   end)
 
-  it("reaches members that run different files, and an undo restores those", function()
+  it("reaches members that run different files, and an undo restores those #slow", function()
     local g = start(with_interval "20s")
     assert(call(g, "ann", "apply", with_interval "1s", ALL))
     restart(g, "bob", with_interval "3s")
@@ -177,7 +177,7 @@ describe("a value that the group has applied from a file", function()
     assert.equal("20s 3s 20s", intervals(g))
   end)
 
-  it("follows the same rule in a layer that the file has added", function()
+  it("follows the same rule in a layer that the file has added #slow", function()
     write_layer("rolled", HEADER)
     local function with_level(level)
       return write_stack(('before("flush", rolled { level = %d })'):format(level), "vsync")
@@ -192,7 +192,7 @@ describe("a value that the group has applied from a file", function()
       "the group would add the layer rolled again")
   end)
 
-  it("is replayed from a recording", function()
+  it("is replayed from a recording #slow", function()
     local sim = neap.sim { record = true }
     local function join(name, interval)
       local channel = sim:join("g", { name = name, stack = with_interval(interval) })
@@ -238,7 +238,7 @@ describe("the digest of a stack file", function()
 end)
 
 describe("a dry run", function()
-  it("passes the votes without changing anything", function()
+  it("passes the votes without changing anything #slow", function()
     group.each_seed(3, function(seed)
       local g = start("lan", { seed = seed, loss = 0.1 })
       for _, name in ipairs(g.names) do
@@ -286,7 +286,7 @@ describe("a dry run", function()
     assert.same({ "timeout", { "cho" } }, { outcome[2], outcome[3].missing })
   end)
 
-  it("says what keeps restarts from rolling a file out", function()
+  it("says what keeps restarts from rolling a file out #slow", function()
     local g = start(with_interval "20s")
     local function obstacles(path)
       return table.concat(call(g, "ann", "diff", path, ALL).restart_obstacles, "; ")
@@ -315,7 +315,7 @@ describe("stack:apply", function()
   -- Modules stay loaded, so each case has its own.
   local function module_name(stem) return stem .. "_" .. dir:match "%w+$" end
 
-  it("reads modules again, also indirect ones and the files that they read", function()
+  it("reads modules again, also indirect ones and the files that they read #slow", function()
     local site, common = module_name "site", module_name "common"
     write(common .. ".lua", 'return "5s"')
     write(site .. ".lua", ("return { interval = require %q, max_bytes = io.open(%q):read '*a' }")
@@ -333,7 +333,7 @@ describe("stack:apply", function()
     has(select(2, pcall(g.ann.stack.apply, g.ann.stack, path)), common .. ".lua:1:")
   end)
 
-  it("reads a module of a computed name, and one that has failed before", function()
+  it("reads a module of a computed name, and one that has failed before #slow", function()
     local site, inner, late = module_name "site", module_name "inner", module_name "late"
     write(inner .. ".lua", 'module(...); interval = "5s"')
     write(site .. ".lua", ("return require(%q .. %q).interval")
@@ -371,7 +371,7 @@ describe("stack:apply", function()
     assert.equal("no changes", tostring(start(path).ann.stack:diff(path)))
   end)
 
-  it("names the edited code of a running layer, until that is reloaded", function()
+  it("names the edited code of a running layer, until that is reloaded #slow", function()
     write_layer "rolled"
     local path = write_stack 'before("udp", rolled {})'
     local g = start(path)
@@ -387,7 +387,7 @@ describe("stack:apply", function()
     assert.equal("no changes", tostring(g.ann.stack:diff(path)))
   end)
 
-  it("reloads the key file at its own member, and names one that it cannot load", function()
+  it("reloads the key file at its own member, and names one that it cannot load #slow", function()
     local path = write_stack(("encrypted { key_file = %q }"):format(key_file.write(1, 1)))
     local g = start(path)
     key_file.write(1, 2)
@@ -409,7 +409,7 @@ describe("stack:show", function()
       channel.stack:show().stable.interval.source
   end
 
-  it("credits a line only while it says that value", function()
+  it("credits a line only while it says that value #slow", function()
     local g = start(with_interval "20s")
     assert.same({ "app.lua:2", "app.lua:2" }, { credit(g.bob) })
     with_interval "1s"

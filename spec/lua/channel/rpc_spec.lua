@@ -398,7 +398,7 @@ describe("calls on a shipped stack", function()
   local function echo(body) return body end
 
   for _, stack in ipairs { "lan", "tcp", "total" } do
-    it(("carry requests and replies of any size (%s)"):format(stack), function()
+    it(("carry requests and replies of any size (%s) #slow"):format(stack), function()
       local g = group.new { stack = stack }
       for _, name in ipairs(g.names) do g[name]:serve(nil, echo) end
       local limit = g.ann.frag.effective_frag_size.number

@@ -34,7 +34,8 @@ for _, setting in ipairs { "state applied", "state barrier", "total flush", "tcp
 
   describe("calls during a state transfer: " .. setting, function()
     for _, slow in ipairs { "ann", "cho" } do
-      it("take effect once if they overlap, and are slower at " .. slow, group.seeds(function()
+      it("take effect once if they overlap, and are slower at " .. slow .. " #slow",
+        group.seeds(function()
         local g, ended = replicas(stack, mode), 0
         g.delays[slow] = "300ms"
         for id = 1, 30 do
@@ -50,7 +51,7 @@ for _, setting in ipairs { "state applied", "state barrier", "total flush", "tcp
         assert.same({ 30, g.lists.bob, g.lists.bob }, { ended, g.lists.ann, g.lists.cho })
       end))
 
-      it("name a stuck service, and release the group: " .. slow, function()
+      it("name a stuck service, and release the group: " .. slow .. " #slow", function()
         local g = replicas(stack, mode)
         local cause = ("the service 'add' at %s has not finished"):format(slow)
         g.delays[slow], g[slow].state_transfer.drain_timeout = "1h", "30s"
@@ -71,7 +72,7 @@ for _, setting in ipairs { "state applied", "state barrier", "total flush", "tcp
         g:close()
       end)
 
-      it("let an awaited service make a call at " .. slow, function()
+      it("let an awaited service make a call at " .. slow .. " #slow", function()
         local g, answer = replicas(stack, mode), nil
         g[slow]:serve("nested", function()
           neap.sleep "100ms"

@@ -217,7 +217,7 @@ require "neap.scenario" { "fails", seeds = 1, stack = %q, always = function() en
 
     for _, output in ipairs(OUTPUTS) do
       local title, expected, produce = unpack(output)
-      it("does not appear in " .. title, function()
+      it("does not appear in " .. title .. " #slow", function()
         local text = dump(produce())
         has(text, expected)
         assert_masked(text)
@@ -227,7 +227,7 @@ require "neap.scenario" { "fails", seeds = 1, stack = %q, always = function() en
     for _, value in ipairs { "S3CRET", "S3CRET.x", "x.S3CRET.y", "S3CRET-x", "x-S3CRET", "S3CRET()",
       'S3CRET"x"', '"x" .. S3CRET', "x,S3CRET", "4815162x", '"S3CRET', '"S3CRET\\q"', "x S3CRET",
       '"x"S3CRET"', "x:S3CRET()", "[[S3CRET", "S3CRET!" } do
-      it("does not appear in the error for password = " .. value, function()
+      it("does not appear in the error for password = " .. value .. " #slow", function()
         local text = error_of(neap.stack, write("bad.lua", "pin = 1, password = " .. value))
         has(text, "bad.lua:1: ")
         if not value:find "^%[" then has(text, "password") end
@@ -235,7 +235,7 @@ require "neap.scenario" { "fails", seeds = 1, stack = %q, always = function() en
       end)
     end
 
-    it("does not appear in the error for a value without its parameter", function()
+    it("does not appear in the error for a value without its parameter #slow", function()
       for _, fields in ipairs { '"S3CRET"', "4815162", "S3CRET", "pasword = S3CRET",
         'pasword = "S3CRET${x}"', 'pasword = "S3CRET\\0"', "password = drop.S3CRET",
         'password = env("X", S3CRET)', "password = { S3CRET }", 'password = ("x").S3CRET.y',

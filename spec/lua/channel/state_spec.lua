@@ -29,7 +29,7 @@ describe("get_state", function()
   end
 
   for _, slow in ipairs { "begin", "chunk", "abort" } do
-    it(("resumes delivery only after abort if the %s handler yields"):format(slow), function()
+    it(("resumes delivery only after abort if the %s handler yields #slow"):format(slow), function()
       local g, calls, handlers = state_group.new {}, {}, {}
       for _, part in ipairs { "begin", "chunk", "commit", "abort" } do
         handlers[part] = function()

@@ -144,7 +144,7 @@ describe("a timeout is a deadline", function()
       check_deadlines(g, RAFT_CALLS, g[name])
     end)
 
-    it(("at the replica %s without a majority"):format(name), function()
+    it(("at the replica %s without a majority #slow"):format(name), function()
       local g = replicas.new {}
       replicas.isolate(g, name)
       check_deadlines(g, RAFT_CALLS, g[name])

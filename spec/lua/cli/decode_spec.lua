@@ -202,7 +202,7 @@ describe("neap decode", function()
     return code, table.concat(out)
   end
 
-  it("exits with 0 on success, 1 for a malformed packet and 2 for a usage error", function()
+  it("exits with 0 on success, 1 for a malformed packet and 2 for a usage error #slow", function()
     assert.equal(0, (run(golden.text "udp-types.pcap")))
     assert.equal(0, (run(datagram "no packet")))
     assert.equal(1, (run(datagram(packet("damaged"):sub(1, -2)))))
@@ -296,7 +296,7 @@ describe("hostile captures #once", function()
     assert.same({ "whole" }, timed(bodies, packets))
   end)
 
-  it("have terminal sequences in the names of members and groups", function()
+  it("have terminal sequences in the names of members and groups #slow", function()
     local merge
     for _, header in ipairs(dissect.headers()) do
       if header.name == "merge" then merge = merge or header end

@@ -40,7 +40,7 @@ describe("help", function()
     end
   end)
 
-  it("knows converted attributes, unsupported protocols and messages", function()
+  it("knows converted attributes, unsupported protocols and messages #slow", function()
     has(text "ack_on_delivery", "rsvp.ack_on - ")
     has(text "UDP.mcast_port", "udp.group - ")
     has(text "MFC_NB", "the closest layer is mfc")

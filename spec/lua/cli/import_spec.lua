@@ -50,7 +50,7 @@ local function assert_includes(expected, actual)
 end
 
 describe("neap import #once", function()
-  it("puts rsvp below state_transfer, whichever comes first", function()
+  it("puts rsvp below state_transfer, whichever comes first #slow", function()
     for _, top in ipairs { "<RSVP/><pbcast.STATE_TRANSFER/>", "<pbcast.STATE_TRANSFER/><RSVP/>" } do
       local _, order = parameters(config(UDP, RELIABLE, "<FRAG2/>", top))
       assert.matches("^state_transfer rsvp frag ", order)
@@ -95,7 +95,7 @@ return stack "in" {
     assert.same({ "", 0 }, { messages, code })
   end)
 
-  it("leaves out the attributes that Neap lacks or has as constants", function()
+  it("leaves out the attributes that Neap lacks or has as constants #slow", function()
     local source, messages, code = import(config('<UDP who_has_cache_timeout="1s"/><PING/>',
       '<FD_SOCK2 suspect_msg_interval="1s"/><FD_ALL3/><VERIFY_SUSPECT2 num_msgs="2"/>',
       '<pbcast.NAKACK2 xmit_from_random_member="true"/><UNICAST3/><pbcast.STABLE/>',
@@ -110,7 +110,7 @@ return stack "in" {
     assert.same({ "", 0 }, { messages, code })
   end)
 
-  it("uses the defaults of JGroups, not those of Neap", function()
+  it("uses the defaults of JGroups, not those of Neap #slow", function()
     local layers = parameters(config(UDP, "<FD_ALL3/><NAKACK4/><UNICAST4/><pbcast.GMS/><MFC/>"))
     assert.equal("239.8.8.8:7600", layers.udp.group)
     assert.equal("8s", layers.fd_all.interval)
@@ -119,7 +119,7 @@ return stack "in" {
     assert_includes({ protocol = "UNICAST4", window_messages = "2048" }, layers.unicast)
   end)
 
-  it("uses the defaults of the version that it is given", function()
+  it("uses the defaults of the version that it is given #slow", function()
     local text = config(UDP, "<FD_ALL3/><NAKACK4/><UNICAST4/><pbcast.GMS/><MFC/>")
     for version, expected in pairs { ["5.3.10"] = { "2048", "2min", "0.4", "500ms" },
       ["5.4.13"] = { "2048", "2min", "0.2", "5s" }, ["5.5.0"] = { "16384", "10s", "0.2", "5s" } } do
@@ -129,7 +129,7 @@ return stack "in" {
     end
   end)
 
-  it("reads variables in the syntax of JGroups", function()
+  it("reads variables in the syntax of JGroups #slow", function()
     local text = config('<UDP bind_addr="${BIND:127.0.0.1}" ip_ttl="${TTL}"/><PING/>',
       '<FD_ALL3 timeout="${TIMEOUT:40s}" interval="${INTERVAL:8}s"/><pbcast.NAKACK2/><UNICAST3/>',
       '<pbcast.STABLE max_bytes="${BYTES}" desired_avg_gossip="${GOSSIP}"/><pbcast.GMS/>',
@@ -144,7 +144,7 @@ return stack "in" {
     has(build.run("DELIVERY=yes " .. show), "expected true or false, got 'yes'")
   end)
 
-  it("gives an IPv6 configuration the IPv6 groups of JGroups", function()
+  it("gives an IPv6 configuration the IPv6 groups of JGroups #slow", function()
     assert.equal("[ff0e::8:8:8]:7600", parameters(config '<UDP bind_addr="fd00::1"/>').udp.group)
     assert.equal("[ff0e::5:6:7]:7555",
       parameters(config '<TCP bind_addr="[fd00::1]"/><MPING/>').mping.group)
@@ -152,7 +152,7 @@ return stack "in" {
       config '<UDP bind_addr="fd00::1" mcast_addr="${GROUP}"/>', "GROUP=ff05::9").udp.group)
   end)
 
-  it("refuses a file with an attribute that only old versions have", function()
+  it("refuses a file with an attribute that only old versions have #slow", function()
     for name, element in pairs { ["UDP.max_bundle_size"] = '<UDP max_bundle_size="64K"/>',
       ["TCP.thread_pool.use_fork_join_pool"] = '<TCP thread_pool.use_fork_join_pool="true"/>',
       ["TCPPING.timeout"] = '<TCP/><TCPPING timeout="2000"/>',
@@ -161,7 +161,7 @@ return stack "in" {
     end
   end)
 
-  it("takes the version from --jgroups, and refuses one that cannot be joined", function()
+  it("takes the version from --jgroups, and refuses one that cannot be joined #slow", function()
     assert.equal("5.3.8", parameters(config(UDP), "", "--jgroups 5.3.8.Final").udp.version)
     for _, version in ipairs { "4.2.0", "5.0.0", "5.2.29", "5.3.7", "6.0.0" } do
       assert.same({ "", ("a cluster that runs JGroups %s cannot be joined: Neap can join only "
@@ -173,7 +173,7 @@ return stack "in" {
     assert.equal(2, code)
   end)
 
-  it("recognizes a file for an old version, and suggests no other protocols", function()
+  it("recognizes a file for an old version, and suggests no other protocols #slow", function()
     local function with_schema(schema, ...)
       return (config(UDP, ...):gsub("<config",
         ('%%0 xsi:schemaLocation="urn:org:jgroups %s"'):format(schema)))
@@ -192,7 +192,7 @@ return stack "in" {
       "warning: the file is for JGroups 5.3, but the stack is for 5.5.6")
   end)
 
-  it("reads comments inside tags and other comments, and keeps the line numbers", function()
+  it("reads comments inside tags and other comments, and keeps the line numbers #slow", function()
     local text = config('<!-- a -- b <!-- c\n --> <PING/> -->', '<UDP <!-- ip_ttl="4"\n-->',
       'ip_ttl="7"<!--x-->bind_port="%s"/>')
     local layers, order = parameters(text:format "7000")
@@ -208,7 +208,7 @@ return stack "in" {
       .. "messages of fork channels\n", 0 }, { messages, code })
   end)
 
-  it("selects the older failure detectors, with the defaults of JGroups", function()
+  it("selects the older failure detectors, with the defaults of JGroups #slow", function()
     for _, name in ipairs { "FD_ALL", "FD_ALL2" } do
       local layers = parameters(config(UDP,
         (RELIABLE:gsub("<FD_ALL3/>", "<" .. name .. "/><VERIFY_SUSPECT/>"))))
@@ -230,7 +230,7 @@ return stack "in" {
       "in.xml:3: pbcast.GMS needs failure detection below it: FD_ALL3")
   end)
 
-  it("says that a WildFly subsystem cannot be imported", function()
+  it("says that a WildFly subsystem cannot be imported #slow", function()
     local subsystem = '<subsystem><stack><transport type="UDP"/></stack></subsystem>'
     for _, text in ipairs { subsystem, config("<extension-module/>", subsystem),
       "<server><profile>" .. subsystem .. "</profile></server>" } do
@@ -272,7 +272,7 @@ in.xml:11: com.example.AUDIT is not supported
       "<policy/></pbcast.GMS>", "<MFC_NB/>", "<com.example.AUDIT/>")))
   end)
 
-  it("reports an invalid stack at the lines of the XML file", function()
+  it("reports an invalid stack at the lines of the XML file #slow", function()
     has(errors(config('<UDP ip_ttl="1"', 'mcast_addr="10.0.0.1"/>')), "in.xml:3: udp.group: ")
     has(errors(config('<UDP', 'ip_ttl="300"/>')), "in.xml:3: udp.ip_ttl: ")
     has(errors(config(UDP, "<FRAG2/>", RELIABLE)), "in.xml:3: frag requires 'mcast_reliable'")
@@ -283,7 +283,7 @@ in.xml:11: com.example.AUDIT is not supported
     has(source, [[env("a", "\"..error()..'\n\\") .. env("b")]])
   end)
 
-  it("follows the declared encoding, and ignores a byte order mark and CRLF", function()
+  it("follows the declared encoding, and ignores a byte order mark and CRLF #slow", function()
     local function file(encoding, location)
       return ('<?xml version="1.0" encoding="%s"?>\r\n<config><TCP/>\r\n<FILE_PING location="%s"/>'
         .. "</config>\r\n"):format(encoding, location)
@@ -295,7 +295,7 @@ in.xml:11: com.example.AUDIT is not supported
     end
   end)
 
-  it("refuses malformed XML", function()
+  it("refuses malformed XML #slow", function()
     has(errors "<config>\n<UDP>\n</config>", "in.xml:3: malformed XML: mismatched tag")
     has(errors "<config><UDP/>", "in.xml:1: malformed XML: no element found")
     has(errors "", "in.xml:1: malformed XML: no element found")
@@ -304,7 +304,7 @@ in.xml:11: com.example.AUDIT is not supported
     has(errors "<config/>", "in.xml:1: the configuration has no protocols")
   end)
 
-  it("refuses entities", function()
+  it("refuses entities #slow", function()
     local laughs = { '<!ENTITY e0 "ha">' }
     for n = 1, 30 do laughs[n + 1] = ('<!ENTITY e%d "&e%d;&e%d;">'):format(n, n - 1, n - 1) end
     for _, entities in ipairs { table.concat(laughs), '<!ENTITY e30 SYSTEM "/etc/passwd">' } do
@@ -314,7 +314,7 @@ in.xml:11: com.example.AUDIT is not supported
     has(errors(config '<UDP tos="&e30;"/>'), "in.xml:2: malformed XML: undefined entity")
   end)
 
-  it("reports a file that it cannot read", function()
+  it("reports a file that it cannot read #slow", function()
     for path, expected in pairs { ["none.xml"] = "none.xml: No such file or directory\n",
       spec = "spec: Is a directory\n",
       ["/dev/zero"] = "/dev/zero: too large for a configuration (over 262144 bytes)\n" } do
@@ -322,7 +322,7 @@ in.xml:11: com.example.AUDIT is not supported
     end
   end)
 
-  it("names the package of a missing lxp, which no other command needs", function()
+  it("names the package of a missing lxp, which no other command needs #slow", function()
     local without = ("LUA_CPATH=none %s "):format(build.neap)
     assert.same({ "neap import: cannot load the Lua module lxp; install lua-expat "
       .. "(LuaRocks: luaexpat)\n", 1 }, { build.run(without .. "import a.xml") })

@@ -9,7 +9,8 @@ local luals = require "neap.cli.luals"
 local function has(text, expected) assert.matches(expected, text, 1, true) end
 
 describe("the definitions for editors", function()
-  it("are valid Lua that defines the functions of stack files and every shipped layer", function()
+  it("are valid Lua that defines the functions of stack files and every shipped layer #slow",
+    function()
     local globals = {}
     setfenv(assert(loadstring(luals.built_in())), globals)()
     for name in ("stack extend before after replace remove env find_address plugin over_tcp "
@@ -42,7 +43,8 @@ describe("neap editor", function()
     return build.run(("cd %s && %s editor %s"):format(dir, neap, arguments))
   end
 
-  it("writes settings, and definitions for the layers of a stack that are not Neap's", function()
+  it("writes settings, and definitions for the layers of a stack that are not Neap's #slow",
+    function()
     local stack = fs.real_path "examples/layers/flow-control/stack.lua"
     local output = editor("--stack " .. build.quote(stack))
     assert.equal("wrote .luarc.json\nwrote window.d.lua\n", output)

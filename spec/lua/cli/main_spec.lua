@@ -35,12 +35,12 @@ describe("neap help", function()
       (neap "help nakack.all"))
   end)
 
-  it("marks a query and its results", function()
+  it("marks a query and its results #slow", function()
     assert.matches("Direction: down %(query%)%..* addr +address, result ",
       (neap "help get_physical_addr"))
   end)
 
-  it("describes a hidden parameter only when asked for it", function()
+  it("describes a hidden parameter only when asked for it #slow", function()
     assert.not_matches("first_seqno", (neap "help nakack.all"))
     assert.not_matches("first_seqno", (neap "show lan"))
     has(neap "help nakack.first_seqno", "nakack.first_seqno - ")
@@ -84,7 +84,7 @@ describe("neap help", function()
     has(neap "help causal", "Provided by: no layer")
   end)
 
-  it("shows the conditions under which a guarantee is required or broken", function()
+  it("shows the conditions under which a guarantee is required or broken #slow", function()
     local unwrapped = neap("help nakack.all"):gsub("\n  ", " ")
     has(unwrapped, "Requires above: view, stable (if retransmission = nak and "
       .. "force = false), ")
@@ -137,7 +137,7 @@ describe("neap check", function()
     has(neap("check " .. path), "incompatible with JGroups: JGroups has no STABLE with NAKACK4")
   end)
 
-  it("reports all problems together, with file and line", function()
+  it("reports all problems together, with file and line #slow", function()
     local path = build.write("wrong.lua", [[
 return stack "wrong" {
   "Has problems.",
@@ -195,7 +195,7 @@ describe("neap show", function()
 end)
 
 describe("neap run", function()
-  it("passes arguments to the script and reports its error", function()
+  it("passes arguments to the script and reports its error #slow", function()
     local path = build.write("arguments.lua", "print(arg[0], arg[1], ...) if arg[1] == 'bad' then "
       .. "error 'no good' end")
     local text, code = neap("run " .. path .. " one")
@@ -312,7 +312,7 @@ describe("neap repl", function()
     has(text, "x")
   end)
 
-  it("advances time only on command, and then resumes waiting calls", function()
+  it("advances time only on command, and then resumes waiting calls #slow", function()
     local text = neap("repl --nodes ann,bob", 'now() == now()\nann:send("x", { rsvp = true })\n'
       .. 'run "50ms"\n')
     has(text, "true\n")
@@ -360,7 +360,7 @@ describe("neap repl", function()
     has(text, "ann: a timer of rsvp is due in 333.4ms\n")
   end)
 
-  it("reports why the members could not join", function()
+  it("reports why the members could not join #slow", function()
     local path = build.write("cannot-open.lua", [[
 return extend("lan", { "Has an invalid rule.", before("udp", drop { when = "layr=nakack" }) })
 ]])
@@ -381,7 +381,8 @@ return extend("lan", { "Has an invalid rule.", before("udp", drop { when = "layr
     end
   end)
 
-  it("prints the usage of a command typed without arguments, and accepts a bare quit", function()
+  it("prints the usage of a command typed without arguments, and accepts a bare quit #slow",
+    function()
     local text, code = neap("repl --nodes ann", "drop\nhelp\nquit\nann.name\n")
     assert.equal(0, code)
     has(text, "drop { layer = \"nakack\", seqno = 5, times = 1 }\n    drop messages that match")
@@ -415,7 +416,7 @@ describe("neap --version", function()
 end)
 
 describe("neap check with fault rules", function()
-  it("reports every invalid rule", function()
+  it("reports every invalid rule #slow", function()
     local output = build.run(build.neap .. " check " .. build.write("ruled.lua", [[
       return extend("lan", { "Ruled.", before("udp", drop { when = "layer=nakak" }),
         before("udp", dupl { when = "layer=nakack seqno=5" }),

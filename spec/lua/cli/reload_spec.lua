@@ -36,7 +36,7 @@ describe("SIGHUP #real #once", function()
       .. "fifo.gap_timeout[^\n]*\n2s\terror\t[^\n]*udp.ip_ttl %d+ %-> 3 needs a restart", output)
   end)
 
-  it("reads all files by the paths of the join, after a change of directory", function()
+  it("reads all files by the paths of the join, after a change of directory #slow", function()
     local dir = assert(build.run("mktemp -d"):match "^/%S+")
     finally(function() build.run("rm -r " .. dir) end)
     assert(fs.make_directory(dir .. "/work"))

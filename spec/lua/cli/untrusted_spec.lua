@@ -73,7 +73,7 @@ describe("a hostile working directory #once", function()
     assert.is_nil(ran())
   end)
 
-  it("supplies no module that the sources require, even if it is not installed", function()
+  it("supplies no module that the sources require, even if it is not installed #slow", function()
     local names = {}
     for _, path in ipairs(source.files("lua stacks", "%.lua$")) do
       local code = source.read(path):gsub("%-%-[^\n]*", ""):gsub("require_lazily", "require")
@@ -100,7 +100,7 @@ describe("a hostile working directory #once", function()
     assert.is_nil(ran())
   end)
 
-  it("does not replace a layer in NEAP_LAYERS", function()
+  it("does not replace a layer in NEAP_LAYERS #slow", function()
     plant "mine.lua"
     write("layers/mine.lua", layer_source "mine")
     write("etc/stack.lua", 'return extend("lan", { before("rsvp", mine {}) })')
@@ -158,7 +158,7 @@ sim:close()
     for _, expected in ipairs { ... } do has(text, expected) end
   end
 
-  it("is private, like a capture and a report, and replays without an option", function()
+  it("is private, like a capture and a report, and replays without an option #slow", function()
     add_entry ""
     assert.equal("600\n600\n600\n", (build.run(("stat -c %%a %s/plain.*"):format(dir))))
     has(succeeds "replay plain.run", "with the same hash")
@@ -194,7 +194,7 @@ sim:close()
     end
   end)
 
-  it("is refused if a callback names an unknown layer", function()
+  it("is refused if a callback names an unknown layer #slow", function()
     local name = ("udp {}, (function() local io = require 'io' %s end)(), s.udp")
       :format(payload "injected")
     add_entry(('{ "stack", 1, "s", "A stack.", { { %q, {} } }, after = 0, by = "ann", call = 1 }\n'

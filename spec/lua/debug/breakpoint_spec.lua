@@ -26,7 +26,7 @@ end
 local function turns_of(channel) return tonumber(channel[PRIVATE].pointer.stack.turns) end
 
 describe("a breakpoint", function()
-  it("stops before a message enters a layer and reports the location", function()
+  it("stops before a message enters a layer and reports the location #slow", function()
     local g, where, id = stop_at { member = "bob", layer = "nakack", header = "nakack", seqno = 4 }
     assert.equal("bob nakack up ann", table.concat({ where.member, where.layer, where.kind,
       where.from }, " "))

@@ -18,7 +18,7 @@ local function group(with, stack)
 end
 
 describe("follow", function()
-  it("accepts a message that was sent at the same time as an empty one", function()
+  it("accepts a message that was sent at the same time as an empty one #slow", function()
     local m = group()
     m.ann:send("", { to = "bob" })
     m.ann:send "hello"
@@ -26,7 +26,7 @@ describe("follow", function()
     has(m.sim:follow { from = "ann", body = "hello" }, "ann  sent", "bob  delivered")
   end)
 
-  it("shows loss, NAK, repair, arrival, delivery and stability", function()
+  it("shows loss, NAK, repair, arrival, delivery and stability #slow", function()
     local m = group { stable = { interval = "1s" } }
     m.sim:drop { from = "ann", to = "cho", layer = "nakack", seqno = m.first, times = 1 }
     m.ann:send "hello"
@@ -54,7 +54,7 @@ describe("follow", function()
     has(timeline, "bob  arrived", "bob  delivered")
   end)
 
-  it("shows acks for ack-mode multicasts and for unicasts", function()
+  it("shows acks for ack-mode multicasts and for unicasts #slow", function()
     local m = group { nakack = { retransmission = "ack" } }
     m.ann:send "hello"
     m.ann:send("you", { to = "bob" })
@@ -67,7 +67,7 @@ describe("follow", function()
     assert.is_nil(tostring(timeline):find "cho")
   end)
 
-  it("shows every fragment of a large message", function()
+  it("shows every fragment of a large message #slow", function()
     local m = group { frag = { frag_size = "1000B" } }
     m.hook = function(name, msg)
       return name == "cho" and m.sim:follow(msg) or nil
@@ -96,7 +96,7 @@ describe("follow", function()
     assert(problem:find "has no message" and #problem < 200, problem)
   end)
 
-  it("does not mix up the messages of a member and its successor of the same name", function()
+  it("does not mix up the messages of a member and its successor of the same name #slow", function()
     local m = group()
     m.cho:send "old"
     m.sim:run "1s"

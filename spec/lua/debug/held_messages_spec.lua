@@ -26,7 +26,7 @@ local function hold_five()
 end
 
 describe("a held message", function()
-  it("is listed with its decoded headers", function()
+  it("is listed with its decoded headers #slow", function()
     local held = hold_five().sim:held()
     assert.equal("3", held[3].body)
     assert.equal(5, held[3].nakack.seqno)
@@ -101,7 +101,7 @@ describe("a held message", function()
     assert.equal("1 2 3 4 5", g:received "ann")
   end)
 
-  it("has its edits recorded and replayed to the same hash", function()
+  it("has its edits recorded and replayed to the same hash #slow", function()
     local replay = require "neap.sim.replay"
     local path = os.tmpname()
     local sim = require("neap").sim { seed = 4, latency = "1ms", record = path }

@@ -161,7 +161,7 @@ describe("packet_log.merge", function()
     assert.equal("not received", log[4].lost)
   end)
 
-  it("estimates the offset of a clock", function()
+  it("estimates the offset of a clock #slow", function()
     local run = select(3, packet_log.merge(observe.members(observe.run {},
       CLOCKS["offsets of hours"])))
     assert.near(5 * HOUR, run.vantages[2].ahead, 0.1 * MS)

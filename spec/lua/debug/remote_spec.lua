@@ -32,7 +32,7 @@ local function session_of(g, names, is_readonly)
 end
 
 describe("a remote member", function()
-  it("lists its coroutines while a handler is stuck, and at most 100", function()
+  it("lists its coroutines while a handler is stuck, and at most 100 #slow", function()
     local tasks = require "neap.debug.tasks"
     local g = group.new {}
     g.bob:on("message", function()
@@ -192,7 +192,7 @@ describe("the commands on and all", function()
 end)
 
 describe("diff", function()
-  it("lists the parameters that differ, for local and remote members", function()
+  it("lists the parameters that differ, for local and remote members #slow", function()
     local g = group.new {}
     g.bob.mfc.max_credits = "10MB"
     local direct, via_rpc = session_of(g, { "ann", "bob", "cho" }), (session_of(g, { "ann" }))

@@ -57,7 +57,7 @@ describe("the status of a simulated group", function()
     assert.equal(0, ann:status()[1].sent_per_second)
   end)
 
-  it("shows no rate for an idle stack that has no timers", function()
+  it("shows no rate for an idle stack that has no timers #slow", function()
     local cho = sim:join("h", { stack = "bare", name = "cho", on = { message = ignore } })
     sim:run "1s"
     cho:send "x"
@@ -85,7 +85,7 @@ describe("the status of a simulated group", function()
     assert.equal(0, ann:status()[2].handler_share)
   end)
 
-  it("does not add up the callbacks that wait for different senders", function()
+  it("does not add up the callbacks that wait for different senders #slow", function()
     bob:on("message", function() neap.sleep "5ms" end)
     local senders = { ann, bob, join "cho", (join "dee") }
     sim:run "3s"
@@ -96,7 +96,7 @@ describe("the status of a simulated group", function()
     assert.equal("nothing is stuck", tostring(why(nil, ann)))
   end)
 
-  it("adds them up if delivery is ordered", function()
+  it("adds them up if delivery is ordered #slow", function()
     local members = {}
     for index, name in ipairs { "cho", "dee" } do
       members[index] = sim:join("h", { stack = "total", name = name,

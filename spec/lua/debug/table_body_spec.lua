@@ -79,7 +79,7 @@ describe("the text of a table", function()
 end)
 
 describe("a table as a message #once", function()
-  it("appears at the REPL, in ladders, in follow and in a replay", function()
+  it("appears at the REPL, in ladders, in follow and in a replay #slow", function()
     local path = build.write("tables/session.run", "")
     local output = repl("", ([[
       ann:send { item = "bolt", count = 12 }; run "10ms"
@@ -95,7 +95,7 @@ describe("a table as a message #once", function()
       build.write("tables/input.txt", "run '10ms'\n"))), "bob < ann: " .. AT_REPL)
   end)
 
-  it("is not what the tools make of a string with the same bytes", function()
+  it("is not what the tools make of a string with the same bytes #slow", function()
     local path = build.write("tables/literal.run", "")
     local output = repl("", ([[
       stop.when { member = "bob", layer = "app", direction = "up", times = 1 }
@@ -115,7 +115,7 @@ describe("a table as a message #once", function()
         build.write("tables/input.txt", "run '1s'\n"))))
   end)
 
-  it("appears among the held messages", function()
+  it("appears among the held messages #slow", function()
     has(repl("", [[
       stop.when { member = "bob", layer = "app", direction = "up", times = 1 }
       ann:send { item = "bolt", count = 12 }; run "10ms"
@@ -135,7 +135,7 @@ describe("a table as a message #once", function()
     sim:close()
   end)
 
-  it("appears in a report", function()
+  it("appears in a report #slow", function()
     local sim, members = sample.group(sample.options { report = true })
     members.ann:send(ORDER)
     sim:run "10ms"
@@ -155,7 +155,7 @@ describe("a table as a message #once", function()
     sim:close()
   end)
 
-  it("is printed as a table in manual mode, in a schedule that runs", function()
+  it("is printed as a table in manual mode, in a schedule that runs #slow", function()
     build.write("tables/relay.lua", LAYER)
     local stack = build.write("tables/stack.lua",
       'return stack "relay" { "A test.", relay {}, ping {}, udp {} }')
@@ -178,7 +178,7 @@ describe("a table as the body of a rule or filter", function()
   end
 
   for stack, size in pairs { lan = 0, secure = 3000, jgroups_udp_new = 130000 } do
-    it(("selects only an equal message of %d bytes on %s"):format(size, stack), function()
+    it(("selects only an equal message of %d bytes on %s #slow"):format(size, stack), function()
       local g, traced = group.new { stack = stack }, 0
       local body = order(size, 1, 1)
       local rules = { g.sim:drop { to = "bob", body = body, times = 1 },
@@ -258,13 +258,13 @@ describe("a scenario with tables #once", function()
     has(text, ("gets data body=%s from ann: passes up %s"):format(TEXT, TEXT))
   end)
 
-  it("checks a workload", function()
+  it("checks a workload #slow", function()
     has(fail { stack = relay_stack, workload = "broadcast", schedule = {
       { "send", "ann", ORDER }, { "send", "bob", { count = 12, item = "bolt" } } } },
       TEXT .. " is sent twice")
   end)
 
-  it("shrinks to the sends that a condition expects", function()
+  it("shrinks to the sends that a condition expects #slow", function()
     local _, failure = fail { stack = "bare",
       schedule = { { "pause", "bob" }, { "send", "ann", { 1 } }, at "5ms" { "resume", "bob" },
         at "10ms" { "cut", { from = "ann", to = "bob" } }, at "20ms" { "send", "ann", { 2 } } },

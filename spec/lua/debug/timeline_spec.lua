@@ -28,7 +28,7 @@ describe("the timeline", function()
 
   after_each(function() g.sim:close() end)
 
-  it("tells an exclusion and a merge once, in order, long afterwards", function()
+  it("tells an exclusion and a merge once, in order, long afterwards #slow", function()
     g = group.new {}
     g.sim:partition({ "ann", "bob" }, { "cho" })
     g.sim:run "15s"
@@ -143,7 +143,7 @@ describe("the timeline", function()
     fails("option 'since'", g.ann.timeline, g.ann, { since = "yesterday" })
   end)
 
-  it("keeps its views and its size in a flood of warnings", function()
+  it("keeps its views and its size in a flood of warnings #slow", function()
     g = group.new {}
     flood(g.ann, 5000)
     local bytes, lists = 0, g.ann[PRIVATE].pointer.owner.timeline.lists
@@ -153,7 +153,7 @@ describe("the timeline", function()
     has(g.ann:timeline(), " w5000\n", "older records are overwritten at ann, of the kinds: warning")
   end)
 
-  it("does not let a user's layer imitate or displace a view", function()
+  it("does not let a user's layer imitate or displace a view #slow", function()
     neap.layer "noisy" { doc = "Logs.", open = function(self)
       local fields = { event = "departure", peer = "zed", view = "v" }
       for _ = 1, 3000 do self:log("info", "x", fields) end
@@ -164,7 +164,7 @@ describe("the timeline", function()
     has(g.ann:timeline { kind = "info" }, "ann  noisy: x (")
   end)
 
-  it("finds every member of a merge, whatever its name", function()
+  it("finds every member of a merge, whatever its name #slow", function()
     local names = { "a,b", "c;d e" }
     for n = 3, 12 do names[n] = ("member-with-a-long-name-of-a-pod-%02d"):format(n) end
     g = group.new { names = names }
@@ -201,7 +201,7 @@ describe("the timeline", function()
 
     before_each(function() g = group.new {} end)
 
-    it("is fetched in pages", function()
+    it("is fetched in pages #slow", function()
       flood(g.bob, 2000)
       local expected = #ring.read(g.bob, { kind = "warning" })
       assert.is_true(expected > 1000)
@@ -247,7 +247,7 @@ describe("the timeline", function()
       end
     end)
 
-    it("leaves no memory behind #once", function()
+    it("leaves no memory behind #once #slow", function()
       local function heap_after(calls)
         for _ = 1, calls do timeline_at_ann() end
         g.sim:run "1min"

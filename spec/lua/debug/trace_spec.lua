@@ -38,7 +38,7 @@ describe("a trace", function()
     assert.equal("nakack msg", e.label)
   end)
 
-  it("filters by type, sender, seqno range and body", function()
+  it("filters by type, sender, seqno range and body #slow", function()
     local _, events = traced { type = "highest" }
     assert_all(events, "type", "highest")
     _, events = traced { from = "bob", to = "cho", member = "cho" }
@@ -71,7 +71,7 @@ describe("a trace", function()
     assert.truthy(text:find("trace 1 ended: ", 1, true), text)
   end)
 
-  it("reports when it reaches its count and time limits", function()
+  it("reports when it reaches its count and time limits #slow", function()
     local text, events, t = traced { count = 2, time = "500ms" }
     assert.equal(2, #events)
     assert.truthy(text:find("trace 1: printed 2 events; the rest are only counted", 1, true), text)

@@ -45,7 +45,7 @@ describe("the causal broadcast example", function()
       at "5s" { "heal" } }))
   end)
 
-  it("lets a joiner deliver a multicast that follows those of a silent member", function()
+  it("lets a joiner deliver a multicast that follows those of a silent member #slow", function()
     scenario {
       "eve receives bob's multicast", stack = STACK, members = { "ann", "bob" }, seeds = 1,
       schedule = { { "send", "ann", "before" }, at "1s" { "join", "eve" },

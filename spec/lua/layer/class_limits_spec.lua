@@ -35,7 +35,7 @@ end)
 describe("a list of guarantees", function()
   local malformed = { "(", "(a=1", "(a)", "(a!)", "(=1)", "(a=1,b)", "(" .. ("a"):rep(64) .. "=1)" }
   for _, key in ipairs { "requires", "requires_above", "conflicts", "provides", "breaks" } do
-    it(("in `%s` is rejected if a condition is malformed"):format(key), function()
+    it(("in `%s` is rejected if a condition is malformed #slow"):format(key), function()
       for n, conditions in ipairs(malformed) do
         local term = "mcast_fifo" .. conditions
         local layer = neap.layer(key .. n) { doc = "Has a syntax error.", [key] = term }

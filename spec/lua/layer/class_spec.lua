@@ -55,7 +55,7 @@ describe("neap.layer", function()
     fails("needy requires 'view'", sim.join, sim, "g", { stack = stack, name = "ann" })
   end)
 
-  it("blames a conflict on the line that sets the parameter, and names the remedy", function()
+  it("blames a conflict on the line that sets the parameter, and names the remedy #slow", function()
     local build = require "support.build"
     local path = build.write("applied.lua",
       'return extend("total", { "S.",\n  state_transfer { mode = "applied" } })')

@@ -263,7 +263,7 @@ describe("an event registered by a plug-in #once", function()
     expect.has(run_script "u32", "ann answered 42")
   end)
 
-  it("fails to open the stack if the declarations differ", function()
+  it("fails to open the stack if the declarations differ #slow", function()
     expect.has(run_script "u64", "'get_double' is already registered with a different definition")
   end)
 end)

@@ -90,7 +90,7 @@ describe("a user-defined guarantee", function()
     assert.same({ 1, "x" }, { #failure.case.steps, failure.case.steps[1][3] })
   end)
 
-  it("is reported as violated", function()
+  it("is reported as violated #slow", function()
     local sim = neap.sim {}
     local stack = checkers.add_to(on_lan(spreads {}))
     local ann, bob = sim:join("g", { stack = stack, name = "ann" }),
@@ -197,7 +197,7 @@ describe("a user's layer that claims a built-in guarantee", function()
   it("is caught if it does not #slow",
     function() assert.matches("check_total", total(false).subject) end)
 
-  it("is checked for FIFO order on a stack without views", function()
+  it("is checked for FIFO order on a stack without views #slow", function()
     local claims = neap.layer "claims_fifo" { doc = "Does nothing.", provides = "mcast_fifo" }
     local function fifo(layer)
       return try { seeds = 3, shrink = 0, schedule = sends,

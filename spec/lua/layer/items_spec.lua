@@ -71,7 +71,7 @@ local reader = assert(loadstring(generate.modules()
 describe("a list or map field", function()
   for _, vector in ipairs(VECTORS) do
     local declaration, type_name, value, hex, text = unpack(vector)
-    it("is encoded, decoded and shown as " .. text, function()
+    it("is encoded, decoded and shown as " .. text .. " #slow", function()
       local sim, state = start(declaration)
       state.send(value)
       assert.same({ value }, state.seen)

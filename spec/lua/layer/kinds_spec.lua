@@ -73,7 +73,7 @@ end
 local PAXOS = { { "beat" }, { "promise", "seqno", "log" }, { "ask", { "seqno", "clong" } } }
 
 describe("message kinds", function()
-  it("number 64 in each of three layers of a stack", function()
+  it("number 64 in each of three layers of a stack #slow", function()
     local send = start("bare", define("one", many(64)), define("two", many(64)),
       define("three", many(64, 3300)))
     for _, layer in ipairs { "one", "two", "three" } do
@@ -93,7 +93,7 @@ describe("message kinds", function()
       define("rival", { { "x", id = beat.id, class = beat.class } }))
   end)
 
-  it("can be redefined in a running simulation", function()
+  it("can be redefined in a running simulation #slow", function()
     local send, sim, bob = start("vsync", define("px", PAXOS))
     sim:spawn(function()
       assert(bob.stack:remove("px", { all = true }))

@@ -34,7 +34,7 @@ describe("a Lua layer file", function()
     assert(not text:find "besides", text)
   end)
 
-  it("must load without errors and return the layer that it is named after", function()
+  it("must load without errors and return the layer that it is named after #slow", function()
     build.write(SUBDIR .. "five.lua", "return 5\n")
     build.write(SUBDIR .. "other.lua", lua_layer "others")
     build.write(SUBDIR .. "broken.lua", "return {\n")
@@ -188,7 +188,7 @@ describe("a plug-in", function()
     assert(code == 0, text)
   end)
 
-  it("stays loaded when a link in its path changes, and a diff names a new build", function()
+  it("stays loaded when a link in its path changes, and a diff names a new build #slow", function()
     build.write(SUBDIR .. "linked.lua",
       "return extend('lan', { before('rsvp', plugin 'current/counting.so' {}) })")
     build.write(SUBDIR .. "flip.lua", [[
@@ -205,7 +205,7 @@ describe("a plug-in", function()
     has(text, "r2: no changes\nr3: ", "ann: counting: the new code in counting.so")
   end)
 
-  it("is rejected with a reason and a line number if it is invalid", function()
+  it("is rejected with a reason and a line number if it is invalid #slow", function()
     local lines, cases = {}, {
       { "plugin 'missing.so'", "cannot read plug-in ", "missing.so" },
       { "plugin 'none/missing.so'", "none/missing.so: directory ", "none/ not found" },
@@ -237,7 +237,7 @@ describe("a plug-in", function()
     end
   end)
 
-  it("is rejected if another layer in the stack uses its header id", function()
+  it("is rejected if another layer in the stack uses its header id #slow", function()
     build.write(SUBDIR .. "same.lua", "return require('neap').layer 'same' { doc = 'S.', "
       .. "headers = { id = 2401, { 'x', 'u8' } } }\n")
     local text, code = check("ids",

@@ -67,7 +67,7 @@ local function measure(stack, measures)
 end
 
 describe("the declarations of raft", function()
-  it("give the history, the report and the ladder its retransmissions and acks", function()
+  it("give the history, the report and the ladder its retransmissions and acks #slow", function()
     local sim, members = run_lossy("raft", { raft = { voters = "ann,bob,cho" } })
     for _, member in ipairs(members) do
       local totals = totals_of(member)
@@ -88,7 +88,7 @@ describe("the declarations of raft", function()
     sim:close()
   end)
 
-  it("keep its entries out of the control messages of a comparison", function()
+  it("keep its entries out of the control messages of a comparison #slow", function()
     local values = measure("raft", { resent = "raft.retransmissions", data = "raft.data_sent",
       all = "udp.messages_sent" })
     assert(values.resent > 0 and values.retained_peak > 100)
@@ -98,7 +98,7 @@ describe("the declarations of raft", function()
 end)
 
 describe("the declarations of a Lua layer", function()
-  it("give the history, the report and the ladder its retransmissions and acks", function()
+  it("give the history, the report and the ladder its retransmissions and acks #slow", function()
     local acked = dofile "examples/layers/acked/acked.lua"
     local sim, members = run_lossy(neap.stack(function(s)
       return s.stack "test" { "A test.", s.gms {}, s.stable {}, acked {}, s.nakack {},
@@ -175,7 +175,8 @@ describe("the declarations of a Lua layer", function()
     sim:close()
   end)
 
-  it("need not say that forwarded messages of different origins are no retransmissions", function()
+  it("need not say that forwarded messages of different origins are no retransmissions #slow",
+    function()
     local gossip = dofile "examples/protocols/gossip/gossip.lua"
     local sim = run_lossy(neap.stack(function(s)
       return s.extend("lan", { s.before("rsvp", gossip {}) })
@@ -247,7 +248,7 @@ NEAP_PLUGIN(class);
     end)
   end
 
-  it("reach the history and the report", function()
+  it("reach the history and the report #slow", function()
     local sim, members = run_lossy(load_plugin("marks", "retransmissions", "announcement"))
     assert.equal(50, totals_of(members[1]).retransmissions)
     assert.equal(150, sim.world.collector:total "retransmissions")
@@ -255,7 +256,7 @@ NEAP_PLUGIN(class);
     sim:close()
   end)
 
-  it("are checked when it is loaded", function()
+  it("are checked when it is loaded #slow", function()
     assert.error_matches(function() load_plugin("no_total", "acks", "ack") end,
       "no_total.marked: adds_to: unknown total 'acks'", 1, true)
     assert.error_matches(function() load_plugin("no_purpose", "acks_sent", "nak") end,

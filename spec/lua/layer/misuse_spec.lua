@@ -81,7 +81,7 @@ describe("misuse of the Lua API", function()
     expect.has(select(3, ann.stack:set { misuse = { rate = 0.25 } }), "got 0.25")
   end)
 
-  it("keeps the values of a change alive while validate collects garbage", function()
+  it("keeps the values of a change alive while validate collects garbage #slow", function()
     start { attrs = { neap.param { "level", default = 1, live = "now", doc = "A level." } },
       validate = function()
         collectgarbage()

@@ -130,7 +130,7 @@ end
 local function always() return true end
 
 describe("a replacement for unicast", function()
-  it("lets sends and calls outlast a slow link, but not an unanswered call", function()
+  it("lets sends and calls outlast a slow link, but not an unanswered call #slow", function()
     check_unicasts(replacing("unicast", go_back_n {}))
   end)
 
@@ -149,7 +149,7 @@ describe("a replacement for unicast", function()
     check_unicasts(replacing("unicast", stacks.layer(classes.plugin(path), {})))
   end)
 
-  it("does so by explicit calls if it keeps only packed messages", function()
+  it("does so by explicit calls if it keeps only packed messages #slow", function()
     local layer = stop_and_wait("packer", { packs = true, answers = always })
     check_unicasts(replacing("unicast", layer))
   end)
@@ -208,7 +208,7 @@ describe("a replacement for unicast", function()
     g:close()
   end)
 
-  it("gets one `sent` event per synchronous send, its own if it reports", function()
+  it("gets one `sent` event per synchronous send, its own if it reports #slow", function()
     local seqnos
     local listener = define("listener", { event = function(_, e)
       if e.kind == "sent" and e.msg.body == "x" then table.insert(seqnos, e.seqno > 1000) end
@@ -236,7 +236,7 @@ end)
 describe("a replacement for nakack", function()
   local THREE = { "ann", "bob", "cho" }
 
-  it("lets a synchronous multicast, flush_sent and a leave outlast a slow link", function()
+  it("lets a synchronous multicast, flush_sent and a leave outlast a slow link #slow", function()
     local g = new_group(replacing("nakack", ack_all {}))
     outlasts_timeout(g, multicast)
     outlasts_timeout(g, after_send(nil, "flush_sent"))
@@ -247,7 +247,7 @@ describe("a replacement for nakack", function()
     g:close()
   end)
 
-  it("need not report anything if it frees a multicast when all have received it", function()
+  it("need not report anything if it frees a multicast when all have received it #slow", function()
     local source = assert(fs.read_file(EXAMPLES .. "ack_all.lua"))
     for _, edit in ipairs { { '"ack_all"', '"plain_acks"' }, { "self:note_acked%b()", "" },
       { 'self:event_up%("sent", %b{}%)', "" }, { "on.get_send_status", "on.unused" },
@@ -355,7 +355,7 @@ describe("max_body", function()
     return ok == true
   end
 
-  it("lets a replacement for frag send large bodies, also over a slow link", function()
+  it("lets a replacement for frag send large bodies, also over a slow link #slow", function()
     local g = new_group(replacing("frag", pieces {}))
     outlasts_timeout(g, send)
     assert.same({ BODY }, g.bodies.bob)
@@ -449,7 +449,7 @@ describe("the documentation", function()
     assert.truthy(guide:find(assert(fs.read_file(EXAMPLES .. "go_back_n.lua")), 1, true))
   end)
 
-  it("lists the duties of a guarantee's provider", function()
+  it("lists the duties of a guarantee's provider #slow", function()
     expect.has_in_order(build.run(build.neap .. " help frag"), "Duties of a provider:", "max_body")
   end)
 end)

@@ -62,7 +62,7 @@ describe("a layer that stores data #real", function()
     { "a directory of its own", 'join("g", layers.own)' },
   }
   for _, case in ipairs(ACCEPTED) do
-    it("finds its data again with " .. case[1], function()
+    it("finds its data again with " .. case[1] .. " #slow", function()
       for start = 1, 2 do expect.has(run(case[2], case[3]), "start " .. start) end
     end)
   end

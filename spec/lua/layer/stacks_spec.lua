@@ -49,7 +49,7 @@ describe("a Lua layer above raft", function()
       end }
     end
 
-    it("makes flush_sent wait for a message that it holds for " .. delay, function()
+    it("makes flush_sent wait for a message that it holds for " .. delay .. " #slow", function()
       local results = run(delaying(), function(ann)
         local delivered = 0
         ann:on("message", function() delivered = delivered + 1 end)
@@ -59,14 +59,15 @@ describe("a Lua layer above raft", function()
       assert.same({ true, 1 }, results)
     end)
 
-    it("loses no message that it holds for " .. delay .. " at a leave", function()
+    it("loses no message that it holds for " .. delay .. " at a leave #slow", function()
       local results, bodies = run(delaying(), function(ann) return ann:send "x" and ann:leave() end)
       assert.same({ { true }, { "x" } }, { results, bodies })
     end)
   end
 
   for _, timeouts in ipairs { { "5s", "100ms" }, { "100ms", "5s" }, { "900ms", "1s" } } do
-    it("leaves each held send its own timeout of " .. table.concat(timeouts, " or "), function()
+    it("leaves each held send its own timeout of " .. table.concat(timeouts, " or ") .. " #slow",
+      function()
       local results, bodies = run({ each_down = function(self, m)
         self:hold(m)
         self:after("950ms", function() self:pass_down(m) end)
@@ -91,7 +92,7 @@ describe("a Lua layer above raft", function()
   for _, extra in ipairs { 4, 100000 } do
     for _, rsvp in ipairs { true, false } do
       local kind = rsvp and "a synchronous" or "an ordinary"
-      it(("fails only %s send that it makes %d bytes too big"):format(kind, extra), function()
+      it(("fails only %s send that it makes %d bytes too big #slow"):format(kind, extra), function()
         local warnings = {}
         local results, bodies = run({ each_down = function(self, m)
           if #m.body > 10 then m = with_body(self, m, m.body .. ("y"):rep(extra)) end
@@ -182,7 +183,7 @@ end)
 
 describe("a Lua layer that sends each message inside a new one", function()
   for _, base in ipairs { "tcp", "state" } do
-    it("lets the subgroups of " .. base .. " merge", function()
+    it("lets the subgroups of " .. base .. " merge #slow", function()
       local sim, members = start(base, base == "tcp" and "tcp" or "udp", {
         headers = { id = 3000 },
         conflicts = "mcast_reliable ucast_reliable",

@@ -47,7 +47,7 @@ describe("the state of a Lua layer", function()
 
   after_each(function() t:close() end)
 
-  it("is listed and readable, with held messages and per-member state", function()
+  it("is listed and readable, with held messages and per-member state #slow", function()
     start()
     assert.matches("kept +1  Messages held so far.\n  options +1 entry  %(state%)\n"
       .. "  peers +1 entry  %(state%)\n  queue +1 entry", (t:eval "bob.keeper"))

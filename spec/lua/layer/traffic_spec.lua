@@ -31,7 +31,7 @@ describe("a background token", function()
   -- With some of these times, the token always arrives together with an ack, or shares its packet.
   for _, names in ipairs { { "ann", "bob" }, { "ann", "bob", "cho" } } do
     for _, hold in ipairs { "0ms", "1ms", "2ms", "5ms" } do
-      it(("lets %d members settle if each holds it for %s"):format(#names, hold), function()
+      it(("lets %d members settle if each holds it for %s #slow"):format(#names, hold), function()
         local g = group.new { names = names, latency = "1ms",
           stack = with_layer(ring { delay = hold }, "rsvp") }
         finally(function() g.sim:close() end)

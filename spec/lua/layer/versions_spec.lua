@@ -52,7 +52,7 @@ describe("old versions of a Lua layer", function()
     package.loaded.layer_versions = nil
   end)
 
-  it("are freed after a removal, which can still be undone", function()
+  it("are freed after a removal, which can still be undone #slow", function()
     g = group.new {}
     for _ = 1, ROUNDS do
       assert(g.ann.stack:insert(define() { label = "y" }, { above = "frag" }))
@@ -66,7 +66,7 @@ describe("old versions of a Lua layer", function()
     assert.equal("y", g.ann.versioned.label)
   end)
 
-  it("are freed after a group-wide replacement, while messages have their headers", function()
+  it("are freed after a group-wide replacement, while messages have their headers #slow", function()
     g = group.new { stack = "vsync", log = 2000 }
     g:call(function()
       assert(g.ann.stack:insert(define(true) {}, { above = "flush", all = true }))
@@ -87,7 +87,7 @@ describe("old versions of a Lua layer", function()
     assert.equal(2, count_versions())
   end)
 
-  it("are freed when their channels have closed, even before their last message", function()
+  it("are freed when their channels have closed, even before their last message #slow", function()
     g = group.new {}
     for _ = 1, ROUNDS do
       local channel = g.sim:join("other", { stack = stack_with(define(true)), name = "dee",
@@ -102,7 +102,7 @@ describe("old versions of a Lua layer", function()
     assert.equal(1, count_versions())
   end)
 
-  it("are freed with their simulations", function()
+  it("are freed with their simulations #slow", function()
     g = group.new {}
     for _ = 1, ROUNDS do
       g:close()

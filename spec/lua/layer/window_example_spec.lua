@@ -25,7 +25,8 @@ local function stuck_group(loss)
 end
 
 describe("the flow control example", function()
-  it("blocks a sender until the slowest application continues, despite loss", group.seeds(function()
+  it("blocks a sender until the slowest application continues, despite loss #slow",
+    group.seeds(function()
     local g = stuck_group(0.1)
     assert.same({ 10, 10 }, { g.sent, g.ann.window.unacked })
     g.is_stuck = false

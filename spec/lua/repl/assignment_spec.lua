@@ -18,7 +18,7 @@ describe("an assignment at a simulated REPL", function()
     return table.concat(list, " ")
   end
 
-  it("refuses a surplus value, and changes nothing", function()
+  it("refuses a surplus value, and changes nothing #slow", function()
     t = repl_session.new()
     for _, text in ipairs { 'stable.interval = "1s","2s"', 'x = 1; stable["interval"]="1s",5',
       'if true then bob.stable.interval = "1s", 5 end' } do
@@ -34,7 +34,7 @@ describe("an assignment at a simulated REPL", function()
     has(t:eval "x = \u{A0}y", "invisible character \\u{A0}")
   end)
 
-  it("is in force when the prompt returns, in each spelling", function()
+  it("is in force when the prompt returns, in each spelling #slow", function()
     t = repl_session.new()
     for _, case in ipairs {
       { 'stable.interval = "5s"', "5s 5s 5s", "ann bob cho" },

@@ -61,7 +61,7 @@ describe("an attached REPL #real #serial", function()
     assert.equal("rw-------", lfs.attributes(home .. "/neap/" .. socket).permissions)
   end)
 
-  it("evaluates input in the member's process, and is read-only by default", function()
+  it("evaluates input in the member's process, and is read-only by default #slow", function()
     assert.same({ "bob\n", 0 }, { attach("bob", "bob.name\n") })
     has(attach("bob", "bob:send 'x'\n"), "this REPL is read-only")
   end)

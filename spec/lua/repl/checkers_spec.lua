@@ -19,7 +19,7 @@ return extend("lan", { before("nakack", swallow {}) })]])
     assert.not_matches("violated", repl(stack .. " --no-checkers", input))
   end)
 
-  it("find one cluster on the stack raft, whose voters are the first members", function()
+  it("find one cluster on the stack raft, whose voters are the first members #slow", function()
     assert.matches("the voters are ann, bob and cho", repl("raft", 'run "3s"\nwhy()\n'))
   end)
 

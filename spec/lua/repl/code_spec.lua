@@ -63,7 +63,7 @@ describe("the REPL, for the user's code,", function()
     { "a layer's timer", "ann: layer faulty stopped its stack: ",
       LAYER:format 'open = function(self) self:after("500ms", app.fail) end' },
   } do
-    it("shows the frames and variables of an error in " .. case[1], function()
+    it("shows the frames and variables of an error in " .. case[1] .. " #slow", function()
       local text = t:eval(case[3] .. '; run "1s"')
       assert.equal(case[2] .. FRAMES, text:sub(1, #case[2] + #FRAMES))
       assert.is_nil(text:find "neap/" or text:find "%[C%]" or text:find "spec/", text)

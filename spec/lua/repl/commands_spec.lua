@@ -80,7 +80,7 @@ describe("rules", function()
 end)
 
 describe("a member argument", function()
-  it("defaults to an open member and rejects other values", function()
+  it("defaults to an open member and rejects other values #slow", function()
     assert.equal("3s", output { "kill(cho) run '60s' kill(ann) run '60s'",
       "set { stable = { interval = '3s' } }", "run '1s'", "bob.stable.interval" })
     has(output { "kill(ann) run '1s'", "stack()" }, "nakack")
@@ -141,7 +141,7 @@ describe("a random network fault", function()
 end)
 
 describe("ladder with a layer filter", function()
-  it("distinguishes a misspelled layer from one without packets", function()
+  it("distinguishes a misspelled layer from one without packets #slow", function()
     has(output { "ladder { layer = 'nakak' }" }, "did you mean 'nakack'")
     has(output { "ladder { layer = 'frag' }" }, "no match among the last")
     has(output { "run '5s'", "ladder { layer = 'fd_all' }" }, "o------")
@@ -166,7 +166,7 @@ describe("200 members #slow", function()
 end)
 
 describe("a recording", function()
-  it("with a truncated last line is replayed up to that line", function()
+  it("with a truncated last line is replayed up to that line #slow", function()
     local replay, t = require "neap.sim.replay", repl_session.new { "ann" }
     local text = t.sim.world.recorder:contents()
     for removed = 2, 30, 7 do
@@ -189,7 +189,7 @@ describe("a channel", function()
 end)
 
 describe("a layer handler without a self parameter", function()
-  it("raises an error that shows the correct signature", function()
+  it("raises an error that shows the correct signature #slow", function()
     for _, method in ipairs { "pass_up", "pass_down", "hold", "free" } do
       local layer = neap.layer "selfless" { doc = "Buggy.", each_up = function(m) m[method](m) end }
       local function stack(s) return s.extend("lan", { "Buggy.", s.before("rsvp", layer {}) }) end

@@ -56,7 +56,7 @@ after_each(function()
 end)
 
 describe("channel:expose", function()
-  it("refuses every name that something else would hide", function()
+  it("refuses every name that something else would hide #slow", function()
     start { is_local = true }
     local names = { "nakack", "discard", "send", "name", "packets", "timeline", "sim", "a b" }
     for _, variables in ipairs { repl.globals, repl.builtins } do
@@ -184,7 +184,7 @@ for title, options in pairs { ["in another process"] = {},
   ["in another process, read-only"] = { readonly = true },
   ["in this process, read-only"] = { is_local = true, readonly = true } } do
   describe("a member " .. title, function()
-    it("resolves paths in large and cyclic tables", function()
+    it("resolves paths in large and cyclic tables #slow", function()
       local eval = start(options)
       local stock = stocks.bob
       stock.list, stock.self, stock.left[("k"):rep(300)] = sequence(70000), stock, false
@@ -201,7 +201,7 @@ for title, options in pairs { ["in another process"] = {},
       has(eval "bob", "exposes stock")
     end)
 
-    it("becomes the default member with use", function()
+    it("becomes the default member with use #slow", function()
       local eval = start(options)
       g.bob.stable.interval = "7s"
       g.bob:send "x"
@@ -242,7 +242,7 @@ for title, options in pairs { ["in another process"] = {},
       assert.is_nil(repl.used)
     end)
 
-    it("changes only if it is named, while the prompt names it", function()
+    it("changes only if it is named, while the prompt names it #slow", function()
       local eval = start(options)
       eval "use(bob)"
       for input, advice in pairs { ["set { stable { interval = '1s' } }"] = "use()",
@@ -289,7 +289,7 @@ describe("all, for an exposed value,", function()
     assert.equal("7 at ann bob\n8 at cho", eval "all 'stock.sum'")
   end)
 
-  it("takes any key in the form in which it prints it", function()
+  it("takes any key in the form in which it prints it #slow", function()
     local eval, random = start { is_local = true }, Random.new(1)
     for index = 1, 200 do
       local key = ""
@@ -323,7 +323,7 @@ describe("a remote command", function()
     assert.equal("228", eval "cho.stock.left.tea")
   end)
 
-  it("checks the descriptions of layers and views", function()
+  it("checks the descriptions of layers and views #slow", function()
     local eval = start()
     for _, case in ipairs { { "bob.nakack:windows()", "nakack", "ops" },
       { "bob.nakack.x", "nakack", "values" }, { "diff()", "view", "members" },

@@ -31,7 +31,8 @@ local function layers(member) return table.concat(member.stack:layers(), " ") en
 
 describe("a fault rule at a live REPL", function()
   for stack, below in pairs { lan = "udp", tcp = "tcp", secure = "encrypt", total = "udp" } do
-    it("inserts its layer where the reliable layers repair the fault, on " .. stack, function()
+    it("inserts its layer where the reliable layers repair the fault, on " .. stack .. " #slow",
+      function()
       local g, eval = start(stack)
       local before = layers(g.bob)
       assert.equal(("inserted layer drop above %s at bob; clear(1) removes it\n1"):format(below),

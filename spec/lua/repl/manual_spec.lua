@@ -20,7 +20,7 @@ local function printed_options(output)
 end
 
 describe("the manual REPL #once", function()
-  it("plays two competing proposers, and prints a schedule that shows the mistake", function()
+  it("plays two competing proposers, and prints a schedule that shows the mistake #slow", function()
     local output, status = play [[
       ann:send "x"; cho:send "y"
       deliver(1)
@@ -53,7 +53,8 @@ describe("the manual REPL #once", function()
     assert.is_nil(try "none")
   end)
 
-  it("goes back by inputs that changed the run, and leaves mistakes out of the schedule", function()
+  it("goes back by inputs that changed the run, and leaves mistakes out of the schedule #slow",
+    function()
     local output = play [[
       value = "x"
       ann:send(value)

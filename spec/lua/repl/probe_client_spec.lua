@@ -238,7 +238,7 @@ describe("a REPL", function()
     end
   end)
 
-  it("is not harmed by hostile replies", function()
+  it("is not harmed by hostile replies #slow", function()
     local evil, reply = "\27[2J\n" .. ("x"):rep(1000), nil
     g.bob:serve("neap.look", function(path) return path[2].open and 1 or reply end)
     local function answers(value, ...)

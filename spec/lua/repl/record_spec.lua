@@ -83,7 +83,7 @@ describe("a simulated REPL session", function()
     remove_files()
   end)
 
-  it("is recorded and replays to the same hash", function()
+  it("is recorded and replays to the same hash #slow", function()
     for _, text in ipairs(INPUT) do eval(text) end
     local path = file " 2.run"
     assert.equal(("recording written; play it with: neap replay '%s'"):format(path),

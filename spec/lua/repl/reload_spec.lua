@@ -46,7 +46,7 @@ describe("reload", function()
   end)
 
   for _, base in ipairs { "lan", "bare" } do
-    it("restarts stopped members, even with other attributes, on " .. base, function()
+    it("restarts stopped members, even with other attributes, on " .. base .. " #slow", function()
       start(base, write("", 1))
       has(t:eval 'ann:send "one"; run "1s"', "ann: layer stamp stopped its stack")
       has(t:eval 'run "1s"', "bob: layer stamp stopped its stack")
@@ -71,7 +71,7 @@ describe("reload", function()
 
   for _, options in ipairs { 'above = "rsvp"', 'above = "flush", all = true' } do
     for _, send in ipairs { 'ann:send "one"', 'ann:send("one", { to = "bob" })' } do
-      it(("restores a layer inserted with { %s } after %s"):format(options, send), function()
+      it(("restores a layer inserted with { %s } after %s #slow"):format(options, send), function()
         dofile(write(COUNTER, "self.typo"))
         t = repl_session.new({ "ann", "bob" }, { stack = "vsync" })
         t:eval 'ann:on("message", function() end)' -- Unread messages would hold up a view.
@@ -158,19 +158,20 @@ end)]]
 
   local ENTRY = 's.before("rsvp", s.tag {})'
 
-  it("is each process's own copy", function()
+  it("is each process's own copy #slow", function()
     start(1, ENTRY)
     assert_seen(1)
   end)
 
-  it("is each process's own copy after a change of layers", function()
+  it("is each process's own copy after a change of layers #slow", function()
     start(1, "")
     eval 'ann.stack:insert("tag", { above = "flush", all = true })'
     assert_seen(1)
   end)
 
   for _, entry in ipairs { ENTRY, "" } do
-    it("is reloaded by a restart, " .. (entry == "" and "if inserted" or "if listed"), function()
+    it("is reloaded by a restart, " .. (entry == "" and "if inserted" or "if listed") .. " #slow",
+      function()
       start("typo", entry)
       if entry == "" then eval 'ann.stack:insert("tag", { above = "flush", all = true })' end
       has(eval 'ann:send "x"; run "1s"', "stopped its stack")
@@ -182,7 +183,7 @@ end)]]
     end)
   end
 
-  it("cannot be reloaded outside its processes", function()
+  it("cannot be reloaded outside its processes #slow", function()
     start(1, ENTRY)
     assert.error_matches(function() require "neap.layer.reload" "tag" end, "restart them")
   end)

@@ -53,7 +53,7 @@ describe("the REPL at a terminal #real", function()
     t:expect "Makefile"
   end)
 
-  it("prints results and truncates large values", function()
+  it("prints results and truncates large values #slow", function()
     assert.equal("1\tnil\t\"a\"\n", t:eval "1, nil, 'a'")
     assert.equal("9007199254740992\n", t:eval "2^53")
     assert.equal("18446744073709551615\n", t:eval "0xffffffffffffffffULL")
@@ -86,7 +86,7 @@ describe("the REPL at a terminal #real", function()
     assert.equal("1\n", t:eval "count")
   end)
 
-  it("stores multi-line input as one history entry and searches the history", function()
+  it("stores multi-line input as one history entry and searches the history #slow", function()
     t:type "\27[A\27[A" -- Up arrow twice recalls the pasted text as one history entry.
     t:type "\r"
     t:expect "sum\t4851\t2\n"
@@ -105,7 +105,7 @@ describe("the REPL at a terminal #real", function()
     assert.equal("2\n", t:eval "count")
   end)
 
-  it("interrupts loops and simulations on Ctrl-C, even inside pcall", function()
+  it("interrupts loops and simulations on Ctrl-C, even inside pcall #slow", function()
     for _, line in ipairs { "while true do end",
       "while true do pcall(function() while true do end end) end",
       "loadstring 'while true do end' ()", "coroutine.wrap(function() while true do end end)()",
@@ -126,7 +126,7 @@ describe("the REPL at a terminal #real", function()
     assert.equal("42\n", t:eval "6 * 7")
   end)
 
-  it("suggests names for misspellings and shows tracebacks of user code", function()
+  it("suggests names for misspellings and shows tracebacks of user code #slow", function()
     has(t:eval "foo", "nil: 'foo' is not defined")
     has(t:eval "nan", "'nan' is not defined (did you mean 'ann'?)")
     has(t:eval "ann.stable.intervl", "did you mean 'interval'")
@@ -137,7 +137,7 @@ describe("the REPL at a terminal #real", function()
     lacks(text, "session.lua")
   end)
 
-  it("prints grouped help within 80 columns", function()
+  it("prints grouped help within 80 columns #slow", function()
     for _, line in ipairs { "help()", "help 'nakack'", "help(bob.nakack)", "bob.nakack",
       "help 'stable.interval'", "help 'view'", "?commands", "?nakack.all" } do
       local text = t:eval(line)
@@ -155,7 +155,7 @@ describe("the REPL at a terminal #real", function()
     has(t:eval "help(why.blocked)", "explain why sends block")
   end)
 
-  it("prints incoming messages unless muted", function()
+  it("prints incoming messages unless muted #slow", function()
     t:eval "ann:send 'hello'"
     has(t:eval "run '20ms'", "bob < ann: hello\n")
     t:eval "mute()"
@@ -164,7 +164,7 @@ describe("the REPL at a terminal #real", function()
     t:eval "mute(false)"
   end)
 
-  it("undoes local and group-wide changes", function()
+  it("undoes local and group-wide changes #slow", function()
     has(t:eval "bob.stable.interval = '5s'",
       "stable.interval: 20s -> 5s at bob")
     has(t:eval "undo()", "stable.interval: 5s -> 20s at bob")
@@ -177,7 +177,7 @@ describe("the REPL at a terminal #real", function()
     has(t:eval "undo()", "there is no configuration change to undo")
   end)
 
-  it("uses colours unless NO_COLOR is set", function()
+  it("uses colours unless NO_COLOR is set #slow", function()
     has(t.seen, "\27[31m'nan' is not defined")
     local plain = start_repl("--nodes ann", home, { NO_COLOR = 1 })
     has(plain:eval "nan", "did you mean")
@@ -187,7 +187,7 @@ describe("the REPL at a terminal #real", function()
 end)
 
 describe("a debugging session #real", function()
-  it("shows a retransmission in NAK and ACK mode and diagnoses a paused member", function()
+  it("shows a retransmission in NAK and ACK mode and diagnoses a paused member #slow", function()
     local t = start_repl("", home_of "debugging")
     local function check_repair(mode)
       t:eval "drop { from = 'ann', to = 'cho', layer = 'nakack', body = '5', times = 1 }"
@@ -216,7 +216,7 @@ describe("a debugging session #real", function()
 end)
 
 describe("random bytes at the terminal #real", function()
-  it("do not crash the REPL", function()
+  it("do not crash the REPL #slow", function()
     local t = start_repl("--nodes ann", home_of "bytes")
     local state = 7
     local function below(n)
@@ -244,7 +244,7 @@ describe("random bytes at the terminal #real", function()
 end)
 
 describe("the REPL history #real", function()
-  it("survives SIGKILL and omits input that starts with a space", function()
+  it("survives SIGKILL and omits input that starts with a space #slow", function()
     local home = home_of "history"
     local t = start_repl("--nodes ann", home)
     t:eval "'first'"
@@ -267,7 +267,7 @@ describe("the REPL history #real", function()
 end)
 
 describe("neap repl --live #real", function()
-  it("prints messages above the input line and interrupts a looping callback", function()
+  it("prints messages above the input line and interrupts a looping callback #slow", function()
     local t = start_repl("bare --live --name ann --group prompt-" .. os.time(), home_of "live")
     t:type "neap.spawn(function() neap.sleep '100ms' ann:send 'while you type' end)\rhalf a li"
     t:expect "ann < ann: while you type\n"
@@ -302,7 +302,7 @@ local function script(name, text)
 end
 
 describe("neap.repl() in a script #real", function()
-  it("exposes the caller's locals and keeps concurrent output intact", function()
+  it("exposes the caller's locals and keeps concurrent output intact #slow", function()
     local home = home_of "script"
     local path = script("script.lua", [[
 neap.run(function()
@@ -371,7 +371,7 @@ print("then", sim:now() / 1e6, bob.nakack.sent)
     has(text, "then\t3007\t")
   end)
 
-  it("works inside a simulated coroutine but cannot advance time there", function()
+  it("works inside a simulated coroutine but cannot advance time there #slow", function()
     local path = script("inside.lua", [=[
 local sim = neap.sim { latency = "1ms" }
 sim:join("chat", { stack = "lan", name = "ann" })

@@ -16,7 +16,7 @@ local function completions(t, text)
 end
 
 describe("the text of an object", function()
-  it("is shown unaltered, limited and escaped, whatever __tostring returns", function()
+  it("is shown unaltered, limited and escaped, whatever __tostring returns #slow", function()
     local t = repl_session.new { "ann" }
     t:eval "function object(f) return setmetatable({}, { __tostring = f }) end"
     for body, expected in pairs {
@@ -71,7 +71,7 @@ end)
 
 describe("ladder", function()
   for _, stack in ipairs { "lan", "secure", "tcp", "secure_tcp" } do
-    it("names what a rule has done on the stack " .. stack, function()
+    it("names what a rule has done on the stack " .. stack .. " #slow", function()
       local t = repl_session.new(nil, { stack = stack })
       t:eval 'duplicate { to = "bob", body = "d" }; ann:send "d"; run "3ms"'
       t:eval 'drop { to = "cho", body = "y", times = 1 }; ann:send "x"; ann:send "y"; run "3ms"'
@@ -209,7 +209,7 @@ describe("a chunk", function()
     t:close()
   end)
 
-  it("has its output truncated after 10000 lines", function()
+  it("has its output truncated after 10000 lines #slow", function()
     local t = repl_session.new { "ann" }
     local text = t:eval "for i = 1, 30000 do print(i) end"
     has(text, "10000\n(output truncated after 10000 lines)")
@@ -255,7 +255,7 @@ return require("neap").layer "endless" {
     t:close()
   end)
 
-  it("of random or awkward text leaves the group working", function()
+  it("of random or awkward text leaves the group working #slow", function()
     local err = fuzz.round(1, 120)
     assert(not err, err)
   end)

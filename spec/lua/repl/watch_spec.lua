@@ -21,7 +21,7 @@ describe("watch in a simulation", function()
   end)
   after_each(function() t:close() end)
 
-  it("advances time by the interval and shows the rates of counters", function()
+  it("advances time by the interval and shows the rates of counters #slow", function()
     assert.matches("^3.01s  every 500ms: ann.nakack.sent\n%d+\n3.51s .*\n%d+ %(%+50/s%)$",
       (t:eval "watch('ann.nakack.sent', { interval = '500ms', count = 2 })"))
     assert.equal(3.51e9, t.sim:now())

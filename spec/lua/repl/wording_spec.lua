@@ -10,7 +10,7 @@ describe("a simulated REPL", function()
   local t
   after_each(function() t:close() end)
 
-  it("prints a change on one line, and who made it only in the journal", function()
+  it("prints a change on one line, and who made it only in the journal #slow", function()
     t = repl_session.new()
     assert.equal("nakack.retransmission: nak -> ack at ann bob cho",
       t:eval 'nakack.retransmission = "ack"')
@@ -20,7 +20,7 @@ describe("a simulated REPL", function()
     has(t:eval "bob.nakack.resend_last_seqno_max_times = 3", "(applies from the next round) at bob")
   end)
 
-  it("says who has or lacks a layer, and compares only the members that have it", function()
+  it("says who has or lacks a layer, and compares only the members that have it #slow", function()
     t = repl_session.new()
     t:eval 'cho.stack:insert(shuffle {}, { above = "udp" })'
     assert.equal("cho has shuffle", t:eval "diff()")
@@ -56,7 +56,7 @@ describe("a simulated REPL", function()
     has(t:eval "rules()", "latency", "40ms for ann -> bob", "40ms for cho -> ann")
   end)
 
-  it("prints long names in full", function()
+  it("prints long names in full #slow", function()
     local names = { "payments_frankfurt_1", "payments_frankfurt_2", "billing_amsterdam_1",
       "billing_amsterdam_2" }
     t = repl_session.new(names)
@@ -65,7 +65,7 @@ describe("a simulated REPL", function()
     has(t:eval "ladder { last = 1 }", unpack(names))
   end)
 
-  it("answers a guess with the usage of its command, or points to help", function()
+  it("answers a guess with the usage of its command, or points to help #slow", function()
     t = repl_session.new()
     for _, case in ipairs {
       { "kill bob", 'kill "bob"  crash' },
@@ -114,7 +114,7 @@ describe("a warning", function()
 end)
 
 describe("the command join", function()
-  it("lets the same input use the new member", function()
+  it("lets the same input use the new member #slow", function()
     local lines = {}
     local session = assert(require "neap.repl.simulated" { nodes = "ann",
       print = function(text) table.insert(lines, text) end })

@@ -22,7 +22,7 @@ local function new_group(seed, names)
 end
 
 describe("neap.eventual_map keeps its replicas equal", function()
-  it("when a delayed put arrives after its key and 2100 others were removed", function()
+  it("when a delayed put arrives after its key and 2100 others were removed #slow", function()
     local sim, maps = new_group(1, { "ann", "bob" })
     sim:cut { from = "bob", to = "ann" }
     maps.bob:put("tea", "3")

@@ -46,7 +46,7 @@ for _, stack in ipairs { "state", "total" } do
   describe("joiners of a map on " .. stack, function()
     for _, case in ipairs { { 1, false }, { 2, true }, { 8, false } } do
       local count, has_tool = unpack(case)
-      it(("start one empty map if the holder crashes: %d joiners"):format(count), function()
+      it(("start one empty map if the holder crashes: %d joiners #slow"):format(count), function()
         local g = new(stack)
         if has_tool then g:add_tool "tool" end
         for n = 1, count do g:join("m" .. n, { key = "first" }) end
@@ -71,7 +71,7 @@ for _, stack in ipairs { "state", "total" } do
       assert.same({ bob = 0 }, g.sizes)
     end)
 
-    it("wait for a joiner that has received the map when its holder crashes", function()
+    it("wait for a joiner that has received the map when its holder crashes #slow", function()
       local g = new(stack)
       g:join("bob", { progress = function(done, total)
         if done < total then return end
@@ -87,7 +87,7 @@ for _, stack in ipairs { "state", "total" } do
       assert(g.views < 15, g.views)
     end)
 
-    it("wait for a holder that refuses while it fetches a state itself", function()
+    it("wait for a holder that refuses while it fetches a state itself #slow", function()
       local g = new(stack)
       g:join "bob"
       g.sim:run "3s"
@@ -102,7 +102,7 @@ for _, stack in ipairs { "state", "total" } do
       assert.same({ bob = KEYS, cho = KEYS }, g.sizes)
     end)
 
-    it("do not take a holder that answers no poll for a member without a map", function()
+    it("do not take a holder that answers no poll for a member without a map #slow", function()
       local g = new(stack)
       g:join "bob"
       g.sim:run "3s"

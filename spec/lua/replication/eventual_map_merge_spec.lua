@@ -106,7 +106,7 @@ local function new(seed, count, mtu, stack)
 end
 
 describe("neap.eventual_map after a merge", function()
-  it("has the later write to a key, however many writes the other side made", function()
+  it("has the later write to a key, however many writes the other side made #slow", function()
     local g = new(1, 2)
     g:split({ "ann" }, { "bob" })
     for _ = 1, 3 do g:fill("ann", 3, "early") end
@@ -188,7 +188,7 @@ describe("neap.eventual_map after a merge", function()
     g:expect { k1 = "second", k2 = "late", k3 = "late" }
   end)
 
-  it("has the puts and removals of all sides", function()
+  it("has the puts and removals of all sides #slow", function()
     local g = new(1, 5)
     g:fill("ann", 3, "old")
     g:split({ "ann", "bob" }, { "cho", "dee" }, { "eve" })
@@ -203,7 +203,7 @@ describe("neap.eventual_map after a merge", function()
   end)
 
   for _, writer in ipairs { "bob", "dee" } do
-    it("spreads the entries of " .. writer .. " if the oldest members have no map", function()
+    it("spreads the entries of " .. writer .. " if the oldest members have no map #slow", function()
       local g = new(1, 1)
       for _, name in ipairs { "one", "two" } do
         g.sim:join("prices", { stack = "state", name = name, with = WITH }):on("message", tostring)
@@ -242,7 +242,7 @@ describe("neap.eventual_map after a merge", function()
     assert.is_false(g.maps.ann.channel:is_open())
   end)
 
-  it("keeps the entries of a lone holder that meets newcomers and leaves at once", function()
+  it("keeps the entries of a lone holder that meets newcomers and leaves at once #slow", function()
     seeds.each(10, function(seed)
       local g = new(seed, 1)
       g:fill("ann", 2000, "old")
@@ -261,7 +261,7 @@ describe("neap.eventual_map after a merge", function()
     end)
   end)
 
-  it("converges if the coordinator crashes at any point of the exchange", function()
+  it("converges if the coordinator crashes at any point of the exchange #slow", function()
     for ms = 0, 24, 3 do
       local g = new(ms + 1, 4)
       g:split({ "ann", "bob" }, { "cho", "dee" })
@@ -303,7 +303,7 @@ describe("neap.eventual_map after a merge", function()
     assert(leave < 10000 and merge < 50000, ("%d and %d bytes"):format(leave, merge))
   end)
 
-  it("stops reconciling although updates are always in flight", function()
+  it("stops reconciling although updates are always in flight #slow", function()
     local g = new(1, 3)
     g:split({ "ann", "bob" }, { "cho" })
     g:fill("cho", 50, "new")
@@ -322,7 +322,7 @@ describe("neap.eventual_map after a merge", function()
     assert.equal(51, g.maps.bob:size())
   end)
 
-  it("keeps old removals if another view follows the merge at once", function()
+  it("keeps old removals if another view follows the merge at once #slow", function()
     local g = new(1, 3)
     g:fill("ann", 10, "old")
     g:split({ "ann", "bob" }, { "cho" })
@@ -334,7 +334,8 @@ describe("neap.eventual_map after a merge", function()
   end)
 
   for duration, returned in pairs { ["5min"] = 0, ["11min"] = 10 } do
-    it("warns exactly if removed keys return, after a partition of " .. duration, function()
+    it("warns exactly if removed keys return, after a partition of " .. duration .. " #slow",
+      function()
       local g = new(1, 4)
       g:fill("ann", 10, "old")
       g:split({ "ann", "bob", "dee" }, { "cho" })
@@ -413,7 +414,7 @@ describe("neap.eventual_map after a merge over a slow link", function()
     assert.equal("new", g.maps.ann:get "k1")
   end)
 
-  it("repeats a request that a connection reset has lost", function()
+  it("repeats a request that a connection reset has lost #slow", function()
     merge_large { "bob" }
     g.sim:run "1s"
     g.maps.bob.channel.unicast:close "ann"
@@ -421,7 +422,8 @@ describe("neap.eventual_map after a merge over a slow link", function()
     assert.equal(3, g.maps.ann:size())
   end)
 
-  it("repeats a request whose reply was lost, although other unicasts keep flowing", function()
+  it("repeats a request whose reply was lost, although other unicasts keep flowing #slow",
+    function()
     merge_large { "bob" }
     local ann, bob = g.maps.ann.channel, g.maps.bob.channel
     g.sim:run "1s"
@@ -438,7 +440,7 @@ describe("neap.eventual_map after a merge over a slow link", function()
     assert.equal(3, g.maps.ann:size())
   end)
 
-  it("lets a member leave although its neighbor only sends unrelated unicasts", function()
+  it("lets a member leave although its neighbor only sends unrelated unicasts #slow", function()
     merge_large { "bob" }
     local ann = g.maps.ann.channel
     g.sim:run "1s"
@@ -451,7 +453,8 @@ describe("neap.eventual_map after a merge over a slow link", function()
   end)
 
   for _, case in ipairs { { after = "0ms", outage = "3s" }, { after = "1s", outage = "5s" } } do
-    it("completes the handover of a leave across an outage after " .. case.after, function()
+    it("completes the handover of a leave across an outage after " .. case.after .. " #slow",
+      function()
       merge_large { "bob" }
       for _, map in ipairs(g:live()) do map.channel.fd_all.timeout = "8s" end
       g.sim:spawn(function() g.maps.bob:leave() end)
@@ -465,7 +468,7 @@ describe("neap.eventual_map after a merge over a slow link", function()
   end
 
   for _, delay in ipairs { "0ms", "1s" } do
-    it("warns if a leave abandons a handover that stalled after " .. delay, function()
+    it("warns if a leave abandons a handover that stalled after " .. delay .. " #slow", function()
       merge_large { "bob" }
       g.sim:run(delay)
       g.sim:drop { from = "bob", to = "ann", layer = "unicast", type = "data" }
@@ -582,7 +585,8 @@ for _, stack in ipairs { "vsync", "total" } do
       end
     end)
 
-    it("lets members join together under load, and a lone holder leave after a merge", function()
+    it("lets members join together under load, and a lone holder leave after a merge #slow",
+      function()
       local g = new(1, 1, nil, stack)
       g.sim:spawn(function()
         for n = 1, 500 do

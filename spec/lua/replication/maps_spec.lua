@@ -62,7 +62,7 @@ end
 
 for _, kind in ipairs { EVENTUAL, LINEARIZABLE } do
   describe(kind.name, function()
-    local function case(title, f) it(title, function() with_maps(kind, f) end) end
+    local function case(title, f) it(title .. " #slow", function() with_maps(kind, f) end) end
 
     case("puts, gets and removes", function(ann, bob)
       assert.same({ results(nil), results {}, results(0) },

@@ -92,7 +92,7 @@ local function count_holders(members)
 end
 
 describe("the building blocks on raft", function()
-  it("stay correct under partitions, pauses, restarts, wiped disks and drift", function()
+  it("stay correct under partitions, pauses, restarts, wiped disks and drift #slow", function()
     scenario {
       "consensus", stack = "raft", seeds = 2 * seeds.count(10), program = program,
       with = { raft = { snapshot_bytes = "2kB" } },

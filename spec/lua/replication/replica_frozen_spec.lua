@@ -141,7 +141,8 @@ describe("the bytes and the hash of a snapshot", function()
     { "a string #slow", function() return ("ab"):rep(1e5) end,
       "10204090 762399976 2315249455884611" },
   } do
-    it("are those of release 0.3, whatever changes meanwhile, for " .. case[1], function()
+    it("are those of release 0.3, whatever changes meanwhile, for " .. case[1] .. " #slow",
+      function()
       assert.equal(case[3], measure(case[2](), change_everything))
     end)
   end

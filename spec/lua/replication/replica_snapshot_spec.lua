@@ -188,7 +188,7 @@ describe("a replica", function()
     return g
   end
 
-  it("applies nothing while it writes the chunks of a snapshot", function()
+  it("applies nothing while it writes the chunks of a snapshot #slow", function()
     local g = start(function()
       local counter = { 0 }
       return { filler = ("x"):rep(3e6), left = counter, right = counter }

@@ -10,7 +10,7 @@ local replicas = require "support.replicas"
 local SMALL_LOG = { snapshot_bytes = "1kB" }
 
 local function case(title, options, f)
-  it(title, function()
+  it(title .. " #slow", function()
     group.each_seed(3, function(seed)
       options.seed = seed
       f(replicas.new(options))
@@ -303,7 +303,7 @@ describe("a linearizable map", function()
     assert.equal(1, (g:call(function() return map:size() end)))
   end)
 
-  it("reports a watcher that waits for the log while a snapshot is restored", function()
+  it("reports a watcher that waits for the log while a snapshot is restored #slow", function()
     local g = replicas.new { raft = SMALL_LOG }
     local map = g.cho:linearizable_map "filler"
     replicas.isolate(g, "cho")
@@ -316,7 +316,7 @@ describe("a linearizable map", function()
     expect.has(g.errors[1], "use neap.spawn")
   end)
 
-  it("keeps removed keys removed after a long partition", function()
+  it("keeps removed keys removed after a long partition #slow", function()
     local g = replicas.new { raft = { heartbeat_interval = "250ms", snapshot_bytes = "100kB" } }
     local map = g.ann:linearizable_map "m"
     local function for_all_keys(f)
@@ -423,7 +423,7 @@ describe("a lock", function()
     assert.is_not_nil(new.acquired)
   end)
 
-  it("expires while writers keep the leader's channel full", function()
+  it("expires while writers keep the leader's channel full #slow", function()
     local g = replicas.new {}
     local leader = replicas.leader(g)
     local holder = leader == "ann" and "bob" or "ann"

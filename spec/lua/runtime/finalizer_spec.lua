@@ -35,7 +35,7 @@ local function run(code)
 end
 
 describe("a finalizer, after Neap's loops were compiled for other tables, #once", function()
-  it("gets 'would block' from a blocked send", function()
+  it("gets 'would block' from a blocked send #slow", function()
     assert.equal("would block\n", run [[
       repeat until not ann:send(("x"):rep(1000))
       compile_loops()
@@ -144,7 +144,7 @@ describe("a finalizer of the application #once", function()
     ]])
   end)
 
-  it("is not mistaken for a program that has stopped the collector", function()
+  it("is not mistaken for a program that has stopped the collector #slow", function()
     assert.equal("true\n", run [[
       collectgarbage "stop"
       assert(not ann:send("x", { to = "nobody" }))
@@ -185,7 +185,7 @@ describe("a simulation that the script does not close #once", function()
     assert.equal("close\nclose\n", run_unclosed("run %s", ""))
   end)
 
-  it("is closed when the script fails", function()
+  it("is closed when the script fails #slow", function()
     assert.matches("failed.*close\nclose\n$", run_unclosed("run %s", "error 'failed'"))
   end)
 
@@ -215,7 +215,7 @@ describe("a simulation that the script does not close #once", function()
     check_silent "sim = nil for _ = 1, 4 do collectgarbage() end os.exit(0)"
   end)
 
-  it("calls no code of the application when the Lua state is closed", function()
+  it("calls no code of the application when the Lua state is closed #slow", function()
     check_silent "os.exit(0, true)"
   end)
 end)

@@ -20,7 +20,7 @@ local function resident_kb()
 end
 
 describe("garbage collection", function()
-  it("keeps a connected channel alive whose last reference was dropped", function()
+  it("keeps a connected channel alive whose last reference was dropped #slow", function()
     local m, sim = group.together()
     local delivered = 0
     do
@@ -134,7 +134,7 @@ describe("garbage collection", function()
     assert.is_true(resident_kb() - before < 20000, resident_kb() - before)
   end)
 
-  it("lets a script exit cleanly with open channels and pending sends", function()
+  it("lets a script exit cleanly with open channels and pending sends #slow", function()
     local text, code = build.script("h41.lua", [[
       local neap = require "neap"
       local group = require "support.group"

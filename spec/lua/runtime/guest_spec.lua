@@ -39,7 +39,7 @@ describe("as a guest, Neap #real", function()
   setup(namespace.enter)
   teardown(namespace.leave)
 
-  it("wakes the host for timers and for each call that leaves work, and only then", function()
+  it("wakes the host for timers and for each call that leaves work, and only then #slow", function()
     prints("slept, ann hello, spawned, ann done nil", [[
       local ann, resume
       local run = neap.start(function()

@@ -61,7 +61,7 @@ local function run_scenario(count)
 end
 
 describe("the Lua binding under the JIT compiler", function()
-  it("gives the same results with aggressive collection and with the JIT off", function()
+  it("gives the same results with aggressive collection and with the JIT off #slow", function()
     local expected, delivered = run_scenario(2000)
     assert.equal(2000, delivered)
     local pause, step = collectgarbage("setpause", 100), collectgarbage("setstepmul", 1000)
@@ -95,7 +95,7 @@ describe("the Lua binding under the JIT compiler", function()
     assert.is_nil(declared:match "unsigned neap_[%w_]+ ?%(")
   end)
 
-  it("aborts if an FFI call would re-enter Lua", function()
+  it("aborts if an FFI call would re-enter Lua #slow", function()
     local text, code = build.script("h36.lua", [[
       local C, ffi = require "neap.base.cdef", require "ffi"
       local neap, group = require "neap", require "support.group"

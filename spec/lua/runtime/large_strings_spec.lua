@@ -27,7 +27,7 @@ local function run(source)
 end
 
 describe("the strings of large bodies", function()
-  it("do not pile up in a receiver", function()
+  it("do not pile up in a receiver #slow", function()
     run [[
       for _, field in ipairs { "body", "value" } do
         local sim, count, max_kb = neap.sim {}, 0, 0
@@ -50,7 +50,7 @@ describe("the strings of large bodies", function()
     ]]
   end)
 
-  it("reuse their pages, and keep at most 16 MiB of them #once", function()
+  it("reuse their pages, and keep at most 16 MiB of them #once #slow", function()
     run [[
       local before = resident_mb()
       for _, size in ipairs { 2e5, 1e6, 4e6 } do
@@ -66,7 +66,7 @@ describe("the strings of large bodies", function()
     ]]
   end)
 
-  it("do not pile up after the application has freed a large heap #once", function()
+  it("do not pile up after the application has freed a large heap #once #slow", function()
     run [[
       local held = ffi.new("char[?]", 1e8)
       receive(250, 1e6)

@@ -58,7 +58,8 @@ describe("the log", function()
   end)
 
   describe("of a group", function()
-    it("names the member that holds up a flush, and only the views that are delivered", function()
+    it("names the member that holds up a flush, and only the views that are delivered #slow",
+      function()
       local sim, group = start("ann bob cho", "total")
       local views = #logged("view", "ann")
       for _, channel in pairs(group) do channel.fd_all.timeout = "1min" end
@@ -379,7 +380,7 @@ describe("the log", function()
       assert.same({ "before", "join", "inside", "close", "after" }, seen)
     end)
 
-    it("may raise, log and try to yield #real", function()
+    it("may raise, log and try to yield #real #slow", function()
       -- With the JIT on, the sink could also get the warning of a faulty LuaJIT.
       local text, code = run("NEAP_LUAJIT=-joff", [[
         neap.log.configure { sink = function(_, record)
@@ -446,7 +447,7 @@ describe("the log on standard error #real #once", function()
       .. 'local neap = require "neap"\n' .. LEVELS)))
   end)
 
-  it("has the records of luv callbacks", function()
+  it("has the records of luv callbacks #slow", function()
     assert.equal("info tick\n", output("", [[
       local timer = require("luv").new_timer()
       neap.run(function()
@@ -494,7 +495,7 @@ END]])
     assert.same({ "5000\n", 0 }, { text, code })
   end)
 
-  it("survives a closed pipe", function()
+  it("survives a closed pipe #slow", function()
     assert.same({ "alive\n", 0 }, { run("--default-signal=PIPE", PIPE .. [[
       ffi.C.close(fds[0])
       neap.log.info "lost"

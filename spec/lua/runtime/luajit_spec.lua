@@ -32,7 +32,7 @@ describe("Lua layers #once", function()
     end)
   end
 
-  it("can hold messages through several references to self", function()
+  it("can hold messages through several references to self #slow", function()
     assert.equal("3000\n", (run [[
       local neap, INSTANCE = require "neap", require("neap.layer.instance").INSTANCE
       local layer = neap.layer "twins" {

@@ -61,7 +61,7 @@ describe("reloading the modules", function()
     assert.equal("C", debug.getinfo(require("neap.base.keys").next, "S").what)
   end)
 
-  it("keeps objects of the first load working after the second", function()
+  it("keeps objects of the first load working after the second #slow", function()
     local first = reload()
     local sim = first.sim { seed = 1, latency = "1ms" }
     local ann = sim:join("g", { stack = "bare", name = "ann" })

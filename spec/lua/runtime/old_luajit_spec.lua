@@ -14,7 +14,7 @@ describe("a LuaJIT without string.buffer", function()
     assert.same({ "done\n", 0 }, { run [[neap.run(function() neap.sleep "1ms" print "done" end)]] })
   end)
 
-  it("runs a scenario", function()
+  it("runs a scenario #slow", function()
     local text, code = run [[require "neap.scenario" { "test", seeds = 1, schedule = {} }]]
     assert.equal(0, code, text)
   end)

@@ -23,7 +23,8 @@ describe("reading tables ahead", function()
   end
 
   for _, event in ipairs { "message", "batch" } do
-    it(("returns a new and equal table for each use in a %s handler"):format(event), function()
+    it(("returns a new and equal table for each use in a %s handler #slow"):format(event),
+      function()
       seeds.each(3, function(seed)
         local r, sent, received, returned = random.new(seed), {}, {}, {}
         local function check(msg)

@@ -43,7 +43,7 @@ describe("an operation result", function()
     assert.equal("member=ann\ntruncated", tostring(list))
   end)
 
-  it("limits the text of a cyclic or very long table", function()
+  it("limits the text of a cyclic or very long table #slow", function()
     local cyclic, long = {}, {}
     cyclic.a = cyclic
     for i = 1, 50000 do long[i] = 1 end

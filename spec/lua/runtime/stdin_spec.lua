@@ -40,7 +40,7 @@ describe("standard input #real", function()
     assert.equal(0, terminal:wait())
   end)
 
-  it("stays blocking as a pipe, a named pipe and a file", function()
+  it("stays blocking as a pipe, a named pipe and a file #slow", function()
     local fifo = build.temp_dir() .. "/fifo"
     for _, command in ipairs { "echo one | " .. reader(),
       ("mkfifo %s; echo one >%s & %s <%s"):format(fifo, fifo, reader(), fifo),

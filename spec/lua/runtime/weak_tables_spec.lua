@@ -31,7 +31,7 @@ describe("a closed simulation is collected", function()
       m.ann:on("message", function() return proxy end)
     end,
   } do
-    it(title, function()
+    it(title .. " #slow", function()
       local weak = setmetatable({}, { __mode = "v" })
       local function simulate()
         local m, sim = group.together()

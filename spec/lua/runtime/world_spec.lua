@@ -41,7 +41,7 @@ describe("the scheduler on a real network #real", function()
     end },
   }
   for _, load in ipairs(LOADS) do
-    it("serves timers and sockets during " .. load[1], function()
+    it("serves timers and sockets during " .. load[1] .. " #slow", function()
       local received, starved = false, false
       neap.run(function()
         local channel = neap.assert(neap.join("load", { stack = "lan", on = { message = ignore },
@@ -220,7 +220,7 @@ describe("the scheduler in a simulation", function()
       assert.is_true(ann:is_open())
     end)
 
-    it("fails a blocked send in " .. place[1] .. " with 'would block'", function()
+    it("fails a blocked send in " .. place[1] .. " with 'would block' #slow", function()
       run(function()
         local ok, code
         place[2](function()

@@ -41,7 +41,7 @@ describe("a scenario #once", function()
       never = has_any, program = { ann = send_twice } })
   end)
 
-  it("keeps the faults of `net` until a wait times out under them", function()
+  it("keeps the faults of `net` until a wait times out under them #slow", function()
     local function send_later(channel)
       neap.spawn(function()
         neap.sleep "2s"
@@ -70,7 +70,7 @@ describe("a scenario #once", function()
     assert.is_nil(try { stack = stack, never = has_heard, net = { loss = 1 } })
   end)
 
-  it("evaluates conditions from a program's first instruction", function()
+  it("evaluates conditions from a program's first instruction #slow", function()
     local is_early
     assert.equal("never", try { stack = "lan", never = function() return is_early end,
       program = { ann = function(channel)
@@ -121,7 +121,7 @@ describe("a step #once", function()
     end })
   end)
 
-  it("fails if it names a member that never joins", function()
+  it("fails if it names a member that never joins #slow", function()
     for _, step in ipairs { { "partition", { "ann" }, { "bbo" } }, { "drop", { to = "bbo" } },
       { "drift", "bbo", 2 }, { "cut", { from = "ann", to = "bbo" } } } do
       has(try { schedule = { step } }.summary, "no member 'bbo' has joined")

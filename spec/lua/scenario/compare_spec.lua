@@ -138,7 +138,7 @@ describe("the measurements of a comparison", function()
     assert.matches("\nbare,1,1000000,1000000,inf,inf,", result:csv())
   end)
 
-  it("keep the counts of a crashed member, and owe nothing to it or to a joiner", function()
+  it("keep the counts of a crashed member, and owe nothing to it or to a joiner #slow", function()
     local crash = measure { grid = BARE, workload = { rate = 10, duration = "1s" },
       schedule = { at "500500us" { "kill", "ann" }, at "500500us" { "kill", "bob" } } }
     -- The three take turns, so ann has sent 6, bob 5 and cho 10. ann's last reaches only cho.
@@ -183,7 +183,7 @@ describe("the measurements of a comparison", function()
     assert.same({ 1, 1, 0 }, pick(result.cells[1].median, "sent delivered undelivered"))
   end)
 
-  it("include the user's functions and counters, and the metrics of a Lua layer", function()
+  it("include the user's functions and counters, and the metrics of a Lua layer #slow", function()
     local keeper = neap.layer "compare_keeper" { doc = "Pretends to keep every message.",
       attrs = { neap.gauge { "retained_bytes", adds_to = "retained_bytes", doc = "Bytes kept." } },
       each_down = function(self, m)
@@ -204,7 +204,7 @@ describe("the measurements of a comparison", function()
     assert.matches("\nkeeping +%-\nlan +20s$", result:text { "interval" })
   end)
 
-  it("include the wait of synchronous sends, whose column appears only then", function()
+  it("include the wait of synchronous sends, whose column appears only then #slow", function()
     local result = compare { workload = { senders = 1, rate = 10, duration = "1s", rsvp = true },
       on = function() return { message = function() neap.sleep "30ms" end } end,
       grid = { { "rsvp.ack_on", { "reception", "delivery" } } } }
@@ -372,7 +372,7 @@ describe("the measured period of a comparison", function()
       schedule = { at "1s" (function() end) } }
   end
 
-  it("leaves out what a program sends before and after the schedule", function()
+  it("leaves out what a program sends before and after the schedule #slow", function()
     for _, stack in ipairs { "lan", "bare" } do
       local values = measure_program(stack, '"tick"')
       assert.same({ 0, 100 * MS, 100 * MS }, pick(values, "undelivered latency_p50 latency_max"))
@@ -382,7 +382,7 @@ describe("the measured period of a comparison", function()
     end
   end)
 
-  it("knows the earlier messages of a stack that rebuilds them from their bodies", function()
+  it("knows the earlier messages of a stack that rebuilds them from their bodies #slow", function()
     local with = '{ raft = { voters = "ann,bob,cho", directory = "data" } }'
     local values = measure_program("raft", '"tick"', with)
     assert.same(measure_program("raft", "tostring(n)", with), values)
@@ -402,7 +402,7 @@ describe("the measured period of a comparison", function()
       schedule = { at "0ms" { "send", "ann", tostring(count), { to = "bob" } }, steps } }
   end
 
-  it("includes the replies of handlers", function()
+  it("includes the replies of handlers #slow", function()
     for _, event in ipairs { "message", "batch" } do
       assert.same({ 3, 3, 0, 30 * MS, 30 * MS, 90 * MS }, pick(ping_pong(3, event), COUNTS))
     end
@@ -432,7 +432,7 @@ describe("the measured period of a comparison", function()
     assert(values.overhead < 20, values.overhead)
   end)
 
-  it("lasts until the synchronous sends have returned", function()
+  it("lasts until the synchronous sends have returned #slow", function()
     local result = compare { net = { latency = "300ms" }, measures = { acked = "rsvp.completed" },
       grid = { { "workload.unicast", { false, true } }, { "workload.rsvp", { false, true } } } }
     local names = "sent undelivered failed_sends acked duration"
@@ -442,7 +442,8 @@ describe("the measured period of a comparison", function()
     end
   end)
 
-  it("waits for a handle, but not for a sender that has crashed or beyond the drain", function()
+  it("waits for a handle, but not for a sender that has crashed or beyond the drain #slow",
+    function()
     local function duration(options, drain, fault)
       return measure { workload = false, net = { latency = "300ms" }, drain = drain,
         schedule = { { "send", "ann", "a", options }, fault } }.duration
@@ -484,7 +485,7 @@ describe("a comparison", function()
     assert.equal(result:csv(), compare(options):csv())
   end)
 
-  it("applies the network settings that members read when they join", function()
+  it("applies the network settings that members read when they join #slow", function()
     local result = compare { grid = { { "net.mtu", { "1000B", "1472B" } } },
       measures = { size = function(members) return members.ann.udp.effective_max_packet end } }
     assert(result.cells[1].median.size < result.cells[2].median.size)

@@ -48,7 +48,7 @@ describe("the step crash", function()
     assert.is_false(has_run)
   end)
 
-  it("is named when a condition needs the member", function()
+  it("is named when a condition needs the member #slow", function()
     for _, condition in ipairs { function(members) return members.ann end,
       function(members) return members.ann.received end } do
       has(try { schedule = { { "crash", "ann" } }, eventually = condition }.text,
@@ -176,13 +176,13 @@ describe("a function step that applies a fault", function()
   local function restart_ann(_, sim) sim:restart "ann" end
   local function has_hello(members) return members.ann and members.ann.received[1] == "hello" end
 
-  it("is shrunk like the fault", function()
+  it("is shrunk like the fault #slow", function()
     local failure = try { eventually = has_hello,
       schedule = { { "drift", "bob", 1.01 }, kill_ann, at "10ms" { "send", "bob", "hello" } } }
     has(failure.text, "shrunk to 2 of 3 steps")
   end)
 
-  it("is not made to last by removing the step that ends it", function()
+  it("is not made to last by removing the step that ends it #slow", function()
     local failure = try { eventually = has_hello,
       schedule = { kill_ann, at "10ms" { "send", "bob", "hello" }, at "1s" (restart_ann) } }
     has(failure.text, "shrunk to ")

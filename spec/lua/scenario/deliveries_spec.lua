@@ -61,7 +61,7 @@ describe("the delivery check of a scenario", function()
     { "a pointer", function(ann) ann:send(ffi.new("char[6]", "stop!"), 4, { to = "bob" }) end },
     { "a string.buffer", function(ann) ann:send(buffer.new():put "stop") end },
   } do
-    it("covers messages that are sent with " .. case[1], function()
+    it("covers messages that are sent with " .. case[1] .. " #slow", function()
       local schedule = { function(members) case[2](members.ann) end }
       assert.is_nil(try { schedule = schedule })
       local failure = assert(try { stack = stalling, shrink = 0, within = "2s",
@@ -70,14 +70,14 @@ describe("the delivery check of a scenario", function()
     end)
   end
 
-  it("expects only the part of a batch that was accepted", function()
+  it("expects only the part of a batch that was accepted #slow", function()
     assert.is_nil(try { schedule = { function(members)
       local _, code, _, sent = members.ann:send_batch { "a", ("x"):rep(17 * 2 ^ 20), "b" }
       assert.same({ "too big", 1 }, { code, sent })
     end } })
   end)
 
-  it("covers an empty message that is forwarded as msg.data and msg.len", function()
+  it("covers an empty message that is forwarded as msg.data and msg.len #slow", function()
     local drops = neap.layer "drops_all" { doc = "Delivers nothing.", each_up = function() end }
     local failure = assert(try { shrink = 0, within = "2s",
       stack = function(s) return s.extend("lan", { s.before("rsvp", drops {}) }) end,
@@ -95,7 +95,7 @@ describe("the delivery check of a scenario", function()
     end } })
   end)
 
-  it("can be turned off", function()
+  it("can be turned off #slow", function()
     assert.is_nil(try { stack = stalling, schedule = STEPS, check_delivery = false })
     assert.is_nil(try { stack = stalling, schedule = STEPS, checkers = false })
   end)

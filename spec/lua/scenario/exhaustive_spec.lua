@@ -91,7 +91,7 @@ describe("an exhaustive check", function()
       "never sent: unused", "left to timed runs: 'eventually'")
   end)
 
-  it("raises the bounds until it finds the violation", function()
+  it("raises the bounds until it finds the violation #slow", function()
     local failure = check([[durable = { starts = 0, requests = 0 },
       open = function(self) self.starts = self.starts + 1 end,
       each_down = function(self)
@@ -119,7 +119,7 @@ describe("an exhaustive check", function()
     assert.same({ "send", "cho" }, { unpack(failure.case.steps[1], 1, 2) })
   end)
 
-  it("tries all that search.workload can return", function()
+  it("tries all that search.workload can return #slow", function()
     local failure = check([[each_down = function(self, m)
       return m.value.n == 7 and m.value.is_set and self.name == "bob" and bad(self) end]],
       { search = { workload = function(random, member)
@@ -133,7 +133,7 @@ describe("an exhaustive check", function()
     reorder = { "h.n == 1 and self.seen[2] and not self.seen[1]", "loss duplicate" },
     loss = { "h.n == 2 and not self.seen[1]", "duplicate" },
   } do
-    it(("needs the fault %s for a violation that only it can cause"):format(fault), function()
+    it(("needs the fault %s for a violation that only it can cause #slow"):format(fault), function()
       local source = ([[open = function(self) self.seen = {} end,
         each_down = function(self)
           if self.name ~= "ann" then return end
@@ -148,7 +148,7 @@ describe("an exhaustive check", function()
     end)
   end
 
-  it("keeps only the durable fields and the messages from a member in a restart", function()
+  it("keeps only the durable fields and the messages from a member in a restart #slow", function()
     local source = [[durable = { starts = 0 },
       open = function(self) self.starts = self.starts + 1 end,
       each_down = function(self)
@@ -193,7 +193,7 @@ describe("an exhaustive check", function()
       self.t = self.t or self:after("1s", function() end, { jitter = "1s" })]] },
     ["an error"] = { "send deliver deliver", "if self.x then return self.x.y.z end; self.x = {}" },
   } do
-    it(("finds a violation that depends on %s"):format(title), function()
+    it(("finds a violation that depends on %s #slow"):format(title), function()
       assert.equal(example[1], actions(on_hi(example[2])))
     end)
   end
@@ -208,7 +208,7 @@ describe("an exhaustive check", function()
     has(tostring(summary), "an order of pairs that has no effect alone")
   end)
 
-  it("loses the output of a step whose write survives a crash", function()
+  it("loses the output of a step whose write survives a crash #slow", function()
     local source = [[durable = { n = 0 },
       hi = function(self) self.n = self.n + 1; self:pass_up(self:new { body = "x" }) end,
       each_down = function(self) self:send("bob", "hi") end]]
@@ -243,7 +243,7 @@ describe("an exhaustive check", function()
     passes(on_hi("self.x = assert(true)", { always = function(all) return assert(all.ann) end }))
   end)
 
-  it("finds an error in open, in check, in a condition, and in a durable field", function()
+  it("finds an error in open, in check, in a condition, and in a durable field #slow", function()
     assert.equal("error", check "open = function(self) assert(self.name == 'ann') end".kind)
     assert.equal("send deliver", actions(check [[hi = function(self) self.x = true end,
       check = function(self) assert(not self.x) end]]))
@@ -253,7 +253,7 @@ describe("an exhaustive check", function()
     has(failure.text, "durable field")
   end)
 
-  it("shows conditions the fields, operations and deliveries of the members", function()
+  it("shows conditions the fields, operations and deliveries of the members #slow", function()
     local source = [[
       ops = { twice = { doc = "Twice n.", run = function(self) return 2 * self.n end } },
       open = function(self) self.n, self.list = 0, { 1 } end,
@@ -281,7 +281,7 @@ describe("an exhaustive check", function()
     end]], { exhaustive = { requests = 1, timeouts = 0, restarts = 0 } }).kind)
   end)
 
-  it("follows self:shared", function()
+  it("follows self:shared #slow", function()
     local source = [[each_down = function(self) self:send("bob", "hi", { n = self:rank() }) end,
       hi = function(self, _, h)
         self:shared().first = self:shared().first or h.n
@@ -315,7 +315,7 @@ describe("in an exhaustive check, a message to oneself", function()
       with_faults("loss duplicate reorder", 2)))
   end)
 
-  it("can be overtaken", function()
+  it("can be overtaken #slow", function()
     local failure = check(SOURCE:format(false, "self.is_waiting", false), with_faults("", 2))
     assert.equal("deliver hold_own send send", actions(failure, true))
   end)
@@ -328,7 +328,7 @@ describe("in an exhaustive check, a message to oneself", function()
     assert.equal("hold_own deliver", actions(failure))
   end)
 
-  it("is lost in a restart, although the others get theirs", function()
+  it("is lost in a restart, although the others get theirs #slow", function()
     local options = with_faults("restart", 1, 1)
     function options.never(members)
       return members.bob.probe.is_asked and members.ann.probe.stored == 0
@@ -348,13 +348,13 @@ describe("an exhaustive check that cannot finish", function()
     has(failure.text, "no pass: search.time is used up", "the field 'count' grows the most")
   end)
 
-  it("names the field of a message that grows", function()
+  it("names the field of a message that grows #slow", function()
     local failure = check [[hi = function(self, from, h)
       self:send(from, "hi", { n = (h.n or 0) + 1 }) end]]
     has(failure.text, "500 messages wait at one member", "the field 'n' of the message 'hi' grows")
   end)
 
-  it("stops at its limit of memory", function()
+  it("stops at its limit of memory #slow", function()
     local limit = verdict.max_bytes
     finally(function() verdict.max_bytes = limit end)
     collectgarbage()
@@ -362,7 +362,7 @@ describe("an exhaustive check that cannot finish", function()
     has(on_hi(GROWING).text, "no pass: the memory limit of ", "the field 'count'")
   end)
 
-  it("finishes within the user's limit, and says so", function()
+  it("finishes within the user's limit, and says so #slow", function()
     local function limit(self) return (self.count or 0) <= 5 end
     local options = { exhaustive = { requests = 1, restarts = 0, limit = limit } }
     has(tostring(passes(on_hi(GROWING, options))), "8 states", "the states that 'limit' allows")
@@ -410,7 +410,7 @@ describe("an exhaustive check of a workload", function()
     return check(ECHO:format(repeats), options)
   end
 
-  it("reports a state from which a request gets no answer as stuck", function()
+  it("reports a state from which a request gets no answer as stuck #slow", function()
     local failure = check_echo(false, "loss")
     assert.same({ "stuck", "send" }, { failure.kind, actions(failure) })
     has(failure.text, "a request gets no answer", "stuck: after these steps")
@@ -434,11 +434,11 @@ describe("an exhaustive check of a workload", function()
     assert.same({ "untested", "no member delivered anything" }, { failure.kind, failure.subject })
   end)
 
-  it("applies the workload's check", function()
+  it("applies the workload's check #slow", function()
     has(check_echo(true, "", 2).summary, "two members hold the lock")
   end)
 
-  it("judges a register's history as the checker of histories does", function()
+  it("judges a register's history as the checker of histories does #slow", function()
     local names, invalid = { "ann", "bob", "cho" }, 0
     for seed = 1, 300 do
       local random, recorded = Random.new(seed), history.new()
@@ -502,7 +502,7 @@ describe("an exhaustive check refuses", function()
     ["self:others()"] = "self:others",
     ["self.t = {}; self:shared().t = self.t"] = "both in self:shared and in the layer",
   } do
-    it(body, function() refuses(text, on_hi, body) end)
+    it(body .. " #slow", function() refuses(text, on_hi, body) end)
   end
 
   it("a counter that has an effect", function()
@@ -526,7 +526,7 @@ describe("an exhaustive check refuses", function()
     refuses("channel.udp", on_hi, "", { always = function(members) return members.ann.udp end })
   end)
 
-  it("other stacks and options", function()
+  it("other stacks and options #slow", function()
     refuses("this stack", on_hi, "", { stack = "lan" })
     refuses("the callback 'end_turn'", check, "end_turn = function() end")
     refuses("the first call of 'open'", check, "open = function(self) self.n = self:random(2) end")

@@ -19,7 +19,8 @@ local function timeline(failure)
 end
 
 describe("a failed scenario #once", function()
-  it("tells the faults and state changes in order, without busy counters and fields", function()
+  it("tells the faults and state changes in order, without busy counters and fields #slow",
+    function()
     local failure = fail {}
     has(failure.text, 'two leaders\n{ ann = "leader" }')
     assert.equal([[
@@ -43,7 +44,7 @@ describe("a failed scenario #once", function()
     has(timeline(failure), " 105.0 bob * kill\n 105.0 bob * restart\n 105.0 * heal")
   end)
 
-  it("relates the schedule to the timeline", function()
+  it("relates the schedule to the timeline #slow", function()
     local at = scenario.at
     local failure = fail { never = {}, eventually = function() return false end, within = "50ms",
       schedule = { at "0ms" { "op", "ann", "crown", "claim" },
@@ -56,7 +57,7 @@ describe("a failed scenario #once", function()
       "1100.0 * heal (the schedule is over)" }, faults)
   end)
 
-  it("shows what the option 'watch' selects, and names entries that do not exist", function()
+  it("shows what the option 'watch' selects, and names entries that do not exist #slow", function()
     local failure = fail { watch = { "crown.role", "crown.rolle",
       size = function(channel) return #channel.crown.log[1] end } }
     has(timeline(failure), " 100.0 ann role=leader size=7\n 500.0 bob * kill")
@@ -91,14 +92,14 @@ describe("a failed scenario #once", function()
     has(fs.read_file(failure.report), "x300")
   end)
 
-  it("shows the start of a stall rather than its retries", function()
+  it("shows the start of a stall rather than its retries #slow", function()
     local failure = fail { never = {}, eventually = function() return false end, within = "1s",
       schedule = { { "op", "ann", "crown", "claim" } }, watch = { "crown.role", "crown.beats" } }
     assert.matches("ann role=leader.*bob gets beat term=1 from ann: beats=1 %(and %d+ like it%)",
       (timeline(failure):gsub("%s+", " ")))
   end)
 
-  it("does not suggest healing after a safety violation", function()
+  it("does not suggest healing after a safety violation #slow", function()
     local failure = fail { stack = "lan", never = function(_, sim) return sim:now() > 4e9 end,
       with = { nakack = { retransmission = "ack" } }, schedule = {
         { "partition", { "ann" }, { "bob" } }, { "send", "ann", "x" },

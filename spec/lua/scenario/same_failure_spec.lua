@@ -33,14 +33,14 @@ end
 local TWO_SENDS = { { "send", "ann", "1" }, at "1ms" { "send", "ann", "2" } }
 
 describe("shrinking a scenario", function()
-  it("removes nothing if an eventually condition also fails without faults", function()
+  it("removes nothing if an eventually condition also fails without faults #slow", function()
     local failure = fails { stack = losing, schedule = TWO_SENDS,
       eventually = function(members) return #members.bob.received == 2 end }
     assert.equal("1 2", actions(failure))
     assert.matches("not shrunk, because the case also fails without faults", failure.text)
   end)
 
-  it("reports an error in a condition with its line, and removes nothing", function()
+  it("reports an error in a condition with its line, and removes nothing #slow", function()
     local line = debug.getinfo(1, "l").currentline + 2
     local failure = fails { stack = losing, schedule = TWO_SENDS,
       eventually = function(members) return #members.bob.no_such_field == 2 end }
@@ -82,7 +82,7 @@ describe("shrinking a scenario", function()
     assert.is_true(#failure.case.steps <= 3, failure.text)
   end)
 
-  it("ends the diagnosis at the time of a violation", function()
+  it("ends the diagnosis at the time of a violation #slow", function()
     local failure = fails { shrink = 0,
       stack = function(s) return s.extend("lan", { s.before("nakack", faulty {}) }) end,
       schedule = { { "send", "ann", "1" }, { "send", "ann", "2" }, { "send", "ann", "3" },

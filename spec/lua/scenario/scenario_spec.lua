@@ -57,7 +57,7 @@ local function random_schedule(random)
 end
 
 describe("a scenario", function()
-  it("runs once per seed and passes if its conditions hold", function()
+  it("runs once per seed and passes if its conditions hold #slow", function()
     local calls = {}
     scenario {
       "bob receives ann's messages in order", members = { "ann", "bob" }, seeds = 5,
@@ -74,7 +74,7 @@ describe("a scenario", function()
     assert.same({ "ann1", "ann2", "ann3", "ann4", "ann5" }, calls)
   end)
 
-  it("names the member that blocks the group when it fails", function()
+  it("names the member that blocks the group when it fails #slow", function()
     local failed = fails {
       "bob answers", members = { "ann", "bob" }, seeds = 1, within = "2s", report = false,
       on = function(name)
@@ -187,7 +187,7 @@ describe("a scenario", function()
     }.text:find "in a callback")
   end)
 
-  it("rejects an invalid definition", function()
+  it("rejects an invalid definition #slow", function()
     for text, spec in pairs {
       ["the first element must be a title string"] = { seeds = 1 },
       ["scenario: unknown option 'member' (did you mean 'members'?)"] = { "x", member = {} },
@@ -247,7 +247,7 @@ describe("a scenario that goes wrong #once", function()
     end }).text)
   end)
 
-  it("ends at Ctrl-C, which is not a failure to shrink", function()
+  it("ends at Ctrl-C, which is not a failure to shrink #slow", function()
     local script = build.write("interrupted.lua", [[
       local ffi = require "ffi"
       ffi.cdef "int raise(int signal);"
@@ -265,7 +265,7 @@ describe("a scenario that goes wrong #once", function()
 end)
 
 describe("a scenario without traffic", function()
-  it("still evaluates always and never", function()
+  it("still evaluates always and never #slow", function()
     local failed = scenario.try { "quiet", seeds = 1, schedule = {}, report = false,
       holds_for = "1ms",
       never = function() return true end }
@@ -275,7 +275,7 @@ describe("a scenario without traffic", function()
 end)
 
 describe("math.random in a scenario", function()
-  it("depends only on the seed", function()
+  it("depends only on the seed #slow", function()
     local function last_draws(seeds)
       local in_schedule, in_run
       scenario { "draws", members = { "ann" }, seeds = seeds,

@@ -146,7 +146,7 @@ describe("a stack with checkers", function()
     assert.truthy(text:find "check_stable[%w_ ]* nakack", text)
   end)
 
-  it("has no checker without a guarantee, and no duplicates", function()
+  it("has no checker without a guarantee, and no duplicates #slow", function()
     for _, layer in ipairs(checkers.add_to "bare".layers) do
       assert.is_nil(layer.name:match "^check_")
     end

@@ -71,7 +71,7 @@ describe("a short scenario on raft", function()
       function(m) function m.snapshot() error "no way out" end end },
     { "an error in restore #slow", "no way in", raise_in_restore },
   } do
-    it("fails for " .. case[1], function()
+    it("fails for " .. case[1] .. " #slow", function()
       local text, failure = try { program = program(case[3]) }
       assert.matches(case[2], text, 1, true)
       assert.equal("snapshot", failure.kind)
@@ -137,7 +137,7 @@ describe("a short scenario on raft", function()
     end }))
   end)
 
-  it("keeps the whole log if a member has no state handlers", function()
+  it("keeps the whole log if a member has no state handlers #slow", function()
     assert.equal("passed", (try { program = { ann = program(nil, 30) },
       never = function(members) return members.ann.raft.snapshots_taken > 0 end }))
   end)

@@ -147,7 +147,7 @@ describe("copies on links without reordering", function()
 end)
 
 describe("the timeline of a failure #once", function()
-  it("has a row for each message of a turn, each timer and each start", function()
+  it("has a row for each message of a turn, each timer and each start #slow", function()
     local _, text = fail { seeds = 1, shrink = 0,
       schedule = { { "send", "ann", "a" }, { "send", "ann", "b" }, at "2ms" { "restart", "bob" } },
       never = function(_, sim) return sim:now() > 106e6 end }
@@ -183,7 +183,8 @@ describe("the timeline of a failure #once", function()
     assert.matches("ann gets reply from bob: is_answered=true [%d.]+ %* ", text)
   end)
 
-  it("says in manual mode that a reliable message is missed only if no step delivers it", function()
+  it("says in manual mode that a reliable message is missed only if no step delivers it #slow",
+    function()
     local text = fail_echo { manual = "story_echo", schedule = {
       { "send", "ann", "a" }, { "deliver", "bob", "request", "ann" },
       { "send", "ann", "b" }, { "deliver", "ann", "reply", "bob" } } }
@@ -192,7 +193,8 @@ describe("the timeline of a failure #once", function()
     assert.equal(1, select(2, text:gsub("misses request", "")))
   end)
 
-  it("says in manual mode that a message is missed although an ack had the same seqno", function()
+  it("says in manual mode that a message is missed although an ack had the same seqno #slow",
+    function()
     local text = fail_echo { manual = "story_echo", schedule = {
       { "send", "ann", "note" }, { "deliver", "bob", "note", "ann" },
       at "1s" { "send", "ann", "a" }, at "1100ms" { "deliver", "bob", "request", "ann" },
@@ -245,7 +247,7 @@ describe("a message from before its sender's restart #once", function()
     return fail(options)
   end
 
-  it("is marked in manual mode, with the number of restarts", function()
+  it("is marked in manual mode, with the number of restarts #slow", function()
     local path = build.write("restarts.html", "")
     local _, text = fail_at_end { manual = "naive", report = path, schedule = {
       { "send", "ann", "a" }, { "restart", "ann" }, { "send", "ann", "b" }, { "restart", "ann" },
@@ -269,7 +271,7 @@ describe("a message from before its sender's restart #once", function()
     has(text, "bob gets data seq=1 body=b from ann: passes up")
   end)
 
-  it("is not marked until the sender has restarted", function()
+  it("is not marked until the sender has restarted #slow", function()
     local _, text = fail_at_end { schedule = {
       { "duplicate", { layer = "naive", type = "data", to = "bob", by = "50ms" } },
       { "send", "ann", "a" }, at "10ms" { "restart", "ann" } } }
@@ -277,7 +279,7 @@ describe("a message from before its sender's restart #once", function()
     has(text, "bob gets data seq=1 body=a from ann (copy, sent before ann's restart): passes up")
   end)
 
-  it("is marked in the REPL", function()
+  it("is marked in the REPL #slow", function()
     local dir = build.temp_dir()
     finally(function() build.run("rm -rf " .. dir) end)
     fs.write_file(dir .. "/naive.lua", LAYER)
@@ -300,13 +302,13 @@ describe("a workload's final requests #once", function()
     return text:match "timeline in ms.*"
   end
 
-  it("are folded if the layer ignores them", function()
+  it("are folded if the layer ignores them #slow", function()
     local text = stall("log", function() end, { { "send", "ann", "m1" } })
     assert.matches('ann %* send "m1" 100.0 %* heal [^*]* ann %* send "last1" %(and 18 like it%) '
       .. '100.0 bob %* send "last2" %(and 18 like it%) [%d.]+ %* the log takes no', text)
   end)
 
-  it("are folded if each one changes the layer's state", function()
+  it("are folded if each one changes the layer's state #slow", function()
     local text = stall("log", function(self, m) self[m.body] = true end, { { "heal" } })
     has(text, 'ann is asked to send "last1": last1=true (and 18 like it)',
       'bob is asked to send "last2": last2=true (and 18 like it)')
@@ -401,7 +403,7 @@ scenario { os.getenv "TITLE" or "naive", members = { "ann", "bob" }, report = fa
 end)
 
 describe("a timeline with many random losses", function()
-  it("shows the earlier changes of state rather than those", function()
+  it("shows the earlier changes of state rather than those #slow", function()
     local function beat(self)
       self:broadcast "beat"
       self:after("5ms", beat)

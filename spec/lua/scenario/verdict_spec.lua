@@ -151,13 +151,13 @@ describe("conformance #slow #once", function()
 end)
 
 describe("a search", function()
-  it("ends with its time or its seeds", function()
+  it("ends with its time or its seeds #slow", function()
     assert.equal("time", select(2, try { search = { time = "20ms" } }).ended_by)
     assert.equal("seeds", select(2, try { seeds = 2, search = { time = "1h" } }).ended_by)
     has(select(2, pcall(try, { search = { time = 5 } })), "option 'time' must be a positive")
   end)
 
-  it("reports the seed at which a worker ends #once", function()
+  it("reports the seed at which a worker ends #once #slow", function()
     local failure = try { search = { jobs = 2 },
       never = function(_, sim) return sim.seed == 3 and require("ffi").C.neap_workers_exit(7) end }
     assert.same({ "crash", 3, "exit status 7" }, { failure.kind, failure.seed, failure.subject })
@@ -221,7 +221,7 @@ describe("a search", function()
     assert.equal("sometimes", try { sometimes = sometimes, seeds = 2, schedule = {} }.kind)
   end)
 
-  it("says that a condition has returned nothing", function()
+  it("says that a condition has returned nothing #slow", function()
     has(try { always = function() end }.text, "the condition returned nil")
   end)
 
@@ -245,7 +245,7 @@ describe("a written fault rule", function()
       schedule = { { action, rule }, at "10ms" { "send", "ann", "hello" } } }
   end
 
-  it("fails the scenario if it never matches", function()
+  it("fails the scenario if it never matches #slow", function()
     for _, action in ipairs { "drop", "duplicate" } do
       local failure = try_rule(action, { to = "bob", body = "helo" })
       assert.equal("untested", failure.kind)
@@ -254,13 +254,13 @@ describe("a written fault rule", function()
     end
   end)
 
-  it("passes if it matches", function()
+  it("passes if it matches #slow", function()
     assert.is_nil((try_rule("drop", { to = "bob", body = "hello", times = 1 })))
   end)
 end)
 
 describe("a violation in a plain simulation", function()
-  it("fails neap run, unless the program reads it", function()
+  it("fails neap run, unless the program reads it #slow", function()
     local function run(ending)
       local path = build.write("violation.lua", [[
         local neap = require "neap"
@@ -297,15 +297,15 @@ describe("a scenario in which a service fails", function()
     end }
   end
 
-  it("fails if the service raises an error", function()
+  it("fails if the service raises an error #slow", function()
     has(tostring(call(function() error "no prices" end).text), "no prices")
   end)
 
-  it("fails if the service is a function of Neap that raises", function()
+  it("fails if the service is a function of Neap that raises #slow", function()
     has(tostring(call(neap.sleep).text), "neap.sleep: surplus argument")
   end)
 
-  it("fails if the result cannot be encoded", function()
+  it("fails if the result cannot be encoded #slow", function()
     has(tostring(call(function() return print end).text), "function")
   end)
 

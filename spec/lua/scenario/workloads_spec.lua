@@ -145,12 +145,12 @@ describe("the workload #once", function()
       assert.is_nil(failure and failure.text)
     end)
 
-    it(name .. " expects progress of the survivors of a crash, and only of them", function()
+    it(name .. " expects progress of the survivors of a crash, and only of them #slow", function()
       assert.is_nil((try(name, {}, { seeds = 1, schedule = { { "crash", "cho" } } })))
       assert.equal("workload", try(name, {}, { seeds = 1, schedule = { { "crash", "ann" } } }).kind)
     end)
 
-    it(name .. " fails a layer that does nothing, even without a step", function()
+    it(name .. " fails a layer that does nothing, even without a step #slow", function()
       assert.equal("workload", try(name, { request = nothing }, { schedule = {} }).kind)
     end)
   end

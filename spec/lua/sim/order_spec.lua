@@ -72,7 +72,8 @@ describe("the ordered pairs and next", function()
   end)
 
   for name, iterate in pairs(ITERATORS) do
-    it("visit each key once despite assignments and nested traversals, with " .. name, function()
+    it("visit each key once despite assignments and nested traversals, with " .. name .. " #slow",
+      function()
       for seed = 1, 30 do
         local random = Random.new(seed)
         local t = random_table(random, seed * 10)
@@ -130,7 +131,7 @@ describe("the ordered pairs and next", function()
     assert.error_matches(function() order.next({ a = 1 }, {}) end, "invalid key to 'next'")
   end)
 
-  it("fill and drain a large table without quadratic time", function()
+  it("fill and drain a large table without quadratic time #slow", function()
     local t, count, started = {}, 0, os.clock()
     for number = 1, 20000 do
       t["k" .. number] = number
@@ -194,7 +195,7 @@ describe("a process", function()
   before_each(function() directory = build.temp_dir() end)
   after_each(function() os.execute("rm -r " .. directory) end)
 
-  it("keeps LuaJIT's functions until it simulates, and in keys.each", function()
+  it("keeps LuaJIT's functions until it simulates, and in keys.each #slow", function()
     assert.equal("C\tC\ttrue\n", run [[
       local neap, keys = require "neap", require "neap.base.keys"
       neap.run(function() neap.sleep "1ms" end)
@@ -204,7 +205,7 @@ describe("a process", function()
     ]])
   end)
 
-  it("has the order in scripts, layers, stack files and programs", function()
+  it("has the order in scripts, layers, stack files and programs #slow", function()
     for _, name in ipairs { "early", "required", "beside" } do
       write(name .. ".lua", LIST .. ([[
         return require("neap").layer "%s" { doc = "Lists keys.",
@@ -231,11 +232,11 @@ describe("a process", function()
     assert.equal(line .. "bob: " .. line .. "bob: (exited)\n" .. line:rep(4), output)
   end)
 
-  it("has the order from the point at which it loads neap.scenario", function()
+  it("has the order from the point at which it loads neap.scenario #slow", function()
     assert.equal(SORTED .. "\n", run(LIST .. 'require "neap.scenario"; print(list())'))
   end)
 
-  it("finishes a loop in which it creates its first simulation", function()
+  it("finishes a loop in which it creates its first simulation #slow", function()
     assert.equal("36\n", run [[
       local sum = 0
       for _, n in next, { a = 1, b = 2, c = 3, d = 4, e = 5, f = 6, g = 7, h = 8 } do
@@ -245,7 +246,7 @@ describe("a process", function()
     ]])
   end)
 
-  it("has the order at a simulated REPL", function()
+  it("has the order at a simulated REPL #slow", function()
     local input = "for k in pairs { f = 1, c = 1, a = 1, e = 1, b = 1, d = 1 } do io.write(k) end"
     has(build.run(("echo '%s' | %s repl"):format(input, build.neap)), "abcdef")
   end)

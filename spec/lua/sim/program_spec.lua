@@ -144,7 +144,7 @@ describe("a file that sim:start runs", function()
     assert.equal("ann: 2\t2\tfalse", lines[3])
   end)
 
-  it("declares a text again if its arguments differ", function()
+  it("declares a text again if its arguments differ #slow", function()
     write("main.lua", [[
       local ffi = require "ffi"
       local text = "struct $ { $ items[$]; };"
@@ -171,7 +171,7 @@ describe("a file that sim:start runs", function()
     assert.not_matches('member="ann"', sim:globals("bob").text, 1, true)
   end)
 
-  it("is freed after a restart, and with its simulation", function()
+  it("is freed after a restart, and with its simulation #slow", function()
     start((SERVICE:gsub("store.add%(msg.body%)", 'worker = coroutine.running(); neap.sleep "1h"')))
     local globals = setmetatable({}, { __mode = "v" })
     sim:run "3s"
@@ -305,7 +305,7 @@ describe("a file that sim:start runs", function()
     end
   end)
 
-  it("uses its own copy of a layer that it defines", function()
+  it("uses its own copy of a layer that it defines #slow", function()
     start [[
       local neap = require "neap"
       seen = 0
@@ -346,7 +346,7 @@ describe("neap repl --program", function()
     end
   end
 
-  it("names the programs' channels, also after a restart or a join", function()
+  it("names the programs' channels, also after a restart or a join #slow", function()
     local input = open()
     assert.equal("3", input "#ann:view().members")
     input 'restart "bob"; join "dee"; run "5s"'
@@ -355,7 +355,7 @@ describe("neap repl --program", function()
     has(input 'ann:send("stop", { to = "dee" }); run "1s"', "dee: after")
   end)
 
-  it("reports a program that fails at its start, and can restart it", function()
+  it("reports a program that fails at its start, and can restart it #slow", function()
     write("main.lua", 'error "broken"')
     local input = open()
     has(output(), "main.lua:1: broken")
@@ -411,7 +411,7 @@ describe("neap repl --program", function()
       "main.lua:4: ffi.metatype:", "share named C types")
   end)
 
-  it("sets the loss between two sets of members, in both directions", function()
+  it("sets the loss between two sets of members, in both directions #slow", function()
     local input = open()
     assert.equal("true", input 'loss(0.5, { ann }, { "bob", "cho" })')
     local rules = input "rules()"
@@ -433,7 +433,7 @@ describe("neap repl --program", function()
 end)
 
 describe("a scenario with a file as its program", function()
-  it("passes although messages are always in flight, and applies `with`", function()
+  it("passes although messages are always in flight, and applies `with` #slow", function()
     assert.is_nil(scenario.try { "steady", program = main, seeds = 1, within = "3s",
       net = { latency = "80ms" }, with = { stable = { interval = "7s" } },
       schedule = { at "0ms" { "restart", "bob" } },
@@ -449,7 +449,7 @@ describe("a scenario with a file as its program", function()
     has(error_of(scenario.try, { "x", program = directory .. "/store.lua" }), "does not join")
   end)
 
-  it("fails if one member never joins", function()
+  it("fails if one member never joins #slow", function()
     write("main.lua", 'if ... == "bob" then return end ' .. SERVICE)
     local failure = scenario.try { "x", program = main, seeds = 1, schedule = {}, shrink = 0,
       members = { "ann", "bob" }, report = false }

@@ -133,7 +133,7 @@ local function random_run(seed)
 end
 
 describe("a recording", function()
-  it("of large packets has the same hash with a packet log", function()
+  it("of large packets has the same hash with a packet log #slow", function()
     local function run(log)
       local g = require("support.replicas").new { seed = 3, log = log }
       g:call(function()
@@ -144,7 +144,7 @@ describe("a recording", function()
     assert.equal(run(), run(1000))
   end)
 
-  it("replays random callback and coroutine activity to the same hash", function()
+  it("replays random callback and coroutine activity to the same hash #slow", function()
     seeds.each(10, function(seed)
       local entries = random_run(seed)
       assert.is_true(#entries > 20)
@@ -331,7 +331,7 @@ describe("a recording", function()
     player.sim:close()
   end)
 
-  it("can be recorded again together with new inputs", function()
+  it("can be recorded again together with new inputs #slow", function()
     local entries = record(function(sim)
       local ann = pair(sim, { message = function() neap.sleep "2ms" end })
       for i = 1, 5 do
@@ -393,7 +393,7 @@ return neap.layer "replay_third" { doc = "Drops a third.", peer = function() ret
     classes.remove "replay_third"
   end)
 
-  it("uses the recorded source of a layer, including reloads", function()
+  it("uses the recorded source of a layer, including reloads #slow", function()
     local path = os.tmpname()
     local function write(condition)
       local out = io.open(path, "w")
@@ -473,7 +473,7 @@ return neap.layer "replay_third" { doc = "Drops a third.", peer = function() ret
     sim:close()
   end)
 
-  it("reports the file and line of a corrupted entry", function()
+  it("reports the file and line of a corrupted entry #slow", function()
     local text
     local sim = neap.sim { seed = 1, latency = "1ms", record = true }
     join(sim, "ann", {}):send "x"

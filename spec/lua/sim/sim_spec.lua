@@ -346,7 +346,7 @@ describe("simulated members", function()
     fails("cannot use a simulation or event loop after it is closed", sim.hash, sim)
   end)
 
-  it("cannot close the simulation from a callback", function()
+  it("cannot close the simulation from a callback #slow", function()
     local m, sim = group.together()
     local problem
     m.bob:on("message", function() problem = select(2, pcall(sim.close, sim)) end)

@@ -97,7 +97,7 @@ describe("attribute values with units", function()
     for index, attr in ipairs { "time", "size", "count" } do
       local label = type(case[1]) == "string" and ("%q"):format(case[1]) or
         type(case[1]) == "table" and "a table" or tostring(case[1])
-      it(("%s for a %s is %s"):format(label, attr,
+      it(("%s for a %s is %s #slow"):format(label, attr,
         case[index + 1] and tostring(case[index + 1]) or "rejected"), function()
         for _, set_attribute in ipairs { at_load, at_run_time, by_set, group_wide } do
           local result, problem = set_attribute(attr, case[1])

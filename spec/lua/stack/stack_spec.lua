@@ -446,12 +446,12 @@ describe("the entries of a stack file", function()
     { 'return stack { "S.", udp {} }', "stack: expected a name" },
     { "return extend(tcp, {})", 'extend("tcp", { ... })' },
   } do
-    it("are rejected in " .. case[1]:gsub("\n", " "), function()
+    it("are rejected in " .. case[1]:gsub("\n", " ") .. " #slow", function()
       assert.matches(case[2], only_problem(case[1]), 1, true)
     end)
   end
 
-  it("are checked in the same way at run time", function()
+  it("are checked in the same way at run time #slow", function()
     local ann = neap.sim {}:join("g",
       { name = "ann", stack = file 'return extend("state", { remove "barrier" })' })
     assert.error_matches(function() ann.state_transfer.mode = "barrier" end, "requires 'barrier'")

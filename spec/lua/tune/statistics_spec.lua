@@ -64,7 +64,7 @@ describe("the statistics of a trial", function()
     end), 0.02)
   end)
 
-  it("allow for the number of rows, also if some are much noisier", function()
+  it("allow for the number of rows, also if some are much noisier #slow", function()
     for _, deviations in ipairs { all(0.1), { 0.3, 0.3, 0.3, 0.01, 0.01, 0.01, 0.01, 0.01 } } do
       local rate = share(400, function(random)
         return #statistics.best_rows(draw(random, all(1), deviations, 12), false) < 8

@@ -60,7 +60,8 @@ describe("stack:tune", function()
       g.cho.nakack.retransmission)
   end
 
-  it("names the best row, loses no message, and changes nothing until a row is kept", function()
+  it("names the best row, loses no message, and changes nothing until a row is kept #slow",
+    function()
     start { latency = "1ms", stack = neap.stack(function(s)
       return s.extend("lan", { s.nakack { retransmission = "ack" } })
     end) }
@@ -88,7 +89,7 @@ describe("stack:tune", function()
   end)
 
   for _, stack in ipairs { "lan", "total", "tcp", "secure" } do
-    it("measures the whole group on " .. stack, function()
+    it("measures the whole group on " .. stack .. " #slow", function()
       local with = stack == "secure" and { encrypt = { key_file = key_file.write(1, 1) } } or nil
       start({ stack = stack, with = with, latency = "2ms" }, { rsvp = true })
       local figures = assert(tune({ MODES }, "cho")).rows[1].figures
@@ -100,7 +101,7 @@ describe("stack:tune", function()
     end)
   end
 
-  it("tries retransmission and three STABLE intervals by default", function()
+  it("tries retransmission and three STABLE intervals by default #slow", function()
     start()
     local labels = {}
     for number, row in ipairs(assert(tune { rounds = 2 }).rows) do
@@ -109,7 +110,7 @@ describe("stack:tune", function()
     assert.same({ "nak 20s", "nak 1s", "nak 200ms", "ack 20s", "ack 1s", "ack 200ms" }, labels)
   end)
 
-  it("marks the rows that weaken a promise", function()
+  it("marks the rows that weaken a promise #slow", function()
     start({ with = { rsvp = { ack_on = "completion", wait_for = 2 } } }, { rsvp = true })
     local trial, marks = assert(tune { "rsvp.ack_on", { "rsvp.wait_for", { 1, "majority" } },
       rounds = 2 }), {}
@@ -118,7 +119,7 @@ describe("stack:tune", function()
     assert.matches("\n  2! +reception +1 .*! a weaker promise", tostring(trial))
   end)
 
-  it("gives each member its own values back, and hides the trial's from save", function()
+  it("gives each member its own values back, and hides the trial's from save #slow", function()
     start()
     g.bob.stable.interval = "7s"
     local before = tostring(g.bob.stack:show())
@@ -145,7 +146,7 @@ describe("stack:tune", function()
     assert.near(1, trial.rows[1].figures.retained.value / tonumber(sum / 100), 0.4)
   end)
 
-  it("takes a layer's counter or histogram as the goal", function()
+  it("takes a layer's counter or histogram as the goal #slow", function()
     start({ latency = "2ms" }, { rsvp = true })
     local trial = assert(tune { MODES, goal = "nakack.acks_sent", maximize = true })
     assert.same({ 2 }, trial.best)
@@ -156,7 +157,7 @@ describe("stack:tune", function()
     assert.near(4 * MS, trial.rows[1].figures["rsvp.latency"].value, 0.3 * MS)
   end)
 
-  it("takes numbers that some members expose as the goal", function()
+  it("takes numbers that some members expose as the goal #slow", function()
     start()
     local shop = { orders = 0, wait = { sum = neap.duration(0), count = 0 } }
     g.bob:expose("shop", function() return shop end)
@@ -196,7 +197,7 @@ describe("stack:tune", function()
     assert.matches("have no RSVP latency.*\nNo verdict", tostring(trial))
   end)
 
-  it("leaves out a round in which the view changes, and includes a joiner", function()
+  it("leaves out a round in which the view changes, and includes a joiner #slow", function()
     start()
     local result = begin { MODES, rounds = 8 }
     await_ack()
@@ -207,7 +208,7 @@ describe("stack:tune", function()
     assert.same({ 7, { 1 }, "nak" }, { trial.rounds, trial.best, g.dee.nakack.retransmission })
   end)
 
-  it("fails with the name of a member that does not answer", function()
+  it("fails with the name of a member that does not answer #slow", function()
     start()
     local result = begin { MODES }
     await_ack()
@@ -217,7 +218,7 @@ describe("stack:tune", function()
     assert.same({ "nak", "nak" }, { g.ann.nakack.retransmission, g.bob.nakack.retransmission })
   end)
 
-  it("is reverted by each member if the requester dies", function()
+  it("is reverted by each member if the requester dies #slow", function()
     start()
     begin({ MODES }, "cho")
     await_ack()
@@ -241,7 +242,7 @@ describe("stack:tune", function()
     assert.equal("20s", tostring(g.ann.stable.interval))
   end)
 
-  it("ends at a change that comes with a new view", function()
+  it("ends at a change that comes with a new view #slow", function()
     start { stack = "total" }
     local result = begin { MODES, rounds = 8 }
     await_ack()
@@ -259,7 +260,7 @@ describe("stack:tune", function()
     assert.matches("at dee: its " .. MODES .. " is not that of row 1", select(3, await(result)))
   end)
 
-  it("does not let a row win whose synchronous sends fail", function()
+  it("does not let a row win whose synchronous sends fail #slow", function()
     start({ latency = "2ms" }, { rsvp = true })
     local trial = assert(tune { { "rsvp.wait_for", { 4 } }, goal = "rsvp_latency" })
     assert.same({ 1 }, trial.best)
@@ -267,7 +268,8 @@ describe("stack:tune", function()
     expect.has(tostring(trial), "Row 2 cannot be best: more sends failed")
   end)
 
-  it("sees the usual rate of STABLE votes in a slot that is shorter than the interval", function()
+  it("sees the usual rate of STABLE votes in a slot that is shorter than the interval #slow",
+    function()
     start()
     local result = begin { { "stable.interval", { "1s" } }, goal = "stable.votes_sent",
       rounds = 150 }
@@ -283,7 +285,7 @@ describe("stack:tune", function()
     assert.equal(3, await(result).rounds)
   end)
 
-  it("weights the latency of each sender by its messages", function()
+  it("weights the latency of each sender by its messages #slow", function()
     start { latency = "1ms", names = { "ann", "bob" } }
     g.sim:set { from = "ann", to = "bob", latency = "11ms" }
     g.sim:spawn(function() -- Only a tenth of these have a timestamp.
@@ -387,7 +389,7 @@ describe("stack:tune", function()
     expect.has(fs.read_file(html), "Row 1 is best")
   end)
 
-  it("stays out of the periods of stack:effect", function()
+  it("stays out of the periods of stack:effect #slow", function()
     start()
     g:run "1s"
     g.ann.stable.interval = "5s"
@@ -412,7 +414,7 @@ describe("the REPL's tune", function()
 
   local SHORT = 'tune { "nakack.retransmission", rounds = 3, slot = "200ms" }'
 
-  it("advances the simulation, and keep changes the group", function()
+  it("advances the simulation, and keep changes the group #slow", function()
     start()
     expect.has((t:eval "keep(1)"), "no finished trial")
     assert.matches("^Trial of nakack.retransmission\n  row  retransmission  packets.*Row 1 is best",
@@ -432,7 +434,7 @@ describe("the REPL's tune", function()
     end
   end)
 
-  it("restores the settings at once at a breakpoint", function()
+  it("restores the settings at once at a breakpoint #slow", function()
     start()
     t:eval(SHORT)
     t:eval 'stop.when { counter = "bob.nakack.acks_sent", above = bob.nakack.acks_sent + 5 }'
@@ -444,7 +446,7 @@ describe("the REPL's tune", function()
     expect.has((t:eval(SHORT)), "from 3\nrounds")
   end)
 
-  it("is repeated by a replay", function()
+  it("is repeated by a replay #slow", function()
     start()
     t:eval(SHORT)
     local path = build.write("trial.rec", "")

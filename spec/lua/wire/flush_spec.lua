@@ -30,7 +30,7 @@ local function messages_by_type()
 end
 
 describe("the messages of flush and sequencer", function()
-  it("are printed by neap decode, with their bodies", function()
+  it("are printed by neap decode, with their bodies #slow", function()
     local records = {}
     for n, bytes in ipairs(flush_traffic.packets()) do
       records[n] = frames.ethernet(frames.ip4(17, frames.udp(7800, 45588, bytes)))

@@ -42,7 +42,7 @@ describe("a message type", function()
     end
   end)
 
-  it("is accepted by name in every kind of fault rule", function()
+  it("is accepted by name in every kind of fault rule #slow", function()
     for _, header in ipairs(typed_headers()) do
       local sim = neap.sim()
       for _, name in keys.each(header.type_names) do

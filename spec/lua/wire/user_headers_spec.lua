@@ -51,7 +51,7 @@ describe("a user-defined header", function()
       sim:capture(false)
     end)
 
-    it("is shown with its id and bytes, and a hint, if it is not declared", function()
+    it("is shown with its id and bytes, and a hint, if it is not declared #slow", function()
       local text, status = command("decode %q", capture)
       assert.equal(0, status)
       has(text, "unknown id=3457 bytes=0108 | nakack msg")
@@ -77,7 +77,7 @@ describe("a user-defined header", function()
       has(require("neap.base.fs").read_file(page), "[ann:2/3]")
     end)
 
-    it("stays unknown if the declaration does not fit", function()
+    it("stays unknown if the declaration does not fit #slow", function()
       local other = build.write("user_headers/other.lua", [[return require("neap").layer "other" {
         doc = "Has the same id.", headers = { id = 3457, { "a", "i64" } } }]])
       local text, status = command("decode --layer %q %q", other, capture)
@@ -197,7 +197,7 @@ describe("a user-defined header", function()
       end
     end)
 
-    it("has its id and bytes in a ladder and a report if it is not declared", function()
+    it("has its id and bytes in a ladder and a report if it is not declared #slow", function()
       sim:inject { from = "ann", body = "x", stamp = { type = "mark", n = 8 } }
       local log = sim:log()
       sim:inject { from = "ann", bytes = log[#log].bytes:gsub("\13\129\13\129", "\15\160\15\160") }

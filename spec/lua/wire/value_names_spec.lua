@@ -38,7 +38,7 @@ describe("enumerated values", function()
     end
   end)
 
-  it("are printed alike by the ladder and the decoder, also if they have no name", function()
+  it("are printed alike by the ladder and the decoder, also if they have no name #slow", function()
     local sim = new_pair()
     for bits, text in pairs { [0] = "0", [17] = "undo|layers", [65] = "undo|64", [64] = "64" } do
       sim:inject { from = "ann", to = "bob",

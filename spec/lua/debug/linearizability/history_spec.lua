@@ -173,7 +173,7 @@ describe("history files #once", function()
     assert.equal(2, select(2, check "")) -- An empty history shows nothing.
   end)
 
-  it("are not for neap check, which names the command for them", function()
+  it("are not for neap check, which names the command for them #slow", function()
     for _, arguments in ipairs { "lan x.jsonl", "--model lock x" } do
       local text, status = build.run(build.neap .. " check " .. arguments)
       assert.equal(2, status)
@@ -197,7 +197,7 @@ describe("history files #once", function()
 end)
 
 describe("a check that would mean nothing #once", function()
-  it("is refused by neap history", function()
+  it("is refused by neap history #slow", function()
     for text, ending in pairs { -- any order: the cases are independent
       ["no operation that ends in 'ok'"] = '"type":"fail"',
       ["the result must be in 'result'"] = '"type":"ok","value":7',
@@ -230,7 +230,7 @@ describe("the explanation of a history #once", function()
 end)
 
 describe("a scenario's history #once", function()
-  it("fails the run if it is not linearizable, and the schedule is shrunk", function()
+  it("fails the run if it is not linearizable, and the schedule is shrunk #slow", function()
     local function acquire(client)
       return function() scenario.invoke { client = client, op = "acquire" }:ok(true) end
     end

@@ -67,7 +67,7 @@ describe("the values of a history #once", function()
     { -2LL ^ 63, 2ULL ^ 63 }, { 1.5, 1LL }, { -1ULL, "18446744073709551615" }, { 5LL, "5LL" },
   } do
     local a, b, is_equal = case[1], case[2], case[3] or false
-    it(("%s and %s are %s"):format(a, b, is_equal and "equal" or "different"), function()
+    it(("%s and %s are %s #slow"):format(a, b, is_equal and "equal" or "different"), function()
       for index, use in ipairs(USES) do
         local recorded, path = history.new(), file_with ""
         assert.equal(is_equal or nil, recorded:check(use(recorded, a, b)), index)

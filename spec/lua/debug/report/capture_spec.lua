@@ -69,7 +69,7 @@ local function multicast(number, body)
 end
 
 describe("neap report", function()
-  it("locates the losses in a JGroups capture by its NAKs, and claims no more", function()
+  it("locates the losses in a JGroups capture by its NAKs, and claims no more #slow", function()
     local run, text, status = run_report(DROPS)
     assert.equal(0, status, text)
     assert.same({ "A", "B", "C" }, run.lanes)
@@ -129,7 +129,7 @@ describe("neap report", function()
       select(2, run_report(path .. " --group x")))
   end)
 
-  it("says that packets are encrypted", function()
+  it("says that packets are encrypted #slow", function()
     local run = run_report(capture_sim("secure", { "orders" }))
     assert.equal(3, #run.lanes)
     assert.matches("^(%d+) of %1 packets are encrypted", run.warnings[1])
@@ -195,7 +195,7 @@ describe("neap report", function()
     assert.matches("744 more are shown as '(others)'", run.warnings[1], 1, true)
   end)
 
-  it("says how many of the messages have each header of a user-defined layer", function()
+  it("says how many of the messages have each header of a user-defined layer #slow", function()
     local layer = build.write("parity.lua", [[
       return require("neap").layer "parity" {
         doc = "Follows each multicast with a message of its own.",
@@ -213,7 +213,7 @@ describe("neap report", function()
     assert.same({ ["parity data"] = 5, ["parity check"] = 5 }, run.counts.custom)
   end)
 
-  it("does not overwrite a capture, under any of its names", function()
+  it("does not overwrite a capture, under any of its names #slow", function()
     local bytes = fs.read_file(DROPS)
     local path = build.write("precious.pcap", bytes)
     local text, status = build.run(("%s report %s -o %s"):format(build.neap, path,

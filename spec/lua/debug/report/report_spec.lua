@@ -18,7 +18,7 @@ local MESSAGES, COPIES = 8, 9
 local BODY, KEY, HEADERS, REQUESTED = 5, 7, 8, 9
 
 describe("the report collector", function()
-  it("changes neither the run nor its hash", function()
+  it("changes neither the run nor its hash #slow", function()
     local plain = run_sample { loss = 0.1 }
     local collected = run_sample { loss = 0.1, report = true }
     assert.equal(plain:hash(), collected:hash())
@@ -97,7 +97,7 @@ describe("the report collector", function()
     assert.equal("no stack has the attribute nope.x", found["nope.x"].custom.problem)
   end)
 
-  it("marks views, parameter changes, faults and closed channels", function()
+  it("marks views, parameter changes, faults and closed channels #slow", function()
     local sim, members = run_sample { report = true }
     sim:cut { from = "ann", to = "cho" }
     sim:heal()
@@ -227,7 +227,7 @@ describe("the report", function()
     assert.equal(0, #page_data((run_sample {})).packets)
   end)
 
-  it("keeps only the latest packets when `events` is exceeded", function()
+  it("keeps only the latest packets when `events` is exceeded #slow", function()
     local sim = run_sample { report = true }
     local few = page_data(sim, { events = 50 })
     assert.equal(50, few.events)
@@ -235,7 +235,7 @@ describe("the report", function()
     assert.equal(label_of(run, run.packets[#run.packets]), label_of(few, few.packets[#few.packets]))
   end)
 
-  it("lists the checkers and their violations", function()
+  it("lists the checkers and their violations #slow", function()
     local sim = group(options { report = true }, nil, "spec/support/fixtures/checked.lua")
     local data = page_data(sim)
     assert.equal("check_rsvp", data.checks.checkers[1].name)
@@ -303,7 +303,7 @@ describe("the report", function()
 end)
 
 describe("neap replay --report", function()
-  it("reports the same hash, marks and packets as the recorded run", function()
+  it("reports the same hash, marks and packets as the recorded run #slow", function()
     local path = build.write("recorded.run", "")
     local sim = run_sample { record = path }
     local hash = sim:hash()

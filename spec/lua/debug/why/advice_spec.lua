@@ -29,7 +29,7 @@ local function follow_advice(t, answer)
 end
 
 describe("the advice of why", function()
-  it("does not mention rules for a delay layer of the stack", function()
+  it("does not mention rules for a delay layer of the stack #slow", function()
     local t = new_session()
     assert(t.members.ann.stack:insert({ "delay", up = "40ms" }, { above = "udp" }))
     t:eval 'bob:send "x"; run "10ms"'

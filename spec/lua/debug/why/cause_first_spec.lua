@@ -58,7 +58,7 @@ local FAULTS = {
 }
 
 describe("why puts the cause first", function()
-  it("if a state transfer buffers a multicast that nakack counts as applied", function()
+  it("if a state transfer buffers a multicast that nakack counts as applied #slow", function()
     local g = group.new { stack = "state" }
     FAULTS[#FAULTS][3](g)
     g.sim:run "10ms"
@@ -105,7 +105,7 @@ describe("why puts the cause first", function()
     check(g, "bob's \"state_request\" handler", why.no_state, g.ann)
   end)
 
-  it("if a flush does not end", function()
+  it("if a flush does not end #slow", function()
     local g = group.new { stack = "vsync" }
     drop(g.cho, "layer=flush type=report")
     g.sim:spawn(function() g.ann:flush_group() end)

@@ -14,7 +14,7 @@ local why_group = require "neap.debug.why.group"
 local function is_quiet(answer) return tostring(answer):find "nothing is stuck" ~= nil end
 
 describe("why() with undelivered messages", function()
-  it("reports a lost last multicast or unicast", group.modes(function()
+  it("reports a lost last multicast or unicast #slow", group.modes(function()
     local g = group.new {}
     g.sim:drop { from = "ann", to = "bob", layer = "nakack" }
     g.sim:drop { from = "cho", to = "ann", layer = "unicast" }
@@ -32,7 +32,8 @@ describe("why() with undelivered messages", function()
   end))
 
   for _, to in ipairs { false, "bob" } do
-    it("reports a gap that stays open behind a backlog of " .. (to and "unicasts" or "multicasts"),
+    it("reports a gap that stays open behind a backlog of " .. (to and "unicasts" or "multicasts")
+      .. " #slow",
       function()
         local g, options = group.new { mtu = "1472B" }, { to = to or nil }
         g.sim:set { capacity = "125kB" }
@@ -210,7 +211,7 @@ describe("why.group with a hostile member", function()
     return tostring(from_own_process(g, function(ann) return why.group(ann, options) end))
   end
 
-  it("notes a malformed reply, and still uses those of the others", function()
+  it("notes a malformed reply, and still uses those of the others #slow", function()
     local g = group.new {}
     assert(g.bob.stack:insert({ "drop", when = "body=x" }, { above = "udp" }))
     g.ann:send "x"

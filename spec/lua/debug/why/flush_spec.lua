@@ -14,7 +14,7 @@ local function blames(answer, name, ...)
 end
 
 describe("why(channel)", function()
-  it("does not repeat its summary as evidence", function()
+  it("does not repeat its summary as evidence #slow", function()
     local g = group.new { stack = "total" }
     g.sim:kill("ann", { silent = true })
     g.bob:send("x", { rsvp = true, wait = false })

@@ -32,7 +32,7 @@ local function assert_names_link(answer)
 end
 
 describe("why() with a lossy link", function()
-  it("names it at every member and in the log, until the loss ends", function()
+  it("names it at every member and in the log, until the loss ends #slow", function()
     local g, records = new_group(), {}
     neap.log.configure { level = "warning", sink = function(_, record)
       if record.event == "lossy_link" then table.insert(records, record) end

@@ -54,7 +54,7 @@ describe("why, on a slow link,", function()
         end
       end)
 
-      it(("calls %s on %s stuck once it stops"):format(entry[1], stack), function()
+      it(("calls %s on %s stuck once it stops #slow"):format(entry[1], stack), function()
         local run = start(entry[3], stack, "1ms")
         run.sim:run "1s"
         run.sim:set { black_hole = "100B" } -- A fault that `why` does not see by itself.
@@ -68,7 +68,8 @@ describe("why, on a slow link,", function()
   end
 
   for _, stack in ipairs { "state", "tcp" } do
-    it("does not call a state transfer stuck behind small unicasts on " .. stack, function()
+    it("does not call a state transfer stuck behind small unicasts on " .. stack .. " #slow",
+      function()
       local run = start(function(m)
         m.ann:on("state_request", function() return "state" end)
         for _ = 1, 800 do m.ann:send(("x"):rep(1000), { to = "bob" }) end
@@ -164,7 +165,8 @@ describe("why, with the other members in other processes,", function()
       end
     end)
 
-    it("does not call a state transfer stuck behind small unicasts on " .. stack, function()
+    it("does not call a state transfer stuck behind small unicasts on " .. stack .. " #slow",
+      function()
       local run = start(function(m)
         m.ann:on("state_request", function() return "state" end)
         for _ = 1, 800 do m.ann:send(("x"):rep(1000), { to = "bob" }) end
@@ -182,7 +184,7 @@ describe("why, with the other members in other processes,", function()
       run.sim:close()
     end)
 
-    it("does not let other unicasts hide a hung provider on " .. stack, function()
+    it("does not let other unicasts hide a hung provider on " .. stack .. " #slow", function()
       local run = start(function(m)
         m.ann:on("state_request", function() neap.sleep "1h" end)
         neap.spawn(function() m.bob:get_state { from = "ann" } end)

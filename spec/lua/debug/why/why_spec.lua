@@ -346,7 +346,8 @@ describe("why, with the other members in other processes,", function()
       suspect.explain(seen_by(g, g.bob), "chat", "zoe").summary)
   end)
 
-  it("reports a draining queue instead of blaming the receivers of a large message", function()
+  it("reports a draining queue instead of blaming the receivers of a large message #slow",
+    function()
     local g = group.new { mtu = "1472B", capacity = "32kB", queue = "16kB" }
     local handle = g.ann:send(("x"):rep(2e6), { rsvp = true, wait = false, timeout = "5min" })
     g.sim:run "20s"
@@ -435,7 +436,7 @@ describe("why.no_state", function()
   end)
 
   for _, slow in ipairs { "begin", "chunk", "commit", "abort", "progress", "state_request" } do
-    it(("names a %s handler that does not return"):format(slow), function()
+    it(("names a %s handler that does not return #slow"):format(slow), function()
       local g, name = group.new { stack = "state" }, slow == "state_request" and "ann" or "bob"
       local function handler(part)
         return function() neap.sleep(part == slow and "1h" or "1ms") end
