@@ -212,7 +212,7 @@ function modules.reread(f)
   for name in keys.each(copies) do package.loaded[name] = nil end -- any order: independent
   hidden = copies
   -- Lua's own searchers would look in the present working directory.
-  table.insert(package.loaders, 1, function(name)
+  local function search(name)
     local is_known = noted[name] and (host.reading or copies[name])
     local path = is_known and noted[name].path or nil
     if not path and host.has_moved() and name:match "^[^.]*" ~= "neap" then
@@ -221,9 +221,12 @@ function modules.reread(f)
     if not path then return nil end
     local chunk, problem = loadfile(host.path(path))
     return chunk or error(redact.file_error(problem --[[@as string]], host.path(path)), 0)
-  end)
+  end
+  table.insert(package.loaders, 1, search)
   local ok, result = pcall(f)
-  table.remove(package.loaders, 1)
+  for index, searcher in ipairs(package.loaders) do -- A module may have put its own first.
+    if searcher == search then table.remove(package.loaders, index) end
+  end
   hidden = nil
   for name, value in keys.each(copies) do -- any order: independent
     package.loaded[name] = value or nil

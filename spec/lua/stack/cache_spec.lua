@@ -106,6 +106,16 @@ describe("a stack file at a second join", function()
     assert.equal(2, join(path).cached.n)
   end)
 
+  it("keeps a searcher that one of its modules has put first", function()
+    local searchers = { unpack(package.loaders) }
+    local name = write_module("searcher", [[local function search() end
+      table.insert(package.loaders, 1, search)
+      return { window = 16, search = search }]])
+    assert.equal(16, window_of(write_stack(("require(%q).window"):format(name))))
+    assert.equal(require(name).search, table.remove(package.loaders, 1))
+    assert.same(searchers, package.loaders)
+  end)
+
   it("sees what the program has stored in a module", function()
     local name = write_module("settings", "return { fifo = { window = 16 } }")
     local path = write_stack(("require(%q).fifo.window"):format(name))
