@@ -450,8 +450,7 @@ end
 ---
 --- A later joiner gets the values only if its own file is superseded. That holds for the files that
 --- the members run, at most 27, and for those that earlier applies have superseded, unless restarts
---- have brought in another file since. A member of 0.3 takes every applied value, and the values
---- that it applies override every file until the next apply.
+--- have brought in another file since.
 ---
 --- With `all` or `members`, the file runs with this process's variables only. The change leaves
 --- alone secrets, parameters that the file takes from `env` or `find_address`, and those that a
