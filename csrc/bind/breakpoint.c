@@ -104,8 +104,7 @@ static int halted(lua_State *L)
   const struct neap_halt *halt = world->breakpoints ? &world->breakpoints->halt : NULL;
   if (!halt || !halt->active) return 0;
   neap_bind_push_trace_entry(L, &halt->entry);
-  lua_pushinteger(L, (lua_Integer)halt->breakpoint_id);
-  lua_setfield(L, -2, "stop");
+  neap_bind_set_number(L, "stop", halt->breakpoint_id);
   neap_bind_put_number(L, "index", halt->msg_index);
   neap_bind_put_text(L, "reason", halt->reason);
   neap_bind_set_boolean(L, "held", neap_held(world) != NULL);

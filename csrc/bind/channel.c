@@ -11,7 +11,6 @@
 #include "base/text.h"
 #include "config/reconfig.h"
 #include "core/guarantee.h"
-#include "layers/builtin.h"
 #include "wire/object.h"
 
 #include <stdio.h>
@@ -246,12 +245,6 @@ NEAP_EXPORT void neap_bind_attr_read(
 {
   struct neap_value value = neap_attr_get(layer, attr);
   neap_bind_attr_value(attr, &value, reading);
-}
-
-/* Returns the built-in layer class with this 0-based index, or NULL just after the last one. */
-NEAP_EXPORT const struct neap_class *neap_bind_class(int index)
-{
-  return neap_classes[index];
 }
 
 /* Returns the name of the delivery guarantee (such as "mcast_fifo") with this 0-based index, and

@@ -49,11 +49,7 @@ static int keygen(lua_State *L)
   struct neap_error err = {""};
   char text[ENCRYPT_ID_TEXT];
   uint32_t id;
-  if (neap_encrypt_keygen(luaL_checkstring(L, 1), &id, &err)) {
-    lua_pushnil(L);
-    lua_pushstring(L, err.text);
-    return 2;
-  }
+  if (neap_encrypt_keygen(luaL_checkstring(L, 1), &id, &err)) return neap_bind_fail(L, err.text);
   lua_pushstring(L, encrypt_id_text(id, text));
   return 1;
 }

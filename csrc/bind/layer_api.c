@@ -13,8 +13,6 @@
 #include "schema/protocols.h"
 #include "wire/nested.h"
 
-#include <string.h>
-
 #include <endian.h>
 #include <sodium.h>
 

@@ -21,12 +21,6 @@ static bool address_text(const struct ifaddrs *entry, char text[INET6_ADDRSTRLEN
          inet_ntop(family, &((const struct sockaddr_in6 *)name)->sin6_addr, text, INET6_ADDRSTRLEN);
 }
 
-static void set_mtu(lua_State *L, const char *interface)
-{
-  lua_pushinteger(L, neap_real_mtu(interface));
-  lua_setfield(L, -2, "mtu");
-}
-
 /* core.interface_addresses() -> list | nil, error
  * Returns { interface, ip, mtu, has_carrier, has_multicast } for each IP address of the interfaces
  * that are up, in the kernel's order. */
@@ -42,7 +36,7 @@ static int interface_addresses(lua_State *L)
     lua_newtable(L);
     neap_bind_set_string(L, "interface", entry->ifa_name);
     neap_bind_set_string(L, "ip", text);
-    set_mtu(L, entry->ifa_name);
+    neap_bind_set_number(L, "mtu", neap_real_mtu(entry->ifa_name));
     neap_bind_set_boolean(L, "has_carrier", entry->ifa_flags & IFF_RUNNING);
     neap_bind_set_boolean(L, "has_multicast", entry->ifa_flags & (IFF_MULTICAST | IFF_LOOPBACK));
     lua_rawseti(L, -2, ++count);

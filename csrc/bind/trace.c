@@ -313,17 +313,16 @@ static int trace_find(lua_State *L)
   const struct neap_trace *trace = neap_bind_check_world(L)->trace;
   const char *from = luaL_checkstring(L, 2), *header = luaL_checkstring(L, 3);
   uint64_t first = (uint64_t)luaL_checknumber(L, 4), last = (uint64_t)luaL_checknumber(L, 5);
-  uint64_t available = !trace ? 0 : trace->written < trace->size ? trace->written : trace->size;
   int n = 0;
   lua_newtable(L);
-  for (uint64_t i = available ? trace->written - available : 0; available && i < trace->written;
-    i++) {
+  if (!trace) return 1;
+  uint64_t oldest = trace->written > trace->size ? trace->written - trace->size : 0;
+  for (uint64_t i = oldest; i < trace->written; i++) {
     const struct neap_trace_entry *entry = &trace->entries[i & (trace->size - 1)];
     if (!entry_matches(entry, from, header, first, last)) continue;
     neap_bind_push_trace_entry(L, entry);
     const struct neap_trace_entry *before = &trace->entries[(i - 1) & (trace->size - 1)];
-    if (i > trace->written - available && before->turn == entry->turn)
-      neap_bind_put_text(L, "after", before->layer);
+    if (i > oldest && before->turn == entry->turn) neap_bind_put_text(L, "after", before->layer);
     lua_rawseti(L, -2, ++n);
   }
   return 1;

@@ -6,6 +6,6 @@
 #include "core/layer.h"
 
 /* The classes listed in builtin.def, terminated by NULL. */
-extern const struct neap_class *const neap_classes[];
+NEAP_EXPORT extern const struct neap_class *const neap_classes[];
 
 #endif

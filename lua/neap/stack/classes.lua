@@ -97,11 +97,10 @@ end
 
 do
   local index = 0
-  local class = C.neap_bind_class(index)
-  while class ~= nil do
+  while C.neap_classes[index] ~= nil do
+    local class = C.neap_classes[index]
     classes.add { name = ffi.string(class.name), class = class }
     index = index + 1
-    class = C.neap_bind_class(index)
   end
   table.sort(names)
 end

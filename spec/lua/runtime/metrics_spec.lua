@@ -177,8 +177,8 @@ describe("neap.metrics.text", function()
     local DISCOVERY = { tcpping = { initial_hosts = "localhost" }, mping = {},
       dns_ping = { dns_query = "members.test" }, file_ping = { location = "/members" } }
     local expected, index = 0, 0
-    while C.neap_bind_class(index) ~= nil do
-      local class, at = C.neap_bind_class(index), 0
+    while C.neap_classes[index] ~= nil do
+      local class, at = C.neap_classes[index], 0
       while class.attrs ~= nil and class.attrs[at].name ~= nil do
         local attr = class.attrs[at]
         local is_member = attr.unit ~= nil and ffi.string(attr.unit) == "member"
