@@ -7,7 +7,6 @@
 #include "base/logger.h"
 
 #include "base/alloc.h"
-#include "base/assert.h"
 #include "base/input.h"
 
 #include <errno.h>

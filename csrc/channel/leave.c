@@ -25,7 +25,6 @@
 #include "reliable/unconfirmed.h"
 
 #include <stdio.h>
-#include <stdlib.h>
 
 /* Replaces gms.leave_timeout if the stack has another membership layer, or none. */
 #define DEFAULT_LEAVE_TIMEOUT NEAP_S(1)

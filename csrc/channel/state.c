@@ -17,7 +17,6 @@
 #include "base/alloc.h"
 #include "base/minmax.h"
 #include "channel/call_hold.h"
-#include "channel/delivery.h"
 #include "channel/private.h"
 #include "core/guarantee.h"
 #include "core/layer.h"

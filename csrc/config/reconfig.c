@@ -6,7 +6,6 @@
 #include "config/reconfig.h"
 
 #include "base/alloc.h"
-#include "base/assert.h"
 #include "base/text.h"
 #include "config/constraint.h"
 #include "config/stack_edit.h"

@@ -3,7 +3,6 @@
 #include "core/result.h"
 
 #include "base/alloc.h"
-#include "base/assert.h"
 #include "core/peer.h"
 
 #include <string.h>

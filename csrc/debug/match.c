@@ -5,7 +5,6 @@
 #include "base/alloc.h"
 #include "base/text.h"
 #include "core/stack.h"
-#include "core/attr.h"
 #include "debug/fragments.h"
 #include "schema/items.h"
 #include "schema/protocols.h"

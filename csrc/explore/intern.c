@@ -6,7 +6,6 @@
 #include "base/assert.h"
 
 #include <stdlib.h>
-#include <string.h>
 
 enum { MIN_SLOTS = 256 };
 

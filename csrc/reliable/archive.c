@@ -3,7 +3,6 @@
 #include "reliable/archive.h"
 
 #include "base/alloc.h"
-#include "base/assert.h"
 
 #include <string.h>
 

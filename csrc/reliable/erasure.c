@@ -3,7 +3,6 @@
 #include "reliable/erasure.h"
 
 #include "base/alloc.h"
-#include "base/assert.h"
 
 #include <string.h>
 

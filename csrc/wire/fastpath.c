@@ -3,7 +3,6 @@
 
 #include "wire/fastpath.h"
 
-#include "core/stack.h"
 #include "wire/packet.h"
 
 enum {

@@ -9,7 +9,6 @@
 #include "core/msg.h"
 #include "wire/java.h"
 #include "wire/mutf8.h"
-#include "wire/packet.h"
 #include "wire/payload.h"
 
 static unsigned unboxed_type(uint8_t type)

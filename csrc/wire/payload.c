@@ -3,7 +3,6 @@
 #include "wire/payload.h"
 
 #include "base/assert.h"
-#include "wire/packet.h"
 
 /* ---- payloads declared as field lists ---- */
 

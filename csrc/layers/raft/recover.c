@@ -2,7 +2,6 @@
 
 #include "layers/raft/recover.h"
 
-#include "base/assert.h"
 #include "layers/raft/format.h"
 
 /* Indexes serve as fencing tokens, so they must pass those of the entries that were lost. */
