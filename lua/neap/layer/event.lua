@@ -286,8 +286,7 @@ end
 local function definition_named(name)
   local definition = events.describe(tostring(name))
   if definition then return definition end
-  local names = {}
-  for index, known in ipairs(events.list()) do names[index] = known.name end
+  local names = keys.pluck(events.list(), "name")
   errors.raise("unknown event '%s'%s", tostring(name), suggest.nearest(name, names))
 end
 

@@ -45,10 +45,7 @@ end
 
 local function is_field(instance, name)
   if type(name) ~= "string" or rawget(instance.object, name) == nil then return false end
-  for _, attr in ipairs(instance.class.attr_defs) do
-    if attr.name == name then return false end
-  end
-  return true
+  return not keys.find_named(instance.class.attr_defs, name)
 end
 
 -- Returns the original of a part of the state, or nil if there is none of that name.

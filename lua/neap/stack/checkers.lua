@@ -64,12 +64,6 @@ local function find_provider(layers, guarantee)
   end
 end
 
-local function find_class(layers, name)
-  for index, layer in ipairs(layers) do
-    if layer.class.name == name then return index end
-  end
-end
-
 -- Returns the index of the layer that goes directly below a checker, or nil if the checker does not
 -- apply to the stack.
 local function insertion_index(checker, layers)
@@ -77,7 +71,7 @@ local function insertion_index(checker, layers)
   for _, guarantee in ipairs(checker.at_top or {}) do
     if find_provider(layers, guarantee) then return 1 end
   end
-  if checker.instead_of and find_class(layers, checker.instead_of) then return nil end
+  if checker.instead_of and stacks.find_class(layers, checker.instead_of) then return nil end
   local top = math.huge
   if checker.above_any then
     for _, guarantee in ipairs(checker.above_any) do
@@ -107,7 +101,7 @@ end
 ---@param layers table[] top first, each with its `class`
 ---@return table|nil layer
 function checkers.find(checker, guarantee, layers)
-  local index = keys.set(checker)[guarantee] and find_class(layers, checker.name)
+  local index = keys.set(checker)[guarantee] and stacks.find_class(layers, checker.name)
   local provider = find_provider(layers, guarantee) or math.huge
   return index and (checker.above or index < provider) and layers[index] or nil
 end
@@ -148,7 +142,7 @@ local function add(description, is_wanted)
   local added = {}
   for _, checker in ipairs(checkers.all()) do
     local layers = description.layers
-    local index = not find_class(layers, checker.name) and insertion_index(checker, layers)
+    local index = not stacks.find_class(layers, checker.name) and insertion_index(checker, layers)
     local checked = index and is_wanted(checker) and insert(description, checker, index)
     if checked then description, added[checker.name] = checked, true end
   end

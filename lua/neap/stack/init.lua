@@ -402,11 +402,13 @@ end
 
 local function is_transport(layer) return layer.class.name == "udp" or layer.class.name == "tcp" end
 
+--- Returns the index of the topmost layer of a class, and that layer.
 local function find_class(layers, class_name)
   for index, layer in ipairs(layers) do
     if layer.class.name == class_name then return index, layer end
   end
 end
+stack.find_class = find_class
 
 local function merge_settings(layer, settings)
   for _, new in ipairs(settings) do

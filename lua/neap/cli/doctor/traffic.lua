@@ -13,10 +13,7 @@ local fs = require "neap.base.fs"
 local neap = require "neap"
 local wire_format = require "neap.wire.format"
 
-ffi.cdef [[
-int neap_doctor_memfd_create(const char *name, unsigned flags) asm("memfd_create");
-int neap_doctor_close(int fd) asm("close");
-]]
+ffi.cdef 'int neap_doctor_memfd_create(const char *name, unsigned flags) asm("memfd_create");'
 
 ---@class doctor.Group
 ---@field at string the multicast address and port
@@ -107,7 +104,7 @@ function traffic.listen(listeners, duration)
       on_item { from = flow.from, to = flow.to, packet = { messages = {} } }
     end)
   until World.current():now() >= deadline
-  ffi.C.neap_doctor_close(fd)
+  fs.close_fd(fd)
   return groups
 end
 

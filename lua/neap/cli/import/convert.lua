@@ -31,9 +31,8 @@ local VERSIONS = ("Neap can join only JGroups 5, from %s on"):format(OLDEST)
 local REMOVED = "%s: %s exists only in old versions of JGroups; " .. VERSIONS
 
 local function default_of(layer_name, parameter)
-  for _, attr in ipairs(reference.layer(layer_name).attrs) do
-    if attr.name == parameter then return attr.default end
-  end
+  local attr = keys.find_named(reference.layer(layer_name).attrs, parameter)
+  return attr and attr.default
 end
 
 -- ---- One protocol ----
