@@ -23,7 +23,7 @@ local credit = {}
 ---@return boolean
 local function gives_value(file, line, layer, parameter)
   local value, text = config.value(layer, parameter), fs.read_text(file.path) or ""
-  if text == file.text and not modules.find_changed(text) then
+  if text == file.text and modules.are_unchanged(file) then
     local loaded = config.find(config.of_description(file), layer.name)
     local own = loaded and loaded.values[parameter.name]
     return own ~= nil and own.source == value.source and config.is_equal(own, value)

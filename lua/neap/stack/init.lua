@@ -603,10 +603,11 @@ local STANDARD_GLOBALS = keys.set {
 }
 
 -- A stack file's `math`. A file that draws a random number draws another one at each join.
-local MATH = setmetatable({}, { __index = function(_, name)
-  if name == "random" then cache.set_volatile() end
-  return math[name]
-end })
+local MATH = keys.copy(math)
+function MATH.random(...)
+  cache.set_volatile()
+  return math.random(...)
+end
 
 local TRIAL_GLOBALS = { print = function() end }
 
@@ -1052,7 +1053,7 @@ local function describe_result(result)
 end
 
 -- Runs a stack file or function. Returns its description, or nil after reporting a problem.
-local function run_chunk(chunk, file, problems)
+local function evaluate(chunk, file, problems)
   local globals
   local function body()
     local results = { chunk(globals) } -- Not a tail call: loader.monitor looks for this frame.
@@ -1105,17 +1106,10 @@ local function run_chunk(chunk, file, problems)
   result.modules = result.modules or module_sources
   host.attribute_computed(result, reads, function()
     local others = {}
-    local description = run_chunk(chunk, file, others)
+    local description = evaluate(chunk, file, others)
     return not others[1] and description or nil
   end)
   return result
-end
-
--- Like run_chunk, with the present source of any module that has been edited since it was loaded.
-local function evaluate(chunk, file, problems)
-  local is_internal = loader.is_internal(debug.getinfo(chunk, "S").source)
-  if is_internal then return run_chunk(chunk, file, problems) end
-  return modules.reread(function() return run_chunk(chunk, file, problems) end)
 end
 
 local function check_dropped_fields(chunk, path, problems)
@@ -1163,6 +1157,9 @@ local function load_cached(path, at, problems)
   if not shared then return nil end
   local description = keys.copy(shared)
   description.layers = copy(shared).layers
+  for _, layer in ipairs(description.layers) do
+    for index, setting in ipairs(layer.settings) do layer.settings[index] = keys.copy(setting) end
+  end
   return setmetatable(description, Description)
 end
 

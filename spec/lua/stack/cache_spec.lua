@@ -4,6 +4,7 @@ local build = require "support.build"
 local expect = require "support.expect"
 local ffi = require "ffi"
 local lfs = require "lfs"
+local modules = require "neap.stack.modules"
 local neap = require "neap"
 
 ffi.cdef "int setenv(const char *, const char *, int); int unsetenv(const char *);"
@@ -78,7 +79,7 @@ describe("a stack file at a second join", function()
     assert.equal("other.key", neap.stack(path).inputs.NEAP_KEY_FILE)
   end)
 
-  it("sees the edits of its modules and of theirs, while the program keeps its copies", function()
+  it("sees the edits of its modules and of theirs", function()
     local outer = write_module("outer", "return { window = 16 }")
     local path = write_stack(("require(%q).window"):format(outer))
     assert.same({ 16, 16, 1 }, { window_of(path), window_of(path), runs })
@@ -87,12 +88,46 @@ describe("a stack file at a second join", function()
     assert.same({ 32, 32, 2 }, { window_of(path), window_of(path), runs })
     write_module("inner", "return 64")
     assert.equal(64, window_of(path))
-    assert.equal(16, require(outer).window)
     write_module("inner", "return (")
     expect.fails(inner .. ".lua", join, path)
+    assert.equal(64, require(outer).window)
+    write_module("inner", "return 32")
+    assert.equal(32, window_of(path))
   end)
 
-  it("sees the edit of a layer that it requires", function()
+  it("sees an edit through a module after another file has loaded that edit", function()
+    local inner = write_module("inner", "return 16")
+    local outer = write_module("outer", ("return require %q"):format(inner))
+    local direct = write_stack(("require %q"):format(inner), "direct.lua")
+    local indirect = write_stack(("require %q"):format(outer), "indirect.lua")
+    assert.same({ 16, 16 }, { window_of(direct), window_of(indirect) })
+    write_module("inner", "return 32")
+    assert.same({ 32, 32 }, { window_of(direct), window_of(indirect) })
+  end)
+
+  it("loads a module with functions once for each edit, unless the program owns it", function()
+    local text = "print() return function() return %d end"
+    local own, programs = write_module("own", text:format(16)), write_module("p", text:format(16))
+    require(programs)
+    local path = write("own.lua", ([[return stack "own" { "A test.",
+      fifo { window = require(%q)() + require(%q)() }, udp {} }]]):format(own, programs))
+    assert.same({ 32, 2 }, { window_of(path), runs })
+    write_module("own", text:format(48))
+    write_module("p", text:format(0))
+    assert.same({ 64, 64, 3 }, { window_of(path), window_of(path), runs })
+  end)
+
+  it("knows which version of a module each description has", function()
+    local path = write_stack(("require %q"):format(write_module("window", "return 16")))
+    local first = neap.stack(path)
+    write_module("window", "return 32")
+    local second = neap.stack(path)
+    assert.same({ false, true }, { modules.are_unchanged(first), modules.are_unchanged(second) })
+    write_module("window", "return 16")
+    assert.same({ true, false }, { modules.are_unchanged(first), modules.are_unchanged(second) })
+  end)
+
+  it("keeps the code of a layer that it requires, until that is reloaded", function()
     local function write_layer(default)
       return write_module("layer", ([[local neap = require "neap"
         return neap.layer "cached" { doc = "A test.",
@@ -103,15 +138,19 @@ describe("a stack file at a second join", function()
       return stack "own" { "A test.", require(%q) {}, udp {} }]]):format(write_layer(1)))
     assert.same({ 1, 1, 1 }, { join(path).cached.n, join(path).cached.n, runs })
     write_layer(2)
+    assert.equal(1, join(path).cached.n)
+    sim:close()
+    sim = neap.sim {}
+    require "neap.layer.reload" "cached"
     assert.equal(2, join(path).cached.n)
   end)
 
-  it("keeps a searcher that one of its modules has put first", function()
+  it("keeps a searcher that one of its modules has put first during a diff", function()
     local searchers = { unpack(package.loaders) }
     local name = write_module("searcher", [[local function search() end
       table.insert(package.loaders, 1, search)
       return { window = 16, search = search }]])
-    assert.equal(16, window_of(write_stack(("require(%q).window"):format(name))))
+    assert(join(write_stack(16)).stack:diff(write_stack(("require(%q).window"):format(name))))
     assert.equal(require(name).search, table.remove(package.loaders, 1))
     assert.same(searchers, package.loaders)
   end)
@@ -169,6 +208,7 @@ describe("a stack file at a second join", function()
 
   it("is not affected by a program that modifies its description", function()
     local path = write_stack(16)
+    neap.stack(path).layers[1].settings[1].value = 32
     table.remove(neap.stack(path).layers, 1)
     assert.equal(16, window_of(path))
   end)
