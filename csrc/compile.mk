@@ -22,20 +22,23 @@ $(call objects_of,$(PLUGIN_DIRS:%=%/*)): private VISIBILITY = default
 
 # ---- Optimization ----
 
-# These do no work for each message of an application. They run at a join, a view, a change of
-# settings, a timer or a user's command, and compile in half the time without optimization.
-COLD = $(addprefix api/,attributes lua luajit member) \
-  $(addprefix bind/,breakpoint editline fs inspect interrupt logger netif plugin signal sim \
-    unix_socket watchdog) \
-  $(addprefix channel/,event_log flush flush_sent join leave metrics) \
-  config/* $(addprefix core/,attr guarantee registry signature) \
-  $(addprefix debug/,breakpoint header_text) \
-  $(addprefix layers/,discovery/* fd_sock/* flush/layers merge/* verify_suspect) \
-  $(addprefix layers/gms/,coordinator details jgroups join leave links merge* names view) \
-  $(addprefix layers/raft/,compare election recover) \
+# These do next to no work for each message of an application, but run at a join, a view, a change
+# of settings, a timer or a user's command. With little optimization, they compile in half the time.
+COLD = $(addprefix api/,attributes lua luajit) $(addprefix base/,input log* path) \
+  $(addprefix bind/,breakpoint editline fs inspect interrupt logger metrics netif plugin signal \
+    sim trace unix_socket watchdog wire) \
+  $(addprefix channel/,event_log flush flush_sent leave metrics) \
+  config/* $(addprefix core/,attr guarantee log names signature timeline view) \
+  $(addprefix debug/,breakpoint capture header_text) \
+  $(addprefix layers/,discovery/* encrypt/keys fd_sock/* merge/* nakack/digest verify_suspect) \
+  $(addprefix layers/flush/,layers report view_change) \
+  $(addprefix layers/gms/,coordinator details jgroups join leave links merge* view) \
+  $(addprefix layers/raft/,compare election health recover snapshot) \
   $(addprefix layers/settings/,coordinator join layers member table) \
+  $(addprefix layers/state_transfer/,jgroups requester) \
   $(addprefix layers/transport/,first_contact mismatch seed_hosts) \
-  $(addprefix real/,dns metrics_server netif store_path unix_socket) sim/link_config wire/compat
+  $(addprefix real/,database dns metrics_server netif store_path unix_socket) \
+  $(addprefix sim/,decode dns file link_config) wire/compat wire/java
 
 # An OPT of the user applies to all files. -g1 is enough for backtraces with line numbers.
 ifeq ($(origin OPT),undefined)
@@ -43,15 +46,17 @@ OPT = $(if $(SAN),-O1,-O2) -g1
 COLD_OPT = -Og -g1
 $(call objects_of,$(COLD)): private OPT = $(COLD_OPT)
 
-# ---- The precompiled header ----
-
-# Most files begin with core/layer.h, which has the declarations of all headers and events. GCC
-# takes the file in the directory layer.h.gch that fits its flags, or else reads the source. Clang
-# would fail after an update of the system's headers, so it always reads the source.
 ifeq ($(findstring clang,$(shell $(CC) --version 2>/dev/null)),)
+# These late passes of GCC take an eighth of its time, and save no instructions on the data path.
+OPT += -fno-gcse -fno-rerun-cse-after-loop -fno-schedule-insns2
+
+# Most files begin with core/layer.h, which has the declarations of all headers and events, so it is
+# precompiled. GCC takes the file in the directory layer.h.gch that fits its flags, or else reads
+# the source. Clang would instead fail after an update of the system's headers.
 PCH = $(BUILD)/obj/precompiled/layer.h
 PCH_FILES = $(PCH).gch/hot $(PCH).gch/cold
-PCH_USERS = $(call objects_of,api/* bind/* channel/* layers/* layers/*/* real/* sim/*)
+PCH_USERS = $(call objects_of,api/* bind/* channel/* config/* core/* debug/* layers/* layers/*/* \
+  real/* sim/*)
 $(PCH_USERS): $(PCH_FILES)
 $(PCH_USERS): private INCLUDE_PCH = -include $(PCH)
 $(PCH).gch/cold: private OPT = $(COLD_OPT)
@@ -80,7 +85,7 @@ progress = $(if $(PROGRESS),$(eval COMPILED += $@)$(if $(filter %00 %20 %40 %60 
 
 $(BUILD)/obj/%.o: csrc/%.c csrc/compile.mk | check-libraries
 	@$(progress)mkdir -p $(@D)
-	$(call brief,CC $<)$(call compile,$(INCLUDE_PCH) -MMD -MP -c -o $@ $<)
+	$(call brief,CC $<)$(call compile,$(INCLUDE_PCH) -pipe -MMD -MP -c -o $@ $<)
 
 $(BUILD)/obj/spec/%.o: spec/%.c csrc/compile.mk
 	@mkdir -p $(@D)
