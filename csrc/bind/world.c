@@ -230,10 +230,10 @@ static int spec_check(lua_State *L)
 /* core.guarantees(spec) -> names: lists the guarantees that a stack gives the application. */
 static int spec_guarantees(lua_State *L)
 {
-  const struct neap_stack_spec *spec = lua_topointer(L, 1);
+  uint64_t mask = neap_stack_spec_guarantees(lua_topointer(L, 1));
   lua_newtable(L);
-  for (const struct neap_guarantee *guarantee = neap_guarantees; guarantee->name; guarantee++)
-    if (neap_stack_spec_provides(spec, guarantee->name)) append_string(L, guarantee->name);
+  for (unsigned i = 0; neap_guarantees[i].name; i++)
+    if (mask >> i & 1) append_string(L, neap_guarantees[i].name);
   return 1;
 }
 

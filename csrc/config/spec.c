@@ -201,13 +201,13 @@ static void check_required_parameters(const struct neap_stack_spec *spec, struct
   }
 }
 
-bool neap_stack_spec_provides(const struct neap_stack_spec *spec, const char *guarantee)
+uint64_t neap_stack_spec_guarantees(const struct neap_stack_spec *spec)
 {
   struct neap_layer_config layers[NEAP_LAYERS_MAX];
   struct spec_values *values = build_configs(spec, layers);
-  bool holds = neap_guarantee_holds(layers, spec->count, 0, guarantee);
+  uint64_t mask = neap_guarantees_at(layers, spec->count, 0);
   free(values);
-  return holds;
+  return mask;
 }
 
 unsigned neap_stack_check(const struct neap_stack_spec *spec,

@@ -11,9 +11,9 @@
 unsigned neap_stack_check(const struct neap_stack_spec *spec,
   const struct neap_class *const *known_classes, neap_problem_fn *problem, void *context);
 
-/* Returns true if a stack built from `spec` would provide the property `guarantee`, such as
- * "mcast_fifo", to the application. `spec` must have passed neap_stack_check(). */
-bool neap_stack_spec_provides(const struct neap_stack_spec *spec, const char *guarantee);
+/* Returns the guarantees that a stack built from `spec` would provide to the application, as
+ * neap_guarantees_at() does. `spec` must have passed neap_stack_check(). */
+uint64_t neap_stack_spec_guarantees(const struct neap_stack_spec *spec);
 
 /* Makes a deep copy of a specification. The layer classes are shared, not copied. */
 void neap_stack_spec_copy(struct neap_stack_spec *to, const struct neap_stack_spec *from);

@@ -233,9 +233,7 @@ static uint64_t evaluate_list(const struct neap_layer_config *layer, const char 
   return mask;
 }
 
-/* Returns a bit mask of the properties (guarantees) that layers[position] and the layers below it
- * together provide. */
-static uint64_t guarantees_at(
+uint64_t neap_guarantees_at(
   const struct neap_layer_config *layers, unsigned count, unsigned position)
 {
   uint64_t mask = 0;
@@ -305,7 +303,7 @@ static int find_breaker(
   const struct neap_layer_config *layers, unsigned count, unsigned at, int guarantee)
 {
   for (unsigned i = at + 1; i < count; i++)
-    if (guarantees_at(layers, count, i) >> guarantee & 1) return i > at + 1 ? (int)i - 1 : -1;
+    if (neap_guarantees_at(layers, count, i) >> guarantee & 1) return i > at + 1 ? (int)i - 1 : -1;
   return -1;
 }
 
@@ -367,7 +365,7 @@ static void begin_problem(struct neap_text *text, const struct neap_layer_config
 static void check_requires(struct validator *validator, unsigned at)
 {
   const struct neap_layer_config *layer = &validator->layers[at];
-  uint64_t available = guarantees_at(validator->layers, validator->count, at + 1);
+  uint64_t available = neap_guarantees_at(validator->layers, validator->count, at + 1);
   const char *list = layer->class->requires;
   struct term t;
   while (next_term(&list, &t)) {
@@ -585,7 +583,7 @@ bool neap_guarantee_holds(
   const struct neap_layer_config *layers, unsigned count, unsigned position, const char *guarantee)
 {
   int index = find_guarantee(guarantee, strlen(guarantee));
-  return index >= 0 && (guarantees_at(layers, count, position) >> index & 1);
+  return index >= 0 && (neap_guarantees_at(layers, count, position) >> index & 1);
 }
 
 /* ---- Running stacks ---- */

@@ -58,6 +58,10 @@ unsigned neap_guarantees_check(const struct neap_layer_config *layers, unsigned 
 bool neap_guarantee_holds(
   const struct neap_layer_config *layers, unsigned count, unsigned position, const char *guarantee);
 
+/* Returns all guarantees that hold there, as a mask with a bit for each of neap_guarantees. */
+uint64_t neap_guarantees_at(
+  const struct neap_layer_config *layers, unsigned count, unsigned position);
+
 /* Returns the index of the lowest of `layers` that provides `guarantee` with its current
  * parameters, or -1. */
 int neap_find_provider(struct neap_layer *const *layers, unsigned count, const char *guarantee);

@@ -246,8 +246,9 @@ local function replace_variables(replacements)
   end
   local function visit_function(f)
     add(debug.getfenv(f))
-    for slot = 1, debug.getinfo(f, "u").nups do
-      local _, value = debug.getupvalue(f, slot)
+    for slot = 1, math.huge do
+      local name, value = debug.getupvalue(f, slot)
+      if not name then return end
       add(value)
       if replacements[value] and is_users(f) then debug.setupvalue(f, slot, replacements[value]) end
     end
@@ -290,6 +291,7 @@ local function replace_variables(replacements)
     end
   end
 end
+jit.off(replace_variables, true) -- LuaJIT cannot compile the debug library, and would keep trying.
 
 --- Replaces `pairs` and `next` for the rest of the process: the globals, and the copies that files
 --- have made with `local pairs = pairs`. Takes time in proportion to the heap, but only once.
