@@ -105,7 +105,7 @@ for _, world in ipairs { { "the simulator", simulated }, { "IPv4 #real", ipv4 },
 end
 
 describe("a real socket #real", function()
-  it("reports a reset instead of raising SIGPIPE", function()
+  it("reports a reset instead of raising SIGPIPE #slow", function()
     ipv4(function(p)
       p:connect()
       p.bob:shut(SERVER)

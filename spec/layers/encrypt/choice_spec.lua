@@ -93,7 +93,8 @@ for _, network in ipairs(sealing.NETWORKS) do
 end
 
 describe("key rotation by restarts", function()
-  it("sends no copies, and takes the first key, once all members have it", group.seeds(function()
+  it("sends no copies, and takes the first key, once all members have it #slow",
+    group.seeds(function()
     local g = new_group "tcp"
     g.write(NEW, OLD)
     for _, name in ipairs(NAMES) do g.restart(name, "leave") end

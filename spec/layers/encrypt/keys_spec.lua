@@ -225,7 +225,7 @@ for _, network in ipairs(sealing.NETWORKS) do
         for _, name in ipairs(g.names) do assert.equal(OLD.id, g[name].encrypt.key_in_use) end
       end)
 
-      it("keeps the keys if the file is bad or lacks the key in use", function()
+      it("keeps the keys if the file is bad or lacks the key in use #slow", function()
         local g = new_group()
         local function fails(text, ok, _, detail)
           assert.is_nil(ok)

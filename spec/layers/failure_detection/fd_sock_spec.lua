@@ -344,7 +344,7 @@ describe("a connection of fd_sock", function()
     assert.equal(GREETING:gsub("7f", "0a") .. request .. "fffffffb", raw:status("3").hex)
   end))
 
-  it("is shared with a JGroups member that greets as 127.0.0.1", with_group({}, function(g)
+  it("is shared with a JGroups member that greets as 127.0.0.1 #slow", with_group({}, function(g)
     local ann, raw = g:form({ "ann" }).ann, raw_sockets(g, "fay")
     local fay = jgroups_member.new(g.sim, "fay", "chat")
     fay:join(ann.address)

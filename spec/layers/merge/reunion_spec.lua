@@ -249,7 +249,7 @@ describe("requests that a merge skips", function()
 end)
 
 describe("group settings across a merge", function()
-  it("follow the part with the highest epoch, with a warning", group.seeds(function()
+  it("follow the part with the highest epoch, with a warning #slow", group.seeds(function()
     local g = new_group { jitter = "2ms" }
     split(g, { "ann", "bob" }, { "cho" })
     assert(g:call(function()

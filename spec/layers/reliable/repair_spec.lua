@@ -150,7 +150,7 @@ for _, layer in ipairs(LAYERS) do
         g:close()
       end)
 
-      it("repairs as fast as before after isolated late packets", function()
+      it("repairs as fast as before after isolated late packets #slow", function()
         local g = new(mode)
         g:send("ann", 1, 200, layer.options):run "1s"
         for round = 2, 4 do

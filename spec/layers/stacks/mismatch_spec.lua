@@ -46,7 +46,7 @@ describe("members with different layers", function()
   end
 
   for _, stack in ipairs { "lan", "tcp", "secure" } do
-    it("refuse a joiner without frag on " .. stack, function()
+    it("refuse a joiner without frag on " .. stack .. " #slow", function()
       assert_refused(stack, without(stack, "frag"), "incompatible stacks: bob lacks frag")
     end)
   end

@@ -41,7 +41,7 @@ describe("an overloaded link", function()
   end
 
   for _, mode in ipairs { "ack", "nak" } do
-    it("delivers every accepted multicast, in " .. mode .. " mode", function()
+    it("delivers every accepted multicast, in " .. mode .. " mode #slow", function()
       group.each_seed(20, function(seed)
         local g = group.new { seed = seed, capacity = "1MB", with = {
           nakack = { retransmission = mode, window_bytes = "200KB" } } }

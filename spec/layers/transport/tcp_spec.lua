@@ -657,7 +657,7 @@ describe("a tcp connection that is identified by a relayed packet", function()
     assert.equal(60, #g:run("10ms").bodies.bob)
   end))
 
-  it("cannot keep a dead member in the view with an endless frame",
+  it("cannot keep a dead member in the view with an endless frame #slow",
     with_group(TWO, { seeds = 2, with = { tcp = { idle_timeout = "20s" } } }, function(g)
       g:run("3s").sim:kill("bob", { silent = true })
       local impostor = tcp_peer.new(g.sim, "eve"):connect(ANN,

@@ -226,7 +226,7 @@ describe("every public function", function()
     fails("'bogus'", define, "headers", { id = 3000, { "x", "u8", bogus = 1 } })
   end)
 
-  it("rejects a hole in a list", function()
+  it("rejects a hole in a list #slow", function()
     each_function(15, function(entry, expect_error)
       local list, pattern = { "ann", [3] = "bob" }, "item 2 of .* is nil"
       for at, param in ipairs(entry.params) do

@@ -65,7 +65,7 @@ describe("stack:effect", function()
     assert.matches("packets per message [^\n?]*\n.*retransmissions [^\n]*%%%?\n", tostring(result))
   end)
 
-  it("does not take a steady rise for a change", function()
+  it("does not take a steady rise for a change #slow", function()
     g = group.new { latency = "1ms" }
     load(4)
     g.ann.rsvp.timeout = "9s"
@@ -154,7 +154,7 @@ describe("stack:effect", function()
     assert.near(1e9, g.ann.stack:effect().after, 0.4e9)
   end)
 
-  it("ends a period at the neighbouring change, and joins simultaneous changes", function()
+  it("ends a period at the neighbouring change, and joins simultaneous changes #slow", function()
     g = group.new { latency = "5ms" }
     load(1, { rsvp = true })
     g.ann.stable.interval = "1s"

@@ -102,7 +102,7 @@ describe("the journal", function()
     end)
   end
 
-  it("marks what has been undone at every member", function()
+  it("marks what has been undone at every member #slow", function()
     start "vsync"
     set_interval("ann", "5s")
     set_interval("ann", "6s")

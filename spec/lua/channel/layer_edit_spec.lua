@@ -534,7 +534,7 @@ describe("a layer that all members change", function()
     assert.matches("does not fit", detail)
   end)
 
-  it("can be defined again, but not with other fields under the same ids", function()
+  it("can be defined again, but not with other fields under the same ids #slow", function()
     for _ = 1, 2 do
       assert(at_all("insert", stamp(2300, { "a", "u32", "A" }), { above = "flush", all = true }))
       assert(at_all "undo")

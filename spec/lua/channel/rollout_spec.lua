@@ -127,7 +127,7 @@ describe("a value that the group has applied from a file", function()
     assert.equal("3s 3s 4s", intervals(g))
   end)
 
-  it("overrides a withdrawn file after the group has gone back", function()
+  it("overrides a withdrawn file after the group has gone back #slow", function()
     local g = start(with_interval "20s")
     assert(call(g, "ann", "apply", with_interval "1s", ALL))
     assert(call(g, "ann", "apply", with_interval "20s", ALL))

@@ -148,7 +148,7 @@ describe("a state transfer in mode applied", function()
   end)
 
   for _, name in ipairs { "ann", "cho" } do
-    it("lets successive services use the whole group at " .. name, function()
+    it("lets successive services use the whole group at " .. name .. " #slow", function()
       local g, answers = replicas("state", "applied"), 0
       g[name]:serve("nested", function()
         neap.sleep "100ms"

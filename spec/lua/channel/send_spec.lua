@@ -159,7 +159,7 @@ describe("send", function()
     assert.equal("bob", events[3])
   end)
 
-  it("emits 'writable' only for rejected sends, after suspended senders finish", function()
+  it("emits 'writable' only for rejected sends, after suspended senders finish #slow", function()
     local events = 0
     m.ann:on("writable", function()
       events = events + 1

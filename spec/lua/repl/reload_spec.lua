@@ -57,7 +57,7 @@ describe("reload", function()
     end)
   end
 
-  it("restarts only the stopped member, once the file is correct", function()
+  it("restarts only the stopped member, once the file is correct #slow", function()
     start("lan", write(COUNTER, "self.typo"))
     t:eval 'ann:send("one", { to = "bob" }); run "1s"'
     write(COUNTER, "+")

@@ -342,7 +342,7 @@ end)
 describe("an exhaustive check that cannot finish", function()
   local GROWING = "self.flag, self.count = not self.flag, (self.count or 0) + 1"
 
-  it("is no pass, and names the field that grows", function()
+  it("is no pass, and names the field that grows #slow", function()
     local failure = on_hi(GROWING, { search = { time = "100ms" } })
     assert.equal("incomplete", failure.kind)
     has(failure.text, "no pass: search.time is used up", "the field 'count' grows the most")
