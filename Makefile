@@ -136,7 +136,7 @@ deps:
 
 # The goals of a command such as `make -j all doc` must not run two builds at the same time.
 built: deps $(filter all format,$(MAKECMDGOALS))
-	@[ -e $(BUILD)/lib/neap/core.so ] || echo "neap: building with $(JOBS) jobs" >&2
+	@[ -e $(BUILD)/lib/neap/core.so ] || echo "neap: building with JOBS=$(JOBS)" >&2
 	+@$(SUBMAKE) all
 
 ## run: install dependencies, build, and run a demonstration with three processes

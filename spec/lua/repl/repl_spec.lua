@@ -74,7 +74,7 @@ describe("the REPL at a terminal #real", function()
     has(t:expect "neap> ", "21\n42\n")
   end)
 
-  it("runs pasted text once, when Enter is pressed", function()
+  it("runs pasted text once, when Enter is pressed #slow", function()
     local lines = { "count = (count or 0) + 1 n = 0 do" }
     for index = 1, 98 do lines[#lines + 1] = ("  n = n + %d"):format(index) end
     lines[#lines + 1] = "end print('sum', n, count)"
