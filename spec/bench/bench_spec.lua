@@ -33,7 +33,7 @@ describe("neap-bench #once #slow", function()
   end)
 end)
 
-describe("a benchmark group #once #slow", function()
+describe("a benchmark group #once #slow #heavy", function()
   lazy_setup(build_programs)
   setup(namespace.enter)
   teardown(namespace.leave)
@@ -145,7 +145,7 @@ describe("a benchmark group #once #slow", function()
   end
 end)
 
-describe("the check of packet loss #once #slow", function()
+describe("the check of packet loss #once #slow #heavy", function()
   lazy_setup(build_programs)
   local function with_datagrams(probability, f)
     if netns.unavailable() then return pending(netns.unavailable()) end
@@ -211,7 +211,7 @@ describe("the published throughput #once", function()
   end)
 end)
 
-describe("the benchmark of neap report #once #slow", function()
+describe("the benchmark of neap report #once #slow #heavy", function()
   lazy_setup(build_programs)
   it("measures time and memory", function()
     for _, figure in ipairs(require("bench.report")[1].measure(500)) do
@@ -220,7 +220,7 @@ describe("the benchmark of neap report #once #slow", function()
   end)
 end)
 
-describe("the benchmark of the exhaustive check #once #slow", function()
+describe("the benchmark of the exhaustive check #once #slow #heavy", function()
   lazy_setup(build_programs)
   -- Stateright 0.31 counts the same for its example with two clients.
   it("has as many states of the register as Stateright", function()
@@ -248,7 +248,7 @@ describe("the benchmark of the exhaustive check #once #slow", function()
   end)
 end)
 
-describe("the benchmark driver #once #slow", function()
+describe("the benchmark driver #once #slow #heavy", function()
   lazy_setup(build_programs)
   local function drive(words)
     return build.run(("QUICK=1 %s run spec/bench/main.lua %s"):format(build.neap, words))

@@ -60,7 +60,7 @@ $(RELEASE_DIR)/built:
 	@rm -rf $(@D) && mkdir -p $(@D) && git archive $(LAST_RELEASE) | tar -x -C $(@D)
 	@echo "neap: building the last release" >&2
 	@env -u MAKEFLAGS -u MAKELEVEL make -s -j$(JOBS) -C $(@D) CC='$(CC)' BUILD=build SAN= WERROR= \
-	  OPT=-O1 all
+	  OPT=-Og all
 	@touch $@
 
 built-release: deps

@@ -183,7 +183,7 @@ describe("examples", function()
   end)
 
   for _, name in ipairs { "paxos", "two-phase-commit" } do
-    it(name .. " passes a search, and then an exhaustive check #slow", function()
+    it(name .. " passes a search, and then an exhaustive check #slow #heavy", function()
       local text, code = build.run(("%s run examples/protocols/%s/main.lua none 2")
         :format(build.neap, name))
       assert.equal(0, code, text)
@@ -257,7 +257,7 @@ describe("examples", function()
     sim:close()
   end)
 
-  it("compare.lua has a row for each mode and STABLE interval #once #slow",
+  it("compare.lua has a row for each mode and STABLE interval #once #slow #heavy",
     function()
       local output = build.write("compare.csv", ""):gsub("%.csv$", "")
       local text = example("tuning/compare.lua", "0.01 3 " .. output)
@@ -266,7 +266,7 @@ describe("examples", function()
       assert.equal(19, select(2, fs.read_file(output .. ".csv"):gsub("\n", "")))
     end)
 
-  it("policy beats both fixed modes only under a changing load #once #slow",
+  it("policy beats both fixed modes only under a changing load #once #slow #heavy",
     function()
       local changing, steady = example("tuning/policy/main.lua"):match "^(.*)\nSteady load(.*)$"
       assert_matches(changing, "beats ack%.\n  The policy beats nak%.\n  The policy does not beat")

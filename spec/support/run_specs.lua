@@ -41,7 +41,8 @@ local MEMCHECK = "valgrind -q --error-exitcode=9"
 --     simulated  leaves out the real jobs
 local VARIANTS = {
   quick = { seeds = 1, exclude = "slow,sweep", helper = "spec/support/case_times.lua" },
-  slow = { tag = "slow", exclude = "sweep" },
+  slow = { tag = "slow", exclude = "heavy,sweep" },
+  heavy = { tag = "heavy" },
   seeds = { seeds = "all", exclude = "sweep" },
   sweep = { tag = "sweep" },
   sanitizers = { lua = (os.getenv "SANITIZER_ENV" or "") .. " luajit", exclude = "once" },
@@ -55,7 +56,7 @@ local VARIANTS = {
     paths = "spec/layers/gms spec/layers/nakack spec/layers/reliable spec/layers/rsvp "
       .. "spec/layers/stable spec/layers/state_transfer spec/layers/unicast",
     seeds = 1,
-    exclude = "sweep",
+    exclude = "heavy,sweep",
     helper = "spec/long/variants/substitute.lua",
   },
   valgrind = {

@@ -197,7 +197,7 @@ describe("make install", function()
   end)
 end)
 
-describe("an installation #once #slow", function()
+describe("an installation #once #slow #heavy", function()
   local root
   before_each(function() root = build.temp_dir() end)
   after_each(function() build.run("rm -rf " .. root) end)

@@ -17,7 +17,7 @@ function request()
 end
 function delay() return 1 end]]
 
-describe("the cache example #real #slow #serial #once", function()
+describe("the cache example #real #slow #heavy #serial #once", function()
   if nginx.unavailable() then return pending(nginx.unavailable()) end
 
   local net, servers, writers

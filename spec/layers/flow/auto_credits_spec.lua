@@ -52,7 +52,8 @@ for layer, carrier in pairs { mfc = "nakack", ufc = "unicast" } do
 
     for _, path in ipairs { FAR, { rate = 60 * MB, rtt_ms = 150, size = 5000 },
       { rate = 15 * MB, rtt_ms = 300, loss = 0.02, size = MB } } do
-      it(("fills %d MB/s at %d ms by default"):format(path.rate / MB, path.rtt_ms), function()
+      it(("fills %d MB/s at %d ms by default #heavy"):format(path.rate / MB, path.rtt_ms),
+        function()
         g = flood(path, to)
         g:run(30 * path.rtt_ms .. "ms")
         at_least(0.7 * path.rate, rate(g, 4))
@@ -62,7 +63,7 @@ for layer, carrier in pairs { mfc = "nakack", ufc = "unicast" } do
     for _, path in ipairs { { rate = 30 * MB, rtt_ms = 400, tcp_window = "32MB" },
       { rate = 40 * MB, rtt_ms = 150, tcp_window = "4MB", size = 5000 },
       { rate = 6 * MB, rtt_ms = 200, tcp_window = "4MB", send_queue = "256kB" } } do
-      it(("fills %d MB/s at %d ms over TCP"):format(path.rate / MB, path.rtt_ms), function()
+      it(("fills %d MB/s at %d ms over TCP #heavy"):format(path.rate / MB, path.rtt_ms), function()
         g = flood(path, to, { tcp = { send_queue = path.send_queue } }, "tcp")
         g:run(50 * path.rtt_ms .. "ms")
         at_least(0.9 * path.rate, rate(g, 4))
@@ -72,7 +73,7 @@ for layer, carrier in pairs { mfc = "nakack", ufc = "unicast" } do
 
     for _, case in ipairs { { "lan", rate = 20 * MB }, { "tcp", rate = 20 * MB },
       { "lan", rate = 40 * MB, loss = 0.01, mtu = "9000B" } } do
-      it(("keeps over 16,384 small messages under way on %s, loss %g"):format(case[1],
+      it(("keeps over 16,384 small messages under way on %s, loss %g #heavy"):format(case[1],
         case.loss or 0), function()
         g = flood({ rate = case.rate, rtt_ms = 400, size = 100, loss = case.loss, mtu = case.mtu,
           tcp_window = "32MB" }, to, nil, case[1])
@@ -94,7 +95,7 @@ for layer, carrier in pairs { mfc = "nakack", ufc = "unicast" } do
 
     for _, case in ipairs { { "lan", size = 5 * MB }, { "tcp", size = 5 * MB },
       { "tcp", size = 12 * MB } } do
-      it(("does not pause between messages of %d MB on %s"):format(case.size / MB, case[1]),
+      it(("does not pause between messages of %d MB on %s #heavy"):format(case.size / MB, case[1]),
         function()
           local path = { rate = 20 * MB, rtt_ms = 100, size = case.size, tcp_window = "4MB" }
           g = flood(path, to, nil, case[1])
@@ -123,13 +124,13 @@ for layer, carrier in pairs { mfc = "nakack", ufc = "unicast" } do
       end
     end)
 
-    it("drops nothing if TCP's own window cannot fill the path", function()
+    it("drops nothing if TCP's own window cannot fill the path #heavy", function()
       g = flood({ rate = 80 * MB, rtt_ms = 300, tcp_window = "1MB" }, to, nil, "tcp")
       at_least(5 * MB, rate(g:run "5s", 10))
       assert.equal(0, g.ann.tcp.send_dropped)
     end)
 
-    it("drops nothing over TCP while one of two receivers is paused", function()
+    it("drops nothing over TCP while one of two receivers is paused #heavy", function()
       g = flood({ rate = 20 * MB, rtt_ms = 200, tcp_window = "2MB" }, to,
         { [layer] = { max_credits = "32MB" } }, "tcp")
       g:join("cho", { stack = "tcp", with = { [layer] = { max_credits = "32MB" } },
@@ -172,7 +173,7 @@ for layer, carrier in pairs { mfc = "nakack", ufc = "unicast" } do
       at_most(4.2 * MB, g.sent - g.processed)
     end)
 
-    it("regains its rate after the application has stopped", function()
+    it("regains its rate after the application has stopped #heavy", function()
       g = flood({ rate = FAR.rate, rtt_ms = FAR.rtt_ms, checking = true }, to)
       g:run "10s".is_stopped = true
       at_most(100 * MB, g:run "10s".sent - g.processed)
@@ -181,7 +182,7 @@ for layer, carrier in pairs { mfc = "nakack", ufc = "unicast" } do
       at_least(0.7 * FAR.rate, rate(g, 4))
     end)
 
-    it("ends the overdraft after a pause", function()
+    it("ends the overdraft after a pause #heavy", function()
       g = flood(FAR, to)
       g:run "10s".is_idle = true
       g:run "20s".is_stopped = true
@@ -190,7 +191,8 @@ for layer, carrier in pairs { mfc = "nakack", ufc = "unicast" } do
       at_most(24 * MB, g:run "10s".sent - g.processed)
     end)
 
-    it("queues a whole overdraft for a stopped application, and admits other senders", function()
+    it("queues a whole overdraft for a stopped application, and admits other senders #heavy",
+      function()
       g = flood({ rate = 80 * MB, rtt_ms = 400 }, to)
       g:join("cho", { message = function() end }):run "15s".is_stopped = true
       g:run "2s".is_idle = true
@@ -207,7 +209,7 @@ for layer, carrier in pairs { mfc = "nakack", ufc = "unicast" } do
       assert.same({ "ann", "bob", "cho" }, g.ann:view().members)
     end)
 
-    it("delivers more data behind a gap than the receive queue holds", function()
+    it("delivers more data behind a gap than the receive queue holds #heavy", function()
       local path = { rate = 25 * MB, rtt_ms = 600, loss = 0.001, size = MB }
       g = flood(path, to, { [layer] = { max_credits = "48MB" } })
       g:run "20s"
@@ -218,7 +220,7 @@ for layer, carrier in pairs { mfc = "nakack", ufc = "unicast" } do
   end)
 end
 
-describe("the receive queue #slow", function()
+describe("the receive queue #slow #heavy", function()
   for _, case in ipairs {
     { "four senders", rate = 15, { "ann" }, { "cho" }, { "dee" }, { "eve" } },
     { "a sender's multicasts and unicasts", rate = 100, { "ann" }, { "ann", is_multicast = true } },

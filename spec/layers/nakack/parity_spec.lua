@@ -78,7 +78,7 @@ describe("repair by parity", function()
     { members = 12, loss = 0.1, share = 0.7, bottleneck = 1 }, -- All share the sender's uplink.
     { members = 34, loss = 0.1, share = 0.6, bottleneck = 0 }, -- NAKs are multicast.
   } do
-    it(("keeps most of the usable capacity for %d members #once #slow"):format(case.members),
+    it(("keeps most of the usable capacity for %d members #once #slow #heavy"):format(case.members),
       function()
         group.each_seed(1, function(seed)
           local g = form(case.members, { seed = seed, loss = case.loss })
@@ -99,7 +99,7 @@ describe("repair by parity", function()
       end)
   end
 
-  it("keeps the unluckiest of 34 members close to the sender #once #slow", function()
+  it("keeps the unluckiest of 34 members close to the sender #once #slow #heavy", function()
     local lag, samples = 0, 0
     for seed = 1, 3 do
       local g = form(34, { seed = seed, loss = 0.05, capacity = "5MB", queue = "150kB",
@@ -351,7 +351,7 @@ describe("repair by parity", function()
   end)
 
   -- At so short a queue, some overflows are taken for random loss.
-  it("is seldom used with overflows alone #once #slow", function()
+  it("is seldom used with overflows alone #once #slow #heavy", function()
     local parity, repairs = 0, 0
     group.each_seed(8, function(seed)
       local g = form(6, { loss = 0, queue = "6kB", seed = seed })
@@ -370,7 +370,7 @@ describe("repair by parity", function()
     { "parity = off", with = { nakack = { parity = "off" } } },
     { "use_mcast_xmit = false", with = { nakack = { use_mcast_xmit = false } } },
   } do
-    it("is not used with " .. case[1] .. " #once #slow", function()
+    it("is not used with " .. case[1] .. " #once #slow #heavy", function()
       group.each_seed(1, function()
         local g = form(case.members or 6, { with = case.with })
         expect_delivery(g, flood(g, case.count or 2000, case.sizes))

@@ -111,7 +111,7 @@ for _, layer in ipairs { "nakack", "unicast" } do
       at_least(0.25, math.min(goodput(10)))
     end)
 
-    it("fills a path that holds more than half of the credits #slow", function()
+    it("fills a path that holds more than half of the credits #slow #heavy", function()
       form({ mbits = 220, rtt_ms = 100, queue = "2MB" },
         { with = { [to and "ufc" or "mfc"] = { max_credits = "4MB" } } })
       flood("ann", to)
@@ -119,7 +119,7 @@ for _, layer in ipairs { "nakack", "unicast" } do
       at_least(0.8, (goodput(1)))
     end)
 
-    it("fills a path that holds more than the receiver's socket buffer #slow", function()
+    it("fills a path that holds more than the receiver's socket buffer #slow #heavy", function()
       form({ mbits = 50, rtt_ms = 100, queue = "1MB" },
         { with = { udp = { receive_buffer = "200kB" } } })
       flood("ann", to)
@@ -302,7 +302,8 @@ for _, layer in ipairs { "nakack", "unicast" } do
     end)
 
     for _, case in ipairs { { 500, 1 }, { 1000, 10 } } do
-      it(("keeps delivering when %d Mbit/s fall to %d #slow"):format(unpack(case)), function()
+      it(("keeps delivering when %d Mbit/s fall to %d #slow #heavy"):format(unpack(case)),
+        function()
         form { mbits = case[1], rtt_ms = 100, queue = case[1] * 12500 .. "B" }
         flood("ann", to)
         sim:run "3s"
@@ -313,7 +314,7 @@ for _, layer in ipairs { "nakack", "unicast" } do
 
     for _, case in ipairs { { 10, 50, 0.05 }, { 20, 30, 0.05 }, { 10, 50, 0.2 } } do
       local before, after, loss = unpack(case)
-      it(("fills a route that goes from %d to %d ms and loss %g #slow"):format(unpack(case)),
+      it(("fills a route that goes from %d to %d ms and loss %g #slow #heavy"):format(unpack(case)),
         function()
           -- The bound is for one receiver. The repairs for a second one would share the link.
           form({ mbits = 5, rtt_ms = before, queue = "64kB" }, { names = { "ann", "cho" } })
@@ -326,7 +327,7 @@ for _, layer in ipairs { "nakack", "unicast" } do
         end)
     end
 
-    it("recovers from a pause of its receiver, whatever the state of its controller #slow",
+    it("recovers from a pause of its receiver, whatever the state of its controller #slow #heavy",
       function()
         for ms = 10, 250, 40 do
           if ms > 10 then sim:close() end
@@ -540,7 +541,7 @@ describe("congestion control", function()
     at_least(0.2, math.min(goodput(5)))
   end)
 
-  it("needs less than one ack per multicast from 63 receivers together #slow", function()
+  it("needs less than one ack per multicast from 63 receivers together #slow #heavy", function()
     local names = { "ann", "bob", "cho" }
     for i = 4, 64 do names[i] = "m" .. i end
     form({ mbits = 100, rtt_ms = 1, queue = "512kB" }, { names = names })
@@ -596,7 +597,7 @@ describe("congestion control", function()
     return sum
   end
 
-  it("does not drown the occasional multicasts of 48 members in acks #slow", function()
+  it("does not drown the occasional multicasts of 48 members in acks #slow #heavy", function()
     for index, name in ipairs(form_on_one_link(48)) do
       sim:spawn(function()
         neap.sleep(4 * index .. "ms")
@@ -614,7 +615,7 @@ describe("congestion control", function()
     assert.equal(announcements, members.ann.nakack.announcements_sent)
   end)
 
-  it("keeps reports and path checks from displacing the data of 16 senders #slow", function()
+  it("keeps reports and path checks from displacing the data of 16 senders #slow #heavy", function()
     for _, name in ipairs(form_on_one_link(16)) do flood(name) end
     sim:run "15s"
     local bytes, checks = total(received), members.ann.udp.path_checks
@@ -623,7 +624,8 @@ describe("congestion control", function()
     at_most(75, members.ann.udp.path_checks - checks)
   end)
 
-  it("does not collapse when 24 senders all start behind a full queue #once #slow", function()
+  it("does not collapse when 24 senders all start behind a full queue #once #slow #heavy",
+    function()
     local bytes = 0
     seeds.all(4, function(seed)
       if seed > 1 then sim:close() end
@@ -642,7 +644,7 @@ describe("congestion control", function()
     { senders = 10, mbits = 0.512, rtt_ms = 50, queue = "16kB" },
     { senders = 8, mbits = 0.128, rtt_ms = 100, queue = "8kB", to = "cho" },
   } do
-    it(("recovers when %d senders overload a medium of %g Mbit/s #slow")
+    it(("recovers when %d senders overload a medium of %g Mbit/s #slow #heavy")
       :format(case.senders, case.mbits),
       function()
         local names = { "cho", "ann", "bob" }
@@ -718,7 +720,7 @@ describe("a unicast that takes many timeouts to transmit", function()
   end)
 end)
 
-describe("congestion control with packets of 60 kB #slow", function()
+describe("congestion control with packets of 60 kB #slow #heavy", function()
   it("does not take the transmission time of one packet for a queue", function()
     local total, count = 0, 6
     for seed = 1, count do

@@ -19,7 +19,7 @@ describe("a stack and another with one more layer #once", function()
   end)
 end)
 
-describe("a stack and one of its variants #slow #once", function()
+describe("a stack and one of its variants #slow #heavy #once", function()
   after_each(function() neap.log.configure { level = false, sink = false } end)
 
   for _, base in ipairs { "lan", "total", "raft" } do

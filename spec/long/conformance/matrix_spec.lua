@@ -36,7 +36,7 @@ describe("the conformance matrix #once #slow", function()
   end
 
   for index, change in ipairs(matrix.CHANGES) do
-    it("keeps the guarantees in other cells with " .. change, function()
+    it("keeps the guarantees in other cells with " .. change .. " #heavy", function()
       seeds.each(4, function(seed)
         local stack, valid = matrix.STACKS[(index + 5 * seed) % #matrix.STACKS + 1], {}
         for _, cell in ipairs(matrix.row(stack, change)) do
@@ -93,7 +93,7 @@ describe("scenario.conformance #once", function()
     return neap.layer(name)(definition) {}
   end
 
-  it("lists the positions that pass and those that are rejected #slow", function()
+  it("lists the positions that pass and those that are rejected #slow #heavy", function()
     local result = scenario.conformance { layer("high", { requires = "frag" }), stacks = { "lan" } }
     assert.same({ "high above rsvp in lan", "high above frag in lan" }, result.passed)
     assert.equal(13, #result.rejected)

@@ -31,13 +31,13 @@ describe("a group under fuzzing #slow", function()
       end)
     end)
 
-    it(TITLES[kind] .. ", during network faults", function()
+    it(TITLES[kind] .. ", during network faults #heavy", function()
       group.each_seed(2, function(seed)
         assert(fuzz_live.round { seed = seed, kind = kind, steps = 20, faults = true } > 0)
       end)
     end)
 
-    it(TITLES[kind] .. ", with total order", function()
+    it(TITLES[kind] .. ", with total order #heavy", function()
       group.each_seed(2, function(seed)
         assert(fuzz_live.round { seed = seed, kind = kind, steps = 100, total = true,
           faults = seed % 2 == 0 } > 0)
@@ -46,7 +46,8 @@ describe("a group under fuzzing #slow", function()
   end
 
   for _, kind in ipairs { "non_members", "members", "boundaries" } do
-    it("#once attacks the messages of every operation in rounds of the kind " .. kind, function()
+    it("#once attacks the messages of every operation in rounds of the kind " .. kind .. " #heavy",
+      function()
       local totals = {}
       for seed = 1, 20 do
         local _, _, attacked = fuzz_live.round { seed = seed, kind = kind, upper = true }
@@ -57,13 +58,13 @@ describe("a group under fuzzing #slow", function()
     end)
   end
 
-  it("#once sends every message of flush and sequencer", function()
+  it("#once sends every message of flush and sequencer #heavy", function()
     local _, classes = fuzz_live.round { seed = 1, kind = "corrupt", total = true }
     local seen = table.concat(keys.sorted(classes), " ") .. " "
     for name in FLUSH_MESSAGES:gmatch "%S+" do assert(seen:find(name .. " ", 1, true), name) end
   end)
 
-  it("#once sends the messages that only network faults cause", function()
+  it("#once sends the messages that only network faults cause #heavy", function()
     local _, classes = fuzz_live.round { seed = 1, kind = "corrupt", steps = 20, faults = true }
     local seen = table.concat(keys.sorted(classes), " ") .. " "
     for name in FAULT_MESSAGES:gmatch "%S+" do assert(seen:find(name .. " ", 1, true), name) end

@@ -53,7 +53,7 @@ describe("the fault search #once", function()
     { "commit", "vote_not_stored", 100003, "all members commit the same transactions" },
   } do
     local name, mistake, seed, text = unpack(found)
-    it(("finds the mistake %s in %s #slow"):format(mistake, name), function()
+    it(("finds the mistake %s in %s #slow #heavy"):format(mistake, name), function()
       local spec, plan = prepare(subjects[name].scenario(mistake))
       local failure, last = search.explore(spec, plan, seed), seed + 1000
       while not failure and seed < last do -- A change of the simulator has made the seed stale.
@@ -78,7 +78,8 @@ describe("the fault search #once", function()
     end
   end)
 
-  it("shrinks a failure, and gives the same result with any number of processes #slow", function()
+  it("shrinks a failure, and gives the same result with any number of processes #slow #heavy",
+    function()
     local function find(jobs)
       local definition = subjects.paxos.scenario "any_value"
       definition.search, definition.shrink, definition.model = { jobs = jobs }, 300, nil
@@ -188,7 +189,7 @@ describe("the fault search #once", function()
     end
   end)
 
-  it("runs the examples #slow", function()
+  it("runs the examples #slow #heavy", function()
     for _, name in ipairs { "protocols/paxos", "protocols/two-phase-commit" } do
       has(build.run(("$LIMIT %s run examples/%s/main.lua none 4"):format(build.neap, name)),
         "4 runs passed")

@@ -11,7 +11,7 @@ end
 
 describe("the default search #once #slow", function()
   for path in io.popen("ls stacks/*.lua"):lines() do
-    it("passes on " .. path, function() search { path, stack = path, seeds = 7 } end)
+    it("passes on " .. path .. " #heavy", function() search { path, stack = path, seeds = 7 } end)
   end
 
   -- Returns the highest value that `read` returns for a member at the end of a run.

@@ -111,7 +111,7 @@ end
 
 describe("a walk #once", function()
   for _, name in ipairs { "paxos", "raft", "reconfig", "commit", "abd" } do
-    it(("agrees with the engine on %s #slow"):format(name), function()
+    it(("agrees with the engine on %s #slow #heavy"):format(name), function()
       local walk, restarts = new_walk(subjects[name].scenario "none"), 0
       for seed = 1, 30 do restarts = restarts + assert_agreement(walk, seed) end
       assert.is_true(restarts > 10)

@@ -37,7 +37,7 @@ describe("the swarm that checks the results of the API", function()
   end)
 
   for _, workload in ipairs(keys.sorted(OUTCOMES)) do
-    it(("passes %s, and reaches its outcomes #slow #once"):format(workload), function()
+    it(("passes %s, and reaches its outcomes #slow #heavy #once"):format(workload), function()
       local missing = {}
       for _, outcome in ipairs(OUTCOMES[workload]) do
         missing[workload .. ": " .. outcome] = true

@@ -7,8 +7,8 @@ local swarm = require "long.swarm.swarm"
 
 describe("the swarm on vsync and total", function()
   for seed = 1, 30 do
-    local tag = seed > 3 and " #slow" or ""
-    it(("upholds all guarantees with seed %d%s #slow"):format(seed, tag), function()
+    local tag = seed > 6 and " #heavy" or ""
+    it(("upholds all guarantees with seed %d #slow%s"):format(seed, tag), function()
       local failure, plan = swarm.try(seed, false, flush.plan)
       assert(not failure,
         ("%s\n%s\nreproduce with: make long WHAT=swarm SEEDS=%d STACKS=flush")

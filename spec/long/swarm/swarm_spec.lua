@@ -9,8 +9,8 @@ local swarm = require "long.swarm.swarm"
 
 describe("the swarm", function()
   for seed = 1, 20 do
-    local tag = seed > 1 and " #slow" or ""
-    it(("upholds all guarantees with seed %d%s #slow"):format(seed, tag), function()
+    local tag = seed > 3 and " #heavy" or ""
+    it(("upholds all guarantees with seed %d #slow%s"):format(seed, tag), function()
       local failure, plan = swarm.try(seed)
       assert(not failure, ("%s\n%s\nreproduce with: make long WHAT=swarm SEEDS=%d"):format(
         swarm.describe(plan), tostring(failure), seed))

@@ -596,7 +596,7 @@ describe("the reductions #once", function()
     { "commit", "none", { requests = 1, timeouts = 1, restarts = 1 } },
   } do
     local name, mistake, bounds, faults, members = unpack(example, 1, 5)
-    it(("reach the same local states in %s (%s) with %s #slow"):format(name, mistake,
+    it(("reach the same local states in %s (%s) with %s #slow #heavy"):format(name, mistake,
       verdict.bounds_text(bounds)), function()
       local definition = subject(name, mistake, bounds, faults)
       definition.members = members
@@ -612,7 +612,7 @@ describe("the reductions #once", function()
   end
 end)
 
-describe("an exhaustive check without bounds #once #slow", function()
+describe("an exhaustive check without bounds #once #slow #heavy", function()
   local function finds(name, mistake, text, max_steps)
     it(("finds the mistake %s in %s"):format(mistake, name), function()
       local definition = subject(name, mistake, true)
