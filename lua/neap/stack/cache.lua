@@ -77,8 +77,9 @@ end
 function cache.get(path, evaluate)
   local entry = entries[path]
   if not entry or not is_valid(entry) then entry = run(path, evaluate) end
-  if entry.is_volatile then cache.set_volatile() end
-  for _, observation in ipairs(current and entry.observations or {}) do
+  if not current then return entry.value end
+  current.is_volatile = current.is_volatile or entry.is_volatile
+  for _, observation in ipairs(entry.observations) do
     table.insert(current.observations, observation)
   end
   return entry.value
