@@ -4,7 +4,9 @@
 -- back multicasts and calls until the state is installed, and then gets the multicasts that the
 -- state does not include, even those that it had before.
 --
--- The two layers send nothing until the state is requested. barrier is needed for mode = "barrier".
+-- The two layers send nothing until the state is requested.
+--
+-- barrier is needed only for mode = "barrier", which can then be chosen while the group runs.
 
 return extend("lan", {
   "The lan stack with state transfer; no multicast is missed or applied twice.",
