@@ -14,8 +14,7 @@ local flush = {}
 
 local OPTIONS = { timeout = "any" }
 
--- Handles a flush_done event.
-local function on_done(handle, payload)
+local function on_flush_done(handle, payload)
   if payload.code == 0 then return handle:finish(true) end
   local missing = keys.pluck(PendingSend.read_outcomes(payload.missing), "name")
   handle:finish(nil, errors.code_name(payload.code), errors.detail { missing = missing })
@@ -41,7 +40,7 @@ function flush.run(private, options)
       return nil, "timeout", errors.detail { missing = timed_out }
     end
   end
-  return Handle.await(private, { on_done = on_done },
+  return Handle.await(private, { on_flush_done = on_flush_done },
     commands.run(private, "flush", { timeout = limit }))
 end
 

@@ -32,7 +32,7 @@ function Handle.progress(_, text) return text or "the operation is still in prog
 
 --- Yields until a request to the stack has ended, and returns the arguments of Handle:finish.
 ---@param private table the channel's private state
----@param handle table becomes its handle; `handle:on_done(payload)` gets the event that ends it
+---@param handle table becomes its handle; has a method such as `on_flush_done(payload)`
 ---@param id integer of the request, or the error code for `reason` if it has not started
 ---@package
 function Handle.await(private, handle, id, reason)

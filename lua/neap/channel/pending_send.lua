@@ -142,7 +142,7 @@ end
 --- Completes the send with the stack's result. Members that left do not count as missing.
 ---@param done ffi.cdata* the payload of an rsvp_done event; borrowed
 ---@package
-function PendingSend:on_done(done)
+function PendingSend:on_rsvp_done(done)
   if self.sender.private.has_consensus then return finish_proposal(self, done) end
   local code, outcomes = done.code, PendingSend.read_outcomes(done.members)
   if self.departures[1] then outcomes = combine(self.departures, outcomes) end

@@ -10,8 +10,7 @@ local read_barrier = {}
 
 local OPTIONS = { timeout = "any" }
 
--- Handles an rsvp_done event.
-local function on_done(handle, payload)
+local function on_rsvp_done(handle, payload)
   if payload.code == 0 then return handle:finish(true, quantity.exact(payload.index)) end
   handle:finish(nil, errors.code_name(payload.code),
     "no majority has confirmed the read, or this member has yet to apply earlier entries")
@@ -29,7 +28,8 @@ function read_barrier.run(private, options, skips_backlog)
   local refusal = private.dispatcher:wait_refusal "a read barrier"
   if refusal then return nil, "refused", refusal end
   local began = limit and private.world:now()
-  local ok, result, detail = Handle.await(private, { on_done = on_done, is_barrier = true },
+  local ok, result, detail = Handle.await(private,
+    { on_rsvp_done = on_rsvp_done, is_barrier = true },
     commands.run(private, "barrier", { timeout = limit }))
   if not ok then return nil, result, detail end
   if skips_backlog or not private.await_backlog then return true, result end

@@ -654,7 +654,7 @@ function reconfig.group_settings(channel)
 end
 
 -- Completes a group-wide change with the payload of a settings_done event.
-function Request.on_done(request, payload)
+function Request.on_settings_done(request, payload)
   local channel, code, epoch = request.channel, payload.code, tonumber(payload.epoch)
   local m = payload.detail
   local text = m ~= nil and m.len > 0 and ffi.string(m.body, m.len) or ""

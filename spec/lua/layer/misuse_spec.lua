@@ -106,6 +106,19 @@ describe("misuse of the Lua API", function()
     assert.same({}, problems)
   end)
 
+  it("ends a request only with the kind of event that it waits for", function()
+    start {}
+    sim:join("g", { name = "bob", stack = "lan", on = { message = nothing } })
+    sim:run "2s"
+    local send = assert(ann:send("x", { rsvp = true, wait = false }))
+    ann.misuse:run(function(self)
+      for id = 1, 8 do self:event_up("settings_done", { request_id = id, code = -5 }) end
+    end)
+    sim:run "1s"
+    assert.is_true((send:wait()))
+    assert.same({}, problems)
+  end)
+
   it("survives a merge event whose members have no views", function()
     start({}, "merge")
     ann.misuse:run(function(self) self:event_up("merge", { members = { { name = "ann" } } }) end)
