@@ -409,10 +409,17 @@ static bool was_resized(void)
   return size.ws_col != drawn_for.ws_col || size.ws_row != drawn_for.ws_row;
 }
 
+/* A terminal discards its pending output at Ctrl-C, so a write that this interrupts is no error. */
+static void flush_output(void)
+{
+  fflush(stdout);
+  if (ferror(stdout) && errno == EINTR && isatty(STDOUT_FILENO)) clearerr(stdout);
+}
+
 /* Draws what erase() has erased, for the current size of the terminal. */
 static void draw(void)
 {
-  fflush(stdout);
+  flush_output();
   if (!line.started && !frame.text) return;
   if (line.started && was_resized()) el_resize(line.el);
   drawn_for = terminal_size();
@@ -420,7 +427,7 @@ static void draw(void)
     el_set(line.el, EL_REFRESH);
   else
     lay_out_frame(true, drawn_for.ws_col);
-  fflush(stdout);
+  flush_output();
 }
 
 /* Redraws after a resize. Returns true if Ctrl-C was pressed. */

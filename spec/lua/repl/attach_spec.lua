@@ -142,6 +142,24 @@ describe("an attached REPL #real #serial", function()
     end
   end)
 
+  it("does not report a write that Ctrl-C has interrupted as a failure #slow", function()
+    local t = pty.start(build.neap .. " repl --attach --write",
+      { HOME = home, XDG_RUNTIME_DIR = home })
+    finally(function() t:close() end)
+    t:expect "neap> "
+    t:type "watch(function() return 6 * 7 end, '10ms')\r"
+    t:expect "42"
+    t:type "\19" -- Ctrl-S, after which the next write to descriptor 1 blocks.
+    local blocked = ("grep -q '^[0-9]* 0x1 ' /proc/%d/syscall"):format(t.pid)
+    assert.same({ "", 0 },
+      { build.run(('timeout 20 sh -c "until %s; do sleep 0.01; done"'):format(blocked)) })
+    t:type "\3"
+    assert.is_nil(t:expect("neap> "):find "incomplete")
+    assert.equal("42\n", t:eval "6 * 7")
+    t:type "\4"
+    assert.equal(0, t:wait())
+  end)
+
   it("supports completion, Ctrl-C and asynchronous output at a terminal #slow", function()
     local t = pty.start(build.neap .. " repl --attach --write", { HOME = home,
       XDG_RUNTIME_DIR = home, XDG_STATE_HOME = "" })
