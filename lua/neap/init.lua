@@ -58,8 +58,9 @@ end
 ---  also sets how long one chunk of input may block the process (default "2s"). Off by default,
 ---  unless the program was started with `neap run --repl` or NEAP_REPL=1.
 ---@field signals? boolean On SIGTERM or SIGINT, call the shutdown hooks, leave all groups and exit
----  the process. A second signal exits at once. A write to a closed socket fails instead of raising
----  SIGPIPE, and SIGHUP applies each channel's stack file again at that member.
+---  the process; also if a write to standard output or error finds no reader. Only a second SIGINT
+---  exits at once. A write to a closed socket fails instead of raising SIGPIPE, and SIGHUP applies
+---  each channel's stack file again at that member.
 ---  On by default only under `neap run`.
 ---@field shutdown_timeout? neap.DurationLike Time limit for the shutdown hooks, and then again
 ---  for leaving the groups; 0 for none. By default the hooks have 5 s, not counting a leave, and

@@ -191,7 +191,7 @@ describe("shutdown #real #slow", function()
   end)
 
   for name, code in pairs { busy = "while true do end", blocked = "os.execute 'sleep 2'" } do
-    it("exits on a second signal while Lua is " .. name, function()
+    it("exits on a second SIGINT while Lua is " .. name, function()
       local _, status = run(([[neap.run(function()
         join()
         neap.on_shutdown(function() print "in the hook" %s end)
@@ -199,20 +199,71 @@ describe("shutdown #real #slow", function()
       end)]]):format(code), function(bob)
         send "INT"(bob)
         bob:await "in the hook"
-        bob:signal "TERM"
+        wait_until("the exit", function() -- A SIGINT that follows at once is a duplicate.
+          bob:signal "INT"
+          return bob:status()
+        end)
       end)
-      assert.equal(143, status)
+      assert.equal(130, status)
     end)
   end
 
-  it("counts a signal that is repeated at once as one", function()
-    local _, status, left = run([[neap.run(function()
-      local ffi = require "ffi"
-      ffi.cdef "int raise(int);"
-      join()
-      ffi.C.raise(15)
-      ffi.C.raise(15)
-    end)]])
+  -- Each step is a function of the member under test.
+  local STEPS = [[
+    local ffi, uv = require "ffi", require "luv"
+    ffi.cdef "int raise(int); int dup2(int, int);"
+    local function INT() ffi.C.raise(2) end
+    local function TERM() ffi.C.raise(15) end
+    local function pause() neap.sleep "150ms" end -- Longer than the window for duplicates.
+    local function block() uv.sleep(3200) end -- Longer than a lost reader lets the loop block.
+    local function lose_reader(fd, file)
+      local pipe = uv.pipe()
+      ffi.C.dup2(pipe.write, fd)
+      uv.fs_close(pipe.read)
+      for _ = 1, 3 do file:write "line\n" end
+    end
+    local function stdout() lose_reader(1, io.stdout) end
+    local function stderr() lose_reader(2, io.stderr) end
+    local stop = neap.stop
+    neap.run(function()
+      local channel = join()
+      neap.on_shutdown(function(reason)
+        for _, step in ipairs { %s } do step() end
+        channel:send(reason)
+      end)
+      for _, step in ipairs { %s } do step() end
+    end)]]
+
+  for _, case in ipairs {
+    { "INT, INT", "", "SIGINT", 130 },
+    { "TERM", "pause, TERM, pause, TERM", "SIGTERM", 0 },
+    { "INT", "TERM, pause, TERM", "SIGINT", 130 },
+    { "TERM", "pause, INT", "SIGTERM", 130 },
+    { "stop", "TERM, pause, INT", "stop", 130 },
+    { "INT", "stdout, stderr", "SIGINT", 130 },
+    { "TERM", "stdout, stderr", "SIGTERM", 0 },
+    { "stop", "stdout, block, stdout, pause", "stop", 0 },
+    { "stdout", "stdout", "SIGPIPE", 141 },
+    { "stderr", "stderr", "SIGPIPE", 141 },
+    { "stdout", "pause, INT", "SIGPIPE", 130 },
+    { "stdout, TERM", "stdout", "SIGTERM", 0 },
+  } do
+    local before, during, reason, expected = unpack(case)
+    it(("finishes a shutdown after {%s}, despite {%s}"):format(before, during), function()
+      local received
+      local output, status, left = run(STEPS:format(during, before), nil, {
+        command = "env --default-signal=PIPE " .. build.neap .. " run",
+        on_message = function(msg) received = msg.body end })
+      assert.same({ expected, true, reason }, { status, left, received }, output)
+    end)
+  end
+
+  it("exits with 0 although SIGTERM is repeated until the end", function()
+    local _, status, left = run(SERVICE .. "neap.run(main)", function(bob)
+      bob:await "ready"
+      os.execute(("timeout 20 sh -c 'while kill -TERM %s; do :; done' 2>/dev/null &")
+        :format(bob:output():match "pid (%d+)"))
+    end)
     assert.same({ 0, true }, { status, left })
   end)
 
@@ -317,7 +368,7 @@ describe("shutdown #real #slow", function()
       expect.has(output, "status 141")
     end)
 
-    it("exits if the reader of standard output has gone", function()
+    it("exits if the reader has gone and the program never returns to the event loop", function()
       expect.has(shell("neap.run(function() while true do print 'x' end end)", "head -n 1"),
         "status 141")
     end)

@@ -62,9 +62,14 @@ end
 
 -- ---- Signals ------------------------------------------------------------------------------------
 
-local function caught_signal(self)
-  local number = self.catches_signals and C.neap_bind_signal_caught() or 0
-  return number ~= 0 and (number == C.NEAP_BIND_SIGINT and "SIGINT" or "SIGTERM")
+local SIGNAL_NAMES = { [C.NEAP_BIND_SIGINT] = "SIGINT", [C.NEAP_BIND_SIGTERM] = "SIGTERM",
+  [C.NEAP_BIND_SIGPIPE] = "SIGPIPE" }
+
+-- Tells the signal handlers whether all runs are shutting down.
+local function update_stopping(self)
+  local is_stopping = true
+  for _, run in ipairs(self.world.runs) do is_stopping = is_stopping and run.phase ~= "running" end
+  if self.catches_signals then C.neap_bind_signal_set_stopping(is_stopping) end
 end
 
 -- Applies each channel's stack file again, at this member, and logs the outcome.
@@ -76,7 +81,7 @@ local function reload_stacks(self)
 end
 
 local function handle_signals(self)
-  local signal = caught_signal(self)
+  local signal = SIGNAL_NAMES[C.neap_bind_signal_caught()]
   for _, run in ipairs(self.world.runs) do
     if signal and run.phase == "running" then
       log(self, "info", "shutdown", "shutting down on " .. signal)
@@ -86,11 +91,15 @@ local function handle_signals(self)
   if not self.world.cancelled and C.neap_bind_signal_take_hangup() then reload_stacks(self) end
 end
 
-local function exit_if_signalled(self)
-  local signal = self.is_closed and caught_signal(self)
+-- Once the loop has closed, ends the process if `may_exit` is set and a signal has asked for that.
+-- Only otherwise are the handlers removed, so that a late SIGTERM cannot change the exit status.
+local function finish_signals(self, may_exit)
+  if not (self.is_closed and self.catches_signals) then return end
+  local number = may_exit and C.neap_bind_signal_caught() or 0
+  if number == C.NEAP_BIND_SIGTERM then os.exit(0) end
   -- A shell stops a script after Ctrl-C only if the command was ended by the signal.
-  if signal == "SIGINT" then C.neap_bind_signal_die(C.NEAP_BIND_SIGINT) end
-  if signal then os.exit(0) end
+  if number ~= 0 then C.neap_bind_signal_die(number) end
+  C.neap_bind_signal_release()
 end
 
 -- ---- Opening and closing ------------------------------------------------------------------------
@@ -112,7 +121,6 @@ local function close_loop(self)
     if world.repl_server then world.repl_server:close() end
     world:finish()
   end
-  if self.catches_signals then C.neap_bind_signal_release() end
 end
 
 local function apply_options(self, options)
@@ -141,7 +149,8 @@ local function add_run(main, options)
     error(problem, 0)
   end
   local run = Run.new(self.world, main, options.shutdown_timeout)
-  run.done = options.done
+  run.done, run.on_phase = options.done, function() update_stopping(self) end
+  update_stopping(self)
   loop.active, loop.has_existed = self, true
   return self, run
 end
@@ -164,7 +173,7 @@ local function report_end(self, run)
   local ok, problem = pcall(run.raise_error, run)
   local done = run.done
   run.done = nil -- See Run:close.
-  if ok then exit_if_signalled(self) end
+  finish_signals(self, ok)
   if not ok and problem == nil then problem = "nil" end
   if done then
     ok, problem = errors.pcall(done, problem)
@@ -253,8 +262,9 @@ function loop.run(main, options)
     pcall(leave_now, self, run)
   end
   close_run(self, run)
-  run:raise_error()
-  exit_if_signalled(self)
+  ok, problem = pcall(run.raise_error, run)
+  finish_signals(self, ok)
+  if not ok then error(problem, 0) end
 end
 
 --- In a forked child, forgets the runs that it has inherited, so that it can start its own.
@@ -262,6 +272,7 @@ function loop.drop_inherited()
   local self = loop.active
   if not self or self.is_blocking or not self.world:is_inherited() then return end
   while not self.is_closed do close_run(self, self.world.runs[1]) end
+  finish_signals(self, false)
 end
 
 --- Implements neap.start.

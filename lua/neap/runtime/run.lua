@@ -135,6 +135,7 @@ end
 local function enter_phase(self, phase, timeout)
   local world = self.world
   self.phase, self.deadline = phase, world:now() + timeout
+  if self.on_phase then self.on_phase() end -- Set by loop.lua.
   if self.alarm then self.alarm.wake() end
   local alarm = world:waiter() -- Wakes the event loop at the deadline.
   self.alarm = alarm
