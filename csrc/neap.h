@@ -27,7 +27,8 @@
  *
  * **Blocking.** neap_join() reads and verifies the member's whole store before it returns. Closing
  * a store waits for its writes, and a step waits for the disk to read what is not cached.
- * neap_free() also waits for file operations, but not for name servers.
+ * neap_free() also waits for file operations, but not for name servers. It waits for up to 5 s
+ * until the last bytes of its TCP connections are acknowledged, or 1 s if none are.
  *
  * **Callbacks** run inside neap_step(). They may call any function except neap_step() and
  * neap_free(), unless their description says otherwise. A callback must return: catch C++

@@ -287,8 +287,8 @@ struct neap_world_class {
   void (*tcp_set_timeout)(struct neap_tcp_socket *socket, uint64_t timeout);
   /* Returns the state of an established connection's output, and sets *rtt to TCP's estimate. */
   enum neap_tcp_output (*tcp_output)(struct neap_tcp_socket *socket, uint64_t *rtt);
-  /* Closes and frees a socket. No callback follows. Written bytes are still sent, unless unread
-   * input causes a reset or they are older than the socket's timeout. */
+  /* Closes and frees a socket. No callback follows. Written bytes are still sent, also if
+   * further input arrives, unless they are older than the socket's timeout. */
   void (*tcp_close)(struct neap_tcp_socket *socket);
   /* Starts a query that is not running, and clears its results. */
   void (*dns_start)(struct neap_dns_query *query);

@@ -402,6 +402,7 @@ static void real_free(struct neap_world *world)
   while (!neap_list_empty(&real->file_jobs)) uv_run(&real->loop, UV_RUN_ONCE);
   neap_real_close_jobs(real);
   neap_real_close_stores(real);
+  neap_real_close_lingering(real);
   real->closing++;
   uv_close((uv_handle_t *)&real->clock, on_timerfd_closed);
   while (real->closing) poll_all(real);
@@ -485,6 +486,7 @@ struct neap_world *neap_real_new(uint64_t seed, struct neap_error *err)
   neap_link_init(&real->file_jobs);
   neap_link_init(&real->jobs);
   neap_link_init(&real->stores);
+  neap_link_init(&real->lingering);
   neap_link_init(&real->metrics_servers);
   real->clock_fd = timerfd_create(CLOCK_MONOTONIC, TFD_NONBLOCK | TFD_CLOEXEC);
   if (real->clock_fd < 0 || uv_poll_init(&real->loop, &real->clock, real->clock_fd)) {

@@ -61,6 +61,8 @@ struct real {
   struct neap_link file_jobs; /* FIFO queue of file operations; the first one is running. */
   struct neap_link jobs;      /* The jobs that have a thread. */
   struct neap_link stores;
+  struct neap_link lingering; /* Half-closed TCP sockets, oldest first; see tcp.c. */
+  uint32_t lingering_count;
   char name_prefix[48]; /* Of the generated names. It leaves space for their number. */
   uint32_t generated_names;
   struct notifier *notifier; /* Owned reference; NULL until the first job. */
@@ -261,5 +263,7 @@ uint32_t neap_real_tcp_write(
 void neap_real_tcp_set_timeout(struct neap_tcp_socket *socket, uint64_t timeout);
 enum neap_tcp_output neap_real_tcp_output(struct neap_tcp_socket *socket, uint64_t *rtt);
 void neap_real_tcp_close(struct neap_tcp_socket *socket);
+/* Closes the lingering sockets. Blocks first, for a bounded time, until their output is acked. */
+void neap_real_close_lingering(struct real *real);
 
 #endif

@@ -1,14 +1,21 @@
 /* Non-blocking TCP sockets; see core/world.h for the interface.
  *
  * libuv only polls the sockets. Its own streams queue without limit and can raise SIGPIPE, which a
- * library must not disable for its process. Here the kernel's buffers are the only ones. */
+ * library must not disable for its process. Here the kernel's buffers are the only ones.
+ *
+ * Linux resets a closed socket that has unread input or gets more, and discards the bytes that it
+ * has yet to send (RFC 2525, 2.17). A connection that has written therefore lingers after its
+ * layer has closed it: it half-closes, and discards its input until the peer's end. */
 
 #include "real/private.h"
 
 #include <errno.h>
 #include <limits.h>
+#include <linux/sockios.h>
 #include <netinet/tcp.h>
+#include <poll.h>
 #include <stdlib.h>
+#include <sys/ioctl.h>
 #include <unistd.h>
 
 /* How long polling is suspended when a ready socket cannot be served. The value is a guess. */
@@ -24,6 +31,15 @@ enum { MAX_UNSENT_BYTES = 16384 };
 /* For a layer that supplies no buffer. It is on the C stack, which a host may keep small. */
 enum { READ_BUFFER_SIZE = 65536 };
 
+/* Limits on lingering, for peers that never close. The time is nginx's lingering_time, and the
+ * count is a quarter of the usual limit on descriptors. */
+enum { LINGER_MS = 30000, MAX_LINGERING = 256 };
+
+/* How long the end of a world waits for lingering output: without an ack, which allows for two
+ * retransmissions, and in total, which is a guess. */
+#define EXIT_STALL_TIME NEAP_S(1)
+#define EXIT_WAIT_TIME NEAP_S(5)
+
 enum socket_state { LISTENING, CONNECTING, ESTABLISHED, ENDED };
 
 struct real_socket {
@@ -32,9 +48,11 @@ struct real_socket {
   uv_poll_t poll;
   int fd;
   enum socket_state state;
-  bool awaiting_writable;
+  bool awaiting_writable, has_written;
   int write_error; /* The socket's error if a write consumed it; recv() then reports end of file. */
   struct neap_timer resume_timer;
+  struct neap_link link;   /* In real->lingering. The socket then has no layer. */
+  uv_timer_t linger_timer; /* Unlike a timer of the world, it does not keep that from being idle. */
 };
 
 static void on_ready(uv_poll_t *poll, int status, int events);
@@ -251,6 +269,7 @@ uint32_t neap_real_tcp_write(
     s->awaiting_writable = true;
     start_polling(s);
   }
+  s->has_written |= written > 0;
   return written < 0 ? 0 : (uint32_t)written;
 }
 
@@ -288,12 +307,93 @@ static void on_closed(uv_handle_t *handle)
   free(s);
 }
 
+static void close_socket(struct real_socket *s)
+{
+  s->real->closing++;
+  uv_close((uv_handle_t *)&s->poll, on_closed);
+  close(s->fd);
+}
+
+static void on_linger_timer_closed(uv_handle_t *handle)
+{
+  struct real_socket *s = handle->data;
+  s->real->closing--;
+  close_socket(s);
+}
+
+static void stop_lingering(struct real_socket *s)
+{
+  neap_link_remove(&s->link);
+  s->real->lingering_count--;
+  s->real->closing++;
+  uv_poll_stop(&s->poll);
+  uv_close((uv_handle_t *)&s->linger_timer, on_linger_timer_closed);
+}
+
+static void stop_oldest_lingering(struct real *real)
+{
+  stop_lingering(NEAP_CONTAINER_OF(real->lingering.next, struct real_socket, link));
+}
+
+static void on_linger_timer(uv_timer_t *timer)
+{
+  stop_lingering(timer->data);
+}
+
+static void discard_input(uv_poll_t *poll, int status, int events)
+{
+  struct real_socket *s = poll->data;
+  uint8_t buffer[READ_BUFFER_SIZE];
+  ssize_t len = recv(s->fd, buffer, sizeof buffer, 0);
+  if (status < 0 || !len || (len < 0 && errno != EAGAIN)) stop_lingering(s);
+}
+
 void neap_real_tcp_close(struct neap_tcp_socket *socket)
 {
   struct real_socket *s = (struct real_socket *)socket;
+  struct real *real = s->real;
+  bool may_have_output = s->state == ESTABLISHED && s->has_written;
   s->state = ENDED;
-  s->real->closing++;
   neap_timer_stop(&s->resume_timer);
-  uv_close((uv_handle_t *)&s->poll, on_closed);
-  close(s->fd);
+  if (!may_have_output || shutdown(s->fd, SHUT_WR)) {
+    close_socket(s);
+    return;
+  }
+  if (real->lingering_count == MAX_LINGERING) stop_oldest_lingering(real);
+  real->lingering_count++;
+  neap_link_insert_before(&real->lingering, &s->link);
+  uv_update_time(&real->loop);
+  uv_timer_init(&real->loop, &s->linger_timer);
+  s->linger_timer.data = s;
+  uv_timer_start(&s->linger_timer, on_linger_timer, LINGER_MS, 0);
+  uv_poll_start(&s->poll, UV_READABLE, discard_input);
+  real->world.class->wake(&real->world); /* libuv polls the socket again from the next step on. */
+}
+
+static uint64_t count_unacked_bytes(struct real *real)
+{
+  uint64_t total = 0;
+  neap_list_each (struct real_socket, s, &real->lingering) {
+    int bytes = 0;
+    ioctl(s->fd, SIOCOUTQ, &bytes);
+    total += (uint64_t)bytes;
+  }
+  return total;
+}
+
+/* A process that is stopped can still read what its host has acked, so its end is not awaited. */
+void neap_real_close_lingering(struct real *real)
+{
+  uint64_t now = neap_real_clock(), started_at = now, acked_at = now;
+  uint64_t unacked = count_unacked_bytes(real);
+  while (unacked && now < acked_at + EXIT_STALL_TIME && now < started_at + EXIT_WAIT_TIME) {
+    uv_run(&real->loop, UV_RUN_NOWAIT);
+    uint64_t remaining = count_unacked_bytes(real);
+    /* An ack causes no event, so look again after a millisecond. */
+    if (remaining) poll(&(struct pollfd){uv_backend_fd(&real->loop), POLLIN, 0}, 1, 1);
+    now = neap_real_clock();
+    if (remaining < unacked) acked_at = now;
+    unacked = remaining;
+  }
+  while (real->lingering_count) stop_oldest_lingering(real);
 }

@@ -80,6 +80,17 @@ for _, world in ipairs { { "the simulator", simulated }, { "IPv4 #real", ipv4 },
       assert.equal("010203", p.bob:status(SERVER).hex)
     end)
 
+    case("delivers what it has taken before a close, although the other side writes", function(p)
+      p:connect()
+      p.ann:flood(CLIENT .. " 20000000")
+      local sent = p.ann:status(CLIENT).sent
+      p.bob:write(SERVER .. " 00")
+      p.ann:shut(CLIENT)
+      p.bob:write(SERVER .. " 00")
+      p:await(p.bob, SERVER, "state", "closed")
+      assert.equal(sent, p.bob:status(SERVER).received)
+    end)
+
     case("buffers a bounded amount and reports when it can take more", function(p)
       local size = p.sim and 3e5 or 2e7
       p:connect()
@@ -140,6 +151,57 @@ describe("a real socket #real", function()
   end)
 end)
 
+describe("a process that exits with unsent bytes in a socket #real #slow", function()
+  local WRITER = [[
+    local neap = require "neap"
+    neap.run(function()
+      local channel = assert(neap.join("raw", { stack = %q }))
+      local raw = channel.stack.sockets
+      assert(raw:connect "127.0.0.1:%d")
+      while raw:status "1".state ~= "open" do neap.sleep "1ms" end
+      raw:flood "1 20000000"
+      local sent = raw:status "1".sent
+      channel:close()
+      print(sent)
+    end)]]
+
+  -- Returns a listener that has not accepted the writer's connection yet, and the writer's output.
+  local function start_writer()
+    local listener = assert(require("luv").new_tcp())
+    assert(listener:bind("127.0.0.1", 0))
+    assert(listener:listen(1, function() end))
+    finally(function()
+      listener:close()
+      require("luv").run "nowait"
+    end)
+    local path = build.write("sockets/writer.lua",
+      WRITER:format(sockets.stack(), listener:getsockname().port))
+    return listener, assert(io.popen(("timeout -s KILL 20 %s run %s"):format(build.neap, path)))
+  end
+
+  it("delivers them to a peer that is writing", function()
+    local uv, listener, output = require "luv", start_writer()
+    local sent, received, peer = tonumber(output:read "*l"), 0, uv.new_tcp()
+    uv.run "once"
+    assert(listener:accept(peer))
+    assert(peer:try_write "x")
+    peer:read_start(function(_, data)
+      if data then received = received + #data else peer:close() end
+    end)
+    while not peer:is_closing() do uv.run "once" end
+    output:close()
+    assert.equal(sent, received)
+  end)
+
+  it("does not wait long for a peer that never reads", function()
+    local uv, _, output = require "luv", start_writer()
+    assert.is_number(tonumber(output:read "*l"))
+    local since = uv.hrtime()
+    output:close()
+    assert.is_true(uv.hrtime() - since < 3e9)
+  end)
+end)
+
 describe("a simulated socket", function()
   local function case(name, f)
     it(name, function() simulated(function(p) p:connect() f(p, p.sim) end) end)
@@ -197,6 +259,17 @@ describe("a simulated socket", function()
     sim:resume "bob"
     p:await(p.bob, SERVER, "received", 100000)
   end)
+
+  for ending, state in pairs { close = "closed", kill = "reset" } do
+    case(("is %s by a %s with unread input"):format(state, ending), function(p, sim)
+      p.ann:write(CLIENT .. " 00")
+      sim:pause "ann"
+      p.bob:write(SERVER .. " 00")
+      sim:run "1s"
+      if ending == "kill" then sim:kill "ann" else p.ann:shut(CLIENT) end
+      p:await(p.bob, SERVER, "state", state)
+    end)
+  end
 
   case("is closed by a kill only once the peer is reachable", function(p, sim)
     sim:cut { from = "bob", to = "ann" }

@@ -44,6 +44,13 @@ local function release(files)
   while #files > 0 do table.remove(files):close() end
 end
 
+local function count_free()
+  local files = exhaust()
+  local count = #files
+  release(files)
+  return count
+end
+
 describe("a process with a low limit of file descriptors #real", function()
   it("gets the system error from a join, and can join once descriptors are free", function()
     local script = build.write("few_descriptors.lua", [[
@@ -82,11 +89,10 @@ describe("out of file descriptors #real #slow", function()
           assert.equal("system", code)
           assert.truthy(detail:find("too many open files", 1, true), detail)
         end
-        local deadline = neap.now() + 5e9 -- ann closes its connections to cho asynchronously.
-        while ann.fd_sock.open_connections > 0 and neap.now() < deadline do neap.sleep "1ms" end
-        local free = exhaust()
-        assert.equal(available, #free)
-        release(free)
+        local deadline = neap.now() + 5e9 -- Connections are closed asynchronously, and linger.
+        while neap.now() < deadline
+          and (ann.fd_sock.open_connections > 0 or count_free() < available) do neap.sleep "1ms" end
+        assert.equal(available, count_free())
         table.remove(files):close()
       end
       release(files)
