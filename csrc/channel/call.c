@@ -3,6 +3,7 @@
 #include "base/alloc.h"
 #include "base/minmax.h"
 #include "base/quantity.h"
+#include "base/seqno.h"
 #include "base/text.h"
 #include "channel/delivery.h"
 #include "channel/private.h"
@@ -19,6 +20,10 @@ enum { MAX_PENDING = 1024, INSPECTION_RESERVE = 256 };
 
 /* How often a call looks for progress. Messages sent up to this much later can prolong it. */
 #define LOOK_INTERVAL NEAP_MS(250)
+
+/* How long the unicasts to or from a member may be stuck at one message while its other data still
+ * prolongs a call. A guess: far longer than a repair takes on a slow link with heavy loss. */
+#define MAX_STALL NEAP_S(20)
 
 /* ---- Results ---- */
 
@@ -79,6 +84,14 @@ static void unlink_call(struct neap_call *call)
   call->channel->calls.pending_count--;
 }
 
+/* Returns how long a call that has timed out has waited. Progress prolongs the default timeout. */
+static uint64_t time_waited(const struct neap_call *call)
+{
+  const uint64_t precision = NEAP_MS(100);
+  if (!call->limit.progress_at) return call->timeout;
+  return (neap_stack_now(call->limit.stack) - call->started_at) / precision * precision;
+}
+
 /* Ends a call. The results that are still pending get `code`. */
 static void finish(struct neap_call *call, int code)
 {
@@ -89,7 +102,7 @@ static void finish(struct neap_call *call, int code)
     if (result->code != NEAP_CALL_PENDING) continue;
     if (code == NEAP_TIMEOUT)
       snprintf(detail, sizeof detail, "%s did not answer within %s", result->name,
-        neap_quantity_text(call->timeout, "ns", limit, sizeof limit));
+        neap_quantity_text(time_waited(call), "ns", limit, sizeof limit));
     store_error(call, result, code, code == NEAP_TIMEOUT ? detail : NULL);
   }
   call->code = 0;
@@ -146,11 +159,28 @@ static uint64_t request_progress_at(
   return may_be_held ? neap_max(at, neap_flush_progress_at(peer->stack)) : at;
 }
 
+/* Returns for how long the unicasts to `peer` have been waiting for an ack, or 0. */
+static uint64_t time_without_ack(struct neap_peer *peer)
+{
+  struct neap_event query = NEAP_EVENT(get_send_status, .peer = neap_peer_ref(peer));
+  neap_stack_ask_down(peer->stack, &query);
+  const struct neap_member_list *laggards = query.get_send_status.laggards;
+  uint64_t time = laggards && laggards->count ? laggards->entries[0].stalled_for : 0;
+  neap_event_release(&query);
+  return time;
+}
+
 /* Returns when data last arrived that the member's reply may follow, or 0. Sends the PING. */
 static uint64_t reply_progress_at(
   const struct neap_call *call, struct neap_call_result *r, struct neap_peer *peer)
 {
-  uint64_t at = peer->ucast_progress.received_at;
+  /* The ack of a multicast can be much later than its arrival, and over TCP any ack can wait behind
+   * the start of the reply. Then only MAX_STALL tells that the request or the PING is stuck. */
+  bool has_prompt_ack = !call->is_multicast && !peer->stack->transport.over_tcp;
+  if (has_prompt_ack && neap_seqno_after(r->seqno, r->transit.position)) return 0;
+  if (r->status == NEAP_CALL_NOT_RUN || time_without_ack(peer) > MAX_STALL) return 0;
+  uint64_t ordered_at = neap_max(peer->ucast_progress.ordered_at, call->progress_at);
+  uint64_t at = neap_min(peer->ucast_progress.received_at, ordered_at + MAX_STALL);
   if (at > call->progress_at && !r->was_pinged && neap_peer_is_neap(peer) && !peer->self) {
     struct neap_send ping = {.to = peer,
       .flags = NEAP_SKIP_BARRIER,
@@ -237,6 +267,7 @@ int neap_channel_call(
   *call = (struct neap_call){.channel = channel,
     .id = ++channel->calls.last_call_id,
     .timeout = is_default ? NEAP_S(NEAP_CALL_TIMEOUT_SECONDS) : args->timeout,
+    .started_at = neap_stack_now(channel->stack),
     .progress_at = neap_stack_now(channel->stack),
     .mode = args->mode,
     .is_from_handler = args->is_from_handler,

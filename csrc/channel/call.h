@@ -30,6 +30,8 @@
  * The default timeout counts from the latest progress of the request. When it ends while unicasts
  * from a called member are arriving, the reply may be among them or behind them. The caller then
  * sends a PING, and those unicasts count as progress until the ECHO, which follows any reply.
+ * They do not count if the request is stuck, or if the unicasts of either direction have long been
+ * stuck at one message, because the ECHO may then never come.
  *
  * Invariant: each result of a call is settled by a reply, the member's departure, a merge, a
  * connection reset, the timeout, the stack's closing, or the other results. */
@@ -77,7 +79,7 @@ struct neap_call {
   struct neap_link link; /* In neap_calls.pending, until the call ends. */
   struct neap_channel *channel;
   struct neap_progress_timer limit;
-  uint64_t id, timeout, progress_at;
+  uint64_t id, timeout, started_at, progress_at;
   uint8_t mode;      /* enum neap_call_mode */
   bool is_multicast; /* One multicast carries the request. Otherwise each member gets a unicast. */
   bool is_named;     /* The payloads are values. */

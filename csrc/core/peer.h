@@ -38,6 +38,7 @@ struct neap_stack;
  * full. */
 struct neap_progress {
   uint64_t received_at; /* A new message or fragment from the peer arrived, in any order. */
+  uint64_t ordered_at;  /* The same, but without those reported by neap_note_buffered(). */
   /* This member had more data to send, and the peer received or acked further data. Its answer to a
    * congestion probe also counts while the pacer holds the data back for another receiver, whose
    * own answer is overdue. */

@@ -22,7 +22,14 @@
 static inline void neap_note_received(struct neap_peer *peer, bool is_multicast)
 {
   struct neap_progress *progress = is_multicast ? &peer->mcast_progress : &peer->ucast_progress;
-  progress->received_at = neap_stack_now(peer->stack);
+  progress->received_at = progress->ordered_at = neap_stack_now(peer->stack);
+}
+
+/* Call this instead for a unicast that follows a gap. A call whose reply is stuck in the gap then
+ * times out, although the peer goes on sending. */
+static inline void neap_note_buffered(struct neap_peer *peer)
+{
+  peer->ucast_progress.received_at = neap_stack_now(peer->stack);
 }
 
 /* Call this when `peer` confirms more of this member's stream, and further data waits to be sent or

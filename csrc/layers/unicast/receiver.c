@@ -137,7 +137,10 @@ void neap_unicast_store(
   enum neap_add_result added = neap_window_add(&in->window, seqno, entry);
   NEAP_ASSERT(added == NEAP_ADDED);
   u->metrics.received++;
-  if (m->len) neap_note_received(p->peer, false);
+  if (m->len && seqno == in->window.hd + 1)
+    neap_note_received(p->peer, false);
+  else if (m->len)
+    neap_note_buffered(p->peer);
   u->metrics.buffered++;
   if (has_rsvp_flag(m)) emit_stored(u, p, m, seqno, seqno == in->window.hd + 1, true);
   if (entry != m) deliver(u, in, m, seqno, up);

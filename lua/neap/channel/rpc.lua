@@ -40,6 +40,7 @@ local POINTER = ffi.typeof "const uint8_t *"
 ---  answered. Errors do not count as answers. The call also returns if it can no longer get enough.
 ---@field timeout? neap.DurationLike Time limit from the call; 0: none. By default, it fails after
 ---  5 s without progress of the request, a Neap member's reply, or the messages ahead of them.
+---  The member's other messages do not prolong a call whose request or reply is stuck for good.
 ---@field loopback? boolean If false, a call to all members omits the caller.
 
 --- What became of a call at one member.

@@ -6,6 +6,60 @@ local raft = require "support.raft"
 
 local LARGE = ("x"):rep(1e6) -- 8 s at 1 Mbit/s.
 
+describe("behind a black hole, a call to a member that keeps sending", function()
+  local DROPPED = ("x"):rep(1000)
+  local g
+  local function form(stack)
+    g = group.new { stack = stack, names = { "ann", "bob" }, message = function() end }
+    g.ann:serve(nil, function() end)
+    g.sim:spawn(function()
+      while g.bob:send("load", { to = "ann" }) do neap.sleep "1s" end
+    end)
+  end
+  after_each(function() g:close() end)
+
+  local function drop_large(from, to) g.sim:set { from = from, to = to, black_hole = "400B" } end
+
+  local function assert_timeout(seconds, to, args)
+    local elapsed, _, code, _, results = g:timed(function() return g.ann:call(to, nil, args) end)
+    assert.equal("timeout", code)
+    assert.near(seconds, elapsed / 1000, 1.1)
+    local reported = tonumber(results.bob.detail:match "^bob did not answer within ([%d.]+)s$")
+    assert.near(elapsed / 1000, reported, 0.1)
+  end
+
+  for _, case in ipairs { { "lan", 5, { "ann", "bob" } }, { "lan", 5 },
+    { "tcp", 20, { "bob" } } } do
+    local stack, request_seconds, to = unpack(case)
+    local function check(name, f)
+      it(("times out if %s is stuck (to %s on %s)"):format(name, to and #to or "all", stack),
+        function() form(stack) f() end)
+    end
+
+    check("the request", function()
+      g.bob:serve(nil, function() end)
+      drop_large("ann", "bob")
+      assert_timeout(request_seconds, to, DROPPED)
+    end)
+
+    check("the reply", function()
+      g.bob:serve(nil, function() return DROPPED end)
+      drop_large("bob", "ann")
+      assert_timeout(25, to)
+    end)
+
+    check("a later unicast", function()
+      g.bob:serve(nil, function()
+        neap.sleep "2s"
+        drop_large("ann", "bob")
+        g.ann:send(DROPPED, { to = "bob" })
+        neap.sleep "1h"
+      end)
+      assert_timeout(23, to)
+    end)
+  end
+end)
+
 describe("on a slow link,", function()
   local g
   after_each(function() g:close() end)
@@ -104,6 +158,11 @@ describe("on a slow link,", function()
       it("waits for earlier messages, its own fragments and then the service", function()
         send_large(8, to)
         assert(select(2, call(function() neap.sleep "3s" return "" end, LARGE:rep(2))))
+      end)
+
+      it("waits for a reply that delays the ack of its request", function()
+        g.sim:set { from = "bob", to = "ann", capacity = "20kB" }
+        assert(select(2, call(function() return LARGE end)))
       end)
 
       it("waits for a large reply and the messages ahead of it", function()
