@@ -321,8 +321,9 @@ struct neap_callbacks {
    * `member` is freed when it returns. */
   void (*closed)(struct neap_member *member, const char *reason, void *context);
 
-  /** Reports a problem that may need an operator's attention, such as a network outage. `peer` is
-   * the name of the member concerned, or NULL. The warning is also logged. */
+  /** Reports a problem that may need an operator's attention, such as a network outage or a failed
+   * automatic fetch of the state. `peer` is the name of the member concerned, or NULL. The warning
+   * is also logged. */
   void (*warning)(struct neap_member *member, const char *text, const char *peer, void *context);
 
   /** Asks for the application state on behalf of the member named `requester`. Start reading the
@@ -340,7 +341,8 @@ struct neap_callbacks {
   void (*state_begin)(struct neap_member *member, const char *provider, void *context);
 
   /** Delivers the next `len` bytes of the state. `total_bytes` is its size, or 0 if unknown. Return
-   * 0 to continue, or any other value to fail the transfer. */
+   * 0 to continue, or any other value to fail the transfer. With this callback, a joiner fetches
+   * the state by itself; see neap_get_state(). */
   int (*state_chunk)(
     struct neap_member *member, const void *data, size_t len, uint64_t total_bytes, void *context);
 
@@ -883,22 +885,27 @@ NEAP_API int neap_flush_group(struct neap_member *member, int timeout_ms);
  * afterwards. If the provider fails, `state_abort` is called and the transfer restarts with another
  * member, unless `from` was given.
  *
- * The requests of calls wait until the state is installed, so a joiner should call this in its
- * first `view` callback. If the transfer fails, they are refused, except that those to all members
- * are delivered and their replies are discarded. With ordered delivery, a request to all members
- * that precedes the state is delivered in its place, and its reply is discarded too. The fetch
- * waits for unanswered requests, so the old state answers a call to this member that `request`
- * makes, or that `call_done` makes after such a call.
+ * A member that has `state_chunk` and has not founded its group fetches automatically, without a
+ * `done`, unless it calls this function in its first `view` callback or before the next step. A
+ * later call waits for that fetch, and then runs. `warning` reports if the automatic fetch fails.
+ * If no other member has a `state_request` callback, the joiner keeps its own state instead.
  *
- * A joiner whose fetches have all failed refuses to provide a state, and its fetches fail even if
- * it is alone. To continue with its local state, it passes its own name as `from`.
+ * The requests of calls wait until the state is installed. If the transfer fails, they are refused,
+ * except that those to all members are delivered and their replies are discarded. With ordered
+ * delivery, a request to all members that precedes the state is delivered in its place, and its
+ * reply is discarded too. The fetch waits for unanswered requests, so the old state answers a call
+ * to this member that `request` makes, or that `call_done` makes after such a call.
+ *
+ * Until a fetch succeeds, a joiner provides no state and answers no calls, and its fetches fail
+ * even if it is alone. To continue with its local state, it passes its own name as `from`.
+ * neap_leave() ends a fetch with `NEAP_E_CLOSED`.
  * @param member     The requester.
  * @param from       Name or address of the provider, or NULL for any other member.
  * @param timeout_ms Deadline, or NEAP_NO_TIMEOUT, which is also the default (0). In any case, the
  *   transfer gives up on a provider that makes no progress for state_transfer.stall_timeout.
  * @return A positive request id that is later passed to `done`. 0 if there is nothing to fetch
  *   because the member is alone or is `from`; no callback follows then. `NEAP_E_REFUSED` if the
- *   layer is missing or a transfer is in progress. Other errors are `NEAP_E_NOT_JOINED`,
+ *   layer is missing or an earlier call is in progress. Other errors are `NEAP_E_NOT_JOINED`,
  *   `NEAP_E_CLOSED`, `NEAP_E_NOT_A_MEMBER` and `NEAP_E_INVALID`. */
 NEAP_API int neap_get_state(struct neap_member *member, const char *from, int timeout_ms);
 

@@ -1,8 +1,8 @@
--- Lets a member fetch the application state from another member with channel:get_state().
+-- Lets a member fetch the application state from another, when it joins or calls get_state.
 --
 -- The provider reads its state while no handler for a multicast runs or starts. The requester holds
 -- back multicasts and calls until the state is installed, and then gets the multicasts that the
--- state does not include, even those that it had before.
+-- state does not include. None is delivered twice.
 --
 -- The two layers send nothing until the state is requested.
 --

@@ -308,10 +308,10 @@ static void on_settings_done(struct neap_member *member, struct neap_event *even
  * make new requests meanwhile. Those are left alone, so the requests are counted first. */
 static void fail_requests(struct neap_member *member, int code)
 {
-  bool is_fetching = member->fetch.id && !member->fetch.is_snapshot;
+  bool is_fetching = member->channel->fetch.is_for_c_api && member->channel->fetch.request.id;
   /* neap_api_end_state_transfers() finishes the request of a fetch, so that one is not counted. */
   uint32_t count = member->request_count - is_fetching;
-  neap_api_end_state_transfers(member, code);
+  neap_api_end_state_transfers(member);
   for (; count; count--)
     neap_api_finish_request(member, member->requests[0], (struct neap_done_info){.code = code});
 }

@@ -79,6 +79,8 @@ struct neap_member *neap_join_with(
   member->neap = neap;
   member->channel = channel;
   if (options->on) member->on = *options->on;
+  channel->fetch.is_for_c_api = member->on.state_chunk;
+  neap_fetch_set_handler(channel, member->on.state_chunk);
   member->context = options->context;
   neap_addr_text(&channel->stack->self->addr, member->address);
   member->next = neap->members;

@@ -52,16 +52,6 @@ struct neap_api_sender {
   char address[NEAP_ADDR_TEXT];
 };
 
-/* The state transfer in which a member is the requester. */
-struct neap_api_fetch {
-  uint32_t id;    /* The channel's request id; 0 if there is no transfer. */
-  bool has_begun; /* `state_begin` has been called, but neither a commit nor an abort. */
-  uint64_t bytes; /* Received since then. */
-  char provider[NEAP_ADDR_TEXT];
-  bool is_snapshot;     /* It comes from a consensus layer, and no request has asked for it. */
-  bool awaits_services; /* `state_begin` is due when the running services have replied. */
-};
-
 /* The state transfer in which a member is the provider. */
 struct neap_api_provide {
   uint32_t id;
@@ -86,7 +76,6 @@ struct neap_member {
    * channel and the layers bound their number. */
   uint32_t *requests;
   uint32_t request_count, requests_capacity;
-  struct neap_api_fetch fetch;
   struct neap_api_provide provide;
   bool is_serving;  /* In the callback for a request, or in `call_done` for a call made there. */
   bool was_blocked; /* A send has failed with NEAP_WOULD_BLOCK since the last view. */
@@ -244,7 +233,7 @@ void neap_api_serve(
  * application. */
 bool neap_api_handle_state_event(struct neap_member *member, const struct neap_event *event);
 
-/* Tells the application that its transfers have ended with `code`, because the stack has closed. */
-void neap_api_end_state_transfers(struct neap_member *member, int code);
+/* Tells the application that its transfers have ended, because the stack has closed. */
+void neap_api_end_state_transfers(struct neap_member *member);
 
 #endif

@@ -1,12 +1,14 @@
-/* State transfer in libneap: connects the callbacks of neap.h to channel/state.c.
+/* State transfer in libneap: connects the callbacks of neap.h to channel/fetch.c and state.c.
  *
  * Events of other transfers go to Lua, which refuses a request or serves code typed into the
  * REPL. */
 
 #include "api/private.h"
 
+#include "channel/delivery.h"
 #include "real/real.h"
 
+#include <stdio.h>
 #include <string.h>
 
 static int reply(struct neap_member *member, unsigned kind, struct neap_state_args args)
@@ -15,13 +17,6 @@ static int reply(struct neap_member *member, unsigned kind, struct neap_state_ar
   int code = neap_channel_send_state(member->channel, kind, &args);
   neap_api_exit_engine(member->neap);
   return code;
-}
-
-/* Returns true if services are running. A state_waiting event follows when they have replied. */
-static bool await_services(struct neap_member *member)
-{
-  reply(member, NEAP_EVENT_STATE_WAITING, (struct neap_state_args){0});
-  return member->channel->calls.awaited_count > 0;
 }
 
 /* ---- Requester ---- */
@@ -35,107 +30,61 @@ int neap_get_state(struct neap_member *member, const char *from, int timeout_ms)
   if (!member->on.state_chunk)
     return neap_api_fail(NEAP_E_INVALID, "neap_get_state: the member has no state_chunk callback");
   if (from && (code = neap_api_find_peer(member, from, &provider, __func__)) < 0) return code;
-  /* After a rejoin, the channel has forgotten a transfer whose end is still to be reported. */
-  const char *reason = "a state transfer is already in progress";
+  const char *reason;
   uint64_t timeout = timeout_ms > 0 ? NEAP_MS((uint64_t)timeout_ms) : 0;
   neap_real_update_time(member->neap->world);
-  int64_t id = member->fetch.id
-                 ? NEAP_REFUSED
-                 : neap_channel_get_state(member->channel, provider, timeout, &reason);
+  int64_t id = neap_channel_get_state(member->channel, provider, timeout, &reason);
   neap_api_notify_host(member->neap);
   if (id < 0) return neap_api_fail_code((int)id, __func__, reason);
-  if (id == 0) return 0;
-  member->fetch = (struct neap_api_fetch){.id = (uint32_t)id};
-  return neap_api_add_request(member, member->fetch.id);
+  return id ? neap_api_add_request(member, (uint32_t)id) : 0;
 }
 
-static void abort_fetch(struct neap_member *member, const char *reason)
+static void report_end(struct neap_member *member, const struct neap_fetch_step *step)
 {
-  member->fetch.awaits_services = false;
-  if (!member->fetch.has_begun) return;
-  member->fetch.has_begun = false;
-  if (member->on.state_abort) member->on.state_abort(member, reason, member->context);
-}
-
-static void finish_fetch(struct neap_member *member, int code, const char *detail)
-{
-  uint32_t id = member->fetch.id;
-  abort_fetch(member, detail);
-  member->fetch.id = 0;
-  if (member->fetch.is_snapshot) return;
-  if (code < 0) reply(member, NEAP_EVENT_STATE_FAILED, (struct neap_state_args){.request_id = id});
-  neap_api_finish_request(member, id, (struct neap_done_info){.code = code, .detail = detail});
-}
-
-static int reply_as_requester(struct neap_member *member, unsigned kind)
-{
-  return reply(member, kind,
-    (struct neap_state_args){
-      .request_id = member->fetch.id, .consumed_bytes = member->fetch.bytes});
-}
-
-static void reject_state(struct neap_member *member)
-{
-  reply_as_requester(member, NEAP_EVENT_STATE_CANCEL);
-  finish_fetch(member, NEAP_REFUSED, "the application rejected the state");
-}
-
-static void begin_fetch(struct neap_member *member)
-{
-  member->fetch.awaits_services = false;
-  member->fetch.bytes = 0;
-  /* If this fails, the transfer has ended, and a later event says why. */
-  if (reply_as_requester(member, NEAP_EVENT_STATE_CONSUMED) < 0) return;
-  member->fetch.has_begun = true;
-  if (member->on.state_begin)
-    member->on.state_begin(member, member->fetch.provider, member->context);
-}
-
-static void on_begin(struct neap_member *member, const struct neap_peer *provider)
-{
-  neap_peer_text(provider, member->fetch.provider);
-  member->fetch.awaits_services = await_services(member);
-  if (!member->fetch.awaits_services) begin_fetch(member);
-}
-
-static void on_chunk(struct neap_member *member, const struct neap_msg *m, uint64_t total_bytes)
-{
-  if (!member->fetch.has_begun || !member->channel->stack) return;
-  member->fetch.bytes += m->len;
-  if (member->on.state_chunk(member, m->body, m->len, total_bytes, member->context))
-    reject_state(member);
-  else
-    reply_as_requester(member, NEAP_EVENT_STATE_CONSUMED);
-}
-
-static void on_end(struct neap_member *member)
-{
-  if (!member->fetch.has_begun || !member->channel->stack) return;
-  if (member->on.state_commit && member->on.state_commit(member, member->context)) {
-    reject_state(member);
+  if (step->request_id) {
+    struct neap_done_info info = {.code = step->code, .detail = step->reason};
+    neap_api_finish_request(member, step->request_id, info);
     return;
   }
-  member->fetch.has_begun = false;
-  reply_as_requester(member, NEAP_EVENT_STATE_INSTALLED);
-  finish_fetch(member, 0, "");
+  struct neap_event event = NEAP_EVENT(warning);
+  snprintf(event.warning.text, sizeof event.warning.text,
+    "cannot fetch the state after joining: %.250s", step->reason);
+  neap_delivery_add_event(member->channel, &event);
 }
 
-static void on_fetch_event(struct neap_member *member, const struct neap_event *event)
+/* Returns false if the application rejects the state. A DRAIN needs no action, because C callbacks
+ * cannot yield. */
+static bool run_callback(struct neap_member *member, const struct neap_fetch_step *step)
 {
-  /* Data overtakes the services only if a late reply to an aborted attempt has released it. */
-  bool is_data = event->kind == NEAP_EVENT_STATE_CHUNK || event->kind == NEAP_EVENT_STATE_END;
-  if (member->neap->is_freeing || (is_data && member->fetch.awaits_services))
-    reject_state(member);
-  else if (event->kind == NEAP_EVENT_STATE_BEGIN)
-    on_begin(member, event->state_begin.peer);
-  else if (event->kind == NEAP_EVENT_STATE_CHUNK)
-    on_chunk(member, event->state_chunk.msg, event->state_chunk.total_bytes);
-  else if (event->kind == NEAP_EVENT_STATE_END)
-    on_end(member);
-  else if (event->kind == NEAP_EVENT_STATE_ABORTED)
-    abort_fetch(member, event->state_aborted.reason);
-  else
-    finish_fetch(member, event->state_failed.code, event->state_failed.reason);
+  const struct neap_callbacks *on = &member->on;
+  void *context = member->context;
+  if (member->neap->is_freeing) return false;
+  if (step->action == NEAP_FETCH_BEGIN && on->state_begin)
+    on->state_begin(member, member->channel->fetch.provider, context);
+  if (step->action == NEAP_FETCH_ABORT && on->state_abort)
+    on->state_abort(member, step->reason, context);
+  if (step->action == NEAP_FETCH_CHUNK)
+    return !on->state_chunk(member, step->data, step->len, step->total_bytes, context);
+  if (step->action == NEAP_FETCH_COMMIT && on->state_commit)
+    return !on->state_commit(member, context);
+  return true;
+}
+
+/* Returns false if the member has no state_chunk callback, so that Lua takes the steps. */
+static bool run_fetch_steps(struct neap_member *member)
+{
+  if (!member->channel->fetch.is_for_c_api) return false;
+  struct neap_fetch_step step;
+  while (neap_fetch_next(member->channel, &step)) {
+    member->neap->should_return = true;
+    if (step.action == NEAP_FETCH_END) {
+      report_end(member, &step);
+      continue;
+    }
+    const char *failure = run_callback(member, &step) ? NULL : "the application rejected the state";
+    neap_fetch_done(member->channel, step.action, step.attempt, failure);
+  }
+  return true;
 }
 
 /* ---- Provider ---- */
@@ -241,31 +190,21 @@ static void on_credit(struct neap_member *member)
 
 bool neap_api_handle_state_event(struct neap_member *member, const struct neap_event *event)
 {
-  if (event->kind == NEAP_EVENT_STATE_BEGIN && member->channel->has_consensus &&
-      member->on.state_chunk)
-    member->fetch =
-      (struct neap_api_fetch){.id = event->state_begin.request_id, .is_snapshot = true};
   switch (event->kind) {
   case NEAP_EVENT_STATE_BEGIN:
   case NEAP_EVENT_STATE_CHUNK:
   case NEAP_EVENT_STATE_END:
   case NEAP_EVENT_STATE_ABORTED:
   case NEAP_EVENT_STATE_FAILED:
-    if (neap_event_key(event) != member->fetch.id) return false;
-    on_fetch_event(member, event);
-    break;
+    return run_fetch_steps(member);
   case NEAP_EVENT_STATE_REQUEST:
     if (!member->on.state_request) return false;
     on_request(member, event->state_request.request_id, event->state_request.peer);
     break;
   case NEAP_EVENT_STATE_WAITING:
-    if (member->channel->calls.awaited_count) return false;
-    if (member->fetch.awaits_services)
-      begin_fetch(member);
-    else if (member->provide.awaits_pause)
-      begin_providing(member);
-    else
-      return false;
+    run_fetch_steps(member);
+    if (member->channel->calls.awaited_count || !member->provide.awaits_pause) return false;
+    begin_providing(member);
     break;
   case NEAP_EVENT_STATE_CREDIT:
     if (event->state_credit.request_id != member->provide.id) return false;
@@ -282,9 +221,8 @@ bool neap_api_handle_state_event(struct neap_member *member, const struct neap_e
   return true;
 }
 
-void neap_api_end_state_transfers(struct neap_member *member, int code)
+void neap_api_end_state_transfers(struct neap_member *member)
 {
-  bool was_fetching = member->fetch.id;
   stop_providing(member);
-  if (was_fetching) finish_fetch(member, code, neap_strerror(code));
+  run_fetch_steps(member);
 }

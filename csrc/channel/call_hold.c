@@ -8,10 +8,10 @@
  *
  * If the fetch fails, the unicast requests are refused. The multicast ones must still run, like
  * other multicasts, or a member that keeps its old state would lack their updates. Their callers
- * get an error instead of the results. This lasts until the application knows of the failure.
+ * get an error instead of the results. At a joiner, this lasts until it has a state.
  *
  * The fetch waits for the running handlers, so their calls to this member cannot wait for it. They
- * are the only ones that the old state answers.
+ * are the only ones that the old state answers, if the member has one.
  *
  * With ordered delivery, a multicast request never waits here: later multicasts and views would
  * overtake it, and the fetch may yet fail. Those that follow the state wait in the layer. One that
@@ -44,14 +44,16 @@ static bool precedes_state(const struct neap_channel *channel, const struct neap
 /* True if a handler for which the fetch waits is the caller of `m`. */
 static bool blocks_fetch(struct neap_channel *channel, const struct neap_msg *m)
 {
-  return m->from->self && channel->calls.hold == NEAP_HOLD_ALL && !channel->fetch.is_loading &&
+  return m->from->self && channel->calls.hold == NEAP_HOLD_ALL &&
+         channel->fetch.phase < NEAP_FETCH_LOADING &&
          neap_calls_is_from_handler(channel, neap_calls_header(m).id);
 }
 
-/* True if the fetch has failed, and the request `m` would run before the application knows that. */
-static bool precedes_failure(const struct neap_channel *channel, const struct neap_msg *m)
+/* True if the request `m` would run at a joiner that has failed to fetch the state. */
+static bool finds_no_state(const struct neap_channel *channel, const struct neap_msg *m)
 {
-  if (!channel->fetch.is_unreported || channel->calls.hold == NEAP_HOLD_ALL) return false;
+  if (!neap_fetch_lacks_state(&channel->fetch) || channel->calls.hold == NEAP_HOLD_ALL)
+    return false;
   return m->stack == channel->stack &&
          neap_calls_header(m).correlator != NEAP_CORRELATOR_INSPECTION;
 }
@@ -74,6 +76,7 @@ static bool must_wait(struct neap_channel *channel, const struct neap_msg *m)
 {
   if (!m->to && channel->stack_is_ordered) return false;
   if (!precedes_state(channel, m) || is_missed(channel, m)) return false;
+  if (m->to && !channel->fetch.has_state) return true; /* hold() refuses a handler's call. */
   /* Even a handler's call must not overtake this member's earlier ones. */
   return !blocks_fetch(channel, m) || has_same_stream(&channel->calls.held_from_inbox, m) ||
          has_same_stream(&channel->calls.held_on_arrival, m);
@@ -106,16 +109,18 @@ int neap_channel_accept(struct neap_channel *channel, const struct neap_msg *m)
     hold(channel, m, true);
     return 0;
   }
-  if (m->to && precedes_failure(channel, m)) {
+  if (m->to && finds_no_state(channel, m)) {
     neap_serve_refuse(channel, m, NEAP_REFUSED, FETCH_FAILED_REASON);
     return 0;
   }
   struct neap_accept_options options = {0};
-  if (precedes_failure(channel, m)) {
+  if (finds_no_state(channel, m)) {
     options.error = NEAP_RESET;
     options.reason = FETCH_FAILED_REASON;
   } else if (precedes_state(channel, m) && blocks_fetch(channel, m)) {
     options.is_awaited = true;
+    if (!channel->fetch.has_state) options.error = NEAP_RESET;
+    options.reason = BLOCKS_FETCH_REASON;
   } else if (precedes_state(channel, m)) {
     options.error = channel->stack_is_ordered ? NEAP_SKIPPED : NEAP_RESET;
     options.reason = BEFORE_STATE_REASON;

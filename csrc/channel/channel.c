@@ -326,6 +326,7 @@ void neap_channel_free(struct neap_channel *channel)
   neap_channel_close(channel);
   while (neap_channel_next(channel, &entry)) neap_delivery_release(&entry);
   neap_serve_free(channel);
+  neap_fetch_free_chunk(channel);
   neap_link_remove(&channel->busy);
   neap_link_remove(&channel->link);
   neap_stack_spec_free(&channel->spec);

@@ -37,6 +37,7 @@
 
 #include "channel/activity.h"
 #include "channel/call.h"
+#include "channel/fetch.h"
 #include "channel/pause.h"
 #include "channel/samples.h"
 #include "config/layout.h"
@@ -98,29 +99,6 @@ struct neap_names {
   uint32_t mask;           /* The number of buckets minus 1. */
   uint32_t unnamed;        /* Members that are not in the table because their name is unknown. */
   struct neap_timer timer; /* Checks whether members that share a name are alive. */
-};
-
-enum neap_fetch_phase {
-  NEAP_FETCH_IDLE,
-  NEAP_FETCH_RUNNING,
-  NEAP_FETCH_COMPLETE, /* All chunks have arrived, so the time limit no longer applies. */
-  NEAP_FETCH_FAILED,   /* The state_failed event is in the delivery queue. */
-};
-
-/* What the channel knows about the application's state; see state.c. */
-enum neap_local_state { NEAP_LOCAL_UNKNOWN, NEAP_LOCAL_MISSING, NEAP_LOCAL_PRESENT };
-
-/* The state transfer in which this member is the requester. */
-struct neap_state_fetch {
-  enum neap_local_state local_state;
-  uint32_t request_id; /* Of the current or last fetch. */
-  enum neap_fetch_phase phase;
-  bool has_begun;             /* A state_begin event has not been followed by state_aborted. */
-  bool is_loading;            /* The application has answered that event. */
-  bool is_unreported;         /* The application has not learned how the fetch has ended. */
-  struct neap_digest *digest; /* Owned, or NULL; that of the last state_begin event. */
-  char waiting_for[NEAP_EVENT_TEXT]; /* The reason of the last state_waiting event. */
-  struct neap_timer timer;
 };
 
 /* The state transfer in which this member is the provider. */
@@ -224,7 +202,7 @@ struct neap_channel {
 
   struct neap_names names;
   struct neap_calls calls;
-  struct neap_state_fetch fetch;
+  struct neap_fetch fetch;
   struct neap_state_provide provide;
   struct neap_pause pause;
 
@@ -462,26 +440,14 @@ NEAP_EXPORT int neap_channel_order_view(
 
 /* ---- State transfer ----
  *
- * The requester calls neap_channel_get_state, and answers the events with neap_channel_send_state:
- *
- *     state_begin     let running message callbacks return, then state_consumed with 0 bytes
- *     state_chunk     state_consumed
- *     state_end       state_installed, which ends the fetch
- *     state_aborted   discard the chunks; state_begin or state_failed follows
- *     state_failed    state_failed, once the application knows; the fetch has ended
- *
- * It can end the fetch early with state_cancel, which it also follows with state_failed.
+ * fetch.h describes the requester's side.
  *
  * The provider answers state_request with state_read_begin, neap_channel_write_state,
  * state_read_end and a state_write without data. Chunks may also follow state_read_end. A
  * state_stop event in either direction cancels the transfer. A rejoin or closed event ends the
  * transfers in both directions.
  *
- * Before the requester answers state_begin, it sends state_waiting to wait for the services that
- * are running. If calls.awaited_count is then not 0, a state_waiting event follows once it is.
- * New calls wait until the fetch has ended; see call_hold.c.
- *
- * With consensus, these events write and install snapshots. A fetch then begins unasked. */
+ * With consensus, these events write snapshots. */
 
 /* Returns a digest of the multicasts that the application has processed. The caller must unref it.
  * Returns NULL if no layer provides digests. With `for_state` (the digest is for a state transfer),
@@ -489,16 +455,6 @@ NEAP_EXPORT int neap_channel_order_view(
  *
  * This function calls the layers directly, so do not use it while the stack is running. */
 struct neap_digest *neap_channel_get_digest(struct neap_channel *channel, bool for_state);
-
-/* Starts to fetch the state from `provider`, or from any member if it is NULL. `timeout` limits the
- * time until the last chunk, in ns; 0 for no limit. It is reported as state_failed.
- *
- * Returns the positive request id that the events carry, or 0 if there is nothing to fetch because
- * this member is `provider`, or is alone and not known to lack the state. The errors are
- * NEAP_NOT_JOINED, NEAP_CLOSED, NEAP_NOT_A_MEMBER and NEAP_REFUSED. `*reason` is a static text for
- * these two, and else NULL. */
-NEAP_EXPORT int64_t neap_channel_get_state(
-  struct neap_channel *channel, struct neap_peer *provider, uint64_t timeout, const char **reason);
 
 /* Copies as much of `data` as flow control allows into chunks, and sends them to the requester.
  * Small writes of one turn of the event loop share a chunk. `total_bytes` is the size of the whole
@@ -514,7 +470,6 @@ struct neap_state_args {
   uint32_t request_id;
   const void *data; /* For state_stop: the reason, of `len` bytes; borrowed. */
   uint32_t len;
-  uint64_t consumed_bytes; /* For state_consumed: the bytes processed since state_begin. */
 };
 
 /* Sends one of the replies listed above down the stack; `kind` is its event kind.

@@ -216,9 +216,8 @@ static void hand_over(
     channel->delivered_view = view->stack == channel->stack ? neap_view_ref(view) : NULL;
     channel->blocking_views -= result->blocks_multicasts;
     if (result->blocks_multicasts) neap_flush_update_blocked(channel);
-  } else if (result->event->kind == NEAP_EVENT_STATE_FAILED) {
-    neap_state_on_failure_taken(channel, result->event->state_failed.request_id);
   }
+  if (result->event) neap_fetch_on_taken(channel, result->event);
 }
 
 bool neap_channel_next(struct neap_channel *channel, struct neap_delivery *entry)

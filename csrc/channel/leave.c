@@ -394,6 +394,7 @@ void neap_channel_leave(struct neap_channel *channel, uint64_t timeout)
 {
   if (channel->state == NEAP_CHANNEL_CLOSED || channel->leave_requested) return;
   channel->leave_requested = true;
+  neap_state_on_leave(channel);
   channel->leave.stall_limit = neap_channel_stall_limit(channel);
   if (channel->state == NEAP_CHANNEL_JOINING && channel->stack &&
       (channel->is_join_deferred || neap_stack_provides(channel->stack, "sync"))) {

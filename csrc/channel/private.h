@@ -194,14 +194,32 @@ void neap_leave_disconnect(struct neap_channel *channel);
 /* Ends a leave in progress and warns of its losses. Call it before queuing the closed event. */
 void neap_leave_on_closed(struct neap_channel *channel);
 
+/* ---- fetch.c ---- */
+
+/* Applies one of the layer's events about a fetch. Returns false if the application must not get
+ * it. */
+bool neap_fetch_on_event(struct neap_channel *channel, const struct neap_event *event);
+
+/* Call it for each view, before that is installed. */
+void neap_fetch_on_view(struct neap_channel *channel, const struct neap_view *view);
+
+/* Call it for each event that the application takes from the delivery queue. */
+void neap_fetch_on_taken(struct neap_channel *channel, const struct neap_event *event);
+
+/* Ends the fetch without an event, because the stack has closed. Its last steps remain due. */
+void neap_fetch_clear(struct neap_channel *channel);
+
+/* Frees the chunk of a CHUNK step, if one is not done. */
+void neap_fetch_free_chunk(struct neap_channel *channel);
+
+/* Stops this member's own fetch as neap_fetch_stop does, because a leave has begun. */
+void neap_state_on_leave(struct neap_channel *channel);
+
 /* ---- state.c ---- */
 
 /* Follows the state transfer events, and ignores others. Returns false if the application must not
  * get the event, because it belongs to a fetch that has ended. */
 bool neap_state_on_event(struct neap_channel *channel, const struct neap_event *event);
-
-/* Allows a new fetch, because the application has taken the state_failed event of the last one. */
-void neap_state_on_failure_taken(struct neap_channel *channel, uint32_t request_id);
 
 /* Ends all transfers without an event, because the stack has closed. */
 void neap_state_clear(struct neap_channel *channel);

@@ -307,7 +307,7 @@ static uint32_t count_running(struct neap_calls *calls, const char *service)
 /* Keeps a fetch informed of running services until it pauses the delivery that they may need. */
 static void await_before_pause(struct neap_channel *channel)
 {
-  if (channel->fetch.phase != NEAP_FETCH_RUNNING || channel->fetch.has_begun) return;
+  if (channel->fetch.phase != NEAP_FETCH_WAITING) return;
   if (!channel->calls.awaited_count) neap_serve_await_running(channel);
 }
 

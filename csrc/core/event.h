@@ -173,6 +173,17 @@ enum neap_event_kind {
   NEAP_EVENTS /* Number of built-in kinds. Registered kinds are numbered from here. */
 };
 
+/* A provider's refusal carries its cause only as text, which all releases share. */
+#define NEAP_STATE_FETCHING "the state provider is fetching the state itself"
+
+/* Returns true if `reason` is the refusal of a member that has no handler for state requests. As
+ * the reason of state_failed, it means that no member with a state has one. */
+static inline bool neap_state_is_not_provided(const char *reason)
+{
+  return strstr(reason, " has no state_request handler") ||
+         strstr(reason, "getState() needs to be overridden"); /* The default in JGroups. */
+}
+
 /* Values of replay.action and replay_status.phase, which events.def describes. */
 enum neap_replay_action {
   NEAP_REPLAY_START,

@@ -32,27 +32,28 @@ sim:run "1s"
 sim:set { capacity = "1MB" } -- Bytes per second on each link.
 local chunks
 count.cho = 0
-local cho = join("cho", {
+local shown = 0
+join("cho", {
   state = {
     begin = function(from)
       chunks = {}
       print("fetching the state from " .. from)
     end,
-    chunk = function(text) chunks[#chunks + 1] = text end,
-    commit = function() count.cho = tonumber(table.concat(chunks):match "^%d+") end,
+    chunk = function(text, done, total)
+      chunks[#chunks + 1] = text
+      local tenths = math.floor(done / total * 10)
+      if tenths == shown then return end
+      shown = tenths
+      print(("[%-10s] %3d %%  ann has counted %d"):format(("#"):rep(tenths), tenths * 10,
+        count.ann))
+    end,
+    commit = function()
+      local state = table.concat(chunks)
+      count.cho = tonumber(state:match "^%d+")
+      print(("done: %d bytes; count in the state %d, at ann %d"):format(#state, count.cho,
+        count.ann))
+    end,
   },
 })
-
-local shown = 0
-sim:spawn(function()
-  local ok, result = cho:get_state { timeout = "30s", progress = function(done, total)
-    local tenths = math.floor(done / total * 10)
-    if tenths == shown then return end
-    shown = tenths
-    print(("[%-10s] %3d %%  ann has counted %d"):format(("#"):rep(tenths), tenths * 10, count.ann))
-  end }
-  print(("done: %s, %d bytes; count in the state %d, at ann %d"):format(tostring(ok), result.bytes,
-    count.cho, count.ann))
-end)
 sim:run "20s"
 print(("final count: ann %d, cho %d"):format(count.ann, count.cho))

@@ -111,7 +111,7 @@ describe("examples", function()
   it("state-transfer.lua transfers the state and reports progress #slow", function()
     local text = example "basics/state-transfer.lua"
     assert_matches(text, "%[#####     %]  50 %%")
-    assert_matches(text, "done: true, 2160004 bytes")
+    assert_matches(text, "done: 2160004 bytes")
     assert_matches(text, "final count: ann 1500, cho 1500")
   end)
 

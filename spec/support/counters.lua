@@ -126,6 +126,7 @@ function Counters:join(name, options)
       or "spec/support/fixtures/checked_state.lua",
     name = name, with = self.options.with,
     on = self:handlers(name) })
+  self.members[name]:state_transfers():keep() -- The spec decides when the member fetches.
   if options and options.now then return self.members[name] end
 end
 

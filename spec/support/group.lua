@@ -39,7 +39,7 @@ local SIM_OPTIONS = { "log", "mtu", "latency", "checking" }
 local FAULTS = { "jitter", "loss", "duplicate", "reorder", "capacity", "queue", "bottleneck",
   "policer", "black_hole", "multicast_black_hole" }
 local NEW_OPTIONS = { names = "list", seed = "any", direct = "any", stack = "any", with = "any",
-  message = "any" }
+  message = "any", lacks_state = "any" }
 for _, name in ipairs(SIM_OPTIONS) do NEW_OPTIONS[name] = "any" end
 for _, name in ipairs(FAULTS) do NEW_OPTIONS[name] = "any" end
 
@@ -203,7 +203,8 @@ end
 --- Opens a channel as self[name]. The join completes as the simulation runs. Returns the group, as
 --- do the other methods without a result.
 ---@param options? table `stack`, `with`, `metadata`, and `message(g, name, msg)` to replace the
----  handler that records messages
+---  handler that records messages. The member declares its own state valid, so that a spec decides
+---  when it fetches one, unless `lacks_state` is true.
 function Group:join(name, options)
   options = options or {}
   local bodies, views, with, on = {}, {}, options.with or self.with, {}
@@ -225,6 +226,9 @@ function Group:join(name, options)
   self[name] = assert(self.sim:join("chat", { stack = options.stack or self.stack, name = name,
     with = current.mode and in_mode(current.mode, with) or with, on = on,
     metadata = options.metadata }))
+  if self[name].state_transfer and not options.lacks_state then
+    self[name]:state_transfers():keep()
+  end
   return self
 end
 

@@ -12,7 +12,7 @@ local function join(name, mode, on)
   } }))
 end
 
--- bob fetches ann's state, which is her message count followed by padding.
+-- bob fetches ann's state when he joins and once more. It is her message count and padding.
 local function transfer(mode)
   local count, bytes, replayed, ok = { ann = 0, bob = 0 }, 0, 0, nil
   neap.run(function()
@@ -60,7 +60,7 @@ for _, mode in ipairs { "applied", "barrier" } do
     it("delivers the whole state and every later message", function()
       local ok, bytes, count, replayed = transfer(mode)
       assert.is_true(ok)
-      assert.equal(#CHUNK * CHUNKS + 20, bytes)
+      assert.equal(2 * (#CHUNK * CHUNKS + 20), bytes)
       assert.same({ count.ann, 0 }, { count.bob, replayed })
     end)
   end)

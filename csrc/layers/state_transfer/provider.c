@@ -321,9 +321,11 @@ static uint64_t count_undrained(const struct provider *p)
 static void catch_up(struct provider *p)
 {
   uint64_t undrained = count_undrained(p);
-  if (state_is_fetching(p->shared)) {
-    /* This member began to fetch a state itself while the request was waiting. */
-    send_refusal(p, p->current.peer, p->current.number, NEAP_REFUSED, STATE_FETCHING_REASON);
+  bool blocks_join = p->shared->is_join_deferred && p->current.mode == STATE_BARRIER;
+  if (state_is_fetching(p->shared) || blocks_join) {
+    /* This member began to fetch a state itself while the request was waiting. Or its join is
+     * incomplete, and a closed barrier would hold the messages that complete it. */
+    send_refusal(p, p->current.peer, p->current.number, NEAP_REFUSED, NEAP_STATE_FETCHING);
     state_provide_finish(p);
   } else if (p->layer->view->number < p->current.view) {
     p->step = PROVIDE_AWAIT_VIEW;
@@ -467,7 +469,7 @@ void state_provide_add_request(struct provider *p, struct request request)
   remove_requests(p, peer); /* A new request supersedes the member's earlier ones. */
   if (p->step && p->current.peer == peer) abort_transfer(p);
   if (state_is_fetching(p->shared)) {
-    send_refusal(p, peer, request.number, NEAP_REFUSED, STATE_FETCHING_REASON);
+    send_refusal(p, peer, request.number, NEAP_REFUSED, NEAP_STATE_FETCHING);
   } else if (p->queued >= capacity) {
     send_refusal(
       p, peer, request.number, NEAP_REFUSED, "the state provider's request queue is full");

@@ -27,8 +27,6 @@ enum provide_step {
   PROVIDE_ENDED,
 };
 
-#define STATE_FETCHING_REASON "the state provider is fetching the state itself"
-
 /* A state request received by the provider. */
 struct request {
   struct neap_peer *peer; /* The requester; owned reference. */

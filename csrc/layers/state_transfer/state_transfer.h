@@ -62,7 +62,10 @@ struct state_peer {
   /* The local state may lack this peer's multicasts up to here, whatever a digest says: they
    * preceded a join or a merge, of this member or of a provider whose state it has requested. */
   uint64_t missed_seqno;
-  bool start_may_split; /* start_seqno can lie between two fragments of a message. */
+  bool start_may_split;    /* start_seqno can lie between two fragments of a message. */
+  uint64_t highest_passed; /* The highest seqno of a multicast that has been passed up, or 0. */
+  /* The range of the multicasts that were buffered before the rewind; 0 if there are none. */
+  uint64_t lowest_held, highest_held;
 };
 
 /* The parameters and metrics are described in state_transfer_attrs. */
@@ -97,6 +100,7 @@ struct state_transfer {
   struct state_pause pause;
   bool has_joined;          /* The first view has arrived. */
   bool backpressure;        /* More than max_buffered_bytes are waiting; see buffer.c. */
+  bool is_join_deferred;    /* The application has not got the first view yet. */
   uint64_t unprocessed;     /* Multicasts that wait or have waited, and have not been freed yet. */
   uint64_t last_barrier_id; /* The last id used in a close_barrier or drain event. */
   struct requester *requester; /* Borrowed; see requester.h. */

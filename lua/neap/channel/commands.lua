@@ -116,16 +116,40 @@ rows.event_waits = { "waits",
 -- ---- State transfer (state.lua) -----------------------------------------------------------------
 
 -- Returns a request id, 0 if there is nothing to fetch, or an error code and perhaps a reason.
-rows.get_state = { named = { "to" }, needs = "channel", run = function(private, args)
+rows.get_state = { named = { "to", "timeout" }, needs = "channel", run = function(private, args)
   local reason = ffi.new "const char *[1]"
-  return with_reason(C.neap_channel_get_state(private.pointer, args.to, 0, reason), reason)
+  local id = C.neap_channel_get_state(private.pointer, args.to, args.timeout or 0, reason)
+  return with_reason(id, reason)
 end }
 
--- Replies to the layer with an event. state_stop has a `reason`, and state_consumed a byte count.
-rows.state_event = { "event", "request_id", named = { "reason", "consumed_bytes" },
+-- Tells the channel whether there is a "state" handler.
+rows.state_handler = { "is_set", needs = "channel", run = function(private, args)
+  C.neap_fetch_set_handler(private.pointer, args.is_set)
+end }
+
+rows.keep_state = { needs = "channel",
+  run = function(private) C.neap_fetch_keep_state(private.pointer) end }
+
+-- Returns the struct neap_fetch_step that is due, or nil. The last steps follow a close.
+rows.fetch_next = { run = function(private)
+  local step = ffi.new "struct neap_fetch_step"
+  return private.pointer and C.neap_fetch_next(private.pointer, step) and step or nil
+end }
+
+rows.fetch_done = { "action", "attempt", named = { "failure" }, run = function(private, args)
+  if not private.pointer then return end
+  C.neap_fetch_done(private.pointer, args.action, args.attempt, args.failure)
+end }
+
+rows.fetch_stop = { "reason", run = function(private, args)
+  if private.pointer then C.neap_fetch_stop(private.pointer, args.reason) end
+end }
+
+-- The provider replies to the layer with an event. state_stop has a `reason`.
+rows.state_event = { "event", "request_id", named = { "reason" },
   needs = "channel", run = function(private, args)
     local c_args = ffi.new "struct neap_state_args" --[[@as any]]
-    c_args.request_id, c_args.consumed_bytes = args.request_id, args.consumed_bytes or 0
+    c_args.request_id = args.request_id
     c_args.data, c_args.len = args.reason, args.reason and #args.reason or 0
     return C.neap_channel_send_state(private.pointer, events.describe(args.event).kind, c_args)
   end }

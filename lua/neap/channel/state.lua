@@ -1,13 +1,7 @@
 -- The application side of state transfer. Connects channel:get_state and the "state" and
--- "state_request" handlers to the C channel, which does the bookkeeping; see csrc/channel/state.c.
+-- "state_request" handlers to the C channel, which does the bookkeeping.
 --
--- The requester processes the layer's events in order:
---
---     event           action                                        reply to the layer
---     state_begin     wait for callbacks and services, then `begin` state_consumed
---     state_chunk     `chunk`                                       state_consumed
---     state_end       `commit`                                      state_installed
---     state_aborted   `abort`; the transfer restarts or fails
+-- The requester runs the steps that csrc/channel/fetch.c says are due, each in its own coroutine.
 --
 -- On state_request, the provider waits until the C channel has paused the multicasts and no handler
 -- is running for one (csrc/channel/pause.c). The pause lasts until its own handler has returned.
@@ -53,7 +47,7 @@ local HANDLER_FIELDS = { begin = "function", chunk = "function", commit = "funct
 --- Options of channel:get_state.
 ---@class neap.StateOptions: NeapStrict
 ---@field from? string Name or address of the provider. Default: the first other member of the view.
----  This member's own name keeps the local state, and declares it valid after a failed fetch.
+---  This member's own name keeps the local state, and declares it valid.
 ---@field timeout? neap.DurationLike Time limit for the whole transfer, including the handlers. A
 ---  `commit` that has been called by then still installs the state. By default, or with 0, only the
 ---  time without progress at the provider is limited, by state_transfer.stall_timeout.
@@ -67,8 +61,10 @@ local OPTIONS = { from = "any", timeout = "any", progress = "function" }
 function State.new(channel)
   return setmetatable({
     channel = channel, private = channel[PRIVATE], world = channel[PRIVATE].world,
-    -- Events of an incoming transfer that await processing; `busy` while a coroutine handles them.
-    queue = {}, busy = false,
+    request = nil, -- The get_state that has not returned: { waiter, progress }.
+    chunks = {}, -- The state so far, if the handler is a function.
+    is_advancing = false, -- See `advance`.
+    awaits_message_handler = false, -- The automatic fetch is repeated once one is set.
     loading = nil, -- The name of the requester's handler that has not returned.
     loader = nil, -- The coroutine that runs it.
     event_waiters = {}, -- Woken by every event; see wait_for_event.
@@ -90,27 +86,16 @@ end
 ---@param name string event name
 ---@param request_id integer
 ---@param reason? string the reason for a refusal (state_stop)
----@param bytes? number bytes read so far (state_consumed)
 ---@return integer code 0 or a negative error code
-function State:send_event(name, request_id, reason, bytes)
+function State:send_event(name, request_id, reason)
   return commands.run(self.private, "state_event",
-    { event = name, request_id = request_id, reason = reason, consumed_bytes = bytes })
+    { event = name, request_id = request_id, reason = reason })
 end
 
 local function wait_for_event(self)
   local waiter = self.world:waiter()
   table.insert(self.event_waiters, waiter)
   self.world:wait(waiter)
-end
-
--- Yields until the services that are running now have finished, or `has_ended()` is true.
-local function await_services(self, has_ended)
-  local private = self.private
-  if private.closed or has_ended() or private.pointer.calls.unanswered_count == 0 then return end
-  self:send_event("state_waiting", 0)
-  while not private.closed and not has_ended() and private.pointer.calls.awaited_count > 0 do
-    wait_for_event(self)
-  end
 end
 
 local function wake_event_waiters(self)
@@ -302,168 +287,145 @@ end
 ---@return string? reason
 function State:call_refusal(what)
   if not self.loader or self.loader ~= coroutine.running() then return nil end
-  if not self.fetch or self.fetch.is_snapshot then return nil end
+  if self.private.closed or self.private.has_consensus then return nil end
+  if self.private.pointer.fetch.phase == C.NEAP_FETCH_IDLE then return nil end
   return ('%s in the "%s" handler would wait for the state to be installed; use neap.spawn')
     :format(what, self.loading)
 end
 
-local steps = {}
+-- The action for each step, by enum neap_fetch_action. Has the results of check_results.
+local actions = {}
 
--- Makes get_state fail. Calls are refused until it returns, or for a moment if its caller has been
--- abandoned, as by Ctrl-C in a REPL.
-local function report_failure(self, fetch, code, detail)
-  fetch.waiter.wake(nil, code, detail)
-  if fetch.is_snapshot then return end
-  self.world:start_timer(2 * ALONE_DELAY, function()
-    self:send_event("state_failed", fetch.request_id)
-    return 0
-  end)
+actions[C.NEAP_FETCH_DRAIN] = function(self, step)
+  if self.private.dispatcher:drain() then return true end
+  local fetch = not self.private.closed and self.private.pointer.fetch
+  self.awaits_message_handler = fetch and fetch.is_automatic and fetch.attempt == step.attempt
+  return nil, "messages are waiting for a handler; set one before get_state"
 end
 
--- Cancels a transfer that the application cannot accept.
-local function fail_fetch(self, fetch, reason)
-  reason = reason or "the state handler raised an error"
-  if self.fetch == fetch then
-    self:send_event("state_cancel", fetch.request_id)
-    self.fetch = nil
+actions[C.NEAP_FETCH_BEGIN] = function(self)
+  return call(self, "begin", ffi.string(self.private.pointer.fetch.provider))
+end
+
+actions[C.NEAP_FETCH_CHUNK] = function(self, step)
+  local fetch, text = self.private.pointer.fetch, ffi.string(step.data, step.len)
+  local done, total = tonumber(fetch.bytes), tonumber(step.total_bytes)
+  local request = not fetch.is_automatic and self.request
+  if type(self.private.handlers.state) == "function" then
+    table.insert(self.chunks, text)
+  else
+    local ok, reason = call(self, "chunk", text, done, total)
+    if not ok then return nil, reason end
   end
-  fetch.cancelled = true
-  report_failure(self, fetch, "refused", reason)
-  steps.state_aborted(self, fetch, { text = reason })
+  if request and not try(self, "progress", request.progress, done, total) then
+    request.progress = nil
+  end
+  return true
 end
+
+actions[C.NEAP_FETCH_COMMIT] = function(self)
+  local handler, chunks = self.private.handlers.state, self.chunks
+  self.chunks = {}
+  if type(handler) ~= "function" then return call(self, "commit") end
+  return try(self, "state", handler, table.concat(chunks))
+end
+
+actions[C.NEAP_FETCH_ABORT] = function(self, step)
+  self.chunks = {}
+  return call(self, "abort", ffi.string(step.reason))
+end
+
+local function report_automatic_failure(self, detail)
+  local dispatcher = self.private.dispatcher
+  if self.awaits_message_handler then
+    dispatcher:warn { text = "cannot fetch the state until a message handler is set" }
+  else
+    dispatcher:report("cannot fetch the state after joining: " .. detail)
+  end
+end
+
+-- Handles the step END.
+local function report_end(self, step)
+  local detail, request = ffi.string(step.reason), self.request
+  if step.request_id == 0 then return self.world:start(report_automatic_failure, self, detail) end
+  self.request = nil
+  local fetch = self.private.pointer.fetch
+  if step.code == 0 then
+    local from = fetch.provider[0] ~= 0 and ffi.string(fetch.provider) or nil
+    return request.waiter.wake(true, { from = from, bytes = tonumber(fetch.bytes) })
+  end
+  if step.is_overdue and self.loading then
+    detail = detail .. (' in %s\'s "%s" handler'):format(self.channel.name, self.loading)
+  end
+  if step.is_overdue and fetch.phase == C.NEAP_FETCH_COMMITTING then
+    detail = detail .. "; the state is still being installed"
+  end
+  request.waiter.wake(nil, step.code, detail)
+end
+
+local advance
+
+local function run_step(self, step)
+  local action = tonumber(step.action)
+  local ok, reason = actions[action](self, step)
+  commands.run(self.private, "fetch_done", { action = action, attempt = step.attempt,
+    failure = not ok and (reason or "the state handler raised an error") or nil })
+  advance(self)
+  if self.private.closed then self.world:defer(function() self.channel:destroy() end) end
+end
+
+-- True if the steps are not run here: libneap's callbacks take them, or a recording has them.
+local function is_passive(self)
+  local pointer = self.private.pointer
+  return not pointer or pointer.fetch.is_for_c_api or self.world.player ~= nil
+end
+
+-- Starts the steps that are due. Does not yield. A step that returns at once calls this function
+-- again, and leaves the next one to the loop, so that the coroutines do not nest.
+function advance(self)
+  if self.is_advancing or is_passive(self) then return end
+  self.is_advancing = true
+  while true do
+    local step = commands.run(self.private, "fetch_next", {})
+    if not step then break end
+    if step.action == C.NEAP_FETCH_END then
+      report_end(self, step)
+    else
+      self.world:start(run_step, self, step)
+    end
+  end
+  self.is_advancing = false
+  -- After a failure, the layer releases its multicasts, but they must not meet a half-loaded state.
+  if not self.private.closed then
+    self.private.dispatcher:hold(self.private.pointer.fetch.must_abort)
+  end
+end
+
+--- Tells the C channel that the "state" handler has been set or removed.
+function State:on_handler_set()
+  if is_passive(self) then return end
+  commands.run(self.private, "state_handler", { is_set = self.private.handlers.state ~= nil })
+end
+
+--- Repeats an automatic fetch that has found messages without a handler. Call it once messages are
+--- taken from the inboxes again.
+function State:on_messages_taken()
+  if not self.awaits_message_handler then return end
+  self.awaits_message_handler = false
+  self:on_handler_set()
+end
+
+--- Declares the local state valid, so that no automatic fetch starts. Does not yield.
+function State:keep() commands.run(self.private, "keep_state", {}) end
 
 -- A snapshot arrives unasked, possibly before the application has set its handlers.
-local function wait_for_handler(self, fetch)
-  local limit = NO_HANDLER_DELAY
-  while not self.private.handlers.state and not fetch.cancelled do
-    fetch.waiter = self.world:waiter()
-    if select(2, self.world:wait(fetch.waiter, limit)) == "timeout" then
-      self.private.dispatcher:warn { text = "entries cannot be delivered, because a snapshot must "
-        .. "be installed first and there is no state handler" }
-      limit = nil
-    end
-  end
-end
-
---- Lets a snapshot be installed that waits for the "state" handler.
-function State:on_handler_set()
-  if self.fetch and self.fetch.is_snapshot then self.fetch.waiter.wake(true) end
-end
-
-function steps.state_begin(self, fetch, item)
-  if fetch.is_snapshot then wait_for_handler(self, fetch) end
-  fetch.from, fetch.bytes, fetch.chunks = item.from, 0, {}
-  local drained = self.private.dispatcher:drain()
-  -- The transfer may have been cancelled or restarted in the meantime.
-  local function has_ended() return fetch.cancelled or item.attempt ~= fetch.attempt end
-  if drained then await_services(self, has_ended) end
-  if has_ended() then return end
-  if not drained then
-    return fail_fetch(self, fetch, "messages are waiting for a handler; set one before get_state")
-  end
-  self:send_event("state_consumed", fetch.request_id, nil, 0)
-  fetch.begun = true
-  local ok, reason = call(self, "begin", item.from)
-  if not ok then fail_fetch(self, fetch, reason) end
-end
-
-function steps.state_chunk(self, fetch, item)
-  fetch.bytes = fetch.bytes + #item.body
-  if type(self.private.handlers.state) == "function" then
-    fetch.chunks[#fetch.chunks + 1] = item.body
-  else
-    local ok, reason = call(self, "chunk", item.body, fetch.bytes, item.total)
-    if not ok then return fail_fetch(self, fetch, reason) end
-  end
-  if not try(self, "progress", fetch.progress, fetch.bytes, item.total) then
-    fetch.progress = nil
-  end
-  if item.attempt == fetch.attempt then
-    self:send_event("state_consumed", fetch.request_id, nil, fetch.bytes)
-  end
-end
-
-local function commit(self, fetch)
-  local handler = self.private.handlers.state
-  if type(handler) ~= "function" then return call(self, "commit") end
-  return try(self, "state", handler, table.concat(fetch.chunks))
-end
-
-function steps.state_end(self, fetch)
-  fetch.is_committing = true
-  local ok, reason = commit(self, fetch)
-  if not ok then return fail_fetch(self, fetch, reason) end
-  if fetch.cancelled then return end -- The stack closed or restarted during the commit.
-  self:send_event("state_installed", fetch.request_id)
-  if self.fetch == fetch then self.fetch = nil end
-  fetch.waiter.wake(true, { from = fetch.from, bytes = fetch.bytes })
-end
-
--- The layer releases its multicasts at once, but they must not meet a half-loaded state.
-function steps.state_aborted(self, fetch, item)
-  self.private.dispatcher:hold(fetch.begun == true)
-  if fetch.begun then call(self, "abort", item.text) end
-  self.private.dispatcher:hold(false)
-  fetch.begun, fetch.chunks = false, {}
-end
-
-function steps.state_failed(self, fetch, item)
-  report_failure(self, fetch, item.code, item.text)
-end
-
--- Passes the queued state transfer events to the application's handlers. One coroutine serves all
--- transfers. The `abort` handler of a cancelled transfer thus finishes before the `begin` handler
--- of the next starts, even if it yields.
-local function process_queue(self)
-  while #self.queue > 0 do
-    local item = table.remove(self.queue, 1)
-    local obsolete = self.private.closed or item.fetch.cancelled and item.kind ~= "state_aborted"
-    -- A failure is always reported, because nothing else wakes the caller of get_state after it.
-    if not obsolete or item.kind == "state_failed" then steps[item.kind](self, item.fetch, item) end
-  end
-  self.busy = false
-end
-
-local function enqueue(self, fetch, item)
-  item.fetch, item.attempt = fetch, fetch.attempt
-  if item.kind == "state_aborted" then -- Discard the queued events of the aborted attempt.
-    if fetch.begun then self.private.dispatcher:hold(true) end
-    fetch.attempt = fetch.attempt + 1
-    for index = #self.queue, 1, -1 do
-      local other = self.queue[index]
-      if other.fetch == fetch and (other.kind == "state_begin" or other.kind == "state_chunk") then
-        table.remove(self.queue, index)
-      end
-    end
-  end
-  table.insert(self.queue, item)
-  if self.busy then return end
-  self.busy = true
-  self.world:start(process_queue, self)
-end
-
-local function on_requester_event(self, payload, kind)
-  if kind == "state_begin" and self.private.has_consensus then
-    self.fetch = { request_id = payload.request_id, attempt = 1, waiter = self.world:waiter(),
-      is_snapshot = true }
-  end
-  local fetch = self.fetch
-  if not fetch or fetch.request_id ~= payload.request_id then return end
-  local item = { kind = kind }
-  if kind == "state_begin" then
-    item.from = message.name(payload.peer)
-  elseif kind == "state_chunk" then
-    item.body = ffi.string(payload.msg.body, payload.msg.len)
-    item.total = tonumber(payload.total_bytes)
-  elseif kind == "state_aborted" or kind == "state_failed" then
-    item.text = ffi.string(payload.reason)
-    if kind == "state_failed" then item.code = errors.code_name(payload.code) end
-  end
-  if kind == "state_failed" then self.fetch = nil end
-  if item.code ~= "timeout" then return enqueue(self, fetch, item) end
-  -- Report a timeout at once, even if a handler or a message callback is still suspended.
-  fetch.cancelled = true
-  steps.state_failed(self, fetch, item)
+local function warn_if_handler_stays_unset(self)
+  self.world:start_timer(NO_HANDLER_DELAY, function()
+    if self.private.closed or self.private.handlers.state then return 0 end
+    self.private.dispatcher:warn { text = "entries cannot be delivered, because a snapshot must "
+      .. "be installed first and there is no state handler" }
+    return 0
+  end)
 end
 
 local provider_events = { state_request = on_request, state_credit = on_credit,
@@ -477,8 +439,11 @@ function State:on_event(kind, payload)
   -- When a recorded simulation is replayed, the application's state handlers do not run. Their
   -- responses come from the recording.
   if self.world.player then return end
-  local f = provider_events[kind] or on_requester_event
-  if kind ~= "state_waiting" then f(self, payload, kind) end
+  if kind == "state_begin" and not self.private.handlers.state then
+    warn_if_handler_stays_unset(self)
+  end
+  local f = provider_events[kind] or advance
+  f(self, payload)
   wake_event_waiters(self)
 end
 
@@ -487,6 +452,9 @@ end
 function State:on_drain(payload)
   if self.world.player then return end
   local barrier_id = tonumber(payload.barrier_id)
+  if payload.request_id ~= 0 and not self.private.handlers.state_request then
+    self:send_event("state_stop", payload.request_id, State.no_handler_reason(self.channel.name))
+  end
   local timer = payload.peer ~= nil and watch(self, payload.request_id,
     message.address(payload.peer), function(it) return not it.is_transfer end, true)
   self.world:start(function()
@@ -500,6 +468,10 @@ end
 -- Returns an error code and detail if the Lua side is not ready for a transfer.
 local function refusal(self)
   if self.private.closed then return "closed", "the channel is closed" end
+  if self.private.layer_error then return "closed", self.private.layer_error end
+  if self.private.pointer.fetch.is_for_c_api then
+    return "refused", "the C program fetches this member's state"
+  end
   if self.channel.state_transfer and not self.private.handlers.state then
     return "refused", "no state handler is registered: set one with on(\"state\", f)"
   end
@@ -510,30 +482,6 @@ local function refusal(self)
   elseif self.private.services:in_service() then
     return "refused", "get_state in a service would wait for itself; use neap.spawn"
   end
-end
-
--- Ends a fetch that has reached its time limit, and returns the detail for get_state. The limit of
--- the C channel would not do, because it ends when the last chunk arrives.
-local function time_out(self, fetch)
-  local detail, handler = "the state transfer timed out", self.loading
-  if handler then
-    detail = detail .. (' in %s\'s "%s" handler'):format(self.channel.name, handler)
-  elseif not self.private.closed and self.private.pointer.fetch.waiting_for[0] ~= 0 then
-    detail = detail .. ": " .. ffi.string(self.private.pointer.fetch.waiting_for)
-  elseif self.fetch == fetch then
-    local flush, transfer = self.channel.flush, self.channel.state_transfer
-    local awaited = flush and flush:status().waiting_for[1]
-      or transfer and transfer:status().provider
-    detail = detail .. " waiting for " .. (awaited or "a provider")
-  end
-  -- The application may have replaced its state already, so the layer must not roll back.
-  if fetch.is_committing then return detail .. "; the state is still being installed" end
-  if self.fetch == fetch then
-    self:send_event("state_cancel", fetch.request_id)
-    self.fetch, fetch.cancelled = nil, true
-    if fetch.begun then enqueue(self, fetch, { kind = "state_aborted", text = detail }) end
-  end
-  return detail
 end
 
 --- Implements channel:get_state, which documents the parameters and results.
@@ -548,21 +496,36 @@ function State:get(options)
     peer, code, detail = self.private.sender:peer(options.from)
     if not peer then return nil, code, detail end
   end
-  local id, reason = commands.run(self.private, "get_state", { to = peer })
+  local id, reason = commands.run(self.private, "get_state",
+    { to = peer, timeout = limit > 0 and limit or nil })
   if id < 0 then return errors.failure(id, reason) end
   if id == 0 then return true, { from = peer and self.channel.name, bytes = 0 } end
-  local fetch = { request_id = id, chunks = {}, bytes = 0, attempt = 1,
-    progress = options.progress, waiter = self.world:waiter() }
+  local waiter, deadline = self.world:waiter(), limit > 0 and self.world:now() + limit or math.huge
   local is_alone = self.private.pointer.stack.view.count == 1
-  self.fetch = fetch
-  local ok, result, text = self.world:wait(fetch.waiter, limit > 0 and limit or nil)
-  if ok then return ok, result end
-  if is_alone then
-    self.world:wait(self.world:waiter(), math.min(ALONE_DELAY, limit > 0 and limit or math.huge))
+  self.request = { waiter = waiter, progress = options.progress }
+  local ok, result, text = self.world:wait(waiter)
+  if ok then
+    result.from = result.from or peer and self.channel.name
+    return ok, result
   end
-  if result == "timeout" and not text then text = time_out(self, fetch) end
-  self:send_event("state_failed", id)
+  local delay = is_alone and math.min(ALONE_DELAY, deadline - self.world:now()) or 0
+  if delay > 0 then self.world:wait(self.world:waiter(), delay) end
   return errors.failure(result, text)
+end
+
+--- Tests whether the member has founded its group, fetched a state or declared its own valid.
+---@return boolean
+function State:has_state()
+  return not self.private.closed and self.private.pointer.fetch.has_state
+end
+
+--- Describes the fetch that is in progress.
+---@return { from: string?, bytes: integer }? status nil if there is none
+function State:status()
+  local fetch = not self.private.closed and self.private.pointer.fetch
+  if not fetch or fetch.phase == C.NEAP_FETCH_IDLE then return nil end
+  local from = fetch.provider[0] ~= 0 and ffi.string(fetch.provider) or nil
+  return { from = from, bytes = tonumber(fetch.bytes) }
 end
 
 --- Implements stack:applied, which documents the results.
@@ -583,24 +546,19 @@ function State:applied()
 end
 
 --- Ends incoming and outgoing state transfers, because the stack has closed, failed or restarted.
----@param code string the error code that a pending channel:get_state returns
----@param detail? string the explanation returned with it
+---@param code string "closed", or "reset" for a restart
+---@param detail string the explanation that a pending channel:get_state returns
 function State:end_transfers(code, detail)
-  local fetch, session = self.fetch, self.session
-  self.fetch, self.session = nil, nil
+  local session = self.session
+  self.session = nil
   if session then
     session.stopped, session.call.idle_since = true, math.huge
     if session.waiter then session.waiter.wake(true) end
   end
-  -- The coroutine that serves the queue may never get to these failures.
-  for _, item in ipairs(self.queue) do
-    if item.kind == "state_failed" then steps.state_failed(self, item.fetch, item) end
+  if code == "closed" and not is_passive(self) then -- A failed layer leaves the stack open.
+    commands.run(self.private, "fetch_stop", { reason = detail })
   end
-  if fetch then
-    fetch.cancelled = true
-    if fetch.begun then enqueue(self, fetch, { kind = "state_aborted", text = code }) end
-    fetch.waiter.wake(nil, code, detail)
-  end
+  advance(self)
   wake_event_waiters(self)
 end
 

@@ -64,6 +64,7 @@ function application.join(session, name, open)
   if not channel then return nil, code, detail end
   if not channel.state_transfer then return channel end
   local function provide() return state end
+  channel:state_transfers():keep() -- The user decides when to fetch, and from which program.
   channel:on("state_request", provide)
   channel:on("state", function(fetched)
     state = shorten(fetched)

@@ -190,7 +190,9 @@ end
 ---@return string? detail
 function Loader:load(progress)
   local ok, code, detail
-  local is_split_off = awaits_merge(self) -- A state request would succeed if this member is alone.
+  -- At a member that has founded a group of its own, a state request would succeed while it is
+  -- alone. Any other must make the request now, or the channel would fetch the state by itself.
+  local is_split_off = awaits_merge(self) and self.channel:state_transfers():has_state()
   if not is_split_off then ok, code, detail = fetch(self, progress) end
   if is_split_off or IS_TEMPORARY[code] then ok, code, detail = search(self, progress) end
   self.is_holder = ok == true

@@ -77,6 +77,8 @@ static void on_view(struct neap_member *member, const char *id, const char *cons
   int len = snprintf(spy->view, sizeof spy->view, "%s", id);
   for (unsigned i = 0; i < count; i++) len += sprintf(spy->view + len, " %s", names[i]);
   spy->view_size = count;
+  if (!spy->calls[ON_VIEW] && count > 1 && !spy->lacks_state)
+    neap_get_state(member, neap_member_address(member), 0);
   called(spy, member, ON_VIEW);
   CONTAINS(spy->view, names[count - 1]);
 }

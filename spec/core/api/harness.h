@@ -93,6 +93,7 @@ struct spy {
   size_t state_size, state_written, state_received;
   uint64_t state_total;
   char state_peer[64];
+  bool lacks_state;   /* Do not declare the local state valid in the first view. */
   bool holds_state;   /* Write nothing in `state_request`. */
   bool rejects_state; /* Fail in `state_chunk` and `state_commit`. */
 };

@@ -197,3 +197,44 @@ CASE(provides_the_state_to_a_lua_member_and_fetches_it_back)
   EQUAL(neap_send(ann.member, "bob", "thanks", 6, 0), 0);
   await_exit(peer);
 }
+
+CASE(fetches_the_state_of_a_joiner_automatically)
+{
+  bob.lacks_state = true;
+  ann.state_size = STATE_SIZE;
+  join_pair(&ann, &bob, "state");
+  RUN_UNTIL(bob.calls[ON_STATE_BEGIN]);
+  EQUAL(outcome(&bob, neap_get_state(bob.member, "bob", 0)), 0); /* It waits for that fetch. */
+  CHECK(bob.calls[ON_STATE_COMMIT] == 1 && bob.calls[ON_DONE] == 1 && !ann.calls[ON_STATE_BEGIN]);
+  EQUAL(bob.state_received, STATE_SIZE);
+}
+
+CASE(warns_if_the_automatic_fetch_fails_and_provides_no_state)
+{
+  ann.state_size = STATE_SIZE;
+  bob.lacks_state = bob.rejects_state = true;
+  join_pair(&ann, &bob, "state");
+  RUN_UNTIL(bob.calls[ON_WARNING]);
+  CONTAINS(bob.warning, "cannot fetch the state after joining: the application rejected");
+  EQUAL(outcome(&ann, neap_get_state(ann.member, "bob", 0)), NEAP_E_REFUSED);
+  CHECK(bob.calls[ON_STATE_ABORT] == 1 && !bob.calls[ON_STATE_REQUEST] && !bob.calls[ON_DONE]);
+}
+
+CASE(ends_a_fetch_when_the_member_leaves)
+{
+  int id = send_during_transfer();
+  EQUAL(neap_leave(bob.member), 0);
+  EQUAL(outcome(&bob, id), NEAP_E_CLOSED);
+  EQUAL(bob.calls[ON_STATE_ABORT], 1);
+  RUN_UNTIL(!bob.member);
+}
+
+CASE(fetches_once_if_asked_right_after_the_first_view)
+{
+  bob.lacks_state = true;
+  ann.state_size = STATE_SIZE;
+  join(&ann, "ann", "state");
+  join(&bob, "bob", "state");
+  fetch_from_ann();
+  EQUAL(number(&bob, "state_transfer.requests_sent"), 1);
+}

@@ -44,6 +44,7 @@ local function run_transfer(name)
         state = function() end,
       },
     })
+    members[member]:state_transfers():keep()
     sim:run "2s"
   end
   members.bob:send "old"

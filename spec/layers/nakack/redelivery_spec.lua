@@ -31,6 +31,7 @@ local function join_members(sim, with, cho_delay)
         state = function() error "unexpected state: every transfer should have timed out" end,
       },
     })
+    members[name]:state_transfers():keep()
     sim:run "2s"
   end
   return members, received
@@ -119,7 +120,7 @@ describe("nakack redelivery", function()
       end)
   end
 
-  it("redelivers an OOB message beyond a gap if the state does not cover it #slow", function()
+  it("waits for a state that covers an OOB message that was delivered beyond a gap #slow", function()
     for _, mode in ipairs { "applied", "barrier" } do
       local sim = neap.sim { latency = "1ms" }
       local members, applied = {}, {}
@@ -148,14 +149,14 @@ describe("nakack redelivery", function()
       local ok
       sim:spawn(function() ok = members.cho:get_state { from = "ann", timeout = "5s" } end)
       sim:run "20ms"
-      assert(ok)
-      assert.same({ "first", "third" }, applied.cho)
-      assert.same({ "first" }, applied.ann)
+      assert.is_nil(ok)
       sim:clear(lost)
       sim:clear(late)
       sim:run "5s"
       sim:settle()
-      assert.same({ "first", "third", "second" }, applied.cho)
+      assert(ok)
+      assert.equal(3, #applied.cho)
+      assert.same(applied.ann, applied.cho)
       assert.same({}, sim:violations())
     end
   end)
@@ -183,17 +184,19 @@ describe("nakack redelivery", function()
       local c = counters.new { names = ALL, with = { state_transfer = { mode = mode } } }
       c:start_sender("bob", 10, "1ms")
       c.sim:run "50ms"
-      local rule = c.sim:drop { from = "bob", to = "ann", layer = "nakack" }
+      local rule = c.sim:drop { from = "bob", to = "cho", layer = "nakack" }
       c:start_sender("bob", 30, "1ms")
       c.sim:run "50ms"
-      local result = c:get("cho", { from = "ann", timeout = "10s" })
+      c:join "dee" -- It starts after the multicasts that ann has, and cho lacks.
+      c.sim:run "1s"
+      local result = c:get("dee", { from = "cho", timeout = "10s" })
       c.sim:run "50ms"
       assert(result.ok, result.code)
       c.sim:clear(rule)
       c:quiesce "1s"
-      assert.equal(40, c.states.cho.bob.n)
+      assert.equal(40, c.states.dee.bob.n)
       assert.equal(0, c.replayed)
-      c:check(ALL)
+      c:check { "ann", "bob", "cho", "dee" }
     end
   end)
 
@@ -217,18 +220,20 @@ describe("nakack redelivery", function()
   end)
 
   it("counts redelivered messages beyond max_buffered_bytes only when they are applied", function()
-    local c = counters.new { names = ALL, delivery_delay = { cho = "15ms" },
+    local c = counters.new { names = ALL, delivery_delay = { dee = "15ms" },
       with = { state_transfer = { max_buffered_bytes = "64kB" } } }
-    c.sim:drop { from = "bob", to = "ann", layer = "nakack" } -- The state lacks all messages.
+    c.sim:drop { from = "bob", to = "cho", layer = "nakack" } -- The state lacks all messages.
     c:start_sender("bob", 10, "1ms", function() return ("x"):rep(30000) end)
     c.sim:run "60ms"
-    local result = c:get("cho", { from = "ann", timeout = "10s" })
+    c:join "dee"
+    c.sim:run "1s"
+    local result = c:get("dee", { from = "cho", timeout = "10s" })
     assert(c.sim:run_until(function() return result.ok end, "5s"))
-    local function applied() return c.members.cho.nakack:windows():get("bob").applied end
+    local function applied() return c.members.dee.nakack:windows():get("bob").applied end
     c.sim:run "70ms"
-    assert.same({ 4, 4 }, { c.states.cho.bob.n, applied() })
+    assert.same({ 4, 4 }, { c.states.dee.bob.n, applied() })
     c.sim:run "100ms"
-    assert.same({ 10, 10 }, { c.states.cho.bob.n, applied() })
+    assert.same({ 10, 10 }, { c.states.dee.bob.n, applied() })
   end)
 
   it("does not count running callbacks as applied after a failed transfer", function()

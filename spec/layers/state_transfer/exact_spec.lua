@@ -76,9 +76,9 @@ for _, stack in ipairs(STACKS) do
         end)
       end
       result = fetch(g:run "1s")
-      g:run "20s"
+      g:run "40s" -- ann is overloaded, and must first catch up with cho.
       assert(result.value, result.detail)
-      expect_totals(g:run "1min", count)
+      expect_totals(g:run "2min", count)
     end))
 
     it("is only delayed by a slow state_request, up to drain_timeout #slow", function()
@@ -194,7 +194,7 @@ describe("a provider that waits for its handlers", function()
       g:run "10ms"
     end
     local result = fetch(g)
-    g:run "200ms"
+    g:run "3s" -- ann takes 1.6 s for the relays that cho has handled.
     assert(result.value, result.detail)
     g:run "5s"
     expect_totals(g, 100 + count)
@@ -254,8 +254,9 @@ describe("a provider that reads its state", function()
     local g = new "state"
     function g.work(name) if name == "ann" then neap.sleep "100ms" end end
     read_slowly(g, "3s")
-    for _ = 1, 3 do g.bob:send "x" end
+    g.bob:send "x"
     fetch(g:run "10ms")
+    for _ = 1, 2 do g.bob:send "x" end
     local total = start(g:run "500ms", function() return g.bob:call("ann", "total") end)
     g:run "100ms"
     assert.equal(2, total.value)
@@ -388,18 +389,18 @@ describe("a requester", function()
     it(("gives a call to %s no result before get_state has returned its failure"):format(
       to or "all"), function()
       local g = new "state"
-      function g.work(name) neap.sleep(name == "cho" and "3s" or 0) end
+      g.cho:on("state", { abort = function() neap.sleep "3s" end }) -- It delays the failure.
       g.ann:on("state_request", function(out)
         out:write "1"
         neap.sleep "100ms"
         return nil, "broken"
       end)
       g.ann:on("error", function() end)
-      assert(g.ann:send "x") -- Its handler delays the return of get_state.
+      assert(g.ann:send "x")
       local result = fetch(g:run "100ms")
       local call = start(g:run "1s", function() return g.bob:call(to or nil, "total") end)
       g:run "1s"
-      assert.same({ nil, to and "refused" or "reset" }, { result.is_done, call.code })
+      assert.same({}, { result.is_done, call.is_done })
       g:run "2s"
       assert.equal("refused", result.code)
       assert.equal(2, g:call(function() return g.bob:call("cho", "total") end))
@@ -519,6 +520,7 @@ describe("a requester", function()
       { nakack = { retransmission = "nak" }, stable = { interval = "1h" } })
     fetch(g)
     g:run "100ms".sim:drop { from = "ann", to = "bob" } -- bob must not purge "x".
+    g.sim:set { from = "bob", to = "cho", latency = "200ms" }
     g.bob:send "x"
     g:run "100ms"
     local result = fetch(g)

@@ -199,7 +199,7 @@ describe("a Neap requester with a JGroups provider", function()
     assert.equal(1, #fay.state_inbox)
     fay:stop()
     g.sim:run "1min"
-    assert.same({ nil, "refused", "the provider bob has no state_request handler" }, result)
+    assert.same({ nil, "refused", "the state provider left the group" }, result)
     assert.equal(0, holds(g))
   end)
 end)

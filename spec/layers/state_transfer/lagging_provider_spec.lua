@@ -15,6 +15,8 @@ describe("a state from a provider whose windows lag behind it", function()
             local c = counters.new { seed = seed, names = names, write_delay = delay,
               with = { state_transfer = { mode = mode } } }
             local lag = c.sim:drop { from = "dee", to = "bob", layer = "nakack" }
+            -- cho would otherwise wait until bob has the multicasts that it has itself.
+            local requester_lag = c.sim:drop { from = "dee", to = "cho", layer = "nakack" }
             c:start_sender("dee", 50, "2ms")
             c.sim:run(seed * 3 .. "ms")
             for _, transfer in ipairs { { "bob", "ann" }, { "cho", "bob" } } do
@@ -23,6 +25,7 @@ describe("a state from a provider whose windows lag behind it", function()
               assert(result.ok, result.code)
             end
             c.sim:clear(lag)
+            c.sim:clear(requester_lag)
             c:quiesce()
             assert.matches("^dee=50/", c:check(names))
             assert(delay or c.replayed == 0)

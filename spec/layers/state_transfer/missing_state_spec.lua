@@ -3,9 +3,10 @@
 local group = require "support.group"
 local neap = require "neap"
 
--- Returns a group in which only the founder ann has the state, which takes a second to read.
+-- Returns a group in which only the founder ann has the state, which takes a second to read. The
+-- first get_state of the others has timed out.
 local function new(stack)
-  local g = group.new { stack = stack }
+  local g = group.new { stack = stack, lacks_state = true }
   g.states = { ann = "full", bob = "empty", cho = "empty" }
   for _, name in ipairs(g.names) do
     g[name]:on("state", function(text) g.states[name] = text end)
@@ -13,8 +14,9 @@ local function new(stack)
       if name == "ann" then neap.sleep "1s" end
       return g.states[name]
     end)
+    g:call(function() return g[name]:get_state { timeout = "1us", from = "ann" } end)
   end
-  return g
+  return g:run "2s"
 end
 
 local function fetch(g, name, options)
@@ -22,14 +24,14 @@ local function fetch(g, name, options)
 end
 
 for _, stack in ipairs { "state", "total" } do
-  it("lets a joiner fetch although a request waits for its handler, on " .. stack .. " #slow",
+  it("lets a joiner fetch while its handler runs and it is asked, on " .. stack .. " #slow",
     function()
     local g, refusal = new(stack), nil
     g.bob:on("message", function() neap.sleep "2s" end)
     g.ann:send "x"
     g:run "100ms".sim:spawn(function() refusal = { g.cho:get_state { from = "bob" } } end)
     assert(fetch(g:run "500ms", "bob"))
-    assert.same({ nil, "refused", "the state provider is fetching the state itself" }, refusal)
+    assert.equal("refused", refusal[2])
     assert.same({ ann = "full", bob = "full", cho = "empty" }, g.states)
     g:close()
   end)
@@ -105,24 +107,21 @@ for _, stack in ipairs { "state", "total" } do
       assert.equal("from disk", g.states.cho)
     end)
 
-    it("still provides a state that it has founded, fetched or provided before", function()
-      assert(fetch(g, "cho", { from = "bob" }))
-      for _, name in ipairs(g.names) do
-        local other = name == "cho" and "bob" or "cho"
-        local handler = function() return g.states[other] end
+    it("still provides a state that it has founded or fetched before", function()
+      assert(fetch(g, "bob"))
+      for name, other in pairs { ann = "bob", bob = "ann" } do
         g[other]:on("state_request", nil)
         assert.is_nil((fetch(g, name, { from = other })))
-        g[other]:on("state_request", handler)
+        g[other]:on("state_request", function() return g.states[other] end)
         assert(fetch(g, other, { from = name }))
       end
     end)
 
-    it("still provides the state with which it has merged", function()
+    it("gets no state from a merge", function()
       g.sim:partition({ "ann" }, { "bob", "cho" })
       g:run "2min".sim:heal()
       g:run "1min"
-      assert.equal("timeout", select(2, fetch(g, "bob", { from = "ann", timeout = "100ms" })))
-      assert(fetch(g:run "2s", "cho", { from = "bob" }))
+      assert.equal("refused", select(2, fetch(g, "cho", { from = "bob" })))
     end)
   end)
 end

@@ -5,14 +5,14 @@ local neap = require "neap"
 
 local ALL = { "ann", "bob", "cho" }
 
--- Creates a group in which the provider, ann, lags behind cho. After installing ann's state, cho
--- needs bob's multicasts again. Returns the group and a rule that drops those retransmissions.
+-- Creates a group in which the provider, ann, lags behind cho. Once ann's digest has arrived, cho
+-- requests bob's multicasts again. Returns the group and a rule that drops those retransmissions.
 local function lagging_provider(seed, mode)
   local c = counters.new { seed = seed, names = ALL, delivery_delay = { ann = "4ms" },
     with = { state_transfer = { mode = mode }, stable = { interval = "20ms" },
       nakack = { retransmission = seed % 2 == 0 and "nak" or "ack" } } }
   c:start_sender("bob", 40, "1ms")
-  c.sim:run "60ms"
+  c.sim:set { from = "ann", to = "cho", latency = "30ms" }
   local rule = c.sim:drop { from = "bob", to = "cho", layer = "nakack", type = "xmit_rsp" }
   return c, rule
 end
@@ -50,6 +50,7 @@ describe("state provider", function()
         end,
         state = { chunk = function(text) received = received + #text end },
       } })
+      members[name]:state_transfers():keep()
       sim:run "1s"
     end
     local ok, steps, max_in_flight = nil, 0, 0

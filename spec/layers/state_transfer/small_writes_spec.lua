@@ -15,6 +15,7 @@ local function transfer(provide, params)
           chunks[#chunks + 1], times[#times + 1] = text, neap.now()
         end },
       } })
+    members[name]:state_transfers():keep()
     sim:run "1s"
   end
   sim:spawn(function() results = { members.bob:get_state { from = "ann" } } end)

@@ -132,7 +132,8 @@ describe("state_transfer", function()
       c:start_sender("bob", 5, "1ms")
       c:start_sender("cho", 5, "1ms")
       c.sim:run "100ms"
-      local result = c:get("cho", { from = "ann", timeout = "500ms" })
+      local timeout = delivery_delay == "3s" and "500ms" or "5s"
+      local result = c:get("cho", { from = "ann", timeout = timeout })
       c.sim:run "2s"
       c:quiesce "1min"
       assert.equal(delivery_delay == "300ms", result.ok == true)

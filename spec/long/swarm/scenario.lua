@@ -566,7 +566,11 @@ function Scenario:join(name)
       view = function(view) self:on_view(name, channel.address, view) end,
       decision = function(decision) self:log("%s: %s %s", name, decision.peer, decision.text) end,
       error = function(text)
-        if not text:find(DELIBERATE_ERROR, 1, true) and not text:find(calls.RAISED, 1, true) then
+        if text:find("cannot fetch the state after joining", 1, true) then
+          -- The faults can make it fail. The scenario's calls need the member to answer.
+          self:count "automatic fetches that failed"
+          self.sim:spawn(function() channel:get_state { from = channel.address } end)
+        elseif not (text:find(DELIBERATE_ERROR, 1, true) or text:find(calls.RAISED, 1, true)) then
           self.oracle:fail("callback: %s: %s", name, text)
         end
       end,

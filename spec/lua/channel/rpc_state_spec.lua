@@ -168,7 +168,7 @@ describe("a state transfer in mode applied", function()
     end)
   end
 
-  it("may run a request that the member has refused, which is therefore unknown", function()
+  it("does not run a request that the member has refused a second time", function()
     local g, runs = replicas("state", "applied"), 0
     g.sim:set { from = "bob", to = "ann", latency = "3s" }
     local results = select(4, g:call(function()
@@ -177,7 +177,7 @@ describe("a state transfer in mode applied", function()
     g.cho:serve("late", function() runs = runs + 1 end)
     assert(fetch(g))
     g:run "1s"
-    assert.same({ "refused", "unknown", 1 }, { results.cho.code, results.cho.status, runs })
+    assert.same({ "refused", "unknown", 0 }, { results.cho.code, results.cho.status, runs })
     g:close()
   end)
 
@@ -191,7 +191,7 @@ describe("a state transfer in mode applied", function()
     g:close()
   end)
 
-  it("repeats more requests than a service otherwise accepts", function()
+  it("waits until the provider has run the requests that the requester has", function()
     local g = replicas("state", "applied")
     g.delays = { cho = "1ms" }
     g.sim:set { from = "bob", to = "ann", latency = "4s" }
@@ -202,7 +202,7 @@ describe("a state transfer in mode applied", function()
     end)
     assert(fetch(g))
     g:run "1s"
-    assert.same({ "", g.lists.bob }, { g.lists.ann, g.lists.cho })
+    assert.same({ g.lists.bob, g.lists.bob }, { g.lists.ann, g.lists.cho })
     g:close()
   end)
 end)

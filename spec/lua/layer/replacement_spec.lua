@@ -292,15 +292,17 @@ describe("a replacement for nakack", function()
   end)
 
   it("replays the multicasts that a fetched state lacks, also in an idle group", function()
-    local g = new_group(replacing("nakack", ack_all {}, "state"), { names = THREE })
-    g.ann:on("state_request", function() return "state" end)
-    g.bob:on("state", function() g.bodies.bob[1] = nil end)
-    local rule = g.sim:drop { from = "cho", to = "ann", layer = "ack_all" }
+    local stack = replacing("nakack", ack_all {}, "state")
+    local g = new_group(stack, { names = THREE })
+    g.bob:on("state_request", function() return "state" end)
+    local rule = g.sim:drop { from = "cho", to = "bob", layer = "ack_all" }
     g:send("cho", 1, 1):run "1s"
-    assert.equal("1", g:received "bob")
-    assert(g:call(function() return g.bob:get_state { from = "ann" } end))
+    g:join("dee", { stack = stack }):run "2s"
+    g.dee:on("state", function() end)
+    assert.equal("", g:received "dee")
+    assert(g:call(function() return g.dee:get_state { from = "bob" } end))
     g.sim:clear(rule)
-    assert.equal("1", g:run("1s"):received "bob")
+    assert.equal("1", g:run("1s"):received "dee")
     g:close()
   end)
 end)

@@ -253,7 +253,7 @@ describe("a recording", function()
       local on = { state = { chunk = nap, abort = nap }, message = function() end,
         state_request = function() return ("x"):rep(1e6) end }
       local ann, bob = join(sim, "ann", on, "state"), join(sim, "bob", on, "state")
-      sim:run "5s"
+      sim:run "1min" -- For the automatic fetch.
       sim:spawn(function() bob:get_state { from = "ann" } end)
       sim:run "50ms"
       bob:send("x", { rsvp = "delivery", wait = false })

@@ -57,7 +57,6 @@ function state.pending(snapshot, channel)
   local fetch = snapshot:state_fetch(channel)
   local status = snapshot:inspect(channel, "state_transfer", "status")
   if not fetch and not status.provider then return nil end
-  -- Lua does not see the request of a C program, or the bytes that it has received.
   local progress = fetch and (" (received so far: %s)"):format(quantity.size(fetch.bytes or 0))
   fetch = fetch or {}
   local provider = status.provider or fetch.from

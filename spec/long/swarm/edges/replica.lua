@@ -11,6 +11,7 @@ local keys = require "neap.base.keys"
 ---@field applied table<integer, integer> The state: a count for each update's id.
 ---@field has_state boolean It is a founder, or its last transfer was complete.
 ---@field is_fetching boolean It is in get_state.
+---@field automatic_problem? string Why its automatic fetch has failed, as for Replica:fetch.
 ---@field installs integer The number of transfers that have begun to replace its state.
 ---@field is_spoiled boolean One of its callbacks has failed in this transfer.
 ---@field group { planned_failures: integer, failures: integer } Shared by all replicas.
@@ -153,15 +154,28 @@ end
 --- Joins the group, and yields until that is done.
 ---@param on_message fun(msg: neap.Message)
 function Replica:join(on_message)
+  local handled, failures = {}, self.group.failures
   self.channel = self.run:join(self.name, {
-    message = on_message,
+    message = function(msg)
+      local key = not msg.to and msg.from_address .. " " .. tostring(msg.seqno)
+      if handled[key] then self.run:fail("duplicate", "%s got %s twice", self.name, key) end
+      if key then handled[key] = true end
+      return on_message(msg)
+    end,
     state_request = function(out) return provide(self, out) end,
     state = new_receiver(self),
     error = function(text)
       if text:find(REASON, 1, true) then return end
+      if text:find("cannot fetch the state after joining", 1, true) then
+        self.run:count "automatic fetch failed"
+        self.automatic_problem = self.group.failures == failures and text or nil
+        return
+      end
       self.run:fail("handler raised", "at %s: %s", self.name, text)
     end,
   })
+  -- The founders all start with the same state.
+  if self.has_state then assert(self.channel:get_state { from = self.name }) end
 end
 
 --- Calls get_state, and checks that a success has installed a whole state.

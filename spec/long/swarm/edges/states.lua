@@ -99,6 +99,9 @@ function Workload:fetch(replica)
   for _ = 1, MAX_ATTEMPTS do
     if self.running > 0 then run:count "get_state while a handler was suspended" end
     local ok, problem = replica:fetch()
+    if replica.automatic_problem and self.waits == 0 then
+      run:fail("needless failure", "%s", replica.automatic_problem)
+    end
     if ok then return end
     if problem and self.waits == 0 then
       run:fail("needless failure", "get_state of %s: %s", replica.name, problem)

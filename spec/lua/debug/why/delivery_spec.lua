@@ -284,14 +284,13 @@ describe("why.message", function()
 end)
 
 describe("why.no_state", function()
-  it("shows a request that Lua did not make, like that of a C program", function()
-    local g = group.new { stack = "state" }
+  it("shows an automatic fetch", function()
+    local g = group.new { stack = "state", lacks_state = true }
     g.bob:on("state", function() end)
     g.sim:pause "ann"
-    g.sim:spawn(function() g.bob:get_state() end)
     g.sim:run "1s"
-    g.bob:state_transfers().fetch = nil
-    assert.equal("bob is waiting for state from ann", why.no_state(g.bob).summary)
+    assert.equal("bob is waiting for state from ann (received so far: 0)",
+      why.no_state(g.bob).summary)
   end)
 end)
 
