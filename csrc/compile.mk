@@ -27,7 +27,7 @@ $(call objects_of,$(PLUGIN_DIRS:%=%/*)): private VISIBILITY = default
 COLD = $(addprefix api/,attributes lua luajit) $(addprefix base/,input log* path) \
   $(addprefix bind/,breakpoint editline fs inspect interrupt logger metrics netif plugin signal \
     sim trace unix_socket watchdog wire) \
-  $(addprefix channel/,event_log flush flush_sent leave metrics) \
+  $(addprefix channel/,drain event_log flush flush_sent handler_wait leave losses metrics) \
   config/* $(addprefix core/,attr guarantee log names signature timeline view) \
   $(addprefix debug/,breakpoint capture header_text) \
   $(addprefix layers/,discovery/* encrypt/keys fd_sock/* merge/* nakack/digest verify_suspect) \

@@ -67,7 +67,9 @@ static void deliver_inbox(struct neap_member *member, struct neap_inbox *inbox)
     message.seqno = m->seqno;
     message.index = channel->has_consensus && !m->to ? m->seqno : 0;
     message.table = neap_msg_is_call(m) ? NULL : read_table(channel, m, payload, &table);
-    if (neap_msg_is_call(m)) {
+    if (neap->is_freeing) {
+      inbox->dropped_unhandled += neap_channel_must_handle(channel, m);
+    } else if (neap_msg_is_call(m)) {
       neap_api_serve(member, m, &message);
     } else {
       neap->should_return = true;
@@ -316,14 +318,14 @@ static void fail_requests(struct neap_member *member, int code)
     neap_api_finish_request(member, member->requests[0], (struct neap_done_info){.code = code});
 }
 
-/* Writes why a member's leave has failed into `reason`. Keeps that for neap_free(), if no callback
- * is going to report it. */
+/* Writes why a member's leave has failed into `reason`, if it has. Keeps that for neap_free(), if no
+ * callback is going to report it. */
 static void explain_failed_leave(struct neap_member *member, char reason[NEAP_ERROR_MAX])
 {
   struct neap *neap = member->neap;
-  neap_channel_describe_losses(member->channel, reason, NEAP_ERROR_MAX);
-  if (member->on.closed || neap->loss_code) return;
-  neap->loss_code = member->channel->losses.code;
+  int code = neap_channel_describe_losses(member->channel, reason, NEAP_ERROR_MAX);
+  if (!code || member->on.closed || neap->loss_code) return;
+  neap->loss_code = code;
   struct neap_text text = neap_text_of(neap->loss, sizeof neap->loss);
   neap_text_add(&text, "%s/%s: %s", member->channel->cluster, member->channel->name, reason);
 }
@@ -335,8 +337,7 @@ static void on_closed(struct neap_member *member, struct neap_event *event)
   pass_to_lua(neap, member->channel, event);
   char reason[NEAP_ERROR_MAX];
   strcpy(reason, member->channel->leave_requested ? "left" : "closed");
-  if (member->channel->leave_requested && member->channel->losses.code)
-    explain_failed_leave(member, reason);
+  if (member->channel->leave_requested) explain_failed_leave(member, reason);
   lua_pushinteger(neap->L, id);
   if (neap_api_call(neap, "failure", 1, 1, "neap_step") == 0) {
     if (lua_isstring(neap->L, -1)) snprintf(reason, sizeof reason, "%s", lua_tostring(neap->L, -1));

@@ -82,6 +82,7 @@ struct neap_member *neap_join_with(
   channel->fetch.is_for_c_api = member->on.state_chunk;
   neap_fetch_set_handler(channel, member->on.state_chunk);
   member->context = options->context;
+  channel->handler_wait.state = member->on.message ? NEAP_HANDLER_SET : NEAP_HANDLER_NEVER;
   neap_addr_text(&channel->stack->self->addr, member->address);
   member->next = neap->members;
   neap->members = member;

@@ -159,6 +159,7 @@ int neap_free(struct neap *neap)
   neap->has_host_loop = false;
   for (struct neap_member *member = neap->members; member; member = member->next) {
     member->on = (struct neap_callbacks){0};
+    member->channel->leave.is_abandoned = true;
     neap_leave(member);
   }
   while (neap->members) run(neap, UINT64_MAX);

@@ -83,6 +83,13 @@ NEAP_EXPORT void neap_bind_in_flight_release(struct neap_in_flight *in_flight)
   neap_batch_free(&in_flight->batch);
 }
 
+/* Tests whether a leave waits for the callback that has the messages in `in_flight`. */
+NEAP_EXPORT bool neap_bind_in_flight_is_early(const struct neap_in_flight *in_flight, int slot)
+{
+  const struct neap_inbox *inbox = neap_bind_inbox_at(in_flight->channel, slot);
+  return inbox && in_flight->batch.count && inbox->count + in_flight->batch.count > inbox->late;
+}
+
 /* Frees `in_flight` and any messages that it still owns. */
 NEAP_EXPORT void neap_bind_in_flight_free(struct neap_in_flight *in_flight)
 {

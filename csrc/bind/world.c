@@ -82,12 +82,22 @@ static int channel_open(lua_State *L)
   return 2;
 }
 
-/* core.leave(world, channel_id, timeout?): see neap_channel_leave. */
+/* core.leave(world, channel_id, timeout?): see neap_channel_begin_leave. */
 static int channel_leave(lua_State *L)
 {
   uint64_t timeout = lua_isnoneornil(L, 3) ? NEAP_TIMEOUT_DEFAULT : (uint64_t)lua_tonumber(L, 3);
   struct neap_bind *bind = neap_bind_enter(L);
-  neap_channel_leave(neap_bind_check_channel(bind), timeout);
+  neap_channel_begin_leave(neap_bind_check_channel(bind), timeout);
+  neap_bind_leave(bind);
+  return 0;
+}
+
+/* core.confirm_leave(world, channel_id, limit?): see neap_channel_confirm_leave. */
+static int channel_confirm_leave(lua_State *L)
+{
+  uint64_t limit = (uint64_t)luaL_optnumber(L, 3, NEAP_TIMEOUT_NONE);
+  struct neap_bind *bind = neap_bind_enter(L);
+  neap_channel_confirm_leave(neap_bind_check_channel(bind), limit);
   neap_bind_leave(bind);
   return 0;
 }
@@ -414,6 +424,7 @@ static int world_gc(lua_State *L)
 const luaL_Reg neap_bind_world_functions[] = {
   {"open", channel_open},
   {"leave", channel_leave},
+  {"confirm_leave", channel_confirm_leave},
   {"close", channel_close},
   {"free", channel_release},
   {"set", stack_set},

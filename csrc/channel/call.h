@@ -200,6 +200,9 @@ struct neap_dispatch {
 NEAP_EXPORT bool neap_channel_dispatch(
   struct neap_channel *channel, const struct neap_msg *m, struct neap_dispatch *dispatch);
 
+/* Makes a leave not wait for the reply to an accepted request, because its service waits for it. */
+NEAP_EXPORT void neap_channel_excuse_service(struct neap_channel *channel, int request_id);
+
 /* Returns the enum neap_correlator of an unanswered request, or 0 if the request is unknown. */
 int neap_channel_correlator_of(struct neap_channel *channel, int request_id);
 

@@ -139,7 +139,7 @@ void neap_channel_handle_event(struct neap_channel *channel, struct neap_event *
   neap_flush_sent_note_losses(channel, event);
   if (kind == NEAP_EVENT_RSVP_DONE && neap_flush_sent_on_done(channel, &event->rsvp_done)) return;
   if (kind == NEAP_EVENT_RSVP_DONE && event->rsvp_done.code) channel->samples.totals.failed_sends++;
-  neap_leave_note_losses(channel, event);
+  neap_losses_on_event(channel, event);
   if (kind == NEAP_EVENT_FLUSH_DONE) {
     neap_flush_on_done(channel, event->flush_done.request_id);
     return;
@@ -164,8 +164,8 @@ void neap_channel_handle_event(struct neap_channel *channel, struct neap_event *
     channel->in_flush = kind == NEAP_EVENT_BLOCK;
     neap_flush_update_blocked(channel);
   }
-  if (kind == NEAP_EVENT_CONNECT_FAILED || kind == NEAP_EVENT_DISCONNECTED)
-    neap_channel_close(channel);
+  if (kind == NEAP_EVENT_CONNECT_FAILED) neap_channel_close(channel);
+  if (kind == NEAP_EVENT_DISCONNECTED) neap_leave_on_disconnected(channel);
   if (kind != NEAP_EVENT_REJOIN) return;
   channel->rejoining = !channel->leave_requested;
   neap_stack_close(channel->stack);
@@ -204,6 +204,8 @@ static void on_stack_closed(struct neap_stack_owner *owner, struct neap_stack *s
    * prevent that, because the caller still uses the stack. */
   stack->holders++;
   neap_join_clear(channel);
+  neap_drain_on_stack_closed(channel);
+  neap_handler_wait_clear(channel);
   neap_delivery_free_inboxes(channel);
   neap_view_unref(channel->delivered_view);
   channel->delivered_view = NULL;
@@ -338,6 +340,7 @@ void neap_channel_free(struct neap_channel *channel)
   free(channel->owner.packet_buffer);
   free(channel->owner.directory);
   free(channel->losses.members);
+  free(channel->leave.link_ends);
   free(channel->spare);
   free(channel);
 }

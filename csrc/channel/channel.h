@@ -28,7 +28,7 @@
  *
  * Lifecycle:
  *
- *     JOINING --first view--> JOINED -----leave------> LEAVING --disconnected--> CLOSED
+ *     JOINING --first view--> JOINED --leave has confirmed--> LEAVING --> CLOSED
  *        ^                      |
  *        +--rejoin: new stack---+        neap_channel_close leads to CLOSED from any state. */
 
@@ -71,9 +71,11 @@ struct neap_inbox {
   uint64_t highest_replied;  /* Highest id of the sender's calls that has got a reply; 0 if none. */
   uint64_t highest_repeated; /* Highest seqno that a state transfer has delivered again. */
   uint64_t highest_missed;   /* Highest seqno that a fetched state may lack despite its digest. */
-  bool is_interrupted;       /* The time slice expired while the application was taking messages. */
-  bool is_awaited;           /* A pause waits until the multicasts that were taken are finished. */
-  bool is_all_held;          /* It holds back every message in the list. */
+  uint64_t late;             /* Messages that have arrived during a leave; see drain.c. */
+  uint64_t dropped_unhandled; /* Confirmed messages that neap_free() has had to take. */
+  bool is_interrupted; /* The time slice expired while the application was taking messages. */
+  bool is_awaited;     /* A pause waits until the multicasts that were taken are finished. */
+  bool is_all_held;    /* It holds back every message in the list. */
 };
 
 /* An entry of the application's delivery queue. It has exactly one of `event`, `inbox`, `call` and
@@ -88,6 +90,7 @@ struct neap_delivery {
   uint32_t count;
   bool is_ordered;        /* The entry is subject to ordered delivery. */
   bool blocks_multicasts; /* The entry is a view that arrived during a flush. */
+  bool is_late;           /* The entry has arrived during a leave; see drain.c. */
   uint64_t number;        /* Increases along the `deferred` list. */
 };
 
@@ -116,32 +119,72 @@ struct neap_state_provide {
   struct neap_timer timer; /* Runs while there are such writes. */
 };
 
+enum neap_leave_phase {
+  NEAP_LEAVE_NONE,
+  NEAP_LEAVE_DRAINING,
+  NEAP_LEAVE_CONFIRMING, /* It includes leaving the view. Only calls can still be sent. */
+  NEAP_LEAVE_FINISHING,
+};
+
+/* The work in the application for which a leave waits; see drain.c. */
+struct neap_backlog {
+  uint64_t undelivered; /* Messages and events. */
+  uint64_t running;     /* Services, or in the last phase callbacks. */
+};
+
 /* A graceful leave in progress; see leave.c. */
 struct neap_leave_state {
-  uint64_t started_at;
+  uint8_t phase; /* enum neap_leave_phase */
+  uint64_t started_at, phase_started_at;
   uint64_t stall_limit;  /* neap_channel_stall_limit() when the leave started. */
-  uint64_t deadline;     /* Of the wait for confirmations; UINT64_MAX if there is none. */
-  bool follows_progress; /* That wait ends after stall_limit without progress. */
-  bool awaits_rsvp;      /* A confirmation of flush_sent.c is in progress. */
-  bool has_reconfirmed;  /* It has been repeated for a joiner. */
+  uint64_t deadline;     /* UINT64_MAX if there is none. */
+  bool follows_progress; /* Instead, each wait ends after stall_limit without progress. */
+  bool is_cut;           /* What arrives now is late. */
+  bool is_abandoned;     /* No callback will run any more, so none is awaited. */
+  /* The application's work at the last poll, and when that last changed. */
+  struct neap_backlog backlog;
+  uint64_t state_written, progress_at;
+  uint64_t
+    confirm_deadline;   /* An earlier one for the confirmations; UINT64_MAX if there is none. */
+  bool awaits_rsvp;     /* A confirmation of flush_sent.c is in progress. */
+  bool has_reconfirmed; /* It has been repeated for a joiner. */
   bool has_logged_wait;
-  bool is_delivering; /* The leave waits for deliveries that the time slice has postponed. */
+  /* Without views: by peer slot, the last unicast seqno to confirm, or 0 if unknown yet. Owned. */
+  uint64_t *link_ends;
+  uint32_t link_ends_capacity;
   struct neap_timer timer;
 };
 
 struct neap_lost_member {
   struct neap_addr addr;
   char name[NEAP_NAME_MAX];
-  uint64_t excluded_at; /* 0 if the loss has another cause. */
 };
 
-/* The members that may lack messages which the channel has accepted. It outlives the stacks. */
+/* What a leave or a close has left undone. It outlives the stack. */
 struct neap_losses {
-  /* 0 if there is no such message. Otherwise NEAP_TIMEOUT if a leave has given up, or the first
-   * cause: NEAP_NO_ANSWER for an exclusion, NEAP_RESET for a reset or a rejoin, or NEAP_CLOSED. */
+  /* 0 unless members may lack sent messages. Then NEAP_TIMEOUT if a leave has given up, or the
+   * first cause: NEAP_NO_ANSWER for an exclusion, NEAP_RESET for a reset or a rejoin, or
+   * NEAP_CLOSED. */
   int code;
   uint32_t count, capacity;         /* With consensus, no members are listed. */
   struct neap_lost_member *members; /* Owned; at most NEAP_MEMBERS_MAX. */
+  /* 0 unless the application has not finished its work. Then NEAP_TIMEOUT or NEAP_CLOSED. */
+  int unfinished_code;
+  char unfinished[NEAP_EVENT_TEXT];
+};
+
+enum neap_handler_state {
+  NEAP_HANDLER_AWAITED, /* The application has not had a message handler yet. */
+  NEAP_HANDLER_REMOVED,
+  NEAP_HANDLER_SET,   /* Or it was removed, and there has been a warning about that. */
+  NEAP_HANDLER_NEVER, /* The wait for the first one has ended. The binding discards messages. */
+};
+
+/* See handler_wait.c. */
+struct neap_handler_wait {
+  uint8_t state;   /* enum neap_handler_state */
+  uint32_t checks; /* Those in a row that have found something held up. */
+  struct neap_timer timer;
 };
 
 struct neap_channel {
@@ -215,6 +258,7 @@ struct neap_channel {
   bool leave_requested;
   struct neap_leave_state leave;
   struct neap_losses losses;
+  struct neap_handler_wait handler_wait;
   bool has_membership;   /* The stack provides views, so a destination must be a member. */
   bool has_rsvp;         /* The stack supports synchronous sends. */
   bool stack_is_ordered; /* The stack asks for ordered delivery. */
@@ -239,36 +283,38 @@ struct neap_channel {
 struct neap_channel *neap_channel_open(struct neap_world *world, const struct neap_stack_spec *spec,
   const char *cluster, const char *name, struct neap_slice metadata, struct neap_error *error);
 
-/* Starts to leave the group gracefully. A closed event follows, and channel->losses then has the
- * result, with a warning. Closes the channel at once if it has neither views nor consensus, or
- * has not joined, except that a joiner with virtual synchrony first tells the group. Further calls
- * have no effect.
+/* Starts to leave the group gracefully; leave.c has the phases. A closed event follows, and
+ * channel->losses then has the result, with a warning. Closes the channel at once if it has not
+ * joined, except that a joiner with virtual synchrony first tells the group. Further calls have no
+ * effect.
  *
- * First waits until each member has confirmed the earlier messages or is out of the view. Until
- * then the state remains JOINED: messages are delivered, but only those of remote calls can be
- * sent. `timeout` limits that wait. It is in ns, or NEAP_TIMEOUT_NONE, or NEAP_TIMEOUT_DEFAULT for
+ * `timeout` is a deadline in ns, or NEAP_TIMEOUT_NONE, or NEAP_TIMEOUT_DEFAULT for
  * neap_channel_stall_limit() without progress. Must not be called from a layer's handler, unless
  * the stack has views. */
 void neap_channel_leave(struct neap_channel *channel, uint64_t timeout);
+
+/* The same in three steps, for a binding that has work of its own to finish, such as callbacks that
+ * have yielded. After neap_channel_begin_leave, it repeats neap_channel_poll_leave after each time
+ * in ns that this returns, until that is 0, and then calls neap_channel_confirm_leave.
+ *
+ * `host_work` says what the binding still waits for, or is NULL. `limit` is a further limit in ns
+ * on the confirmations, or NEAP_TIMEOUT_NONE. */
+void neap_channel_begin_leave(struct neap_channel *channel, uint64_t timeout);
+NEAP_EXPORT uint64_t neap_channel_poll_leave(
+  struct neap_channel *channel, const char *host_work, bool has_host_progressed);
+void neap_channel_confirm_leave(struct neap_channel *channel, uint64_t limit);
 
 /* Returns a time in ns within which an outage either ends or leads to an exclusion. This function
  * calls the layers directly. */
 uint64_t neap_channel_stall_limit(struct neap_channel *channel);
 
-/* Records in channel->losses that `peer` may lack messages. With consensus, `peer` is NULL. */
-void neap_channel_add_loss(struct neap_channel *channel, const struct neap_peer *peer, int code);
-
 /* Records that a view has removed `peer` before a message for it could be sent. Has no effect if
  * that member has asked to leave. */
 NEAP_EXPORT void neap_channel_add_exclusion(struct neap_channel *channel, struct neap_peer *peer);
 
-/* Removes `peer`, or all members if that is NULL, from channel->losses. Call it if the application
- * knows of the loss or repairs it. Has no effect once a leave has begun. */
-NEAP_EXPORT void neap_channel_forget_loss(
-  struct neap_channel *channel, const struct neap_peer *peer);
-
-/* Writes a sentence about channel->losses, whose code must not be 0, into `buffer`. */
-NEAP_EXPORT void neap_channel_describe_losses(
+/* Returns the code of channel->losses, or 0 if there are none. In the first case, writes a sentence
+ * about them into `buffer`. */
+NEAP_EXPORT int neap_channel_describe_losses(
   const struct neap_channel *channel, char *buffer, size_t size);
 
 /* Like neap_channel_close, for the application. First adds what is unconfirmed to channel->losses,
@@ -391,6 +437,12 @@ bool neap_channel_next(struct neap_channel *channel, struct neap_delivery *entry
 /* Sets the number of callbacks that have started and not returned, for which ordered delivery
  * waits. Only needed if neap_channel_next can be called in the meantime. */
 NEAP_EXPORT void neap_channel_set_running(struct neap_channel *channel, uint32_t callbacks);
+
+/* Says whether the application has a message handler; see handler_wait.c. */
+NEAP_EXPORT void neap_channel_set_handler(struct neap_channel *channel, bool is_set);
+
+/* Tests whether a leave fails if it does not handle `m`. Its sender may have a confirmation. */
+bool neap_channel_must_handle(const struct neap_channel *channel, const struct neap_msg *m);
 
 /* Frees an event from neap_channel_next. Until then it stays valid, even if the stack closes. */
 NEAP_EXPORT void neap_channel_free_event(struct neap_event *event);

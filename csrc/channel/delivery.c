@@ -55,7 +55,7 @@ static struct neap_delivery *append_entry(struct neap_channel *channel)
   struct neap_delivery *entry = channel->spare;
   channel->spare = NULL;
   if (!entry) entry = neap_malloc(sizeof *entry);
-  *entry = (struct neap_delivery){0};
+  *entry = (struct neap_delivery){.is_late = channel->leave.is_cut};
   if (channel->queue_last)
     channel->queue_last->next = entry;
   else
@@ -113,8 +113,7 @@ static struct neap_event *copy_event(struct neap_channel *channel, const struct 
   return &queued->event;
 }
 
-/* Returns true for the entries whose order matters in ordered delivery. */
-static bool must_keep_order(const struct neap_delivery *entry)
+bool neap_delivery_keeps_order(const struct neap_delivery *entry)
 {
   if (!entry->event) return entry->inbox != NULL;
   unsigned kind = entry->event->kind;
@@ -125,7 +124,7 @@ void neap_delivery_add_event(struct neap_channel *channel, const struct neap_eve
 {
   struct neap_delivery *entry = append_entry(channel);
   entry->event = copy_event(channel, event);
-  entry->is_ordered = channel->stack_is_ordered && must_keep_order(entry);
+  entry->is_ordered = channel->stack_is_ordered && neap_delivery_keeps_order(entry);
   entry->blocks_multicasts = channel->in_flush && event->kind == NEAP_EVENT_VIEW;
   channel->blocking_views += entry->blocks_multicasts;
   channel->waiting_events++;
@@ -204,7 +203,7 @@ static void hand_over(
   *result = *entry;
   recycle_entry(channel, entry);
   if (result->event) channel->waiting_events--;
-  if (must_keep_order(result)) channel->last_was_ordered = result->is_ordered;
+  if (neap_delivery_keeps_order(result)) channel->last_was_ordered = result->is_ordered;
   if (result->inbox) {
     result->inbox->deliverable += result->count;
     channel->deliverable += result->count;
@@ -235,12 +234,10 @@ bool neap_channel_next(struct neap_channel *channel, struct neap_delivery *entry
   }
   if (!channel->queue) {
     neap_link_remove(&channel->busy);
-    /* A leave may have been waiting for the deliveries that the time slice had postponed. */
-    if (channel->leave.is_delivering) neap_leave_disconnect(channel);
     return false;
   }
   struct neap_delivery *first = pop_entry(&channel->queue, &channel->queue_last);
-  if ((channel->deferred || must_wait(channel, first)) && must_keep_order(first))
+  if ((channel->deferred || must_wait(channel, first)) && neap_delivery_keeps_order(first))
     defer_entry(channel, first, entry);
   else
     hand_over(channel, first, entry);
@@ -309,6 +306,8 @@ static void add_messages(struct neap_channel *channel, struct neap_inbox *inbox,
 {
   if (!count) return;
   if (!inbox->peer->self) channel->samples.totals.received += count;
+  if (channel->leave.is_cut && channel->leave.phase != NEAP_LEAVE_FINISHING) inbox->late += count;
+  if (channel->handler_wait.state < NEAP_HANDLER_SET) neap_handler_wait_on_messages(channel);
   /* With consensus, nothing is exempt. raft passes entries up for as long as the queue has space,
    * so only that space limits it. */
   if (inbox->bytes > NEAP_RX_PER_SENDER && !channel->has_consensus &&
@@ -390,7 +389,8 @@ static void add_batch(struct neap_channel *channel, struct neap_batch *batch)
       count = 0;
       if (bypass_inbox(channel, m)) continue;
     }
-    if (neap_msg_is_call(m) && neap_call_hold_on_arrival(channel, m)) {
+    if (neap_msg_is_call(m) &&
+        (neap_serve_refuse_if_leaving(channel, m) || neap_call_hold_on_arrival(channel, m))) {
       neap_msg_free(m);
       continue;
     }
@@ -496,6 +496,16 @@ void neap_delivery_interrupt(struct neap_channel *channel, struct neap_inbox *in
   mark_busy(channel);
 }
 
+void neap_delivery_revisit(struct neap_channel *channel)
+{
+  for (uint32_t slot = 0; slot < channel->inboxes_capacity; slot++) {
+    struct neap_inbox *inbox = channel->inboxes[slot];
+    if (!inbox) continue;
+    inbox->is_all_held = false;
+    if (inbox->deliverable) neap_delivery_interrupt(channel, inbox);
+  }
+}
+
 static inline bool can_take(const struct neap_channel *channel, struct neap_inbox *inbox)
 {
   return inbox->deliverable && (!channel->pause.scope || neap_pause_select(channel, inbox));
@@ -568,7 +578,7 @@ static void discard_entries(struct neap_channel *channel)
   for (struct neap_delivery **link = &channel->queue; *link;) {
     struct neap_delivery *entry = *link;
     after_ordered |= entry->is_ordered;
-    if (entry->inbox || entry->inspection || (after_ordered && must_keep_order(entry))) {
+    if (entry->inbox || entry->inspection || (after_ordered && neap_delivery_keeps_order(entry))) {
       *link = entry->next;
       discard_entry(channel, entry);
     } else {

@@ -26,6 +26,12 @@ void neap_delivery_put_back(struct neap_channel *channel, struct neap_msg *m);
 /* Makes neap_channel_next return `inbox` before any entry of the queue. */
 void neap_delivery_interrupt(struct neap_channel *channel, struct neap_inbox *inbox);
 
+/* Has the application look at all inboxes again, because other messages may pass now. */
+void neap_delivery_revisit(struct neap_channel *channel);
+
+/* Returns true for the entries whose order matters in ordered delivery. */
+bool neap_delivery_keeps_order(const struct neap_delivery *entry);
+
 /* Frees what an entry of the queue owns. */
 void neap_delivery_release(struct neap_delivery *entry);
 

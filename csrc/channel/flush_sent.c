@@ -128,7 +128,6 @@ static void finish_stream(struct confirmation *c, int code)
     report_losses(c);
     struct neap_event done =
       NEAP_EVENT(rsvp_done, .request_id = c->request_id, .code = c->code, .members = c->members);
-    neap_leave_on_reported(channel, &done.rsvp_done);
     neap_delivery_add_event(channel, &done);
   } else {
     neap_leave_on_confirmed(channel, c->code, c->members, c->view);

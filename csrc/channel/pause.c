@@ -70,22 +70,11 @@ bool neap_pause_select(const struct neap_channel *channel, struct neap_inbox *in
   return true;
 }
 
-/* Has the application look at all inboxes again, because other messages may pass now. */
-static void revisit_inboxes(struct neap_channel *channel)
-{
-  for (uint32_t slot = 0; slot < channel->inboxes_capacity; slot++) {
-    struct neap_inbox *inbox = channel->inboxes[slot];
-    if (!inbox) continue;
-    inbox->is_all_held = false;
-    if (inbox->deliverable) neap_delivery_interrupt(channel, inbox);
-  }
-}
-
 static void set_scope(struct neap_channel *channel, enum neap_pause_scope scope)
 {
   channel->pause.scope = (uint8_t)scope;
   neap_delivery_update_space(channel);
-  revisit_inboxes(channel);
+  neap_delivery_revisit(channel);
 }
 
 /* ---- Waiting for handlers ---- */
@@ -158,7 +147,7 @@ bool neap_pause_try(struct neap_channel *channel)
   advance(channel);
   if (pause->rounds != before.rounds || pause->busy_senders != before.busy_senders ||
       pause->passes_own != before.passes_own) {
-    revisit_inboxes(channel);
+    neap_delivery_revisit(channel);
     if (is_waiting(channel) || before.busy_senders) neap_serve_report_awaited(channel);
   }
   neap_timer_stop(&pause->timer);

@@ -115,6 +115,13 @@ struct neap_accept_options {
 int neap_serve_accept(
   struct neap_channel *channel, const struct neap_msg *m, struct neap_accept_options options);
 
+/* Refuses the arriving request `m`, which is borrowed, and returns true, if a leave forbids it. */
+bool neap_serve_refuse_if_leaving(struct neap_channel *channel, const struct neap_msg *m);
+
+/* Counts the requests that precede a leave, and whose replies have not been sent. Describes the
+ * first of them in `text`, unless that is NULL. */
+uint32_t neap_serve_count_early(struct neap_channel *channel, struct neap_text *text);
+
 /* Makes a state transfer wait for the services that are running now. */
 void neap_serve_await_running(struct neap_channel *channel);
 
@@ -175,24 +182,65 @@ void neap_flush_sent_on_writable(struct neap_channel *channel);
 /* Discards all confirmations without a result, because the stack has closed. */
 void neap_flush_sent_clear(struct neap_channel *channel);
 
+/* ---- losses.c ---- */
+
+/* Records in channel->losses that `peer` may lack messages. With consensus, `peer` is NULL. */
+void neap_losses_add(struct neap_channel *channel, const struct neap_peer *peer, int code);
+
+/* Returns true if `peer`, a member of the view, may lack messages. With consensus, the view has
+ * only this member, which stands for the majority of the voters. `options` are those of
+ * neap_has_unconfirmed(). */
+bool neap_losses_is_lacking(
+  const struct neap_channel *channel, struct neap_peer *peer, unsigned options);
+
+/* Records a loss at each member that has not confirmed all messages. If `awaited` is not NULL, the
+ * members that it omits have confirmed them. */
+void neap_losses_add_unconfirmed(
+  struct neap_channel *channel, const struct neap_member_list *awaited, int code);
+
+/* Records the members whose connection has been reset with a loss that is still unreported. */
+void neap_losses_add_resets(struct neap_channel *channel);
+
+/* Forgets the members that turn out to have asked to leave. */
+void neap_losses_remove_leavers(struct neap_channel *channel);
+
+/* Adds to channel->losses according to an event for the application. Call it after
+ * neap_flush_sent_note_losses(). */
+void neap_losses_on_event(struct neap_channel *channel, const struct neap_event *event);
+
+/* Queues a warning that starts with `operation`, if there are losses. */
+void neap_losses_warn(struct neap_channel *channel, const char *operation);
+
 /* ---- leave.c ---- */
-
-/* Adds to channel->losses or removes from it, according to an event for the application. Call it
- * after neap_flush_sent_note_losses(). */
-void neap_leave_note_losses(struct neap_channel *channel, const struct neap_event *event);
-
-/* Removes from channel->losses the members that `done` tells the application about. */
-void neap_leave_on_reported(struct neap_channel *channel, const struct neap_rsvp_done_event *done);
 
 /* Continues a leave after its confirmation, which began in `view`. `members` have not acked. */
 void neap_leave_on_confirmed(struct neap_channel *channel, int code,
   const struct neap_member_list *members, const struct neap_view *view);
 
-/* Asks the stack to leave the group, without waiting for anything else. Calls no layer. */
-void neap_leave_disconnect(struct neap_channel *channel);
+/* Starts the last phase of a leave, or closes the channel if there is nothing left to handle. */
+void neap_leave_on_disconnected(struct neap_channel *channel);
 
 /* Ends a leave in progress and warns of its losses. Call it before queuing the closed event. */
 void neap_leave_on_closed(struct neap_channel *channel);
+
+/* ---- drain.c ---- */
+
+/* Returns the time until a leave checks again what its current phase waits for. */
+uint64_t neap_leave_poll_interval(const struct neap_channel *channel);
+
+/* Returns the work in the application for which the current phase of the leave waits. */
+struct neap_backlog neap_drain_backlog(struct neap_channel *channel);
+
+/* Records what a leave has not handled. Call it before the inboxes are freed. */
+void neap_drain_on_stack_closed(struct neap_channel *channel);
+
+/* ---- handler_wait.c ---- */
+
+/* Called when messages have arrived, and there is no handler for them. */
+void neap_handler_wait_on_messages(struct neap_channel *channel);
+
+/* Stops the wait, because the stack has closed. */
+void neap_handler_wait_clear(struct neap_channel *channel);
 
 /* ---- fetch.c ---- */
 
@@ -216,6 +264,9 @@ void neap_fetch_free_chunk(struct neap_channel *channel);
 void neap_state_on_leave(struct neap_channel *channel);
 
 /* ---- state.c ---- */
+
+/* Ends the transfer in which this member is the provider, if there is one. */
+void neap_state_stop_for_leave(struct neap_channel *channel);
 
 /* Follows the state transfer events, and ignores others. Returns false if the application must not
  * get the event, because it belongs to a fetch that has ended. */

@@ -72,7 +72,7 @@ static inline int validate_send(const struct neap_channel *channel, const struct
   int code = neap_channel_check_joined(channel);
   if (code < 0) return code;
   /* The leave would not wait for this message. Remote calls are still answered. */
-  if (channel->leave_requested && !send->correlator) return NEAP_CLOSED;
+  if (channel->leave.phase > NEAP_LEAVE_DRAINING && !send->correlator) return NEAP_CLOSED;
   if (send->len > stack->max_body) return NEAP_TOO_BIG;
   if (send->to && channel->has_membership && !neap_in_view(stack->view, send->to))
     return NEAP_NOT_A_MEMBER;

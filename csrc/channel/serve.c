@@ -38,6 +38,7 @@ struct request {
   bool is_from_member; /* The caller was in the view when the request was accepted. */
   bool is_awaited;     /* A state transfer waits for the reply. */
   bool is_orphan;      /* The stack that delivered the request has closed. */
+  bool is_early;       /* A leave waits for the reply; see drain.c. */
   uint64_t seqno;      /* Of a reliable multicast, or else 0. */
   char service[NEAP_CALL_NAME_MAX + 1]; /* Empty for the service without a name. */
   /* The reply. Its body is owned while the request is in the `unsent` list; `to` is not kept. */
@@ -273,6 +274,18 @@ void neap_serve_refuse(
   send_error(channel, request, code, neap_text_slice(reason));
 }
 
+/* A multicast request is an update like any other multicast, and one that expects no reply could not
+ * report a refusal. This member's own handlers may need its services to finish. */
+bool neap_serve_refuse_if_leaving(struct neap_channel *channel, const struct neap_msg *m)
+{
+  if (!channel->leave_requested || !m->to) return false;
+  if (m->from->self && channel->leave.phase == NEAP_LEAVE_DRAINING) return false;
+  struct neap_correlator_many_hdr hdr = neap_calls_header(m);
+  if (!hdr.id || hdr.correlator == NEAP_CORRELATOR_INSPECTION) return false;
+  neap_serve_refuse(channel, m, NEAP_REFUSED, "the member is leaving");
+  return true;
+}
+
 void neap_serve_withhold_result(
   struct neap_channel *channel, struct neap_msg *m, const char *reason)
 {
@@ -332,6 +345,11 @@ int neap_serve_accept(
     send_error(channel, request, options.error, neap_text_slice(options.reason));
     request.reply.call_id = 0;
   }
+  const struct neap_inbox *inbox =
+    channel->leave.is_cut ? neap_delivery_inbox(channel, m->from) : NULL;
+  bool is_late =
+    inbox && (inbox->count < inbox->late || channel->leave.phase != NEAP_LEAVE_DRAINING);
+  request.is_early = !is_late && request.reply.correlator != NEAP_CORRELATOR_INSPECTION;
   request.id = (int)((neap_channel_new_request_id(channel) - 1) % INT_MAX) + 1;
   struct request *stored = neap_malloc(sizeof *stored);
   *stored = request;
@@ -342,6 +360,40 @@ int neap_serve_accept(
   return request.id;
 }
 
+static void describe_service(
+  const struct neap_channel *channel, const struct request *request, struct neap_text *text)
+{
+  const char *name = *request->service ? request->service : "(unnamed)";
+  neap_text_add(text, "the service '");
+  neap_text_add_printable(text, (const uint8_t *)name, strlen(name));
+  neap_text_add(text, "' at %s has not finished", channel->name);
+}
+
+uint32_t neap_serve_count_early(struct neap_channel *channel, struct neap_text *text)
+{
+  uint32_t count = 0;
+  char name[NEAP_ADDR_TEXT];
+  neap_list_each (const struct request, request, &channel->calls.unanswered) {
+    if (!request->is_early) continue;
+    if (text && !count) describe_service(channel, request, text);
+    count++;
+  }
+  neap_list_each (const struct request, request, &channel->calls.unsent) {
+    const struct neap_peer *caller = neap_peer_find(channel->stack, &request->caller);
+    if (!request->is_early || !request->is_from_member || !caller) continue;
+    if (text && !count)
+      neap_text_add(text, "a reply to %s is not sent", neap_peer_text(caller, name));
+    count++;
+  }
+  return count;
+}
+
+void neap_channel_excuse_service(struct neap_channel *channel, int request_id)
+{
+  struct request *request = find_unanswered(&channel->calls, request_id);
+  if (request) request->is_early = false;
+}
+
 void neap_serve_report_awaited(struct neap_channel *channel)
 {
   struct neap_event event = NEAP_EVENT(state_waiting);
@@ -350,11 +402,8 @@ void neap_serve_report_awaited(struct neap_channel *channel)
   if (channel->calls.awaited_count) {
     struct request *oldest = request_at(channel->calls.unanswered.next);
     while (!oldest->is_awaited) oldest = request_at(oldest->link.next);
-    const char *name = *oldest->service ? oldest->service : "(unnamed)";
     struct neap_text text = neap_text_of(reason, NEAP_EVENT_TEXT);
-    neap_text_add(&text, "the service '");
-    neap_text_add_printable(&text, (const uint8_t *)name, strlen(name));
-    neap_text_add(&text, "' at %s has not finished", channel->name);
+    describe_service(channel, oldest, &text);
   } else if (channel->pause.busy_senders) {
     snprintf(reason, NEAP_EVENT_TEXT,
       "the message handler at %s has not finished with the multicasts of %s", channel->name,

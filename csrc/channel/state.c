@@ -203,9 +203,22 @@ static int reply_as_provider(struct neap_channel *channel, struct neap_event *ev
   return 0;
 }
 
+void neap_state_stop_for_leave(struct neap_channel *channel)
+{
+  reply_as_provider(channel, &NEAP_EVENT(state_stop, .request_id = channel->provide.request_id,
+                               .reason = "the state provider is leaving"));
+}
+
 static int begin_reading(struct neap_channel *channel, uint32_t request_id)
 {
   if (!is_providing(channel, request_id)) return NEAP_CLOSED;
+  /* A handler that waits for the leave may have applied only a part of its message. A transfer that
+   * begins now would also hold back messages that the leave has to deliver. */
+  if (channel->leave.phase > NEAP_LEAVE_DRAINING ||
+      (channel->leave_requested && channel->has_consensus)) {
+    neap_state_stop_for_leave(channel);
+    return NEAP_CLOSED;
+  }
   if (neap_fetch_lacks_state(&channel->fetch)) {
     struct neap_event stop = NEAP_EVENT(state_stop, .request_id = request_id);
     strcpy(stop.state_stop.reason, channel->fetch.phase ? NEAP_STATE_FETCHING : MISSING_REASON);

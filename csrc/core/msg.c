@@ -249,6 +249,20 @@ struct neap_msg *neap_msg_clone(const struct neap_msg *m)
   return copy;
 }
 
+void neap_msg_mark_processed(struct neap_msg *m)
+{
+  struct neap_msg *holder = neap_msg_clone(m);
+  holder->receipts = m->receipts;
+  holder->byte_counter = m->byte_counter;
+  holder->watches = m->watches;
+  holder->origin = m->origin;
+  m->receipts = NULL;
+  m->byte_counter = NULL;
+  m->watches = NULL;
+  m->origin = NULL;
+  neap_msg_free(holder);
+}
+
 struct neap_msg *neap_msg_unshare(struct neap_msg *m)
 {
   /* Only events share a message on its way up, and its trackers must stay with the message that the

@@ -24,6 +24,8 @@
 
 #include "layers/transport/transport.h"
 
+#include "core/guarantee.h"
+
 #include "base/array.h"
 #include "debug/packet_buffer.h"
 
@@ -81,17 +83,24 @@ void neap_transport_add_seed(struct neap_transport *t, const struct neap_add_see
   add_to_table(t, &t->seeds, NEAP_SEEDS_MAX, key, event->lifetime);
 }
 
+static void send_leave_notice(struct neap_transport *t, const struct neap_peer *peer)
+{
+  const struct neap_tp_ext_hdr hdr = {.type = NEAP_TP_LEAVING};
+  const struct neap_addr_entry *p = neap_peer_state_find(&t->layer, peer);
+  if (p && p->known && neap_peer_is_neap(p->peer) && !p->peer->self)
+    neap_transport_send_control(t, p, &hdr, (struct neap_slice){0}, false);
+}
+
 /* Tells the other Neap members that they need neither wait for this one, nor look for it once it is
  * out of their view. If the notice is lost, gms tells them, or they search in vain. */
 void neap_transport_announce_leave(struct neap_transport *t)
 {
-  const struct neap_tp_ext_hdr hdr = {.type = NEAP_TP_LEAVING};
   const struct neap_view *view = t->layer.view;
-  for (uint32_t i = 0; view && i < view->count; i++) {
-    const struct neap_addr_entry *p = neap_peer_state_find(&t->layer, view->members[i]);
-    if (p && p->known && neap_peer_is_neap(p->peer) && !p->peer->self)
-      neap_transport_send_control(t, p, &hdr, (struct neap_slice){0}, false);
-  }
+  for (uint32_t i = 0; view && i < view->count; i++) send_leave_notice(t, view->members[i]);
+  if (neap_stack_provides(t->layer.stack, "view")) return;
+  const struct neap_peer *peer;
+  for (uint32_t slot = 0; (peer = neap_peers_next_heard(t->layer.stack, &slot)); slot++)
+    send_leave_notice(t, peer);
 }
 
 /* Handles that notice, which may arrive after the view. */

@@ -38,6 +38,9 @@ local C_CALL = { name = "C callback" } -- Stands for the message and request cal
 ---@field idle_since? number when it started or last wrote state; math.huge while it waits for Neap
 ---  to accept more state, or after its transfer has stopped
 ---@field is_logged? boolean
+---@field is_event? boolean it is a view, block or unblock handler
+---@field is_excused? boolean it waits for the leave, which therefore does not wait for it
+---@field progress_at? number when it last waited for capacity that was becoming free
 ---@field outer? Call the callback inside which it runs, in the same coroutine
 
 -- ---- Handler time -------------------------------------------------------------------------------
@@ -157,6 +160,7 @@ function Activity.new(channel)
     records = {}, -- the time of the callbacks that have returned, oldest first; see add_time
     step = {}, step_at = 0, -- the records of the current step by key, and when it began
     next_log_at = 0,
+    awaited_count = 0, -- at the last Activity:find_awaited
   }, Activity)
   world.on_call_yield = name_if_blocking
   self.timer = not world.is_sim and world:start_timer(STEP, function()
@@ -212,6 +216,38 @@ function Activity:call(call, ...)
   call.co = call.co or coroutine.running()
   self:enter(call)
   return end_call(self, call, errors.pcall(call.f, ...))
+end
+
+--- Marks the callbacks of a coroutine as waiting for the leave.
+---@param co thread
+function Activity:excuse(co)
+  for _, call in ipairs(self.calls) do
+    if call.co == co and not call.slot then call.is_excused = true end
+  end
+end
+
+local function is_awaited(call)
+  if call.is_excused then return false end
+  if not call.slot then return call.is_event or call.is_transfer end
+  return not call.retired and C.neap_bind_in_flight_is_early(call.in_flight, call.slot)
+end
+
+--- Finds the handlers for which a leave waits before it confirms. The C channel counts services.
+---@return string? text describes the oldest
+---@return number progress_at the latest time at which one of them has shown progress
+function Activity:find_awaited()
+  local oldest, count, progress_at = nil, 0, 0
+  for _, call in ipairs(self.calls) do
+    progress_at = math.max(progress_at, call.progress_at or 0)
+    if is_awaited(call) then
+      oldest, count = oldest or call, count + 1
+      if call.idle_since < math.huge then progress_at = math.max(progress_at, call.idle_since) end
+    end
+  end
+  if count < self.awaited_count then progress_at = self.world:now() end
+  self.awaited_count = count
+  return oldest and describe(oldest, errors.suspended_at(oldest.co)) .. " has not returned",
+    progress_at
 end
 
 --- Counts an error of the application, and adds its first line and its place to the timeline.

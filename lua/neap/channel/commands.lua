@@ -82,6 +82,17 @@ rows.leave = { "timeout", needs = "channel", run = function(private, args)
   core.leave(private.world.handle, private.id, args.timeout)
 end }
 
+-- Returns the time until the next poll, or 0; see neap_channel_poll_leave.
+rows.poll_leave = { named = { "work", "has_progressed" }, needs = "channel",
+  run = function(private, args)
+    local has_progressed = args.has_progressed or false
+    return tonumber(C.neap_channel_poll_leave(private.pointer, args.work, has_progressed))
+  end }
+
+rows.confirm_leave = { "limit", needs = "channel", run = function(private, args)
+  core.confirm_leave(private.world.handle, private.id, args.limit)
+end }
+
 rows.close = { needs = "channel", run = function(private)
   core.close(private.world.handle, private.id)
   if private.pointer.state == C.NEAP_CHANNEL_CLOSED then private.channel:mark_closed() end
@@ -109,6 +120,12 @@ rows.serve = { run = function(private) private.dispatcher:deliver_waiting() end 
 
 rows.hold = { "is_held",
   run = function(private, args) private.dispatcher.is_held = args.is_held end }
+
+rows.excuse = { "slot", needs = "channel",
+  run = function(private, args) private.dispatcher:replace_worker(args.slot) end }
+
+rows.excuse_service = { "id", needs = "channel",
+  run = function(private, args) C.neap_channel_excuse_service(private.pointer, args.id) end }
 
 rows.event_waits = { "waits",
   run = function(private, args) private.dispatcher:set_event_waits(args.waits) end }

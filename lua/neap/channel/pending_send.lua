@@ -3,7 +3,6 @@
 local C = require "neap.base.cdef"
 local Handle = require "neap.channel.handle"
 local errors = require "neap.base.errors"
-local keys = require "neap.base.keys"
 local message = require "neap.runtime.message"
 local quantity = require "neap.base.quantity"
 
@@ -183,9 +182,6 @@ function PendingSend:on_rsvp_done(done)
   errors.detail(result, cause)
   self:finish(nil, text,
     is_unsupported and "flush_sent cannot ask a JGroups member for a confirmation" or result)
-  if code == C.NEAP_TIMEOUT and keys.set(self.missing)[self.channel.name] then
-    self.sender:warn_no_handler "a synchronous send timed out"
-  end
 end
 
 --- Returns why waiting for the send would deadlock, or nil.

@@ -345,6 +345,7 @@ function Rpc:call(to, name, request, options)
   local is_single = to ~= nil and not is_list(to)
   local results, answer_or_code, detail = perform(self, args, body, is_single)
   if results == ANSWERED then return answer_or_code end
+  if answer_or_code == "closed" then private.sender:note_refusal() end
   if is_single then return nil, results[1].code, results[1].detail, results[1] end
   if answer_or_code then return nil, answer_or_code, detail, results end
   return results

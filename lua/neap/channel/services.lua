@@ -47,7 +47,7 @@ local describe = errors.describe
 ---@field by_name table<string, Service> the service without a name is at ""
 ---@field by_id table<integer, Service>
 ---@field last_id integer
----@field running table<thread, true> the coroutines of the runners
+---@field running table<thread, Runner> the runners by their coroutines
 ---@field running_count integer the number of those that are not idle
 ---@field idle_runner Runner|false
 ---@field dispatch any struct neap_dispatch
@@ -125,6 +125,13 @@ end
 ---@return boolean
 function Services:in_service()
   return self.running_count > 0 and self.running[coroutine.running()] ~= nil
+end
+
+--- Tells the leave not to wait for the service in a coroutine, if there is one.
+---@param co thread
+function Services:excuse(co)
+  local runner = self.running[co]
+  if runner then commands.run(self.private, "excuse_service", { id = runner.id }) end
 end
 
 -- ---- Replies ------------------------------------------------------------------------------------
@@ -260,7 +267,7 @@ end
 ---@param self Services
 ---@param runner Runner
 local function run_runner(self, runner)
-  self.running[runner.co] = true
+  self.running[runner.co] = runner
   local ok, problem = pcall(answer_requests, self, runner)
   self.running[runner.co], self.running_count = nil, self.running_count - 1
   if not ok then self:reply(runner.id, RAISED, errors.text(problem)) end

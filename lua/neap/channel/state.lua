@@ -66,6 +66,7 @@ function State.new(channel)
     is_advancing = false, -- See `advance`.
     awaits_message_handler = false, -- The automatic fetch is repeated once one is set.
     loading = nil, -- The name of the requester's handler that has not returned.
+    step = nil, -- The struct neap_fetch_step for which it runs.
     loader = nil, -- The coroutine that runs it.
     event_waiters = {}, -- Woken by every event; see wait_for_event.
   }, State)
@@ -348,6 +349,7 @@ end
 local function report_end(self, step)
   local detail, request = ffi.string(step.reason), self.request
   if step.request_id == 0 then return self.world:start(report_automatic_failure, self, detail) end
+  if not request then return end -- A replay has made it.
   self.request = nil
   local fetch = self.private.pointer.fetch
   if step.code == 0 then
@@ -365,11 +367,19 @@ end
 
 local advance
 
+local function report_done(self, step, failure)
+  if rawequal(self.step, step) then self.step = nil end
+  commands.run(self.private, "fetch_done",
+    { action = tonumber(step.action), attempt = step.attempt, failure = failure })
+end
+
 local function run_step(self, step)
-  local action = tonumber(step.action)
-  local ok, reason = actions[action](self, step)
-  commands.run(self.private, "fetch_done", { action = action, attempt = step.attempt,
-    failure = not ok and (reason or "the state handler raised an error") or nil })
+  local is_handler = step.action ~= C.NEAP_FETCH_DRAIN
+  if is_handler then self.step = step end
+  local ok, reason = actions[tonumber(step.action)](self, step)
+  if not is_handler or rawequal(self.step, step) then -- See State:excuse.
+    report_done(self, step, not ok and (reason or "the state handler raised an error") or nil)
+  end
   advance(self)
   if self.private.closed then self.world:defer(function() self.channel:destroy() end) end
 end
@@ -398,6 +408,21 @@ function advance(self)
   -- After a failure, the layer releases its multicasts, but they must not meet a half-loaded state.
   if not self.private.closed then
     self.private.dispatcher:hold(self.private.pointer.fetch.must_abort)
+  end
+end
+
+--- Goes on as if the state handler in a coroutine had returned, if there is one; see leave.excuse.
+--- A transfer that needs more of it ends.
+---@param co thread
+function State:excuse(co)
+  local session, step = self.session, self.loader == co and self.step
+  if session and session.call.co == co then
+    session.stopped = true
+    self:send_event("state_stop", session.request_id, "the state provider is leaving")
+  elseif step then -- The leave ends a fetch itself, but not a snapshot.
+    local must_fail = self.private.has_consensus and step.action ~= C.NEAP_FETCH_COMMIT
+    report_done(self, step, must_fail and "this member is leaving the group" or nil)
+    self.world:defer(function() advance(self) end)
   end
 end
 

@@ -240,24 +240,14 @@ function Map:watch(f)
   return true
 end
 
---- Leaves the group gracefully. Unless `wait` is false, first yields while this member is handing
---- over entries that others lack, for example just after a merge. If the handover makes no progress
---- for 8 s, leaves anyway, and fails with "timeout". Other unicasts from that member can extend
---- this to a minute or two.
+--- Leaves the group, like channel:leave and the end of neap.run. Each of them first hands over the
+--- entries that other members lack, for example just after a merge. If that stalls, it fails with
+--- "timeout", and `missing` names those members.
 ---@api eventual_map:leave
 ---@param options? { wait?: boolean, timeout?: neap.DurationLike, [string]: "unknown option" }
----  as for channel:leave; the timeout starts after the handover
+---  as for channel:leave
 ---@return any ... the results of channel:leave
-function Map:leave(options)
-  local replica = self[REPLICA]
-  local waits = type(options) ~= "table" or options.wait ~= false
-  local unfinished = waits and replica.sync:drain() or {}
-  replica.sync:stop()
-  local ok, code, detail = replica.channel:leave(options)
-  if not ok then return nil, code, detail end
-  if unfinished[1] then return nil, "timeout", errors.detail { missing = unfinished } end
-  return true
-end
+function Map:leave(options) return self[REPLICA].channel:leave(options) end
 
 public.refuse(Map, "cas", "an eventual map cannot do this safely, because two members could both "
   .. "find the expected value and succeed; use replica:linearizable_map (see neap.replicate)")
@@ -353,6 +343,10 @@ return function(join, group, options)
   if ok then -- Serving the state any earlier could hand an empty map to another joiner.
     channel:on("state_request", function() return store:snapshot() end)
     replica.sync:start()
+    channel[PRIVATE].find_owed = function()
+      return replica.sync:find_owed(replica.loader.has_map_protocol)
+    end
+    channel[PRIVATE].on_close = function() replica.sync:stop() end
     return map
   end
   channel:close()

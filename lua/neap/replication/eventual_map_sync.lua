@@ -10,9 +10,9 @@
 -- those of a writer that crashed. A view without a merge then causes pushes only to new neighbors.
 --
 -- A member need not have a map: it may be a monitoring tool. A neighbor is "mute" if it has never
--- answered, and a request has made no progress for MUTE_TIMEOUT after its arrival, or DRAIN_TIMEOUT
--- before. If the coordinator is mute, the next member of the view takes its role as well, and so
--- on, until an older one does answer.
+-- answered, and a request has made no progress for MUTE_TIMEOUT after its arrival, or
+-- ARRIVAL_TIMEOUT before. If the coordinator is mute, the next member of the view takes its role as
+-- well, and so on, until an older one does answer.
 --
 -- A push descends the hash tree of eventual_map_store.lua where the replicas differ, so equal
 -- replicas exchange one hash:
@@ -48,10 +48,9 @@ local BATCH_BYTES = 48000 -- Size limit of a request with several items; fits a 
 local MIN_RETRY, MAX_RETRY = 250e6, 30e9
 local STALL_ROUND_TRIPS = 4 -- Added to each timeout for lack of progress. A guess.
 local REQUEST_IDS = 16 ^ 6 -- A request id has six hexadecimal digits.
--- A leaving member gives up after this time (ns) without progress. It is the default of
--- fd_all.timeout, so that a handover outlasts the outages that the view does.
-local DRAIN_TIMEOUT = 8e9
-local DRAIN_INTERVAL = 1e9 -- Time (ns) between its checks of the progress.
+-- Time (ns) to wait for a first request to arrive. It is the default of fd_all.timeout, so that a
+-- neighbor outlasts the outages that the view does.
+local ARRIVAL_TIMEOUT = 8e9
 local MUTE_TIMEOUT = 1.5e9 -- Time (ns) to wait for a first reply once the request has arrived.
 
 --- Creates the protocol's state. The caller sets the field `channel` once it has joined.
@@ -144,7 +143,7 @@ local function request(self, neighbor, kind, text)
     local in_transit, idle = poll(self, neighbor)
     local connection = neighbor.connection
     neighbor.last_seqno = math.min(neighbor.last_seqno, connection.sent + connection.queued)
-    if not neighbor.has_answered and idle >= (in_transit and DRAIN_TIMEOUT or MUTE_TIMEOUT) then
+    if not neighbor.has_answered and idle >= (in_transit and ARRIVAL_TIMEOUT or MUTE_TIMEOUT) then
       set_mute(self, neighbor, true)
     end
     must_send = not in_transit and idle > 0
@@ -206,7 +205,6 @@ local function run_pushes(self, neighbor)
     push_nodes(self, neighbor, { Store.ROOT })
   end
   neighbor.pushing = false
-  if self.drain_waiter then self.drain_waiter.wake(true) end
 end
 
 -- Tests whether a push is running, other than to a mute neighbor, where it never ends.
@@ -289,9 +287,8 @@ end
 local function on_reply(self, id, text, from)
   local neighbor = self.neighbors[from]
   if not neighbor or neighbor.request_id ~= id then return end
-  neighbor.reply = text
+  neighbor.reply, neighbor.progress_at = text, self.world:now()
   neighbor.waiter.wake()
-  if self.drain_waiter then self.drain_waiter.wake(true) end
 end
 
 --- Handles any other message from the member with the address `from`. Ignores a malformed one.
@@ -395,54 +392,27 @@ end
 function Sync:start()
   local deferred = self.deferred
   self.running, self.deferred = true, {}
-  -- What excluded members have missed is not lost while another member has it: they get it from
-  -- there when they return.
-  self.channel[PRIVATE].on_leave = function()
-    local pointer = self.channel[PRIVATE].pointer
-    if pointer and self.addresses[2] and not is_pushing(self) then
-      C.neap_channel_forget_loss(pointer, nil)
-    end
-  end
   self:on_view()
   for _, from in ipairs(keys.sorted(deferred)) do self:on_message(deferred[from], from) end
 end
 
-local function is_progressing(self)
+--- Lists the members to which a push is running. A mute one that has acked the request has no map,
+--- unless it is in `has_map`. It is then still fetching that.
+---@param has_map table<string, true> by address
+---@return string[] names
+---@return number progress_at the time of the latest progress of those pushes
+function Sync:find_owed(has_map)
+  local names, progress_at = {}, 0
   for _, neighbor in ipairs(self.neighbor_list) do
-    if neighbor.pushing and not neighbor.is_mute then
-      local _, idle = poll(self, neighbor)
-      if idle < DRAIN_TIMEOUT then return true end
+    if neighbor.pushing then
+      local in_transit, idle = poll(self, neighbor)
+      if in_transit or not neighbor.is_mute or has_map[neighbor.address] then
+        table.insert(names, self.members[neighbor.address])
+        if idle < math.huge then progress_at = math.max(progress_at, neighbor.progress_at) end
+      end
     end
   end
-  return false
-end
-
-local function warn_unfinished(self)
-  local names = {}
-  for _, neighbor in ipairs(self.neighbor_list) do
-    -- A mute neighbor that has acked the request has no map, or is still fetching it.
-    local in_transit = neighbor.pushing and poll(self, neighbor)
-    if in_transit or neighbor.pushing and not neighbor.is_mute then
-      local name = self.members[neighbor.address]
-      table.insert(names, name)
-      self.channel[PRIVATE].dispatcher:warn { peer = name,
-        text = ("map: leaving before the handover to %s is complete; entries that only this "
-          .. "member has may be lost"):format(name) }
-    end
-  end
-  return names
-end
-
---- Yields until all pushes have finished or stalled, and warns about those that have not finished.
---- Does not wait if the caller cannot yield.
----@return string[] unfinished the names of their receivers
-function Sync:drain()
-  while self.world:can_wait() and is_pushing(self) do
-    self.drain_waiter = self.world:waiter()
-    local is_woken = self.world:wait(self.drain_waiter, DRAIN_INTERVAL)
-    if not is_woken and not is_progressing(self) then break end
-  end
-  return warn_unfinished(self)
+  return names, progress_at
 end
 
 --- Ends all pushes.

@@ -329,6 +329,11 @@ end
 function loop.leave_before_exit()
   local self, is_complete = loop.active, true
   if not self or self.world:is_inherited() or core.in_layer() then return true end
+  for _, channel in ipairs(self.world:list_channels()) do channel:excuse_active() end
+  -- Each further handler may call os.exit too, and running the loop on top of all would overflow
+  -- the stack.
+  if self.is_exiting and self.world:can_wait() then self.world:wait(self.world:waiter()) end
+  self.is_exiting = true
   for _, run in ipairs(self.world.runs) do
     if not run.started then
       log(self, "warning", "shutdown",

@@ -7,8 +7,8 @@
 -- running  Ends on a signal, neap.stop, an error in the main function, a deadlock, or when the main
 --          function has returned and nothing is open.
 -- hooks    The shutdown hooks run, while everything else keeps working.
--- leaving  All channels leave. The application's coroutines are no longer resumed: a loop that
---          sends would otherwise keep the flush from ending, and then spin on "closed".
+-- leaving  All channels leave, which finishes their callbacks. The application's other coroutines
+--          are no longer resumed: a loop that sends would otherwise spin on "closed".
 --
 -- The phases hooks and leaving each end after the shutdown timeout at the latest. Without one, the
 -- hooks have HOOKS_TIMEOUT, and each leave has its own limit. Run:advance makes the transitions,
@@ -67,6 +67,7 @@ function Run.new(world, main, timeout)
     deadline = nil, -- the time at which the current phase of the shutdown ends
     has_awaited_leave = false, -- a channel has been leaving since the hooks' time last started
     asked_to_leave = {}, -- set of channels
+    leave_group = {}, -- see channel/leave.lua
   }, Run)
   table.insert(world.runs, self)
   world.cancelled = false
@@ -181,7 +182,7 @@ local function leave_channels(self)
   for _, channel in ipairs(list_channels(self)) do
     if not self.asked_to_leave[channel] then
       self.asked_to_leave[channel] = true
-      channel:leave { wait = false, timeout = timeout and quantity.time(math.ceil(timeout)) }
+      channel:leave_in_shutdown(self.leave_group, timeout and math.ceil(timeout))
     end
   end
 end

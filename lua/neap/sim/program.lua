@@ -21,6 +21,7 @@ local stacks = require "neap.stack"
 ---@field hooks function[] the shutdown hooks that have not been called, oldest first
 ---@field partial_line string[] the pieces of output that lacks its newline
 ---@field shutdown? table during neap.run, a waiter that is woken with the reason for its end
+---@field is_exiting? boolean os.exit has been called
 ---@field raised? { value: any } the error that neap.run has rethrown; it is already reported
 local Program = {}
 Program.__index = Program
@@ -93,8 +94,10 @@ local function leave(self)
   for co in keys.each(world.cancellable) do -- any order: the coroutines are independent
     if world.owners[co] == self.process and co ~= coroutine.running() then world:abandon(co) end
   end
-  for _, channel in ipairs(self:channels()) do
-    local ok, _, detail = channel:leave()
+  local channels, group = self:channels(), {}
+  for _, channel in ipairs(channels) do channel:leave_in_shutdown(group) end
+  for _, channel in ipairs(channels) do
+    local ok, _, detail = channel:wait_for_close()
     if not ok then world:report_error("incomplete shutdown: " .. detail, nil, self.process) end
   end
 end
@@ -140,9 +143,12 @@ function Program:exit(status)
     local text = ("%s: os.exit with status %d"):format(errors.where(), status or 1)
     world:report_error(text, nil, self.process)
   end
-  -- The caller may be a handler, which cannot wait for its own channel to leave. Another coroutine
-  -- therefore ends the process, while the caller waits forever.
-  start(self, end_process, self)
+  for _, channel in ipairs(self:channels()) do channel:excuse_active() end
+  -- The caller may be one of the coroutines that end with the process, so another one ends that.
+  if not self.is_exiting then
+    self.is_exiting = true
+    start(self, end_process, self)
+  end
   world:wait(world:waiter())
 end
 

@@ -201,7 +201,7 @@ function actions.takes(self, entry)
     local observer = self.handlers[entry[2]]
     if observer and observer.message and entry[3] == "message" then observer.message(delivered) end
   end
-  private.handlers[entry[3]] = entry[4] and handler or nil
+  private.dispatcher:set_handler(entry[3], entry[4] and handler or nil)
 end
 
 local function play_command(self, entry)

@@ -293,9 +293,9 @@ describe("a provider that reads its state", function()
     end)
     local result = fetch(g)
     g:run "100ms"
-    local left = start(g, function() return g.ann:leave() end)
+    local left = start(g, function() return g.ann:leave { timeout = "10ms" } end)
     g:run "5s"
-    assert.same({ "closed", true, true }, { failure, left.value, result.is_done })
+    assert.same({ "closed", "timeout", true }, { failure, left.code, result.is_done })
     assert.is_nil(result.value)
     g:close()
   end)

@@ -33,7 +33,7 @@ describe("a state transfer without a timeout", function()
     local g = state_group.new {}
     state_group.assert_transferred(g, state_group.get(g, "cho", { progress = function(done)
       if done < 20000 or not g.ann:is_open() then return end
-      g.ann:leave()
+      g.ann:leave { timeout = "1ms" }
       neap.sleep "1s"
     end }))
   end))

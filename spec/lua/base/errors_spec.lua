@@ -24,18 +24,6 @@ local function output_of(arguments, text)
 end
 
 describe("diagnostics", function()
-  it("warn once when a synchronous send waits for the sender's missing handler", function()
-    local warnings = {}
-    local sim, ann = single_member { warning = function(w) warnings[#warnings + 1] = w.text end }
-    ann:send("x", { rsvp = "reception", wait = false })
-    sim:run "1s"
-    assert.same({}, warnings)
-    for _ = 1, 2 do ann:send("x", { rsvp = true, timeout = "1s", wait = false }) end
-    sim:run "2s"
-    assert.equal(1, #warnings)
-    has(warnings[1], 'at ann are waiting for a handler: set one with channel:on("message", f)')
-  end)
-
   it("log a warning with or without a handler, except in a simulation #real", function()
     local path = build.write("warn.lua", [[
       local neap = require "neap"

@@ -30,8 +30,7 @@ describe("channel:leave", function()
     sim:pause "cho"
     sim:pause "dee"
     local result = send_and_leave(1)
-    local text = "sent messages may be lost; not confirmed by cho (excluded 0 s ago), "
-      .. "dee (excluded 0 s ago)"
+    local text = "sent messages may be lost; not confirmed by cho, dee"
     assert.same({ nil, "no answer", { missing = { "cho", "dee" } } }, result)
     assert.same({ text, { "leave: " .. text } }, { tostring(result[3]), warnings })
     assert.same(result, { m.bob:leave() })
@@ -130,10 +129,17 @@ for _, stack in ipairs { "lan", "tcp", "total", "jgroups_udp" } do
         assert.same({ true, "1 2 3" }, { g.left.bob.ok, g:received "cho" })
       end)
 
-      it("fails after an earlier exclusion with unconfirmed " .. kind, function()
+      it("succeeds after an earlier exclusion with unconfirmed " .. kind, function()
         isolate_cho()
         send()
         g:run "1min":leave "bob":run "5s"
+        assert.is_true(g.left.bob.ok)
+      end)
+
+      it("fails after an exclusion during the leave with unconfirmed " .. kind, function()
+        isolate_cho()
+        send()
+        g:run "3s":leave "bob":run "1min"
         assert.same({ "no answer", { "cho" } }, { g.left.bob.code, g.left.bob.detail.missing })
       end)
 
@@ -163,7 +169,7 @@ for _, stack in ipairs { "lan", "tcp", "total", "jgroups_udp" } do
 end
 
 describe("an exclusion with unconfirmed messages", function()
-  it("is reported once, by flush_sent or by leave", function()
+  it("is reported once by flush_sent, and not by a later leave", function()
     local g = group.new { stack = "lan" }
     g:kill "cho":send("bob", 1, 1):run "1min"
     assert.same({ "cho" }, select(2, g:call(function() return g.bob:flush_sent() end)).left)
@@ -194,17 +200,17 @@ describe("an exclusion with unconfirmed messages", function()
       end)
       g.sim:set { from = "ann", to = "bob", latency = "100ms" }
       g.ann:send("go", { to = "bob" })
-      g:run "20s":leave "bob":run "5s"
-      assert.same({ "no answer", { "cho" } }, { g.left.bob.code, g.left.bob.detail.missing })
+      g:run "20s"
+      assert.same({ "cho" }, select(2, g:call(function() return g.bob:flush_sent() end)).left)
     end)
   end
 
-  it("is reported after a merge has brought the member back", function()
+  it("fails no leave after a merge has brought the member back", function()
     local g = group.new { stack = "lan" }
     g.sim:partition({ "ann", "bob" }, { "cho" })
     g:send("bob", 1, 1):run "30s".sim:heal()
     g:run "1min":leave "bob":run "5s"
-    assert.same({ "", { "cho" } }, { g:received "cho", g.left.bob.detail.missing })
+    assert.same({ "", true }, { g:received "cho", g.left.bob.ok })
   end)
 end)
 
@@ -246,7 +252,7 @@ describe("channel:leave with a user's reliable layer and no rsvp", function()
       local g = new_group()
       assert(g.bob:send("x", { to = "cho" }))
       if not case.code then g:run(case.delay) end
-      g:kill "cho":run "1min":leave "bob":run "5s"
+      g:kill "cho":leave "bob":run "1min"
       assert.equal(case.code, g.left.bob.code)
     end)
   end

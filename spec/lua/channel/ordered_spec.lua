@@ -78,9 +78,9 @@ describe("ordered delivery", function()
     g.cho:on("message", nil)
     send(g, "ann", "1")
     g.bob:leave { wait = false }
-    g.sim:run "2s"
+    g.sim:run "12s"
     assert.equal("", log_of(g))
-    assert.matches("a view cannot be delivered, and messages at cho are waiting", warning)
+    assert.matches("messages at cho have held up a view for 10 s", warning)
     g.cho:on("batch", function(list) table.insert(g.log, list[1].body) end)
     g.sim:run "1ms"
     assert.equal("1 view2 .", log_of(g))

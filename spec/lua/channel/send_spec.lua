@@ -432,26 +432,3 @@ describe("leave", function()
     end
   end)
 end)
-
-describe("a member without a message handler", function()
-  it("gets one warning when its undelivered messages block sending", function()
-    local sim, warnings = neap.sim { seed = 1, latency = "1ms" }, {}
-    local ann = sim:join("g", { stack = "lan", name = "ann",
-      with = { nakack = { window_bytes = "10KB" } },
-      on = { warning = function(warning) warnings[#warnings + 1] = warning.text end } })
-    sim:run "5s"
-    local sent = 0
-    for _ = 1, 50 do
-      if ann:send(("x"):rep(1000)) then sent = sent + 1 end
-      sim:run "1ms"
-    end
-    assert.equal(1, #warnings)
-    assert(warnings[1]:find(
-      'at ann are waiting for a handler: set one with channel:on("message", f)', 1, true),
-      warnings[1])
-    assert(sent < 50)
-    ann:on("message", function() end)
-    sim:run "1s"
-    assert.is_true(ann:send "goes on")
-  end)
-end)

@@ -130,18 +130,15 @@ describe("neap.eventual_map after a merge", function()
     assert.same({ { true }, 3 }, { result, g.maps.bob:size() })
   end)
 
-  for count, expected in pairs { [2] = "no answer", [3] = false } do
-    it("fails a leave after an exclusion only if no other member has the entries: " .. count,
-      function()
-        local g, result = new(1, count), nil
-        g.sim:kill("bob", { silent = true })
-        g:fill("ann", 3, "unconfirmed")
-        g.sim:run "15s"
-        g.sim:spawn(function() result = { g.maps.ann:leave() } end)
-        g.sim:run "10s"
-        assert.equal(expected, result[2] or false)
-      end)
-  end
+  it("leaves without failure after an exclusion, which its view has reported", function()
+    local g, result = new(1, 2), nil
+    g.sim:kill("bob", { silent = true })
+    g:fill("ann", 3, "unconfirmed")
+    g.sim:run "15s"
+    g.sim:spawn(function() result = { g.maps.ann:leave() } end)
+    g.sim:run "10s"
+    assert.same({ true }, result)
+  end)
 
   it("stays writable after an entry with the highest valid timestamp", function()
     local g = new(1, 2)

@@ -242,15 +242,15 @@ describe("a replica that writes a snapshot", function()
     expect.has(detail, "cannot apply entry", "cannot digest it")
   end)
 
-  it("ends the waiting commands when it leaves, and has them after a restart", function()
+  it("applies the waiting commands before it leaves, and has them after a restart", function()
     local g = start({ "ann" }, slow)
     begin_snapshot(g)
     g.sim:spawn(function()
       neap.sleep "100ms"
       g.ann:leave()
     end)
-    local time, _, code = g:timed(function() return g.ann:submit "first" end)
-    assert.same({ true, "unknown" }, { time < 1000, code })
+    assert.is_truthy((select(2, g:timed(function() return g.ann:submit "first" end))))
+    assert.same({ "first" }, g.states.ann.list)
     g:run "6s".sim:restart "ann"
     assert.same({ { "first" }, {} }, { g:run "3s".states.ann.list, g.errors })
   end)

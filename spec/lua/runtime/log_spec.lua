@@ -377,7 +377,7 @@ describe("the log", function()
       for index, record in ipairs(records) do
         seen[index] = record.event == "app" and record.text or record.event
       end
-      assert.same({ "before", "join", "inside", "close", "after" }, seen)
+      assert.same({ "before", "join", "inside", "leave", "close", "after" }, seen)
     end)
 
     it("may raise, log and try to yield #real #slow", function()
