@@ -333,7 +333,7 @@ void neap_channel_begin_leave(struct neap_channel *channel, uint64_t timeout)
   leave->deadline = has_deadline ? leave->started_at + timeout : UINT64_MAX;
   if (channel->state == NEAP_CHANNEL_JOINED) {
     enter_phase(channel, NEAP_LEAVE_DRAINING);
-    neap_losses_add_resets(channel);
+    neap_losses_add_unreported(channel);
     neap_delivery_update_space(channel);
   } else if (channel->stack &&
              (channel->is_join_deferred || neap_stack_provides(channel->stack, "sync"))) {
@@ -364,7 +364,7 @@ void neap_channel_abort(struct neap_channel *channel, bool may_run_stack)
 {
   if (channel->state == NEAP_CHANNEL_CLOSED) return;
   if (channel->state == NEAP_CHANNEL_JOINED) {
-    if (!channel->leave_requested) neap_losses_add_resets(channel);
+    if (!channel->leave_requested) neap_losses_add_unreported(channel);
     neap_losses_remove_leavers(channel);
     neap_losses_add_unconfirmed(channel, NULL, NEAP_CLOSED);
     bool may_have_unsent = channel->losses.code || channel->stack->gate.backlog;

@@ -68,7 +68,7 @@ void neap_losses_remove_leavers(struct neap_channel *channel)
       remove_loss(&channel->losses, excluded->entries[i].peer);
 }
 
-void neap_losses_add_resets(struct neap_channel *channel)
+void neap_losses_add_unreported(struct neap_channel *channel)
 {
   const struct neap_view *view = channel->stack->view;
   for (uint32_t i = 0; i < view->count; i++) {
@@ -76,6 +76,13 @@ void neap_losses_add_resets(struct neap_channel *channel)
     /* A reset that comes with a merge belongs to the partition, which the views have reported. */
     if (peer->sent_loss == NEAP_RESET && !peer->missed_mcasts && !peer->is_leaving)
       neap_losses_add(channel, peer, NEAP_RESET);
+  }
+  /* A flush or a running callback can keep a view from the application. The transport has it. */
+  const struct neap_view *newest = channel->stack->layers[channel->stack->count - 1]->view;
+  for (uint32_t i = 0; channel->excluded && i < channel->excluded->count; i++) {
+    const struct neap_peer *peer = channel->excluded->entries[i].peer;
+    if (neap_in_view(channel->delivered_view, peer) && !neap_in_view(newest, peer))
+      neap_losses_add(channel, peer, NEAP_NO_ANSWER);
   }
 }
 

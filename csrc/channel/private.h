@@ -198,8 +198,8 @@ bool neap_losses_is_lacking(
 void neap_losses_add_unconfirmed(
   struct neap_channel *channel, const struct neap_member_list *awaited, int code);
 
-/* Records the members whose connection has been reset with a loss that is still unreported. */
-void neap_losses_add_resets(struct neap_channel *channel);
+/* Records the earlier losses that neither a view nor flush_sent has reported to the application. */
+void neap_losses_add_unreported(struct neap_channel *channel);
 
 /* Forgets the members that turn out to have asked to leave. */
 void neap_losses_remove_leavers(struct neap_channel *channel);

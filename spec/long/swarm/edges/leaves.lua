@@ -1,8 +1,9 @@
 -- Members send, and then leave or close, around an outage.
 --
 -- If `leave` returns true, every accepted message reaches every destination that has not left
--- itself. Otherwise `detail.missing` names each live member that lacks one. An outage that excludes
--- nobody must not fail a leave. `close` reports in the same way, without waiting.
+-- itself, unless a view had reported its exclusion before the call. Otherwise `detail.missing`
+-- names each such live member that lacks one. An outage that excludes nobody must not fail it.
+-- `close` reports in the same way, without waiting.
 
 local Ledger = require "long.swarm.edges.ledger"
 local keys = require "neap.base.keys"
@@ -48,9 +49,13 @@ function Workload:join(name)
       if not self.ledger:receive(name, msg) and msg.from == name then self.on_trigger[name]() end
     end,
     view = function(view)
+      local leaver = self.leavers[name]
       for _, other in ipairs(view.left) do
         if not (self.leavers[other] or {}).called_at then self.has_exclusion = true end
       end
+      if not leaver or leaver.called_at then return end
+      for _, other in ipairs(view.left) do leaver.reported_at[other] = run:now() end
+      for _, other in ipairs(view.reunited) do leaver.reported_at[other] = run:now() end
     end,
   })
 end
@@ -127,8 +132,7 @@ function Workload:run_leaver(name)
   self.on_trigger[name] = function()
     run.sleep(send_at - run:now())
     self:send(name, choices.messages, "handler")
-    -- With ordered delivery, a leave in a handler does not wait, and so has no result to check.
-    if run.is_ordered or choices.leave_delay > 0 or run.rng:chance(0.5) then
+    if choices.leave_delay > 0 or run.rng:chance(0.5) then
       return run:spawn(choices.leave_delay, leave)
     end
     run:count "called in a handler"
@@ -149,12 +153,14 @@ end
 
 -- ---- Oracle -------------------------------------------------------------------------------------
 
--- Returns the number of a leaver's messages that certainly have not reached a member. One that has
--- crashed may have confirmed those that were sent before.
+-- Returns the number of a leaver's messages that certainly have not reached a member, and that no
+-- view has accounted for. One that has crashed may have confirmed those that were sent before.
 function Workload:count_lost(name, destination)
   local lost = 0
+  local since = math.max(self.crashed_at[destination] or 0,
+    self.leavers[name].reported_at[destination] or 0)
   for _, entry in ipairs(self.ledger:lacking(destination, name)) do
-    if entry.sent_at > (self.crashed_at[destination] or 0) then lost = lost + 1 end
+    if entry.sent_at > since then lost = lost + 1 end
   end
   return lost
 end
@@ -252,7 +258,7 @@ function leaves.run(run)
     leavers = {}, leaver_names = {}, stayer_names = { unpack(run.names) } }, Workload)
   for index = 1, run.choices.leavers do
     local name = table.remove(self.stayer_names, run.rng:between(1, #self.stayer_names))
-    self.leaver_names[index], self.leavers[name] = name, {}
+    self.leaver_names[index], self.leavers[name] = name, { reported_at = {} }
   end
   if run.choices.leavers > 1 then run:count "several at once" end
   run:form(#run.names, function(name) self:join(name) end)

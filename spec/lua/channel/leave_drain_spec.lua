@@ -1,0 +1,192 @@
+-- What channel:leave finishes at its own member.
+
+local group = require "support.group"
+local neap = require "neap"
+
+local function slow_worker(g, name, answers_to)
+  local worker = { handled = 0, codes = {} }
+  g[name]:on("message", function(msg)
+    neap.sleep "10ms"
+    worker.handled = worker.handled + 1
+    local code = select(2, g[name]:send(msg.body, { to = answers_to })) or "sent"
+    worker.codes[code] = (worker.codes[code] or 0) + 1
+  end)
+  return worker
+end
+
+for _, stack in ipairs { "lan", "tcp", "total" } do
+  describe("a leave on " .. stack .. (stack == "lan" and "" or " #slow"), function()
+    local g
+    before_each(function() g = group.new { stack = stack } end)
+    after_each(function() g:close() end)
+
+    it("handles a backlog that takes longer than the stall limit, and answers #slow", function()
+      local worker = slow_worker(g, "bob", "cho")
+      g:send("ann", 1, 3000, { to = "bob" }):run "100ms":leave "bob":run "40s"
+      assert.same({ true, { sent = 3000 } }, { g.left.bob.ok, worker.codes })
+      assert.equal(group.sequence(3000), g:received "cho")
+    end)
+
+    it("handles what arrives meanwhile, whose sends get 'closed'", function()
+      local worker = slow_worker(g, "bob", "cho")
+      g:send("ann", 1, 10, { to = "bob" }):run "10ms":leave "bob":run "10ms"
+      g:send("ann", 11, 100, { to = "bob" }):run "5s"
+      assert.same({ true, 100 }, { g.left.bob.ok, worker.handled })
+      assert.is_true(worker.codes.sent >= 10 and worker.codes.closed >= 50)
+      assert.equal(group.sequence(worker.codes.sent), g:received "cho")
+    end)
+
+    it("only warns if those handlers raise because of it", function()
+      g.bob:on("message", function(msg)
+        neap.sleep "10ms"
+        neap.assert(g.bob:send(msg.body, { to = "cho" }))
+      end)
+      g:send("ann", 1, 10, { to = "bob" }):run "10ms":leave "bob":run "10ms"
+      g:send("ann", 11, 100, { to = "bob" }):run "5s"
+      assert.same({ true, 1 }, { g.left.bob.ok, #g.warnings })
+      assert.matches("leave: a callback could no longer send: .*closed", g.warnings[1])
+    end)
+
+    it("reports any other error of those handlers", function()
+      local errors = {}
+      g.bob:on("error", function(text) table.insert(errors, text:match "job %d+") end)
+      g.bob:on("message", function(msg)
+        neap.sleep "10ms"
+        if msg.body == "100" then error "job 100" end
+        g.bob:send(msg.body, { to = "cho" })
+      end)
+      g:send("ann", 1, 10, { to = "bob" }):run "10ms":leave "bob":run "10ms"
+      g:send("ann", 11, 100, { to = "bob" }):run "5s"
+      assert.same({ "job 100" }, errors)
+    end)
+
+    it("lets a service reply, refuses new calls, and does not await calls to all", function()
+      local started, results = 0, {}
+      g.bob:serve("work", function(time)
+        started = started + 1
+        neap.sleep(time)
+        return "done"
+      end)
+      local function call(key, to, time)
+        g.sim:spawn(function() results[key] = { g.ann:call(to, "work", time) } end)
+        g:run "50ms"
+      end
+      call("running", "bob", "1s")
+      g:leave "bob":run "1ms"
+      call("new", "bob", "1ms")
+      call("all", nil, "1h")
+      g:run "3s"
+      assert.same({ true, 2, "done" }, { g.left.bob.ok, started, results.running[1] })
+      assert.same({ "refused", "not run" }, { results.new[2], results.new[4].status })
+      assert.equal("left", results.all[4].bob.code)
+    end)
+
+    it("counts a handler that calls it as finished, and returns the result to each", function()
+      local results, bodies = {}, {}
+      g.bob:on("message", function(msg)
+        local ok = g.bob:leave()
+        table.insert(results, ok)
+        table.insert(bodies, msg.body)
+      end)
+      local handle = g.ann:send("1", { to = "bob", rsvp = "delivery", wait = false })
+      g:send("ann", 2, 3, { to = "bob" }):run "3s"
+      assert.same({ { true, true, true }, { "1", "2", "3" } }, { results, bodies })
+      assert.same({ "bob" }, select(2, g:call(function() return handle:wait() end)).acked)
+    end)
+  end)
+end
+
+describe("a leave fails", function()
+  local g
+  before_each(function() g = group.new { stack = "lan" } end)
+  after_each(function() g:close() end)
+
+  it("once a handler has been stuck for the stall limit, and names it and the sender", function()
+    g.bob:on("message", function() neap.sleep "1h" end)
+    g:send("ann", 1, 3, { to = "bob" }):run "1s":leave "bob":run "1min"
+    assert.equal("timeout", g.left.bob.code)
+    assert.near(25e9, g.left.bob.time, 0.5e9)
+    assert.matches('^the "message" handler at .*leave_drain_spec.lua:%d+ has not returned; '
+      .. "2 messages of ann were not handled$", g.left.bob.detail.unfinished)
+  end)
+
+  it("once a service has been stuck for as long, whatever else is handled", function()
+    g.bob:serve("poll", function() neap.sleep "1h" end)
+    g.sim:spawn(function() g.ann:call("bob", "poll") end)
+    g.sim:spawn(function() while g.cho:send("x", { to = "bob" }) do neap.sleep "100ms" end end)
+    g:run "1s":leave "bob":run "1min"
+    assert.near(25e9, g.left.bob.time, 0.5e9)
+    assert.equal("the service 'poll' at bob has not finished", tostring(g.left.bob.detail))
+  end)
+
+  it("at its timeout, although the backlog shrinks", function()
+    slow_worker(g, "bob", "cho")
+    g:send("ann", 1, 500, { to = "bob" }):run "10ms"
+    local ms, _, code = g:timed(function() return g.bob:leave { timeout = "1s" } end)
+    assert.equal("timeout", code)
+    assert.near(1000, ms, 50)
+  end)
+
+  it("if a close discards its backlog", function()
+    slow_worker(g, "bob", "cho")
+    g:send("ann", 1, 500, { to = "bob" }):run "10ms":leave "bob":run "1s".bob:close()
+    g:run "1s"
+    assert.equal("closed", g.left.bob.code)
+    assert.matches("^%d+ messages of ann were not handled$", g.left.bob.detail.unfinished)
+  end)
+end)
+
+describe("a leave after an exclusion whose view waits for a callback", function()
+  it("fails, because the program has not been told", function()
+    local g = group.new { stack = "vsync" }
+    g.bob:on("message", function() neap.sleep "1min" end)
+    g.ann:send("go", { to = "bob" })
+    g:run "10ms":kill "cho":send("bob", 1, 1, { to = "cho" }):run "50s":leave "bob":run "30s"
+    assert.same({ "no answer", { "cho" } }, { g.left.bob.code, g.left.bob.detail.missing })
+  end)
+end)
+
+describe("a leave without views", function()
+  local g
+  before_each(function()
+    local relay = neap.layer "relay" {
+      doc = "Sends each message to all members.", fixed_members = true,
+      headers = { { "data", "body" } },
+      each_down = function(self, m) self:broadcast("data", { body = m.body }) end,
+      on = { data = function(self, from, fields)
+        self:pass_up(self:new { from = from, body = fields.body })
+      end },
+    }
+    g = group.bare { stack = neap.stack(function(s)
+      return s.stack "links" { "Test.", relay { members = "ann,bob" }, s.unicast {}, s.ping {},
+        s.udp {} }
+    end) }
+    g:run "3s":send("ann", 1, 1):run "1s"
+  end)
+  after_each(function() g:close() end)
+
+  local function cut() g.sim:partition({ "ann" }, { "bob" }) end
+
+  it("outlasts an outage", function()
+    cut()
+    g:send("ann", 2, 3):leave "ann":run "10s".sim:heal()
+    assert.same({ true, "1 2 3" }, { g:run "10s".left.ann.ok, g:received "bob" })
+  end)
+
+  it("fails if a link stalls, and names its peer", function()
+    cut()
+    g:send("ann", 2, 3):leave "ann":run "1min"
+    assert.same({ "timeout", { "bob" } }, { g.left.ann.code, g.left.ann.detail.missing })
+  end)
+
+  it("does not wait for a link that had stalled long before", function()
+    cut()
+    g:send("ann", 2, 3):run "30s":leave "ann":run "10ms"
+    assert.is_true(g.left.ann.ok)
+  end)
+
+  it("does not wait for a peer that has left", function()
+    g:leave "bob":run "1s":send("ann", 2, 3):leave "ann":run "10ms"
+    assert.same({ true, true }, { g.left.bob.ok, g.left.ann.ok })
+  end)
+end)
