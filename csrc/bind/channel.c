@@ -45,10 +45,9 @@ NEAP_EXPORT struct neap_channel *neap_bind_next_delivery(
 NEAP_EXPORT struct neap_in_flight *neap_bind_in_flight_new(struct neap_channel *channel)
 {
   struct neap_in_flight *in_flight = neap_calloc(1, sizeof *in_flight);
-  in_flight->bind = channel->world->host;
+  struct neap_bind *bind = channel->world->host;
   in_flight->channel = channel;
-  in_flight->next = in_flight->bind->in_flight;
-  in_flight->bind->in_flight = in_flight;
+  neap_link_insert_before(&bind->in_flight, &in_flight->link);
   return in_flight;
 }
 
@@ -93,9 +92,7 @@ NEAP_EXPORT bool neap_bind_in_flight_is_early(const struct neap_in_flight *in_fl
 /* Frees `in_flight` and any messages that it still owns. */
 NEAP_EXPORT void neap_bind_in_flight_free(struct neap_in_flight *in_flight)
 {
-  struct neap_in_flight **link = &in_flight->bind->in_flight;
-  while (*link != in_flight) link = &(*link)->next;
-  *link = in_flight->next;
+  neap_link_remove(&in_flight->link);
   neap_batch_free(&in_flight->batch);
   free(in_flight);
 }

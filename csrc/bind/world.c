@@ -31,15 +31,10 @@
  * channels. */
 static void free_in_flight(struct neap_bind *bind, struct neap_channel *channel)
 {
-  struct neap_in_flight **at = &bind->in_flight;
-  while (*at) {
-    struct neap_in_flight *in_flight = *at;
-    if (channel && in_flight->channel != channel) {
-      at = &in_flight->next;
-      continue;
-    }
+  neap_list_each (struct neap_in_flight, in_flight, &bind->in_flight) {
+    if (channel && in_flight->channel != channel) continue;
     neap_batch_free(&in_flight->batch);
-    *at = in_flight->next;
+    neap_link_remove(&in_flight->link);
     free(in_flight);
   }
 }
@@ -306,6 +301,7 @@ static struct neap_bind *world_push(lua_State *L)
 {
   struct neap_bind *bind = lua_newuserdata(L, sizeof *bind);
   *bind = (struct neap_bind){0};
+  neap_link_init(&bind->in_flight);
   luaL_getmetatable(L, "neap.world");
   lua_setmetatable(L, -2);
   lua_newtable(L);

@@ -222,7 +222,7 @@ end
 ---@param co thread
 function Activity:excuse(co)
   for _, call in ipairs(self.calls) do
-    if call.co == co and not call.slot then call.is_excused = true end
+    if call.co == co then call.is_excused = true end
   end
 end
 

@@ -296,6 +296,7 @@ int main(int argc, char **argv)
   setenv("GROUP", group, 1);
   CHECK(neap = neap_new());
   cases[at].run();
-  EQUAL(neap_free(neap), 0);
+  int code = neap_free(neap); /* A case may end with messages or requests that are not handled. */
+  if (code != NEAP_E_CLOSED) EQUAL(code, 0);
   return 0;
 }

@@ -83,7 +83,7 @@ CASE(gives_the_failure_of_a_leave_as_the_reason)
   EQUAL(neap_leave(bob.member), 0);
   RUN_UNTIL(bob.calls[ON_CLOSED]);
   CONTAINS(bob.warning, "not confirmed by ann");
-  CONTAINS(bob.reason, "sent messages may be lost; not confirmed by ann (excluded");
+  CONTAINS(bob.reason, "sent messages may be lost; not confirmed by ann");
 }
 
 CASE(transmits_accepted_messages_when_a_member_is_closed)

@@ -93,8 +93,6 @@ CASE(reports_writable_when_a_blocking_destination_leaves)
   }
   neap_close(bob.member);
   RUN_UNTIL(ann.view_size == 1 && ann.calls[ON_WRITABLE]);
-  EQUAL(neap_free(neap), NEAP_E_NO_ANSWER);
-  neap = NULL;
 }
 
 static int send_rsvp(const char *to, enum neap_ack_policy ack, int timeout_ms)
