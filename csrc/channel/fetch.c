@@ -31,6 +31,11 @@
 #define LEAVE_REASON "this member is leaving the group"
 #define NOT_IN_VIEW_REASON "the state provider is not in the view"
 
+/* Bounds of the delay before the automatic fetch is repeated. Both are guesses. The delay grows
+ * because each request can cause a flush. */
+#define MIN_RETRY_DELAY NEAP_MS(50)
+#define MAX_RETRY_DELAY NEAP_S(8)
+
 static bool has_transfer(const struct neap_fetch *fetch)
 {
   return fetch->phase >= NEAP_FETCH_WAITING;
@@ -216,7 +221,8 @@ static void on_automatic_start(struct neap_layer *layer, struct neap_timer *time
 /* The application gets one turn after its first view, in which it can call get_state itself. */
 static void start_automatic_soon(struct neap_channel *channel)
 {
-  if (channel->fetch.phase == NEAP_FETCH_DUE && channel->delivered_view)
+  const struct neap_fetch *fetch = &channel->fetch;
+  if (fetch->phase == NEAP_FETCH_DUE && !fetch->timer.armed && channel->delivered_view)
     start_timer(channel, 0, on_automatic_start);
 }
 
@@ -228,6 +234,7 @@ static void plan_automatic(struct neap_channel *channel)
   if (channel->leave_requested) return;
   fetch->phase = NEAP_FETCH_DUE;
   fetch->is_automatic = true;
+  fetch->retry_delay = MIN_RETRY_DELAY;
   fetch->transfer_id = 0; /* The release after an earlier transfer no longer applies. */
   channel->calls.hold = NEAP_HOLD_ALL;
   start_automatic_soon(channel);
@@ -272,6 +279,7 @@ int64_t neap_channel_get_state(
   if (*reason) return NEAP_REFUSED;
   int code = neap_channel_check_joined(channel);
   if (code < 0) return code;
+  NEAP_ASSERT(stack);
   if (channel->leave_requested) {
     *reason = LEAVE_REASON;
     return NEAP_CLOSED;
@@ -335,12 +343,21 @@ static bool on_failed(struct neap_channel *channel, const struct neap_state_fail
 {
   struct neap_fetch *fetch = &channel->fetch;
   end_transfer(fetch, event->reason);
-  if (!fetch->is_automatic || !neap_state_is_not_provided(event->reason)) {
+  bool may_retry =
+    !strcmp(event->reason, NEAP_STATE_FETCHING) && fetch->retry_delay <= MAX_RETRY_DELAY;
+  if (!fetch->is_automatic || !(may_retry || neap_state_is_not_provided(event->reason))) {
     set_outcome(fetch, event->code, event->reason);
     return true;
   }
-  /* The members of this group do not hand over a state, so each has its own. */
-  neap_fetch_keep_state(channel);
+  if (!may_retry) {
+    /* The members of this group do not hand over a state, so each has its own. */
+    neap_fetch_keep_state(channel);
+  } else if (!fetch->request.is_queued) { /* Otherwise that request is the next attempt. */
+    /* Once the other member has fetched, it has a state to provide or says that it has none. */
+    fetch->phase = NEAP_FETCH_DUE;
+    start_timer(channel, fetch->retry_delay, on_automatic_start);
+    fetch->retry_delay *= 2;
+  }
   wake_application(channel);
   return false;
 }
@@ -453,12 +470,13 @@ bool neap_fetch_next(struct neap_channel *channel, struct neap_fetch_step *step)
 {
   struct neap_fetch *fetch = &channel->fetch;
   bool is_idle = fetch->phase == NEAP_FETCH_IDLE;
-  if (is_idle && channel->calls.hold == NEAP_HOLD_ALL) settle_calls(channel);
+  if (is_idle && channel->calls.hold == NEAP_HOLD_ALL && !fetch->request.is_queued)
+    settle_calls(channel);
   if (take_end(channel, &fetch->automatic_end, step)) return true;
   if (is_idle && fetch->request.is_queued && !fetch->automatic_end.action) start_queued(channel);
   if (take_end(channel, &fetch->request.end, step)) {
     fetch->request.id = 0;
-    neap_timer_stop(&fetch->timer);
+    if (fetch->phase != NEAP_FETCH_DUE) neap_timer_stop(&fetch->timer);
     return true;
   }
   if (fetch->running) return false;

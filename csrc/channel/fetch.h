@@ -13,7 +13,7 @@ struct neap_channel;
 
 enum neap_fetch_phase {
   NEAP_FETCH_IDLE,
-  NEAP_FETCH_DUE,        /* The automatic fetch starts in the next turn. */
+  NEAP_FETCH_DUE,        /* The automatic fetch is about to start. */
   NEAP_FETCH_WAITING,    /* For a provider to send its state. */
   NEAP_FETCH_DRAINING,   /* For the handlers and services that use the old state. */
   NEAP_FETCH_LOADING,    /* The application gets the chunks. */
@@ -63,6 +63,7 @@ struct neap_fetch {
   enum neap_fetch_phase phase;
   uint32_t transfer_id; /* The request_id in the layer's events. */
   bool is_automatic;
+  uint64_t retry_delay;              /* Of the automatic fetch, if its provider is fetching too. */
   char waiting_for[NEAP_EVENT_TEXT]; /* The reason of the last state_waiting event. */
 
   /* The attempt, from a state_begin event on. */

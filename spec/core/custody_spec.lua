@@ -333,7 +333,7 @@ describe("a query that a layer forwards with pass_event", function()
 end)
 
 describe("a state transfer", function()
-  -- bob fetches the state of ann, who has not received cho's multicasts.
+  -- bob fetches the state of ann, who does not receive the multicasts that cho sends meanwhile.
   local function replay(above, protocol_body, is_careful)
     local g = group_with("state", above, {
       headers = { id = 3131 },
@@ -350,10 +350,10 @@ describe("a state transfer", function()
     g.ann:on("state_request", function() return "" end)
     g.bob:on("state", function() end)
     g.sim:drop { from = "cho", to = "ann", layer = "nakack" }
+    g.sim:set { from = "ann", to = "bob", latency = "50ms" }
     g.cho:send "1"
-    g.sim:run "10ms"
     assert.is_true((g:call(function() return g.bob:get_state { from = "ann" } end)))
-    assert.equal("1 1", g:received "bob")
+    assert.equal("1", g:run("10ms"):received "bob")
     return g.bob.mine.seen
   end
 
@@ -364,6 +364,7 @@ describe("a state transfer", function()
 
     it("marks the other protocol messages above " .. above .. " #slow", function()
       assert.equal(1, replay(above, "body", true))
+      if above == "state_transfer" then return end -- It has the original, and drops the copy.
       expect.fails("layer mine", replay, above, "body", false)
       expect.fails("without testing whether it is replayed", replay, above, "body", false)
     end)

@@ -120,7 +120,7 @@ describe("nakack redelivery", function()
       end)
   end
 
-  it("waits for a state that covers an OOB message that was delivered beyond a gap #slow", function()
+  it("waits for a state that covers an OOB message delivered beyond a gap #slow", function()
     for _, mode in ipairs { "applied", "barrier" } do
       local sim = neap.sim { latency = "1ms" }
       local members, applied = {}, {}

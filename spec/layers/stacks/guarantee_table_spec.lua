@@ -16,6 +16,8 @@ local function join(g, name)
     state_request = function() return "state of " .. name end,
     state = function(state) table.insert(log, state) end,
   } })
+  -- On a stack with flush, a fetch would add a view.
+  if g[name].state_transfer then g[name]:state_transfers():keep() end
   g.sim:run "2s"
 end
 

@@ -201,6 +201,7 @@ describe("the automatic fetch", function()
     bank.sim:run "5s"
     bank.sim:heal()
     bank:await(function() return #bob.channel:view().members == 2 end)
+    bank.sim:run "1s"
     assert.same({ 0, "", {} }, { bank:ask("ann", "bob"), log(bob), bank.errors })
   end))
 
@@ -226,6 +227,20 @@ describe("the automatic fetch", function()
     bob.balance = 7
     assert(bank.g:call(function() return bob.channel:get_state { from = "bob" } end))
     assert.equal(7, bank:ask("cho", "bob"))
+  end))
+
+  it("waits for a provider that is fetching itself", group.seeds(function()
+    local bank = new()
+    bank:join("bob", { without = "state_request" })
+    bank.sim:run "3s"
+    bank.ann.commit_time = "3s"
+    bank.bob.channel:on("state_request", function() return "100" end)
+    bank:start(function() return bank.ann.channel:get_state() end)
+    bank.sim:run "100ms"
+    bank.bob.channel:on("state_request", nil)
+    local cho = bank:join "cho"
+    bank.sim:run "10s"
+    assert.same({ 100, {} }, { cho.balance, bank.errors })
   end))
 
   it("fails the run without an error handler", function()

@@ -27,6 +27,7 @@ local function start(operation, stack, latency)
   for _, name in ipairs { "ann", "bob", "cho" } do
     members[name] = sim:join("chat", { stack = stack, name = name, on = { message = function() end,
       state = function() end, state_request = function() return BODY end } })
+    if members[name].state_transfer then members[name]:state_transfers():keep() end
     sim:run "8s"
   end
   sim:set { capacity = "125kB" }
