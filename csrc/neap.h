@@ -317,8 +317,8 @@ struct neap_callbacks {
   void (*done)(struct neap_member *member, const struct neap_done_info *done, void *context);
 
   /** Reports that the member is closed. `reason` is the error message if the join, the leave or a
-   * Lua layer failed, "left" after neap_leave(), and otherwise "closed". This is the last callback;
-   * `member` is freed when it returns. */
+   * Lua layer failed, "left" after neap_leave() has delivered all that the member had confirmed,
+   * and otherwise "closed". This is the last callback; `member` is freed when it returns. */
   void (*closed)(struct neap_member *member, const char *reason, void *context);
 
   /** Reports a problem that may need an operator's attention, such as a network outage or a failed
@@ -538,12 +538,14 @@ NEAP_API struct neap *neap_new_with(const struct neap_options *options);
 
 /** Frees an instance and all its member handles. Members that are still open first leave their
  * groups as with neap_leave(), for which the call waits. In an outage that can take 25 s or more;
- * close the members first to avoid it. No member callback runs.
+ * close the members first to avoid it. No member callback runs, so to handle what has arrived, call
+ * neap_leave() and step until `closed` first.
  * @param neap The instance, or NULL to do nothing.
- * @return 0, or a negative code if a member's messages may be lost, and no `closed` callback has
- *   said so: `NEAP_E_TIMEOUT`, `NEAP_E_NO_ANSWER` after an exclusion, `NEAP_E_RESET` or
- *   `NEAP_E_CLOSED`. neap_last_error() names the destinations, and the instance is freed all the
- *   same. `NEAP_E_INVALID` if called from a callback; nothing is freed then. */
+ * @return 0, or a negative code if a leave has failed, and no `closed` callback has said so:
+ *   `NEAP_E_TIMEOUT`, `NEAP_E_NO_ANSWER`, `NEAP_E_RESET` or `NEAP_E_CLOSED`. That includes reliable
+ *   messages of other members, and services, that it has not handled. neap_last_error() gives their
+ *   number or names the destinations, and the instance is freed all the same. `NEAP_E_INVALID` if
+ *   called from a callback; nothing is freed then. */
 NEAP_API int neap_free(struct neap *neap);
 
 /** Replaces the log settings of an instance.
@@ -1058,13 +1060,15 @@ NEAP_API char *neap_prometheus_text(struct neap *neap);
 NEAP_API int neap_prometheus_serve(struct neap *neap, const char *address, int port);
 
 /** Starts leaving the group gracefully, so that the others install a new view without waiting for
- * failure detection. The member first waits until each destination has confirmed its messages or,
- * with `raft`, until they are committed. That outlasts an outage which excludes nobody: by default,
- * it gives up after 25 s without progress. Further sends fail with `NEAP_E_CLOSED`.
+ * failure detection. The member refuses new calls, except those to all members. It runs the
+ * callbacks of what has arrived and awaits the replies of its services, and can still send. After
+ * that, sends fail with `NEAP_E_CLOSED`. It waits until each destination has confirmed its messages
+ * or, with `raft`, until they are committed. It then leaves the view, and delivers what has arrived
+ * meanwhile.
  *
- * Keep calling neap_step() until the `closed` callback has run. Its reason is "left" only if no
- * message may be lost. Otherwise it names the destinations that have not confirmed, including those
- * that were excluded earlier. One that has itself left does not count.
+ * Keep calling neap_step() until the `closed` callback has run. Its reason is "left", unless one of
+ * these steps has made no progress for 25 s by default, or a destination that lacks a message was
+ * excluded meanwhile. One that has itself left, or was excluded earlier, does not count.
  * @param member The member that leaves.
  * @return 0, also if the member is already leaving or closed. */
 NEAP_API int neap_leave(struct neap_member *member);

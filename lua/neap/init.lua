@@ -103,8 +103,9 @@ end
 --- Returns when the function has returned, all channels are closed and no luv handle is active, or
 --- after neap.stop(). An error in the function ends the run and is raised again. Unhandled errors
 --- of callbacks and other coroutines are logged at once, and the first is raised at the end. In
---- every case, the shutdown hooks are called and open channels leave. If such a leave fails, that
---- is raised too. Calls cannot be nested.
+--- every case, the shutdown hooks are called, and then open channels leave as with channel:leave.
+--- All of them finish their handlers before any refuses sends. If such a leave fails, that is
+--- raised too. Calls cannot be nested.
 --- A forked child may exit without affecting its parent's members, but cannot use them.
 ---@api neap.run
 ---@param f (fun(): ...) The main function. Returning `nil, code, detail` counts as an error.

@@ -34,6 +34,6 @@ describe("the embedding guide #real #once", function()
   it("gives ctypes the size of struct neap_callbacks", function()
     local fields = build.read("csrc/neap.h"):match "\nstruct neap_callbacks {(.-)\n};"
     local count = select(2, fields:gsub("\n  %a+ %(%*", "")) + fields:match "reserved%[(%d+)%]"
-    assert.equal(count, 4 + build.read(PATH):match '"rest", P %* (%d+)')
+    assert.equal(count, 5 + build.read(PATH):match '"rest", P %* (%d+)')
   end)
 end)

@@ -192,9 +192,10 @@ function Replica:election(name, options)
   return self.log.machines.lock:elect(name, options)
 end
 
---- Releases this member's locks, and leaves the group. So does channel:leave, and the end of
---- neap.run. A voter remains a voter, and can return with its data directory. Without a majority,
---- the leave fails only if a caller waits for a write; the locks then expire.
+--- Applies the commands that have arrived, releases this member's locks, and leaves the group. So
+--- does channel:leave, and the end of neap.run. A voter remains a voter, and can return with its
+--- data directory. Without a majority, the leave fails only if a caller waits for a write; the
+--- locks then expire.
 ---@api replica:leave
 ---@return any ... the results of channel:leave
 function Replica:leave() return self.channel:leave() end
