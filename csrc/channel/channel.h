@@ -140,7 +140,7 @@ struct neap_leave_state {
   uint64_t deadline;     /* UINT64_MAX if there is none. */
   bool follows_progress; /* Instead, each wait ends after stall_limit without progress. */
   bool is_cut;           /* What arrives now is late. */
-  bool is_abandoned;     /* No callback will run any more, so none is awaited. */
+  bool is_abandoned;     /* No callback is awaited; what they leave undone is reported. */
   /* The application's work at the last poll, and when that last changed. */
   struct neap_backlog backlog;
   uint64_t state_written, progress_at;

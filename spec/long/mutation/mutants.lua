@@ -120,6 +120,14 @@ return {
       doc = "A leave does not wait for a member that joins during the confirmation.",
       from = "!leave->has_reconfirmed && has_joiner(channel->stack, view)",
       to = "has_joiner(channel->stack, view) && false" },
+  },
+  ["csrc/channel/drain.c"] = {
+    { name = "leave-ignores-backlog", specs = { "lua/channel/leave_drain_spec" },
+      doc = "A leave does not wait for the messages that have arrived.",
+      from = "backlog.undelivered += count_early(channel->inboxes[slot]);",
+      to = "backlog.undelivered += 0;" },
+  },
+  ["csrc/channel/losses.c"] = {
     { name = "leave-forgets-exclusions", specs = { "lua/channel/leave_spec" },
       doc = "A leave succeeds although a member was excluded without confirming.",
       from = "if (event->kind == NEAP_EVENT_UNCONFIRMED)",

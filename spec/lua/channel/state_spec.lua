@@ -41,7 +41,7 @@ describe("get_state", function()
       g.bob:on("message", function(msg) calls[#calls + 1] = msg.body end)
       state_group.get(g, "bob", { from = "ann" })
       g:run "50ms".cho:send "message"
-      g:run "50ms".sim:spawn(function() g.ann:leave() end)
+      g:run "50ms".sim:spawn(function() g.ann:leave { timeout = "1ms" } end)
       g:run "10s"
       assert.same({ "begin", "abort", "message" }, calls)
     end)
