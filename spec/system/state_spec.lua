@@ -65,3 +65,46 @@ for _, mode in ipairs { "applied", "barrier" } do
     end)
   end)
 end
+
+it("hands the state on through restarted processes that never call get_state #real #slow",
+  function()
+  local build = require "support.build"
+  local program = build.write("successor.lua", [[
+    local neap = require "neap"
+    neap.run(function()
+      local balance, has_provided = arg[1] == "ann" and "100" or nil, false
+      local channel = assert(neap.join("succession", { stack = "state", name = arg[1],
+        with = { udp = { group = "239.7.7.11:7713" } }, on = {
+          state_request = function()
+            has_provided = true
+            return balance
+          end,
+          state = function(text) balance = text end,
+        } }))
+      local function await(condition)
+        for _ = 1, 2000 do
+          if condition() then return end
+          neap.sleep "10ms"
+        end
+      end
+      await(function() return balance end)
+      print(arg[1], balance)
+      io.stdout:flush()
+      await(function() return arg[1] == "cho" or has_provided end)
+      await(function() return not channel.state_transfer.providing end)
+      channel:leave()
+    end)
+  ]])
+  local function start(name)
+    local pipe = assert(io.popen(("timeout 60 %s run %s %s"):format(build.neap, program, name)))
+    return pipe, pipe:read "*l"
+  end
+  local previous
+  for _, name in ipairs { "ann", "bob", "cho" } do
+    local pipe, line = start(name)
+    if previous then previous:close() end
+    previous = pipe
+    assert.equal(name .. "\t100", line)
+  end
+  previous:close()
+end)

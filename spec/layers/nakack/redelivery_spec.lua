@@ -200,6 +200,25 @@ describe("nakack redelivery", function()
     end
   end)
 
+  it("gives a joiner the large multicasts that its state lacks before new ones #slow", function()
+    counters.each_seed(20, function(seed)
+      local c = counters.new { seed = seed, names = ALL, filler = 1, write_delay = "100ms",
+        with = { frag = { frag_size = "1kB" } } }
+      local lag = c.sim:drop { from = "bob", to = "cho", layer = "nakack" }
+      c:start_sender("bob", 150, "10ms", function() return ("x"):rep(4000) end)
+      c.sim:run "200ms"
+      c:join "dee"
+      assert(c.sim:run_until(function() return c.members.dee:view() end, "5s"))
+      c.sim:set { loss = 0.2 }
+      local result = c:get("dee", { from = "cho" })
+      c.sim:run "2s"
+      c.sim:clear(lag)
+      c:quiesce()
+      assert(result.ok, result.detail)
+      c:check { "ann", "bob", "cho", "dee" }
+    end)
+  end)
+
   it("counts a redelivered message in digests only after it is applied again", function()
     counters.each_seed(20, function(seed)
       local c = counters.new { seed = seed, names = { "ann", "bob", "cho", "dee" },

@@ -125,6 +125,19 @@ describe("a Neap requester with a JGroups provider", function()
     assert.same({ "state m1 m2", "m3?", "m4?", "m5" }, g.log)
   end))
 
+  it("delivers an OOB multicast beyond a gap again", function()
+    local g = mixed_group()
+    fetch(g)
+    local gap = g.sim:drop { from = "bob", to = "ann", body = "m1" }
+    g.bob:send "m1"
+    g.bob:send("m2", { oob = true })
+    assert.same({ "m2" }, g:run("100ms").log)
+    respond(g, "", 2)
+    g.sim:clear(gap)
+    g:run "2s"
+    assert.same({ "state ", "m2?", "m1?" }, g.log)
+  end)
+
   it("delivers a multicast if the digest lies between its fragments", function()
     local g = mixed_group { frag = { frag_size = "1000B" } }
     fetch(g)
