@@ -11,7 +11,7 @@ local seeds = require "support.seeds"
 
 local PADDING = (" "):rep(4000)
 local SLACK = 0.5 -- In seconds, as are the limits.
-local DRAIN_TIMEOUT = 5
+local DRAIN_TIMEOUT = 5 -- For get_state; the default would only take longer to simulate.
 local STALL = 1 -- After which a callback's send is queued.
 
 -- ---- Operations ---------------------------------------------------------------------------------
