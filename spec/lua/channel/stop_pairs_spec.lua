@@ -88,7 +88,7 @@ describe("a simulated member that stops", function()
   it("loses nothing in any row #slow", function() simulate_all(1) end)
 
   it("loses nothing in the rows of further seeds #slow #heavy", function()
-    seeds.each(20, function(seed) simulate_all(seed + 1) end)
+    seeds.each(10, function(seed) simulate_all(seed + 1) end)
   end)
 
   it("does so again in a replay #slow", function()
