@@ -318,8 +318,8 @@ static void fail_requests(struct neap_member *member, int code)
     neap_api_finish_request(member, member->requests[0], (struct neap_done_info){.code = code});
 }
 
-/* Writes why a member's leave has failed into `reason`, if it has. Keeps that for neap_free(), if no
- * callback is going to report it. */
+/* Writes why a member's leave has failed into `reason`, if it has. Keeps that for neap_free(),
+ * if no callback is going to report it. */
 static void explain_failed_leave(struct neap_member *member, char reason[NEAP_ERROR_MAX])
 {
   struct neap *neap = member->neap;

@@ -149,6 +149,7 @@ struct neap_leave_state {
   bool awaits_rsvp;     /* A confirmation of flush_sent.c is in progress. */
   bool has_reconfirmed; /* It has been repeated for a joiner. */
   bool has_logged_wait;
+  uint64_t held; /* The last answer to get_awaited. */
   /* Without views: by peer slot, the last unicast seqno to confirm, or 0 if unknown yet. Owned. */
   uint64_t *link_ends;
   uint32_t link_ends_capacity;

@@ -1,9 +1,9 @@
 /* What a leave waits for in the application; leave.c has the phases.
  *
  * Before the confirmation, that is the "early" work: a state transfer in progress, and the
- * messages, requests and views that had arrived by its end, or else by the start of the leave. Delivery
- * continues meanwhile, because an early handler may wait for a later message. Each inbox therefore
- * counts its late arrivals, and its early messages are those beyond that number.
+ * messages, requests and views that had arrived by its end, or else by the start of the leave.
+ * Delivery continues meanwhile, because an early handler may wait for a later message. Each
+ * inbox therefore counts its late arrivals, and its early messages are those beyond that number.
  *
  * Once the member is out of the view, nothing arrives any more, and all that remains is awaited.
  *
@@ -88,6 +88,20 @@ static void give_up(struct neap_channel *channel, const char *host_work)
   for (uint32_t slot = 0; slot < channel->inboxes_capacity; slot++)
     describe_messages(&text, channel->inboxes[slot], count_early(channel->inboxes[slot]));
   if (!text.len) neap_text_add(&text, "a handler has not returned");
+}
+
+void neap_drain_give_up_on_held(
+  struct neap_channel *channel, uint64_t count, const struct neap_member_list *awaited)
+{
+  struct neap_losses *losses = &channel->losses;
+  struct neap_text text = neap_text_of(losses->unfinished, sizeof losses->unfinished);
+  char name[NEAP_ADDR_TEXT];
+  /* Without a flush, they wait for the sequencer, which is the first member. */
+  const struct neap_peer *peer =
+    awaited && awaited->count ? awaited->entries[0].peer : channel->stack->view->members[0];
+  losses->unfinished_code = NEAP_TIMEOUT;
+  neap_text_add(&text, "%llu received messages were not handled; their delivery waits for %s",
+    (unsigned long long)count, neap_peer_text(peer, name));
 }
 
 bool neap_channel_must_handle(const struct neap_channel *channel, const struct neap_msg *m)

@@ -7,7 +7,8 @@
  * CONFIRMING  Waits until each member has this member's messages, or is out of the view. The rsvp
  *             layer establishes that in one round trip (flush_sent.c). A timer also asks the
  *             reliable layers what is still unacked. That serves stacks without rsvp or views and
- *             JGroups members, and avoids waiting for a silent member that lacks nothing.
+ *             JGroups members, and avoids waiting for a silent member that lacks nothing. The
+ *             member then stops acking on arrival, and waits for the messages that layers hold.
  * FINISHING   Waits until the application has handled what has arrived since. The stack is paused,
  *             so that it confirms nothing further.
  *
@@ -128,7 +129,42 @@ static void disconnect(struct neap_channel *channel)
   neap_stack_event_down(channel->stack, &NEAP_EVENT(disconnect));
   if (has_group(channel)) return;
   transmit_accepted(channel); /* No layer answers, but the transport tells the peers. */
-  if (channel->stack) on_disconnect_timer(NULL, &channel->leave.timer);
+  if (channel->stack) neap_channel_handle_event(channel, &NEAP_EVENT(disconnected));
+}
+
+/* Disconnects once the layers have passed up the messages that they may have acked. Out of the
+ * view, the member would get neither their order nor the end of a flush. */
+static void on_held_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct neap_channel *channel = NEAP_CONTAINER_OF(timer, struct neap_channel, leave.timer);
+  struct neap_leave_state *leave = &channel->leave;
+  struct neap_event query = NEAP_EVENT(get_awaited);
+  neap_stack_ask_down(channel->stack, &query);
+  uint64_t now = channel->world->now, held = query.get_awaited.held;
+  uint64_t progress_at = neap_max(leave->phase_started_at, query.get_awaited.progress_at);
+  if (held < leave->held || channel->stack->paused) leave->phase_started_at = progress_at = now;
+  leave->held = held;
+  uint64_t limit = leave->follows_progress ? progress_at + leave->stall_limit : leave->deadline;
+  bool has_given_up = channel->losses.code == NEAP_TIMEOUT || channel->losses.unfinished_code;
+  if (held && now < limit && !has_given_up) {
+    start_timer(channel, on_held_timer, neap_min(now + neap_leave_poll_interval(channel), limit));
+  } else {
+    if (held && !has_given_up) neap_drain_give_up_on_held(channel, held, query.get_awaited.members);
+    disconnect(channel);
+  }
+  neap_event_release(&query);
+}
+
+static void finish_confirming(struct neap_channel *channel)
+{
+  channel->state = NEAP_CHANNEL_LEAVING;
+  channel->stack->is_departing = true;
+  channel->leave.phase_started_at = channel->world->now;
+  /* A query must not run inside a layer's handler, from which rsvp's result comes. */
+  if (channel->stack_is_ordered && channel->has_membership)
+    start_timer(channel, on_held_timer, channel->world->now);
+  else
+    disconnect(channel);
 }
 
 /* ---- Confirming ---- */
@@ -148,9 +184,10 @@ static uint64_t progress_of(const struct neap_channel *channel, const struct nea
   return neap_max(due, channel->leave.phase_started_at + 1);
 }
 
-/* Without views, tests whether `peer` has yet to confirm something. The application's messages may
- * travel inside those of a layer, so all unicasts count that were sent by the time it had none left.
- * A link that had stalled for the whole limit before the leave stands for an excluded member. */
+/* Without views, tests whether `peer` has yet to confirm something. The application's messages
+ * may travel inside those of a layer, so all unicasts count that were sent by the time it had
+ * none left. A link that had stalled for the whole limit before the leave stands for an excluded
+ * member. */
 static bool is_link_busy(struct neap_channel *channel, struct neap_peer *peer)
 {
   struct neap_leave_state *leave = &channel->leave;
@@ -208,7 +245,7 @@ static void give_up(struct neap_channel *channel, const struct neap_member_list 
   neap_losses_add_unconfirmed(channel, awaited, NEAP_TIMEOUT);
   for (struct neap_peer *peer; !has_group(channel) && (peer = next_lacking(channel, &at));)
     neap_losses_add(channel, peer, NEAP_TIMEOUT);
-  disconnect(channel);
+  finish_confirming(channel);
 }
 
 static neap_timer_fn on_check_timer;
@@ -222,7 +259,7 @@ static void check_members(struct neap_channel *channel)
   for (const struct neap_peer *peer; (peer = next_lacking(channel, &at));)
     progress = neap_max(progress, progress_of(channel, peer));
   if (!progress) {
-    disconnect(channel);
+    finish_confirming(channel);
     return;
   }
   uint64_t deadline = leave->confirm_deadline;
@@ -297,7 +334,7 @@ void neap_leave_on_confirmed(struct neap_channel *channel, int code,
     leave->has_reconfirmed = true;
     confirm_with_rsvp(channel);
   } else {
-    disconnect(channel);
+    finish_confirming(channel);
   }
 }
 
@@ -343,9 +380,10 @@ void neap_channel_begin_leave(struct neap_channel *channel, uint64_t timeout)
   }
 }
 
-static void on_drain_timer(struct neap_layer *layer, struct neap_timer *timer)
+static neap_timer_fn on_drain_timer;
+
+static void drain(struct neap_channel *channel)
 {
-  struct neap_channel *channel = NEAP_CONTAINER_OF(timer, struct neap_channel, leave.timer);
   uint64_t delay = neap_channel_poll_leave(channel, NULL, false);
   if (delay)
     start_timer(channel, on_drain_timer, channel->world->now + delay);
@@ -353,11 +391,16 @@ static void on_drain_timer(struct neap_layer *layer, struct neap_timer *timer)
     neap_channel_confirm_leave(channel, NEAP_TIMEOUT_NONE);
 }
 
+static void on_drain_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  drain(NEAP_CONTAINER_OF(timer, struct neap_channel, leave.timer));
+}
+
 void neap_channel_leave(struct neap_channel *channel, uint64_t timeout)
 {
   if (channel->leave_requested) return;
   neap_channel_begin_leave(channel, timeout);
-  if (channel->leave.phase == NEAP_LEAVE_DRAINING) on_drain_timer(NULL, &channel->leave.timer);
+  if (channel->leave.phase == NEAP_LEAVE_DRAINING) drain(channel);
 }
 
 void neap_channel_abort(struct neap_channel *channel, bool may_run_stack)

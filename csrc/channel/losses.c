@@ -1,8 +1,9 @@
-/* The members that may lack a message which `send` has accepted, as the result of a leave or a close.
+/* The members that may lack a message which `send` has accepted, as the result of a leave or a
+ * close.
  *
- * They are those that are excluded during the leave without having confirmed it, and those that had
- * not confirmed it when the stack closed or the wait ended. An earlier exclusion is not among them,
- * because its view has reported it. */
+ * They are those that are excluded during the leave without having confirmed it, and those that
+ * had not confirmed it when the stack closed or the wait ended. An earlier exclusion is not
+ * among them, because its view has reported it. */
 
 #include "base/array.h"
 #include "channel/delivery.h"

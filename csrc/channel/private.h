@@ -231,6 +231,11 @@ uint64_t neap_leave_poll_interval(const struct neap_channel *channel);
 /* Returns the work in the application for which the current phase of the leave waits. */
 struct neap_backlog neap_drain_backlog(struct neap_channel *channel);
 
+/* Fails the leave, because layers hold `count` messages. A flush waits for `awaited`, if not
+ * NULL. */
+void neap_drain_give_up_on_held(
+  struct neap_channel *channel, uint64_t count, const struct neap_member_list *awaited);
+
 /* Records what a leave has not handled. Call it before the inboxes are freed. */
 void neap_drain_on_stack_closed(struct neap_channel *channel);
 

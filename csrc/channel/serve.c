@@ -274,8 +274,8 @@ void neap_serve_refuse(
   send_error(channel, request, code, neap_text_slice(reason));
 }
 
-/* A multicast request is an update like any other multicast, and one that expects no reply could not
- * report a refusal. This member's own handlers may need its services to finish. */
+/* A multicast request is an update like any other multicast, and one that expects no reply could
+ * not report a refusal. This member's own handlers may need its services to finish. */
 bool neap_serve_refuse_if_leaving(struct neap_channel *channel, const struct neap_msg *m)
 {
   if (!channel->leave_requested || !m->to) return false;

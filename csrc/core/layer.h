@@ -307,6 +307,13 @@ static inline uint64_t neap_rx_space(const struct neap_layer *layer)
   return layer->stack->rx_space;
 }
 
+/* Returns true once the member is about to leave the view. A message that arrives from then on may
+ * never be passed up, so its arrival must not confirm it. */
+static inline bool neap_is_departing(const struct neap_layer *layer)
+{
+  return layer->stack->is_departing;
+}
+
 /* A sender whose window may grow (neap_window_may_grow) normally takes no more than this of that
  * space, however much it has queued. Five such senders fit into the default of 16 MB. */
 enum { NEAP_RX_PER_SENDER = 3000000 };

@@ -286,6 +286,7 @@ struct neap_stack {
   /* Set by neap_stack_pause(). A paused stack processes no messages or events and fires no
    * timers. */
   bool paused;
+  bool is_departing;         /* See neap_is_departing(). */
   struct neap_timer *parked; /* Timers that expired during the pause, newest first. */
   bool in_turn;              /* neap_stack_turn() is executing. */
   bool has_sweep_call;       /* A layer may have a call waiting; see neap_layer_after_sweep(). */

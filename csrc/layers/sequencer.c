@@ -51,6 +51,7 @@ struct run {
 /* The multicasts of one member of the view. Those of the sequencer include its ORDER messages. */
 struct sender {
   struct neap_batch queue; /* Owned; arrived, but not delivered. */
+  uint64_t late;           /* The messages of any kind that have arrived while `is_cut`. */
   uint64_t arrived;
   uint64_t announced; /* At the sequencer: how many of them its ORDER messages cover. */
 };
@@ -67,6 +68,7 @@ struct sequencer {
   struct run run;         /* The rest of the run that was read last. */
 
   bool is_blocked;               /* A flush is running. */
+  bool is_cut;                   /* This member departs, and has acked nothing that arrives now. */
   struct run new_runs[MAX_RUNS]; /* At the sequencer: the content of its next ORDER message. */
   unsigned new_run_count;
 };
@@ -271,6 +273,7 @@ static void sequencer_up(struct neap_layer *layer, struct neap_batch *batch)
   }
   int rank = neap_rank(q->view, batch->first->from);
   if (rank >= 0) {
+    if (q->is_cut) q->senders[rank].late += batch->count;
     uint32_t count = move_plain(q, batch, batch->count, &q->senders[rank].queue);
     q->senders[rank].arrived += count;
     q->waiting += count;
@@ -313,7 +316,18 @@ static void sequencer_down(struct neap_layer *layer, struct neap_batch *batch)
 
 static void sequencer_end_turn(struct neap_layer *layer)
 {
-  send_order((struct sequencer *)layer);
+  struct sequencer *q = (struct sequencer *)layer;
+  send_order(q);
+  q->is_cut = neap_is_departing(layer);
+}
+
+/* Counts the messages that a departing member still has to pass up. */
+static uint64_t count_held(const struct sequencer *q)
+{
+  uint64_t held = 0;
+  for (uint32_t i = 0; q->view && i < q->view->count; i++)
+    held += q->senders[i].queue.count - neap_min(q->senders[i].late, q->senders[i].queue.count);
+  return held;
 }
 
 /* Returns when the data last arrived for which this member's own multicasts wait, or 0. Their ORDER
@@ -329,8 +343,10 @@ static enum neap_verdict sequencer_event(
   struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct sequencer *q = (struct sequencer *)layer;
-  if (event->kind == NEAP_EVENT_GET_AWAITED && !up)
+  if (event->kind == NEAP_EVENT_GET_AWAITED && !up) {
     event->get_awaited.progress_at = neap_max(event->get_awaited.progress_at, order_progress_at(q));
+    event->get_awaited.held += count_held(q);
+  }
   if (!up) return NEAP_PASS;
   if (event->kind == NEAP_EVENT_BLOCK) {
     /* This is the last chance to multicast in the view that the runs refer to. */
@@ -340,6 +356,7 @@ static enum neap_verdict sequencer_event(
     end_view(q);
   } else if (event->kind == NEAP_EVENT_VIEW) {
     end_view(q);
+    q->is_cut = false; /* The flush now passes up what it has stored for this view. */
     q->view = neap_view_ref(layer->view);
     q->senders = neap_calloc(q->view->count, sizeof *q->senders);
   } else if (event->kind == NEAP_EVENT_UNBLOCK) {

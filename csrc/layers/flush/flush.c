@@ -566,6 +566,9 @@ static enum neap_verdict flush_event(struct neap_layer *layer, struct neap_event
     event->get_awaited.members = flush_awaited_members(f);
     event->get_awaited.progress_at =
       neap_max(event->get_awaited.progress_at, neap_max(flush_transfer_time(f), f->progress_at));
+    event->get_awaited.held += f->early.count + f->deferred.messages;
+    for (uint32_t i = 0; f->installed && i < f->installed->count; i++)
+      event->get_awaited.held += f->streams[i].held.count;
     return NEAP_ANSWER;
   case NEAP_EVENT_ANNOTATE:
     flush_annotate(f, event->annotate.topic, event->annotate.msg);

@@ -11,7 +11,7 @@
  *     delivery          the application has consumed it     PROCESSING
  *
  * If no `stored` event preceded it, a regular message with ack_on = reception or completion is
- * acked when it is passed up.
+ * acked when it is passed up. A member that is about to leave the view ignores those events.
  *
  * If a layer above has split the message, its pieces are requests with the same id and increasing
  * numbers. They share a record, and the highest number is acked when all have been consumed.
@@ -160,6 +160,7 @@ static void send_ack(struct rsvp *r, struct neap_peer *peer, const struct reques
 
 void neap_rsvp_on_stored(struct rsvp *r, const struct neap_stored_event *event)
 {
+  if (neap_is_departing(&r->layer)) return;
   struct neap_msg *m = event->msg;
   struct request_info info;
   struct peer *p = m ? neap_peer_state_find(&r->layer, m->from) : NULL;

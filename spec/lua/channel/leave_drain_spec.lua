@@ -190,3 +190,45 @@ describe("a leave without views", function()
     assert.same({ true, true }, { g.left.bob.ok, g.left.ann.ok })
   end)
 end)
+
+describe("a leave handles a multicast whose arrival it has acked", function()
+  -- Returns whether bob has acked the multicast that cho sends `offset` us after bob's leave began.
+  local function race(g, offset)
+    local acked
+    g.sim:spawn(function()
+      neap.sleep(5000 + offset .. "us")
+      local ok, result = g.cho:send("job", { rsvp = "completion" })
+      acked = ok and table.concat(result.acked, " "):find "bob" ~= nil
+    end)
+    g:run "5ms":leave "bob":run "300ms"
+    return acked
+  end
+
+  it("while its order is late #slow", function()
+    local acks = 0
+    for offset = -3000, 6000, 500 do
+      local g = group.new { stack = "total" }
+      local rule = g.sim:drop { from = "ann", to = "bob", layer = "sequencer" }
+      local acked = race(g, offset)
+      g.sim:clear(rule)
+      assert.is_true(g:run "5s".left.bob.ok)
+      if acked then assert.equal("job", g:received "bob") end
+      acks = acks + (acked and 1 or 0)
+      g:close()
+    end
+    assert.is_true(acks > 5)
+  end)
+
+  for _, stack in ipairs { "vsync", "total" } do
+    it("during a flush on " .. stack, function()
+      local g = group.new { stack = stack }
+      local late = g.sim:drop { from = "ann", to = "cho", layer = "gms", type = "view" }
+      g.sim:spawn(function() g.ann:flush_group() end)
+      g:run "20ms"
+      assert.is_true(race(g, -4000))
+      g.sim:clear(late)
+      assert.same({ true, "job" }, { g:run "15s".left.bob.ok, g:received "bob" })
+      g:close()
+    end)
+  end
+end)
