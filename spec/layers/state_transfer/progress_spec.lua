@@ -40,10 +40,11 @@ for _, mode in ipairs { "applied", "barrier" } do
       local c = counters.new { names = { "ann", "bob", "cho" }, delivery_delay = { ann = "10ms" },
         with = { state_transfer = { mode = mode, hold_timeout = "1s" },
           udp = { max_packet = "1400B" } } }
-      c:start_sender("bob", 1500, "100us")
-      c.sim:run "300ms"
-      c.sim:set { from = "bob", to = "cho", capacity = "30KB", queue = "10KB" }
+      c.sim:set { from = "ann", to = "cho", latency = "200ms" } -- The multicasts overtake DIGEST.
       local result = c:get("cho", { from = "ann" })
+      c:start_sender("bob", 1500, "100us")
+      c.sim:run "180ms"
+      c.sim:set { from = "bob", to = "cho", capacity = "30KB", queue = "10KB" }
       c.sim:run "1500ms"
       assert.is_nil(result.at)
       c:quiesce "30s"
