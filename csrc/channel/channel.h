@@ -73,6 +73,7 @@ struct neap_inbox {
   uint64_t highest_missed;   /* Highest seqno that a fetched state may lack despite its digest. */
   uint64_t late;             /* Messages that have arrived during a leave; see drain.c. */
   uint64_t dropped_unhandled; /* Confirmed messages that neap_free() has had to take. */
+  bool has_fetched; /* This member has provided it a state, whose last chunks a leave confirms. */
   bool is_interrupted; /* The time slice expired while the application was taking messages. */
   bool is_awaited;     /* A pause waits until the multicasts that were taken are finished. */
   bool is_all_held;    /* It holds back every message in the list. */
@@ -108,7 +109,8 @@ struct neap_names {
 struct neap_state_provide {
   uint32_t request_id;
   bool is_active;
-  bool at_view;                      /* From the state_request event. */
+  bool has_ended; /* A transfer has ended since the last poll of a leave; see drain.c. */
+  bool at_view;   /* From the state_request event. */
   uint64_t written, consumed, limit; /* In bytes, from the start of the state. */
   uint64_t window;                   /* 0 until the first state_credit event. */
   uint64_t total_bytes;              /* From the last write. */
@@ -150,7 +152,7 @@ struct neap_leave_state {
   bool has_reconfirmed; /* It has been repeated for a joiner. */
   bool has_logged_wait;
   uint64_t held; /* The last answer to get_awaited. */
-  /* Without views: by peer slot, the last unicast seqno to confirm, or 0 if unknown yet. Owned. */
+  /* By peer slot, the last unicast seqno to confirm, or 0 if unknown yet. Owned. */
   uint64_t *link_ends;
   uint32_t link_ends_capacity;
   struct neap_timer timer;

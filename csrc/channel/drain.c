@@ -12,6 +12,7 @@
 #include "base/minmax.h"
 #include "channel/delivery.h"
 #include "channel/private.h"
+#include "core/guarantee.h"
 
 /* The interval between two polls is a quarter of the time spent so far, within these bounds. */
 #define MIN_POLL_INTERVAL NEAP_MS(1)
@@ -106,7 +107,10 @@ void neap_drain_give_up_on_held(
 
 bool neap_channel_must_handle(const struct neap_channel *channel, const struct neap_msg *m)
 {
-  if (m->from->self || !neap_msg_is_reliable(m)) return false;
+  /* A message that a layer has unwrapped lacks the mark of the link that has confirmed it. */
+  bool is_reliable = neap_msg_is_reliable(m) || (!(m->flags & NEAP_NO_RELIABILITY) &&
+                                                  neap_stack_provides(m->stack, "ucast_reliable"));
+  if (m->from->self || !is_reliable) return false;
   return neap_msg_is_call(m) || channel->handler_wait.state != NEAP_HANDLER_NEVER;
 }
 
@@ -142,7 +146,9 @@ uint64_t neap_channel_poll_leave(
   bool is_draining = leave->phase == NEAP_LEAVE_DRAINING;
   if (!channel->stack || !(is_draining || leave->phase == NEAP_LEAVE_FINISHING)) return 0;
   bool awaits_transfer = is_draining && !leave->is_cut && !leave->is_abandoned;
-  awaits_transfer = awaits_transfer && is_transferring(channel);
+  /* The multicasts that a provider has deferred reach the inboxes in the stack's next turns. */
+  awaits_transfer = awaits_transfer && (is_transferring(channel) || channel->provide.has_ended);
+  channel->provide.has_ended = false;
   leave->is_cut = !awaits_transfer;
 
   struct neap_backlog backlog = awaits_transfer ? leave->backlog : neap_drain_backlog(channel);

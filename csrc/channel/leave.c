@@ -160,7 +160,7 @@ static void finish_confirming(struct neap_channel *channel)
   channel->state = NEAP_CHANNEL_LEAVING;
   channel->stack->is_departing = true;
   channel->leave.phase_started_at = channel->world->now;
-  /* A query must not run inside a layer's handler, from which rsvp's result comes. */
+  /* The layers first finish their turn, in which rsvp may have acked further messages. */
   if (channel->stack_is_ordered && channel->has_membership)
     start_timer(channel, on_held_timer, channel->world->now);
   else
@@ -184,7 +184,7 @@ static uint64_t progress_of(const struct neap_channel *channel, const struct nea
   return neap_max(due, channel->leave.phase_started_at + 1);
 }
 
-/* Without views, tests whether `peer` has yet to confirm something. The application's messages
+/* Tests whether `peer` has yet to confirm a unicast of any layer. The application's messages
  * may travel inside those of a layer, so all unicasts count that were sent by the time it had
  * none left. A link that had stalled for the whole limit before the leave stands for an excluded
  * member. */
@@ -201,10 +201,17 @@ static bool is_link_busy(struct neap_channel *channel, struct neap_peer *peer)
   uint64_t end = status->highest_sent + status->queued;
   neap_event_release(&query);
   if (stalled_for >= channel->world->now - leave->started_at + leave->stall_limit) return false;
-  if (neap_has_unconfirmed(NULL, peer, NEAP_COUNT_CALLS)) return true;
+  if (neap_has_unconfirmed(NULL, peer, 0)) return true;
   NEAP_ARRAY_RESERVE(leave->link_ends, leave->link_ends_capacity, peer->slot + 1);
   if (!leave->link_ends[peer->slot]) leave->link_ends[peer->slot] = end;
   return acked < neap_min(leave->link_ends[peer->slot], end);
+}
+
+static bool lacks_state(struct neap_channel *channel, struct neap_peer *peer)
+{
+  const struct neap_inbox *inbox =
+    peer->slot < channel->inboxes_capacity ? channel->inboxes[peer->slot] : NULL;
+  return inbox && inbox->has_fetched && !peer->self && is_link_busy(channel, peer);
 }
 
 /* Iterates over the members that lack messages. Set *at to 0 before the first call. */
@@ -216,7 +223,7 @@ static struct neap_peer *next_lacking(struct neap_channel *channel, uint32_t *at
   unsigned options = channel->leave.awaits_rsvp ? NEAP_COUNT_CALLS | NEAP_COUNT_UNKNOWN : 0;
   while (has_group(channel) && *at < stack->view->count) {
     struct neap_peer *peer = stack->view->members[(*at)++];
-    if (neap_losses_is_lacking(channel, peer, options)) return peer;
+    if (neap_losses_is_lacking(channel, peer, options) || lacks_state(channel, peer)) return peer;
   }
   for (const struct neap_peer *heard;
     !has_group(channel) && (heard = neap_peers_next_heard(stack, at));) {
@@ -243,8 +250,8 @@ static void give_up(struct neap_channel *channel, const struct neap_member_list 
 {
   uint32_t at = 0;
   neap_losses_add_unconfirmed(channel, awaited, NEAP_TIMEOUT);
-  for (struct neap_peer *peer; !has_group(channel) && (peer = next_lacking(channel, &at));)
-    neap_losses_add(channel, peer, NEAP_TIMEOUT);
+  for (struct neap_peer *peer; !awaited && (peer = next_lacking(channel, &at));)
+    if (!peer->self) neap_losses_add(channel, peer, NEAP_TIMEOUT);
   finish_confirming(channel);
 }
 
@@ -318,6 +325,15 @@ static bool has_joiner(const struct neap_stack *stack, const struct neap_view *e
   return false;
 }
 
+/* rsvp confirms only the streams of the application, and so not the chunks of a state. */
+static bool has_unfinished_requester(struct neap_channel *channel)
+{
+  const struct neap_view *view = channel->stack->view;
+  for (uint32_t i = 0; i < view->count; i++)
+    if (lacks_state(channel, view->members[i])) return true;
+  return false;
+}
+
 void neap_leave_on_confirmed(struct neap_channel *channel, int code,
   const struct neap_member_list *members, const struct neap_view *view)
 {
@@ -333,6 +349,8 @@ void neap_leave_on_confirmed(struct neap_channel *channel, int code,
     /* Once is enough: every state provider of a later joiner has all the multicasts. */
     leave->has_reconfirmed = true;
     confirm_with_rsvp(channel);
+  } else if (has_unfinished_requester(channel)) {
+    check_members(channel);
   } else {
     finish_confirming(channel);
   }

@@ -10,6 +10,7 @@
 #include "base/alloc.h"
 #include "base/minmax.h"
 #include "channel/call_hold.h"
+#include "channel/delivery.h"
 #include "channel/private.h"
 #include "core/layer.h"
 
@@ -41,6 +42,7 @@ static bool is_providing(const struct neap_channel *channel, uint32_t request_id
 /* Ends the transfer, and discards the writes that have not been sent. */
 static void clear_provide(struct neap_state_provide *provide)
 {
+  provide->has_ended = provide->is_active;
   provide->is_active = false;
   neap_timer_stop(&provide->timer);
   free(provide->collected);
@@ -169,6 +171,8 @@ bool neap_state_on_event(struct neap_channel *channel, const struct neap_event *
     return true;
   case NEAP_EVENT_STATE_REQUEST:
     on_request(channel, &event->state_request);
+    if (event->state_request.peer)
+      neap_delivery_inbox(channel, event->state_request.peer)->has_fetched = true;
     return true;
   case NEAP_EVENT_STATE_CREDIT:
     if (is_providing(channel, event->state_credit.request_id))

@@ -27,6 +27,7 @@ function flush.run(private, options)
   local limit = options.timeout and tonumber(quantity.ns(options.timeout))
   private.world:check_can_wait "flush_group"
   local refusal = private.dispatcher:wait_refusal "a flush"
+  refusal = refusal or private.state and private.state:flush_refusal()
   if refusal then return nil, "refused", refusal end
   -- A callback's send has reported success even if it is still queued, so the flush must follow it.
   if private.sender.outbox_bytes > 0 then

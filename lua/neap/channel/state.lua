@@ -294,6 +294,15 @@ function State:call_refusal(what)
     :format(what, self.loading)
 end
 
+--- Returns an explanation if the caller is a handler of a transfer, for which a flush may wait.
+---@return string? reason
+function State:flush_refusal()
+  local co, session = coroutine.running(), self.session
+  if self.loader ~= co and not (session and session.call.co == co) then return nil end
+  return "a handler of a state transfer cannot wait for a flush, which may wait for the transfer; "
+    .. "use neap.spawn"
+end
+
 -- The action for each step, by enum neap_fetch_action. Has the results of check_results.
 local actions = {}
 
@@ -412,16 +421,15 @@ function advance(self)
 end
 
 --- Goes on as if the state handler in a coroutine had returned, if there is one; see leave.excuse.
---- A transfer that needs more of it ends.
+--- A provider's transfer ends.
 ---@param co thread
 function State:excuse(co)
   local session, step = self.session, self.loader == co and self.step
   if session and session.call.co == co then
     session.stopped = true
     self:send_event("state_stop", session.request_id, "the state provider is leaving")
-  elseif step then -- The leave ends a fetch itself, but not a snapshot.
-    local must_fail = self.private.has_consensus and step.action ~= C.NEAP_FETCH_COMMIT
-    report_done(self, step, must_fail and "this member is leaving the group" or nil)
+  elseif step then
+    report_done(self, step)
     self.world:defer(function() advance(self) end)
   end
 end

@@ -287,7 +287,7 @@ end
 local function on_reply(self, id, text, from)
   local neighbor = self.neighbors[from]
   if not neighbor or neighbor.request_id ~= id then return end
-  neighbor.reply, neighbor.progress_at = text, self.world:now()
+  neighbor.reply = text
   neighbor.waiter.wake()
 end
 
@@ -408,7 +408,8 @@ function Sync:find_owed(has_map)
       local in_transit, idle = poll(self, neighbor)
       if in_transit or not neighbor.is_mute or has_map[neighbor.address] then
         table.insert(names, self.members[neighbor.address])
-        if idle < math.huge then progress_at = math.max(progress_at, neighbor.progress_at) end
+        local is_first = neighbor.attempts == 1 and idle < math.huge -- Repeating is no progress.
+        if is_first then progress_at = math.max(progress_at, neighbor.progress_at) end
       end
     end
   end

@@ -258,18 +258,11 @@ local function is_possible(stack, group, callback, name)
   return callback ~= "leader" and not (name == "put" and IS_RESERVED_BY_MAP[callback])
 end
 
--- The product fails in these cases, so they do not run yet.
-local function has_open_fault(stack, group, callback, name)
-  local is_transfer = keys.set { "begin", "chunk", "commit", "progress", "state", "state_request" }
-  return stack == "total" and group == "own" and name == "flush_group" and is_transfer[callback]
-end
-
 local function run_cases(stack, group, seed)
   local failures = {}
   for _, callback in ipairs(keys.sorted(CALLBACKS)) do
     for _, name in ipairs(keys.sorted(OPERATIONS)) do
-      if is_possible(stack, group, callback, name)
-        and not has_open_fault(stack, group, callback, name) then
+      if is_possible(stack, group, callback, name) then
         failures[#failures + 1] = run_case(stack, group, callback, name, seed)
       end
     end
@@ -297,6 +290,4 @@ describe("a callback that meets a full window", function()
       end)
     end
   end
-
-  pending "flush_group in a handler of a transfer waits for that transfer"
 end)

@@ -232,3 +232,38 @@ describe("a leave handles a multicast whose arrival it has acked", function()
     end)
   end
 end)
+
+describe("a provider that leaves", function()
+  for _, stack in ipairs { "state", "vsync" } do
+    it("repeats the lost end of its state on " .. stack, function()
+      local g, state = group.new { stack = stack }, nil
+      g.bob:on("state_request", function()
+        g.sim:drop { from = "bob", to = "cho", layer = "state_transfer", times = 4 }
+        g:leave "bob"
+        return "the state"
+      end)
+      g.cho:on("state", function(text) state = text end)
+      assert.is_true((g:call(function() return g.cho:get_state { from = "bob" } end)))
+      assert.same({ "the state", true }, { state, g:run "5s".left.bob.ok })
+      g:close()
+    end)
+  end
+end)
+
+describe("a batch handler that raises because a leave refuses its send", function()
+  it("skips no message", function()
+    local g, handled = group.new { stack = "lan" }, 0
+    g.bob:on("message", nil)
+    g.bob:on("batch", function(list)
+      for _ = 1, #list do
+        neap.sleep "10ms"
+        handled = handled + 1
+        neap.assert(g.bob:send("answer", { to = "cho" }))
+      end
+    end)
+    g:send("ann", 1, 10, { to = "bob" }):run "10ms":leave "bob":run "10ms"
+    g:send("ann", 11, 100, { to = "bob" }):run "5s"
+    assert.same({ true, 100 }, { g.left.bob.ok, handled })
+    g:close()
+  end)
+end)

@@ -9,27 +9,12 @@ local rows = require "support.stopping.rows"
 local run = require "support.stopping.run"
 local seeds = require "support.seeds"
 
--- The product fails in the rows that match one of these patterns, so they do not run yet.
-local OPEN_FAULTS = {
-  ["backlog on_state_request"] = "multicasts that a provider has deferred cannot be answered",
-  ["^leave raft snapshot on_state$"] = "a leave in the handler of a snapshot stops raft",
-  ["^exit raft snapshot on_state$"] = "os.exit in the handler of a snapshot stops raft",
-  ["neap_free links"] = "neap_free does not report the messages that a layer has unwrapped",
-}
-
-local function has_open_fault(text)
-  for pattern in pairs(OPEN_FAULTS) do
-    if text:find(pattern) then return true end
-  end
-  return false
-end
-
 -- Lists the rows of a seed that `accepts`, as text.
 local function select_rows(seed, accepts)
   local list = {}
   for _, values in ipairs(rows.generate(seed)) do
     local text = table.concat(values, " ")
-    if accepts(rows.parse(text)) and not has_open_fault(text) then table.insert(list, text) end
+    if accepts(rows.parse(text)) then table.insert(list, text) end
   end
   return list
 end
@@ -72,8 +57,6 @@ describe("the rows of ways to stop", function()
     end
     assert.same({}, keys.sorted(missing))
   end)
-
-  for _, pattern in ipairs(keys.sorted(OPEN_FAULTS)) do pending(OPEN_FAULTS[pattern]) end
 end)
 
 describe("a simulated member that stops", function()
@@ -88,7 +71,7 @@ describe("a simulated member that stops", function()
   it("loses nothing in any row #slow", function() simulate_all(1) end)
 
   it("loses nothing in the rows of further seeds #slow #heavy", function()
-    seeds.each(10, function(seed) simulate_all(seed + 1) end)
+    seeds.each(20, function(seed) simulate_all(seed + 1) end)
   end)
 
   it("does so again in a replay #slow", function()

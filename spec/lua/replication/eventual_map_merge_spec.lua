@@ -23,7 +23,10 @@ function Group:join(name)
   self.joining[name] = true
   self.sim:spawn(function()
     local options = { stack = self.stack, name = name, with = WITH, on = {
-      warning = function(warning) self.warning = warning.text:match "^map: .*" or self.warning end,
+      warning = function(warning)
+        local text = warning.text
+        self.warning = text:match "^map: .*" or text:match "^leave: the handover.*" or self.warning
+      end,
       view = function() if self.on_view then self.on_view(name) end end,
     } }
     self.maps[name] = neap.eventual_map("prices", options)
@@ -445,8 +448,9 @@ describe("neap.eventual_map after a merge over a slow link", function()
     g.sim:spawn(function()
       while ann:send("x", { to = "bob" }) do neap.sleep "100ms" end
     end)
-    leave("bob", "3min", { nil, "timeout", { missing = { "ann" } } })
-    assert.matches("leaving before the handover to ann", g.warning)
+    leave("bob", "3min", { nil, "timeout", { missing = { "ann" },
+      unfinished = "the handover to ann is incomplete" } })
+    assert.matches("leave: the handover to ann is incomplete", g.warning)
   end)
 
   for _, case in ipairs { { after = "0ms", outage = "3s" }, { after = "1s", outage = "5s" } } do
@@ -471,7 +475,7 @@ describe("neap.eventual_map after a merge over a slow link", function()
       g.sim:drop { from = "bob", to = "ann", layer = "unicast", type = "data" }
       g.sim:spawn(function() g.maps.bob:leave() end)
       g.sim:run "1min"
-      assert.matches("leaving before the handover to ann", g.warning)
+      assert.matches("leave: the handover to ann is incomplete", g.warning)
     end)
   end
 end)
