@@ -27,10 +27,6 @@
 
 #include <stdio.h>
 
-#define TIMEOUT_REASON "the state transfer timed out"
-#define LEAVE_REASON "this member is leaving the group"
-#define NOT_IN_VIEW_REASON "the state provider is not in the view"
-
 /* Bounds of the delay before the automatic fetch is repeated. Both are guesses. The delay grows
  * because each request can cause a flush. */
 #define MIN_RETRY_DELAY NEAP_MS(50)
@@ -52,8 +48,7 @@ static void wake_application(struct neap_channel *channel)
   neap_delivery_add_event(channel, &NEAP_EVENT(state_waiting));
 }
 
-static void start_timer(struct neap_channel *channel, uint64_t delay,
-  void (*fire)(struct neap_layer *, struct neap_timer *))
+static void start_timer(struct neap_channel *channel, uint64_t delay, neap_timer_fn *fire)
 {
   struct neap_world *world = channel->world;
   neap_timer_stop(&channel->fetch.timer);
@@ -142,11 +137,6 @@ void neap_fetch_stop(struct neap_channel *channel, const char *reason)
   stop_fetch(channel, NEAP_CLOSED, reason);
 }
 
-void neap_state_on_leave(struct neap_channel *channel)
-{
-  stop_fetch(channel, NEAP_CLOSED, LEAVE_REASON);
-}
-
 void neap_fetch_clear(struct neap_channel *channel)
 {
   int code = channel->rejoining ? NEAP_RESET : NEAP_CLOSED;
@@ -161,7 +151,7 @@ static void describe_timeout(struct neap_channel *channel, char reason[NEAP_EVEN
 {
   const struct neap_fetch *fetch = &channel->fetch;
   struct neap_text text = neap_text_of(reason, NEAP_EVENT_TEXT);
-  neap_text_add(&text, TIMEOUT_REASON);
+  neap_text_add(&text, "the state transfer timed out");
   if (fetch->running || !has_transfer(fetch)) return;
   if (*fetch->waiting_for) {
     neap_text_add(&text, ": %s", fetch->waiting_for);
@@ -281,11 +271,11 @@ int64_t neap_channel_get_state(
   if (code < 0) return code;
   NEAP_ASSERT(stack);
   if (channel->leave_requested) {
-    *reason = LEAVE_REASON;
+    *reason = NEAP_LEAVE_REASON;
     return NEAP_CLOSED;
   }
   if (provider && !neap_in_view(stack->view, provider)) {
-    *reason = NOT_IN_VIEW_REASON;
+    *reason = "the state provider is not in the view";
     return NEAP_NOT_A_MEMBER;
   }
   fetch->has_asked = true;

@@ -380,7 +380,7 @@ void neap_channel_begin_leave(struct neap_channel *channel, uint64_t timeout)
   struct neap_leave_state *leave = &channel->leave;
   if (channel->state == NEAP_CHANNEL_CLOSED || channel->leave_requested) return;
   channel->leave_requested = true;
-  neap_state_on_leave(channel);
+  neap_fetch_stop(channel, NEAP_LEAVE_REASON);
   leave->stall_limit = neap_channel_stall_limit(channel);
   leave->started_at = leave->progress_at = channel->world->now;
   leave->follows_progress = timeout == NEAP_TIMEOUT_DEFAULT;

@@ -213,6 +213,9 @@ void neap_losses_warn(struct neap_channel *channel, const char *operation);
 
 /* ---- leave.c ---- */
 
+/* The reason with which a leave ends a fetch, or refuses one. */
+#define NEAP_LEAVE_REASON "this member is leaving the group"
+
 /* Continues a leave after its confirmation, which began in `view`. `members` have not acked. */
 void neap_leave_on_confirmed(struct neap_channel *channel, int code,
   const struct neap_member_list *members, const struct neap_view *view);
@@ -264,9 +267,6 @@ void neap_fetch_clear(struct neap_channel *channel);
 
 /* Frees the chunk of a CHUNK step, if one is not done. */
 void neap_fetch_free_chunk(struct neap_channel *channel);
-
-/* Stops this member's own fetch as neap_fetch_stop does, because a leave has begun. */
-void neap_state_on_leave(struct neap_channel *channel);
 
 /* ---- state.c ---- */
 
