@@ -129,8 +129,8 @@ static void leave_if_views_pile_up(struct neap_channel *channel)
   snprintf(event.warning.text, sizeof event.warning.text,
     "leaving the group: %d views are waiting for a callback to return", MAX_QUEUED_VIEWS);
   neap_delivery_add_event(channel, &event);
-  channel->leave.is_abandoned =
-    true; /* Waiting for the callback would let further views pile up. */
+  /* Waiting for the callback would let further views pile up. */
+  channel->leave.is_abandoned = true;
   neap_channel_leave(channel, NEAP_TIMEOUT_DEFAULT);
 }
 

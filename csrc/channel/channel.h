@@ -146,8 +146,8 @@ struct neap_leave_state {
   /* The application's work at the last poll, and when that last changed. */
   struct neap_backlog backlog;
   uint64_t state_written, progress_at;
-  uint64_t
-    confirm_deadline;   /* An earlier one for the confirmations; UINT64_MAX if there is none. */
+  /* The deadline of the confirmations, which can be earlier; UINT64_MAX if there is none. */
+  uint64_t confirm_deadline;
   bool awaits_rsvp;     /* A confirmation of flush_sent.c is in progress. */
   bool has_reconfirmed; /* It has been repeated for a joiner. */
   bool has_logged_wait;

@@ -1,8 +1,8 @@
 /* Bounds the time for which messages wait for a message handler that the application has not set.
  *
  * They wait without limit as long as nothing waits for them. Once they have held up a sender or a
- * view for MAX_HOLD_UP, a member that has never had a handler discards them, and all later ones. A
- * member that has removed its handler has chosen to pause, so it only warns.
+ * view for MAX_HOLD_UP_SECONDS, a member that has never had a handler discards them, and all later
+ * ones. A member that has removed its handler has chosen to pause, so it only warns.
  *
  * A receiver is not told that a sender is blocked. But the members of a group have the same
  * windows, and a message of any size needs at most half of one. A sender therefore counts as held

@@ -3,7 +3,8 @@
  *
  * They are those that are excluded during the leave without having confirmed it, and those that
  * had not confirmed it when the stack closed or the wait ended. An earlier exclusion is not
- * among them, because its view has reported it. */
+ * among them once the application has got its view. An earlier connection reset is, unless
+ * flush_sent has reported it. */
 
 #include "base/array.h"
 #include "channel/delivery.h"

@@ -57,7 +57,7 @@ function state.pending(snapshot, channel)
   local fetch = snapshot:state_fetch(channel)
   local status = snapshot:inspect(channel, "state_transfer", "status")
   if not fetch and not status.provider then return nil end
-  local progress = fetch and (" (received so far: %s)"):format(quantity.size(fetch.bytes or 0))
+  local progress = fetch and (" (received so far: %s)"):format(quantity.size(fetch.bytes))
   fetch = fetch or {}
   local provider = status.provider or fetch.from
   local answer = Answer.problem("%s is waiting for state from %s%s", channel.name,
