@@ -73,7 +73,8 @@ struct neap_inbox {
   uint64_t highest_missed;   /* Highest seqno that a fetched state may lack despite its digest. */
   uint64_t late;             /* Messages that have arrived during a leave; see drain.c. */
   uint64_t dropped_unhandled; /* Confirmed messages that neap_free() has had to take. */
-  bool has_fetched; /* This member has provided it a state, whose last chunks a leave confirms. */
+  /* The member was sent a state or, without rsvp, a reply. A leave confirms those by its link. */
+  bool needs_link_check;
   bool is_interrupted; /* The time slice expired while the application was taking messages. */
   bool is_awaited;     /* A pause waits until the multicasts that were taken are finished. */
   bool is_all_held;    /* It holds back every message in the list. */
@@ -185,7 +186,9 @@ enum neap_handler_state {
 
 /* See handler_wait.c. */
 struct neap_handler_wait {
-  uint8_t state;   /* enum neap_handler_state */
+  uint8_t state;                    /* enum neap_handler_state */
+  struct neap_gate_position window; /* For multicasts, as of `journal_version`. */
+  uint64_t journal_version;
   uint32_t checks; /* Those in a row that have found something held up. */
   struct neap_timer timer;
 };

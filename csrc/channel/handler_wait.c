@@ -8,6 +8,7 @@
  * windows, and a message of any size needs at most half of one. A sender therefore counts as held
  * up if its waiting messages fill half of the window that this member has for the same stream. */
 
+#include "base/minmax.h"
 #include "channel/delivery.h"
 #include "channel/private.h"
 #include "core/layer.h"
@@ -18,12 +19,22 @@
 enum { MAX_HOLD_UP_SECONDS = 10 };
 #define CHECK_INTERVAL NEAP_S(1)
 
-static bool fills_window(
-  struct neap_stack *stack, struct neap_peer *to, struct neap_gate_position used)
+static bool fills_half(struct neap_gate_position used, struct neap_gate_position window)
 {
-  if (!used.messages) return false;
-  struct neap_gate_position space = neap_gate_space(stack, to);
-  return used.bytes >= space.bytes / 2 || used.messages >= space.messages / 2;
+  return used.messages && (used.bytes >= window.bytes / 2 || used.messages >= window.messages / 2);
+}
+
+/* Returns the most space that multicasts have had since the last change of a parameter. The present
+ * space is less if this member's own wait for another receiver. */
+static struct neap_gate_position multicast_window(struct neap_channel *channel)
+{
+  struct neap_handler_wait *wait = &channel->handler_wait;
+  struct neap_gate_position space = neap_gate_space(channel->stack, NULL);
+  if (wait->journal_version != channel->journal.version) wait->window = space;
+  wait->journal_version = channel->journal.version;
+  wait->window.bytes = neap_max(wait->window.bytes, space.bytes);
+  wait->window.messages = neap_max(wait->window.messages, space.messages);
+  return wait->window;
 }
 
 /* Tests whether a layer waits for the application to free `m`, as rsvp does to ack its delivery. */
@@ -46,8 +57,8 @@ static bool holds_up_sender(struct neap_channel *channel, const struct neap_inbo
     stream->bytes += m->len;
     stream->messages++;
   }
-  return fills_window(channel->stack, NULL, multicasts) ||
-         fills_window(channel->stack, inbox->peer, unicasts);
+  return fills_half(multicasts, multicast_window(channel)) ||
+         (unicasts.messages && fills_half(unicasts, neap_gate_space(channel->stack, inbox->peer)));
 }
 
 static bool needs_handler(const struct neap_inbox *inbox)
@@ -110,7 +121,9 @@ static void start_timer(struct neap_channel *channel)
 
 void neap_handler_wait_on_messages(struct neap_channel *channel)
 {
-  if (!channel->handler_wait.timer.armed) start_timer(channel);
+  if (channel->handler_wait.timer.armed) return;
+  multicast_window(channel);
+  start_timer(channel);
 }
 
 void neap_handler_wait_clear(struct neap_channel *channel)

@@ -75,8 +75,13 @@ void neap_leave_on_closed(struct neap_channel *channel)
 static void on_finish_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct neap_channel *channel = NEAP_CONTAINER_OF(timer, struct neap_channel, leave.timer);
+  bool is_first_poll = !channel->stack->paused;
   neap_stack_pause(channel->stack);
-  uint64_t delay = neap_channel_poll_leave(channel, NULL, false);
+  if (is_first_poll) channel->leave.backlog = neap_drain_backlog(channel);
+  /* Even after the deadline, the handlers get one turn for what has just arrived. */
+  uint64_t delay = is_first_poll && channel->leave.backlog.undelivered
+                     ? neap_leave_poll_interval(channel)
+                     : neap_channel_poll_leave(channel, NULL, false);
   if (delay)
     start_timer(channel, on_finish_timer, channel->world->now + delay);
   else
@@ -85,16 +90,14 @@ static void on_finish_timer(struct neap_layer *layer, struct neap_timer *timer)
 
 void neap_leave_on_disconnected(struct neap_channel *channel)
 {
-  bool was_member = channel->leave.phase == NEAP_LEAVE_CONFIRMING;
   if (channel->leave.phase == NEAP_LEAVE_FINISHING) return;
-  enter_phase(channel, NEAP_LEAVE_FINISHING);
-  for (uint32_t slot = 0; slot < channel->inboxes_capacity; slot++)
-    if (channel->inboxes[slot]) channel->inboxes[slot]->late = 0;
-  struct neap_backlog backlog = channel->leave.backlog = neap_drain_backlog(channel);
-  if (!was_member || (!backlog.undelivered && !backlog.running)) {
+  if (channel->leave.phase != NEAP_LEAVE_CONFIRMING) {
     neap_channel_close(channel);
     return;
   }
+  enter_phase(channel, NEAP_LEAVE_FINISHING);
+  for (uint32_t slot = 0; slot < channel->inboxes_capacity; slot++)
+    if (channel->inboxes[slot]) channel->inboxes[slot]->late = 0;
   /* A handler that has stalled the first phase gets no more time. */
   if (!channel->losses.unfinished_code) channel->leave.progress_at = channel->world->now;
   /* Nothing that a handler or a delivery waits for can arrive any longer. */
@@ -103,7 +106,8 @@ void neap_leave_on_disconnected(struct neap_channel *channel)
   neap_pause_end(channel);
   neap_calls_clear(channel);
   neap_delivery_revisit(channel);
-  start_timer(channel, on_finish_timer, channel->world->now + neap_leave_poll_interval(channel));
+  /* Even without a backlog, the channel cannot close yet: the turn may pass further messages up. */
+  start_timer(channel, on_finish_timer, channel->world->now);
 }
 
 /* ---- Disconnecting ---- */
@@ -207,11 +211,11 @@ static bool is_link_busy(struct neap_channel *channel, struct neap_peer *peer)
   return acked < neap_min(leave->link_ends[peer->slot], end);
 }
 
-static bool lacks_state(struct neap_channel *channel, struct neap_peer *peer)
+static bool lacks_state_or_reply(struct neap_channel *channel, struct neap_peer *peer)
 {
   const struct neap_inbox *inbox =
     peer->slot < channel->inboxes_capacity ? channel->inboxes[peer->slot] : NULL;
-  return inbox && inbox->has_fetched && !peer->self && is_link_busy(channel, peer);
+  return inbox && inbox->needs_link_check && !peer->self && is_link_busy(channel, peer);
 }
 
 /* Iterates over the members that lack messages. Set *at to 0 before the first call. */
@@ -223,7 +227,8 @@ static struct neap_peer *next_lacking(struct neap_channel *channel, uint32_t *at
   unsigned options = channel->leave.awaits_rsvp ? NEAP_COUNT_CALLS | NEAP_COUNT_UNKNOWN : 0;
   while (has_group(channel) && *at < stack->view->count) {
     struct neap_peer *peer = stack->view->members[(*at)++];
-    if (neap_losses_is_lacking(channel, peer, options) || lacks_state(channel, peer)) return peer;
+    if (neap_losses_is_lacking(channel, peer, options) || lacks_state_or_reply(channel, peer))
+      return peer;
   }
   for (const struct neap_peer *heard;
     !has_group(channel) && (heard = neap_peers_next_heard(stack, at));) {
@@ -330,7 +335,7 @@ static bool has_unfinished_requester(struct neap_channel *channel)
 {
   const struct neap_view *view = channel->stack->view;
   for (uint32_t i = 0; i < view->count; i++)
-    if (lacks_state(channel, view->members[i])) return true;
+    if (lacks_state_or_reply(channel, view->members[i])) return true;
   return false;
 }
 

@@ -100,8 +100,10 @@ static int try_send(struct neap_channel *channel, const struct request *request)
   send.to = neap_peer_find(channel->stack, &request->caller);
   int code = send.to ? (int)neap_channel_send(channel, &send) : NEAP_NOT_A_MEMBER;
   if (code == NEAP_WOULD_BLOCK) send.to->has_blocked_reply = true;
-  if (code < 0 || request->is_from_jgroups) return code;
+  if (code < 0) return code;
   struct neap_inbox *inbox = neap_delivery_inbox(channel, send.to);
+  inbox->needs_link_check |= request->is_early && !channel->has_rsvp;
+  if (request->is_from_jgroups) return code;
   if (send.call_id > inbox->highest_replied) inbox->highest_replied = send.call_id;
   return 0;
 }
@@ -380,7 +382,7 @@ uint32_t neap_serve_count_early(struct neap_channel *channel, struct neap_text *
   }
   neap_list_each (const struct request, request, &channel->calls.unsent) {
     const struct neap_peer *caller = neap_peer_find(channel->stack, &request->caller);
-    if (!request->is_early || !request->is_from_member || !caller) continue;
+    if (!request->is_early || !caller || !neap_in_view(channel->stack->view, caller)) continue;
     if (text && !count)
       neap_text_add(text, "a reply to %s is not sent", neap_peer_text(caller, name));
     count++;

@@ -172,7 +172,7 @@ bool neap_state_on_event(struct neap_channel *channel, const struct neap_event *
   case NEAP_EVENT_STATE_REQUEST:
     on_request(channel, &event->state_request);
     if (event->state_request.peer)
-      neap_delivery_inbox(channel, event->state_request.peer)->has_fetched = true;
+      neap_delivery_inbox(channel, event->state_request.peer)->needs_link_check = true;
     return true;
   case NEAP_EVENT_STATE_CREDIT:
     if (is_providing(channel, event->state_credit.request_id))

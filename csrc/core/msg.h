@@ -313,6 +313,12 @@ static inline bool neap_msg_is_reliable(const struct neap_msg *m)
   return (m->marks & NEAP_RELIABLE) != 0;
 }
 
+/* Returns false if an incoming message in a group of Neap members is certainly a layer's own. */
+static inline bool neap_msg_may_be_data(const struct neap_msg *m)
+{
+  return m->type != NEAP_TYPE_EMPTY && !(m->marks & NEAP_INTERNAL);
+}
+
 /* Returns true if a state transfer is delivering the multicast again (NEAP_REPLAYED). Also records
  * that the layer has considered this; see the rules in core/layer.h. */
 static inline bool neap_msg_is_replayed(struct neap_msg *m)

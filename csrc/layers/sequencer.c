@@ -325,8 +325,12 @@ static void sequencer_end_turn(struct neap_layer *layer)
 static uint64_t count_held(const struct sequencer *q)
 {
   uint64_t held = 0;
-  for (uint32_t i = 0; q->view && i < q->view->count; i++)
-    held += q->senders[i].queue.count - neap_min(q->senders[i].late, q->senders[i].queue.count);
+  for (uint32_t i = 0; q->view && i < q->view->count; i++) {
+    const struct sender *s = &q->senders[i];
+    const struct neap_msg *m = s->queue.first;
+    for (uint64_t at = s->late; at < s->queue.count; at++, m = m->next)
+      held += neap_msg_may_be_data(m) && !is_order(q, m);
+  }
   return held;
 }
 

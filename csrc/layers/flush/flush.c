@@ -545,6 +545,24 @@ static bool may_drop(struct flush *f, const struct neap_msg *m)
   return hdr && !(f->installed && hdr->view == (uint32_t)f->installed->number);
 }
 
+static uint64_t count_data(const struct neap_batch *batch)
+{
+  uint64_t count = 0;
+  for (const struct neap_msg *m = batch->first; m; m = m->next) count += neap_msg_may_be_data(m);
+  return count;
+}
+
+/* Counts the application's messages that wait for the end of the flush. */
+static uint64_t count_held(const struct flush *f)
+{
+  uint64_t count = count_data(&f->early);
+  for (const struct neap_queue_item *item = f->deferred.first; item; item = item->next)
+    count += count_data(&item->batch);
+  for (uint32_t i = 0; f->installed && i < f->installed->count; i++)
+    count += count_data(&f->streams[i].held);
+  return count;
+}
+
 static enum neap_verdict flush_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct flush *f = (struct flush *)layer;
@@ -566,9 +584,7 @@ static enum neap_verdict flush_event(struct neap_layer *layer, struct neap_event
     event->get_awaited.members = flush_awaited_members(f);
     event->get_awaited.progress_at =
       neap_max(event->get_awaited.progress_at, neap_max(flush_transfer_time(f), f->progress_at));
-    event->get_awaited.held += f->early.count + f->deferred.messages;
-    for (uint32_t i = 0; f->installed && i < f->installed->count; i++)
-      event->get_awaited.held += f->streams[i].held.count;
+    event->get_awaited.held += count_held(f);
     return NEAP_ANSWER;
   case NEAP_EVENT_ANNOTATE:
     flush_annotate(f, event->annotate.topic, event->annotate.msg);

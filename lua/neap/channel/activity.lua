@@ -238,8 +238,11 @@ end
 function Activity:find_awaited()
   local oldest, count, progress_at = nil, 0, 0
   for _, call in ipairs(self.calls) do
-    progress_at = math.max(progress_at, call.progress_at or 0)
-    if is_awaited(call) then
+    local is_call_awaited = is_awaited(call)
+    if is_call_awaited or not call.slot then
+      progress_at = math.max(progress_at, call.progress_at or 0)
+    end
+    if is_call_awaited then
       oldest, count = oldest or call, count + 1
       if call.idle_since < math.huge then progress_at = math.max(progress_at, call.idle_since) end
     end

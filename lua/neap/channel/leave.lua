@@ -132,8 +132,8 @@ local function run(private, timeout, group)
   if is_first then
     commands.run(private, "leave", { timeout = timeout == math.huge and 0 or timeout })
     if private.dispatcher:is_discarding() then private.dispatcher:deliver_later() end
-    drain(private)
   end
+  if is_first or group then drain(private) end
   if group then await_group(private, group) end
   if not is_first or private.closed then return end
   -- A building block returns a time limit if none of its unconfirmed messages has to arrive.

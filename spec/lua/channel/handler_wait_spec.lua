@@ -134,3 +134,18 @@ describe("a member that has removed its message handler", function()
     g.sim:close()
   end)
 end)
+
+describe("a member without a message handler whose own sends wait for another member", function()
+  it("keeps the few messages that it has", function()
+    local g, count = start("lan", SMALL), 0
+    assert(g.ann:send "x")
+    g.sim:run "1s"
+    g.ann:on("message", function() neap.sleep "1min" end)
+    g.sim:spawn(function() for n = 1, 500 do g.bob:send(n, { loopback = false }) end end)
+    g.sim:run "30s"
+    g.bob:on("message", function() count = count + 1 end)
+    g.sim:run "1s"
+    assert.same({ 1, {} }, { count, g.warnings })
+    g.sim:close()
+  end)
+end)

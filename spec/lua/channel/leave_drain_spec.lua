@@ -1,5 +1,6 @@
 -- What channel:leave finishes at its own member.
 
+local build = require "support.build"
 local group = require "support.group"
 local neap = require "neap"
 
@@ -265,5 +266,109 @@ describe("a batch handler that raises because a leave refuses its send", functio
     g:send("ann", 11, 100, { to = "bob" }):run "5s"
     assert.same({ true, 100 }, { g.left.bob.ok, handled })
     g:close()
+  end)
+end)
+
+describe("a leave succeeds", function()
+  it("at once if a reply is owed to a caller that has gone", function()
+    local g = group.new { stack = "lan" }
+    g.bob:serve("slow", function() neap.sleep "3s" end)
+    g.sim:spawn(function() g.ann:call("bob", "slow") end)
+    g:run "10ms":leave "ann":run "1min":leave "bob":run "10ms"
+    assert.is_true(g.left.bob.ok)
+    g:close()
+  end)
+
+  it("on total while the sequencer is silent, if nothing waits for it", function()
+    local g = group.new { stack = "total" }
+    g.sim:pause "ann"
+    assert.is_true((g:call(function() return g.bob:leave { timeout = "2s" } end)))
+    g:close()
+  end)
+
+  it("after repeating a lost reply without rsvp", function()
+    local g, answer = group.new { stack = "jgroups_udp" }, nil
+    g.bob:serve("slow", function()
+      neap.sleep "100ms"
+      g.sim:drop { from = "bob", to = "cho", layer = "unicast", type = "data", times = 1 }
+      return "done"
+    end)
+    g.sim:spawn(function() answer = g.cho:call("bob", "slow") end)
+    g:run "10ms":leave "bob":run "10s"
+    assert.same({ true, "done" }, { g.left.bob.ok, answer })
+    g:close()
+  end)
+
+  for _, stack in ipairs { "lan", "total" } do
+    it(("under traffic and loss on %s #slow"):format(stack), function()
+      for seed = 1, 60 do
+        local g = group.new { seed = seed, stack = stack, loss = 0.05, checking = false }
+        for _, name in ipairs { "ann", "cho" } do
+          g.sim:spawn(function()
+            for n = 1, 60 do
+              g[name]:send(n, { to = n % 2 == 0 and "bob" or nil })
+              neap.sleep "500us"
+            end
+          end)
+        end
+        g:run "10ms":leave "bob":run "20s"
+        assert(g.left.bob.ok, ("seed %d: %s"):format(seed, g.left.bob.detail))
+        g:close()
+      end
+    end)
+  end
+end)
+
+describe("a leave with a stuck handler", function()
+  it("ends although later handlers keep waiting for capacity #slow", function()
+    local g, body = group.new { stack = "lan", checking = false }, ("x"):rep(60000)
+    g.ann:on("message", function() neap.sleep "20ms" end)
+    g.bob:on("message", function(msg)
+      if msg.body == "stuck" then return neap.sleep "10h" end
+      g.bob:send(body, { to = "ann" })
+    end)
+    g.ann:send("stuck", { to = "bob" })
+    g:run "10ms":leave "bob":run "10ms":send("cho", 1, 5000, { to = "bob" }):run "40s"
+    assert.equal("timeout", g.left.bob.code)
+    g:close()
+  end)
+end)
+
+describe("a handler whose own channel is not leaving", function()
+  it("fails as usual if a channel that has left refuses its send", function()
+    local g, errors = group.new { stack = "lan" }, 0
+    g.bob:on("error", function() errors = errors + 1 end)
+    g.bob:on("message", function() neap.assert(g.cho:send "x") end)
+    g:leave "cho":run "1s":send("ann", 1, 3):run "1s"
+    assert.equal(3, errors)
+    g:close()
+  end)
+end)
+
+describe("a shutdown", function()
+  it("keeps a channel open for the handlers of another that was already leaving", function()
+    local sim = neap.sim {}
+    sim:start("ann", build.write("forward.lua", [[
+      local neap = require "neap"
+      forwarded = 0
+      neap.run(function()
+        local source = neap.assert(neap.join("in", { stack = "lan" }))
+        local sink = neap.assert(neap.join("out", { stack = "lan" }))
+        sink:on("message", function() forwarded = forwarded + 1 end)
+        source:on("message", function(msg)
+          neap.sleep "50ms"
+          neap.assert(sink:send(msg.body))
+        end)
+        for n = 1, 5 do source:send(n) end
+        neap.sleep "10ms"
+        source:leave { wait = false }
+        neap.sleep "5ms"
+        neap.stop()
+      end)
+    ]]))
+    local globals = sim:globals "ann"
+    sim:run "1min"
+    assert.equal(5, globals.forwarded)
+    sim:close()
   end)
 end)
