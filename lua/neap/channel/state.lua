@@ -67,7 +67,7 @@ function State.new(channel)
     awaits_message_handler = false, -- The automatic fetch is repeated once one is set.
     loading = nil, -- The name of the requester's handler that has not returned.
     step = nil, -- The struct neap_fetch_step for which it runs.
-    loader = nil, -- The coroutine that runs it.
+    loader = nil, -- The coroutine of that step.
     event_waiters = {}, -- Woken by every event; see wait_for_event.
   }, State)
 end
@@ -271,9 +271,9 @@ end
 local function try(self, name, f, ...)
   if not f then return true end
   local call = new_call(name, f)
-  self.loading, self.loader = name, coroutine.running()
+  self.loading = name
   local ok, result, reason, detail = self.private.activity:call(call, ...)
-  self.loading, self.loader = nil, nil
+  self.loading = nil
   if name == "progress" or name == "abort" then reason = nil end -- They install no state.
   return check_results(self, call, ok, result, reason, detail)
 end
@@ -287,7 +287,7 @@ end
 ---@param what string describes a call that includes this member
 ---@return string? reason
 function State:call_refusal(what)
-  if not self.loader or self.loader ~= coroutine.running() then return nil end
+  if not self.loading or self.loader ~= coroutine.running() then return nil end
   if self.private.closed or self.private.has_consensus then return nil end
   if self.private.pointer.fetch.phase == C.NEAP_FETCH_IDLE then return nil end
   return ('%s in the "%s" handler would wait for the state to be installed; use neap.spawn')
@@ -377,14 +377,14 @@ end
 local advance
 
 local function report_done(self, step, failure)
-  if rawequal(self.step, step) then self.step = nil end
+  if rawequal(self.step, step) then self.step, self.loader = nil, nil end
   commands.run(self.private, "fetch_done",
     { action = tonumber(step.action), attempt = step.attempt, failure = failure })
 end
 
 local function run_step(self, step)
   local is_handler = step.action ~= C.NEAP_FETCH_DRAIN
-  if is_handler then self.step = step end
+  if is_handler then self.step, self.loader = step, coroutine.running() end
   local ok, reason = actions[tonumber(step.action)](self, step)
   if not is_handler or rawequal(self.step, step) then -- See State:excuse.
     report_done(self, step, not ok and (reason or "the state handler raised an error") or nil)
@@ -429,8 +429,12 @@ function State:excuse(co)
     session.stopped = true
     self:send_event("state_stop", session.request_id, "the state provider is leaving")
   elseif step then
-    report_done(self, step)
-    self.world:defer(function() advance(self) end)
+    -- If the state handler has returned, the caller is the "error" handler that it has caused.
+    report_done(self, step, not self.loading and "the state handler has failed" or nil)
+    self.world:defer(function()
+      self.is_advancing = false -- After os.exit, the loop that has started the step never resumes.
+      advance(self)
+    end)
   end
 end
 
@@ -467,7 +471,7 @@ local provider_events = { state_request = on_request, state_credit = on_credit,
 --- Passes a state transfer event to the code that provides the state or to the code that fetches
 --- it, depending on `kind`.
 ---@param kind string event name
----@param payload ffi.cdata* borrowed
+---@param payload? ffi.cdata* borrowed; only for the provider's events
 function State:on_event(kind, payload)
   -- When a recorded simulation is replayed, the application's state handlers do not run. Their
   -- responses come from the recording.
