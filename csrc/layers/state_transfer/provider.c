@@ -164,7 +164,7 @@ static void abort_transfer(struct provider *p)
 {
   if (!p->step) return;
   if (p->step == PROVIDE_CLOSING || p->step == PROVIDE_AWAIT_APP) reopen_barrier(p);
-  if (p->step == PROVIDE_AWAIT_APP || p->step == PROVIDE_READING)
+  if (p->step >= PROVIDE_AWAIT_DRAINED && p->step <= PROVIDE_READING)
     state_notify(p->shared, NEAP_EVENT(state_stop, .request_id = p->provide_id));
   state_provide_finish(p);
 }
