@@ -112,7 +112,7 @@ struct neap_state_provide {
   bool is_active;
   bool has_ended; /* A transfer has ended since the last poll of a leave; see drain.c. */
   bool at_view;   /* From the state_request event. */
-  uint64_t written, consumed, limit; /* In bytes, from the start of the state. */
+  uint64_t written, consumed, limit; /* Bytes of state; `limit` is 0 until state_request. */
   uint64_t window;                   /* 0 until the first state_credit event. */
   uint64_t total_bytes;              /* From the last write. */
   uint64_t journal_version;          /* That of the journal when `chunk_size` was looked up. */

@@ -79,7 +79,7 @@ static const char *find_held_up(struct neap_channel *channel, char name[NEAP_ADD
   }
   for (const struct neap_delivery *entry = channel->deferred; entry; entry = entry->next)
     if (entry->event) return "a view";
-  return NULL;
+  return channel->provide.is_active && !channel->provide.limit ? "a state transfer" : NULL;
 }
 
 static void end_wait(struct neap_channel *channel, const char *held_up)

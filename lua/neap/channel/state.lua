@@ -444,9 +444,10 @@ function State:on_handler_set()
   commands.run(self.private, "state_handler", { is_set = self.private.handlers.state ~= nil })
 end
 
---- Repeats an automatic fetch that has found messages without a handler. Call it once messages are
---- taken from the inboxes again.
+--- Continues a transfer that has found messages without a handler. Call it once messages are taken
+--- from the inboxes again.
 function State:on_messages_taken()
+  wake_event_waiters(self)
   if not self.awaits_message_handler then return end
   self.awaits_message_handler = false
   self:on_handler_set()
@@ -484,18 +485,30 @@ function State:on_event(kind, payload)
   wake_event_waiters(self)
 end
 
+-- Tests whether the transfer `request_id` waits for messages that have yet to get their first
+-- handler. They get one or are discarded in bounded time; see csrc/channel/handler_wait.c.
+local function awaits_first_handler(self, request_id)
+  local pointer = not self.private.closed and self.private.pointer
+  return pointer and pointer.provide.is_active and pointer.provide.request_id == request_id
+    and pointer.handler_wait.state == C.NEAP_HANDLER_AWAITED
+end
+
 --- Answers a drain event once the callbacks have processed all deliverable messages.
 ---@param payload ffi.cdata* borrowed
 function State:on_drain(payload)
   if self.world.player then return end
-  local barrier_id = tonumber(payload.barrier_id)
-  if payload.request_id ~= 0 and not self.private.handlers.state_request then
-    self:send_event("state_stop", payload.request_id, State.no_handler_reason(self.channel.name))
+  local barrier_id, request_id = tonumber(payload.barrier_id), payload.request_id
+  if request_id ~= 0 and not self.private.handlers.state_request then
+    self:send_event("state_stop", request_id, State.no_handler_reason(self.channel.name))
   end
-  local timer = payload.peer ~= nil and watch(self, payload.request_id,
+  local timer = payload.peer ~= nil and watch(self, request_id,
     message.address(payload.peer), function(it) return not it.is_transfer end, true)
   self.world:start(function()
     local ok = self.private.dispatcher:drain()
+    while not ok and awaits_first_handler(self, request_id) do
+      wait_for_event(self)
+      ok = self.private.dispatcher:drain()
+    end
     if timer then timer.wake() end
     local code = ok and 0 or C.NEAP_TIMEOUT
     commands.run(self.private, "drained", { barrier_id = barrier_id, code = code })
