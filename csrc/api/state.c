@@ -171,11 +171,17 @@ static void begin_providing(struct neap_member *member)
   member->on.state_request(member, member->provide.requester, member->context);
 }
 
-static void on_request(struct neap_member *member, uint32_t id, const struct neap_peer *requester)
+static void on_request(struct neap_member *member, const struct neap_state_request_event *event)
 {
+  static const char reason[] = "the state provider is leaving";
   stop_providing(member);
-  member->provide = (struct neap_api_provide){.id = id, .is_reading = true};
-  neap_peer_text(requester, member->provide.requester);
+  if (neap_channel_is_late_fetch(member->channel, event->requested_at)) {
+    reply(member, NEAP_EVENT_STATE_STOP,
+      (struct neap_state_args){event->request_id, reason, sizeof reason - 1});
+    return;
+  }
+  member->provide = (struct neap_api_provide){.id = event->request_id, .is_reading = true};
+  neap_peer_text(event->peer, member->provide.requester);
   begin_providing(member);
 }
 
@@ -199,7 +205,7 @@ bool neap_api_handle_state_event(struct neap_member *member, const struct neap_e
     return run_fetch_steps(member);
   case NEAP_EVENT_STATE_REQUEST:
     if (!member->on.state_request) return false;
-    on_request(member, event->state_request.request_id, event->state_request.peer);
+    on_request(member, &event->state_request);
     break;
   case NEAP_EVENT_STATE_WAITING:
     run_fetch_steps(member);

@@ -110,8 +110,7 @@ struct neap_names {
 struct neap_state_provide {
   uint32_t request_id;
   bool is_active;
-  bool has_ended; /* A transfer has ended since the last poll of a leave; see drain.c. */
-  bool at_view;   /* From the state_request event. */
+  bool at_view;                      /* From the state_request event. */
   uint64_t written, consumed, limit; /* Bytes of state; `limit` is 0 until state_request. */
   uint64_t window;                   /* 0 until the first state_credit event. */
   uint64_t total_bytes;              /* From the last write. */
@@ -142,6 +141,7 @@ struct neap_leave_state {
   uint64_t stall_limit;  /* neap_channel_stall_limit() when the leave started. */
   uint64_t deadline;     /* UINT64_MAX if there is none. */
   bool follows_progress; /* Instead, each wait ends after stall_limit without progress. */
+  bool was_transferring; /* At the last poll, or at some time before the leave. */
   bool is_cut;           /* What arrives now is late. */
   bool is_abandoned;     /* No callback is awaited; what they leave undone is reported. */
   /* The application's work at the last poll, and when that last changed. */
@@ -452,6 +452,11 @@ bool neap_channel_must_handle(const struct neap_channel *channel, const struct n
 
 /* Frees an event from neap_channel_next. Until then it stays valid, even if the stack closes. */
 NEAP_EXPORT void neap_channel_free_event(struct neap_event *event);
+
+/* Returns true if a fetch with this state_request.requested_at began after this member's leave. The
+ * leave does not wait for it, and the binding refuses it. */
+NEAP_EXPORT bool neap_channel_is_late_fetch(
+  const struct neap_channel *channel, uint64_t requested_at);
 
 /* Iterates over the inboxes that have deliverable or deferred messages. Set *slot to 0 before the
  * first call. Returns NULL at the end, or if delivery is suspended. */

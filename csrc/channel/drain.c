@@ -1,7 +1,7 @@
 /* What a leave waits for in the application; leave.c has the phases.
  *
- * Before the confirmation, that is the "early" work: a state transfer in progress, and the
- * messages, requests and views that had arrived by its end, or else by the start of the leave.
+ * Before the confirmation, that is the "early" work: the state transfers that began before the
+ * leave, and the messages, requests and views that had arrived by their end, or else by its start.
  * Delivery continues meanwhile, because an early handler may wait for a later message. Each
  * inbox therefore counts its late arrivals, and its early messages are those beyond that number.
  *
@@ -26,12 +26,21 @@ uint64_t neap_leave_poll_interval(const struct neap_channel *channel)
 
 /* ---- The remaining work ---- */
 
-static bool is_transferring(const struct neap_channel *channel)
+/* Tests whether the leave waits for a transfer, and records the progress of that. */
+static bool poll_transfers(struct neap_channel *channel)
 {
-  if (channel->provide.is_active || channel->suspended) return true;
   /* A snapshot that is being installed replaces only entries, which the log still has. */
-  return !channel->has_consensus &&
-         (channel->fetch.phase != NEAP_FETCH_IDLE || channel->calls.hold != NEAP_HOLD_NONE);
+  if (channel->has_consensus) return channel->provide.is_active;
+  struct neap_event query = NEAP_EVENT(get_awaited);
+  neap_stack_ask_down(channel->stack, &query);
+  uint64_t requested_at = query.get_awaited.requested_at;
+  bool is_providing = requested_at && !neap_channel_is_late_fetch(channel, requested_at);
+  if (is_providing)
+    channel->leave.progress_at =
+      neap_max(channel->leave.progress_at, query.get_awaited.provided_at);
+  neap_event_release(&query);
+  return is_providing || channel->suspended || channel->fetch.phase != NEAP_FETCH_IDLE ||
+         channel->calls.hold != NEAP_HOLD_NONE;
 }
 
 static uint64_t count_early(const struct neap_inbox *inbox)
@@ -145,10 +154,11 @@ uint64_t neap_channel_poll_leave(
   uint64_t now = channel->world->now;
   bool is_draining = leave->phase == NEAP_LEAVE_DRAINING;
   if (!channel->stack || !(is_draining || leave->phase == NEAP_LEAVE_FINISHING)) return 0;
-  bool awaits_transfer = is_draining && !leave->is_cut && !leave->is_abandoned;
+  bool may_wait = is_draining && !leave->is_cut && !leave->is_abandoned;
+  bool is_transferring = may_wait && poll_transfers(channel);
   /* The multicasts that a provider has deferred reach the inboxes in the stack's next turns. */
-  awaits_transfer = awaits_transfer && (is_transferring(channel) || channel->provide.has_ended);
-  channel->provide.has_ended = false;
+  bool awaits_transfer = is_transferring || (may_wait && leave->was_transferring);
+  leave->was_transferring = is_transferring;
   leave->is_cut = !awaits_transfer;
 
   struct neap_backlog backlog = awaits_transfer ? leave->backlog : neap_drain_backlog(channel);

@@ -42,7 +42,6 @@ static bool is_providing(const struct neap_channel *channel, uint32_t request_id
 /* Ends the transfer, and discards the writes that have not been sent. */
 static void clear_provide(struct neap_state_provide *provide)
 {
-  provide->has_ended = provide->is_active;
   provide->is_active = false;
   neap_timer_stop(&provide->timer);
   free(provide->collected);
@@ -59,6 +58,7 @@ static void stop_providing(struct neap_channel *channel)
 static void on_request(struct neap_channel *channel, const struct neap_state_request_event *event)
 {
   stop_providing(channel);
+  if (!channel->leave_requested) channel->leave.was_transferring = true;
   channel->provide = (struct neap_state_provide){.request_id = event->request_id,
     .is_active = true,
     .at_view = event->at_view,
@@ -205,6 +205,11 @@ static int reply_as_provider(struct neap_channel *channel, struct neap_event *ev
   else
     stop_providing(channel);
   return 0;
+}
+
+bool neap_channel_is_late_fetch(const struct neap_channel *channel, uint64_t requested_at)
+{
+  return channel->leave_requested && requested_at > channel->leave.started_at;
 }
 
 void neap_state_stop_for_leave(struct neap_channel *channel)

@@ -29,6 +29,10 @@
  * If the hold is not renewed for hold_timeout, the requester is told to restart. A requester that
  * consumes no chunk for stall_timeout is aborted if others are waiting, or if it prolongs a pause.
  *
+ * A leave waits for the fetches that began before it, and a fetch can take several attempts. No
+ * message announces another attempt. The provider expects one for RETRY_TIME after a temporary
+ * refusal, and after a CANCEL that answers the digest.
+ *
  * Invariant: the hold lasts from AWAIT_APP until STORED arrives or the transfer is aborted, and the
  * hold timer runs exactly as long. Mode flush has no hold. jgroups.c has the exceptions for a
  * JGroups requester. */
@@ -46,6 +50,9 @@
  * that covers the timers of loss recovery on a short path. */
 #define WINDOW_TIME NEAP_MS(500)
 enum { WINDOW_ROUNDS = 16 };
+
+/* A requester waits at most a second between two attempts. The rest, a guess, is for the network. */
+#define RETRY_TIME NEAP_S(3)
 
 /* True while this member is sending its state, or preparing to. */
 bool state_is_providing(const struct state_transfer *s)
@@ -70,7 +77,8 @@ static bool awaits_handlers(const struct provider *p)
 
 static void restart_drain_timeout(struct provider *p)
 {
-  p->drain_deadline = neap_now(p->layer) + p->shared->params.drain_timeout;
+  p->advanced_at = neap_now(p->layer);
+  p->drain_deadline = p->advanced_at + p->shared->params.drain_timeout;
 }
 
 /* Returns the latest progress of what is ahead of the messages to or from the requester. */
@@ -169,9 +177,19 @@ static void abort_transfer(struct provider *p)
   state_provide_finish(p);
 }
 
+/* Makes the next request of the current requester count as an attempt of the same fetch. */
+static void expect_retry(struct provider *p)
+{
+  if (!neap_in_view(p->layer->view, p->current.peer)) return;
+  struct state_peer *member = neap_peer_state(p->layer, p->current.peer);
+  member->requested_at = p->current.requested_at;
+  member->retry_deadline = neap_now(p->layer) + RETRY_TIME;
+}
+
 /* Aborts the current transfer and tells its requester; see send_refusal(). */
 void state_provide_refuse(struct provider *p, int code, const char *reason)
 {
+  if (code == NEAP_RESET) expect_retry(p);
   send_refusal(p, p->current.peer, p->current.number, code, reason);
   abort_transfer(p);
 }
@@ -209,7 +227,7 @@ static void ask_application(struct provider *p, bool at_view)
   p->send_limit = state_initial_window(p->shared);
   state_notify(p->shared,
     NEAP_EVENT(state_request, .request_id = p->provide_id, .peer = neap_peer_ref(p->current.peer),
-      .max_bytes = p->send_limit, .at_view = at_view));
+      .max_bytes = p->send_limit, .at_view = at_view, .requested_at = p->current.requested_at));
 }
 
 /* Mode applied: the point is wherever the application starts to read, and a digest describes it. */
@@ -455,6 +473,27 @@ static void schedule_notices(struct provider *p)
       p->layer, &p->notice_timer, state_keepalive_interval(p->shared->params.stall_timeout));
 }
 
+/* Returns the time at which the fetch of `peer` began if another attempt is expected, or else 0. */
+static uint64_t interrupted_fetch(const struct provider *p, const struct neap_peer *peer)
+{
+  const struct state_peer *member = neap_peer_state_find(p->layer, peer);
+  return member && neap_now(p->layer) < member->retry_deadline ? member->requested_at : 0;
+}
+
+/* Returns the time at which the oldest unfinished fetch from this member began, or 0. */
+uint64_t state_provide_oldest_fetch(const struct provider *p)
+{
+  const struct neap_view *view = p->layer->view;
+  uint64_t oldest = state_is_providing(p->shared) ? p->current.requested_at : UINT64_MAX;
+  for (uint64_t i = 0; i < p->queued; i++)
+    if (neap_in_view(view, p->queue[i].peer)) oldest = neap_min(oldest, p->queue[i].requested_at);
+  for (uint32_t i = 0; view && i < view->count; i++) {
+    uint64_t requested_at = interrupted_fetch(p, view->members[i]);
+    if (requested_at) oldest = neap_min(oldest, requested_at);
+  }
+  return oldest == UINT64_MAX ? 0 : oldest;
+}
+
 /* Queues a request, and serves it if no other is being served. Refuses it if the queue is full or
  * this member is fetching a state itself. Ignores duplicates. Borrows request.peer. */
 void state_provide_add_request(struct provider *p, struct request request)
@@ -466,6 +505,11 @@ void state_provide_add_request(struct provider *p, struct request request)
     p->shared->metrics.stale++;
     return;
   }
+  request.requested_at = interrupted_fetch(p, peer);
+  if (request.requested_at)
+    ((struct state_peer *)neap_peer_state(p->layer, peer))->retry_deadline = 0;
+  else
+    request.requested_at = neap_now(p->layer);
   remove_requests(p, peer); /* A new request supersedes the member's earlier ones. */
   if (p->step && p->current.peer == peer) abort_transfer(p);
   if (state_is_fetching(p->shared)) {
@@ -720,7 +764,9 @@ void state_provide_on_reset(struct provider *p, struct neap_peer *peer)
   if (!peer_can(peer, USE_EXTENSION) && p->current.peer != peer) return;
   send_refusal(p, peer, member->last_request_received, NEAP_RESET,
     "the connection to the state provider was reset");
-  if (p->current.peer == peer) abort_transfer(p);
+  if (p->current.peer != peer) return;
+  expect_retry(p);
+  abort_transfer(p);
 }
 
 /* ---- Sending the state ---- */
@@ -826,6 +872,7 @@ void state_provide_on_msg(
   } else if (!is_current) {
     p->shared->metrics.stale++;
   } else if (hdr->type == NEAP_STATE_CANCEL) {
+    if (p->step >= PROVIDE_READING && p->hold_id) expect_retry(p);
     abort_transfer(p);
   } else if (hdr->type == NEAP_STATE_STALLED) {
     p->requester_has_stalled = true;

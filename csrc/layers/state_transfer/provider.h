@@ -30,9 +30,10 @@ enum provide_step {
 /* A state request received by the provider. */
 struct request {
   struct neap_peer *peer; /* The requester; owned reference. */
-  uint64_t view;   /* Number of the view in which the request was sent, or that carried it. */
-  uint32_t number; /* Transfer number, chosen by the requester. */
-  uint8_t mode;    /* The transfer's `mode` parameter. */
+  uint64_t view;         /* Number of the view in which the request was sent, or that carried it. */
+  uint32_t number;       /* Transfer number, chosen by the requester. */
+  uint8_t mode;          /* The transfer's `mode` parameter. */
+  uint64_t requested_at; /* When the first attempt of the fetch arrived. */
 };
 
 struct provider {
@@ -77,6 +78,7 @@ struct provider {
   /* With virtual synchrony: multicasts from before the last view may be unprocessed. */
   bool must_drain;
   uint64_t undrained;            /* The number of deliveries for which PROVIDE_DRAINING waits. */
+  uint64_t advanced_at;          /* When drain_deadline was last set. */
   uint64_t drain_deadline;       /* When a wait for the application fails, unless it advances. */
   struct neap_timer drain_timer; /* Runs in PROVIDE_DRAINING. */
 
@@ -109,6 +111,7 @@ void state_provide_on_view(struct provider *p);
 void state_provide_on_reset(struct provider *p, struct neap_peer *peer);
 void state_provide_on_barrier(struct provider *p, int code);
 void state_provide_on_event(struct provider *p, struct neap_event *event);
+uint64_t state_provide_oldest_fetch(const struct provider *p);
 void state_update_stall_timer(struct provider *p);
 
 #endif

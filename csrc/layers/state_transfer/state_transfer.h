@@ -49,6 +49,9 @@ struct state_peer {
   bool declined;
   uint32_t last_request_sent;     /* Number of the last transfer requested from the member, or 0. */
   uint32_t last_request_received; /* Number of the last transfer requested by the member, or 0. */
+  /* When the first request of the member's last fetch arrived, and until when a further request
+   * counts as another attempt of that fetch. */
+  uint64_t requested_at, retry_deadline;
   /* True while this peer's multicasts are compared with the last fetched state, to drop those that
    * the state already includes. Cleared by the first non-OOB multicast that is newer than the
    * state. */

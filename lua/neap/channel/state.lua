@@ -24,6 +24,7 @@ local NO_HANDLER_DELAY = 1e9 -- A snapshot waits this long (ns) for a handler wi
 -- A member that is alone fails a fetch only after this time (ns, a guess). A loop of retries would
 -- otherwise stop the clock of a simulation, and with it the merge that brings a provider back.
 local ALONE_DELAY = 100e6
+local LEAVING_REASON = "the state provider is leaving"
 local HANDLER_FIELDS = { begin = "function", chunk = "function", commit = "function",
   abort = "function" }
 
@@ -239,7 +240,11 @@ end
 local function on_request(self, payload)
   if self.private.pointer.stack == nil then return end -- It closed while the request was queued.
   local handler = self.private.handlers.state_request
+  -- A building block that hands over its contents may be waiting for this very fetch.
+  local is_late = not self.private.find_owed
+    and C.neap_channel_is_late_fetch(self.private.pointer, payload.requested_at)
   local refusal = not handler and State.no_handler_reason(self.channel.name)
+    or is_late and LEAVING_REASON
     or self.private.dispatcher.is_held and "the state provider is aborting a transfer of its own"
   if refusal then
     self:send_event("state_stop", payload.request_id, refusal)
@@ -427,7 +432,7 @@ function State:excuse(co)
   local session, step = self.session, self.loader == co and self.step
   if session and session.call.co == co then
     session.stopped = true
-    self:send_event("state_stop", session.request_id, "the state provider is leaving")
+    self:send_event("state_stop", session.request_id, LEAVING_REASON)
   elseif step then
     -- If the state handler has returned, the caller is the "error" handler that it has caused.
     report_done(self, step, not self.loading and "the state handler has failed" or nil)
