@@ -51,7 +51,7 @@
 #define WINDOW_TIME NEAP_MS(500)
 enum { WINDOW_ROUNDS = 16 };
 
-/* A requester waits at most a second between two attempts. The rest, a guess, is for the network. */
+/* A requester waits at most a second between attempts. The rest, a guess, is for the network. */
 #define RETRY_TIME NEAP_S(3)
 
 /* True while this member is sending its state, or preparing to. */
