@@ -312,7 +312,21 @@ static int stall_limit(lua_State *L)
   return 1;
 }
 
+/* core.poll_leave(world, channel_id, work?, has_progressed?) -> ns
+ * See neap_channel_poll_leave(). */
+static int poll_leave(lua_State *L)
+{
+  const char *work = luaL_optstring(L, 3, NULL);
+  bool has_progressed = lua_toboolean(L, 4);
+  struct neap_bind *bind = neap_bind_enter(L);
+  uint64_t delay = neap_channel_poll_leave(neap_bind_check_channel(bind), work, has_progressed);
+  neap_bind_leave(bind);
+  lua_pushnumber(L, (double)delay);
+  return 1;
+}
+
 const luaL_Reg neap_bind_state_functions[] = {
+  {"poll_leave", poll_leave},
   {"stall_limit", stall_limit},
   {"stall_time", stall_time},
   {"state_digest", state_digest},

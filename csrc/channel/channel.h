@@ -306,7 +306,7 @@ void neap_channel_leave(struct neap_channel *channel, uint64_t timeout);
  * `host_work` says what the binding still waits for, or is NULL. `limit` is a further limit in ns
  * on the confirmations, or NEAP_TIMEOUT_NONE. */
 void neap_channel_begin_leave(struct neap_channel *channel, uint64_t timeout);
-NEAP_EXPORT uint64_t neap_channel_poll_leave(
+uint64_t neap_channel_poll_leave(
   struct neap_channel *channel, const char *host_work, bool has_host_progressed);
 void neap_channel_confirm_leave(struct neap_channel *channel, uint64_t limit);
 

@@ -85,8 +85,7 @@ end }
 -- Returns the time until the next poll, or 0; see neap_channel_poll_leave.
 rows.poll_leave = { named = { "work", "has_progressed" }, needs = "channel",
   run = function(private, args)
-    local has_progressed = args.has_progressed or false
-    return tonumber(C.neap_channel_poll_leave(private.pointer, args.work, has_progressed))
+    return core.poll_leave(private.world.handle, private.id, args.work, args.has_progressed)
   end }
 
 rows.confirm_leave = { "limit", needs = "channel", run = function(private, args)
