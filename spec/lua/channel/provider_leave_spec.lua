@@ -83,7 +83,7 @@ describe("a provider", function()
     end)
 
     for _, case in ipairs { { 20, "0s" }, { 60, "0s" }, { 20, "2s" } } do
-      local title = "serves a joiner despite a backlog of %d s, which takes %s per job, on %s"
+      local title = "serves a joiner despite a backlog of %d s, which takes %s per job, on %s #slow"
       it(title:format(case[1], case[2], name), function()
         stack = name
         local ann = found { message = function() neap.sleep "1s" end }
