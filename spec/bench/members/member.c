@@ -337,14 +337,13 @@ static void run_sender(void)
 
 int main(int argc, char **argv)
 {
-  static const struct neap_callbacks on = {.message = on_message,
+  struct neap_callbacks on = {.message = on_message,
     .view = on_view,
     .done = on_done,
     .closed = on_closed,
     .call_done = on_call_done,
     .state_request = on_state_request,
     .state_writable = write_state,
-    .state_chunk = on_state_chunk,
     .state_commit = on_state_commit};
   char name[16];
   harness_init(argv);
@@ -363,6 +362,7 @@ int main(int argc, char **argv)
     state = malloc(size);
     if (!state) harness_fail("state", "out of memory");
     memset(state, 's', size);
+    if (rank == 1) on.state_chunk = on_state_chunk; /* Any other member would fetch at its join. */
   }
   if (state || harness_workload_is("unicast") || harness_workload_is("call")) destination = "m2";
   neap = neap_new();
