@@ -629,32 +629,13 @@ int64_t neap_custody_pending_arrival(const struct neap_msg *m)
   return !r || !r->is_pending ? 0 : r->up ? (int64_t)r->arrival : -(int64_t)r->arrival;
 }
 
-/* Moves the trackers of `m` to a new message, and returns that. */
-static struct neap_msg *move_trackers(struct neap_msg *m)
-{
-  struct neap_msg *holder = neap_msg_new(m->stack);
-  neap_msg_set_from(holder, m->from); /* The trackers only borrow the sender. */
-  holder->marks = m->marks;
-  holder->seqno = m->seqno;
-  holder->counted = m->counted;
-  holder->receipts = m->receipts;
-  holder->byte_counter = m->byte_counter;
-  holder->watches = m->watches;
-  holder->origin = m->origin;
-  m->receipts = NULL;
-  m->byte_counter = NULL;
-  m->watches = NULL;
-  m->origin = NULL;
-  return holder;
-}
-
 void neap_custody_on_clone(const struct neap_msg *m, struct neap_msg *copy)
 {
   struct neap_custody *r = copy->custody = m->custody;
   r->copies++;
   r->layer->custodian->copies++;
   if (r->first && neap_msg_is_tracked(r->first)) {
-    r->origin = move_trackers(r->first);
+    r->origin = neap_msg_take_trackers(r->first);
     r->origin->custody = r;
   }
   r->first = NULL;
@@ -893,7 +874,7 @@ static void originate_down(struct neap_layer *layer, struct neap_msg *m)
   struct neap_link *held = &layer->custodian->pending[false][kind_of(m->to)];
   if (!neap_list_empty(held) && m->len)
     NEAP_CONTAINER_OF(held->prev, struct neap_custody, link)->has_companion = true;
-  if (neap_msg_is_reliable(m) && neap_msg_is_tracked(m)) neap_msg_free(move_trackers(m));
+  if (neap_msg_is_reliable(m) && neap_msg_is_tracked(m)) neap_msg_free(neap_msg_take_trackers(m));
   m->marks &= (uint16_t)~(NEAP_RELIABLE | NEAP_REPLAYED | NEAP_IN_DOUBT);
   if (m->custody && m->custody->up) neap_custody_strip_lower_headers(layer, m);
   if (reliable)
@@ -916,7 +897,7 @@ void neap_custody_release(struct neap_layer *layer, struct neap_msg *m, bool up)
   if (!up && (!continues || !m->from->self || neap_msg_is_reliable(m))) originate_down(layer, m);
   /* A message has room for one receipt, which a reliable layer above will need. */
   const bool *above = neighbors_of(c)->has_reliable_above;
-  if (up && m->receipts && (above[MCAST] || above[UCAST])) m->origin = move_trackers(m);
+  if (up && m->receipts && (above[MCAST] || above[UCAST])) m->origin = neap_msg_take_trackers(m);
   if (!r) return;
   if (!up && r->copies > 1 && r->stream && !r->is_internal) c->retains[kind_of(r->to)] = true;
   r->is_forwarded = true;

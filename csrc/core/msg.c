@@ -249,9 +249,13 @@ struct neap_msg *neap_msg_clone(const struct neap_msg *m)
   return copy;
 }
 
-void neap_msg_mark_processed(struct neap_msg *m)
+struct neap_msg *neap_msg_take_trackers(struct neap_msg *m)
 {
-  struct neap_msg *holder = neap_msg_clone(m);
+  struct neap_msg *holder = neap_msg_new(m->stack);
+  neap_msg_set_from(holder, m->from); /* The trackers only borrow the sender. */
+  holder->marks = m->marks;
+  holder->seqno = m->seqno;
+  holder->counted = m->counted;
   holder->receipts = m->receipts;
   holder->byte_counter = m->byte_counter;
   holder->watches = m->watches;
@@ -260,7 +264,12 @@ void neap_msg_mark_processed(struct neap_msg *m)
   m->byte_counter = NULL;
   m->watches = NULL;
   m->origin = NULL;
-  neap_msg_free(holder);
+  return holder;
+}
+
+void neap_msg_mark_processed(struct neap_msg *m)
+{
+  neap_msg_free(neap_msg_take_trackers(m));
 }
 
 struct neap_msg *neap_msg_unshare(struct neap_msg *m)

@@ -249,6 +249,9 @@ static inline void neap_msg_free(struct neap_msg *m)
  * The accounting then follows them (core/custody.h). In a built-in layer it stays with `m`. */
 NEAP_EXPORT struct neap_msg *neap_msg_clone(const struct neap_msg *m);
 
+/* Moves the trackers and origins of `m` to a new message without a body, which the caller owns. */
+struct neap_msg *neap_msg_take_trackers(struct neap_msg *m);
+
 /* Reports a message that the application holds as processed, as if it were freed. It stays
  * valid. */
 NEAP_EXPORT void neap_msg_mark_processed(struct neap_msg *m);
