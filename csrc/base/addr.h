@@ -34,10 +34,12 @@ enum neap_addr_kind {
 enum { NEAP_PROTOCOL_VERSION = 4 };
 
 /* What a member can do beyond the first release of its protocol version. The address has it in
- * byte 7 if the top bit of byte 4 is set, and otherwise has level 0. Release 0.4 has level 1. */
+ * byte 7 if the top bit of byte 4 is set, and otherwise has level 0. Release 0.4 has level 1, and
+ * 0.5 has level 2. */
 enum neap_feature_level {
-  NEAP_LEVEL_LEAVERS = 1, /* As coordinator, it says which members have left (gms/leave.c). */
-  NEAP_FEATURE_LEVEL = NEAP_LEVEL_LEAVERS, /* That of this build. */
+  NEAP_LEVEL_LEAVERS = 1,     /* As coordinator, it says which members have left (gms/leave.c). */
+  NEAP_LEVEL_FAILED_ACKS = 2, /* It understands an ack that reports a failed handler (rsvp.c). */
+  NEAP_FEATURE_LEVEL = 2,     /* That of this build. */
 };
 
 /* The offset of the hash of the layers in a Neap member's address. Random bytes precede it. */
