@@ -33,6 +33,27 @@ struct neap_assignment {
   uint64_t incarnation;
 };
 
+/* What a member knows of one group-wide apply of a stack file (layers/settings/applies.c). */
+struct neap_apply {
+  uint32_t id;
+  bool was_running; /* The apply's values are for this member. */
+  bool is_guess;    /* `was_running` can still change when the time becomes known. */
+  bool has_voted, has_time;
+  int64_t time; /* On this member's clock, which may have started later. */
+};
+
+enum { NEAP_APPLIES_MAX = 256 }; /* As many as the journal can undo. */
+
+struct neap_applies {
+  struct neap_apply records[NEAP_APPLIES_MAX]; /* Those of the latest settings come first. */
+  uint32_t count;
+  uint32_t voted_id, warned_id; /* The last applies that the member has voted on and warned of. */
+  bool has_joined;
+  uint64_t joined_at;     /* When its first join was complete. */
+  uint64_t shared_views;  /* Number of its views that have had other members. */
+  uint64_t skipped_epoch; /* That of the last apply for all at which it was not running. */
+};
+
 /* A member's assignments. They belong to the owner of the stack, so they survive a rejoin. */
 struct neap_origins {
   const struct neap_stack_spec *spec; /* Borrowed; describes the running layers. */
@@ -40,6 +61,7 @@ struct neap_origins {
   uint64_t incarnation; /* Tells this member from earlier ones of the same name; never 0. */
   /* The digest of the stack file that the member has joined with (lua/neap/stack/digest.lua). */
   char file[NEAP_FILE_DIGEST_SIZE];
+  struct neap_applies applies;
 };
 
 /* Returns the name of an enum neap_origin, such as "join option", or NULL if there is none. */

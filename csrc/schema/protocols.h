@@ -720,7 +720,8 @@ NEAP_HEADER(neap_rsvp_ext_hdr, NEAP_RSVP_EXT_HDR)
   T(NEAP_SETTINGS_DONE, 6, "done")       /* A member has applied the committed settings. */        \
   T(NEAP_SETTINGS_ABORT, 7, "abort")     /* The coordinator or the requester cancels a change. */  \
   T(NEAP_SETTINGS_TABLE, 8, "table")     /* The coordinator's settings, outside a commit. */       \
-  T(NEAP_SETTINGS_RESULT, 9, "result")   /* The coordinator tells the requester the outcome. */
+  T(NEAP_SETTINGS_RESULT, 9, "result")   /* The coordinator tells the requester the outcome. */    \
+  T(NEAP_SETTINGS_AGES, 10, "ages")      /* How long ago stack files were applied. */
 NEAP_ENUM(neap_settings_type, NEAP_SETTINGS_TYPES)
 
 #define NEAP_SETTINGS_BITS(T)                                                                      \

@@ -297,6 +297,7 @@ int settings_prepare(struct settings *s, const struct table *table,
   s->validated++;
   s->merging = false;
   note_vote(s, table);
+  settings_vote_on_apply(s, table);
   neap_origins_precede(s->layer.stack->owner->origins, table->epoch);
   if (!s->prepared.plan) s->prepared.plan = neap_calloc(1, sizeof *s->prepared.plan);
   settings_make_plan(s, table, true, s->prepared.plan);

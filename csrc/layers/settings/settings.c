@@ -24,6 +24,8 @@
  * part's table wins, in the flush that chooses its layers (layers.c). The exception is the key
  * that seals packets: all members get the newest that any part has selected (table.c).
  *
+ * The values of an applied stack file are only for the members that were running; see applies.c.
+ *
  * A member can still override a group setting locally. The override lasts until the group next
  * changes that parameter (config/origin.h).
  *
@@ -62,8 +64,7 @@ static const struct neap_attr settings_attrs[] = {
   {NEAP_GAUGE, "entries", AT(entries), "attributes",
     .doc = "Number of parameters that have a group-wide value."},
   {NEAP_GAUGE, "file", AT(file), "", .type = NEAP_TEXT,
-    .doc = "Digest of the stack file that this member has joined with. Values that the group has "
-           "applied from a file override it only if that file has superseded it."},
+    .doc = "Digest of the stack file that this member has joined with."},
   {NEAP_GAUGE, "pending", AT(pending), "changes",
     .doc = "Number of changes of group-wide settings requested by this member that have not "
            "finished."},
@@ -123,10 +124,10 @@ static int op_group(struct neap_layer *layer, const char *argument, struct neap_
   if (s->join.is_waiting)
     neap_result_string(result, "awaited", neap_peer_text(settings_find_awaited(s), name));
   neap_result_list(result, "settings");
-  settings_describe(s->current.text, false, result);
+  settings_describe(s, false, result);
   neap_result_end(result);
   neap_result_list(result, "files");
-  settings_describe(s->current.text, true, result);
+  settings_describe(s, true, result);
   neap_result_end(result);
   const struct neap_layouts *layouts = settings_layouts(s);
   if (layouts->applied.epoch) neap_result_uint(result, "layers_epoch", layouts->applied.epoch);
@@ -138,8 +139,9 @@ static int op_group(struct neap_layer *layer, const char *argument, struct neap_
 static const struct neap_op settings_ops[] = {
   {"group",
     "Returns the group-wide configuration: epoch (0 if never changed), coordinator (which created "
-    "the epoch), settings (a list of name, value, origin and epoch) and files (the same, with the "
-    "digests of an applied stack file and of those that it has superseded). If the group has "
+    "the epoch), settings (a list of name, value, origin and epoch) and files (the same for the "
+    "latest applies, where value starts with the digest of the stack file, was_running says "
+    "whether the apply is for this member, and has_voted whether it took part). If the group has "
     "changed its layers, layers_epoch is the epoch of the latest such change, and "
     "pending_layers_epoch that of one which waits for its flush. During a join, awaited is the "
     "member whose settings are missing.",
@@ -290,9 +292,11 @@ static void dispatch(struct settings *s, struct neap_msg *m)
   struct table table;
   struct neap_layout layout;
   int rank = neap_rank(view, m->from);
-  if (!hdr->type || hdr->type > NEAP_SETTINGS_RESULT ||
+  if (!hdr->type || hdr->type > NEAP_SETTINGS_AGES ||
       (has_table(hdr->type) && !read_table(m, hdr, &table, &layout)))
     s->malformed++;
+  else if (hdr->type == NEAP_SETTINGS_AGES)
+    settings_on_ages(s, body);
   else if (rank < 0 || m->from->self)
     s->stale++;
   else if (hdr->type == NEAP_SETTINGS_REQUEST && settings_is_probe(body))
@@ -412,10 +416,11 @@ static void pass_view(struct neap_layer *layer, const struct neap_event *event)
 
 /* Resends the group settings after a reset of the unicast connection to `peer`, which may have
  * discarded them. The coordinator resends TABLE to a member, and a member resends STATUS to the
- * coordinator. No timeout would detect the loss of these two messages. */
+ * coordinator. Both resend AGES. No timeout would detect the loss of these messages. */
 static void on_connection_reset(struct settings *s, struct neap_peer *peer)
 {
   int rank = neap_rank(s->layer.view, peer);
+  if (rank >= 0) settings_send_ages(s, peer);
   if (s->is_coordinator && rank > 0) settings_resend_table(s, peer);
   if (!s->is_coordinator && rank == 0) settings_send_status(s);
 }
@@ -442,6 +447,7 @@ static enum neap_verdict settings_event(struct neap_layer *layer, struct neap_ev
   neap_view_unref(s->unflushed);
   s->unflushed = is_flushed ? neap_view_ref(layer->view) : NULL;
   s->awaits_first_part |= is_flushed && layer->view->merged;
+  settings_applies_on_view(s);
   settings_coordinator_on_view(s);
   settings_member_on_view(s);
   settings_update_join(s);

@@ -4,6 +4,7 @@
  *   coordinator.c  the request queue and the two-phase commit
  *   member.c       requesting changes and voting on them
  *   join.c         deferring a join until the member has the group settings
+ *   applies.c      deciding whether the member was running when a stack file was applied
  *   layers.c       changes of layers, which the flush layer applies
  *   table.c        parsing, merging and applying settings tables
  *
@@ -223,7 +224,9 @@ bool settings_merge(
 bool settings_is_valid(const char *text);
 bool settings_is_table(const char *text);
 uint32_t settings_count(const char *text);
-void settings_describe(const char *text, bool file_lists, struct neap_result *result);
+void settings_describe(const struct settings *s, bool notes, struct neap_result *result);
+void settings_vote_on_apply(struct settings *s, const struct table *table);
+void settings_revise_apply(struct settings *s, uint32_t id);
 void settings_make_plan(
   const struct settings *s, const struct table *table, bool is_vote, struct plan *plan);
 void settings_adopt(struct settings *s, const struct table *table);
@@ -231,6 +234,20 @@ bool settings_keep_newest_key(
   const struct settings *s, struct table *winner, const struct table *loser);
 void settings_reapply(struct settings *s);
 void settings_drop_ended(char text[SETTINGS_TEXT_SIZE], const struct neap_layout *layout);
+
+/* ---- applies.c ---- */
+
+/* Returns this member's knowledge of applies (borrowed). It survives a rejoin. */
+static inline struct neap_applies *settings_applies(const struct settings *s)
+{
+  return &s->layer.stack->owner->origins->applies;
+}
+
+struct neap_apply settings_get_apply(const struct settings *s, uint32_t id);
+void settings_record_apply(struct settings *s, uint32_t id, bool is_new, bool may_have_missed);
+void settings_send_ages(struct settings *s, struct neap_peer *to);
+void settings_applies_on_view(struct settings *s);
+void settings_on_ages(struct settings *s, struct neap_slice body);
 
 /* ---- layers.c ---- */
 

@@ -13,14 +13,14 @@
  * entry from a stack file leaves a member the value that it has from its environment or its join
  * options, unless the entry is for that very incarnation.
  *
- * A change that applies a stack file also writes a "file list"; see applied_files.lua:
+ * A change that applies a stack file also writes a "note"; see applied_files.lua:
  *
- *     settings.file@applied:=4be190c2 77a01f3d   2   2   0
+ *     settings.file@applied:=4be190c2   2   2   0
  *
- * It has the digests of that file and of those that it supersedes. The entries from files, up to
- * the list's epoch, apply only to a member that has joined with a listed file. The entries for a
- * named member can have a list of their own, with its name after the colon. A list has the form of
- * an entry for an absent member, so it sets no parameter.
+ * Its value starts with the digest of that file. The entries from applies, up to the note's epoch,
+ * are only for the members that were running when the note was written (applies.c). The entries for
+ * a named member can have a note of their own, with its name after the colon. A note has the form
+ * of an entry for an absent member, so it sets no parameter.
  *
  * A change request has the same format but need not be sorted. In a request, a name without "="
  * removes the entry from the table, and the epoch 0 stands for that of the change.
@@ -29,6 +29,7 @@
 
 #include "layers/settings/settings.h"
 
+#include "base/fnv.h"
 #include "base/minmax.h"
 #include "core/sealer.h"
 
@@ -39,7 +40,7 @@
 /* Buffer size for one formatted parameter value or one error message. */
 enum { VALUE_SIZE = 256 };
 
-#define FILE_LIST "settings.file@applied:"
+#define NOTE_PREFIX "settings.file@applied:"
 
 /* One name=value line of a settings table or request. The slices point into its text. */
 struct entry {
@@ -117,10 +118,10 @@ static bool names_member(struct entry entry)
   return parameter_of(entry).len < entry.name.len;
 }
 
-static bool is_file_list(struct entry entry)
+static bool is_note(struct entry entry)
 {
-  size_t len = strlen(FILE_LIST);
-  return entry.name.len >= len && !memcmp(entry.name.at, FILE_LIST, len);
+  size_t len = strlen(NOTE_PREFIX);
+  return entry.name.len >= len && !memcmp(entry.name.at, NOTE_PREFIX, len);
 }
 
 static bool is_from_file(const struct entry *entry)
@@ -128,29 +129,43 @@ static bool is_from_file(const struct entry *entry)
   return entry->origin == NEAP_ORIGIN_FILE || entry->origin == NEAP_ORIGIN_DEFAULT;
 }
 
-/* Returns true if this member skips the values from files that the change of `epoch` has made for
- * `member`, or for all if that is "". */
-static bool skips_applied(
-  const struct settings *s, const char *text, const char *member, uint64_t epoch)
+/* Finds the note of the latest apply at the named `member`, or at all members if that is "". */
+static bool find_note(const char *text, const char *member, struct entry *note)
 {
-  char name[sizeof FILE_LIST + NEAP_NAME_MAX];
-  struct entry list;
-  snprintf(name, sizeof name, FILE_LIST "%s", member);
-  bool has_list = find_entry(text, neap_text_slice(name), &list) ||
-                  find_entry(text, neap_text_slice(FILE_LIST), &list);
-  return has_list && epoch <= list.epoch &&
-         !memmem(list.value.at, list.value.len, s->file, strlen(s->file));
+  char name[sizeof NOTE_PREFIX + NEAP_NAME_MAX];
+  snprintf(name, sizeof name, NOTE_PREFIX "%s", member);
+  return find_entry(text, neap_text_slice(name), note);
 }
 
-/* Like find_entry(), but skips an entry that is for another incarnation or for other files. */
+/* Finds the note of the latest apply that is meant for members of this name. */
+static bool find_own_note(const struct settings *s, const char *text, struct entry *note)
+{
+  return find_note(text, s->layer.stack->owner->name, note) || find_note(text, "", note);
+}
+
+/* Returns the id of the apply that has written `note`. It is never 0. An undo restores a note with
+ * its epoch, and so with its id. */
+static uint32_t id_of(struct entry note)
+{
+  return neap_fnv32(NEAP_FNV32_BASIS, note.line.at, note.line.len) | 1;
+}
+
+static bool was_running(const struct settings *s, struct entry note)
+{
+  return settings_get_apply(s, id_of(note)).was_running;
+}
+
+/* Like find_entry(), but skips an entry that is for another incarnation, or from an apply at which
+ * this member was not running. */
 static bool find_applicable(
   const struct settings *s, const char *text, struct neap_slice name, struct entry *entry)
 {
+  struct entry note;
   if (!find_entry(text, name, entry)) return false;
-  const struct neap_stack_owner *owner = s->layer.stack->owner;
-  if (entry->incarnation) return entry->incarnation == owner->origins->incarnation;
-  return !is_from_file(entry) ||
-         !skips_applied(s, text, names_member(*entry) ? owner->name : "", entry->epoch);
+  if (entry->incarnation) return entry->incarnation == s->layer.stack->owner->origins->incarnation;
+  if (!is_from_file(entry) && entry->origin != NEAP_ORIGIN_INITIAL) return true;
+  bool has_note = names_member(*entry) ? find_own_note(s, text, &note) : find_note(text, "", &note);
+  return !has_note || entry->epoch > note.epoch || was_running(s, note);
 }
 
 /* Finds the entry with the smallest name greater than `after`. Returns false if there is none. */
@@ -223,27 +238,32 @@ bool settings_is_table(const char *text)
   return settings_is_valid(text);
 }
 
-/* Returns the number of entries in the text of a settings table, without the file lists. */
+/* Returns the number of entries in the text of a settings table, without the notes. */
 uint32_t settings_count(const char *text)
 {
   struct entry entry;
   uint32_t count = 0;
-  while (next_entry(&text, &entry)) count += !is_file_list(entry);
+  while (next_entry(&text, &entry)) count += !is_note(entry);
   return count;
 }
 
-/* Appends an item to `result` for each file list in `text`, or else for each other entry. */
-void settings_describe(const char *text, bool file_lists, struct neap_result *result)
+/* Appends an item to `result` for each note in the current table, or else for each other entry. */
+void settings_describe(const struct settings *s, bool notes, struct neap_result *result)
 {
   struct entry entry;
-  while (next_entry(&text, &entry)) {
-    if (is_file_list(entry) != file_lists) continue;
+  for (const char *at = s->current.text; next_entry(&at, &entry);) {
+    if (is_note(entry) != notes) continue;
     neap_result_record(result, NULL);
     neap_result_bytes(result, "name", entry.name.at, entry.name.len);
     neap_result_bytes(result, "value", entry.value.at, entry.value.len);
     neap_result_string(result, "origin", neap_origin_name((unsigned)entry.origin));
     neap_result_uint(result, "epoch", entry.epoch);
     if (entry.incarnation) neap_result_uint(result, "incarnation", entry.incarnation);
+    if (notes) {
+      struct neap_apply apply = settings_get_apply(s, id_of(entry));
+      neap_result_bool(result, "was_running", apply.was_running);
+      neap_result_bool(result, "has_voted", apply.has_voted);
+    }
     neap_result_end(result);
   }
 }
@@ -262,7 +282,7 @@ int settings_compare(const struct table *a, const struct table *b)
 /* Returns true if `entry` is for a named member that is not in the view. */
 static bool is_departed(const struct settings *s, struct entry entry)
 {
-  uint32_t prefix = is_file_list(entry) ? sizeof FILE_LIST - 1 : parameter_of(entry).len + 1;
+  uint32_t prefix = is_note(entry) ? sizeof NOTE_PREFIX - 1 : parameter_of(entry).len + 1;
   if (prefix >= entry.name.len) return false;
   struct neap_slice name = {entry.name.at + prefix, entry.name.len - prefix};
   for (uint32_t i = 0; i < s->layer.view->count; i++)
@@ -304,9 +324,9 @@ bool settings_merge(
     struct entry entry = use_new ? new : old;
     last = entry.name;
     if (!entry.epoch || entry.epoch > into->epoch) entry.epoch = into->epoch;
-    bool is_superseded =
+    bool is_ended =
       !use_new && !into->undo && find_entry(change, parameter_of(entry), &new) && !new.is_removal;
-    if (!entry.is_removal && !is_superseded) append_entry(&text, entry);
+    if (!entry.is_removal && !is_ended) append_entry(&text, entry);
   }
   if (text.truncated || !settings_make_room(s, merged, 0)) return false;
   into->len = (uint32_t)strlen(merged);
@@ -570,16 +590,19 @@ static void warn_replaced(struct settings *s, const struct plan *plan)
   }
 }
 
-/* Warns a joiner whose file is superseded, because a restart with it may be meant as a rollback. */
-static void warn_if_superseded(struct settings *s, const struct table *table)
+/* Warns once if the latest apply came before this member, and was of another file than its own. */
+static void warn_if_other_file(struct settings *s)
 {
-  struct entry list;
-  if (!*s->file || !find_entry(table->text, neap_text_slice(FILE_LIST), &list)) return;
-  const void *own = memmem(list.value.at, list.value.len, s->file, strlen(s->file));
-  if (own && own != list.value.at)
-    neap_warn(&s->layer, NULL,
-      "the group has applied a newer stack file, whose values override this member's; update the "
-      "file here, or to go back to it, apply it at all members");
+  struct neap_applies *applies = settings_applies(s);
+  struct entry note;
+  if (!*s->file || !find_own_note(s, s->current.text, &note) || was_running(s, note)) return;
+  const char *applied = (const char *)note.value.at;
+  if (id_of(note) == applies->warned_id || !strncmp(applied, s->file, strlen(s->file))) return;
+  applies->warned_id = id_of(note);
+  neap_warn(&s->layer, NULL,
+    "this member runs its own stack file (%s), not the one that was applied before it started "
+    "(%.*s); apply the right one at all members",
+    s->file, (int)strcspn(applied, " \t\n"), applied);
 }
 
 /* Adds to `plan` the values that `spec` gives to the live parameters without a group setting. */
@@ -600,10 +623,14 @@ static void plan_file_values(
 }
 
 /* A layer that the group has added replaces its namesake in a joiner's stack, with all parameters.
- * If it came from a file that does not supersede the joiner's, restores the joiner's own values. */
+ * If a file has been applied since, but before this member started, restores its own values. */
 static void restore_file_values(struct settings *s, const char *by)
 {
   const struct neap_layouts *layouts = settings_layouts(s);
+  struct neap_applies *applies = settings_applies(s);
+  struct entry note;
+  if (find_note(s->current.text, "", &note) && !was_running(s, note))
+    applies->skipped_epoch = note.epoch;
   struct plan plan;
   start_plan(&plan);
   for (uint32_t i = 0; layouts->applied.epoch && i < layouts->original.count; i++) {
@@ -611,7 +638,7 @@ static void restore_file_values(struct settings *s, const char *by)
     struct neap_layer *layer = neap_stack_layer(s->layer.stack, neap_layer_spec_name(spec));
     if (!layer || layer->class != spec->class) continue;
     uint64_t epoch = neap_layout_added_in(&layouts->applied, layer->name);
-    if (epoch && skips_applied(s, s->current.text, "", epoch)) plan_file_values(&plan, layer, spec);
+    if (epoch && epoch <= applies->skipped_epoch) plan_file_values(&plan, layer, spec);
   }
   if (plan.count) apply_plan(s, &plan, &s->current, by, false);
 }
@@ -636,11 +663,59 @@ void settings_reapply(struct settings *s)
   restore_file_values(s, NULL);
 }
 
+/* Call this before a vote on `table`. If that applies a file, this member is running at it. */
+void settings_vote_on_apply(struct settings *s, const struct table *table)
+{
+  struct entry note;
+  if (find_own_note(s, table->text, &note) && note.epoch == table->epoch)
+    settings_applies(s)->voted_id = id_of(note);
+}
+
+/* Records the applies of a table that is about to be adopted. A named member always votes. */
+static void record_applies(struct settings *s, const struct table *table, bool has_voted)
+{
+  struct entry note;
+  if (find_note(table->text, s->layer.stack->owner->name, &note))
+    settings_record_apply(s, id_of(note), false, false);
+  if (find_note(table->text, "", &note))
+    settings_record_apply(s, id_of(note), has_voted && note.epoch == table->epoch, !has_voted);
+}
+
+/* Takes or drops the values of the apply `id`, after a wrong guess about it. */
+void settings_revise_apply(struct settings *s, uint32_t id)
+{
+  struct neap_stack *stack = s->layer.stack;
+  const char *text = s->current.text;
+  struct entry entry, own;
+  if (!find_note(text, "", &entry) || id_of(entry) != id) return;
+  if (was_running(s, entry)) settings_applies(s)->skipped_epoch = 0;
+  struct plan plan;
+  start_plan(&plan);
+  for (const char *at = text; next_entry(&at, &entry);) {
+    struct neap_change change = {0};
+    if (!find_attr(s, parameter_of(entry), &change, NULL)) continue;
+    bool has_own = find_own(s, text, parameter_of(entry), &own);
+    uint64_t epoch = neap_assignment_get(change.layer, change.attr, NEAP_SCOPE_GROUP).epoch;
+    if (has_own ? own.line.at == entry.line.at && epoch != entry.epoch : epoch == entry.epoch)
+      add_change(&plan, change, has_own ? &own : NULL);
+  }
+  /* As in settings_adopt(), the group's values take precedence over a pending vote. */
+  const struct neap_set *prepared = stack->prepared;
+  stack->prepared = NULL;
+  if (plan.count) apply_plan(s, &plan, &s->current, NULL, false);
+  restore_file_values(s, NULL);
+  stack->prepared = prepared;
+  warn_if_other_file(s);
+}
+
 /* Copies `table` into the current group settings, sets this member's parameters accordingly, and
  * sends a settings_changed event up. Skips, with a warning, any setting that this stack rejects. */
 void settings_adopt(struct settings *s, const struct table *table)
 {
   struct plan plan;
+  const struct neap_journal *journal = s->layer.stack->owner->journal;
+  bool has_voted = neap_journal_author(journal, table->epoch, &table->creator);
+  record_applies(s, table, has_voted);
   settings_make_plan(s, table, false, &plan);
   if (plan.problems.len && settings_layers_may_change(s))
     s->has_unapplied = true;
@@ -650,7 +725,6 @@ void settings_adopt(struct settings *s, const struct table *table)
   struct local_request *request = settings_find_request(s, table);
   if (request && !request->is_edit) request->epoch = table->epoch;
   if (s->merging) warn_replaced(s, &plan);
-  if (s->join.is_waiting && !s->current.epoch) warn_if_superseded(s, table);
   const char *by = find_author(s, table);
   bool is_mine = settings_is_requested_here(s, table), is_named = false;
   for (unsigned i = 0; i < plan.count; i++) is_named |= plan.changes[i].member != NULL;
@@ -661,6 +735,7 @@ void settings_adopt(struct settings *s, const struct table *table)
   s->entries = settings_count(table->text);
   s->adopted++;
   restore_file_values(s, by);
+  if (!has_voted) warn_if_other_file(s);
   settings_annotate(s);
   neap_event_up(
     &s->layer, &NEAP_EVENT(settings_changed, .epoch = table->epoch, .creator = table->creator,

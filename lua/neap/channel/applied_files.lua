@@ -1,9 +1,11 @@
 -- Which stack file each member of a group runs.
 --
--- A group-wide apply leaves a "file list" in the group settings: the digests (stack/digest.lua) of
--- the applied file and of the files that it supersedes. The values from files then override only a
--- member that has joined with a listed file (csrc/layers/settings/table.c), so a member that
--- restarts with a newer one keeps its own. An apply at named members leaves a list for each.
+-- A group-wide apply leaves a "note" in the group settings, with the digest (stack/digest.lua) of
+-- the applied file. The values from applies are then for the members that were running when the
+-- note was written (csrc/layers/settings/table.c). An apply at named members leaves one for each.
+--
+-- A member of release 0.4 instead takes the values if the note mentions the file that it has joined
+-- with, so further digests can follow the first.
 
 local PRIVATE = require "neap.runtime.private"
 local config = require "neap.stack.config"
@@ -15,51 +17,45 @@ local reconfig = require "neap.channel.reconfig"
 
 local applied_files = {}
 
-local MAX_DIGESTS = 28 -- As many as fit in the value of a group setting, which has 255 bytes.
 local MAX_LOCAL_APPLIES = 16 -- That a member remembers, for their undo. The value is a guess.
 
---- A file list. Its array part has the digests, that of the applied file first.
----@class FileList
----@field [integer] string
----@field epoch number
-
---- Returns what follows "settings.file@" in the name of a file list.
----@param member? string nil for the list for all members
+--- Returns what follows "settings.file@" in the name of a note.
+---@param member? string nil for the note for all members
 ---@return string
-local function key_of(member) return member and "applied:" .. member or "applied:" end
+local function key_of(member) return "applied:" .. (member or "") end
 
---- Returns the file list for one member or for all.
+--- Returns the note for one member or for all, with the digest of the applied `file`.
 ---@param settings table<string, table> from reconfig.group_settings
 ---@param member? string
----@return FileList|nil
-local function find_list(settings, member)
-  local setting = settings["settings.file@" .. key_of(member)]
-  if not setting then return nil end
-  local list = { epoch = setting.epoch }
-  for digest in setting.value:gmatch "%x+" do table.insert(list, digest) end
-  return list
+---@return table|nil
+local function find_note(settings, member)
+  local note = settings["settings.file@" .. key_of(member)]
+  if note then note.file = note.value:match "^%x*" end
+  return note
 end
 
---- Tests whether a group setting is a value from a file that outlasts a restart.
+--- Tests whether a group setting is from an apply, and not for just one incarnation.
 ---@param name string
 ---@param setting table
 ---@return boolean
-local function is_from_file(name, setting)
-  return origin.is_from_file(setting.origin) and not setting.incarnation
-    and not name:find "^settings%.file@"
+local function is_applied(name, setting)
+  return (origin.is_from_file(setting.origin) or setting.origin == "initial")
+    and not setting.incarnation and not name:find "^settings%.file@"
 end
 
---- Tests whether a group setting, or with `epoch` a layer that the group has added, is from a file
---- that does not supersede the file `file`.
+--- Tests whether a member that restarts with the file `file` ignores a group setting, or with
+--- `epoch` the values of a layer that the group has added.
 ---@param settings table<string, table>
+---@param member table its report
 ---@param file string a digest
 ---@param name string of the setting
 ---@param epoch? number
 ---@return boolean
-function applied_files.is_skipped(settings, file, name, epoch)
-  if not (epoch or is_from_file(name, settings[name])) then return false end
-  local list = find_list(settings, name:match "@(.*)") or find_list(settings)
-  return list ~= nil and (epoch or settings[name].epoch) <= list.epoch and not keys.set(list)[file]
+function applied_files.is_skipped(settings, member, file, name, epoch)
+  if not (epoch or is_applied(name, settings[name])) then return false end
+  local note = find_note(settings, name:match "@(.*)") or find_note(settings)
+  return note ~= nil and (epoch or settings[name].epoch) <= note.epoch
+    and (member.knows_ages or not note.value:find(file, 1, true))
 end
 
 --- Returns the digest of the file that a member has joined with.
@@ -91,13 +87,14 @@ function applied_files.current(channel)
   for _, applied in ipairs(applies) do
     if not is_undone[applied.set] then latest = applied end
   end
-  -- A newer list can come from another partition, or leave this member's own values alone.
+  -- A newer note can come from another partition, or leave this member's own values alone.
   if latest and has_local_value(config.of_channel(channel)) then return latest.file end
   local settings = reconfig.group_settings(channel)
-  for _, list in ipairs { find_list(settings) or {}, find_list(settings, channel.name) } do
-    if keys.set(list)[joined] and list.epoch > (latest and latest.epoch or 0) then
-      latest = { file = list[1], epoch = list.epoch }
-    end
+  for _, note in ipairs { find_note(settings) or {}, find_note(settings, channel.name) } do
+    -- A member that was cut off gets only what had to change at the others. That makes up the whole
+    -- applied file only if it has started with the same file as they have.
+    local is_complete = note.has_voted or note.was_running and note.value:find(joined, 1, true)
+    if is_complete and note.epoch > (latest and latest.epoch or 0) then latest = note end
   end
   return latest and latest.file or joined
 end
@@ -115,72 +112,80 @@ function applied_files.note_local(channel, file, entry)
   if #applies > MAX_LOCAL_APPLIES then table.remove(applies, 1) end
 end
 
---- Tests whether a file list, if there is one, lacks the file of one of the members.
+--- Tests whether an apply for all must write a note even if no value changes: another file was
+--- applied last, or the members run different files.
 ---@param settings table<string, table>
 ---@param members table[] their reports
----@param target? string the member whose list is meant
+---@param file string the digest of the file to apply
 ---@return boolean
-function applied_files.has_unlisted(settings, members, target)
-  local list = find_list(settings, target)
-  for _, member in ipairs(list and members or {}) do
-    if not keys.set(list or {})[member.joined_file] then return true end
-  end
-  return false
-end
-
---- Tests whether an apply for all must write a file list even if no value changes: the members run
---- different files.
----@param settings table<string, table>
----@param members table[]
----@return boolean
-function applied_files.needs_list(settings, members)
-  local list, file = find_list(settings), nil
+function applied_files.needs_note(settings, members, file)
+  local note = find_note(settings)
+  if note and note.file ~= file then return true end
   for _, member in ipairs(members) do
-    -- A member whose own values are left alone keeps its file, so listing that once is enough.
-    local is_listed = keys.set(list or {})[member.current_file]
-    local current = not (is_listed and has_local_value(member.layers)) and member.current_file
-    if file and current and current ~= file then return true end
-    file = file or current
+    -- A member whose own values are left alone keeps its file, so one note is enough.
+    local keeps_file = note and has_local_value(member.layers)
+    if not keeps_file and member.current_file ~= (note and file or members[1].current_file) then
+      return true
+    end
   end
   return false
 end
 
---- Adds a file list to the step of a group-wide apply. Returns a problem if it is too long.
+--- A new note brings the remaining settings of earlier applies into force at members that have
+--- started since. If that would change a value, adds to `step` the plans that end such a setting,
+--- and that leave its value to the members that have it.
+---@param channel neap.Channel
+---@param step table
+---@param members table[] the reports of the members that the setting concerns
+---@param name string
+---@param setting table
+local function confine_setting(channel, step, members, name, setting)
+  local layer, parameter, target = name:match "^([^.]*)%.([^@]*)@?(.*)$"
+  local holders, would_spread = {}, false
+  for _, member in ipairs(members) do
+    local now = (config.find(member.layers, layer) or { values = {} }).values[parameter] or {}
+    if target == "" or target == member.name then
+      if now.epoch == setting.epoch and not now.is_local then
+        now.epoch, now.incarnation, holders[member.name] = nil, member.incarnation, now
+      elseif now.is_local or now.text ~= setting.value then
+        would_spread = true
+      end
+    end
+  end
+  if not would_spread or not introspect.layer(channel, layer) then return end
+  step[#step + 1] = reconfig.plan(channel, layer, parameter, {}, target ~= "" and target or nil)
+  for _, holder in ipairs(origin.is_from_file(setting.origin) and keys.sorted(holders) or {}) do
+    step[#step + 1] = reconfig.plan(channel, layer, parameter, holders[holder], holder)
+  end
+end
+
+--- Adds a note to the step of a group-wide apply.
 ---@param channel neap.Channel
 ---@param step table as for reconfig.apply_step
 ---@param file string the digest of the applied file
 ---@param members table[] the reports of the members that it concerns
 ---@param target? string the name of the only one; nil for all
----@return string|nil problem
-function applied_files.add_list(channel, step, file, members, target)
-  local settings, digests = reconfig.group_settings(channel), { file }
-  local function add(digest)
-    if not keys.set(digests)[digest] then table.insert(digests, digest) end
-  end
-  for _, member in ipairs(members) do add(member.joined_file) end
-  if #digests > MAX_DIGESTS then
-    return ("the members run more than %d different files; use set, or apply at each member")
-      :format(MAX_DIGESTS - 1)
-  end
-  for _, member in ipairs(members) do add(member.current_file) end
-
-  -- Once restarts have brought in another file, the settings no longer lead from the earlier files
-  -- to the new one. Those files are dropped, and so are their values, which would now reach it.
-  local starts_anew, is_planned = applied_files.has_unlisted(settings, members, target), {}
-  for _, digest in ipairs(not starts_anew and find_list(settings, target) or {}) do add(digest) end
+function applied_files.add_note(channel, step, file, members, target)
+  local settings, is_planned = reconfig.group_settings(channel), {}
   for _, item in ipairs(step) do
     is_planned[item.layer .. "." .. item.name .. (item.member and "@" .. item.member or "")] = true
   end
   for _, name in ipairs(keys.sorted(settings)) do
-    local layer, parameter, member = name:match "^([^.]*)%.([^@]*)@?(.*)$"
-    member = member ~= "" and member or nil
-    local is_obsolete = starts_anew and member == target and is_from_file(name, settings[name])
-      or not target and name:find "^settings%.file@applied:."
-    if is_obsolete and not is_planned[name] and introspect.layer(channel, layer) then
-      step[#step + 1] = reconfig.plan(channel, layer, parameter, {}, member)
+    local key, member = name:match "^([^@]*)@?(.*)$"
+    if not target and name:find "^settings%.file@applied:." then
+      step[#step + 1] = reconfig.plan(channel, "settings", "file", {}, member)
+    elseif is_applied(name, settings[name]) and (not target or member == target)
+      and not is_planned[name] and not is_planned[key] then
+      confine_setting(channel, step, members, name, settings[name])
     end
   end
-  local text = table.concat(digests, " ", 1, math.min(#digests, MAX_DIGESTS))
+  local text = file
+  for _, member in ipairs(members) do
+    local is_mentioned = member.name == channel.name or not member.knows_ages
+    if is_mentioned and not text:find(member.joined_file, 1, true) then
+      text = text .. " " .. member.joined_file
+    end
+  end
   step[#step + 1] =
     reconfig.plan(channel, "settings", "file", { origin = "file", text = text }, key_of(target))
 end

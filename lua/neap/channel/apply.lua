@@ -51,7 +51,7 @@ local function survey(channel, file, options)
   if not remaining then return nil, code, detail end
   local members, missing = {}, {}
   for _, name in ipairs(remaining) do
-    local reply = replies[name] or {} -- One that has just joined gets the change like any joiner.
+    local reply = replies[name] or {} -- One that has just joined gets what changes at the others.
     local report = name == channel.name and sources.report(channel, file.description) or reply.value
     if report then
       report.name = name
@@ -89,8 +89,8 @@ function Diff.__tostring(diff)
   end
   lines[1] = lines[1] or "no changes"
   if diff.left_alone and diff.left_alone[1] then table.insert(lines, tostring(diff.left_alone)) end
-  if diff.affects_joiners then
-    table.insert(lines, "an apply would still make this the group's file, for members that join")
+  if diff.updates_record then
+    table.insert(lines, "an apply would still record this file in the group's settings")
   end
   local obstacles, unknowns = diff.restart_obstacles, diff.restart_unknowns
   if obstacles and obstacles[1] then
@@ -239,19 +239,6 @@ end
 
 local function initial_of(cell) return cell.now.initial or cell.now end
 
-local INITIAL = { origin = "initial", text = "" }
-
--- Returns the group setting for all members, which also reaches those that join with an older file.
--- If the present `setting` or value was applied from a file, an older file may have another value.
-local function common_assignment(row, setting)
-  for _, cell in ipairs(row) do
-    local was_applied = origin.is_from_file((setting or {}).origin)
-      or cell.now.initial and origin.is_from_file(cell.now.origin) and not is_settled(cell)
-    if was_applied or not is_same(initial_of(cell), cell.wanted) then return cell.in_file end
-  end
-  return INITIAL
-end
-
 -- Returns the group setting for one member. If it has or replaces a value of the member's own, it
 -- must not apply after a restart, which may be with other variables or join options.
 local function named_assignment(cell, ends_with_member)
@@ -266,17 +253,17 @@ end
 -- Returns the group settings that give each member its wanted assignment, by their names, or nil if
 -- nothing has to change. `settings` are the present ones.
 local function settings_for_all(row, settings)
-  local common = common_assignment(row, settings[row.key])
+  local common = row[1].in_file
   local wanted, is_needed = { [row.key] = common }, false
   for _, cell in ipairs(row) do
     local initial = initial_of(cell)
-    local result = (common == INITIAL or origin.is_own(initial.origin)) and initial or common
+    local result = origin.is_own(initial.origin) and initial or common
     if not is_same(result, cell.wanted) then
       wanted[row.key .. "@" .. cell.member.name] = named_assignment(cell, true)
     end
     is_needed = is_needed or not is_settled(cell) or cell.now.is_local
   end
-  -- A setting that is in force at no member now would still reach a joiner.
+  -- A setting that is in force at no member now would still reach one that joins or merges.
   for name, setting in keys.each(settings) do -- any order: any one decides
     local new = wanted[name] or {}
     if name:match "^[^@]*" == row.key then
@@ -375,12 +362,6 @@ local function plan_step(channel, members, file, options)
     end
   end
   local settings = reconfig.group_settings(channel)
-  -- The values of the earlier files end then, so all that differ must be planned again.
-  if applied_files.has_unlisted(settings, members) then
-    for name, setting in keys.each(settings) do -- any order: independent
-      if origin.is_from_file(setting.origin) then settings[name] = {} end
-    end
-  end
   for _, row in ipairs(rows) do
     if row.parameter.live ~= "no" and introspect.layer(channel, row.layer) then
       plan_row(row, members, settings, options, function(assignment, member)
@@ -425,17 +406,17 @@ local function examine(channel, file, options)
   end
   local diff, step = plan_step(channel, members, file, options)
   local is_needed = step[1] or step.edits[1] or options.all and not options.members
-    and applied_files.needs_list(reconfig.group_settings(channel), members)
+    and applied_files.needs_note(reconfig.group_settings(channel), members, file.digest)
   if options.all and is_needed and introspect.layer(channel, "settings") then
     for _, member in ipairs(options.members and members or { {} }) do
-      diff.refusal = diff.refusal or applied_files.add_list(channel, step, file.digest,
-        member.name and { member } or members, member.name)
+      applied_files.add_note(channel, step, file.digest, member.name and { member } or members,
+        member.name)
     end
   end
   is_needed = step[1] or step.edits[1]
   if options.is_dry_run then
     diff.restart_obstacles, diff.restart_unknowns = restarts.check(channel, file, members)
-    diff.affects_joiners = options.all and is_needed and not diff[1] or nil
+    diff.updates_record = options.all and is_needed and not diff[1] or nil
   end
   return diff, is_needed and step or nil
 end

@@ -64,8 +64,8 @@ end
 
 -- ---- Validation ---------------------------------------------------------------------------------
 
--- File lists (applied_files.lua) are submitted like values of this gauge.
-local function is_file_list_name(layer, name) return layer == "settings" and name == "file" end
+-- The notes of applies (applied_files.lua) are submitted like values of this gauge.
+local function is_note_name(layer, name) return layer == "settings" and name == "file" end
 
 --- Validates a new assignment for one parameter.
 ---@param channel neap.Channel
@@ -85,13 +85,13 @@ function reconfig.plan(channel, layer_name, name, assignment, member)
     return nil, ffi.string(error_text)
   end
   name = ffi.string(attr.name)
-  local is_file_list = member and is_file_list_name(layer_name, name)
+  local is_note = member and is_note_name(layer_name, name)
     and not origin.is_change(assignment.origin)
-  if attr.kind ~= C.NEAP_PARAM and not is_file_list then
+  if attr.kind ~= C.NEAP_PARAM and not is_note then
     return nil, ("%s.%s cannot be changed while running: it is a %s"):format(layer_name, name,
       attr.kind == C.NEAP_GAUGE and "gauge" or "counter")
   end
-  if attr.live == C.NEAP_NEVER and not is_file_list then
+  if attr.live == C.NEAP_NEVER and not is_note then
     return nil, ("%s.%s cannot be changed while running; set it in the stack file, and restart")
       :format(layer_name, name)
   end
@@ -461,7 +461,7 @@ end
 -- Adds the lines for other members to an entry that concerns only named members.
 local function list_named_members(channel, entry)
   for _, line in ipairs(entry.group_settings) do
-    line.is_file_list = is_file_list_name(line.layer, line.name) or nil
+    line.is_note = is_note_name(line.layer, line.name) or nil
   end
   for _, line in ipairs(entry.group_settings) do
     if not line.member then
@@ -470,7 +470,7 @@ local function list_named_members(channel, entry)
     end
   end
   for _, line in ipairs(entry.group_settings) do
-    if line.member ~= channel.name and not line.is_file_list then table.insert(entry, line) end
+    if line.member ~= channel.name and not line.is_note then table.insert(entry, line) end
   end
 end
 

@@ -51,7 +51,7 @@ local function find_group_value(channel, settings, file, member, layer, paramete
   for _, name in ipairs { key .. "@" .. member.name, key } do
     local setting = settings[name]
     local outlasts_restart = setting and not setting.incarnation
-    if outlasts_restart and not applied_files.is_skipped(settings, file, name) then
+    if outlasts_restart and not applied_files.is_skipped(settings, member, file, name) then
       local keeps_own = setting.origin == "initial"
         or origin.is_own(config.value(layer, parameter).origin)
         and not origin.is_change(setting.origin)
@@ -60,7 +60,7 @@ local function find_group_value(channel, settings, file, member, layer, paramete
   end
   local epoch, running = added_in(channel, layer.name), config.find(member.layers, layer.name)
   if epoch == 0 or not running then return nil end
-  if parameter.live ~= "no" and applied_files.is_skipped(settings, file, key, epoch) then
+  if parameter.live ~= "no" and applied_files.is_skipped(settings, member, file, key, epoch) then
     return nil
   end
   local value = config.value(running, parameter)

@@ -76,7 +76,8 @@ end
 ---@param channel neap.Channel
 ---@param wanted? neap.StackDescription as for outdated.list
 ---@return table member `layers` (a configuration), `with` (the join option), `incarnation`, the
----  digests `joined_file` and `current_file`, and `outdated` from outdated.list
+---  digests `joined_file` and `current_file`, `outdated` from outdated.list, and `knows_ages`,
+---  which a member of 0.4 lacks (applied_files.lua)
 function sources.report(channel, wanted)
   local private, with = channel[PRIVATE], {}
   for _, layer in ipairs(config.of_description(private.description)) do
@@ -90,7 +91,7 @@ function sources.report(channel, wanted)
   return { layers = config.of_channel(channel), with = with,
     incarnation = tonumber(private.pointer.origins.incarnation),
     joined_file = applied_files.joined(channel), current_file = applied_files.current(channel),
-    outdated = outdated.list(channel, wanted) }
+    knows_ages = true, outdated = outdated.list(channel, wanted) }
 end
 
 local function remove_secrets(values)
@@ -134,7 +135,7 @@ local configuration = shape.list(record { name = layer_name, class = exact, valu
 sources.REPORT = record {
   layers = shape.where(configuration, "a stack", function(layers) return layers[1] end),
   with = shape.map(exact, assignments), incarnation = shape.time,
-  joined_file = file_digest, current_file = file_digest,
+  joined_file = file_digest, current_file = file_digest, knows_ages = flag,
   outdated = shape.list(record { layer = exact, text = exact, problem = optional(exact),
     is_code = flag, is_foreign = flag }),
 }

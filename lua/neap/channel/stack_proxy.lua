@@ -265,8 +265,8 @@ end
 ---@class neap.SetOptions: NeapStrict
 ---@field all? boolean Apply the change at every member that stays in the view, or at none.
 ---@field members? string[] Like `all`, but change only the members of these names. Their values are
----  group settings: they outlast a restart, until the parameter is next set for all. When the
----  group settings are full, the oldest values of departed members make room.
+---  group settings until the parameter is next set for all, and those of stack:set outlast a
+---  restart. When the group settings are full, the oldest values of departed members make room.
 ---@field timeout? neap.DurationLike With `all`: time limit from the call; 0 for none. By default,
 ---  each of the two phases may take settings.timeout, and longer while a flush makes progress.
 ---@field wait? boolean With `all`: if false, return a neap.Handle at once instead of yielding.
@@ -448,9 +448,9 @@ end
 --- source has changed. A copy beside the applied file that differs from the member's module is
 --- refused. Without `all`, the key file is reloaded too, which stack:undo does not revert.
 ---
---- A later joiner gets the values only if its own file is superseded. That holds for the files that
---- the members run, at most 27, and for those that earlier applies have superseded, unless restarts
---- have brought in another file since.
+--- The values are for the members that are running: those that have joined by now. One that is cut
+--- off gets what has changed at the others when it merges or rejoins. A member that starts later
+--- runs its own file, and warns if that is another one. It does get the changes of layers.
 ---
 --- With `all` or `members`, the file runs with this process's variables only. The change leaves
 --- alone secrets, parameters that the file takes from `env` or `find_address`, and those that a
@@ -461,8 +461,8 @@ end
 ---@param source neap.StackSource As for neap.stack.
 ---@param options? neap.SetOptions
 ---@return true|neap.Handle|nil ok a handle if `wait` is false
----@return neap.JournalEntry|neap.ErrorCode|nil entry nil if nothing differs and no file is
----  superseded. Or an error code of stack:set.
+---@return neap.JournalEntry|neap.ErrorCode|nil entry nil if all members already run the file.
+---  Or an error code of stack:set.
 ---@return any detail For "refused", the members and settings that prevent the change. On success,
 ---  the `left_alone` of the neap.StackDiff, unless that is empty.
 function methods:apply(source, options)

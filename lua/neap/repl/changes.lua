@@ -100,7 +100,7 @@ local function list_exceptions(session, member, entry)
   end
   for _, line in ipairs(entry.undo and entry.group_settings or {}) do
     local key = line.layer .. "." .. line.name
-    local results = not (seen[key] or line.is_file_list)
+    local results = not (seen[key] or line.is_note)
       and query.read(session, line.layer, line.name)
     seen[key] = true
     if results and not results.is_uniform then

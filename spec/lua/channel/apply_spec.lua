@@ -108,14 +108,15 @@ describe("stack:apply", function()
     assert.equal(before, running(g.ann))
   end)
 
-  it("does the same at all members, and at a joiner #slow", function()
+  it("does the same at all members, and gives a joiner the layers #slow", function()
     local g = group.synchronous(NAMES)
     local before = running(g.ann)
     local file = write("new.lua", "vsync", MIXED .. 'before("flush", sequencer {})')
     assert.equal(6, #select(2, assert(call(g, "bob", "apply", file, ALL))))
     g:join("dan"):wait_idle { "ann", "bob", "cho", "dan" }
     g:run "1s"
-    assert.equal("no changes", tostring(call(g, "dan", "diff", file, ALL)))
+    assert.same({ g.ann.stack:layers(), "20s" },
+      { g.dan.stack:layers(), tostring(g.dan.stable.interval) })
     assert.equal(1, #g.cho.stack:journal())
     assert(call(g, "bob", "undo"))
     for _, name in ipairs { "ann", "bob", "cho", "dan" } do
@@ -150,12 +151,12 @@ describe("stack:apply", function()
       call(g, "ann", "apply", file, ALL))
   end)
 
-  it("reports no change at a joiner whose file has the group's value", function()
+  it("changes nothing at a joiner that has the applied file", function()
     local g, file = group.new {}, write("new.lua", "lan", 'stable { interval = "5s" }')
     assert(call(g, "ann", "apply", file, ALL))
     local dee = g.sim:join("chat", { stack = file, name = "dee" })
     g.sim:run "3s"
-    assert.matches(" stable.interval stays 5s at dee$", tostring(dee.stack:journal()))
+    assert.same({ "5s", 0 }, { tostring(dee.stable.interval), #dee.stack:journal() })
   end)
 
   it("changes named members only, until the parameter is set for all #slow", function()
@@ -271,6 +272,8 @@ describe("stack:apply", function()
     assert(call(g, "ann", "apply", dir .. "/new.lua", ALL))
     ffi.C.setenv("APPLY_SPEC", "1", 1)
     g:form { "bob" }.names = { "ann", "bob" }
+    ffi.C.unsetenv "APPLY_SPEC"
+    assert(call(g, "ann", "apply", dir .. "/new.lua", ALL))
     assert.same({ "8s 2s", "12s 12s" },
       { each(g, "stable", "interval"), each(g, "rsvp", "timeout") })
   end)
@@ -353,13 +356,12 @@ describe("stack:apply", function()
     end)
   end
 
-  it("gives joiners a value that all members had already set for themselves", function()
+  it("takes over a value that all members had already set for themselves", function()
     local g, file = alone "lan", write("new.lua", "lan", 'stable { interval = "5s" }')
     g.ann.stable.interval = "5s"
     assert(call(g, "ann", "apply", file, ALL))
     assert(call(g, "ann", "apply", file, ALL))
-    g:form { "bob" }
-    assert.same({ "5s", 1 }, { tostring(g.bob.stable.interval), g.bob.settings.epoch })
+    assert.same({ "file", 1 }, { g.ann.stack:show().stable.interval.origin, g.ann.settings.epoch })
   end)
 
   it("leaves the group with one of the files that members apply at the same time #slow", function()

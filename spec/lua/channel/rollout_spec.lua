@@ -8,7 +8,6 @@ local group = require "support.group"
 local has = require("support.expect").has
 local key_file = require "support.key_file"
 local neap = require "neap"
-local reconfig = require "neap.channel.reconfig"
 local replay = require "neap.sim.replay"
 
 ffi.cdef "int setenv(const char *, const char *, int); int unsetenv(const char *);"
@@ -60,6 +59,10 @@ local function shows_different_files(g)
   return tostring(g.ann:status()):find "members run different stack files" ~= nil
 end
 
+local function count_warnings(g)
+  return select(2, table.concat(g.warnings):gsub("runs its own stack file", ""))
+end
+
 local function write_layer(name, fields)
   return write(name .. ".lua", ([[
     local neap = require "neap"
@@ -98,54 +101,81 @@ describe("a value that the group has applied from a file", function()
     end)
   end)
 
-  it("overrides each file that it has superseded, however that is saved #slow", function()
-    local g = start(with_interval "20s")
-    for _, interval in ipairs { "1s", "2s", "4s" } do
-      assert(call(g, "ann", "apply", with_interval(interval), ALL))
-    end
-    restart(g, "bob", with_interval("1s", "other.lua"))
-    restart(g, "cho", write("app.lua",
-      '\239\187\191-- Old.\r\nreturn extend("lan", { stable { interval = "20s" } })\r\n'))
-    has(table.concat(g.warnings), "the group has applied a newer stack file")
-    assert.equal("4s 4s 4s", intervals(g))
-    assert.is_false(shows_different_files(g))
-    assert.same({ 1, 1 }, { g.ann.settings.entries, #g.ann.settings:group().settings })
-    assert.equal(1, #g.ann.settings:group().files)
-  end)
-
-  it("overrides every file while the group has no list of files #slow", function()
-    local g = start(with_interval "20s")
-    local plan = reconfig.plan(g.ann, "stable", "interval", { origin = "file", text = "1s" })
-    assert(g:call(function() return reconfig.apply_step(g.ann, { plan }, ALL) end))
-    assert.same({}, g.ann.settings:group().files)
-    local path = with_interval "3s"
-    has(tostring(call(g, "ann", "diff", path, ALL)), "stable.interval = 1s would override the file")
-    restart(g, "bob", path)
-    assert.equal("1s 1s 1s", intervals(g))
-    assert(call(g, "ann", "apply", path, ALL))
-    restart(g, "cho", with_interval "4s")
-    assert.equal("3s 3s 4s", intervals(g))
-  end)
-
-  it("overrides a withdrawn file after the group has gone back #slow", function()
+  it("is rolled back by restarts with the old file, each of which warns once #slow", function()
     local g = start(with_interval "20s")
     assert(call(g, "ann", "apply", with_interval "1s", ALL))
+    for index, expected in ipairs { "20s 1s 1s", "20s 20s 1s", "20s 20s 20s" } do
+      restart(g, g.names[index], with_interval "20s")
+      assert.same({ expected, index, index < 3 },
+        { intervals(g), count_warnings(g), shows_different_files(g) })
+    end
+    has(tostring(call(g, "ann", "diff", with_interval "20s", ALL)), "no changes\nan apply would")
     assert(call(g, "ann", "apply", with_interval "20s", ALL))
-    restart(g, "bob", with_interval "1s")
-    assert.equal("20s 20s 20s", intervals(g))
+    restart(g, "bob", write("app.lua",
+      '\239\187\191-- Old.\r\nreturn extend("lan", { stable { interval = "20s" } })\r\n'))
+    assert.same({ "20s 20s 20s", 3 }, { intervals(g), count_warnings(g) })
   end)
 
-  it("ends once restarts have replaced its file, and the next is applied #slow", function()
-    local function file(body) return write_stack(body or 'stable { interval = "1s" }') end
+  it("is applied again only after a restart with another file #slow", function()
+    local g = start(with_interval "20s")
+    assert(call(g, "ann", "apply", with_interval "1s", ALL))
+    restart(g, "ann", with_interval "1s")
+    for _, name in ipairs(g.names) do
+      assert.equal("no changes", tostring(call(g, name, "diff", with_interval "1s", ALL)))
+      assert.same({ true }, { call(g, name, "apply", with_interval "1s", ALL) })
+    end
+    restart(g, "bob", with_interval "20s")
+    has(tostring(call(g, "ann", "diff", with_interval "1s", ALL)), "bob: stable.interval 20s -> 1s")
+    assert(call(g, "ann", "apply", with_interval "1s", ALL))
+    assert.same({ "1s 1s 1s", false }, { intervals(g), shows_different_files(g) })
+  end)
+
+  it("ends an earlier set also for later members, and a later set reaches them #slow", function()
+    local g = start(with_interval "20s")
+    assert(call(g, "ann", "set", { stable = { interval = "2s" } }, ALL))
+    assert(call(g, "ann", "apply", with_interval "1s", ALL))
+    restart(g, "bob", with_interval "3s")
+    assert.equal("1s 3s 1s", intervals(g))
+    assert(call(g, "ann", "set", { stable = { interval = "4s" } }, ALL))
+    restart(g, "cho", with_interval "5s")
+    assert.equal("4s 4s 4s", intervals(g))
+    for _, expected in ipairs { "1s 3s 5s", "2s 2s 2s" } do
+      assert(call(g, "ann", "undo"))
+      assert.equal(expected, intervals(g))
+    end
+  end)
+
+  it("stays where it is if the next apply leaves that parameter alone #slow", function()
     local NEWER = 'stable { interval = env("ROLLOUT_SPEC", "3s") }, fd_all { timeout = "%ds" }'
     local g = start(with_interval "20s")
-    assert(call(g, "ann", "apply", file(), ALL))
-    for _, name in ipairs(g.names) do restart(g, name, file(NEWER:format(30))) end
-    assert(call(g, "ann", "apply", file(NEWER:format(40)), ALL))
-    assert.same({ "3s 3s 3s", "40s 40s 40s" }, { intervals(g), each(g, "fd_all", "timeout") })
-    restart(g, "bob", file())
-    assert.equal("3s 1s 3s", intervals(g))
-    assert.is_true(shows_different_files(g))
+    assert(call(g, "ann", "apply", with_interval "1s", ALL))
+    restart(g, "bob", write_stack(NEWER:format(30)))
+    assert(call(g, "ann", "apply", write_stack(NEWER:format(40)), ALL))
+    assert.same({ "1s 3s 1s", "40s 40s 40s" }, { intervals(g), each(g, "fd_all", "timeout") })
+    assert(call(g, "ann", "undo"))
+    assert.equal("1s 3s 1s", intervals(g))
+  end)
+
+  it("stays in force through a reload at a later member, and its undo #slow", function()
+    local g = start(with_interval "20s")
+    assert(call(g, "ann", "apply", with_interval "1s", ALL))
+    restart(g, "bob", with_interval "20s")
+    with_interval "3s"
+    assert.equal("info", (require("neap.channel.apply").reload(g.bob)))
+    assert.equal("1s 3s 1s", intervals(g))
+    assert(call(g, "bob", "undo"))
+    assert.equal("1s 20s 1s", intervals(g))
+  end)
+
+  it("reaches members that run 30 different files #slow", function()
+    local g = group.empty { stack = "lan" }
+    table.insert(groups, g)
+    for index = 1, 30 do
+      g.names[index] = "m" .. index
+      g:join(g.names[index], { stack = with_interval(index .. "s") }):run "2s"
+    end
+    assert(call(g, "m1", "apply", with_interval "40s", ALL))
+    assert.equal(("40s"):rep(30, " "), intervals(g))
   end)
 
   it("takes no more room in the group settings with each apply #slow", function()
@@ -172,9 +202,9 @@ describe("a value that the group has applied from a file", function()
     assert.equal("stable.interval = 1s at bob", tostring(entry))
     assert.is_true(shows_different_files(g))
     restart(g, "bob", with_interval "20s")
-    assert.equal("20s 1s 20s", intervals(g))
-    restart(g, "bob", with_interval "3s")
-    assert.equal("20s 3s 20s", intervals(g))
+    assert.same({ "20s 20s 20s", 1 }, { intervals(g), count_warnings(g) })
+    assert(call(g, "ann", "apply", write_stack 'rsvp { timeout = "3s" }', { members = { "bob" } }))
+    assert.same({ "20s 20s 20s", "10s 3s 10s" }, { intervals(g), each(g, "rsvp", "timeout") })
   end)
 
   it("follows the same rule in a layer that the file has added #slow", function()
@@ -186,7 +216,7 @@ describe("a value that the group has applied from a file", function()
     assert(call(g, "ann", "apply", with_level(2), ALL))
     assert.same({}, call(g, "ann", "diff", with_level(3), ALL).restart_obstacles)
     restart(g, "bob", with_level(3))
-    restart(g, "cho", write_stack("", "vsync"))
+    restart(g, "cho", write_stack("", "vsync")) -- It gets the layer, and has no values for it.
     assert.equal("2 3 2", each(g, "rolled", "level"))
     has(tostring(call(g, "ann", "diff", write_stack("", "vsync"), ALL)),
       "the group would add the layer rolled again")
@@ -205,12 +235,11 @@ describe("a value that the group has applied from a file", function()
       assert(ann.stack:apply(with_interval "1s", ALL))
     end)
     sim:run "1s"
-    join("bob", "20s")
-    join("cho", "3s")
+    join("bob", "3s")
     local again = replay.open(replay.parse(sim.world.recorder:contents(), "a.run"))
     again:play()
-    assert.same({ "1s", "3s" }, { tostring(again.channels.bob.stable.interval),
-      tostring(again.channels.cho.stable.interval) })
+    assert.same({ "1s", "3s" }, { tostring(again.channels.ann.stable.interval),
+      tostring(again.channels.bob.stable.interval) })
   end)
 end)
 
@@ -298,7 +327,7 @@ describe("a dry run", function()
       "cannot tell whether restarts can roll this out: that depends on the new udp.bind_port")
     has(obstacles(write_stack("", "state")), "the group lacks state_transfer")
     assert(call(g, "ann", "apply", with_interval "1s", ALL))
-    has(obstacles(with_interval "20s"), "the group's stable.interval = 1s would override the file")
+    assert.equal("", obstacles(with_interval "20s"))
     assert(call(g, "ann", "set", { stable = { interval = "2s" } }, ALL))
     for _, name in ipairs(g.names) do assert(call(g, name, "apply", with_interval "3s")) end
     has(tostring(call(g, "ann", "diff", with_interval "3s", ALL)),
@@ -418,7 +447,7 @@ describe("stack:show", function()
     assert.equal("app.lua, when it was loaded", (credit(g.bob)))
     assert(call(g, "ann", "apply", with_interval "1s", ALL))
     assert.same({ "app.lua:2", "app.lua:2" }, { credit(g.ann), (credit(g.bob)) })
-    restart(g, "bob", with_interval "20s")
+    with_interval "20s"
     assert.same({ "app.lua, when it was applied", "app.lua" }, { credit(g.bob) })
     assert(call(g, "ann", "apply", with_interval("2s", "tuned.lua"), ALL))
     assert.same({ "tuned.lua:2, when it was applied", "tuned.lua:2" }, { credit(g.bob) })
