@@ -140,7 +140,7 @@ enum neap_status {
   NEAP_E_SYSTEM = -13,      /**< A system call failed, or the library cannot start. */
   NEAP_E_MEMORY = -14,      /**< A memory limit is reached; see "Memory" above. */
   NEAP_E_CONFIG = -15,      /**< A layer or the metrics endpoint rejected a setting. */
-  NEAP_E_RAISED = -16,      /**< The handler of a call reported an error or threw an exception. */
+  NEAP_E_RAISED = -16,      /**< A handler has failed, or a synchronous send was discarded. */
   NEAP_E_SKIPPED = -17,     /**< A transferred state already includes the request of a call. */
   NEAP_E_TOO_FEW = -18,     /**< Fewer members can acknowledge a multicast than `wait_for` needs. */
   NEAP_E_INVALID = -100,    /**< An argument, a stack file or a parameter value is invalid. */
@@ -243,7 +243,7 @@ struct neap_done_info {
   int code; /**< 0 or an enum neap_status. */
   /** Lists the members that did not respond, separated by newlines, or explains a failure, or is
    * empty. For a send and neap_flush_sent(), it also lists the members that left or were cut off
-   * before they acknowledged, even if `code` is 0. Never NULL. */
+   * before they acknowledged, and those in `failed`, even if `code` is 0. Never NULL. */
   const char *detail;
   /** On a `raft` stack, the index of the entry for which a send or a read barrier has waited. 0 on
    * other stacks, and after a failure. */
@@ -254,6 +254,10 @@ struct neap_done_info {
   /** Lists the members that have acknowledged a send, separated by newlines. Empty on a `raft`
    * stack, for other requests, and if the member has closed or rejoined. Never NULL. */
   const char *acked;
+  /** Lists the members whose handler has raised an error for the message of a send, or that have
+   * discarded it, separated by newlines. `code` is then NEAP_E_RAISED, unless `wait_for` could do
+   * without them. Empty unless the send waits for delivery. Never NULL. */
+  const char *failed;
 };
 
 /** Whether a member has executed the request of a call. */
@@ -298,7 +302,8 @@ struct neap_call_info {
 /** The callbacks of a member. Any of them may be NULL, but neap_get_state() needs `state_chunk`.
  * `context` is the pointer that was passed to neap_join(). */
 struct neap_callbacks {
-  /** Delivers a message. By default, a member also receives its own multicasts. */
+  /** Delivers a message. By default, a member also receives its own multicasts. If this is NULL,
+   * messages are discarded, and a send that waits for their delivery fails. */
   void (*message)(struct neap_member *member, const struct neap_message *message, void *context);
 
   /** Reports a new view, that is, a new membership list. The first call completes the join.

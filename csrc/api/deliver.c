@@ -73,7 +73,10 @@ static void deliver_inbox(struct neap_member *member, struct neap_inbox *inbox)
       neap_api_serve(member, m, &message);
     } else {
       neap->should_return = true;
-      if (member->on.message) member->on.message(member, &message, member->context);
+      if (member->on.message)
+        member->on.message(member, &message, member->context);
+      else
+        neap_msg_mark_failed(m);
     }
     neap_msg_free(m);
     channel->activity.c_messages++;
@@ -253,8 +256,9 @@ static void on_leader(struct neap_member *member, struct neap_event *event)
 }
 
 /* Returns the names in `list`, one per line, or NULL if the list is empty. Omits the members that
- * have acked but ignored the option `ack_on`. The caller frees the string. */
-static char *join_names(const struct neap_member_list *list)
+ * have acked but ignored the option `ack_on`, and with `only_failed` all that have not failed. The
+ * caller frees the string. */
+static char *join_names(const struct neap_member_list *list, bool only_failed)
 {
   if (!list || !list->count) return NULL;
   char name[NEAP_ADDR_TEXT];
@@ -262,7 +266,7 @@ static char *join_names(const struct neap_member_list *list)
   char *names = neap_malloc(size);
   struct neap_text text = neap_text_of(names, size);
   for (const struct neap_member_info *at = list->entries; at < list->entries + list->count; at++)
-    if (!at->ignored_ack_on)
+    if (only_failed ? at->failed : !at->ignored_ack_on)
       neap_text_add(&text, "%s%s", text.len ? "\n" : "", neap_peer_text(at->peer, name));
   return names;
 }
@@ -271,7 +275,7 @@ static char *join_names(const struct neap_member_list *list)
 static void on_request_done(struct neap_member *member, struct neap_event *event, uint32_t id,
   struct neap_done_info info, const struct neap_member_list *list)
 {
-  char *missing = join_names(list);
+  char *missing = join_names(list, false);
   info.detail = missing;
   if (neap_api_finish_request(member, id, info))
     neap_channel_free_event(event);
@@ -282,13 +286,16 @@ static void on_request_done(struct neap_member *member, struct neap_event *event
 
 static void on_rsvp_done(struct neap_member *member, struct neap_event *event)
 {
-  char *acked = join_names(event->rsvp_done.acked);
+  char *acked = join_names(event->rsvp_done.acked, false);
+  char *failed = join_names(event->rsvp_done.members, true);
   struct neap_done_info info = {.code = event->rsvp_done.code,
     .acked = acked,
+    .failed = failed,
     .index = event->rsvp_done.index,
     .withdrawn = event->rsvp_done.withdrawn};
   on_request_done(member, event, event->rsvp_done.request_id, info, event->rsvp_done.members);
   free(acked);
+  free(failed);
 }
 
 static void on_settings_done(struct neap_member *member, struct neap_event *event)

@@ -174,6 +174,7 @@ bool neap_api_finish_request(struct neap_member *member, uint32_t id, struct nea
   info.id = public_id(id);
   if (!info.detail) info.detail = "";
   if (!info.acked) info.acked = "";
+  if (!info.failed) info.failed = "";
   if (member->on.done) member->on.done(member, &info, member->context);
   return true;
 }

@@ -396,6 +396,7 @@ static void add_batch(struct neap_channel *channel, struct neap_batch *batch)
     }
     if (!neap_msg_is_reliable(m) && channel->rx_bytes > channel->rx_limit) {
       channel->rx_dropped++;
+      neap_msg_mark_failed(m);
       neap_msg_free(m);
       continue;
     }

@@ -68,6 +68,7 @@ void neap_join_defer_batch(struct neap_channel *channel, struct neap_batch *batc
     bool is_full = queue->bytes > channel->rx_limit || queue->messages > MAX_DEFERRED_MESSAGES;
     if (is_full && !neap_msg_is_reliable(m)) {
       channel->rx_dropped++;
+      neap_msg_mark_failed(m);
       neap_msg_free(m);
     } else {
       neap_queue_push(queue, m);

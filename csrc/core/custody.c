@@ -732,6 +732,7 @@ static void on_last_copy(struct neap_custody *r, struct neap_msg *m)
                           "state transfer, ignore a replayed protocol message, and pass up any "
                           "other again");
   if (is_dropped) check_drop(c, m, r->up);
+  if (is_dropped && r->up) neap_msg_mark_failed(r->origin ? r->origin : m);
   /* Credits that the sender has not spent do no harm, so they are returned in case of doubt. */
   if (r->received || (!r->up && n->has_flow_above && m->len) || (is_dropped && n->has_rsvp_above))
     send_dropped(r, r->received ? r->received : m, true, is_dropped);

@@ -42,10 +42,11 @@ struct neap_member_info {
   uint32_t view_size; /* Size of the member's view when it responded; 0 if unknown. */
   bool has_joined, is_coordinator;
 
-  /* The next three flags explain why a member did not ack a synchronous send as requested. The
+  /* The next four flags explain why a member did not ack a synchronous send as requested. The
    * rsvp_done event uses them. If all are false, the ack simply has not arrived. */
-  bool left;  /* The member left the group before it acknowledged. */
-  bool split; /* The member is in another partition. */
+  bool left;   /* The member left the group before it acknowledged. */
+  bool split;  /* The member is in another partition. */
+  bool failed; /* Its handler has raised an error, or it has discarded the message. */
   /* The member acked, but ignored the send's `ack_on` option, which selects when to ack (for
    * example on reception or on delivery). JGroups members follow their own configuration
    * instead. */

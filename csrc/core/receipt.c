@@ -206,6 +206,14 @@ void neap_msg_watch(struct neap_layer *layer, struct neap_msg *m, uint64_t tag, 
   m->watches = watch;
 }
 
+void neap_msg_mark_failed(struct neap_msg *m)
+{
+  for (struct neap_msg_watch *watch = m->watches; watch; watch = watch->next)
+    watch->has_failed = true;
+  for (struct neap_msg *origin = m->origin; origin; origin = origin->next)
+    neap_msg_mark_failed(origin);
+}
+
 /* ---- Release and notification ---- */
 
 static inline void release_receipt(struct neap_msg *m)
@@ -252,8 +260,8 @@ void neap_completions_notify(struct neap_stack *stack)
     bool one_shot = tracker->event == NEAP_EVENT_MSG_CONSUMED;
     if (one_shot) {
       const struct neap_msg_watch *watch = (void *)tracker;
-      event.msg_consumed =
-        (struct neap_msg_consumed_event){tracker->peer, watch->tag, watch->seqno};
+      event.msg_consumed = (struct neap_msg_consumed_event){
+        tracker->peer, watch->tag, watch->seqno, watch->has_failed};
     } else if (tracker->event == NEAP_EVENT_APPLIED) {
       event.applied = (struct neap_applied_event){tracker->peer, (void *)tracker};
       ((struct neap_receipts *)tracker)->advanced_at = neap_now(layer);

@@ -165,12 +165,17 @@ struct neap_msg_watch {
   struct neap_completion completion;
   uint64_t tag, seqno; /* Opaque values, returned to the layer in NEAP_EVENT_MSG_CONSUMED. */
   struct neap_msg_watch *next; /* The next watch on the same message. */
+  bool has_failed;             /* See neap_msg_mark_failed(). */
 };
 
 /* Arranges for `layer` to get NEAP_EVENT_MSG_CONSUMED, with the sender of `m`, `tag` and
  * `seqno`, after `m` is freed. A message can have several watches. The core frees them. */
 NEAP_EXPORT void neap_msg_watch(
   struct neap_layer *layer, struct neap_msg *m, uint64_t tag, uint64_t seqno);
+
+/* Records that the application has not handled `m`: its handler has raised an error, or it is being
+ * discarded. The watches of `m` and of its origins report that when they are released. */
+NEAP_EXPORT void neap_msg_mark_failed(struct neap_msg *m);
 
 /* Updates the receipts and byte counters of `m` and its origins now, instead of when it is freed,
  * so that it no longer limits its sender. Watches still wait for that. */

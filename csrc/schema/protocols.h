@@ -690,23 +690,29 @@ NEAP_HEADER(neap_rsvp_hdr, NEAP_RSVP_HDR)
  * it is assigned further down the stack, and a fragmented request has several.
  *
  * A message with this extension but no RSVP header is a notice that its sender's acks may have been
- * lost. The destination should then request those acks again. */
+ * lost. The destination should then request those acks again.
+ *
+ * A response of the type `failed` says that the application has not handled the message. It needs
+ * NEAP_LEVEL_FAILED_ACKS. Its `number` is 0 if the request had no extension. */
 #define NEAP_RSVP_ACK_POINTS(T)                                                                    \
   T(NEAP_RSVP_RECEPTION, 0, "reception") /* The first three are those of enum neap_ack_on. */      \
   T(NEAP_RSVP_COMPLETION, 1, "completion")                                                         \
   T(NEAP_RSVP_DELIVERY, 2, "delivery")                                                             \
   T(NEAP_RSVP_REUNITED, 3, "reunited")                                                             \
-  T(NEAP_RSVP_LATER_PIECE, 4, "later_piece")
+  T(NEAP_RSVP_LATER_PIECE, 4, "later_piece")                                                       \
+  T(NEAP_RSVP_FAILED, 5, "failed")
 NEAP_ENUM(neap_rsvp_ack_point, NEAP_RSVP_ACK_POINTS)
 
 #define NEAP_RSVP_EXT_HDR(FIELD, WHEN)                                                             \
-  FIELD(u8, ack_on, "0 reception, 1 completion, 2 delivery; 3 ack after a merge; 4 later piece",   \
+  FIELD(u8, ack_on,                                                                                \
+    "0 reception, 1 completion, 2 delivery; 3 ack after a merge; 4 later piece; "                  \
+    "5 ack of a message that was not handled",                                                     \
     NEAP_NAMES(NEAP_RSVP_ACK_POINTS))                                                              \
   FIELD(clong, number, "request number, unique per sender and echoed in the response")             \
   WHEN(clong, view, ack_on, NEAP_IN(NEAP_RSVP_COMPLETION, NEAP_RSVP_REUNITED),                     \
     "view number of a beacon's responder, or 0")                                                   \
-  WHEN(clong, reunited_in, ack_on, NEAP_IN(NEAP_RSVP_REUNITED),                                    \
-    "number of the last view that reunited the two")
+  WHEN(clong, reunited_in, ack_on, NEAP_IN(NEAP_RSVP_REUNITED, NEAP_RSVP_FAILED),                  \
+    "number of the last view that reunited the two, or 0")
 NEAP_HEADER(neap_rsvp_ext_hdr, NEAP_RSVP_EXT_HDR)
 
 /* Two-phase commit of group-wide settings. The body holds the settings table, the requested change

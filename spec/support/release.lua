@@ -319,6 +319,7 @@ end
 
 --- Runs bob's program against the recorded packets of ann.
 ---@return string[] notes
+---@return neap.LoggedPacket[] log
 function release.replay(name, seed)
   local packets = release.read_packets(name)
   local sim, notes = neap.sim { seed = seed, latency = "1ms", log = 10000 }, {}
@@ -335,8 +336,9 @@ function release.replay(name, seed)
     end
   end
   sim:run(release.PROGRAMS[name].duration)
+  local log = sim:log()
   sim:close()
-  return notes
+  return notes, log
 end
 
 -- ---- A TCP connection ----

@@ -11,7 +11,7 @@
  *                  up within RECHECK_INTERVAL, unless the receiver is paused, its barrier is
  *                  closed, or a flush or a sequencer holds multicasts back. A flush discards the
  *                  message if it separates the receiver from the sender.
- *     delivery     The application has processed the message.
+ *     delivery     The application has processed the message, and its handler has not failed.
  *
  * A multicast that does not wait for all (wait_for) must list enough members as having acked, and
  * the requirement applies to those. The checker works out that number from the views it has seen.
@@ -36,6 +36,7 @@ struct record {
   /* `passed_up` is set when this layer passes the message up. `applied` is set when the application
    * has finished processing the message. */
   bool passed_up, applied;
+  bool has_failed;   /* Its handler has raised an error, or it was discarded. */
   bool is_separated; /* A flush has separated the receiver from the sender. */
 };
 
@@ -177,7 +178,8 @@ static const char *describe_violation(const struct request *req, const struct re
 {
   if (!rec || (req->ack_on >= NEAP_ACK_ON_COMPLETION && !rec->in_order && !rec->passed_up))
     return "has not received it";
-  if (req->ack_on < NEAP_ACK_ON_DELIVERY || rec->applied) return NULL;
+  if (req->ack_on < NEAP_ACK_ON_DELIVERY) return NULL;
+  if (rec->applied) return rec->has_failed ? "has not handled it" : NULL;
   return rec->passed_up ? "is still processing it" : "has not received it";
 }
 
@@ -367,11 +369,14 @@ static void on_flushed_view(struct check_rsvp *c, const struct neap_view *view)
   }
 }
 
-static void on_consumed(struct check_rsvp *c, const struct neap_addr *from, uint32_t request_id)
+static void on_consumed(struct check_rsvp *c, const struct neap_msg_consumed_event *event)
 {
+  const struct neap_addr *from = &event->peer->addr;
+  uint32_t request_id = (uint32_t)event->tag;
   struct record **at = find_record(c, from, request_id);
   if (!*at) return;
   (*at)->applied = true;
+  (*at)->has_failed |= event->failed;
   /* If the send has ended without this member, the sender will not free the record. */
   struct neap_checker *sender = neap_checker_find(&c->layer, from);
   if (!sender || !*find_request((struct check_rsvp *)sender->layer, request_id)) record_free(at);
@@ -414,7 +419,7 @@ static enum neap_verdict check_rsvp_event(
     on_view(c, layer->view);
     if (layer->view->transitional) on_flushed_view(c, layer->view);
   } else if (event->kind == NEAP_EVENT_MSG_CONSUMED) {
-    on_consumed(c, &event->msg_consumed.peer->addr, (uint32_t)event->msg_consumed.tag);
+    on_consumed(c, &event->msg_consumed);
     return NEAP_STOP;
   }
   return NEAP_PASS;

@@ -22,6 +22,10 @@
  * application is still processing the request. A beacon that is stored behind a gap can only cause
  * an earlier ack to be repeated.
  *
+ * If the handler raises an error or the message is discarded, the ack has the type `failed`, and so
+ * must the ack of each later beacon for that request. A sender reuses an id only when it no longer
+ * waits for the previous request with that id, so one bit per id can remember the failures.
+ *
  * During a flush, a multicast beacon that does not ask for delivery is acked once it is stored with
  * no gap before it. Members that leave together would otherwise wait for the flush that the first
  * of them has caused, and then restart it one after another.
@@ -87,6 +91,18 @@ struct request_info {
   bool is_beacon;
 };
 
+static bool has_failed(const struct peer *p, uint16_t id)
+{
+  return p->failed_ids && p->failed_ids[id / 8] >> id % 8 & 1;
+}
+
+static void set_failed(struct peer *p, uint16_t id, bool is_failure)
+{
+  if (has_failed(p, id) == is_failure) return;
+  if (!p->failed_ids) p->failed_ids = neap_calloc(RSVP_IDS / 8, 1);
+  p->failed_ids[id / 8] ^= (uint8_t)(1 << id % 8);
+}
+
 /* Fills in `info` from `m`. Returns false unless `m` has an rsvp header of the given type. */
 static bool parse_request(
   const struct rsvp *r, const struct neap_msg *m, unsigned type, struct request_info *info)
@@ -122,6 +138,7 @@ static void add_record(
   if (neap_list_empty(&p->records)) neap_peer_hold(&r->layer, peer);
   struct ack_record *record = neap_calloc(1, sizeof *record);
   *record = (struct ack_record){.number = info->number, .id = info->id, .state = (uint8_t)state};
+  record->has_failed = info->ack_on == NEAP_RSVP_LATER_PIECE && has_failed(p, info->id);
   neap_link_init(&record->link);
   neap_link_insert_before(&p->records, &record->link);
   r->pending_acks++;
@@ -139,8 +156,11 @@ static void send_ack(struct rsvp *r, struct neap_peer *peer, const struct reques
     .number = info->number,
     .view = info->is_beacon && r->layer.view ? r->layer.view->number : 0,
     .reunited_in = p->reunited_in};
+  bool is_failure = info->ack_on >= NEAP_ACK_ON_DELIVERY && has_failed(p, info->id);
+  if (is_failure) ext.ack_on = NEAP_RSVP_FAILED;
+  bool has_ext = info->has_ext || is_failure;
   if (peer->self) { /* A local ack needs no message. */
-    neap_rsvp_record_ack(r, peer, info->id, info->has_ext ? &ext : NULL);
+    neap_rsvp_record_ack(r, peer, info->id, has_ext ? &ext : NULL);
     return;
   }
   p->ack_withheld = !neap_in_view(r->layer.view, peer);
@@ -149,7 +169,7 @@ static void send_ack(struct rsvp *r, struct neap_peer *peer, const struct reques
     neap_msg_new_internal(&r->layer, peer, NEAP_OOB | NEAP_DONT_BUNDLE | NEAP_RSVP);
   *neap_rsvp_hdr_put(m, &r->layer) =
     (struct neap_rsvp_hdr){.type = NEAP_RSVP_RESPONSE, .id = (int16_t)info->id};
-  if (info->has_ext) *neap_rsvp_ext_hdr_put(m, &r->layer) = ext;
+  if (has_ext) *neap_rsvp_ext_hdr_put(m, &r->layer) = ext;
   r->acks_sent++;
   /* The timeout of flush_sent does not see this member's unicasts, so a copy overtakes them. */
   if (info->is_beacon && info->has_ext)
@@ -240,11 +260,14 @@ void neap_rsvp_on_consumed(struct rsvp *r, const struct neap_msg_consumed_event 
   struct peer *p = neap_peer_state_find(&r->layer, event->peer);
   struct ack_record *record = find_record(p, info.id, info.number, PROCESSING);
   if (!record) return; /* The record was freed because the layer is closing. */
+  if (event->failed && neap_addr_feature_level(&event->peer->addr) >= NEAP_LEVEL_FAILED_ACKS)
+    record->has_failed = true;
   if (record->later_pieces) {
     record->later_pieces--;
     return;
   }
   info.number = record->number;
+  set_failed(p, info.id, record->has_failed);
   free_record(r, p, record);
   send_ack(r, event->peer, &info);
 }
@@ -284,4 +307,6 @@ void neap_rsvp_receiver_on_view(struct rsvp *r)
 void neap_rsvp_free_records(struct rsvp *r, struct peer *p)
 {
   free_matching(r, p, OOB_STORED | ACKED_EARLY | OOB_DELIVERED | PROCESSING, UINT32_MAX);
+  free(p->failed_ids);
+  p->failed_ids = NULL;
 }

@@ -11,8 +11,9 @@
  *       |<-- RESPONSE 7 ---|
  *
  * The targets are the destination of a unicast, or the members of the view in which a multicast is
- * sent. Each has one outcome: waiting, acked, left or split (cut off). The result also reports the
- * members that left between the application's view and that one. The functions act in this order:
+ * sent. Each has one outcome: waiting, acked, failed (not handled), left or split (cut off). The
+ * result also reports the members that left between the application's view and that one. The
+ * functions act in this order:
  *
  *  1. neap_rsvp_create_request() in sender.c starts the timeout when the channel announces a send.
  *  2. neap_rsvp_send() in sender.c chooses the targets and adds the headers to the message.
@@ -36,7 +37,8 @@
  *     complete when no target is waiting. A multicast then succeeds even if targets have left, but
  *     a unicast fails if its target has. With `wait_for`, the application's multicast succeeds once
  *     enough targets have acked, and fails once too few can. A target that leaves is no substitute
- *     for an ack. The layers below still deliver the message to the other targets.
+ *     for an ack. The layers below still deliver the message to the other targets. A failed target
+ *     makes the request fail with NEAP_RAISED, unless `wait_for` can do without its ack.
  *
  * Otherwise on_timeout() in sender.c fails the request. A caller's timeout is a deadline. The
  * parameter `timeout` counts from the latest progress, which is when a waiting target last received
@@ -73,7 +75,8 @@ static const struct neap_attr rsvp_attrs[] = {
     .doc = "Default point at which a receiver acks a synchronous send. With the value "
            "`reception`, it acks when the message has arrived. With `completion`, it acks when "
            "all earlier messages from the sender have arrived too. With `delivery`, it acks when "
-           "the application has processed the message."},
+           "the message's handler has returned, and reports a failure if the handler has raised an "
+           "error or the message was discarded."},
   {NEAP_PARAM, "wait_for", AT(wait_for), "acks", NEAP_WAIT_FOR_ALL, 1, NEAP_MEMBERS_MAX,
     .words = "all=2147483647 majority=2147483646", .live = NEAP_NOW, .visibility = NEAP_COMMON,
     .doc = "Default number of acks that complete a synchronous multicast. With `all`, it waits "
@@ -278,11 +281,12 @@ static enum neap_verdict rsvp_event(struct neap_layer *layer, struct neap_event 
   if (event->kind != NEAP_EVENT_MSG_DROPPED)
     return up ? on_event_up(r, event) : on_event_down(r, event);
   struct neap_msg *m = event->msg_dropped.msg;
-  if (event->msg_dropped.outgoing)
+  if (event->msg_dropped.outgoing) {
     neap_rsvp_on_dropped(r, m->request_id);
-  else if (!(m->marks & NEAP_REPLAYED))
-    /* It counts as processed when the event is freed. */
+  } else if (!(m->marks & NEAP_REPLAYED)) {
     neap_rsvp_on_message(r, m, &(struct neap_batch){0});
+    neap_msg_mark_failed(m); /* An ack on delivery reports that when the event is freed. */
+  }
   return up ? NEAP_PASS : NEAP_STOP;
 }
 

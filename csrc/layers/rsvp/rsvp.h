@@ -44,6 +44,7 @@ enum outcome {
   /* Before its ack, a merge view omitted the target, or reunited it with this member. In the second
    * case the target may have skipped the message. */
   SPLIT,
+  FAILED, /* The target's handler has raised an error, or the target has discarded the message. */
 };
 
 /* A member that is asked to ack a request. */
@@ -97,6 +98,9 @@ struct request {
   /* True if a receiver cannot read the extension header. The request then has none, so its acks are
    * matched by the 16-bit `id` alone. */
   bool id_only;
+  /* True if the application has asked for delivery. `ack_on` may also say that because the message
+   * is split, and then a failed handler does not matter. */
+  bool needs_handler;
   bool in_flight;    /* The request has been sent. */
   bool is_flush;     /* It is the application's flush_sent. */
   bool lacks_beacon; /* The first beacon of flush_sent has yet to pass the send gate. */
@@ -132,7 +136,8 @@ struct ack_record {
   uint64_t number;       /* In state PROCESSING, that of the latest piece. */
   uint32_t later_pieces; /* In state PROCESSING, how many more than one are being processed. */
   uint16_t id;
-  uint8_t state; /* enum ack_state */
+  uint8_t state;   /* enum ack_state */
+  bool has_failed; /* In state PROCESSING, the application has not handled one of the pieces. */
 };
 
 /* The beacons to one destination that have found the send gate full. */
@@ -152,6 +157,9 @@ struct peer {
   uint64_t reunited_in; /* Number of the last view that reunited the peer with this member, or 0. */
   bool ack_withheld;    /* An ack was not sent because the peer was outside the view. */
   struct uncharged_beacons uncharged; /* As in struct rsvp, for unicasts to the peer. */
+  /* Owned; NULL before the first failure. Has one bit per id, which is set if the application has
+   * not handled the peer's last request with that id. */
+  uint8_t *failed_ids;
 };
 
 struct rsvp {
@@ -261,7 +269,7 @@ void neap_rsvp_on_beacon(struct rsvp *r, const struct neap_msg *m);
 /* Frees the records that track acks for RSVP messages from senders that a new view omits or
  * reunites. Keeps the records of messages that the application is still processing. */
 void neap_rsvp_receiver_on_view(struct rsvp *r);
-/* Frees all ack records of peer `p` without sending the acks. */
+/* Frees all ack records of peer `p` without sending the acks, and forgets its failed requests. */
 void neap_rsvp_free_records(struct rsvp *r, struct peer *p);
 
 /* ---- jgroups.c ---- */

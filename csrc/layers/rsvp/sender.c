@@ -137,6 +137,7 @@ static struct neap_member_list *list_exceptions(const struct request *req, int c
     neap_member_list_add(members, (struct neap_member_info){.peer = t->peer,
                                     .left = t->outcome == LEFT,
                                     .split = t->outcome == SPLIT,
+                                    .failed = t->outcome == FAILED,
                                     .ignored_ack_on = ignored_ack_on});
   }
   return members;
@@ -193,9 +194,11 @@ static int decide_result(const struct request *req)
   if (req->acks_needed) {
     uint32_t acked = count_targets(req, ACKED);
     if (acked >= req->acks_needed) return 0;
-    return acked + waiting < req->acks_needed ? NEAP_TOO_FEW : INCOMPLETE;
+    if (acked + waiting >= req->acks_needed) return INCOMPLETE;
+    return count_targets(req, FAILED) ? NEAP_RAISED : NEAP_TOO_FEW;
   }
   if (waiting) return INCOMPLETE;
+  if (count_targets(req, FAILED)) return NEAP_RAISED;
   if (!req->to) return 0; /* A multicast succeeds even if some targets have left. */
   if (count_targets(req, LEFT)) return NEAP_LEFT;
   return count_targets(req, SPLIT) ? NEAP_SPLIT : 0;
@@ -259,7 +262,8 @@ void neap_rsvp_record_ack(
   struct request *req = find_by_id(r, id);
   struct target *t = req && req->in_flight ? find_waiting_target(req, peer) : NULL;
   bool is_for_piece = t && ext && req->piece_number && ext->number == req->piece_number;
-  bool matches = is_for_piece || (t && (ext ? ext->number == req->number : req->id_only));
+  bool has_number = ext && ext->number;
+  bool matches = is_for_piece || (t && (has_number ? ext->number == req->number : req->id_only));
   if (is_for_piece && !peer->self && !req->finished) {
     send_first_beacon(r, req);
     return;
@@ -270,6 +274,8 @@ void neap_rsvp_record_ack(
   }
   if (ext && ext->reunited_in > req->view_number)
     t->outcome = SPLIT;
+  else if (ext && ext->ack_on == NEAP_RSVP_FAILED && req->needs_handler)
+    t->outcome = FAILED;
   else if (is_ahead(r, req, peer, ext))
     t->acked_in = ext->view;
   else
@@ -350,6 +356,7 @@ static struct request *request_new(struct rsvp *r, const struct neap_rsvp_reques
     &req->limit, r->layer.stack, &r->layer, is_default ? update_progress : NULL, on_timeout);
   neap_progress_timer_start(&req->limit, is_default ? r->timeout : event->timeout);
   req->ack_on = (uint8_t)(event->ack_on > NEAP_ACK_ON_DELIVERY ? r->ack_on : event->ack_on);
+  req->needs_handler = req->ack_on == NEAP_ACK_ON_DELIVERY;
   req->wait_for =
     event->wait_for == NEAP_WAIT_FOR_DEFAULT ? (uint32_t)r->wait_for : event->wait_for;
   neap_link_insert_before(&r->requests, &req->link);
@@ -776,7 +783,9 @@ static void on_timeout(struct neap_layer *layer, struct neap_timer *timer)
     if (t->outcome == WAITING && t->acked_in) accept_ack(r, req, t);
   if (finish_if_complete(r, req)) return;
   r->timeouts++;
-  finish_request(r, req, NEAP_TIMEOUT);
+  /* If all must confirm, a failure has already decided the result, and more time would not help. */
+  bool has_failed = !req->acks_needed && count_targets(req, FAILED);
+  finish_request(r, req, has_failed ? NEAP_RAISED : NEAP_TIMEOUT);
 }
 
 void neap_rsvp_on_timer(struct neap_layer *layer, struct neap_timer *timer)

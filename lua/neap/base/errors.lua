@@ -112,7 +112,7 @@ end
 ---| "address" # A network address is in use, or does not belong to this host.
 ---| "closed" # The channel, replica or store is closed, or an error has stopped it.
 ---| "config" # A layer has rejected a parameter, or the argument of an operation.
----| "error" # The service has raised an error or a Java exception.
+---| "error" # A service or a message handler has raised an error, or the message was discarded.
 ---| "invalid" # A file or a reply cannot be read or is malformed.
 ---| "left" # The other member has left the view during the operation.
 ---| "memory" # There is not enough memory.

@@ -123,6 +123,9 @@ rows.hold = { "is_held",
 rows.excuse = { "slot", needs = "channel",
   run = function(private, args) private.dispatcher:replace_worker(args.slot) end }
 
+rows.fail = { "slot", needs = "channel",
+  run = function(private, args) private.dispatcher:mark_failed(args.slot) end }
+
 rows.excuse_service = { "id", needs = "channel",
   run = function(private, args) C.neap_channel_excuse_service(private.pointer, args.id) end }
 

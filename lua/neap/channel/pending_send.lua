@@ -15,6 +15,8 @@ local quantity = require "neap.base.quantity"
 ---  acknowledged. The targets include all members of `channel:view()` at the call, even if the
 ---  message had to wait and was sent in a later view.
 ---@field missing? string[] On failure: targets that have not acknowledged.
+---@field failed? string[] Targets whose handler has raised an error for the message, or that have
+---  discarded it, if any. They have not acknowledged, so they are also in `missing`.
 ---@field split? string[] Those in `left` that are in another partition, or have returned from one,
 ---  if any. They may have the message, but lack earlier ones.
 ---@field ignored_ack_on? string[] Targets that applied their own ack policy instead of the
@@ -47,9 +49,9 @@ end
 
 --- Converts the C list that says how a request, such as a synchronous send, ended at each member.
 ---@param list ffi.cdata* may be NULL
----@return table[] outcomes Each has the member's `name`, `address` and three flags: `left` (it
----  left before it acked), `split` (it is in another partition) and `ignored_ack_on` (its own
----  configuration, not the sender, decided when it acked).
+---@return table[] outcomes Each has the member's `name`, `address` and four flags: `left` (it
+---  left before it acked), `split` (it is in another partition), `failed` (it has not handled the
+---  message) and `ignored_ack_on` (its own configuration, not the sender, decided when it acked).
 ---@package
 function PendingSend.read_outcomes(list)
   local outcomes = {}
@@ -61,6 +63,7 @@ function PendingSend.read_outcomes(list)
       address = message.address(outcome.peer),
       left = outcome.left,
       split = outcome.split,
+      failed = outcome.failed,
       ignored_ack_on = outcome.ignored_ack_on,
     }
   end
@@ -150,7 +153,7 @@ function PendingSend:on_rsvp_done(done)
     return self:finish(true, { acked = self.acked_names, left = {} })
   end
   local result = { acked = self.acked_names, left = {}, split = {}, ignored_ack_on = {},
-    missing = {} }
+    failed = {}, missing = {} }
   self.missing_addresses = {} -- for `why`
   for _, outcome in ipairs(outcomes) do
     if outcome.ignored_ack_on then
@@ -162,9 +165,11 @@ function PendingSend:on_rsvp_done(done)
       table.insert(self.missing_addresses, outcome.address)
     end
     if outcome.split then table.insert(result.split, outcome.name) end
+    if outcome.failed then table.insert(result.failed, outcome.name) end
   end
   self.missing = code < 0 and result.missing or {}
   if #result.split == 0 then result.split = nil end
+  if #result.failed == 0 then result.failed = nil end
   if #result.ignored_ack_on == 0 then result.ignored_ack_on = nil end
   if code >= 0 then
     result.missing = nil
@@ -178,6 +183,9 @@ function PendingSend:on_rsvp_done(done)
     local needed = self.entry.wait_for and "wait_for is " .. self.entry.wait_for
     cause = ("%s, but only %d can acknowledge%s"):format(needed or "more acks are needed",
       #result.acked + #result.missing, cause and "; " .. cause or "")
+  elseif code == C.NEAP_RAISED and result.failed then
+    cause = ("the handler has raised an error, or the message was discarded, at %s"):format(
+      table.concat(result.failed, ", "))
   end
   errors.detail(result, cause)
   self:finish(nil, text,

@@ -53,7 +53,8 @@ end
 ---@field rsvp? boolean|"reception"|"completion"|"delivery" Makes the send synchronous, and selects
 ---  when a target acknowledges: "reception" (it has buffered the message), "completion" (it also
 ---  has all earlier messages of the stream) or "delivery" (its callbacks for all of these have
----  returned). `true` uses the parameter rsvp.ack_on.
+---  returned). With "delivery", the send fails with "error" if a target's handler raises an error
+---  for this message, or the target discards it. `true` uses the parameter rsvp.ack_on.
 ---@field wait_for? "all"|"majority"|integer With `rsvp`: the acks that complete a multicast; by
 ---  default rsvp.wait_for. A majority is more than half of the view in which the message is sent.
 ---  The sender's own ack counts. This is not a quorum. Refused on a "raft" stack.

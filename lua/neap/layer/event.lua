@@ -56,8 +56,8 @@ local event = {}
 event.IN_EVENT = -2
 
 -- The boolean and numeric fields of struct neap_member_info.
-local MEMBER_FLAGS = { "has_joined", "is_coordinator", "left", "split", "ignored_ack_on",
-  "is_exact" }
+local MEMBER_FLAGS = { "has_joined", "is_coordinator", "left", "split", "failed",
+  "ignored_ack_on", "is_exact" }
 local MEMBER_NUMBERS = { "view_size", "seqno", "stalled_for", "reached" }
 
 local function address_key(field)

@@ -1138,7 +1138,7 @@ end
 -- ---- Completion tracking (see csrc/core/receipt.h) ----
 
 --- Requests a "msg_consumed" event when a message is freed, normally after the application has
---- processed it. The event has the fields `peer` (the sender), `tag` and `seqno`.
+--- processed it. The event has the fields `peer` (the sender), `tag`, `seqno` and `failed`.
 ---@api self:done
 ---@param m neap.Message
 ---@param tag integer Chosen by the layer and returned in the event.

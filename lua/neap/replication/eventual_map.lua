@@ -99,7 +99,7 @@ end
 ---@field rsvp? boolean|"reception"|"completion"|"delivery" Yield until each member has acknowledged
 ---  the write or has left the view, as in neap.SendOptions. The results are then those of
 ---  channel:send, and the write can succeed with no copy but the local one. A member that has no
----  map acknowledges too.
+---  map acknowledges if its own handler returns.
 ---@field wait_for? "all"|"majority"|integer As in neap.SendOptions.
 ---@field timeout? neap.DurationLike As in neap.SendOptions.
 ---@field wait? boolean If false, return a neap.Handle, whose `acked` lists the acknowledgements.

@@ -97,6 +97,7 @@ static void on_done(struct neap_member *member, const struct neap_done_info *don
   spy->is_withdrawn = done->withdrawn;
   CHECK(COPY(spy->detail, done->detail));
   CHECK(COPY(spy->acked, done->acked));
+  CHECK(COPY(spy->failed, done->failed));
   called(spy, member, ON_DONE);
   SAME_TEXT(done->detail, spy->detail);
 }

@@ -87,7 +87,7 @@ struct spy {
   int request_id, code;
   uint64_t done_index;
   bool is_withdrawn;
-  char detail[256], acked[256], reason[512], warning[256], warning_peer[64];
+  char detail[256], acked[256], failed[256], reason[512], warning[256], warning_peer[64];
 
   /* State transfer. Byte i of the state has the value i % 251, which the requester checks. */
   size_t state_size, state_written, state_received;

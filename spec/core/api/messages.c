@@ -149,6 +149,22 @@ CASE(waits_for_as_many_acks_as_a_send_asks_for)
   CONTAINS(ann.detail, "cho");
 }
 
+CASE(fails_a_send_that_a_member_without_a_message_callback_discards)
+{
+  struct neap_callbacks on = spy_callbacks;
+  on.message = NULL;
+  join(&ann, "ann", "lan");
+  CHECK(bob.member = neap_join(neap, group, "lan", "bob", &on, &bob));
+  RUN_UNTIL(ann.view_size == 2 && bob.view_size == 2);
+  EQUAL(outcome(&ann, send_rsvp(NULL, NEAP_ACK_DELIVERY, 0)), NEAP_E_RAISED);
+  SAME_TEXT(ann.failed, "bob");
+  SAME_TEXT(ann.detail, "bob");
+  SAME_TEXT(ann.acked, "ann");
+  EQUAL(outcome(&ann, send_rsvp("bob", NEAP_ACK_COMPLETION, 0)), 0);
+  SAME_TEXT(ann.failed, "");
+  EQUAL(multicast_waiting_for(1), 0);
+}
+
 CASE(limits_the_number_of_pending_rsvp_sends)
 {
   join(&ann, "ann", "return extend('lan', { rsvp { max_pending = 1 } })");

@@ -1,5 +1,6 @@
 -- The check_* layers report nothing for a correct stack and detect deliberately faulty layers.
 
+local C = require "neap.base.cdef"
 local bit = require "bit"
 local build = require "support.build"
 local ffi = require "ffi"
@@ -20,6 +21,10 @@ local function on_body(body, act)
 end
 
 faulty_layer("loses", on_body("lost", function() end))
+faulty_layer("confirms", function(self, m)
+  C.neap_msg_mark_processed(m.m)
+  if m.body ~= "lost" then self:pass_up(m) end
+end)
 faulty_layer("repeats", on_body("twice", function(self, m)
   self:pass_up(self:clone(m))
   self:pass_up(m)
@@ -210,9 +215,18 @@ describe("checker layers", function()
   end)
 
   it("detect a synchronous send that succeeds without delivery", function()
-    local g = group.new { stack = stack_with("loses", "rsvp") }
+    local g = group.new { stack = stack_with("confirms", "rsvp") }
     assert.is_true((g:call(function() return g.ann:send("lost", { rsvp = "delivery" }) end)))
     assert.matches("send 1 succeeded, but %a+ has not received it",
+      table.concat(g.sim:violations(), "\n"))
+  end)
+
+  it("detect a synchronous send that succeeds although its handler has failed", function()
+    local g = group.new { stack = stack_with("confirms", "rsvp") }
+    g.bob:on("message", function() error "cannot store it" end)
+    g.bob:on("error", function() end)
+    assert.is_true((g:call(function() return g.ann:send("x", { rsvp = "delivery" }) end)))
+    assert.matches("send 1 succeeded, but bob has not handled it",
       table.concat(g.sim:violations(), "\n"))
   end)
 

@@ -101,6 +101,16 @@ describe("a synchronous send of a split message", function()
       assert.is_true((finish(g, start_send(g, "delivery", {}))))
       assert.is_true(is_done)
     end)
+
+    it("fails only for delivery if the handler behind " .. name .. " raises an error", function()
+      for _, above in ipairs { "rsvp", "frag" } do
+        local g = new_group(layer, above)
+        g.bob:on("message", function() error "cannot store it" end)
+        g.bob:on("error", function() end)
+        assert.equal("error", (select(2, finish(g, start_send(g, "delivery", {})))))
+        assert.is_true((finish(g, start_send(g, "reception", {}))))
+      end
+    end)
   end
 
   it("waits for the rest of a first piece that is as long as the body", function()

@@ -7,6 +7,9 @@
 --
 -- A multicast that does not wait for all makes that promise only for the members in `acked`, of
 -- which there must be enough.
+--
+-- A send that waits for delivery lists a member as `failed` only if its callback has raised an
+-- error for the message, and then not as `acked`.
 
 local keys = require "neap.base.keys"
 
@@ -16,6 +19,7 @@ Confirmations.__index = Confirmations
 --- Creates the checker of a scenario.
 function Confirmations.new(scenario)
   return setmetatable({ scenario = scenario, oracle = scenario.oracle,
+    raised = {}, -- by member name and body
     undelivered = {} }, Confirmations) -- Confirmed at a lower level than "delivery".
 end
 
@@ -83,6 +87,32 @@ function Confirmations:check_too_few(sender, entry, view, result, wait_for)
   then
     self.oracle:fail("rsvp: a send of %s with wait_for = %s failed although %d could ack", sender,
       wait_for, possible)
+  end
+end
+
+--- Notes that a callback raises an error for a list of messages.
+function Confirmations:on_raised(name, messages)
+  for _, message in ipairs(messages) do
+    if not message.replayed then self.raised[name .. " " .. (message.body or "")] = true end
+  end
+end
+
+--- Checks the lists `failed` and `acked` of a success, or of a failure with "error".
+---@param option true|string the option `rsvp`
+---@param level string the earliest point at which the receivers can have acked
+function Confirmations:check_handlers(entry, option, level, ok, result)
+  local body, may_fail = entry.body:sub(1, 24), option == true or option == "delivery"
+  if not (ok or result.failed) then self.oracle:fail("rsvp: %q failed at no member", body) end
+  for _, name in ipairs(result.failed or {}) do
+    if not (may_fail and self.raised[name .. " " .. entry.body]) then
+      self.oracle:fail("rsvp: %s of %q failed without an error at %s", level, body, name)
+    end
+  end
+  local is_unique = entry.body:find "#" -- A short body has only a part of its number.
+  for _, name in ipairs(level == "delivery" and is_unique and result.acked or {}) do
+    if self.raised[name .. " " .. entry.body] then
+      self.oracle:fail("rsvp: %s confirmed %q although its callback raised an error", name, body)
+    end
   end
 end
 

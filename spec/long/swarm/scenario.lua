@@ -241,10 +241,15 @@ function Scenario:send(name)
     self.waiting = self.waiting - 1
     self:check_deadline(name, "send", started, options.timeout)
     if code == "split" or ok and code.split then self:count "synchronous sends ended by a merge" end
+    if ok or code == "error" then
+      self.confirmations:check_handlers(entry, options.rsvp, ack_on, ok, detail or code)
+    end
     if ok then
       self:count(("confirmed, %s of a %s"):format(ack_on, options.to and "unicast" or "multicast"))
       if wait_for ~= "all" then self:count "multicasts confirmed by some members" end
       self.confirmations:check(name, entry, view, ack_on, code, wait_for)
+    elseif code == "error" then
+      self:count "synchronous sends failed by a callback"
     elseif code == "too few" then
       self:count "multicasts with too few members"
       self.confirmations:check_too_few(name, entry, view, detail, wait_for)
@@ -276,7 +281,10 @@ function Scenario:on_message(name, message)
     self:echo(name)
   end
   self.oracle:on_done(token)
-  if has.callback_errors and rng:chance(0.02) then error(DELIBERATE_ERROR) end
+  if has.callback_errors and rng:chance(0.02) then
+    self.confirmations:on_raised(name, { message })
+    error(DELIBERATE_ERROR)
+  end
 end
 
 --- Passes a delivered message to the workload that has sent it.
@@ -294,7 +302,9 @@ function Scenario:on_batch(name, messages)
     local ok, problem = pcall(self.dispatch, self, name, message)
     if not ok then failure = failure or problem end
   end
-  if failure then error(failure, 0) end
+  if not failure then return end
+  self.confirmations:on_raised(name, messages)
+  error(failure, 0)
 end
 
 --- Sends an asynchronous message from inside a callback. The send is allowed to fail.

@@ -288,8 +288,8 @@ describe("a recording", function()
     end
     local ok, problem = pcall(assert_replays, entries)
     assert.is_false(ok)
-    assert.truthy(problem:find "replay diverged from the recording at 1%.0%d*s", problem)
-    assert.truthy(problem:find 'entry %d+: { "send", "ann"', problem)
+    assert.truthy(problem:find "replay diverged from the recording at 1%.%d+s", problem)
+    assert.truthy(problem:find 'entry %d+: { "fail", "ann"', problem)
   end)
 
   it("can be played up to a time and then continued", function()

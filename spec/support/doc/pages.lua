@@ -172,7 +172,7 @@ local EVENT_TYPES = {
     .. "`left`, as from `self:view()`. Read-only.",
   digest = "A list of `{ name, address, delivered, received }`.",
   members = "A list of `{ name, address, physical_addr, has_joined, is_coordinator, left, split, "
-    .. "ignored_ack_on, is_exact, view_size, seqno, stalled_for }`.",
+    .. "failed, ignored_ack_on, is_exact, view_size, seqno, stalled_for }`.",
   message = "A message that belongs to the event; clone it to keep it or pass it on.",
   receipts = "The result of `self:receipts`. Read-only.",
   counter = "The result of `self:byte_counter`. Read-only.",

@@ -211,7 +211,7 @@ function send.explain_handle(snapshot, handle)
       { missing = handle.missing, age = quantity.time(snapshot.world:now() - handle.started_at) })
   end
   if handle.result[1] then return Answer.ok "the send completed successfully" end
-  if handle.result[2] == "too few" then
+  if handle.result[2] == "too few" or handle.result[2] == "error" then
     return Answer.ok("the send failed: %s", tostring(handle.result[3]))
   end
   local answer = Answer.ok("the send failed: %s%s", handle.result[2],

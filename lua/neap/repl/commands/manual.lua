@@ -34,7 +34,7 @@ commands.usage = {
 
 -- The kinds of recording entry that are not steps, such as the passing of time.
 local IS_PASSIVE = keys.set { "neap run", "manual", "typed", "run", "settle", "idle", "halt",
-  "stack", "layer", "guarantee", "takes", "serve", "waits", "returns", "raised" }
+  "stack", "layer", "guarantee", "takes", "serve", "waits", "returns", "raised", "fail" }
 
 -- A recording labels the channels of a member that has restarted "bob", "bob#2" and so on.
 local function name_of_label(label) return label:match "^[^#]*" end
