@@ -283,7 +283,7 @@ struct neap_reply_info {
   const void *body;             /**< The answer if it is a string, and otherwise NULL. */
   size_t len;                   /**< Size of that string in bytes. */
   enum neap_run_status status;  /**< Retry only if not run, and not NEAP_E_SKIPPED. */
-  struct neap_value_ref *value; /**< The answer; nil if `code` is not 0. Never NULL. */
+  struct neap_value_ref *value; /**< The first result; nil if `code` is not 0. Never NULL. */
 };
 
 /** The outcome of neap_call(). */

@@ -136,17 +136,26 @@ int neap_call_value(struct neap_member *member, const struct neap_value_ref *val
   return code < 0 ? code : call_service(member, value, options, __func__);
 }
 
-/* Fills in the value and the body of a member's answer. Returns false if it is malformed. */
+/* Fills in the value and the body of a member's answer, which is the first of several results.
+ * Returns false if it is malformed. */
 static bool read_answer(const struct neap_call *call, const struct neap_call_result *result,
   struct neap_reply_info *reply)
 {
-  if (call->is_named && !neap_value_is_valid((const uint8_t *)result->data, result->len)) {
+  bool is_value = call->is_named || result->has_several;
+  size_t len = result->len;
+  if (result->has_several && len) {
+    struct neap_reader r = neap_reader_of((const uint8_t *)result->data, len);
+    neap_value_skip(&r);
+    len -= neap_reader_remaining(&r);
+    result->data[len] = 0; /* A NUL follows the body, as with one result. */
+  }
+  if (is_value && !neap_value_is_valid((const uint8_t *)result->data, len)) {
     reply->code = NEAP_E_RAISED;
     reply->detail = "malformed reply";
     return false;
   }
-  *reply->value = call->is_named ? neap_api_read_value(result->data, result->len)
-                                 : value_of_body(result->data, result->len);
+  *reply->value =
+    is_value ? neap_api_read_value(result->data, len) : value_of_body(result->data, len);
   reply->body = reply->value->string;
   reply->len = reply->value->len;
   return true;

@@ -24,6 +24,15 @@ NEAP_EXPORT const char *neap_bind_msg_store_bytes(struct neap_msg *m, const char
   return (const char *)neap_msg_store(m, bytes, (uint32_t)len).at;
 }
 
+/* Like neap_bind_msg_store_bytes(), but repeating it with the same bytes takes no more memory. */
+NEAP_EXPORT const char *neap_bind_msg_store_once(struct neap_msg *m, const char *bytes, int len)
+{
+  const struct neap_slab *last = m->slab;
+  if (last && last->used == (uint32_t)len && !memcmp(last->at, bytes, last->used))
+    return (const char *)last->at;
+  return neap_bind_msg_store_bytes(m, bytes, len);
+}
+
 /* Prepares a received message for sending: removes the headers of all lower layers, and addresses
  * it from this member to `to`. */
 NEAP_EXPORT void neap_bind_msg_redirect(

@@ -16,7 +16,8 @@
 /* Positions on the Lua stack of core.serialize: its arguments, and then the output buffer. */
 enum { VALUE = 1, NAME, LIMIT, PREFIX, MAKE_SUFFIX, READ_CDATA, SCRATCH, BUFFER };
 
-enum { SMALL_TABLE = 16 }; /* Its keys stay on the C stack. */
+enum { SMALL_TABLE = 16 };      /* Its keys stay on the C stack. */
+enum { MAX_INDEX_CHAIN = 100 }; /* As many steps as LuaJIT takes through __index. */
 
 static_assert(NEAP_SCALAR_BOOLEAN == LUA_TBOOLEAN && NEAP_SCALAR_NUMBER == LUA_TNUMBER &&
                 NEAP_SCALAR_STRING == LUA_TSTRING,
@@ -102,6 +103,62 @@ static inline int find_entry(lua_State *L, int top, int n)
   return list + 2;
 }
 
+/* What a table inherits through __index. Keys that start with two underscores are not data, and
+ * those with one are not public. */
+struct inherited {
+  bool has_method, has_data, has_public_data;
+};
+
+/* Follows __index from the value at the top of the stack, and leaves anything above that slot. With
+ * `until_method`, the result is complete only if there is no method. */
+static struct inherited find_inherited(lua_State *L, bool until_method)
+{
+  struct inherited found = {};
+  int level = lua_gettop(L);
+  for (int step = 0; step < MAX_INDEX_CHAIN && lua_istable(L, level); step++) {
+    for (lua_pushnil(L); lua_next(L, level); lua_pop(L, 1)) {
+      const char *key = lua_type(L, -2) == LUA_TSTRING ? lua_tostring(L, -2) : "";
+      if (lua_isfunction(L, -1)) {
+        found.has_method = true;
+        if (until_method) return found;
+      } else if (strncmp(key, "__", 2)) {
+        found.has_data = true;
+        if (*key != '_') found.has_public_data = true;
+      }
+    }
+    if (!luaL_getmetafield(L, level, "__index")) return found;
+    lua_replace(L, level);
+  }
+  found.has_data = found.has_public_data = true; /* A function can return anything. */
+  return found;
+}
+
+/* Tests whether the metatable of a table supplies contents, which an encoding would lack. A class
+ * with methods does not count, nor do its constants if the object has fields of its own. Calls no
+ * metamethod, and leaves anything on the stack. */
+static bool has_hidden_contents(lua_State *L, int table)
+{
+  /* Neap's own tables set this field if their __index only serves to look things up. */
+  if (luaL_getmetafield(L, table, "has_no_contents")) return false;
+  if (luaL_getmetafield(L, table, "__pairs") || luaL_getmetafield(L, table, "__ipairs"))
+    return true;
+  lua_pushnil(L);
+  bool has_fields = lua_next(L, table);
+  if (!luaL_getmetafield(L, table, "__index")) return false;
+  if (!lua_istable(L, -1)) return !has_fields || luaL_getmetafield(L, table, "__newindex");
+  struct inherited found = find_inherited(L, has_fields);
+  return found.has_method ? !has_fields && found.has_public_data : found.has_data;
+}
+
+static inline bool is_proxy(lua_State *L, int table)
+{
+  if (!lua_getmetatable(L, table)) return false;
+  int top = lua_gettop(L) - 1;
+  bool result = has_hidden_contents(L, table);
+  lua_settop(L, top);
+  return result;
+}
+
 static bool encode(struct encoder *e, int index, int depth);
 
 static bool encode_table(struct encoder *e, int table, int depth)
@@ -109,6 +166,8 @@ static bool encode_table(struct encoder *e, int table, int depth)
   lua_State *L = e->L;
   if (depth == NEAP_FIELD_DEPTH_MAX) return FAIL(L, "table nesting exceeds %d levels", depth);
   luaL_checkstack(L, 2 * SMALL_TABLE + LUA_MINSTACK, NULL);
+  if (is_proxy(L, table))
+    return FAIL(L, "cannot serialize contents that are behind a metatable; use a plain copy");
   int top = lua_gettop(L), count = push_entries(L, table);
   struct neap_scalar small[SMALL_TABLE], *keys = small;
   const struct neap_scalar *small_order[SMALL_TABLE], **order = small_order;
@@ -189,7 +248,16 @@ static int serialize(lua_State *L)
   return 1;
 }
 
+/* core.is_proxy(value) -> boolean
+ * Tests whether core.serialize refuses a value because its contents are behind its metatable. */
+static int test_proxy(lua_State *L)
+{
+  lua_pushboolean(L, lua_istable(L, 1) && is_proxy(L, 1));
+  return 1;
+}
+
 const luaL_Reg neap_bind_serialize_functions[] = {
+  {"is_proxy", test_proxy},
   {"serialize", serialize},
   {NULL, NULL},
 };

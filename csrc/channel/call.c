@@ -391,8 +391,8 @@ void neap_calls_on_reply(struct neap_channel *channel, const struct neap_msg *m)
     neap_serve_on_ping(channel, m->from, hdr.id);
     return;
   }
-  if (hdr.type != NEAP_CALL_REPLY && hdr.type != NEAP_CALL_EXCEPTION &&
-      hdr.type != NEAP_CALL_ECHO) {
+  bool is_answer = hdr.type == NEAP_CALL_REPLY || hdr.type == NEAP_CALL_RESULTS;
+  if (!is_answer && hdr.type != NEAP_CALL_EXCEPTION && hdr.type != NEAP_CALL_ECHO) {
     neap_calls_drop(channel, m->from, "a call message of an unknown type");
     return;
   }
@@ -404,9 +404,10 @@ void neap_calls_on_reply(struct neap_channel *channel, const struct neap_msg *m)
     } else if (call->id == hdr.id) {
       struct neap_call_result *result = find_result(call, m->from);
       if (!result || result->code != NEAP_CALL_PENDING) return;
+      result->has_several = hdr.type == NEAP_CALL_RESULTS;
       if (hdr.type == NEAP_CALL_ECHO)
         result->awaits_echo = false;
-      else if (hdr.type == NEAP_CALL_REPLY)
+      else if (is_answer)
         store_result(call, result, 0, neap_msg_payload(m));
       else
         store_exception(call, result, m);

@@ -22,7 +22,9 @@
  * fill the caller's send window. State transfers account for running services; see pause.c.
  *
  * The payloads of a named call are values in the encoding of schema/value.h. The request has two,
- * the name of the service and its argument, and the reply has the result.
+ * the name of the service and its argument, and the reply has the result. If a service with or
+ * without a name has several results, the reply has the type RESULTS, and a value for each. A caller
+ * below NEAP_LEVEL_RESULTS gets an ordinary reply with the first instead.
  *
  * An error reply to a JGroups member is a serialized Java exception. To a Neap member, it is the
  * negated error code in one byte, followed by a text. The code implies whether the service has run.
@@ -56,6 +58,7 @@ enum neap_call_status { NEAP_CALL_NOT_RUN, NEAP_CALL_UNKNOWN, NEAP_CALL_RAN };
 enum {
   NEAP_CALL_TIMEOUT_SECONDS = 5, /* The default of both APIs. */
   NEAP_CALL_PENDING = 1,         /* The code of a result that is not known yet. */
+  NEAP_CALL_SEVERAL = 2,         /* The code for neap_channel_reply with several results. */
   NEAP_CALL_NAME_MAX = 64,       /* Maximum length of the name of a service. */
   NEAP_CALL_ERROR_SIZE = 1024,   /* Maximum size of the explanation of an error reply. */
 };
@@ -65,6 +68,7 @@ struct neap_call_result {
   struct neap_addr addr; /* Null if the member is not in the view. */
   char name[NEAP_ADDR_TEXT], address[NEAP_ADDR_TEXT];
   bool is_superseded; /* A newer member has the same name. */
+  bool has_several;   /* `data` is a sequence of values, which are not validated. */
   uint8_t status;     /* enum neap_call_status */
   int code;           /* NEAP_CALL_PENDING, 0 for an answer, or a negative code. */
   /* Owned, and followed by a NUL: the answer, or the explanation of `code`. May be NULL. */
@@ -206,8 +210,12 @@ NEAP_EXPORT void neap_channel_excuse_service(struct neap_channel *channel, int r
 /* Returns the enum neap_correlator of an unanswered request, or 0 if the request is unknown. */
 int neap_channel_correlator_of(struct neap_channel *channel, int request_id);
 
+/* Tests whether the caller of an unanswered request understands a reply with several results. */
+NEAP_EXPORT bool neap_channel_may_reply_several(struct neap_channel *channel, int request_id);
+
 /* Answers a request with `len` bytes, or with no payload if `body` is NULL. If `code` is negative,
  * reports that error instead, and `body` explains it. Sends nothing if the caller expects no reply.
+ * With NEAP_CALL_SEVERAL instead of 0, `body` is a sequence of values.
  *
  * Returns 0, or NEAP_CLOSED if the request is unknown, for example because the stack has closed. A
  * reply that is NEAP_TOO_BIG, or NEAP_MEMORY because too many wait, is replaced by that error,

@@ -125,8 +125,8 @@ static int send_reply(struct neap_channel *channel, const struct request *reques
   const struct neap_send *reply = &request->reply;
   int code = try_send(channel, request);
   if (code != NEAP_WOULD_BLOCK && code != NEAP_NOT_A_MEMBER) return code == NEAP_TOO_BIG ? code : 0;
-  if (reply->call_type == NEAP_CALL_REPLY && calls->unsent_bytes + reply->len > MAX_UNSENT_BYTES)
-    return NEAP_MEMORY;
+  bool is_answer = reply->call_type == NEAP_CALL_REPLY || reply->call_type == NEAP_CALL_RESULTS;
+  if (is_answer && calls->unsent_bytes + reply->len > MAX_UNSENT_BYTES) return NEAP_MEMORY;
   if (calls->unsent_count == MAX_UNSENT) {
     free_unsent(calls, request_at(calls->unsent.next));
     neap_calls_drop(channel, NULL, "a reply, because too many are waiting to be sent");
@@ -446,6 +446,12 @@ int neap_channel_correlator_of(struct neap_channel *channel, int request_id)
   return request ? request->reply.correlator : 0;
 }
 
+bool neap_channel_may_reply_several(struct neap_channel *channel, int request_id)
+{
+  const struct request *request = find_unanswered(&channel->calls, request_id);
+  return request && neap_addr_feature_level(&request->caller) >= NEAP_LEVEL_RESULTS;
+}
+
 int neap_channel_reply(
   struct neap_channel *channel, int request_id, int code, const void *body, size_t len)
 {
@@ -461,6 +467,7 @@ int neap_channel_reply(
   if (request.is_orphan) return NEAP_CLOSED;
   if (code < 0) send_error(channel, request, code, bytes);
   if (code < 0 || !request.reply.call_id) return 0;
+  if (code == NEAP_CALL_SEVERAL) request.reply.call_type = NEAP_CALL_RESULTS;
   request.reply.body = body;
   request.reply.len = bytes.len;
   request.reply.null_body = !body;

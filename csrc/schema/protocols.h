@@ -780,8 +780,9 @@ NEAP_HEADER(neap_sequencer_hdr, NEAP_SEQUENCER_HDR)
   T(NEAP_CALL_REQUEST, 0, "request")                                                               \
   T(NEAP_CALL_REPLY, 1, "response")                                                                \
   T(NEAP_CALL_EXCEPTION, 2, "exception")                                                           \
-  T(NEAP_CALL_PING, 64, "call_ping") /* This and the next go only to Neap members. */              \
-  T(NEAP_CALL_ECHO, 65, "call_echo")
+  T(NEAP_CALL_PING, 64, "call_ping") /* This and the rest go only to Neap members. */              \
+  T(NEAP_CALL_ECHO, 65, "call_echo")                                                               \
+  T(NEAP_CALL_RESULTS, 66, "call_results")
 NEAP_ENUM(neap_call_type, NEAP_CALL_TYPES)
 
 /* What the payload is. Only the first goes to JGroups members, where MessageDispatcher uses it. */

@@ -25,7 +25,8 @@ enum { NEAP_VALUE_SIZE_MAX = 1000000 };
  * UTF-8 text nor MessagePack can start with the first byte.
  *
  * The channel sends a string that starts with them unchanged, with the flag NEAP_LITERAL. JGroups
- * ignores that flag, and keeps it when it passes the message on. */
+ * ignores that flag, and keeps it when it passes the message on. Lua layers see the flag as an
+ * escape in the body; see lua/neap/runtime/message.lua. */
 #define NEAP_TABLE_PREFIX "\301Lua"
 
 static inline bool neap_has_table_prefix(const void *body, size_t len)

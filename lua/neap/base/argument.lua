@@ -3,6 +3,7 @@
 -- The FFI converts numbers silently: 300 becomes 44 in a uint8_t, and NaN becomes anything. Every
 -- number that an application passes to C must therefore be checked first.
 
+local core = require "neap.core"
 local errors = require "neap.base.errors"
 local escape = require "neap.base.escape"
 local ffi = require "ffi"
@@ -115,6 +116,9 @@ end
 ---@return table value
 function argument.list(operation, name, value)
   if type(value) ~= "table" then argument.reject(operation, name, "a list", value) end
+  if debug.getmetatable(value) and core.is_proxy(value) then
+    errors.raise("%s: the contents of %s are behind a metatable; use a plain copy", operation, name)
+  end
   local count, length = 0, 0
   for _ in keys.each(value) do count = count + 1 end -- any order: only counts
   for index in ipairs(value) do length = index end

@@ -72,7 +72,8 @@ function serialize.keep(bytes, len)
   return text
 end
 
---- Serializes a value. Table keys must be booleans, numbers or strings. Metatables are ignored.
+--- Serializes a value. Table keys must be booleans, numbers or strings. A table loses its
+--- metatable, and is refused if that supplies contents.
 ---@param value any
 ---@param path? string name of the value in error messages (default "value")
 ---@param limit? number maximum size in bytes (default 1 MB)

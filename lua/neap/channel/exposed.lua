@@ -161,7 +161,7 @@ function exposed.browse(read, path)
     for key, item in keys.each(value) do -- any order: independent
       if type(item) == "table" then link(item, exposed.extend(at, key)) end
     end
-    return setmetatable(value, { __index = function(_, key)
+    return setmetatable(value, { has_no_contents = true, __index = function(_, key)
       if key ~= nil then return exposed.browse(read, exposed.extend(at, key)) end
     end })
   end

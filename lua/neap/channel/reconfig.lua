@@ -403,7 +403,9 @@ end
 
 -- Gives a line of the journal the `fields` that an undo needs. They can hold secrets, so they are
 -- not among the keys of the line, which a program or the REPL may print.
-local function with_undo_fields(line, fields) return setmetatable(line, { __index = fields }) end
+local function with_undo_fields(line, fields)
+  return setmetatable(line, { __index = fields, has_no_contents = true })
+end
 
 local function parameter_line(channel, item)
   local layer, name = ffi.string(item.layer), ffi.string(item.attr)

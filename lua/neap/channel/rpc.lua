@@ -5,6 +5,7 @@
 -- so, that path has no loops or closures. spec/lua/channel/data_path_spec.lua checks this.
 
 local C = require "neap.base.cdef"
+local MAX_RESULTS = require("neap.base.results").MAX
 local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
 local Services = require "neap.channel.services"
@@ -47,7 +48,8 @@ local POINTER = ffi.typeof "const uint8_t *"
 ---@class neap.CallResult
 ---@field member string
 ---@field status "ran"|"not run"|"unknown" "unknown": the service may have run, or may yet run.
----@field value? any The result of the service.
+---@field value? any The first result of the service.
+---@field values? any[] All its results if it has more than one, with their number as `n`.
 ---@field code? neap.ErrorCode|string Why there is no result; see channel:call.
 ---@field detail? any
 
@@ -80,6 +82,11 @@ local function read_failure(code, data)
   return errors.code_name(code), text or data
 end
 
+-- Lets a list of neap.CallResult be indexed by the names of members.
+local function with_names(results, by_name)
+  return setmetatable(results, { __index = by_name, has_no_contents = true })
+end
+
 local function data_of(raw) return raw.data ~= nil and ffi.string(raw.data, raw.len) or nil end
 
 -- Returns the answer in a struct neap_call_result, and a true value unless it is malformed.
@@ -90,6 +97,17 @@ local function read_answer(raw, is_named)
   return value, at
 end
 
+-- Returns the list of values in a struct neap_call_result that `has_several`, or nil if malformed.
+local function read_several(raw)
+  message.prepare_heap(raw.len)
+  local values, at = {}, 0
+  for count = 1, raw.len > 0 and MAX_RESULTS or 0 do
+    values[count], at = serialize.read_at(ffi.cast(POINTER, raw.data), at, raw.len)
+    values.n = count
+    if not at or at == raw.len then return at and values end
+  end
+end
+
 -- Converts a struct neap_call_result. If it is still pending, it gets `code` and `detail`.
 local function read_result(raw, is_named, code, detail)
   local result = { member = ffi.string(raw.name), status = STATUS[raw.status] }
@@ -98,17 +116,23 @@ local function read_result(raw, is_named, code, detail)
   elseif raw.code < 0 then
     result.code, result.detail = read_failure(raw.code, data_of(raw))
   else
-    local value, ok = read_answer(raw, is_named)
-    if ok then result.value = value else result.code, result.detail = "error", "malformed reply" end
+    local is_valid
+    if raw.has_several then
+      result.values = read_several(raw)
+      result.value, is_valid = result.values and result.values[1], result.values
+    else
+      result.value, is_valid = read_answer(raw, is_named)
+    end
+    if not is_valid then result.code, result.detail = "error", "malformed reply" end
   end
   return result
 end
 
 -- Passes the outcome of a call to the coroutine that waits for it. That is a list of results, a
--- code and a detail; or ANSWERED and the answer, if the call was to one member and has succeeded.
+-- code and a detail; or ANSWERED and the answer, if the call was to one member and has one result.
 local function wake(waiting, code, detail)
   local call = waiting.call
-  if waiting.is_single and call.code == 0 then
+  if waiting.is_single and call.code == 0 and not call.results[0].has_several then
     local value, ok = read_answer(call.results[0], waiting.is_named)
     if ok then return waiting.waiter.wake(ANSWERED, value) end
   end
@@ -126,7 +150,7 @@ local function wake(waiting, code, detail)
   elseif call.code ~= PENDING then
     code, detail = own_code or errors.code_name(call.code), ffi.string(call.detail)
   end
-  waiting.waiter.wake(setmetatable(results, { __index = by_name }), code, detail)
+  waiting.waiter.wake(with_names(results, by_name), code, detail)
 end
 
 --- Handles the end of a call.
@@ -293,7 +317,7 @@ local function not_started(self, args, code, detail)
       results[#results + 1] = by_name[name]
     end
   end
-  return setmetatable(results, { __index = by_name }), code, detail
+  return with_names(results, by_name), code, detail
 end
 
 -- Registers a call that has started. Returns the waiter for its outcome.
@@ -346,6 +370,8 @@ function Rpc:call(to, name, request, options)
   local results, answer_or_code, detail = perform(self, args, body, is_single)
   if results == ANSWERED then return answer_or_code end
   if answer_or_code == "closed" then private.sender:note_refusal() end
+  local values = is_single and results[1].values
+  if values then return unpack(values, 1, values.n) end
   if is_single then return nil, results[1].code, results[1].detail, results[1] end
   if answer_or_code then return nil, answer_or_code, detail, results end
   return results

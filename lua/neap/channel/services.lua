@@ -20,6 +20,7 @@ local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local message = require "neap.runtime.message"
 local require_lazily = require "neap.base.lazy"
+local results = require "neap.base.results"
 
 ---@module "neap.base.serialize"
 local serialize = require_lazily "neap.base.serialize"
@@ -74,6 +75,7 @@ Services.is_request = C.neap_bind_is_call
 local NAME_MAX = C.NEAP_CALL_NAME_MAX
 local RAISED = C.NEAP_RAISED --[[@as integer]]
 local REFUSED = C.NEAP_REFUSED --[[@as integer]]
+local SEVERAL = C.NEAP_CALL_SEVERAL --[[@as integer]]
 local CService = ffi.typeof "struct neap_service"
 local SUMMARY_MAX = 200 -- Length of the text that precedes an encoded failure.
 local SHORTENED_DETAIL = 500 -- Fits into a reply with that text and a code as long.
@@ -138,7 +140,7 @@ end
 
 --- Answers a request, as neap_channel_reply does.
 ---@param id integer
----@param code integer 0, or a negative error code
+---@param code integer 0, NEAP_CALL_SEVERAL, or a negative error code
 ---@param body? string|ffi.cdata* the result, or the explanation of the error; see serialize.lend
 ---@param len? integer its size, if it is not a string
 function Services:reply(id, code, body, len)
@@ -175,17 +177,17 @@ end
 -- own codes describe the call, so they appear only in the text. A detail that is too large, or
 -- cannot be encoded, becomes a shortened text.
 local function encode_failure(code, detail)
-  local text = describe(code) .. (detail ~= nil and ": " .. describe(detail) or "")
+  local text, is_reserved = results.describe_failure(code, detail)
   text = text:match "^%Z*"
-  for own = C.NEAP_SKIPPED, -1 do
-    if code == errors.code_name(own) then return text end
-  end
+  if is_reserved then return text end
   if type(code) ~= "string" then code, detail = "error", type(code) == "table" and code or text end
   if #code > SUMMARY_MAX then return text end
   if detail == nil then detail = "the service has given no further reason" end
   local encoded = serialize.write { code, detail }
   if not encoded or SUMMARY_MAX + #encoded + 1 >= C.NEAP_CALL_ERROR_SIZE then
-    encoded = serialize.write { code, describe(detail):sub(1, SHORTENED_DETAIL) .. "..." }
+    local _, problem = serialize.write(detail, "detail", math.huge)
+    local shown = describe(detail) .. (problem and (" (%s)"):format(problem) or "")
+    encoded = serialize.write { code, shown:sub(1, SHORTENED_DETAIL) .. "..." }
   end
   return text:sub(1, SUMMARY_MAX) .. "\0" .. encoded
 end
@@ -196,6 +198,40 @@ local function encode_result(service, result)
   if result == nil then return nil, 0 end
   if type(result) == "string" then return result, #result end
   return nil, "the result must be a string or nil, got " .. type(result)
+end
+
+-- Returns the payload for several results, or nil and the problem. Like a single result, each has
+-- the limit of a value, except the bytes that a service without a name returns first.
+local function encode_several(service, list)
+  local parts, problem = {}, results.check_count(list.n)
+  for index = 1, list.n do
+    if problem then break end
+    local limit = index == 1 and not service.name and math.huge or nil
+    parts[index], problem = serialize.write(list[index], "result " .. index, limit)
+  end
+  return not problem and table.concat(parts) or nil, problem
+end
+
+-- Takes what errors.pcall has returned for a service. Returns the code, the body and perhaps the
+-- size of the reply.
+---@param self Services
+---@param runner Runner
+---@param service Service
+local function encode_reply(self, runner, service, call, ok, ...)
+  local result, code, detail = ...
+  service.spare_call, runner.may_serve_next = call, ok
+  if not ok then return RAISED, report_failure(self, service, result) end
+  if rawequal(result, nil) and code then return RAISED, encode_failure(code, detail) end
+  local body, len = encode_result(service, result)
+  if type(len) == "string" then return RAISED, report_failure(self, service, len) end
+  local pointer = select("#", ...) > 1 and not service.is_internal and self.private.pointer
+  if not (pointer and C.neap_channel_may_reply_several(pointer, runner.id)) then
+    return 0, body, len
+  end
+  serialize.give_back(body)
+  local several, problem = encode_several(service, results.pack(...))
+  if problem then return RAISED, report_failure(self, service, problem) end
+  return SEVERAL, several
 end
 
 -- ---- Requests -----------------------------------------------------------------------------------
@@ -209,21 +245,14 @@ local function run_service(self, runner, service, args, m)
   local from = msg.from
   local request = { replayed = msg.replayed, seqno = msg.seqno,
     from_address = private.sender:address_of(m.from) }
-  local ok, result, code, detail
   if service.is_internal then -- Looking at a member must not show in its figures.
-    ok, result, code, detail = errors.pcall(service.f, args, from, request)
-  else
-    local call = service.spare_call or { name = service.label, f = service.f }
-    service.spare_call, call.co = false, runner.co
-    ok, result, code, detail = private.activity:call(call, args, from, request)
-    service.spare_call = call
+    return encode_reply(self, runner, service, false, errors.pcall(service.f, args, from, request))
   end
-  runner.may_serve_next = ok
-  if not ok then return RAISED, report_failure(self, service, result) end
-  if not result and code then return RAISED, encode_failure(code, detail) end
-  local body, len = encode_result(service, result)
-  if type(len) == "string" then return RAISED, report_failure(self, service, len) end
-  return 0, body, len
+  local call = service.spare_call or { name = service.label, f = service.f }
+  service.spare_call, call.co = false, runner.co
+  local code, body, len =
+    encode_reply(self, runner, service, call, private.activity:call(call, args, from, request))
+  return code, body, len
 end
 
 -- Returns the same for any request. `m` is valid until the service starts.

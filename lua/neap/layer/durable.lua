@@ -35,16 +35,36 @@ local MAX_WAITING = 100000
 local Durable = {}
 Durable.__index = Durable
 
-local deep_copy, deep_equal = keys.deep_copy, keys.deep_equal
+local deep_copy = keys.deep_copy
 
 local HAS_METATABLE = "%s has a metatable, which a restart would lose; keep it in plain tables"
 
--- Returns the path from a value without cycles to a table with a metatable, or nil. The metatable
--- of a received header only reports misspelt fields, so it may be lost.
+-- The metatable of a received header only reports misspelt fields, so it may be lost.
+local function needs_metatable(t)
+  local metatable = debug.getmetatable(t)
+  return metatable ~= nil and not rawget(metatable, "has_no_contents")
+end
+
+-- Tests whether a restart would bring a value back. Unlike keys.deep_equal, it tells -0 from 0, and
+-- a proxy from an empty table.
+local function is_saved(value, saved)
+  if type(value) ~= "table" or type(saved) ~= "table" then
+    return keys.deep_equal(value, saved) and (not rawequal(value, 0) or 1 / value == 1 / saved)
+  end
+  if needs_metatable(value) then return false end
+  for key, item in keys.each(value) do -- any order: all must be equal
+    if not is_saved(item, saved[key]) then return false end
+  end
+  for key in keys.each(saved) do -- any order: all must be present
+    if rawequal(rawget(value, key), nil) then return false end
+  end
+  return true
+end
+
+-- Returns the path from a value without cycles to a table with a metatable, or nil.
 local function find_metatable(value)
   if type(value) ~= "table" then return nil end
-  local metatable = debug.getmetatable(value)
-  if metatable and not rawget(metatable, "is_header") then return "" end
+  if needs_metatable(value) then return "" end
   local first
   for key, item in keys.each(value) do -- any order: the first path is the same in every order
     local rest = find_metatable(item)
@@ -103,7 +123,7 @@ end
 local function write_entries(self, name, value)
   local saved, records, changed = self.saved[name], self.records[name], {}
   for key, item in keys.each(value) do -- any order: sorted below
-    if not deep_equal(item, saved[key]) then changed[key] = true end
+    if not is_saved(item, saved[key]) then changed[key] = true end
   end
   for key in keys.each(saved) do -- any order: sorted below
     if rawequal(rawget(value, key), nil) then changed[key] = true end
@@ -188,7 +208,7 @@ function Durable:commit()
   local object, unsynced, has_changed = self.instance.object, self.unsynced, false
   for _, name in ipairs(self.names) do
     local value = rawget(object, name) -- A field such as `log` hides a method only while it is set.
-    if not deep_equal(value, self.saved[name]) then
+    if not is_saved(value, self.saved[name]) then
       write_field(self, name, value)
       has_changed = true
     end

@@ -56,7 +56,7 @@ local function read_fields(hdr, layer, m)
   if type(decoded) == "table" then return decoded end
   local fields = {}
   for _, name in ipairs(hdr.names) do fields[name] = decoded[name] end
-  return setmetatable(fields, { __index = decoded, is_header = true }) -- Reports a misspelt field.
+  return setmetatable(fields, { __index = decoded, has_no_contents = true }) -- Reports typos.
 end
 
 handlers.read_fields = read_fields

@@ -270,7 +270,7 @@ local function build_accessors(layer, fields, struct, c_fields)
   end
   -- Headers with identical fields share an FFI type. Setting its metatable again fails harmlessly.
   pcall(ffi.metatype, ctype, Header)
-  local Decoded = { __index = function(_, name) member_of(name) end, is_header = true }
+  local Decoded = { __index = function(_, name) member_of(name) end, has_no_contents = true }
 
   -- Builds the header outside the message, which therefore does not change if that fails.
   local function encode(m, values)

@@ -96,10 +96,10 @@ local FLAGS = {
   { "relay", C.NEAP_NO_RELAY, true },
   { "rsvp", C.NEAP_RSVP },
   { "barrier", C.NEAP_SKIP_BARRIER, true },
-  { "literal", C.NEAP_LITERAL },
 }
 local IN_BATCH, IN_EVENT = -1, event.IN_EVENT
 local CREATED_HERE = 0
+local LITERAL = C.NEAP_LITERAL
 
 local new_box, push, free = message.box, C.neap_bind_batch_push, C.neap_bind_msg_free
 
@@ -198,6 +198,17 @@ local function current_message(instance)
   return is_latest and box.m ~= nil and box.place == 0 and c.at == c.detached_before and box or nil
 end
 
+local function set_literal(m, is_literal)
+  m.flags = bit.bor(bit.band(m.flags, bit.bnot(LITERAL)), is_literal and LITERAL or 0)
+end
+
+-- Gives a struct neap_msg a body as the layer sees it, which includes the flag NEAP_LITERAL.
+local function write_body(m, body, write)
+  local bytes, is_literal = message.unescape(body)
+  write(m, bytes, #bytes)
+  set_literal(m, is_literal)
+end
+
 -- Lets a message that the layer has created take the place of the current one, if they have the
 -- same direction, sender and destination. Going down, that is also true of a protocol message, so
 -- the current message must have been packed.
@@ -205,7 +216,10 @@ local function inherit(instance, m, up)
   if (instance.direction > 0) ~= up then return end
   local box = current_message(instance)
   if not box or box.m.from ~= m.from or box.m.to ~= m.to then return end
-  if up or instance.packed == box.arrival then C.neap_msg_inherit(m, box.m) end
+  if not up and instance.packed ~= box.arrival then return end
+  local is_literal = bit.band(m.flags, LITERAL) ~= 0 -- A C layer inherits this flag too.
+  C.neap_msg_inherit(m, box.m)
+  set_literal(m, is_literal)
 end
 
 -- Shows bodies.lua a message that is about to be passed on, unless it goes straight on.
@@ -410,8 +424,8 @@ local function find_destination(instance, to) return to and find_peer(instance, 
 ---@field from? string|neap.Message The member to record as the sender. An address need not belong
 ---  to a known member.
 ---@field body? string The payload (self:new and self:clone only).
----@field literal? boolean The body is a string, even if it starts like a table. For self:new, the
----  default is that of the message being handled if the bodies are equal, and otherwise false.
+---@field literal? boolean True makes the body a string, even if it starts like a table. A body that
+---  comes from `m.body` does not need it.
 ---@field oob? boolean Out of band: the message may be delivered out of order.
 ---@field bundle? boolean False sends the message in a packet of its own, so that it is not lost
 ---  together with others. It also sets the JGroups flag DONT_BUNDLE.
@@ -432,7 +446,7 @@ local function find_destination(instance, to) return to and find_peer(instance, 
 local function message_options(schema)
   for _, flag in ipairs(FLAGS) do schema[flag[1]] = "boolean" end
   schema.loopback, schema.background, schema.replayed = "boolean", "boolean", "boolean"
-  schema.to, schema.from = "any", "any"
+  schema.to, schema.from, schema.literal = "any", "any", "boolean"
   schema.type, schema.request_id = "number", "number"
   return schema
 end
@@ -468,6 +482,7 @@ local function apply_options(m, options)
       flags = value and bit.bor(flags, mask) or bit.band(flags, bit.bnot(mask))
     end
   end
+  if options.literal then flags = bit.bor(flags, LITERAL) end
   if options.loopback ~= nil then
     marks = options.loopback and bit.band(marks, bit.bnot(C.NEAP_NO_LOOPBACK + C.NEAP_INTERNAL)) or
       bit.bor(marks, C.NEAP_NO_LOOPBACK)
@@ -550,7 +565,7 @@ function Layer:clone(box, options)
   local m = C.neap_msg_clone(original)
   if options.to ~= nil then C.neap_bind_msg_redirect(pointer(instance), m, to) end
   if from then C.neap_msg_set_from(m, from) end
-  if options.body then C.neap_msg_set_body(m, options.body, #options.body) end
+  if options.body then write_body(m, options.body, C.neap_msg_set_body) end
   apply_options(m, options)
   return wrap_message(instance, m, origin)
 end
@@ -578,9 +593,8 @@ function Layer:new(options)
   local to, from = find_addresses(instance, options)
   local m = C.neap_msg_new_internal(pointer(instance), to, 0)
   if from then C.neap_msg_set_from(m, from) end
-  if options.body then C.neap_msg_init_body(m, options.body, #options.body) end
+  if options.body then write_body(m, options.body, C.neap_msg_init_body) end
   local source = current_with_body(instance, options.body)
-  if source and source.literal then m.flags = bit.bor(m.flags, C.NEAP_LITERAL) end
   if from then inherit(instance, m, true) end
   apply_options(m, options)
   return wrap_message(instance, m, not source and "new" or nil)
@@ -609,7 +623,7 @@ function Layer:set_body(box, body)
   argument.typed("set_body", "the body", body, "string")
   unbox(instance, box)
   bodies.check_change(instance, "set_body", box, body)
-  C.neap_msg_set_body(edit_message(instance, box, "set_body"), body, #body)
+  write_body(edit_message(instance, box, "set_body"), body, C.neap_msg_set_body)
   return box
 end
 
@@ -659,6 +673,7 @@ function Layer:wrap(box)
   local m = edit_message(instance, box, "wrap")
   bodies.check_change(instance, "wrap", box)
   C.neap_nested_wrap(pointer(instance), m)
+  set_literal(m, false) -- The body has the flag now.
   return box
 end
 

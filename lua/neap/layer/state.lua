@@ -104,7 +104,7 @@ local function message_record(copier, box)
     end
   end
   return { from = box.from, to = box.to or "all",
-    body = serialize.from_body(box.body, box.literal) or "",
+    body = serialize.from_body(message.unescape(box.body or "")),
     header = instance.header[1] and table.concat(texts, ", ") }
 end
 

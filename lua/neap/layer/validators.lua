@@ -6,6 +6,7 @@
 local C = require "neap.base.cdef"
 local Field = require "neap.wire.field"
 local argument = require "neap.base.argument"
+local core = require "neap.core"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local serialize = require "neap.base.serialize"
@@ -46,6 +47,9 @@ local function compound(parts, item)
   local names = keys.sorted(parts)
   return function(value)
     if type(value) ~= "table" then return mismatch(item and "a list" or "a table", value) end
+    if item and getmetatable(value) ~= nil and core.is_proxy(value) then
+      return "has its items behind a metatable; use a plain copy"
+    end
     local count = item and #value or 0
     if count > MAX_ITEMS then return ("has %d items; the limit is %d"):format(count, MAX_ITEMS) end
     for _, key in ipairs(keys.sorted(value)) do

@@ -16,6 +16,7 @@ local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
+local results = require "neap.base.results"
 local serialize = require "neap.base.serialize"
 
 -- ---- The application's state machine ------------------------------------------------------------
@@ -33,6 +34,20 @@ local function raising(name, f)
   return f and function(...) return check(f(...)) end
 end
 
+-- Returns the results of a function of the application, unless they would pass for Neap's failure.
+local function own_results(...)
+  local result, code, detail = ...
+  if not rawequal(result, nil) or type(code) ~= "string" then return ... end
+  local text, is_reserved = results.describe_failure(code, detail)
+  if is_reserved or code == "unknown" then return nil, "error", text end
+  return ...
+end
+
+local function results_of_apply(...)
+  if select("#", ...) == 0 then return true end
+  return own_results(...)
+end
+
 -- Adapts the application's `apply`, `snapshot` and `restore` to the interface of a state machine in
 -- replica_log.lua. A snapshot starts with a boolean, which tells whether the application has a
 -- state.
@@ -47,9 +62,7 @@ local function user_machine(log, options)
   local machine, chunks = {}, ByteMap.new()
   function machine.apply(_, index, bytes)
     if not apply then error(NO_MACHINE, 0) end
-    local a, b, c = apply(serialize.read(bytes), index)
-    if a == nil and b == nil then return true end
-    return a, b, c
+    return results_of_apply(apply(serialize.read(bytes), index))
   end
   function machine.freeze(_, pause)
     local put_state = snapshot and encoding.freeze(chunks, pause, snapshot())
@@ -91,9 +104,10 @@ Replica.__index = Replica
 ---@api replica:submit
 ---@param command any a boolean, number, string or table of these, up to 1 MiB
 ---@param options? neap.WriteOptions
----@return any result copies of the results of `apply`, at most three; true if it has none
+---@return any result copies of all results of `apply`, up to 4096; true if it has none
 ---@return neap.ErrorCode? code "unknown" if the command may have been applied, or may still be.
----  With "timeout", "closed", "too big" or "refused", it is never applied.
+---  With "timeout", "closed", "too big" or "refused", it is never applied. With "error", it is
+---  applied, but `apply` has returned too many results, or nil and a code of Neap's.
 ---@return string? detail names the members that have not answered
 function Replica:submit(command, options)
   local limit = Log.limit("submit", options)
@@ -112,13 +126,14 @@ end
 ---@param options? neap.ReadOptions
 ---@return any result the results of `f` itself, not copies, or nil after a failure
 ---@return neap.ErrorCode? code "timeout", "closed", or "would block" if thousands of reads are
----  waiting; "refused" if this member's state differs from that of a majority
+---  waiting; "refused" if this member's state differs from that of a majority; "error" if `f` has
+---  returned nil and a code of Neap's, which `detail` has
 ---@return string? detail names the members that have not answered
 function Replica:read(f, options)
   argument.typed("read", "the first argument", f, "function")
   local ok, code, detail = self.log:read_barrier("read", options, "user")
   if not ok then return nil, code, detail end
-  return f()
+  return own_results(f())
 end
 
 local function reject_quota(operation, options)
@@ -213,7 +228,7 @@ function Replica.__tostring(replica) return "replica at " .. tostring(replica.ch
 --- The handlers "message", "batch", "state" and "state_request" are reserved.
 ---@class neap.ReplicateOptions: neap.JoinOptions
 ---@field stack? string|neap.StackDescription Must contain the raft layer (default "raft").
----@field apply? fun(command: any, index: integer): any Changes the state, and returns the result of
+---@field apply? fun(command: any, index: integer): ... Changes the state, and gives the results of
 ---  replica:submit. It runs at every member, and again after a restart, so it must depend only on
 ---  the state and its arguments, have no other effects, and not yield. If it raises an error, the
 ---  replica stops and closes its channel.

@@ -209,7 +209,7 @@ end
 ---@param limit? number timeout in nanoseconds
 ---@param command table the name of a machine, and the arguments of its `apply`
 ---@param is_urgent? boolean overtake the commands that wait for capacity
----@return any ... three results of `apply`, or as for replica:submit
+---@return any ... the results of `apply`, or as for replica:submit
 function Log:propose(operation, limit, command, is_urgent)
   self:check_can_wait(operation)
   if not self:is_running() then return self:refuse() end
@@ -226,7 +226,7 @@ function Log:propose(operation, limit, command, is_urgent)
   local results = self.results[number]
   self.results[number] = nil
   if results and self.outvoted then return nil, "unknown", self.outvoted end
-  if results then return results[1], results[2], results[3] end
+  if results then return unpack(results, 1, results.n) end
   local is_unknown = ok or type(detail) == "table" and detail.unknown
   return nil, is_unknown and "unknown" or code, explain(self, code, detail)
 end
@@ -268,14 +268,16 @@ local function stop(self, what, problem)
   self.channel:close()
 end
 
+local function keep_results(self, entry, ...)
+  if entry[2] == self.id and self.results[entry[3]] == false then
+    self.results[entry[3]] = copy_results(...)
+  end
+end
+
 local function apply(self, index, entry)
   local command = entry[1]
-  local a, b, c = self.machines[command[1]]:apply(index, command[2], command[3], command[4],
-    command[5], command[6])
-  if entry[2] == self.id and self.results[entry[3]] == false then
-    local has_table = type(a) == "table" or type(b) == "table" or type(c) == "table"
-    self.results[entry[3]] = has_table and copy_results { a, b, c } or { a, b, c }
-  end
+  keep_results(self, entry, self.machines[command[1]]:apply(index, command[2], command[3],
+    command[4], command[5], command[6]))
 end
 
 local input = buffer.new()

@@ -4,11 +4,17 @@
 -- demand. The pointer is cleared when the message is released, so later use raises an error instead
 -- of reading freed memory.
 --
+-- The flag NEAP_LITERAL tells a string from a table with the same bytes (csrc/schema/value.h). A
+-- Lua layer may carry nothing but the body, so for a layer the flag is a part of it. A payload that
+-- starts with n times MARK appears with 2n of them, and one more if it has the flag. Every string
+-- thus stands for one payload and flag, and a layer reads exactly what its peer has written.
+--
 -- An FFI type keeps its first metatable for the life of the process, even if this module is loaded
 -- again, so the metamethods must not depend on mutable module state.
 
 local C = require "neap.base.cdef"
 local argument = require "neap.base.argument"
+local core = require "neap.core"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
@@ -79,6 +85,27 @@ function message.prepare_heap(len)
   if len >= LARGE_BYTES then large_strings.prepare(len) end
 end
 
+local MARK = core.table_prefix .. "s" -- No table starts like this.
+local MARK_START, LITERAL = MARK:byte(), C.NEAP_LITERAL
+
+local function count_marks(at, len)
+  local count = 0
+  while len >= (count + 1) * #MARK and ffi.string(at + count * #MARK, #MARK) == MARK do
+    count = count + 1
+  end
+  return count
+end
+
+--- Converts a body that a Lua layer has written.
+---@param body string
+---@return string payload
+---@return boolean is_literal
+function message.unescape(body)
+  if body:byte() ~= MARK_START or body:sub(1, #MARK) ~= MARK then return body, false end
+  local count = count_marks(ffi.cast("const char *", body), #body)
+  return body:sub(math.ceil(count / 2) * #MARK + 1), count % 2 == 1
+end
+
 local address, name, prepare_heap = message.address, message.name, message.prepare_heap
 
 --- A message. It is read-only and valid only until the callback that received it returns.
@@ -88,9 +115,10 @@ local address, name, prepare_heap = message.address, message.name, message.prepa
 ---  error, and counts in the channel's metric `malformed_values`.
 ---@field body string|nil The bytes of the payload; nil if the message has none. For a Java byte
 ---  array or string that a JGroups member sent as an object, its content. A process that reads
----  bodies of 128 KiB or more keeps up to 16 MiB of Lua's heap for them.
----@field literal boolean The body is a string that starts like a table. A layer that carries `body`
----  in a header or a store must carry this too, and pass it to self:new.
+---  bodies of 128 KiB or more keeps up to 16 MiB of Lua's heap for them. For a layer, a string that
+---  starts like a table has an escape in front, also in `value`, `data` and `len`. The methods that
+---  take a body remove it, so `body` is all that a layer has to carry.
+---@field literal boolean The body is a string that starts like a table. Always false for a layer.
 ---@field data ffi.cdata*|nil The payload as a `const uint8_t *` to `len` bytes, without a copy; nil
 ---  if the message has none. The pointer must not be used after the callback has returned.
 ---@field len integer Payload size in bytes.
@@ -122,7 +150,7 @@ function fields.to(m) if m.to ~= nil then return name(m.to) end end
 function fields.from_address(m) return address(m.from) end
 function fields.oob(m) return bit.band(m.flags, C.NEAP_OOB) ~= 0 end
 function fields.rsvp(m) return bit.band(m.flags, C.NEAP_RSVP) ~= 0 end
-function fields.literal(m) return bit.band(m.flags, C.NEAP_LITERAL) ~= 0 end
+function fields.literal(m, owner) return owner == 0 and bit.band(m.flags, LITERAL) ~= 0 end
 function fields.seqno(m) return exact(m.seqno) end
 fields.index = fields.seqno
 function fields.internal(m) return bit.band(m.marks, C.NEAP_INTERNAL) ~= 0 end
@@ -160,27 +188,40 @@ local function payload(m)
   return at ~= nil and at or nil, payload_len[0]
 end
 
-function fields.len(m)
-  local _, len = payload(m)
+-- Like `payload`, but with the escape if `owner` is a Lua layer.
+local function visible_payload(m, owner)
+  local at, len = payload(m)
+  if owner == 0 or not at then return at, len end
+  local count = bit.band(m.flags, LITERAL) ~= 0 and 1 or 0
+  if len >= #MARK and at[0] == MARK_START and at[#MARK - 1] == MARK:byte(-1) then
+    count = count + count_marks(at, len)
+  end
+  if count == 0 then return at, len end
+  local escaped = MARK:rep(count) .. ffi.string(at, len)
+  return ffi.cast(BYTES, C.neap_bind_msg_store_once(m, escaped, #escaped)), #escaped
+end
+
+function fields.len(m, owner)
+  local _, len = visible_payload(m, owner)
   return len
 end
 
-function fields.data(m)
-  local at = payload(m)
+function fields.data(m, owner)
+  local at = visible_payload(m, owner)
   return at and ffi.cast(BYTES, at)
 end
 
-function fields.body(m)
-  local at, len = payload(m)
+function fields.body(m, owner)
+  local at, len = visible_payload(m, owner)
   prepare_heap(len)
   return at and ffi.string(at, len)
 end
 
-function fields.value(m)
-  local at, len = payload(m)
+function fields.value(m, owner)
+  local at, len = visible_payload(m, owner)
   prepare_heap(len)
   if not at then return nil end
-  if bit.band(m.flags, C.NEAP_LITERAL) ~= 0 or not serialize.has_table_prefix(at, len) then
+  if bit.band(m.flags, LITERAL) ~= 0 or not serialize.has_table_prefix(at, len) then
     return ffi.string(at, len)
   end
   local value = read_ahead.take(at, len) or serialize.read_body(at, len)
@@ -206,7 +247,7 @@ function Box.__index(box, key)
   if m == nil then
     errors.raise("this message is no longer valid: its callback has returned, or it was passed on")
   end
-  return field(m)
+  return field(m, box.owner)
 end
 
 function Box.__newindex(_, key)
@@ -216,9 +257,9 @@ end
 
 function Box.__tostring(box)
   if box.m == nil then return "a message that is no longer valid" end
-  local body = fields.body(box.m)
+  local body = fields.body(box.m, 0)
   return ("%s -> %s: %s"):format(name(box.m.from), box.m.to ~= nil and name(box.m.to) or "all",
-    wire_format.table_body(body, box.literal) or tostring(body))
+    wire_format.table_body(body, fields.literal(box.m, 0)) or tostring(body))
 end
 
 message.box = ffi.typeof "struct neap_box"

@@ -14,6 +14,7 @@ local Logger = require "neap.runtime.logger"
 local Sim = require "neap.sim"
 local attribute = require "neap.runtime.attribute"
 local classes = require "neap.stack.classes"
+local core = require "neap.core"
 local ffi = require "ffi"
 local handlers = require "neap.layer.handlers"
 local header = require "neap.layer.header"
@@ -256,7 +257,7 @@ function Group:read_request(step)
   if not (has_body and self.members[step[2]]) then
     Group.decline "workload steps other than a multicast"
   end
-  if serialize.from_body(step[3]) ~= step[3] then
+  if type(step[3]) == "string" and step[3]:find("^" .. core.table_prefix) then
     Group.decline "a string that starts like a table"
   end
   return self.members[step[2]], serialize.to_body(step[3], "send")

@@ -66,12 +66,12 @@ local function checked_apply(run, member, machine)
   local skips_next, entries = true, nil
   group.machines = group.machines + 1
 
-  local function call(subject, f, ...)
-    local ok, a, b, c = errors.pcall(f, ...)
-    if ok then return a, b, c end
-    run.fail("snapshot", subject, ("at %s: %s"):format(name, a))
-    error(a, 0)
+  local function check(subject, ok, ...)
+    if ok then return ... end
+    run.fail("snapshot", subject, ("at %s: %s"):format(name, (...)))
+    error((...), 0)
   end
+  local function call(subject, f, ...) return check(subject, errors.pcall(f, ...)) end
   local function take()
     return call("cannot take a snapshot", function() return encode(machine.snapshot()) end)
   end

@@ -189,7 +189,7 @@ local function new_watcher(self, member, instance, watched)
   function watcher.passing_up(m)
     if self.has_choice or not watched.is_top then return end
     member.has_passed_up = true
-    local body = wire_format.table_body(m.body, m.literal)
+    local body = wire_format.table_body(m.body)
       or ('"%s"'):format(format.printable(m.body or "", MAX_ENTRY_BYTES))
     add_change(self, member, { field = DELIVERY, series = DELIVERY, text = "",
       differences = { " " .. body } })

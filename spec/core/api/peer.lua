@@ -85,6 +85,9 @@ function roles.services()
     if item == "tea" then return { left = 3, from = from } end
     return nil, "sold out", "there is no " .. item
   end)
+  local function several(text) return text:gsub("a", "e") end
+  bob:serve("several", several)
+  bob:serve(nil, several)
   bob:serve("garble", function()
     function serialize.lend() return "T1:t", 4 end
   end)

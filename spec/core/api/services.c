@@ -147,6 +147,8 @@ CASE(calls_and_serves_a_lua_member)
   SAME_TEXT(CALL("bob", "left", "tea"), "T2:s4:froms3:anns4:leftd3;");
   SAME_TEXT(CALL("bob", "left", "rum"), "sold out: there is no rum");
   EQUAL(ended_code, NEAP_E_RAISED);
+  SAME_TEXT(CALL("bob", "several", "tea"), "s3:tee");
+  SAME_TEXT(CALL("bob", NULL, "tea"), "s3:tee");
   SAME_TEXT(CALL("bob", "garble", ""), "malformed reply");
   EQUAL(ended_code, NEAP_E_RAISED);
   EQUAL(neap_send(ann.member, "bob", "thanks", 6, 0), 0);

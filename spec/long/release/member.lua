@@ -61,6 +61,7 @@ local function exercise_calls(channel)
     local reply = neap.assert(channel:call(other, "echo", { 1.5, nested = { true, "\0\255" } }))
     expect("the reply of " .. other, "\0\255", reply.nested[2])
     expect("the error of " .. other, "sold out", (select(2, channel:call(other, "refuse"))))
+    expect("the first result of " .. other, "first", (channel:call(other, "several")))
   end
 end
 
@@ -128,6 +129,7 @@ local function join_group()
   } }))
   if has.gms then
     channel:serve("echo", function(value) return value end)
+    channel:serve("several", function() return "first", nil, 3 end)
     channel:serve("refuse", function() return nil, "sold out" end)
     channel:serve("setting", function() return tostring(channel.merge.max_interval) end)
   end

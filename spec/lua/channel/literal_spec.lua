@@ -194,6 +194,10 @@ describe("a layer keeps strings and tables apart", function()
     return self:new(options)
   end
 
+  local ESCAPE, LAST = "\193Luas", "last"
+  local SENT = { BYTES, TABLE, BYTES, "\193Lua", ESCAPE, ESCAPE .. BYTES, ESCAPE:rep(4), TABLE,
+    ESCAPE:reverse(), BYTES .. BYTES:reverse(), ESCAPE .. ESCAPE:reverse():rep(3), LAST }
+
   local LAYERS = {
     { "if it replaces bodies", headers = { { "reversed" } },
       each_down = function(self, m) self:pass_down(self:put(reverse(self, m), {})) end,
@@ -211,6 +215,54 @@ describe("a layer keeps strings and tables apart", function()
         self:pass_down(self:put(self:new {}, { inner = self:pack(m) }))
       end,
       each_up = function(self, m) self:pass_up(self:unpack(self:get(m).inner, { from = m })) end },
+    { "if it carries only their bodies", headers = { { "carried", { "body", "value" } } },
+      each_down = function(self, m) self:pass_down(self:put(self:new {}, { body = m.body })) end,
+      each_up = function(self, m)
+        self:pass_up(self:new { from = m, body = self:get(m).body })
+      end },
+    { "if it reads them through `data`, `len` and `value`", headers = { { "length", "u32" } },
+      each_down = function(self, m)
+        assert(type(m.value) == "table" or m.value == m.body)
+        local body = ffi.string(m.data, m.len):reverse()
+        self:pass_down(self:put(self:set_body(m, body .. "padding"), { length = #body }))
+      end,
+      each_up = function(self, m)
+        self:pass_up(self:set_body(m, m.body:sub(1, self:get(m).length):reverse()))
+      end },
+    { "if it splits and rejoins them", headers = { { "is_last", "flag" } },
+      each_down = function(self, m)
+        for at = 1, m.len, 5 do
+          local piece = self:clone(m, { body = m.body:sub(at, at + 4) })
+          self:pass_down(self:put(piece, { is_last = at + 5 > m.len }))
+        end
+      end,
+      each_up = function(self, m)
+        self.joined = (self.joined or "") .. m.body
+        if not self:get(m).is_last then return end
+        self:pass_up(self:set_body(m, self.joined))
+        self.joined = nil
+      end },
+    { "if it wraps and unpacks them", headers = { { "wrapped" } },
+      each_down = function(self, m) self:pass_down(self:put(self:wrap(m), {})) end,
+      each_up = function(self, m) self:pass_up(self:unpack(m.body, { from = m })) end },
+    { "if it delivers each when the next arrives", headers = { { "late" } },
+      each_down = function(self, m)
+        if m.body == LAST then self:pass_down(self:clone(m)) end
+        self:pass_down(m)
+      end,
+      each_up = function(self, m)
+        local previous = self.previous
+        self.previous = m.body
+        if previous then self:pass_up(self:new { from = m, body = previous }) end
+      end },
+    { "if it changes them, and copies `literal`", headers = { { "changed" } },
+      each_down = function(self, m)
+        self:pass_down(self:new { body = m.body:reverse(), literal = m.literal })
+      end,
+      each_up = function(self, m)
+        local new = self:new { from = m, body = m.body:reverse() }
+        self:pass_up(self:mark(new, { literal = m.literal }))
+      end },
     { "if it carries `literal` with them", headers = { { "carried", "body", "literal" } },
       each_down = function(self, m)
         self:pass_down(self:put(self:new {}, { body = m.body, literal = m.literal }))
@@ -227,11 +279,31 @@ describe("a layer keeps strings and tables apart", function()
       local layer = neap.layer("literal_" .. number)(definition)
       local g = group.bare { names = { "ann", "bob" },
         stack = function(s) return s.stack "test" { "A test.", layer {}, s.udp {} } end }
-      local values, sent = {}, { BYTES, TABLE, "\193Lua", TABLE }
+      local values, sent = {}, SENT
       g.bob:on("message", function(msg) table.insert(values, msg.value) end)
       assert(g.ann:send_batch(sent, { loopback = false }))
       g:run "1s"
       assert.same(sent, values)
     end)
   end
+
+  it("above and below frag, and sends the same bytes as the channel would", function()
+    local function copier(name)
+      return neap.layer(name) { doc = "Sets each body to itself.", headers = { { "unused" } },
+        each_down = function(self, m) self:pass_down(m.body and self:set_body(m, m.body) or m) end,
+        each_up = function(self, m) self:pass_up(m.body and self:set_body(m, m.body) or m) end }
+    end
+    local upper, lower = copier "literal_upper", copier "literal_lower"
+    local stack = neap.stack(function(s)
+      return s.extend("lan", { s.before("frag", upper {}), s.after("frag", lower {}) })
+    end)
+    local g, values, on_wire = group.new { names = { "ann", "bob" }, stack = stack }, {}, {}
+    g.bob:on("message", function(msg) table.insert(values, msg.value) end)
+    g.sim:trace { body = BYTES, print = function(line) table.insert(on_wire, line) end }
+    local sent = { BYTES, ESCAPE:rep(30000), { ESCAPE:rep(30000) } }
+    g:call(function() assert(g.ann:send_batch(sent)) end)
+    g:run "1s"
+    assert.same(sent, values)
+    assert.is_true(#on_wire > 0)
+  end)
 end)

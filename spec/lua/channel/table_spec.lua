@@ -124,7 +124,9 @@ describe("a table as a message", function()
 
   it("raises in the handler if it is malformed, and is counted", function()
     local damage = neap.layer "damage" { doc = "Makes strings pass for tables.",
-      each_down = function(self, m) self:pass_down(self:mark(m, { literal = false })) end }
+      headers = { { "damaged" } }, each_down = function(self, m)
+        self:pass_down(m.body and self:set_body(m, (m.body:gsub("^\193Luas", ""))) or m)
+      end }
     local m, sim = group.together { stack = group.stack_with(damage {}, "gms") }
     local values, problems = collect(m.bob), {}
     m.bob:on("error", function(text) table.insert(problems, text) end)

@@ -47,6 +47,18 @@ describe("a short scenario on raft", function()
     assert.equal("passed", (try { program = program() }))
   end)
 
+  it("gives every proposer all results of apply", function()
+    local counts = {}
+    local function submit_twice(channel)
+      local replica = neap.assert(neap.replicate(channel, new_machine(function(machine)
+        function machine.apply(count) return unpack({}, 1, count) end
+      end)))
+      counts[channel.name] = { replica:submit(0), select("#", replica:submit(5)) }
+    end
+    assert.equal("passed", (try { program = submit_twice }))
+    assert.same({ ann = { true, 5 }, bob = { true, 5 }, cho = { true, 5 } }, counts)
+  end)
+
   for _, case in ipairs {
     { "a field that is forgotten", "the results of apply differ", forget_count },
     { "a function #slow", "snapshot().items.f is a function",

@@ -113,7 +113,7 @@ local function visit_table(t, depth)
     visit(rawget(t, names[index]), depth)
   end
   local metatable = debug.getmetatable(t)
-  if not metatable or rawget(metatable, "is_header") then return end -- That only reports typos.
+  if not metatable or rawget(metatable, "has_no_contents") then return end -- As for a header.
   if rawget(metatable, "__mode") then decline "a weak table" end
   visit(metatable, depth)
 end

@@ -182,7 +182,8 @@ end
 local function check_shared(value, is_seen)
   if type(value) ~= "table" and type(value) ~= "function" then return end
   local metatable = getmetatable(value)
-  if type(value) == "function" or is_seen[value] or metatable and not metatable.is_header then
+  local needs_metatable = metatable and not metatable.has_no_contents
+  if type(value) == "function" or is_seen[value] or needs_metatable then
     Group.decline "self:shared with anything but a tree of plain tables"
   elseif capture.has_entered(value) then
     Group.decline "a table that is both in self:shared and in the layer; store a copy"
