@@ -68,8 +68,8 @@ describe("a dropped message", function()
           { elapsed(g, function() return g.ann:send("#", { rsvp = true, to = to or nil }) end) })
       end
       g = group_with("lan", above, { each_up = filter "pass_up" })
-      local ok, _, ms = elapsed(g, function() return g.ann:send("#", { rsvp = true }) end)
-      assert.same({ true, 2 }, { ok, math.floor(ms) })
+      local _, code, ms = elapsed(g, function() return g.ann:send("#", { rsvp = true }) end)
+      assert.same({ "error", 2 }, { code, math.floor(ms) })
     end)
   end
 
