@@ -45,6 +45,8 @@ struct neap_store_spec {
   neap_store_fn *callback; /* Required for a layer. */
   bool is_read_only; /* For `neap recover`: no real file changes, so a sync of writes fails. */
   const char *base;  /* Where a relative directory starts, or NULL. neap_store_open() sets it. */
+  /* If not NULL, a real store is not created in the default directory, and this is the error. */
+  const char *default_refusal;
 };
 
 /* The result of a read. The bytes are borrowed until the next call for the same store, or until the
@@ -64,6 +66,7 @@ struct neap_store {
    * and no callback. Its owner calls neap_store_synced() again at the world's time `poll_at`. */
   struct neap_timer done;
   uint64_t poll_at;
+  bool is_in_default_directory; /* It is real, and neither the spec nor NEAP_DATA_DIR names one. */
 };
 
 /* Opens or creates a store of the layer's member. The layer must close it, at the latest in its

@@ -376,7 +376,9 @@ int neap_real_store_open(struct neap_world *world, const char *member,
   const struct neap_store_spec *spec, struct neap_store **store, struct neap_error *err)
 {
   char *directory;
-  int code = neap_store_path_choose((struct real *)world, member, spec, &directory, err);
+  bool is_default;
+  int code =
+    neap_store_path_choose((struct real *)world, member, spec, &directory, &is_default, err);
   if (code) return code;
   struct database *db;
   bool is_new = !neap_store_path_has_store(directory, spec->name);
@@ -385,7 +387,8 @@ int neap_real_store_open(struct neap_world *world, const char *member,
   free(directory);
   if (code) return code;
   struct real_store *s = neap_malloc(sizeof *s);
-  *s = (struct real_store){.store = {.class = &store_class, .poll_at = UINT64_MAX},
+  *s = (struct real_store){
+    .store = {.class = &store_class, .poll_at = UINT64_MAX, .is_in_default_directory = is_default},
     .real = (struct real *)world,
     .db = db,
     .mutex = PTHREAD_MUTEX_INITIALIZER,

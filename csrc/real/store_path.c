@@ -168,18 +168,18 @@ static int check_path(const struct neap_store_spec *spec, const char *member, co
 }
 
 int neap_store_path_choose(struct real *real, const char *member,
-  const struct neap_store_spec *spec, char **directory, struct neap_error *err)
+  const struct neap_store_spec *spec, char **directory, bool *is_default, struct neap_error *err)
 {
   bool is_given = spec->directory && *spec->directory;
   char *path = is_given ? neap_strdup(spec->directory) : neap_input_variable("NEAP_DATA_DIR");
-  bool is_default = !path;
-  if (is_default && neap_real_is_generated_name(real, member))
+  *is_default = !path;
+  if (*is_default && neap_real_is_generated_name(real, member))
     return neap_error(err, NEAP_REFUSED,
       "this member's name is generated, so its data would be lost at the next start; join with the "
       "option 'name', or set NEAP_DATA_DIR");
-  if (is_default && !strcmp(member, ".."))
+  if (*is_default && !strcmp(member, ".."))
     return neap_error(err, NEAP_REFUSED, "the name '..' cannot be a directory; set NEAP_DATA_DIR");
-  if (is_default) {
+  if (*is_default) {
     char name[NEAP_NAME_MAX];
     snprintf(name, sizeof name, "%s", member);
     for (char *at = name; (at = strchr(at, '/'));) *at = '_';
@@ -187,7 +187,10 @@ int neap_store_path_choose(struct real *real, const char *member,
   }
   *directory = neap_path_resolve(spec->base, path);
   int code =
-    spec->is_read_only ? 0 : check_path(spec, is_default ? member : NULL, path, *directory, err);
+    spec->is_read_only ? 0 : check_path(spec, *is_default ? member : NULL, path, *directory, err);
+  bool is_refused = *is_default && spec->default_refusal;
+  if (!code && is_refused && !neap_store_path_has_store(*directory, spec->name))
+    code = neap_error(err, NEAP_REFUSED, "%s", spec->default_refusal);
   free(path);
   if (code) free(*directory);
   return code;

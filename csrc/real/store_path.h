@@ -8,10 +8,10 @@
 struct real;
 
 /* Finds the directory of a store of `member`: that of `spec`, or NEAP_DATA_DIR, or one named after
- * the member. Returns 0 and a path that the caller frees, or NEAP_REFUSED with `err` set. It can
- * block. */
+ * the member, which is the default. Returns 0 and a path that the caller frees, or NEAP_REFUSED
+ * with `err` set. It can block. */
 int neap_store_path_choose(struct real *real, const char *member,
-  const struct neap_store_spec *spec, char **directory, struct neap_error *err);
+  const struct neap_store_spec *spec, char **directory, bool *is_default, struct neap_error *err);
 
 /* Tests whether the store `name` exists in `directory`. */
 bool neap_store_path_has_store(const char *directory, const char *name);

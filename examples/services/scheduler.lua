@@ -1,5 +1,5 @@
 -- A scheduler: each job runs once per period, at one member, through crashes and partitions.
--- Start it as three members, or alone with NEAP_VOTERS=ann; see
+-- Start it as three members, or alone with only ann in NEAP_VOTERS; see
 -- examples/guides/07-consensus.md.
 --
 --     NEAP_VOTERS=ann,bob,cho NEAP_DATA_DIR=data/ann neap run examples/services/scheduler.lua ann

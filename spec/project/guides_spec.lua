@@ -29,7 +29,7 @@ local PAGES = {
     { lua_blocks = 5, commands = 9, sessions = 2, real = true, reports = { "bug.html" } },
   ["05-applications.md"] = { lua_blocks = 11, commands = 11 },
   ["06-replication.md"] = { lua_blocks = 7, commands = 6 },
-  ["07-consensus.md"] = { lua_blocks = 7, commands = 7, real = true },
+  ["07-consensus.md"] = { lua_blocks = 8, commands = 14, sessions = 1, real = true },
   ["09-services.md"] = { lua_blocks = 3, commands = 3, real = true },
   ["10-networks.md"] = { lua_blocks = 4, commands = 6, sessions = 1, real = true },
   ["11-discovery.md"] = { lua_blocks = 6, commands = 7, sessions = 5, real = true },

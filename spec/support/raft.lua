@@ -94,8 +94,13 @@ function Cluster:start(name, options)
       function on.message(msg) apply(state, msg.body, msg.index) end
     end
     for event, handler in pairs(options.on or {}) do on[event] = handler or nil end
-    local channel, _, detail =
-      neap.join(self.group, { stack = self.stack, with = { raft = parameters }, on = on })
+    local function join(voters)
+      local with = { raft = keys.copy(parameters) }
+      with.raft.voters = voters
+      return neap.join(self.group, { stack = self.stack, with = with, on = on })
+    end
+    local channel, _, detail = self.may_grow and not (options.raft or {}).voters and join ""
+    if not channel then channel, _, detail = join(parameters.voters) end
     if not channel then return table.insert(self.errors, name .. ": " .. tostring(detail)) end
     self[name], self.states[name] = channel, state
     if options.replicate then state.replica = neap.assert(neap.replicate(channel, machine)) end
@@ -130,13 +135,27 @@ function Cluster:neighbour(options)
     padding = 0, names = {}, states = {}, warnings = {}, errors = {} }, Cluster)
 end
 
+--- Lets any member become a voter: waits until the running members have stored their cluster, and
+--- restarts them without a list of voters. From now on, only a member without data gets the list.
+function Cluster:allow_growth()
+  for _, name in ipairs(self.names) do
+    self:run_until("a cluster", function() return self:is_up(name) and self[name].raft.ready end)
+  end
+  self.may_grow = true
+  for _, name in ipairs(self.names) do self.sim:restart(name) end
+  self:run "1ms":leader()
+  return self:run "300ms"
+end
+
 --- Creates a cluster of the voters and `options.learners`, and runs until it has a leader.
+--- `options.may_grow` calls Cluster:allow_growth.
 function raft.new(options)
   options = options or {}
   local self = raft.empty(options)
   for name in self.parameters.voters:gmatch "%a+" do self:start(name, options) end
   for _, name in ipairs(options.learners or {}) do self:start(name, options) end
   self:leader()
+  if options.may_grow then return self:allow_growth() end
   return self:run "300ms"
 end
 

@@ -129,6 +129,26 @@ describe("the directory of a store #real", function()
     assert.same({ "", 0 }, { open_in '"old"' })
   end)
 
+  it("is not the default for a voter that may found a cluster #slow", function()
+    local function join(variables, name)
+      return run(("export %s; %s"):format(variables, script(([[neap.run(function()
+        local c = neap.assert(neap.join("g", { name = %q, stack = "raft" }))
+        if c.name == "ann" then print(c:read_barrier() and c.raft:status().cluster) end
+        c:close() end)]]):format(name))))
+    end
+    local function refuses(...)
+      local text, code = join(...)
+      has(text, "founds no cluster in the default directory", "NEAP_DATA_DIR (raft.directory)")
+      assert.equal(1, code)
+    end
+    for _, voters in ipairs { "ann", "ann,bob" } do refuses("NEAP_VOTERS=" .. voters, "ann") end
+    assert.equal("t.lua\n", (run "ls"))
+    assert.same({ "", 0 }, { join("NEAP_VOTERS=ann", "bob") }) -- A learner creates its store.
+    refuses("NEAP_VOTERS=bob", "bob")
+    local cluster = join("NEAP_VOTERS=ann NEAP_DATA_DIR=neap-data/ann", "ann"):match "^%x+\n$"
+    assert.same({ assert(cluster), 0 }, { join("NEAP_VOTERS=ann", "ann") })
+  end)
+
   it("is used whole #slow", function()
     local open = script [[neap.run(function() neap.open_store("s", { directory = "a\0b" }) end)]]
     has(run(open), "NUL")

@@ -366,10 +366,18 @@ static bool load_log(struct raft *r)
 
 /* Opens the store, and restores the hard state, the snapshot, the log and the voters. Returns 0, or
  * a negative code with a message in `err`. */
+/* A start in another working directory would find no data, and found a second cluster. */
+static const char NO_DEFAULT_DIRECTORY[] =
+  "a voter founds no cluster in the default directory, which changes with the working directory; "
+  "set NEAP_DATA_DIR (raft.directory) to this member's own directory, which is the earlier "
+  "neap-data/NAME if it has run without one";
+
 int raft_log_open(struct raft *r, neap_store_fn *callback, struct neap_error *err)
 {
   struct neap_store_spec spec = {RAFT_STORE_NAME, *r->directory ? r->directory : NULL, callback};
   const char *name = neap_self(&r->layer)->name, *group = r->layer.stack->cluster;
+  bool is_listed = raft_voters_find(&r->listed, name);
+  if (is_listed) spec.default_refusal = NO_DEFAULT_DIRECTORY;
   int code = neap_store_open(&r->layer, &spec, &r->log.store, err);
   if (code) return code;
   bool is_valid = load_state(r);
@@ -387,6 +395,8 @@ int raft_log_open(struct raft *r, neap_store_fn *callback, struct neap_error *er
       "(raft.voters) to the same names at all members, as in ann,bob,cho, or to %s for a cluster "
       "of one",
       name);
+  if (is_valid && !r->state.cluster && is_listed && r->log.store->is_in_default_directory)
+    return neap_error(err, NEAP_REFUSED, "%s", NO_DEFAULT_DIRECTORY);
   if (is_valid) return 0;
   return neap_error(err, NEAP_SYSTEM,
     "the storage is corrupt or from another version; keep it, because it may be the last copy; "

@@ -26,16 +26,19 @@ enum {
 static const struct neap_attr raft_attrs[] = {
   {NEAP_PARAM, "voters", AT(voters_text), "", .type = NEAP_TEXT, .text = "",
     .visibility = NEAP_COMMON, .validate_text = raft_voters_validate, .is_list = true,
-    .doc = "Names of the initial voters, separated by commas, and the same at all members. They "
-           "found the cluster once all of them run. Other members are learners. A new member "
-           "joins only a cluster that has had exactly these voters. A member whose "
+    .doc = "Names of the voters, separated by commas, and the same at all members. They found the "
+           "cluster once all of them run. Other members are learners. To grow the cluster, restart "
+           "the voters with a longer list, and call `add_voter`. A new member joins only a cluster "
+           "that has had exactly these voters, or grows to them. A member whose "
            "directory has no cluster is refused without a list, even if it is the only voter. "
            "One that has heard a cluster name it as a voter never founds another with the same "
            "directory. Three voters survive the failure of one, and five that of "
            "two. `neap help recover` covers replacing a voter, backup and recovery."},
   {NEAP_PARAM, "directory", AT(directory), "", .type = NEAP_TEXT, .text = "", .is_path = true,
     .visibility = NEAP_COMMON,
-    .doc = "This member's data directory. If empty, the default directory of stores is used."},
+    .doc = "This member's data directory. If empty, it is NEAP_DATA_DIR, or else the default "
+           "directory of stores. Outside a simulation, a member that `voters` names is refused in "
+           "the default one, unless that has a cluster already."},
   {NEAP_PARAM, "timeout", AT(timeout), "ns", NEAP_S(10), 0, NEAP_S(86400), .live = NEAP_NOW,
     .doc = "Default time for which a synchronous send or a read barrier waits while this member's "
            "log makes no progress; 0 for no limit. A proposal that has timed out may still be "
@@ -148,7 +151,8 @@ static const struct neap_op raft_ops[] = {
   {"add_voter",
     "At the leader, starts to make the learner with this name a voter, once it and a majority of "
     "the new voters have answered after this call. A coroutine waits until the change is "
-    "committed. It is refused if a member that is needed stays silent, and fails with \"reset\" if "
+    "committed. It is refused if the leader's parameter `voters` is neither empty nor names the "
+    "learner, or if a member that is needed stays silent. It fails with \"reset\" if "
     "the leader loses its role or its majority with the outcome unknown. Other callers use "
     "`add_voter_outcome`. The field `changing` of `status` is true until the change is committed "
     "or refused.",
@@ -300,7 +304,9 @@ static bool admit(struct raft *r, struct neap_peer *from, const struct neap_raft
 {
   from->is_foreign = false;
   if (!r->state.cluster || hdr->cluster == r->state.cluster) return true;
-  bool may_join = !hdr->cluster && raft_lists_find(&r->lists, hdr->listed) < r->lists.count;
+  bool is_past_list = raft_lists_find(&r->lists, hdr->listed) < r->lists.count;
+  bool is_future_list = hdr->listed == raft_names_hash(&r->listed) && raft_voters_are_listed(r);
+  bool may_join = !hdr->cluster && (is_past_list || is_future_list);
   /* Without a leader, even a learner answers, because it may have the last copy. */
   bool lacks_leader = !r->leader || is_leader_silent(r);
   bool answers_hello = lacks_leader ? r->lists.count > 0 : r->leader == r->self;
@@ -315,7 +321,8 @@ static bool admit(struct raft *r, struct neap_peer *from, const struct neap_raft
       from->name, hdr->cluster, r->state.cluster);
   else if (answers_hello && neap_may_warn(&r->member_warnings, raft_now(r)))
     neap_warn(&r->layer, from,
-      "not admitting %s: its NEAP_VOTERS (raft.voters) is not a list that this cluster has had",
+      "not admitting %s: its NEAP_VOTERS (raft.voters) is not a list that this cluster has had; "
+      "to grow the cluster, first restart the voters with the longer list",
       from->name);
   return false;
 }
@@ -627,6 +634,7 @@ static int raft_open(struct neap_layer *layer, struct neap_error *err)
   r->receipts = neap_receipts_new(layer, neap_self(layer), 0);
   neap_link_init(&r->members);
   raft_client_open(r);
+  raft_voters_parse_list(r);
   int code = raft_log_open(r, on_store, err);
   if (code) {
     raft_close(layer);

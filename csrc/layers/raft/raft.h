@@ -276,7 +276,7 @@ struct raft {
     uint64_t since; /* When an equally likely cluster first answered. */
     struct raft_voters voters;
     char member[NEAP_NAME_MAX]; /* The one that has answered. */
-    bool knows_list;            /* It has had the voters in `listed`. */
+    bool knows_list;            /* It has had the voters in `listed`, or grows to them. */
   } seen;                       /* While founding: a cluster that has lately answered, or zeros. */
   uint32_t founding_ticks;      /* Since the first HELLO has left. */
 
@@ -399,6 +399,8 @@ uint64_t raft_log_sync_time(const struct raft *r);
 
 /* voters.c */
 const char *raft_voters_validate(const char *text);
+void raft_voters_parse_list(struct raft *r);
+bool raft_voters_are_listed(const struct raft *r);
 void raft_voters_open(struct raft *r);
 void raft_voters_close(struct raft *r);
 struct raft_member *raft_member_heard(struct raft *r, struct neap_peer *peer, uint64_t storage);

@@ -11,7 +11,8 @@
  * its own list is. It stores that fact, because the cluster may be silent later.
  *
  * Joining. A cluster answers the HELLO of any other member with CLUSTER, which says whether it has
- * ever had the voters that the member lists. Only then does the member follow its leader.
+ * ever had the voters that the member lists, or is about to grow to them. Only then does the member
+ * follow its leader.
  *
  * Changes. The leader adds or removes one voter at a time, so that the majorities of consecutive
  * configurations overlap (4.1). It first commits an entry of its own term, which rules out a
@@ -19,6 +20,10 @@
  * A change takes effect when it is appended, and stops the cluster if the new voters have no
  * majority. The leader therefore first waits until such a majority has answered a new round.
  * The next leader can undo an appended change, so only its commit is reported as a success.
+ *
+ * A leader that has a list adds only a voter that the list names. A list that lacks a voter thus
+ * names a member that no longer has that list, and founding needs the same list at all of them.
+ * Otherwise the founder of a cluster that has grown could lose its disk, and found another alone.
  */
 
 #include "base/alloc.h"
@@ -142,9 +147,13 @@ uint64_t raft_quorum(const struct raft *r, uint64_t (*value)(const struct raft_m
   return values[count / 2];
 }
 
-void raft_voters_open(struct raft *r)
+void raft_voters_parse_list(struct raft *r)
 {
   parse_names(r->voters_text, &r->listed);
+}
+
+void raft_voters_open(struct raft *r)
+{
   bool has_new_list = raft_names_hash(&r->state.founders) != raft_names_hash(&r->listed);
   if (!r->state.cluster && r->state.founders.count && has_new_list)
     raft_log_new_identity(r); /* It has no entries, but one id may accept only one set. */
@@ -211,6 +220,14 @@ static void warn_of_new_storage(struct raft *r)
     r->state.name);
 }
 
+/* Tests whether this member's list names all current voters, and perhaps future ones. */
+bool raft_voters_are_listed(const struct raft *r)
+{
+  for (uint32_t i = 0; i < r->voters.count; i++)
+    if (!raft_voters_find(&r->listed, r->voters.list[i].name)) return false;
+  return r->voters.count > 0;
+}
+
 /* Warns if the current voters are not what the operator seems to expect. */
 static void check_voters(struct raft *r)
 {
@@ -219,11 +236,12 @@ static void check_voters(struct raft *r)
   if (!r->self->is_voter && raft_voters_find(&r->voters, r->state.name)) warn_of_new_storage(r);
   if (!r->listed.count) return;
   if (strcmp(format_names(&r->voters, actual), format_names(&r->listed, listed)))
-    neap_warn(&r->layer, NULL,
-      "the voters are %s, but NEAP_VOTERS (raft.voters) lists %s; update it after the last "
-      "change of voters, because the listed members would found a second cluster if they all lost "
-      "their storage",
-      actual, listed);
+    neap_warn(&r->layer, NULL, "the voters are %s, but NEAP_VOTERS (raft.voters) lists %s; %s",
+      actual, listed,
+      raft_voters_are_listed(r)
+        ? "add the others with add_voter at the leader, or take them off the list"
+        : "update it, because the listed members would found a second cluster if they all lost "
+          "their storage");
 }
 
 /* Lists some of the members that this one has heard, but that are not listed as voters. */
@@ -515,9 +533,15 @@ static int plan_addition(
   }
   if (!learner)
     return refuse(result,
-      "no learner called '%s' is responding; start it first, with the present voters in "
-      "NEAP_VOTERS",
+      "no learner called '%s' is responding; start it first, with the same NEAP_VOTERS as the "
+      "voters, which must name it",
       name);
+  char listed[NAMES_TEXT];
+  if (r->listed.count && !raft_voters_find(&r->listed, name))
+    return refuse(result,
+      "NEAP_VOTERS (raft.voters) at the leader lacks '%s', so %s could found a second cluster on "
+      "empty storage; first restart the voters, one at a time, with a list that also names '%s'",
+      name, format_names(&r->listed, listed), name);
   if (raft_member_health(r, learner) != RAFT_HEALTHY || learner->progress.has_minority_state)
     return refuse(result, "'%s' %s; it has %" PRIu64 " of %" PRIu64 " entries", name,
       describe_unfit(r, learner), learner->progress.match, r->commit);

@@ -17,9 +17,9 @@ and choose the log with the highest term, or of those the longest.
 ]]
 local NEXT_STEPS = [[
 $name is now the only voter of a new cluster, whose indexes are 2^32 higher. Confirmed entries may
-have been lost. Start $name. Then start the others with new directories and NEAP_VOTERS=$name,
-and add each with raft:add_voter. Keep their old directories until you have checked the data, but
-never start them again.
+have been lost. Start $name with all the future voters in NEAP_VOTERS. Then start the others with
+that list and new directories, and add each with raft:add_voter. Keep their old directories until
+you have checked the data, but never start them again.
 ]]
 
 -- Returns the summary of the old log, or nil and a message.

@@ -2,6 +2,8 @@
 
 #include "harness.h"
 
+static const char ANN_ALONE[] = "raft.voters=ann";
+
 static struct spy ann, bob, twin;
 static uint64_t leader_term;
 static char leader[64];
@@ -13,12 +15,13 @@ static void on_leader(struct neap_member *member, uint64_t term, const char *nam
   snprintf(leader, sizeof leader, "%s", name ? name : "");
 }
 
-/* Joins a cluster whose first voter is ann. `directory` is a name within the case's own. */
-static struct neap_member *join_raft(struct spy *spy, const char *name, const char *directory)
+/* `directory` is a name within the case's own, and `voters` the override of raft.voters. */
+static struct neap_member *join_raft(
+  struct spy *spy, const char *name, const char *directory, const char *voters)
 {
   char setting[512];
   snprintf(setting, sizeof setting, "raft.directory=%s/%s-%s", getenv("HOME"), group, directory);
-  const char *const overrides[] = {"raft.voters=ann", setting, NULL};
+  const char *const overrides[] = {voters, setting, NULL};
   struct neap_callbacks on = spy_callbacks;
   on.leader = on_leader;
   struct neap_join_options options = {
@@ -28,7 +31,7 @@ static struct neap_member *join_raft(struct spy *spy, const char *name, const ch
 
 CASE(a_raft_member_proposes_reads_and_changes_the_voters)
 {
-  CHECK(join_raft(&ann, "ann", "a") && join_raft(&bob, "bob", "b"));
+  CHECK(join_raft(&ann, "ann", "a", ANN_ALONE) && join_raft(&bob, "bob", "b", ANN_ALONE));
   EQUAL(outcome(&bob, send_text(&bob, "entry", NEAP_SEND_RSVP)), 0);
   uint64_t index = bob.done_index;
   CHECK(index && bob.message.index == index && leader_term);
@@ -42,6 +45,11 @@ CASE(a_raft_member_proposes_reads_and_changes_the_voters)
   FAILS(neap_run_operation(bob.member, "raft.add_voter", "bob", NULL), NEAP_E_REFUSED,
     "only the leader");
   RUN_UNTIL(number(&bob, "raft.ready") == 1);
+  FAILS(
+    neap_run_operation(ann.member, "raft.add_voter", "bob", NULL), NEAP_E_REFUSED, "lacks 'bob'");
+  EQUAL(neap_leave(ann.member), 0);
+  RUN_UNTIL(!ann.member);
+  CHECK(join_raft(&ann, "ann", "a", "raft.voters=ann,bob"));
   RUN_UNTIL(!neap_run_operation(ann.member, "raft.add_voter", "bob", NULL));
   RUN_UNTIL(!neap_run_operation(ann.member, "raft.add_voter_outcome", "bob", NULL));
   RUN_UNTIL(
@@ -61,7 +69,7 @@ CASE(a_raft_member_is_refused_without_a_list_of_voters)
 CASE(an_operation_gives_its_value_as_json)
 {
   char *json;
-  CHECK(join_raft(&ann, "ann", "a"));
+  CHECK(join_raft(&ann, "ann", "a", ANN_ALONE));
   EQUAL(outcome(&ann, send_text(&ann, "entry", NEAP_SEND_RSVP)), 0);
   EQUAL(neap_run_operation(ann.member, "raft.status", NULL, &json), 0);
   CONTAINS(json, "\"leader\":\"ann\"");
@@ -72,13 +80,13 @@ CASE(an_operation_gives_its_value_as_json)
 
 CASE(a_raft_send_that_times_out_without_a_leader_is_withdrawn)
 {
-  CHECK(join_raft(&bob, "bob", "b"));
+  CHECK(join_raft(&bob, "bob", "b", ANN_ALONE));
   struct neap_send_options options = {.flags = NEAP_SEND_RSVP, .timeout_ms = 10};
   EQUAL(outcome(&bob, neap_send_with(bob.member, "old", 3, &options)), NEAP_E_TIMEOUT);
   CHECK(bob.is_withdrawn && !bob.done_index);
   options.wait_for = NEAP_WAIT_MAJORITY;
   FAILS(neap_send_with(bob.member, "x", 1, &options), NEAP_E_REFUSED, "omit 'wait_for'");
-  CHECK(join_raft(&ann, "ann", "a"));
+  CHECK(join_raft(&ann, "ann", "a", ANN_ALONE));
   EQUAL(outcome(&bob, send_text(&bob, "new", NEAP_SEND_RSVP)), 0);
   CHECK(!bob.is_withdrawn);
   EQUAL(bob.calls[ON_MESSAGE], 1);
@@ -100,7 +108,7 @@ static void check_install(struct spy *spy)
 
 CASE(a_large_raft_snapshot_is_taken_and_installed_in_chunks)
 {
-  CHECK(join_raft(&ann, "ann", "a"));
+  CHECK(join_raft(&ann, "ann", "a", ANN_ALONE));
   EQUAL(neap_set(ann.member, "raft.snapshot_bytes", "1000B"), 0);
   static const char filler[1000];
   for (int taken = 1; taken <= 2; taken++) { /* Only the second one cuts the log. */
@@ -112,24 +120,24 @@ CASE(a_large_raft_snapshot_is_taken_and_installed_in_chunks)
   EQUAL(ann.state_written, SNAPSHOT_SIZE); /* The next entry has waited for all of it. */
   CHECK(ann.calls[ON_STATE_WRITABLE] > 1);
 
-  CHECK(join_raft(&bob, "bob", "b"));
+  CHECK(join_raft(&bob, "bob", "b", ANN_ALONE));
   check_install(&bob);
   EQUAL(neap_close(ann.member), 0);
   RUN_UNTIL(!ann.member);
-  CHECK(join_raft(&twin, "ann", "a"));
+  CHECK(join_raft(&twin, "ann", "a", ANN_ALONE));
   check_install(&twin);
 }
 
 CASE(a_second_raft_member_needs_its_own_directory_and_name)
 {
-  CHECK(join_raft(&ann, "ann", "a"));
+  CHECK(join_raft(&ann, "ann", "a", ANN_ALONE));
   EQUAL(outcome(&ann, send_text(&ann, "entry", NEAP_SEND_RSVP)), 0);
-  CHECK(!join_raft(&bob, "bob", "a"));
+  CHECK(!join_raft(&bob, "bob", "a", ANN_ALONE));
   CONTAINS(neap_last_error(), "open");
-  CHECK(!join_raft(&bob, NULL, "c"));
+  CHECK(!join_raft(&bob, NULL, "c", ANN_ALONE));
   CONTAINS(neap_last_error(), "needs the option 'name'");
 
-  CHECK(join_raft(&twin, "ann", "b"));
+  CHECK(join_raft(&twin, "ann", "b", ANN_ALONE));
   RUN_UNTIL(number(&ann, "raft.foreign") > 0 && ann.calls[ON_WARNING]);
   CONTAINS(ann.warning, "the name 'ann'");
   EQUAL(outcome(&ann, send_text(&ann, "later", NEAP_SEND_RSVP)), 0);

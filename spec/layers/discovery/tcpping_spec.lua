@@ -268,7 +268,17 @@ for _, transport in ipairs { "tcp", "udp" } do
     local sim, members, stack
     after_each(function() sim:close() end)
 
-    local function start(name) members[name] = sim:join("g", { stack = stack, name = name }) end
+    local function start(name, with)
+      members[name] = sim:join("g", { stack = stack, name = name, with = with })
+    end
+
+    local function restart_with_list(names, voters)
+      for _, name in ipairs(names) do
+        sim:kill(name)
+        start(name, { raft = { voters = voters } })
+      end
+      sim:run "5s"
+    end
 
     -- Starts the members m1 to m<options.count>.
     local function create(voters, hosts, options)
@@ -415,6 +425,8 @@ for _, transport in ipairs { "tcp", "udp" } do
 
     it("keeps the address of a voter that was a learner for a long time #slow", function()
       create("m1,m2", "m1", { count = 4 })
+      await_leader()
+      restart_with_list({ "m1", "m2" }, "m1,m2,m3")
       local leader = await_leader()
       if leader ~= "m1" then sim:run "1s" assert(members[leader].raft:transfer "m1") end
       sim:run "10min"
@@ -427,8 +439,9 @@ for _, transport in ipairs { "tcp", "udp" } do
 
     it("admits a learner whose list of voters lacks the leader #slow", function()
       create("m1,m2", "m1", { count = 3 })
+      await_leader()
+      restart_with_list({ "m1", "m2" }, "m1,m2,m3")
       local leader = await_leader()
-      sim:run "1s"
       assert(members[leader].raft:add_voter "m3")
       sim:run "1s"
       assert(members[leader].raft:transfer "m3")

@@ -6,7 +6,7 @@ local raft = require "support.raft"
 local why = require "neap.why"
 
 local test = raft.test
-local WITH_DAN = { learners = { "dan" } }
+local WITH_DAN = { learners = { "dan" }, may_grow = true }
 
 local function keep_writing(c, name, interval)
   c:spawn(function()

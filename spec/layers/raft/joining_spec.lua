@@ -20,7 +20,7 @@ local function count_warnings(c, text)
 end
 
 describe("a raft member with empty storage", function()
-  it("is refused with a future list, and told the remedy", test({}, function(c, leader)
+  it("is refused with a list that the leader lacks, and told so", test({}, function(c, leader)
     start(c, "dan", "ann,bob,cho,dan"):run "3s"
     local cluster, status = c[leader].raft:status(), c.dan.raft:status()
     assert.same({ "founding", 0, 3 }, { status.role, status.last_index, #cluster.members })
@@ -42,7 +42,8 @@ describe("a raft member with empty storage", function()
   end
 
   it("founds no second cluster with the others of an old list",
-    test({ voters = { "ann", "bob" }, learners = { "dan" } }, function(c, leader, a)
+    test({ voters = { "ann", "bob" }, learners = { "dan" }, may_grow = true }, function(c)
+      local leader, a = c:leader()
       assert(c:write(leader, "x=1"))
       change(c, leader, "add_voter", "dan")
       for _, name in ipairs { leader, a } do c.sim:kill(name) end
@@ -66,7 +67,7 @@ describe("a raft member with empty storage", function()
   end))
 
   it("does not found again a cluster that has grown from it alone",
-    test({ voters = { "ann" }, learners = { "bob", "cho" } }, function(c)
+    test({ voters = { "ann" }, learners = { "bob", "cho" }, may_grow = true }, function(c)
       change(c, "ann", "add_voter", "bob")
       change(c, "ann", "add_voter", "cho")
       assert(c:write("ann", "x=1"))
@@ -158,7 +159,8 @@ describe("a raft member with empty storage", function()
   end))
 
   it("joins with any earlier list, after snapshots and restarts",
-    test({ learners = { "dan" }, raft = { snapshot_bytes = "1B" } }, function(c, leader, a, b)
+    test({ learners = { "dan" }, may_grow = true, raft = { snapshot_bytes = "1B" } }, function(c)
+      local leader, a, b = c:leader()
       change(c, leader, "add_voter", "dan")
       change(c, leader, "remove_voter", a)
       for _ = 1, 4 do assert(c:write(leader, ("."):rep(500))) end
@@ -172,7 +174,7 @@ describe("a raft member with empty storage", function()
     end))
 
   it("joins with the founding list when later ones are forgotten #slow",
-    test({ voters = { "ann" } }, function(c)
+    test({ voters = { "ann" }, may_grow = true }, function(c)
       for name = 100, 227 do
         c:start(tostring(name))
         change(c, "ann", "add_voter", tostring(name))

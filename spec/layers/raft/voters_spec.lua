@@ -4,7 +4,7 @@ local expect = require "support.expect"
 local raft = require "support.raft"
 
 local test = raft.test
-local EMPTY, WITH_DAN = { empty = true }, { learners = { "dan" } }
+local EMPTY, WITH_DAN = { empty = true }, { learners = { "dan" }, may_grow = true }
 
 local function change(c, leader, operation, name)
   assert(c[leader].raft[operation](c[leader].raft, name))
@@ -126,15 +126,49 @@ describe("a raft learner", function()
 end)
 
 describe("the voters of raft", function()
-  it("grow from one, and outlive it", test({ voters = { "ann" }, learners = { "bob", "cho" } },
-    function(c)
-      change(c, "ann", "add_voter", "bob")
-      change(c, "ann", "add_voter", "cho")
-      assert.is_true(c:has_warned "the voters are ann,bob,cho, but NEAP_VOTERS")
-      c.sim:kill "ann"
-      c.sim:restart "bob"
-      assert(c:write("cho", "x=1"))
-    end))
+  local ANN_ALONE = { voters = { "ann" }, learners = { "bob" } }
+
+  local function start_with(c, name, voters)
+    if c:is_up(name) then c.sim:kill(name) end
+    return c:start(name, { raft = { voters = voters } }):run "2s"
+  end
+
+  it("do not grow beyond the leader's list", test(ANN_ALONE, function(c)
+    expect.has(refusal(c, "ann", "add_voter", "bob"), "NEAP_VOTERS", "lacks 'bob'", "restart")
+    assert.has_error(function() c.ann.raft.voters = "ann,bob" end)
+    expect.has(refusal(start_with(c, "ann", "ann,cho"), "ann", "add_voter", "bob"), "lacks 'bob'")
+    assert.equal("ann", c:run "1s":voters "ann")
+  end))
+
+  it("grow from one with the longer list, and outlive it", test(ANN_ALONE, function(c)
+    start_with(start_with(c, "ann", "ann,bob,cho"), "cho", "ann,bob,cho")
+    assert.is_true(c:has_warned "lists ann,bob,cho; add the others with add_voter")
+    assert.same({ "learner", false }, { c.cho.raft.role, c.cho.raft.ready })
+    change(c, "ann", "add_voter", "bob")
+    change(c, "ann", "add_voter", "cho")
+    assert.is_true(c:has_warned(
+      "bob: raft: the voters are ann,bob,cho, but NEAP_VOTERS (raft.voters) lists ann; update it"))
+    c.sim:kill "ann"
+    c.sim:restart "bob"
+    assert(c:write("cho", "x=1"))
+  end))
+
+  it("are not founded again by a founder that is wiped and cut off", test(ANN_ALONE, function(c)
+    start_with(start_with(c, "ann", "ann,bob,cho"), "cho", "ann,bob,cho")
+    change(c, "ann", "add_voter", "bob")
+    change(c, "ann", "add_voter", "cho")
+    assert(c:write("ann", "x=1"))
+    c.sim:wipe "ann"
+    c.sim:partition({ "ann" }, { "bob", "cho" })
+    assert.equal("founding", start_with(c, "ann", "ann,bob,cho"):run "15s".ann.raft.role)
+    c.sim:heal()
+    assert.same({ 1, "learner" }, { c:converge(), c.ann.raft.role })
+  end))
+
+  it("admit nobody by a leader's list that lacks a voter", test({ voters = { "ann" } }, function(c)
+    start_with(start_with(c, "ann", "bob,cho"), "bob", "bob,cho")
+    assert.equal("founding", c.bob.raft.role)
+  end))
 
   it("may lose their leader, which becomes a learner", test({}, function(c, leader, a)
     change(c, leader, "remove_voter", leader)
@@ -190,7 +224,7 @@ describe("the voters of raft", function()
   for _, voters in ipairs { { "ann" }, { "ann", "bob", "cho" } } do
     for _, delay in ipairs { "0ms", "800ms" } do
       it(("do not add to %d a learner that crashed %s before"):format(#voters, delay),
-        test({ voters = voters, learners = { "dan" } }, function(c, leader)
+        test({ voters = voters, learners = { "dan" }, may_grow = true }, function(c, leader)
           c.sim:kill "dan"
           local ok, code, detail = add(c:run(delay), leader, "dan")
           assert.same({ nil, "refused", table.concat(voters, " ") }, { ok, code, c:voters(leader) })

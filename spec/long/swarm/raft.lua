@@ -656,6 +656,10 @@ function Run:run()
     end
     return true
   end, "5ms")
+  if self.has_voter_changes then -- A leader with a list adds only the voters in it.
+    c.may_grow = true
+    for _, name in ipairs(c.names) do self:restart(name) end
+  end
   self:inject_faults()
   self:recover()
   for _, name in ipairs(c.names) do

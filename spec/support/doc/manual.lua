@@ -34,7 +34,7 @@ local ENVIRONMENT = {
   { "NEAP_COMMAND, NEAP_LIB", "Set by `neap` to its own path and its library directory." },
   { "NEAP_CASE", "The file of a reduced failure, which its scenario runs instead of its seeds." },
   { "NEAP_DATA_DIR", "The directory of a member's stores, such as the log of the stack raft. The "
-    .. "default is neap-data/NAME." },
+    .. "default is neap-data/NAME, in which raft founds no cluster." },
   { "NEAP_HOSTS", "The hosts at which a TCP stack looks for members, separated by commas." },
   { "NEAP_INCIDENTS", "A directory in which a member leaves a file for `neap report` at an "
     .. "exclusion, a merge or the failure of a layer." },
@@ -53,7 +53,7 @@ local ENVIRONMENT = {
   { "NEAP_REPL", "1 has the effect of `neap run --repl`. 0 is the default." },
   { "NEAP_ROOT", "The directory in which libneap finds neap/init.lua." },
   { "NEAP_SEED", "The only seed with which scenarios run, and the default seed of neap.sim." },
-  { "NEAP_VOTERS", "The initial voters of the stack raft, separated by commas. A new member "
+  { "NEAP_VOTERS", "The voters of the stack raft, separated by commas. A new member "
     .. "needs it." },
   { "NO_COLOR, TERM, XTERM_VERSION", "Control colours and line editing." },
   { "TMPDIR", "The directory of temporary files." },
