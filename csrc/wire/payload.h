@@ -78,10 +78,12 @@ enum {
   NEAP_VD_MEMBERS = 16,
 };
 
-/* Payload of a join response. On the wire it follows a presence flag that is always 1. */
+/* Payload of a join response. On the wire it follows a presence flag that is always 1. Only
+ * JGroups sends a merge view, when it answers a repeated request after a merge (JGRP-3033). */
 #define NEAP_JOIN_RSP(FIELD, WHEN)                                                                 \
-  FIELD(i8, bits, "1 view, 2 digest, 4 failure")                                                   \
+  FIELD(i8, bits, "1 view, 2 digest, 4 failure, 8 merge view")                                     \
   WHEN(view, view, bits, NEAP_BITS(1), "first view of the joiner")                                 \
+  WHEN(merge_view, merge_view, bits, NEAP_BITS(8), "the same, if it results from a merge")         \
   WHEN(seq2s, pairs, bits, NEAP_BITS(2), "digest of the view's members")                           \
   WHEN(utf, failure, bits, NEAP_BITS(4), "reason why the join was refused")
 NEAP_HEADER(neap_join_rsp, NEAP_JOIN_RSP)

@@ -31,11 +31,11 @@ describe("a Neap joiner", function()
     fay:read()
     local failure = ann[require "neap.runtime.private"].join_failure
     assert.equal(not failure, ann:is_open())
-    return failure and failure.reason, fay
+    return failure and failure.reason, fay, ann
   end
 
   -- Returns a script in which fay is the coordinator. The multicast arrives after the response.
-  local function admit(unicast, nakack)
+  local function admit(unicast, nakack, is_merged)
     return function(fay, ann)
       local record = { member = fay.address, bits = 3, name = "fay",
         physical_addr = fay:unreliable(nil, { header "fd_all" }) }
@@ -43,10 +43,13 @@ describe("a Neap joiner", function()
         codec.write_payload("records", { record }))
       neap.sleep "200ms"
       local none = { delivered = 0, received = 0 }
+      local view = { creator = fay.address, number = 1, members = { fay.address, ann.address } }
+      view.parts = is_merged and { { creator = fay.address, number = 0, members = view.members } }
+      local response = is_merged and { bits = 10, merge_view = view } or { bits = 3, view = view }
+      response.pairs = { none, none }
       fay:unreliable(ann.address, { header("gms", { type = JOIN_RSP, bits = 0 }),
         header(unicast, { type = 0, seqno = 1, conn = 1, first = true }) },
-        codec.write_payload("join_rsp", { bits = 3, pairs = { none, none },
-          view = { creator = fay.address, number = 1, members = { fay.address, ann.address } } }))
+        codec.write_payload("join_rsp", response))
       neap.sleep "5ms"
       fay:unreliable(nil, { header(nakack, { type = 4, seqno = 0 }) })
     end
@@ -57,6 +60,13 @@ describe("a Neap joiner", function()
     local reason, fay = join("jgroups_udp_new", admit(UNICAST4, NAKACK4))
     assert.is_nil(reason)
     assert.same({ true }, { fay.protocols[UNICAST4[1]], fay.protocols[48], fay.protocols[41] })
+  end)
+
+  it("joins with a response that has a merge view", function()
+    local reason, _, ann = join("jgroups_udp", admit("unicast", "nakack", true))
+    assert.is_nil(reason)
+    assert.equal(0, ann.gms.malformed)
+    assert.same({ "fay", "ann" }, { unpack(ann:view().members) })
   end)
 
   it("fails with another UNICAST protocol, and leaves again", function()

@@ -384,6 +384,17 @@ static void decline_join(struct gms *g, struct neap_msg *m)
   gms_send_leave_req(g, m->from, gms_self(g));
 }
 
+/* Reads the view of a join response. A joiner was in none of the subgroups of a merge view as far
+ * as it knows, so it installs that like any other. */
+static bool read_first_view(const struct neap_join_rsp *rsp, struct neap_view_parts *parts)
+{
+  if (rsp->view.at) return neap_view_parts_read(rsp->view, parts);
+  struct neap_merge_view_parts merged;
+  if (!rsp->merge_view.at || !neap_merge_view_parts_read(rsp->merge_view, &merged)) return false;
+  *parts = (struct neap_view_parts){merged.creator, merged.number, merged.members};
+  return true;
+}
+
 /* Completes this member's join: installs the view and digest from the JOIN_RSP `m`, and acks the
  * view. If the coordinator rejected the join, sends a connect_failed event up instead. */
 void gms_on_join_rsp(struct gms *g, struct neap_msg *m)
@@ -401,7 +412,7 @@ void gms_on_join_rsp(struct gms *g, struct neap_msg *m)
     on_join_rejected(g, rsp.failure);
     return;
   }
-  if (!rsp.view.at || !rsp.pairs.at || !neap_view_parts_read(rsp.view, &parts)) {
+  if (!rsp.pairs.at || !read_first_view(&rsp, &parts)) {
     g->metrics.malformed++;
     return;
   }

@@ -5,7 +5,7 @@
 --     Kind          Message                                Lua value
 --     records       discovery request or response          list of member records
 --     view_digest   gms view, merge and digest messages    { bits, view, digest, ... }
---     join_rsp      gms join response                      { bits, view, digest, failure }
+--     join_rsp      gms join response                      { bits, view, pairs, failure, ... }
 --     addrs         gms merge request                      list of addresses
 --     view_id_opt   gms request for the current view       { creator, number }
 --     view_rsp      merge view response                    view

@@ -197,7 +197,10 @@ static void payload(const uint8_t *bytes, size_t len)
     walk_merge(both.merge_view);
     walk_delta(both.delta_view);
   }
-  if (neap_join_rsp_read(body, &join)) walk_view(join.view);
+  if (neap_join_rsp_read(body, &join)) {
+    walk_view(join.view);
+    walk_merge(join.merge_view);
+  }
   for (struct neap_records it = neap_records_of(body); neap_records_next(&it, &record);)
     walk_addrs(record.wanted);
   first->body = bytes;

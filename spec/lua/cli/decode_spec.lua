@@ -223,6 +223,18 @@ describe("neap decode", function()
     end
   end)
 
+  it("prints the merge view in a join response of JGroups 5.5.9", function()
+    local hex = "294900000003001102000000000000000200000000000000020200000000000000010000"
+      .. "0000000000010002000c0037020000010039003c000473686f70000000006f010a0200000000000000010000"
+      .. "0000000000010107000302000000000000000100000000000000010200000000000000020000000000000002"
+      .. "0200000000000000030000000000000003000200000000000000000005000200000001000200000000000000"
+      .. "06000100020003000000"
+    local bytes = hex:gsub("..", function(byte) return string.char(tonumber(byte, 16)) end)
+    local status, text = run(datagram(bytes))
+    assert.equal(0, status)
+    assert.matches("join_rsp: bits=10 merge_view=%S+|7", text)
+  end)
+
   it("prints JSON that agrees with the golden data #slow", function()
     for _, name in ipairs { "tcp-state", "udp-types", "udp-merge" } do
       local _, text = run(golden.text(name .. ".pcap"), "--json")
