@@ -6,6 +6,7 @@
 #include "base/assert.h"
 #include "base/minmax.h"
 
+#include <locale.h>
 #include <math.h>
 #include <stdarg.h>
 #include <stdio.h>
@@ -27,16 +28,35 @@ void neap_text_add_bytes(struct neap_text *text, const char *bytes, size_t len)
   text->at[text->len += fits] = 0;
 }
 
+/* The host program's locale may have a decimal comma. glibc and musl return a static object for the
+ * C locale, so this is cheap. Release the result with freelocale(). */
+static locale_t new_c_locale(void)
+{
+  locale_t locale = newlocale(LC_ALL_MASK, "C", (locale_t)0);
+  NEAP_ASSERT(locale);
+  return locale;
+}
+
 void neap_text_add(struct neap_text *text, const char *format, ...)
 {
   size_t available = text->size - text->len;
   va_list list;
   va_start(list, format);
+  locale_t host_locale = uselocale(new_c_locale());
   int needed = vsnprintf(text->at + text->len, available, format, list);
+  freelocale(uselocale(host_locale));
   va_end(list);
   if (needed < 0) return; /* vsnprintf reported an encoding error. */
   text->truncated |= (size_t)needed >= available;
   text->len += neap_min((size_t)needed, available - 1);
+}
+
+double neap_text_read_number(const char *text, char **end)
+{
+  locale_t host_locale = uselocale(new_c_locale());
+  double number = strtod(text, end);
+  freelocale(uselocale(host_locale));
+  return number;
 }
 
 const char *neap_text_number(double number, char *text, size_t size)
@@ -44,8 +64,9 @@ const char *neap_text_number(double number, char *text, size_t size)
   bool is_exact_integer = number == floor(number) && fabs(number) <= 0x1p53;
   /* 17 digits suffice for any double, and "%g" drops trailing zeros. */
   for (int digits = is_exact_integer ? 17 : 14; digits <= 17; digits++) {
-    snprintf(text, size, "%.*g", digits, number);
-    if (strtod(text, NULL) == number) break;
+    struct neap_text out = neap_text_of(text, size);
+    neap_text_add(&out, "%.*g", digits, number);
+    if (neap_text_read_number(text, NULL) == number) break;
   }
   return text;
 }

@@ -21,7 +21,8 @@ struct neap_text {
 /* Returns an empty builder for the buffer `at`. `size` must be at least 1. */
 struct neap_text neap_text_of(char *at, size_t size);
 
-/* Appends printf-style output. */
+/* Appends printf-style output in the C locale, whatever the host program has set. Every
+ * floating-point conversion must go through this function. */
 void neap_text_add(struct neap_text *text, const char *format, ...)
   __attribute__((format(printf, 2, 3)));
 
@@ -42,6 +43,9 @@ void neap_text_make_printable(char *buffer, size_t size, const char *kept);
 /* Decodes the first character of a NUL-terminated string (RFC 3629) into *code. Returns its length
  * in bytes, or 0 if it is invalid. */
 size_t neap_text_decode_utf8(const char *text, uint32_t *code);
+
+/* Like strtod(), but in the C locale, whatever the host program has set. */
+double neap_text_read_number(const char *text, char **end);
 
 enum { NEAP_NUMBER_TEXT = 32 }; /* Buffer size for any result of neap_text_number(). */
 

@@ -3,6 +3,7 @@
  *
  * These are not FFI functions because core.log_dispatch calls the application's sink. */
 
+#include "base/text.h"
 #include "bind/bind.h"
 
 #include "real/real.h"
@@ -60,7 +61,7 @@ static void push_field_value(lua_State *L, const struct neap_record_field *field
   else if (!strcmp(field->value, "true") || !strcmp(field->value, "false"))
     lua_pushboolean(L, *field->value == 't');
   else
-    lua_pushnumber(L, strtod(field->value, NULL));
+    lua_pushnumber(L, neap_text_read_number(field->value, NULL));
 }
 
 /* Calls the function at index 2 of the Lua thread `context`, which is in core.log_dispatch. */

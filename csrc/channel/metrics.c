@@ -7,7 +7,6 @@
 #include "core/layer.h"
 
 #include <ctype.h>
-#include <locale.h>
 #include <math.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -333,8 +332,9 @@ static void add_line(struct buffer *out, const char *name, const char *suffix, c
   if (le) add_label(out, ",le", le);
   add(out, "}");
   bool is_integer = value >= 0 && value <= 0x1p64 && value == floor(value);
+  struct neap_text digits = neap_text_of(text, sizeof text);
   if (is_integer)
-    snprintf(text, sizeof text, "%.0f", value);
+    neap_text_add(&digits, "%.0f", value);
   else
     neap_text_number(value, text, sizeof text);
   add(out, " ");
@@ -348,7 +348,8 @@ static void add_histogram(
   uint64_t count = 0;
   for (unsigned i = 0; i < NEAP_HISTOGRAM_BUCKETS; i++) {
     char bound[32];
-    snprintf(bound, sizeof bound, "%g", (double)neap_histogram_bounds[i] / 1e9);
+    struct neap_text text = neap_text_of(bound, sizeof bound);
+    neap_text_add(&text, "%g", (double)neap_histogram_bounds[i] / 1e9);
     count += histogram->buckets[i];
     add_line(out, name, "_bucket", labels, bound, (double)count);
   }
@@ -378,11 +379,6 @@ static void add_sorted(struct buffer *out, const struct collection *c)
 
 char *neap_metrics_text(const struct neap_world *world, const struct neap_channel *only)
 {
-  /* The application's locale may have a decimal comma. */
-  locale_t c_locale = newlocale(LC_ALL_MASK, "C", (locale_t)0);
-  NEAP_ASSERT(c_locale);
-  locale_t previous_locale = uselocale(c_locale);
-
   struct collection c = {0};
   for (const struct neap_link *l = world->channels.next; l != &world->channels; l = l->next) {
     c.channel = NEAP_CONTAINER_OF(l, struct neap_channel, link);
@@ -401,7 +397,5 @@ char *neap_metrics_text(const struct neap_world *world, const struct neap_channe
   next_string(&out);
   free(c.series);
   free(c.strings.at);
-  uselocale(previous_locale);
-  freelocale(c_locale);
   return out.at;
 }

@@ -184,7 +184,8 @@ static int check_real_range(const struct neap_attr *attr, double real, char *rea
   if (isfinite(real) && real >= min && real <= max) return 0;
   char text[NEAP_NUMBER_TEXT];
   neap_text_number(real, text, sizeof text);
-  snprintf(reason, size, "%s is outside %.14g .. %.14g", text, min, max);
+  struct neap_text out = neap_text_of(reason, size);
+  neap_text_add(&out, "%s is outside %.14g .. %.14g", text, min, max);
   return NEAP_CONFIG;
 }
 
@@ -241,7 +242,7 @@ static int parse_real(
   const struct neap_attr *attr, const char *text, double *real, char *reason, size_t size)
 {
   char *end;
-  *real = strtod(text, &end);
+  *real = neap_text_read_number(text, &end);
   if (end != text && !end[strspn(end, " ")]) return check_real_range(attr, *real, reason, size);
   snprintf(reason, size, "cannot read \"%.40s\" as a number such as 0.5", text);
   return NEAP_CONFIG;

@@ -4,6 +4,7 @@
 #include "core/world.h"
 
 #include "base/alloc.h"
+#include "base/text.h"
 #include "core/layer.h"
 #include "core/msg_pool.h"
 
@@ -14,8 +15,11 @@
 static void print_crash_context(void *context)
 {
   const struct neap_world *world = context;
-  fprintf(stderr, "neap: world %s, seed %" PRIu64 ", turn %" PRIu64 ", %.6f s\n",
+  char line[128];
+  struct neap_text text = neap_text_of(line, sizeof line);
+  neap_text_add(&text, "neap: world %s, seed %" PRIu64 ", turn %" PRIu64 ", %.6f s\n",
     world->class->name, world->seed, world->turn, (double)world->now / 1e9);
+  fputs(line, stderr);
   if (world->observer) world->observer->assertion_failed(world);
 }
 

@@ -436,7 +436,7 @@ static void read_bare(char **at, struct neap_rule_term *term)
   term->len = strcspn(*at, " ");
   *at += term->len;
   if (**at) *(*at)++ = 0;
-  double number = strtod(term->text, &end);
+  double number = neap_text_read_number(term->text, &end);
   bool is_true = !strcmp(term->text, "true"), is_false = !strcmp(term->text, "false");
   bool digits = isdigit((unsigned char)term->text[*term->text == '-']) && !*end;
   if (!digits && !is_true && !is_false) return;

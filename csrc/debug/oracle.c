@@ -6,6 +6,7 @@
 #include "base/alloc.h"
 #include "base/array.h"
 #include "base/fnv.h"
+#include "base/text.h"
 
 #include <stdarg.h>
 #include <stdio.h>
@@ -133,7 +134,8 @@ void neap_checker_violation(const struct neap_layer *layer, const char *format, 
   v->time = neap_world_of(layer)->now;
   snprintf(v->member, sizeof v->member, "%s", name);
   snprintf(v->layer, sizeof v->layer, "%s", layer->name);
-  snprintf(v->text, sizeof v->text, "%s %s: %s, at %.6f s", name, layer->name, message,
+  struct neap_text text = neap_text_of(v->text, sizeof v->text);
+  neap_text_add(&text, "%s %s: %s, at %.6f s", name, layer->name, message,
     (double)neap_world_of(layer)->now / 1e9);
 }
 

@@ -2,8 +2,9 @@
 
 #include "schema/decimal.h"
 
+#include "base/text.h"
+
 #include <math.h>
-#include <stdio.h>
 #include <stdlib.h>
 
 __extension__ typedef unsigned __int128 wide;
@@ -48,12 +49,13 @@ static uint8_t *write_fraction(uint8_t *at, uint64_t fraction, unsigned places)
   return write_digits(at, fraction, places);
 }
 
-/* Takes more digits from snprintf() than can matter, and rounds them. */
+/* Takes more digits from the C library than can matter, and rounds them. */
 static uint8_t *write_with_exponent(uint8_t *at, double size)
 {
   enum { PLACES = 60 };
   char text[PLACES + 32];
-  snprintf(text, sizeof text, "%.*e", PLACES, size);
+  struct neap_text out = neap_text_of(text, sizeof text);
+  neap_text_add(&out, "%.*e", PLACES, size);
   const char *end = strrchr(text, 'e'), *next = end - PLACES;
   uint64_t digits = (uint64_t)(text[0] - '0'), one = power_of_ten(PRECISION - 1);
   for (int i = 1; i < PRECISION; i++) digits = digits * 10 + (uint64_t)(*next++ - '0');
@@ -80,7 +82,7 @@ uint8_t *neap_decimal_write(uint8_t *at, double number)
   uint64_t one = (uint64_t)1 << (MANTISSA_BITS - 1), mantissa = (bits & (one - 1)) | one;
   unsigned shift = 1075 - (unsigned)(bits >> (MANTISSA_BITS - 1)); /* size = mantissa / 2^shift */
   wide scaled = (mantissa - ((wide)whole << shift)) * FIVES[places] << places;
-  /* A tie rounds up, as in LuaJIT. 17 digits identify a double, so no carry reaches `whole`. */
+  /* A tie rounds up. 17 digits identify a double, so no carry reaches `whole`. */
   return write_fraction(at, (uint64_t)(((scaled >> (shift - 1)) + 1) >> 1), places);
 }
 
@@ -93,17 +95,9 @@ double neap_decimal_scale(uint64_t digits, unsigned places)
   return ldexp((double)(quotient | (quotient * FIVES[places] != dividend)), -64 - (int)places);
 }
 
-/* Moves the point into the exponent, because strtod() expects that of the locale. */
 double neap_decimal_read(struct neap_slice text)
 {
-  char copy[48] = {0}, *point, *end;
+  char copy[48] = {0};
   memcpy(copy, text.at, text.len);
-  if ((point = strchr(copy, '.'))) {
-    size_t places = strcspn(point + 1, "e");
-    end = point + 1 + places;
-    long exponent = *end ? strtol(end + 1, NULL, 10) : 0;
-    memmove(point, point + 1, places);
-    snprintf(end - 1, 8, "e%ld", exponent - (long)places);
-  }
-  return strtod(copy, NULL);
+  return neap_text_read_number(copy, NULL);
 }

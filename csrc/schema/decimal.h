@@ -1,5 +1,6 @@
-/* Exact conversions between doubles and the text that LuaJIT's "%.17g" gives. Those of the C
- * library are slow, depend on the locale and round ties differently. */
+/* Exact conversions between doubles and text in the format "%.17g". Those of the C library are
+ * slow, and round ties to even. Here ties round up, which must not change: members of different
+ * releases compare the hashes of their encoded states. */
 
 #ifndef NEAP_SCHEMA_DECIMAL_H
 #define NEAP_SCHEMA_DECIMAL_H

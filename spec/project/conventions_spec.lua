@@ -67,6 +67,21 @@ describe("C code #once #slow", function()
         or line:find "%w%w%->alive_at = "
     end))
 
+  it("reads numbers only with neap_text_read_number, which ignores the locale",
+    forbid_calls(C, "strtod strtof strtold atof", function(path) return path:find "/text%.c$" end))
+
+  it("writes numbers only with neap_text_add, likewise", source.rule(function(report)
+    for _, path in ipairs(C) do
+      local code = source.read(path):gsub("/%*.-%*/", " "):gsub("%%%%", "")
+      for statement in code:gmatch ".-[;{}]\n" do
+        local has_conversion = statement:find '"[^\n]-%%[-+#%d.*]*[lL]?[aefgEG][^\n]-"'
+        if has_conversion and not statement:find "neap_text_add%(" then
+          report("%s: %s", path, statement)
+        end
+      end
+    end
+  end))
+
   it("reads the clock only in csrc/real", forbid_calls(C, "time clock_gettime uv_hrtime",
     function(path) return path:find "^csrc/real/" end))
 end)
