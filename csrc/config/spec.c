@@ -15,24 +15,6 @@
 
 enum { LOCATION_SIZE = 160, REASON_SIZE = 400 };
 
-/* Lua exposes layers as `channel.stack.<name>`, so these method names cannot be layer names. */
-static const char *const reserved_names[] = {
-  "set",
-  "undo",
-  "layers",
-  "metrics",
-  "journal",
-  "effect",
-  "applied",
-  "insert",
-  "remove",
-  "replace",
-  "show",
-  "diff",
-  "apply",
-  "save",
-};
-
 struct report {
   neap_problem_fn *problem;
   void *context;
@@ -87,10 +69,6 @@ static void check_names(const struct neap_stack_spec *spec, struct report *repor
   for (uint32_t i = 0; i < spec->count; i++) {
     const char *name = neap_layer_spec_name(&spec->layers[i]);
     format_location(spec, spec->layers[i].line, location);
-    for (size_t r = 0; r < sizeof reserved_names / sizeof *reserved_names; r++)
-      if (!strcmp(name, reserved_names[r]))
-        report_problem(report,
-          "%s: a layer cannot be called '%s': stacks have a method of that name", location, name);
     for (uint32_t k = 0; k < i; k++)
       if (!strcmp(name, neap_layer_spec_name(&spec->layers[k])))
         report_problem(report,

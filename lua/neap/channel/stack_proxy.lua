@@ -583,6 +583,10 @@ function Stack.add_method(name, f)
   table.sort(Stack.METHODS)
 end
 
+---@param name string
+---@return boolean
+function Stack.has_method(name) return methods[name] ~= nil end
+
 function StackProxy.__index(self, name)
   if methods[name] then return methods[name] end
   local layer = self[attribute.LAYER](name)

@@ -3,11 +3,14 @@
 -- variant are in variant.lua.
 
 local C = require "neap.base.cdef"
+local classes = require "neap.stack.classes"
 local errors = require "neap.base.errors"
 local fs = require "neap.base.fs"
 local keys = require "neap.base.keys"
 local reference = require "neap.stack.reference"
 local variant = require "neap.cli.variant"
+
+require "neap" -- Defines the methods for classes.is_hidden_name.
 
 local new = {}
 
@@ -353,6 +356,7 @@ local function check_name(name)
   end
   if not keys.is_name(name) then return "it is a Lua keyword" end
   if rawget(_G, name) ~= nil or RESERVED[name] then return "it is reserved in stack files" end
+  if classes.is_hidden_name(name) then return "it is a method or field of channels or stacks" end
 end
 
 -- Returns the directory with the C headers and layers of this Neap, which may not be installed.

@@ -167,10 +167,14 @@ function classes.is_built_in(name)
   return class ~= nil and not class.file and not class.source
 end
 
--- Names of stack methods and stack file functions, which a plug-in must not shadow.
-local RESERVED = "set undo layers metrics applied journal effect insert remove diff apply save "
-  .. "tune stack extend env find_address from_jgroups before after replace over_tcp encrypted "
-  .. "plugin"
+--- Tests whether `channel.NAME` or `channel.stack.NAME` is a method or field, which would hide a
+--- layer of that name. neap.channel sets it, since it depends on this module.
+---@type fun(name: string): boolean
+classes.is_hidden_name = function() return false end
+
+-- Names of stack file functions, which a plug-in must not shadow.
+local RESERVED = "stack extend env find_address from_jgroups before after remove replace over_tcp "
+  .. "encrypted plugin"
 local loaded = {} -- Plug-in classes by path.
 
 local function raise(...) error(escape.format(...), 0) end

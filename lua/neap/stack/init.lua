@@ -1305,6 +1305,12 @@ end
 local function validate(description, problems, partial)
   check_below_transport(description.layers, problems)
   partial = partial or #problems > 0
+  for _, layer in ipairs(description.layers) do
+    if classes.is_hidden_name(layer.name) then
+      report(problems, layer.at, "a layer cannot be called '%s': channels or their stacks have a "
+        .. 'method or field of that name; give it another with as = "..."', layer.name)
+    end
+  end
   local spec, locations, anchors = native.build(description, function(at, ...)
     report(problems, at, ...)
   end)

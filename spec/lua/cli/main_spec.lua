@@ -280,6 +280,7 @@ describe("neap", function()
       ["decode /tmp"] = "neap decode: /tmp: Is a directory",
       ["new layer before"] = "neap new: invalid layer name 'before': it is reserved in stack files",
       ["new layer type"] = "neap new: invalid layer name 'type': it is reserved in stack files",
+      ["new layer timeline"] = "neap new: invalid layer name 'timeline': it is a method or field",
       ["new layer end"] = "neap new: invalid layer name 'end': it is a Lua keyword",
       ["repl --seed x"] = "neap repl: option '--seed' must be an integer of at least 0, got 'x'",
       ["show"] = "neap show: missing argument 'stack'\nUsage: neap show",

@@ -202,8 +202,28 @@ return stack "x" { "S.",
     assert.equal("upper discard udp", names(d))
   end)
 
-  it("rejects a layer name that is also a stack method", function()
-    for _, name in ipairs { "set", "undo", "layers", "metrics", "applied", "insert", "remove" } do
+  it("rejects a Lua layer named like a method, also at run time, unless it is renamed", function()
+    local timeline, sim = neap.layer "timeline" { doc = "Passes everything on." }, neap.sim {}
+    finally(function() sim:close() end)
+    local function join(as)
+      return sim:join("g", { name = "ann", stack = neap.stack(function(s)
+        return s.extend("bare", { s.before("udp", timeline { as = as }) })
+      end) })
+    end
+    local refusal = "a layer cannot be called 'timeline'"
+    assert.matches(refusal, (select(2, pcall(join))))
+    local ann = join "history"
+    sim:run "1s"
+    assert.equal(ann.stack.history, ann.history)
+    assert.matches(refusal, (select(2, pcall(ann.stack.insert, ann.stack, timeline {},
+      { above = "udp" }))))
+    for name in pairs(ann[require "neap.runtime.private"].fields) do -- any order: independent
+      assert.is_true(require("neap.stack.classes").is_hidden_name(name), name)
+    end
+  end)
+
+  it("rejects a layer name that is also a method or field of a channel or stack", function()
+    for name in ("set undo layers show tune send expose timeline name address"):gmatch "%S+" do
       local problem = only_problem(
         ('return stack "x" { "S.", discard { as = "%s" }, udp {} }'):format(name))
       assert.truthy(problem:find(("a layer cannot be called '%s'"):format(name), 1, true), problem)
