@@ -19,6 +19,7 @@
 local Options = require "neap.base.options"
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
+local new_heap = require "neap.base.heap"
 local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
 
@@ -36,9 +37,11 @@ Locks.__index = Locks
 function Locks.new(log)
   return setmetatable({
     log = log,
-    -- By lock name, a list of `{ id, member, lease, renewal, token }`. Each claim also has `due`,
-    -- which is not replicated: the local time at which to propose its expiry.
+    -- By lock name, a list of `{ id, member, lease, renewal, token }`. Each claim also has an
+    -- `expiry` of `{ at, name, claim }`, which is not replicated: `at` is the local time at which
+    -- to propose it.
     queues = {},
+    expiries = new_heap(), -- those of all claims
     attempts = {}, -- by id, this process's side of its claims; see Lock:acquire
     attempt_count = 0,
     expirer = nil, -- the waiter of expire_claims, while that is running
@@ -48,31 +51,35 @@ end
 
 local function first_claim(self, name) return self.queues[name] and self.queues[name][1] end
 
+local function postpone(self, expiry, now)
+  self.expiries:remove(expiry)
+  expiry.at = now + expiry.claim.lease
+  self.expiries:add(expiry)
+end
+
 -- Runs at the leader while there are claims.
 local function expire_claims(self)
   local log = self.log
   while log.is_leader do
     local now = log:now()
-    self.expirer, self.next_due = log.world:waiter(), math.huge
-    for _, name in ipairs(keys.sorted(self.queues)) do
-      for _, claim in ipairs(self.queues[name]) do
-        if claim.due <= now then
-          claim.due = now + claim.lease -- In case the proposal fails.
-          log:post({ "lock", "drop", name, claim.id, claim.renewal }, true)
-        end
-        self.next_due = math.min(self.next_due, claim.due)
-      end
+    self.expirer = log.world:waiter()
+    while self.expiries[1] and self.expiries[1].at <= now do
+      local expiry = self.expiries[1]
+      postpone(self, expiry, now) -- In case the proposal fails.
+      log:post({ "lock", "drop", expiry.name, expiry.claim.id, expiry.claim.renewal }, true)
     end
-    if self.next_due == math.huge then break end
+    if not self.expiries[1] then break end
+    self.next_due = self.expiries[1].at
     log.world:wait(self.expirer, math.ceil(self.next_due - now))
   end
   self.expirer = nil
 end
 
-local function restart_lease(self, claim)
-  claim.due = self.log:now() + claim.lease
+local function restart_lease(self, name, claim)
+  claim.expiry = claim.expiry or { name = name, claim = claim }
+  postpone(self, claim.expiry, self.log:now())
   if self.expirer then
-    if claim.due < self.next_due then self.expirer.wake() end
+    if claim.expiry.at < self.next_due then self.expirer.wake() end
   elseif self.log.is_leader then
     self.expirer = self.log.world:waiter()
     self.log:spawn(expire_claims, self)
@@ -83,7 +90,7 @@ end
 --- renew it.
 function Locks:restart_leases()
   for _, name in ipairs(keys.sorted(self.queues)) do
-    for _, claim in ipairs(self.queues[name]) do restart_lease(self, claim) end
+    for _, claim in ipairs(self.queues[name]) do restart_lease(self, name, claim) end
   end
 end
 
@@ -99,8 +106,9 @@ function Locks:apply(index, action, name, id, number, member)
   if action == "claim" then
     queue[at] = queue[at] or { id = id, member = member, lease = number, token = false }
     queue[at].renewal = index
-    restart_lease(self, queue[at])
+    restart_lease(self, name, queue[at])
   elseif queue[at] and (number == nil or number == queue[at].renewal) then
+    self.expiries:remove(queue[at].expiry)
     wake(self, table.remove(queue, at))
   end
   self.queues[name] = queue[1] and queue
@@ -125,7 +133,7 @@ end
 function Locks.load(_, reader) return reader:get() end
 
 function Locks:restore(list)
-  self.queues = {}
+  self.queues, self.expiries = {}, new_heap()
   for _, item in ipairs(list) do
     local name, id, member, lease, renewal, token = unpack(item)
     self.queues[name] = self.queues[name] or {}

@@ -3115,9 +3115,9 @@ return {
     { name = "lock-new-leader-expires-leases",
       specs = { "lua/replication/replica_spec" },
       doc = "A new leader expires the leases at once.",
-      from = "for _, claim in ipairs(self.queues[name]) do restart_lease(self, claim) end",
+      from = "for _, claim in ipairs(self.queues[name]) do restart_lease(self, name, claim) end",
       to = [[for _, claim in ipairs(self.queues[name]) do
-        restart_lease(self, claim) claim.due = 0 end]] },
+        restart_lease(self, name, claim) postpone(self, claim.expiry, -claim.lease) end]] },
     { name = "lock-held-during-release",
       specs = { "layers/raft/safety_spec" },
       doc = "A lock is held until its release has been applied.",

@@ -351,6 +351,40 @@ describe("a lock", function()
     return lock, times
   end
 
+  -- Returns the thousands of Lua instructions that the members run while a holder renews `count`
+  -- locks and elections, and then while these expire one after the other.
+  local function count_work(count)
+    local g, work = replicas.new { seed = 1 }, {}
+    local leader = g.ann.channel.raft.leader
+    local holder = leader == "ann" and "bob" or "ann"
+    for n = 1, count do
+      g.sim:spawn(function()
+        neap.sleep(neap.duration(n * 2500 / count, "ms"))
+        if n % 2 == 0 then g[holder]:lock("l" .. n):acquire() else g[holder]:election("l" .. n) end
+      end)
+    end
+    g:run "3s"
+    for phase, time in ipairs { "3s", "12s" } do
+      assert.equal(holder, (g[leader]:lock("l" .. count):holder()))
+      if phase == 2 then g.sim:kill(holder) end
+      work[phase] = 0
+      debug.sethook(function() work[phase] = work[phase] + 1 end, "", 1000)
+      g:run(time)
+      debug.sethook()
+    end
+    for n = 1, count do assert.is_nil(g[leader]:lock("l" .. n):holder()) end
+    return work
+  end
+
+  it("is renewed and expires with work that hardly depends on the other locks #slow", function()
+    local was_on = jit.status()
+    finally(function() if was_on then jit.on() end end)
+    jit.off() -- Compiled code calls no hook.
+    jit.flush()
+    local few, many = count_work(100), count_work(800)
+    for phase = 1, 2 do assert(many[phase] < 11 * few[phase], many[phase] / few[phase]) end
+  end)
+
   case("is released as soon as there is a leader again", {}, function(g)
     local lock = g.ann:lock("l", { lease = "10min" })
     assert(g:call(function() return lock:acquire() end))
