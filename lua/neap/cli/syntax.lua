@@ -247,7 +247,8 @@ VERIFY_SUSPECT become the parameter `protocol` of fd_all and verify_suspect. FD_
 out, so the file needs one of the FD_ALL protocols too.]])
 import:argument("file", "The XML file.")
 add_option(import, "--jgroups", "The JGroups version of the cluster, for example 5.4.12. The "
-  .. "default is 5.5.6.", "a JGroups version such as 5.4.12", function(text)
+  .. "default is the version that the file declares, or else 5.5.6.",
+  "a JGroups version such as 5.4.12", function(text)
   return text:match "^%d+%.%d+%.%d+$" or text:match "^(%d+%.%d+%.%d+)%.%a%w*$"
 end):argname "<version>"
 

@@ -192,6 +192,30 @@ return stack "in" {
       "warning: the file is for JGroups 5.3, but the stack is for 5.5.6")
   end)
 
+  it("reads the version that a file declares #slow", function()
+    local function declaring(version, schema)
+      local location = schema and (' xsi:schemaLocation="urn:org:jgroups %s"'):format(schema) or ""
+      return (config(UDP):gsub("<config", ('%%0 version="%s"%s'):format(version, location)))
+    end
+    for _, version in ipairs { "5.4.8", "5.4.8.Final", " 5.4.8-SNAPSHOT", "${jgroups:5.4.8}" } do
+      local source, messages, code = import(declaring(version))
+      assert.same({ "", 0 }, { messages, code })
+      has(source, 'version = "5.4.8"', "Joins a JGroups 5.4 cluster")
+    end
+    for _, version in ipairs { "5.0.0", "5.3.7", "4.2", "6.0.0" } do
+      has(errors(declaring(version)), "in.xml:1: the file is for JGroups " .. version, "--jgroups")
+    end
+    has(errors(declaring("5.0.0", "jgroups-5.5.xsd")), "the file is for JGroups 5.0.0")
+    local source, messages = import(declaring("5.4.8", "jgroups-4.0.xsd"))
+    has(source, 'version = "5.4.8"')
+    has(messages, "warning: the schema is that of JGroups 4.0, but the file declares 5.4.8")
+    has(select(2, import(declaring "5.4")), "warning: the file is for JGroups 5.4, but the stack")
+    for _, version in ipairs { "${version}", "latest", "${", "" } do
+      has(select(2, import(declaring(version))), "warning: cannot tell the version", "--jgroups")
+    end
+    has(import(declaring "5.0.0", "--jgroups 5.4.1"), 'version = "5.4.1"')
+  end)
+
   it("reads comments inside tags and other comments, and keeps the line numbers #slow", function()
     local text = config('<!-- a -- b <!-- c\n --> <PING/> -->', '<UDP <!-- ip_ttl="4"\n-->',
       'ip_ttl="7"<!--x-->bind_port="%s"/>')

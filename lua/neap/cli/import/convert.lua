@@ -214,36 +214,60 @@ end
 
 -- ---- The cluster ----
 
+local function series_of(version) return version:match "^%d+%.%d+" end
+
 local function is_joinable(version)
   return version:find "^5%." and wire_version(version) >= C.NEAP_OLDEST_VERSION
 end
 
--- Returns an error if the cluster runs a version that cannot be joined, whatever its protocols.
--- `version` is the one that the user has given, if any. Otherwise the schema is the only evidence.
-local function check_version(config, elements, version, warnings)
+-- Returns what a file says about its version, such as "5.4.8" or only "5.4", and where. The
+-- attribute `version` counts for more than the name of the schema, which is seldom updated.
+local function find_declared_version(config, warnings)
+  local schema = xml.attribute(config, "xsi:schemaLocation")
+  local series = (schema and schema.text or ""):lower():match "jgroups%-(%d+%.%d+)[.%d]*%.xsd"
+  local attribute = xml.attribute(config, "version")
+  if not attribute then return series, schema and schema.at end
+  local text = (value.read(attribute.text, "text") or {}).default or ""
+  local version = text:match "^%d+%.%d+%.%d+" or text:match "^%d+%.%d+"
+  if not version then
+    table.insert(warnings, ("%s: warning: cannot tell the version from '%s'; give the cluster's "
+      .. "version with --jgroups"):format(attribute.at, attribute.text))
+    return series, schema and schema.at
+  end
+  if series and series ~= series_of(version) then
+    table.insert(warnings, ("%s: warning: the schema is that of JGroups %s, but the file declares "
+      .. "%s, which counts"):format(schema.at, series, version))
+  end
+  return version, attribute.at
+end
+
+-- Returns the cluster's version, or nil and an error if that cannot be joined, whatever its
+-- protocols. `version` is the one that the user has given, if any.
+local function choose_version(config, elements, version, warnings)
   if version and not is_joinable(version) then
-    return ("a cluster that runs JGroups %s cannot be joined: %s"):format(version, VERSIONS)
+    return nil, ("a cluster that runs JGroups %s cannot be joined: %s"):format(version, VERSIONS)
   end
   for _, element in ipairs(elements) do
     local name = xml.protocol_name(element.name)
-    if protocols.REMOVED[name] then return REMOVED:format(element.at, element.name) end
+    if protocols.REMOVED[name] then return nil, REMOVED:format(element.at, element.name) end
     for _, attribute in ipairs(element.attributes) do
       if protocols.is_removed(name, attribute.name) then
-        return REMOVED:format(attribute.at, name .. "." .. attribute.name)
+        return nil, REMOVED:format(attribute.at, name .. "." .. attribute.name)
       end
     end
   end
-  local schema = xml.attribute(config, "xsi:schemaLocation")
-  local series = (schema and schema.text or ""):lower():match "jgroups%-(%d+%.%d+)[.%d]*%.xsd"
-  if version or not series then return nil end
-  local named = "the file is for JGroups " .. series
-  if not is_joinable(series .. ".63") then
-    return ("%s: %s; %s. If the cluster runs such a version, give it with --jgroups")
-      :format(schema.at, named, VERSIONS)
+  if version then return version end
+  local declared, at = find_declared_version(config, warnings)
+  if not declared or declared == series_of(DEFAULT_VERSION) then return DEFAULT_VERSION end
+  local named, is_series = "the file is for JGroups " .. declared, declared == series_of(declared)
+  if not is_joinable(is_series and declared .. ".63" or declared) then
+    return nil, ("%s: %s; %s. If the cluster runs such a version, give it with --jgroups")
+      :format(at, named, VERSIONS)
   end
-  if DEFAULT_VERSION:match "^%d+%.%d+" == series then return nil end
+  if not is_series then return declared end
   table.insert(warnings, ("%s: warning: %s, but the stack is for %s; give the cluster's version "
-    .. "with --jgroups"):format(schema.at, named, DEFAULT_VERSION))
+    .. "with --jgroups"):format(at, named, DEFAULT_VERSION))
+  return DEFAULT_VERSION
 end
 
 -- Returns the <subsystem> element of a WildFly configuration, or nil.
@@ -255,10 +279,10 @@ local function find_subsystem(root)
   end
 end
 
--- Returns the protocols in a file, or nil and an error.
+-- Returns the protocols in a file and the cluster's version, or nil, nil and an error.
 local function read_protocols(path, version, warnings)
   local root, problem = xml.read(path)
-  if not root then return nil, problem end
+  if not root then return nil, nil, problem end
   local subsystem, elements = find_subsystem(root), nil
   if subsystem then
     problem = subsystem.at .. ": this is a WildFly subsystem, which cannot be imported: its "
@@ -271,8 +295,8 @@ local function read_protocols(path, version, warnings)
   else
     elements, problem = xml.protocols(root, path)
   end
-  problem = problem or check_version(root, elements, version, warnings)
-  return not problem and elements or nil, problem
+  if not problem then version, problem = choose_version(root, elements, version, warnings) end
+  return not problem and elements or nil, version, problem
 end
 
 -- ---- Output ----
@@ -325,24 +349,23 @@ local function stack_source(path, version, converters, layers)
   add_comment(lines, "Unknown attributes, which are left out but may matter:", unknown)
   local name = file:gsub("%.[xX][mM][lL]$", ""):gsub("%W", "_")
   table.insert(lines, ("\nreturn stack %q {\n  %q,\n"):format(name,
-    ("Joins a JGroups %s cluster that runs %s."):format(version:match "^%d+%.%d+", file)))
+    ("Joins a JGroups %s cluster that runs %s."):format(series_of(version), file)))
   for _, layer in ipairs(layers) do table.insert(lines, layer_source(layer)) end
   return table.concat(lines, "\n") .. "\n}\n"
 end
 
 --- Converts a configuration.
 ---@param path string the XML file
----@param version? string the cluster's JGroups version, such as "5.4.12"
+---@param given? string the cluster's JGroups version, such as "5.4.12"
 ---@return string? source nil if there are errors
 ---@return string[] messages the warnings, then all errors; each starts with its file and line
-function import.convert(path, version)
+function import.convert(path, given)
   local converters, errors, messages = {}, {}, {}
-  local elements, problem = read_protocols(path, version, messages)
+  local elements, version, problem = read_protocols(path, given, messages)
   if not elements then
     table.insert(messages, problem)
     return nil, messages
   end
-  version = version or DEFAULT_VERSION
   for index, element in ipairs(elements) do
     converters[index] = setmetatable({ element = element, errors = errors, warnings = messages,
       name = xml.protocol_name(element.name), version = version, settings = {}, handled = {},
