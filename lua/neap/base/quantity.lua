@@ -227,9 +227,10 @@ function quantity.time(ns) return kinds.ns.type(ns) end
 --- Converts a number to a duration, rounded to whole nanoseconds. Raises an error if it is
 --- negative, too large or NaN. Works anywhere, also in a layer callback.
 ---
----     neap.sleep(neap.duration(math.max(deadline - neap.now(), 0)))
+---     local time_left = neap.duration(math.max(deadline - neap.now(), 1))
 ---     local backoff = neap.duration(math.random() * 100, "ms")
 ---
+--- Keep a computed `timeout` at 1 ns or more, as above, because 0 means no limit.
 --- `neap run` seeds math.random. A program that is started otherwise must call math.randomseed.
 ---@api neap.duration
 ---@param amount number|neap.DurationLike a number of `unit`, or a duration such as "50ms"
