@@ -1,10 +1,10 @@
 -- `luarocks make` in this directory installs the Lua module and the neap command. Use
 -- `make install` to get the C library and the manual page as well.
 --
--- LuaJIT 2.1, libuv 1.44 or later, libedit, libsodium, SQLite and argparse come from the system;
+-- LuaJIT 2.1, libuv 1.44 or later, libedit, libsodium and SQLite come from the system;
 -- `make deps` installs or lists them. The build always uses LuaJIT's headers, whichever Lua 5.1
 -- runs LuaRocks, and runs the `luajit` executable to generate the FFI declarations.
--- Only `neap import` needs LuaExpat, from the system (lua-expat) or as the rock luaexpat.
+-- Only `neap import` needs LuaExpat.
 
 rockspec_format = "3.0"
 package = "neap"
@@ -15,7 +15,7 @@ description = {
   license = "MIT",
 }
 supported_platforms = { "linux" }
-dependencies = { "lua == 5.1" }
+dependencies = { "lua == 5.1", "argparse >= 0.6", "luaexpat" }
 build = {
   type = "make",
   build_target = "all",

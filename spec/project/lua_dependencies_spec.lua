@@ -21,12 +21,13 @@ local function rank(module)
   error(("%s is not covered by ORDER"):format(module))
 end
 
--- Lists the Neap modules that Lua source requires. Comment lines and long strings are ignored,
--- because they contain examples and templates.
-local function required_by(source)
+-- Lists the Neap modules that Lua source requires, or those that start with the pattern `prefix`.
+-- Comment lines and long strings are ignored, because they contain examples and templates.
+local function required_by(source, prefix)
   local code = ("\n" .. source):gsub("\n *%-%-[^\n]*", ""):gsub("%[(=*)%[.-%]%1%]", "")
   local modules = {}
-  for name in code:gmatch "require[%l_]*[%s(,]*[\"'](neap[%w_.]*)[\"']" do
+  code = code:gsub("require_lazily", "require")
+  for name in code:gmatch("require[%s(,]*[\"'](" .. (prefix or "neap") .. "[%w_.]*)[\"']") do
     modules[#modules + 1] = name
   end
   return modules
@@ -115,4 +116,25 @@ describe("dependencies between Lua modules #once", function()
     assert.same({ "neap.base.a > neap.sim" }, upward_edges(faulty))
     assert.same({ "neap.base.a > neap.sim > neap.base.a" }, cycles(faulty))
   end)
+end)
+
+describe("the rockspec #once", function()
+  local source = require "project.source"
+  local ROCKS = { lxp = "luaexpat" } -- Where the module has another name.
+  -- The parts of LuaJIT, and the event loops that only a host which has them asks for.
+  local PROVIDED = " neap bit ffi jit string table thread luv ngx "
+
+  it("lists every module that the product requires", source.rule(function(report)
+    local rockspec = {}
+    setfenv(assert(loadfile(("neap-%s-1.rockspec"):format(require("neap").version))), rockspec)()
+    local listed = " " .. table.concat(rockspec.dependencies, " ") .. " "
+    for _, path in ipairs(source.files("lua", "%.lua$")) do
+      for _, module in ipairs(required_by(source.read(path), "%l")) do
+        local name = module:match "^[^.]*"
+        if not (PROVIDED .. listed):find(" " .. (ROCKS[name] or name) .. " ", 1, true) then
+          report("%s requires %s", path, module)
+        end
+      end
+    end
+  end))
 end)

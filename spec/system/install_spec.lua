@@ -248,7 +248,7 @@ describe("an installation #once #slow #heavy", function()
       user = build.unprivileged .. user
     end
     local luarocks = ("%sluarocks --lua-version 5.1 --tree %s/tree "):format(user, root)
-    output(root .. "/neap", luarocks .. "make")
+    output(root .. "/neap", luarocks .. "make --deps-mode none") -- Downloads nothing.
     output(root, "rm -r neap")
     local expected = "hello from " .. root .. "/tree/share/lua/5.1/neap/init.lua"
     local paths = build.read "examples/guides/09-services.md":match "```sh\n(rocks%(%).-)```"
