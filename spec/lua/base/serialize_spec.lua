@@ -109,16 +109,22 @@ describe("serialize", function()
     assert.equal(30, select(2, text:gsub("s%d+:[%d.]+i%d+;", ""))) -- The entries are intact.
   end)
 
-  it("converts numbers exactly like string.format and tonumber #slow", function()
+  it("converts numbers exactly, as tonumber does #slow", function()
     local r, pun = random.new(3), ffi.new "union { double number; uint32_t halves[2]; }"
     for index = 1, 30000 do
       pun.halves[0], pun.halves[1] = r:below(2 ^ 32), r:below(0x7ff00000) -- Not NaN.
       local number = index % 3 == 0 and pun.number or (r:below(2 ^ 31) - 2 ^ 30)
         * (index % 3 == 1 and 2 ^ (r:below(90) - 60) or 10 ^ (r:below(30) - 20))
       local text = ("d%.17g;"):format(number)
-      assert(serialize.write(number) == text, text)
-      assert(serialize.read(text) == number, text)
+      local written = serialize.write(number) -- The versions of LuaJIT round ties differently.
+      assert(tonumber(written:sub(2, -2)) == number and #written <= #text + 1, text)
+      assert(serialize.read(text) == number and serialize.read(written) == number, text)
     end
+  end)
+
+  it("rounds a tie in the 17th digit up, as all releases do", function()
+    assert.equal("d1.0000076293945313;", serialize.write(1 + 2 ^ -17))
+    assert.equal("d2.9802322387695313e-08;", serialize.write(2 ^ -25))
   end)
 
   it("reports the path of a value that cannot be serialized", function()
