@@ -156,6 +156,18 @@ describe("an apply during a partition", function()
   end)
 end)
 
+describe("an ages message", function()
+  it("is counted as malformed if it is cut short or has an impossible age", function()
+    local g = group.new { stack = file "20s", names = { "ann", "bob" } }
+    for count, body in ipairs { "\0\0\0", "\0\0\0\1\8" .. ("\255"):rep(8) } do
+      g.sim:inject { from = "ann", to = "bob", body = body, settings = { type = "ages" } }
+      g:run "100ms"
+      assert.equal(count, g.bob.settings.malformed)
+    end
+    g:close()
+  end)
+end)
+
 describe("a member that rejoins", function()
   it("keeps or gets the values of applies since its start, and no others #slow", function()
     local restart_layer = require "support.fixtures.restart"
