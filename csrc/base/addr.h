@@ -41,6 +41,7 @@ enum neap_feature_level {
   NEAP_LEVEL_FAILED_ACKS = 2, /* It understands an ack that reports a failed handler (rsvp.c). */
   NEAP_LEVEL_APPLY_AGES = 2,  /* It takes the ages of applied stack files (settings/applies.c). */
   NEAP_LEVEL_RESULTS = 2,     /* It understands a reply with several results (channel/call.h). */
+  NEAP_LEVEL_MAP_DOTS = 2,    /* Its eventual maps have version vectors (bind/map_dots.h). */
   NEAP_FEATURE_LEVEL = 2,     /* That of this build. */
 };
 

@@ -2,6 +2,7 @@
 
 #include "bind/map_entry.h"
 
+#include "base/alloc.h"
 #include "bind/bind.h"
 #include "core/store.h"
 
@@ -9,14 +10,31 @@
 #include <math.h>
 
 enum { AGE_WIDTH = 12, MAX_DIGITS = 15 }; /* An integer of MAX_DIGITS is exact in a double. */
+#define HASH_MASK ((UINT64_C(1) << 52) - 1)
 #define NS_PER_MS 1e6
 #define MAX_AGE_MS 999999999999.0 /* It has AGE_WIDTH digits. */
 
-/* In a byte map, this is followed by the writer and the value. It may be unaligned. */
+/* In a record, this is followed by the writer and the value. It may be unaligned. */
 struct head {
-  double timestamp, view, written_at;
-  uint32_t writer_len;
+  double timestamp, view, written_at, counter;
+  uint64_t run;
+  uint32_t writer_len, value_len;
 } __attribute__((packed));
+
+static struct neap_dot_range dot_of(const struct neap_map_entry *entry)
+{
+  return (struct neap_dot_range){entry->run, (uint64_t)entry->counter, (uint64_t)entry->counter};
+}
+
+/* Returns the tombstone that supersedes a stored entry, and as few others as possible. */
+static struct neap_map_entry tombstone_of(const struct neap_map_entry *entry, double now)
+{
+  return (struct neap_map_entry){.timestamp = entry->timestamp + 1,
+    .view = entry->view,
+    .written_at = now,
+    .writer = entry->writer,
+    .key = entry->key};
+}
 
 /* ---- Encoding ---- */
 
@@ -35,6 +53,15 @@ double neap_map_entry_decode(
   struct neap_map_entry *entry, const uint8_t *bytes, size_t len, double now)
 {
   struct neap_reader r = neap_reader_of(bytes, len);
+  double replaced_len = 0, covered_len = 0;
+  entry->counter = 0;
+  if (len && *bytes == '#') {
+    neap_read_u8(&r);
+    entry->counter = read_number(&r, MAX_DIGITS, ' ');
+    replaced_len = read_number(&r, MAX_DIGITS, ' ');
+    covered_len = read_number(&r, MAX_DIGITS, ' ');
+    if (entry->counter == 0) return 0;
+  }
   entry->timestamp = read_number(&r, MAX_DIGITS + 1, ' ');
   const uint8_t *space = r.at;
   while (space < r.end && *space > ' ') space++;
@@ -46,10 +73,13 @@ double neap_map_entry_decode(
   bool is_tombstone = r.at < r.end && *r.at == '-';
   if (is_tombstone) neap_read_u8(&r);
   double value_len = read_number(&r, MAX_DIGITS, '\n');
-  if (r.fault || key_len + (is_tombstone ? 0 : value_len) > (double)neap_reader_remaining(&r))
-    return 0;
+  double size = key_len + (is_tombstone ? 0 : value_len) + replaced_len + covered_len;
+  if (r.fault || size > (double)neap_reader_remaining(&r)) return 0;
+  entry->run = entry->counter > 0 ? neap_dots_hash_writer(entry->writer) : 0;
   entry->key = neap_read_slice(&r, (size_t)key_len);
   entry->value = is_tombstone ? (struct neap_slice){0} : neap_read_slice(&r, (size_t)value_len);
+  entry->replaced = neap_read_slice(&r, (size_t)replaced_len);
+  entry->covered = neap_read_slice(&r, (size_t)covered_len);
   return (double)(r.at - bytes);
 }
 
@@ -70,11 +100,20 @@ static uint8_t *write_number(uint8_t *out, uint64_t number, int width, uint8_t e
   return out;
 }
 
-double neap_map_entry_encode(const struct neap_map_entry *entry, uint8_t *out, double now)
+/* Returns a position before the first sibling of a record, which may be NULL. */
+static struct neap_map_entry start_of(const struct neap_byte_entry *record)
+{
+  if (!record) return (struct neap_map_entry){};
+  return (struct neap_map_entry){.key = {record->bytes, record->key_len},
+    .rest = {record->bytes + record->key_len, record->value_len}};
+}
+
+/* Writes an entry up to the end of its value. */
+static uint8_t *write_entry(uint8_t *at, const struct neap_map_entry *entry, double now)
 {
   uint64_t timestamp = (uint64_t)entry->timestamp;
   uint32_t tag_len = entry->lacks_tag ? NEAP_MAP_TAG_BYTES : 0;
-  uint8_t *at = write_slice(write_number(out, timestamp, 1, ' '), entry->writer);
+  at = write_slice(write_number(at, timestamp, 1, ' '), entry->writer);
   *at++ = ' ';
   at = write_number(at, (uint64_t)entry->view, 1, ' ');
   double age = fmin(rint(fmax(now - entry->written_at, 0) / NS_PER_MS), MAX_AGE_MS);
@@ -84,22 +123,56 @@ double neap_map_entry_encode(const struct neap_map_entry *entry, uint8_t *out, d
   at = write_number(at, entry->value.at ? entry->value.len + tag_len : 1, 1, '\n');
   at = write_slice(write_slice(at, entry->key), entry->value);
   while (tag_len--) *at++ = (uint8_t)"0123456789abcdef"[timestamp >> 4 * tag_len & 15];
+  return at;
+}
+
+double neap_map_entry_encode(const struct neap_map_entry *entry,
+  const struct neap_byte_entry *record, uint8_t *out, double now)
+{
+  if (entry->counter == 0) return (double)(write_entry(out, entry, now) - out);
+  uint64_t replaced_len = 0;
+  struct neap_map_entry sibling = start_of(record);
+  while (neap_map_entry_next(&sibling))
+    if (sibling.counter > 0) replaced_len += NEAP_DOT_RANGE_BYTES;
+  *out = '#';
+  uint8_t *at = write_number(out + 1, (uint64_t)entry->counter, 1, ' ');
+  at = write_number(write_number(at, replaced_len, 1, ' '), entry->covered.len, 1, ' ');
+  at = write_entry(at, entry, now);
+  for (sibling = start_of(record); neap_map_entry_next(&sibling);)
+    if (sibling.counter > 0) at = neap_dots_encode_range(at, dot_of(&sibling));
+  at = write_slice(at, entry->covered);
+  if (sibling.counter == 0 && sibling.value.at) { /* Only the last sibling can lack a dot. */
+    struct neap_map_entry tombstone = tombstone_of(&sibling, now);
+    tombstone.view = entry->view;
+    at = write_entry(at, &tombstone, now);
+  }
   return (double)(at - out);
 }
 
 /* ---- Storing ---- */
 
-void neap_map_entry_read(struct neap_map_entry *entry, const struct neap_byte_entry *stored)
+bool neap_map_entry_next(struct neap_map_entry *entry)
 {
-  const struct head *head = (const struct head *)(stored->bytes + stored->key_len);
+  if (!entry->rest.len) return false;
+  const struct head *head = (const struct head *)entry->rest.at;
   const uint8_t *writer = (const uint8_t *)(head + 1);
-  uint32_t value_len = stored->value_len - (uint32_t)sizeof *head - head->writer_len;
-  *entry = (struct neap_map_entry){.timestamp = head->timestamp,
-    .view = head->view,
-    .written_at = head->written_at,
-    .writer = {writer, head->writer_len},
-    .key = {stored->bytes, stored->key_len},
-    .value = {value_len ? writer + head->writer_len : NULL, value_len}};
+  uint32_t size = (uint32_t)sizeof *head + head->writer_len + head->value_len;
+  entry->timestamp = head->timestamp;
+  entry->view = head->view;
+  entry->written_at = head->written_at;
+  entry->counter = head->counter;
+  entry->run = head->run;
+  entry->writer = (struct neap_slice){writer, head->writer_len};
+  entry->value =
+    (struct neap_slice){head->value_len ? writer + head->writer_len : NULL, head->value_len};
+  entry->rest = (struct neap_slice){entry->rest.at + size, entry->rest.len - size};
+  return true;
+}
+
+void neap_map_entry_read(struct neap_map_entry *entry, const struct neap_byte_entry *record)
+{
+  *entry = start_of(record);
+  neap_map_entry_next(entry);
 }
 
 int neap_map_entry_compare(const struct neap_map_entry *a, const struct neap_map_entry *b)
@@ -110,14 +183,13 @@ int neap_map_entry_compare(const struct neap_map_entry *a, const struct neap_map
 
 double neap_map_entry_hash(const struct neap_map_entry *entry)
 {
-  return neap_bind_hash(
-    0, (uint64_t)entry->timestamp, (const char *)entry->writer.at, entry->writer.len);
+  return neap_bind_hash((uint64_t)entry->counter, (uint64_t)entry->timestamp,
+    (const char *)entry->writer.at, entry->writer.len);
 }
 
 static void queue_change(struct neap_byte_map *changes, uint32_t watcher_count,
-  const struct neap_map_entry *entry, struct neap_slice previous)
+  struct neap_slice key, struct neap_slice value, struct neap_slice previous)
 {
-  struct neap_slice key = entry->key, value = entry->value;
   if (!value.at && !previous.at) return;
   bool may_be_same = value.at && previous.at && value.len == previous.len;
   if (may_be_same && !memcmp(value.at, previous.at, value.len - NEAP_MAP_TAG_BYTES)) return;
@@ -128,21 +200,93 @@ static void queue_change(struct neap_byte_map *changes, uint32_t watcher_count,
   write_slice(write_slice(write_slice(change->bytes, key), value), previous);
 }
 
-bool neap_map_entry_store(struct neap_map_entry *entry, struct neap_byte_map *entries,
-  struct neap_byte_map *changes, uint32_t watcher_count)
+/* Tests whether `entry` makes `other` obsolete, which has the same key. A removal supersedes the
+ * write with its own dot; that is how a store drops a write that another has seen removed. */
+static bool supersedes(const struct neap_map_entry *entry, const struct neap_map_entry *other)
 {
-  struct neap_map_entry before = {0};
-  const struct neap_byte_entry *stored = neap_byte_map_get(entries, entry->key.at, entry->key.len);
-  if (stored) neap_map_entry_read(&before, stored);
-  if (stored && neap_map_entry_compare(entry, &before) <= 0) return false;
-  entry->is_new_key = !stored;
-  entry->count_change = (entry->value.at != NULL) - (before.value.at != NULL);
-  entry->hash_change = neap_map_entry_hash(entry) - (stored ? neap_map_entry_hash(&before) : 0);
+  if (entry->counter == 0) return neap_map_entry_compare(entry, other) >= 0;
+  if (other->counter == 0) return false;
+  double last_own = entry->value.at ? entry->counter - 1 : entry->counter;
+  return (entry->run == other->run && other->counter <= last_own) ||
+         neap_dots_encoded_has(entry->replaced, other->run, (uint64_t)other->counter) ||
+         neap_dots_encoded_has(entry->covered, other->run, (uint64_t)other->counter);
+}
+
+static uint8_t *write_sibling(uint8_t *out, const struct neap_map_entry *entry)
+{
+  *(struct head *)out = (struct head){entry->timestamp, entry->view, entry->written_at,
+    entry->counter, entry->run, entry->writer.len, entry->value.len};
+  return write_slice(write_slice(out + sizeof(struct head), entry->writer), entry->value);
+}
+
+/* Writes what becomes of `record` to `out`, and returns its end. Sets `entry->hash_change`. */
+static uint8_t *rewrite_record(uint8_t *out, const struct neap_byte_entry *record,
+  struct neap_map_entry *entry, const struct neap_map_entry *tombstone)
+{
+  bool is_due = entry->is_stored;
+  uint64_t hash = is_due ? (uint64_t)neap_map_entry_hash(entry) : 0;
+  for (struct neap_map_entry sibling = start_of(record); neap_map_entry_next(&sibling);) {
+    if (is_due && neap_map_entry_compare(entry, &sibling) > 0) {
+      out = write_sibling(out, entry);
+      is_due = false;
+    }
+    if (supersedes(entry, &sibling) || (tombstone && supersedes(tombstone, &sibling)))
+      hash -= (uint64_t)neap_map_entry_hash(&sibling);
+    else
+      out = write_sibling(out, &sibling);
+  }
+  if (is_due) out = write_sibling(out, entry);
+  if (tombstone) {
+    out = write_sibling(out, tombstone);
+    hash += (uint64_t)neap_map_entry_hash(tombstone);
+  }
+  entry->hash_change = (double)(hash & HASH_MASK);
+  return out;
+}
+
+bool neap_map_entry_store(struct neap_map_entry *entry, struct neap_byte_map *entries,
+  struct neap_byte_map *seen, double tombstones_until, struct neap_byte_map *changes,
+  uint32_t watcher_count)
+{
+  bool has_dot = entry->counter > 0, is_unseen = neap_dots_add(seen, dot_of(entry));
+  bool has_grown =
+    neap_dots_add_encoded(seen, entry->replaced.at, entry->replaced.len) || is_unseen;
+  entry->is_stored = !has_dot || (is_unseen && entry->value.at);
+  entry->has_left_tombstone = false;
+
+  const struct neap_byte_entry *record = neap_byte_map_get(entries, entry->key.at, entry->key.len);
+  struct neap_map_entry sibling = start_of(record), tombstone;
+  bool drops_sibling = false;
+  while (neap_map_entry_next(&sibling)) {
+    if (supersedes(&sibling, entry)) {
+      if (!has_dot) return false;
+      entry->is_stored = false;
+    }
+    if (!supersedes(entry, &sibling)) continue;
+    drops_sibling = true;
+    if (has_dot && sibling.written_at < tombstones_until && !entry->has_left_tombstone) {
+      tombstone = tombstone_of(&sibling, entry->written_at);
+      entry->has_left_tombstone = true;
+      if (supersedes(&tombstone, entry)) entry->is_stored = false;
+    }
+  }
+  if (!entry->is_stored && !drops_sibling && !has_grown) return false;
+
+  /* A tombstone is no larger than the sibling that it replaces. */
+  size_t capacity = sizeof(struct head) + entry->writer.len + entry->value.len;
+  uint8_t *bytes = neap_malloc(capacity + (record ? record->value_len : 0));
+  uint8_t *end =
+    rewrite_record(bytes, record, entry, entry->has_left_tombstone ? &tombstone : NULL);
+  uint32_t len = (uint32_t)(end - bytes);
+  struct neap_map_entry before, after = {.rest = {bytes, len}};
+  neap_map_entry_read(&before, record);
+  neap_map_entry_next(&after);
+  entry->is_key_tombstone = len && !after.value.at;
+  entry->key_change = (len > 0) - (record != NULL);
+  entry->count_change = (after.value.at != NULL) - (before.value.at != NULL);
   entry->previous_timestamp = before.timestamp;
-  if (watcher_count) queue_change(changes, watcher_count, entry, before.value);
-  uint32_t len = (uint32_t)sizeof(struct head) + entry->writer.len + entry->value.len;
-  struct head *head = neap_byte_map_reserve(entries, entry->key.at, entry->key.len, len);
-  *head = (struct head){entry->timestamp, entry->view, entry->written_at, entry->writer.len};
-  write_slice(write_slice((uint8_t *)(head + 1), entry->writer), entry->value);
+  if (watcher_count) queue_change(changes, watcher_count, entry->key, after.value, before.value);
+  neap_byte_map_set(entries, entry->key.at, entry->key.len, len ? bytes : NULL, len);
+  free(bytes);
   return true;
 }

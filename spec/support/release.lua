@@ -257,11 +257,12 @@ local function find_sender(packets)
 end
 
 --- Like release.run, but ann writes to a map under the address that it has in the recording. An
---- address depends on the release, and the map's payloads contain it and hashes of it.
+--- address depends on the release, and the map's payloads contain it and hashes of it. Both
+--- members write as they would to a member of the last release.
 ---@return neap.LoggedPacket[] packets
 function release.run_as_recorded(name)
   local own, recorded = find_sender(release.run(name)), find_sender(release.read_packets(name))
-  local new_entry, on_view = MapStore.new_entry, MapSync.on_view
+  local new_entry, on_view, has_dots = MapStore.new_entry, MapSync.on_view, MapSync.has_dots
   function MapStore.new_entry(store, key, writer, ...)
     assert(writer == own, "the writer of an entry is not ann's address")
     return new_entry(store, key, recorded, ...)
@@ -270,8 +271,9 @@ function release.run_as_recorded(name)
     on_view(sync, ...)
     sync.members[recorded] = sync.members[own]
   end
+  function MapSync.has_dots() return false end
   local ok, packets = pcall(release.run, name)
-  MapStore.new_entry, MapSync.on_view = new_entry, on_view
+  MapStore.new_entry, MapSync.on_view, MapSync.has_dots = new_entry, on_view, has_dots
   return assert(ok and packets, packets)
 end
 

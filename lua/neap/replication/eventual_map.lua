@@ -145,7 +145,7 @@ local function store_for(map, operation, options)
   return replica.store
 end
 
---- Sets a key at all members. Of concurrent writes to a key, the latest wins.
+--- Sets a key at all members. Of concurrent puts to a key, the latest wins.
 --- The local copy has the write when this returns. Without `rsvp`, it yields only for capacity.
 ---@api eventual_map:put
 ---@param key string
@@ -160,9 +160,8 @@ function Map:put(key, value, options)
 end
 
 --- Removes a key at all members, like eventual_map:put.
---- Members remember the removal, so that an older put that arrives late cannot restore the key.
---- They remember every removal for ten minutes, and the last 1024 indefinitely. If a partition
---- outlasts that, the merge can restore the key, and causes a warning.
+--- It removes only the writes that this member has seen, so a concurrent put survives it. Those
+--- that it removes never return, however long another member was away.
 ---@api eventual_map:remove
 ---@param key string
 ---@param options? neap.EventualWriteOptions
@@ -259,6 +258,8 @@ function Map.__tostring(map)
   return ("map of %d keys, %s"):format(map[REPLICA].store.size, tostring(map[REPLICA].channel))
 end
 
+local RESERVED = keys.set { "message", "batch", "state", "state_request" }
+
 -- Combines the map's channel handlers with those of the application.
 local function handlers_of(map, given)
   if type(given) ~= "table" then
@@ -274,26 +275,21 @@ local function handlers_of(map, given)
   end
   function on.state(text)
     replica.store:merge_snapshot(text)
-    replica.sync:push_to_neighbors()
+    replica.sync:spread()
     notify(replica)
   end
   for _, event in ipairs(keys.sorted(given)) do
-    if on[event] or event == "batch" or event == "state_request" then
+    if RESERVED[event] then
       errors.raise("eventual_map: the '%s' handler is reserved; use map:watch to observe changes",
         event)
     end
     on[event] = given[event]
   end
-  function on.view(view)
-    replica.loader:on_view()
-    replica.sync:on_view(view)
-    if given.view then given.view(view) end
-  end
   return on
 end
 
 --- Options of neap.eventual_map, in addition to those of neap.join. The handlers "message",
---- "batch", "state" and "state_request" are reserved for the map.
+--- "batch", "state" and "state_request" are reserved for the map, also in channel:on.
 ---@class neap.EventualMapOptions: neap.JoinOptions
 ---@field progress? fun(done: integer, total: integer) As for channel:get_state.
 
@@ -338,15 +334,21 @@ return function(join, group, options)
   end
   replica.channel, replica.sync.channel, replica.loader.channel = channel, channel, channel
   map.channel = channel
+  local private = channel[PRIVATE]
+  function private.on_view(view)
+    replica.loader:on_view()
+    replica.sync:on_view(view)
+  end
   local ok
   ok, code, detail = replica.loader:load(progress)
   if ok then -- Serving the state any earlier could hand an empty map to another joiner.
-    channel:on("state_request", function() return store:snapshot() end)
+    channel:on("state_request", function()
+      return store:snapshot(Sync.has_dots(private.state.session.requester or ""))
+    end)
+    private.reserved = RESERVED
     replica.sync:start()
-    channel[PRIVATE].find_owed = function()
-      return replica.sync:find_owed(replica.loader.has_map_protocol)
-    end
-    channel[PRIVATE].on_close = function() replica.sync:stop() end
+    function private.find_owed() return replica.sync:find_owed(replica.loader.has_map_protocol) end
+    function private.on_close() replica.sync:stop() end
     return map
   end
   channel:close()

@@ -1,7 +1,15 @@
 -- The local copy of a replicated map: its entries, their encoding, and a hash tree over them.
 --
--- Each key is a last-writer-wins register (Shapiro et al. 2011). An entry without a value is a
--- tombstone, which keeps an older put from restoring the key. See map_value.lua for values.
+-- The map is an observed-remove set of writes without tombstones (Bieniusa et al. 2012). Each write
+-- has a dot (csrc/bind/map_dots.h), and replaces the writes to its key that its member has seen. A
+-- removal leaves nothing in their place. The store keeps the set of all dots that it has seen, so a
+-- write that is in this set but in no record is obsolete. Concurrent writes to a key remain as
+-- siblings, of which the one with the latest timestamp is the value. See map_value.lua for values.
+--
+-- Members below NEAP_LEVEL_MAP_DOTS have one last-writer-wins register per key (Shapiro et al.
+-- 2011), and no dots. While one is in the view, all members write as it does: an entry without a
+-- dot supersedes all older ones, and one without a value stays as a tombstone. Tombstones expire
+-- only during that time. Afterwards, only the writes that such a member may have leave a tombstone.
 --
 -- Entries are kept in a ByteMap. Here an entry is a struct neap_map_entry (csrc/bind/map_entry.h),
 -- which borrows its bytes: one from the store is valid until the store changes, and a decoded one
@@ -38,7 +46,7 @@ local MAX_SKEW = 5e6
 local MS = 1e6
 local TAG_BYTES = ByteMap.TAG_BYTES
 local BYTES, Entry = ffi.typeof "const uint8_t *", ffi.typeof "struct neap_map_entry"
-local Bytes = ffi.typeof "uint8_t[?]"
+local Bytes, DotRange = ffi.typeof "uint8_t[?]", ffi.typeof "struct neap_dot_range"
 local BUFFER_BYTES = 16384 -- A longer entry is encoded in a buffer of its own.
 local spare_buffer -- Store:encode takes it, so a finalizer that interrupts it gets another.
 
@@ -50,13 +58,16 @@ local spare_buffer -- Store:encode takes it, so a finalizer that interrupts it g
 function Store.new(world, on_skew, on_malformed)
   return setmetatable({
     world = world, on_skew = on_skew, on_malformed = on_malformed,
-    entries = ByteMap.new(),
+    entries = ByteMap.new(), -- the records, by key
+    seen = ByteMap.new(), -- a set of dots
+    counter = 0, -- of this member's last dot
+    tombstones_until = -math.huge, -- an entry that was written earlier leaves a tombstone
     decoded = Entry(), -- the result of Store:decode
     watchers = {},
     changes = ByteMap.new(), -- the queue of the struct neap_map_change that they have yet to see
     size = 0, -- the number of entries that have a value
     clock = 0, -- the time of this member's last write, made strictly increasing
-    pending = {}, -- by key: the timestamp of this member's last write, until that is applied
+    pending = {}, -- by key: the timestamp of this member's last write without a dot, until applied
     pending_count = 0,
     forgotten_timestamp = 0, -- the highest timestamp of an expired tombstone
     plausible_until = 0, -- timestamps up to this one need no look at the clock
@@ -83,17 +94,35 @@ local function add_to_hashes(hashes, node, difference)
   if node > Store.ROOT then return add_to_hashes(hashes, math.floor(node / FANOUT), difference) end
 end
 
---- Appends a node's non-empty children to `nodes`, or the keys of a leaf to `key_list`.
-function Store:expand(node, nodes, key_list)
-  if node >= LEAVES then
-    for key in self.leaves:each(ByteMap.tag(node)) do
-      table.insert(key_list, key:sub(TAG_BYTES + 1))
-    end
-    return
-  end
-  for child = node * FANOUT, (node + 1) * FANOUT - 1 do
-    if self.hashes[child] then table.insert(nodes, child) end
-  end
+--- Appends the children of a node to `nodes`, or the node to `leaves` if it has none.
+function Store.expand(node, nodes, leaves)
+  if node >= LEAVES then return table.insert(leaves, node) end
+  for child = node * FANOUT, (node + 1) * FANOUT - 1 do table.insert(nodes, child) end
+end
+
+--- Lists the keys of a leaf that have a record.
+---@return string[] keys
+function Store:list_keys(leaf)
+  local list = {}
+  for key in self.leaves:each(ByteMap.tag(leaf)) do table.insert(list, key:sub(TAG_BYTES + 1)) end
+  return list
+end
+
+--- Returns the encoded ranges of a set of dots.
+---@param set table a ByteMap
+---@param writer? string the address of the only member whose dots are wanted
+---@return string ranges
+function Store.encode_dots(set, writer)
+  local len = C.neap_dots_encode(set.map, writer, #(writer or ""), nil)
+  local buffer = Bytes(len)
+  C.neap_dots_encode(set.map, writer, #(writer or ""), buffer)
+  return ffi.string(buffer, len)
+end
+
+--- Returns a text that is equal for equal stores.
+function Store:checksum()
+  local seen = Store.encode_dots(self.seen)
+  return ("%.0f %.0f"):format(self.hashes[Store.ROOT] or 0, C.neap_bind_hash(0, 0, seen, #seen))
 end
 
 -- ---- Entries ------------------------------------------------------------------------------------
@@ -104,10 +133,20 @@ local function read_entry(stored)
   return entry
 end
 
---- Returns the entry for `key`, or nil.
+--- Returns the first sibling of `key`, or nil.
 function Store:find(key)
   local stored = C.neap_byte_map_get(self.entries.map, key, #key)
   return stored ~= nil and read_entry(stored) or nil
+end
+
+--- Iterates over the siblings of `key`, newest first. Each is valid only until the next.
+function Store:each_sibling(key)
+  local entry, is_first = self:find(key), true
+  return function()
+    if not entry or not is_first and not C.neap_map_entry_next(entry) then return nil end
+    is_first = false
+    return entry
+  end
 end
 
 --- Returns a copy of the key, the writer or the value of an entry; nil for a tombstone's value.
@@ -139,26 +178,42 @@ end
 --- The entry borrows the arguments.
 ---@param value? string|ffi.cdata* serialized, without a tag; nil for a removal
 ---@param len integer its size
+---@param has_dot boolean
 ---@return ffi.cdata* entry
+---@return ffi.cdata* record that of the key, for Store:encode; may be NULL
 ---@return number? previous_pending for Store:abandon
-function Store:new_entry(key, writer, view, value, len)
-  local now = physical_time(self.world)
-  local stored, pending = self:find(key), self.pending[key]
-  local last = math.max(stored and stored.timestamp or self.forgotten_timestamp, pending or 0)
+function Store:new_entry(key, writer, view, value, len, has_dot)
+  local now, entry = physical_time(self.world), Entry()
+  ByteMap.advance_collector(len)
+  local record, pending = C.neap_byte_map_get(self.entries.map, key, #key), self.pending[key]
+  C.neap_map_entry_read(entry, record)
+  local last = math.max(record ~= nil and entry.timestamp or self.forgotten_timestamp, pending or 0)
   local was_corrected = self.clock > now + MAX_SKEW
   self.clock = was_corrected and now or math.max(self.clock + 1, now)
-  set_pending(self, key, math.max(last + 1, self.clock))
-  ByteMap.advance_collector(len)
-  local entry = Entry()
-  entry.timestamp, entry.view, entry.written_at = self.pending[key], view, self.world:now()
+  if has_dot then -- The timestamp after `last` is that of the tombstone that it may leave.
+    self.counter = self.counter + 1
+    entry.counter, entry.timestamp = self.counter, math.max(last + 2, self.clock)
+  else
+    set_pending(self, key, math.max(last + 1, self.clock))
+    entry.counter, entry.timestamp = 0, self.pending[key]
+  end
+  entry.view, entry.written_at = view, self.world:now()
   entry.writer.at, entry.writer.len, entry.key.at, entry.key.len = writer, #writer, key, #key
-  if value then entry.value.at, entry.value.len, entry.lacks_tag = value, len, true end
-  return entry, pending
+  entry.value.at, entry.value.len, entry.lacks_tag = value, len, value ~= nil
+  return entry, record, pending
 end
 
---- Forgets a result of Store:new_entry that could not be sent.
+--- Forgets a decoded result of Store:new_entry that was never sent.
+---@return boolean has_left_gap whether later dots exist, so that its own had to be marked as seen
 function Store:abandon(key, entry, previous_pending)
-  if self.pending[key] == entry.timestamp then set_pending(self, key, previous_pending) end
+  if entry.counter == 0 then
+    if self.pending[key] == entry.timestamp then set_pending(self, key, previous_pending) end
+  elseif entry.counter == self.counter then
+    self.counter = self.counter - 1
+  else
+    return C.neap_dots_add(self.seen.map, DotRange(entry.run, entry.counter, entry.counter))
+  end
+  return false
 end
 
 local function check_skew(self, entry)
@@ -171,32 +226,40 @@ local function check_skew(self, entry)
   self.on_skew(Store.text(entry.key), Store.text(entry.writer), (entry.timestamp - now) / 1e6)
 end
 
---- Tests whether `entry` is newer than the stored entry for its key.
-function Store:lacks(entry)
-  local stored = C.neap_byte_map_get(self.entries.map, entry.key.at, entry.key.len)
-  return stored == nil or C.neap_map_entry_compare(entry, read_entry(stored)) > 0
+--- Tests whether this store has neither seen `entry` nor has one that supersedes it.
+---@param is_register boolean whether it comes from a member that has no dots. It may then be a copy
+---  of a sibling, without the dot.
+function Store:lacks(entry, is_register)
+  if entry.counter > 0 then return not C.neap_dots_has(self.seen.map, entry.run, entry.counter) end
+  for sibling in self:each_sibling(Store.text(entry.key)) do
+    local is_outdated = C.neap_map_entry_compare(entry, sibling) <= 0
+    if is_outdated and (is_register or sibling.counter == 0) then return false end
+  end
+  return true
 end
 
 --- Tests whether `entry` could be a put whose removal this store has forgotten.
 function Store:may_restore(entry)
-  return entry.written_at <= self.forgotten_until and entry.value.at ~= nil
+  return entry.counter == 0 and entry.written_at <= self.forgotten_until and entry.value.at ~= nil
     and not self:find(Store.text(entry.key))
 end
 
--- Records an entry that has added or removed a key, or is a tombstone.
+-- Records that an entry has added or removed a key, or has left it with a tombstone.
 local function index_key(self, entry, leaf)
   local key = Store.text(entry.key)
-  if entry.is_new_key then self.leaves:set(ByteMap.tag(leaf) .. key, "") end
-  if entry.value.at == nil then
-    self.tombstones[key] = entry.written_at
-  elseif not entry.is_new_key then
+  if entry.key_change ~= 0 then
+    self.leaves:set(ByteMap.tag(leaf) .. key, entry.key_change > 0 and "")
+  end
+  if entry.is_key_tombstone then
+    self.tombstones[key] = self:find(key).written_at
+  elseif self.tombstones[key] then
     self.tombstones[key] = nil
   end
   self.size = self.size + entry.count_change
 end
 
---- Stores an entry unless it is outdated or its value is malformed.
----@return boolean stored
+--- Applies a decoded entry, unless its value is malformed.
+---@return boolean has_changed
 function Store:apply(entry)
   local value = entry.value
   if value.at ~= nil and not map_value.is_valid(value.at, value.len) then
@@ -207,14 +270,34 @@ function Store:apply(entry)
   if key and (self.pending[key] or math.huge) <= entry.timestamp then
     set_pending(self, key, nil)
   end
-  if not C.neap_map_entry_store(entry, self.entries.map, self.changes.map, #self.watchers) then
+  if not C.neap_map_entry_store(entry, self.entries.map, self.seen.map, self.tombstones_until,
+    self.changes.map, #self.watchers) then
     return false
   end
   local leaf = leaf_of(entry)
   add_to_hashes(self.hashes, leaf, entry.hash_change)
-  if entry.count_change ~= 0 or value.len == 0 then index_key(self, entry, leaf) end
+  if entry.count_change ~= 0 or entry.is_key_tombstone then index_key(self, entry, leaf) end
   if entry.timestamp > self.plausible_until then check_skew(self, entry) end
   return true
+end
+
+--- Lists the removals that drop the writes to some keys which another store has seen, but has not.
+---@param key_list string[]
+---@param seen table a ByteMap with dots that the other store has seen
+---@param is_live table<number, true> the hashes of the entries that it had at that time or later
+---@return string removals encoded
+function Store:find_obsolete(key_list, seen, is_live)
+  local removals = {}
+  for _, key in ipairs(key_list) do
+    for entry in self:each_sibling(key) do
+      if C.neap_dots_has(seen.map, entry.run, entry.counter)
+        and not is_live[C.neap_map_entry_hash(entry)] then
+        entry.value.at, entry.value.len = nil, 0
+        removals[#removals + 1] = self:encode("", entry)
+      end
+    end
+  end
+  return table.concat(removals)
 end
 
 local function forget_tombstone(self, key)
@@ -266,12 +349,18 @@ end
 -- ---- Encoding -----------------------------------------------------------------------------------
 
 --- Returns `prefix` and the encoding of an entry (csrc/bind/map_entry.h).
-function Store:encode(prefix, entry)
+---@param record? ffi.cdata* the record whose siblings a new entry replaces
+function Store:encode(prefix, entry, record)
   local size = #prefix + C.NEAP_MAP_LINE_MAX + entry.writer.len + entry.key.len + entry.value.len
+    + entry.covered.len
+  if record ~= nil then -- A dot or a tombstone is no larger than its sibling and the key.
+    size = size + C.NEAP_MAP_LINE_MAX + record.key_len + record.value_len
+    if size > BUFFER_BYTES then size = size - read_entry(record).value.len end
+  end
   local buffer = size <= BUFFER_BYTES and spare_buffer or Bytes(math.max(size, BUFFER_BYTES))
   spare_buffer = false
   ffi.copy(buffer, prefix, #prefix)
-  local len = C.neap_map_entry_encode(entry, buffer + #prefix, self.world:now())
+  local len = C.neap_map_entry_encode(entry, record, buffer + #prefix, self.world:now())
   local text = ffi.string(buffer, #prefix + len)
   spare_buffer = size <= BUFFER_BYTES and buffer
   return text
@@ -280,10 +369,11 @@ end
 --- Decodes the entry at an offset of `len` bytes, which the caller must keep alive. The result is
 --- valid until the next call.
 ---@param bytes string|ffi.cdata*
+---@param into? ffi.cdata* the entry to fill in, in place of the one that all calls share
 ---@return ffi.cdata*? entry nil at the end, or if the input is malformed
 ---@return integer? offset of the next entry
-function Store:decode(bytes, offset, len)
-  local entry = self.decoded
+function Store:decode(bytes, offset, len, into)
+  local entry = into or self.decoded
   local size = C.neap_map_entry_decode(entry, ffi.cast(BYTES, bytes) + offset, len - offset,
     self.world:now())
   local is_ahead = entry.timestamp > self.plausible_until
@@ -304,22 +394,40 @@ function Store:each_decoded(text, offset)
 end
 
 --- Encodes the store for a state transfer: a line with the age of the last forgotten removal in
---- milliseconds ("inf" if there is none), then the entries.
-function Store:snapshot()
-  local encoded = { ("%.0f\n"):format((self.world:now() - self.forgotten_until) / MS) }
+--- milliseconds ("inf" if there is none), then the entries. With dots, all siblings are included,
+--- and the line "dots SIZE" and the seen ranges come first.
+---@param has_dots boolean whether the requester knows dots
+function Store:snapshot(has_dots)
+  local seen = Store.encode_dots(self.seen)
+  local encoded = { has_dots and ("dots %d\n"):format(#seen) .. seen or "",
+    ("%.0f\n"):format((self.world:now() - self.forgotten_until) / MS) }
   for _, entry in self.entries:each("", read_entry) do
-    encoded[#encoded + 1] = self:encode("", entry)
+    if not has_dots then entry.counter = 0 end
+    repeat encoded[#encoded + 1] = self:encode("", entry)
+    until not has_dots or not C.neap_map_entry_next(entry)
   end
   return table.concat(encoded)
 end
 
---- Applies the result of another store's `snapshot`.
+--- Combines the result of another store's `snapshot` with this store.
 function Store:merge_snapshot(text)
-  local age, at = text:match "^(%d*)%a*\n()"
+  local size, start = text:match "^dots (%d+)\n()"
+  local ranges = size and text:sub(start, start + size - 1) or ""
+  local age, at = text:match("^(%d*)%a*\n()", (start or 1) + #ranges)
   if not age then return end
   local forgotten_until = self.world:now() - (tonumber(age) or math.huge) * MS
   self.forgotten_until = math.max(self.forgotten_until, forgotten_until)
-  for entry in self:each_decoded(text, at - 1) do self:apply(entry) end
+  local own_keys, is_live, seen = {}, {}, ByteMap.new()
+  for key in self.entries:each("", read_entry) do own_keys[#own_keys + 1] = key end
+  for entry in self:each_decoded(text, at - 1) do
+    if own_keys[1] then is_live[C.neap_map_entry_hash(entry)] = true end
+    self:apply(entry)
+  end
+  C.neap_dots_add_encoded(seen.map, ranges, #ranges)
+  for removal in self:each_decoded(self:find_obsolete(own_keys, seen, is_live), 0) do
+    self:apply(removal)
+  end
+  C.neap_dots_add_encoded(self.seen.map, ranges, #ranges)
 end
 
 return Store

@@ -17,13 +17,23 @@
 -- A push descends the hash tree of eventual_map_store.lua where the replicas differ, so equal
 -- replicas exchange one hash:
 --
---     request            items                     the reply ("ack") selects
---     "sum" (checksum)   nodes and their hashes    the nodes whose hashes differ
---     "ver" (version)    keys and their versions   the entries that the neighbor lacks
---     "add"              complete entries          nothing
+--     request             items                       the reply ("ack") selects
+--     "cmp" (compare)     the checksum of the store   it, if it differs
+--     "ctx" (context)     the dots seen so far        nothing
+--     "sum" (checksum)    nodes and their hashes      the nodes whose hashes differ
+--     "dot"               keys and their versions     the entries that the neighbor lacks
+--     "new"               complete entries            nothing
+--     "del" (delete)      leaves and their entries    nothing
+--     "end"               none                        the push, if it must be repeated
+--
+-- On "del", the neighbor drops the writes that are in the context but not in the leaf. Their
+-- successors have arrived by then, so a replaced key is never absent. Only on "end" does it count
+-- the context as seen, because it then has all of those writes that are still live. A member
+-- without dots gets just "sum", and "ver" and "add" in place of "dot" and "new". While one is in
+-- the view, an update is a "put" instead of a "set".
 --
 -- Requests are idempotent and are repeated until they are answered, because a connection reset
--- loses unicasts. The neighbor keeps no state, so any member may fail at any step. A request can
+-- loses unicasts. The neighbor's store is valid after each, so any member may fail. A request can
 -- take arbitrarily long to transmit, so timeouts follow the progress of the unicast layer, and a
 -- request is not repeated while that layer still holds it.
 --
@@ -32,9 +42,11 @@
 --
 -- Source: anti-entropy (Demers et al. 1987) with hash trees, as in Dynamo (DeCandia et al. 2007).
 
+local ByteMap = require "neap.replication.byte_map"
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
 local Store = require "neap.replication.eventual_map_store"
+local core = require "neap.core"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local serialize = require "neap.base.serialize"
@@ -42,7 +54,6 @@ local serialize = require "neap.base.serialize"
 local Sync = {}
 Sync.__index = Sync
 
-local BYTES = ffi.typeof "const uint8_t *"
 local BATCH_BYTES = 48000 -- Size limit of a request with several items; fits a datagram.
 -- Limits (ns) of the time until a request is repeated. Both are guesses.
 local MIN_RETRY, MAX_RETRY = 250e6, 30e9
@@ -62,6 +73,8 @@ function Sync.new(world, store)
     view_number = 0, members = {}, -- the current view; `members` has the names by address
     addresses = {}, -- of the current view, oldest first
     is_synchronous = false, -- the stack has virtual synchrony
+    is_mixed = false, -- the view has a Neap member that knows no dots
+    pushes = {}, -- by address: the `context` of the last push to this member, and `is_outdated`
     has_early_entry = false, -- an entry of the current view arrived by push, before its multicast
     neighbors = {}, -- by address
     neighbor_list = {},
@@ -70,9 +83,14 @@ function Sync.new(world, store)
   }, Sync)
 end
 
--- All messages have a header of the same size, so an entry that fitted a "put" also fits an "add".
+-- All messages have a header of the same size, so an entry that fitted an update also fits a push.
 local function message(kind, id, text) return ("%s%06x "):format(kind, id) .. text end
-local PUT = message("put", 0, "")
+local PUT, SET = message("put", 0, ""), message("set", 0, "")
+
+--- Tests whether the member with this address knows dots.
+function Sync.has_dots(address)
+  return select(3, core.member_traits(address)) >= C.NEAP_LEVEL_MAP_DOTS
+end
 
 -- ---- Pushing ------------------------------------------------------------------------------------
 
@@ -172,37 +190,70 @@ local function offer(self, neighbor, kind, items, encode, on_selected)
   end
 end
 
-local function push_keys(self, neighbor, key_list)
-  local store = self.store
-  local function encode(key, version_only)
-    local entry = store:find(key)
-    if entry and version_only then entry.value.at, entry.value.len = nil, 0 end
-    return entry and store:encode("", entry)
+-- Pushes the entries of some leaves. For one that is replaced meanwhile, it pushes the key's value.
+local function push_leaves(self, neighbor, leaves)
+  local store, has_dots, writes, lines = self.store, neighbor.has_dots, {}, {}
+  for index, leaf in ipairs(leaves) do
+    local words = { leaf }
+    for _, key in ipairs(store:list_keys(leaf)) do
+      for entry in store:each_sibling(key) do
+        local hash = C.neap_map_entry_hash(entry)
+        writes[#writes + 1], words[#words + 1] = { key = key, hash = hash }, ("%.0f"):format(hash)
+        if not has_dots then break end
+      end
+    end
+    lines[index] = table.concat(words, " ") .. "\n"
   end
-  offer(self, neighbor, "ver", key_list, function(key) return encode(key, true) end,
-    function(lacking) offer(self, neighbor, "add", lacking, encode) end)
+  local function encode(write, version_only)
+    local entry = store:find(write.key)
+    while has_dots and entry and C.neap_map_entry_hash(entry) ~= write.hash do
+      if not C.neap_map_entry_next(entry) then
+        entry = store:find(write.key)
+        break
+      end
+    end
+    if not entry then return nil end
+    if version_only then entry.value.at, entry.value.len = nil, 0 end
+    if not has_dots then entry.counter = 0 end
+    return store:encode("", entry)
+  end
+  offer(self, neighbor, has_dots and "dot" or "ver", writes,
+    function(write) return encode(write, true) end,
+    function(lacking) offer(self, neighbor, has_dots and "new" or "add", lacking, encode) end)
+  if has_dots then offer(self, neighbor, "del", lines, tostring) end
 end
 
 local function push_nodes(self, neighbor, nodes)
   local hashes = self.store.hashes
   local function encode(node)
     local hash = hashes[node]
-    -- Even a member without entries must find out whether its neighbor has a map.
-    if not hash and not neighbor.has_answered then hash = 0 end
+    -- With dots, an empty node may stand for removals. And even a member without entries must find
+    -- out whether its neighbor has a map.
+    if not hash and (neighbor.has_dots or not neighbor.has_answered) then hash = 0 end
     return hash and ("%d %.0f\n"):format(node, hash)
   end
   offer(self, neighbor, "sum", nodes, encode, function(differing)
-    local children, key_list = {}, {}
-    for _, node in ipairs(differing) do self.store:expand(node, children, key_list) end
+    local children, leaves = {}, {}
+    for _, node in ipairs(differing) do Store.expand(node, children, leaves) end
     push_nodes(self, neighbor, children)
-    push_keys(self, neighbor, key_list)
+    push_leaves(self, neighbor, leaves)
   end)
+end
+
+local function push(self, neighbor)
+  if not neighbor.has_dots then return push_nodes(self, neighbor, { Store.ROOT }) end
+  if request(self, neighbor, "cmp", self.store:checksum()) ~= "1" then return end
+  local ranges = Store.encode_dots(self.store.seen)
+  local step = BATCH_BYTES - BATCH_BYTES % C.NEAP_DOT_RANGE_BYTES
+  for at = 1, #ranges, step do request(self, neighbor, "ctx", ranges:sub(at, at + step - 1)) end
+  push_nodes(self, neighbor, { Store.ROOT })
+  if request(self, neighbor, "end", "") == "1" then neighbor.push_due = true end
 end
 
 local function run_pushes(self, neighbor)
   while neighbor.push_due do
     neighbor.push_due = false
-    push_nodes(self, neighbor, { Store.ROOT })
+    push(self, neighbor)
   end
   neighbor.pushing = false
 end
@@ -228,12 +279,31 @@ end
 
 -- ---- Receiving ----------------------------------------------------------------------------------
 
+--- Spreads entries that other members may lack. A push from a third member may have passed their
+--- leaves already, although it knows that they are obsolete.
+---@param source? string the address of a member that has them
+function Sync:spread(source)
+  for address, incoming in keys.each(self.pushes) do -- any order: independent flags
+    incoming.is_outdated = incoming.is_outdated or address ~= source
+  end
+  self:push_to_neighbors(source and { [source] = true })
+end
+
+-- Passes on what a push has told about writes that are obsolete.
+local function relay_removals(self, pusher)
+  self.has_early_entry = true
+  self:push_to_neighbors { [pusher] = true }
+end
+
 -- `pusher` is the address of the member that has pushed the entry, or nil for a multicast.
 local function apply(self, entry, pusher)
-  if not self.store:apply(entry) or not pusher and self.is_synchronous then return end
+  if not self.store:apply(entry) then return end
+  if entry.has_left_tombstone or self.is_mixed and entry.counter > 0 then return self:spread() end
+  if not pusher and self.is_synchronous then return end
+  if pusher and not entry.is_stored then return relay_removals(self, pusher) end
   local writer = Store.text(entry.writer)
   local is_current = entry.view == self.view_number and self.members[writer]
-  if not is_current then self:push_to_neighbors { [pusher or writer] = true } end
+  if not is_current then self:spread(pusher or writer) end
   if is_current and pusher then self.has_early_entry = true end
 end
 
@@ -252,15 +322,19 @@ function answer.sum(self, text, flags)
   local hashes = self.store.hashes
   for line in text:gmatch "[^\n]+" do
     local node, hash = line:match "^(%d+) (%d+)$"
-    table.insert(flags, node and hashes[tonumber(node)] ~= tonumber(hash) and "1" or "0")
+    table.insert(flags, node and (hashes[tonumber(node)] or 0) ~= tonumber(hash) and "1" or "0")
   end
 end
 
-function answer.ver(self, text, flags)
+local function select_lacking(self, text, flags, is_register)
   for entry in self.store:each_decoded(text, 0) do
-    table.insert(flags, self.store:lacks(entry) and "1" or "0")
+    table.insert(flags, self.store:lacks(entry, is_register) and "1" or "0")
   end
 end
+
+function answer.dot(self, text, flags) select_lacking(self, text, flags, false) end
+
+function answer.ver(self, text, flags) select_lacking(self, text, flags, true) end
 
 function answer.add(self, text, _, from)
   for entry in self.store:each_decoded(text, 0) do
@@ -269,18 +343,61 @@ function answer.add(self, text, _, from)
   end
 end
 
+answer.new = answer.add
+
+function answer.cmp(self, text, flags, from)
+  local differs = text ~= self.store:checksum()
+  self.pushes[from] = differs and { context = ByteMap.new(), is_outdated = false } or nil
+  table.insert(flags, differs and "1" or "0")
+end
+
+function answer.ctx(self, text, _, from)
+  if self.pushes[from] then C.neap_dots_add_encoded(self.pushes[from].context.map, text, #text) end
+end
+
+function answer.del(self, text, _, from)
+  local store, incoming = self.store, self.pushes[from]
+  if not incoming then return end
+  for leaf, hashes in text:gmatch "(%d+)([ %d]*)\n" do
+    local is_live = {}
+    for hash in hashes:gmatch "%d+" do is_live[tonumber(hash)] = true end
+    local removals = store:find_obsolete(store:list_keys(tonumber(leaf)), incoming.context, is_live)
+    for removal in store:each_decoded(removals, 0) do apply(self, removal, from) end
+  end
+end
+
+answer["end"] = function(self, _, flags, from)
+  local incoming = self.pushes[from]
+  table.insert(flags, incoming and not incoming.is_outdated and "0" or "1")
+  if not incoming then return end
+  local ranges = Store.encode_dots(incoming.context)
+  incoming.context:clear()
+  if C.neap_dots_add_encoded(self.store.seen.map, ranges, #ranges) then
+    relay_removals(self, from)
+  end
+end
+
+-- Applies the write in an update, and the tombstone that may follow it.
+local function apply_update(self, bytes, len, into)
+  local entry, offset = self.store:decode(bytes, #PUT, len, into)
+  if not entry then return end
+  apply(self, entry)
+  local is_removal = entry.value.at == nil
+  local tombstone = offset < len and self.store:decode(bytes, offset, len, into)
+  if tombstone and self.store:apply(tombstone) and self.is_mixed then self:spread() end
+  return is_removal
+end
+
 --- Applies a message if it is an update, and returns whether it is. It is not copied to a string.
 ---@param msg neap.Message
 ---@return boolean is_update
 function Sync:on_update(msg)
   local bytes, len = msg.data, msg.len
-  if len < #PUT or ffi.string(bytes, #PUT) ~= PUT then return false end
-  local entry = self.store:decode(bytes, #PUT, len)
-  if not entry then return true end
-  apply(self, entry)
+  local header = len >= #PUT and ffi.string(bytes, #PUT)
+  if header ~= SET and header ~= PUT then return false end
   -- Pushed tombstones do not count. Two members could otherwise expire them and push them to each
   -- other forever.
-  if entry.value.at == nil then self.store:count_removal() end
+  if apply_update(self, bytes, len) and self.is_mixed then self.store:count_removal() end
   return true
 end
 
@@ -308,24 +425,39 @@ end
 
 -- ---- Writing ------------------------------------------------------------------------------------
 
+-- Returns the dots of the current members that this one has seen. Multicasts are not in causal
+-- order, so a removal can reach a member whose value of the key is one that the remover has seen
+-- replaced. These dots let that member drop the value at once, without waiting for its successor.
+local function encode_members_dots(self)
+  local list = {}
+  for index, address in ipairs(self.addresses) do
+    list[index] = Store.encode_dots(self.store.seen, address)
+  end
+  return table.concat(list)
+end
+
 --- Multicasts an update, and applies it once channel:send has accepted it. Returns the results of
 --- channel:send.
 ---@param value? string|ffi.cdata* from serialize.lend, which is given back; nil for a removal
 ---@param len integer its size
 function Sync:write(key, value, len, options)
-  local entry, previous_pending =
-    self.store:new_entry(key, self.channel.address, self.view_number, value, len)
-  local body = self.store:encode(PUT, entry)
+  local store, has_dot = self.store, not self.is_mixed
+  local covered = has_dot and not value and encode_members_dots(self) or ""
+  local entry, record, previous_pending =
+    store:new_entry(key, self.channel.address, self.view_number, value, len, has_dot)
+  entry.covered.at, entry.covered.len = covered, #covered
+  local body = store:encode(has_dot and SET or PUT, entry, record)
   serialize.give_back(value)
   local ok, code, detail = self.channel:send(body, options)
-  if ok and self.store.pending[key] then
-    local bytes = ffi.cast(BYTES, body) + #PUT -- Only `body` still has the value.
-    C.neap_map_entry_decode(entry, bytes, #body - #PUT, entry.written_at)
-    apply(self, entry)
-  elseif not ok and code == "would block" then -- After other errors, it may still be delivered.
-    self.store:abandon(key, entry, previous_pending)
+  if ok then
+    apply_update(self, body, #body, entry)
+  elseif code == "would block" or code == "too big" or type(detail) == "table"
+    and detail.sent == false then -- After other errors, it may still be delivered.
+    if store:abandon(key, store:decode(body, #PUT, #body, entry), previous_pending) then
+      self:push_to_neighbors()
+    end
   end
-  if body and code == nil then return ok end -- The first test keeps `body` alive.
+  if covered and body and code == nil then return ok end -- The first tests keep the strings alive.
   if detail == nil then return ok, code end
   return ok, code, detail
 end
@@ -338,7 +470,7 @@ local function set_neighbors(self, addresses)
   self.neighbors, self.neighbor_list = {}, {}
   for index, address in ipairs(addresses) do
     local neighbor = previous[address] or {
-      address = address, is_mute = false,
+      address = address, has_dots = Sync.has_dots(address), is_mute = false,
       connection = {}, progress_at = self.world:now(), -- as of the last poll
       in_transit_at = self.world:now(), -- when the unicast layer last held the current request
       last_seqno = math.huge, -- upper bound on the unicast seqnos of the current request
@@ -375,11 +507,18 @@ function Sync:on_view(delivered)
   if not view then return end
   local addresses = view.addresses
   self.view_number, self.members = tonumber(view.number), {}
-  for index, address in ipairs(addresses) do self.members[address] = view.members[index] end
-  self.addresses = addresses
+  local store, pushes = self.store, self.pushes
+  self.addresses, self.is_mixed, self.pushes = addresses, false, {}
+  for index, address in ipairs(addresses) do
+    self.members[address], self.pushes[address] = view.members[index], pushes[address]
+    local is_neap = core.member_traits(address) > 0
+    self.is_mixed = self.is_mixed or is_neap and not Sync.has_dots(address)
+  end
+  store.tombstones_until =
+    self.is_mixed and math.huge or math.min(store.tombstones_until, self.world:now())
   -- Tombstones that only some members have expired would count as differences. A merge, however,
   -- needs all that are left, until its pushes have finished.
-  if not view.merged and not is_pushing(self) then self.store:expire_tombstones() end
+  if self.is_mixed and not view.merged and not is_pushing(self) then store:expire_tombstones() end
   self.is_synchronous = view.transitional ~= nil
   local is_in_sync = self.is_synchronous and delivered and not delivered.merged
     and #delivered.transitional + #delivered.joined == #delivered.members

@@ -1,6 +1,7 @@
 -- The replicas of a neap.eventual_map become equal once their members share a view, whatever has
 -- happened before.
 
+local PRIVATE = require "neap.runtime.private"
 local neap = require "neap"
 local seeds = require "support.seeds"
 
@@ -22,18 +23,76 @@ local function new_group(seed, names)
 end
 
 describe("neap.eventual_map keeps its replicas equal", function()
-  it("when a delayed put arrives after its key and 2100 others were removed #slow", function()
-    local sim, maps = new_group(1, { "ann", "bob" })
+  it("when a put arrives after its removal and 2100 others #slow", function()
+    local sim, maps = new_group(1, { "ann", "bob", "cho" })
     sim:cut { from = "bob", to = "ann" }
     maps.bob:put("tea", "3")
-    maps.ann:put("tea", "4")
-    maps.ann:remove "tea"
-    for n = 1, 2100 do maps.ann:remove("key " .. n) end
+    sim:run "10ms"
+    maps.cho:remove "tea"
+    for n = 1, 2100 do maps.cho:remove("key " .. n) end
+    maps.ann:watch(function(key) error(key .. " has returned") end)
     sim:run "100ms"
     sim:heal()
     sim:run "1min"
-    assert.is_nil(maps.bob:get "tea")
-    assert.is_nil(maps.ann:get "tea")
+    for _, map in pairs(maps) do assert.equal(0, map:size()) end
+  end)
+
+  it("when a removal overtakes the put that has replaced a member's value", function()
+    local sim, maps = new_group(1, { "ann", "bob", "cho" })
+    maps.ann:put("token", "first")
+    sim:run "10ms"
+    sim:cut { from = "bob", to = "ann" }
+    maps.bob:put("token", "second")
+    sim:run "10ms"
+    maps.cho:remove "token"
+    sim:run "10ms"
+    assert.equal(0, maps.ann:size())
+  end)
+
+  it("when a put has timed out before it was sent, and later ones have not #slow", function()
+    local sim, maps = new_group(1, { "ann", "bob" })
+    local result
+    sim:pause "bob"
+    sim:spawn(function()
+      for n = 1, 10000 do
+        if not maps.ann:put("filler", ("x"):rep(10000) .. n, { block = false }) then break end
+      end
+      sim:spawn(function()
+        neap.sleep "1ms"
+        maps.ann:put("later", 2)
+      end)
+      result = { maps.ann:put("unsent", ("x"):rep(20000), { rsvp = true, timeout = "100ms" }) }
+    end)
+    sim:run "500ms"
+    sim:resume "bob"
+    sim:run "10s"
+    assert.same({ "timeout", false }, { result[2], result[3].sent })
+    for _, map in pairs(maps) do
+      assert.same({ "filler", "later" }, map:keys())
+      for _, field in pairs(map) do
+        if rawget(field, "store") then assert.equal(1, (field.store.seen:size())) end
+      end
+    end
+  end)
+
+  it("when the program sets or removes handlers of the map's channel", function()
+    local sim, maps = new_group(1, { "ann", "bob" })
+    for _, event in ipairs { "message", "batch", "state", "state_request" } do
+      for _, handler in ipairs { { print }, {} } do
+        assert.error_matches(function() maps.ann.channel:on(event, handler[1]) end,
+          "on: the '" .. event .. "' handler is reserved by neap.eventual_map")
+      end
+    end
+    local views = 0
+    maps.ann.channel:on("view", function() views = views + 1 end)
+    maps.bob.channel:on("view", nil)
+    sim:partition({ "ann" }, { "bob" })
+    maps.ann:put("tea", 3)
+    maps.bob:put("rum", 9)
+    sim:run "10s"
+    sim:heal()
+    sim:run "30s"
+    assert.same({ 2, 9, 3 }, { views, maps.ann:get "rum", maps.bob:get "tea" })
   end)
 
   it("when two members that each wrote in a group of their own come together", function()
@@ -76,7 +135,7 @@ describe("neap.eventual_map keeps its replicas equal", function()
     seeds.each(20, function(seed)
       local sim, maps = new_group(seed, { "ann" })
       maps.ann:put("tea", "3")
-      maps.ann.channel:on("state_request", nil)
+      maps.ann.channel[PRIVATE].handlers.state_request = nil
       join(sim, maps, "bob")
       sim:run "250ms"
       join(sim, maps, "cho")

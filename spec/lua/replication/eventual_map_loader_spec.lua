@@ -1,6 +1,7 @@
 -- Joiners of neap.eventual_map start an empty map exactly if no member of their view has the
 -- contents.
 
+local PRIVATE = require "neap.runtime.private"
 local neap = require "neap"
 
 local Group = {}
@@ -95,6 +96,7 @@ for _, stack in ipairs { "state", "total" } do
         g.maps.bob.channel:get_state { progress = function() neap.sleep "400ms" end }
       end)
       g.sim:run "1s"
+      g.maps.ann.channel[PRIVATE].reserved = nil
       g.maps.ann.channel:on("state_request", function() error "busy" end)
       g.maps.ann.channel:on("error", function() g.sim:kill "ann" end)
       g:join "cho"
@@ -107,6 +109,7 @@ for _, stack in ipairs { "state", "total" } do
       g:join "bob"
       g.sim:run "3s"
       g.sim:kill "ann"
+      g.maps.bob.channel[PRIVATE].reserved = nil
       g.maps.bob.channel:on("message", function() end)
       g.maps.bob.channel:on("state_request", function() error "busy" end)
       g.maps.bob.channel:on("error", function() end)

@@ -119,7 +119,31 @@ describe("neap.eventual_map after a merge", function()
     g.sim:run "1ms"
     g.maps.ann:put("k3", "latest")
     g:merge()
-    g:expect { k1 = "late", k3 = "latest" }
+    g:expect { k1 = "late", k2 = "early", k3 = "latest" }
+  end)
+
+  it("has a write that has lost to one which a member removes without having seen both", function()
+    local g = new(1, 3)
+    g:split({ "ann" }, { "bob", "cho" })
+    g:fill("ann", 1, "unseen")
+    g:fill("bob", 1, "later")
+    g.sim:heal()
+    g:split({ "ann", "bob" }, { "cho" })
+    g.sim:run "30s"
+    g:fill("cho", 1, nil)
+    assert.equal("later", g.maps.ann:get "k1")
+    g:merge()
+    g:expect { k1 = "unseen" }
+  end)
+
+  it("has the removals of a member that leaves at once", function()
+    local g = new(1, 2)
+    g:fill("ann", 300, "old")
+    g:split({ "ann" }, { "bob" })
+    g:fill("bob", 300, nil)
+    g:merge()
+    g:leave "bob"
+    g:expect {}
   end)
 
   it("leaves without failure once it has repaired what a member had missed", function()
@@ -333,22 +357,21 @@ describe("neap.eventual_map after a merge", function()
     g:expect {}
   end)
 
-  for duration, returned in pairs { ["5min"] = 0, ["11min"] = 10 } do
-    it("warns exactly if removed keys return, after a partition of " .. duration .. " #slow",
-      function()
-      local g = new(1, 4)
-      g:fill("ann", 10, "old")
-      g:split({ "ann", "bob", "dee" }, { "cho" })
-      g:fill("ann", 1100, nil)
-      g.sim:run(duration)
-      g:kill "dee" -- A view change expires tombstones.
-      g.sim:run "10s"
-      g:merge()
-      g.sim:run "10s"
-      for _, map in ipairs(g:live()) do assert.equal(returned, map:size()) end
-      assert.equal(returned > 0, g.warning ~= nil)
-    end)
-  end
+  it("does not restore removed keys, however long the partition was #slow", function()
+    local g = new(1, 4)
+    g:fill("ann", 10, "old")
+    g:split({ "ann", "bob", "dee" }, { "cho" })
+    g:fill("ann", 1100, nil)
+    g.sim:run "11min"
+    g:kill "dee"
+    g:join "eve" -- It learns of the removals only from the state.
+    g.sim:run "10s"
+    g:kill "ann"
+    g:kill "bob"
+    g:merge()
+    g:expect {}
+    assert.is_nil(g.warning)
+  end)
 end)
 
 describe("neap.eventual_map after a merge over a slow link", function()
@@ -444,6 +467,7 @@ describe("neap.eventual_map after a merge over a slow link", function()
     merge_large { "bob" }
     local ann = g.maps.ann.channel
     g.sim:run "1s"
+    ann[PRIVATE].reserved = nil
     ann:on("message", function() end)
     g.sim:spawn(function()
       while ann:send("x", { to = "bob" }) do neap.sleep "100ms" end
@@ -557,6 +581,7 @@ for _, stack in ipairs { "vsync", "total" } do
     it("has the last update of a crashed writer everywhere, without an exchange", function()
       local g = new(1, 4, nil, stack)
       local received = 0
+      g.maps.ann.channel[PRIVATE].reserved = nil
       g.maps.ann.channel:on("message", (function(on_message)
         return function(msg)
           if msg.to then received = received + 1 end
