@@ -1,5 +1,7 @@
 -- The encoding and the versions of the entries of an eventual map.
 
+local ByteMap = require "neap.replication.byte_map"
+local C = require "neap.base.cdef"
 local Store = require "neap.replication.eventual_map_store"
 local random = require "support.random"
 
@@ -49,6 +51,50 @@ describe("the store of an eventual map", function()
       "7 a 1 0 1 4294967297", "7 a 1 1234567890123456 1 1", "9999999999999999 a 1 0 1 1",
       ("9"):rep(400) .. " a 1 0 1 1" } do
       assert.is_nil(store:decode(line .. "\nkt", 0, #line + 3), line)
+    end
+  end)
+
+  it("applies updates with and without dots, and stays consistent after mutated ones", function()
+    local r, store, victim = random.new(2), new_store(), new_store()
+    function victim.on_malformed() end
+    for _ = 1, 2000 do
+      local key, writer = "k" .. r:below(3), "w" .. r:below(4)
+      local value = r:below(3) > 0 and "t" or nil
+      local entry, record = store:new_entry(key, writer, 1, value, #(value or ""), r:below(8) > 0)
+      local covered = value and "" or Store.encode_dots(store.seen, writer)
+      entry.covered.at, entry.covered.len = covered, #covered
+      local text = store:encode("", entry, record)
+      for decoded in store:each_decoded(text, 0) do store:apply(decoded) end
+      assert((value ~= nil) == (store:find(key) ~= nil and store:find(key).value.len > 0))
+      for decoded in victim:each_decoded(r:mutated(text), 0) do victim:apply(decoded) end
+    end
+    for _, original in ipairs { store, victim } do
+      local copy = new_store()
+      copy:merge_snapshot(original:snapshot(true))
+      assert.same({ original.size, original:checksum() }, { copy.size, copy:checksum() })
+    end
+  end)
+
+  it("keeps a set of dots as the fewest ranges", function()
+    local r = random.new(3)
+    for _ = 1, 100 do
+      local set, model = ByteMap.new(), { {}, {} }
+      for _ = 1, 20 do
+        local run, first = 1 + r:below(2), 1 + r:below(40)
+        local last, is_new = first + r:below(6), false
+        for counter = first, last do
+          is_new, model[run][counter] = is_new or not model[run][counter], true
+        end
+        assert.equal(is_new, C.neap_dots_add(set.map, { run, first, last }))
+      end
+      local ranges = 0
+      for run, counters in ipairs(model) do
+        for counter = 0, 50 do
+          assert(C.neap_dots_has(set.map, run, counter) == (counters[counter] == true))
+          if counters[counter] and not counters[counter - 1] then ranges = ranges + 1 end
+        end
+      end
+      assert.equal(ranges, (set:size()))
     end
   end)
 
