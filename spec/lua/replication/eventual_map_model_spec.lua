@@ -208,7 +208,7 @@ local function check(seed, rounds, removals, absence)
     clock = 0, runs = 0 }, Run)
   for _, name in ipairs(NAMES) do run:start(name) end
   run.sim:set { loss = r:below(3) / 100, jitter = "1ms" }
-  local longest = 1 + r:below(rounds)
+  local longest = rounds - r:below(2) -- The model is slower once it has the removals.
   for round = 1, rounds do
     run:repartition(2 + r:below(2))
     for _ = 1, 3 do
