@@ -103,10 +103,9 @@ static inline int find_entry(lua_State *L, int top, int n)
   return list + 2;
 }
 
-/* What a table inherits through __index. Keys that start with two underscores are not data, and
- * those with one are not public. */
+/* What a table inherits through __index. Keys that start with two underscores are not data. */
 struct inherited {
-  bool has_method, has_data, has_public_data;
+  bool has_method, has_data;
 };
 
 /* Follows __index from the value at the top of the stack, and leaves anything above that slot. With
@@ -118,36 +117,46 @@ static struct inherited find_inherited(lua_State *L, bool until_method)
   for (int step = 0; step < MAX_INDEX_CHAIN && lua_istable(L, level); step++) {
     for (lua_pushnil(L); lua_next(L, level); lua_pop(L, 1)) {
       const char *key = lua_type(L, -2) == LUA_TSTRING ? lua_tostring(L, -2) : "";
-      if (lua_isfunction(L, -1)) {
-        found.has_method = true;
-        if (until_method) return found;
-      } else if (strncmp(key, "__", 2)) {
-        found.has_data = true;
-        if (*key != '_') found.has_public_data = true;
-      }
+      if (lua_isfunction(L, -1)) found.has_method = true;
+      if (!lua_isfunction(L, -1) && strncmp(key, "__", 2)) found.has_data = true;
+      if (found.has_method && until_method) return found;
     }
     if (!luaL_getmetafield(L, level, "__index")) return found;
     lua_replace(L, level);
   }
-  found.has_data = found.has_public_data = true; /* A function can return anything. */
+  found.has_data = true; /* A function can return anything. */
   return found;
 }
 
-/* Tests whether the metatable of a table supplies contents, which an encoding would lack. A class
- * with methods does not count, nor do its constants if the object has fields of its own. Calls no
- * metamethod, and leaves anything on the stack. */
+/* Tests whether the value at the top of the stack is a table that is its own field __index. */
+static bool is_own_index(lua_State *L)
+{
+  if (!lua_istable(L, -1)) return false;
+  lua_pushliteral(L, "__index");
+  lua_rawget(L, -2);
+  bool is_same = lua_rawequal(L, -1, -2);
+  lua_pop(L, 1);
+  return is_same;
+}
+
+/* Tests whether the metatable of a table supplies contents, which an encoding would lack. What an
+ * object inherits from its class does not count. Calls no metamethod, and leaves anything on the
+ * stack. */
 static bool has_hidden_contents(lua_State *L, int table)
 {
   /* Neap's own tables set this field if their __index only serves to look things up. */
   if (luaL_getmetafield(L, table, "has_no_contents")) return false;
   if (luaL_getmetafield(L, table, "__pairs") || luaL_getmetafield(L, table, "__ipairs"))
     return true;
+  bool is_guarded = luaL_getmetafield(L, table, "__newindex");
   lua_pushnil(L);
   bool has_fields = lua_next(L, table);
   if (!luaL_getmetafield(L, table, "__index")) return false;
-  if (!lua_istable(L, -1)) return !has_fields || luaL_getmetafield(L, table, "__newindex");
-  struct inherited found = find_inherited(L, has_fields);
-  return found.has_method ? !has_fields && found.has_public_data : found.has_data;
+  bool is_class = is_own_index(L), is_function = !lua_istable(L, -1);
+  if (has_fields && (is_class || (is_function && !is_guarded))) return false;
+  bool may_be_object = is_class || (has_fields && !is_guarded);
+  struct inherited found = find_inherited(L, may_be_object);
+  return found.has_data && !(may_be_object && found.has_method);
 }
 
 static inline bool is_proxy(lua_State *L, int table)

@@ -60,6 +60,10 @@ local PROXIES = {
   function(t) return setmetatable({ _data = t }, { __index = reading(t), __newindex = error }) end,
   function(t) return setmetatable({ _data = t }, { __index = Class, __pairs = ignore }) end,
   function(t) return setmetatable({ own = 1 }, { __index = t }) end,
+  function(t)
+    return setmetatable({ own = 1 }, { __index = setmetatable(t, Class), __newindex = error })
+  end,
+  function(t) return setmetatable({}, { __index = { _data = t, describe = ignore } }) end,
 }
 
 -- Returns a value. Notes in `traits` if it `has_metatable`, `is_deep` or `is_unsendable`.
@@ -478,6 +482,13 @@ describe("a table with a metatable", function()
     local check = require("neap.layer.validators").addrs
     has(check(PROXIES[1] { "127.0.0.1:7800" }), "behind a metatable")
     assert.is_nil(check(setmetatable({ "127.0.0.1:7800" }, Class)))
+  end)
+
+  it("is sent if it is an instance of a class with constants, even while it is empty", function()
+    local Point, Set = { kind = "point" }, { MAX = 10, add = ignore }
+    Point.__index, Set.__index = Point, Set
+    assert.equal(serialize.write { x = 1 }, serialize.write(setmetatable({ x = 1 }, Point)))
+    assert.equal(serialize.write {}, serialize.write(setmetatable({}, Set)))
   end)
 
   it("is refused if its __index is a cycle", function()
