@@ -590,19 +590,25 @@ static void warn_replaced(struct settings *s, const struct plan *plan)
   }
 }
 
-/* Warns once if the latest apply came before this member, and was of another file than its own. */
+/* Warns once if this member does not run the file of the latest apply. It has started later, or it
+ * was cut off and had not started with the same file as the others, whose changes it gets. */
 static void warn_if_other_file(struct settings *s)
 {
   struct neap_applies *applies = settings_applies(s);
   struct entry note;
-  if (!*s->file || !find_own_note(s, s->current.text, &note) || was_running(s, note)) return;
+  if (!*s->file || !find_own_note(s, s->current.text, &note)) return;
+  struct neap_apply apply = settings_get_apply(s, id_of(note));
   const char *applied = (const char *)note.value.at;
-  if (id_of(note) == applies->warned_id || !strncmp(applied, s->file, strlen(s->file))) return;
-  applies->warned_id = id_of(note);
+  const char *own = memmem(applied, note.value.len, s->file, strlen(s->file));
+  if (apply.has_voted || own == applied || (own && apply.was_running)) return;
+  if (apply.id == applies->warned_id) return;
+  applies->warned_id = apply.id;
   neap_warn(&s->layer, NULL,
-    "this member runs its own stack file (%s), not the one that was applied before it started "
-    "(%.*s); apply the right one at all members",
-    s->file, (int)strcspn(applied, " \t\n"), applied);
+    "this member %s its own stack file (%s), not the one that was applied %s (%.*s); apply the "
+    "right one at all members",
+    apply.was_running ? "may have kept values of" : "runs", s->file,
+    apply.was_running ? "while it was cut off" : "before it started",
+    (int)strcspn(applied, " \t\n"), applied);
 }
 
 /* Adds to `plan` the values that `spec` gives to the live parameters without a group setting. */
@@ -705,6 +711,7 @@ void settings_revise_apply(struct settings *s, uint32_t id)
   if (plan.count) apply_plan(s, &plan, &s->current, NULL, false);
   restore_file_values(s, NULL);
   stack->prepared = prepared;
+  settings_applies(s)->warned_id = 0; /* An earlier warning was based on the guess. */
   warn_if_other_file(s);
 }
 

@@ -4,8 +4,9 @@
 -- the applied file. The values from applies are then for the members that were running when the
 -- note was written (csrc/layers/settings/table.c). An apply at named members leaves one for each.
 --
--- A member of release 0.4 instead takes the values if the note mentions the file that it has joined
--- with, so further digests can follow the first.
+-- Further digests can follow the first. That of the file with which the applier has joined tells a
+-- member that was cut off whether the changes lead from its own file to the applied one. And a
+-- member of release 0.4 takes the values only if the note has the digest of its own file.
 
 local PRIVATE = require "neap.runtime.private"
 local config = require "neap.stack.config"

@@ -97,6 +97,19 @@ describe("an apply during a partition", function()
     end
   end)
 
+  it("makes a member warn that has missed it and had started with another file #slow", function()
+    local g = group.new { stack = file "1s" }
+    restart(g, "cho", file "20s")
+    split(g, { "ann", "bob" }, { "cho" })
+    call(g, "ann", "apply", file("1s", "5s"), ALL)
+    heal(g, THREE)
+    assert.same({ "1s 1s 20s", "5s" }, { intervals(g, THREE), tostring(g.cho.rsvp.timeout) })
+    assert.matches("may have kept values of its own stack file", table.concat(g.warnings))
+    call(g, "ann", "apply", file("1s", "5s"), ALL)
+    assert.equal("1s 1s 1s", intervals(g, THREE))
+    g:close()
+  end)
+
   it("is passed on by members that have all started later #slow", function()
     local g = group.new { stack = file "20s" }
     g.sim:partition({ "ann", "bob" }, { "cho" })
