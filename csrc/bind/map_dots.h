@@ -34,8 +34,8 @@ bool neap_dots_encoded_has(struct neap_slice ranges, uint64_t run, uint64_t coun
 /* Writes one range to `out`, and returns its end. */
 uint8_t *neap_dots_encode_range(uint8_t *out, struct neap_dot_range range);
 
-/* Writes the ranges of one writer to `out`, or all of them if `writer` is NULL. Returns their size,
- * which is at most `set->bytes`. With a null `out`, it only returns the size. */
+/* Writes the ranges of one writer to `out`, or all of them if `writer` is NULL. Returns their size.
+ * With a null `out`, it only returns that. */
 NEAP_EXPORT double neap_dots_encode(
   struct neap_byte_map *set, const uint8_t *writer, uint32_t writer_len, uint8_t *out);
 

@@ -8,8 +8,8 @@
 -- An update is a multicast. Updates commute and are idempotent (eventual_map_store.lua), so
 -- replicas that have received the same updates are equal. After a crash or a partition they have
 -- not, and eventual_map_sync.lua then copies the entries that differ. A replica is only ever
--- combined with another, never replaced, so a member cannot lose its entries to members that have
--- none.
+-- combined with another, never replaced, so a member loses only the entries that the other has
+-- seen replaced or removed.
 
 local C = require "neap.base.cdef"
 local Loader = require "neap.replication.eventual_map_loader"
@@ -122,6 +122,9 @@ local function write(map, operation, options, key, value)
       errors.raise("%s: option 'timeout' requires option 'rsvp', because an eventual map does not "
         .. "wait for other members otherwise", operation)
     end
+    -- A write that the send rejects would leave a gap in the dots of this member.
+    local ok, code, detail = map[REPLICA].channel[PRIVATE].sender:check(options)
+    if not ok then return nil, code, detail end
   end
   local sync = map[REPLICA].sync
   if type(value) == "nil" then return sync:write(key, nil, 0, options) end

@@ -281,7 +281,7 @@ function Store:apply(entry)
   return true
 end
 
---- Lists the removals that drop the writes to some keys which another store has seen, but has not.
+--- Returns a removal for each write to some keys that another store has seen but no longer holds.
 ---@param key_list string[]
 ---@param seen table a ByteMap with dots that the other store has seen
 ---@param is_live table<number, true> the hashes of the entries that it had at that time or later

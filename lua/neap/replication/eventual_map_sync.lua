@@ -279,8 +279,8 @@ end
 
 -- ---- Receiving ----------------------------------------------------------------------------------
 
---- Spreads entries that other members may lack. A push from a third member may have passed their
---- leaves already, although it knows that they are obsolete.
+--- Spreads entries that have arrived late, and that other members may lack. A third member may have
+--- seen them removed. If it is pushing to this one, it may be past their leaves, so it must repeat.
 ---@param source? string the address of a member that has them
 function Sync:spread(source)
   for address, incoming in keys.each(self.pushes) do -- any order: independent flags
@@ -358,10 +358,11 @@ end
 function answer.del(self, text, _, from)
   local store, incoming = self.store, self.pushes[from]
   if not incoming then return end
-  for leaf, hashes in text:gmatch "(%d+)([ %d]*)\n" do
-    local is_live = {}
-    for hash in hashes:gmatch "%d+" do is_live[tonumber(hash)] = true end
-    local removals = store:find_obsolete(store:list_keys(tonumber(leaf)), incoming.context, is_live)
+  for line in text:gmatch "[^\n]+" do
+    local leaf, is_live = line:match "^%d+", {}
+    for hash in line:gmatch " (%d+)" do is_live[tonumber(hash)] = true end
+    local key_list = leaf and store:list_keys(tonumber(leaf)) or {}
+    local removals = store:find_obsolete(key_list, incoming.context, is_live)
     for removal in store:each_decoded(removals, 0) do apply(self, removal, from) end
   end
 end
@@ -443,6 +444,7 @@ end
 function Sync:write(key, value, len, options)
   local store, has_dot = self.store, not self.is_mixed
   local covered = has_dot and not value and encode_members_dots(self) or ""
+  self.covered = covered -- The entry only borrows it.
   local entry, record, previous_pending =
     store:new_entry(key, self.channel.address, self.view_number, value, len, has_dot)
   entry.covered.at, entry.covered.len = covered, #covered
@@ -457,7 +459,7 @@ function Sync:write(key, value, len, options)
       self:push_to_neighbors()
     end
   end
-  if covered and body and code == nil then return ok end -- The first tests keep the strings alive.
+  if body and code == nil then return ok end -- The first test keeps `body` alive.
   if detail == nil then return ok, code end
   return ok, code, detail
 end

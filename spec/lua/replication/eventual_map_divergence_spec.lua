@@ -22,6 +22,12 @@ local function new_group(seed, names)
   return sim, maps
 end
 
+local function count_ranges(map)
+  for _, field in pairs(map) do
+    if rawget(field, "store") then return (field.store.seen:size()) end
+  end
+end
+
 describe("neap.eventual_map keeps its replicas equal", function()
   it("when a put arrives after its removal and 2100 others #slow", function()
     local sim, maps = new_group(1, { "ann", "bob", "cho" })
@@ -69,10 +75,30 @@ describe("neap.eventual_map keeps its replicas equal", function()
     assert.same({ "timeout", false }, { result[2], result[3].sent })
     for _, map in pairs(maps) do
       assert.same({ "filler", "later" }, map:keys())
-      for _, field in pairs(map) do
-        if rawget(field, "store") then assert.equal(1, (field.store.seen:size())) end
-      end
+      assert.equal(1, count_ranges(map))
     end
+  end)
+
+  it("without gaps in their dots, when puts are rejected", function()
+    local sim, maps = new_group(1, { "ann", "bob" })
+    for _, options in ipairs { { rsvp = "bogus" }, { rsvp = true }, { wait = false } } do
+      assert.is_true(maps.ann:put("tea", 1))
+      assert.is_false(pcall(maps.ann.put, maps.ann, "tea", 2, options)) -- It cannot yield here.
+    end
+    assert.equal("too big", select(2, maps.ann:put("tea", ("x"):rep(2 ^ 24))))
+    maps.ann:put("tea", 3)
+    sim:run "1s"
+    assert.same({ 3, 1 }, { maps.bob:get "tea", count_ranges(maps.bob) })
+  end)
+
+  it("after a long malformed request to delete writes", function()
+    local sim, maps = new_group(1, { "ann", "bob" })
+    maps.ann:put("tea", 1)
+    for _, body in ipairs { "cmp000001 other", "del000002 " .. ("1"):rep(48000) } do
+      maps.ann.channel:send(body, { to = "bob" })
+    end
+    sim:run "1s"
+    assert.equal(1, maps.bob:get "tea")
   end)
 
   it("when the program sets or removes handlers of the map's channel", function()
