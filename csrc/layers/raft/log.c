@@ -364,14 +364,14 @@ static bool load_log(struct raft *r)
   return true;
 }
 
-/* Opens the store, and restores the hard state, the snapshot, the log and the voters. Returns 0, or
- * a negative code with a message in `err`. */
 /* A start in another working directory would find no data, and found a second cluster. */
 static const char NO_DEFAULT_DIRECTORY[] =
   "a voter founds no cluster in the default directory, which changes with the working directory; "
   "set NEAP_DATA_DIR (raft.directory) to this member's own directory, which is the earlier "
   "neap-data/NAME if it has run without one";
 
+/* Opens the store, and restores the hard state, the snapshot, the log and the voters. Returns 0, or
+ * a negative code with a message in `err`. */
 int raft_log_open(struct raft *r, neap_store_fn *callback, struct neap_error *err)
 {
   struct neap_store_spec spec = {RAFT_STORE_NAME, *r->directory ? r->directory : NULL, callback};

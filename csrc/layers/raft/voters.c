@@ -21,9 +21,9 @@
  * majority. The leader therefore first waits until such a majority has answered a new round.
  * The next leader can undo an appended change, so only its commit is reported as a success.
  *
- * A leader that has a list adds only a voter that the list names. A list that lacks a voter thus
- * names a member that no longer has that list, and founding needs the same list at all of them.
- * Otherwise the founder of a cluster that has grown could lose its disk, and found another alone.
+ * A leader that has a list adds only a voter that the list names. Otherwise the founder of a
+ * cluster that has grown could lose its disk, and found another with the old list. Founding needs
+ * the same list at all listed members, and the leader that added the voter has a longer one.
  */
 
 #include "base/alloc.h"
