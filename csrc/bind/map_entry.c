@@ -26,16 +26,6 @@ static struct neap_dot_range dot_of(const struct neap_map_entry *entry)
   return (struct neap_dot_range){entry->run, (uint64_t)entry->counter, (uint64_t)entry->counter};
 }
 
-/* Returns the tombstone that supersedes a stored entry, and as few others as possible. */
-static struct neap_map_entry tombstone_of(const struct neap_map_entry *entry, double now)
-{
-  return (struct neap_map_entry){.timestamp = entry->timestamp + 1,
-    .view = entry->view,
-    .written_at = now,
-    .writer = entry->writer,
-    .key = entry->key};
-}
-
 /* ---- Encoding ---- */
 
 /* Reads one to `max_digits` digits and the byte `end`. */
@@ -142,8 +132,11 @@ double neap_map_entry_encode(const struct neap_map_entry *entry,
     if (sibling.counter > 0) at = neap_dots_encode_range(at, dot_of(&sibling));
   at = write_slice(at, entry->covered);
   if (sibling.counter == 0 && sibling.value.at) { /* Only the last sibling can lack a dot. */
-    struct neap_map_entry tombstone = tombstone_of(&sibling, now);
-    tombstone.view = entry->view;
+    struct neap_map_entry tombstone = {.timestamp = sibling.timestamp + 1,
+      .view = entry->view,
+      .written_at = now,
+      .writer = sibling.writer,
+      .key = sibling.key};
     at = write_entry(at, &tombstone, now);
   }
   return (double)(at - out);
@@ -220,8 +213,8 @@ static uint8_t *write_sibling(uint8_t *out, const struct neap_map_entry *entry)
 }
 
 /* Writes what becomes of `record` to `out`, and returns its end. Sets `entry->hash_change`. */
-static uint8_t *rewrite_record(uint8_t *out, const struct neap_byte_entry *record,
-  struct neap_map_entry *entry, const struct neap_map_entry *tombstone)
+static uint8_t *rewrite_record(
+  uint8_t *out, const struct neap_byte_entry *record, struct neap_map_entry *entry)
 {
   bool is_due = entry->is_stored;
   uint64_t hash = is_due ? (uint64_t)neap_map_entry_hash(entry) : 0;
@@ -230,57 +223,39 @@ static uint8_t *rewrite_record(uint8_t *out, const struct neap_byte_entry *recor
       out = write_sibling(out, entry);
       is_due = false;
     }
-    if (supersedes(entry, &sibling) || (tombstone && supersedes(tombstone, &sibling)))
+    if (supersedes(entry, &sibling))
       hash -= (uint64_t)neap_map_entry_hash(&sibling);
     else
       out = write_sibling(out, &sibling);
   }
-  if (is_due) out = write_sibling(out, entry);
-  if (tombstone) {
-    out = write_sibling(out, tombstone);
-    hash += (uint64_t)neap_map_entry_hash(tombstone);
-  }
   entry->hash_change = (double)(hash & HASH_MASK);
-  return out;
+  return is_due ? write_sibling(out, entry) : out;
 }
 
 bool neap_map_entry_store(struct neap_map_entry *entry, struct neap_byte_map *entries,
-  struct neap_byte_map *seen, double tombstones_until, struct neap_byte_map *changes,
-  uint32_t watcher_count)
+  struct neap_byte_map *seen, struct neap_byte_map *changes, uint32_t watcher_count)
 {
   bool has_dot = entry->counter > 0, is_unseen = neap_dots_add(seen, dot_of(entry));
-  bool has_grown =
-    neap_dots_add_encoded(seen, entry->replaced.at, entry->replaced.len) || is_unseen;
+  bool has_changed = neap_dots_add_encoded(seen, entry->replaced.at, entry->replaced.len);
   entry->is_stored = !has_dot || (is_unseen && entry->value.at);
-  entry->has_left_tombstone = false;
 
   const struct neap_byte_entry *record = neap_byte_map_get(entries, entry->key.at, entry->key.len);
-  struct neap_map_entry sibling = start_of(record), tombstone;
-  bool drops_sibling = false;
-  while (neap_map_entry_next(&sibling)) {
+  for (struct neap_map_entry sibling = start_of(record); neap_map_entry_next(&sibling);) {
     if (supersedes(&sibling, entry)) {
       if (!has_dot) return false;
       entry->is_stored = false;
     }
-    if (!supersedes(entry, &sibling)) continue;
-    drops_sibling = true;
-    if (has_dot && sibling.written_at < tombstones_until && !entry->has_left_tombstone) {
-      tombstone = tombstone_of(&sibling, entry->written_at);
-      entry->has_left_tombstone = true;
-      if (supersedes(&tombstone, entry)) entry->is_stored = false;
-    }
+    has_changed |= supersedes(entry, &sibling);
   }
-  if (!entry->is_stored && !drops_sibling && !has_grown) return false;
+  if (!entry->is_stored && !is_unseen && !has_changed) return false;
 
-  /* A tombstone is no larger than the sibling that it replaces. */
   size_t capacity = sizeof(struct head) + entry->writer.len + entry->value.len;
   uint8_t *bytes = neap_malloc(capacity + (record ? record->value_len : 0));
-  uint8_t *end =
-    rewrite_record(bytes, record, entry, entry->has_left_tombstone ? &tombstone : NULL);
-  uint32_t len = (uint32_t)(end - bytes);
+  uint32_t len = (uint32_t)(rewrite_record(bytes, record, entry) - bytes);
   struct neap_map_entry before, after = {.rest = {bytes, len}};
   neap_map_entry_read(&before, record);
   neap_map_entry_next(&after);
+  entry->has_removed = record && (!len || neap_map_entry_compare(&after, &before) < 0);
   entry->is_key_tombstone = len && !after.value.at;
   entry->key_change = (len > 0) - (record != NULL);
   entry->count_change = (after.value.at != NULL) - (before.value.at != NULL);

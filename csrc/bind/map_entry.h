@@ -39,10 +39,10 @@ struct neap_map_entry {
   bool lacks_tag;         /* The value is new. Encoding adds a tag, taken from the timestamp. */
   /* The results of neap_map_entry_store(). */
   bool is_stored;
-  bool has_left_tombstone; /* For a sibling that it has superseded. */
-  bool is_key_tombstone;   /* The key's first sibling is now a tombstone. */
-  int32_t key_change;      /* In the number of keys that have a record. */
-  int32_t count_change;    /* In the number of keys that have a value. */
+  bool has_removed;      /* The key's value had a dot, and is gone without a newer one. */
+  bool is_key_tombstone; /* The key's first sibling is now a tombstone. */
+  int32_t key_change;    /* In the number of keys that have a record. */
+  int32_t count_change;  /* In the number of keys that have a value. */
   double hash_change, previous_timestamp;
 };
 
@@ -80,11 +80,9 @@ NEAP_EXPORT double neap_map_entry_hash(const struct neap_map_entry *entry);
  * if that changes neither. If the key's value changes and there are watchers, adds a struct
  * neap_map_change to the end of `changes`.
  *
- * An entry with a dot supersedes the writes that it lists, and the earlier ones of its run. Those
- * that were written before `tombstones_until` leave a tombstone. An entry without a dot supersedes
- * all whose version is not higher. */
+ * An entry with a dot supersedes the writes that it lists, and the earlier ones of its run. An
+ * entry without a dot supersedes all whose version is not higher. */
 NEAP_EXPORT bool neap_map_entry_store(struct neap_map_entry *entry, struct neap_byte_map *entries,
-  struct neap_byte_map *seen, double tombstones_until, struct neap_byte_map *changes,
-  uint32_t watcher_count);
+  struct neap_byte_map *seen, struct neap_byte_map *changes, uint32_t watcher_count);
 
 #endif

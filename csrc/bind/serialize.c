@@ -103,35 +103,30 @@ static inline int find_entry(lua_State *L, int top, int n)
   return list + 2;
 }
 
-/* What a table inherits through __index. Keys that start with two underscores are not data. */
+/* What one table of an __index chain holds. Keys that start with two underscores are not data. */
 struct inherited {
   bool has_method, has_data;
 };
 
-/* Follows __index from the value at the top of the stack, and leaves anything above that slot. With
- * `until_method`, the result is complete only if there is no method. */
+/* Looks at the table at the top of the stack. With `until_method`, it stops at the first method. */
 static struct inherited find_inherited(lua_State *L, bool until_method)
 {
   struct inherited found = {};
   int level = lua_gettop(L);
-  for (int step = 0; step < MAX_INDEX_CHAIN && lua_istable(L, level); step++) {
-    for (lua_pushnil(L); lua_next(L, level); lua_pop(L, 1)) {
-      const char *key = lua_type(L, -2) == LUA_TSTRING ? lua_tostring(L, -2) : "";
-      if (lua_isfunction(L, -1)) found.has_method = true;
-      if (!lua_isfunction(L, -1) && strncmp(key, "__", 2)) found.has_data = true;
-      if (found.has_method && until_method) return found;
-    }
-    if (!luaL_getmetafield(L, level, "__index")) return found;
-    lua_replace(L, level);
+  for (lua_pushnil(L); !(found.has_method && until_method) && lua_next(L, level); lua_pop(L, 1)) {
+    const char *key = lua_type(L, -2) == LUA_TSTRING ? lua_tostring(L, -2) : "";
+    if (lua_isfunction(L, -1))
+      found.has_method = true;
+    else if (strncmp(key, "__", 2))
+      found.has_data = true;
   }
-  found.has_data = true; /* A function can return anything. */
+  lua_settop(L, level);
   return found;
 }
 
-/* Tests whether the value at the top of the stack is a table that is its own field __index. */
+/* Tests whether the table at the top of the stack is its own field __index. */
 static bool is_own_index(lua_State *L)
 {
-  if (!lua_istable(L, -1)) return false;
   lua_pushliteral(L, "__index");
   lua_rawget(L, -2);
   bool is_same = lua_rawequal(L, -1, -2);
@@ -152,11 +147,19 @@ static bool has_hidden_contents(lua_State *L, int table)
   lua_pushnil(L);
   bool has_fields = lua_next(L, table);
   if (!luaL_getmetafield(L, table, "__index")) return false;
-  bool is_class = is_own_index(L), is_function = !lua_istable(L, -1);
-  if (has_fields && (is_class || (is_function && !is_guarded))) return false;
-  bool may_be_object = is_class || (has_fields && !is_guarded);
-  struct inherited found = find_inherited(L, may_be_object);
-  return found.has_data && !(may_be_object && found.has_method);
+  bool may_have_any_class = has_fields && !is_guarded;
+  struct inherited all = {};
+  for (int step = 0; step < MAX_INDEX_CHAIN; step++) {
+    if (!lua_istable(L, -1)) return !may_have_any_class; /* A function can return anything. */
+    bool is_class = is_own_index(L);
+    struct inherited found = find_inherited(L, is_class || may_have_any_class);
+    if (found.has_data && !is_class && !(found.has_method && may_have_any_class)) return true;
+    all.has_method |= found.has_method;
+    all.has_data |= found.has_data;
+    if (!luaL_getmetafield(L, -1, "__index")) return !has_fields && all.has_data && !all.has_method;
+    lua_replace(L, -2);
+  }
+  return true;
 }
 
 static inline bool is_proxy(lua_State *L, int table)

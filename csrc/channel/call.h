@@ -23,8 +23,8 @@
  *
  * The payloads of a named call are values in the encoding of schema/value.h. The request has two,
  * the name of the service and its argument, and the reply has the result. If a service with or
- * without a name has several results, the reply has the type RESULTS, and a value for each. A caller
- * below NEAP_LEVEL_RESULTS gets an ordinary reply with the first instead.
+ * without a name has several results, the reply has the type RESULTS, and a value for each. A
+ * caller below NEAP_LEVEL_RESULTS gets an ordinary reply with the first instead.
  *
  * An error reply to a JGroups member is a serialized Java exception. To a Neap member, it is the
  * negated error code in one byte, followed by a text. The code implies whether the service has run.

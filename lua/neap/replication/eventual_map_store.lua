@@ -9,7 +9,8 @@
 -- Members below NEAP_LEVEL_MAP_DOTS have one last-writer-wins register per key (Shapiro et al.
 -- 2011), and no dots. While one is in the view, all members write as it does: an entry without a
 -- dot supersedes all older ones, and one without a value stays as a tombstone. Tombstones expire
--- only during that time. Afterwards, only the writes that such a member may have leave a tombstone.
+-- only during that time. Such a member gets copies without dots, and may bring them back later. The
+-- store therefore notes its last MIN_TOMBSTONES removals, and makes tombstones of them on demand.
 --
 -- Entries are kept in a ByteMap. Here an entry is a struct neap_map_entry (csrc/bind/map_entry.h),
 -- which borrows its bytes: one from the store is valid until the store changes, and a decoded one
@@ -44,6 +45,7 @@ local MAX_AHEAD = 2 ^ 52
 -- A timestamp that is this many microseconds ahead causes a warning.
 local MAX_SKEW = 5e6
 local MS = 1e6
+local NO_WRITER = "-" -- Sorts before all addresses.
 local TAG_BYTES = ByteMap.TAG_BYTES
 local BYTES, Entry = ffi.typeof "const uint8_t *", ffi.typeof "struct neap_map_entry"
 local Bytes, DotRange = ffi.typeof "uint8_t[?]", ffi.typeof "struct neap_dot_range"
@@ -61,7 +63,8 @@ function Store.new(world, on_skew, on_malformed)
     entries = ByteMap.new(), -- the records, by key
     seen = ByteMap.new(), -- a set of dots
     counter = 0, -- of this member's last dot
-    tombstones_until = -math.huge, -- an entry that was written earlier leaves a tombstone
+    removals = {}, -- by key: the highest timestamp that a recent removal with a dot has removed
+    removed_keys = {}, removal_count = 0, -- a ring with the keys of `removals`
     decoded = Entry(), -- the result of Store:decode
     watchers = {},
     changes = ByteMap.new(), -- the queue of the struct neap_map_change that they have yet to see
@@ -187,7 +190,8 @@ function Store:new_entry(key, writer, view, value, len, has_dot)
   ByteMap.advance_collector(len)
   local record, pending = C.neap_byte_map_get(self.entries.map, key, #key), self.pending[key]
   C.neap_map_entry_read(entry, record)
-  local last = math.max(record ~= nil and entry.timestamp or self.forgotten_timestamp, pending or 0)
+  local last = math.max(record ~= nil and entry.timestamp or self.forgotten_timestamp, pending or 0,
+    self.removals[key] or 0)
   local was_corrected = self.clock > now + MAX_SKEW
   self.clock = was_corrected and now or math.max(self.clock + 1, now)
   if has_dot then -- The timestamp after `last` is that of the tombstone that it may leave.
@@ -258,6 +262,16 @@ local function index_key(self, entry, leaf)
   self.size = self.size + entry.count_change
 end
 
+local function note_removal(self, key, timestamp)
+  if not self.removals[key] then
+    local slot = self.removal_count % MIN_TOMBSTONES + 1
+    local oldest = self.removed_keys[slot]
+    if oldest then self.removals[oldest], self.forgotten_until = nil, self.world:now() end
+    self.removed_keys[slot], self.removal_count = key, self.removal_count + 1
+  end
+  self.removals[key] = math.max(self.removals[key] or 0, timestamp)
+end
+
 --- Applies a decoded entry, unless its value is malformed.
 ---@return boolean has_changed
 function Store:apply(entry)
@@ -270,15 +284,34 @@ function Store:apply(entry)
   if key and (self.pending[key] or math.huge) <= entry.timestamp then
     set_pending(self, key, nil)
   end
-  if not C.neap_map_entry_store(entry, self.entries.map, self.seen.map, self.tombstones_until,
-    self.changes.map, #self.watchers) then
+  if not C.neap_map_entry_store(entry, self.entries.map, self.seen.map, self.changes.map,
+    #self.watchers) then
     return false
   end
   local leaf = leaf_of(entry)
   add_to_hashes(self.hashes, leaf, entry.hash_change)
   if entry.count_change ~= 0 or entry.is_key_tombstone then index_key(self, entry, leaf) end
+  if entry.has_removed then note_removal(self, Store.text(entry.key), entry.previous_timestamp) end
   if entry.timestamp > self.plausible_until then check_skew(self, entry) end
   return true
+end
+
+--- Stores a tombstone for a recent removal of `key`, if that has removed a write as late as `since`.
+---@return boolean has_changed
+function Store:add_tombstone(key, since)
+  local timestamp = self.removals[key]
+  if not timestamp or timestamp < since then return false end
+  local entry = Entry()
+  entry.timestamp, entry.written_at = timestamp + 1, self.world:now()
+  entry.writer.at, entry.writer.len, entry.key.at, entry.key.len = NO_WRITER, #NO_WRITER, key, #key
+  return self:apply(entry) and self.removals[key] ~= nil -- The second test keeps `key` alive.
+end
+
+--- Stores a tombstone for each recently removed key that is still absent.
+function Store:add_tombstones()
+  for _, key in ipairs(self.removed_keys) do
+    if not self:find(key) then self:add_tombstone(key, 0) end
+  end
 end
 
 --- Returns a removal for each write to some keys that another store has seen but no longer holds.

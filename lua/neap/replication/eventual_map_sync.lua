@@ -298,7 +298,10 @@ end
 -- `pusher` is the address of the member that has pushed the entry, or nil for a multicast.
 local function apply(self, entry, pusher)
   if not self.store:apply(entry) then return end
-  if entry.has_left_tombstone or self.is_mixed and entry.counter > 0 then return self:spread() end
+  if self.is_mixed and entry.counter > 0 then
+    if entry.has_removed then self.store:add_tombstone(Store.text(entry.key), 0) end
+    return self:spread()
+  end
   if not pusher and self.is_synchronous then return end
   if pusher and not entry.is_stored then return relay_removals(self, pusher) end
   local writer = Store.text(entry.writer)
@@ -338,6 +341,9 @@ function answer.ver(self, text, flags) select_lacking(self, text, flags, true) e
 
 function answer.add(self, text, _, from)
   for entry in self.store:each_decoded(text, 0) do
+    if entry.counter == 0 and self.store:add_tombstone(Store.text(entry.key), entry.timestamp) then
+      self:spread() -- The entry is a copy of a write that was removed here, and has lost its dot.
+    end
     if self.store:may_restore(entry) then warn_restored(self, Store.text(entry.key), from) end
     apply(self, entry, from)
   end
@@ -509,22 +515,21 @@ function Sync:on_view(delivered)
   if not view then return end
   local addresses = view.addresses
   self.view_number, self.members = tonumber(view.number), {}
-  local store, pushes = self.store, self.pushes
+  local store, pushes, was_mixed = self.store, self.pushes, self.is_mixed
   self.addresses, self.is_mixed, self.pushes = addresses, false, {}
   for index, address in ipairs(addresses) do
     self.members[address], self.pushes[address] = view.members[index], pushes[address]
     local is_neap = core.member_traits(address) > 0
     self.is_mixed = self.is_mixed or is_neap and not Sync.has_dots(address)
   end
-  store.tombstones_until =
-    self.is_mixed and math.huge or math.min(store.tombstones_until, self.world:now())
   -- Tombstones that only some members have expired would count as differences. A merge, however,
   -- needs all that are left, until its pushes have finished.
   if self.is_mixed and not view.merged and not is_pushing(self) then store:expire_tombstones() end
+  if self.is_mixed and not was_mixed then store:add_tombstones() end
   self.is_synchronous = view.transitional ~= nil
   local is_in_sync = self.is_synchronous and delivered and not delivered.merged
     and #delivered.transitional + #delivered.joined == #delivered.members
-    and not self.has_early_entry
+    and not self.has_early_entry and self.is_mixed == was_mixed
   self.has_early_entry = false
   self:choose_neighbors(is_in_sync and self.neighbors or nil)
 end

@@ -60,6 +60,7 @@ local PROXIES = {
   function(t) return setmetatable({ _data = t }, { __index = reading(t), __newindex = error }) end,
   function(t) return setmetatable({ _data = t }, { __index = Class, __pairs = ignore }) end,
   function(t) return setmetatable({ own = 1 }, { __index = t }) end,
+  function(t) return setmetatable({ own = 1 }, { __index = setmetatable(t, Class) }) end,
   function(t)
     return setmetatable({ own = 1 }, { __index = setmetatable(t, Class), __newindex = error })
   end,

@@ -85,12 +85,31 @@ describe("neap.eventual_map with a member of release 0.4", function()
     local state = fetch_state()
     leave_old()
     maps.ann:put("replaced", 4)
-    for _, key in ipairs { "before", "during", "replaced" } do maps.ann:remove(key) end
+    for _, key in ipairs { "during", "replaced" } do maps.ann:remove(key) end
     churn(1100)
+    maps.ann:remove "before"
     sim:run "11min"
-    assert.equal(3, count_records())
+    assert.equal(2, count_records()) -- Only the writes without a dot leave a tombstone.
     join_old()
     push(state)
+    assert.same({ 0, 0 }, { maps.ann:size(), maps.bob:size() })
+  end)
+
+  it("gives it tombstones for the recent removals, which it may have to pass on", function()
+    leave_old()
+    maps.ann:remove "before"
+    sim:run "1s"
+    assert.equal(0, count_records())
+    join_old()
+    assert.matches("^inf\n%d+ %- 0 %d+ 6 %-1\nbefore$", fetch_state())
+  end)
+
+  it("refuses the copy of a removed write that has lost its dot at such a member", function()
+    local state = fetch_state()
+    leave_old()
+    maps.ann:remove "before"
+    maps.bob.channel:send("new000001 " .. state:match "\n(.*)", { to = "ann" })
+    sim:run "1s"
     assert.same({ 0, 0 }, { maps.ann:size(), maps.bob:size() })
   end)
 
