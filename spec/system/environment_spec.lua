@@ -138,7 +138,7 @@ describe("the directory of a store #real", function()
     end
     local function refuses(...)
       local text, code = join(...)
-      has(text, "founds no cluster in the default directory", "NEAP_DATA_DIR (raft.directory)")
+      has(text, "cannot use the default directory", "NEAP_DATA_DIR (raft.directory)")
       assert.equal(1, code)
     end
     for _, voters in ipairs { "ann", "ann,bob" } do refuses("NEAP_VOTERS=" .. voters, "ann") end

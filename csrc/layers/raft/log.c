@@ -366,9 +366,9 @@ static bool load_log(struct raft *r)
 
 /* A start in another working directory would find no data, and found a second cluster. */
 static const char NO_DEFAULT_DIRECTORY[] =
-  "a voter founds no cluster in the default directory, which changes with the working directory; "
-  "set NEAP_DATA_DIR (raft.directory) to this member's own directory, which is the earlier "
-  "neap-data/NAME if it has run without one";
+  "a new voter cannot use the default directory, which changes with the working directory; set "
+  "NEAP_DATA_DIR (raft.directory) to a directory of its own, or to the path of its neap-data/NAME "
+  "if it has run before";
 
 /* Opens the store, and restores the hard state, the snapshot, the log and the voters. Returns 0, or
  * a negative code with a message in `err`. */

@@ -58,7 +58,9 @@ void settings_record_apply(struct settings *s, uint32_t id, bool is_new, bool ma
   struct neap_apply *record = find_apply(applies, id);
   if (!record) {
     record = add_apply(applies, id);
-    record->was_running = record->is_guess && may_have_missed && applies->shared_views > 1;
+    bool is_merging = s->layer.view && s->layer.view->merged;
+    bool has_met_others = applies->shared_views > (is_merging ? 1 : 0);
+    record->was_running = record->is_guess && may_have_missed && has_met_others;
   }
   struct neap_apply apply = settings_get_apply(s, id);
   if (is_new) {

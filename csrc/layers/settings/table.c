@@ -155,8 +155,19 @@ static bool was_running(const struct settings *s, struct entry note)
   return settings_get_apply(s, id_of(note)).was_running;
 }
 
+/* Tests whether the stack with which this member first joined has the layer of an entry. */
+static bool has_own_layer(const struct settings *s, struct entry entry)
+{
+  const struct neap_layouts *layouts = settings_layouts(s);
+  struct neap_slice layer = {entry.name.at, (uint32_t)strcspn((const char *)entry.name.at, ".")};
+  for (uint32_t i = 0; i < layouts->original.count; i++)
+    if (!compare_slices(layer, neap_text_slice(neap_layer_spec_name(&layouts->original.layers[i]))))
+      return true;
+  return !layouts->applied.epoch;
+}
+
 /* Like find_entry(), but skips an entry that is for another incarnation, or from an apply at which
- * this member was not running. */
+ * this member was not running, unless its own file has no value because it lacks the layer. */
 static bool find_applicable(
   const struct settings *s, const char *text, struct neap_slice name, struct entry *entry)
 {
@@ -165,7 +176,8 @@ static bool find_applicable(
   if (entry->incarnation) return entry->incarnation == s->layer.stack->owner->origins->incarnation;
   if (!is_from_file(entry) && entry->origin != NEAP_ORIGIN_INITIAL) return true;
   bool has_note = names_member(*entry) ? find_own_note(s, text, &note) : find_note(text, "", &note);
-  return !has_note || entry->epoch > note.epoch || was_running(s, note);
+  return !has_note || entry->epoch > note.epoch || was_running(s, note) ||
+         !has_own_layer(s, *entry);
 }
 
 /* Finds the entry with the smallest name greater than `after`. Returns false if there is none. */

@@ -110,6 +110,18 @@ describe("an apply during a partition", function()
     g:close()
   end)
 
+  it("gives a later member the current values of a layer that its file lacks #slow", function()
+    base = "vsync"
+    local g = group.new { stack = file "20s" }
+    for _, up in ipairs { "0.001", "0" } do
+      call(g, "ann", "apply", file("1s", nil, ('before("udp", discard { up = %s })'):format(up)), ALL)
+    end
+    restart(g, "cho", file "3s")
+    settle(g, THREE)
+    assert.same({ "1s 1s 3s", 0 }, { intervals(g, THREE), g.cho.discard.up })
+    g:close()
+  end)
+
   it("is passed on by members that have all started later #slow", function()
     local g = group.new { stack = file "20s" }
     g.sim:partition({ "ann", "bob" }, { "cho" })
