@@ -394,7 +394,8 @@ function Run:replace_wiped()
   local c, name, leader = self.c, self.wiped, self.c:find_leader()
   if not (name and leader and c:is_up(name)) then return not name end
   local status, storage = c[leader].raft:status(), c[name].raft:status().storage
-  local operation = "add_voter"
+  local is_listed = (c.parameters.voters .. ","):find(name .. ",", 1, true)
+  local operation = (is_listed or c.may_grow) and "add_voter" or nil -- Or it stays a learner.
   for _, member in ipairs(status.members) do
     if member.voter and member.name == name then
       operation = member.storage ~= storage and "remove_voter" or nil
