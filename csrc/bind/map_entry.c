@@ -261,7 +261,10 @@ bool neap_map_entry_store(struct neap_map_entry *entry, struct neap_byte_map *en
   entry->count_change = (after.value.at != NULL) - (before.value.at != NULL);
   entry->previous_timestamp = before.timestamp;
   if (watcher_count) queue_change(changes, watcher_count, entry->key, after.value, before.value);
-  neap_byte_map_set(entries, entry->key.at, entry->key.len, len ? bytes : NULL, len);
+  if (record && record->value_len == len) /* This saves a second search. */
+    memcpy(record->bytes + record->key_len, bytes, len);
+  else
+    neap_byte_map_set(entries, entry->key.at, entry->key.len, len ? bytes : NULL, len);
   free(bytes);
   return true;
 }

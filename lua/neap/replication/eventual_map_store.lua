@@ -63,8 +63,9 @@ function Store.new(world, on_skew, on_malformed)
     entries = ByteMap.new(), -- the records, by key
     seen = ByteMap.new(), -- a set of dots
     counter = 0, -- of this member's last dot
-    removals = {}, -- by key: the highest timestamp that a recent removal with a dot has removed
-    removed_keys = {}, removal_count = 0, -- a ring with the keys of `removals`
+    -- By key, the highest timestamp that a recent removal with a dot has removed. After
+    -- MIN_TOMBSTONES removals, the first table replaces the second.
+    removals = {}, older_removals = {}, removal_count = 0,
     decoded = Entry(), -- the result of Store:decode
     watchers = {},
     changes = ByteMap.new(), -- the queue of the struct neap_map_change that they have yet to see
@@ -177,6 +178,11 @@ local function set_pending(self, key, timestamp)
   self.pending[key] = timestamp
 end
 
+-- Returns the highest timestamp that a recent removal of `key` has removed, or 0.
+local function find_removal(self, key)
+  return self.removals[key] or self.older_removals[key] or 0
+end
+
 --- Returns a new entry that wins over all that this store has seen for `key`. Does not store it.
 --- The entry borrows the arguments.
 ---@param value? string|ffi.cdata* serialized, without a tag; nil for a removal
@@ -191,7 +197,7 @@ function Store:new_entry(key, writer, view, value, len, has_dot)
   local record, pending = C.neap_byte_map_get(self.entries.map, key, #key), self.pending[key]
   C.neap_map_entry_read(entry, record)
   local last = math.max(record ~= nil and entry.timestamp or self.forgotten_timestamp, pending or 0,
-    self.removals[key] or 0)
+    find_removal(self, key))
   local was_corrected = self.clock > now + MAX_SKEW
   self.clock = was_corrected and now or math.max(self.clock + 1, now)
   if has_dot then -- The timestamp after `last` is that of the tombstone that it may leave.
@@ -263,13 +269,11 @@ local function index_key(self, entry, leaf)
 end
 
 local function note_removal(self, key, timestamp)
-  if not self.removals[key] then
-    local slot = self.removal_count % MIN_TOMBSTONES + 1
-    local oldest = self.removed_keys[slot]
-    if oldest then self.removals[oldest], self.forgotten_until = nil, self.world:now() end
-    self.removed_keys[slot], self.removal_count = key, self.removal_count + 1
-  end
-  self.removals[key] = math.max(self.removals[key] or 0, timestamp)
+  self.removals[key] = math.max(find_removal(self, key), timestamp)
+  self.removal_count = self.removal_count + 1
+  if self.removal_count < MIN_TOMBSTONES then return end
+  if next(self.older_removals) then self.forgotten_until = self.world:now() end
+  self.removals, self.older_removals, self.removal_count = {}, self.removals, 0
 end
 
 --- Applies a decoded entry, unless its value is malformed.
@@ -296,21 +300,23 @@ function Store:apply(entry)
   return true
 end
 
---- Stores a tombstone for a recent removal of `key`, if that has removed a write as late as `since`.
+--- Stores a tombstone if a recent removal of `key` has removed a write as late as `since`.
 ---@return boolean has_changed
 function Store:add_tombstone(key, since)
-  local timestamp = self.removals[key]
-  if not timestamp or timestamp < since then return false end
+  local timestamp = find_removal(self, key)
+  if timestamp == 0 or timestamp < since then return false end
   local entry = Entry()
   entry.timestamp, entry.written_at = timestamp + 1, self.world:now()
   entry.writer.at, entry.writer.len, entry.key.at, entry.key.len = NO_WRITER, #NO_WRITER, key, #key
-  return self:apply(entry) and self.removals[key] ~= nil -- The second test keeps `key` alive.
+  return self:apply(entry) and find_removal(self, key) > 0 -- The second test keeps `key` alive.
 end
 
 --- Stores a tombstone for each recently removed key that is still absent.
 function Store:add_tombstones()
-  for _, key in ipairs(self.removed_keys) do
-    if not self:find(key) then self:add_tombstone(key, 0) end
+  for _, removals in ipairs { self.older_removals, self.removals } do
+    for _, key in ipairs(keys.sorted(removals)) do
+      if not self:find(key) then self:add_tombstone(key, 0) end
+    end
   end
 end
 

@@ -114,7 +114,8 @@ describe("an apply during a partition", function()
     base = "vsync"
     local g = group.new { stack = file "20s" }
     for _, up in ipairs { "0.001", "0" } do
-      call(g, "ann", "apply", file("1s", nil, ('before("udp", discard { up = %s })'):format(up)), ALL)
+      local edits = ('before("udp", discard { up = %s })'):format(up)
+      call(g, "ann", "apply", file("1s", nil, edits), ALL)
     end
     restart(g, "cho", file "3s")
     settle(g, THREE)
