@@ -9,6 +9,7 @@
 
 #include "channel/delivery.h"
 #include "channel/private.h"
+#include "core/receipt.h"
 
 /* Bounds the number of empty unreliable messages, as rx_limit does their bytes. A guess. */
 enum { MAX_DEFERRED_MESSAGES = 65536 };
