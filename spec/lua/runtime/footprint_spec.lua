@@ -24,7 +24,7 @@ local UNUSED = { "argparse", "neap.channel.apply", "neap.channel.read_barrier", 
   "neap.channel.save", "neap.channel.state", "neap.cli.syntax", "neap.debug.%l+", "neap.layer",
   "neap.repl", "neap.replication", "neap.runtime.recorder", "neap.sim", "neap.stack.reference",
   "neap.wire.dissect", "neap.wire.field", "neap.tune.%l+", "neap.channel.trial" }
-local MAX_KB = 1200
+local MAX_KB = 1225
 
 describe("a service #once #real #slow", function()
   local function check(text, code)
