@@ -350,7 +350,7 @@ static void add_histogram(
     char bound[32];
     struct neap_text text = neap_text_of(bound, sizeof bound);
     neap_text_add(&text, "%g", (double)neap_histogram_bounds[i] / 1e9);
-    count += histogram->buckets[i];
+    count += neap_histogram_count_bucket(histogram, i);
     add_line(out, name, "_bucket", labels, bound, (double)count);
   }
   add_line(out, name, "_bucket", labels, "+Inf", (double)histogram->count);
