@@ -99,11 +99,11 @@ it("a raft voter has a row for the voters that it cannot ask #real #slow #serial
       { NEAP_VOTERS = "ann,bob", NEAP_DATA_DIR = directory .. "/" .. name,
         XDG_RUNTIME_DIR = directory })
   end
-  voters[1]:expect "bob   cannot be asked over raft"
-  voters[2]:expect "ann   cannot be asked over raft"
+  voters[1]:expect "bob   cannot be asked without views"
+  voters[2]:expect "ann   cannot be asked without views"
   local output = build.run(([[echo 'all "raft.term"; on("bob", "view")' | tr ';' '\n' |
     XDG_RUNTIME_DIR=%s %s repl --attach ann]]):format(directory, build.neap))
-  assert.matches('\n  bob +it cannot be asked over raft.*\nnil\t"it cannot be asked', output)
+  assert.matches('\n  bob +a stack without views cannot ask it.*\nnil\t"a stack without views', output)
 end)
 
 describe("a blocked event loop #real #slow", function()

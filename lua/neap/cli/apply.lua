@@ -8,12 +8,12 @@ local loader = require "neap.stack.loader"
 local apply = {}
 
 -- The code that runs in the process. It fails if the file cannot be applied.
-local CODE = "local result, code, detail = %s(%s, %q, { %s }); "
+local CODE = "local result, code, detail = %s(%s%q, { %s }); "
   .. "if not result then error(code .. (detail and ': ' .. tostring(detail) or ''), 0) end; "
   .. "print(tostring(result)); if result.refusal then error('refused: ' .. result.refusal, 0) end"
 
 --- Runs `neap apply`.
----@param args { file: string, member: string?, all: boolean?, members: string?, dry_run: boolean? }
+---@param args table the arguments declared in syntax.lua
 ---@return integer status
 ---@return string? error
 function apply.main(args)
@@ -26,9 +26,10 @@ function apply.main(args)
     for index, name in ipairs(input.list(args.members)) do names[index] = ("%q"):format(name) end
     options = ("members = { %s }"):format(table.concat(names, ", "))
   end
-  return client.execute(args.member, not args.dry_run, function(member)
+  local target = { name = args.member, group = args.group }
+  return client.execute(target, not args.dry_run, function(member)
     return CODE:format(args.dry_run and "diff" or "apply",
-      member and ("%q"):format(member) or "nil", path, options)
+      member and ("%q, "):format(member) or "", path, options)
   end)
 end
 

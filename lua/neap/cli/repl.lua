@@ -122,7 +122,8 @@ end
 ---@return string? error
 function repl.main(options)
   if options.attach then
-    return require("neap.repl.client").main(options.target, options.write)
+    local target = { name = options.target, group = options.group }
+    return require("neap.repl.client").main(target, options.write)
   end
   if options.program and options.target then
     return 2, ("the stack '%s' has no effect with '--program'; the program chooses its stack")

@@ -132,13 +132,13 @@ repl:group("Simulated group",
 repl:group("Live group",
   repl:flag("--live", "Join a group on the real network as one member."),
   repl:option("--name", "Name of the member. The default is me."),
-  repl:option("--group", "Name of the group. The default is chat."))
+  repl:option("--group", "Name of the group. The default is chat. With --attach, it chooses one "
+    .. "of the groups of the process."))
 repl:group("Running process",
   repl:flag("--attach", "Connect to a process that was started with `neap run --repl`."),
   repl:flag("--write", "Allow changes. Without this option the session is read-only, which "
     .. "prevents accidents but is not access control."))
-not_with(repl, "--attach",
-  { "--live", "--name", "--group", "--nodes", "--seed", "--loss", "--no-checkers" })
+not_with(repl, "--attach", { "--live", "--name", "--nodes", "--seed", "--loss", "--no-checkers" })
 not_with(repl, "--live", { "--nodes", "--seed", "--loss", "--no-checkers" })
 not_with(repl, "--program", { "--live", "--attach", "--group" })
 not_with(repl, "--manual", { "--live", "--attach", "--program", "--loss" })
@@ -156,6 +156,8 @@ add_option(replay, "--until", "Stop at this simulated time, for example 1.5s.",
 replay:option("--stop", "Stop at a breakpoint, for example 'layer = \"nakack\", seqno = 5'.")
   :argname "<condition>"
 replay:option("--report", "Write an HTML report to this file."):argname "<file>"
+add_option(replay, "--events", "With --report: draw the latest N packets, counted per receiver "
+  .. "(default: 20000, at most 200000).", integer_from(1))
 replay:flag("--repl", "Open the REPL at a scenario's violation, or else at the end.")
 replay:flag("--now", "Use the current source of Lua layers instead of the recorded source.")
 replay:flag("--trust", "Run the Lua layers and plug-ins in the recording. They can do anything "
@@ -177,12 +179,16 @@ history:option("--memory", "Limit of memory (default: 1GB)."):argname "<size>"
 add_command("show", "Print every parameter of a stack and where it is set.")
   :argument("stack", "A stack name or file.")
 
+local GROUP_TO_CHANGE = "The group to change. Required if the member is in several."
+local GROUP_TO_SHOW = "Only this group. By default, all groups of the process are shown."
+
 local apply = add_command("apply", "Make running members match a stack file.", [[
 The process must have been started with `neap run --repl`. It runs the file, with its own
 environment. If a change is invalid or needs a restart, none is made and the exit status is 1.]])
 apply:argument("file", "A stack name or file.")
 apply:argument("member", "The member that applies it, or its process id or socket, as for "
   .. "`neap repl --attach`. Not needed if there is only one process."):args "?"
+apply:option("--group", GROUP_TO_CHANGE):argname "<name>"
 apply:mutex(apply:flag("--all", "Change every member of the group, instead of only that one."),
   add_option(apply, "--members", "Change the members of these names, separated by commas.",
     member_names()):argname "<names>")
@@ -197,8 +203,9 @@ tune:argument("words", "A member, as for `neap repl --attach`, unless there is o
   .. "Then settings, such as nakack.retransmission for all its choices, or "
   .. "stable.interval=20s,200ms. By default, these two are tried."):args "*"
   :argname "[<member>] <setting>"
+tune:option("--group", GROUP_TO_CHANGE):argname "<name>"
 tune:option("--goal", "What to minimize, such as packets (the default), latency, "
-  .. "rsvp_latency, cpu, retained or a metric."):argname "<measure>"
+  .. "rsvp_latency.p99, call.SERVICE.p99, cpu, retained or a metric."):argname "<measure>"
 tune:flag("--maximize", "Look for the highest value of the goal.")
 add_option(tune, "--rounds", "How often each combination is measured (default: 12).",
   integer_from(2)):argname "<n>"
@@ -207,17 +214,19 @@ tune:option("--csv", "Write the measurements to this file."):argname "<file>"
 tune:option("--html", "Write a page of plots to this file."):argname "<file>"
 
 local status = add_command("status", "Show the state of all members of a running group.", [[
-The process must have been started with `neap run --repl`. It asks the other members of its group.
+The process must have been started with `neap run --repl`. It asks the other members.
 The exit status is 1 if that process cannot be reached.]])
 status:argument("target", "A member, or its process id or socket, as for `neap repl --attach`. Not "
   .. "needed if there is only one process."):args "?"
+status:option("--group", GROUP_TO_SHOW):argname "<name>"
 status:flag("--json", "Print an array with an object for each member, in seconds and bytes.")
 
 local timeline = add_command("timeline", "Show what has happened in a running group.", [[
 It lists views and their reasons, suspicions, merges, blocked loops, changes and warnings, in UTC.
-The process must have been started with `neap run --repl`. It asks the other members of its group.
+The process must have been started with `neap run --repl`. It asks the other members.
 The exit status is 1 if that process cannot be reached.]])
 timeline:argument("target", "As for `neap status`."):args "?"
+timeline:option("--group", GROUP_TO_SHOW):argname "<name>"
 timeline:option("--member", "Only what concerns this member."):argname "<name>"
 timeline:option("--since", "Only what has happened within this time, such as 10min.")
   :argname "<time>"

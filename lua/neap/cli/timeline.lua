@@ -7,7 +7,7 @@ local timeline = {}
 local function quote(text) return text and ("%q"):format(text) or "nil" end
 
 --- Runs `neap timeline`.
----@param args { target: string?, member: string?, since: string?, kinds: string[], json: boolean? }
+---@param args table the arguments declared in syntax.lua
 ---@return integer status
 ---@return string? error
 function timeline.main(args)
@@ -15,9 +15,9 @@ function timeline.main(args)
   for index, kind in ipairs(args.kinds) do kinds[index] = quote(kind) end
   local options = ("{ member = %s, since = %s, kind = %s }"):format(quote(args.member),
     quote(args.since), kinds[1] and ("{ %s }"):format(table.concat(kinds, ", ")) or "nil")
-  return client.execute(args.target, false, function(member)
-    local call = ("timeline(%s, %s)"):format(quote(member), options)
-    return (args.json and "print(%s:json())" or "print(tostring(%s))"):format(call)
+  return client.execute({ name = args.target, group = args.group }, false, function()
+    return (args.json and "print(timeline(%s):json())" or "print(tostring(timeline %s))")
+      :format(options)
   end)
 end
 

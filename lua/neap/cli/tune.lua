@@ -10,7 +10,7 @@ local keys = require "neap.base.keys"
 local tune = {}
 
 -- The code that runs in the process. It fails without a verdict.
-local CODE = "local trial, code, detail = tune(%s, { %s }); "
+local CODE = "local trial, code, detail = tune(%s{ %s }); "
   .. "if not trial then error(code .. ': ' .. tostring(detail), 0) end; print(tostring(trial)); "
   .. "if not trial.best then error('the trial has no verdict', 0) end"
 
@@ -31,13 +31,13 @@ end
 ---@return integer status
 ---@return string? error
 function tune.main(args)
-  local fields, target = {}, nil
-  for index, word in ipairs(args.words) do
-    local axis = to_axis(word)
-    if not axis and index > 1 then
+  local first, fields = args.words[1], {}
+  for index = 2, #args.words do
+    local word = args.words[index]
+    fields[index - 1] = to_axis(word)
+    if not fields[index - 1] then
       return 2, ("expected LAYER.PARAMETER or LAYER.PARAMETER=VALUE,VALUE, got '%s'"):format(word)
     end
-    fields[#fields + 1], target = axis, target or not axis and word or nil
   end
   local options = { goal = args.goal, maximize = args.maximize, rounds = args.rounds,
     slot = args.slot, csv = args.csv, html = args.html }
@@ -46,12 +46,20 @@ function tune.main(args)
   end
   local is_valid, path_problem = pcall(Comparison.check_paths, "tune", args)
   if not is_valid then return 2, (errors.text(path_problem):gsub("^.-tune: ", "")) end
+  -- A word such as db.east is a setting only if no listening member has that name.
+  local first_axis = first and to_axis(first)
+  local target = { name = first, is_optional = first_axis ~= nil, group = args.group }
   local status, problem = client.execute(target, true, function(member)
-    return CODE:format(member and ("%q"):format(member) or "nil", table.concat(fields, ", "))
+    if first_axis and not member then
+      table.insert(fields, 1, first_axis)
+      target.name = nil
+    end
+    return CODE:format(member and ("%q, "):format(member) or "", table.concat(fields, ", "))
   end, { args.csv or args.html, args.html })
   if status == 0 then
     io.write("To keep row N: echo 'keep(N)' | neap repl --write --attach",
-      target and " " .. format.shell_word(target) or "", "\n")
+      target.name and " " .. format.shell_word(target.name) or "",
+      target.group and " --group " .. format.shell_word(target.group) or "", "\n")
   end
   return status, problem
 end

@@ -210,7 +210,7 @@ local function new_query(channel, name, limit)
       errors.raise("timed out after %s", tostring(quantity.time(quantity.ns(limit))))
     end
     if code == "refused" and not introspect.has_membership(channel) then
-      errors.raise "it cannot be asked over raft; attach to its process"
+      errors.raise "a stack without views cannot ask it; attach to its process"
     end
     if code == "left" then errors.raise("%s left the view before it answered", name) end
     errors.raise("%s", detail)

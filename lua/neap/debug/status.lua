@@ -24,7 +24,7 @@ local status = {}
 -- late ack causes on a network without loss.
 local MAX_RETRANSMISSIONS = 2
 
-local CANNOT_ASK_RAFT = "cannot be asked over raft; see why(), or run `neap status` on its host"
+local CANNOT_ASK = "cannot be asked without views; run `neap status` on its host"
 
 --- A member in the result of channel:status. Rates and handler times cover the last 5 s.
 ---
@@ -172,7 +172,7 @@ local function cells(row)
     size_cell(row.heap_bytes) }
 end
 
--- Returns a line that lists the members by their value of a field, if they differ. On a raft stack,
+-- Returns a line that lists the members by their value of a field, if they differ. Without views,
 -- each host can only show its own, so that is listed too.
 local function compare_rows(rows, field, plural)
   local values, names, is_incomplete = {}, {}, false
@@ -180,7 +180,7 @@ local function compare_rows(rows, field, plural)
     local value = not row.problem and row[field]
     if value and not names[value] then values[#values + 1], names[value] = value, {} end
     if value then table.insert(names[value], row.name) end
-    is_incomplete = is_incomplete or row.problem == CANNOT_ASK_RAFT
+    is_incomplete = is_incomplete or row.problem == CANNOT_ASK
   end
   if not (values[2] or values[1] and is_incomplete) then return nil end
   for index, value in ipairs(values) do
@@ -222,9 +222,8 @@ function status.of(world, group, expected)
   end
   for _, channel in ipairs(world.open_channels) do is_listed[channel.name] = true end
   for _, channel in ipairs(snapshot.channels) do add(channel.name, local_row(snapshot, channel)) end
-  -- A raft stack also has configured members, which get a row even though they cannot be asked.
-  for _, name in ipairs(Survey.raft_members(snapshot)) do
-    add(name, { problem = snapshot.sim and explain_absence(snapshot, name) or CANNOT_ASK_RAFT })
+  for _, name in ipairs(Survey.fixed_members(snapshot)) do
+    add(name, { problem = snapshot.sim and explain_absence(snapshot, name) or CANNOT_ASK })
   end
   local others, survey = Survey.remote_members(snapshot), nil
   if others[1] and not snapshot.sim then
@@ -241,7 +240,7 @@ end
 
 --- Returns a row of figures for each member of the group, sorted by name. The result prints as a
 --- table, and its method `json` encodes it. Yields for up to 2 s if there are members in other
---- processes. A JGroups member, or another process on a "raft" stack, cannot be asked.
+--- processes. A JGroups member, or a fixed member such as one of "raft", cannot be asked.
 ---
 ---     print(ann:status())
 ---

@@ -182,8 +182,8 @@ local function describe_search(directory)
 end
 
 -- Connects to the process whose pid or member name is `name`. Returns the connection, or nil and an
--- error message unless exactly one process matches.
-local function find(name, mode)
+-- error message unless exactly one process matches. If `is_optional`, an unknown name is ignored.
+local function find(name, mode, is_optional)
   local directory, err = frames.directory()
   if not directory then return nil, err end
   local all, found, known, unresponsive = {}, {}, {}, {}
@@ -206,6 +206,7 @@ local function find(name, mode)
       if matches(conn, name) then found[#found + 1] = conn end
     end
   end
+  if is_optional and not (found[1] or unresponsive[1]) then found = all end
   for _, conn in ipairs(conns) do
     if conn ~= found[1] or found[2] then fs.close_fd(conn.fd) end
   end
@@ -326,38 +327,48 @@ local function redraw_mode()
   return reader.can_redraw() and " redraw width=" .. C.neap_bind_line_width() or ""
 end
 
--- A member's name may have a slash too, so a relative path must start with a dot or name a file.
-local function open(name, mode)
+--- What a subcommand is aimed at.
+---@class Target
+---@field name? string A member name, a pid, or the path of a socket, which must contain a slash.
+---  May be omitted if only one process is listening.
+---@field is_optional? boolean `name` may also be no target at all, but another argument
+---@field group? string one of the groups of that process
+
+-- Connects to a target, and chooses its group. Returns the connection, or nil and perhaps an error.
+local function open(target, mode)
+  local name = target.name
+  -- A member's name may have a slash too, so a relative path must start with a dot or name a file.
   local is_path = name and name:find "/"
     and (name:find "^%.*/" or (fs.type(name) or "directory") ~= "directory")
-  return (is_path and open_path or find)(name, mode)
+  local conn, err = (is_path and open_path or find)(name, mode, target.is_optional)
+  if not (conn and target.group) then return conn, err end
+  return run(conn, ("local _ = use { group = %q }"):format(target.group)) == "done" and conn or nil
 end
 
 --- Runs one line of Lua in a process, and prints its output.
----@param name? string as for client.main
+---@param target Target
 ---@param write boolean allow changes
----@param make_line fun(member?:string):string gets `name` if that is a member of the process
+---@param make_line fun(member?:string):string gets the target's name if that is a member's
 ---@param files? string[] the paths that the process may have this client write
 ---@return integer status
 ---@return string? error
-function client.execute(name, write, make_line, files)
-  local conn, err = open(name, (write and "write" or "read") .. " piped" .. redraw_mode())
+function client.execute(target, write, make_line, files)
+  local conn, err = open(target, (write and "write" or "read") .. " piped" .. redraw_mode())
   if not conn then return 1, err end
-  local is_member = name and has_member(conn, name)
-  local result = run(conn, make_line(is_member and name or nil), files)
+  local is_member = target.name and has_member(conn, target.name)
+  local result = run(conn, make_line(is_member and target.name or nil), files)
   return result == "done" and not (conn.has_failed or conn.is_interrupted) and 0 or 1
 end
 
 --- Attaches to a process and runs a REPL on standard input until the user quits.
----@param name? string a member name, a pid, or the path of a socket, which must contain a slash;
----  may be omitted if only one process is listening
+---@param target Target
 ---@param write? boolean allow changes; by default the session is read-only
 ---@return integer status 1 if attaching or any piped input failed or output was lost, otherwise 0
 ---@return string? error
-function client.main(name, write)
+function client.main(target, write)
   local mode = (write and "write" or "read") .. (reader.colour() and " colour" or "")
     .. (core.is_tty(0) and "" or " piped") .. redraw_mode()
-  local conn, err = open(name, mode)
+  local conn, err = open(target, mode)
   if not conn then return 1, err end
   if not core.is_tty(0) then return piped(conn) end
   core.line_print_above(("Attached to %s (pid %s)%s.\nType help() for help, or Ctrl-D to detach.\n")

@@ -117,7 +117,7 @@ local function view_members(self)
   local view = member and (self.members[self.used] or member):view()
   if not view then return {} end
   if introspect.has_membership(member) then return view.members end
-  return Survey.raft_members(Snapshot.of_group(self.world, member.group))
+  return Survey.fixed_members(Snapshot.of_group(self.world, member.group))
 end
 
 local function is_remote_member(self, name)

@@ -58,7 +58,7 @@ public class Voter implements StateMachine {
   void main(String[] args) throws Exception {
     String name = "m" + args[0].substring("rank=".length());
     System.setProperty("raft_id", name);
-    System.setProperty("raft_members", System.getenv("NEAP_VOTERS"));
+    System.setProperty("fixed_members", System.getenv("NEAP_VOTERS"));
     System.setProperty("log_dir", System.getenv("NEAP_DATA_DIR"));
     JChannel channel = new JChannel("raft.xml").name(name);
     RaftHandle handle = new RaftHandle(channel, this);

@@ -96,8 +96,8 @@ function transfer.collect(channel)
       table.insert(sources, source)
     end
   end
-  for _, name in ipairs(Survey.raft_members(snapshot)) do
-    missing[name] = snapshot.sim and "it is not running" or "it cannot be asked over raft"
+  for _, name in ipairs(Survey.fixed_members(snapshot)) do
+    missing[name] = snapshot.sim and "it is not running" or "a stack without views cannot ask it"
   end
   local others = {}
   for _, other in ipairs(Survey.remote_members(snapshot)) do

@@ -6,6 +6,7 @@
 local C = require "neap.base.cdef"
 local delivery = require "neap.debug.why.delivery"
 local inquiry = require "neap.channel.inquiry"
+local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local shape = require "neap.base.shape"
 
@@ -95,13 +96,19 @@ function Survey.remote_members(snapshot)
   return members
 end
 
---- Lists the other members that the local ones know from raft, whose stack has no calls.
+--- Lists the members in other processes that a stack without views has by its configuration: those
+--- of raft, or of a layer with `fixed_members`. They cannot be asked, because calls need a view.
 ---@return string[] names
-function Survey.raft_members(snapshot)
+function Survey.fixed_members(snapshot)
   local names = {}
   for _, channel in ipairs(snapshot.channels) do
+    local function add(name) names[name] = not snapshot:member(name, channel.group) or nil end
     for _, other in ipairs(snapshot:inspect(channel, "raft", "status").members or {}) do
-      names[other.name] = not snapshot:member(other.name, channel.group) or nil
+      add(other.name)
+    end
+    local has_views = introspect.has_membership(channel)
+    for _, layer in ipairs(has_views and {} or snapshot:lua_layers(channel)) do
+      for _, name in ipairs(layer.instance.members or {}) do add(name) end
     end
   end
   return keys.sorted(names)
