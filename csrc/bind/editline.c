@@ -21,6 +21,7 @@
 #include <fcntl.h>
 #include <locale.h>
 #include <poll.h>
+#include <pthread.h>
 #include <signal.h>
 #include <stdio.h>
 #include <string.h>
@@ -59,6 +60,30 @@ static struct winsize terminal_size(void)
   if (!size.ws_col) size.ws_col = 80;
   if (!size.ws_row) size.ws_row = 24;
   return size;
+}
+
+/* libedit, mbrtowc() and wcwidth() follow the locale, which may be unset and belongs to the host
+ * program. Neap's text is UTF-8, so a function that calls them starts with USE_UTF8, which switches
+ * this thread to C.UTF-8 until the end of the block. */
+#define USE_UTF8 [[gnu::cleanup(restore_locale)]] locale_t host_locale = enter_utf8()
+
+static locale_t utf8_locale;
+
+static void create_locale(void)
+{
+  utf8_locale = newlocale(LC_CTYPE_MASK, "C.UTF-8", (locale_t)0);
+}
+
+static locale_t enter_utf8(void)
+{
+  static pthread_once_t once = PTHREAD_ONCE_INIT;
+  pthread_once(&once, create_locale);
+  return uselocale(utf8_locale);
+}
+
+static void restore_locale(const locale_t *locale)
+{
+  uselocale(*locale);
 }
 
 /* Borrowed. While an event loop watches stdin, no read of it may block. */
@@ -165,7 +190,6 @@ static void init_editor(void)
 {
   HistEvent event;
   if (line.el) return;
-  setlocale(LC_CTYPE, ""); /* In the C locale, libedit discards non-ASCII input. */
   /* Keep libedit loaded until exit. Unloading it would leak its global allocations and
    * terminfo's. */
   dlopen("libedit.so.2", RTLD_NOLOAD | RTLD_NODELETE | RTLD_LAZY);
@@ -190,7 +214,7 @@ static void set_bracketed_paste(bool on)
   fflush(stdout);
 }
 
-/* libedit crashes on a prompt that is invalid in the locale's encoding. A search prompt contains
+/* libedit crashes on a prompt that is not valid UTF-8. A search prompt contains
  * raw user input and can be invalid; its non-ASCII bytes are then replaced with '?'. */
 static void set_prompt(const char *text)
 {
@@ -203,6 +227,7 @@ static void set_prompt(const char *text)
 /* core.line_start(prompt): starts editing a line, or changes the prompt of the current one. */
 static int line_start(lua_State *L)
 {
+  USE_UTF8;
   init_editor();
   set_prompt(luaL_checkstring(L, 1));
   if (line.started) return 0;
@@ -220,6 +245,7 @@ static int line_start(lua_State *L)
 /* Stops editing the current line and restores the terminal mode. */
 NEAP_EXPORT void neap_bind_line_stop(void)
 {
+  USE_UTF8;
   if (!line.started) return;
   el_set(line.el, EL_UNBUFFERED, 0);
   set_bracketed_paste(false);
@@ -267,6 +293,7 @@ NEAP_EXPORT void neap_bind_line_end(void)
 /* core.line_key(bytes) -> line | nothing: processes one key. Returns the line if it was Enter. */
 static int line_key(lua_State *L)
 {
+  USE_UTF8;
   size_t len;
   const char *bytes = luaL_checklstring(L, 1, &len);
   if (len > KEY_MAX || !len || !line.started) return 0;
@@ -288,6 +315,7 @@ static int line_key(lua_State *L)
 /* core.line_text() -> text, cursor: returns the current line and the cursor's byte offset. */
 static int line_text(lua_State *L)
 {
+  USE_UTF8;
   if (!line.started) {
     lua_pushliteral(L, "");
     lua_pushinteger(L, 0);
@@ -302,6 +330,7 @@ static int line_text(lua_State *L)
 /* Adds an entry to the input history. */
 NEAP_EXPORT void neap_bind_line_history(const char *text)
 {
+  USE_UTF8;
   HistEvent event;
   init_editor();
   history(line.history, &event, H_ENTER, text);
@@ -323,6 +352,20 @@ static unsigned cells_of(wchar_t c)
 {
   int cells = c < L' ' ? 2 : wcwidth(c); /* Control characters are shown as ^X. */
   return cells > 0 ? (unsigned)cells : 0;
+}
+
+/* Returns the number of terminal columns that the `len` bytes of `text` take. */
+NEAP_EXPORT int neap_bind_text_width(const char *text, size_t len)
+{
+  USE_UTF8;
+  int width = 0;
+  for (size_t at = 0; at < len;) {
+    wchar_t c;
+    at += decode_char(text + at, len - at, &c);
+    int cells = wcwidth(c);
+    width += cells < 0 ? 1 : cells;
+  }
+  return width;
 }
 
 /* Advances a screen position by the `len` bytes of `text`, wrapping at `width`. */
@@ -391,6 +434,7 @@ static unsigned lay_out_frame(bool print, unsigned width)
 /* Erases the prompt and the current line, or else the frame, from the screen. */
 static void erase(void)
 {
+  USE_UTF8;
   unsigned row = 0, column = 0, width = wrap_width();
   if (line.started) {
     const LineInfo *info = el_line(line.el);
@@ -419,6 +463,7 @@ static void flush_output(void)
 /* Draws what erase() has erased, for the current size of the terminal. */
 static void draw(void)
 {
+  USE_UTF8;
   flush_output();
   if (!line.started && !frame.text) return;
   if (line.started && was_resized()) el_resize(line.el);
@@ -453,6 +498,7 @@ NEAP_EXPORT void neap_bind_line_clear(void)
 /* Inserts text at the cursor. */
 NEAP_EXPORT void neap_bind_line_insert(const char *text)
 {
+  USE_UTF8;
   if (!line.started) return;
   erase(); /* libedit redraws the prompt as well, wherever the cursor is. */
   el_insertstr(line.el, text);

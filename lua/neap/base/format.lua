@@ -1,5 +1,6 @@
 -- Text formatting: name lists, wrapped paragraphs, aligned columns and operation arguments.
 
+local C = require "neap.base.cdef"
 local errors = require "neap.base.errors"
 local escape = require "neap.base.escape"
 local keys = require "neap.base.keys"
@@ -10,6 +11,8 @@ local format = {}
 
 local MAX_NAMES = 10 -- Longer lists are abbreviated, to fit on one line.
 local ABBREVIATED_NAMES = 3
+local WIDTH = 80
+local GAP, INDENT = "  ", "      "
 
 --- Joins names with spaces, abbreviating a long list to "ann bob cho and 197 more".
 ---@param names string[]
@@ -28,61 +31,100 @@ function format.count(count, noun)
   return ("%d %s%s"):format(count, noun, count == 1 and "" or "s")
 end
 
+--- Returns the number of terminal columns that a line of UTF-8 takes.
+---@param text string
+---@return integer
+function format.width(text)
+  return text:find "[\128-\255]" and C.neap_bind_text_width(text, #text) or #text
+end
+
 --- Breaks long lines at spaces. A word that is longer than a line is not split.
 ---@param text string
----@param width integer maximum line length in bytes
+---@param width integer maximum line length in terminal columns
 ---@param indent string prefix of continuation lines
 ---@return string
 function format.wrap(text, width, indent)
-  local lines = {}
-  for line in (text .. "\n"):gmatch "([^\n]*)\n" do
-    while #line > width do
-      local at = width + 1
-      while at > #indent + 1 and line:sub(at, at) ~= " " do at = at - 1 end
-      if at <= #indent + 1 then at = line:find(" ", width, true) or #line + 1 end
-      lines[#lines + 1] = line:sub(1, at - 1):gsub("%s+$", "")
-      line = indent .. line:sub(at):gsub("^%s+", "")
-      if line == indent then break end
-    end
-    if line ~= indent or line == "" then lines[#lines + 1] = line end
-  end
-  return table.concat(lines, "\n")
+  return (text:gsub("[^\n]+", function(line)
+    local used = 0
+    return (line:gsub("( *)([^ ]*)", function(gap, word)
+      local is_full = used > #indent and used + #gap + format.width(word) > width
+      used = (is_full and #indent or used + #gap) + format.width(word)
+      if is_full then return word == "" and "" or "\n" .. indent .. word end
+    end))
+  end))
 end
 
-local function count_characters(text) return select(2, text:gsub("[^\128-\191]", "")) end
+-- Returns the width of each column, with the gap before it. The last cell of a row may extend over
+-- the following columns, so it does not count.
+local function measure_columns(rows)
+  local widths = {}
+  for _, row in ipairs(rows) do
+    for c = 1, #row - 1 do widths[c] = math.max(widths[c] or 0, #GAP + format.width(row[c])) end
+  end
+  return widths
+end
 
---- Formats a table with aligned columns, indented by two spaces. Invisible characters are escaped,
---- but a last cell may have several lines.
+-- Formats one row. A last cell that is too long wraps within its column if that has room, and
+-- otherwise starts on a new line.
+local function format_row(row, widths, width)
+  local prefix, last = GAP, row[#row]
+  for c = 1, #row - 1 do
+    prefix = prefix .. row[c] .. (" "):rep(widths[c] - format.width(row[c]))
+  end
+  local start, longest_word = format.width(prefix), 0
+  if start + format.width(last) <= width then return prefix .. last end
+  for word in last:gmatch "%S+" do longest_word = math.max(longest_word, format.width(word)) end
+  if #row == 1 or start < width * 0.6 and start + longest_word <= width then
+    return format.wrap(prefix .. last, width, (" "):rep(start))
+  end
+  return format.wrap(last == "" and prefix or prefix .. "\n" .. INDENT .. last, width, INDENT)
+end
+
+-- Divides a table into parts that fit `width`, each of which repeats the first column. A last
+-- column of more than half a line is text, which wraps and so needs no part of its own.
+local function split_columns(rows, width)
+  local widths, last_width = measure_columns(rows), 0
+  for _, row in ipairs(rows) do
+    if #row > #widths then last_width = math.max(last_width, #GAP + format.width(row[#row])) end
+  end
+  table.insert(widths, last_width <= width / 2 and last_width or 0)
+  local parts, used = { {} }, widths[1]
+  for r, row in ipairs(rows) do parts[1][r] = { row[1] } end
+  for c = 2, #widths do
+    if c > 2 and used + widths[c] > width then parts[#parts + 1], used = {}, widths[1] end
+    used = used + widths[c]
+    local part = parts[#parts]
+    for r, row in ipairs(rows) do
+      part[r] = part[r] or row[c] and { row[1] } or {}
+      part[r][#part[r] + 1] = row[c]
+    end
+  end
+  return parts
+end
+
+--- Formats a table with aligned columns, indented by two spaces. Columns that do not fit continue
+--- in a further table below, which repeats the first column, and long text in the last cell of a
+--- row wraps. Invisible characters are escaped, but a last cell may have several lines.
 ---@param rows string[][]
----@param width? integer wrap the last column at this line length. If the other columns take most
----  of the line, a last cell that does not fit starts on a new line.
+---@param width? integer maximum line length (default 80); only a single word can exceed it
 ---@return string
 function format.columns(rows, width)
-  local widths, last_start = {}, 3
-  for _, row in ipairs(rows) do
-    for c = 1, #row - 1 do
-      widths[c] = math.max(widths[c] or 0, count_characters(escape.line(row[c])))
+  width = width or WIDTH
+  local escaped, tables = {}, {}
+  for r, row in ipairs(rows) do
+    escaped[r] = {}
+    for c, cell in ipairs(row) do
+      escaped[r][c] = c < #row and escape.line(cell) or escape.lines(cell)
     end
   end
-  for _, column in ipairs(widths) do last_start = last_start + column + 2 end
-  local lines = {}
-  for _, row in ipairs(rows) do
-    local cells = { " " }
-    for c = 1, #row - 1 do
-      local cell = escape.line(row[c])
-      cells[#cells + 1] = cell .. (" "):rep(widths[c] - count_characters(cell) + 1)
+  for index, part in ipairs(split_columns(escaped, width)) do
+    local widths, lines = measure_columns(part), {}
+    for _, row in ipairs(part) do
+      lines[#lines + 1] = row[1] and format_row(row, widths, width):gsub("%f[ ] +%f[\n%z]", "")
     end
-    local prefix, last = table.concat(cells, " "), escape.lines(row[#row])
-    if not width or #prefix + 1 + #last <= width then
-      lines[#lines + 1] = prefix .. " " .. last
-    elseif last_start < width * 0.6 then
-      lines[#lines + 1] = format.wrap(prefix .. " " .. last, width, (" "):rep(last_start - 1))
-    else
-      lines[#lines + 1] = prefix:gsub("%s+$", "")
-      lines[#lines + 1] = format.wrap("      " .. last, width, "      ")
-    end
+    tables[index] = table.concat(lines, "\n")
   end
-  return table.concat(lines, "\n")
+  return table.concat(tables, "\n\n")
 end
 
 --- Makes untrusted text safe to print on one line of a terminal; see escape.line.

@@ -119,7 +119,7 @@ local function format_candidates(found)
     if index > LIST_MAX then break end
     rows[index] = { word, found.details[index] or "" }
     has_details = has_details or found.details[index] ~= nil
-    width = math.max(width, #word + 2)
+    width = math.max(width, format.width(word) + 2)
   end
   local omitted = #found.labels - LIST_MAX
   local more = omitted > 0 and ("\n  ... and %d more"):format(omitted) or ""
@@ -127,7 +127,7 @@ local function format_candidates(found)
   local per_line = math.max(1, math.floor((C.neap_bind_line_width() - 2) / width))
   local lines, line = {}, "  "
   for index, row in ipairs(rows) do
-    line = line .. row[1] .. (" "):rep(width - #row[1])
+    line = line .. row[1] .. (" "):rep(width - format.width(row[1]))
     if index % per_line == 0 or index == #rows then
       lines[#lines + 1] = line:gsub("%s+$", "")
       line = "  "

@@ -90,7 +90,7 @@ local function format_layer(self, layer)
   end
   for _, row in ipairs(gauges) do rows[#rows + 1] = row end
   if not rows[1] and zeros == 0 then return tostring(layer) end
-  local text = (format.columns(rows) .. "\n"):gsub(" +\n", "\n")
+  local text = format.columns(rows) .. "\n"
   return text .. (zeros > 0 and ("  (%d counters are 0)"):format(zeros) or "")
 end
 

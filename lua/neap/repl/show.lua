@@ -136,27 +136,6 @@ local function column_names(list)
   return names
 end
 
--- Formats rows in columns. Those that do not fit in `width` continue in further tables, each of
--- which repeats the first column. The last column may overflow, because that shifts no other.
-local function split_columns(rows, width)
-  local widths, parts, used = {}, {}, 0
-  for _, row in ipairs(rows) do
-    for c, cell in ipairs(row) do widths[c] = math.max(widths[c] or 0, #cell + 2) end
-  end
-  for c = 2, #widths do
-    local is_full = used + widths[c] > width and c < #widths
-    if c == 2 or is_full then parts[#parts + 1], used = {}, widths[1] end
-    used = used + widths[c]
-    local part = parts[#parts]
-    for r, row in ipairs(rows) do
-      part[r] = part[r] or { row[1] }
-      table.insert(part[r], row[c])
-    end
-  end
-  for index, part in ipairs(parts) do parts[index] = format.columns(part) end
-  return parts[2] and table.concat(parts, "\n\n") or format.columns(rows)
-end
-
 local function columns(list, limits)
   local names, rows, count = column_names(list), {}, #list
   rows[1] = {}
@@ -170,7 +149,7 @@ local function columns(list, limits)
     end
     rows[#rows + 1] = cells
   end
-  local text = split_columns(rows, limits.width)
+  local text = format.columns(rows)
   if count <= limits.entries then return text end
   return ("%s\n  ... and %d more; full(...) shows all"):format(text, count - limits.entries)
 end
