@@ -508,6 +508,8 @@ struct neap_metric_info {
   const char *help;      /**< Description. */
   int is_counter;        /**< Non-zero if the value only grows, until the member rejoins. */
   double value;          /**< Times are in seconds, and sizes in bytes. */
+  const char *service;   /**< For a metric of calls, the service; otherwise NULL. */
+  const char *result;    /**< For a count of calls or synchronous sends, such as "ok"; else NULL. */
 };
 
 /** Returns the version of the library that the program has loaded, in the format of NEAP_VERSION.

@@ -268,7 +268,9 @@ static void visit_sample(void *context, const struct neap_sample *sample)
     .attribute = sample->attr,
     .help = sample->help,
     .is_counter = sample->kind == NEAP_COUNTER,
-    .value = sample->value};
+    .value = sample->value,
+    .service = sample->service,
+    .result = sample->result};
   visitor->visit(&metric, visitor->context);
 }
 

@@ -81,15 +81,23 @@ static int start_call(
   if (code < 0) return code;
   args.is_from_handler = member->is_serving;
   neap_real_update_time(member->neap->world);
-  code = neap_channel_call(member->channel, &args, &call);
+  struct neap_channel *channel = member->channel;
+  const char *service = is_named ? options->service : "";
+  int wait_index = neap_waits_find(channel, service, (uint32_t)strlen(service));
+  uint64_t waited = (uint64_t)neap_waits_take_refused(channel);
+  code = neap_channel_call(channel, &args, &call);
   if (code == NEAP_WOULD_BLOCK) {
     member->was_blocked = true;
+    neap_waits_on_refused(channel, waited);
     return neap_api_fail(code, "neap_call: would block: too many calls are pending");
   }
-  if (code == NEAP_REFUSED && member->channel->has_consensus)
+  if (code < 0) neap_waits_add(channel, wait_index, channel->world->now - waited, code, NULL);
+  if (code == NEAP_REFUSED && channel->has_consensus)
     return neap_api_fail(code, "neap_call: with consensus, there are no calls");
   if (code < 0) return neap_api_fail_code(code, "neap_call", NULL);
   call->is_for_c_api = true;
+  call->wait_index = wait_index;
+  call->waited = waited;
   struct neap_send send = {.body = body,
     .len = args.len,
     .null_body = !body,
@@ -101,6 +109,7 @@ static int start_call(
   if (has_started) return public_id(call);
   neap_call_free(call);
   member->was_blocked = true;
+  neap_waits_on_refused(channel, waited);
   return neap_api_fail_code(NEAP_E_WOULD_BLOCK, "neap_call", NULL);
 }
 
@@ -192,6 +201,7 @@ void neap_api_report_call(struct neap_member *member, struct neap_call *call)
     info.code = NEAP_E_RAISED;
     info.detail = "a reply is malformed";
   }
+  neap_waits_add_call(call, info.code);
   member->neap->should_return = true;
   member->is_serving = call->is_from_handler;
   if (member->on.call_done) member->on.call_done(member, &info, member->context);

@@ -205,6 +205,7 @@ static void pass_to_lua_sender(struct neap_member *member, struct neap_event *ev
 
 static void report_writable(struct neap_member *member)
 {
+  neap_waits_on_writable(member->channel);
   member->neap->should_return = true;
   if (member->on.writable) member->on.writable(member, member->context);
 }
@@ -322,7 +323,7 @@ static void fail_requests(struct neap_member *member, int code)
   uint32_t count = member->request_count - is_fetching;
   neap_api_end_state_transfers(member);
   for (; count; count--)
-    neap_api_finish_request(member, member->requests[0], (struct neap_done_info){.code = code});
+    neap_api_finish_request(member, member->requests[0].id, (struct neap_done_info){.code = code});
 }
 
 /* Writes why a member's leave has failed into `reason`, if it has. Keeps that for neap_free(),

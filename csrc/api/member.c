@@ -7,6 +7,7 @@
 #include "real/real.h"
 
 #include <limits.h>
+#include <stdio.h>
 #include <string.h>
 
 /* ---- Joining and leaving ---- */
@@ -158,15 +159,25 @@ static int public_id(uint32_t id)
 int neap_api_add_request(struct neap_member *member, uint32_t id)
 {
   NEAP_ARRAY_RESERVE(member->requests, member->requests_capacity, member->request_count + 1);
-  member->requests[member->request_count++] = id;
+  member->requests[member->request_count++] = (struct neap_api_request){id};
   return public_id(id);
+}
+
+static void count_send(
+  struct neap_member *member, uint64_t started_at, const struct neap_done_info *info)
+{
+  const char *names = info->failed && *info->failed ? info->failed : info->detail;
+  char first[NEAP_ADDR_TEXT] = "";
+  if (info->code && names) snprintf(first, sizeof first, "%.*s", (int)strcspn(names, "\n"), names);
+  neap_waits_add(member->channel, NEAP_WAITS_SENDS, started_at, info->code, first);
 }
 
 bool neap_api_finish_request(struct neap_member *member, uint32_t id, struct neap_done_info info)
 {
   uint32_t at = 0;
-  while (at < member->request_count && member->requests[at] != id) at++;
+  while (at < member->request_count && member->requests[at].id != id) at++;
   if (at == member->request_count) return false;
+  if (member->requests[at].is_send) count_send(member, member->requests[at].started_at, &info);
   member->request_count--;
   memmove(&member->requests[at], &member->requests[at + 1],
     (member->request_count - at) * sizeof *member->requests);
@@ -216,6 +227,44 @@ static uint64_t request_timeout(int timeout_ms)
   return timeout_ms ? NEAP_MS((uint64_t)timeout_ms) : NEAP_TIMEOUT_DEFAULT;
 }
 
+/* Passes a message to the channel. Returns what neap_send() does. */
+static inline int submit(
+  struct neap_member *member, const char *to, struct neap_send *send, size_t len)
+{
+  int code = to ? neap_api_find_peer(member, to, &send->to, "neap_send") : 0;
+  if (code < 0) return code;
+  struct neap_channel *channel = member->channel;
+  int64_t result = neap_channel_send(channel, send);
+  neap_api_notify_host(member->neap);
+  if (result == 0) return 0;
+  if (result > 0) return neap_api_add_request(member, (uint32_t)result);
+  code = fail_send(member, (int)result, len, send, "neap_send");
+  if (code != NEAP_WOULD_BLOCK) return code;
+  if (send->rsvp || channel->stack->before_trial) neap_waits_on_refused(channel, send->waited);
+  if (to || !channel->is_blocked) return code;
+  return neap_api_fail(
+    code, "neap_send: would block: a flush is in progress; retry in the 'writable' callback");
+}
+
+/* Like submit(), for a synchronous send, whose wait counts. */
+static int submit_counted(
+  struct neap_member *member, const char *to, struct neap_send send, size_t len)
+{
+  struct neap_channel *channel = member->channel;
+  neap_real_update_time(channel->world);
+  send.waited = (uint64_t)neap_waits_take_refused(channel);
+  uint64_t started_at = channel->world->now - send.waited;
+  int result = submit(member, to, &send, len);
+  if (result > 0) {
+    struct neap_api_request *request = &member->requests[member->request_count - 1];
+    request->is_send = true;
+    request->started_at = started_at;
+  } else if (result != NEAP_WOULD_BLOCK) {
+    neap_waits_add(channel, NEAP_WAITS_SENDS, started_at, result, to);
+  }
+  return result;
+}
+
 static inline int send_message(struct neap_member *member, const char *to, const void *body,
   size_t len, bool is_table, unsigned flags, uint8_t ack_on, uint32_t wait_for, uint64_t timeout)
 {
@@ -236,16 +285,9 @@ static inline int send_message(struct neap_member *member, const char *to, const
     if (flags & NEAP_SEND_UNRELIABLE) send.flags |= NEAP_NO_RELIABILITY;
     send.no_loopback = flags & NEAP_SEND_NO_LOOPBACK;
     send.rsvp = flags & NEAP_SEND_RSVP;
+    if (send.rsvp) return submit_counted(member, to, send, len);
   }
-  if (to && (code = neap_api_find_peer(member, to, &send.to, "neap_send")) < 0) return code;
-  int64_t result = neap_channel_send(member->channel, &send);
-  neap_api_notify_host(member->neap);
-  if (result == 0) return 0;
-  if (result > 0) return neap_api_add_request(member, (uint32_t)result);
-  code = fail_send(member, (int)result, len, &send, "neap_send");
-  if (code != NEAP_WOULD_BLOCK || to || !member->channel->is_blocked) return code;
-  return neap_api_fail(
-    code, "neap_send: would block: a flush is in progress; retry in the 'writable' callback");
+  return submit(member, to, &send, len);
 }
 
 int neap_send(

@@ -62,6 +62,13 @@ struct neap_api_provide {
   char requester[NEAP_ADDR_TEXT];
 };
 
+/* A request whose result goes to the `done` callback. */
+struct neap_api_request {
+  uint32_t id;         /* The channel's. */
+  bool is_send;        /* Its wait counts; see channel/waits.h. */
+  uint64_t started_at; /* Only for a send. */
+};
+
 struct neap_member {
   struct neap *neap;
   struct neap_member *next;
@@ -72,9 +79,9 @@ struct neap_member {
   struct neap_view_info *view;     /* Owned; a single allocation. NULL before the first view. */
   struct neap_api_sender *senders; /* Owned; indexed by peer slot. */
   uint32_t senders_capacity;
-  /* Owned. The channel's ids of the requests that `done` has not reported, oldest first. The
+  /* Owned. The requests that `done` has not reported, oldest first. The
    * channel and the layers bound their number. */
-  uint32_t *requests;
+  struct neap_api_request *requests;
   uint32_t request_count, requests_capacity;
   struct neap_api_provide provide;
   bool is_serving;  /* In the callback for a request, or in `call_done` for a call made there. */

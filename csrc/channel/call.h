@@ -90,6 +90,8 @@ struct neap_call {
   bool is_from_handler; /* See neap_call_args. */
   bool is_for_c_api;    /* For use by libneap, whose Lua state can make calls too. */
   int lua_id;           /* For use by Lua. */
+  int wait_index;       /* Set by the API: the call's record in waits.h. */
+  uint64_t waited;      /* Likewise: the ns that it has inherited from refused attempts. */
   uint32_t needed, answered, unsettled;
   uint32_t first; /* Index of the first answer to arrive, if `answered` is not 0. */
   /* NEAP_CALL_PENDING, 0 if enough members have answered, or the code of a member that has not. */

@@ -140,7 +140,6 @@ void neap_channel_handle_event(struct neap_channel *channel, struct neap_event *
   if (!neap_state_on_event(channel, event)) return;
   neap_flush_sent_note_losses(channel, event);
   if (kind == NEAP_EVENT_RSVP_DONE && neap_flush_sent_on_done(channel, &event->rsvp_done)) return;
-  if (kind == NEAP_EVENT_RSVP_DONE && event->rsvp_done.code) channel->samples.totals.failed_sends++;
   neap_losses_on_event(channel, event);
   if (kind == NEAP_EVENT_FLUSH_DONE) {
     neap_flush_on_done(channel, event->flush_done.request_id);
@@ -300,6 +299,7 @@ struct neap_channel *neap_channel_open(struct neap_world *world, const struct ne
   neap_serve_init(channel);
   neap_pause_init(channel);
   neap_names_init(channel);
+  neap_waits_init(&channel->waits);
   snprintf(channel->name, sizeof channel->name, "%s", name);
   snprintf(channel->cluster, sizeof channel->cluster, "%s", cluster);
   while (is_instance_taken(channel)) channel->instance++;
@@ -338,6 +338,7 @@ void neap_channel_free(struct neap_channel *channel)
   clear_assignments(channel, NULL);
   neap_journal_free(&channel->journal);
   neap_samples_free(&channel->samples);
+  neap_waits_free(&channel->waits);
   neap_timeline_clear(&channel->owner.timeline);
   free(channel->owner.packet_buffer);
   free(channel->owner.directory);

@@ -40,6 +40,7 @@
 #include "channel/fetch.h"
 #include "channel/pause.h"
 #include "channel/samples.h"
+#include "channel/waits.h"
 #include "config/layout.h"
 #include "config/reconfig.h"
 #include "core/queue.h"
@@ -254,6 +255,7 @@ struct neap_channel {
   struct neap_fetch fetch;
   struct neap_state_provide provide;
   struct neap_pause pause;
+  struct neap_waits waits;
 
   uint32_t last_request_id;
   uint64_t sent, confirmed;       /* Messages, and how many of them flush_sent has confirmed. */
@@ -380,8 +382,9 @@ struct neap_send {
   uint8_t call_type;
   uint16_t correlator;
   uint64_t call_id;
-  bool rsvp;         /* Send synchronously. The remaining fields apply only in that case. */
-  uint8_t ack_on;    /* enum neap_ack_on */
+  uint64_t waited; /* The ns since the application's first attempt; 0 if this is it, or unknown. */
+  bool rsvp;       /* Send synchronously. The remaining fields apply only in that case. */
+  uint8_t ack_on;  /* enum neap_ack_on */
   uint32_t wait_for; /* Acks that a multicast needs (see NEAP_WAIT_FOR_ALL); 0 for rsvp.wait_for. */
   uint64_t timeout;  /* In ns, or NEAP_TIMEOUT_NONE or NEAP_TIMEOUT_DEFAULT. */
 };

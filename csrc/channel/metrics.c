@@ -52,6 +52,7 @@ static void format_name(const char *class, const struct neap_attr *attr, char bu
 struct visitor {
   neap_sample_fn *visit;
   void *context;
+  const char *service, *result; /* The labels for the samples, or NULL. */
 };
 
 /* Returns true if a numeric attribute has a value that is written as a word, such as "auto". */
@@ -80,6 +81,8 @@ static void visit_attr(const struct visitor *visitor, const struct neap_layer *l
     .help = attr->doc && attr->doc[strspn(attr->doc, " \t")] ? attr->doc : name,
     .layer = layer ? layer->name : NULL,
     .attr = attr->name,
+    .service = visitor->service,
+    .result = visitor->result,
     .kind = attr->kind,
     .histogram = histogram};
   if (attr->type != NEAP_CHOICE) {
@@ -169,10 +172,36 @@ static void visit_channel(const struct visitor *visitor, const struct neap_chann
     visitor, NULL, &heap_attr, (struct neap_value){.number = world->heap_bytes(world)}, NULL);
 }
 
+static void visit_waits(struct visitor visitor, const struct neap_wait_record *record, bool is_call)
+{
+  static const struct neap_attr times[] = {
+    {NEAP_GAUGE, "sync_send", .unit = "ns",
+      .doc = "Time from the start of a synchronous send to its result, including flow control."},
+    {NEAP_GAUGE, "call", .unit = "ns",
+      .doc = "Time from the start of a call to its result, including flow control."}};
+  static const struct neap_attr counts[] = {
+    {NEAP_COUNTER, "sync_sends", .doc = "Number of synchronous sends that have had this result."},
+    {NEAP_COUNTER, "calls", .doc = "Number of calls that have had this result."}};
+  const struct neap_histogram *histogram = &record->histogram;
+  visitor.service = is_call ? record->service : NULL;
+  visit_attr(
+    &visitor, NULL, &times[is_call], (struct neap_value){.number = histogram->smoothed}, histogram);
+  for (int i = 0; i < NEAP_WAITS_RESULTS; i++) {
+    /* A rate misses what a series starts with, so the most common failure starts at 0. */
+    if (!record->results[i] && -i != NEAP_OK && -i != NEAP_TIMEOUT) continue;
+    visitor.result = neap_code_text(-i);
+    visit_attr(
+      &visitor, NULL, &counts[is_call], (struct neap_value){.number = record->results[i]}, NULL);
+  }
+}
+
 void neap_metrics_visit(const struct neap_channel *channel, neap_sample_fn *visit, void *context)
 {
   struct visitor visitor = {visit, context};
   visit_channel(&visitor, channel);
+  for (int i = 0; i < NEAP_WAITS_RECORDS; i++)
+    if (channel->waits.records[i])
+      visit_waits(visitor, channel->waits.records[i], i != NEAP_WAITS_SENDS);
   for (uint32_t i = 0; channel->stack && i < channel->stack->count; i++) {
     const struct neap_layer *layer = channel->stack->layers[i];
     for (const struct neap_attr *attr = layer->class->attrs; attr && attr->kind; attr++)
@@ -261,6 +290,8 @@ static void add_labels(
       strcmp(sample->layer, neap_stack_layer(channel->stack, sample->layer)->class->name))
     add_label(buffer, ",layer", sample->layer);
   if (sample->text) add_label(buffer, ",value", sample->text);
+  if (sample->service) add_label(buffer, ",service", sample->service);
+  if (sample->result) add_label(buffer, ",result", sample->result);
   if (sample->path) add_label(buffer, ",path", sample->path);
 }
 

@@ -14,6 +14,7 @@
  * Secrets and free text are left out, because the metrics are served without authentication, and
  * each new text would start a time series. Only text gauges with the unit "member" appear.
  *
+ * The waits of calls have the label `service`, and the counters of all waits the label `result`.
  * The numbers that a Lua application exposes are neap_exposed_value, with the label `path`.
  *
  * Reading metrics runs no layer and changes nothing, so it does not affect a simulation. */
@@ -32,6 +33,7 @@ struct neap_sample {
   /* The alternative of a choice, or the member's name in an _info sample; otherwise NULL. */
   const char *text;
   const char *path;                       /* Of an exposed number; otherwise NULL. */
+  const char *service, *result;           /* Of waits (waits.h); otherwise NULL. */
   uint8_t kind;                           /* enum neap_attr_kind */
   double value;                           /* Durations are in seconds. */
   const struct neap_histogram *histogram; /* Or NULL. If set, `value` is its moving average. */

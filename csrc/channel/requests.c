@@ -161,7 +161,8 @@ int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *
   if (send->correlator) neap_calls_put_header(m, send, excludes_self);
   if (send->correlator && !is_reply) neap_calls_on_sent(channel, send);
   /* The largest body leaves room for the header of a call or for a timestamp, but not for both. */
-  if (stack->before_trial && !send->correlator) neap_samples_add_timestamp(channel, m);
+  if (stack->before_trial && !send->correlator)
+    neap_samples_add_timestamp(channel, m, send->waited);
   if (send->rsvp) {
     neap_gate_admit_rsvp(stack);
     m->request_id = neap_channel_new_request_id(channel);

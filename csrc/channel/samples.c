@@ -9,6 +9,7 @@
 #include "schema/protocols.h"
 
 #include <string.h>
+#include <unistd.h>
 
 #define INTERVAL NEAP_MS(500)
 
@@ -40,9 +41,11 @@ static void add_cpu_time(struct neap_channel *channel)
   neap_list_each (const struct neap_channel, other, &channel->world->channels)
     channel_count += other != channel && other->stack && !strcmp(other->cluster, channel->cluster);
   /* A program may move the loop to another thread, whose clock is unrelated. */
-  if (samples->thread_cpu_time && reading > samples->thread_cpu_time)
+  int thread = gettid();
+  if (thread == samples->thread && reading > samples->thread_cpu_time)
     samples->totals.cpu_time += (reading - samples->thread_cpu_time) / channel_count;
   samples->thread_cpu_time = reading;
+  samples->thread = thread;
 }
 
 static bool is_on_trial(const struct neap_channel *channel)
@@ -85,6 +88,7 @@ void neap_samples_update(struct neap_channel *channel)
   if (is_due) {
     samples->timestamp_stride = (samples->accepted - samples->accepted_before) / MAX_TIMESTAMPS;
     samples->accepted_before = samples->accepted;
+    neap_waits_review(channel);
   }
   if (is_due || channel->journal.sets != samples->totals.set ||
       is_on_trial(channel) != samples->totals.is_on_trial)
@@ -136,7 +140,6 @@ void neap_samples_set_layers(struct neap_channel *channel)
   add_sources(channel, "acks_received", &samples->totals.acks_received);
   add_sources(channel, "retransmissions", &samples->totals.retransmissions);
   add_sources(channel, "repair_time", &samples->totals.repair_time);
-  add_sources(channel, "rsvp_time", &samples->totals.rsvp_time);
 }
 
 /* Returns the time in microseconds. A real world updates world->now only between steps. */
@@ -145,9 +148,11 @@ static uint32_t read_clock(const struct neap_world *world)
   return (uint32_t)((world->time_slice.clock ? world->time_slice.clock() : world->now) / 1000);
 }
 
-void neap_samples_add_timestamp(struct neap_channel *channel, struct neap_msg *m)
+void neap_samples_add_timestamp(struct neap_channel *channel, struct neap_msg *m, uint64_t waited)
 {
   struct neap_samples *samples = &channel->samples;
+  /* The APIs do not look for refused attempts before a plain multicast, to keep that fast. */
+  if (!waited) waited = (uint64_t)neap_waits_take_refused(channel);
   if (samples->until_timestamp) {
     samples->until_timestamp--;
     return;
@@ -160,7 +165,7 @@ void neap_samples_add_timestamp(struct neap_channel *channel, struct neap_msg *m
   m->present |= 1u << NEAP_SLOT_TIMESTAMP;
   *neap_slot_form(slot, m) = 0;
   struct neap_timestamp_hdr *hdr = neap_slot_at(slot, m);
-  hdr->time = read_clock(channel->world);
+  hdr->time = read_clock(channel->world) - (uint32_t)(waited / 1000);
   hdr->weight = (uint32_t)samples->timestamp_stride + 1;
 }
 
@@ -172,6 +177,7 @@ void neap_samples_on_timestamp(struct neap_channel *channel, const struct neap_m
   uint32_t latency = read_clock(channel->world) - hdr->time;
   channel->samples.totals.latency_time += (uint64_t)latency * 1000 * hdr->weight;
   channel->samples.totals.latencies += hdr->weight;
+  neap_histogram_add_weighted(&channel->samples.latency, (uint64_t)latency * 1000, hdr->weight);
 }
 
 void neap_samples_set_blocked(struct neap_channel *channel, bool is_blocked)

@@ -8,7 +8,7 @@
  * Each layer declares which of its metrics contribute; see `adds_to` in core/attr.h.
  *
  * During a trial (config/reconfig.h), a random part of the application's messages carries the time
- * of the send. The resulting latency is meaningful only if the members share a clock. */
+ * when the application first tried to send it. The resulting latency is meaningful only if the members share a clock. */
 
 #ifndef NEAP_CHANNEL_SAMPLES_H
 #define NEAP_CHANNEL_SAMPLES_H
@@ -19,7 +19,7 @@
 struct neap_channel;
 struct neap_msg;
 
-/* The samples take 160 KiB, and cover at least 8 minutes unless there are many changes. */
+/* The samples take 184 KiB, and cover at least 8 minutes unless there are many changes. */
 enum { NEAP_MAX_SAMPLES = 1024 };
 
 /* Times are in ns. */
@@ -32,10 +32,11 @@ struct neap_sampled_totals {
   uint64_t sent, received;
   uint64_t packets; /* Sent and received. */
   uint64_t acks_sent, acks_received, retransmissions;
-  uint64_t failed_sends; /* Synchronous ones. */
+  uint64_t failed_sends, failed_calls; /* Those among `rsvps` and `calls`. */
   uint64_t blocked_time;
   uint64_t repair_time, repairs;    /* The sum and the count of a histogram. */
-  uint64_t rsvp_time, rsvps;        /* Likewise. */
+  uint64_t rsvp_time, rsvps;        /* Likewise, of the synchronous sends in waits.h. */
+  uint64_t call_time, calls;        /* Likewise, of the calls of all services there. */
   uint64_t latency_time, latencies; /* Likewise, from other members' sends to their delivery. */
   uint64_t cpu_time; /* This member's share of that of the thread; 0 in a simulation. */
   double retained;   /* The integral over time of the bytes kept for retransmission. */
@@ -46,10 +47,12 @@ struct neap_samples {
   struct neap_sampled_totals *ring;  /* Owned; sample n is at n % NEAP_MAX_SAMPLES. */
   uint64_t written, due;
   uint64_t accepted; /* Messages from the application. They count as sent in the next turn. */
-  uint64_t accepted_before;  /* Its value an interval ago. */
-  uint64_t until_timestamp;  /* The messages to skip before the next timestamp. */
-  uint64_t timestamp_stride; /* The mean of that number. */
-  uint64_t thread_cpu_time;  /* The reading that `totals` includes. */
+  uint64_t accepted_before;      /* Its value an interval ago. */
+  uint64_t until_timestamp;      /* The messages to skip before the next timestamp. */
+  uint64_t timestamp_stride;     /* The mean of that number. */
+  uint64_t thread_cpu_time;      /* The reading that `totals` includes. */
+  int thread;                    /* The id of the thread that it is from. */
+  struct neap_histogram latency; /* The times that make up totals.latency_time. */
   /* Owned. The attributes of the current layers; the first `gauge_count` are retained bytes. */
   struct neap_samples_source *sources;
   uint32_t source_count, source_capacity, gauge_count;
@@ -69,8 +72,9 @@ void neap_samples_update(struct neap_channel *channel);
 /* Counts a change of the view's members, and takes a sample. `size` is 0 for a closed stack. */
 void neap_samples_on_view(struct neap_channel *channel, uint32_t size);
 
-/* May add a timestamp to `m`, which the application is sending during a trial. */
-void neap_samples_add_timestamp(struct neap_channel *channel, struct neap_msg *m);
+/* May add a timestamp to `m`, which the application is sending during a trial. `waited` is
+ * that of struct neap_send. */
+void neap_samples_add_timestamp(struct neap_channel *channel, struct neap_msg *m, uint64_t waited);
 
 /* Measures the latency of `m`, which has a timestamp and is being delivered. */
 void neap_samples_on_timestamp(struct neap_channel *channel, const struct neap_msg *m);

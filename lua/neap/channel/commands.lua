@@ -43,6 +43,7 @@ function commands.to_send(private, entry)
   if entry.correlator then send.call_id = entry.call_id end
   send.body, send.len, send.null_body = body, entry.borrowed_len or body and #body or 0, not body
   send.rsvp, send.is_table = entry.rsvp or false, entry.is_table or false
+  send.waited = entry.waited or 0
   copy_options(send, entry)
   return send
 end

@@ -5,6 +5,7 @@ local Handle = require "neap.channel.handle"
 local errors = require "neap.base.errors"
 local message = require "neap.runtime.message"
 local quantity = require "neap.base.quantity"
+local waits = require "neap.channel.waits"
 
 --- The details of a finished synchronous send. All lists contain member names.
 --- As the detail of a failure, it prints and concatenates as a sentence.
@@ -128,6 +129,20 @@ function PendingSend:on_ack(ack)
   self.acked[key] = quantity.time(tonumber(ack.elapsed))
   if self.acked_names then table.insert(self.acked_names, name) end
   self.missing = without(self.missing, name)
+end
+
+--- Like Handle:finish, and counts the wait.
+---@package
+function PendingSend:finish(ok, result, detail)
+  local entry = self.entry
+  if not self.result and not entry.flush then
+    -- A multicast that was not sent lists all members as missing.
+    local has_names = type(detail) == "table" and (detail.sent ~= false or entry.to)
+    local names = has_names and (detail.failed or detail.missing)
+    waits.add(self.sender.private, C.NEAP_WAITS_SENDS, entry.started_at, not ok and result or nil,
+      names and names[1] or nil)
+  end
+  Handle.finish(self, ok, result, detail)
 end
 
 -- Completes a proposal with the result of the consensus layer.

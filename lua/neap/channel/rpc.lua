@@ -17,6 +17,7 @@ local message = require "neap.runtime.message"
 local quantity = require "neap.base.quantity"
 local require_lazily = require "neap.base.lazy"
 local send_options = require "neap.channel.send_options"
+local waits = require "neap.channel.waits"
 
 ---@module "neap.base.serialize"
 local serialize = require_lazily "neap.base.serialize"
@@ -134,7 +135,10 @@ local function wake(waiting, code, detail)
   local call = waiting.call
   if waiting.is_single and call.code == 0 and not call.results[0].has_several then
     local value, ok = read_answer(call.results[0], waiting.is_named)
-    if ok then return waiting.waiter.wake(ANSWERED, value) end
+    if ok then
+      C.neap_waits_add_call(call, 0)
+      return waiting.waiter.wake(ANSWERED, value)
+    end
   end
   local results, by_name = {}, {}
   local own_code -- That of the first member that has failed like the call; a service may set it.
@@ -150,6 +154,8 @@ local function wake(waiting, code, detail)
   elseif call.code ~= PENDING then
     code, detail = own_code or errors.code_name(call.code), ffi.string(call.detail)
   end
+  local outcome = code or waiting.is_single and results[1].code -- The reply may be malformed.
+  C.neap_waits_add_call(call, call.code < 0 and call.code or waits.code_number(outcome))
   waiting.waiter.wake(with_names(results, by_name), code, detail)
 end
 
@@ -331,11 +337,18 @@ local function add_waiting(self, call, is_named, is_single)
 end
 
 -- Makes a call. Returns its results, and a code and a detail if it has failed; see also `wake`.
-local function perform(self, args, body, is_single)
+local function perform(self, name, args, body, is_single)
   local code, detail = "refused", deadlock_reason(self, args)
   if not detail then code, detail = commands.run(self.private, "call", args) end
-  if code ~= 0 then return not_started(self, args, select(2, errors.failure(code, detail))) end
+  local pointer = self.private.pointer
+  local wait_index = pointer and C.neap_waits_find(pointer, name, #name)
+  if code ~= 0 then
+    code, detail = select(2, errors.failure(code, detail))
+    waits.add(self.private, wait_index, self.world:now(), code)
+    return not_started(self, args, code, detail)
+  end
   local call = self.started[0]
+  call.wait_index = wait_index
   local waiter = add_waiting(self, call, args.correlator ~= BYTES, is_single)
   local queued = send_request(self, call, body, args)
   serialize.give_back(body)
@@ -367,7 +380,7 @@ function Rpc:call(to, name, request, options)
     timeout = options.timeout and tonumber(quantity.ns(options.timeout)) }
   if not can_wait then world:check_can_wait "call" end
   local is_single = to ~= nil and not is_list(to)
-  local results, answer_or_code, detail = perform(self, args, body, is_single)
+  local results, answer_or_code, detail = perform(self, name or "", args, body, is_single)
   if results == ANSWERED then return answer_or_code end
   if answer_or_code == "closed" then private.sender:note_refusal() end
   local values = is_single and results[1].values

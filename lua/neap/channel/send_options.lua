@@ -96,7 +96,8 @@ send_options.declared = OPTIONS
 
 -- The schemas for Options.check, and the fields of an entry that a replay needs.
 send_options.schema, send_options.batch_schema = {}, {}
-send_options.fields = { "body", "is_table", "to", "rsvp", "flush", "correlator", "call_id" }
+send_options.fields = { "body", "is_table", "to", "rsvp", "flush", "correlator", "call_id",
+  "waited" }
 
 -- A loop over the options would end LuaJIT's trace of every send and call. The two functions below
 -- are therefore generated, with a statement for each option.
