@@ -8,8 +8,10 @@
  * An error at an arbitrary instruction could leave Neap's state inconsistent. The hook therefore
  * raises only in user code, and only in a coroutine or a layer: the REPL evaluates input in a
  * coroutine, and needs its own thread to report the abort. A guarded core.step raises it too.
+ * Under a time limit, it raises only in code that a session has compiled: a function of the program
+ * runs to its end, even if the session has called it.
  *
- * JIT-compiled code does not run hooks, so the caller must turn the compiler off.
+ * JIT-compiled code does not run hooks, so the code to abort must not be compiled.
  *
  * A Lua state has one hook for all its coroutines. Three other modules set it, for other jobs:
  *   watchdog.c        finds the loop in a scenario, which must run with the compiler on
@@ -74,6 +76,17 @@ bool neap_bind_is_user_code(lua_State *L, lua_Debug *ar)
          has_prefix(L, ar->source, "neap.layers_prefix");
 }
 
+/* Tests whether the running function has the environment of a REPL session (repl/session.lua). */
+static bool is_session_code(lua_State *L, lua_Debug *ar)
+{
+  int top = lua_gettop(L);
+  lua_getinfo(L, "f", ar);
+  lua_getfenv(L, -1);
+  bool is_own = luaL_getmetafield(L, -1, "is_repl_environment");
+  lua_settop(L, top);
+  return is_own;
+}
+
 /* Tests whether stop_hook may raise its error in the thread L. Uses up LAYER_GRACE. */
 static bool may_abort(lua_State *L)
 {
@@ -91,7 +104,7 @@ static void stop_hook(lua_State *L, lua_Debug *ar)
     return;
   }
   lua_sethook(L, stop_hook, LUA_MASKCOUNT, 1);
-  if (may_abort(L) && neap_bind_is_user_code(L, ar)) {
+  if (may_abort(L) && (guard.deadline ? is_session_code : neap_bind_is_user_code)(L, ar)) {
     guard.has_raised = true;
     luaL_error(L, "interrupted");
   } else if (guard.has_raised && !guard.cause) {

@@ -294,7 +294,8 @@ static void offer_item_to_taps(
   struct neap_stack *stack, const struct neap_layer *layer, const struct neap_item *item, bool up)
 {
   struct neap_world *world = stack->world;
-  struct neap_trace_point point = {.member = stack->self->name, .layer = layer ? layer->name : app};
+  struct neap_trace_point point = {
+    .member = stack->self->name, .group = stack->cluster, .layer = layer ? layer->name : app};
   if (item->is_event) {
     point.kind = up ? NEAP_TRACE_EVENT_UP : NEAP_TRACE_EVENT_DOWN;
     point.event = item->event;
@@ -321,6 +322,7 @@ void neap_trace_output(const struct neap_layer *layer, const struct neap_batch *
   if (!taps) return;
   struct neap_trace_point point = {.kind = up ? NEAP_TRACE_UP : NEAP_TRACE_DOWN,
     .member = layer->stack->self->name,
+    .group = layer->stack->cluster,
     .layer = layer->name,
     .batch = batch};
   for (uint32_t t = 0; t < taps->count; t++)
@@ -343,7 +345,10 @@ void neap_trace_write(struct neap_world *world, const struct neap_layer *layer,
   entry->count = count;
   copy_string(entry->detail, sizeof entry->detail, detail);
   if (!world->taps) return;
-  struct neap_trace_point point = {.kind = kind, .member = entry->member, .layer = entry->layer};
+  struct neap_trace_point point = {.kind = kind,
+    .member = entry->member,
+    .group = layer ? layer->stack->cluster : NULL,
+    .layer = entry->layer};
   offer_to_taps(world, &point, entry);
 }
 
@@ -379,6 +384,7 @@ void neap_trace_dropped(const struct neap_layer *layer, struct neap_msg *m)
   *next_entry(world->trace) = entry;
   struct neap_trace_point point = {.kind = NEAP_TRACE_DROPPED,
     .member = layer->stack->self->name,
+    .group = layer->stack->cluster,
     .layer = layer->name,
     .batch = &item.batch};
   if (world->taps) offer_to_taps(world, &point, &entry);
@@ -398,6 +404,7 @@ void neap_trace_packet(struct neap_world *world, const struct neap_trace_packet 
   entry.bytes = packet->bytes;
   struct neap_trace_point point = {.kind = entry.kind,
     .member = entry.member,
+    .group = packet->group,
     .layer = entry.layer,
     .world = world,
     .packet = packet,

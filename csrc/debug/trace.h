@@ -89,6 +89,7 @@ struct neap_trace_packet {
    * the simulator provides this function. On a real network it is NULL, and such filters match no
    * packet. */
   neap_packet_matcher *matcher;
+  const char *group; /* That of `member`; NULL in a simulation. */
 };
 
 /* Passes a sent, received or lost packet to the trace subscriptions and breakpoints whose filters

@@ -64,6 +64,7 @@ bool neap_filter_matches(
   *index = 0;
   if (!(filter->kinds >> point->kind & 1)) return false;
   if (filter->member && strcmp(filter->member, point->member) != 0) return false;
+  if (filter->group && (!point->group || strcmp(filter->group, point->group) != 0)) return false;
   if (filter->layer && strcmp(filter->layer, point->layer) != 0) return false;
   if (point->event) return event_matches(filter, point);
   if (filter->has_rule && point->packet)
@@ -143,6 +144,7 @@ static int apply_term(
 {
   struct neap_filter *filter = builder->filter;
   if (!strcmp(term->name, "member")) return set_name(&filter->member, term, error, size);
+  if (!strcmp(term->name, ":group")) return set_name(&filter->group, term, error, size);
   if (!strcmp(term->name, "layer")) return set_name(&filter->layer, term, error, size);
   if (!strcmp(term->name, "event")) return apply_event_term(builder, term, error, size);
   if (!strcmp(term->name, "packet")) return apply_packet_term(builder, term, error, size);
@@ -173,6 +175,7 @@ static int apply_term(
 void neap_filter_free(struct neap_filter *filter)
 {
   free(filter->member);
+  free(filter->group);
   free(filter->layer);
   free(filter->event);
   neap_rule_free(&filter->rule);

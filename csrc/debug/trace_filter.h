@@ -3,6 +3,7 @@
  * A filter is a list of name=value terms. These terms select a location or a kind of entry:
  *
  *     member=bob     the stack of this member
+ *     :group=chat    the stacks of this group; it matches no simulated packet
  *     layer=nakack   items that enter this layer; "app" is the application
  *     direction=up   items that travel up, or down
  *     event[=NAME]   events, optionally of one kind
@@ -41,7 +42,7 @@ enum neap_trace_kind {
 
 struct neap_filter {
   uint32_t kinds; /* Kinds of trace entry that match: one bit per enum neap_trace_kind. */
-  char *member, *layer, *event; /* Owned. NULL matches anything. */
+  char *member, *group, *layer, *event; /* Owned. NULL matches anything. */
   /* True if the filter matches view changes but no other events. */
   bool views;
   bool has_rule; /* The filter has conditions on message contents, which are in `rule`. */
@@ -65,6 +66,7 @@ typedef bool neap_packet_matcher(
 struct neap_trace_point {
   enum neap_trace_kind kind;
   const char *member, *layer;
+  const char *group;              /* NULL if it is not known. */
   const struct neap_batch *batch; /* Set for batches and dropped messages. */
   const struct neap_event *event; /* Set for events. */
   const char *name;               /* Name of the event. */

@@ -201,8 +201,9 @@ void neap_real_trace_packet(
   char text[NEAP_ADDR_TEXT] = "";
   if (other) neap_addr_text(other, text);
   bool sent = kind == NEAP_TRACE_SENT;
-  neap_trace_packet(port->world, &(struct neap_trace_packet){kind, self, sent ? self : text,
-                                   sent ? text : self, NULL, len, NULL, NULL});
+  neap_trace_packet(
+    port->world, &(struct neap_trace_packet){kind, self, sent ? self : text, sent ? text : self,
+                   NULL, len, NULL, NULL, port->layer->stack->cluster});
 }
 
 void neap_real_port_send(struct neap_port *port, const struct neap_addr *to, struct neap_slab *slab,

@@ -36,8 +36,8 @@ end
 local function run_simulated(options, inputs)
   local is_silent = inputs ~= nil
   options.nodes, options.colour = options.nodes or "ann,bob,cho", reader.colour()
-  function options.print(text)
-    if not is_silent then reader.print(text) end
+  function options.print(...)
+    if not is_silent then reader.print(...) end
   end
   local self, err = require "neap.repl.simulated"(options)
   if not self then return 1, err end

@@ -53,15 +53,6 @@ local function check_filter(filter)
   end
 end
 
--- Filters select a member by name, so the trace would also show a namesake in another group.
-local function check_name_is_unique(world, channel)
-  for _, other in ipairs(world.open_channels) do
-    if other ~= channel and other.name == channel.name then
-      errors.raise "its process has several channels of that name; attach to it to trace them"
-    end
-  end
-end
-
 -- The engine hides the requests and replies of inspection, but not their packets and acks, each of
 -- which would cause further reads. Returns a function that tests whether an event may be one.
 local function new_polling_test(filter, client)
@@ -85,6 +76,7 @@ function openers.trace(world, channel, request)
   local is_polling = new_polling_test(filter, request.client)
   local queue, options, start = {}, keys.copy(filter), world:now()
   options.member, options.count, options.time = channel.name, probe.MAX_EVENTS, 0
+  options[trace.GROUP] = not world.is_sim and channel.group or nil
   options.print = function(_, event)
     if not event or not filter.internal and is_polling(event) then return end
     event.time = math.max(event.time - start, 0)
@@ -92,7 +84,6 @@ function openers.trace(world, channel, request)
   end
   local t = trace.new(world, options) --[[@as table]]
   local function read()
-    check_name_is_unique(world, channel)
     t:print_buffered()
     if t.ended then errors.raise "a REPL at that member has stopped the trace" end
     local reply = { events = {}, dropped = 0 }

@@ -14,6 +14,7 @@ local format = require "neap.base.format"
 local inquiry = require "neap.channel.inquiry"
 local introspect = require "neap.runtime.introspect"
 local json = require "neap.base.json"
+local keys = require "neap.base.keys"
 local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
 local shape = require "neap.base.shape"
@@ -193,7 +194,7 @@ end
 local Status = {}
 Status.__index = Status
 
-function Status:__tostring()
+local function format_group(self)
   local rows, lines = { { "name", "view", "sent/s", "recv/s", "retrans/s", "queue", "handlers",
     "errors", "lag", "heap" } }, {}
   for _, row in ipairs(self) do
@@ -204,6 +205,21 @@ function Status:__tostring()
   lines[#lines + 1] = compare_rows(self, "file", "stack files")
   table.insert(lines, 1, format.columns(rows))
   return table.concat(lines, "\n")
+end
+
+function Status:__tostring()
+  local by_group, sections = {}, {}
+  for _, row in ipairs(self) do
+    by_group[row.group or ""] = by_group[row.group or ""] or {}
+    table.insert(by_group[row.group or ""], row)
+  end
+  local groups = keys.sorted(by_group)
+  if not groups[2] then return format_group(self) end
+  for index, group in ipairs(groups) do
+    sections[index] = ("Group %s\n%s"):format(format.printable(group),
+      format_group(by_group[group]))
+  end
+  return table.concat(sections, "\n\n")
 end
 
 --- Returns the rows as a JSON array.
@@ -238,6 +254,15 @@ function status.of(world, group, expected)
   return setmetatable(rows, Status)
 end
 
+--- Joins the results of status.of for several groups.
+---@param results neap.StatusRow[][]
+---@return neap.StatusRow[] rows
+function status.concat(results)
+  local rows = {}
+  for _, result in ipairs(results) do table.move(result, 1, #result, #rows + 1, rows) end
+  return setmetatable(rows, Status)
+end
+
 --- Returns a row of figures for each member of the group, sorted by name. The result prints as a
 --- table, and its method `json` encodes it. Yields for up to 2 s if there are members in other
 --- processes. A JGroups member, or a fixed member such as one of "raft", cannot be asked.
@@ -245,8 +270,7 @@ end
 ---     print(ann:status())
 ---
 --- Below the table, it warns of errors and a blocked event loop for five minutes, of busy handlers,
---- and of over 2 retransmissions per second. The time of a service that yields is not counted. At
---- the REPL of a process with several groups, `status "GROUP"` selects one.
+--- and of over 2 retransmissions per second. The time of a service that yields is not counted.
 ---@api channel:status
 ---@return neap.StatusRow[] rows
 function status.status(channel)

@@ -84,6 +84,9 @@ local suggest = require "neap.base.suggest"
 
 local trace = {}
 
+--- The key of a filter that selects a group on a real network. No header field has such a name.
+trace.GROUP = ":group"
+
 -- By default, a trace prints this many events and lasts this long, so as not to flood a terminal.
 local DEFAULT_COUNT, DEFAULT_TIME = 100, "10s"
 local MAX_COUNT = 1000000

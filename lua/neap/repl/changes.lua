@@ -8,6 +8,7 @@ local World = require "neap.runtime.world"
 local errors = require "neap.base.errors"
 local escape = require "neap.base.escape"
 local format = require "neap.base.format"
+local groups = require "neap.repl.groups"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local query = require "neap.repl.commands.remote"
@@ -167,13 +168,7 @@ function changes.check_unnamed(session, change, is_assignment)
     is_assignment and ("%s.%s = ... for that member, or "):format(session.used, change) or "")
 end
 
---- Calls stack:set or stack:apply. Returns what to print, or nil, a code and a detail.
----@param session ReplSession
----@param member neap.Channel
----@param method "set"|"apply"
----@param argument any
----@param options table
-function changes.make(session, member, method, argument, options)
+local function make(session, member, method, argument, options)
   local is_used = type(options.members) == "table" and keys.set(options.members)[session.used]
   if is_used and not session.is_remote(session.used) then session.member(session.used) end -- Left?
   local is_direct = session.sim and introspect.has_stack(member)
@@ -194,6 +189,17 @@ function changes.make(session, member, method, argument, options)
     if result ~= "reset" then break end
   end
   return outcome(session, member, ok, result, detail)
+end
+
+--- Calls stack:set or stack:apply. Returns what to print, or nil, a code and a detail.
+---@param session ReplSession
+---@param member neap.Channel
+---@param method "set"|"apply"
+---@param argument any
+---@param options table
+function changes.make(session, member, method, argument, options)
+  local group = groups.only(session, method, member)
+  return groups.within(session, group, make, session, member, method, argument, options)
 end
 
 --- Reverts the latest change of `member`, also at the members at which changes.make repeated it.

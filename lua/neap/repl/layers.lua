@@ -15,9 +15,11 @@ local classes = require "neap.stack.classes"
 local errors = require "neap.base.errors"
 local exposed = require "neap.channel.exposed"
 local format = require "neap.base.format"
+local groups = require "neap.repl.groups"
 local inspector = require "neap.debug.remote"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
+local members = require "neap.repl.members"
 local public = require "neap.base.public"
 local query = require "neap.repl.commands.remote"
 local readonly = require "neap.repl.readonly"
@@ -28,19 +30,21 @@ local stacks = require "neap.stack"
 
 local layers = {}
 
--- Makes a change at `member`. Without one, it is for all members, and was typed as `target` = ...
+-- Makes a change at a member in another process. Without one, it is for all members, and was typed
+-- as `target` = ...
+---@param member? RemoteMember
 local function assign(session, values, member, target)
   if session.readonly then readonly.refuse "changing a parameter" end
-  if not member then changes.check_unnamed(session, target, true) end
-  local options = member and { members = { member } } or { all = true }
-  changes.assign(session, session.member(), values, options)
+  if member then
+    return changes.assign(session, member.via(), values, { members = { member.name } })
+  end
+  changes.check_unnamed(session, target, true)
+  groups.only(session, target)
+  changes.assign(session, session.member(), values, { all = true })
 end
 
 -- Returns the variable of the member that `use` has chosen.
-local function used_variable(session)
-  if session.is_remote(session.used) then return layers.remote_member(session, session.used) end
-  return session.wrap(session.member(session.used))
-end
+local function used_variable(session) return layers.member(session, session.used) end
 
 -- Returns an attribute or an operation of a layer of the member that `use` has chosen.
 local function read_used(session, name, key)
@@ -55,8 +59,8 @@ end
 ---@return string[] names may contain duplicates
 function layers.exposed_names(session)
   local names = keys.copy(session.used_names)
-  for _, member in ipairs(session.order) do
-    for _, name in ipairs(exposed.names(session.members[member])) do table.insert(names, name) end
+  for _, channel in ipairs(members.channels(session)) do
+    for _, name in ipairs(exposed.names(channel)) do table.insert(names, name) end
   end
   return names
 end
@@ -66,8 +70,7 @@ end
 ---@param name any
 ---@return neap.Channel|nil member
 function layers.find_owner(session, name)
-  for _, member_name in ipairs(type(name) == "string" and session.names() or {}) do
-    local member = session.members[member_name]
+  for _, member in ipairs(type(name) == "string" and members.channels(session) or {}) do
     if introspect.has_stack(member) and introspect.layer(member, name) then return member end
   end
 end
@@ -99,6 +102,11 @@ local function read_all(session, layer, name)
   return setmetatable(values, { __tostring = function() return format.columns(rows) end })
 end
 
+local function describe_layer(session, name)
+  local owner = layers.find_owner(session, name)
+  return ("%s.%s"):format(owner.name, tostring(owner.stack[name]))
+end
+
 --- Returns the value of the variable `name` if that is a running layer or a layer class, or nil.
 ---@param session ReplSession
 ---@param name any
@@ -108,10 +116,16 @@ function layers.of_group(session, name)
   local class_name = owner and stack_proxy.class_of(owner.stack[name]) or name
   local class = type(name) == "string" and classes.find(class_name)
   if not class then return nil end
+  -- Calls f(session, name, key) for each group that has the layer.
+  local function read_groups(f, key)
+    return groups.each(session, owner and groups.of(session) or {}, function(group)
+      if not group or layers.find_owner(session, name) then return f(session, name, key) end
+    end)
+  end
   return setmetatable({}, {
     __index = function(_, key)
       if type(key) ~= "string" then return nil end
-      return (session.used and read_used or read_all)(session, name, key)
+      return read_groups(session.used and read_used or read_all, key)
     end,
     __newindex = function(_, key, value)
       assign(session, reconfig.values_of(name, key, value), nil, name .. "." .. key)
@@ -133,7 +147,7 @@ function layers.of_group(session, name)
         return session.used .. "." .. tostring(used_variable(session).stack[name])
       end
       if not owner then return ("layer %s; add it with stack:insert"):format(name) end
-      return ("%s.%s"):format(owner.name, tostring(owner.stack[name]))
+      return tostring(read_groups(describe_layer))
     end,
     help_topic = class_name,
   })
@@ -167,7 +181,7 @@ function layers.assign_global(session, name, value)
     return true
   end
   local member = type(value) ~= "table" and type(value) ~= "function" and session.names()[1]
-  local path = member and stack_proxy.find_parameter(session.member(), name)
+  local path = member and stack_proxy.find_parameter(session.members[member], name)
   if path then
     session.print(("(%s is now a Lua variable; to change the parameter, write %s = ...)")
       :format(name, path))
@@ -177,69 +191,87 @@ end
 
 -- ---- Members in other processes -----------------------------------------------------------------
 
-local remote_names = setmetatable({}, { __mode = "k" })
+-- The names of the variables that stand for a member, but are no channel.
+local proxy_names = setmetatable({}, { __mode = "k" })
+
+---@class RemoteMember
+---@field name string
+---@field via fun(): neap.Channel returns a local member of its group
 
 -- Returns a new inspection proxy, so that no value is stale.
-local function inspect(session, name)
+---@param member RemoteMember
+local function inspect(session, member)
   session.enter_foreground()
-  return inspector.member(session.member(), name)
+  return inspector.member(member.via(), member.name)
 end
 
---- Returns the value that a member exposes as `name`. Raises an error if it has none. May yield.
+-- Returns a copy of an exposed value of the channel or inspection proxy that `find` returns.
+local function browse_exposed(find, name)
+  return exposed.browse(function(path) return inspector.read_exposed(find(), path) end, { name })
+end
+
+--- Returns the value that is exposed as `name` by the member that `use` has chosen, or else by the
+--- default member of each group that has it. Raises an error if it has none. May yield.
 ---@param session ReplSession
 ---@param name string
----@param member? string by default, the one that `use` has chosen, or else the default member
 ---@return any copy
-function layers.read_exposed(session, name, member)
-  member = member or session.used
-  return exposed.browse(function(path)
-    return inspector.read_exposed(session.is_remote(member) and inspect(session, member)
-      or session.member(member), path)
-  end, { name })
+function layers.read_exposed(session, name)
+  return groups.each(session, groups.of(session), function(group)
+    if group and not keys.set(layers.exposed_names(session))[name] then return nil end
+    local used = session.is_remote(session.used) and { name = session.used, via = session.member }
+    local channel = not used and session.member(session.used)
+    return browse_exposed(function() return channel or inspect(session, used) end, name)
+  end)
 end
 
-local function remote_layer(session, name, layer, class)
+---@param member RemoteMember
+local function remote_layer(session, member, layer, class)
   return setmetatable({}, {
-    __index = function(_, key) return inspect(session, name).stack[layer][key] end,
+    __index = function(_, key) return inspect(session, member).stack[layer][key] end,
     __newindex = function(_, key, value)
-      if not class and inspect(session, name).stack[layer] then -- Raises if it has none either.
-        errors.raise("this process has no layer '%s'; to change it, attach to %s", layer, name)
+      if not class and inspect(session, member).stack[layer] then -- Raises if it has none either.
+        errors.raise("this process has no layer '%s'; to change it, attach to %s", layer,
+          member.name)
       end
-      assign(session, reconfig.values_of(layer, key, value), name)
+      assign(session, reconfig.values_of(layer, key, value), member)
     end,
     __call = function()
       errors.raise("%s is a layer; to change a parameter, write %s.%s.NAME = VALUE", layer,
-        name, layer)
+        member.name, layer)
     end,
-    __tostring = function() return tostring(inspect(session, name).stack[layer]) end,
+    __tostring = function() return tostring(inspect(session, member).stack[layer]) end,
     help_topic = class,
   })
 end
 
 -- Returns a proxy for a remote member or its stack. `find` gets that from an inspection proxy.
-local function remote_object(session, name, fields, readable, find)
+---@param member RemoteMember
+local function remote_object(session, member, fields, readable, find)
+  local name = member.name
+  local function inspect_member() return inspect(session, member) end
   return setmetatable({}, {
     __index = function(_, key)
       if fields[key] ~= nil or type(key) ~= "string" then return fields[key] end
-      local member = session.member()
+      local channel = member.via()
       if readable[key] then
-        local object = find(inspect(session, name))
+        local object = find(inspect_member())
         local value = object[key]
         return type(value) == "function" and function(_, ...) return value(object, ...) end or value
-      elseif fields.stack and inspector.means_exposed(member, inspect(session, name), key) then
-        return layers.read_exposed(session, key, name)
-      elseif type(member[key]) == "function" or keys.set(stack_proxy.METHODS)[key] then
+      elseif fields.stack and inspector.means_exposed(channel, inspect_member(), key) then
+        return browse_exposed(inspect_member, key)
+      elseif type(channel[key]) == "function" or keys.set(stack_proxy.METHODS)[key] then
         errors.raise("%s is in another process; to call %s there, attach to it", name, key)
       end
-      return remote_layer(session, name, key, stack_proxy.class_of(member[key]))
+      return remote_layer(session, member, key, stack_proxy.class_of(channel[key]))
     end,
     __newindex = function(_, key, value)
-      assign(session, stack_proxy.assigned_values(session.member(), name .. ".", key, value), name)
+      assign(session, stack_proxy.assigned_values(member.via(), name .. ".", key, value), member)
     end,
     __tostring = function()
       local text = name .. ", a member in another process"
       if not (fields.stack and session.world:can_wait()) then return text end
-      return text .. "; " .. select(2, query.list_exposed(session, name))
+      return text .. "; "
+        .. select(2, groups.within(session, member.via().group, query.list_exposed, session, name))
     end,
   })
 end
@@ -247,36 +279,50 @@ end
 local MEMBER_READABLE = keys.set { "address", "group", "view" }
 local STACK_READABLE = keys.set { "layers", "applied", "journal", "metrics", "show", "effect" }
 
---- Returns the value of the variable for a member in another process.
----@param session ReplSession
----@param name string
----@return table proxy
-function layers.remote_member(session, name)
-  local methods = {}
+local function remote_member(session, name)
+  local group, methods = members.group_in_effect(session), {}
+  local member = { name = name,
+    via = function() return groups.within(session, group, session.member) end }
   for _, method in ipairs { "set", "apply" } do
     methods[method] = function(self, argument, options, ...)
       public.check_count("stack:" .. method, 3, self, argument, options, ...)
       if session.readonly then readonly.refuse(("stack:%s()"):format(method)) end
       options = keys.copy(options or {})
       if not options.all then options.members = options.members or { name } end
-      return changes.make(session, session.member(), method, argument, options)
+      return changes.make(session, member.via(), method, argument, options)
     end
   end
-  local stack = remote_object(session, name, methods, STACK_READABLE,
-    function(member) return member.stack end)
-  local proxy = remote_object(session, name, { name = name, stack = stack }, MEMBER_READABLE,
-    function(member) return member end)
-  remote_names[proxy] = name
-  return proxy
+  local stack = remote_object(session, member, methods, STACK_READABLE,
+    function(proxy) return proxy.stack end)
+  return remote_object(session, member, { name = name, stack = stack }, MEMBER_READABLE,
+    function(proxy) return proxy end)
+end
+
+--- Returns the value of the variable for a member of any process. If the member is in several
+--- groups, of which none is chosen, the variable reads them all and refuses changes.
+---@param session ReplSession
+---@param name string
+---@return table variable
+function layers.member(session, name)
+  local list, narrowed = groups.of(session, name)
+  if not narrowed then list = {} end -- It has closed.
+  local variable = groups.each(session, list, function()
+    if session.is_remote(name) then return remote_member(session, name) end
+    local channel = session.member(name)
+    if list[2] then return readonly.wrap(channel, members.describe_choice(list, name)) end
+    return session.wrap(channel)
+  end)
+  if list[2] or session.is_remote(name) then proxy_names[variable] = name end
+  return variable
 end
 
 --- Converts the arguments of a command: a read-only proxy becomes the object that it wraps, and a
---- remote member its name.
+--- member that is remote or in several groups its name.
 ---@param ... any
 ---@return any ...
 function layers.unwrap(...)
   local args = { n = select("#", ...), ... }
-  for index = 1, args.n do args[index] = remote_names[args[index]] or args[index] end
+  for index = 1, args.n do args[index] = proxy_names[args[index]] or args[index] end
   return readonly.unwrap(unpack(args, 1, args.n))
 end
 

@@ -14,6 +14,7 @@ local fault_rule = require "neap.runtime.fault_rule"
 local format = require "neap.base.format"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
+local session_channels = require("neap.repl.members").channels
 local stack_proxy = require "neap.channel.stack_proxy"
 local suggest = require "neap.base.suggest"
 local undo = require "neap.channel.undo"
@@ -231,7 +232,7 @@ function live_rules.add(session, rules, action, options)
   end
   options = fault_rule.options(action, options)
   local rule, members = { action = action, match = Recorder.plain(options), sites = {} }, {}
-  for _, member in ipairs(session.world and session.world:list_channels() or {}) do
+  for _, member in ipairs(session_channels(session)) do
     if member:is_open() then members[#members + 1] = member end
   end
   if not members[1] then errors.raise("%s: this process has no open channel", action) end

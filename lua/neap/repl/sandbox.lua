@@ -31,9 +31,14 @@ local function without_jit(chunk, ...)
 end
 
 local function add_loaders(lib, env)
-  function lib.load(code, name, _, e) return without_jit(load(code, name, "t", e or env())) end
+  -- The guard recognizes the code of a session by the metatable of its environment.
+  local function own(e)
+    return e and setmetatable({}, { __index = e, __newindex = e, is_repl_environment = true })
+      or env()
+  end
+  function lib.load(code, name, _, e) return without_jit(load(code, name, "t", own(e))) end
   lib.loadstring = lib.load
-  function lib.loadfile(path, _, e) return without_jit(loadfile(path, "t", e or env())) end
+  function lib.loadfile(path, _, e) return without_jit(loadfile(path, "t", own(e))) end
   function lib.dofile(path) return assert(lib.loadfile(path))() end
 end
 

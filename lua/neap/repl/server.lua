@@ -65,10 +65,10 @@ function Server.open(world, limit)
 end
 
 local function names_of(world)
-  local names = {}
+  local names, seen = {}, {}
   for _, channel in ipairs(world:list_channels()) do
-    if not introspect.is_closed(channel) then
-      names[#names + 1] = frames.name_word(channel.name)
+    if not (introspect.is_closed(channel) or seen[channel.name]) then
+      names[#names + 1], seen[channel.name] = frames.name_word(channel.name), true
     end
   end
   return table.concat(names, " ")
@@ -142,7 +142,9 @@ function handlers.hello(server, client, text)
   local mode = text:match "^%l+"
   client.session = session.new { world = server.world, limit = server.limit,
     readonly = mode ~= "write",
-    print = function(line) send_output(client, "print", line .. "\n") end,
+    print = function(line, is_result)
+      send_output(client, is_result and text:find " pager" and "result" or "print", line .. "\n")
+    end,
     colour = text:find " colour" ~= nil }
   client.session.sequential = text:find " piped" ~= nil
   if client.session.sequential then client.session.max_lines = math.huge end
@@ -171,8 +173,8 @@ local function send_done(client, result)
   elseif result == "done" and client.session.failed then
     result = "failed"
   end
-  if client.used ~= client.session.used then
-    client.used = client.session.used
+  if client.used ~= client.session.prompt_name() then
+    client.used = client.session.prompt_name()
     send(client, "used", client.used or "")
   end
   send(client, "done", result)
@@ -246,7 +248,10 @@ local function serve_client(server, client, is_ready)
 end
 
 local function notify(_, client, format, channel, value)
-  if client.session then client.session.notify(format(channel.name, value)) end
+  local self = client.session
+  if not self or channel.group ~= (self.group or channel.group) then return end
+  self.notify(format(self.groups()[2] and channel.group .. "/" .. channel.name or channel.name,
+    value))
 end
 
 local function broadcast(server, ...)

@@ -14,19 +14,19 @@
 -- 4, and the event loop resumes the chunk later. Meanwhile the REPL accepts further input, unless
 -- its input is piped, or the chunk has asked to be in the foreground, as `watch` does.
 --
--- The simulator cannot be run from one of its own coroutines. Commands that advance time therefore
--- call session.drive(f), which hands f to the code that started the chunk:
+-- A command never runs a real event loop. The simulator cannot be run from one of its own
+-- coroutines, so commands that advance it call session.drive(f), which hands f to the code that
+-- started the chunk:
 --
 --     chunk:      request = f; yield ..................... continue, or raise f's error
 --     execute():                     call request; resume
 --
 -- Step 3 runs under the guard (csrc/bind/interrupt.c), a debug hook that aborts user code. At a
 -- terminal, the guard reacts to Ctrl-C. An attached session runs inside an application, whose event
--- loop it must not block, so there the guard enforces a time limit instead.
+-- loop it must not block, so there the guard enforces a time limit instead. That aborts only
+-- functions with the session's environment, and never those of the application.
 
 local C = require "neap.base.cdef"
-local Snapshot = require "neap.debug.why.snapshot"
-local Survey = require "neap.debug.why.survey"
 local attribute = require "neap.runtime.attribute"
 local changes = require "neap.repl.changes"
 local classes = require "neap.stack.classes"
@@ -37,6 +37,7 @@ local escape = require "neap.base.escape"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local layers = require "neap.repl.layers"
+local members = require "neap.repl.members"
 local quantity = require "neap.base.quantity"
 local readonly = require "neap.repl.readonly"
 local redact = require "neap.base.redact"
@@ -46,11 +47,7 @@ local show = require "neap.repl.show"
 local suggest = require "neap.base.suggest"
 local user_input = require "neap.base.input"
 
----@class ReplSession
----@field members table<string,table> channels by member name, including closed channels
----@field order string[] member names in join order
----@field used? string the name of the member that `use` has chosen, which may be in another process
----@field used_names string[] the names that it exposed then
+---@class (partial) ReplSession
 ---@field env table the environment of chunks
 ---@field globals table REPL commands and the user's global variables
 ---@field builtins table the sandboxed standard library
@@ -84,7 +81,6 @@ local pcall = pcall -- Errors must be contained even if the application has repl
 
 -- Forward declarations.
 local guard_coroutine, guarded, limit_callback, drive, enter_foreground, report_error
-local refresh_members
 
 -- Maximum number of lines printed for one REPL input. Further output is discarded, so that a
 -- runaway loop cannot flood the terminal.
@@ -98,61 +94,6 @@ local UNPRINTABLE = "(error object cannot be converted to a string)"
 local function expired_local_hint(self, name)
   return self.locals and self.locals[name]
     and (" (locals last for one input only; write %s = ... without 'local')"):format(name)
-end
-
--- Returns the member that commands use by default: the first whose channel is open, or the first of
--- all if every channel is closed.
-local function default_member(self)
-  local names = self.names()
-  for _, name in ipairs(names) do
-    if not introspect.is_closed(self.members[name]) then return self.members[name] end
-  end
-  return self.members[names[1]]
-end
-
--- Lists the members of a live group, which may be in other processes. On a raft stack, the view
--- has only the member itself.
-local function view_members(self)
-  local member = not self.sim and default_member(self)
-  local view = member and (self.members[self.used] or member):view()
-  if not view then return {} end
-  if introspect.has_membership(member) then return view.members end
-  return Survey.fixed_members(Snapshot.of_group(self.world, member.group))
-end
-
-local function is_remote_member(self, name)
-  return keys.set(view_members(self))[name] and not self.members[name]
-end
-
--- Raises an error if `name` is a simulated program that has never had a channel.
-local function check_has_joined(self, name)
-  if self.members[name] or not (self.sim and self.sim.programs[name]) then return end
-  errors.raise("%s has not joined a group; restart %q starts its program again", name, name)
-end
-
--- Resolves a command argument (a channel, a member name or nil) to a channel, or raises an error.
-local function resolve_member(self, member)
-  if member == nil then
-    local default, used = default_member(self), self.members[self.used]
-    return used and not introspect.is_closed(used) and used or default
-      or errors.raise "this REPL session has no members"
-  end
-  if introspect.is_channel(member) then return member end
-  if type(member) ~= "string" then
-    errors.raise("expected a member or its name, got %s; see status()", type(member))
-  end
-  local names = self.names()
-  check_has_joined(self, member)
-  if is_remote_member(self, member) then
-    errors.raise("%s is in another process; attach to it for this command", member)
-  elseif not self.members[member] and member == self.used then
-    errors.raise("%s is no longer in the view; use() goes back to this process", member)
-  end
-  if self.members[member] then return self.members[member] end
-  for _, name in ipairs(view_members(self)) do
-    if not self.members[name] then table.insert(names, name) end
-  end
-  errors.raise("unknown member '%s'%s", member, suggest.nearest(member, names))
 end
 
 -- Tests whether a word of the current input may be a secret, so that no error may quote it. That
@@ -221,9 +162,7 @@ local function find_member(self, name)
   local member = self.members[name]
   -- A loop may read a global such as `math` very often, and a refresh each time would be slow.
   local is_library = rawget(_G, name) ~= nil
-  if member and introspect.is_closed(member) or not (member or is_library) then
-    refresh_members(self)
-  end
+  if member and introspect.is_closed(member) or not (member or is_library) then self.names() end
   return self.members[name]
 end
 
@@ -255,13 +194,13 @@ local function environment(self)
     if found and not (self.used and is_exposed(self, key)) then return value end
     value = rawget(self.globals, key)
     if value == nil and rawget(self.builtins, key) == nil then check_not_copy(self, key) end
-    if value == nil then value = self.wrap(find_member(self, key)) end
+    if value == nil and find_member(self, key) then value = layers.member(self, key) end
     if value == nil then value = rawget(self.builtins, key) end
     if value == nil and is_exposed(self, key) then return layers.read_exposed(self, key) end
     if value == nil and not self.readonly then value = rawget(_G, key) end
     if value ~= nil then return value end
-    if is_remote_member(self, key) then return layers.remote_member(self, key) end
-    if key == self.used then return resolve_member(self, key) end -- Raises that it has left.
+    if self.is_remote(key) then return layers.member(self, key) end
+    if key == self.used then return self.member(key) end -- Raises that it has left.
     value = layers.of_group(self, key)
     if value then return value end
     if STACK_EDITS[key] then
@@ -272,7 +211,8 @@ local function environment(self)
     local pasted = user_input.explain_pasted(name)
     if pasted then errors.raise("%s", pasted) end
     local list_names = is_indexed(input, name) and complete.globals_and_layers or complete.globals
-    if is_indexed(input, name) or is_passed(input, name) then check_has_joined(self, name) end
+    local is_used = is_indexed(input, name) or is_passed(input, name)
+    if is_used then members.check_has_joined(self, name) end
     local hint = suggest.typo(name, list_names(self))
     if hint ~= "" or not assigned[key] and is_passed(input, name) then
       local subject = may_hold_secret(self) and "a name" or "'" .. name .. "'"
@@ -292,28 +232,15 @@ local function environment(self)
         :format(key, key))
     end
     rawset(self.globals, key, value)
-  end, __metatable = "REPL environment" })
-end
-
--- Updates the session's member list from the channels of its world (the process or simulation). If
--- several channels have the same name, the newest open one is used.
-function refresh_members(self)
-  local world, found = self.world, {}
-  for _, channel in ipairs(world and world:list_channels() or {}) do
-    local name = channel.name
-    if not self.members[name] then self.order[#self.order + 1] = name end
-    if not introspect.is_closed(channel) or not found[name] then
-      found[name] = not introspect.is_closed(channel)
-      self.members[name] = channel
-    end
-  end
+  end, __metatable = "REPL environment", is_repl_environment = true })
 end
 
 local function identity(...) return ... end
 
 --- Creates a session without commands; commands.register adds them.
 ---@param options table
----  `print`: receives one or more complete lines of output, without the final newline.
+---  `print`: receives one or more complete lines of output, without the final newline, and
+---    whether they are the result of an input.
 ---  `world`, `sim`: the world whose channels are the members, and its simulation; both optional.
 ---  `limit`: seconds that user code may run without yielding; the default, 0, means no limit.
 ---  `readonly`: reject operations that modify members.
@@ -321,21 +248,14 @@ local function identity(...) return ... end
 ---  `colour`: use ANSI colours.
 ---@return ReplSession
 function session.new(options)
-  local self = { members = {}, order = {}, world = options.world, sim = options.sim,
-    limit = options.limit or 0, readonly = options.readonly, scope = options.scope,
-    used_names = {}, printed = 0, max_lines = LINES_MAX, paint = session.painter(options.colour) }
-  self.member = function(member) return resolve_member(self, member) end
-  self.is_member = function(name) return is_remote_member(self, name) or self.members[name] end
-  self.is_remote = function(name) return is_remote_member(self, name) end
-  self.view_members = function() return view_members(self) end
-  self.names = function()
-    refresh_members(self)
-    return { unpack(self.order) }
-  end
-  self.print = function(text)
+  local self = { world = options.world, sim = options.sim, limit = options.limit or 0,
+    readonly = options.readonly, scope = options.scope, printed = 0, max_lines = LINES_MAX,
+    paint = session.painter(options.colour) }
+  members.attach(self)
+  self.print = function(text, is_result)
     if self.printed < self.max_lines then
       self.printed = self.printed + select(2, text:gsub("\n", "")) + 1
-      options.print(text)
+      options.print(text, is_result)
     elseif self.printed < math.huge then
       self.printed, self.failed = math.huge, true
       options.print(("(output truncated after %d lines)"):format(self.max_lines))
@@ -534,7 +454,7 @@ local function print_outcome(self, text, outcome)
       values.n = values.n - 1
     end
     for index = 1, values.n do values[index] = outcome[index + 1] end
-    self.print(escape.lines(show.results(values)))
+    self.print(escape.lines(show.results(values)), true)
   end
 end
 
@@ -560,9 +480,10 @@ end
 -- ---- Ctrl-C and the time limit -----------------------------------------------------------------
 
 -- Calls f under the guard, with the session's time limit. Returns the results of core.guard_call.
--- Compiled code would skip the guard's debug hook, so it is discarded and the compiler is off.
+-- Compiled code would skip the guard's debug hook. Ctrl-C may abort any code, so then it is
+-- discarded and the compiler is off. A time limit aborts only input, which is never compiled.
 local function call_guarded(self, f, ...)
-  local was_compiling = jit.status()
+  local was_compiling = self.limit == 0 and jit.status()
   if was_compiling then
     jit.flush()
     jit.off()
@@ -799,7 +720,7 @@ local function run(self, bytes)
     return "done"
   end
   self.printed, self.foreground, self.on_interrupt, self.input = 0, nil, nil, text
-  refresh_members(self)
+  self.names()
   local chunk, err = compile(expand_shorthand(self, text), self.env)
   if not chunk then
     if err == "more" then return "more" end

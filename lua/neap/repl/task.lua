@@ -18,14 +18,15 @@ local function advance(session, is_done)
   until is_done() or code or session.world.stopping
 end
 
---- Calls f(...) and returns its first result, or raises its error. Yields or runs the event loop.
+--- Calls f(...) and returns its first result, or raises its error. Yields or runs the simulation.
 ---@param session ReplSession
 ---@param what string the command's name
 ---@param f function
 ---@return any result
 function task.run(session, what, f, ...)
   local world, outcome, is_advancing = session.world, nil, false
-  if world.driving then world:check_can_wait(what) end
+  local must_advance = session.sim and not world.driving
+  if not must_advance then world:check_can_wait(what) end
   -- At the prompt, the REPL waits for the result. Elsewhere only the caller does.
   local is_foreground = session.enter_foreground()
   local done = world:waiter()
@@ -35,13 +36,12 @@ function task.run(session, what, f, ...)
     if is_advancing then world:stop() end
   end, nil, ...)
   if is_foreground then session.on_interrupt = function() time_slice.cancel(co) end end
-  if world.driving then
+  if not must_advance then
     world:wait(done)
   else
-    local function is_done() return outcome ~= nil end
-    is_advancing = session.sim ~= nil
+    is_advancing = true
     local ok, problem = pcall(session.drive, function()
-      if session.sim then advance(session, is_done) else world:drive(math.huge, false, is_done) end
+      advance(session, function() return outcome ~= nil end)
     end)
     is_advancing = false
     if not outcome then time_slice.cancel(co) end

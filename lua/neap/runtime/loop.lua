@@ -189,7 +189,7 @@ end
 -- parameters are those of Run:advance.
 local function advance(self, is_luv_idle, is_idle)
   if not self.world:is_inherited() then
-    stdin.poll(self.world)
+    self.world:drive_with(stdin.poll) -- Code that is typed at a REPL must not run the loop.
     if self.catches_signals then handle_signals(self) end
   end
   for _, run in ipairs(self.world.runs) do

@@ -11,6 +11,9 @@
 -- The specs run every synopsis in a session with the members ann, bob and cho on the lan stack. An
 -- entry whose synopsis cannot run there provides an `example` instead.
 --
+-- In a session with several groups, a command that mutates needs one of them, and any other is
+-- repeated for each (groups.lua). GROUP_RULES has the exceptions.
+--
 -- A command must advance time inside session.drive(f), because the simulator cannot run in the
 -- coroutine of a REPL input. A user function that is stored for later must be wrapped with
 -- session.guarded(f), which enforces the time limit of the session.
@@ -18,6 +21,7 @@
 local argument = require "neap.base.argument"
 local changes = require "neap.repl.changes"
 local classes = require "neap.stack.classes"
+local groups = require "neap.repl.groups"
 local guide = require "neap.repl.guide"
 local errors = require "neap.base.errors"
 local introspect = require "neap.runtime.introspect"
@@ -60,6 +64,15 @@ local GENERAL = {
     { "quit", "quit()", "leave the REPL (or press Ctrl-D)" },
   },
 }
+
+-- The commands that concern the session or the process ("none"), that list the groups themselves
+-- ("none" too), that give the same result in "any" group, or that write a file about "one".
+local GROUP_RULES = { help = "none", full = "none", mute = "none", quit = "none", use = "none",
+  watch = "none", locals = "none", reload = "none", rules = "none", hits = "none", clear = "none",
+  status = "none", timeline = "none", tasks = "any", profile = "any", report = "one" }
+-- In a simulation, these concern the whole network.
+local NETWORK_COMMANDS = keys.set { "trace", "ladder", "follow", "packet_buffer", "report", "drop",
+  "delay", "duplicate" }
 
 local INTRODUCTION = [[
 Type Lua expressions or statements. Each member is a variable that holds its
@@ -216,10 +229,26 @@ local function is_mutating(name)
   return false
 end
 
+-- Returns a function that calls the command `f` for the groups that its arguments concern.
+local function for_groups(session, name, f)
+  local is_simulated = not find_usage(all_usage {}, name)[1]
+  local rule = GROUP_RULES[name] or is_mutating(name) and "one" or "each"
+  if rule == "none" or is_simulated or session.sim and NETWORK_COMMANDS[name] then return f end
+  return function(...)
+    local subject, count, arguments = ..., select("#", ...), { ... }
+    if rule == "one" or name == "packet_buffer" and subject ~= nil then
+      return groups.within(session, groups.only(session, name, subject), f, ...)
+    end
+    local list = groups.of(session, subject)
+    if rule == "any" or not list[2] then return groups.within(session, list[1], f, ...) end
+    return groups.each(session, list, function() return f(unpack(arguments, 1, count)) end)
+  end
+end
+
 -- Defines a command as a callable table, so that typing only its name prints its usage. If a layer
 -- has the same name, as for delay, the command also stands for that layer.
 local function define_command(session, name, f)
-  f = public.wrap(name, f)
+  f = for_groups(session, name, public.wrap(name, f))
   -- An input such as `set { ... }; run "1s"` discards the result.
   local function note_failure(...)
     local result, code, detail = ...
@@ -261,7 +290,10 @@ local function wrap_subcommands(session, name)
     layers.of_group(session, name)[key] = value
   end
   for key, f in keys.each(parts) do -- any order: independent
-    if type(f) == "function" then parts[key] = function(...) return f(session.unwrap(...)) end end
+    if type(f) == "function" then
+      local command = name == "why" and for_groups(session, name, f) or f
+      parts[key] = function(...) return command(session.unwrap(...)) end
+    end
   end
 end
 

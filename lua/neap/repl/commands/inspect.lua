@@ -1,5 +1,6 @@
 -- REPL commands that show the members of the session, their views and their stacks.
 
+local groups = require "neap.repl.groups"
 local keys = require "neap.base.keys"
 local queries = require "neap.debug.queries"
 local remote = require "neap.repl.commands.remote"
@@ -18,21 +19,26 @@ inspect.usage = {
   { "windows", "bob.nakack:windows()", "show bob's retransmission window for each sender" },
 }
 
--- Returns the status of a group, which is given by its name or by a member. The session's closed
--- members get a row too, and so do the simulated programs that have never joined.
-local function show_status(session, subject)
-  local names, world, group = keys.copy(session.names()), session.world, nil
-  for _, name in ipairs(keys.sorted(session.sim and session.sim.programs or {})) do
-    table.insert(names, name)
-  end
-  for _, channel in ipairs(world and world.open_channels or {}) do
-    if channel.group == subject then group = subject end
-  end
-  if not group and session.is_remote(subject) then subject = nil end
-  local has_only_programs = names[1] and not session.names()[1]
-  if not (group or has_only_programs) then group = session.member(subject).group end
+-- The session's closed members get a row too, and so do the simulated programs that have never
+-- joined.
+local function status_of_group(session, member)
+  local names, world = session.names(), session.world
+  local programs = keys.sorted(session.sim and session.sim.programs or {})
+  if session.is_remote(member) then member = nil end
+  local group = (names[1] or not programs[1]) and session.member(member).group or nil
+  for _, name in ipairs(programs) do table.insert(names, name) end
   if session.sim then return status.of(world, group, names) end
   return task.run(session, "status", status.of, world, group, names)
+end
+
+-- `subject` is a member or the name of a group.
+local function show_status(session, subject)
+  local list, results = groups.of(session, subject), {}
+  if keys.set(session.groups())[subject] then list, subject = { subject }, nil end
+  for index = 1, math.max(#list, 1) do
+    results[index] = groups.within(session, list[index], status_of_group, session, subject)
+  end
+  return status.concat(results)
 end
 
 --- Defines the REPL commands status, view and stack by calling `define(name, f)` for each.

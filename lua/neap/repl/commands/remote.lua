@@ -13,12 +13,15 @@ local exposed = require "neap.channel.exposed"
 local format = require "neap.base.format"
 local inquiry = require "neap.channel.inquiry"
 local inspector = require "neap.debug.remote"
+local group_in_effect = require("neap.repl.members").group_in_effect
+local groups = require "neap.repl.groups"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
 local readonly = require "neap.repl.readonly"
 local show = require "neap.repl.show"
+local suggest = require "neap.base.suggest"
 local task = require "neap.repl.task"
 local to_text = require "neap.base.to_text"
 
@@ -34,6 +37,8 @@ remote.usage = {
     "like on(), for every member; waits up to 2s, and compares the values of channel:expose" },
   { "use", "use \"bob\"", "make any member the default for whatever only reads, and list what it "
     .. "exposes; use() goes back", example = "use \"bob\"; use()" },
+  { "use", "use \"chat\"", "choose one of several groups; without that, commands that read cover "
+    .. "all, and changes are refused; use() goes back", example = "use \"chat\"; use()" },
   { "diff", "diff(ann, bob)", "compare parameters, layers, views and wire versions" },
   { "diff", "diff \"tuned.lua\"", "list what apply would change; diff(ann, FILE) for one member",
     example = "diff \"./stacks/lossy.lua\"" },
@@ -84,8 +89,9 @@ end
 local function to_query(session, command, path)
   local steps, readings = parse_path(command, path), {}
   local function prefix(count) return exposed.format_path { unpack(steps, 1, count) } end
+  local default = session.member()
   return function(member, name)
-    local channel = introspect.is_channel(member) and member or session.member()
+    local channel = introspect.is_channel(member) and member or default
     if path == "why" and channel == member then -- Only a proxy has that method.
       return inspector.answer(member, path)
     elseif inspector.means_exposed(channel, member, steps[1]) then
@@ -131,21 +137,15 @@ local function gather(session, names, f, timeout)
       results[index] = inquiry.attempt(name, function() return (f(channel, name)) end)
     end
   end
-  -- world.guards is weak, so the reference to the session keeps its guard alive.
+  if not remotes[1] then return results end
+  world:check_can_wait "a remote query"
+  local channel = session.member()
   local done, replies, coroutines = inquiry.each(world, remotes, function(name)
-    return (f(inspector.member(session.member(), name, { timeout = timeout }), name))
+    return (f(inspector.member(channel, name, { timeout = timeout }), name))
   end)
   for _, co in ipairs(coroutines) do session.guard_coroutine(co) end
-  local limit = quantity.limit(timeout) * 2
-  if remotes[1] and world.driving then -- The application is already running the event loop.
-    world:check_can_wait "a remote query"
-    session.enter_foreground()
-    world:wait(done, limit)
-  elseif remotes[1] then
-    session.drive(function()
-      world:drive(world:now() + limit, false, function() return done.done end)
-    end)
-  end
+  session.enter_foreground()
+  world:wait(done, quantity.limit(timeout) * 2)
   for index, result in ipairs(replies) do
     if result.code == "timeout" then result.detail = "timed out after " .. tostring(timeout) end
     results[positions[index]] = result
@@ -204,15 +204,37 @@ function remote.list_exposed(session, name)
   return names, "exposes " .. (names[1] and table.concat(names, ", ") or "nothing")
 end
 
-local function use(session, member)
-  if member == nil then
-    session.used, session.used_names = nil, {}
-    return
+local function use_group(session, group)
+  local known = session.groups()
+  if not keys.set(known)[group] then
+    errors.raise("unknown group '%s'%s", group, suggest.choices(group, known))
   end
+  session.group, session.used, session.used_names = group, nil, {}
+  session.names()
+  return "using group " .. format.printable(group)
+end
+
+local function use_member(session, member)
   local name = session.is_remote(member) and member or session.member(member).name
   local names, text = remote.list_exposed(session, name)
+  session.group = group_in_effect(session)
   session.used, session.used_names = name, names
   return ("using %s; %s"):format(name, text)
+end
+
+local function use(session, target)
+  if target == nil then
+    session.group, session.used, session.used_names = session.used and session.group, nil, {}
+    session.names()
+    return
+  elseif public.is_plain(target) then
+    local group = Options.check("use", target, { group = "string" }).group
+    return use_group(session, argument.typed("use", "option 'group'", group, "string"))
+  end
+  -- A member may have the name of a group. That is meant only while there is a group to choose.
+  local is_member = session.is_member(target) and not groups.of(session)[2]
+  if keys.set(session.groups())[target] and not is_member then return use_group(session, target) end
+  return groups.within(session, groups.only(session, "use", target), use_member, session, target)
 end
 
 local function all_names(session)

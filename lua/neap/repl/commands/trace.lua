@@ -7,6 +7,7 @@ local changes = require "neap.repl.changes"
 local errors = require "neap.base.errors"
 local follow = require "neap.debug.follow"
 local format = require "neap.base.format"
+local group_in_effect = require("neap.repl.members").group_in_effect
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local ladder = require "neap.debug.ladder"
@@ -86,7 +87,9 @@ end
 -- Copies trace options and applies the session's time limit to their `where` and `print` callbacks,
 -- which are called after the REPL input that started the trace has finished.
 local function guard_callbacks(session, options)
-  local copy = { print = function(text) session.print(text) end }
+  local scope = session.scopes[coroutine.running() or session]
+  local prefix = scope and scope.all and format.printable(scope.group) .. ": " or ""
+  local copy = { print = function(text) session.print(prefix .. text) end }
   for key, value in keys.each(options) do copy[key] = value end -- any order: only copies the table
   local print_line = copy.print
   copy.where = session.guarded(copy.where)
@@ -124,6 +127,7 @@ local function register_trace(session, define)
     options = guard_callbacks(session, options or {})
     options.member = introspect.name_of(options.member) or session.used
     if session.is_remote(options.member) then return probe_client.trace(session, options, owned) end
+    options[trace.GROUP] = not session.sim and group_in_effect(session) or nil
     local t, hint = trace.new(world, options)
     owned[t] = true
     return t, hint

@@ -2,6 +2,8 @@
 
 local Snapshot = require "neap.debug.why.snapshot"
 local Survey = require "neap.debug.why.survey"
+local explain_all = require("neap.debug.why.group").explain_all
+local group_in_effect = require("neap.repl.members").group_in_effect
 local introspect = require "neap.runtime.introspect"
 local remote = require "neap.repl.commands.remote"
 local why = require "neap.debug.why"
@@ -32,21 +34,27 @@ function group.register(session, define)
     if type(value) ~= "string" then return (session.unwrap(value)) end
     return session.member(value)
   end
+  local function take_snapshot()
+    return Snapshot.of_group(session.world, group_in_effect(session))
+  end
   local function can_survey() return not session.sim and session.world:can_wait() end
   -- Runs a query. In a live group, first asks the members in other processes for their state.
   local function ask(query, ...)
     if not (session.world and can_survey()) then return query(...) end
     session.enter_foreground()
-    return Snapshot.with_survey(Survey.take(Snapshot.of(session.world)), query, ...)
+    return Snapshot.with_survey(Survey.take(take_snapshot()), query, ...)
+  end
+  local function explain_group()
+    local snapshot = take_snapshot()
+    return explain_all(snapshot, snapshot.survey or Survey.NONE)
   end
   define("why", remote.at_member(session, "why", function(value)
     local subject, channel = resolve(value), default_member()
     local is_member = introspect.is_channel(subject)
-    if subject ~= nil and not is_member or not can_survey() then
-      return ask(why, subject, channel)
-    end
+    if subject == nil then return ask(explain_group) end
+    if not (is_member and can_survey()) then return ask(why, subject, channel) end
     session.enter_foreground()
-    return why.group(subject or channel, { only_this_member = is_member })
+    return why.group(subject, { only_this_member = true })
   end))
   local queries = session.globals.why
   for _, query in ipairs(QUERIES) do
