@@ -5,11 +5,13 @@
 -- are untrusted, so ROW checks them.
 
 local Activity = require "neap.channel.activity"
+local C = require "neap.base.cdef"
 local Snapshot = require "neap.debug.why.snapshot"
 local Survey = require "neap.debug.why.survey"
 local application = require "neap.debug.why.application"
 local applied_files = require "neap.channel.applied_files"
 local core = require "neap.core"
+local find_failed_waits = require("neap.debug.why.waits").findings
 local format = require "neap.base.format"
 local inquiry = require "neap.channel.inquiry"
 local introspect = require "neap.runtime.introspect"
@@ -18,6 +20,7 @@ local keys = require "neap.base.keys"
 local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
 local shape = require "neap.base.shape"
+local waits = require "neap.channel.waits"
 
 local status = {}
 
@@ -52,7 +55,17 @@ local CANNOT_ASK = "cannot be asked without views; run `neap status` on its host
 ---@field release? string Its version of Neap.
 ---@field file? string A digest of the stack file that it runs: the one that was applied to it last,
 ---  or else that of its join.
+---@field waits? neap.StatusWaits[] For its synchronous sends, if any, and each service that it has
+---  called. A member of release 0.4 has none.
 ---@field warnings string[] Its warnings, which are printed below the table.
+
+--- The synchronous sends of a member, or its calls of one service, since it joined.
+---@class neap.StatusWaits
+---@field service? string nil for synchronous sends
+---@field count integer
+---@field failures table<string, integer> by error code
+---@field p50_seconds number The median time from the call to its result.
+---@field p99_seconds number
 
 -- ---- Rows ---------------------------------------------------------------------------------------
 
@@ -72,9 +85,26 @@ local function read_rates(snapshot, channel)
     retransmissions_per_second = rate "retransmissions" }
 end
 
+local function list_waits(channel)
+  local reading, list = waits.read(channel), {}
+  local function add(record, service)
+    if record.count == 0 then return end
+    local function seconds(share)
+      return tonumber(C.neap_histogram_percentile(record.histogram, share)) / 1e9
+    end
+    record.results.ok = nil
+    list[#list + 1] = { service = service, count = record.count, failures = record.results,
+      p50_seconds = seconds(0.5), p99_seconds = seconds(0.99) }
+  end
+  add(reading.sends)
+  for _, service in ipairs(keys.sorted(reading.calls)) do add(reading.calls[service], service) end
+  return list
+end
+
 local function list_warnings(snapshot, channel, row)
   local lines = {}
-  local finders = { application.suspended, application.findings, application.absent_members }
+  local finders = { application.suspended, application.findings, application.absent_members,
+    find_failed_waits }
   for _, find in ipairs(finders) do
     for _, finding in ipairs(find(snapshot, channel)) do table.insert(lines, finding.text) end
   end
@@ -106,7 +136,7 @@ local function local_row(snapshot, channel)
   end
   row.release = core.version
   row.file = introspect.has_stack(channel) and applied_files.current(channel) or nil
-  row.warnings = list_warnings(snapshot, channel, row)
+  row.waits, row.warnings = list_waits(channel), list_warnings(snapshot, channel, row)
   return row
 end
 
@@ -124,6 +154,9 @@ local ROW = shape.record {
   queue_bytes = figure, handler_share = figure, handler_seconds = figure, handler_errors = figure,
   loop_lag_seconds = figure, heap_bytes = figure, warnings = shape.optional(shape.lines),
   release = shape.optional(shape.text), file = shape.optional(shape.text),
+  waits = shape.optional(shape.cut_list(shape.record { service = shape.optional(shape.text),
+    count = shape.number, failures = shape.map(shape.text, shape.number),
+    p50_seconds = shape.number, p99_seconds = shape.number }, C.NEAP_WAITS_RECORDS)),
 }
 
 -- Explains why a member of this process or simulation has no open channel, and so no figures.
@@ -173,6 +206,18 @@ local function cells(row)
     size_cell(row.heap_bytes) }
 end
 
+---@param item neap.StatusWaits
+local function wait_cells(row, item)
+  local failures = {}
+  for index, code in ipairs(keys.sorted(item.failures)) do
+    failures[index] = ("%d %s"):format(item.failures[code], code)
+  end
+  return { format.printable(row.name),
+    format.printable(item.service and "call " .. item.service or "synchronous send"),
+    ("%d"):format(item.count), time_cell(item.p50_seconds), time_cell(item.p99_seconds),
+    failures[1] and table.concat(failures, ", ") or "0" }
+end
+
 -- Returns a line that lists the members by their value of a field, if they differ. Without views,
 -- each host can only show its own, so that is listed too.
 local function compare_rows(rows, field, plural)
@@ -195,16 +240,19 @@ local Status = {}
 Status.__index = Status
 
 local function format_group(self)
-  local rows, lines = { { "name", "view", "sent/s", "recv/s", "retrans/s", "queue", "handlers",
-    "errors", "lag", "heap" } }, {}
+  local rows = { { "name", "view", "sent/s", "recv/s", "retrans/s", "queue", "handlers",
+    "errors", "lag", "heap" } }
+  local wait_rows = { { "name", "waits since joining", "count", "p50", "p99", "failed" } }
+  local notes = {}
   for _, row in ipairs(self) do
     table.insert(rows, cells(row))
-    for _, line in ipairs(row.warnings) do table.insert(lines, format.printable(line)) end
+    for _, item in ipairs(row.waits or {}) do table.insert(wait_rows, wait_cells(row, item)) end
+    for _, line in ipairs(row.warnings) do table.insert(notes, format.printable(line)) end
   end
-  lines[#lines + 1] = compare_rows(self, "release", "releases")
-  lines[#lines + 1] = compare_rows(self, "file", "stack files")
-  table.insert(lines, 1, format.columns(rows))
-  return table.concat(lines, "\n")
+  notes[#notes + 1] = compare_rows(self, "release", "releases")
+  notes[#notes + 1] = compare_rows(self, "file", "stack files")
+  local text = format.columns(rows) .. (wait_rows[2] and "\n\n" .. format.columns(wait_rows) or "")
+  return table.concat({ text, unpack(notes) }, "\n")
 end
 
 function Status:__tostring()
@@ -269,8 +317,9 @@ end
 ---
 ---     print(ann:status())
 ---
---- Below the table, it warns of errors and a blocked event loop for five minutes, of busy handlers,
---- and of over 2 retransmissions per second. The time of a service that yields is not counted.
+--- A second table has the waits of synchronous sends and calls. Below, it warns of errors, runs of
+--- failures and a blocked event loop for five minutes, of busy handlers, and of over 2
+--- retransmissions per second. The time of a service that yields is not counted.
 ---@api channel:status
 ---@return neap.StatusRow[] rows
 function status.status(channel)

@@ -454,7 +454,7 @@ local function print_outcome(self, text, outcome)
       values.n = values.n - 1
     end
     for index = 1, values.n do values[index] = outcome[index + 1] end
-    self.print(escape.lines(show.results(values)), true)
+    self.print(escape.lines(show.results(values, self.width and self.width())), true)
   end
 end
 

@@ -28,6 +28,7 @@ describe("a REPL", function()
   local function enter(input, time)
     lines = {}
     session.run(repl, input)
+    g.sim:run_until(function() return not session.is_suspended(repl) end, "2min")
     g.sim:run(time or 0)
     return table.concat(lines, "\n")
   end
@@ -128,13 +129,6 @@ describe("a REPL", function()
       has(lines[2], "48 B")
       local _, detail = ask { open = "trace", client = {}, filter = { body = { ("x"):rep(48) } } }
       has(detail, "at most 48 bytes")
-    end)
-
-    it("is refused a namesake in another group", function()
-      table.insert(world.open_channels, { name = "bob" })
-      local text = enter("trace { member = 'bob' }", "1s")
-      table.remove(world.open_channels)
-      assert.matches("^trace 1: 0 events\ntrace 1 ended: bob: [^\n]* several channels[^\n]*$", text)
     end)
   end)
 

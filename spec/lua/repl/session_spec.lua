@@ -229,9 +229,12 @@ describe("a chunk", function()
 
   it("is aborted inside a looping layer without affecting other stacks #slow", function()
     build.write("layers/endless.lua", [=[
+local ffi = require "ffi"
+ffi.cdef 'int endless_raise(int signal) asm("raise");'
 return require("neap").layer "endless" {
-  doc = "Loops forever on a 4-byte message.",
+  doc = "Loops forever on a 4-byte message, after a Ctrl-C.",
   each_up = function(self, m)
+    if m.m.len == 4 then ffi.C.endless_raise(2) end
     while m.m.len == 4 do self.loops = (self.loops or 0) + 1 end
     self:pass_up(m)
   end,
@@ -243,10 +246,8 @@ return require("neap").layer "endless" {
     end)
     package.path = before
     local t = repl_session.new({ "ann", "bob" }, { stack = stack })
-    t.session.limit = 0.1
     t:eval "bob:send('loop', { to = 'ann' })"
-    has(t:eval "run '10ms'", "aborted: blocked the event loop for 0.1 s")
-    t.session.limit = 0
+    has(t:eval "run '10ms'", "interrupted")
     has(t:eval "run '10ms'", "layer endless stopped its stack")
     has(t:eval "ann:send 'x'", "closed")
     assert.equal("true", t:eval "bob:send 'x'")
