@@ -7,6 +7,7 @@ local capture_reader = require "neap.wire.capture_reader"
 local count_of = require("neap.base.format").count
 local group_name = require("neap.wire.format").group_name
 local keys = require "neap.base.keys"
+local observations = require "neap.debug.packet_log.observations"
 local packet_log = require "neap.debug.packet_log"
 local printable = require("neap.base.format").printable
 
@@ -20,6 +21,9 @@ local COPY_WINDOW = 0.005
 local UNNAMED_COPY_WINDOW = 50e-6
 local ENCRYPTED = "(encrypted)" -- Stands for the name of a group that seals its packets.
 local MAX_GROUPS_LISTED = 8
+-- The heap's growth between collections while a file is read, in percent. Decoding makes much
+-- garbage, and the merge needs about four times the memory of the records in any case.
+local GC_PAUSE = 400
 
 local function group_of(item)
   if item.sealed then return ENCRYPTED end
@@ -123,6 +127,7 @@ local function read_file(state, path)
     state.group_at[item.from], time = group, item.time or time
     local record = { time = time, direction = item.direction, from = item.from, to = item.to,
       bytes = item.bytes:sub(-item.len), group = group }
+    if item.packet then record.address = observations.read_packet(item.packet, state.names) end
     if item.transport == "tcp" then
       record.over_tcp = true
       record.from_socket = find_socket(file, item.from, item.to)
@@ -187,10 +192,12 @@ end
 ---  `is_incomplete` as for capture_reader.read; or an error message
 function capture_log.read(paths, options)
   local state = { sessions = {}, group_at = {}, sizes = {}, warnings = {}, frames = 0,
-    unsupported = {}, summaries = {} }
+    unsupported = {}, summaries = {}, names = {} }
   local files, inputs = {}, {}
   for index, path in ipairs(paths) do
+    local pause = collectgarbage("setpause", GC_PAUSE)
     local file, problem = read_file(state, path)
+    collectgarbage("setpause", pause)
     if not file then return nil, problem end
     files[index] = file
   end
@@ -208,7 +215,8 @@ function capture_log.read(paths, options)
     inputs[index] = { name = paths[index], records = records, is_capture = true,
       has_gaps = file.has_gaps }
   end
-  local _, _, merged = packet_log.merge(inputs, { limit = options.limit, stop = options.stop })
+  local _, _, merged = packet_log.merge(inputs,
+    { limit = options.limit, stop = options.stop, names = state.names })
   return merged, { group = group, warnings = state.warnings, is_incomplete = state.is_incomplete,
     summary = table.concat(state.summaries, "\n") }
 end

@@ -106,6 +106,7 @@ end
 -- other traffic also reads as some version, so the packet must name its cluster.
 local function unsupported_packet(bytes)
   if #bytes < 3 or bytes:byte(3) > PACKET_FLAGS_MAX then return nil end
+  if u16(bytes, 1) >= C.NEAP_OLDEST_VERSION and u16(bytes, 1) < JGROUPS_6 then return nil end
   -- An address or a message's first byte follows the flags, unlike in a DNS query.
   if not (bytes:find "^...[\1-\7]" or bytes:find "^..[%z\2]%z.[\2\3]") then return nil end
   local cluster = has_unsupported_version(bytes) and find_cluster(bytes)

@@ -65,6 +65,14 @@ local function wire_at(depth)
   return wires[depth]
 end
 
+local structs = {} -- The same for the decoded message. Allocating it takes longer than decoding.
+local function read_struct(wire, depth)
+  structs[depth] = structs[depth] or message_t()
+  ffi.fill(structs[depth], ffi.sizeof(message_t))
+  C.neap_wire_read(wire, structs[depth])
+  return structs[depth]
+end
+
 local function has_bit(bits, bit)
   return math.floor(bits / bit) % 2 == 1
 end
@@ -137,8 +145,7 @@ end
 local read_nested, read_forwarded -- Mutually recursive with read_message.
 
 local function read_message(wire, depth, skip_payloads)
-  local decoded = message_t()
-  C.neap_wire_read(wire, decoded)
+  local decoded = read_struct(wire, depth)
   local null = has_bit(decoded.marks, C.NEAP_NULL_BODY) or decoded.type == type_ids.empty
   local message = {
     type = message_types[decoded.type],
@@ -208,11 +215,10 @@ end
 ---@param skip_payloads? boolean do not decode the payloads and nested messages in the bodies
 ---@return wire.Packet
 function dissect.packet(bytes, version, wire, skip_payloads)
-  local decoded = message_t()
   wire = wire or wire_at(0)
   version = version or #bytes >= 2 and bytes:byte(1) * 256 + bytes:byte(2) or 0
   local fault = C.neap_wire_open(wire, bytes, #bytes, version)
-  C.neap_wire_read(wire, decoded)
+  local decoded = read_struct(wire, 0)
   local packet = {
     version = decoded.version,
     list = has_bit(decoded.bits, C.NEAP_PACKET_LIST),

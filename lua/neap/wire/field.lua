@@ -159,12 +159,15 @@ local function to_lua(name, value)
   return Field.content_of(name, value.at, value.len)
 end
 
+-- Nested calls can share this, because to_lua reads it before it converts any nested fields.
+local field_value = value_t()
+
 --- Converts the fields that are present in a decoded header or structure.
 ---@param header ffi.cdata* its C descriptor
 ---@return table<string, any> fields
 ---@return string[] order the field names in wire order
 function Field.fields(header)
-  local fields, order, value = {}, {}, value_t()
+  local fields, order, value = {}, {}, field_value
   for n = 0, header.fields - 1 do
     C.neap_wire_field(header, n, value)
     if value.present ~= 0 then

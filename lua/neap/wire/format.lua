@@ -44,7 +44,8 @@ end
 ---@param bytes string?
 ---@return string?
 function format.group_name(bytes)
-  if not (bytes or ""):gsub("[\194-\244][\128-\191]+", ""):find "[\128-\255]" then return bytes end
+  if not (bytes or ""):find "[\128-\255]" then return bytes end
+  if not bytes:gsub("[\194-\244][\128-\191]+", ""):find "[\128-\255]" then return bytes end
   return (bytes:gsub("[\128-\255]", function(char)
     return string.char(0xc0 + math.floor(char:byte() / 64), 0x80 + char:byte() % 64)
   end))

@@ -38,6 +38,7 @@ local ALL = observations.ALL
 ---@field from string "ip:port"
 ---@field to string "ip:port"; the group's address for a multicast
 ---@field bytes string the packet, decrypted if possible
+---@field address? string|false the result of observations.read_packet, which saves a decoding
 ---@field over_tcp? boolean it was sent over TCP
 
 --- What was recorded at one vantage.

@@ -59,6 +59,15 @@ local MAX_ANNOUNCEMENT_BYTES = 512
 
 -- ---- Senders ------------------------------------------------------------------------------------
 
+--- Adds the names that a packet announces to `names`.
+---@param packet wire.Packet
+---@param names table<string, string> member names by address
+---@return string|false address the logical address of its sender, if it has one
+function observations.read_packet(packet, names)
+  for _, message in ipairs(packet.messages) do dissect.learn_names(names, message) end
+  return packet.src or packet.messages[1] and packet.messages[1].src or false
+end
+
 -- Returns the logical address of each record's sender, or false where it is unknown. Adds the names
 -- that packets announce to `names`.
 local function read_addresses(records, names)
@@ -66,11 +75,11 @@ local function read_addresses(records, names)
   for index, record in ipairs(records) do
     time_slice.pause()
     local from, bytes = record.from, record.bytes
-    if not by_endpoint[from] or #bytes <= MAX_ANNOUNCEMENT_BYTES then
+    if record.address ~= nil then
+      by_endpoint[from] = record.address or by_endpoint[from]
+    elseif not by_endpoint[from] or #bytes <= MAX_ANNOUNCEMENT_BYTES then
       if by_bytes[bytes] == nil then
-        local packet = dissect.packet(bytes)
-        for _, message in ipairs(packet.messages) do dissect.learn_names(names, message) end
-        by_bytes[bytes] = packet.src or packet.messages[1] and packet.messages[1].src or false
+        by_bytes[bytes] = observations.read_packet(dissect.packet(bytes), names)
       end
       by_endpoint[from] = by_bytes[bytes] or by_endpoint[from]
     end
