@@ -4,9 +4,9 @@
 // browser wraps long labels and no label can overlap another. Labels are untrusted: insert them
 // with textContent, never as markup.
 
-const { title, axes, seeds, measures, cells, verdict } =
+const { title, axes, seeds, measures, cells, trial } =
   JSON.parse(byId("comparison").textContent);
-const RUN = verdict ? "round" : "seed"; // Only a trial has a verdict.
+const RUN = trial ? "round" : "seed";
 const MAX_INTERVALS = 4; // Between the ticks of an axis; their labels then fit on a phone.
 const LOG_RATIO = 50; // An axis is logarithmic if its values differ by more than this factor.
 // The colour of a row stands for what is being compared, such as the protocol, rather than for the
@@ -28,8 +28,15 @@ function valueText(value, unit) {
   return unit ? `${text} ${unit}` : text;
 }
 
-// Returns a cell's median, which is NaN if no run has a value.
-const medianOf = (cell, measure) => Number(cell.median[measure.name]);
+// Returns the value that the table has for a cell, or NaN. That is the median, except in a trial.
+function figureOf(cell, measure) {
+  return Number(trial ? cell.figures[measure.name].value : cell.median[measure.name]);
+}
+
+function rowRemark(cell) {
+  return [cell.is_present && "present setting", cell.is_best && "best",
+    cell.is_weaker && "weaker promise"].filter(Boolean).join(", ");
+}
 
 // Returns { seed, value } for the runs of a cell that have a value and did not fail, lowest first.
 function pointsOf(cell, measure) {
@@ -40,28 +47,28 @@ function pointsOf(cell, measure) {
 
 // ---- Table --------------------------------------------------------------------------------------
 
-const unbroken = (text) => text.replaceAll(" ", "\u00a0");
-
 function measureCell(cell, measure) {
-  const box = element("td", "", valueText(medianOf(cell, measure), measure.unit));
-  const texts = pointsOf(cell, measure).map(({ value }) => valueText(value, measure.unit));
-  const min = texts[0], max = texts.at(-1);
-  if (min !== max) box.append(element("span", "range", `${unbroken(min)} to\u00a0${unbroken(max)}`));
+  const { text, range, is_clear: isClear } = cell.figures[measure.name];
+  const box = element("td", isClear ? "clear" : "", text);
+  if (range) box.append(" ", element("span", "range", range));
   return box;
 }
 
 function showTable() {
-  const shown = measures.filter((measure) => measure.heading);
-  const hasProblems = cells.some((cell) => cell.problems);
+  const shown = trial ? trial.columns.map((name) => measures.find((item) => item.name === name))
+    : measures.filter((measure) => measure.heading);
+  const hasProblems = !trial && cells.some((cell) => cell.problems);
   const table = element("table", "list"), headings = table.insertRow();
   headings.append(...axes.map((axis) => element("th", "setting", axis)));
   if (hasProblems) headings.append(element("th", "setting", "problems"));
-  headings.append(...shown.map((measure) =>
-    element("th", "measure", measure.name.replaceAll("_", " "))));
+  headings.append(...shown.map(({ name }) =>
+    element("th", "measure", trial ? name : name.replaceAll("_", " "))));
   for (const cell of cells) {
     const row = table.insertRow();
-    row.classList.toggle("flagged", cell.problems !== "");
+    row.classList.toggle("flagged", hasProblems && cell.problems !== "");
+    row.classList.toggle("best", cell.is_best === true);
     row.append(...cell.labels.map((label) => element("td", "setting", label)));
+    if (rowRemark(cell)) row.cells[0].append(" ", element("span", "badge", rowRemark(cell)));
     if (hasProblems) row.append(element("td", "setting problem", cell.problems));
     row.append(...shown.map((measure) => measureCell(cell, measure)));
   }
@@ -108,13 +115,15 @@ function addToTrack(track, className, percent, text) {
 }
 
 function plotRow(cell, measure, { ticks, percent }, colour) {
-  const track = element("div", "track"), median = medianOf(cell, measure);
+  const track = element("div", "track"), median = figureOf(cell, measure);
+  const figure = cell.figures[measure.name];
   const all = pointsOf(cell, measure), points = all.filter(({ value }) => Number.isFinite(value));
   track.style.color = `var(--${colour})`;
   for (const tick of ticks) addToTrack(track, "rule", percent(tick));
-  if (points.length) {
-    const left = percent(points[0].value);
-    addToTrack(track, "range", left).style.width = `${percent(points.at(-1).value) - left}%`;
+  const ends = trial ? [figure.low, figure.high] : [points[0]?.value, points.at(-1)?.value];
+  if (ends[0] !== undefined) {
+    const [left, right] = ends.map((end) => Math.max(0, Math.min(100, percent(Number(end)) || 0)));
+    addToTrack(track, "range", left).style.width = `${right - left}%`;
   }
   for (const { seed, value } of points) {
     const dot = addToTrack(track, "seed", percent(value));
@@ -122,8 +131,9 @@ function plotRow(cell, measure, { ticks, percent }, colour) {
   }
   if (Number.isFinite(median)) addToTrack(track, "median", percent(median));
   const label = element("div", "label", cell.labels.join(" \u00b7 "));
-  if (cell.problems) label.append(element("div", "problem", cell.problems));
-  const value = element("div", "value", valueText(median, measure.unit));
+  if (rowRemark(cell)) label.append(" ", element("span", "badge", rowRemark(cell)));
+  if (cell.problems && !trial) label.append(element("div", "problem", cell.problems));
+  const value = element("div", "value", figure.text);
   if (points.length < all.length && median !== Infinity) {
     const runs = plural(all.length - points.length, "run");
     value.append(element("div", "problem", `${valueText(Infinity, measure.unit)} in ${runs}`));
@@ -178,9 +188,14 @@ setTheme("auto");
 byId("title").textContent = title;
 byId("subtitle").textContent =
   `${plural(cells.length, "configuration")}, each with ${plural(seeds.length, RUN)}`;
-if (verdict) {
-  byId("about").textContent = `${verdict} The table has the medians over the rounds, and ranges.`;
-  byId("legend").textContent = "In the plots, a dot is one round and a bar is the median.";
+if (trial) {
+  const [heading, ...rest] = trial.verdict;
+  byId("verdict").hidden = false;
+  byId("verdict").append(element("h2", "", heading),
+    ...[...rest, ...trial.notes].map((text) => element("p", "", text)));
+  byId("about").textContent = trial.legend;
+  byId("legend").textContent = "In the plots, a dot is one round, a bar is the table's value, and "
+    + "a line is its interval against row 1.";
 }
 showTable();
 showFailures();

@@ -1,10 +1,12 @@
 -- Formats the result of scenario.compare as a text table, as CSV and as an HTML page.
 --
 -- This module is the metatable of a neap.Comparison, which scenario/compare.lua describes. A trial
--- of stack:tune uses the same files. It has a `verdict`, and its rounds take the place of seeds.
+-- of stack:tune uses the same files. Its rounds take the place of seeds, and it brings its own
+-- `verdict`, `trial` and `figures` (tune/result.lua).
 
 local assets = require "neap.debug.report.assets"
 local errors = require "neap.base.errors"
+local escape = require "neap.base.escape"
 local fs = require "neap.base.fs"
 local keys = require "neap.base.keys"
 local format_value = require("neap.runtime.measures").format
@@ -117,6 +119,13 @@ local function failure_lines(result)
   return table.concat(lines) .. (count > #lines and ("\nand %d more"):format(count - #lines) or "")
 end
 
+-- Returns the texts of a cell's median and of its range, which is "" if all runs agree.
+local function format_median(cell, measure)
+  local function text(statistic) return format_value(statistic[measure.name], measure.unit) end
+  local min, max = text(cell.min), text(cell.max)
+  return text(cell.median), min ~= max and ("%s..%s"):format(min, max) or ""
+end
+
 --- Formats a table with one row per cell, followed by the failed runs.
 ---@param names? string[] the measures to show, each with its range over the seeds
 ---@return string
@@ -129,10 +138,8 @@ function Comparison:text(names)
   for _, cell in ipairs(self.cells) do
     local row = labels_of(self, cell)
     for _, measure in ipairs(measures) do
-      local function text(statistic) return format_value(statistic[measure.name], measure.unit) end
-      local has_range = names and text(cell.min) ~= text(cell.max)
-      table.insert(row, text(cell.median)
-        .. (has_range and (" (%s..%s)"):format(text(cell.min), text(cell.max)) or ""))
+      local text, range = format_median(cell, measure)
+      table.insert(row, names and range ~= "" and ("%s (%s)"):format(text, range) or text)
     end
     table.insert(row, problems_of(cell))
     table.insert(rows, row)
@@ -147,15 +154,23 @@ function Comparison:__tostring() return self:text() end
 
 -- ---- CSV ----------------------------------------------------------------------------------------
 
+-- A spreadsheet evaluates a cell that begins with = + - or @, even in quotes or after spaces, so
+-- such text gets an apostrophe before it. Some split cells at semicolons, so those need quotes too.
+local function csv_cell(text)
+  if text:find "^%-%d[%d.e+-]*$" and tonumber(text) then return text end
+  text = escape.line(text)
+  if text:find "^ *[=+@-]" then text = "'" .. text end
+  return text:find '[,;"]' and '"' .. text:gsub('"', '""') .. '"' or text
+end
+
 local function csv_line(fields)
-  for index, text in ipairs(fields) do
-    if text:find '[,"\r\n]' then fields[index] = '"' .. text:gsub('"', '""') .. '"' end
-  end
+  for index, text in ipairs(fields) do fields[index] = csv_cell(text) end
   return table.concat(fields, ",") .. "\n"
 end
 
 --- Formats one row per run, quoted as in RFC 4180. Times are in nanoseconds and sizes in bytes. An
---- infinite value is "inf", and a missing one is empty.
+--- infinite value is "inf", and a missing one is empty. Control characters are escaped, and text
+--- that a spreadsheet would take for a formula begins with an apostrophe.
 ---@return string
 function Comparison:csv()
   local headings = keys.copy(self.axes)
@@ -188,6 +203,14 @@ local function encode_values(values)
   return encoded
 end
 
+-- Returns a cell's figure with the words of the terminal: `text` and `range`. A trial's figure also
+-- has `value`, `low`, `high` and `is_clear`.
+local function describe_figure(cell, measure)
+  if cell.figures then return encode_values(cell.figures[measure.name] or {}) end
+  local text, range = format_median(cell, measure)
+  return { text = text, range = range }
+end
+
 --- Renders a self-contained page with the table and a plot of each measure.
 ---@return string html
 function Comparison:html()
@@ -198,11 +221,15 @@ function Comparison:html()
       runs[i] = { seed = run.seed, failure = run.failure, values = encode_values(run.values) }
     end
     cells[index] = { labels = labels_of(self, cell), problems = problems_of(cell), runs = runs,
-      median = encode_values(cell.median) }
+      median = encode_values(cell.median), figures = {}, is_best = cell.is_best,
+      is_present = cell.is_present, is_weaker = cell.is_weaker }
+    for _, measure in ipairs(self.measures) do
+      cells[index].figures[measure.name] = describe_figure(cell, measure)
+    end
   end
   return assets.page("comparison.html", { "format.js", "scale.js", "comparison.js" }, self.title,
     { title = self.title, axes = self.axes, seeds = self.seeds, measures = self.measures,
-      cells = cells, verdict = self.verdict })
+      cells = cells, trial = self.trial })
 end
 
 -- ---- Files --------------------------------------------------------------------------------------
