@@ -149,6 +149,10 @@ struct rewrite {
    * delay. NULL until a rule removes the first message. */
   struct neap_slab *slab;
   struct neap_writer w;
+  /* The same for the messages that rules drop, which the packet log shows as a lost packet. */
+  struct neap_slab *dropped_slab;
+  struct neap_writer dropped_w;
+  uint32_t dropped;
   uint32_t kept;  /* Messages written to `slab`. */
   bool split_off; /* A delayed or duplicated message was scheduled as a separate packet. */
   /* The simulated link duplicates this packet, but must not reorder. A copy of the whole packet
@@ -247,6 +251,31 @@ static void schedule_copy(struct rewrite *s, const struct rule *rule)
   schedule_separately(s, rule);
 }
 
+static void collect_dropped(struct rewrite *s)
+{
+  if (!s->dropped++) {
+    s->dropped_slab = neap_slab_new_exact(&s->sim->world, s->packet->len);
+    s->dropped_w = slab_writer(s->dropped_slab, &s->decoder);
+  }
+  neap_write_bytes(
+    &s->dropped_w, s->decoder.begin, bytes_between(s->decoder.begin, s->decoder.end));
+}
+
+/* Counts and logs the dropped messages as a lost packet, if others of the packet have gone on. */
+static void finish_dropped(struct rewrite *s)
+{
+  if (s->kept || s->split_off) {
+    struct packet lost = *s->packet;
+    struct decoder decoder = s->decoder;
+    decoder.is_sealed = false; /* Sealing would use up a nonce, and so change the run. */
+    finish_packet(s->sim, &lost, &decoder, s->dropped_slab, s->dropped_w.at, s->dropped);
+    lost.modified = s->kept > 0;
+    s->sim->counts.lost[NEAP_LOST_RULE]++;
+    if (s->sim->log) neap_sim_log_add(s->sim, &lost, s->to->host, NEAP_LOST_RULE, 0);
+  }
+  neap_slab_free(&s->sim->world, s->dropped_slab);
+}
+
 static void apply_to_message(struct rewrite *s, const struct neap_msg *m)
 {
   const struct rule *rule = fire_rule(s->sim, s->packet->from, s->to->host, &s->decoder, m, false);
@@ -258,6 +287,7 @@ static void apply_to_message(struct rewrite *s, const struct neap_msg *m)
   if (!rule && s->copies_each) schedule_copy(s, NULL);
   if (rule && rule->action == NEAP_RULE_DELAY) s->sim->counts.delayed++;
   if (rule && rule->action != NEAP_RULE_DROP) schedule_separately(s, rule);
+  if (rule && rule->action == NEAP_RULE_DROP) collect_dropped(s);
   if (rule) {
     begin_rewrite(s);
   } else if (s->slab) {
@@ -296,6 +326,7 @@ enum rule_verdict neap_sim_apply_rules(
     apply_to_message(&s, NULL);
   }
   if (!s.slab) return VERDICT_FORWARD;
+  if (s.dropped) finish_dropped(&s);
   if (s.kept) {
     finish_packet(sim, packet, &s.decoder, s.slab, s.w.at, s.kept);
     packet->ids = s.kept_ids.first;

@@ -141,13 +141,23 @@ struct port {
 /* A packet in the simulator's packet log. The fields are those of struct neap_sim_packet. The entry
  * owns a reference to the buffer `slab`, which keeps `bytes` valid. */
 struct log_entry {
-  uint64_t sent, arrives;
+  uint64_t id, sent, arrives;
+  uint64_t distance; /* In entries, from the nearest call of neap_sim_log_keep(). */
   const struct host *from, *to;
   struct neap_slab *slab;
   const uint8_t *bytes;
   uint32_t len;
   uint8_t lost;
   bool background, duplicate, modified, multicast;
+};
+
+/* Copies of the older log entries that are near an event; see log.c. */
+struct kept_log {
+  struct log_entry *entries; /* Owned, in order of their ids. NULL before the first event. */
+  uint32_t count;
+  uint64_t bytes;
+  uint64_t radius;     /* The largest `distance` that is kept. */
+  uint64_t last_event; /* The value of sim->logged at the latest event. */
 };
 
 struct rule {
@@ -217,6 +227,7 @@ struct sim {
   struct log_entry *log;
   uint32_t log_size;
   uint64_t logged;
+  struct kept_log kept;
 
   struct neap_sim_counts counts;
   uint64_t hash;

@@ -5,16 +5,15 @@
 local STEP_NS = require("neap.sim.manual").STEP_NS
 local errors = require "neap.base.errors"
 local escape = require "neap.base.escape"
+local format = require "neap.base.format"
 local quantity = require "neap.base.quantity"
 local replay = require "neap.sim.replay"
+local report = require "neap.debug.report"
 local show = require "neap.repl.show"
 local suggest = require "neap.base.suggest"
 local trace = require "neap.debug.trace"
 
 local command = {}
-
--- Number of packets to log for ladder() in the REPL, and for a report.
-local LOG, REPORT_LOG = 4000, 20000
 
 -- Parses the argument of --stop as the fields of a table constructor, with no access to globals.
 local function parse_condition(text)
@@ -55,17 +54,20 @@ local function describe_outcome(player, result)
     :format(at, player.hash, player.recorded_hash)
 end
 
--- Prints the error that the recorded run raised. A replay cannot raise it again, because the
--- application's code is not recorded.
-local function print_recorded_error(raised)
-  print(("the recorded run raised an error at %s: %s")
-    :format(quantity.short(quantity.time(raised.time)),
-      escape.lines(raised.text)))
+-- Returns the `time` and `text` of the recorded run's failure or error, or nil. A replay cannot
+-- raise the error again, because the application's code is not recorded.
+local function recorded_failure(player)
+  local failure, raised = player.failure, player.raised
+  if failure then return { time = failure.time, text = escape.lines(tostring(failure.text)) } end
+  return raised and { time = raised.time, text = ("the recorded run raised an error at %s: %s")
+    :format(quantity.short(quantity.time(raised.time)), escape.lines(raised.text)) }
 end
 
 local function write_report(sim, options)
-  local ok, _, detail = sim:report(options.report, { title = options.file:match "[^/]*$" })
+  local ok, omission, detail = sim:report(options.report,
+    { title = options.file:match "[^/]*$", events = options.events })
   print(ok and "wrote " .. options.report or detail)
+  if ok and omission then print(format.wrap(omission, 80, "")) end
   return ok
 end
 
@@ -128,11 +130,19 @@ end
 ---@return integer status 1 if the replay diverged or the report could not be written
 function command.main(options)
   local condition = options.stop and parse_condition(options.stop)
+  if options.events and not options.report then
+    errors.raise "replay: option '--events' needs --report"
+  elseif options.events and options.events > report.MAX_EVENTS then
+    errors.raise("replay: option '--events' must be at most %d", report.MAX_EVENTS)
+  end
   local state, entries = {}, replay.read(options.file)
   local function open()
     state.verbose = false
-    return replay.open(entries, { report = true, record = true, handlers = handlers_for(state),
-      log = options.report and REPORT_LOG or LOG, now = options.now, trust = options.trust })
+    local player = replay.open(entries, { report = true, record = true,
+      handlers = handlers_for(state), now = options.now, trust = options.trust,
+      log = math.max(options.events or 0, report.DEFAULT_EVENTS) })
+    player.sim.world.collector.outcome = { failure = recorded_failure(player), lines = {} }
+    return player
   end
   local player = open()
   if condition then player.sim:stop_when(condition) end
@@ -140,16 +150,16 @@ function command.main(options)
   local limit = options["until"] or options.repl and not condition and failure and failure.time
   local ok, result = pcall(player.play, player, limit)
   local text = ok and describe_outcome(player, result) or tostring(result)
-  print(text:sub(1, #options.file) == options.file and text
-    or ("%s: %s"):format(options.file, text))
+  local lines = { text:sub(1, #options.file) == options.file and text
+    or ("%s: %s"):format(options.file, text) }
   local cause = not ok and player.sim.world.unhandled[1]
-  if cause then print(escape.lines(cause)) end
-  for _, note in ipairs(player.notes) do print(note) end
-  if failure then
-    print(escape.lines(tostring(failure.text)))
-  elseif player.raised then
-    print_recorded_error(player.raised)
-  end
+  if cause then table.insert(lines, (escape.lines(cause))) end
+  for _, note in ipairs(player.notes) do table.insert(lines, note) end
+  local outcome = { lines = lines, failure = recorded_failure(player),
+    is_wrong = not ok or player.same == false }
+  player.sim.world.collector.outcome = outcome
+  print(table.concat(lines, "\n"))
+  if outcome.failure then print(outcome.failure.text) end
   local is_written = not options.report or write_report(player.sim, options)
   if result == "end" and condition then explain_missed_stop(player.sim, condition) end
   if result == "end" and options["until"] then print "the recording ends before --until" end
@@ -163,7 +173,7 @@ function command.main(options)
     end
     player.sim:close()
     player = rewind(open, position, distance)
-    print(("back at %s, without breakpoints and your own changes; step or run continues the replay")
+    print(("back at %s, without your variables and inputs; step or run continues the replay")
       :format(tostring(quantity.time(player.sim:now()))))
   end
   player.sim:close()

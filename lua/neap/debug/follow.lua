@@ -114,7 +114,12 @@ local function member_names(sim)
 end
 
 -- Returns the packet log with decoded messages. message.by_name maps header names to headers.
-local function decode_log(log)
+local function decode_log(entries)
+  local log = {}
+  for _, packet in ipairs(entries) do
+    log[#log + 1] = packet.removed -- The messages that a rule has dropped from the packet, if any.
+    log[#log + 1] = packet
+  end
   for _, packet in ipairs(log) do
     time_slice.pause()
     local decoded = dissect.packet(packet.plaintext)
@@ -133,8 +138,7 @@ end
 -- ---- Building the timeline ----------------------------------------------------------------------
 
 -- The result of sim:follow: a list of what happened to the message `target`. `first` and `last` are
--- its seqnos, which differ if it is fragmented. `destinations` maps each transmission of the
--- message to the set of members that it was sent to. `src` and `dest` are its addresses, and
+-- its seqnos, which differ if it is fragmented. `src` and `dest` are its addresses, and
 -- `arrivals` has the time at which a packet first brought it to each member, or infinity.
 local Timeline = {}
 Timeline.__index = Timeline
@@ -295,12 +299,11 @@ end
 local function milliseconds(time) return ("%.1f"):format(time / 1e6) end
 
 local function outcome(packet)
+  if packet.modified and packet.lost == "dropped by a rule" then return "a rule dropped it" end
   if packet.lost then return packet.lost end
   if packet.unknown then return "outcome unknown: " .. packet.unknown end
   return "arrives at " .. milliseconds(packet.arrives)
 end
-
-local function transmission_key(packet, seqno) return packet.sent .. packet.from .. seqno end
 
 local function add_transmission(self, packet, message, seqno)
   local header, label = message.by_name[self.stream.header], fragment_label(self, seqno)
@@ -308,9 +311,6 @@ local function add_transmission(self, packet, message, seqno)
   local is_repair = header.type_name == "xmit_rsp" or self.seen[sent_to]
   add_once(self, "sent " .. seqno, packet.sent, packet.from, label .. "sent", ORDER.sent)
   self.seen[sent_to] = true
-  local key = transmission_key(packet, seqno)
-  self.destinations[key] = self.destinations[key] or {}
-  self.destinations[key][packet.to] = true
   self.sent = math.min(self.sent or math.huge, packet.sent)
   if packet.from == packet.to then return end
   local arrives = packet.arrives or packet.lost and math.huge or packet.sent
@@ -320,23 +320,6 @@ local function add_transmission(self, packet, message, seqno)
     ("%s%s to %s, %s"):format(label, kind, packet.to, outcome(packet)), ORDER.packet)
   if self.source.logs_arrivals and packet.arrives then
     add_once(self, "arrived " .. packet.to, packet.arrives, packet.to, "arrived", ORDER.received)
-  end
-end
-
--- Adds "a rule dropped it" to the timeline if fault injection removed the multicast being traced
--- from `packet`. The packet log does not record such removals. They are detected by comparing with
--- the other members' copies of the packet, which still contain the multicast.
-local function add_rule_drops(self, packet)
-  if not packet.modified or packet.duplicate or self.target.to then return end
-  for seqno = self.first, self.last do
-    local destinations = self.destinations[transmission_key(packet, seqno)]
-    if destinations and not destinations[packet.to] then
-      destinations[packet.to] = true
-      self.arrivals[packet.to] = self.arrivals[packet.to] or math.huge
-      self.seen["sent " .. seqno .. " " .. packet.to] = true
-      add(self, packet.sent, packet.from, ("%spacket to %s, a rule dropped it"):format(
-        fragment_label(self, seqno), packet.to), ORDER.packet)
-    end
   end
 end
 
@@ -581,8 +564,8 @@ end
 ---  sent the message and the layer that kept it, if they are known.
 ---@return table[] timeline entries with `time`, `member` and `text`, sorted by time
 function follow.timeline(target, source)
-  local self = setmetatable({ source = source, target = target, seen = {}, destinations = {},
-    arrivals = {} }, Timeline)
+  local self = setmetatable({ source = source, target = target, seen = {}, arrivals = {} },
+    Timeline)
   self.names, self.stream = source.names, target.to and UNICAST or MULTICAST
   local packets = decode_log(source.log)
   if not identify(self, packets) and not target.seqno then return describe_unsent(self) end
@@ -597,7 +580,6 @@ function follow.timeline(target, source)
     end
   end
   for _, packet in ipairs(packets) do
-    add_rule_drops(self, packet)
     for _, message in ipairs(packet.messages) do
       add_naks(self, packet, message)
       add_parity(self, packet, message)

@@ -127,7 +127,8 @@ local function group_packets(log, options)
   local lossy = {}
   for _, group in ipairs(groups) do
     for _, packet in ipairs(group) do
-      if packet.lost and lossy[#lossy] ~= group then lossy[#lossy + 1] = group end
+      local has_loss = packet.lost or packet.removed
+      if has_loss and lossy[#lossy] ~= group then lossy[#lossy + 1] = group end
     end
   end
   return lossy
@@ -316,53 +317,35 @@ local function payload_label(packet, log)
   end
 end
 
--- Over tcp, the copies of a multicast are not marked as such. They have the same messages.
-local function is_copy(other, packet)
-  if other.multicast or packet.multicast then return other.multicast end
-  for _, part in ipairs(other.summaries) do
-    if packet.summaries[1] and part.text == packet.summaries[1].text then return true end
+-- Names the messages that a fault rule has dropped from a packet.
+local function describe_removed(packet)
+  if not packet.removed then return "a rule removed some messages" end
+  local texts = {}
+  for index, part in ipairs(packet.removed.summaries) do
+    texts[index] = part.text:sub(1, part.headers_len)
   end
-  return false
-end
-
--- Names the messages that a fault rule removed, by comparing with an intact copy of the multicast.
-local function describe_removed(packet, log)
-  local present, missing = {}, {}
-  for _, part in ipairs(packet.summaries) do present[part.text] = true end
-  for _, other in ipairs(log) do
-    if other.sent == packet.sent and other.from == packet.from and is_copy(other, packet)
-      and not other.modified and other.to ~= packet.to then
-      for _, part in ipairs(other.summaries) do
-        if not present[part.text] then
-          missing[#missing + 1] = part.text:sub(1, part.headers_len)
-        end
-      end
-      break
-    end
-  end
-  return missing[1] and ("a rule dropped %s"):format(table.concat(missing, " | "))
-    or "a rule removed some messages"
+  return "a rule dropped " .. table.concat(texts, " | ")
 end
 
 -- Returns a remark if the packet was lost, late, duplicated or changed by a fault rule on its way
 -- to one receiver. Otherwise returns nil or false.
-local function remark(packet, median, log)
+local function remark(packet, median)
   if packet.lost then return packet.lost end
   local late = packet.arrives and not packet.estimated
     and packet.arrives - packet.sent > math.max(median * LATE_FACTOR, MIN_LATE)
   local arrival = late and ("arrives at %.1f"):format(packet.arrives / 1e6)
   if packet.duplicate then return late and "duplicate, " .. arrival or "duplicate" end
   if packet.modified and late then return "delayed by a rule, " .. arrival end
-  if packet.modified then return describe_removed(packet, log) end
+  if packet.modified then return describe_removed(packet) end
   return arrival
 end
 
 -- Formats the remarks at the end of a packet's line in the diagram. Receivers with the same remark
 -- are combined, as in "[bob cho: duplicate]".
-local function remarks(group, median, log)
+local function remarks(group, median)
   local list, names = {}, {}
   for _, packet in ipairs(group) do
-    local text = packet.from ~= packet.to and remark(packet, median, log)
+    local text = packet.from ~= packet.to and remark(packet, median)
     if text then
       if not names[text] then
         names[text] = {}
@@ -446,7 +429,7 @@ function ladder.text(log, members, options)
       user_headers.add_unknown(unknown, message)
     end
     out[#out + 1] = ("%10.1f  %s %s%s"):format(group[1].sent / 1e6, arrow(group, names, lanes),
-      endpoints(group[1], has_lane) .. describe(group[1]), remarks(group, median, log))
+      endpoints(group[1], has_lane) .. describe(group[1]), remarks(group, median))
   end
   if #groups == 0 then
     local hint = options.background and "" or "; background = true includes heartbeats"

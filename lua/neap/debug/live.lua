@@ -372,6 +372,7 @@ local function render_report(channel, options)
   for index, note in ipairs(run.notes) do
     warnings[index] = note:gsub("^%l", string.upper) .. "."
   end
+  run.log = require("neap.debug.rule_drops").add(run.log, run.stack_events, member_names(channel))
   local source = require("neap.debug.report.observed").source(run, { kind = "live",
     title = rest.title or "Group " .. channel.group, members = members, warnings = warnings,
     recent_samples = recent })

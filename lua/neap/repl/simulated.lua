@@ -13,7 +13,6 @@ local neap = require "neap.api"
 local session = require "neap.repl.session"
 local stacks = require "neap.stack"
 
-local PACKET_LOG_SIZE = 4000 -- Number of recent packets available to ladder().
 -- Number of 100 ms periods to wait until every view contains all members.
 local MAX_JOIN_STEPS = 300
 
@@ -40,8 +39,8 @@ end
 ---@return ReplSession|nil session the caller must close `session.sim`
 ---@return string? error
 return function(options)
-  local sim = neap.sim { seed = tonumber(options.seed or 1), latency = "1ms", log = PACKET_LOG_SIZE,
-    report = true, record = true }
+  local sim = neap.sim { seed = tonumber(options.seed or 1), latency = "1ms", report = true,
+    record = true }
   if options.manual then sim:manual(manual.find_layer(options.stack or "lan", true)) end
   local self = session.new { world = sim.world, sim = sim, colour = options.colour,
     print = options.print or function() end }

@@ -103,7 +103,7 @@ function causes.read_log(sim, is_watched, names)
     end
     last_fates[flow] = packet.lost
   end
-  for _, packet in ipairs(next(is_watched) and sim:log() or {}) do
+  local function add_messages(packet)
     for _, message in ipairs(packet.to and packet.messages or {}) do
       for _, hdr in ipairs(message.headers) do
         if is_watched[hdr.name] and not is_held_retransmission(seen, packet, message, hdr) then
@@ -111,6 +111,10 @@ function causes.read_log(sim, is_watched, names)
         end
       end
     end
+  end
+  for _, packet in ipairs(next(is_watched) and sim:log() or {}) do
+    if packet.removed then add_messages(packet.removed) end
+    add_messages(packet)
   end
   return arrivals, losses
 end

@@ -100,6 +100,7 @@ local function merge_rows(rows)
       and row.time - last.time <= MERGE_WINDOW and not keys.set(last.members)[row.member] then
       table.insert(last.members, row.member)
       table.sort(last.members)
+      last.last_change = row.last_change
     else
       last = keys.copy(row)
       last.members, merged[#merged + 1] = { row.member }, last
@@ -259,9 +260,11 @@ local function report_data(run, failure)
     fields[index] = { name = field.label, doc = field.doc, is_counter = field.kind == "counter" }
     numbers[field] = index - 1
   end
-  for _, change in ipairs(run.states.changes) do
-    local number = numbers[change.field] -- A delivery has none.
-    changes[#changes + 1] = number and { change.time, change.member, number, change.text }
+  for index, change in ipairs(run.states.changes) do
+    local number = change.time <= failure.at and numbers[change.field] -- A delivery has none.
+    if number then
+      changes[#changes + 1] = { change.time, change.member, number, change.text, index }
+    end
   end
   local result = failure.verdict
   return { summary = explain.headline(failure), at = failure.at, detail = explain.detail(failure),

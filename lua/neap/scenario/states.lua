@@ -292,8 +292,8 @@ end
 --- Groups the changes by their cause, or without one by member and time. Needs prepare_rows.
 ---@param first integer index of the first change
 ---@param is_omitted table<table, boolean> by field
----@return table[] rows `time`, `member`, `marks_before`, `rank` and `text`, which begins with
----  `cause` if there is one
+---@return table[] rows `time`, `member`, `marks_before`, `rank`, the index `last_change`, and
+---  `text`, which begins with `cause` if there is one
 function States:rows(first, is_omitted)
   local rows, row, row_cause = {}, {}, nil
   for index = first, #self.changes do
@@ -313,6 +313,9 @@ function States:rows(first, is_omitted)
       end
       if field.kind == "gauge" then row.rank = math.min(row.rank, causes.GAUGE) end
       if not field.layer and field ~= SENDING then row.rank = causes.DECISIVE end
+    end
+    if cause and cause == row_cause or change.differences and not is_omitted[field] then
+      row.last_change = index
     end
   end
   return rows

@@ -149,6 +149,7 @@ function scaleY(lines, log) {
 
 function drawGrid(svg, width, { ticks, y }, { unit, time }, x) {
   for (const tick of ticks) {
+    if (tick % 1 && unit(tick) === unit(Math.round(tick))) continue; // Such as half a byte.
     const line = `M${FRAME.left} ${y(tick)}H${width - FRAME.right}`;
     svg.append(svgNode("path", { class: "grid", d: line }));
     const text = svgNode("text", { x: FRAME.left - 8, y: y(tick) + 4, "text-anchor": "end" });
@@ -175,7 +176,7 @@ function drawTimeAxis(svg, width, x, height) {
       last = x(tick);
       svg.append(svgNode("path", { class: "grid", d: `M${last} ${bottom}v4` }));
       const text = svgNode("text", { x: last, y: height - 7, "text-anchor": "middle" });
-      text.textContent = timeText(tick, tick === start && start ? step / 10 : step);
+      text.textContent = tickText(tick, tick === start && start ? step / 10 : step);
       svg.append(text);
     }
     if (gap.to < Infinity) drawIdleBand(svg, x(gap.from), x(gap.to), bottom);
@@ -296,7 +297,7 @@ function addPointerHandlers(chart, svg, width, x, lines, height) {
   });
   if (chart.time !== RUN_TIME) return;
   svg.addEventListener("click", (event) => {
-    scrollToTime(timeAt(event));
+    showTime(timeAt(event));
     canvas.scrollIntoView({ block: "nearest" });
   });
 }
@@ -430,7 +431,7 @@ function showCharts() {
 }
 
 function addWindowCharts() {
-  const scope = run.log_full || run.omitted ? " (packets in the diagram only)" : "";
+  const scope = run.gaps.length ? " (packets in the diagram only)" : "";
   addChart("Latency", `from first transmission to delivery${scope}`,
     { unit: durationText, log: true, lines: latencyLines });
   addChart("Send window", "share of the multicast send window in use",

@@ -2,16 +2,20 @@
 --
 --     marks        timeline events: views, parameter changes, injected faults, dropped messages
 --     deliveries   the time, member, sender and seqno of each delivery to an application
+--     latencies    how often each latency has occurred at each member, over the whole run
 --     samples      counters and gauges of every member over virtual time
 --
 -- A failing scenario also sets `states` (scenario/states.lua) and `failure` (scenario/explain.lua).
+-- A replay sets `outcome` (cli/replay.lua).
 --
--- All three are bounded. The earliest marks and the latest deliveries are kept. When there are
+-- All these are bounded. The earliest marks and the latest deliveries are kept. When there are
 -- MAX_SAMPLES samples, adjacent pairs are merged and the sampling interval doubles. While the
 -- simulation is idle, no samples are stored and polling backs off.
 --
 -- Invariant: the collector only observes, so it changes neither the run nor its hash.
 
+local C = require "neap.base.cdef"
+local Latencies = require "neap.debug.report.latencies"
 local Recorder = require "neap.runtime.recorder"
 local attribute = require "neap.runtime.attribute"
 local core = require "neap.core"
@@ -76,6 +80,7 @@ function Collector:mark(kind, member, text, label)
     self.marks_omitted = self.marks_omitted + 1
     return
   end
+  if kind ~= "step" then C.neap_sim_log_keep(self.world.pointer) end
   -- A heal that a partition or another heal follows at once is no event of its own.
   local last = self.last_mark
   if last and last.kind == "heal" and last.time == self.world:now()
@@ -88,10 +93,16 @@ function Collector:mark(kind, member, text, label)
   table.insert(self.marks, self.last_mark)
 end
 
+-- Recorder.text escapes all bytes beyond ASCII, but a name such as "Zo\195\171" should be readable.
+local function restore_byte(escape)
+  local byte = tonumber(escape:match "^%d%d%d$")
+  return byte and byte > 127 and string.char(byte) or nil
+end
+
 local function format_arguments(args)
   local parts = {}
   for index = 1, args.n do parts[index] = Recorder.text(Recorder.plain(args[index])) end
-  return table.concat(parts, ", ")
+  return format.printable((table.concat(parts, ", "):gsub("\\(.%d?%d?)", restore_byte)))
 end
 
 --- Adds a successful call of a simulation method, such as sim:kill, to the report's timeline.
@@ -269,6 +280,7 @@ function Collector:on_send(channel, bytes)
   local values = member.values
   self:wake()
   values.sent, values.sent_bytes = values.sent + 1, values.sent_bytes + bytes
+  self.latencies:on_send(member)
 end
 
 -- Returns the index of a peer's address in address_list, adding the address if it is new.
@@ -290,6 +302,7 @@ function Collector:on_deliver(channel, m)
   local values = member.values
   self:wake()
   values.delivered, values.delivered_bytes = values.delivered + 1, values.delivered_bytes + m.len
+  self.latencies:on_deliver(member, m)
   local slot = self.ring[self.written % MAX_DELIVERIES]
   self.written = self.written + 1
   slot.time, slot.seqno, slot.member = self.world:now(), tonumber(m.seqno), member.index
@@ -431,6 +444,18 @@ function Collector:sample(now)
   self.due = now + self.interval
 end
 
+--- Samples all metrics for a report. The application may have received messages after the last
+--- sample, without any further work of a stack.
+---@param now number virtual time in nanoseconds
+function Collector:sample_last(now)
+  self:sample(now)
+  for _, member in ipairs(self.members) do
+    for index, series in ipairs(member.series) do
+      if self.metrics[index].counter then series[#series] = metric_value(self, member, index) end
+    end
+  end
+end
+
 --- Returns the current value of the named metric, summed over all members.
 function Collector:total(name)
   local sum = 0
@@ -457,7 +482,7 @@ function Collector.new(sim, names)
     tap = assert(core.tap_open(sim.world.handle, { "dropped", 1 }, MAX_MARKS, -1)),
     drops = {}, dropped = 0,
     ring = ffi.new("struct neap_report_delivery[?]", MAX_DELIVERIES), written = 0,
-    addresses = {}, address_list = {},
+    addresses = {}, address_list = {}, latencies = Latencies.new(sim.world),
   }, Collector)
   sim.world.collector = collector
   sim.world:add_observer(collector)

@@ -1,6 +1,7 @@
 // The panel beside the diagram. It describes the selected packet, or shows help if there is none.
 
 const MAX_RELATED = 12; // Maximum related packets, and maximum deliveries, listed for a message.
+const MAX_MATCHES = 200;
 const details = byId("details");
 
 function addRow(table, name, value, title) {
@@ -22,7 +23,8 @@ function linkTo(packet, text) {
   link.type = "button";
   link.addEventListener("click", () => {
     select(packet, true);
-    scrollToTime(packet.sent);
+    showTime(packet.sent);
+    canvas.focus({ preventScroll: true }); // The link itself is gone.
   });
   return link;
 }
@@ -34,7 +36,10 @@ function stepButtons() {
     const button = element("button", "", text);
     button.type = "button";
     button.title = title;
-    button.addEventListener("click", () => selectNext(step));
+    button.addEventListener("click", () => {
+      selectNext(step); // This replaces the buttons.
+      details.querySelector(`[title="${title}"]`).focus();
+    });
     box.append(button);
   }
   return box;
@@ -163,10 +168,22 @@ function showHelp() {
   details.append(box);
 }
 
+// Lists the packets that a search has found.
+function showMatches() {
+  const found = packets.filter((packet) => view.visible[packet.index]), table = element("table");
+  for (const packet of found.slice(0, MAX_MATCHES)) {
+    const lost = packet.copies.filter((copy) => copy.lost).map((copy) => run.lanes[copy.to] ?? "?");
+    addRow(table, timeText(packet.sent), linkTo(packet, packet.label)).append(
+      ` from ${run.lanes[packet.from]}${lost.length ? `, lost to ${lost.join(" ")}` : ""}`);
+  }
+  if (found.length > MAX_MATCHES) addRow(table, "", `and ${found.length - MAX_MATCHES} more`);
+  details.append(element("div", "title", `${plural(found.length, "packet")} found`), table);
+}
+
 function showDetails(packet) {
   details.replaceChildren();
   details.scrollTop = 0;
-  if (!packet) return showHelp();
+  if (!packet) return filters.find ? showMatches() : showHelp();
   showPacket(packet);
   const many = packet.messages.length > 1;
   for (const [i, message] of packet.messages.entries()) {

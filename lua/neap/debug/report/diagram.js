@@ -11,6 +11,7 @@ const UNKNOWN_RADIUS = 3.5; // Of the circle that ends an arrow if its arrival w
 
 // The numbers of visible arrows above which labels, arrowheads and dashes are no longer drawn.
 const MAX_LABELS = 1500, MAX_ARROWHEADS = 3000, MAX_DASHED = 5000;
+const MAX_MOVED_LABELS = 60; // With this few arrows, a label without room moves along its arrow.
 
 const canvas = byId("diagram");
 const ctx = canvas.getContext("2d");
@@ -24,6 +25,7 @@ const view = {
   columns: laneColumns(),
   lanes: run.lanes.length, // Number of members shown after filtering.
   timeScale: null,
+  cursor: null, // The time of the event that the user has gone to.
   selected: null, // The selected packet, if any.
   related: new Set(), // Indexes of the packets that are highlighted with the selection.
 };
@@ -62,12 +64,7 @@ function clampView() {
   view.left = Math.max(0, Math.min(view.left, wide));
 }
 
-// Returns true if an arrow's packet, sender and receiver all pass the filter.
-function isShown({ packet, from, to }) {
-  return view.visible[packet.index] === 1 && view.columns[from] >= 0
-    && (to < 0 || view.columns[to] >= 0);
-}
-
+const isShown = (arrow) => arrow.isShown;
 const markIsShown = (mark) => isDrawn(mark.time) && (mark.lane < 0 || view.columns[mark.lane] >= 0);
 
 // Returns the packet arrows that pass the user's filters and overlap the visible time range.
@@ -89,24 +86,43 @@ function idleBands() {
   return view.timeScale.idle.map((gap) => ({ ...gap,
     top: HEADER + (gap.top - view.top) * view.scale,
     bottom: HEADER + (gap.bottom - view.top) * view.scale,
-  })).filter(({ top, bottom }) => bottom >= HEADER && top <= view.height && bottom - top >= 6);
+  })).filter(({ top, bottom, isOmitted }) => bottom >= HEADER && top <= view.height
+    && (bottom - top >= 6 || isOmitted));
+}
+
+function bandText({ from, to, isOmitted }) {
+  const length = durationText(to - from);
+  if (isOmitted) return `${length} not shown`;
+  const next = packets[lowerBound(packets, (packet) => packet.sent, from + 1)];
+  if (!(next?.sent < to)) return `idle for ${length}`;
+  return `${isFiltered() ? "no match" : "only heartbeats"} for ${length}`;
 }
 
 function drawIdlePeriods(bands) {
-  ctx.fillStyle = theme.card;
-  for (const { top, bottom } of bands) ctx.fillRect(gutter, top, view.width - gutter, bottom - top);
+  for (const { top, bottom, isOmitted } of bands) {
+    ctx.fillStyle = isOmitted ? theme.line : theme.card;
+    ctx.fillRect(gutter, top, view.width - gutter, Math.max(3, bottom - top));
+  }
+  if (view.cursor === null) return;
+  ctx.fillStyle = theme.accent;
+  ctx.globalAlpha = 0.18;
+  ctx.fillRect(gutter, timeY(view.cursor) - 11, view.width - gutter, 22);
+  ctx.globalAlpha = 1;
 }
 
 function drawIdleLabels(bands) {
   ctx.font = `11px ${theme.font}`;
-  ctx.fillStyle = theme.soft;
   ctx.textAlign = "left";
-  for (const { from, to, top, bottom } of bands) {
-    const length = durationText(to - from);
-    const text = isDrawn((from + to) / 2) ? `idle for ${length}` : `${length} not shown`;
+  for (const band of bands) {
+    const { top, bottom } = band, text = bandText(band);
     const width = ctx.measureText(text).width, x = view.width - MARGIN - 10 - width;
     const y = (top + bottom) / 2;
-    if (bottom - top >= 16 && reserve(x, y, width, 0, 12)) ctx.fillText(text, x, y + 4);
+    const hasRoom = bottom - top >= 16 || band.isOmitted;
+    if (!hasRoom || !reserve(x, y, width, 0, 12)) continue;
+    ctx.fillStyle = theme.card;
+    ctx.fillRect(x - 3, y - 7, width + 6, 14);
+    ctx.fillStyle = band.isOmitted ? theme.ink : theme.soft;
+    ctx.fillText(text, x, y + 4);
   }
 }
 
@@ -141,7 +157,7 @@ function drawTimes() {
       ctx.fillRect(gutter - 6, Math.round(y), view.width, 1);
       if (y - last < 16 || y < HEADER + 6 || y > view.height - 8) continue;
       ctx.fillStyle = theme.soft;
-      ctx.fillText(timeText(time, step / 10).replace(/0 s$/, " s"), gutter - 12, y + 4);
+      ctx.fillText(tickText(time, step), gutter - 12, y + 4);
       last = y;
     }
   }
@@ -349,9 +365,11 @@ function arrowsToLabel(list) {
 }
 
 // Draws an arrow's label and returns true, unless it would overlap a mark or another label.
-function drawLabel(arrow, bold, note) {
+// It begins at the fraction `start` of the arrow.
+function drawLabel(arrow, bold, note, start = 0) {
   const line = arrowLine(arrow);
-  if (note) Object.assign(line, { x0: (line.x0 + line.x1) / 2, y0: (line.y0 + line.y1) / 2 });
+  line.x0 += (line.x1 - line.x0) * start;
+  line.y0 += (line.y1 - line.y0) * start;
   const right = line.x1 >= line.x0;
   const slope = Math.atan2(line.y1 - line.y0, Math.abs(line.x1 - line.x0));
   // An arrow can point upwards, if the clocks of two captures disagree.
@@ -388,13 +406,20 @@ function drawLabel(arrow, bold, note) {
 function drawLabels(list) {
   if (list.length > MAX_LABELS) return;
   // A copy starts where its original does, so its label is drawn from the middle of its arrow.
-  for (const arrow of list) if (arrow.copy.flags & DUPLICATE) drawLabel(arrow, true, "copy");
+  for (const arrow of list) if (arrow.copy.flags & DUPLICATE) drawLabel(arrow, true, "copy", 0.5);
+  // A rule can take messages out of a packet. The lost part and the rest then share one line.
+  const isPart = (arrow) => arrow.copy.flags & MODIFIED;
+  for (const arrow of list) {
+    if (isPart(arrow) && arrow.copy.lost) drawLabel(arrow, true, `${arrow.packet.label} lost`, 0.7);
+  }
   const last = new Map();
   for (const arrow of arrowsToLabel(list)) {
     const side = arrow.from * 2 + (arrow.to > arrow.from ? 1 : 0);
     const y = timeY(arrow.sent);
-    if (y - (last.get(side) ?? -100) < 15 || y < HEADER) continue;
-    if (drawLabel(arrow, false)) last.set(side, y);
+    if (y < HEADER || (isPart(arrow) && arrow.copy.lost)) continue;
+    if (isPart(arrow)) drawLabel(arrow, false, undefined, 0.7);
+    else if (y - (last.get(side) ?? -100) >= 15 && drawLabel(arrow, false)) last.set(side, y);
+    else if (list.length <= MAX_MOVED_LABELS) drawLabel(arrow, false, undefined, 0.4);
   }
 }
 
@@ -443,7 +468,7 @@ function drawMarkLabel(mark, markY, lines) {
   ctx.textAlign = "left";
   const text = elideEnd(markLabel(mark), mark.lane < 0 ? view.width - gutter - 60 : laneGap() - 42);
   const width = ctx.measureText(text).width;
-  const places = (run.failure ? [0, -12, 12] : [0])
+  const places = (lines.length ? [0, -12, 12] : [0])
     .flatMap((dy) => [[x + 15, markY + dy], [x - width - 23, markY + dy]]);
   const [left, y] = places.find(([at, top]) =>
     !lines.some((line) => crossesLabel(line, at, width + 8, top))
@@ -564,7 +589,7 @@ function drawDiagram() {
   } else {
     // The events of a failure are also in a table, so their labels give way to the packets.
     if (run.failure) drawLabels(list);
-    const lines = run.failure ? list.map(arrowLine) : [];
+    const lines = run.failure || list.length <= MAX_MOVED_LABELS ? list.map(arrowLine) : [];
     for (const [mark, y] of drawn) drawMarkLabel(mark, y, lines);
     if (!run.failure) drawLabels(list);
   }

@@ -3,13 +3,14 @@
 
 const failure = run.failure;
 const MAX_SPANS = 400; // A field with more changes at one member is not drawn over time.
+const AT_VIOLATION = "State at the violation";
 const MAX_VALUE_COLOURS = 6;
 const MAX_STORY_COLUMNS = 3; // The events of more members are in one column.
 
-// For each field and lane, the changes { time, text } in time order.
+// For each field and lane, the changes { time, text, number } in order. Many can share a time.
 const fieldSeries = (failure?.fields || []).map(() => run.lanes.map(() => []));
-for (const [time, member, field, text] of failure?.changes || []) {
-  fieldSeries[field][run.lanes.indexOf(member)]?.push({ time, text });
+for (const [time, member, field, text, number] of failure?.changes || []) {
+  fieldSeries[field][run.lanes.indexOf(member)]?.push({ time, text, number });
 }
 
 // True if a field has only ever had one value, the same at all members.
@@ -21,10 +22,14 @@ const eventTimes = [...new Set([0, ...(failure?.rows || []).map((row) => row.tim
 const eventRanks = [...eventTimes.keys()];
 const rankOf = (time) => interpolate(eventTimes, eventRanks, Math.min(time, failure.at));
 
-function valueAt(field, lane, time) {
-  const series = fieldSeries[field][lane];
-  return series[lowerBound(series, (change) => change.time, time + 1) - 1]?.text ?? "";
+// Returns a value at `time`. Of the changes at that very time, only those up to `lastChange` count.
+function valueAt(field, lane, time, lastChange) {
+  return fieldSeries[field][lane].findLast((change) => change.time < time
+    || change.number <= lastChange)?.text ?? "";
 }
+
+// Returns the number of the last change up to `time`.
+const lastChangeAt = (time) => failure.changes.findLast((change) => change[0] <= time)?.[4];
 
 function memberTable(firstHeading, names = run.lanes) {
   const table = element("table", "list states"), heading = table.createTHead().insertRow();
@@ -33,26 +38,24 @@ function memberTable(firstHeading, names = run.lanes) {
 }
 
 // Shows the value of every field at every member, and moves the cursors of the bars to that time.
-function showStatesAt(time) {
+function showStatesAt(time, lastChange, heading = `State at ${timeText(time)}`) {
   const table = memberTable(""), body = table.createTBody();
   for (const [field, { name, doc }] of failure.fields.entries()) {
     if (isConstant[field]) continue;
     const line = body.insertRow();
     line.append(Object.assign(element("td", "", name), { title: doc || "" }));
     for (const lane of run.lanes.keys()) {
-      line.append(element("td", "mono", valueAt(field, lane, time)));
+      line.append(element("td", "mono", valueAt(field, lane, time, lastChange)));
     }
   }
-  byId("states-head").textContent = time === failure.at ? "State at the violation"
-    : `State at ${timeText(time)}`;
+  byId("states-head").textContent = heading;
   byId("states").replaceChildren(table);
   byId("failure").style.setProperty("--cursor", percentOf(rankOf(time), eventTimes.length));
 }
 
-function goToTime(time) {
-  showStatesAt(time);
-  setInitialZoom(time);
-  scrollToTime(time);
+function goToTime(time, lastChange = lastChangeAt(time), heading = undefined) {
+  showStatesAt(time, lastChange, heading);
+  showTime(time);
 }
 
 // ---- Bars ---------------------------------------------------------------------------------------
@@ -142,8 +145,10 @@ function showStory() {
   const isList = run.lanes.length > MAX_STORY_COLUMNS, columns = isList ? ["event"] : run.lanes;
   const table = memberTable("time", columns), body = table.createTBody();
   const last = { time: failure.at, kind: "violation", members: [], text: failure.summary };
+  let latest = 0;
   for (const row of [...failure.rows, last]) {
-    const line = body.insertRow();
+    const line = body.insertRow(), lastChange = row === last ? Infinity : row.last_change ?? latest;
+    latest = lastChange;
     line.className = ["state", "violation", "step", "view", "misses"].includes(row.kind)
       ? row.kind : "fault";
     line.tabIndex = 0;
@@ -158,7 +163,8 @@ function showStory() {
       if (row.kind === "state") cell.append(row.text.slice(row.cause?.length));
       else cell.append(glyph(row.kind), scope, describeMark(row));
     }
-    line.addEventListener("focus", () => goToTime(row.time));
+    line.addEventListener("focus", () => goToTime(row.time, lastChange,
+      row === last ? AT_VIOLATION : `State after the selected row, at ${timeText(row.time)}`));
   }
   byId("story").append(table);
   byId("story-note").textContent = ["Select a row to see its packets and states.",
@@ -185,10 +191,24 @@ function followStory() {
   redraw();
 }
 
+function showVerdict(heading, lines) {
+  byId("verdict").hidden = false;
+  byId("failure-head").textContent = heading;
+  byId("failure-detail").textContent = lines.filter(Boolean).join("\n");
+}
+
+// Shows what `neap replay` has printed (see cli/replay.lua).
+function showOutcome() {
+  const { failure: recorded, lines, is_wrong: isWrong } = run.outcome;
+  const [heading, ...rest] = [...recorded?.text.split("\n") ?? [], ...lines];
+  if (recorded || isWrong) showVerdict(heading, rest);
+  else byId("subtitle").append(` \u00b7 ${lines.join("; ")}`);
+}
+
 function showFailure() {
   byId("failure").hidden = false;
-  byId("failure-head").textContent = `Failed at ${timeText(failure.at)}: ${failure.summary}`;
-  byId("failure-detail").textContent = [failure.detail, failure.stall].filter(Boolean).join("\n");
+  showVerdict(`Failed at ${timeText(failure.at)}: ${failure.summary}`,
+    [failure.detail, failure.stall]);
   byId("failure-source").textContent = failure.source;
   const constants = failure.fields.flatMap(({ name }, field) =>
     isConstant[field] ? `${name}=${fieldSeries[field][0][0].text}` : []);
@@ -196,7 +216,7 @@ function showFailure() {
   byId("beside").append(canvas.closest(".card"));
   byId("states").parentElement.hidden = !failure.changes.length;
   if (failure.operations) showOperations();
-  showStatesAt(failure.at);
+  showStatesAt(failure.at, Infinity, AT_VIOLATION);
   showStateBars();
   showStory();
   byId("story").scrollTop = byId("story").scrollHeight;

@@ -36,6 +36,9 @@ function timeText(ns, step = NS.ms / 10) {
   return `${(ns / NS.s).toFixed(digits)} s`;
 }
 
+// Formats a time on an axis, without a long run of zeros.
+function tickText(ns, step) { return timeText(ns, step).replace(/(\.\d{3,}?)0{3,} /, "$1 "); }
+
 function countText(count) {
   if (count > 0 && count < 0.1) return String(Number(count.toPrecision(1)));
   if (count < 10000) return String(Math.round(count * 10) / 10);

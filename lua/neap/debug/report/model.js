@@ -69,7 +69,8 @@ function buildArrows(packets) {
     for (const copy of packet.copies) {
       const end = copy.arrival === null ? packet.sent + typical : copy.arrival;
       longest = Math.max(longest, end - packet.sent);
-      list.push({ packet, copy, from: packet.from, to: copy.to, sent: packet.sent, end });
+      list.push({ packet, copy, from: packet.from, to: copy.to, sent: packet.sent, end,
+        isShown: true });
     }
   }
   return { list, typical, longest };
@@ -146,15 +147,17 @@ if (run.failure) {
     }
   }
   marks.push({ time: run.failure.at, kind: "violation", lane: -1, text: run.failure.summary });
-  marks.sort((a, b) => a.time - b.time);
 }
-
-// True if the diagram has only some of the packets that a real network's marks and charts cover.
-const isPartial = !simulated && (run.omitted > 0 || run.ends_early);
+if (run.outcome?.failure) {
+  const { time, text } = run.outcome.failure;
+  if (time <= run.now) marks.push({ time, kind: "violation", lane: -1, text: text.split("\n")[0] });
+}
+marks.sort((a, b) => a.time - b.time);
 
 // Returns true unless the diagram omits the packets around `time`.
 function isDrawn(time) {
-  return !isPartial || (time >= packets[0]?.sent && time <= packets.at(-1)?.sent);
+  const [from, to] = run.gaps[lowerBound(run.gaps, (gap) => gap[1], time)] ?? [];
+  return !(time < to && (time > from || from === 0));
 }
 
 // ---- Filters ------------------------------------------------------------------------------------
@@ -163,7 +166,14 @@ function isDrawn(time) {
 // Heartbeats are hidden initially.
 const filters = { kinds: new Set(run.kinds.map((_, index) => index)), layers: 0, lanes: new Set(),
   find: "" };
-filters.kinds.delete(run.kinds.findIndex((kind) => kind.name === "heartbeat"));
+const HEARTBEAT = run.kinds.findIndex((kind) => kind.name === "heartbeat");
+filters.kinds.delete(HEARTBEAT);
+
+// Tests whether the filters hide more than heartbeats.
+function isFiltered() {
+  return filters.layers || filters.lanes.size || filters.find
+    || run.kinds.some((_, kind) => kind !== HEARTBEAT && !filters.kinds.has(kind));
+}
 
 function searchText(message) {
   const terms = [message.body, message.from, message.to, message.flags];
@@ -174,19 +184,59 @@ function searchText(message) {
   return terms.join(" ");
 }
 
-function matches(packet, find) {
-  if (packet.label.toLowerCase().includes(find)) return true;
-  return packet.messages.some((message) => searchText(message).toLowerCase().includes(find));
+// Tests whether a packet has a message such as "msg 2". Its label may list that as "msg 1..3".
+function hasNumber(packet, name, number) {
+  const isInRange = (range) => {
+    const [first, last = first] = range.split("..").map(Number);
+    return number >= first && number <= last;
+  };
+  const isInLabel = (part) => {
+    const [, words, ranges] = part.match(/^(.*?) ([\d. ]+)$/) ?? [];
+    return ` ${words}`.endsWith(` ${name}`) && ranges.split(" ").some(isInRange);
+  };
+  const isInHeader = ([template, ...values]) => {
+    const [, type, names] = run.templates[template];
+    return type === name && values[names.indexOf("seqno")] === number;
+  };
+  return packet.label.toLowerCase().split(", ").some(isInLabel)
+    || packet.messages.some((message) => message.headers.some(isInHeader));
 }
 
-// Returns an array, indexed by packet, with 1 for each packet that passes the filter.
+// Returns a test(packet, copy) for a search. The words for losses, NAKs and the kinds of packet
+// stand for those. Any other text is looked for in labels, headers, bodies and causes of loss.
+function searchTest(find) {
+  const word = find.replace(/s$/, ""), kind = run.kinds.findIndex(({ name }) => name === word);
+  if (["lost", "loss", "dropped"].includes(find)) return (_, copy) => copy.lost !== null;
+  if (word === "nak") return (packet) => packet.messages.some((item) => item.requested.length);
+  if (kind >= 0) {
+    return (packet) => packet.kind === kind || packet.messages.some((item) => item.kind === kind);
+  }
+  const [, name, number] = find.match(/^(.+) #?(\d+)$/) ?? [];
+  const pattern = new RegExp(RegExp.escape(find) + (name ? "(?!\\d)" : ""), "i");
+  const matches = packets.map((packet) => name && hasNumber(packet, name, Number(number))
+    || pattern.test(packet.label)
+    || packet.messages.some((item) => pattern.test(searchText(item))));
+  return (packet, copy) => matches[packet.index] || pattern.test(copy.lost ?? "");
+}
+
+// A single chosen member keeps all its packets. Several keep those between them.
+function passesLaneFilter({ from, to }) {
+  const { lanes } = filters;
+  if (lanes.size === 1) return lanes.has(from) || lanes.has(to);
+  return !lanes.size || (lanes.has(from) && (to < 0 || lanes.has(to)));
+}
+
+// Sets `isShown` of each arrow. Returns an array, indexed by packet, with 1 for each packet that
+// has an arrow which passes the filters. A search includes heartbeats.
 function visiblePackets() {
   const visible = new Uint8Array(packets.length);
-  const find = filters.find.trim().toLowerCase();
-  for (const packet of packets) {
-    visible[packet.index] = filters.kinds.has(packet.kind)
+  const test = filters.find && searchTest(filters.find);
+  for (const arrow of arrows.list) {
+    const { packet, copy } = arrow;
+    arrow.isShown = (filters.kinds.has(packet.kind) || (test && packet.kind === HEARTBEAT))
       && (!filters.layers || (packet.layers & filters.layers) !== 0)
-      && (!find || matches(packet, find)) ? 1 : 0;
+      && passesLaneFilter(arrow) && (!test || test(packet, copy));
+    if (arrow.isShown) visible[packet.index] = 1;
   }
   return visible;
 }
@@ -194,7 +244,8 @@ function visiblePackets() {
 // Returns each member's column in the diagram, counted from the left, or -1 if it is filtered out.
 function laneColumns() {
   let next = 0;
-  return run.lanes.map((_, lane) => !filters.lanes.size || filters.lanes.has(lane) ? next++ : -1);
+  const { lanes } = filters;
+  return run.lanes.map((_, lane) => lanes.size < 2 || lanes.has(lane) ? next++ : -1);
 }
 
 // ---- Colours and line styles --------------------------------------------------------------------

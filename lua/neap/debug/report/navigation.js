@@ -51,6 +51,13 @@ function scrollToTime(time) {
   redraw();
 }
 
+// Shows an event in the diagram, at a zoom at which its packets can be read.
+function showTime(time) {
+  view.cursor = time;
+  setInitialZoom(time);
+  scrollToTime(time);
+}
+
 // Rebuilds the time scale after a filter or option change, keeping the same time centred.
 function rebuildScale() {
   const middle = HEADER + (view.height - HEADER) / 2;

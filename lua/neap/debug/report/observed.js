@@ -6,10 +6,8 @@ const LATENCY_NOTE = "from first transmission to first arrival";
 
 function observedNote() {
   if (!packets.length) return "No packets were observed.";
-  const hint = run.source === "capture" ? " Choose others with --until and --events." : "";
-  const scope = !isPartial ? `${plural(packets.length, "packet")}.`
-    : `Only ${countText(packets.length)} of ${plural(run.counts.sent, "packet")}, from `
-      + `${timeText(packets[0].sent, NS.ms)} to ${timeText(packets.at(-1).sent, NS.ms)}.${hint}`;
+  const scope = !run.gaps.length ? `${plural(packets.length, "packet")}.`
+    : `Only ${countText(packets.length)} of ${plural(run.counts.sent, "packet")}.`;
   return `${scope} Time runs downwards. A cross marks a loss, and a circle an unobserved arrival.`;
 }
 
@@ -27,6 +25,7 @@ function showObservedTiles() {
   } else {
     addTile("Lost in transit", "Unknown", "no receiver was observed");
   }
+  if (run.dropped) addTile("Dropped on purpose", countText(run.dropped), "by a rule or discard");
   if (encrypted === sent) return;
   const custom = Object.entries(run.counts.custom)
     .map(([header, messages]) => `${countText(messages)}\u00a0${header}`);
@@ -34,10 +33,7 @@ function showObservedTiles() {
     custom.length ? `including ${custom.join(", ")}` : "without control traffic");
   addTile("Retransmissions", countText(finalValue("retransmissions")),
     `${plural(finalValue("xmit_requests"), "NAK")} sent`);
-  const delays = Float64Array.from(deliveries.list, (item) => item.delay).sort();
-  if (!delays.length) return;
-  addTile("Median latency", durationText(percentile(delays, 0.5)),
-    `p99: ${durationText(percentile(delays, 0.99))}`);
+  showLatencyTile();
 }
 
 function clockText({ ahead, error }) {
@@ -95,11 +91,7 @@ function showObservedSummary() {
   byId("foot").textContent = "Times count from the first packet. Events on different hosts are "
     + "ordered by causality, and the offsets between their clocks are estimated from the packets.";
   byId("warnings").hidden = !run.warnings.length;
-  for (const text of run.warnings) {
-    const line = element("p", "card warning");
-    line.append(glyph("warning"), element("span", "", text));
-    byId("warnings").append(line);
-  }
+  byId("warnings").append(...run.warnings.map(warningLine));
   showObservedTiles();
   showObservers();
   showTimeline();
@@ -117,7 +109,7 @@ function showObservedCharts() {
     addRateChart("Retransmission requests", "NAKs per second, by requester", "xmit_requests");
   }
   if (deliveries.list.length) {
-    addChart("Latency", LATENCY_NOTE + (run.omitted ? " (packets in the diagram only)" : ""),
+    addChart("Latency", LATENCY_NOTE + (run.gaps.length ? " (packets in the diagram only)" : ""),
       { unit: durationText, log: true, lines: latencyLines });
   }
   if (hasTerms || marks.some((mark) => mark.kind === "view")) {

@@ -255,6 +255,10 @@ function observed.source(merged, about)
   local hint = user_headers.hint(self.unknown_headers, about.kind == "live")
   if hint then table.insert(warnings, hint:gsub("^%l", string.upper) .. ".") end
   for _, warning in ipairs(merged.warnings) do table.insert(warnings, warning) end
+  local dropped = 0 -- See debug/rule_drops.lua.
+  for _, entry in ipairs(merged.log) do
+    if (rawget(entry, "lost") or NOT_RECEIVED) ~= NOT_RECEIVED then dropped = dropped + 1 end
+  end
   return {
     title = about.title or (about.kind == "live" and "Live group" or "Packet capture"),
     log = merged.log, skipped = merged.omitted, lanes = merged.members, names = merged.names,
@@ -262,7 +266,7 @@ function observed.source(merged, about)
     page = { source = about.kind, now = merged.duration, members = members, counts = self.counts,
       observers = describe_vantages(merged.vantages), warnings = warnings,
       marks_omitted = self.marks_omitted, ends_early = merged.ends_early,
-      recent_samples = about.recent_samples,
+      dropped = dropped, recent_samples = about.recent_samples,
       samples = { times = self.times, metrics = metrics, members = samples } },
   }
 end

@@ -383,7 +383,7 @@ function Reader:encode_packet(entries, previous_time)
   local malformed = decoded.fault or #decoded.messages == 0
   local label = #labels > 0 and join_labels(labels) or ("%d undecodable bytes"):format(#entry.bytes)
   local seal = sealed.kind(entry.plaintext) -- Only a handshake is sealed if the key is known.
-  if seal then
+  if seal or entry.plaintext == "" and entry.lost then -- For the latter, see rule_drops.lua.
     kind, label, malformed = seal == "handshake" and "control" or "other", entry.text, false
   end
   local background = rawget(entry, "background") -- An observed entry would decode the packet again.
@@ -420,8 +420,10 @@ function packets.is_same_multicast(a, b)
     and a.bytes == b.bytes and not b.duplicate
 end
 
--- Returns the index from which to decode the packet log, so that at most MAX_LOG_BYTES are decoded.
-local function first_to_decode(entries)
+--- Returns the index from which to decode a packet log, so that at most MAX_LOG_BYTES are decoded.
+---@param entries neap.LoggedPacket[]
+---@return integer
+function packets.first_to_decode(entries)
   local bytes = 0
   for index = #entries, 1, -1 do
     local entry, later = entries[index], entries[index + 1]
@@ -440,15 +442,13 @@ end
 ---     lanes, lane_of               host names in lane order, and lanes by host name
 ---     names                        member names by address
 ---     first_sends                  { time, from, to, seqno, key } for each key, in time order
----     events, omitted              the numbers of log entries decoded and skipped
 ---@param entries neap.LoggedPacket[]
 ---@param source report.Source supplies `lanes`, `names` and `wire`
 ---@return table decoded
 function packets.decode(entries, source)
   local reader = new_reader(source)
   for _, name in ipairs(source.lanes) do reader:lane(name) end
-  local first, previous_time = first_to_decode(entries), 0
-  local index = first
+  local index, previous_time = 1, 0
   while index <= #entries do
     time_slice.pause()
     local group = { entries[index] }
@@ -466,8 +466,7 @@ function packets.decode(entries, source)
   end
   return { strings = reader.strings, templates = reader.templates, layers = reader.layers,
     lanes = reader.lanes, lane_of = reader.lane_of, names = reader.names,
-    list = reader.list, first_sends = reader.first_sends, custom_kinds = reader.custom_kinds,
-    events = #entries - first + 1, omitted = first - 1 }
+    list = reader.list, first_sends = reader.first_sends, custom_kinds = reader.custom_kinds }
 end
 
 --- Returns the fields `lanes`, `names` and `wire` of a report.Source for a simulation.

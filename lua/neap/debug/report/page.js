@@ -28,6 +28,16 @@ function applyFilters() {
   byId("found").textContent = all ? ""
     : `${countText(count)} of ${plural(packets.length, "packet")}`;
   rebuildScale();
+  if (!view.selected || !view.visible[view.selected.index]) select(null, false);
+}
+
+function search(text) {
+  filters.find = text.trim().toLowerCase();
+  setPressed(document.querySelectorAll("#lost"), () => filters.find === "lost");
+  view.selected = null;
+  applyFilters();
+  const first = packets[view.visible.indexOf(1)];
+  if (first && !arrowsInView().length) scrollToTime(first.sent);
 }
 
 // Recomputes the members' columns in the diagram after the member filter has changed.
@@ -56,6 +66,7 @@ function addKindChips() {
     if (!counts[number]) continue;
     const button = chip(kind.name, counts[number], kind.doc,
       lineSample(kindColour(kind), DASHES[kind.name].join(" "), WIDTHS[kind.name] + 0.4));
+    button.id = `kind-${number}`;
     setPressed([button], () => filters.kinds.has(number));
     button.addEventListener("click", () => {
       if (!filters.kinds.delete(number)) filters.kinds.add(number);
@@ -64,6 +75,20 @@ function addKindChips() {
     });
     byId("kinds").append(button);
   }
+}
+
+function addLostChip() {
+  const count = packets.filter((packet) => packet.copies.some((copy) => copy.lost)).length;
+  if (!count) return;
+  const button = chip("list lost", count, "Show only the packets that were lost", glyph("kill"));
+  button.id = "lost";
+  button.classList.add("layer");
+  setPressed([button], () => false);
+  button.addEventListener("click", () => {
+    byId("find").value = filters.find === "lost" ? "" : "lost";
+    search(byId("find").value);
+  });
+  byId("kinds").append(button);
 }
 
 function addLayerChips() {
@@ -109,8 +134,8 @@ function noteText() {
     return run.logged ? "No packets were sent."
       : "The packet log is disabled. Enable it with neap.sim { report = true }.";
   }
-  const omitted = run.log_full || run.omitted ? " (older ones omitted)" : "";
-  return `${plural(run.events, "packet")}, counted per receiver${omitted}. `
+  const part = run.omitted ? `${countText(run.events)} of ` : "";
+  return `${part}${plural(run.events + run.omitted, "packet")}, counted per receiver. `
     + "Time runs downwards. A cross marks a lost packet.";
 }
 
@@ -120,9 +145,9 @@ function noteText() {
 // violation, the first fault or retransmission mode change, the first loss or retransmission, or
 // the first message.
 function initialTime() {
-  if (failure) return failure.at;
   const wanted = ["toggle", "kill", "pause", "cut", "partition", "repartition", "nak"];
-  const mark = marks.find((item) => wanted.includes(item.kind) && isDrawn(item.time));
+  const mark = marks.find((item) => item.kind === "violation")
+    ?? marks.find((item) => wanted.includes(item.kind) && isDrawn(item.time));
   if (mark) return mark.time;
   const kindOf = (packet) => run.kinds[packet.kind].name;
   const sent = packets.filter((packet) => ["data", "retransmission"].includes(kindOf(packet)));
@@ -131,15 +156,22 @@ function initialTime() {
   return first ? first.sent : 0;
 }
 
+// Selects the packet that the address names, as in "#packet-57".
+function followLink() {
+  const packet = packets[location.hash.match(/^#packet-(\d+)$/)?.[1]];
+  if (!packet) return;
+  if (!filters.kinds.has(packet.kind)) byId(`kind-${packet.kind}`).click();
+  select(packet, true);
+  showTime(packet.sent);
+  canvas.scrollIntoView({ block: "center" });
+}
+
 function init() {
   byId("zoom-in").addEventListener("click", () => zoom(1.6));
   byId("zoom-out").addEventListener("click", () => zoom(1 / 1.6));
   byId("zoom-all").addEventListener("click", zoomToFit);
   byId("collapse-idle").addEventListener("change", rebuildScale);
-  byId("find").addEventListener("input", (event) => {
-    filters.find = event.target.value;
-    applyFilters();
-  });
+  byId("find").addEventListener("input", (event) => search(event.target.value));
   byId("find").addEventListener("keydown", (event) => { // Enter steps through the matches.
     if (event.key === "Enter") selectNext(event.shiftKey ? -1 : 1, true);
   });
@@ -148,8 +180,10 @@ function init() {
   }
   matchMedia("(prefers-color-scheme: dark)").addEventListener("change", repaint);
   byId("diagram-note").textContent = noteText();
+  if (run.omission) byId("omission").append(warningLine(run.omission));
   readTheme();
   addKindChips();
+  addLostChip();
   addLayerChips();
   addLaneChips();
   view.timeScale = diagramScale(true);
@@ -157,16 +191,17 @@ function init() {
   view.height = canvas.clientHeight;
   setInitialZoom(initialTime());
   scrollToTime(initialTime());
-  const [, linkedIndex] = location.hash.match(/^#packet-(\d+)$/) || [];
   showDetails(null);
   if (simulated) showSummary(); else showObservedSummary();
   if (failure) showFailure();
+  if (run.outcome) showOutcome();
   if (run.recent_samples) showRecentSamples(run.recent_samples);
   if (simulated) showCharts(); else showObservedCharts();
   new ResizeObserver(resizeDiagram).observe(byId("diagram").parentElement);
   new ResizeObserver(drawCharts).observe(document.querySelector("main"));
   setTheme("auto");
-  if (packets[linkedIndex]) select(packets[linkedIndex], true);
+  followLink();
+  addEventListener("hashchange", followLink);
 }
 
 init();
@@ -187,5 +222,6 @@ window.neapReport = {
   selected: () => view.selected && view.selected.index,
   arrowCount: () => arrowsInView().length,
   timeSpan: () => [yTime(HEADER), yTime(view.height)],
+  bands: () => view.timeScale.idle.map((band) => [band.from, band.to, bandText(band)]),
   draw: drawDiagram,
 };

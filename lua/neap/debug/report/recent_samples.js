@@ -45,12 +45,19 @@ function drawRecentAxis(span, endText, changes, views, svg, width, x, height) {
 
 function showEntries(id, entries = []) {
   const table = element("table", "list");
-  for (const { time, member, kind, text } of entries) {
+  for (const { time, member, kind, text, is_fault: isFault } of entries) {
     const cells = [[time, "mono"], [member, ""], [kind, "muted"], [text, ""]];
-    table.insertRow().append(...cells.map(([value, style]) => element("td", `left ${style}`, value)));
+    const row = table.insertRow();
+    if (isFault) row.className = "fault";
+    row.append(...cells.map(([value, style]) => element("td", `left ${style}`, value)));
   }
-  byId(id).append(table);
-  byId(id).parentElement.hidden = !entries.length;
+  const box = byId(id);
+  box.append(table);
+  box.parentElement.hidden = !entries.length;
+  if (box.scrollHeight <= box.clientHeight) return;
+  box.tabIndex = 0;
+  box.after(element("p", "muted",
+    `Scroll to see all ${entries.length} entries, up to ${entries.at(-1).time}.`));
 }
 
 function showRecentSamples({ measures, members, changes, timeline, answers, ends_at: endsAt }) {
@@ -62,6 +69,7 @@ function showRecentSamples({ measures, members, changes, timeline, answers, ends
     byId("recent").parentElement.classList.add("recent-only");
     byId("foot").hidden = true;
   }
+  showEntries("faults", timeline?.filter((entry) => entry.is_fault));
   showEntries("timeline", timeline);
   showEntries("answers", answers);
   byId("recent-head").textContent = endsAt ? `The ${ago(span)}` : `The last ${ageText(span)}`;

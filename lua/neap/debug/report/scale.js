@@ -4,22 +4,26 @@
 //     time     |--a--|.......................|--b--|
 //     height   |--a--|..|--b--|
 
-// Returns the time scale of the space-time diagram. With `collapseIdle`, a long idle period takes
-// only as much space as 6 * the median packet transit time.
+// Returns the time scale of the space-time diagram. A period whose packets the page omits, and with
+// `collapseIdle` a long one without arrows, takes the space of 6 * the median transit time.
 function diagramScale(collapseIdle) {
-  const idle = [];
+  const size = arrows.typical * 6;
   const end = Math.max(run.now + (simulated ? 0 : arrows.typical), arrows.typical);
+  // The last packets before an omitted period still need room for their arrows.
+  const omitted = run.gaps.map(([from, to]) => ({ from: from && from + arrows.typical, to, size,
+    isOmitted: true })).filter(({ from, to }) => from < to);
+  const idle = [...omitted];
   if (collapseIdle) {
-    const size = arrows.typical * 6;
-    const times = busyTimes(isShown).filter((time) => time <= end);
-    times.push(end);
+    const times = [...busyTimes(isShown), ...omitted.flatMap(({ from, to }) => [from, to]), end];
     let previous = 0;
-    for (const time of times) {
-      if (time - previous > size * 1.5) idle.push({ from: previous, to: time, size });
+    for (const time of Float64Array.from(times).filter((item) => item <= end).sort()) {
+      if (time - previous > size * 1.5 && isDrawn((previous + time) / 2)) {
+        idle.push({ from: previous, to: time, size });
+      }
       previous = time;
     }
   }
-  return buildScale(end, idle);
+  return buildScale(end, idle.sort((a, b) => a.from - b.from));
 }
 
 // Returns the sorted, distinct times at which something happened: every timeline event, and the
@@ -54,7 +58,7 @@ function chartScale() {
     const idle = [];
     let previous = 0;
     for (const time of times) {
-      if (time - previous > scale.height / 25) {
+      if (time - previous > scale.height / 25 && isDrawn((previous + time) / 2)) {
         idle.push({ from: previous, to: time, size: Math.min(time - previous, scale.height / 60) });
       }
       previous = time;

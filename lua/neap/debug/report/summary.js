@@ -5,7 +5,7 @@ const MAX_NAKS = 200; // On the timeline, where they must not displace the views
 
 function percentile(sorted, fraction) {
   if (!sorted.length) return 0;
-  return sorted[Math.min(sorted.length - 1, Math.floor(sorted.length * fraction))];
+  return sorted[Math.ceil(sorted.length * fraction) - 1]; // The nearest-rank method.
 }
 
 // Returns the last sample of a metric for the named member, or the sum over all if none is named.
@@ -24,6 +24,31 @@ function addTile(name, value, more, colour) {
   byId("tiles").append(box);
 }
 
+function warningLine(text) {
+  const line = element("p", "card warning");
+  line.append(glyph("warning"), element("span", "", text));
+  return line;
+}
+
+// Returns { p50, p99, count } for the deliveries of the diagram's packets, at one lane or at all.
+function diagramLatency(lane) {
+  const list = deliveries.list.filter((item) => lane === undefined || item.lane === lane);
+  const delays = Float64Array.from(list, (item) => item.delay).sort();
+  if (!delays.length) return null;
+  return { p50: percentile(delays, 0.5), p99: percentile(delays, 0.99), count: delays.length };
+}
+
+// A simulation has figures for its whole run, if it can match deliveries with sends.
+const isLatencyPartial = !run.latency && run.gaps.length > 0;
+
+function showLatencyTile() {
+  const figures = run.latency ?? diagramLatency();
+  if (!figures) return;
+  const scope = isLatencyPartial ? ", of the diagram's packets only"
+    : figures.unmeasured ? `, without ${countText(figures.unmeasured)} unmatched deliveries` : "";
+  addTile("Median latency", durationText(figures.p50), `p99: ${durationText(figures.p99)}${scope}`);
+}
+
 // Returns a label such as "by discard" for each layer that dropped a message.
 function dropLabels() {
   const drops = marks.filter((mark) => mark.kind === "dropped");
@@ -33,9 +58,8 @@ function dropLabels() {
 // Describes the most frequent cause of loss and counts the rest.
 function lostText() {
   const reasons = Object.entries(run.counts.lost)
-    .concat([[`dropped ${dropLabels().join(", ")}`, run.dropped]])
     .filter(([, count]) => count > 0).sort((a, b) => b[1] - a[1]);
-  if (!reasons.length) return "no packet loss";
+  if (!reasons.length) return run.dropped ? "on the network" : "no packet loss";
   const rest = reasons.slice(1).reduce((sum, [, count]) => sum + count, 0);
   const first = `${countText(reasons[0][1])} ${reasons[0][0]}`;
   return rest ? `${first}, ${countText(rest)} for other reasons` : first;
@@ -52,6 +76,7 @@ function showChecksTile() {
   const unchecked = guaranteesWith("not checked").length;
   const more = unchecked ? `${unchecked} not checked` : "";
   if (violations) addTile("Guarantees", plural(violations, "violation"), more, "bad");
+  else if (run.outcome?.failure) addTile("Recorded run", "Failed", "see above", "bad");
   else if (held) addTile("Guarantees", `${held} held`, more, "good");
   else addTile("Guarantees", "Not checked", "none was verified");
 }
@@ -59,7 +84,6 @@ function showChecksTile() {
 function showTiles() {
   const sent = finalValue("sent"), retransmissions = finalValue("retransmissions");
   const lost = Object.values(run.counts.lost).reduce((sum, count) => sum + count, 0);
-  const delays = Float64Array.from(deliveries.list, (item) => item.delay).sort();
   if (!failure) showChecksTile();
   const open = run.members.filter((member) => member.open).length;
   addTile("Members", String(run.members.length), `${open} running at the end`);
@@ -69,15 +93,16 @@ function showTiles() {
   }
   addTile("Packets sent", countText(run.counts.sent),
     `${countText(run.counts.arrived)} arrivals at members`);
-  addTile("Lost in transit", countText(lost + run.dropped), lostText());
+  addTile("Lost in transit", countText(lost), lostText());
+  if (run.dropped) {
+    addTile("Not passed on", countText(run.dropped),
+      `consumed or dropped ${dropLabels().join(", ")}`);
+  }
   if (run.collected) {
     addTile("Retransmissions", countText(retransmissions),
       sent ? `${(100 * retransmissions / sent).toFixed(1)} per 100 messages` : "");
   }
-  if (delays.length) {
-    addTile("Median latency", durationText(percentile(delays, 0.5)),
-      `p99: ${durationText(percentile(delays, 0.99))}`);
-  }
+  showLatencyTile();
 }
 
 // ---- Checks and timeline ------------------------------------------------------------------------
@@ -94,6 +119,8 @@ const MAX_VIOLATIONS = 20;
 
 function showChecks() {
   const { violations, checkers, checked } = run.checks;
+  const recorded = run.outcome?.failure;
+  if (recorded) addResult("bad", "\u2717", "recorded failure", recorded.text.split("\n")[0]);
   const names = (items) => items.map((item) => item.name).join(", ");
   const addGroups = (status, colour, sign) => {
     const items = guaranteesWith(status);
@@ -143,12 +170,13 @@ function showTimeline() {
     const line = element("button", "mark");
     line.type = "button";
     line.disabled = !isDrawn(mark.time);
+    if (line.disabled) line.title = "The packets of this time are not shown.";
     line.append(element("span", "time", timeText(mark.time)), glyph(mark.kind),
       element("b", "", mark.names.slice(0, 6).join(" ")
         + (mark.names.length > 6 ? ` +${mark.names.length - 6}` : "")),
       element("span", "text", describeMark(mark)));
     line.addEventListener("click", () => {
-      scrollToTime(mark.time);
+      showTime(mark.time);
       byId("diagram").scrollIntoView({ block: "nearest" });
     });
     box.append(line);
@@ -169,7 +197,7 @@ function showTimeline() {
 function showMembers() {
   const table = element("table", "list");
   const titles = ["Member", "Final state", "Sent", "Delivered", "Bytes delivered", "Retransmitted",
-    "NAKs sent", "Latency p50", "p99", "Stack"];
+    "NAKs sent", isLatencyPartial ? "Latency p50 (diagram only)" : "Latency p50", "p99", "Stack"];
   const heading = table.createTHead().insertRow();
   for (const name of titles) {
     heading.append(element("th", name === "Stack" || name === "Final state" ? "left" : "", name));
@@ -177,17 +205,16 @@ function showMembers() {
   const body = table.createTBody();
   for (const member of run.members) {
     const lane = run.lanes.indexOf(member.name);
-    const delays = Float64Array.from(deliveries.list.filter((item) => item.lane === lane),
-      (item) => item.delay).sort();
+    const latency = run.latency ? member.latency : diagramLatency(lane);
     const line = body.insertRow();
     const total = (metric) => run.collected ? countText(finalValue(metric, member.name)) : "";
-    const delay = (fraction) => delays.length ? durationText(percentile(delays, fraction)) : "";
+    const delay = (name) => latency ? durationText(latency[name]) : "";
     const bytes = run.collected ? bytesText(finalValue("delivered_bytes", member.name)) : "";
     const term = marks.findLast((mark) => mark.kind === "term" && mark.lane === lane);
     const state = term ? describeMark(term) : `in view ${member.view}`;
     const cells = [member.name, member.open ? state : "closed", total("sent"),
       total("delivered"), bytes, total("retransmissions"), total("xmit_requests"),
-      delay(0.5), delay(0.99)];
+      delay("p50"), delay("p99")];
     for (const [i, text] of cells.entries()) {
       line.append(element("td", i === 1 ? "left" : "", text));
     }

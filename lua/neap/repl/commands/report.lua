@@ -1,6 +1,7 @@
 -- The REPL command `report`, which writes a simulated run, or the recent past of a live group,
 -- as an HTML page (see neap.debug.report).
 
+local format = require "neap.base.format"
 local fs = require "neap.base.fs"
 local live = require "neap.debug.live"
 local quantity = require "neap.base.quantity"
@@ -32,8 +33,8 @@ function group.register(session, define)
     if not session.sim then return report_live(session, path, options) end
     local ok, code, detail = report.write(session.sim, path, options)
     if not ok then return nil, code, detail end
-    return ("wrote %s, covering the run up to %s; open it in a browser"):format(path,
-      tostring(quantity.time(session.sim:now())))
+    return ("wrote %s, covering the run up to %s; open it in a browser%s"):format(path,
+      tostring(quantity.time(session.sim:now())), code and "\n" .. format.wrap(code, 80, "") or "")
   end)
 end
 

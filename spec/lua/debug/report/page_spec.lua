@@ -213,8 +213,8 @@ describe("the report page #real #slow #serial", function()
       sim:run "1ms"
     end
     open(sim)
-    assert.equal("20.0 k", page:value('document.getElementById("diagram-note").textContent')
-      :match "^%S+ %S+")
+    assert.matches("^2%d%.%d k packets",
+      page:value 'document.getElementById("diagram-note").textContent')
     page:value 'document.getElementById("zoom-all").click()'
     local elapsed = page:value [[(() => {
       const times = Array.from({ length: 9 }, () => {
@@ -233,14 +233,14 @@ describe("the report page #real #slow #serial", function()
     end
     local all = page:value "neapReport.arrowCount()"
     assert(all > 15000, all)
-    assert.equal(0, toggle "#lanes button:nth-of-type(1)") -- Only ann is selected.
+    assert(toggle "#lanes button:nth-of-type(1)" > 15000, "one member keeps all its packets")
     local two = toggle "#lanes button:nth-of-type(2)"
     assert(two > 3000 and two < all / 3, two)
     assert(toggle "#kinds button:nth-of-type(1)" < two / 10, "data packets were not hidden")
     local file = io.open(build.scratch .. "/report.html")
     local size = file:seek "end"
     file:close()
-    assert(size < 4e6, size)
+    assert(size < 5e6, size)
     assert.same({}, page:errors())
   end)
 end)
