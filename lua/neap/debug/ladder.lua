@@ -358,7 +358,7 @@ local function remarks(group, median)
     list[index] = format.names(names[text]) .. ": " .. text
   end
   if #list > MAX_REMARKS then list = { list[1], list[2], ("%d more remarks"):format(#list - 2) } end
-  local label = payload_label(group[1], log) or role(group[1], group.kinds)
+  local label = payload_label(group[1]) or role(group[1], group.kinds)
   if label then table.insert(list, 1, label) end
   list[#list + 1] = group.repeats
     and ("%d more until %.1f"):format(group.repeats, group.last_sent / 1e6)
