@@ -342,7 +342,7 @@ end
 
 -- Formats the remarks at the end of a packet's line in the diagram. Receivers with the same remark
 -- are combined, as in "[bob cho: duplicate]".
-local function remarks(group, median)
+local function remarks(group, median, log)
   local list, names = {}, {}
   for _, packet in ipairs(group) do
     local text = packet.from ~= packet.to and remark(packet, median)
@@ -358,7 +358,7 @@ local function remarks(group, median)
     list[index] = format.names(names[text]) .. ": " .. text
   end
   if #list > MAX_REMARKS then list = { list[1], list[2], ("%d more remarks"):format(#list - 2) } end
-  local label = payload_label(group[1]) or role(group[1], group.kinds)
+  local label = payload_label(group[1], log) or role(group[1], group.kinds)
   if label then table.insert(list, 1, label) end
   list[#list + 1] = group.repeats
     and ("%d more until %.1f"):format(group.repeats, group.last_sent / 1e6)
@@ -429,7 +429,7 @@ function ladder.text(log, members, options)
       user_headers.add_unknown(unknown, message)
     end
     out[#out + 1] = ("%10.1f  %s %s%s"):format(group[1].sent / 1e6, arrow(group, names, lanes),
-      endpoints(group[1], has_lane) .. describe(group[1]), remarks(group, median))
+      endpoints(group[1], has_lane) .. describe(group[1]), remarks(group, median, log))
   end
   if #groups == 0 then
     local hint = options.background and "" or "; background = true includes heartbeats"
