@@ -1,7 +1,8 @@
 /* A histogram of durations, with fixed buckets. A zeroed struct is an empty histogram.
  *
  * The bounds of the buckets grow by a factor of 2 or 2.5, which suits Prometheus. For percentiles,
- * each bucket is divided into equal parts. Above 25 us, a part is at most a tenth of its bound wide. */
+ * each bucket is divided into equal parts. Above 25 us, the bounds of a part differ by less
+ * than a tenth. */
 
 #ifndef NEAP_BASE_HISTOGRAM_H
 #define NEAP_BASE_HISTOGRAM_H

@@ -44,7 +44,7 @@ long-exhaustive: built
 	@NEAP_LOG=error,off $(BUILD)/neap run spec/long/exhaustive/main.lua \
 	  "$(or $(SEEDS),$(SEED),1..4)" "$(or $(SHARE),1/1)" "$(ONLY)"
 
-## tune: check verdicts and safety of trials (SEED=1; ONLY=identical, planted or interrupted)
+## tune: check verdicts and safety of trials (SEED=1; ONLY=a check of spec/README.md)
 long-tune: built
 	@NEAP_LOG=error,off $(BUILD)/neap run spec/long/tune/main.lua $(or $(SEED),1) "$(ONLY)"
 

@@ -69,7 +69,7 @@ function Effect.__tostring(self)
       format_value(row.after, row.unit), change }
   end
   for _, row in ipairs(rows) do row[2], row[3] = ("%8s"):format(row[2]), ("%8s"):format(row[3]) end
-  local lines = { tostring(self.entry), (format.columns(rows):gsub(" +%f[\n%z]", "")) }
+  local lines = { tostring(self.entry), format.columns(rows) }
   for _, note in ipairs(self.notes) do lines[#lines + 1] = note end
   lines[#lines + 1] = legend
   return table.concat(lines, "\n")
@@ -193,7 +193,9 @@ local function add_rows(result, periods, is_sim)
     result[side] = totals[side].time
   end
   for _, measure in ipairs(measures.SAMPLED) do
-    if not (is_sim and measure.name == "cpu") then
+    local applies = measures.applies(measure, totals.before)
+      or measures.applies(measure, totals.after)
+    if applies and not (is_sim and measure.name == "cpu") then
       result[measure.name] = { name = measure.name, label = measure.label, unit = measure.unit,
         before = measures.value(measure, totals.before), is_noise = is_noise(measure, periods),
         after = measures.value(measure, totals.after) }
@@ -225,7 +227,7 @@ local PERIOD = shape.where(shape.list(measures.INCREASE), "a period with all par
 
 -- Adds the totals of the other members to `periods`, and names all in `result`. Yields.
 local function add_other_members(channel, result, periods)
-  local entry, names, missing = result.entry, { channel.name }, {}
+  local entry, names, missing, is_old = result.entry, { channel.name }, {}, {}
   local request = { "periods", entry.epoch or false, channel[PRIVATE].world:now() - entry.time }
   local reply_shape = shape.record { before = periods.before and PERIOD,
     after = periods.after and PERIOD }
@@ -234,6 +236,7 @@ local function add_other_members(channel, result, periods)
   for _, reply in ipairs(replies) do
     table.insert(reply.code and missing or names, reply.member)
     for _, side in ipairs(keys.sorted(reply.value or {})) do
+      if not reply.value[side][1].calls then is_old[reply.member] = true end
       for index, totals in ipairs(keys.copy(periods[side])) do
         local more = reply.value[side][index]
         periods[side][index] = more and measures.sum({ totals, more }, true)
@@ -242,6 +245,7 @@ local function add_other_members(channel, result, periods)
   end
   table.sort(names)
   result.member = format.names(names)
+  if next(is_old) then table.insert(result.notes, measures.describe_old(keys.sorted(is_old))) end
   if not missing[1] then return end
   table.insert(result.notes, ("Without %s: no answer, or no samples from both periods.")
     :format(format.names(missing)))
@@ -261,6 +265,8 @@ end
 --- - `repair_time`: mean time from detecting a missing message to receiving it, in nanoseconds
 --- - `rsvp_latency`: mean duration of its synchronous sends, in nanoseconds
 --- - `cpu`: CPU time of its thread per message sent or received, in nanoseconds; not simulated
+--- - `calls`, `call_latency`, `failed_calls`: its calls per second, their mean duration, and the
+---   failed ones per second; only if there were calls
 ---@class neap.Effect
 ---@field entry neap.JournalEntry The change.
 ---@field member string The member at which it was measured, or the names of several.

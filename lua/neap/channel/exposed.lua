@@ -16,7 +16,6 @@ local format = require "neap.base.format"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local layer_state = require "neap.layer.state"
-local measures = require "neap.runtime.measures"
 local quantity = require "neap.base.quantity"
 local suggest = require "neap.base.suggest"
 local to_text = require "neap.base.to_text"
@@ -229,9 +228,9 @@ function exposed.set(channel, name, f)
   local sources = private.exposed or {}
   if f ~= nil then argument.typed("expose", "the second argument", f, "function") end
   if not sources[name] then
-    if exposed.is_reserved(channel, name) or measures.LIVE[name] then
-      argument.reject("expose", "the name", "an identifier that no layer or measure, field of a "
-        .. "channel or command or library of the REPL has", name)
+    if exposed.is_reserved(channel, name) then
+      argument.reject("expose", "the name", "an identifier that no layer, field of a channel "
+        .. "or command or library of the REPL has", name)
     elseif f and (#name > exposed.MAX_NAME_BYTES or exposed.names(channel)[exposed.MAX_NAMES]) then
       errors.raise("expose: a channel can have %d names of up to %d bytes; put values into a table",
         exposed.MAX_NAMES, exposed.MAX_NAME_BYTES)

@@ -41,6 +41,7 @@ local SWITCH_TIMEOUT = participant.TIMEOUT - 1e9 -- The rest is for the reply.
 ---@field names string[] the parameters, as "layer.name"
 ---@field original table<string, string> their values before the trial
 ---@field goal? string the path of a metric
+---@field histogram? string if the goal is a percentile, its path without that
 ---@field row? integer the number of the row that is in force
 ---@field change_count integer that of the stack after the trial's latest step
 ---@field expires_at number
@@ -90,6 +91,23 @@ function participant.finish(channel, requester)
   if trial.row then reconfig.apply_trial_step(channel, {}, trial.by) end
 end
 
+--- Records the trial that this member has requested last.
+---@param channel neap.Channel
+---@param number integer
+---@param result? neap.Trial nil at its start, since the rows of the previous have other numbers
+function participant.set_latest(channel, number, result)
+  channel[PRIVATE].latest_trial = { result = result, number = number }
+end
+
+--- Returns the arguments of the last call of participant.set_latest: the result, and its number.
+---@param channel neap.Channel
+---@return neap.Trial|nil
+---@return integer
+function participant.latest(channel)
+  local latest = channel[PRIVATE].latest_trial or { number = 0 }
+  return latest.result, latest.number
+end
+
 -- Raises an error unless `trial` is still running here, and nothing else has changed the stack.
 ---@param channel neap.Channel
 ---@param trial Participation?
@@ -118,8 +136,8 @@ local function reserve(channel, request, by, requester)
   assert(request.names[1] and #request.names <= participant.MAX_PARAMETERS, "invalid parameters")
   local world = introspect.world(channel)
   local trial = { requester = requester, by = by, number = request.number, names = request.names,
-    goal = request.goal, original = {}, change_count = introspect.change_count(channel),
-    expires_at = world:now() + LEASE }
+    goal = request.goal, histogram = request.histogram, original = {},
+    change_count = introspect.change_count(channel), expires_at = world:now() + LEASE }
   for _, name in ipairs(trial.names) do
     trial.original[name] = select(2, participant.plan(channel, name, nil))
   end
@@ -141,8 +159,10 @@ function handlers.prepare(channel, trial, request)
     local problem = reconfig.check_step(channel, plan_row(channel, trial, values))
     if problem then error(problem, 0) end
   end
-  return { original = trial.original, metric = trial.goal and goal.read(channel, trial.goal),
-    clock = introspect.world(channel):now() }
+  local metric = trial.goal and goal.read(channel, trial.goal, trial.histogram)
+  return { original = trial.original, clock = introspect.world(channel):now(), has_waits = true,
+    metric = metric and { unit = metric.unit, count = metric.count,
+      has_parts = metric.parts ~= nil } }
 end
 
 function handlers.set(channel, trial, request)
@@ -166,9 +186,9 @@ local function read_after(channel, trial, delay)
   local world = introspect.world(channel)
   if delay > 0 then world:wait(world:waiter(), delay) end
   check_running(channel, trial)
-  local metric = trial.goal and goal.read(channel, trial.goal) or {}
+  local metric = trial.goal and goal.read(channel, trial.goal, trial.histogram) or {}
   local totals = measures.read_totals(channel, 0)
-  totals.goal_sum, totals.goal_count = metric.sum, metric.count
+  totals.goal_sum, totals.goal_count, totals.parts = metric.sum, metric.count, metric.parts
   return totals
 end
 
@@ -181,9 +201,10 @@ function handlers.measure(channel, trial, request)
   local last = read_after(channel, trial, request.slot)
   -- A metric that appears or vanishes has no increase.
   if not (first.goal_sum and last.goal_sum) then
-    last.goal_sum, last.goal_count = first.goal_sum, first.goal_count
+    last.goal_sum, last.goal_count, last.parts = first.goal_sum, first.goal_count, nil
   end
   local totals = measures.increase(first, last)
+  totals.parts = last.parts and goal.increase_of_parts(first.parts, last.parts)
   if trial.row ~= request.row then fail "another row was in force" end
   if totals.goal_sum < 0 or totals.goal_count < 0 then
     fail("'%s' has decreased, but a goal must be a total that only grows", trial.goal)

@@ -56,6 +56,11 @@ local function is_installed(callback)
   return false
 end
 
+-- Returns the CPU time of the loop's thread in ns, without that of others such as a store's.
+local function read_cpu_time(world)
+  return world.is_sim and 0 or tonumber(world.pointer.cpu_time())
+end
+
 --- Starts the profiler. Raises an error if it is running, or if the process is not Neap's.
 ---@param world World
 ---@return fun(): table read returns the figures so far, for sampler.format
@@ -63,7 +68,7 @@ end
 function sampler.start(world)
   if world.is_guest then errors.raise "Neap takes no signals inside a host program" end
   if core.is_profiling() then errors.raise "the program itself is using the profiler or SIGPROF" end
-  local rows, total, own, start, start_cpu = {}, 0, 0, world:now(), os.clock()
+  local rows, total, own, start, start_cpu = {}, 0, 0, world:now(), read_cpu_time(world)
   local function on_sample(thread, samples)
     local ok, row = pcall(find_row, rows, thread) -- An error here would end the process.
     total = total + samples
@@ -75,7 +80,7 @@ function sampler.start(world)
     for _, row in keys.each(rows) do table.insert(list, row) end -- any order: sorted below
     table.sort(list, is_busier)
     return { rows = { unpack(list, 1, MAX_ROWS) }, total = total, own = own,
-      cpu = (os.clock() - start_cpu) * 1e9, elapsed = world:now() - start }
+      cpu = read_cpu_time(world) - start_cpu, elapsed = world:now() - start }
   end
   profile.start(MODE, on_sample)
   return read, function() if is_installed(on_sample) then profile.stop() end end

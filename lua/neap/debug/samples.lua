@@ -32,7 +32,8 @@ function samples.answer(channel)
       table.insert(answer.ends, now - sample.time)
       local totals = measures.increase(first, sample)
       for index, measure in ipairs(measures.SAMPLED) do
-        table.insert(answer.series[index], measures.value(measure, totals) or NO_VALUE)
+        local value = measures.applies(measure, taken[#taken]) and measures.value(measure, totals)
+        table.insert(answer.series[index], value or NO_VALUE)
       end
       first = sample
     end

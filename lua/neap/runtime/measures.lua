@@ -4,7 +4,9 @@
 -- (csrc/channel/samples.h), and layers add to them as meaning.lua describes. A comparison sees
 -- every message, so it has further totals, such as percentiles (scenario/meter.lua).
 
+local C = require "neap.base.cdef"
 local ffi = require "ffi"
+local format = require "neap.base.format"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local shape = require "neap.base.shape"
@@ -21,6 +23,11 @@ local measures = {}
 ---@field per? string|false
 ---@field scale? number
 ---@field maximize? boolean more is better
+---@field needs_calls? boolean the tools omit it unless there are calls; release 0.4 lacks it
+---@field needs_clock? boolean the members must share a clock
+---@field is_continuous? boolean `total` is not a whole number
+---@field fraction? number for a percentile as a trial's goal, which one it is
+---@field min_count? integer and the number of values that it needs
 ---@field is_optional? boolean tables and pages omit it unless some run has a value
 ---@field topic? string the section of a page of plots
 ---@field heading? string its column in the table of a comparison
@@ -65,11 +72,17 @@ local ALL = {
     in_runs = { per = false, unit = "", doc = "Sends that returned an error" } },
   { name = "duration", total = "time", unit = "ns", doc = "Length of the measured period" },
   { name = "latency", label = "delivery latency", total = "latency_time", per = "latencies",
-    unit = "ns", topic = "Latency",
+    unit = "ns", topic = "Latency", needs_clock = true,
     doc = "Mean time from a send to its delivery at another member" },
   { name = "rsvp_latency", label = "RSVP latency", total = "rsvp_time", per = "rsvps", unit = "ns",
     topic = "Latency", heading = "wait", is_optional = true,
     doc = "Mean duration of a synchronous send" },
+  { name = "calls", label = "calls", per = "time", scale = 1e9, unit = "/s", maximize = true,
+    needs_calls = true, in_runs = false, doc = "Calls that have ended" },
+  { name = "call_latency", label = "call latency", total = "call_time", per = "calls", unit = "ns",
+    topic = "Latency", needs_calls = true, in_runs = false, doc = "Mean duration of a call" },
+  { name = "failed_calls", label = "failed calls", per = "time", scale = 1e9, unit = "/s",
+    needs_calls = true, in_runs = false, doc = "Calls that failed" },
   { name = "repair_time", label = "repair time", per = "repairs", unit = "ns",
     doc = "Mean time from detecting a missing message to receiving it" },
   { name = "acks_received", label = "acks per message sent", per = "sent", unit = "",
@@ -95,7 +108,7 @@ end
 ---@type Measure[]
 measures.SAMPLED = {}
 for name in ([[sent received packets acks_received acks_sent retransmissions retained blocked
-  repair_time rsvp_latency cpu]]):gmatch "%S+" do
+  repair_time rsvp_latency cpu calls call_latency failed_calls]]):gmatch "%S+" do
   table.insert(measures.SAMPLED, measures.LIVE[name])
 end
 
@@ -125,11 +138,36 @@ function measures.value(measure, totals)
   return total / divisor * (measure.scale or 1)
 end
 
+--- Returns the least difference that a measure can show in a period in which it has a value.
+---@param measure Measure one of a live member
+---@param totals table<string, number>
+---@return number step
+function measures.step(measure, totals)
+  if measure.fraction then return totals[measure.total] / C.NEAP_HISTOGRAM_PARTS end
+  return measure.is_continuous and 0 or (measure.scale or 1) / totals[measure.per]
+end
+
+--- Tests whether the tools show a measure for a period.
+---@param measure Measure
+---@param totals table<string, number>
+---@return boolean
+function measures.applies(measure, totals)
+  return not measure.needs_calls or (totals.calls or 0) > 0
+end
+
+--- Returns a note on what the members of release 0.4 lack.
+---@param names string[]
+---@return string
+function measures.describe_old(names)
+  return ("The calls of %s, and any wait there for flow control, are left out: release 0.4 does "
+    .. "not measure them."):format(format.names(names))
+end
+
 -- ---- The totals of members ----------------------------------------------------------------------
 
 local FIELDS = { "time", "sent", "received", "packets", "acks_sent", "acks_received",
   "retransmissions", "blocked_time", "repair_time", "repairs", "rsvp_time", "rsvps", "latency_time",
-  "latencies", "cpu_time", "retained", "failed_sends" }
+  "latencies", "cpu_time", "retained", "failed_sends", "call_time", "calls", "failed_calls" }
 -- `member_time` is the sum of the members' times. `cpu_messages` is 0 without a clock for CPU time.
 -- `goal_sum` and `goal_count` are those of a trial's goal, if that is a metric.
 local TOTALS = { "messages", "member_time", "cpu_messages", "goal_sum", "goal_count",
@@ -166,6 +204,9 @@ local total_shapes = { time = shape.range(1, MAX_TOTAL) } -- measures.sum divide
 for _, name in ipairs(TOTALS) do
   total_shapes[name] = total_shapes[name] or shape.range(0, MAX_TOTAL)
 end
+for _, name in ipairs { "call_time", "calls", "failed_calls" } do -- Release 0.4 lacks them.
+  total_shapes[name] = shape.optional(total_shapes[name])
+end
 
 --- The shape of a result of measures.increase.
 measures.INCREASE = shape.record(total_shapes)
@@ -179,7 +220,7 @@ function measures.sum(list, is_concurrent)
   local sum = {}
   for _, totals in ipairs(list) do
     local weight = is_concurrent and list[1].time / totals.time or 1
-    for _, name in ipairs(TOTALS) do sum[name] = (sum[name] or 0) + weight * totals[name] end
+    for _, name in ipairs(TOTALS) do sum[name] = (sum[name] or 0) + weight * (totals[name] or 0) end
   end
   if is_concurrent then sum.time = list[1].time end
   return sum

@@ -27,8 +27,6 @@ local sends = require "neap.scenario.sends"
 local Meter = {}
 Meter.__index = Meter
 
--- By the total to which the sum of a histogram adds, the one for its count.
-local COUNTS = { rsvp_time = "rsvps", repair_time = "repairs" }
 -- The codes with which a synchronous send can fail after its message has been sent.
 local LATE_FAILURES = { timeout = true, ["too few"] = true, ["no answer"] = true, reset = true }
 local SUM_AT = ffi.offsetof("struct neap_histogram", "sum")
@@ -66,10 +64,21 @@ local function new_source(meter, layer_name, class)
   end
   for _, each in ipairs((meaning.attributes(class))) do
     local path, attr = layer_name .. "." .. each.name, each.attr
-    add(attr.at + (attr.is_histogram and SUM_AT or 0), each.adds_to)
-    add(attr.at + COUNT_AT, COUNTS[each.adds_to])
+    add(attr.at, not attr.is_histogram and each.adds_to)
+    add(attr.at + SUM_AT, each.adds_to == "repair_time" and "repair_time")
+    add(attr.at + COUNT_AT, each.adds_to == "repair_time" and "repairs")
     add(attr.at, meter.counters[path] and attr.kind ~= C.NEAP_PARAM and attr.type == C.NEAP_NUMBER
       and path)
+  end
+  return source
+end
+
+-- Likewise for the waits of synchronous sends, which the channel times from the call of `send`.
+local function new_wait_source()
+  local source = {}
+  for index, total in ipairs { "rsvp_time", "rsvps" } do
+    source[index] = { at = ffi.offsetof("struct neap_sampled_totals", total), total = total,
+      last = 0 }
   end
   return source
 end
@@ -93,6 +102,7 @@ end
 -- Reads the layers that a member has now, because a schedule can insert, replace and remove them.
 -- Returns the bytes that the member retains.
 local function read_member(meter, member)
+  read_layer(introspect.pointer(member.channel).samples.totals, member.waits, meter.totals)
   local retained = 0
   for _, layer in ipairs(introspect.layers(member.channel)) do
     local name = ffi.string(layer.name)
@@ -192,7 +202,7 @@ function Meter:on_join(channel)
     C.neap_send_ids_start(self.world.pointer)
   end
   local member = { channel = channel, sources = {}, awaited = 0, pending = 0,
-    is_initial = not self.start }
+    waits = new_wait_source(), is_initial = not self.start }
   table.insert(self.members, member)
   self.latest[channel.name] = member
   sends.observe(member.channel, function(body, options)

@@ -3,8 +3,9 @@
 --
 --     plan.lua        the options, and the rows of the grid
 --     requester.lua   the rounds of a trial
---     statistics.lua  intervals, and the rows that tie
---     result.lua      the table and the verdict
+--     statistics.lua  the intervals of one measure
+--     verdict.lua     the rows that are best
+--     result.lua      the table and the files
 --
 -- channel/trial.lua applies and measures a row at each member.
 
@@ -31,7 +32,7 @@ local requester = require_lazily "neap.tune.requester"
 ---
 --- Any other change of a member's stack ends the trial, and lasts. A joiner with other values than
 --- row 1 ends it too. A round does not count if the view changes or a slot has no traffic, and the
---- trial stops if its first round has none at all.
+--- trial stops if its first round has none at all, or too few waits for the goal's percentile.
 ---@api stack:tune
 ---@param options? neap.TuneOptions|string A string is a grid with that bare name.
 ---@return neap.Trial|nil trial

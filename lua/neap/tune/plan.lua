@@ -21,13 +21,17 @@ local plan = {}
 --- It may have 16 parameters and 63 combinations.
 ---
 --- The goal is a measure of the whole group: "packets" (the default), "latency", "rsvp_latency",
---- "cpu", "retained", "retransmissions", "repair_time", "blocked", "acks_sent", "acks_received",
---- "failed_sends", "sent" or "received". It can also be a layer's counter or histogram, such as
+--- "call_latency", "cpu", "retained", "retransmissions", "repair_time", "blocked", "acks_sent",
+--- "acks_received", "failed_sends", "failed_calls", "sent", "received" or "calls". It can also be
+--- the wait of the calls of one service, as in "call.post", a layer's counter or histogram, such as
 --- "nakack.xmit_reqs_sent", or a path into a value of channel:expose.
+---
+--- The name of a latency or of a layer's histogram stands for its mean. Followed by ".p50", ".p99",
+--- ".p99.9" or the like, it stands for that percentile of all members' waits in a slot.
 ---@class neap.TuneOptions
 ---@field goal? string
----@field maximize? boolean Look for the highest value of the goal. By default, only "sent" and
----  "received" are maximized.
+---@field maximize? boolean Look for the highest value of the goal. By default, only "sent",
+---  "received" and "calls" are maximized.
 ---@field rounds? integer How often each row is measured: 2 to 1000 times. The default is 12, or 4
 ---  for the goal "retained".
 ---@field slot? neap.DurationLike How long a row is measured in each round: "100ms" to "10s"
@@ -37,7 +41,8 @@ local plan = {}
 ---@field progress? boolean|fun(done: integer, total: integer, seconds_left: number) As in
 ---  neap.CompareOptions.
 
-local OPTIONS = { goal = "string", maximize = "boolean", rounds = "number", slot = "any",
+--- The types of the options.
+plan.OPTIONS = { goal = "string", maximize = "boolean", rounds = "number", slot = "any",
   csv = "string", html = "string", progress = "boolean|function" }
 
 ---@class TrialPlan
@@ -103,7 +108,7 @@ function plan.read(channel, given)
     axes[index] = type(axis) == "string" and list_choices(channel, axis) or axis
     if given and given[1] ~= nil then options[index] = nil end
   end
-  Options.check("tune", options, OPTIONS, "the axes come first, without a name")
+  Options.check("tune", options, plan.OPTIONS, "the axes come first, without a name")
   local goal, slot = options.goal or "packets", quantity.read(options.slot or "1s", "ns")
   local rounds = options.rounds or goal == "retained" and DEFAULT_MEMORY_ROUNDS or DEFAULT_ROUNDS
   argument.integer("tune", "option 'rounds'", rounds, 2, MAX_ROUNDS + 1)

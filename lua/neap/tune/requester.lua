@@ -26,6 +26,7 @@ local plan = require "neap.tune.plan"
 local quantity = require "neap.base.quantity"
 local shape = require "neap.base.shape"
 local time_slice = require "neap.base.time_slice"
+local verdict = require "neap.tune.verdict"
 
 local requester = {}
 
@@ -44,6 +45,7 @@ local QUIET_SIMULATED_SECONDS = 2 -- A simulated trial usually ends before it ne
 ---@field shared table<string, string> see plan.rows
 ---@field goal Measure
 ---@field shares_clock boolean
+---@field is_old table<string, boolean> the members of release 0.4, by name
 ---@field has_traffic? boolean some STABLE round has had messages
 ---@field rounds table[] for each round that counts, its `number` and the totals of each row
 ---@field skipped table<string, integer[]> the other rounds, by reason
@@ -97,6 +99,7 @@ local function call_all(run, request, reply_shape, length)
   for index, result in ipairs(done.result) do
     local problem = result.detail or result.value.problem
     values[index] = result.value
+    if result.value and result.value.is_old then run.is_old[result.member] = true end
     if is_new_view and (result.code or not prepared[result.member]) then
       values[index] = nil -- It may have left or joined. Only the others' own problems count.
     elseif result.code == "timeout" then
@@ -126,19 +129,34 @@ end
 ---@type Shape
 local function read_setting(value, path) return shape.string(value, path):sub(1, shape.MAX_TEXT) end
 
+-- Ends the trial unless all prepared members can measure the goal.
+---@param run TrialRun
+local function check_goal(run)
+  if run.goal.needs_clock and not run.shares_clock then
+    fail("refused", ("the goal '%s' needs one clock, so all members must be on one host; use "
+      .. "'rsvp_latency', 'call_latency', 'repair_time' or a time that the application exposes")
+      :format(run.goal.name))
+  elseif (run.goal.min_count or run.goal.needs_calls) and next(run.is_old) then
+    fail("refused", ("%s cannot take part: release 0.4 does not measure the goal '%s'")
+      :format(format.names(keys.sorted(run.is_old)), run.goal.name))
+  end
+end
+
 -- Prepares the members of the present view. Returns their replies, or nil if the view changes.
 ---@param run TrialRun
 local function prepare(run)
   local names, rows, sent_at = run.plan.names, keys.pluck(run.plan.cells, "values"), run.world:now()
   run.view = view_of(run)
-  local request = { "prepare", names = names, rows = rows,
-    goal = not measures.LIVE[run.plan.goal] and run.plan.goal or nil }
+  local request = { "prepare", names = names, rows = rows, goal = run.plan.goal,
+    histogram = goal.split_percentile(run.plan.goal) }
   local original_shapes = {}
   for _, name in ipairs(names) do original_shapes[name] = read_setting end
   local prepared = shape.record { original = shape.record(original_shapes), clock = shape.time,
-    metric = shape.optional(shape.record { unit = shape.any, count = shape.any }) }
+    has_waits = shape.flag, metric = shape.optional(shape.record { unit = shape.any,
+      count = shape.any, has_parts = shape.flag }) }
   local replies = call_all(run, request, function(value, path)
     local reply = prepared(value, path)
+    reply.is_old = not reply.has_waits
     for _, name in ipairs(names) do
       local original = reply.original[name]
       if run.shared and (run.shared[name] or original) ~= original then
@@ -151,10 +169,7 @@ local function prepare(run)
     -- Monotonic clocks count from a boot, so those of different hosts do not agree by chance.
     if reply.clock < sent_at or reply.clock > run.world:now() then run.shares_clock = false end
   end
-  if run.plan.goal == "latency" and not run.shares_clock then
-    fail("refused", "the goal 'latency' needs one clock, so all members must be on one host; use "
-      .. "'rsvp_latency', 'repair_time' or a time that the application exposes")
-  end
+  if replies and run.goal then check_goal(run) end
   return replies
 end
 
@@ -180,13 +195,15 @@ local function begin(run)
   local replies = prepare(run)
   if not replies then return fail("reset", "the view changed as the trial began; try again") end
   local originals, name = {}, run.plan.goal
-  run.goal = measures.LIVE[name]
   for index, reply in ipairs(replies) do
     originals[index] = reply.original
     run.goal = run.goal or reply.metric and goal.measure_of(name, reply.metric)
   end
-  if not run.goal then goal.reject(run.channel, name) end
+  run.goal = run.goal or measures.LIVE[name]
+    or goal.reject(run.channel, name, keys.sorted(run.is_old))
+  check_goal(run)
   run.rows, run.shared = plan.rows(run.plan, originals)
+  participant.set_latest(run.channel, run.number, nil)
 end
 
 -- ---- Measuring ----------------------------------------------------------------------------------
@@ -197,8 +214,8 @@ end
 ---@param settle number
 local function measure_slot(run, number, settle)
   local request = { "measure", row = number, settle = settle, slot = run.plan.slot }
-  local list = call_all(run, request, measures.INCREASE, settle + request.slot)
-  return list and measures.sum(list, true)
+  local list = call_all(run, request, goal.read_slot, settle + request.slot)
+  return list and goal.sum_slot(run.goal, list)
 end
 
 -- Like measure_slot, for as many slots as it takes to end a STABLE round, or until `limit`.
@@ -257,7 +274,17 @@ local function skip_reason(round)
     if totals.messages == 0 then table.insert(idle, number) end
   end
   if #idle == #round then return Trial.NO_TRAFFIC end
-  return idle[1] and "there was no traffic under " .. Trial.format_numbers("row", idle)
+  return idle[1] and "there was no traffic under " .. verdict.format_numbers("row", idle)
+end
+
+-- Tests whether every slot of a round has too few waits for the percentile that is the goal.
+---@param run TrialRun
+---@param round table[]
+local function lacks_waits(run, round)
+  for _, totals in ipairs(round) do
+    if totals.goal_percentile then return false end
+  end
+  return run.goal.min_count ~= nil
 end
 
 -- Returns the expected length of a round in seconds, per row.
@@ -296,6 +323,7 @@ local function run_rounds(run, progress)
       table.insert(run.rounds, round)
     end
     if reason == Trial.NO_TRAFFIC and number == 1 then return end -- The group is idle.
+    if round and number == 1 and lacks_waits(run, round) then return end
   end
   progress(total, total, 0)
 end
@@ -328,12 +356,16 @@ local function run_trial(channel, trial_plan, progress)
   local world = introspect.world(channel)
   world.trial_count = (world.trial_count or 0) + 1
   local run = { channel = channel, world = world, plan = trial_plan, number = world.trial_count,
-    shares_clock = true, rounds = {}, skipped = {}, unconfirmed = {} }
+    shares_clock = true, is_old = {}, rounds = {}, skipped = {}, unconfirmed = {} }
   local ok, problem = pcall(time_slice.run, world, run_rounds, run, progress)
   for _, result in ipairs(ask_members(run, { "finish" }, shape.any, 0)) do
     if result.code == "timeout" then table.insert(run.unconfirmed, result.member) end
   end
-  if ok then return { Trial.new(run) } end
+  if ok then
+    local trial = Trial.new(run)
+    participant.set_latest(channel, run.number, trial)
+    return { trial }
+  end
   if getmetatable(problem) ~= Failure then error(problem, 0) end
   return { errors.failure(problem[1], problem[2]) }
 end

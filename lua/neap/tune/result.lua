@@ -1,4 +1,4 @@
--- The result of stack:tune: the figures of each row, the verdict, and their text.
+-- The result of stack:tune: the figures of each row, the notes, and their text and files.
 
 local Comparison = require "neap.debug.report.comparison"
 local argument = require "neap.base.argument"
@@ -6,8 +6,9 @@ local escape = require "neap.base.escape"
 local format = require "neap.base.format"
 local keys = require "neap.base.keys"
 local measures = require "neap.runtime.measures"
-local statistics = require "neap.tune.statistics"
+local participant = require "neap.channel.trial"
 local to_text = require "neap.base.to_text"
+local verdict = require "neap.tune.verdict"
 
 --- A combination of settings in a neap.Trial.
 ---@class neap.TrialRow
@@ -20,10 +21,11 @@ local to_text = require "neap.base.to_text"
 ---@class neap.Trial
 ---@field rows neap.TrialRow[] Row 1 is the setting that the group had, and has again.
 ---@field goal string
----@field best? integer[] The number of the best row, followed by those that tie with it. nil if
----  fewer than two rounds have measured the goal.
----@field resolution? number The smallest difference in the goal that the trial could have seen: a
----  fraction, or an amount in the goal's unit if a value was 0.
+---@field best? integer[] The number of the best row, followed by those that tie with it. If row 1
+---  is among them, it comes first. nil if fewer than two rounds have measured the goal.
+---@field resolution? number The difference in the goal that the trial would have found four times
+---  in five: a fraction, or an amount in the goal's unit if a value was 0. It is infinite if the
+---  trial is too small to find any.
 ---@field verdict string The same in words.
 ---@field rounds integer The number of rounds that count.
 ---@field notes string[] Which rounds and measures are left out, and why.
@@ -37,112 +39,87 @@ local Trial = {}
 --- The reason for leaving out a round in which no member sent or received a message.
 Trial.NO_TRAFFIC = "there was no traffic"
 
--- The measures that the table and the page show beside the goal, unless they are always 0. The rate
--- of sends is there to reveal that a row changes the load, so it is shown only then.
-local SHOWN = { "packets", "latency", "rsvp_latency", "failed_sends", "retransmissions", "cpu",
-  "sent" }
+-- The measures that the table and the page show beside the goal, unless they are always 0. The
+-- rates are there to reveal that a row changes the load, so they are shown only then. Any other
+-- measure is shown if the verdict names it.
+local SHOWN = { "packets", "latency", "rsvp_latency", "call_latency", "failed_sends",
+  "failed_calls", "retransmissions", "cpu", "sent", "calls" }
 local WIDTH = 80
 
---- Formats a list such as "row 2" or "rows 1, 2 and 4".
----@param noun string
----@param numbers integer[]
----@return string
-function Trial.format_numbers(noun, numbers)
-  if not numbers[2] then return noun .. " " .. numbers[1] end
-  return ("%ss %s and %d"):format(noun, table.concat(numbers, ", ", 1, #numbers - 1),
-    numbers[#numbers])
-end
-
--- ---- Figures and the verdict --------------------------------------------------------------------
+-- ---- Measures and notes -------------------------------------------------------------------------
 
 -- Lists the measures that a run has, with the goal first.
 ---@param run TrialRun
 ---@return Measure[]
 local function list_measures(run)
-  local list = { run.goal }
+  local list, sums = { run.goal }, {}
+  for index, round in ipairs(run.rounds) do sums[index] = measures.sum(round) end
+  local totals = measures.sum(sums)
   for _, name in ipairs(keys.sorted(measures.LIVE)) do
+    local measure = measures.LIVE[name]
     local is_unknown = name == "retained" or name == "latency" and not run.shares_clock
-    if name ~= run.goal.name and not is_unknown then table.insert(list, measures.LIVE[name]) end
+    if measure ~= run.goal and not is_unknown and measures.applies(measure, totals) then
+      table.insert(list, measure)
+    end
   end
   return list
 end
 
--- Returns a measure's values by row and round, from the rounds in which every row has one. Returns
--- nil if there are fewer than two such rounds.
+-- Lists the columns of the table.
 ---@param run TrialRun
----@param measure Measure
----@return number[][]|nil
-local function collect(run, measure)
-  local rows = {}
-  for number in ipairs(run.rows) do rows[number] = {} end
-  for _, round in ipairs(run.rounds) do
-    local values = {}
-    for _, totals in ipairs(round) do values[#values + 1] = measures.value(measure, totals) end
-    for number, value in ipairs(#values == #rows and values or {}) do
-      table.insert(rows[number], value)
+---@param list Measure[]
+---@param analyses table<Measure, TrialAnalysis>
+---@param is_named table<Measure, boolean>
+---@return Measure[]
+local function list_shown(run, list, analyses, is_named)
+  local shown, is_listed = { analyses[run.goal] and run.goal }, { [run.goal.name] = true }
+  local function add(measure)
+    if not is_listed[measure.name] then table.insert(shown, measure) end
+    is_listed[measure.name] = true
+  end
+  for _, name in ipairs(SHOWN) do
+    local measure = measures.LIVE[name]
+    for _, figure in ipairs(analyses[measure] and analyses[measure].figures or {}) do
+      if figure.is_clear or figure.value > 0 and not measure.maximize then add(measure) end
     end
   end
-  return rows[1][2] and rows or nil
+  for _, measure in ipairs(list) do
+    if is_named[measure] then add(measure) end
+  end
+  return shown
 end
 
--- A large increase in percent would seem to exceed every decrease.
----@param fraction number
-local function format_resolution(fraction)
-  if fraction >= 0.5 then return "a factor of " .. measures.format(1 + fraction, "") end
-  return (fraction < 0.1 and "%.1f%%" or "%.0f%%"):format(math.max(100 * fraction, 0.1))
-end
-
----@param trial neap.Trial
+-- Says why rounds that count have not measured the goal.
 ---@param run TrialRun
----@param values number[][]
-local function add_verdict(trial, run, values)
-  local maximize = run.plan.options.maximize
-  if maximize == nil then maximize = run.goal.maximize == true end
-  -- A send that fails early seems fast and cheap.
-  local failing, base = {}, trial.rows[1].figures.failed_sends.value
-  for number, row in ipairs(trial.rows) do
-    if (row.figures.failed_sends.low or 0) > base then table.insert(failing, number) end
+---@param count integer their number
+local function describe_missing_goal(run, count)
+  local fewest = math.huge
+  for _, round in ipairs(run.rounds) do
+    for _, totals in ipairs(round) do fewest = math.min(fewest, totals.goal_count) end
   end
-  local best, resolution, is_relative = statistics.best_rows(values, maximize, keys.set(failing))
-  trial.best, trial.resolution = best, resolution
-  local sorted, weaker = keys.sorted(keys.set(best)), {}
-  for _, number in ipairs(sorted) do
-    if trial.rows[number].is_weaker then table.insert(weaker, number) end
-  end
-  local subject = Trial.format_numbers("Row", sorted)
-  local goal = (maximize and "highest " or "lowest ") .. run.goal.label
-  local sentences = { #best == #trial.rows
-    and ("No clear difference in %s: all rows tie."):format(run.goal.label)
-    or (best[2] and "%s tie for the %s." or "%s is best, with the %s."):format(subject, goal) }
-  if failing[1] then
-    table.insert(sentences, ("%s cannot be best: more sends failed than under row 1."):format(
-      Trial.format_numbers("Row", failing)))
-  end
-  if weaker[1] and #best < #trial.rows then
-    table.insert(sentences, ("%s promise%s less than row 1."):format(
-      Trial.format_numbers("Row", weaker), weaker[2] and "" or "s"))
-  end
-  if #failing < #trial.rows - 1 and resolution > 0 then
-    table.insert(sentences, ("The trial could not have seen a difference below %s%s."):format(
-      is_relative and format_resolution(resolution) or measures.format(resolution, run.goal.unit),
-      best[2] and "; for a smaller one, run a new trial with more rounds" or ""))
-  end
-  trial.verdict = table.concat(sentences, "\n")
+  local text = ("%s no %s for some row"):format(
+    count == 1 and "1 round has" or count .. " rounds have", run.goal.label)
+  if not run.goal.min_count then return text .. "." end
+  return ("%s: that percentile needs %d waits in a slot, and one had only %d. Raise 'slot', or "
+    .. "choose a lower percentile."):format(text, run.goal.min_count, fewest)
 end
 
 ---@param run TrialRun
----@param goal_values number[][]|nil
-local function list_notes(run, goal_values)
-  local notes, measured = {}, goal_values and #goal_values[1] or 0
+local function list_notes(run)
+  local notes, missing = {}, 0
   for _, reason in ipairs(keys.sorted(run.skipped)) do
     local rounds = run.skipped[reason]
-    table.insert(notes, ("%s %s left out: %s."):format(Trial.format_numbers("Round", rounds),
+    table.insert(notes, ("%s %s left out: %s."):format(verdict.format_numbers("Round", rounds),
       rounds[2] and "are" or "is", reason))
   end
-  if run.rounds[2] and measured < #run.rounds then
-    table.insert(notes, ("%s rounds have no %s for some row."):format(
-      goal_values and #run.rounds - measured or "Most", run.goal.label))
+  for _, round in ipairs(run.rounds) do
+    local is_measured = true
+    for _, totals in ipairs(round) do
+      is_measured = is_measured and measures.value(run.goal, totals) ~= nil
+    end
+    if not is_measured then missing = missing + 1 end
   end
+  if missing > 0 then table.insert(notes, describe_missing_goal(run, missing)) end
   if run.unconfirmed[1] then
     table.insert(notes, ("No answer from %s at the end. A member restores its settings by itself "
       .. "within 10 s."):format(format.names(run.unconfirmed)))
@@ -150,6 +127,7 @@ local function list_notes(run, goal_values)
   if not run.shares_clock then
     table.insert(notes, "Delivery latency is left out: the members do not share a clock.")
   end
+  if next(run.is_old) then table.insert(notes, measures.describe_old(keys.sorted(run.is_old))) end
   return notes
 end
 
@@ -157,40 +135,28 @@ end
 
 ---@param figure neap.TrialFigure
 ---@param base number the value of row 1
-local function differs(figure, base)
-  return figure.low and (base < figure.low or base > figure.high)
-end
-
----@param figure neap.TrialFigure
----@param base number
 ---@param unit string
 local function format_interval(figure, base, unit)
   if not figure.low then return "" end
+  local is_useless = figure.high == math.huge or base > 0 and figure.high > 100 * base
+  if is_useless and not figure.is_clear then return "?" end
   local text = base > 0 and ("%+.0f..%+.0f%%"):format(100 * (figure.low / base - 1),
     100 * (figure.high / base - 1)):gsub("[+-]0%f[%D]", "0")
     or measures.format(figure.low, unit) .. ".." .. measures.format(figure.high, unit)
-  return differs(figure, base) and text or text .. "?"
+  return figure.is_clear and text or text .. "?"
 end
 
--- Returns the column of a measure as a list of texts, with the heading first.
+-- Returns a row's figure with its `text` and that of its `range`, for the table and the page.
 ---@param trial neap.Trial
+---@param number integer
 ---@param measure Measure
-local function format_column(trial, measure)
-  local values, width, name = {}, 0, measure.name
-  for number, row in ipairs(trial.rows) do
-    values[number] = measures.format(row.figures[name].value, measure.unit)
-    width = math.max(width, #values[number])
-  end
-  local column, base = { name }, trial.rows[1].figures[name].value
-  for number, row in ipairs(trial.rows) do
-    column[number + 1] = (" "):rep(width - #values[number]) .. values[number] .. " "
-      .. format_interval(row.figures[name], base, measure.unit)
-  end
-  return column
+---@return table
+local function format_figure(trial, number, measure)
+  local figure = keys.copy(trial.rows[number].figures[measure.name])
+  figure.text = measures.format(figure.value, measure.unit)
+  figure.range = format_interval(figure, trial.rows[1].figures[measure.name].value, measure.unit)
+  return figure
 end
-
----@param lines string[][]
-local function format_table(lines) return (format.columns(lines):gsub(" +%f[\n%z]", "")) end
 
 -- Returns the headings of the axes, without the layers if that leaves them distinct.
 ---@param axes string[]
@@ -203,28 +169,40 @@ end
 ---@param run TrialRun
 local function title_of(run) return "Trial of " .. table.concat(run.plan.names, ", ") end
 
--- Returns the table. Measures that exceed WIDTH continue in a further table below.
 ---@param trial neap.Trial
 ---@param run TrialRun
 ---@param shown Measure[]
-local function format_tables(trial, run, shown)
-  local lines, tables = { { "row", unpack(shorten(run.plan.axes)) } }, {}
+local function format_table(trial, run, shown)
+  local lines = { { "row", unpack(shorten(run.plan.axes)) } }
   for number, row in ipairs(trial.rows) do
     local line = { number .. (row.is_weaker and "!" or "") }
     for _, axis in ipairs(run.plan.axes) do table.insert(line, to_text(row.settings[axis])) end
     lines[number + 1] = line
   end
-  for index, measure in ipairs(shown) do
-    local column, wider = format_column(trial, measure), keys.deep_copy(lines)
-    for number, line in ipairs(wider) do table.insert(line, column[number]) end
-    if index > 1 and format_table(wider):find(("[^\n]"):rep(WIDTH + 1)) then
-      table.insert(tables, format_table(lines))
-      for number, line in ipairs(lines) do wider[number] = { line[1], column[number] } end
+  for _, measure in ipairs(shown) do
+    local figures, width = {}, 0
+    for number in ipairs(trial.rows) do
+      figures[number] = format_figure(trial, number, measure)
+      width = math.max(width, #figures[number].text)
     end
-    lines = wider
+    table.insert(lines[1], measure.name)
+    for number, figure in ipairs(figures) do
+      local padding = (" "):rep(width - #figure.text)
+      table.insert(lines[number + 1], padding .. figure.text .. " " .. figure.range)
+    end
   end
-  table.insert(tables, format_table(lines))
-  return table.concat(tables, "\n\n")
+  return format.columns(lines)
+end
+
+---@param trial neap.Trial
+local function format_legend(trial)
+  local legend = ("Row 1 is the present setting. Ranges are against it, from %s, and hold together "
+    .. "with 95%% confidence; ? marks no clear difference")
+    :format(format.count(trial.rounds, "round"))
+  for _, row in ipairs(trial.rows) do
+    if row.is_weaker then return legend .. ", ! a weaker promise." end
+  end
+  return legend .. "."
 end
 
 ---@param trial neap.Trial
@@ -233,13 +211,8 @@ end
 local function format_trial(trial, run, shown)
   local parts = {}
   if shown[1] then
-    local legend = ("Row 1 is the present setting. Ranges are 95%% intervals against it, from %s; "
-      .. "? marks no clear difference"):format(format.count(trial.rounds, "round"))
-    for _, row in ipairs(trial.rows) do
-      if row.is_weaker and not legend:find "!" then legend = legend .. ", ! a weaker promise" end
-    end
-    parts = { format.wrap(title_of(run), WIDTH, "  "), format_tables(trial, run, shown),
-      format.wrap(legend .. ".", WIDTH, "") }
+    parts = { format.wrap(title_of(run), WIDTH, "  "), format_table(trial, run, shown),
+      format.wrap(format_legend(trial), WIDTH, "") }
   end
   for _, text in ipairs(trial.notes) do table.insert(parts, format.wrap(text, WIDTH, "")) end
   table.insert(parts, format.wrap(trial.verdict, WIDTH, ""))
@@ -254,27 +227,47 @@ end
 ---@param shown Measure[]
 local function to_comparison(trial, run, shown)
   local list, is_shown, cells, numbers = {}, keys.set(shown), {}, {}
-  for index, measure in ipairs(list_measures(run)) do
+  local measured = {}
+  for _, measure in ipairs(list_measures(run)) do
+    if measure == run.goal or measure.name ~= run.goal.name then table.insert(measured, measure) end
+  end
+  for index, measure in ipairs(measured) do
     list[index] = { name = measure.name, unit = measure.unit, doc = measure.doc,
       heading = is_shown[measure] and measure.name,
       topic = is_shown[measure] and (index == 1 and "Goal" or measure.topic or "Traffic") }
   end
+  local is_best = keys.set(trial.best and #trial.best < #trial.rows and trial.best or {})
   for number, row in ipairs(trial.rows) do
-    cells[number] = { settings = keys.copy(row.settings), runs = {} }
-    cells[number].settings.row = number .. (row.is_weaker and " (weaker promise)" or "")
+    local cell = { settings = keys.copy(row.settings), runs = {}, figures = {},
+      is_present = number == 1, is_best = is_best[number] ~= nil, is_weaker = row.is_weaker }
+    cell.settings.row = number .. (row.is_weaker and " (weaker promise)" or "")
+    for _, measure in ipairs(shown) do
+      cell.figures[measure.name] = format_figure(trial, number, measure)
+    end
     for index, round in ipairs(run.rounds) do
       local values = {}
-      for _, measure in ipairs(list_measures(run)) do
+      for _, measure in ipairs(measured) do
         values[measure.name] = measures.value(measure, round[number])
       end
-      cells[number].runs[index] = { seed = round.number, values = values }
+      cell.runs[index] = { seed = round.number, values = values }
       numbers[index] = round.number
     end
+    cells[number] = cell
   end
+  local lines = {}
+  for line in trial.verdict:gmatch "[^\n]+" do table.insert(lines, line) end
   return Comparison.new { title = title_of(run), axes = { "row", unpack(run.plan.axes) },
     seeds = numbers, measures = list, cells = cells,
-    verdict = trial.verdict .. " " .. table.concat(trial.notes, " ") }
+    verdict = trial.verdict .. " " .. table.concat(trial.notes, " "),
+    trial = { columns = keys.pluck(shown, "name"), legend = format_legend(trial),
+      notes = trial.notes, verdict = lines } }
 end
+
+--- Returns the trial that a member has requested last, unless that has not finished.
+---@param channel neap.Channel
+---@return neap.Trial|nil trial
+---@return integer number higher for a later trial in the same world; 0 if there has been none
+function Trial.latest(channel) return participant.latest(channel) end
 
 --- Returns the argument of stack:set that keeps a row.
 ---@param trial neap.Trial
@@ -304,25 +297,22 @@ end
 function Trial.new(run)
   local trial = { rows = run.rows, goal = run.goal.name, rounds = #run.rounds,
     verdict = "No verdict: fewer than two rounds have measured the goal." }
-  local shown, goal_values, is_of_interest = {}, collect(run, run.goal), {}
-  for _, row in ipairs(trial.rows) do row.figures = {} end
-  for _, measure in ipairs(list_measures(run)) do
-    local values = collect(run, measure)
-    for number, figure in ipairs(values and statistics.figures(values) or {}) do
-      local name = measure.name
-      trial.rows[number].figures[name] = figure
-      is_of_interest[name] = is_of_interest[name] or name ~= "sent" and figure.value > 0
-        or differs(figure, trial.rows[1].figures[name].value)
+  local list, is_named = list_measures(run), {}
+  local analyses = verdict.analyse(run, list)
+  for number, row in ipairs(trial.rows) do
+    row.figures = {}
+    for index = #list, 1, -1 do -- The goal comes last, since it may hide a measure of that name.
+      local analysis = analyses[list[index]]
+      row.figures[list[index].name] = analysis and analysis.figures[number]
     end
   end
-  if goal_values then
-    add_verdict(trial, run, goal_values)
-    shown[1] = run.goal
+  if analyses[run.goal] then
+    local decided = verdict.decide(run, list, analyses)
+    trial.best, trial.resolution, is_named = decided.best, decided.resolution, decided.is_named
+    trial.verdict = table.concat(decided.lines, "\n")
   end
-  for _, name in ipairs(SHOWN) do
-    if is_of_interest[name] and name ~= trial.goal then table.insert(shown, measures.LIVE[name]) end
-  end
-  trial.notes = list_notes(run, goal_values)
+  trial.notes = list_notes(run)
+  local shown = list_shown(run, list, analyses, is_named)
   local methods = { keep = keep,
     csv = function() return to_comparison(trial, run, shown):csv() end,
     html = function() return to_comparison(trial, run, shown):html() end }

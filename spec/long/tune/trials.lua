@@ -68,6 +68,42 @@ function trials.drifting(seed, factor)
   return trial, planted
 end
 
+--- Runs a trial with slots of 100 ms, in which one member calls another at random times. The rows
+--- differ only in a parameter that does nothing, except that the 3 % of the calls that are slow
+--- take `factor` times as long under row 2.
+---@param seed integer
+---@param options table `rows`, `rounds`, `goal`, `calls` per slot, `loss` and `factor`
+---@return neap.Trial
+function trials.calling(seed, options)
+  local random, g, values = Random.new(seed), start_group(seed, "lan", 2), {}
+  for row = 2, options.rows do values[row - 1] = 5000 + row end
+  local function exponential() return -math.log((random:below(10000) + 0.5) / 10000) end
+  g[2]:serve("post", function()
+    local scale = 1
+    if random:chance(0.03) then
+      scale = 10 * (g[2].rsvp.max_pending == values[1] and options.factor or 1)
+    end
+    neap.sleep(neap.duration(scale * (1 + exponential()), "ms"))
+  end)
+  g.sim:set { loss = options.loss }
+  local function call() g[1]:call("bob", "post", "x") end
+  g.sim:spawn(function()
+    while true do
+      neap.spawn(call)
+      neap.sleep(neap.duration(100 * exponential() / options.calls, "ms"))
+    end
+  end)
+  g.sim:run "300ms"
+  local trial
+  g.sim:spawn(function()
+    trial = neap.assert(g[1].stack:tune { { "rsvp.max_pending", values }, goal = options.goal,
+      rounds = options.rounds, slot = "100ms", progress = false })
+  end)
+  repeat g.sim:run "250ms" until trial
+  g.sim:close()
+  return trial
+end
+
 local function settings_of(channel)
   return ("%s %s %s %s\n%s"):format(channel.nakack.retransmission, channel.unicast.retransmission,
     channel.stable.interval, channel.rsvp.ack_on, channel.stack:show())

@@ -1,4 +1,4 @@
--- The intervals and verdicts of stack:tune, on synthetic measurements.
+-- The intervals of stack:tune, on synthetic measurements.
 
 local Random = require "neap.sim.random"
 local statistics = require "neap.tune.statistics"
@@ -25,6 +25,17 @@ end
 
 local function all(value) return { value, value, value, value, value, value, value, value } end
 
+local function analyse(rows, risk, step)
+  local slots = {}
+  for index, row in ipairs(rows) do
+    slots[index] = {}
+    for round, value in ipairs(row) do slots[index][round] = { value = value, step = step or 0 } end
+  end
+  return statistics.analyse(slots, risk or 0.05)
+end
+
+local function sign(analysis) return (analysis.compare(2, 1)) end
+
 describe("the statistics of a trial", function()
   it("have the tabulated quantiles of Student's t", function()
     for _, case in ipairs { { 0.95, 1, 12.706 }, { 0.95, 2, 4.303 }, { 0.95, 11, 2.201 },
@@ -34,61 +45,63 @@ describe("the statistics of a trial", function()
   end)
 
   it("give the paired interval of the ratio to row 1", function()
-    -- The ratios are 2 and 8: their geometric mean is 4, with a standard error of a factor of 2.
-    local first, second = unpack(statistics.figures { { 1, 100 }, { 2, 800 } })
+    -- The ratios are 2, 4 and 8: their geometric mean is 4, and their deviation a factor of 2.
+    local first, second = unpack(analyse { { 1, 10, 100 }, { 2, 40, 800 } }.figures)
     assert.near(10, first.value, 1e-9)
     assert.is_nil(first.low)
     assert.near(40, second.value, 1e-9)
-    assert.near(12.706, math.log(second.high / 40) / math.log(2), 0.001)
-    assert.near(12.706, math.log(40 / second.low) / math.log(2), 0.001)
+    assert.near(4.303 / math.sqrt(3), math.log(second.high / 40) / math.log(2), 0.001)
+    assert.near(4.303 / math.sqrt(3), math.log(40 / second.low) / math.log(2), 0.001)
+    assert.is_false(second.is_clear)
   end)
 
   it("compare differences if a value is 0", function()
-    local rows = { { 0, 0, 0 }, { 9, 10, 11 } }
-    assert.near(10 - 4.303 / math.sqrt(3), statistics.figures(rows)[2].low, 0.001)
-    local best, resolution, is_relative = statistics.best_rows(rows, false)
-    assert.same({ { 1 }, false }, { best, is_relative })
-    assert.near(4.303 / math.sqrt(3), resolution, 0.001)
-    assert.same({ 2 }, (statistics.best_rows(rows, true)))
+    local analysis = analyse { { 0, 0, 0 }, { 9, 10, 11 } }
+    assert.near(10 - 4.303 / math.sqrt(3), analysis.figures[2].low, 0.001)
+    assert.same({ 1, -1, false }, { sign(analysis), analysis.compare(1, 2), analysis.is_relative })
   end)
 
   it("let rows tie that are equal but for rounding", function()
-    assert.equal(2, #statistics.best_rows({ { 0.3, 0.3 }, { 0.1 + 0.2, 0.1 + 0.2 } }, false))
-    assert.equal(2, #statistics.best_rows({ { 0, 0 }, { 0, 0 } }, false))
+    local sum = 0.1 + 0.2
+    assert.equal(0, sign(analyse { { 0.3, 0.3, 0.3 }, { sum, sum, sum } }))
+    assert.equal(0, sign(analyse { { 0, 0, 0 }, { 0, 0, 0 } }))
+  end)
+
+  it("do not take counts that differ by one in each round for free of noise", function()
+    assert.equal(0, sign(analyse({ { 0, 1, 0 }, { 1, 2, 1 } }, 0.05, 1)))
+    assert.equal(1, sign(analyse({ { 0, 1, 0 }, { 5, 6, 5 } }, 0.05, 1)))
+  end)
+
+  it("need eight rows to tell anything from two rounds", function()
+    local rows = { { 1, 1 }, { 9, 9 } }
+    assert.same({ 0, math.huge }, { analyse(rows).compare(2, 1) })
+    for index = 3, 8 do rows[index] = { 1, 1 } end
+    assert.equal(1, sign(analyse(rows)))
   end)
 
   it("cover the true ratio 95 times in 100", function()
     assert.near(0.95, share(1000, function(random)
-      local figures = statistics.figures(draw(random, { 1, 1.5 }, { 0.1, 0.3 }, 6))
+      local figures = analyse(draw(random, { 1, 1.5 }, { 0.1, 0.3 }, 6)).figures
       return figures[2].low <= 1.5 * figures[1].value and 1.5 * figures[1].value <= figures[2].high
     end), 0.02)
   end)
 
-  it("allow for the number of rows, also if some are much noisier #slow", function()
-    for _, deviations in ipairs { all(0.1), { 0.3, 0.3, 0.3, 0.01, 0.01, 0.01, 0.01, 0.01 } } do
-      local rate = share(400, function(random)
-        return #statistics.best_rows(draw(random, all(1), deviations, 12), false) < 8
-      end)
-      assert(rate <= 0.08, rate)
-    end
+  it("keep the risk if some rows are much noisier #slow", function()
+    local rate = share(400, function(random)
+      local deviations = { 0.3, 0.3, 0.3, 0.01, 0.01, 0.01, 0.01, 0.01 }
+      return sign(analyse(draw(random, all(1), deviations, 12))) ~= 0
+    end)
+    assert(rate <= 0.07, rate)
   end)
 
   it("tell two quiet rows apart beside a very noisy one", function()
-    local rows = draw(Random.new(3), { 1, 1.1, 20 }, { 0.01, 0.01, 1 }, 12)
-    assert.same({ 1 }, (statistics.best_rows(rows, false)))
+    assert.equal(1, sign(analyse(draw(Random.new(3), { 1, 1.1, 20 }, { 0.01, 0.01, 1 }, 12))))
   end)
 
   it("do not prefer a row whose rare bursts make it worse in total", function()
     local steady, bursty = {}, {}
     for round = 1, 30 do steady[round], bursty[round] = 10, round == 7 and 500 or 2 end
-    assert.same({ 2, 1 }, (statistics.best_rows({ steady, bursty }, false)))
-  end)
-
-  it("find a difference of twice their resolution", function()
-    local random, means = Random.new(2), all(1)
-    local _, resolution = statistics.best_rows(draw(random, means, all(0.1), 12), false)
-    assert.near(0.18, resolution, 0.04)
-    means[5] = 1 / (1 + resolution) ^ 2
-    assert.same({ 5 }, (statistics.best_rows(draw(random, means, all(0.1), 12), false)))
+    local figure = analyse { steady, bursty }.figures[2]
+    assert(not figure.is_clear and figure.high >= 10)
   end)
 end)
