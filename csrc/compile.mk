@@ -37,7 +37,7 @@ COLD = $(addprefix api/,attributes lua luajit) $(addprefix base/,input log* path
   $(addprefix layers/settings/,coordinator join layers member table) \
   $(addprefix layers/state_transfer/,jgroups requester) \
   $(addprefix layers/transport/,first_contact mismatch seed_hosts) \
-  $(addprefix real/,database dns metrics_server netif store_path unix_socket) \
+  $(addprefix real/,database dns incident metrics_server netif store_path unix_socket) \
   $(addprefix sim/,decode dns file link_config) wire/compat wire/java
 
 # An OPT of the user applies to all files. -g1 is enough for backtraces with line numbers.

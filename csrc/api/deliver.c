@@ -42,6 +42,20 @@ static struct neap_value_ref *read_table(struct neap_channel *channel, const str
   return NULL;
 }
 
+/* Consecutive messages that are timed together; see channel/activity.h. */
+struct run {
+  uint64_t started_at;
+  uint32_t count;
+};
+
+static void end_run(struct neap_channel *channel, struct run *run, const struct neap_msg *request)
+{
+  if (!run->count) return;
+  uint64_t now = neap_real_clock();
+  neap_activity_note_c_run(channel, request, now - run->started_at, run->count);
+  *run = (struct run){now};
+}
+
 static void deliver_inbox(struct neap_member *member, struct neap_inbox *inbox)
 {
   struct neap *neap = member->neap;
@@ -55,7 +69,7 @@ static void deliver_inbox(struct neap_member *member, struct neap_inbox *inbox)
   const struct neap_stack *stack = channel->stack;
   struct neap_value_ref table;
   struct neap_msg *m;
-  uint64_t started_at = neap_real_clock();
+  struct run run = {neap_real_clock()};
   while (channel->stack == stack && (m = neap_inbox_take_in_slice(channel, inbox))) {
     struct neap_slice payload = neap_msg_payload(m);
     message.body = payload.at;
@@ -70,18 +84,22 @@ static void deliver_inbox(struct neap_member *member, struct neap_inbox *inbox)
     if (neap->is_freeing) {
       inbox->dropped_unhandled += neap_channel_must_handle(channel, m);
     } else if (neap_msg_is_call(m)) {
+      end_run(channel, &run, NULL);
       neap_api_serve(member, m, &message);
+      run.count++;
+      end_run(channel, &run, m);
     } else {
       neap->should_return = true;
       if (member->on.message)
         member->on.message(member, &message, member->context);
       else
         neap_msg_mark_failed(m);
+      run.count++;
+      if (channel->activity.single_runs) end_run(channel, &run, NULL);
     }
     neap_msg_free(m);
-    channel->activity.c_messages++;
   }
-  channel->activity.c_time += (double)(neap_real_clock() - started_at);
+  end_run(channel, &run, NULL);
 }
 
 /* Delivers the messages that were held back while delivery was suspended. */

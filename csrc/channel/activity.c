@@ -1,9 +1,9 @@
-/* The lag of the event loop; see activity.h. */
+/* The lag of the event loop, and the time of C callbacks; see activity.h. */
 
 #include "channel/activity.h"
 
 #include "base/minmax.h"
-#include "channel/channel.h"
+#include "channel/private.h"
 
 #include <inttypes.h>
 #include <stdio.h>
@@ -45,6 +45,41 @@ void neap_activity_note_lag(struct neap_world *world, uint64_t now, uint64_t lag
     if (own_lag >= NEAP_BLOCKED_LAG) log_blocked_loop(channel, now, own_lag);
   }
   world->blocked_by[0] = 0;
+}
+
+static void note_slow_run(
+  struct neap_channel *channel, const struct neap_msg *request, uint64_t time, uint32_t count)
+{
+  struct neap_activity *activity = &channel->activity;
+  struct neap_slow_calls key = {.magnitude = (uint32_t)__builtin_clzll(time / count)};
+  struct neap_slice name, args;
+  if (request && neap_services_read_name(request, &name, &args))
+    snprintf(key.name, sizeof key.name, name.len ? "service '%.*s'" : "request callback",
+      (int)name.len, (const char *)name.at);
+  if (time >= NEAP_BLOCKED_LAG)
+    snprintf(channel->world->blocked_by, NEAP_BLOCKED_BY_SIZE, "the %s",
+      *key.name ? key.name : "C message callback");
+  struct neap_slow_calls *calls = activity->c_slow, *end = calls + activity->c_slow_count;
+  while (calls < end && (calls->magnitude != key.magnitude || strcmp(calls->name, key.name)))
+    calls++;
+  if (calls == activity->c_slow + NEAP_SLOW_CALLS_MAX) return;
+  if (calls == end) activity->c_slow[activity->c_slow_count++] = key;
+  calls->time += (double)time;
+  calls->count += count;
+}
+
+void neap_activity_note_c_run(
+  struct neap_channel *channel, const struct neap_msg *request, uint64_t time, uint32_t count)
+{
+  struct neap_activity *activity = &channel->activity;
+  activity->c_time += (double)time;
+  activity->c_messages += count;
+  bool is_slow = time >= (uint64_t)count * NEAP_SLOW_CALL;
+  if (is_slow) note_slow_run(channel, request, time, count);
+  if (is_slow || time >= NEAP_LONG_RUN)
+    activity->single_runs = NEAP_SINGLE_RUNS;
+  else if (activity->single_runs)
+    activity->single_runs--;
 }
 
 struct neap_lag neap_activity_worst_lag(const struct neap_channel *channel)

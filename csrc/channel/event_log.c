@@ -19,11 +19,13 @@ static void log_record(const struct neap_channel *channel, struct neap_record *r
   neap_logger_write(channel->world->logger, record);
 }
 
-/* `author` is the layer that has written the text, or NULL. */
+/* `author` is the layer that has written the text, or NULL. `topic` is that of a warning event. */
 static void log_text(struct neap_channel *channel, const struct neap_layer *author,
-  struct neap_record record, const struct neap_peer *peer)
+  struct neap_record record, const struct neap_peer *peer, unsigned topic)
 {
-  char name[NEAP_ADDR_TEXT];
+  char name[NEAP_ADDR_TEXT], number[12];
+  snprintf(number, sizeof number, "%u", topic);
+  record.fields[1] = (struct neap_record_field){"topic", topic ? number : NULL};
   record.fields[0] = (struct neap_record_field){"peer", peer ? neap_peer_text(peer, name) : NULL};
   /* The warning that comes with a paused stack repeats the error of its layer. */
   bool is_repetition = channel->stack && channel->stack->paused && !strcmp(record.event, "warning");
@@ -31,13 +33,14 @@ static void log_text(struct neap_channel *channel, const struct neap_layer *auth
     neap_log_to_timeline(author->stack, author, &record);
   else if (!is_repetition)
     neap_timeline_add(&channel->owner.timeline, &record, channel->world->now);
+  record.fields[1].name = NULL; /* Only the timeline needs it. */
   log_record(channel, &record);
 }
 
 void neap_channel_log(struct neap_channel *channel, enum neap_level level, const char *event,
   const char *text, const struct neap_peer *peer)
 {
-  log_text(channel, nullptr, (struct neap_record){level, event, text}, peer);
+  log_text(channel, nullptr, (struct neap_record){level, event, text}, peer, 0);
 }
 
 /* ---- Views ---- */
@@ -144,11 +147,11 @@ static void add_short_list(
 
 /* Unlike the log, the timeline has one record for each member that joins or leaves, and none for a
  * view that only ends a flush. The field `id` tells the view from those of other runs, whose
- * members may have the same names. */
+ * members may have the same names, and `address` tells a member from its restarted successor. */
 static void record_view(struct neap_channel *channel, const struct neap_view *view)
 {
   char label[NEAP_TIMELINE_STRING], parts[NEAP_TIMELINE_STRING], id[2 * NEAP_ADDR_TEXT];
-  char name[NEAP_ADDR_TEXT], creator_name[NEAP_ADDR_TEXT];
+  char name[NEAP_ADDR_TEXT], creator_name[NEAP_ADDR_TEXT], address_text[NEAP_ADDR_TEXT];
   struct neap_text text = neap_text_of(label, sizeof label);
   neap_text_add(&text, "%s ", neap_view_text(view, id, sizeof id));
   add_short_list(&text, "()", view->members, view->count);
@@ -157,8 +160,9 @@ static void record_view(struct neap_channel *channel, const struct neap_view *vi
   struct neap_record record = {
     NEAP_LEVEL_INFO, .fields = {{"view", label}, {"id", id},
                        {"by", neap_peer_text(creator ? creator : view->members[0], creator_name)},
-                       {"peer"}, {"action"}}};
+                       {"peer"}, {"action"}, {"address"}}};
   struct neap_record_field *peer = &record.fields[3], *action = &record.fields[4];
+  struct neap_record_field *address = &record.fields[5];
   struct neap_timeline *timeline = &channel->owner.timeline;
   uint64_t now = channel->world->now;
 
@@ -166,6 +170,7 @@ static void record_view(struct neap_channel *channel, const struct neap_view *vi
     record.event = "join";
     record.text = describe_join(channel, view);
     peer->value = channel->name;
+    address->value = neap_addr_text(&view->stack->self->addr, address_text);
     neap_timeline_add(timeline, &record, now);
     return;
   }
@@ -190,6 +195,7 @@ static void record_view(struct neap_channel *channel, const struct neap_view *vi
   for (uint32_t i = 0; i < view->left_count; i++) {
     record.text = neap_log_departure_reason(view->left[i]);
     peer->value = neap_peer_text(view->left[i], name);
+    address->value = neap_addr_text(&view->left[i]->addr, address_text);
     action->value = view->left[i]->is_leaving ? "removed" : "excluded";
     neap_timeline_add(timeline, &record, now);
   }
@@ -221,8 +227,8 @@ void neap_channel_log_event(struct neap_channel *channel, const struct neap_even
     break;
   case NEAP_EVENT_WARNING:
     log_text(channel, event->origin,
-      (struct neap_record){NEAP_LEVEL_WARNING, "warning", event->warning.text},
-      event->warning.peer);
+      (struct neap_record){NEAP_LEVEL_WARNING, "warning", event->warning.text}, event->warning.peer,
+      event->topic);
     break;
   case NEAP_EVENT_STATE_REQUEST:
     neap_channel_log(channel, NEAP_LEVEL_INFO, "state_request",

@@ -227,6 +227,7 @@ struct neap_event {
   bool asked;     /* The query came by neap_ask_up() or neap_ask_down(), not through a mailbox. */
   bool answered;  /* The query is on its way back to `origin`. */
   bool unhandled; /* No layer answered the query, so its result fields are not set. */
+  uint16_t topic; /* Of a warning from neap_warn_figures(); otherwise 0. */
   struct neap_layer *origin; /* The sender (borrowed); NULL for the channel. */
   struct neap_event *next;   /* Link for whichever list currently stores the event. */
   union {

@@ -3,6 +3,8 @@
 
 #include "core/layer.h"
 
+#include "base/fnv.h"
+
 #include <stdarg.h>
 #include <stdio.h>
 
@@ -34,15 +36,32 @@ void neap_pass_down_expedited(struct neap_layer *layer, struct neap_msg *m)
   neap_pass_down_msg(layer, m);
 }
 
-void neap_warn(struct neap_layer *layer, struct neap_peer *peer, const char *format, ...)
+[[gnu::format(printf, 4, 0)]] static void send_warning(struct neap_layer *layer,
+  struct neap_peer *peer, uint16_t topic, const char *format, va_list list)
 {
   struct neap_event event = NEAP_EVENT(warning, .peer = neap_peer_ref(peer));
+  event.topic = topic;
   int at = snprintf(event.warning.text, sizeof event.warning.text, "%s: ", layer->name);
+  vsnprintf(event.warning.text + at, sizeof event.warning.text - (size_t)at, format, list);
+  neap_event_up(layer, &event);
+}
+
+void neap_warn(struct neap_layer *layer, struct neap_peer *peer, const char *format, ...)
+{
   va_list list;
   va_start(list, format);
-  vsnprintf(event.warning.text + at, sizeof event.warning.text - (size_t)at, format, list);
+  send_warning(layer, peer, 0, format, list);
   va_end(list);
-  neap_event_up(layer, &event);
+}
+
+void neap_warn_figures(struct neap_layer *layer, struct neap_peer *peer, const char *format, ...)
+{
+  uint32_t hash = neap_fnv32(NEAP_FNV32_BASIS, layer->name, strlen(layer->name));
+  hash = neap_fnv32(hash, format, strlen(format));
+  va_list list;
+  va_start(list, format);
+  send_warning(layer, peer, (uint16_t)(1 + hash % UINT16_MAX), format, list);
+  va_end(list);
 }
 
 void neap_layer_after_sweep(struct neap_layer *layer, void (*callback)(struct neap_layer *layer))

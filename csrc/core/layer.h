@@ -277,6 +277,11 @@ void neap_query_down(struct neap_layer *layer, struct neap_event *event);
 void neap_warn(struct neap_layer *layer, struct neap_peer *peer, const char *format, ...)
   __attribute__((format(printf, 3, 4)));
 
+/* Like neap_warn(), for a warning that repeats with other figures while a condition lasts. The
+ * timeline folds those that have the same layer, format and peer. */
+void neap_warn_figures(struct neap_layer *layer, struct neap_peer *peer, const char *format, ...)
+  __attribute__((format(printf, 3, 4)));
+
 /* ---- Environment ---- */
 
 /* Returns the world (real event loop or simulator) that the layer runs in. */

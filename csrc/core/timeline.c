@@ -3,7 +3,9 @@
 #include "core/timeline.h"
 
 #include "base/alloc.h"
+#include "base/fnv.h"
 
+#include <stdio.h>
 #include <string.h>
 
 enum { MALLOC_OVERHEAD = 24 }; /* The most that glibc adds to an allocation. */
@@ -17,7 +19,7 @@ static const struct {
   [NEAP_TIMELINE_MERGE] = {"merge", " merge "},
   [NEAP_TIMELINE_STATE] = {"state",
     " state_request state_begin state_end state_aborted state_failed "},
-  [NEAP_TIMELINE_LOOP] = {"loop", " loop_blocked handler_busy handler_suspended "},
+  [NEAP_TIMELINE_LOOP] = {"loop", " loop_blocked handler_busy handler_suspended service_slow "},
   [NEAP_TIMELINE_SETTING] = {"setting", " setting layer_change trial "},
   [NEAP_TIMELINE_ELECTION] = {"election", " leader "},
   [NEAP_TIMELINE_ERROR] = {"error", ""},
@@ -86,8 +88,14 @@ static char *put_string(char *to, const char *string)
 void neap_timeline_add(
   struct neap_timeline *timeline, const struct neap_record *record, uint64_t time)
 {
-  char strings[(2 + 2 * NEAP_RECORD_FIELDS) * (NEAP_TIMELINE_STRING + 1)];
+  char strings[(4 + 2 * NEAP_RECORD_FIELDS) * (NEAP_TIMELINE_STRING + 1)];
   char *end = put_string(put_string(strings, record->event), record->text);
+  size_t text_len = strlen(record->text);
+  if (text_len > NEAP_TIMELINE_STRING) {
+    char hash[12];
+    snprintf(hash, sizeof hash, "%08x", neap_fnv32(NEAP_FNV32_BASIS, record->text, text_len));
+    end = put_string(put_string(end, "topic"), hash);
+  }
   for (unsigned i = 0; i < NEAP_RECORD_FIELDS && record->fields[i].name; i++) {
     const struct neap_record_field *field = &record->fields[i];
     if (field->value) end = put_string(put_string(end, field->name), field->value);

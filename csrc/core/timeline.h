@@ -57,7 +57,7 @@ struct neap_timeline {
 NEAP_EXPORT const char *neap_timeline_kind_name(enum neap_timeline_kind kind);
 
 /* Adds a copy of the record's event, text and fields. Its event, or else its level, selects the
- * kind. `time` is in ns. */
+ * kind. A text that is cut leaves its hash in the field "topic". `time` is in ns. */
 NEAP_EXPORT void neap_timeline_add(
   struct neap_timeline *timeline, const struct neap_record *record, uint64_t time);
 

@@ -311,7 +311,7 @@ static int lock(
 {
   char absolute[PATH_MAX]; /* SQLite could mistake a relative path for a URI. */
   snprintf(absolute, sizeof absolute, "%s", directory);
-  int error = access(directory, F_OK) ? neap_real_make_directories(absolute) : 0;
+  int error = access(directory, F_OK) ? neap_real_make_directories(absolute, 0777) : 0;
   if (error || !realpath(directory, absolute))
     return neap_real_error(err, error ? error : errno, "cannot create the directory %s", directory);
   char lock_path[sizeof db->path + sizeof "-lock"];

@@ -100,35 +100,35 @@ static int read_all(struct job *job)
   return 0;
 }
 
-int neap_real_make_directories(char *path)
+int neap_real_make_directories(char *path, mode_t mode)
 {
   for (char *slash = path; (slash = strchr(slash + 1, '/'));) {
     *slash = '\0';
-    int error = mkdir(path, 0777) ? errno : 0;
+    int error = mkdir(path, mode) ? errno : 0;
     *slash = '/';
     if (error && error != EEXIST) return error;
   }
-  return mkdir(path, 0777) && errno != EEXIST ? errno : 0;
+  return mkdir(path, mode) && errno != EEXIST ? errno : 0;
 }
 
-static int write_file(int dir, const struct neap_file *file)
+int neap_real_write_file(int dir, const char *name, struct neap_slice content, mode_t mode)
 {
   char temporary[NEAP_FILE_NAME_SIZE + sizeof ".tmp"];
-  snprintf(temporary, sizeof temporary, "%s.tmp", file->name);
+  snprintf(temporary, sizeof temporary, "%s.tmp", name);
   /* An existing entry is never opened: it could be a link, or a FIFO that blocks for ever. */
   unlinkat(dir, temporary, 0);
-  int fd = openat(dir, temporary, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0666);
+  int fd = openat(dir, temporary, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, mode);
   if (fd < 0) return errno;
   int error = 0;
-  for (uint32_t at = 0; !error && at < file->len;) {
-    ssize_t count = write(fd, file->bytes + at, file->len - at);
+  for (uint32_t at = 0; !error && at < content.len;) {
+    ssize_t count = write(fd, content.at + at, content.len - at);
     if (count < 0)
       error = errno;
     else
       at += (uint32_t)count;
   }
   if (close(fd) && !error) error = errno;
-  if (!error && renameat(dir, temporary, dir, file->name)) error = errno;
+  if (!error && renameat(dir, temporary, dir, name)) error = errno;
   if (error) unlinkat(dir, temporary, 0);
   return error;
 }
@@ -137,13 +137,14 @@ static int change_file(struct job *job)
 {
   bool is_write = job->op == NEAP_FILE_WRITE;
   int error =
-    is_write && access(job->directory, F_OK) ? neap_real_make_directories(job->directory) : 0;
+    is_write && access(job->directory, F_OK) ? neap_real_make_directories(job->directory, 0777) : 0;
   if (error) return error;
+  struct neap_slice content = {(const uint8_t *)job->argument->bytes, job->argument->len};
   int dir = open(job->directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
   if (dir < 0)
     error = errno;
   else if (is_write)
-    error = write_file(dir, job->argument);
+    error = neap_real_write_file(dir, job->argument->name, content, 0666);
   else if (unlinkat(dir, job->argument->name, 0))
     error = errno;
   if (dir >= 0) close(dir);

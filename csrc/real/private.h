@@ -60,6 +60,7 @@ struct real {
   struct neap_link metrics_servers;
   struct neap_link file_jobs; /* FIFO queue of file operations; the first one is running. */
   struct neap_link jobs;      /* The jobs that have a thread. */
+  unsigned unsaved_incidents; /* The jobs of incident.c among them. */
   struct neap_link stores;
   struct neap_link lingering; /* Half-closed TCP sockets, oldest first; see tcp.c. */
   uint32_t lingering_count;
@@ -228,7 +229,9 @@ void neap_real_file_start(struct neap_file_request *request);
 void neap_real_file_cancel(struct neap_file_request *request);
 
 /* Creates a directory and its parents. Changes `path` meanwhile. Returns 0 or an errno value. */
-int neap_real_make_directories(char *path);
+int neap_real_make_directories(char *path, mode_t mode);
+/* Replaces a file in the directory `dir` atomically. Blocks. Returns 0 or an errno value. */
+int neap_real_write_file(int dir, const char *name, struct neap_slice content, mode_t mode);
 
 /* ---- store.c ---- */
 

@@ -100,6 +100,11 @@ enum { NEAP_REACH_MAX = 256 };
 NEAP_EXPORT void neap_real_reach(const struct neap_addr *local, const struct neap_addr *addrs,
   int *errors, uint32_t count, uint64_t timeout);
 
+/* Starts to save a copy of `bytes` as a private file, and to remove the directory's oldest incident
+ * files. Logs the result for the member. `name` starts with the date, as in 20270115T. */
+NEAP_EXPORT void neap_real_save_incident(struct neap_world *world, const char *member,
+  const char *group, const char *directory, const char *name, const char *bytes, size_t len);
+
 /* Returns the Unix time in seconds. It can jump, so timers and layers must not use it. */
 NEAP_EXPORT double neap_real_wall_clock(void);
 

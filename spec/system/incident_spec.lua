@@ -135,18 +135,82 @@ describe("an incident #real #slow", function()
       "2027-01-15 09:00:11.0")
   end)
 
-  it("is refused by name if its file is damaged, too large or of another group", function()
+  it("is named and skipped if its file is damaged, too large or of another group", function()
     local good = file_of("ann", 0, { view_at(2 ^ 60) })
     good.now = 2 ^ 60
-    assert.equal(0, select(2, report(save("good.incident", good))))
-    good.group = "other"
-    for contents, problem in pairs { [json.encode(good):sub(1, -9)] = "bad.incident is not a valid",
+    save("good.json", good)
+    good.group, good.now = "other", 0
+    for contents, problem in pairs { [json.encode(good):sub(1, -9)] = "is not a valid",
       [(" "):rep(2 ^ 21 + 1)] = "larger than 2 MiB", ["{}"] = "its format is not",
-      [json.encode(good)] = "choose one of the files' groups with --group: g other" } do
-      local text, code = report("good.incident", save("bad.incident", contents))
-      assert.equal(2, code)
-      has(text, problem)
+      [""] = "it is empty", [json.encode(good)] = "of group other, which --group selects" } do
+      local text, code = report(save("bad", contents), "good.json")
+      assert.equal(0, code, text)
+      has(text, "warning: skipped", problem, "bad", "from 1 incident file")
+      has(build.read(directory .. "/page.html"), "bob joined", problem)
     end
+    local text, code = report(save("bad.incident", ""))
+    assert.equal(2, code)
+    has(text, "there is no valid incident file")
+  end)
+
+  it("leaves an earlier report whole if the new one cannot be written", function()
+    save("a.incident", file_of("ann", 0, { view_at(10e9) }))
+    save("page.html", "earlier")
+    local text, code = build.run(("cd %s && trap '' XFSZ && ulimit -f 8 && %s report a.incident "
+      .. "-o page.html"):format(directory, fs.absolute(build.neap)))
+    assert.equal(2, code, text)
+    assert.equal("earlier", build.read(directory .. "/page.html"))
+    assert.same({ "a.incident", "page.html" }, fs.list(directory))
+  end)
+
+  it("is drawn by the median clock", function()
+    report(save("a.incident", file_of("ann", 300, { view_at(10e9) })),
+      save("b.incident", file_of("bob", 0, { view_at(10e9) })),
+      save("c.incident", file_of("cho", 0.1, { view_at(10e9) })))
+    has(build.read(directory .. "/page.html"), "2027-01-15 08:00:10.1",
+      "The clock of ann is 300s ahead of that of cho")
+  end)
+
+  it("of each group is saved with its distinct errors, even if the process exits", function()
+    local path = build.write("exits.lua", [[
+      local neap = require "neap"
+      neap.layer "fragile" { doc = "Fails.", each_up = function(self, m)
+        if m.body == "fail" then error "failed" end
+        self:pass_up(m)
+      end }
+      local errors = 0
+      local on = { message = function(msg) error("got " .. msg.body) end, error = function()
+        errors = errors + 1
+        if errors == 8 then os.exit(3) end
+      end }
+      neap.run(function()
+        for _, group in ipairs { "a/" .. arg[1], "a_" .. arg[1] } do
+          local ann = neap.assert(neap.join(group, { stack = "lan", name = "ann", on = on,
+            with = { gms = { join_timeout = "100ms" } } }))
+          ann.stack:insert({ "fragile" }, { above = "gms" })
+          for _, body in ipairs { "404", "503", "503" } do ann:send(body, { rsvp = true }) end
+          ann:send "fail"
+        end
+      end)
+    ]])
+    local text, code = build.run(("env NEAP_INCIDENTS=%s %s run %s %d"):format(directory,
+      build.neap, path, os.time()))
+    assert.equal(3, code, text)
+    local files = fs.list(directory)
+    assert.equal(2, #files)
+    has(report(files[2]), "from 1 incident file")
+    has(build.read(directory .. "/page.html"), "(2 times until")
+  end)
+
+  it("makes no directory for a switch, or for a name that no shell has expanded", function()
+    local path = fs.absolute(build.write("empty.lua", 'require("neap").run(function() end)'))
+    for value, expected in pairs { ["0"] = 0, ["1"] = 1, ["~/inc"] = 1, ["$HOME/inc"] = 1 } do
+      local text, code = build.run(("cd %s && env NEAP_INCIDENTS='%s' %s run %s"):format(directory,
+        value, fs.absolute(build.neap), path))
+      assert.equal(expected, code, text)
+      assert.equal(expected == 1, text:find "NEAP_INCIDENTS must be a directory" ~= nil)
+    end
+    assert.same({}, fs.list(directory))
   end)
 end)
 

@@ -77,7 +77,7 @@ it("a member in C reports the time in its callback #real #slow #serial", functio
       ann:close()
     end)
   ]]):format(group))
-  has(text, "\n  dee   ", "dee's handlers are busy", "the C callback takes")
+  has(text, "\n  dee   ", "dee's handlers are busy", "the C message callback takes")
   assert.is_true(tonumber(text:match "takes ([%d.]+)ms") > 10, text)
 end)
 

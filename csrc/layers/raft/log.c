@@ -285,8 +285,8 @@ void raft_log_tick(struct raft *r)
   r->metrics.sync_time.sum += age - log->overdue_sync;
   log->overdue_sync = age;
   if (neap_may_warn(&r->health.sync_warnings, raft_now(r)))
-    neap_warn(&r->layer, NULL, "a sync has not finished after %" PRIu64 " ms; check the disk",
-      age / NEAP_MS(1));
+    neap_warn_figures(&r->layer, NULL,
+      "a sync has not finished after %" PRIu64 " ms; check the disk", age / NEAP_MS(1));
 }
 
 /* Notes the end of the running sync, if it has ended. */

@@ -134,8 +134,8 @@ static void warn_losses(struct neap_layer *layer, struct neap_timer *timer)
       "packets lost on this host: %llu not sent in the past %llu s, the last to %s: %s", unsent,
       seconds, neap_addr_text(&u->port->send_failed_to, text), strerror(u->port->send_errno));
   if (overflow)
-    neap_warn(layer, NULL, "packets lost on this host: %llu receive buffer full in the past %llu s",
-      overflow, seconds);
+    neap_warn_figures(layer, NULL,
+      "packets lost on this host: %llu receive buffer full in the past %llu s", overflow, seconds);
 }
 
 static void start_loopback_timer(struct udp *u)

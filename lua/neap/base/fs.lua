@@ -144,6 +144,11 @@ end
 --- Like fs.write_file, but a new file is accessible only to the current user.
 function fs.write_private_file(path, contents) return privately(fs.write_file, path, contents) end
 
+--- Like fs.replace_file without a check, but a new file is accessible only to the current user.
+function fs.replace_private_file(path, contents)
+  return privately(fs.replace_file, path, contents, function() end)
+end
+
 --- Like io.open, but a new file is accessible only to the current user.
 function fs.open_private(path, mode) return privately(io.open, path, mode) end
 

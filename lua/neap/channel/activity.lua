@@ -5,6 +5,10 @@
 -- not yield holds up the whole event loop. A message callback that yields holds up the later
 -- messages of its sender, or of all senders if delivery is ordered. Any other callback that yields,
 -- such as an RPC service, counts as holding up nothing.
+--
+-- A mean over all calls would hide a handler that has just become slow, or is slow only for some
+-- messages. The time per call is therefore the median by time: half of the handler's time went into
+-- calls that took at least this long.
 
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
@@ -23,8 +27,13 @@ Activity.PERIOD = 5e9
 
 local PERIOD, BLOCKED_LAG = Activity.PERIOD, C.NEAP_BLOCKED_LAG
 local STEP = PERIOD / 5 -- The period slides in steps of this length.
+local WARNING_INTERVAL = C.NEAP_WARNING_INTERVAL_SECONDS * 1e9
 local BUSY_SHARE = 0.5 -- Handlers that take this share of the time cannot absorb twice their load.
-local C_CALL = { name = "C callback" } -- Stands for the message and request callbacks of the C API.
+local SLOW_CALL, LONG_RUN = C.NEAP_SLOW_CALL, C.NEAP_LONG_RUN
+local SLOW_SERVICE = 100e6 -- In ns; from here on, one that yields is worth mentioning. A guess.
+local SLOW_SERVICE_INTERVAL = 60e9 -- Between its records; it may be slow by design.
+local C_CALL = { name = "C callback" } -- Stands for all fast calls of the C API's callbacks.
+local C_MESSAGES = { name = "C message callback" }
 
 --- A callback that has started. Consecutive messages of one sender are timed together as one Call,
 --- and the sender's worker in deliver.lua serves as that Call.
@@ -32,6 +41,7 @@ local C_CALL = { name = "C callback" } -- Stands for the message and request cal
 ---@field name string for example '"view" handler'
 ---@field f function the application's function
 ---@field slot? integer for messages, the sender's index in the peer table
+---@field is_service? boolean
 ---@field is_transfer? boolean it is a handler of a state transfer
 ---@field co? thread
 ---@field since? number when it started, in ns
@@ -45,53 +55,84 @@ local C_CALL = { name = "C callback" } -- Stands for the message and request cal
 
 -- ---- Handler time -------------------------------------------------------------------------------
 
--- Adds the `time` of `count` messages or calls to the record for `key` in the current step. If only
--- one sender had to wait, `key` is that sender's slot. If all had to, it is the callback's name.
-local function add_time(self, key, call, time, count, now)
-  local records, totals = self.records, self.totals
-  totals.handler_time = totals.handler_time + time
+-- Adds the `time` of `count` messages or calls to the record for `key` and their magnitude in the
+-- current step. If only one sender had to wait, `key` is that sender's slot. If all had to, it is
+-- the callback's name, and if none, its function.
+local function add_record(self, key, call, time, count, now)
+  local records = self.records
   if now >= self.step_at + STEP then
     self.step_at, self.step = now, {}
+    if not self.timer and records[1] then self:record_slow_calls() end
     while records[1] and records[1].at < now - PERIOD do table.remove(records, 1) end
   end
-  local record = self.step[key]
+  local magnitude = time < count * SLOW_CALL and 0 or select(2, math.frexp(time / count))
+  local by_key = self.step[magnitude] or {}
+  local record = by_key[key]
   if not record then
     record = { key = key, call = call, at = self.step_at, time = 0, count = 0 }
-    self.step[key], records[#records + 1] = record, record
+    self.step[magnitude], by_key[key], records[#records + 1] = by_key, record, record
   end
   record.time, record.count = record.time + time, record.count + count
 end
 
+local function add_time(self, key, call, time, count, now)
+  self.totals.handler_time = self.totals.handler_time + time
+  add_record(self, key, call, time, count, now)
+end
+
 -- Moves the time that the C API has measured for its callbacks into the records.
 local function take_c_time(self)
-  local totals = self.totals
-  if totals.c_messages == 0 then return end
-  add_time(self, C_CALL.name, C_CALL, totals.c_time, totals.c_messages, self.world:now())
-  totals.c_time, totals.c_messages = 0, 0
+  local totals, now = self.totals, self.world:now()
+  local time, count = totals.c_time, totals.c_messages
+  for index = 0, totals.c_slow_count - 1 do
+    local slow = totals.c_slow[index]
+    local name = ffi.string(slow.name)
+    local call = name == "" and C_MESSAGES or { name = name }
+    add_time(self, call.name, call, slow.time, slow.count, now)
+    time, count = time - slow.time, count - slow.count
+  end
+  if count > 0 then add_time(self, C_CALL.name, C_CALL, time, count, now) end
+  totals.c_time, totals.c_messages, totals.c_slow_count = 0, 0, 0
+end
+
+local function is_slower(a, b) return a.time / a.count > b.time / b.count end
+
+-- Returns the time per call of the callback with a name; see the file comment.
+local function median_time(records, name)
+  local own, remaining = {}, 0
+  for _, record in ipairs(records) do
+    if record.call.name == name then own[#own + 1], remaining = record, remaining + record.time end
+  end
+  table.sort(own, is_slower)
+  remaining = remaining / 2
+  for _, record in ipairs(own) do
+    remaining = remaining - record.time
+    if remaining <= 0 then return record.time / record.count end
+  end
 end
 
 --- Measures the callbacks that have returned in the last Activity.PERIOD.
+---@param of_waits? boolean measures the slow services that have yielded, instead of the others
 ---@return number share the part of the time, from 0 to 1, for which they have held up the event
 ---  loop or the busiest sender
 ---@return Call? busiest the callback that contributes most to `share`
----@return number? mean its time per message or call, in ns
-function Activity:load()
+---@return number? time its time per message or call, in ns
+function Activity:load(of_waits)
   local now, busiest = self.world:now(), nil
-  local span, common, times, totals, counts = PERIOD - STEP, 0, {}, {}, {}
+  local span, common, times, recent = PERIOD - STEP, 0, {}, {}
   for _, record in ipairs(self.records) do
-    local key, name = record.key, record.call.name
-    if record.at >= now - PERIOD then
+    local key = record.key
+    if record.at >= now - PERIOD and (key == record.call.f) == (of_waits or false) then
+      table.insert(recent, record)
       span = math.max(span, now - record.at)
       times[key] = (times[key] or 0) + record.time
-      totals[name] = (totals[name] or 0) + record.time
-      counts[name] = (counts[name] or 0) + record.count
-      if key == name then common = common + record.time end
+      if key == record.call.name then common = common + record.time end
       if not busiest or times[key] > times[busiest.key] then busiest = record end
     end
   end
   if not busiest then return 0 end
   local share, call = math.max(common, times[busiest.key]) / span, busiest.call
-  return math.min(share, 1), call, totals[call.name] / counts[call.name]
+  return math.min(share, 1), call, median_time(recent, call.name)
 end
 
 local function describe(call, place)
@@ -99,25 +140,63 @@ local function describe(call, place)
   return ("the %s%s"):format(call.name, place and " at " .. place or "")
 end
 
+local function describe_time(call, time, place)
+  return ("%s takes %s per %s"):format(describe(call, place),
+    quantity.short(quantity.duration(time), 3),
+    (call.slot or call == C_MESSAGES) and "message" or "call")
+end
+
 --- Describes the handlers if they are too busy.
 ---@return string? text
+---@return Call? busiest
+---@return number? time its time per message or call, in ns
 function Activity:describe_overload()
-  local share, busiest, mean = self:load()
+  local share, busiest, time = self:load()
   if share < BUSY_SHARE then return nil end
   local place
   for _, call in ipairs(self.calls) do
     if call.slot and busiest.slot then place = place or errors.suspended_at(call.co) end
   end
-  return ("%s's handlers are busy %.0f %% of the time; %s takes %s per %s"):format(
-    self.channel.name, share * 100, describe(busiest, place),
-    quantity.short(quantity.duration(mean), 3), busiest.slot and "message" or "call")
+  return ("%s's handlers are busy %.0f %% of the time; %s"):format(self.channel.name, share * 100,
+    describe_time(busiest, time, place)), busiest, time
+end
+
+--- Like Activity:describe_overload, for a service whose callers wait for it most of the time,
+--- although it yields and so holds up no other callback.
+function Activity:describe_slow_service()
+  local share, busiest, time = self:load(true)
+  if share < BUSY_SHARE then return nil end
+  return ("%s keeps its callers waiting: %s"):format(self.channel.name,
+    describe_time(busiest, time)), busiest, time
 end
 
 -- ---- The log ------------------------------------------------------------------------------------
 
+-- Adds a record about a slow callback to the timeline, if the previous one is older than `interval`
+-- or is about another callback or a time that differs by a factor of two. Repetitions have the
+-- same topic.
+local function record_slow_call(self, event, interval, text, call, time)
+  if not text then return end
+  local last, now = self.last_slow[event], self.world:now()
+  if not (last and last.name == call.name and time < 2 * last.time and time > last.time / 2) then
+    last = { name = call.name, time = time, next_at = 0 }
+    self.last_slow[event] = last
+  end
+  if now < last.next_at then return end
+  last.next_at = now + interval
+  timeline.add(self.channel, "warning", event, text,
+    { topic = ("%s %d"):format(call.name, select(2, math.frexp(last.time))) })
+end
+
+--- Adds busy handlers and slow services to the timeline.
+function Activity:record_slow_calls()
+  record_slow_call(self, "handler_busy", WARNING_INTERVAL, self:describe_overload())
+  record_slow_call(self, "service_slow", SLOW_SERVICE_INTERVAL, self:describe_slow_service())
+end
+
 local function log(self, event, text)
-  timeline.log(self.channel, "warning", event, text)
-  self.next_log_at = self.world:now() + C.NEAP_WARNING_INTERVAL_SECONDS * 1e9
+  self.world.logger:write("warning", event, text, self.channel)
+  self.next_log_at = self.world:now() + WARNING_INTERVAL
 end
 
 -- Logs a warning if the handlers are too busy, and one if callbacks have made no progress for
@@ -133,8 +212,10 @@ local function check(self)
     end
   end
   if not oldest then return end
-  log(self, "handler_suspended", ("%s has not returned for %.0f s"):format(
-    describe(oldest, errors.suspended_at(oldest.co)), (now - oldest.idle_since) / 1e9))
+  local name = describe(oldest, errors.suspended_at(oldest.co))
+  local text = ("%s has not returned for %.0f s"):format(name, (now - oldest.idle_since) / 1e9)
+  log(self, "handler_suspended", text)
+  timeline.add(self.channel, "warning", "handler_suspended", text, { topic = name })
 end
 
 -- ---- Callbacks ----------------------------------------------------------------------------------
@@ -157,14 +238,17 @@ function Activity.new(channel)
     channel = channel, private = channel[PRIVATE], world = world,
     totals = channel[PRIVATE].pointer.activity, -- valid while the channel has its pointer
     calls = {}, -- the running Calls, oldest first
-    records = {}, -- the time of the callbacks that have returned, oldest first; see add_time
-    step = {}, step_at = 0, -- the records of the current step by key, and when it began
+    records = {}, -- the time of the callbacks that have returned, oldest first; see add_record
+    step = {}, step_at = 0, -- the current step's records by magnitude and key, and when it began
+    single_runs = 0, -- as in struct neap_activity
+    last_slow = {}, -- by event; see record_slow_call
     next_log_at = 0,
     awaited_count = 0, -- at the last Activity:find_awaited
   }, Activity)
   world.on_call_yield = name_if_blocking
   self.timer = not world.is_sim and world:start_timer(STEP, function()
     take_c_time(self)
+    self:record_slow_calls()
     check(self)
     return STEP
   end)
@@ -199,9 +283,18 @@ function Activity:leave(call, count)
   local now = world:now()
   name_if_blocking(world, call, now)
   local has_yielded = (world.suspended_since[call.co] or -1) >= call.since
-  if has_yielded and not call.slot then return end
+  local time = now - call.since
+  if has_yielded and not call.slot then
+    if not (call.is_service and time >= SLOW_SERVICE) then return end
+    return add_record(self, call.f, call, time, 1, now)
+  end
+  if time >= LONG_RUN or time >= count * SLOW_CALL then
+    self.single_runs = C.NEAP_SINGLE_RUNS
+  elseif self.single_runs > 0 then
+    self.single_runs = self.single_runs - 1
+  end
   local key = has_yielded and not pointer.stack_is_ordered and call.slot or call.name
-  add_time(self, key, call, now - call.since, count, now)
+  add_time(self, key, call, time, count, now)
 end
 
 local function end_call(self, call, ...)

@@ -23,9 +23,10 @@ for kind = 0, C.NEAP_TIMELINE_KINDS - 1 do
   ring.KINDS[kind + 1] = ffi.string(C.neap_timeline_kind_name(kind))
 end
 
---- The fields that are read.
-ring.FIELDS = { "action", "by", "change", "from", "handler", "id", "layer", "length", "peer",
-  "place", "reason", "scope", "view" }
+--- The fields that are read. Records with a `topic` repeat each other if that is equal, and others
+--- if their text is.
+ring.FIELDS = { "action", "address", "by", "change", "from", "handler", "id", "layer", "length",
+  "peer", "percent", "place", "reason", "scope", "topic", "view" }
 local IS_FIELD = keys.set(ring.FIELDS)
 
 local RECORD_OVERHEAD = 100 -- What serializing a record adds to its strings, in bytes.

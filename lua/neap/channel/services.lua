@@ -248,7 +248,7 @@ local function run_service(self, runner, service, args, m)
   if service.is_internal then -- Looking at a member must not show in its figures.
     return encode_reply(self, runner, service, false, errors.pcall(service.f, args, from, request))
   end
-  local call = service.spare_call or { name = service.label, f = service.f }
+  local call = service.spare_call or { name = service.label, f = service.f, is_service = true }
   service.spare_call, call.co = false, runner.co
   local code, body, len =
     encode_reply(self, runner, service, call, private.activity:call(call, args, from, request))

@@ -28,15 +28,17 @@ function timeline.add(channel, level, event, text, fields)
 end
 
 --- Adds the first line of an error of the user's code. Its message may quote anything, so the field
---- `place` comes only from the traceback.
+--- `place` comes only from the traceback. The field `topic` is a hash of the whole message.
 ---@param channel neap.Channel
 ---@param event string
 ---@param text string with its traceback
 ---@param layer? string the layer that has raised it
 function timeline.add_error(channel, event, text, layer)
-  local frames = text:match "^.*\nstack traceback:(\n.*)" or ""
+  local message, frames = text:match "^(.*)\nstack traceback:(\n.*)"
+  message, frames = message or text, frames or ""
   timeline.add(channel, "error", event, text:sub(1, MAX_ERROR_BYTES):match "^[^\n]*",
-    { place = frames:match "\n\t([^\n]-:%d+): ", layer = layer })
+    { place = frames:match "\n\t([^\n]-:%d+): ", layer = layer,
+      topic = bit.tohex(C.neap_bind_fnv64(message, #message), 8) })
 end
 
 --- Like timeline.add, and also logs the record.

@@ -28,25 +28,53 @@ local function is_capture(path)
   return frames ~= nil
 end
 
-local function is_incident(path) return path:find "%.incident$" ~= nil end
+local function warn(text)
+  io.stderr:write("neap report: warning: ", format.printable(text), "\n")
+end
+
+-- An earlier report stays whole if the new one cannot be written. A symbolic link is followed only
+-- if --out names it, because one with the default name may have come with the files.
+local function write_report(args, path, html)
+  if args.out and fs.type(path) == "other" then return fs.write_file(path, html) end
+  return fs.replace_private_file(args.out and fs.real_path(path) or path, html)
+end
+
+-- Returns the valid files of `group`, or of the group with the newest file, and sentences about the
+-- others.
+local function read_incidents(paths, group)
+  local by_group, skipped, newest = {}, {}, nil
+  for _, path in ipairs(paths) do
+    local file, problem = incident.read(path)
+    if file then
+      file.path, by_group[file.group] = path, by_group[file.group] or {}
+      table.insert(by_group[file.group], file)
+      if not newest or file.now + file.offset > newest.now + newest.offset then newest = file end
+    else
+      table.insert(skipped, "skipped a file: " .. problem)
+    end
+  end
+  group = group or newest and newest.group
+  for _, other in ipairs(keys.sorted(by_group)) do
+    if other ~= group then
+      table.insert(skipped, ("skipped the files of group %s, which --group selects: %s")
+        :format(other, format.names(keys.pluck(by_group[other], "path"))))
+    end
+  end
+  return by_group[group], skipped
+end
 
 local function report_incidents(args, path)
   if args.events or args["until"] or args.stacks[1] or args.layers[1] then
     return 2, "with incident files, the only options are --out, --group and --title"
   end
-  local files, groups = {}, {}
-  for _, name in ipairs(args.files) do
-    local file, problem = incident.read(name)
-    if not file then return 2, problem end
-    groups[file.group] = true
-    if file.group == (args.group or file.group) then table.insert(files, file) end
+  local files, skipped = read_incidents(args.files, args.group)
+  for _, text in ipairs(skipped) do warn(text) end
+  if not files then
+    return 2, "there is no valid incident file" .. (args.group and " of group " .. args.group or "")
   end
-  if not files[1] or not args.group and keys.sorted(groups)[2] then
-    return 2, "choose one of the files' groups with --group: " .. format.names(keys.sorted(groups))
-  end
-  if not args.out then os.remove(path) end -- A symbolic link may have come with the files.
-  local is_written, _, detail = report.write(incident_page.source(files, args.title), path)
-  if not is_written then return 2, detail end
+  local source = incident_page.source(files, args.title, skipped)
+  local is_written, problem = write_report(args, path, report.html(source))
+  if not is_written then return 2, problem end
   io.write(("wrote %s from %s\n"):format(path, count_of(#files, "incident file")))
   return 0
 end
@@ -62,10 +90,13 @@ function command.main(args)
       :format(report.MAX_EVENTS, events)
   end
   local path = args.out or args.files[1]:gsub("%.[^./]*$", "") .. ".html"
+  if path == "" then return 2, "option '--out' must be a file name" end
   if is_capture(path) then return 2, ("the report would overwrite the capture %s"):format(path) end
-  if is_incident(path) then return 2, ("the report would overwrite the file %s"):format(path) end
+  if incident.is_file(path) then
+    return 2, ("the report would overwrite the file %s"):format(path)
+  end
   for _, file in ipairs(args.files) do
-    if is_incident(file) then return report_incidents(args, path) end
+    if incident.is_file(file) then return report_incidents(args, path) end
   end
   local ok, problem = declarations.load(args)
   if not ok then return 2, problem end
@@ -78,11 +109,8 @@ function command.main(args)
   collectgarbage()
   local source = observed.source(merged, { kind = "capture", warnings = details.warnings,
     title = args.title or ("Capture of group %s"):format(details.group) })
-  for _, warning in ipairs(source.page.warnings) do
-    io.stderr:write("neap report: warning: ", warning, "\n")
-  end
-  if not args.out then os.remove(path) end -- A symbolic link may have come with the capture.
-  local is_written, _, detail = report.write(source, path, { events = events })
+  for _, warning in ipairs(source.page.warnings) do warn(warning) end
+  local is_written, detail = write_report(args, path, report.html(source, { events = args.events }))
   if not is_written then return 2, detail end
   io.write(details.summary, "\n")
   io.write(("wrote %s: %s of %s\n"):format(path, count_of(#merged.packets, "packet"),

@@ -129,7 +129,7 @@ describe("the status of a simulated group", function()
     sim:spawn(function() repeat until select(2, ann:call("bob", "poll")) end)
     send_for(7)
     assert.equal(0, ann:status()[2].handler_share)
-    assert.equal("nothing is stuck", tostring(why(nil, ann)))
+    assert.same({ "nothing is stuck" }, { why(nil, ann).summary, why(nil, ann).cause })
   end)
 
   it("counts the error of another coroutine for its member only", function()

@@ -5,6 +5,7 @@ local PRIVATE = require "neap.runtime.private"
 local expect = require "support.expect"
 local group = require "support.group"
 local json = require "neap.base.json"
+local keys = require "neap.base.keys"
 local merge = require "neap.debug.timeline.merge"
 local neap = require "neap"
 local ring = require "neap.channel.ring"
@@ -62,7 +63,7 @@ describe("the timeline", function()
     writer.add(g.bob, "warning", "handler_busy", "bob's handlers are busy")
     g.ann:expose("stock", function() return {} end)
     g.sim:run "10min"
-    assert.equal("nothing is stuck\n  earlier at bob, 600.0 s ago: bob's handlers are busy\n"
+    assert.equal("nothing is stuck\n  healed: at bob, 600.0 s ago: bob's handlers are busy\n"
       .. 'Try: timeline()\n     all "stock" -- compares the members', tostring(why(nil, g.ann)))
   end)
 
@@ -178,13 +179,128 @@ describe("the timeline", function()
     end
   end)
 
-  it("folds the repetitions of a warning, but not those about another member", function()
+  it("folds the errors of a handler only if their whole texts are equal", function()
     g = group.new {}
-    for n, peer in ipairs { "web-2", "web-2", "web-3" } do
-      writer.add(g.ann, "warning", "warning", ("%s loses %d %%"):format(peer, n), { peer = peer })
+    g.bob:on("error", function() end)
+    g.bob:on("message", function(msg) error(msg.body, 0) end)
+    local long = ("x"):rep(400)
+    for _, body in ipairs { "got 404", "got 503", "got 503", "at 10.0.0.1", "at 10.0.0.2",
+      "failed:\n1", "failed:\n2", "failed:\n2", long .. "a", long .. "b", long .. "a" } do
+      g.ann:send(body)
     end
-    assert.equal(2, g.ann:timeline { member = "web-2" }[1].count)
-    assert.equal("web-3 loses 3 %", g.ann:timeline { member = "web-3" }[1].text)
+    g.sim:run "1s"
+    assert.same({ 1, 2, 1, 1, 1, 2, 2, 1 }, keys.pluck(g.ann:timeline { kind = "error" }, "count"))
+  end)
+
+  it("folds the warnings of a user's layer only if they are equal", function()
+    neap.layer "grumbler" { doc = "Warns.", open = function(self)
+      for _, host in ipairs { "10.0.0.1", "10.0.0.2", "10.0.0.1" } do
+        self:log("warning", "cannot reach " .. host)
+        self:log("warning", ("x"):rep(400) .. host)
+      end
+    end }
+    g = group.new {}
+    assert(g.ann.stack:insert({ "grumbler" }, { above = "gms" }))
+    assert.same({ 2, 2, 1, 1 }, keys.pluck(g.ann:timeline { kind = "warning" }, "count"))
+  end)
+
+  it("folds a warning of Neap whose figures change #slow", function()
+    g = group.new {}
+    g.sim:set { from = "ann", to = "cho", capacity = "100kB" }
+    for _ = 1, 3 do
+      g.sim:spawn(function() for _ = 1, 200 do g.ann:send(("x"):rep(10000)) end end)
+      g.sim:run "70s"
+    end
+    local timeline = g.ann:timeline { kind = "warning" }
+    assert.equal(1, count(timeline, "holds back"))
+    assert.matches("holds back[^\n]*%(3 times until", tostring(timeline))
+  end)
+
+  it("has one line for steady loss on all links #slow", function()
+    g = group.new { loss = 0.02 }
+    for _, name in ipairs(g.names) do
+      g.sim:spawn(function() while g[name]:send "x" do neap.sleep "25ms" end end)
+    end
+    g.sim:run "90s"
+    local timeline = g.ann:timeline { kind = "warning" }
+    assert.equal(1, #timeline)
+    assert.is_true(timeline[1].count > 6)
+    assert.matches("^messages are lost on 6 links, most from %a+ to %a+ %d%%", timeline[1].text)
+    assert.equal(1, #g.ann:timeline { kind = "warning", member = "cho", since = "1min" })
+  end)
+
+  it("has the real time of a handler that is slow for some messages #slow", function()
+    g = group.new {}
+    g.bob:on("message", function(msg) if msg.body == "slow" then neap.sleep "300ms" end end)
+    for round = 1, 24 do
+      for _ = 1, 50 do g.ann:send "fast" end
+      if round > 8 then g.ann:send "slow" end
+      g.sim:run "400ms"
+    end
+    local timeline = g.ann:timeline { kind = "loop" }
+    assert.equal(1, #timeline)
+    for _, text in ipairs { timeline[1].text, why(nil, g.ann).summary } do
+      has(text, 'the "message" handler at', "takes 300ms per message")
+    end
+  end)
+
+  it("has the real time of a service that has become slow, although it yields #slow", function()
+    g = group.new {}
+    local delay = "1ms"
+    g.bob:serve("post", function() neap.sleep(delay) end)
+    g.sim:spawn(function() repeat until select(2, g.ann:call("bob", "post")) end)
+    g.sim:run "5s"
+    delay = "150ms"
+    g.sim:run "6s"
+    for _, text in ipairs { g.ann:timeline { kind = "loop" }, why(nil, g.ann), why(g.bob) } do
+      has(text, "the service 'post' at", "takes 150ms per call")
+    end
+  end)
+
+  describe("after a restart", function()
+    local function restart(name)
+      g.sim:kill(name)
+      g:join(name, { stack = "lan" })
+      g.sim:run "20s"
+    end
+
+    it("says under every filter whose records are lost", function()
+      g = group.new {}
+      g:call(function() g.ann.stack:set({ stable = { interval = "5s" } }, { all = true }) end)
+      restart "bob"
+      for _, filter in ipairs { {}, { kind = "error" }, { member = "cho" }, { since = "1s" } } do
+        local notes = g.ann:timeline(filter).notes
+        assert.matches("^bob restarted at %S+, so its earlier records are lost$", notes[1])
+        assert.equal(1, #notes)
+      end
+      has(g.ann:timeline { kind = "setting" }[1].text, "at ann cho", "unknown for bob, restarted")
+    end)
+
+    it("of all members does not pass for the whole history #slow", function()
+      g = group.new {}
+      for _, name in ipairs(g.names) do restart(name) end
+      has_in_order(g.ann:timeline { kind = "merge" }, "nothing is on record",
+        "older than its records, which begin when ann joined", "bob restarted", "cho restarted")
+    end)
+
+    it("is told from a member that was excluded and has returned #slow", function()
+      g = group.new { stack = "vsync" }
+      g.sim:pause "cho"
+      g.sim:run "20s"
+      g.sim:resume "cho"
+      g.sim:run "40s"
+      assert.equal(3, #g.ann:view().members)
+      assert.same({}, g.ann:timeline().notes)
+    end)
+  end)
+
+  it("wraps for a terminal, below the start of the text", function()
+    g = group.new {}
+    writer.add(g.ann, "warning", "warning", ("word "):rep(40))
+    local timeline = g.ann:timeline { kind = "warning" }
+    local text = getmetatable(timeline).__wrap(timeline, 80)
+    assert.equal(3, count(text, "\n" .. (" "):rep(17) .. "word"))
+    assert.is_nil(text:find(("[^\n]"):rep(81)))
   end)
 
   describe("of members in other processes", function()
@@ -264,7 +380,7 @@ end)
 
 it("merges records with any events and fields", function()
   local events = { "join", "view", "arrival", "merge", "departure", "decision", "suspect",
-    "loop_blocked", "setting", "trial", "leader", "state_begin", "other" }
+    "loop_blocked", "setting", "trial", "leader", "state_begin", "lossy_link", "other" }
   local values = { "", "a,b", "|", "%s", "excluded", "group", "inherited", "1e999", "nan", "-1" }
   seeds.each(5, function(seed)
     math.randomseed(seed)

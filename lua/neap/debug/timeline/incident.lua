@@ -6,8 +6,10 @@
 -- was 0. Files are data, and are checked like the replies of another member.
 --
 -- An error or a log record of the user's code can quote a message or a secret, so a file has only
--- the layer and the place of such a record.
+-- the layer and the place of such a record, and a number that is the same for equal texts.
 
+local C = require "neap.base.cdef"
+local core = require "neap.core"
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
 local fs = require "neap.base.fs"
@@ -27,8 +29,7 @@ local transfer = require_lazily "neap.debug.timeline.transfer"
 local incident = {}
 
 local FORMAT = "neap incident 1"
-local FILE_PATTERN = "^%d+T%d+%.%d+Z%-.*%.incident$"
-local MAX_FILES = 100 -- In the directory, which the members of a host may share.
+local MAX_NAME_BYTES = 180 -- Of the group and the member in a file name, which may have 255.
 local MAX_FILE_BYTES = 2 ^ 21 -- More than a full timeline takes if every byte needs an escape.
 local MAX_EPOCH = 2 ^ 34 -- In seconds; keeps the times of a damaged file printable.
 local MAX_WHY_BYTES = 16 * 1024
@@ -38,26 +39,37 @@ local CAUSES = { excluded = "exclusion", rejoin = "exclusion", merge = "merge",
 -- The events whose text the user's code writes, with what a file says instead.
 local USERS_TEXTS = { handler_error = "an error ", layer_failed = "an error ", layer = "a record ",
   state_aborted = "the transfer was aborted ", state_failed = "the transfer has failed " }
+local SWITCHES = { ["0"] = false, ["false"] = false, off = false, no = false,
+  ["1"] = true, ["true"] = true, on = true, yes = true }
 local OMITTED = "(its text is only in the log)"
 
 -- ---- Writing ------------------------------------------------------------------------------------
 
--- Returns the record without the text that comes from the user's code.
-local function redact(record)
+-- Returns the record without the text that comes from the user's code. A hash would let a short
+-- secret be guessed, so its topic becomes the number of the first such record, from `numbers`.
+local function redact(record, numbers)
   local copy = keys.copy(record)
   copy.text = USERS_TEXTS[record.event] and USERS_TEXTS[record.event] .. OMITTED
     or record.text:gsub(" has failed: .*", " has failed " .. OMITTED) -- A snapshot's handler.
+  if copy.text ~= record.text then
+    local topic = record.topic or record.text
+    numbers[topic] = numbers[topic] or record.number
+    copy.topic = tostring(numbers[topic])
+  end
   return copy
 end
 
 local function encode(channel, cause)
   local world, why = introspect.world(channel), tostring(require "neap.debug.why"(channel))
   local records, incomplete = ring.read(channel)
+  local numbers, is_removed = {}, {}
   for index, record in ipairs(records) do
-    records[index] = redact(record)
-    if record.kind == "error" and USERS_TEXTS[record.event] then -- why() quotes the line.
-      local start = record.text:sub(1, 64):match "^[ -~]*":gsub("%p", "%%%0")
-      why = why:gsub(": " .. start .. "[^\n]*", ": " .. OMITTED)
+    records[index] = redact(record, numbers)
+    local start = record.kind == "error" and USERS_TEXTS[record.event] -- why() quotes the line.
+      and record.text:sub(1, 64):match "^[ -~]*"
+    if start and not is_removed[start] then
+      is_removed[start] = true
+      why = why:gsub(": " .. start:gsub("%p", "%%%0") .. "[^\n]*", ": " .. OMITTED)
     end
   end
   return json.encode({ format = FORMAT, group = channel.group, member = channel.name, cause = cause,
@@ -66,29 +78,16 @@ local function encode(channel, cause)
     13)
 end
 
--- Makes room for one file. Those with a date after `today` come from a wrong clock, and go first.
-local function remove_old_files(directory, today)
-  local names, earlier = {}, {}
-  for _, name in ipairs(fs.list(directory)) do
-    local list = name:sub(1, #today) > today and names or earlier
-    list[#list + 1] = name:match(FILE_PATTERN)
-  end
-  table.move(earlier, 1, #earlier, #names + 1, names)
-  for index = 1, #names - MAX_FILES + 1 do os.remove(directory .. "/" .. names[index]) end
-end
-
+-- The contents are encoded at once, because the process may be about to exit. Their size is
+-- bounded, so that is short. The disk is left to another thread, which logs the result.
 local function write_file(directory, channel, cause)
-  local now = introspect.world(channel).wall_clock()
-  local name = ("%s-%s"):format(channel.group, channel.name):gsub("[^%w_.-]", "_")
-  local path = ("%s/%s.%06dZ-%s-%s.incident"):format(directory,
-    os.date("!%Y%m%dT%H%M%S", math.floor(now)), now % 1 * 1e6, name, cause)
-  local contents = encode(channel, cause)
-  remove_old_files(directory, os.date "!%Y%m%d")
-  local ok, problem = fs.create_private_file(path)
-  if ok then ok, problem = fs.write_file(path, contents) end
-  if ok then return path end
-  os.remove(path)
-  error(problem, 0)
+  local world = introspect.world(channel)
+  local contents, now = encode(channel, cause), world.wall_clock()
+  local owner = ("%s-%s"):format(channel.group, channel.name):gsub("[^%w_.-]", "_")
+  local name = ("%s.%06dZ-%s-%s.incident"):format(os.date("!%Y%m%dT%H%M%S", math.floor(now)),
+    now % 1 * 1e6, owner:sub(-MAX_NAME_BYTES), cause)
+  C.neap_real_save_incident(world:c(), channel.name, channel.group, directory, name, contents,
+    #contents)
 end
 
 --- Writes the incident files of a world's channels.
@@ -104,9 +103,10 @@ function Writer:write(channel)
   local cause = state and state.cause
   if not cause then return end
   state.cause, state.next_at = nil, world:now() + MIN_INTERVAL
-  local ok, result = pcall(write_file, self.directory, channel, cause)
-  world.logger:write(ok and "info" or "error", "incident",
-    (ok and "wrote %s" or "cannot write an incident file: %s"):format(tostring(result)), channel)
+  local ok, problem = pcall(write_file, self.directory, channel, cause)
+  if ok then return end
+  world.logger:write("error", "incident", "cannot write an incident file: " .. tostring(problem),
+    channel)
 end
 
 function Writer:on_open(channel) self.states[channel] = { seen = 0, next_at = 0 } end
@@ -144,12 +144,18 @@ function Writer:on_close(channel)
 end
 
 --- Returns an observer that writes incident files. Raises an error if it could not write them.
----@param directory string created if necessary
----@return IncidentWriter observer
+---@param directory string the value of NEAP_INCIDENTS; it is created if necessary
+---@return IncidentWriter|nil observer nil for a value such as "0"
 function incident.new_observer(directory)
+  if SWITCHES[directory:lower()] == false then return nil end
+  if SWITCHES[directory:lower()] or directory:find "^[~$]" then
+    errors.raise("NEAP_INCIDENTS must be a directory such as /var/log/neap, got '%s'%s",
+      format.printable(directory), directory:find "^[~$]" and ", which no shell has expanded" or "")
+  end
   directory = fs.absolute(directory)
-  local ok, problem = fs.create_private_file(directory .. "/.probe")
-  os.remove(directory .. "/.probe")
+  local probe = ("%s/.probe-%d"):format(directory, core.pid())
+  local ok, problem = fs.create_private_file(probe)
+  os.remove(probe)
   if not ok then errors.raise("NEAP_INCIDENTS: cannot write to the directory: %s", problem) end
   return setmetatable({ directory = directory, states = {} }, Writer)
 end
@@ -166,6 +172,7 @@ end
 
 local function decode(bytes)
   if #bytes > MAX_FILE_BYTES then error("it is larger than 2 MiB", 0) end
+  if bytes == "" then error("it is empty", 0) end
   local data, problem = input.text(bytes)
   if data then data, problem = json.decode(data) end
   if type(data) ~= "table" then error(problem or "expected a JSON object", 0) end
@@ -177,6 +184,18 @@ local function decode(bytes)
     samples = data.samples }
   result.now = transfer.read_page(result, data).now
   return result
+end
+
+--- Tests whether a file is meant to be an incident file, by its name or else by its first field.
+---@param path string
+---@return boolean
+function incident.is_file(path)
+  if path:find "%.incident$" then return true end
+  local file = fs.type(path) == "file" and io.open(path, "rb") -- Reading a pipe would block.
+  if not file then return false end
+  local start = file:read(64) or ""
+  file:close()
+  return start:find '^[%s\128-\255]*{%s*"cause"' ~= nil
 end
 
 --- Reads an incident file.

@@ -10,6 +10,7 @@ local keys = require "neap.base.keys"
 local merge = require "neap.debug.timeline.merge"
 local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
+local restarts = require "neap.debug.timeline.restarts"
 local ring = require "neap.channel.ring"
 local suggest = require "neap.base.suggest"
 local transfer = require "neap.debug.timeline.transfer"
@@ -17,7 +18,9 @@ local transfer = require "neap.debug.timeline.transfer"
 local timeline = {}
 
 local OPTIONS = { member = "string|table", since = "any", kind = "string|list" }
+timeline.OPTIONS = OPTIONS -- For the REPL's completion.
 local MAX_AGE_WITHOUT_DATE = 12 * 3600 -- In seconds.
+local MAX_STARTS = 8 -- That get a note each.
 
 --- Options of channel:timeline.
 ---@class neap.TimelineOptions: NeapStrict
@@ -29,23 +32,29 @@ local MAX_AGE_WITHOUT_DATE = 12 * 3600 -- In seconds.
 ---@class neap.GroupTimeline
 ---@field [integer] neap.GroupTimelineEntry
 ---@field missing table<string, string> By name, why the records of a member are missing.
----@field notes string[] That, and the members that have overwritten old records, as sentences.
+---@field notes string[] That, and the members that have restarted or have overwritten old
+---  records, as sentences.
 ---@field now number The time of the call, like that of an entry.
 local Timeline = {}
 Timeline.__index = Timeline
 
-function Timeline:__tostring()
+-- The REPL calls this for a terminal, with its number of columns.
+function Timeline:__wrap(columns)
   local lines, width = {}, 0
   local with_date = self[1] and self.now - self[1].time > MAX_AGE_WITHOUT_DATE
-  for _, entry in ipairs(self) do width = math.max(width, #entry.member) end
+  for _, entry in ipairs(self) do width = math.max(width, format.width(entry.member)) end
   for index, entry in ipairs(self) do
-    lines[index] = ("%s  %s%s  %s"):format(merge.time_text(entry.time, with_date), entry.member,
-      (" "):rep(width - #entry.member), merge.entry_text(entry))
+    local prefix = ("%s  %s%s  "):format(merge.time_text(entry.time, with_date), entry.member,
+      (" "):rep(width - format.width(entry.member)))
+    lines[index] = format.wrap(prefix .. merge.entry_text(entry), columns,
+      (" "):rep(math.min(format.width(prefix), columns / 3)))
   end
   if not self[1] then lines[1] = "nothing is on record" end
-  for _, note in ipairs(self.notes) do table.insert(lines, note) end
+  for _, note in ipairs(self.notes) do table.insert(lines, format.wrap(note, columns, "  ")) end
   return table.concat(lines, "\n")
 end
+
+function Timeline:__tostring() return self:__wrap(math.huge) end
 
 --- Returns a JSON object with `entries`, `missing` (a list of names) and `notes`.
 ---@return string
@@ -89,18 +98,40 @@ local function describe_missing(missing)
   return notes
 end
 
--- Returns the set of the members that were excluded and have not returned, and so were not asked.
-local function find_excluded(sources)
-  local is_excluded = {}
+-- Adds the members that were excluded, and so were not asked, to `missing`: `member`, and those
+-- whose exclusion is later than `since`, in ns by the common clock.
+local function add_excluded(missing, sources, member, since)
+  local has_source = keys.set(keys.pluck(sources, "name"))
   for _, source in ipairs(sources) do
     for _, record in ipairs(source.records) do
-      if record.event == "departure" and record.peer and record.action == "excluded" then
-        is_excluded[record.peer] = true
+      local name = record.event == "departure" and record.action == "excluded" and record.peer
+      if name and not has_source[name] and (name == member or record.time + source.offset >= since)
+      then
+        missing[name] = missing[name] or "not in the view"
       end
     end
   end
-  for _, source in ipairs(sources) do is_excluded[source.name] = nil end
-  return is_excluded
+end
+
+-- Appends the notes about records that have ended with their process. Without views, a restart
+-- cannot be told from a first start.
+local function describe_starts(notes, starts, missing, has_views, time_text)
+  local first, listed = starts[1], {}
+  if first and first.founder and not (first.is_restart or missing[first.founder]) then
+    table.insert(notes, ("the group is older than its records, which begin when %s joined at %s")
+      :format(first.name, time_text(first.time)))
+  end
+  for _, start in ipairs(starts) do
+    listed[#listed + 1] = (start.is_restart or not has_views) and start or nil
+  end
+  local template = has_views and "%s restarted at %s, so its earlier records are lost"
+    or "the records of %s begin with its latest start, at %s"
+  for index = math.max(#listed - MAX_STARTS, 0) + 1, #listed do
+    table.insert(notes, template:format(listed[index].name, time_text(listed[index].time)))
+  end
+  if #listed <= MAX_STARTS then return end
+  local others = keys.pluck({ unpack(listed, 1, #listed - MAX_STARTS) }, "name")
+  table.insert(notes, "the same holds for the records of " .. format.names(others))
 end
 
 -- Raises an error unless `member` is in the group or in one of the entries.
@@ -122,7 +153,8 @@ end
 ---
 ---     print(ann:timeline { member = "bob", since = "10min" })
 ---
---- What all members record is one entry, and so is a warning that repeats. Times are those of this
+--- What all members record is one entry, and so is the loss on all links. So is an error or warning
+--- that repeats with the same text, apart from Neap's own measurements. Times are those of this
 --- process, to within the latency of a message. The records take 200 KiB until the member closes,
 --- and omit neap.log and the level "debug". The kind that takes most room loses its oldest record
 --- first, so warnings cannot push out views. The view carries the reason for an exclusion, so the
@@ -143,21 +175,21 @@ function timeline.timeline(channel, options)
   local sources, missing = transfer.collect(channel)
   local now = world:now() / 1e9
   local epoch = world.wall_clock and world.wall_clock() - now or 0
-  local entries = merge.entries(sources, epoch)
+  local starts = restarts.find(sources)
+  local entries = merge.entries(sources, epoch, starts)
   if member then check_member(member, sources, missing, entries) end
-  local result, is_excluded = { missing = missing, now = epoch + now }, find_excluded(sources)
-  local function note_absence(name)
-    if is_excluded[name] then missing[name] = missing[name] or "not in the view" end
-  end
+  local result = { missing = missing, now = epoch + now }
   for _, entry in ipairs(entries) do
     local is_recent = result.now - entry.last_time <= max_age / 1e9
     if is_recent and kinds[entry.kind] and (not member or keys.set(entry.concerns)[member]) then
       result[#result + 1] = entry
-      for _, name in ipairs(entry.concerns) do note_absence(name) end
     end
   end
-  note_absence(member or "")
+  add_excluded(missing, sources, member, now * 1e9 - max_age)
   result.notes = describe_missing(missing)
+  describe_starts(result.notes, starts, missing, introspect.has_membership(channel), function(ns)
+    return merge.time_text(epoch + ns / 1e9, now - ns / 1e9 > MAX_AGE_WITHOUT_DATE)
+  end)
   table.insert(result.notes, merge.describe_gaps(sources)[1])
   return setmetatable(result, Timeline)
 end

@@ -4,10 +4,12 @@
 --       bob is paused and processes no packets or timers
 --     Try: sim:resume "bob"
 --
--- The evidence is ordered by rank: faults, then likely causes, then the other observations. Apart
--- from that, the lists of an answer keep their insertion order. They contain no duplicates.
+-- The evidence is ordered by rank: faults, likely causes, the other observations, and the past.
+-- Within a rank, the lines that have an age are newest first. Apart from that, the lists of an
+-- answer keep their insertion order. They contain no duplicates.
 
 local escape = require "neap.base.escape"
+local format_text = require "neap.base.format"
 
 --- A diagnosis returned by `why`. `tostring` formats it. The wording of the texts may change
 --- between releases, so programs should test `stuck`, `cause` and `responsible`.
@@ -18,7 +20,7 @@ local escape = require "neap.base.escape"
 ---@field cause? string The first fault that was found, if any: "paused", "killed", "restarted",
 ---  "cut", "loss", "fault rule", "network", "encryption", "no handler", "slow callback",
 ---  "handler error", "held by layer", "layer error", "state transfer", "incompatible member",
----  "purged", "diverged" or "no response".
+---  "purged", "diverged", "failed call" or "no response".
 ---@field responsible string[] names of the members that are responsible
 ---@field evidence string[] observations that support the summary, with the causes first
 ---@field try string[] suggested commands or actions
@@ -26,9 +28,13 @@ local Answer = {}
 Answer.__index = Answer
 
 local MAX_PRINTED_EVIDENCE = 24 -- Lines of evidence printed per diagnosis: about one screen.
-local FAULT, LIKELY_CAUSE, OBSERVATION = 1, 2, 3
+local FAULT, LIKELY_CAUSE, OBSERVATION, PAST = 1, 2, 3, 4
+local SAME_EVENT_NS = 5e9 -- A fault that begins this soon after a stall's cause may be its result.
 
-local ranks_of = setmetatable({}, { __mode = "k" }) -- By answer, the rank of each of its lines.
+-- By answer, a note for each of its lines: its `rank`, and the `age`, `member` and `cause` of its
+-- Finding. The note of the line that has set the answer's cause is also at the key CAUSE.
+local notes_of = setmetatable({}, { __mode = "k" })
+local CAUSE, PLAIN = {}, { rank = OBSERVATION }
 
 --- Creates a diagnosis (the result of a `why` query) that reports a problem.
 ---@param format? string the summary, formatted with `...`; the caller sets it later if omitted
@@ -36,7 +42,7 @@ local ranks_of = setmetatable({}, { __mode = "k" }) -- By answer, the rank of ea
 function Answer.problem(format, ...)
   local answer = setmetatable({ summary = format and format:format(...), stuck = true,
     evidence = {}, responsible = {}, try = {} }, Answer)
-  ranks_of[answer] = {}
+  notes_of[answer] = {}
   return answer
 end
 
@@ -56,23 +62,34 @@ local function add_unique(list, text)
   list[#list + 1] = text
 end
 
--- Inserts a line after the others of its rank. A line that is repeated keeps its best rank.
-local function add_evidence(answer, text, rank)
-  local ranks, evidence = ranks_of[answer], answer.evidence
-  rank = rank or OBSERVATION
-  if ranks[text] and ranks[text] <= rank then return end
-  ranks[text] = rank
+local function precedes(a, b)
+  if a.rank ~= b.rank then return a.rank < b.rank end
+  return a.age and b.age and a.age < b.age
+end
+
+-- Inserts a line in its place. A line that is repeated keeps its best rank.
+local function add_evidence(answer, text, note)
+  local notes, evidence = notes_of[answer], answer.evidence
+  note = note or PLAIN
+  if notes[text] and notes[text].rank <= note.rank then return end
+  notes[text] = note
   if text == answer.summary then return end
   local position = #evidence + 1
   for index = #evidence, 1, -1 do
     if evidence[index] == text then
       table.remove(evidence, index)
       position = index
-    elseif ranks[evidence[index]] > rank then
+    elseif precedes(note, notes[evidence[index]]) then
       position = index
     end
   end
   table.insert(evidence, position, text)
+end
+
+local function rank_of(finding)
+  if finding.is_healed or finding.is_change then return PAST end
+  if finding.cause and not finding.is_likely then return FAULT end
+  return (finding.is_likely or finding.age) and LIKELY_CAUSE or OBSERVATION
 end
 
 --- Adds a line of supporting evidence to the diagnosis. Returns self.
@@ -101,8 +118,10 @@ end
 ---@param findings Finding[] see member.lua
 function Answer:add_findings(findings)
   for _, finding in ipairs(findings) do
-    self.cause = self.cause or finding.cause
-    add_evidence(self, finding.text, finding.is_likely and LIKELY_CAUSE or finding.cause and FAULT)
+    local note = { rank = rank_of(finding), age = finding.age, member = finding.member,
+      cause = finding.cause }
+    if note.cause and not self.cause then self.cause, notes_of[self][CAUSE] = note.cause, note end
+    add_evidence(self, (finding.is_healed and "healed: " or "") .. finding.text, note)
     if finding.try then add_unique(self.try, finding.try) end
   end
   return self
@@ -112,10 +131,10 @@ end
 ---@param other neap.Answer|nil
 function Answer:include(other)
   if not other then return self end
-  self.cause = self.cause or other.cause
-  local ranks = ranks_of[other]
-  add_evidence(self, other.summary, ranks[other.summary])
-  for _, text in ipairs(other.evidence) do add_evidence(self, text, ranks[text]) end
+  local notes = notes_of[other]
+  if not self.cause then self.cause, notes_of[self][CAUSE] = other.cause, notes[CAUSE] end
+  add_evidence(self, other.summary, notes[other.summary])
+  for _, text in ipairs(other.evidence) do add_evidence(self, text, notes[text]) end
   for _, field in ipairs { "responsible", "try" } do
     for _, text in ipairs(other[field]) do add_unique(self[field], text) end
   end
@@ -131,6 +150,47 @@ function Answer.merge(answers)
   merged.summary = answers[1] and answers[1].summary
   for _, answer in ipairs(answers) do merged:include(answer) end
   return merged
+end
+
+--- Returns for how many ns the answer's cause has lasted, or 0 if that is unknown.
+---@private
+function Answer:cause_age() return (notes_of[self][CAUSE] or PLAIN).age or 0 end
+
+--- Makes the newest fault that has not healed the summary. Returns self.
+---@private
+---@param stall_age? number if the summary is a stall, the age of its cause
+function Answer:lead_with_newest(stall_age)
+  local notes, lead, newest = notes_of[self], self.summary, math.huge
+  local lines, has_fault = { lead, unpack(self.evidence) }, {}
+  for _, line in ipairs(lines) do
+    local note = notes[line] or PLAIN
+    if note.member and note.rank < PAST and note.cause ~= "failed call" then
+      has_fault[note.member] = true
+    end
+  end
+  if stall_age then newest = stall_age - SAME_EVENT_NS end
+  for _, line in ipairs(lines) do
+    local note = notes[line] or PLAIN
+    local is_symptom = note.cause == "failed call" and (stall_age or has_fault[note.member])
+    if note.age and note.age < newest and note.rank < PAST and not is_symptom then
+      lead, newest = line, note.age
+    end
+  end
+  if lead == self.summary then return self end
+  local former, note = self.summary, notes[self.summary]
+  for index = #self.evidence, 1, -1 do
+    if self.evidence[index] == lead then table.remove(self.evidence, index) end
+  end
+  self.summary, self.cause, notes[former] = lead, notes[lead].cause or self.cause, nil
+  add_evidence(self, former, stall_age and { rank = FAULT } or note)
+  return self
+end
+
+-- The REPL calls this for a terminal, with its number of columns.
+function Answer:__wrap(columns)
+  return (tostring(self):gsub("[^\n]+", function(line)
+    return format_text.wrap(line, columns, (line:match "^ +" or "  ") .. "  ")
+  end))
 end
 
 function Answer:__tostring()

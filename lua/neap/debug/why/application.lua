@@ -33,6 +33,7 @@ function application.suspended(snapshot, channel, limit)
         local try = message and "move slow work out of %s's callback with neap.spawn"
           or "find out what %s's handler is waiting for"
         by_place[key] = { cause = "slow callback", try = try:format(channel.name), count = 0,
+          age = age, member = channel.name,
           text = ("%s's %s has not returned for %s%s"):format(channel.name,
             message and "callback for " .. text.message(message) or call.name, text.elapsed(age),
             place and "; it is suspended at " .. place or "") }
@@ -49,9 +50,16 @@ function application.suspended(snapshot, channel, limit)
   return findings
 end
 
+local function is_busy(record) return record.event == "handler_busy" end
+
 local function find_overload(snapshot, channel)
   local line = snapshot:activity(channel):describe_overload()
-  return line and { text = line, cause = "slow callback", try = ("tasks %q"):format(channel.name) }
+  if not line then return nil end
+  local last = snapshot:last_record(channel, "loop", is_busy)
+  local is_recorded = last and last.age < 2 * C.NEAP_WARNING_INTERVAL_SECONDS * 1e9
+  local age = is_recorded and snapshot:series_age(channel, "loop", is_busy) or 0
+  return { text = line, cause = "slow callback", try = ("tasks %q"):format(channel.name),
+    age = age, member = channel.name }
 end
 
 local function find_errors(snapshot, channel)
@@ -60,59 +68,67 @@ local function find_errors(snapshot, channel)
   end)
   if not last or last.age >= RECENT_NS then return nil end
   local place = last.place and not last.text:find ":%d+: " and last.place .. ": " or ""
-  return { cause = "handler error", text = ("%s has raised %s, the latest %s ago: %s%s"):format(
-    channel.name, text.count(snapshot:handler_errors(channel), "error"),
-    text.elapsed(last.age), place, last.text) }
+  local age = snapshot:series_age(channel, "error", function(record)
+    return record.place == last.place
+  end)
+  return { cause = "handler error", age = age, member = channel.name,
+    text = ("%s has raised %s, the latest %s ago: %s%s"):format(channel.name,
+      text.count(snapshot:handler_errors(channel), "error"), text.elapsed(last.age), place,
+      last.text) }
 end
 
--- Returns the record of the longest block of the event loop within `max_age` ns, and its length.
-local function find_worst_block(snapshot, channel, max_age)
+-- Reports the longest block of the event loop that has ended `min_age` to `max_age` ns ago.
+-- The loop is running again, so the block cannot explain a current stall, and has no `cause`.
+local function find_block(snapshot, channel, min_age, max_age)
   local worst, worst_length = nil, 0
   for _, record in ipairs(snapshot:records(channel, "loop")) do
     local length = tonumber(record.length) or 0
-    if length > worst_length and record.age - length < max_age then
+    local age = math.max(record.age - length, 0)
+    if length > worst_length and age >= min_age and age < max_age then
       worst, worst_length = record, length
     end
   end
-  return worst, worst_length
-end
-
--- Reports the worst recent block of the event loop. The loop is running again, so the block cannot
--- explain a current stall, and the finding has no `cause`.
-local function find_blocked_loop(snapshot, channel)
-  local worst, length = find_worst_block(snapshot, channel, RECENT_NS)
   if not worst then return nil end
-  local age = math.max(worst.age - length, 0)
+  local age = math.max(worst.age - worst_length, 0)
   local line = ("%s's event loop was blocked for %s, until %s ago%s"):format(channel.name,
-    quantity.short(quantity.time(length), 3), text.elapsed(age),
+    quantity.short(quantity.time(worst_length), 3), text.elapsed(age),
     worst.handler and ", by " .. worst.handler or "")
-  return { text = line, age = age }
+  return { text = line, age = age, member = channel.name, is_healed = age >= Activity.PERIOD }
 end
 
---- Reports a local member's busy handlers, recent errors and blocked event loop, even if no message
---- is delayed.
+--- Reports what has not healed at a local member, even if no message is delayed: an event loop that
+--- has just been blocked, busy handlers, recent errors and failing calls.
 ---@return Finding[] findings
-function application.findings(snapshot, channel)
-  local findings = { find_overload(snapshot, channel) }
-  findings[#findings + 1] = find_errors(snapshot, channel)
-  local block = find_blocked_loop(snapshot, channel)
+function application.faults(snapshot, channel)
+  local block, overload = find_block(snapshot, channel, 0, Activity.PERIOD),
+    find_overload(snapshot, channel)
   -- A single callback that blocks the loop also makes the handlers look busy for Activity.PERIOD.
-  -- During that time the block is the better explanation, so it comes first.
-  if block and block.age < Activity.PERIOD then
-    table.insert(findings, 1, block)
-  else
-    findings[#findings + 1] = block
-  end
+  -- During that time the block is the better explanation, so it counts as the newer one.
+  if block and overload then overload.age = math.max(overload.age, Activity.PERIOD) end
+  local findings = { block }
+  findings[#findings + 1] = overload
+  findings[#findings + 1] = find_errors(snapshot, channel)
   return findings
 end
 
+--- Returns application.faults, and the worst recent block of the event loop that has healed.
+---@return Finding[] findings
+function application.findings(snapshot, channel)
+  local findings, worst = application.faults(snapshot, channel),
+    find_block(snapshot, channel, 0, RECENT_NS)
+  findings[#findings + 1] = worst and worst.is_healed and worst or nil
+  return findings
+end
+
+-- Reports the latest slow or suspended callback, unless that is still so.
 local function find_earlier_stall(snapshot, channel)
-  local records = snapshot:records(channel, "loop")
-  local record = find_worst_block(snapshot, channel, PAST_NS) or records[#records]
-  if not record or record.age >= PAST_NS or application.findings(snapshot, channel)[1] then
-    return nil
-  end
-  return ("earlier at %s, %s ago: %s"):format(channel.name, text.elapsed(record.age), record.text)
+  local record = snapshot:last_record(channel, "loop", function(record)
+    return is_busy(record) or record.event == "handler_suspended"
+  end)
+  local is_slow = find_overload(snapshot, channel) or application.suspended(snapshot, channel)[1]
+  if not record or record.age >= PAST_NS or is_slow then return nil end
+  return { text = ("at %s, %s ago: %s"):format(channel.name, text.elapsed(record.age), record.text),
+    age = record.age, is_healed = true }
 end
 
 -- In a simulation, the user has made all changes, and needs no reminder.
@@ -123,19 +139,21 @@ local function find_changes(snapshot, channel)
       count, latest = count + 1, record
     end
   end
-  return latest and ("%s has made %s, the latest %s ago: %s"):format(channel.name,
-    text.count(count, "change"), text.elapsed(latest.age), latest.text)
+  return latest and { age = latest.age, is_change = true,
+    text = ("%s has made %s, the latest %s ago: %s"):format(channel.name,
+      text.count(count, "change"), text.elapsed(latest.age), latest.text) }
 end
 
---- Reports what a member has done in the last hour: changes of settings, and a blocked loop or a
---- slow handler, unless it has a fault now.
+--- Reports what is no fault at a member, but may interest an operator: a slow service that yields,
+--- and from the last hour its changes of settings, a blocked loop and a slow handler.
 ---@return Finding[] findings
 function application.last_hour(snapshot, channel)
-  local findings = {}
-  for _, find in ipairs { find_earlier_stall, find_changes } do
-    local line = find(snapshot, channel)
-    findings[#findings + 1] = line and { text = line, try = "timeline()" }
-  end
+  local findings = { find_block(snapshot, channel, Activity.PERIOD, PAST_NS) }
+  findings[#findings + 1] = find_earlier_stall(snapshot, channel)
+  findings[#findings + 1] = find_changes(snapshot, channel)
+  for _, finding in ipairs(findings) do finding.try = "timeline()" end
+  local service = snapshot:activity(channel):describe_slow_service()
+  findings[#findings + 1] = service and { text = service, is_likely = true }
   return findings
 end
 
@@ -144,7 +162,6 @@ end
 ---@field member string
 ---@field by string
 ---@field count integer
----@field is_back? boolean the member has returned since
 
 --- Reports the exclusions in a member's recent views, newest first.
 ---@param max_age? number in ns; default: an hour
@@ -161,7 +178,7 @@ function application.exclusions(snapshot, channel, max_age)
       if not by_pair[key] then
         if #list == MAX_LISTED then break end
         by_pair[key] = { member = record.peer, by = record.by, count = 0, latest = record,
-          is_back = is_back[record.peer] }
+          age = record.age, is_healed = is_back[record.peer] }
         table.insert(list, by_pair[key])
       end
       by_pair[key].count = by_pair[key].count + 1
@@ -173,7 +190,7 @@ function application.exclusions(snapshot, channel, max_age)
     exclusion.text = ("%s excluded %s %s%s ago: %s%s"):format(latest.by, latest.peer,
       count > 1 and count .. " times, the latest " or "", text.elapsed(latest.age),
       latest.text ~= "" and latest.text or "reason unknown",
-      exclusion.is_back and "; it has returned" or "; it has not returned")
+      exclusion.is_healed and "; it has returned" or "; it has not returned")
   end
   return list
 end
@@ -183,7 +200,7 @@ end
 function application.absent_members(snapshot, channel)
   local findings = {}
   for _, exclusion in ipairs(application.exclusions(snapshot, channel, RECENT_NS)) do
-    if exclusion.by == channel.name and not exclusion.is_back then
+    if exclusion.by == channel.name and not exclusion.is_healed then
       table.insert(findings, exclusion)
     end
   end
@@ -209,6 +226,13 @@ function application.add_exclusions(answer, snapshot, name)
   for _, report in ipairs(snapshot.survey and snapshot.survey.reports or {}) do
     add(report.exclusions)
   end
+  local function order(exclusion)
+    return (exclusion.age or PAST_NS) + (exclusion.is_healed and PAST_NS or 0)
+  end
+  table.sort(list, function(a, b)
+    if order(a) ~= order(b) then return order(a) < order(b) end
+    return a.text < b.text
+  end)
   answer:add_findings { unpack(list, 1, math.min(#list, MAX_SHOWN)) }
   if #list > MAX_SHOWN then answer:add "there were further exclusions" end
   if list[1] then answer:suggest(name and "timeline { member = %q }" or "timeline()", name) end

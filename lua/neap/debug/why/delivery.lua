@@ -27,6 +27,9 @@ local delivery = {}
 ---@field nakack table<string, table> records of nakack:windows() by address
 ---@field unicast table<string, table> records of unicast:windows() by address
 ---@field departed table[] the result of departed.positions
+---@field silent? table<string, table> by address, the records of fd_all:last_heard() for the
+---  members that it has not heard lately
+---@field lossy_for? table<string, table> by address, the `age` in ns of the loss from that member
 ---@field is_pacing? boolean its multicasts wait for congestion control, and the queue is draining
 ---@field blocked_by? string its multicasts wait for this member, which ignores congestion probes
 
@@ -35,16 +38,26 @@ local delivery = {}
 function delivery.report(snapshot, channel)
   local view = channel:view() or { members = {}, addresses = {} }
   local report = { name = channel.name, address = channel.address, members = view.addresses,
-    names = view.members, nakack = {}, unicast = {},
+    names = view.members, nakack = {}, unicast = {}, silent = {}, lossy_for = {},
     departed = departed.positions(snapshot, channel) }
   for _, class in ipairs { "nakack", "unicast" } do
     for _, window in ipairs(snapshot:inspect(channel, class, "windows")) do
       report[class][window.member_address] = window
+      if ((window.receive or window).loss_percent or 0) > 0 then
+        local age = snapshot:series_age(channel, "warning", function(record)
+          return record.event == "lossy_link" and record.peer == window.member
+        end)
+        report.lossy_for[window.member_address] = { age = age }
+      end
       if class == "nakack" and window.congestion and window.congestion.waiting then
         report.is_pacing = not window.congestion.silent_for
         report.blocked_by = window.congestion.silent_for and window.member
       end
     end
+  end
+  for _, heard in ipairs(snapshot:inspect(channel, "fd_all", "last_heard")) do
+    local is_silent = heard.missing or member.is_stalled(heard.age.ns)
+    report.silent[heard.member_address] = is_silent and heard or nil
   end
   return report
 end
@@ -159,10 +172,15 @@ local function explain_lag(snapshot, lag, from, to, focus)
   else
     answer:blame(focus == to.address and from.name or to.name)
   end
-  if sender then
-    answer:add_findings(member.findings(snapshot, sender, to.name, nil, to.address))
-  else
-    answer:add_findings(member.surveyed(snapshot, to.name, to.address))
+  local findings = sender and member.findings(snapshot, sender, to.name, nil, to.address)
+    or member.surveyed(snapshot, to.name, to.address)
+  answer:add_findings(findings)
+  local has_cause = findings[1] or (from.faults or {})[1]
+  -- For links.lua.
+  answer.ends = { [from.name] = true, [to.name] = true }
+  local is_unheard = from.nakack and (to.silent or {})[from.address] and not has_arrived(lag)
+  if is_unheard and not (held or from.blocked_by and from.blocked_by ~= to.name or has_cause) then
+    answer.silent_link = { from = from.name, to = to.name }
   end
   if sender and not lag.is_unicast then
     answer:suggest("why.message(%s, %s)", text.variable(from.name), text.seqno(lag.first))

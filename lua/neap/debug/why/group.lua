@@ -1,7 +1,7 @@
 -- Looks for everything that is stuck at a member or in a whole group (why and why.group).
 --
 -- This combines the specific diagnoses of the other modules. Local causes come first, then the
--- lagging receivers, which are usually their symptoms.
+-- lagging receivers, which are usually their symptoms. Of several faults, the newest leads.
 
 local Answer = require "neap.debug.why.answer"
 local C = require "neap.base.cdef"
@@ -16,6 +16,7 @@ local flush = require "neap.debug.why.flush"
 local introspect = require "neap.runtime.introspect"
 local join = require "neap.debug.why.join"
 local keys = require "neap.base.keys"
+local links = require "neap.debug.why.links"
 local loss = require "neap.debug.why.loss"
 local member = require "neap.debug.why.member"
 local merge = require "neap.debug.why.merge"
@@ -126,10 +127,12 @@ local function add_remote_diagnosis(answers, report)
   if not answer.try[1] and not answer.cause then answer:suggest('on(%q, "why")', report.name) end
 end
 
--- Diagnoses lagging receivers and the members in other processes. Returns the problems, or nil.
--- `focus` is as in delivery.compare.
-local function diagnose_group(snapshot, survey, reports, focus)
+-- Diagnoses lagging receivers and the members in other processes. Returns the problems and the
+-- failed links, each of which may be nil. `channel` restricts them to that member.
+local function diagnose_group(snapshot, survey, reports, channel)
+  local focus = channel and channel.address
   local answers = delivery.compare(snapshot, reports, focus, survey.earlier)
+  local failed_links = links.explain(snapshot, survey, reports, answers, channel and channel.name)
   for _, failure in ipairs(survey.failures) do
     if failure.code == "timeout" and Snapshot.is_running(failure.channel) then
       local answer = Answer.problem():blame(failure.name)
@@ -141,7 +144,7 @@ local function diagnose_group(snapshot, survey, reports, focus)
   if not focus then
     for _, report in ipairs(survey.reports) do add_remote_diagnosis(answers, report) end
   end
-  return summarize(Answer.merge(answers))
+  return summarize(Answer.merge(answers)), failed_links
 end
 
 -- Returns the problems that a member has by itself, or nil.
@@ -159,7 +162,8 @@ local function add_applications(answer, snapshot, channels, reports)
   local faults = Answer.ok()
   local function add(name, findings)
     if not findings[1] then return end
-    faults:blame(name):add_findings(findings)
+    faults:add_findings(findings)
+    for _, finding in ipairs(findings) do faults:blame(finding.member or name) end
     -- A stall at a member with an overloaded handler is its symptom, unless it has another cause.
     local is_symptom = answer and keys.set(answer.responsible)[name]
       and (answer.cause or "slow callback") == "slow callback"
@@ -168,14 +172,19 @@ local function add_applications(answer, snapshot, channels, reports)
     end
   end
   for _, channel in ipairs(channels) do
-    add(channel.name, application.findings(snapshot, channel))
+    add(channel.name, application.faults(snapshot, channel))
   end
   for _, report in ipairs(reports) do add(report.name, report.application) end
   return answer and answer:include(summarize(faults)) or summarize(faults)
 end
 
--- Notes the members whose reply to the survey was an error or could not be used.
-local function add_failures(answer, survey)
+-- Notes the members that cannot be asked, or whose reply was an error or could not be used.
+local function add_failures(answer, snapshot, survey)
+  local fixed = snapshot.sim and {} or Survey.fixed_members(snapshot)
+  if fixed[1] then
+    answer:add("%s could not be asked, because a stack with fixed members has no calls",
+      text.names(fixed)):suggest "why() in the process of each member"
+  end
   for _, failure in ipairs(survey.failures) do
     if failure.code ~= "timeout" then
       answer:add("%s could not be examined: %s", failure.name, failure.detail)
@@ -201,11 +210,13 @@ end
 function group.explain_member(snapshot, channel, survey)
   local reports = all_reports(snapshot, survey)
   local answer = diagnose_member(snapshot, channel)
-  local lags = diagnose_group(snapshot, survey, reports, channel.address)
+  local lags, failed_links = diagnose_group(snapshot, survey, reports, channel)
   answer = answer and answer:include(lags) or lags
+  answer = failed_links and failed_links:include(answer) or answer
+  local stall_age = answer and answer:cause_age()
   answer = add_applications(answer, snapshot, { channel }, {})
-  local links = loss.describe_links(reports, channel.address)
-  answer = answer and answer:include(links) or links or explain_call(snapshot, channel)
+  local lossy = loss.describe_links(reports, channel.address)
+  answer = answer and answer:include(lossy) or lossy or explain_call(snapshot, channel)
   if not answer then
     local verdict = channel.name .. " is not stuck"
     answer = raft.describe(snapshot, channel, verdict) or Answer.ok("%s", verdict)
@@ -215,7 +226,9 @@ function group.explain_member(snapshot, channel, survey)
     end
   end
   answer:add_findings(member.injected_faults(snapshot, channel))
-  return add_failures(answer:include(departed.compare(reports, channel.address)), survey)
+  answer:add_findings(application.last_hour(snapshot, channel))
+  answer:include(departed.compare(reports, channel.address))
+  return add_failures(answer, snapshot, survey):lead_with_newest(stall_age)
 end
 
 -- Returns the answer for a group without problems. It says that nothing is stuck only if all
@@ -244,7 +257,8 @@ local function explain_quiet(snapshot, survey)
         .. "layer", channel.name)
     end
   end
-  return answer or Answer.ok "nothing is stuck"
+  local is_partial = not snapshot.sim and Survey.fixed_members(snapshot)[1]
+  return answer or Answer.ok(is_partial and "no stall is visible from here" or "nothing is stuck")
 end
 
 --- Explains what is stuck at any member.
@@ -256,20 +270,23 @@ function group.explain_all(snapshot, survey)
   local answer = Answer.merge(answers)
   for _, channel in ipairs(snapshot.channels) do
     add_faults(answer, snapshot, channel)
-    local is_alone = #member.view_members(channel) == 1 and not snapshot:layer_name(channel, "raft")
+    local is_alone = #member.view_members(channel) == 1 and introspect.has_membership(channel)
     if not snapshot.sim and is_alone then
       lone[#lone + 1] = join.alone(snapshot, channel)
     end
   end
-  answer:include(diagnose_group(snapshot, survey, reports))
+  local lags, failed_links = diagnose_group(snapshot, survey, reports)
+  answer:include(lags)
+  answer = failed_links and failed_links:include(summarize(answer)) or answer
   for _, violation in ipairs(snapshot.sim and snapshot.sim:violations() or {}) do
     answer:add("guarantee violated: %s", violation)
     if snapshot.world.log_size > 0 then answer:suggest "ladder()" end
   end
   local losses = departed.compare(reports)
+  local stall_age = summarize(answer) and answer:cause_age()
   answer = add_applications(summarize(answer), snapshot, snapshot.channels, survey.reports)
-  local links = loss.describe_links(reports)
-  answer = answer and answer:include(links) or links or losses or lone[1]
+  local lossy = loss.describe_links(reports)
+  answer = answer and answer:include(lossy) or lossy or losses or lone[1]
     or explain_quiet(snapshot, survey)
   answer:include(losses)
   for _, alone in ipairs(lone) do answer:include(alone) end
@@ -279,7 +296,7 @@ function group.explain_all(snapshot, survey)
     answer:add_findings(application.last_hour(snapshot, channel))
   end
   for _, report in ipairs(survey.reports) do
-    answer:add_findings(report.faults):add_findings(report.last_hour or {})
+    answer:add_findings(report.faults):add_findings(report.last_hour)
   end
   application.add_exclusions(answer, snapshot)
   -- Replicas that differ stall nothing.
@@ -288,7 +305,7 @@ function group.explain_all(snapshot, survey)
       answer:suggest("all %q -- compares the members", name)
     end
   end
-  return add_failures(answer, survey)
+  return add_failures(answer, snapshot, survey):lead_with_newest(stall_age)
 end
 
 --- Returns a member's reply to the survey of another process.
@@ -298,7 +315,7 @@ function group.report(channel)
   local snapshot = Snapshot.of(introspect.world(channel))
   snapshot.is_for_survey = true
   local report = delivery.report(snapshot, channel)
-  report.application = application.findings(snapshot, channel)
+  report.application = application.faults(snapshot, channel)
   report.exclusions = application.exclusions(snapshot, channel)
   report.last_hour = application.last_hour(snapshot, channel)
   report.faults, report.transfer = member.own_findings(snapshot, channel)

@@ -149,8 +149,9 @@ end
 ---     local why = require "neap.why"
 ---     print(why(ann))
 ---
---- It reports an error or a blocked loop as a fault for five minutes. For an hour, it mentions
---- exclusions, blocked loops, slow handlers and, in a live group, changes of settings.
+--- The summary is the newest fault that has not healed. An error counts as one for five minutes,
+--- and an exclusion for an hour or until the member returns. The last lines have the past hour,
+--- newest first: healed faults and, in a live group, changes of settings.
 ---
 --- A link is lossy if nakack or unicast had to repair 2 % of a sender's messages in at least four
 --- gaps, within the last interval of at least 5 s and 200 messages. The finding ends after 10 s

@@ -29,12 +29,14 @@ function loss.describe_links(reports, focus)
       if percent > 0 and (not focus or focus == address or focus == report.address) then
         local line = ("%s loses about %d%% of the messages from %s"):format(report.name, percent,
           report.names[index])
-        table.insert(links, { text = line, percent = percent, cause = "loss", is_likely = true })
+        table.insert(links, { text = line, percent = percent, cause = "loss", is_likely = true,
+          age = ((report.lossy_for or {})[address] or {}).age })
       end
     end
   end
   if not links[1] then return nil end
   table.sort(links, function(a, b) return a.percent > b.percent end)
+  for _, link in ipairs(links) do link.age = links[1].age end -- Keeps the worst first.
   local answer = Answer.ok("%s", links[1].text)
   answer:add_findings { unpack(links, 1, math.min(#links, MAX_LINKS)) }
   if #links > MAX_LINKS then answer:add("these are the worst of %d lossy links", #links) end

@@ -19,6 +19,10 @@ local text = require "neap.debug.why.text"
 ---@field try? string a suggested remedy
 ---@field cause? string as in neap.Answer; nil if the finding only describes progress
 ---@field is_likely? boolean it may explain a stall, but is listed after the definite faults
+---@field age? number for how many ns the fault has lasted, or how long ago it has healed
+---@field member? string the member that has the fault
+---@field is_healed? boolean
+---@field is_change? boolean it is a change of settings, which is listed among the healed faults
 
 local member = {}
 
@@ -55,6 +59,15 @@ local function add(findings, try, format, ...) add_fault(findings, nil, try, for
 local function add_likely(findings, try, format, ...)
   add(findings, try, format, ...)
   findings[#findings].is_likely = true
+end
+
+--- The remedy for a link that fails.
+member.LINK_ADVICE = "check firewalls and routes; for multicasts, also IGMP snooping and udp.ip_ttl"
+
+--- Describes a link that fails.
+---@param missing string "packets", "multicasts" or "unicasts"
+function member.describe_link(missing, from, to)
+  return ("%s from %s do not reach %s"):format(missing, from, to)
 end
 
 local function check_interface(findings, snapshot, channel)
@@ -156,9 +169,8 @@ local function check_paths(findings, snapshot, channel, name)
     local heard = is_relevant and snapshot:last_heard(channel, path.member) or {}
     local missing = heard.missing or path.multicast_blocked and "multicasts"
     if is_relevant and missing then
-      add_fault(findings, "network",
-        "check firewalls and routes; for multicasts, also IGMP snooping and udp.ip_ttl",
-        "%s from %s do not reach %s", missing, path.member, channel.name)
+      add_fault(findings, "network", member.LINK_ADVICE, "%s",
+        member.describe_link(missing, path.member, channel.name))
     end
   end
 end
@@ -223,6 +235,7 @@ local function check_process(findings, snapshot, observer, name)
   if state == "paused" then
     add_fault(findings, "paused", ("sim:resume %q"):format(name),
       "%s is paused and processes no packets or timers", name)
+    findings[#findings].age = 0 -- A member that stays paused is soon excluded.
   elseif state == "killed" and not member.in_view(observer, name) then
     add_fault(findings, "killed", ("join %q"):format(name), "%s was killed", name)
   elseif state == "killed" then
@@ -453,7 +466,7 @@ function member.surveyed(snapshot, name, address, findings)
     add_likely(findings, ("check the process and the network of %s"):format(name),
       "%s did not answer within %s: it is stopped, blocks its event loop or is cut off", name,
       inquiry.TIMEOUT)
-    findings[#findings].cause = "no response"
+    findings[#findings].cause, findings[#findings].age = "no response", 0
   end
   return findings
 end

@@ -32,12 +32,16 @@ local congestion = optional(record { rtt = optional(duration), silent_for = opti
 local function by_address(fields) return shape.map(text, record(fields)) end
 local function findings(fields) return shape.cut_list(record(fields), shape.MAX_LINES) end
 
+local age = optional(shape.range(0, 2 ^ 63))
+local FINDINGS = findings { text = text, try = optional(text), cause = optional(text), age = age,
+  member = optional(text), is_likely = flag, is_healed = flag, is_change = flag }
+
 --- A member's windows, and its diagnosis of itself.
 ---@class SurveyReply: DeliveryReport
 ---@field problem? table the `summary`, `evidence`, `responsible` and `cause` of a stuck answer
 ---@field transfer Finding[] the state transfer for which it delivers no multicasts, if any
 ---@field faults Finding[] what may hold it up; see member.own_findings
----@field application Finding[] see application.findings
+---@field application Finding[] see application.faults
 ---@field last_hour? Finding[] see application.last_hour
 ---@field exclusions Exclusion[] see application.exclusions
 local REPORT = record {
@@ -52,15 +56,15 @@ local REPORT = record {
     receive = optional(record { conn_id = count, applied = count, received = count, missing = count,
       idle_for = duration, loss_percent = percent }),
     congestion = congestion },
+  silent = optional(by_address { missing = optional(text) }),
+  lossy_for = optional(by_address { age = age }),
   departed = findings { member = text, member_address = text, view_creator = text,
     view_number = count, contiguous = count, highest = count },
   problem = optional(record { summary = text, evidence = lines, responsible = lines,
     cause = optional(text) }),
-  transfer = findings { text = text, cause = optional(text) },
-  faults = findings { text = text, try = optional(text), cause = optional(text), is_likely = flag },
-  application = findings { text = text, try = optional(text), cause = optional(text) },
-  last_hour = optional(findings { text = text, try = optional(text) }),
-  exclusions = findings { text = text, member = text, by = text, count = count },
+  transfer = FINDINGS, faults = FINDINGS, application = FINDINGS, last_hour = optional(FINDINGS),
+  exclusions = findings { text = text, member = text, by = text, count = count, age = age,
+    is_healed = flag },
 }
 
 -- Asks an item of Survey.remote_members for its SurveyReply. Returns the results of inquiry.ask.
@@ -71,7 +75,14 @@ local function ask_progress(other)
   local report, code, detail = Survey.ask(other, "progress",
     shape.where(REPORT, "that member's, with a name for each address", is_consistent))
   if not report then return nil, code, detail end
-  report.name = other.name
+  report.name, report.last_hour = other.name, report.last_hour or {}
+  for index = #report.application, 1, -1 do -- Release 0.4 lists a past block of its loop here.
+    local finding = report.application[index]
+    if not (finding.cause or finding.age) then
+      finding.is_healed = true
+      table.insert(report.last_hour, table.remove(report.application, index))
+    end
+  end
   for _, fault in ipairs(report.faults) do
     fault.try = fault.try and ("at %s: %s"):format(other.name, fault.try)
   end

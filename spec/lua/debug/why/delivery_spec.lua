@@ -175,7 +175,7 @@ describe("why() after a sender has crashed", function()
       local g = crash(unpack(case))
       g:join("dee", { stack = case[1] })
       g.sim:run "5s"
-      assert.matches("^nothing is stuck\n  ann excluded bob [^\n]*\nTry: timeline%(%)$",
+      assert.matches("^ann excluded bob [^\n]*\n  nothing is stuck\nTry: timeline%(%)$",
         tostring(why(nil, g.ann)))
     end
   end)
@@ -195,8 +195,8 @@ describe("why() after a sender has crashed", function()
     g.sim:kill "cho"
     g.sim:heal()
     g.sim:run "3min"
-    local without_exclusions = tostring(why(nil, g.bob)):gsub("\n  %a+ excluded [^\n]*", "")
-    assert.equal("nothing is stuck\nTry: timeline()", without_exclusions)
+    local without_exclusions = tostring(why(nil, g.bob)):gsub("[^\n]* excluded [^\n]*\n", "")
+    assert.equal("  nothing is stuck\nTry: timeline()", without_exclusions)
   end))
 end)
 

@@ -3,6 +3,7 @@
 local from_own_process = require "support.fixtures.own_process"
 local group = require "support.group"
 local has = require("support.expect").has
+local neap = require "neap"
 local why = require "neap.why"
 
 local function new_group()
@@ -37,6 +38,36 @@ describe("why() with a failed link", function()
     run_and_check(g, 5)
     g.sim:kill "cho"
     run_and_check(g, 8)
+  end)
+
+  for _, ends in ipairs { { "bob", "cho" }, { "ann", "cho" }, { "bob", "ann" } } do
+    local from, to = unpack(ends)
+    it(("leads with the link after 2 s, if it is from %s to %s #slow"):format(from, to), function()
+      local g = new_group()
+      for _, name in ipairs(g.names) do
+        g.sim:spawn(function() while g[name]:send "x" do neap.sleep "50ms" end end)
+      end
+      g.sim:run "1s"
+      g.sim:cut { from = from, to = to }
+      g.sim:run "2s"
+      local answer = ask(g)
+      assert.matches(("^packets from %s [%%a ]*do not reach %s"):format(from, to), answer)
+      assert.is_nil(answer:find "has not received")
+    end)
+  end
+
+  it("takes no member that has just stopped for a link #slow", function()
+    for _, delay in ipairs { "1ms", "1s", "2s" } do
+      local g = new_group()
+      for _, name in ipairs(g.names) do
+        g.sim:spawn(function() while g[name]:send "x" do neap.sleep "50ms" end end)
+      end
+      g.sim:run "1s"
+      g.sim:pause "cho"
+      g.sim:run(delay)
+      local answer = ask(g)
+      assert(answer:find "cho did not answer" and not answer:find "not reach", answer)
+    end
   end)
 
   it("says that multicasts do not arrive, before and after the exclusion", function()
