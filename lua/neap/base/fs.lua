@@ -144,9 +144,10 @@ end
 --- Like fs.write_file, but a new file is accessible only to the current user.
 function fs.write_private_file(path, contents) return privately(fs.write_file, path, contents) end
 
---- Like fs.replace_file without a check, but a new file is accessible only to the current user.
+--- Like fs.write_private_file, but a failure leaves an existing file as it was.
 function fs.replace_private_file(path, contents)
-  return privately(fs.replace_file, path, contents, function() end)
+  if fs.type(path) == "other" then return fs.write_file(path, contents) end -- Such as a pipe.
+  return privately(fs.replace_file, fs.real_path(path) or path, contents, function() end)
 end
 
 --- Like io.open, but a new file is accessible only to the current user.

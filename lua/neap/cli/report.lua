@@ -15,9 +15,9 @@ local report = require "neap.debug.report"
 local command = {}
 
 -- The size, in percent, to which the heap grows between collections. Nearly all of it is packets
--- that stay alive, so the slack is reduced once they have all been read. The collector then also
--- works faster than by default, so that little is allocated during a collection.
-local GC_PAUSE_READING, GC_PAUSE, GC_STEP_MULTIPLIER = 170, 130, 1000
+-- that stay alive. The collector works faster than by default, so that little is allocated during
+-- a collection.
+local GC_PAUSE, GC_STEP_MULTIPLIER = 170, 1000
 
 -- Looks at the contents, because a file can have many names. Reading a pipe would block.
 local function is_capture(path)
@@ -32,11 +32,14 @@ local function warn(text)
   io.stderr:write("neap report: warning: ", format.printable(text), "\n")
 end
 
--- An earlier report stays whole if the new one cannot be written. A symbolic link is followed only
--- if --out names it, because one with the default name may have come with the files.
-local function write_report(args, path, html)
-  if args.out and fs.type(path) == "other" then return fs.write_file(path, html) end
-  return fs.replace_private_file(args.out and fs.real_path(path) or path, html)
+-- A symbolic link with the default name may have come with the files, so it is not followed.
+local function write_report(args, path, source)
+  local directory, name = fs.absolute(path):match "^(.*/)(.*)"
+  local own_path = (fs.real_path(directory) or ""):gsub("/$", "") .. "/" .. name
+  if not args.out and (fs.real_path(path) ~= own_path or fs.type(path) == "other") then
+    os.remove(path)
+  end
+  return report.write(source, path, { events = args.events })
 end
 
 -- Returns the valid files of `group`, or of the group with the newest file, and sentences about the
@@ -73,7 +76,7 @@ local function report_incidents(args, path)
     return 2, "there is no valid incident file" .. (args.group and " of group " .. args.group or "")
   end
   local source = incident_page.source(files, args.title, skipped)
-  local is_written, problem = write_report(args, path, report.html(source))
+  local is_written, _, problem = write_report(args, path, source)
   if not is_written then return 2, problem end
   io.write(("wrote %s from %s\n"):format(path, count_of(#files, "incident file")))
   return 0
@@ -90,7 +93,6 @@ function command.main(args)
       :format(report.MAX_EVENTS, events)
   end
   local path = args.out or args.files[1]:gsub("%.[^./]*$", "") .. ".html"
-  if path == "" then return 2, "option '--out' must be a file name" end
   if is_capture(path) then return 2, ("the report would overwrite the capture %s"):format(path) end
   if incident.is_file(path) then
     return 2, ("the report would overwrite the file %s"):format(path)
@@ -100,21 +102,20 @@ function command.main(args)
   end
   local ok, problem = declarations.load(args)
   if not ok then return 2, problem end
-  collectgarbage("setpause", GC_PAUSE_READING)
+  collectgarbage("setpause", GC_PAUSE)
   collectgarbage("setstepmul", GC_STEP_MULTIPLIER)
   local merged, details = capture_log.read(args.files,
     { group = args.group, limit = events, stop = args["until"] })
   if not merged then return 2, details end
-  collectgarbage("setpause", GC_PAUSE)
-  collectgarbage()
   local source = observed.source(merged, { kind = "capture", warnings = details.warnings,
     title = args.title or ("Capture of group %s"):format(details.group) })
   for _, warning in ipairs(source.page.warnings) do warn(warning) end
-  local is_written, detail = write_report(args, path, report.html(source, { events = args.events }))
+  local is_written, omission, detail = write_report(args, path, source)
   if not is_written then return 2, detail end
   io.write(details.summary, "\n")
   io.write(("wrote %s: %s of %s\n"):format(path, count_of(#merged.packets, "packet"),
     count_of(#merged.members, "member")))
+  if omission then io.write(format.wrap(omission, 80, ""), "\n") end
   return details.is_incomplete and 1 or 0
 end
 

@@ -11,7 +11,6 @@ local Survey = require "neap.debug.why.survey"
 local application = require "neap.debug.why.application"
 local applied_files = require "neap.channel.applied_files"
 local core = require "neap.core"
-local find_failed_waits = require("neap.debug.why.waits").findings
 local format = require "neap.base.format"
 local inquiry = require "neap.channel.inquiry"
 local introspect = require "neap.runtime.introspect"
@@ -103,8 +102,7 @@ end
 
 local function list_warnings(snapshot, channel, row)
   local lines = {}
-  local finders = { application.suspended, application.findings, application.absent_members,
-    find_failed_waits }
+  local finders = { application.suspended, application.findings, application.absent_members }
   for _, find in ipairs(finders) do
     for _, finding in ipairs(find(snapshot, channel)) do table.insert(lines, finding.text) end
   end

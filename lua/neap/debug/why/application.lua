@@ -8,6 +8,7 @@ local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
 local text = require "neap.debug.why.text"
+local waits = require "neap.debug.why.waits"
 
 local application = {}
 
@@ -108,6 +109,7 @@ function application.faults(snapshot, channel)
   local findings = { block }
   findings[#findings + 1] = overload
   findings[#findings + 1] = find_errors(snapshot, channel)
+  for _, finding in ipairs(waits.findings(snapshot, channel)) do table.insert(findings, finding) end
   return findings
 end
 
