@@ -70,7 +70,7 @@ function Effect.__tostring(self)
   end
   for _, row in ipairs(rows) do row[2], row[3] = ("%8s"):format(row[2]), ("%8s"):format(row[3]) end
   local lines = { tostring(self.entry), format.columns(rows) }
-  for _, note in ipairs(self.notes) do lines[#lines + 1] = note end
+  for _, note in ipairs(self.notes) do lines[#lines + 1] = format.wrap(note, 80, "") end
   lines[#lines + 1] = legend
   return table.concat(lines, "\n")
 end

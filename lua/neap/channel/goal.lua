@@ -136,25 +136,24 @@ end
 --- path names something else.
 ---@param channel neap.Channel
 ---@param path string such as "nakack.xmit_reqs_sent"
----@param histogram? string the first result of goal.split_percentile for `path`
+---@param base? string `path` without its percentile, if any. nil for a requester of release 0.4,
+---  which gets neither percentiles nor calls, since its own would be missing.
 ---@return MetricReading|nil reading nil for a built-in measure, unless it is hidden
-function goal.read(channel, path, histogram)
-  local name = path:match "^[^.]*"
+function goal.read(channel, path, base)
+  local name, is_percentile = path:match "^[^.]*", base ~= nil and base ~= path
   local layer = path:find "%." and introspect.layer(channel, name)
   if not layer and exposed.has(channel, name) then
     local value = exposed.call(channel, name)
     local reading = read_exposed(value, path)
-    if not reading and histogram and read_exposed(value, histogram) then
-      reject_percentile(histogram)
-    end
+    if not reading and base and read_exposed(value, base) then reject_percentile(base) end
     return reading
   end
-  if measures.LIVE[path] then return nil end
-  local histograms = find_histograms(channel, histogram or path)
-  if histograms then return read_histograms(histograms, histogram ~= nil) end
-  if measures.LIVE[histogram] then reject_percentile(histogram) end
-  local reading = layer and read_counter(layer, histogram or path) or nil
-  if reading and histogram then reject_percentile(histogram) end
+  if measures.LIVE[path] or not (base or layer) then return nil end
+  base = base or path
+  local histograms = find_histograms(channel, base)
+  if histograms then return read_histograms(histograms, is_percentile) end
+  local reading = layer and read_counter(layer, base) or nil
+  if is_percentile and (reading or measures.LIVE[base]) then reject_percentile(base) end
   return reading
 end
 

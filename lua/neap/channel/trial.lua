@@ -41,7 +41,7 @@ local SWITCH_TIMEOUT = participant.TIMEOUT - 1e9 -- The rest is for the reply.
 ---@field names string[] the parameters, as "layer.name"
 ---@field original table<string, string> their values before the trial
 ---@field goal? string the path of a metric
----@field histogram? string if the goal is a percentile, its path without that
+---@field base? string the goal without its percentile, if any; release 0.4 does not send it
 ---@field row? integer the number of the row that is in force
 ---@field change_count integer that of the stack after the trial's latest step
 ---@field expires_at number
@@ -136,7 +136,7 @@ local function reserve(channel, request, by, requester)
   assert(request.names[1] and #request.names <= participant.MAX_PARAMETERS, "invalid parameters")
   local world = introspect.world(channel)
   local trial = { requester = requester, by = by, number = request.number, names = request.names,
-    goal = request.goal, histogram = request.histogram, original = {},
+    goal = request.goal, base = request.base, original = {},
     change_count = introspect.change_count(channel), expires_at = world:now() + LEASE }
   for _, name in ipairs(trial.names) do
     trial.original[name] = select(2, participant.plan(channel, name, nil))
@@ -159,7 +159,7 @@ function handlers.prepare(channel, trial, request)
     local problem = reconfig.check_step(channel, plan_row(channel, trial, values))
     if problem then error(problem, 0) end
   end
-  local metric = trial.goal and goal.read(channel, trial.goal, trial.histogram)
+  local metric = trial.goal and goal.read(channel, trial.goal, trial.base)
   return { original = trial.original, clock = introspect.world(channel):now(), has_waits = true,
     metric = metric and { unit = metric.unit, count = metric.count,
       has_parts = metric.parts ~= nil } }
@@ -186,7 +186,7 @@ local function read_after(channel, trial, delay)
   local world = introspect.world(channel)
   if delay > 0 then world:wait(world:waiter(), delay) end
   check_running(channel, trial)
-  local metric = trial.goal and goal.read(channel, trial.goal, trial.histogram) or {}
+  local metric = trial.goal and goal.read(channel, trial.goal, trial.base) or {}
   local totals = measures.read_totals(channel, 0)
   totals.goal_sum, totals.goal_count, totals.parts = metric.sum, metric.count, metric.parts
   return totals

@@ -102,7 +102,6 @@ end
 -- Reads the layers that a member has now, because a schedule can insert, replace and remove them.
 -- Returns the bytes that the member retains.
 local function read_member(meter, member)
-  read_layer(introspect.pointer(member.channel).samples.totals, member.waits, meter.totals)
   local retained = 0
   for _, layer in ipairs(introspect.layers(member.channel)) do
     local name = ffi.string(layer.name)
@@ -236,6 +235,7 @@ function Meter:on_step()
         member.turn, member.retained = turn, read_member(self, member)
       end
       retained = retained + member.retained
+      read_layer(introspect.pointer(member.channel).samples.totals, member.waits, self.totals)
     elseif not member.is_closed then -- Nothing is owed to a member that has left or crashed.
       member.is_closed = true
       self.awaited, self.pending = self.awaited - member.awaited, self.pending - member.pending

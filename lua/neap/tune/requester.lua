@@ -148,7 +148,7 @@ local function prepare(run)
   local names, rows, sent_at = run.plan.names, keys.pluck(run.plan.cells, "values"), run.world:now()
   run.view = view_of(run)
   local request = { "prepare", names = names, rows = rows, goal = run.plan.goal,
-    histogram = goal.split_percentile(run.plan.goal) }
+    base = goal.split_percentile(run.plan.goal) or run.plan.goal }
   local original_shapes = {}
   for _, name in ipairs(names) do original_shapes[name] = read_setting end
   local prepared = shape.record { original = shape.record(original_shapes), clock = shape.time,
