@@ -361,3 +361,64 @@ describe("a violation", function()
     sim:close()
   end)
 end)
+
+describe("the packet log of a report", function()
+  it("shares its room among many faults, and stays bounded #slow", function()
+    local sim, members = group(options { report = true, log = 500 }, nil, "bare")
+    local faults = {}
+    for n = 1, 20000 do
+      if n % 500 == 0 then
+        sim:set { latency = "1ms" }
+        faults[#faults + 1] = sim:now()
+      end
+      members.ann:send "x"
+      sim:run "1ms"
+    end
+    local run = page_data(sim)
+    assert(run.events > 15000 and run.events <= 20500 and #run.gaps >= 39, run.events)
+    for _, gap in ipairs(run.gaps) do
+      for _, time in ipairs(faults) do assert(time < gap[1] - 50e6 or time > gap[2] + 50e6) end
+    end
+    assert.equal(40000, run.latency.count)
+  end)
+
+  for _, stack in ipairs { "lan", "tcp", "secure" } do
+    it("has a unicast that a rule drops from a bundle, on " .. stack .. " #slow", function()
+      local function run_with(overrides)
+        local sim, members = group(options(overrides), { "ann", "bob" }, stack)
+        sim:drop { from = "ann", body = "two", times = 1 }
+        for body in ("one two three"):gmatch "%S+" do members.ann:send(body, { to = "bob" }) end
+        sim:run "5s"
+        return sim
+      end
+      local sim = run_with { report = true }
+      assert.equal(run_with {}:hash(), sim:hash())
+      assert.equal(1, sim:counts().lost["dropped by a rule"])
+      assert.matches("packet to bob, a rule dropped it",
+        tostring(sim:follow { from = "ann", to = "bob", body = "two" }))
+      local run, lost = page_data(sim), {}
+      for _, packet in ipairs(run.packets) do
+        if run.strings[-packet[COPIES][2]] == "dropped by a rule" then
+          table.insert(lost, run.strings[packet[MESSAGES][1][BODY] + 1])
+        end
+      end
+      assert.same({ "two" }, lost)
+    end)
+  end
+end)
+
+describe("the CSV of a comparison", function()
+  it("keeps text from being evaluated, and numbers numbers", function()
+    local cells = {}
+    for index, label in ipairs { "=1+1", "+A1", "-A1", "@SUM(A1)", " =1", "\t=1", "\r=1", "a\n=1",
+      "\27[2J", "a;b", "-1+1", -2.5, -1e-30 } do
+      cells[index] = { settings = { ["=axis"] = label },
+        runs = { { seed = 1, values = { ["@m"] = -3 } } } }
+    end
+    local csv = require("neap.debug.report.comparison").new { title = "t", axes = { "=axis" },
+      seeds = { 1 }, measures = { { name = "@m", unit = "" } }, cells = cells }:csv()
+    assert.equal("'=axis,seed,'@m,failure\n" .. table.concat({ "'=1+1", "'+A1", "'-A1", "'@SUM(A1)",
+      "' =1", "\\x09=1", "\\r=1", "a\\x0a=1", "\\x1b[2J", '"a;b"', "'-1+1", "-2.5", "-1e-30",
+      "" }, ",1,-3,\n"), csv)
+  end)
+end)
