@@ -34,8 +34,7 @@ function figureOf(cell, measure) {
 }
 
 function rowRemark(cell) {
-  return [cell.is_present && "present setting", cell.is_best && "best",
-    cell.is_weaker && "weaker promise"].filter(Boolean).join(", ");
+  return [cell.is_present && "present setting", cell.is_best && "best"].filter(Boolean).join(", ");
 }
 
 // Returns { seed, value } for the runs of a cell that have a value and did not fail, lowest first.
@@ -144,8 +143,11 @@ function plotRow(cell, measure, { ticks, percent }, colour) {
 }
 
 function plot(measure) {
-  const axis = axisFor(cells.flatMap((cell) => pointsOf(cell, measure)).map(({ value }) => value)
-    .filter(Number.isFinite));
+  // An interval that is too wide to be printed may end beyond the axis.
+  const ends = cells.map((cell) => cell.figures[measure.name])
+    .flatMap(({ low, high, range }) => range === "?" ? [] : [low, high]);
+  const values = cells.flatMap((cell) => pointsOf(cell, measure)).map(({ value }) => value);
+  const axis = axisFor([...values, ...ends].filter(Number.isFinite));
   const heading = element("div", "head"), rows = element("div", "rows");
   heading.append(element("h3", "", measure.name),
     element("span", "muted", measure.doc + (axis.log ? " (logarithmic scale)" : "")));

@@ -222,7 +222,7 @@ function Comparison:html()
     end
     cells[index] = { labels = labels_of(self, cell), problems = problems_of(cell), runs = runs,
       median = encode_values(cell.median), figures = {}, is_best = cell.is_best,
-      is_present = cell.is_present, is_weaker = cell.is_weaker }
+      is_present = cell.is_present }
     for _, measure in ipairs(self.measures) do
       cells[index].figures[measure.name] = describe_figure(cell, measure)
     end
