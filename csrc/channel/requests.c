@@ -234,17 +234,17 @@ static int check_can_request(const struct neap_channel *channel, char *reason, s
 static int format_edits(struct neap_stack *stack, const struct neap_edit_set *set,
   struct neap_text *text, char *reason, size_t size)
 {
-  int flush = neap_find_provider(stack->layers, stack->count, "sync");
-  if (flush < 0 || neap_find_provider(stack->layers, stack->count, "settings") < flush) {
-    snprintf(reason, size,
-      "a group-wide change of layers requires the flush layer above settings, as in the vsync "
-      "stack");
-    return NEAP_REFUSED;
-  }
   struct neap_edit_set alone = *set;
   alone.changes = NULL; /* Their effect differs between the members, whose votes decide. */
   int code = neap_stack_edit_check(stack, &alone, reason, size);
   if (code < 0) return code;
+  int flush = neap_find_provider(stack->layers, stack->count, "sync");
+  if (flush < 0 || neap_find_provider(stack->layers, stack->count, "settings") < flush) {
+    snprintf(reason, size,
+      "a group-wide change of layers requires the flush layer above settings; on this stack, make "
+      "the change at each member, without all = true");
+    return NEAP_REFUSED;
+  }
   struct neap_text problem = neap_text_of(reason, size);
   for (unsigned i = 0; i < set->count && !code; i++)
     code = neap_layout_format_edit(stack, &set->edits[i], text, &problem);

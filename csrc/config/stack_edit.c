@@ -17,6 +17,7 @@
 #include "core/custody.h"
 #include "core/guarantee.h"
 #include "core/layer.h"
+#include "core/signature.h"
 
 #include <stdarg.h>
 #include <stdio.h>
@@ -212,6 +213,15 @@ static void plan_edit(struct plan *plan, unsigned index)
   if (edit->op != NEAP_EDIT_REMOVE) add_layer(plan, at, &edit->layer);
 }
 
+/* Returns the way to add or remove a layer that cannot change while running. Members share a group
+ * only if their signatures (core/signature.h) are equal, and if all or none of them seal packets. */
+static const char *restart_advice(const struct neap_class *class)
+{
+  bool may_differ = !neap_signature_hash_class(class) && !(class->traits & NEAP_SEALS);
+  return may_differ ? "edit the stack file, and restart one member at a time"
+                    : "edit the stack file, stop all members, and then start them again";
+}
+
 /* Checks that the layer at index `at` may be added or removed by a change of this scope. */
 static void check_scope(struct plan *plan, uint32_t at)
 {
@@ -222,17 +232,24 @@ static void check_scope(struct plan *plan, uint32_t at)
     refuse(plan, "a group-wide change of %s's parameters is in progress; try again", layer->name);
     return;
   }
-  if (layer->class->traits & NEAP_SEALS)
-    refuse(plan, "%s seals packets, so it cannot be inserted, removed or replaced while running",
-      layer->name);
+  const char *advice = restart_advice(layer->class);
+  if (layer->class->traits & NEAP_SEALS) {
+    refuse(plan,
+      "%s seals packets, so it cannot be inserted, removed or replaced while running; %s",
+      layer->name, advice);
+    return;
+  }
   if (layer->class->traits & NEAP_IS_VARIANT) {
-    refuse(plan, "%s is a variant, so it cannot be inserted, removed or replaced while running",
+    refuse(plan,
+      "%s is a variant, so it cannot be inserted, removed or replaced while running; edit the "
+      "stack file, and restart the member",
       layer->name);
     return;
   }
   /* Other members can request a change, and these layers use the files and hosts that it names. */
   if (neap_find_provider(&plan->layers[at], 1, "discovery") >= 0 && plan->fates[at] == ADDED) {
-    refuse(plan, "%s is a discovery layer, which cannot be inserted while running", layer->name);
+    refuse(plan, "%s is a discovery layer, which cannot be inserted while running; %s", layer->name,
+      advice);
     return;
   }
   if (!has_headers(layer->class)) return;
@@ -241,31 +258,30 @@ static void check_scope(struct plan *plan, uint32_t at)
   const char *provider = sync < 0 ? NULL : plan->layers[sync]->name;
   bool is_too_low = (int)at >= sync && !(layer->class->traits & NEAP_DETECTS_FAILURES);
   if (!provider || plan->fates[sync] == ADDED)
-    refuse(plan,
-      "%s has a wire header, so all members must change it together (all = true). That needs "
-      "the flush layer, which this stack lacks%s",
-      layer->name,
-      layer->class->traits & NEAP_OPTIONAL ? "; restart one member at a time instead" : "");
+    refuse(plan, "%s has a wire header, so it cannot change while a stack without flush runs; %s",
+      layer->name, advice);
   else if (is_too_low && plan->fates[at] == ADDED && plan->fates[at + 1] != REPLACED)
-    refuse(plan, "%s needs %s below it: a layer with a wire header can only be inserted above %s",
-      layer->name, provider, provider);
+    refuse(plan,
+      "%s has a wire header, so it can only be inserted above %s; to have it further down, %s",
+      layer->name, provider, advice);
   else if (is_too_low)
     refuse(plan,
       "%s cannot be changed while running: it has a wire header, and is neither above %s nor a "
-      "failure detector",
-      layer->name, provider);
+      "failure detector; %s",
+      layer->name, provider, advice);
   else if (neap_find_provider(&plan->layers[at], 1, "frag") >= 0 ||
            neap_find_provider(&plan->layers[at], 1, "flow") >= 0)
-    refuse(plan, "%s cannot be changed while running: it keeps count of messages across views",
-      layer->name);
-  else if (!plan->set->is_group_wide)
-    refuse(plan, "%s has a wire header, so all members must change it together: use all = true",
-      layer->name);
+    refuse(plan, "%s cannot be changed while running: it keeps count of messages across views; %s",
+      layer->name, advice);
   else if ((int)at < state && plan->fates[state] == KEPT)
     refuse(plan,
       "%s has a wire header and cannot be changed above %s, which may delay multicasts until "
-      "after the change",
-      layer->name, plan->layers[state]->name);
+      "after the change; %s%s",
+      layer->name, plan->layers[state]->name,
+      plan->fates[at] == ADDED ? "insert it below that layer, or " : "", advice);
+  else if (!plan->set->is_group_wide)
+    refuse(plan, "%s has a wire header, so all members must change it together: use all = true",
+      layer->name);
 }
 
 static void check_result(struct plan *plan)

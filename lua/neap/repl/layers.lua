@@ -10,6 +10,7 @@
 --
 -- A command with the name of a layer, such as delay, also stands for that layer.
 
+local argument = require "neap.base.argument"
 local changes = require "neap.repl.changes"
 local classes = require "neap.stack.classes"
 local errors = require "neap.base.errors"
@@ -107,11 +108,27 @@ local function describe_layer(session, name)
   return ("%s.%s"):format(owner.name, tostring(owner.stack[name]))
 end
 
+local function load_plugin(path)
+  local class = classes.load_file(argument.typed("plugin", "the path", path, "string"))
+  return function(params) return setmetatable(stacks.layer(class, params), Layer) end
+end
+
+-- Tests whether the input may load a layer's file by `name`, followed by one of `openers`.
+local function may_load(session, name, openers)
+  return not session.readonly and keys.is_name(name) and not classes.find(name)
+    and (session.input or ""):find(("%%f[%%w_.:]%s%%s*[%s]"):format(name, openers))
+end
+
 --- Returns the value of the variable `name` if that is a running layer or a layer class, or nil.
+--- As in a stack file, `NAME { }` and `plugin "FILE"` load a layer from its file.
 ---@param session ReplSession
 ---@param name any
----@return table|nil proxy
+---@return table|function|nil proxy
 function layers.of_group(session, name)
+  if name == "plugin" and may_load(session, name, "(\"'") then return load_plugin end
+  if may_load(session, name, "({") and classes.is_defined_by_file(name) then
+    classes.find_file(name, false)
+  end
   local owner = layers.find_owner(session, name)
   local class_name = owner and stack_proxy.class_of(owner.stack[name]) or name
   local class = type(name) == "string" and classes.find(class_name)
@@ -284,12 +301,12 @@ local function remote_member(session, name)
   local member = { name = name,
     via = function() return groups.within(session, group, session.member) end }
   for _, method in ipairs { "set", "apply" } do
-    methods[method] = function(self, argument, options, ...)
-      public.check_count("stack:" .. method, 3, self, argument, options, ...)
+    methods[method] = function(self, given, options, ...)
+      public.check_count("stack:" .. method, 3, self, given, options, ...)
       if session.readonly then readonly.refuse(("stack:%s()"):format(method)) end
       options = keys.copy(options or {})
       if not options.all then options.members = options.members or { name } end
-      return changes.make(session, member.via(), method, argument, options)
+      return changes.make(session, member.via(), method, given, options)
     end
   end
   local stack = remote_object(session, member, methods, STACK_READABLE,

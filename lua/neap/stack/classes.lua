@@ -335,6 +335,11 @@ local function find_definition(name, stack_dir)
   end
 end
 
+--- Tests whether the working directory or NEAP_LAYERS has a file that defines the layer `name`.
+---@param name string
+---@return boolean
+function classes.is_defined_by_file(name) return find_definition(name, false) ~= nil end
+
 --- Checks that a class which is built in, or was found for another stack, hides no layer file.
 ---@param class LayerClass
 ---@param stack_dir string|false as for classes.find_file

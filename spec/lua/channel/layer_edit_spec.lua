@@ -91,13 +91,14 @@ describe("changing the layers of one member", function()
 
   describe("refuses, and changes nothing,", function()
     it("for a layer with a wire header", function()
-      assert_refused("needs the flush layer", ann, "remove", "rsvp")
+      assert_refused("a stack without flush runs; edit the stack file, stop all members", ann,
+        "remove", "rsvp")
       assert_refused("fifo has a wire header", ann, "insert", "fifo", { above = "rsvp" })
       start "vsync"
       assert_refused("use all = true", ann, "insert", "sequencer", { above = "flush" })
       assert_refused("neither above flush nor a failure detector", ann, "remove", "mfc",
         { all = true, wait = false })
-      assert_refused("sequencer needs flush below it", ann, "insert", "sequencer",
+      assert_refused("it can only be inserted above flush", ann, "insert", "sequencer",
         { below = "flush", all = true, wait = false })
       assert_refused("flush cannot be changed", ann, "remove", "flush",
         { all = true, wait = false })
