@@ -12,7 +12,8 @@
 /* ---- Breakpoints ---- */
 
 /* Calls the Lua condition function of a breakpoint with the matching trace entry and its messages.
- * Returns true, to halt the simulation, if the function returns true or raises an error. */
+ * Returns true, to halt the simulation, if the function returns true or raises an error. Its second
+ * result, if any, is the reason. */
 static bool call_condition(struct neap_world *world, const struct neap_breakpoint *bp,
   const struct neap_trace_entry *entry, const struct neap_item *item, char *error)
 {
@@ -29,18 +30,21 @@ static bool call_condition(struct neap_world *world, const struct neap_breakpoin
     lua_setfield(L, -2, "messages");
   }
   bool should_halt = true;
-  if (lua_pcall(L, 1, 1, -3)) { /* Report only the first line, without the traceback. */
+  if (lua_pcall(L, 1, 2, -3)) { /* Report only the first line, without the traceback. */
     const char *text = lua_tostring(L, -1);
     snprintf(error, NEAP_HALT_REASON_SIZE, "error in breakpoint condition: %.*s",
       (int)strcspn(text, "\n"), text);
-  } else
-    should_halt = lua_toboolean(L, -1);
+  } else {
+    should_halt = lua_toboolean(L, -2);
+    if (lua_isstring(L, -1)) snprintf(error, NEAP_HALT_REASON_SIZE, "%s", lua_tostring(L, -1));
+    lua_pop(L, 1);
+  }
   lua_pop(L, 2);
   return should_halt;
 }
 
 /* core.stop_add(world, terms, options, condition?) -> id | nil, error
- * Adds a breakpoint. `terms` is a filter as for neap_bind_filter(). `options` has the fields kind,
+ * Adds a breakpoint. `terms` is a filter as for neap_bind_filter(). `options` has the fields id, kind,
  * counter, test, limit and times of struct neap_breakpoint. `condition` receives a trace entry and
  * returns true to halt. */
 static int stop_add(lua_State *L)
@@ -49,6 +53,8 @@ static int stop_add(lua_State *L)
   struct neap_world *world = neap_bind_check_world(L);
   char error[NEAP_BIND_ERROR_SIZE] = "";
   lua_settop(L, 4);
+  lua_getfield(L, 3, "id");
+  bp.id = (uint32_t)lua_tointeger(L, -1);
   lua_getfield(L, 3, "kind");
   bp.kind = (uint8_t)lua_tointeger(L, -1);
   lua_getfield(L, 3, "test");
@@ -163,7 +169,7 @@ static int held(lua_State *L)
 /* core.held_modify(world, action, index, ...) -> true | nil, error
  * Modifies message `index` of the batch at which a breakpoint has stopped, and records the change
  * in the simulation's hash. The actions and their further arguments are "drop", "duplicate",
- * "delay" (ns), "body" (string) and "edit" (header, field, value). */
+ * "delay" (ns), "body" (string) and "edit" (header, field, value, its serialized form). */
 static int held_modify(lua_State *L)
 {
   enum { DROP, DUPLICATE, DELAY, BODY, EDIT };
@@ -185,14 +191,17 @@ static int held_modify(lua_State *L)
       field.number = lua_tonumber(L, 6);
     else
       field.text = luaL_checkstring(L, 6);
+    text = luaL_checklstring(L, 7, &len);
+    field.encoded = (struct neap_slice){(const uint8_t *)text, (uint32_t)len};
     code = neap_held_edit(world, index, &field, error, sizeof error);
   }
   if (code < 0) return neap_bind_fail(L, error);
   int n = snprintf(description, sizeof description, "%s %u %s %s %s ", actions[action], index,
-    action == BODY ? "" : text, luaL_optstring(L, 5, ""), luaL_optstring(L, 6, ""));
+    action == BODY ? "" : luaL_optstring(L, 4, ""), luaL_optstring(L, 5, ""),
+    luaL_optstring(L, 6, ""));
   neap_sim_hash_mailbox_edit(
     world, description, (size_t)n < sizeof description ? (size_t)n : sizeof description - 1);
-  if (action == BODY) neap_sim_hash_mailbox_edit(world, text, len);
+  if (action == BODY || action == EDIT) neap_sim_hash_mailbox_edit(world, text, len);
   lua_pushboolean(L, 1);
   return 1;
 }

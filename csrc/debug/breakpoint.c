@@ -58,8 +58,9 @@ uint32_t neap_breakpoint_add(struct neap_world *world, struct neap_breakpoint *b
 {
   struct neap_breakpoints *state = neap_breakpoints_of(world);
   if (state->count == NEAP_BREAKPOINTS_MAX) return 0;
-  bp->id = ++state->last_id;
-  bp->previous = bp->kind == NEAP_BREAK_ON_COUNTER ? read_counter(world, bp) : 0;
+  if (!bp->id) bp->id = state->last_id + 1;
+  if (bp->id > state->last_id) state->last_id = bp->id;
+  bp->previous = bp->counter ? read_counter(world, bp) : 0;
   if (bp->kind == NEAP_BREAK_ON_VIOLATION) state->violations_seen = neap_oracle_violations(world);
   if (bp->kind == NEAP_BREAK_ON_TRACE) state->trace_count++;
   state->entries[state->count++] = *bp;
@@ -203,7 +204,8 @@ static bool violation_hits(struct neap_world *world, char *reason)
 bool neap_breakpoints_after_step(struct neap_world *world)
 {
   struct neap_breakpoints *state = world->breakpoints;
-  struct neap_halt where = {.active = false};
+  struct neap_halt where = {.entry = {.time = world->now, .turn = world->turn}};
+  where.entry.kind = NEAP_TRACE_NOTE;
   if (state->halt.pending) {
     state->halt.pending = false;
     return true;
@@ -212,12 +214,12 @@ bool neap_breakpoints_after_step(struct neap_world *world)
     struct neap_breakpoint *bp = &state->entries[s];
     bool hit = false;
     if (bp->hits >= bp->times) continue;
-    if (bp->kind == NEAP_BREAK_ON_COUNTER) hit = counter_hits(world, bp, where.reason);
+    if (bp->kind == NEAP_BREAK_ON_COUNTER)
+      hit = !bp->counter || counter_hits(world, bp, where.reason);
     if (bp->kind == NEAP_BREAK_ON_VIOLATION) hit = violation_hits(world, where.reason);
     if (!hit) continue;
-    where.entry.time = world->now;
-    where.entry.turn = world->turn;
-    where.entry.kind = NEAP_TRACE_NOTE;
+    if (bp->condition_ref && !state->condition(world, bp, &where.entry, NULL, where.reason))
+      continue;
     halt(state, bp, &where);
     return true;
   }
@@ -502,6 +504,10 @@ static int edit_field(struct neap_msg *m, const struct neap_slot *slot,
   uint64_t before[NEAP_HEADER_MAX / 8];
   const struct neap_header *header = neap_slot_header(slot, m);
   char *hdr = neap_slot_at(slot, m), *at = hdr + field->at;
+  if (field->type == NEAP_FIELD_value) {
+    *(struct neap_slice *)at = neap_msg_store(m, edit->encoded.at, edit->encoded.len);
+    return 0;
+  }
   memcpy(before, hdr, slot->size);
   bool number = neap_field_is_number(field->type);
   bool valid = edit->text ? put_text(m, field, header, at, edit->text) : number;
@@ -509,7 +515,7 @@ static int edit_field(struct neap_msg *m, const struct neap_slot *slot,
     snprintf(reason, size, "%s.%s: %s", header->name, field->name,
       number                           ? "expected a number or a message type name"
       : field->type == NEAP_FIELD_addr ? "expected a member name or an address"
-                                       : "only numeric and address fields can be edited");
+                                       : "only numeric, address and untyped fields can be edited");
     return NEAP_CONFIG;
   }
   if (!edit->text) put_number(field, at, (int64_t)edit->number);

@@ -37,7 +37,8 @@ struct neap_breakpoint {
   int condition_ref; /* Lua reference to the user's condition function; 0 if there is none. */
   /* Selects where to halt. Owned. A breakpoint on a counter uses only the member and layer. */
   struct neap_filter filter;
-  char *counter; /* Owned name of the watched attribute. */
+  /* Owned name of the watched attribute. Without one, the condition decides after each step. */
+  char *counter;
   /* The watched attribute and its layer, once found. Borrowed; reset when any layer closes. */
   const struct neap_layer *layer;
   const struct neap_attr *attr;
@@ -105,8 +106,7 @@ void neap_breakpoints_free(struct neap_world *world);
 /* Returns a breakpoint, or NULL. The pointer is valid until a breakpoint is cleared. */
 NEAP_EXPORT struct neap_breakpoint *neap_breakpoint_find(
   const struct neap_world *world, uint32_t id);
-/* Adds a copy of `bp`, takes ownership of its filter and counter name, and returns its id. Returns
- * 0, leaving ownership with the caller, if NEAP_BREAKPOINTS_MAX breakpoints exist. */
+/* Adds a copy of `bp`, takes ownership of its filter and counter name, and returns its id, which is a new one unless `bp` has one. Returns 0, leaving ownership with the caller, if NEAP_BREAKPOINTS_MAX breakpoints exist. */
 uint32_t neap_breakpoint_add(struct neap_world *world, struct neap_breakpoint *bp);
 /* Removes and frees a breakpoint. Returns false if the id is unknown. */
 bool neap_breakpoint_clear(struct neap_world *world, uint32_t id);
@@ -150,6 +150,7 @@ struct neap_held_field {
   const char *header, *field;
   const char *text; /* A type name, member name or address; NULL to use `number`. */
   double number;
+  struct neap_slice encoded; /* The same value for a field of the type `value`. Borrowed. */
 };
 
 /* Removes and frees message `index` (1-based) of the batch at which the simulation is halted.
@@ -169,8 +170,7 @@ int neap_held_delay(
  * `reason` if there is no such message. */
 int neap_held_body(struct neap_world *world, uint32_t index, const void *bytes, uint32_t len,
   char *reason, size_t size);
-/* Sets a numeric or address header field in message `index` of the batch at which the simulation is
- * halted. Returns 0, or a negative code with a message in `reason`. */
+/* Sets a numeric, address or `value` field in message `index` of the batch at which the simulation is halted. Returns 0, or a negative code with a message in `reason`. */
 int neap_held_edit(struct neap_world *world, uint32_t index, const struct neap_held_field *field,
   char *reason, size_t size);
 

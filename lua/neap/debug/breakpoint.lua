@@ -15,13 +15,16 @@
 
 local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
+local argument = require "neap.base.argument"
 local core = require "neap.core"
 local dissect = require "neap.wire.dissect"
 local errors = require "neap.base.errors"
+local ffi = require "ffi"
 local follow = require "neap.debug.follow"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local ladder = require "neap.debug.ladder"
+local lua_layer = require "neap.layer"
 local quantity = require "neap.base.quantity"
 local serialize = require "neap.base.serialize"
 local to_text = require "neap.base.to_text"
@@ -55,16 +58,65 @@ local function parse_counter(options)
   return member, layer, counter
 end
 
+-- Returns the field `name` of a Lua layer's `self`, and the layer's instance. Returns nothing if
+-- the member is not running such a layer.
+local function read_field(sim, member, layer, name)
+  local stack = C.neap_stack_find(sim.world:c(), nil, member)
+  for index = 0, stack ~= nil and stack.count - 1 or -1 do
+    local found = stack.layers[index]
+    local instance = ffi.string(found.name) == layer and lua_layer.instance(found)
+    if instance then return rawget(instance.object, name), instance end
+  end
+end
+
+-- Raises an error unless a breakpoint can watch `counter`. Returns true if it is a plain field of a
+-- Lua layer, and not an attribute. A field that is still nil must be assigned in the layer's code.
 local function check_counter(sim, member, layer, counter)
   local channel
   for _, open in ipairs(sim.world:list_channels()) do
     if open.name == member and not introspect.is_closed(open) then channel = open end
   end
   if not channel then errors.raise("stop_when: unknown member '%s'", member) end
-  local value = channel.stack[layer][counter] -- Raises for an unknown layer or attribute.
-  if quantity.is(value) then return end
-  if type(value) ~= "number" and type(value) ~= "boolean" then
+  local value, instance = read_field(sim, member, layer, counter)
+  if instance and not keys.find_named(instance.class.attr_defs, counter) then
+    if type(value) == "table" then
+      errors.raise("stop_when: %s.%s is a table; test it in the option 'where' instead", layer,
+        counter)
+    end
+    local assignment = ("self%%.%s%%s*[=,]"):format((counter:gsub("%p", "%%%0")))
+    if value ~= nil or (instance.class.text or ""):find(assignment) then return true end
+  end
+  value = channel.stack[layer][counter] -- Raises for an unknown layer or attribute.
+  if not quantity.is(value) and type(value) ~= "number" and type(value) ~= "boolean" then
     errors.raise("stop_when: attribute %s.%s is not numeric", layer, counter)
+  end
+end
+
+local function is_beyond(stop, value)
+  value = quantity.is(value) and value[quantity.unit(value)] or value
+  local number = type(value) ~= "string" and tonumber(value)
+  if not number then return false end
+  if stop.test == C.NEAP_BREAK_IF_ABOVE then return number > stop.limit end
+  return number < stop.limit
+end
+
+-- Returns a condition that does for a plain field what the engine does for an attribute.
+local function watch_field(sim, stop, where)
+  local member, layer, name = unpack(stop.field)
+  local function describe(value)
+    if type(value) == "table" then return "a table" end
+    return type(value) == "string" and argument.describe(value) or to_text(value)
+  end
+  local previous, previous_instance = read_field(sim, member, layer, name)
+  return function(event)
+    local before, was_running = previous, previous_instance
+    previous, previous_instance = read_field(sim, member, layer, name)
+    if rawequal(previous, before) or not (was_running and previous_instance) then return false end
+    local is_hit = stop.test == C.NEAP_BREAK_IF_CHANGED and describe(previous) ~= describe(before)
+      or stop.limit and is_beyond(stop, previous) and not is_beyond(stop, before)
+    if not is_hit or where and not where(event) then return false end
+    return true, ("%s.%s.%s is %s, was %s"):format(member, layer, name, describe(previous),
+      describe(before))
   end
 end
 
@@ -85,7 +137,7 @@ end
 local function parse_condition(sim, options)
   local stop = { kind = C.NEAP_BREAK_ON_TRACE, times = options.times }
   if options.violation then
-    stop.kind, sim.world.are_violations_read = C.NEAP_BREAK_ON_VIOLATION, true
+    stop.kind = C.NEAP_BREAK_ON_VIOLATION
     return stop, {}
   end
   if not options.counter then
@@ -95,8 +147,9 @@ local function parse_condition(sim, options)
     return stop, trace.filter_terms(options, NON_FILTER_OPTIONS)
   end
   local member, layer, counter = parse_counter(options)
-  check_counter(sim, member, layer, counter)
-  stop.kind, stop.counter, stop.test = C.NEAP_BREAK_ON_COUNTER, counter, C.NEAP_BREAK_IF_CHANGED
+  stop.kind, stop.test = C.NEAP_BREAK_ON_COUNTER, C.NEAP_BREAK_IF_CHANGED
+  stop.field = check_counter(sim, member, layer, counter) and { member, layer, counter }
+  stop.counter = not stop.field and counter or nil
   if options.above ~= nil then
     stop.test, stop.limit = C.NEAP_BREAK_IF_ABOVE, parse_limit(options.above)
   end
@@ -136,10 +189,27 @@ end
 ---@class (partial) neap.Sim
 local Sim = {}
 
+--- Sets a breakpoint that is already parsed, such as an item of another simulation's `breakpoints`.
+---@package
+---@param stop table the definition for core.stop_add, with the filter `terms` and the text `when`
+---@param where? function
+---@return integer id that of `stop`, if it has one
+function Sim:stop_add(stop, where)
+  local condition = where and forbid_inputs(self.world, where)
+  if stop.field then condition = watch_field(self, stop, condition) end
+  local id, problem = core.stop_add(self.handle, stop.terms, stop, condition)
+  if not id then errors.raise("stop_when: %s", problem) end
+  if stop.kind == C.NEAP_BREAK_ON_VIOLATION then self.world.are_violations_read = true end
+  stop.id, self.breakpoints = id, self.breakpoints or {}
+  table.insert(self.breakpoints, stop)
+  return id
+end
+
 --- The condition of a breakpoint. Use the fields of neap.TraceFilter to stop at a trace event,
 --- `counter` to watch an attribute, or `violation` to stop when a guarantee is violated.
 ---@class neap.BreakpointOptions
----@field counter? string stop when this attribute changes, for example "bob.nakack.xmit_reqs_sent"
+---@field counter? string Stop when this attribute changes, for example "bob.nakack.xmit_reqs_sent".
+---  It can also be a field of a Lua layer's `self` that holds no table.
 ---@field above? number|string with `counter`: stop only when the value rises above this limit
 ---@field below? number|string with `counter`: stop only when the value falls below this limit
 ---@field violation? boolean stop when a checker reports a violation
@@ -172,12 +242,8 @@ function Sim:stop_when(options)
   local stop, terms = parse_condition(self, options)
   local warning = stop.kind == C.NEAP_BREAK_ON_TRACE
     and trace.check_target(self.world, options) or nil
-  local id, problem = core.stop_add(self.handle, terms, stop,
-    options.where and forbid_inputs(self.world, options.where))
-  if not id then errors.raise("stop_when: %s", problem) end
-  self.breakpoints = self.breakpoints or {}
-  table.insert(self.breakpoints, { id = id, when = format_condition(options) })
-  return id, warning
+  stop.terms, stop.when = terms, format_condition(options)
+  return self:stop_add(stop, options.where), warning
 end
 
 --- Lists the breakpoints.
@@ -509,9 +575,14 @@ local function edit_header(sim, index, header, fields)
   end
   for _, name in ipairs(keys.sorted(fields)) do
     local value = fields[name]
+    -- Only C knows the field's type, so it gets both forms.
+    local is_member = introspect.is_channel(value)
+    local encoded, problem = serialize.write(is_member and value.name or value, tostring(name))
+    if not encoded then errors.raise("held_edit: %s", problem) end
     if type(value) == "boolean" then value = value and 1 or 0 end
-    if type(value) ~= "number" then value = tostring(introspect.name_of(value)) end
-    change_held(sim, "edit", index, tostring(header), tostring(name), value)
+    if type(value) == "table" then value = is_member and value.name or "" end
+    if type(value) ~= "number" then value = tostring(value) end
+    change_held(sim, "edit", index, tostring(header), tostring(name), value, encoded)
   end
 end
 

@@ -205,7 +205,11 @@ function reload.layer(name)
   end
   for _, new in ipairs(changed) do list_running(new) end -- Refuses before any instance changes.
   for _, new in ipairs(changed) do
-    for _, world in World.each() do reload.adopt(world, new) end
+    for _, world in World.each() do
+      reload.adopt(world, new)
+      world.reloaded = world.reloaded or {} -- For back() at the REPL.
+      world.reloaded[new.name] = true
+    end
     Recorder.reloaded(new)
   end
   return #list_running(classes.find(name))

@@ -97,6 +97,10 @@ local function note_edit(self, entry, name)
     self.failure and "run the failure's command 'after an edit'" or "repeat the recorded run"))
 end
 
+-- The entries whose layer a replay has defined from a closure. A later replay of the same entries,
+-- as after back(), must use the recorded code too, even if the layer has been reloaded since.
+local was_rebuilt = setmetatable({}, { __mode = "k" })
+
 -- Loads a layer class that the recording uses. If the layer's source has changed since, the source
 -- saved in the recording is used, unless use_current_layers is set.
 function actions.layer(self, entry)
@@ -108,11 +112,13 @@ function actions.layer(self, entry)
     self.classes[name] = load_class(entry)
   elseif not class and entry.text then
     load_class(entry)
-  elseif not class and entry.closure then
+  elseif entry.closure and (not class or was_rebuilt[entry] and class.earlier_hashes) then
     local definition = assert(loadstring(entry.closure, "=" .. name))(self.closure_values)
     -- The layer is defined from a chunk with its file's name, or it would count as Neap's own.
     loadstring("local define, name, definition = ...; define(name)(definition)",
       "@" .. tostring(entry.file))(require("neap.layer").define, name, definition)
+    self.classes[name], was_rebuilt[entry] = classes.find(name), true
+    if class then classes.add(class) end
   elseif not class and tostring(entry.file):find "%.so$" then
     classes.plugin(entry.file)
   elseif not class then

@@ -190,6 +190,80 @@ describe("a breakpoint", function()
     fails("layer lua_stops stopped its stack: ", sim.run, sim, "1s")
   end)
 
+  describe("with a Lua layer's plain fields and untyped header", function()
+    local stamps = neap.layer "lua_stamps" {
+      doc = "Stamps messages.",
+      headers = { { "stamp", { "ts", "value" } } },
+      open = function(self) self.clock, self.phase, self.log = 0, "idle", {} end,
+      down = function(self, batch)
+        for m in batch:each() do self:pass_down(self:put(m, { ts = 1 })) end
+      end,
+      up = function(self, batch)
+        for m in batch:each() do
+          self.clock, self.phase = self.clock + 1, "busy"
+          self.last = self:get(m).ts
+          self:pass_up(m)
+        end
+      end,
+    }
+    local sim, ann, bob
+    before_each(function()
+      local stack = neap.stack(function(s)
+        return s.extend("lan", { s.before("rsvp", stamps {}) })
+      end)
+      sim = neap.sim { latency = "1ms" }
+      ann = sim:join("g", { stack = stack, name = "ann" })
+      bob = sim:join("g", { stack = stack, name = "bob" })
+      sim:run "3s"
+    end)
+    after_each(function() sim:close() end)
+
+    local function reasons(options)
+      local list, id = {}, sim:stop_when(options)
+      for _ = 1, 3 do
+        ann:send "x"
+        local _, code, where = sim:run "1s"
+        if code then list[#list + 1] = where.reason:match "stamps%.(.*)" end
+        assert(sim:run "1s")
+      end
+      sim:stop_clear(id)
+      return table.concat(list, "; ")
+    end
+
+    it("stops when a number changes or crosses a limit, and if a predicate holds", function()
+      local counter = "bob.lua_stamps.clock"
+      assert.equal("clock is 1, was 0; clock is 2, was 1; clock is 3, was 2",
+        reasons { counter = counter })
+      assert.equal("clock is 5, was 4", reasons { counter = counter, above = 4 })
+      assert.equal("clock is 8, was 7",
+        reasons { counter = counter, where = function() return bob.lua_stamps.clock == 8 end })
+    end)
+
+    it("stops when a string changes", function()
+      assert.matches("^phase is .busy., was .idle.$", reasons { counter = "bob.lua_stamps.phase" })
+    end)
+
+    it("stops when a field is first set", function()
+      assert.equal("last is 1, was nil", reasons { counter = "bob.lua_stamps.last" })
+    end)
+
+    it("refuses a table and a misspelt field", function()
+      fails("lua_stamps.log is a table", sim.stop_when, sim, { counter = "bob.lua_stamps.log" })
+      fails("clok", sim.stop_when, sim, { counter = "bob.lua_stamps.clok" })
+    end)
+
+    it("puts any value into the header of one held message", function()
+      sim:stop_when { member = "bob", layer = "lua_stamps", direction = "up" }
+      for _, value in ipairs { 7, -0.5, "text", false, { name = "n", 2 } } do
+        ann:send "x"
+        sim:run "1s"
+        sim:held_edit(1, { lua_stamps = { ts = value } })
+        assert(sim:run "1s")
+        assert.same({ value, 1 }, { bob.lua_stamps.last, ann.lua_stamps.last })
+      end
+    end)
+  end)
+
   it("rejects conditions that can never match", function()
     local g = group.new()
     local sim = g.sim

@@ -77,6 +77,18 @@ describe("the manual REPL #once", function()
     has(output, "back: the run has had only 4 changes")
   end)
 
+  it("keeps the present breakpoints when it goes back #slow", function()
+    local output = play [[
+      stop.when { member = "ann", layer = "paxos" }; stop.clear(2)
+      ann:send "x"
+      deliver(1)
+      stop.when { member = "cho", layer = "paxos" }
+      back()
+      print("stops", #stop(), stop()[2].id, stop()[2].when)
+    ]]
+    has(output, 'stops\t2\t3\tlayer = "paxos", member = "cho"')
+  end)
+
   it("says that a stack has no layer to step through", function()
     local output, status = build.run(build.neap .. " repl lan --manual < /dev/null")
     assert.equal(1, status)
