@@ -1,6 +1,7 @@
 -- neap run: runs a script as `luajit FILE` would, with Neap on the module path.
 
 local World = require "neap.runtime.world"
+local core = require "neap.core"
 local errors = require "neap.base.errors"
 local escape = require "neap.base.escape"
 local loop = require "neap.runtime.loop"
@@ -57,7 +58,8 @@ end
 ---@return string? error
 function run.main(args)
   require("neap.runtime.metrics").endpoint_flag = args.metrics
-  local valid, problem = pcall(require("neap.runtime.logger").configure, { default_level = "info" })
+  local valid, problem = pcall(require("neap.runtime.logger").configure,
+    { default_level = core.is_tty(2) and "warning" or "info" })
   if not valid then return 2, problem end
   loop.repl_by_default = args.repl or false
   io.stdout:setvbuf "line" -- A log file or the journal gets each line when it is printed.

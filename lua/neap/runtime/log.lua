@@ -24,7 +24,8 @@ end
 --- default.
 ---@class neap.LogOptions: NeapStrict
 ---@field level? string|false "off", "error", "warning", "info" or "debug". The default is NEAP_LOG,
----  or else "info" under `neap run`, "off" in a simulation, and otherwise "warning".
+---  or else "off" in a simulation, "info" under `neap run` if standard error is not a terminal, and
+---  otherwise "warning".
 ---@field format? string|false "text" or "json". The default is NEAP_LOG_FORMAT, or else "text".
 ---@field rate_limit? integer|false Maximum records in 10 seconds with the same event, level and
 ---  member; 0 for no limit. Default: 100.

@@ -1191,7 +1191,8 @@ function stack.load(source, problems, at)
       redact.name(source))
     return nil
   elseif path and not loader.readable(path) then
-    report(problems, at or errors.where(), "cannot read stack file %s", path)
+    local place = path:find "^/" and "" or " in the working directory " .. fs.absolute ""
+    report(problems, at or errors.where(), "cannot read stack file %s%s", path, place)
     return nil
   elseif not path then
     local hint = loader.readable(source .. ".lua")
