@@ -25,8 +25,8 @@ $(call objects_of,$(PLUGIN_DIRS:%=%/*)): private VISIBILITY = default
 # These do next to no work for each message of an application, but run at a join, a view, a change
 # of settings, a timer or a user's command. With little optimization, they compile in half the time.
 COLD = $(addprefix api/,attributes lua luajit) $(addprefix base/,input log* path) \
-  $(addprefix bind/,breakpoint editline fs inspect interrupt logger metrics netif plugin signal \
-    sim trace unix_socket watchdog wire) \
+  $(addprefix bind/,breakpoint editline fs inspect interrupt logger metrics netif pager plugin \
+    signal sim trace unix_socket watchdog wire) \
   $(addprefix channel/,drain event_log flush flush_sent handler_wait leave losses metrics) \
   config/* $(addprefix core/,attr guarantee log names signature timeline view) \
   $(addprefix debug/,breakpoint capture header_text) \

@@ -541,6 +541,12 @@ NEAP_EXPORT int neap_bind_line_width(void)
   return terminal_size().ws_col;
 }
 
+/* Returns the height of the terminal, or 24 if it is unknown. */
+NEAP_EXPORT int neap_bind_line_height(void)
+{
+  return terminal_size().ws_row;
+}
+
 /* ---- Input ---- */
 
 /* Pushes the result of one read: the bytes, "" if there are none yet, or false on end of file or

@@ -35,7 +35,7 @@ local TIMEOUT_MS = 20000
 --- Starts a command with optional extra environment variables. The caller must close the result.
 function pty.start(command, environment)
   local master, size = ffi.new "int[1]", ffi.new("pty_size", 24, 80, 0, 0)
-  local variables = { "TERM=xterm", "LC_ALL=C.UTF-8" }
+  local variables = { "TERM=xterm", "LC_ALL=C.UTF-8", "PAGER=cat" }
   for name, value in pairs(environment or {}) do
     variables[#variables + 1] = ("%s='%s'"):format(name, value)
   end

@@ -28,7 +28,8 @@ end
 function tmux.start(home, command, columns, rows)
   local self = setmetatable({ socket = home .. "/tmux" }, Window)
   self:command(("new -d -x %d -y %d %s"):format(columns, rows, quote(
-    ("HOME=%s XDG_STATE_HOME= XDG_RUNTIME_DIR=%s LC_ALL=C.UTF-8 %s"):format(home, home, command))))
+    ("HOME=%s XDG_STATE_HOME= XDG_RUNTIME_DIR=%s LC_ALL=C.UTF-8 PAGER=cat %s")
+      :format(home, home, command))))
   return self
 end
 

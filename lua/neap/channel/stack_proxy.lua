@@ -161,7 +161,7 @@ function LayerProxy.__call(self)
     self[LAYER_NAME], self[CHANNEL].name, self[LAYER_NAME])
 end
 
-local WIDTH = 80 -- Line width of a printed layer.
+local WIDTH = 78 -- Line width of a printed layer, which the command `all` indents by two.
 
 -- Lists the layer's attributes with their values, followed by its state and its operations.
 function LayerProxy.__tostring(self)

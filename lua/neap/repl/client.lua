@@ -13,6 +13,7 @@ local frames = require "neap.repl.frames"
 local fs = require "neap.base.fs"
 local input_history = require "neap.repl.input_history"
 local keys = require "neap.base.keys"
+local pager = require "neap.repl.pager"
 local reader = require "neap.repl.reader"
 local session = require "neap.repl.session"
 local suggest = require "neap.base.suggest"
@@ -38,8 +39,8 @@ local function report_incomplete(conn, reason)
   conn.has_failed = true
 end
 
-local function print_output(conn, text)
-  if core.line_print_above(text) or conn.cannot_print then return end
+local function print_output(conn, text, is_result)
+  if pager.write(text, is_result) or conn.cannot_print then return end
   conn.cannot_print = true
   report_incomplete(conn, "cannot write to standard output")
 end
@@ -69,7 +70,7 @@ local function await(conn, wanted, ms)
       conn.bytes = rest
       if conn.outstanding[kind] then conn.outstanding[kind] = conn.outstanding[kind] - 1 end
       if kind == wanted and conn.outstanding[kind] == 0 then return text end
-      if kind == "print" then print_output(conn, text) end
+      if kind == "print" or kind == "result" then print_output(conn, text, kind == "result") end
       if kind == "lost" then report_incomplete(conn, text) end
       if kind == "frame" then C.neap_bind_line_frame(text) end
       if kind == "secret" then conn.is_secret = true end
@@ -276,7 +277,12 @@ local function terminal(conn)
     return result == "more" and "more" or conn.is_secret and "secret" or "done"
   end
   editor = Editor.new {
-    run = function(text) return handle_status(run(conn, text)) end,
+    run = function(text)
+      if reader.can_redraw() then pager.expect() end
+      local result = run(conn, text)
+      pager.show() -- Meanwhile, the process queues its output.
+      return handle_status(result)
+    end,
     complete = function(text) return complete(conn, text) end,
     should_exit = function() return conn.closed end,
     member = function() return conn.used end,
@@ -367,7 +373,7 @@ end
 ---@return string? error
 function client.main(target, write)
   local mode = (write and "write" or "read") .. (reader.colour() and " colour" or "")
-    .. (core.is_tty(0) and "" or " piped") .. redraw_mode()
+    .. (core.is_tty(0) and " pager" or " piped") .. redraw_mode()
   local conn, err = open(target, mode)
   if not conn then return 1, err end
   if not core.is_tty(0) then return piped(conn) end

@@ -17,7 +17,8 @@
 -- The server may send output in `print` frames at any time. The client may append " colour" and
 -- " piped" to its hello; " piped" delays `done` until a suspended chunk has finished. The server
 -- disconnects a client that sends a malformed, oversized or unexpected frame. A `lost` frame stands
--- for output that the server has discarded, and gives the reason.
+-- for output that the server has discarded, and gives the reason. If the client has appended
+-- " pager", the values that an input returns come in `result` frames instead of `print` frames.
 --
 -- To have the client write a file, the server sends its contents in `data` frames, and then its
 -- path in a `file` frame.

@@ -7,6 +7,7 @@ local complete = require "neap.repl.complete"
 local core = require "neap.core"
 local input = require "neap.base.input"
 local input_history = require "neap.repl.input_history"
+local pager = require "neap.repl.pager"
 local secrets = require "neap.runtime.secrets"
 local session = require "neap.repl.session"
 
@@ -39,10 +40,23 @@ local function terminal(self, wait, run_until)
     if C.neap_bind_line_interrupted(0) then session.interrupt(self) end
     return not session.is_busy(self)
   end
+  local function run_for_a_moment()
+    local is_due = false
+    self.world:spawn(function()
+      self.world:wait(self.world:waiter(), pager.POLL_MS * 1e6)
+      is_due = true
+    end)
+    run_until(function()
+      C.neap_bind_line_interrupted(0) -- Ctrl-C is meant for the pager.
+      return is_due
+    end)
+  end
   local editor = Editor.new {
     run = function(text)
+      if reader.can_redraw() then pager.expect() end
       local status = session.run(self, text)
       if run_until and session.is_busy(self) then run_until(finished) end
+      pager.show(run_until and run_for_a_moment)
       return status == "done" and secrets.may_assign(text) and "secret" or status
     end,
     complete = function(text)
@@ -50,7 +64,7 @@ local function terminal(self, wait, run_until)
       return ok and found or nil
     end,
     should_exit = function() return self.exiting end,
-    member = function() return self.used end,
+    member = self.prompt_name,
     history = input_history.open(),
     paint = self.paint,
   }
@@ -103,6 +117,7 @@ end
 ---  each piped chunk finishes before the next one starts.
 ---@return integer status 1 if any piped input failed, otherwise 0
 function reader.read(self, wait, run_until)
+  if self.before_reading then self:before_reading() end
   local restore = redirect_output(self)
   self.redraw = reader.can_redraw() and C.neap_bind_line_frame or nil
   self.width = reader.can_redraw() and C.neap_bind_line_width or nil
@@ -153,6 +168,7 @@ end
 
 --- Prints text and a newline above the line being edited.
 ---@param text string
-function reader.print(text) core.line_print_above(text .. "\n") end
+---@param is_result? boolean it may go to the pager
+function reader.print(text, is_result) pager.write(text .. "\n", is_result) end
 
 return reader

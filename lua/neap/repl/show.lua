@@ -3,8 +3,8 @@
 -- Table keys are sorted, cycles are marked, lists of records are shown in columns and 64-bit
 -- integers are exact. Large values are visibly truncated unless they are wrapped in show.full.
 --
--- The only metamethod called is __tostring, whose text is limited like a string. If it raises an
--- error for a nested value, the error is shown in place of that value.
+-- The only metamethods called are __tostring and __wrap, whose text is limited like a string. If
+-- __tostring raises an error for a nested value, the error is shown in place of that value.
 
 local core = require "neap.core"
 local errors = require "neap.base.errors"
@@ -296,8 +296,16 @@ end
 
 --- Formats the values that a REPL input returned, separated by tabs.
 ---@param list table the values, with their count in `n`
+---@param width? integer Of the terminal. The text of a single object is wrapped to fit, by its
+---  metamethod __wrap if it has one.
 ---@return string
-function show.results(list)
+function show.results(list, width)
+  local meta = width and list.n == 1 and type(list[1]) == "table" and meta_of(list[1])
+  if meta and meta ~= Full and is_scalar(list[1]) then
+    local wrap = rawget(meta, "__wrap")
+    if wrap then return show.value(wrap(list[1], width)) end
+    return format.wrap(show.value(list[1]), width, "    ")
+  end
   if list.n == 1 and meta_of(list[1]) == Full then return tostring(list[1]) end
   return values_text(list, LIMITS)
 end

@@ -19,7 +19,7 @@ local function spin(seconds)
   until os.clock() > deadline
   return sum
 end
-local SPIN = "probe_client_spec.lua:" .. debug.getinfo(spin, "S").linedefined .. " spin < "
+local SPIN = "probe_client_spec.lua:" .. debug.getinfo(spin, "S").linedefined .. " spin <"
 
 describe("a REPL", function()
   local g, world, repl, lines
@@ -252,7 +252,7 @@ describe("a REPL", function()
     end
     local text = answers({ events = items, rows = items, dropped = 0, total = 0, own = 0, cpu = 1,
       elapsed = 0 }, "ended after 1ms")
-    assert.is_true(select(2, text:gsub("\n", "")) < 1020)
+    assert.is_true(select(2, text:gsub("\n      +", " "):gsub("\n", "")) < 1020) -- Cells wrap.
   end)
 
   it("leaves no memory behind after 1000 commands #slow #once", function()
