@@ -1,16 +1,18 @@
--- Tab completion for globals, members, layers, attributes, operations and the values of parameters.
--- Inside other string literals it completes help topics, paths such as "stable.interval", member
--- names and file names.
+-- Tab completion for globals, members, layers, attributes, operations, exposed values, the values
+-- of parameters, and the arguments that ARGUMENTS declares.
 --
--- Completion runs without the session's time limit, so it must never call user code: tables are
--- read with rawget and next, and only a bounded number of keys is examined.
+-- Completion runs without the session's time limit, so it calls no user code except an exposed
+-- function: tables are read with rawget and next, and only a bounded number of keys is examined.
 
+local C = require "neap.base.cdef"
 local attribute = require "neap.runtime.attribute"
 local core = require "neap.core"
 local exposed = require "neap.channel.exposed"
+local ffi = require "ffi"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local layers = require "neap.repl.layers"
+local members = require "neap.repl.members"
 local reference = require "neap.stack.reference"
 local stack_proxy = require "neap.channel.stack_proxy"
 
@@ -20,8 +22,6 @@ local WORDS_MAX, KEYS_MAX = 200, 5000
 
 local CHANNEL_FIELDS = { "address", "close", "expose", "flush", "flush_sent", "get_state",
   "is_open", "leave", "name", "on", "read_barrier", "send", "stack", "view" }
-local TAKES_ANY_MEMBER = keys.set { "on", "use", "effect", "journal", "view", "stack", "show",
-  "tasks", "why" }
 local STACK_METHODS = stack_proxy.METHODS
 
 -- ---- Known names --------------------------------------------------------------------------------
@@ -143,13 +143,17 @@ local function value_of(session, name)
   if value == nil then value = rawget(session.builtins, name) end
   if value == nil and not session.readonly then value = rawget(_G, name) end
   local owner = value == nil and layers.find_owner(session, name)
-  return owner and owner.stack[name] or value
+  if value ~= nil or owner then return owner and owner.stack[name] or value end
+  for _, member in ipairs(members.channels(session)) do
+    if exposed.has(member, name) then return exposed.call(member, name) end
+  end
 end
 
 -- Returns value[name], or nil if it cannot be looked up without calling user code.
 local function field_of(value, name)
   if introspect.is_channel(value) then
     if name == "stack" then return value.stack end
+    if exposed.has(value, name) then return exposed.call(value, name) end
     return value.stack[attribute.LAYER](name)
   elseif stack_proxy.is_stack(value) then
     return value[attribute.LAYER](name)
@@ -187,16 +191,15 @@ end
 -- Returns the class of the layer `name`, as stack_proxy.class_of does. The two names differ if a
 -- member's layer was renamed with `as`.
 local function class_of(session, name)
-  for _, member in ipairs(session.names()) do
-    local proxy = introspect.has_stack(session.members[member])
-      and field_of(session.members[member], name)
+  for _, member in ipairs(members.channels(session)) do
+    local proxy = introspect.has_stack(member) and member.stack[attribute.LAYER](name)
     if stack_proxy.class_of(proxy) then return stack_proxy.class_of(proxy) end
   end
   return name
 end
 
 local function add_layers(found, session)
-  for _, name in ipairs(session.names()) do found:add_all(session.members[name].stack:layers()) end
+  for _, member in ipairs(members.channels(session)) do found:add_all(member.stack:layers()) end
 end
 
 -- If a key can follow `text`, offers layers within `set {`, and parameters within `LAYER = {`.
@@ -210,11 +213,12 @@ local function add_keys(found, session, text)
   end
 end
 
--- If `text` ends in `LAYER.NAME =`, or in `NAME =` within `LAYER = {` or `LAYER {`, returns the
--- description of that parameter.
+-- If `text` ends in `LAYER.NAME =`, in `NAME =` within `LAYER = {` or `LAYER {`, or within the
+-- axis `{ "LAYER.NAME", {`, returns the description of that parameter.
 local function assigned_parameter(session, text)
   local before, name = text:match "^(.-)%f[%w_]([%w_]+)%s*[=~]?=%s*$"
   local layer = before and (before:match "([%w_]+)%.$" or before:match "([%w_]+)[%s=]*{[^{}]*$")
+  if not layer then layer, name = text:match "[{,]%s*{%s*.([%w_]+)%.([%w_]+).%s*,%s*{[^{}]*$" end
   if not layer then return nil end
   local class = reference.layer(class_of(session, layer))
   for _, attr in ipairs(class and class.attrs or {}) do
@@ -235,7 +239,7 @@ local function parameter_values(attr, word, opening, closing)
   return found
 end
 
--- ---- String literals ----------------------------------------------------------------------------
+-- ---- Arguments ----------------------------------------------------------------------------------
 
 -- If `text` ends inside a string literal, returns the parts after and before the opening quote.
 local function open_string(text)
@@ -269,48 +273,125 @@ local function add_topics(found, session)
   return found
 end
 
-local function add_files(found, word)
-  local directory, name = word:match "^(.*/)([^/]*)$"
-  local inner = new_candidates(word, #word - #(name or word) + 1)
+local function add_files(found)
+  local directory, name = found.word:match "^(.*/)([^/]*)$"
+  found = new_candidates(found.word, #found.word - #(name or found.word) + 1)
   local list = core.line_files(directory or ".")
   table.sort(list)
   for _, file in ipairs(list) do
-    if word ~= "" or not file:match "^%." then inner:add(file) end
+    if found.prefix ~= "" or not file:match "^%." then found:add(file) end
   end
-  for n, text in ipairs(inner.words) do
-    local m = #found.words + 1
-    found.words[m], found.labels[m] = text, inner.labels[n]
+  return found
+end
+
+local function add_members(found, session)
+  found:add_all(session.names())
+  found:add_all(session.view_members())
+end
+
+local function add_groups(found, session) found:add_all(session.groups()) end
+
+local function add_classes(found) found:add_all(reference.layer_names()) end
+
+local function add_lua_classes(found)
+  for _, name in ipairs(reference.layer_names()) do
+    if reference.layer(name).lua then found:add(name) end
   end
 end
 
+-- Returns a function that offers "LAYER.NAME" for each attribute that `accepts` holds for.
+local function attribute_paths(accepts)
+  return function(found, session)
+    local running = new_candidates("", 1)
+    add_layers(running, session)
+    for _, layer in ipairs(running.words) do
+      for _, attr in ipairs(reference.layer(class_of(session, layer)).attrs) do
+        local is_offered = attr.visibility ~= "hidden" and accepts(attr)
+        if is_offered then found:add(layer .. "." .. attr.name) end
+      end
+    end
+  end
+end
+
+local add_live_parameters = attribute_paths(function(attr)
+  return attr.kind == "param" and attr.live ~= ffi.string(C.neap_live_text(C.NEAP_NEVER))
+end)
+local add_counters = attribute_paths(function(attr) return attr.kind == "counter" end)
+
+local function add_expression(found, session) return complete.at(session, found.word) end
+
+-- Offers the layers and the exposed values, and then their parts.
+local function add_paths(found, session)
+  if found.word:find "[.:]" then return add_expression(found, session) end
+  add_layers(found, session)
+  found:add_all(layers.exposed_names(session))
+end
+
+local function add_goals(found, session)
+  for _, member in ipairs(members.channels(session)) do
+    if member:is_open() then found:add_all(require("neap.channel.goal").names(member)) end
+  end
+  if found.word:find "%." then add_counters(found, session) end
+  local is_layer = layers.find_owner(session, found.word:match "^([%w_]+)%.")
+  if not is_layer and not (found.words[1] and found.word:find "%.") then
+    return add_paths(found, session)
+  end
+end
+
+local function add_kinds(found) found:add_all(require("neap.channel.ring").KINDS) end
+
+-- What a string can be, by the name of the command or function that gets it. The list part is for
+-- the first argument, and `later` for the others if they differ. `options` names the module whose
+-- OPTIONS are the keys of the table. Any other string is taken for the name of a member.
+local ARGUMENTS = {
+  help = { add_topics }, reload = { add_lua_classes }, watch = { add_expression },
+  all = { add_paths }, on = { add_members, later = add_paths },
+  use = { add_members, add_groups }, status = { add_groups }, diff = { add_members, add_files },
+  insert = { add_classes }, remove = { add_layers }, replace = { add_layers, later = add_classes },
+  tune = { add_live_parameters, options = "neap.tune.plan" },
+  timeline = { add_members, options = "neap.debug.timeline" }, send = {},
+}
+for name in ("apply capture dofile lines loadfile open plugin record report save"):gmatch "%S+" do
+  ARGUMENTS[name] = { add_files }
+end
+
+-- The same for the value of an option, by its name.
+local OPTION_VALUES = { member = add_members, members = add_members, from = add_members,
+  to = add_members, group = add_groups, layer = add_layers, above = add_layers, below = add_layers,
+  counter = add_expression, goal = add_goals, kind = add_kinds, csv = add_files, html = add_files }
+
+-- Finds the innermost call that is open at the end of `text`. Returns the function's name, and its
+-- arguments so far, in which strings and closed brackets are replaced by "$".
+local function open_call(text)
+  local code = text:gsub("([\"']).-%1", "$"):gsub("%b()", "$"):gsub("%b{}", "$")
+  return code:match "^.*%f[%w_]([%w_]+)%s*([({].*)$"
+end
+
 local function in_string(session, word, before)
+  local call, arguments = before:match "([%w_]+)%s*$", ""
+  if not call then call, arguments = open_call(before) end
+  arguments = arguments or ""
+  local sources = ARGUMENTS[call] or { word:find "/" and add_files or add_members }
+  local option = arguments:match "([%w_]+)%s*=%s*$" or arguments:match "([%w_]+)%s*=%s*{[^={]*$"
+  if option then
+    sources = { word:find "/" and add_files or OPTION_VALUES[option] }
+  elseif sources.later and arguments:find "," then
+    sources = { sources.later }
+  end
   local found = new_candidates(word, 1)
-  local call = before:match "([%a_]+)%s*%(?%s*$"
-  if call == "help" then return add_topics(found, session) end
-  if call == "reload" then
-    for _, name in ipairs(reference.layer_names()) do
-      local layer = reference.layer(name)
-      if layer.lua then found:add(name) end
-    end
-    return found
-  end
-  if call == "all" or before:find "%f[%w_]on%s*%([^(),]*,%s*$" then
-    local layer = word:match "^([%w_]+)[.]"
-    found = new_candidates(word, layer and #layer + 2 or 1)
-    if not layer then add_layers(found, session) end
-    if not layer then found:add_all(layers.exposed_names(session)) end
-    if layer then add_attributes(found, reference.layer(class_of(session, layer))) end
-    return found
-  end
-  found:add_all(session.names())
-  if TAKES_ANY_MEMBER[call] then
-    for _, name in ipairs(session.names()) do
-      found:add_all((session.members[name]:view() or {}).members or {})
-    end
-  else
-    add_files(found, word)
+  for _, add in ipairs(sources) do
+    if not (add == add_files and found.words[1]) then found = add(found, session) or found end
   end
   return found
+end
+
+-- If a key can follow `text`, offers the options of the command whose table that is.
+local function add_options(found, text)
+  local call, arguments = open_call(text)
+  local module = ARGUMENTS[call] and ARGUMENTS[call].options
+  if module and arguments:find "^[^{]*{[^{]*$" and arguments:find "[{,]%s*$" then
+    found:add_all(keys.sorted(require(module).OPTIONS))
+  end
 end
 
 -- ---- Entry point --------------------------------------------------------------------------------
@@ -335,24 +416,34 @@ function complete.at(session, text)
   local base = word:match "^(.*[.:])[%w_]*$"
   local found = new_candidates(word, #(base or "") + 1)
   if not base then
-    add_keys(found, session, text:sub(1, #text - #word))
+    add_options(found, text:sub(1, #text - #word))
+    if not found.words[1] then add_keys(found, session, text:sub(1, #text - #word)) end
     if found.words[1] then return found end
     found:add_all(complete.globals(session))
+    found:add_all(session.view_members())
     add_layers(found, session)
     found:add_all(keys.KEYWORDS)
     table.sort(found.words)
     found.labels = found.words
     return found
   end
-  if session.is_remote(base:match "^([%w_]+)%.$") then
+  local first = base:match "^[%w_]+"
+  local is_remote = session.is_remote(first)
+  if is_remote and base == first .. "." then
     add_layers(found, session)
     found:add_all(layers.exposed_names(session))
     return found
   end
   local value
-  for name in base:gmatch "[%w_]+" do
-    if value == nil then value = value_of(session, name) else value = field_of(value, name) end
-    if value == nil then return nil end
+  -- A member in another process probably has the layers and exposed values of this one.
+  for name in base:sub(is_remote and #first + 2 or 1):gmatch "[%w_]+" do
+    local ok -- An exposed function may raise an error.
+    if value == nil then
+      ok, value = pcall(value_of, session, name)
+    else
+      ok, value = pcall(field_of, value, name)
+    end
+    if not ok or value == nil then return nil end
   end
   add_fields(found, value, base:sub(-1) == ":")
   return found
