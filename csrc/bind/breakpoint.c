@@ -44,9 +44,9 @@ static bool call_condition(struct neap_world *world, const struct neap_breakpoin
 }
 
 /* core.stop_add(world, terms, options, condition?) -> id | nil, error
- * Adds a breakpoint. `terms` is a filter as for neap_bind_filter(). `options` has the fields id, kind,
- * counter, test, limit and times of struct neap_breakpoint. `condition` receives a trace entry and
- * returns true to halt. */
+ * Adds a breakpoint. `terms` is a filter as for neap_bind_filter(). `options` has the fields id,
+ * kind, counter, test, limit and times of struct neap_breakpoint. `condition` receives a trace
+ * entry and returns true to halt. */
 static int stop_add(lua_State *L)
 {
   struct neap_breakpoint bp = {.times = UINT64_MAX};

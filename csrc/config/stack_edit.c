@@ -214,7 +214,8 @@ static void plan_edit(struct plan *plan, unsigned index)
 }
 
 /* Returns the way to add or remove a layer that cannot change while running. Members share a group
- * only if their signatures (core/signature.h) are equal, and if all or none of them seal packets. */
+ * only if their signatures (core/signature.h) are equal, and if all or none of them seal
+ * packets. */
 static const char *restart_advice(const struct neap_class *class)
 {
   bool may_differ = !neap_signature_hash_class(class) && !(class->traits & NEAP_SEALS);

@@ -106,7 +106,9 @@ void neap_breakpoints_free(struct neap_world *world);
 /* Returns a breakpoint, or NULL. The pointer is valid until a breakpoint is cleared. */
 NEAP_EXPORT struct neap_breakpoint *neap_breakpoint_find(
   const struct neap_world *world, uint32_t id);
-/* Adds a copy of `bp`, takes ownership of its filter and counter name, and returns its id, which is a new one unless `bp` has one. Returns 0, leaving ownership with the caller, if NEAP_BREAKPOINTS_MAX breakpoints exist. */
+/* Adds a copy of `bp`, takes ownership of its filter and counter name, and returns its id, which is
+ * a new one unless `bp` has one. Returns 0, leaving ownership with the caller, if
+ * NEAP_BREAKPOINTS_MAX breakpoints exist. */
 uint32_t neap_breakpoint_add(struct neap_world *world, struct neap_breakpoint *bp);
 /* Removes and frees a breakpoint. Returns false if the id is unknown. */
 bool neap_breakpoint_clear(struct neap_world *world, uint32_t id);
@@ -170,7 +172,8 @@ int neap_held_delay(
  * `reason` if there is no such message. */
 int neap_held_body(struct neap_world *world, uint32_t index, const void *bytes, uint32_t len,
   char *reason, size_t size);
-/* Sets a numeric, address or `value` field in message `index` of the batch at which the simulation is halted. Returns 0, or a negative code with a message in `reason`. */
+/* Sets a numeric, address or `value` field in message `index` of the batch at which the simulation
+ * is halted. Returns 0, or a negative code with a message in `reason`. */
 int neap_held_edit(struct neap_world *world, uint32_t index, const struct neap_held_field *field,
   char *reason, size_t size);
 

@@ -51,7 +51,8 @@ describe("format.columns", function()
         for c = 1, r > 1 and math.random(3) == 1 and math.random(count) or count do
           local first = #words + 1
           for _ = 1, math.random(4) == 1 and math.random(20) or 1 do
-            table.insert(words, ("<%d%s>"):format(#words, ("語"):rep(math.random(0, 6))))
+            local word = ("<%d%s>"):format(#words, ("語"):rep(math.random(0, 6)))
+            table.insert(words, word)
           end
           rows[r][c] = table.concat(words, " ", first)
         end
