@@ -2,6 +2,8 @@
 
 #include "harness.h"
 
+#include <time.h>
+
 static struct spy ann, bob;
 static int held_request, ended_id, ended_code, fetch_id, nested_id;
 static enum neap_run_status last_status;
@@ -200,4 +202,66 @@ CASE(ends_a_call_with_a_late_reply_a_departure_or_its_own_closing)
   RUN_UNTIL(ann.calls[ON_WRITABLE] && (id = neap_call(ann.member, "x", 1, NULL)) > 0);
   neap_close(ann.member);
   SAME_TEXT(await_call(id), "ann=closed");
+}
+
+struct wanted_metric {
+  const char *name, *service, *result;
+  double value;
+};
+
+static bool is_same_label(const char *a, const char *b)
+{
+  return a && b ? !strcmp(a, b) : a == b;
+}
+
+static void match_metric(const struct neap_metric_info *metric, void *context)
+{
+  struct wanted_metric *wanted = context;
+  if (!strcmp(metric->name, wanted->name) && is_same_label(metric->service, wanted->service) &&
+      is_same_label(metric->result, wanted->result))
+    wanted->value = metric->value;
+}
+
+static double metric_of_ann(const char *name, const char *service, const char *result)
+{
+  struct wanted_metric wanted = {name, service, result, -1};
+  EQUAL(neap_each_metric(ann.member, match_metric, &wanted), 0);
+  return wanted.value;
+}
+
+CASE(counts_each_call_by_service_and_result)
+{
+  static const char *const only_bob[] = {"bob", NULL};
+  join_both(true);
+  CALL("tea");
+  CALL("hold", .to = only_bob, .timeout_ms = 20);
+  CALL("tea", .service = "brew");
+  FAILS(START("x", .mode = 3), NEAP_E_INVALID, "invalid mode 3");
+  EQUAL(metric_of_ann("neap_channel_calls_total", "", "not joined"), 1);
+  EQUAL(metric_of_ann("neap_channel_calls_total", "", "ok"), 1);
+  EQUAL(metric_of_ann("neap_channel_calls_total", "", "timeout"), 1);
+  EQUAL(metric_of_ann("neap_channel_calls_total", "brew", "refused"), 1);
+  char *text = neap_prometheus_text(neap);
+  CONTAINS(text, "member=\"ann\",service=\"\"} 3\n");
+  free(text);
+}
+
+CASE(counts_a_synchronous_send_from_its_first_refused_attempt)
+{
+  static char large[100000];
+  join_both(true);
+  fill_window(&ann);
+  FAILS(neap_send(ann.member, NULL, large, sizeof large, NEAP_SEND_RSVP), NEAP_E_WOULD_BLOCK,
+    "would block");
+  nanosleep(&(struct timespec){.tv_nsec = 200000000}, NULL); /* The window stays full meanwhile. */
+  int id;
+  RUN_UNTIL(
+    ann.calls[ON_WRITABLE] && (id = neap_send(ann.member, NULL, "x", 1, NEAP_SEND_RSVP)) > 0);
+  EQUAL(outcome(&ann, id), 0);
+  CHECK(metric_of_ann("neap_channel_sync_send_seconds", NULL, NULL) >= 0.2);
+  EQUAL(outcome(&ann, neap_flush_sent(ann.member, NULL, 0)), 0);
+  FAILS(neap_send(ann.member, "zed", "x", 1, NEAP_SEND_RSVP), NEAP_E_NOT_A_MEMBER, "zed");
+  EQUAL(metric_of_ann("neap_channel_sync_sends_total", NULL, "ok"), 1);
+  EQUAL(metric_of_ann("neap_channel_sync_sends_total", NULL, "not a member"), 1);
+  EQUAL(metric_of_ann("neap_channel_sync_sends_total", NULL, "would block"), -1);
 }
