@@ -246,15 +246,15 @@ static inline int submit(
     code, "neap_send: would block: a flush is in progress; retry in the 'writable' callback");
 }
 
-/* Like submit(), for a synchronous send, whose wait counts. */
-static int submit_counted(
-  struct neap_member *member, const char *to, struct neap_send send, size_t len)
+/* Like submit(), for a synchronous send, whose wait counts. Inlined, it would slow other sends. */
+[[gnu::noinline]] static int submit_counted(
+  struct neap_member *member, const char *to, struct neap_send *send, size_t len)
 {
   struct neap_channel *channel = member->channel;
   neap_real_update_time(channel->world);
-  send.waited = (uint64_t)neap_waits_take_refused(channel);
-  uint64_t started_at = channel->world->now - send.waited;
-  int result = submit(member, to, &send, len);
+  send->waited = (uint64_t)neap_waits_take_refused(channel);
+  uint64_t started_at = channel->world->now - send->waited;
+  int result = submit(member, to, send, len);
   if (result > 0) {
     struct neap_api_request *request = &member->requests[member->request_count - 1];
     request->is_send = true;
@@ -285,7 +285,7 @@ static inline int send_message(struct neap_member *member, const char *to, const
     if (flags & NEAP_SEND_UNRELIABLE) send.flags |= NEAP_NO_RELIABILITY;
     send.no_loopback = flags & NEAP_SEND_NO_LOOPBACK;
     send.rsvp = flags & NEAP_SEND_RSVP;
-    if (send.rsvp) return submit_counted(member, to, send, len);
+    if (send.rsvp) return submit_counted(member, to, &send, len);
   }
   return submit(member, to, &send, len);
 }

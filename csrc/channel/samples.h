@@ -8,7 +8,8 @@
  * Each layer declares which of its metrics contribute; see `adds_to` in core/attr.h.
  *
  * During a trial (config/reconfig.h), a random part of the application's messages carries the time
- * when the application first tried to send it. The resulting latency is meaningful only if the members share a clock. */
+ * when the application first tried to send it. The resulting latency is meaningful only if the
+ * members share a clock. */
 
 #ifndef NEAP_CHANNEL_SAMPLES_H
 #define NEAP_CHANNEL_SAMPLES_H

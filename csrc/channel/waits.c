@@ -52,11 +52,11 @@ static int find_other(struct neap_waits *waits)
 int neap_waits_find(struct neap_channel *channel, const char *service, uint32_t len)
 {
   struct neap_waits *waits = &channel->waits;
-  if (neap_is_reserved_service(service)) return NEAP_WAITS_NONE;
   if (strlen(service) != len) return find_other(waits);
   size_t at = neap_fnv32(NEAP_FNV32_BASIS, service, len) % sizeof waits->buckets;
   for (; waits->buckets[at]; at = (at + 1) % sizeof waits->buckets)
     if (!strcmp(waits->records[waits->buckets[at]]->service, service)) return waits->buckets[at];
+  if (neap_is_reserved_service(service)) return NEAP_WAITS_NONE;
   if (waits->service_count == NEAP_WAITS_MAX_SERVICES) return find_other(waits);
   waits->buckets[at] = (uint8_t)(NEAP_WAITS_FIRST_SERVICE + waits->service_count++);
   add_record(waits, waits->buckets[at], service, len);
@@ -130,7 +130,6 @@ static void extend_run(
 {
   struct neap_wait_record *record = channel->waits.records[index];
   struct neap_failure_run *run = &record->run;
-  if (run->failures) review_run(channel, index, now); /* The previous run may be over. */
   run->last = record->histogram.count;
   run->last_at = now;
   if (!run->failures++) {
@@ -151,7 +150,8 @@ void neap_waits_add(
   struct neap_wait_record *record = channel->waits.records[index];
   if (!record) return;
   /* A user's layer can end a send with any code. */
-  if (code > 0 || code <= -NEAP_WAITS_RESULTS) code = code > 0 ? 0 : NEAP_RAISED;
+  if (code > 0) code = 0;
+  if (code <= -NEAP_WAITS_RESULTS) code = NEAP_RAISED;
   uint64_t now = read_clock(channel), time = now - neap_min(started_at, now);
   neap_histogram_add(&record->histogram, time);
   record->results[-code]++;
@@ -165,6 +165,7 @@ void neap_waits_add(
     totals->calls++;
     totals->failed_calls += code < 0;
   }
+  if (record->run.failures) review_run(channel, index, now); /* It may be over. */
   if (code && code != NEAP_CLOSED) extend_run(channel, index, code, member, now);
 }
 

@@ -86,7 +86,7 @@ static const struct neap_attr raft_attrs[] = {
            "At least 1 while it has no leader or is not `ready`."},
   {NEAP_GAUGE, "follower_lag", AT(metrics.follower_lag), "entries",
     .doc = "At the leader, the entries that the slowest voter has not acknowledged; otherwise 0."},
-  {NEAP_GAUGE, "latency", AT(metrics.latency), "ns", .is_histogram = true, .adds_to = "rsvp_time",
+  {NEAP_GAUGE, "latency", AT(metrics.latency), "ns", .is_histogram = true,
     .doc = "Time from the start of a synchronous send to its success or failure."},
   {NEAP_GAUGE, "sync_time", AT(metrics.sync_time), "ns", .is_histogram = true,
     .doc = "Moving average of the time that a sync of the store takes. A running sync counts "

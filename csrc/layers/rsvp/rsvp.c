@@ -115,8 +115,8 @@ static const struct neap_attr rsvp_attrs[] = {
   {NEAP_GAUGE, "pending_acks", AT(pending_acks), "requests",
     .doc = "Number of received synchronous sends that this member is still tracking in order to "
            "ack them."},
-  {NEAP_GAUGE, "latency", AT(latency), "ns", .is_histogram = true, .adds_to = "rsvp_time",
-    .doc = "Time from the start of a synchronous send to its success or failure."},
+  {NEAP_GAUGE, "latency", AT(latency), "ns", .is_histogram = true,
+    .doc = "Time from when this layer gets a synchronous send to its success or failure."},
   {NEAP_COUNTER, "requests", AT(sent), "requests", .doc = "Number of synchronous sends started."},
   {NEAP_COUNTER, "completed", AT(completed), "requests",
     .doc = "Number of synchronous sends that finished, successfully or not."},

@@ -39,9 +39,9 @@ end
 ---@return Waits
 local function read_record(record)
   local results = {}
-  for name, code in pairs(CODES) do -- any order: the result is a map
-    local count = tonumber(record.results[-code])
-    results[name] = (count > 0 or code == 0) and count or nil
+  for index = 0, C.NEAP_WAITS_RESULTS - 1 do
+    local count = tonumber(record.results[index])
+    if count > 0 or index == 0 then results[errors.code_name(-index)] = count end
   end
   local count = tonumber(record.histogram.count) --[[@as integer]]
   return { histogram = ffi.cast("struct neap_histogram *", record.histogram), results = results,

@@ -1,9 +1,9 @@
 -- Finds the runs of failed calls and synchronous sends; csrc/channel/waits.h defines them.
 
 local C = require "neap.base.cdef"
-local PRIVATE = require "neap.runtime.private"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
+local introspect = require "neap.runtime.introspect"
 local text = require "neap.debug.why.text"
 
 local waits = {}
@@ -13,7 +13,7 @@ local RECENT_NS = C.NEAP_RECENT_SECONDS * 1e9
 
 local function describe(snapshot, channel, index, run, idle)
   local sentence = ffi.new("char[?]", C.NEAP_WAITS_TEXT)
-  C.neap_waits_describe_run(channel[PRIVATE].pointer, index, sentence)
+  C.neap_waits_describe_run(introspect.pointer(channel), index, sentence)
   local member = run.member[0] ~= 0 and ffi.string(run.member) or nil
   local is_late = errors.code_name(run.code) == "timeout"
   return { cause = "failed call", age = math.max(snapshot.now - tonumber(run.first_at), 0),
@@ -26,8 +26,8 @@ end
 ---@param channel neap.Channel
 ---@return Finding[] findings with the `age` of the run, and the `member` of its latest failure
 function waits.findings(snapshot, channel)
-  local pointer, findings = channel[PRIVATE].pointer, {}
-  for index = 0, pointer and C.NEAP_WAITS_RECORDS - 1 or -1 do
+  local pointer, findings = introspect.pointer(channel), {}
+  for index = 0, C.NEAP_WAITS_RECORDS - 1 do
     local record = pointer.waits.records[index]
     if record ~= nil and record.run.failures >= C.NEAP_WAITS_MIN_RUN then
       local idle = math.max(snapshot.now - tonumber(record.run.last_at), 0)
