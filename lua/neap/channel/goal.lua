@@ -49,7 +49,8 @@ end
 ---@return table[]|nil histograms pointers to struct neap_histogram
 local function find_histograms(channel, path)
   local list, recorded = {}, waits.read(channel)
-  if path == "latency" then return { introspect.pointer(channel).samples.latency } end
+  local pointer = introspect.pointer(channel) --[[@as table]]
+  if path == "latency" then return { pointer.samples.latency } end
   if path == "rsvp_latency" then return { recorded.sends.histogram } end
   for service, wait in keys.each(recorded.calls) do -- any order: they are added up
     local is_named = path == "call_latency" or path == "call." .. service

@@ -188,8 +188,8 @@ local function read_after(channel, trial, delay)
   check_running(channel, trial)
   local metric = trial.goal and goal.read(channel, trial.goal, trial.base) or {}
   local totals = measures.read_totals(channel, 0)
-  totals.goal_sum, totals.goal_count, totals.parts = metric.sum, metric.count, metric.parts
-  return totals
+  totals.goal_sum, totals.goal_count = metric.sum, metric.count
+  return totals, metric.parts
 end
 
 function handlers.measure(channel, trial, request)
@@ -197,14 +197,14 @@ function handlers.measure(channel, trial, request)
   assert(request.settle >= 0 and request.slot > 0 and length <= 2 * participant.MAX_SLOT,
     "invalid slot")
   trial.expires_at = trial.expires_at + length
-  local first = read_after(channel, trial, request.settle)
-  local last = read_after(channel, trial, request.slot)
+  local first, first_parts = read_after(channel, trial, request.settle)
+  local last, last_parts = read_after(channel, trial, request.slot)
   -- A metric that appears or vanishes has no increase.
   if not (first.goal_sum and last.goal_sum) then
-    last.goal_sum, last.goal_count, last.parts = first.goal_sum, first.goal_count, nil
+    last.goal_sum, last.goal_count = first.goal_sum, first.goal_count
   end
-  local totals = measures.increase(first, last)
-  totals.parts = last.parts and goal.increase_of_parts(first.parts, last.parts)
+  local totals = measures.increase(first, last) --[[@as table]]
+  totals.parts = first_parts and last_parts and goal.increase_of_parts(first_parts, last_parts)
   if trial.row ~= request.row then fail "another row was in force" end
   if totals.goal_sum < 0 or totals.goal_count < 0 then
     fail("'%s' has decreased, but a goal must be a total that only grows", trial.goal)
