@@ -22,7 +22,7 @@ for index = 0, C.NEAP_WAITS_RESULTS - 1 do CODES[errors.code_name(-index)] = -in
 ---@return integer
 function waits.code_number(code)
   if not code then return 0 end
-  return code ~= "ok" and CODES[code] or C.NEAP_RAISED
+  return code ~= "ok" and CODES[code] or C.NEAP_RAISED --[[@as integer]]
 end
 
 --- Counts a wait that ends now.

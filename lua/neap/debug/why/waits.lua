@@ -26,7 +26,8 @@ end
 ---@param channel neap.Channel
 ---@return Finding[] findings with the `age` of the run, and the `member` of its latest failure
 function waits.findings(snapshot, channel)
-  local pointer, findings = introspect.pointer(channel), {}
+  local pointer = introspect.pointer(channel) --[[@as table]]
+  local findings = {}
   for index = 0, C.NEAP_WAITS_RECORDS - 1 do
     local record = pointer.waits.records[index]
     if record ~= nil and record.run.failures >= C.NEAP_WAITS_MIN_RUN then
