@@ -12,7 +12,7 @@ local build = require "support.build"
 local dkjson = require "dkjson"
 local json = require "neap.base.json"
 
-local TIMEOUT_S = 60
+local TIMEOUT_S = 300 -- One browser serves all cases of a file, also on a busy host.
 local FLAGS = "--headless --disable-gpu --no-first-run --disable-background-networking "
   .. "--disable-component-update --disable-sync --disable-quic"
 

@@ -88,8 +88,7 @@ describe("a page says what the terminal says #real #slow #serial", function()
   end
 
   local function open(name)
-    if page then page:close() end -- A browser has a time limit, which a busy host can use up.
-    page = chromium.start { width = 1440, height = 900 }
+    page = page or chromium.start { width = 1440, height = 900 }
     page:visit(directory .. "/" .. name)
   end
 
