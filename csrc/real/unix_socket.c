@@ -13,7 +13,8 @@
 #include <sys/un.h>
 #include <unistd.h>
 
-enum { BACKLOG = 4 };
+/* Each subcommand connects to every process to find its target, so many can arrive at once. */
+enum { BACKLOG = 64 };
 
 static int ensure_private_directory(const char *path, const char **reason)
 {

@@ -105,9 +105,12 @@ Piped input is executed line by line; the exit status is 1 if any line fails.
 
 Only the owner of a process and root can attach to it. A service of another user needs the path
 of its socket, which it logs at level info. With --write, the session reads the program's global
-variables, and changes one as package.loaded._G.NAME. Input runs on the program's event loop,
-and is interrupted after two seconds, except in a call into C or a callback that you install.
-Its errors do not stop the program.
+variables, and changes one as package.loaded._G.NAME. Input runs on the program's event loop.
+If it does not yield for two seconds, it is aborted, but a function of the program runs to its end,
+even if the input has called it. Errors of the input do not stop the program.
+
+In a process with several groups, a command that reads covers them all. One that changes something
+needs --group, the command `use "GROUP"`, or a member that is in only one of them.
 
 `profile` samples the CPU time of a whole process with LuaJIT's profiler, and discards compiled
 code before and after. A process runs one at a time, and none while the program uses the
@@ -319,8 +322,8 @@ The exit status is 1 if the report omits incomplete packets or frames of an unkn
 A member writes at most one incident file in 5 s, except for a failed layer, and none in a
 simulation. Its directory keeps the newest 100 files, which are JSON of at most 2 MiB. The
 report corrects the hosts' clocks by the views that the files have in common, and charts each
-member's newest file.]])
-report:argument("file", "A pcap or pcapng file, or one whose name ends in .incident.")
+member's newest file. A damaged file is skipped. Without --group, it draws the group of the newest.]])
+report:argument("file", "A pcap or pcapng file, or an incident file.")
   :args "+":target "files"
 report:option("--out -o", "Output file (default: NAME.html for NAME.pcap)."):argname "<file>"
 report:option("--group", "Name of the group (default: the one with the most packets).")

@@ -237,7 +237,7 @@ end
 local Status = {}
 Status.__index = Status
 
-local function format_group(self)
+local function format_group(self, width)
   local rows = { { "name", "view", "sent/s", "recv/s", "retrans/s", "queue", "handlers",
     "errors", "lag", "heap" } }
   local wait_rows = { { "name", "waits since joining", "count", "p50", "p99", "failed" } }
@@ -249,24 +249,27 @@ local function format_group(self)
   end
   notes[#notes + 1] = compare_rows(self, "release", "releases")
   notes[#notes + 1] = compare_rows(self, "file", "stack files")
+  for index, note in ipairs(notes) do notes[index] = format.wrap(note, width, "  ") end
   local text = format.columns(rows) .. (wait_rows[2] and "\n\n" .. format.columns(wait_rows) or "")
   return table.concat({ text, unpack(notes) }, "\n")
 end
 
-function Status:__tostring()
+function Status:__wrap(width)
   local by_group, sections = {}, {}
   for _, row in ipairs(self) do
     by_group[row.group or ""] = by_group[row.group or ""] or {}
     table.insert(by_group[row.group or ""], row)
   end
   local groups = keys.sorted(by_group)
-  if not groups[2] then return format_group(self) end
+  if not groups[2] then return format_group(self, width) end
   for index, group in ipairs(groups) do
     sections[index] = ("Group %s\n%s"):format(format.printable(group),
-      format_group(by_group[group]))
+      format_group(by_group[group], width))
   end
   return table.concat(sections, "\n\n")
 end
+
+function Status:__tostring() return self:__wrap(math.huge) end
 
 --- Returns the rows as a JSON array.
 function Status:json() return json.encode(self, 6) end

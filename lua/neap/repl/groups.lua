@@ -100,10 +100,11 @@ local function select_part(value, group)
 end
 
 ---@param parts GroupPart[]
-local function format_parts(parts)
+---@param width? number as for show.results
+local function format_parts(parts, width)
   local sections = {}
   for index, part in ipairs(parts) do
-    local text = part[1] == nil and tostring(part[3] or part[2]) or show.results(part)
+    local text = part[1] == nil and tostring(part[3] or part[2]) or show.results(part, width)
     sections[index] = ("Group %s\n%s"):format(escape.line(part.group), text)
   end
   return table.concat(sections, "\n\n")
@@ -119,6 +120,7 @@ local function combine(session, parts)
   return setmetatable(combined, {
     group_parts = parts,
     __tostring = function() return format_parts(parts) end,
+    __wrap = function(_, width) return format_parts(parts, width) end,
     __index = function(_, key)
       if type(key) ~= "string" and type(key) ~= "number" then return nil end
       return groups.each(session, list, function(group)

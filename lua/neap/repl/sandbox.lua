@@ -13,6 +13,7 @@ local api = require "neap.api"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
+local readonly = require "neap.repl.readonly"
 local show = require "neap.repl.show"
 
 local LIBRARIES = { "string", "table", "math", "bit", "coroutine", "os", "io", "debug" }
@@ -138,6 +139,9 @@ return function(session)
   if session.readonly then
     lib.os = { clock = os.clock, date = os.date, time = os.time }
     lib.dofile, lib.loadfile = nil, nil
+    lib.neap = setmetatable({ now = api.now, sleep = api.sleep }, { __index = function(_, name)
+      readonly.refuse("neap." .. tostring(name))
+    end })
   else
     lib.neap = setmetatable(keys.copy(api), getmetatable(api))
     guard_spawn(lib, session)

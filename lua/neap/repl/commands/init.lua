@@ -30,6 +30,8 @@ local public = require "neap.base.public"
 local layers = require "neap.repl.layers"
 local readonly = require "neap.repl.readonly"
 local show = require "neap.repl.show"
+local task = require "neap.repl.task"
+local time_slice = require "neap.base.time_slice"
 
 local commands = {}
 
@@ -319,7 +321,11 @@ function commands.register(session)
     end
     if session.sim or not group.simulated then group.register(session, define) end
   end
-  define("help", function(topic) return help_for(session, topic) end)
+  define("help", function(topic)
+    if session.sim or not session.world then return help_for(session, topic) end
+    -- The first topic has all of Neap's source read, which takes too long for one turn.
+    return task.run(session, "help", time_slice.run, session.world, help_for, session, topic)
+  end)
   define("full", show.full)
   define("mute", function(on)
     session.muted = on == nil or argument.typed("mute", "the argument", on, "boolean")

@@ -7,6 +7,7 @@ local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local participant = require "neap.channel.trial"
 local requester = require "neap.tune.requester"
+local session_channels = require("neap.repl.members").channels
 local task = require "neap.repl.task"
 
 local group = { title = "Tune", mutates = true }
@@ -15,7 +16,8 @@ group.usage = {
   { "tune", "tune { \"nakack.retransmission\", goal = \"packets\" }", "try settings on the whole "
     .. "group, say which is best, and restore the present ones; { \"stable.interval\", { \"20s\", "
     .. "\"200ms\" } } lists values; tune() tries retransmission and three STABLE intervals; other "
-    .. "goals are latency, rsvp_latency, retained, cpu and any counter; keep(N) keeps a row" },
+    .. "goals are latency, rsvp_latency, call.SERVICE, a percentile such as call.SERVICE.p99, "
+    .. "retained, cpu and any counter; keep(N) keeps a row" },
   { "keep", "keep(2)", "give the group the settings of a row of the latest trial",
     example = "tune \"nakack.retransmission\"; keep(2)" },
 }
@@ -33,7 +35,6 @@ local function new_host(session, channel)
   end
   output.draw = session.redraw and draw
   local function run(f, ...)
-    session.last_trial, session.world.last_trial = nil, nil -- Its rows have other numbers.
     local ok, result = pcall(task.run, session, "tune", f, ...)
     if ok then return result end
     if output.draw then draw "" end
@@ -62,15 +63,17 @@ local function tune(session, target, options)
   local channel = session.member(target)
   local trial, code, detail = requester.tune(channel, options, new_host(session, channel))
   if not trial then return nil, code, detail end
-  -- A later session can keep a row of `neap tune`.
-  session.last_trial, session.world.last_trial = trial, trial
   session.failed = session.failed or code ~= nil
   return trial
 end
 
 ---@param session table
 local function keep(session, n)
-  local trial = session.last_trial or session.world and session.world.last_trial
+  local trial, newest = nil, 0
+  for _, member in ipairs(session_channels(session)) do
+    local latest, number = Trial.latest(member)
+    if number > newest then trial, newest = latest, number end
+  end
   if not trial then errors.raise "keep: there is no finished trial; see help \"tune\"" end
   local values, channel = Trial.values_of(trial, n)
   return changes.make(session, channel, "set", values, { all = true })

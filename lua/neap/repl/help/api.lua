@@ -8,6 +8,7 @@ local errors = require "neap.base.errors"
 local format = require "neap.base.format"
 local fs = require "neap.base.fs"
 local keys = require "neap.base.keys"
+local time_slice = require "neap.base.time_slice"
 
 local api = {}
 
@@ -17,15 +18,15 @@ local entries, types -- Cache of the parsed documentation: a list of doc.Entry, 
 ---@return doc.Entry[]
 function api.entries()
   if entries then return entries end
-  local found = {}
-  types = {}
+  local found, found_types = {}, {}
   for _, path in ipairs(fs.find(errors.source_prefix:sub(2, -2), "%.lua$")) do
+    time_slice.pause()
     for _, entry in ipairs(annotations.parse(assert(fs.read_file(path)))) do
       found[#found + 1] = entry
-      if entry.kind == "type" then types[entry.name] = entry end
+      if entry.kind == "type" then found_types[entry.name] = entry end
     end
   end
-  entries = found
+  entries, types = found, found_types
   return entries
 end
 
@@ -122,6 +123,7 @@ end
 function api.texts()
   local texts = {}
   for _, entry in ipairs(api.entries()) do
+    time_slice.pause()
     -- Skip the *Options types: their fields are shown with the function that takes them.
     if not entry.name:find "Options$" then
       table.insert(texts, { name = entry.name, doc = entry_text(entry, math.huge) })
