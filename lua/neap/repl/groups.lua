@@ -123,13 +123,13 @@ local function combine(session, parts)
     __wrap = function(_, width) return format_parts(parts, width) end,
     __index = function(_, key)
       if type(key) ~= "string" and type(key) ~= "number" then return nil end
-      return groups.each(session, list, function(group)
+      return groups.read(session, list, function(group)
         return select_part(combined, group)[key]
       end)
     end,
     __call = function(_, ...)
       local arguments = pack(...)
-      return groups.each(session, list, function(group)
+      return groups.read(session, list, function(group)
         local own = {}
         for index = 1, arguments.n do own[index] = select_part(arguments[index], group) end
         return select_part(combined, group)(unpack(own, 1, arguments.n))
@@ -140,28 +140,40 @@ local function combine(session, parts)
 end
 
 --- Calls f(group) with each group in effect, one after the other. A group for which `f` returns
---- nothing or just nil is not concerned. If one group remains, or all have the same result, that is
---- returned. If `f` raises an error for all, the first is raised.
+--- nothing or just nil is not concerned. If only one remains, its results are returned. If `f`
+--- raises an error for all, the first is raised.
 ---@param session ReplSession
 ---@param list string[] a result of groups.of
 ---@param f fun(group: string?): any
 function groups.each(session, list, f)
   if not list[2] then return groups.within(session, list[1], f, list[1]) end
-  local parts, problems, is_uniform = {}, {}, true
+  local parts, problems = {}, {}
   for _, group in ipairs(list) do
     local results = call_in(session, { group = group, all = list }, f, group)
     local part = results[1] and pack(unpack(results, 2, results.n))
       or pack(nil, "error", errors.first_line(results[2]))
     if not results[1] then table.insert(problems, results[2]) end
-    if part[1] ~= nil or part[2] ~= nil then
-      part.group, parts[#parts + 1] = group, part
-      is_uniform = is_uniform and part[1] == parts[1][1] and part[3] == parts[1][3]
-    end
+    if part[1] ~= nil or part[2] ~= nil then part.group, parts[#parts + 1] = group, part end
   end
   if problems[1] and #problems == #parts then error(problems[1], 0) end
-  if not is_uniform then return combine(session, parts) end
+  if parts[2] then return combine(session, parts) end
   if parts[1] then return unpack(parts[1], 1, parts[1].n) end
   return nil
 end
+
+local function simplify(result, ...)
+  local parts = groups.parts(result)
+  if not parts then return result, ... end
+  for _, part in ipairs(parts) do
+    if part[1] == nil or part[1] ~= parts[1][1] then return result end
+  end
+  return parts[1][1]
+end
+
+--- Like groups.each, but returns a plain value if all groups have the same.
+---@param session ReplSession
+---@param list string[]
+---@param f fun(group: string?): any
+function groups.read(session, list, f) return simplify(groups.each(session, list, f)) end
 
 return groups

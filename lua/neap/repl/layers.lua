@@ -135,7 +135,7 @@ function layers.of_group(session, name)
   if not class then return nil end
   -- Calls f(session, name, key) for each group that has the layer.
   local function read_groups(f, key)
-    return groups.each(session, owner and groups.of(session) or {}, function(group)
+    return groups[key and "read" or "each"](session, owner and groups.of(session) or {}, function(group)
       if not group or layers.find_owner(session, name) then return f(session, name, key) end
     end)
   end
@@ -233,7 +233,7 @@ end
 ---@param name string
 ---@return any copy
 function layers.read_exposed(session, name)
-  return groups.each(session, groups.of(session), function(group)
+  return groups.read(session, groups.of(session), function(group)
     if group and not keys.set(layers.exposed_names(session))[name] then return nil end
     local used = session.is_remote(session.used) and { name = session.used, via = session.member }
     local channel = not used and session.member(session.used)
