@@ -36,7 +36,7 @@ neap.run(function()
 end, { repl = true })
 ]]
 
--- A member in C whose callback takes 15 ms.
+-- A member in C whose callback takes 15 ms, and whose service takes 100 ms if it is asked to.
 local C_MEMBER = [[
 #include <neap.h>
 #include <unistd.h>
@@ -44,17 +44,23 @@ static void on_message(struct neap_member *m, const struct neap_message *message
 {
   usleep(15000);
 }
+static void post(struct neap_member *m, int id, struct neap_value_ref *args,
+  const struct neap_message *request, void *context)
+{
+  if (request->len) usleep(100000);
+  neap_reply_value(m, id, args);
+}
 int main(int argc, char **argv)
 {
   struct neap_callbacks on = {.message = on_message};
   struct neap *neap = neap_new();
   struct neap_join_options options = {.stack = "lan", .name = "dee", .on = &on};
-  neap_join_with(neap, argv[1], &options);
+  neap_serve(neap_join_with(neap, argv[1], &options), "post", post, NULL);
   while (neap_step(neap, NEAP_NO_TIMEOUT) > 0) continue;
 }
 ]]
 
-it("a member in C reports the time in its callback #real #slow #serial", function()
+it("a member in C reports the time in its callback and its service #real #slow #serial", function()
   if os.getenv "NEAP_SAN" then pending "the program is not linked with the sanitizers" end
   local source, group = build.write("status/member.c", C_MEMBER), "status-c-" .. os.time()
   local program = source .. ".out"
@@ -74,11 +80,18 @@ it("a member in C reports the time in its callback #real #slow #serial", functio
         rows = ann:status()
       until tostring(rows):find "dee's handlers" or neap.now() > deadline
       print(rows)
+      local timeline
+      repeat
+        for n = 1, 50 do ann:call("dee", "post", n % 10 == 0 and "slow" or "") end
+        timeline = tostring(ann:timeline { kind = "loop" })
+      until timeline:find "'post'" or neap.now() > deadline + 15e9
+      print(timeline)
       ann:close()
     end)
   ]]):format(group))
   has(text, "\n  dee   ", "dee's handlers are busy", "the C message callback takes")
   assert.is_true(tonumber(text:match "takes ([%d.]+)ms") > 10, text)
+  assert.is_true(tonumber(text:match "the service 'post' takes ([%d.]+)ms per call") >= 100, text)
 end)
 
 -- Each process of a raft cluster is alone in its view.

@@ -80,7 +80,9 @@ end
 local function write_object(out, object)
   out[#out + 1] = "{"
   for index, name in ipairs(keys.sorted(object)) do
-    out[#out + 1] = (index > 1 and "," or "") .. quote(to_text(name)) .. ":"
+    out.names[name] = out.names[name] or quote(to_text(name)) .. ":" -- Records repeat them.
+    if index > 1 then out[#out + 1] = "," end
+    out[#out + 1] = out.names[name]
     write(out, object[name])
   end
   out[#out + 1] = "}"
@@ -110,7 +112,7 @@ end
 ---@param digits? integer round non-integers to this many significant digits (default: exact)
 ---@return string
 function json.encode(value, digits)
-  local out = { float_format = digits and ("%%.%dg"):format(digits) }
+  local out = { float_format = digits and ("%%.%dg"):format(digits), names = {} }
   write(out, value)
   return table.concat(out)
 end

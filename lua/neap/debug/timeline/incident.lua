@@ -17,14 +17,11 @@ local input = require "neap.base.input"
 local introspect = require "neap.runtime.introspect"
 local json = require "neap.base.json"
 local keys = require "neap.base.keys"
-local require_lazily = require "neap.base.lazy"
 local ring = require "neap.channel.ring"
+local samples = require "neap.debug.samples"
 local shape = require "neap.base.shape"
-
----@module "neap.debug.samples"
-local samples = require_lazily "neap.debug.samples"
----@module "neap.debug.timeline.transfer"
-local transfer = require_lazily "neap.debug.timeline.transfer"
+local transfer = require "neap.debug.timeline.transfer"
+local why = require "neap.debug.why" -- Loading it at an incident would hold up the event loop.
 
 local incident = {}
 
@@ -60,22 +57,21 @@ local function redact(record, numbers)
 end
 
 local function encode(channel, cause)
-  local world, why = introspect.world(channel), tostring(require "neap.debug.why"(channel))
+  local world, answer = introspect.world(channel), tostring(why(channel))
   local records, incomplete = ring.read(channel)
-  local numbers, is_removed = {}, {}
+  local numbers = {}
   for index, record in ipairs(records) do
     records[index] = redact(record, numbers)
     local start = record.kind == "error" and USERS_TEXTS[record.event] -- why() quotes the line.
       and record.text:sub(1, 64):match "^[ -~]*"
-    if start and not is_removed[start] then
-      is_removed[start] = true
-      why = why:gsub(": " .. start:gsub("%p", "%%%0") .. "[^\n]*", ": " .. OMITTED)
+    if start and answer:find(start, 1, true) then
+      answer = answer:gsub(": " .. start:gsub("%p", "%%%0") .. "[^\n]*", ": " .. OMITTED)
     end
   end
   return json.encode({ format = FORMAT, group = channel.group, member = channel.name, cause = cause,
     now = world:now(), epoch = world.wall_clock() - world:now() / 1e9, records = records,
-    incomplete = incomplete, why = why:sub(1, MAX_WHY_BYTES), samples = samples.answer(channel) },
-    13)
+    incomplete = incomplete, why = answer:sub(1, MAX_WHY_BYTES),
+    samples = samples.answer(channel) }, 13)
 end
 
 -- The contents are encoded at once, because the process may be about to exit. Their size is

@@ -30,6 +30,7 @@ Answer.__index = Answer
 local MAX_PRINTED_EVIDENCE = 24 -- Lines of evidence printed per diagnosis: about one screen.
 local FAULT, LIKELY_CAUSE, OBSERVATION, PAST = 1, 2, 3, 4
 local SAME_EVENT_NS = 5e9 -- A fault that begins this soon after a stall's cause may be its result.
+local UNKNOWN_AGE_NS = 300e9 -- For a fault that release 0.4 reports, which it does for this long.
 
 -- By answer, a note for each of its lines: its `rank`, and the `age`, `member` and `cause` of its
 -- Finding. The note of the line that has set the answer's cause is also at the key CAUSE.
@@ -172,8 +173,9 @@ function Answer:lead_with_newest(stall_age)
   for _, line in ipairs(lines) do
     local note = notes[line] or PLAIN
     local is_symptom = note.cause == "failed call" and (stall_age or has_fault[note.member])
-    if note.age and note.age < newest and note.rank < PAST and not is_symptom then
-      lead, newest = line, note.age
+    local age = note.age or not stall_age and note.cause and UNKNOWN_AGE_NS
+    if age and age < newest and note.rank < PAST and not is_symptom then
+      lead, newest = line, age
     end
   end
   if lead == self.summary then return self end

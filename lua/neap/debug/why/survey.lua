@@ -3,6 +3,7 @@
 -- Replies are untrusted. Each is checked on arrival, and only a copy of the fields declared here is
 -- passed on, with bounded lists and printable strings. Other modules can use it like local data.
 
+local Activity = require "neap.channel.activity"
 local C = require "neap.base.cdef"
 local delivery = require "neap.debug.why.delivery"
 local inquiry = require "neap.channel.inquiry"
@@ -78,7 +79,7 @@ local function ask_progress(other)
   report.name, report.last_hour = other.name, report.last_hour or {}
   for index = #report.application, 1, -1 do -- Release 0.4 lists a past block of its loop here.
     local finding = report.application[index]
-    if not (finding.cause or finding.age) then
+    if not finding.cause and (finding.age or 0) >= Activity.PERIOD then
       finding.is_healed = true
       table.insert(report.last_hour, table.remove(report.application, index))
     end
