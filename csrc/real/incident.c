@@ -11,14 +11,15 @@
 #include <fcntl.h>
 #include <fnmatch.h>
 #include <limits.h>
+#include <semaphore.h>
 #include <stdio.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
 #define NAME_PATTERN "[0-9]*T[0-9]*.[0-9]*Z-*.incident"
-enum { DATE_LENGTH = 8 };     /* The digits with which a name starts. */
-enum { MAX_FILES = 100 };     /* In the directory, which the members of a host may share. */
-enum { EXIT_WAIT_MS = 5000 }; /* A disk that hangs must not keep the process alive. */
+enum { DATE_LENGTH = 8 };       /* The digits with which a name starts. */
+enum { MAX_FILES = 100 };       /* In the directory, which the members of a host may share. */
+enum { EXIT_WAIT_SECONDS = 5 }; /* A disk that hangs must not keep the process alive. */
 
 struct incident {
   struct real_job job;
@@ -32,6 +33,7 @@ struct incident {
 
 static atomic_uint unsaved; /* In all worlds of the process `saving_pid`. */
 static _Atomic pid_t saving_pid;
+static sem_t saved; /* Posted after each decrease of `unsaved`. */
 
 static int is_incident(const struct dirent *entry)
 {
@@ -61,6 +63,7 @@ static void save(struct real_job *job)
   if (!file->error) remove_old_files(file, dir);
   if (dir >= 0) close(dir);
   unsaved--;
+  sem_post(&saved);
 }
 
 static void log_result(struct real_job *job)
@@ -80,7 +83,9 @@ static void log_result(struct real_job *job)
 
 [[gnu::destructor]] static void wait_at_exit(void)
 {
-  for (int ms = 0; saving_pid == getpid() && unsaved && ms < EXIT_WAIT_MS; ms++) usleep(1000);
+  struct timespec deadline = {.tv_sec = time(nullptr) + EXIT_WAIT_SECONDS};
+  while (saving_pid == getpid() && unsaved)
+    if (sem_timedwait(&saved, &deadline) && errno != EINTR) return;
 }
 
 void neap_real_save_incident(struct neap_world *world, const char *member, const char *group,
@@ -93,7 +98,10 @@ void neap_real_save_incident(struct neap_world *world, const char *member, const
   snprintf(file->directory, sizeof file->directory, "%s", directory);
   snprintf(file->name, sizeof file->name, "%s", name);
   memcpy(file->bytes, bytes, len);
-  if (atomic_exchange(&saving_pid, getpid()) != getpid()) unsaved = 0; /* After a fork. */
+  if (atomic_exchange(&saving_pid, getpid()) != getpid()) { /* The first, also after a fork. */
+    unsaved = 0;
+    sem_init(&saved, 0, 0);
+  }
   unsaved++;
   file->real->unsaved_incidents++;
   int error = neap_real_job_start(file->real, &file->job);

@@ -82,7 +82,7 @@ it("a member in C reports the time in its callback and its service #real #slow #
       print(rows)
       local timeline
       repeat
-        for n = 1, 50 do ann:call("dee", "post", n % 10 == 0 and "slow" or "") end
+        for n = 1, 50 do ann:call("dee", "post", n %% 10 == 0 and "slow" or "") end
         timeline = tostring(ann:timeline { kind = "loop" })
       until timeline:find "'post'" or neap.now() > deadline + 15e9
       print(timeline)

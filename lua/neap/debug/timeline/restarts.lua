@@ -45,7 +45,7 @@ function restarts.find(sources)
   for _, source in ipairs(sources) do
     for _, record in ipairs(source.records) do
       local start = record.event == "departure" and by_name[record.peer]
-      local own = start and own_by_name[record.peer]
+      local own = start and own_by_name[record.peer] or {}
       if start and record.address and has_address[record.peer] then
         start.is_restart = start.is_restart or not own[record.address]
       elseif start then -- The records of release 0.4 have no addresses.

@@ -9,6 +9,11 @@ local links = {}
 
 local PROBABLY = "packets from %s probably do not reach %s: %s"
 
+--- An answer of delivery.compare.
+---@class StreamStall: neap.Answer
+---@field ends? table<string, true> the names of its sender and its receiver
+---@field silent_link? { from: string, to: string } set if only the link can explain it
+
 --- A link that fails.
 ---@class FailedLink: Finding
 ---@field from string
@@ -25,7 +30,7 @@ local function find_witness(survey, failure)
   end
 end
 
----@param stalls neap.Answer[]
+---@param stalls StreamStall[]
 ---@param reports DeliveryReport[]
 ---@return FailedLink[]
 local function find(snapshot, survey, reports, stalls)
@@ -63,7 +68,7 @@ end
 --- Describes the failed links, and removes the stalls of single streams that they explain.
 ---@param survey Survey
 ---@param reports DeliveryReport[]
----@param stalls neap.Answer[] has those of delivery.compare; it is changed
+---@param stalls StreamStall[] has those of delivery.compare; it is changed
 ---@param focus? string a name; considers only the links from and to that member
 ---@return neap.Answer|nil answer
 function links.explain(snapshot, survey, reports, stalls, focus)
