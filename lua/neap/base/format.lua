@@ -45,6 +45,7 @@ end
 ---@return string
 function format.wrap(text, width, indent)
   return (text:gsub("[^\n]+", function(line)
+    if #line <= width then return nil end -- No character has more columns than bytes.
     local used = 0
     return (line:gsub("( *)([^ ]*)", function(gap, word)
       local is_full = used > #indent and used + #gap + format.width(word) > width
