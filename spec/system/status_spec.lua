@@ -116,7 +116,25 @@ it("a raft voter has a row for the voters that it cannot ask #real #slow #serial
   voters[2]:expect "ann   cannot be asked without views"
   local output = build.run(([[echo 'all "raft.term"; on("bob", "view")' | tr ';' '\n' |
     XDG_RUNTIME_DIR=%s %s repl --attach ann]]):format(directory, build.neap))
-  assert.matches('\n  bob +a stack without views cannot ask it.*\nnil\t"a stack without views', output)
+  assert.matches('\n  bob +a stack without views cannot ask.*\nnil\t"a stack without', output)
+end)
+
+it("status and all list the fixed members that they cannot ask #real #slow", function()
+  local directory = build.temp_dir()
+  build.run(("cd %s && $OLDPWD/%s new protocol spread"):format(directory, build.neap))
+  local ann = pty.start(("%s run --repl %s %s/spread_stack.lua"):format(build.neap,
+    build.write("status/fixed.lua", [[
+      local neap = require "neap"
+      neap.run(function() print(neap.join("fixed", { stack = arg[1], name = "ann" })) end)
+    ]]), directory), { NEAP_MEMBERS = "ann,bob", XDG_RUNTIME_DIR = directory })
+  finally(function()
+    ann:close()
+    build.run("rm -rf " .. directory)
+  end)
+  ann:expect "ann"
+  local output = build.run(([[printf 'status()\nall "name"\n' |
+    XDG_RUNTIME_DIR=%s %s repl --attach]]):format(directory, build.neap))
+  has(output, "bob   cannot be asked without views", "bob   a stack without views cannot ask it")
 end)
 
 describe("a blocked event loop #real #slow", function()

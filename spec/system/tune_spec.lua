@@ -54,6 +54,19 @@ describe("neap tune #real #slow #serial", function()
     expect.has(text, "existing directory")
   end)
 
+  it("finds its target by a name with dots, a pid, a socket, or as the only process", function()
+    local home = build.temp_dir()
+    local member = pty.start(("%s run --repl spec/long/tune/member.lua db.east dots-%d 5ms")
+      :format(build.neap, os.time()), { XDG_RUNTIME_DIR = home })
+    finally(function() member:close() end)
+    member:expect "joined\n"
+    for _, target in ipairs { "db.east", member.pid, home .. "/neap/" .. member.pid, "" } do
+      local text = build.run(("XDG_RUNTIME_DIR=%s %s tune %s nakack.retransmission --rounds 2 "
+        .. "--slot 100ms"):format(home, build.neap, target))
+      expect.has(text, "Trial of")
+    end
+  end)
+
   it("gives a verdict, writes its files, and lets a later session keep a row", function()
     local csv = environment.XDG_RUNTIME_DIR .. '/a"b.csv'
     local text, status = run("neap tune ann nakack.retransmission --goal nakack.acks_sent "

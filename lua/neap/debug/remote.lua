@@ -209,7 +209,7 @@ local function new_query(channel, name, limit)
     if code == "timeout" then
       errors.raise("timed out after %s", tostring(quantity.time(quantity.ns(limit))))
     end
-    if code == "refused" and not introspect.has_membership(channel) then
+    if (code == "refused" or code == "not a member") and not introspect.has_membership(channel) then
       errors.raise "a stack without views cannot ask it; attach to its process"
     end
     if code == "left" then errors.raise("%s left the view before it answered", name) end

@@ -238,8 +238,8 @@ local Status = {}
 Status.__index = Status
 
 local function format_group(self, width)
-  local rows = { { "name", "view", "sent/s", "recv/s", "retrans/s", "queue", "handlers",
-    "errors", "lag", "heap" } }
+  local rows = { { "name", "view", "out/s", "in/s", "xmit/s", "queue", "handlers", "errors",
+    "lag", "heap" } }
   local wait_rows = { { "name", "waits since joining", "count", "p50", "p99", "failed" } }
   local notes = {}
   for _, row in ipairs(self) do

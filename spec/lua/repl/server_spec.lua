@@ -23,6 +23,13 @@ neap.run(function()
       print "restored"
     end)
   end
+  G.debited, G.credited = 0, 0
+  function transfer(seconds)
+    G.debited = G.debited + 1
+    local deadline = os.clock() + seconds
+    repeat until os.clock() > deadline
+    G.credited = G.credited + 1
+  end
   print "ready"
 end, { repl = arg[2] })
 ]]
@@ -138,6 +145,27 @@ describe("a service with an attached REPL #real", function()
       "aborted")
     fails("ann:serve('spin', function() while true do end end)\nann:call('ann', 'spin')", "aborted")
     has(attach(deliver "neap.sleep '250ms'; for _ = 1, 1e5 do end print 'finished'"), "finished")
+  end)
+
+  it("aborts only the session's own code, also if that calls the program #slow", function()
+    service:close()
+    start "100ms"
+    fails("transfer(0.2); while true do end", "aborted")
+    fails("while true do pcall(transfer, 0.03) end", "aborted")
+    fails("load('while true do end', 'x', 't', {})()", "aborted")
+    has(attach "debited > 1, debited - credited", "true\t0")
+  end)
+
+  it("traces only the chosen group, and else names the group of each line #slow", function()
+    attach "neap.join('second', { stack = 'bare', name = 'ann' })"
+    local SEND = "for _, row in ipairs(status()) do use { group = row.group } ann:send(row.group) "
+      .. "end neap.sleep '200ms'"
+    local text = attach("trace { layer = 'app' }\n" .. SEND)
+    assert.matches("\nsecond: +[%d.]+ms ann +app +up [^\n]* 6 B\n", text)
+    assert.matches("\n%w+: +[%d.]+ms ann +app +up [^\n]*nakack", text)
+    text = attach("use 'second'; trace { layer = 'app' }; use()\n" .. SEND)
+    assert.matches("ms ann +app +up [^\n]* 6 B\n", text)
+    assert.is_nil(text:find "nakack", text)
   end)
 
   it("disconnects a client that breaks the protocol, and says why #slow", function()
