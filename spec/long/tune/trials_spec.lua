@@ -13,7 +13,7 @@ describe("a trial", function()
     assert.equal(8, #trials.drifting(1, 1).best)
   end)
 
-  it("finds a p99 of calls that is 30 % higher #slow #once", function()
+  it("finds a p99 of calls that is 30 % higher #slow #heavy #once", function()
     local options = { rows = 2, rounds = 12, goal = "call.post.p99", calls = 1000, factor = 1.3 }
     assert.same({ 1 }, trials.calling(1, options).best)
   end)
