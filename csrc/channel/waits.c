@@ -108,7 +108,7 @@ static void review_run(struct neap_channel *channel, int index, uint64_t now)
 {
   struct neap_wait_record *record = channel->waits.records[index];
   struct neap_failure_run *run = &record->run;
-  bool has_succeeded = record->results[0] > run->successes;
+  bool has_succeeded = record->answers > run->answers;
   if (has_succeeded && now >= run->last_at + NEAP_S(NEAP_WARNING_INTERVAL_SECONDS)) {
     if (run->logged) log_run(channel, index, true);
     *run = (struct neap_failure_run){};
@@ -136,7 +136,7 @@ static void extend_run(
     run->first = run->last;
     run->first_at = now;
   }
-  run->successes = record->results[0];
+  run->answers = record->answers;
   run->code = code;
   snprintf(run->member, sizeof run->member, "%s", member ? member : "");
   review_run(channel, index, now);
@@ -144,8 +144,8 @@ static void extend_run(
 
 /* ---- Counting ---- */
 
-void neap_waits_add(
-  struct neap_channel *channel, int index, uint64_t started_at, int code, const char *member)
+static void add_wait(struct neap_channel *channel, int index, uint64_t started_at, int code,
+  const char *member, bool is_answer)
 {
   struct neap_wait_record *record = channel->waits.records[index];
   if (!record) return;
@@ -166,15 +166,31 @@ void neap_waits_add(
     totals->failed_calls += code < 0;
   }
   if (record->run.failures) review_run(channel, index, now); /* It may be over. */
-  if (code && code != NEAP_CLOSED) extend_run(channel, index, code, member, now);
+  if (is_answer)
+    record->answers++;
+  else if (code != NEAP_CLOSED)
+    extend_run(channel, index, code, member, now);
+}
+
+void neap_waits_add(
+  struct neap_channel *channel, int index, uint64_t started_at, int code, const char *member)
+{
+  add_wait(channel, index, started_at, code, member, code >= 0);
 }
 
 void neap_waits_add_call(const struct neap_call *call, int code)
 {
   const char *member = nullptr;
-  for (uint32_t i = 0; code && !member && i < call->count; i++)
-    if (call->results[i].code == code) member = call->results[i].name;
-  neap_waits_add(call->channel, call->wait_index, call->started_at - call->waited, code, member);
+  bool is_answer = code >= 0;
+  for (uint32_t i = 0; code && !member && i < call->count; i++) {
+    const struct neap_call_result *result = &call->results[i];
+    if (result->code != code) continue;
+    member = result->name;
+    /* A code that the service has returned follows a NUL in the explanation. */
+    is_answer = result->data && strlen(result->data) < result->len;
+  }
+  add_wait(
+    call->channel, call->wait_index, call->started_at - call->waited, code, member, is_answer);
 }
 
 /* ---- Refused attempts ---- */

@@ -10,7 +10,8 @@
  *
  * The failures in one record form runs, which go to the log and the timeline:
  *
- *   - A failure starts a run, or continues it. NEAP_CLOSED does neither.
+ *   - A failure starts a run, or continues it. NEAP_CLOSED does neither. A code that the service
+ *     itself has returned, such as "not found", is an answer, and counts like a success here.
  *   - A run ends once a wait has succeeded and none has failed for NEAP_WARNING_INTERVAL_SECONDS.
  *   - It is logged at its second failure, again when its failures have doubled, but at most once in
  *     that interval, and at its end.
@@ -49,7 +50,7 @@ struct neap_failure_run {
   uint64_t logged;            /* The failures in its latest log record. */
   uint64_t first_at, last_at; /* The times of the first and the latest failure. */
   uint64_t first, last;       /* Their positions among all waits of the record, from 1. */
-  uint64_t successes;         /* Those of the record before the latest failure. */
+  uint64_t answers;           /* Those of the record before the latest failure. */
   struct neap_rate_limit log_limit;
   int code;                    /* Of the latest failure. */
   char member[NEAP_ADDR_TEXT]; /* At which that has failed; empty if unknown. */
@@ -58,6 +59,7 @@ struct neap_failure_run {
 struct neap_wait_record {
   char service[NEAP_CALL_NAME_MAX + 1]; /* Empty for sends, and for calls without a name. */
   uint64_t results[NEAP_WAITS_RESULTS]; /* By the negated code. */
+  uint64_t answers;                     /* Successes, and codes that the service has returned. */
   struct neap_failure_run run;
   struct neap_histogram histogram; /* Of all waits, including the failed ones. */
 };

@@ -88,8 +88,8 @@ end
 -- Runs a subcommand, in which $T stands for the target. Returns like `attach`.
 local function subcommand(service, arguments)
   local net = service.net
-  local process = net:spawn("host", ("env XDG_RUNTIME_DIR=%s %s %s"):format(net.dir, build.neap,
-    (arguments:gsub("%$T", service.pid):gsub("%$STACK", service.stack))))
+  local process = net:spawn("host", build.neap .. " "
+    .. arguments:gsub("%$T", service.socket):gsub("%$STACK", service.stack))
   while process:is_running() do coroutine.yield(arguments) end
   local status = process:exit_status() == 0 and "done" or "failed"
   process:kill()
@@ -269,7 +269,7 @@ describe("an attached command #real #slow #serial #once", function()
   end)
 
   it("ends and harms no host while a member is stopped", function()
-    local SESSIONS = 7 -- A process accepts one more, which `subcommand` may need.
+    local SESSIONS = 4 -- A process accepts eight, including those that have just ended.
     for _, service in ipairs(services or {}) do service.cho:pause() end
     check_all(function(service, session)
       local first = service.groups[2] and session % 2 == 0 and choose(service) or "nil"
@@ -279,10 +279,12 @@ describe("an attached command #real #slow #serial #once", function()
         harmless(service, input.text, attach(service, prefix, input.text))
       end
       local reading, changing, group = subcommands(service)
-      local arguments = reading[session] or changing[session - #reading] .. group
+      local arguments = reading[session]
       local status, output = harmless(service, arguments, subcommand(service, arguments))
-      expect(service, arguments, output:find "cho" or status == "failed" and not reading[session],
-        output)
+      expect(service, arguments, status == "done" and output:find "cho", output)
+      if not changing[session] then return end
+      arguments = changing[session] .. group
+      harmless(service, arguments, subcommand(service, arguments))
     end, SESSIONS)
   end)
 end)

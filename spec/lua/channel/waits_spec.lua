@@ -277,6 +277,15 @@ describe("the waits of a channel", function()
       expect.has(tostring(why(m.ann)), "3 of 5 calls of 'quote' failed")
     end)
 
+    it("are not the codes that a service returns, unlike the errors that it raises", function()
+      m.bob:serve("get", function(key) return nil, assert(key and "not found") end)
+      run(function() for _ = 1, 5 do m.ann:call("bob", "get", "key") end end)
+      assert.same({}, logged())
+      assert.is_false(why(m.ann).stuck)
+      run(function() for _ = 1, 2 do m.ann:call("bob", "get") end end)
+      expect.has(logged()[1], "2 of 2 calls of 'get' failed")
+    end)
+
     it("are not reported for single failures #slow", function()
       for _ = 1, 2 do
         fail(1)

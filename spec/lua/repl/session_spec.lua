@@ -442,10 +442,12 @@ it("the interrupt guard aborts a shipped Lua layer, but not the rest of Neap", f
   finally(jit.status() and jit.on or jit.off)
   jit.off()
   jit.flush()
+  require("ffi").cdef 'int guard_raise(int signal) asm("raise");'
   local function finishes(file)
     local name = require("neap.base.errors").source_prefix .. file
-    local f = assert(loadstring("for _ = 1, 1e4 do table.remove {} end", name))
-    return (select(3, core.guard_call(nil, 1e-9, coroutine.resume, coroutine.create(f))))
+    local f = assert(loadstring("require('ffi').C.guard_raise(2) -- Ctrl-C.\n"
+      .. "for _ = 1, 1e4 do table.remove {} end", name))
+    return (select(3, core.guard_call(nil, 0, coroutine.resume, coroutine.create(f))))
   end
   assert.is_false(finishes "layer/builtin/fifo_lua.lua")
   assert.is_true(finishes "layer/init.lua")
