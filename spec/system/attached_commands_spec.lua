@@ -98,10 +98,10 @@ end
 
 -- Runs functions as coroutines until all have returned.
 local function run_all(functions)
-  local deadline, waiting = netns.now() + TIME_LIMIT, {}
+  local deadline = netns.now() + TIME_LIMIT
   for index, f in ipairs(functions) do functions[index] = coroutine.create(f) end
   repeat
-    waiting = {}
+    local waiting = {}
     for _, co in ipairs(functions) do
       if coroutine.status(co) ~= "dead" then
         local ok, result = coroutine.resume(co)

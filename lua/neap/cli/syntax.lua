@@ -322,7 +322,7 @@ The exit status is 1 if the report omits incomplete packets or frames of an unkn
 A member writes at most one incident file in 5 s, except for a failed layer, and none in a
 simulation. Its directory keeps the newest 100 files, which are JSON of at most 2 MiB. The
 report corrects the hosts' clocks by the views that the files have in common, and charts each
-member's newest file. A damaged file is skipped. Without --group, it draws the group of the newest.]])
+member's newest file. A damaged file is skipped. By default, it draws the newest file's group.]])
 report:argument("file", "A pcap or pcapng file, or an incident file.")
   :args "+":target "files"
 report:option("--out -o", "Output file (default: NAME.html for NAME.pcap)."):argname "<file>"

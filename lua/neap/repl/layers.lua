@@ -135,7 +135,8 @@ function layers.of_group(session, name)
   if not class then return nil end
   -- Calls f(session, name, key) for each group that has the layer.
   local function read_groups(f, key)
-    return groups[key and "read" or "each"](session, owner and groups.of(session) or {}, function(group)
+    local each = key and groups.read or groups.each
+    return each(session, owner and groups.of(session) or {}, function(group)
       if not group or layers.find_owner(session, name) then return f(session, name, key) end
     end)
   end

@@ -42,7 +42,7 @@ describe("format.columns", function()
       format.columns({ { "a_long_name", "1", "one two three four" } }, 20))
   end)
 
-  it("fits any table into 80 columns without losing a word", function()
+  it("fits any table into 80 columns without losing a word #slow", function()
     math.randomseed(1)
     for _ = 1, 300 do
       local rows, words, count = {}, {}, math.random(12)

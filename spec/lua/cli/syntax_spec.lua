@@ -115,7 +115,7 @@ it("each mode of neap repl accepts only the options that it uses", function()
     end
     return table.concat(names, " ")
   end
-  assert.equal("--write", accepted "--attach")
+  assert.equal("--group --write", accepted "--attach")
   assert.equal("--name --group", accepted "--live")
   assert.equal("--nodes --program --manual --seed --loss --no-checkers --live --group --attach",
     accepted())

@@ -16,7 +16,7 @@ local function session_of(g, names, is_readonly)
   function session.names() return { unpack(names) } end
   function session.is_remote(name) return g[name] and not session.members[name] end
   function session.view_members() return session.sim and {} or g[names[1]]:view().members end
-  function session.drive(f) f() end
+  function session.enter_foreground() end
   session.wrap = is_readonly and readonly.wrap or function(channel) return channel end
   session.unwrap, session.watched = readonly.unwrap, 0
   session.guard_coroutine = function(co)
@@ -27,7 +27,14 @@ local function session_of(g, names, is_readonly)
   function session.member(name)
     return session.members[name or names[1]] or error(("unknown member '%s'"):format(name))
   end
-  remote_commands.register(session, function(name, f) session.globals[name] = f end)
+  remote_commands.register(session, function(name, f)
+    session.globals[name] = session.sim and f or function(...)
+      local arguments = { n = select("#", ...), ... }
+      local results = g:call(function() return { pcall(f, unpack(arguments, 1, arguments.n)) } end)
+      if not results[1] then error(results[2], 0) end
+      return unpack(results, 2, table.maxn(results))
+    end
+  end)
   return session.globals, session
 end
 

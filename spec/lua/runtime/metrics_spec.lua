@@ -241,6 +241,8 @@ describe("neap.metrics.text", function()
     local guide = require("neap.base.fs").read_file "examples/guides/09-services.md"
     local ann = join "ann"
     ann:expose("orders", function() return 7 end)
+    sim:spawn(function() ann:call("ann", "quote") end)
+    sim:run "1ms"
     local _, types = prometheus.parse(neap.metrics.text(ann))
     -- Only a real process has these; see spec/system/status_spec.lua.
     local real_only = { neap_channel_loop_lag_seconds = true, neap_channel_lua_heap_bytes = true }
