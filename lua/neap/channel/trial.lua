@@ -99,10 +99,10 @@ function participant.set_latest(channel, number, result)
   channel[PRIVATE].latest_trial = { result = result, number = number }
 end
 
---- Returns the arguments of the last call of participant.set_latest: the result, and its number.
+--- Returns the trial that this member has requested last, unless that has not finished.
 ---@param channel neap.Channel
----@return neap.Trial|nil
----@return integer
+---@return neap.Trial|nil trial
+---@return integer number higher for a later trial in the same world; 0 if there has been none
 function participant.latest(channel)
   local latest = channel[PRIVATE].latest_trial or { number = 0 }
   return latest.result, latest.number

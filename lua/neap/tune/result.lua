@@ -6,7 +6,6 @@ local escape = require "neap.base.escape"
 local format = require "neap.base.format"
 local keys = require "neap.base.keys"
 local measures = require "neap.runtime.measures"
-local participant = require "neap.channel.trial"
 local to_text = require "neap.base.to_text"
 local verdict = require "neap.tune.verdict"
 
@@ -239,7 +238,7 @@ local function to_comparison(trial, run, shown)
   local is_best = keys.set(trial.best and #trial.best < #trial.rows and trial.best or {})
   for number, row in ipairs(trial.rows) do
     local cell = { settings = keys.copy(row.settings), runs = {}, figures = {},
-      is_present = number == 1, is_best = is_best[number] ~= nil, is_weaker = row.is_weaker }
+      is_present = number == 1, is_best = is_best[number] ~= nil }
     cell.settings.row = number .. (row.is_weaker and " (weaker promise)" or "")
     for _, measure in ipairs(shown) do
       cell.figures[measure.name] = format_figure(trial, number, measure)
@@ -258,16 +257,9 @@ local function to_comparison(trial, run, shown)
   for line in trial.verdict:gmatch "[^\n]+" do table.insert(lines, line) end
   return Comparison.new { title = title_of(run), axes = { "row", unpack(run.plan.axes) },
     seeds = numbers, measures = list, cells = cells,
-    verdict = trial.verdict .. " " .. table.concat(trial.notes, " "),
     trial = { columns = keys.pluck(shown, "name"), legend = format_legend(trial),
       notes = trial.notes, verdict = lines } }
 end
-
---- Returns the trial that a member has requested last, unless that has not finished.
----@param channel neap.Channel
----@return neap.Trial|nil trial
----@return integer number higher for a later trial in the same world; 0 if there has been none
-function Trial.latest(channel) return participant.latest(channel) end
 
 --- Returns the argument of stack:set that keeps a row.
 ---@param trial neap.Trial

@@ -1,6 +1,5 @@
 -- Percentiles and calls as goals of stack:tune, and calls in the other tools that show measures.
 
-local Trial = require "neap.tune.result"
 local expect = require "support.expect"
 local group = require "support.group"
 local keys = require "neap.base.keys"
@@ -150,11 +149,11 @@ describe("the goal of a trial", function()
 
   it("leaves the trial with its member, for keep #slow", function()
     start()
-    assert.same({ nil, 0 }, { Trial.latest(g.cho) })
+    assert.same({ nil, 0 }, { participant.latest(g.cho) })
     local trial = assert(tune "packets")
-    assert.equal(trial, (Trial.latest(g.cho)))
+    assert.equal(trial, (participant.latest(g.cho)))
     assert.is_nil((tune "packets.p99"))
-    assert.equal(trial, (Trial.latest(g.cho)))
+    assert.equal(trial, (participant.latest(g.cho)))
   end)
 
   it("shares the measures of calls with effect and the charts, where there are calls #slow",

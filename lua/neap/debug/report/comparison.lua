@@ -2,7 +2,7 @@
 --
 -- This module is the metatable of a neap.Comparison, which scenario/compare.lua describes. A trial
 -- of stack:tune uses the same files. Its rounds take the place of seeds, and it brings its own
--- `verdict`, `trial` and `figures` (tune/result.lua).
+-- `trial` and `figures` (tune/result.lua).
 
 local assets = require "neap.debug.report.assets"
 local errors = require "neap.base.errors"
@@ -174,7 +174,7 @@ end
 ---@return string
 function Comparison:csv()
   local headings = keys.copy(self.axes)
-  table.insert(headings, self.verdict and "round" or "seed")
+  table.insert(headings, self.trial and "round" or "seed")
   for _, measure in ipairs(self.measures) do table.insert(headings, measure.name) end
   table.insert(headings, "failure")
   local lines = { csv_line(headings) }

@@ -71,7 +71,7 @@ end
 local function keep(session, n)
   local trial, newest = nil, 0
   for _, member in ipairs(session_channels(session)) do
-    local latest, number = Trial.latest(member)
+    local latest, number = participant.latest(member)
     if number > newest then trial, newest = latest, number end
   end
   if not trial then errors.raise "keep: there is no finished trial; see help \"tune\"" end
