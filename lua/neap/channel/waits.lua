@@ -15,7 +15,6 @@ for index = 0, C.NEAP_WAITS_RESULTS - 1 do CODES[errors.code_name(-index)] = -in
 ---@field histogram ffi.cdata* struct neap_histogram of all waits; borrowed until the channel closes
 ---@field results table<string, integer> by code; has "ok", and the other codes that have occurred
 ---@field count integer
----@field failures integer
 
 --- Returns the number of a result for C. A code that a service has made up counts as "error".
 ---@param code? string nil for a success
@@ -45,22 +44,15 @@ local function read_record(record)
   end
   local count = tonumber(record.histogram.count) --[[@as integer]]
   return { histogram = ffi.cast("struct neap_histogram *", record.histogram), results = results,
-    count = count, failures = count - results.ok }
+    count = count }
 end
 
-local EMPTY -- The record that a closed channel shows.
-
---- Returns the waits of a channel. Calls without a service name are under "", and those of the
---- services beyond C.NEAP_WAITS_MAX_SERVICES under "neap.other". A closed channel has none.
+--- Returns the waits of an open channel. Calls without a service name are under "", and those of
+--- the services beyond C.NEAP_WAITS_MAX_SERVICES under "neap.other".
 ---@param channel neap.Channel
 ---@return { sends: Waits, calls: table<string, Waits> }
 function waits.read(channel)
-  local pointer, calls = channel[PRIVATE].pointer, {}
-  if not pointer then
-    EMPTY = EMPTY or ffi.new "struct neap_wait_record"
-    return { sends = read_record(EMPTY), calls = calls }
-  end
-  local records = pointer.waits.records
+  local records, calls = channel[PRIVATE].pointer.waits.records, {}
   for index = C.NEAP_WAITS_OTHER, C.NEAP_WAITS_RECORDS - 1 do
     local record = records[index]
     if record ~= nil then calls[ffi.string(record.service)] = read_record(record) end
