@@ -21,7 +21,7 @@ local TOTALS = { retransmissions = "counter", xmit_requests = "counter", acks_se
   acks_received = "counter", data_sent = "counter", data_replaced = "counter",
   packets_sent = "counter", packets_received = "counter", bytes_sent = "counter",
   messages_sent = "counter", retained_bytes = "gauge", window_limit = "gauge",
-  repair_time = "histogram", rsvp_time = "histogram" }
+  repair_time = "histogram" }
 
 --- The purposes of messages, in the order of a diagram's legend.
 meaning.PURPOSES = { "data", "retransmission", "request", "ack", "announcement", "control",
