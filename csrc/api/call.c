@@ -84,11 +84,11 @@ static int start_call(
   struct neap_channel *channel = member->channel;
   const char *service = is_named ? options->service : "";
   int wait_index = neap_waits_find(channel, service, (uint32_t)strlen(service));
-  uint64_t waited = (uint64_t)neap_waits_take_refused(channel);
+  uint64_t waited = (uint64_t)neap_waits_take_refused(channel, channel);
   code = neap_channel_call(channel, &args, &call);
   if (code == NEAP_WOULD_BLOCK) {
     member->was_blocked = true;
-    neap_waits_on_refused(channel, waited);
+    neap_waits_on_refused(channel, channel, waited);
     return neap_api_fail(code, "neap_call: would block: too many calls are pending");
   }
   if (code < 0) neap_waits_add(channel, wait_index, channel->world->now - waited, code, NULL);
@@ -97,7 +97,7 @@ static int start_call(
   if (code < 0) return neap_api_fail_code(code, "neap_call", NULL);
   call->is_for_c_api = true;
   call->wait_index = wait_index;
-  call->waited = waited;
+  call->wait_started_at -= waited;
   struct neap_send send = {.body = body,
     .len = args.len,
     .null_body = !body,
@@ -109,7 +109,7 @@ static int start_call(
   if (has_started) return public_id(call);
   neap_call_free(call);
   member->was_blocked = true;
-  neap_waits_on_refused(channel, waited);
+  neap_waits_on_refused(channel, channel, waited);
   return neap_api_fail_code(NEAP_E_WOULD_BLOCK, "neap_call", NULL);
 }
 

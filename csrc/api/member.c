@@ -240,7 +240,8 @@ static inline int submit(
   if (result > 0) return neap_api_add_request(member, (uint32_t)result);
   code = fail_send(member, (int)result, len, send, "neap_send");
   if (code != NEAP_WOULD_BLOCK) return code;
-  if (send->rsvp || channel->stack->before_trial) neap_waits_on_refused(channel, send->waited);
+  if (send->rsvp || channel->stack->before_trial)
+    neap_waits_on_refused(channel, send->to, send->waited);
   if (to || !channel->is_blocked) return code;
   return neap_api_fail(
     code, "neap_send: would block: a flush is in progress; retry in the 'writable' callback");
@@ -252,7 +253,8 @@ static inline int submit(
 {
   struct neap_channel *channel = member->channel;
   neap_real_update_time(channel->world);
-  send->waited = (uint64_t)neap_waits_take_refused(channel);
+  const struct neap_peer *peer = to ? neap_channel_find_member(channel, to) : NULL;
+  send->waited = (uint64_t)neap_waits_take_refused(channel, peer);
   uint64_t started_at = channel->world->now - send->waited;
   int result = submit(member, to, send, len);
   if (result > 0) {

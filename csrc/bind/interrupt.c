@@ -40,7 +40,7 @@ enum {
 static thread_local struct guard {
   lua_State *L;               /* The caller of core.guard_call, or NULL outside a guarded call. */
   struct neap_bind *bind;     /* Borrowed; has the world to halt. May be NULL. */
-  const char *volatile cause; /* "interrupted" or "timeout" once the call must end, else NULL. */
+  const char *volatile cause; /* Why the call must end (see guard_call), or NULL. */
   uint64_t deadline;          /* A time of neap_real_clock, or 0 for no limit. */
   uint32_t grace_used;        /* Instructions that layers have run since `cause` was set. */
   bool has_raised;            /* stop_hook has raised its error. Also used at the prompt. */
@@ -153,7 +153,11 @@ void neap_bind_interrupt_callbacks(lua_State *editing)
 static void *limited_alloc(void *alloc_data, void *block, size_t before, size_t after)
 {
   ptrdiff_t growth = (ptrdiff_t)after - (ptrdiff_t)before;
-  if (growth > 0 && guard.heap_growth + growth > MAX_HEAP_GROWTH) return NULL;
+  if (growth > 0 && guard.heap_growth + growth > MAX_HEAP_GROWTH) {
+    /* A failure could hit the program's code, so an attached session is stopped instead. */
+    if (!guard.deadline || growth > MAX_HEAP_GROWTH) return NULL;
+    if (!guard.cause) stop(&guard, "memory", 1);
+  }
   void *result = guard.alloc(guard.alloc_data, block, before, after);
   if (result || !after)
     /* The total can become negative if memory allocated before core.guard_call is freed. */
@@ -184,8 +188,8 @@ static void end_guard(lua_State *L, const struct guard *outer)
 }
 
 /* core.guard_call(world?, seconds, f, ...) -> ok, cause, ...
- * Calls f like pcall. `cause` is false, "interrupted" or "timeout", and is followed by the results
- * of f or its error. `seconds` is the time limit, or 0 for none.
+ * Calls f like pcall. `cause` is false, "interrupted", "timeout" or "memory", and is followed by
+ * the results of f or its error. `seconds` is the time limit, or 0 for none.
  *
  * A time limit means that the input comes from a client that has attached to an application. The
  * signals of the process then belong to that application, so such a call does not catch SIGINT. */

@@ -268,6 +268,7 @@ int neap_channel_call(
     .id = ++channel->calls.last_call_id,
     .timeout = is_default ? NEAP_S(NEAP_CALL_TIMEOUT_SECONDS) : args->timeout,
     .started_at = neap_stack_now(channel->stack),
+    .wait_started_at = channel->world->now,
     .progress_at = neap_stack_now(channel->stack),
     .mode = args->mode,
     .is_from_handler = args->is_from_handler,

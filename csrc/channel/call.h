@@ -87,11 +87,11 @@ struct neap_call {
   uint8_t mode;      /* enum neap_call_mode */
   bool is_multicast; /* One multicast carries the request. Otherwise each member gets a unicast. */
   bool is_named;     /* The payloads are values. */
-  bool is_from_handler; /* See neap_call_args. */
-  bool is_for_c_api;    /* For use by libneap, whose Lua state can make calls too. */
-  int lua_id;           /* For use by Lua. */
-  int wait_index;       /* Set by the API: the call's record in waits.h. */
-  uint64_t waited;      /* Likewise: the ns that it has inherited from refused attempts. */
+  bool is_from_handler;     /* See neap_call_args. */
+  bool is_for_c_api;        /* For use by libneap, whose Lua state can make calls too. */
+  int lua_id;               /* For use by Lua. */
+  int wait_index;           /* Set by the API: the call's record in waits.h. */
+  uint64_t wait_started_at; /* By the world's clock, which unlike the member's does not drift. */
   uint32_t needed, answered, unsettled;
   uint32_t first; /* Index of the first answer to arrive, if `answered` is not 0. */
   /* NEAP_CALL_PENDING, 0 if enough members have answered, or the code of a member that has not. */

@@ -193,6 +193,10 @@ static void visit_waits(struct visitor visitor, const struct neap_wait_record *r
     visit_attr(
       &visitor, NULL, &counts[is_call], (struct neap_value){.number = record->results[i]}, NULL);
   }
+  if (!record->declined) return;
+  visitor.result = "declined";
+  visit_attr(
+    &visitor, NULL, &counts[is_call], (struct neap_value){.number = record->declined}, NULL);
 }
 
 void neap_metrics_visit(const struct neap_channel *channel, neap_sample_fn *visit, void *context)

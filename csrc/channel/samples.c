@@ -152,7 +152,7 @@ void neap_samples_add_timestamp(struct neap_channel *channel, struct neap_msg *m
 {
   struct neap_samples *samples = &channel->samples;
   /* The APIs do not look for refused attempts before a plain multicast, to keep that fast. */
-  if (!waited) waited = (uint64_t)neap_waits_take_refused(channel);
+  if (!waited) waited = (uint64_t)neap_waits_take_refused(channel, m->to);
   if (samples->until_timestamp) {
     samples->until_timestamp--;
     return;

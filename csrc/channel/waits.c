@@ -65,6 +65,11 @@ int neap_waits_find(struct neap_channel *channel, const char *service, uint32_t 
 
 /* ---- Runs of failures ---- */
 
+static uint64_t count_answers(const struct neap_wait_record *record)
+{
+  return record->results[0] + record->declined;
+}
+
 void neap_waits_describe_run(const struct neap_channel *channel, int index, char *buffer)
 {
   const struct neap_wait_record *record = channel->waits.records[index];
@@ -108,7 +113,7 @@ static void review_run(struct neap_channel *channel, int index, uint64_t now)
 {
   struct neap_wait_record *record = channel->waits.records[index];
   struct neap_failure_run *run = &record->run;
-  bool has_succeeded = record->answers > run->answers;
+  bool has_succeeded = count_answers(record) > run->answers;
   if (has_succeeded && now >= run->last_at + NEAP_S(NEAP_WARNING_INTERVAL_SECONDS)) {
     if (run->logged) log_run(channel, index, true);
     *run = (struct neap_failure_run){};
@@ -136,7 +141,7 @@ static void extend_run(
     run->first = run->last;
     run->first_at = now;
   }
-  run->answers = record->answers;
+  run->answers = count_answers(record);
   run->code = code;
   snprintf(run->member, sizeof run->member, "%s", member ? member : "");
   review_run(channel, index, now);
@@ -145,7 +150,7 @@ static void extend_run(
 /* ---- Counting ---- */
 
 static void add_wait(struct neap_channel *channel, int index, uint64_t started_at, int code,
-  const char *member, bool is_answer)
+  const char *member, bool is_declined)
 {
   struct neap_wait_record *record = channel->waits.records[index];
   if (!record) return;
@@ -154,7 +159,12 @@ static void add_wait(struct neap_channel *channel, int index, uint64_t started_a
   if (code <= -NEAP_WAITS_RESULTS) code = NEAP_RAISED;
   uint64_t now = read_clock(channel), time = now - neap_min(started_at, now);
   neap_histogram_add(&record->histogram, time);
-  record->results[-code]++;
+  if (is_declined) {
+    record->declined++;
+    code = 0;
+  } else {
+    record->results[-code]++;
+  }
   struct neap_sampled_totals *totals = &channel->samples.totals;
   if (index == NEAP_WAITS_SENDS) {
     totals->rsvp_time += time;
@@ -166,39 +176,35 @@ static void add_wait(struct neap_channel *channel, int index, uint64_t started_a
     totals->failed_calls += code < 0;
   }
   if (record->run.failures) review_run(channel, index, now); /* It may be over. */
-  if (is_answer)
-    record->answers++;
-  else if (code != NEAP_CLOSED)
-    extend_run(channel, index, code, member, now);
+  if (code && code != NEAP_CLOSED) extend_run(channel, index, code, member, now);
 }
 
 void neap_waits_add(
   struct neap_channel *channel, int index, uint64_t started_at, int code, const char *member)
 {
-  add_wait(channel, index, started_at, code, member, code >= 0);
+  add_wait(channel, index, started_at, code, member, false);
 }
 
 void neap_waits_add_call(const struct neap_call *call, int code)
 {
   const char *member = nullptr;
-  bool is_answer = code >= 0;
+  bool is_declined = false;
   for (uint32_t i = 0; code && !member && i < call->count; i++) {
     const struct neap_call_result *result = &call->results[i];
     if (result->code != code) continue;
     member = result->name;
     /* A code that the service has returned follows a NUL in the explanation. */
-    is_answer = result->data && strlen(result->data) < result->len;
+    is_declined = result->data && strlen(result->data) < result->len;
   }
-  add_wait(
-    call->channel, call->wait_index, call->started_at - call->waited, code, member, is_answer);
+  add_wait(call->channel, call->wait_index, call->wait_started_at, code, member, is_declined);
 }
 
 /* ---- Refused attempts ---- */
 
-void neap_waits_on_refused(struct neap_channel *channel, uint64_t waited)
+void neap_waits_on_refused(struct neap_channel *channel, const void *to, uint64_t waited)
 {
-  neap_waits_on_writable(channel);
-  channel->waits.refused_time += waited;
+  channel->waits.refused_time = waited + (uint64_t)neap_waits_take_refused(channel, to);
+  channel->waits.refused_to = to;
   channel->waits.refused_at = read_clock(channel);
   channel->waits.is_refused = true;
 }
@@ -210,10 +216,10 @@ void neap_waits_on_writable(struct neap_channel *channel)
   waits->is_refused = false;
 }
 
-double neap_waits_take_refused(struct neap_channel *channel)
+double neap_waits_take_refused(struct neap_channel *channel, const void *to)
 {
   neap_waits_on_writable(channel);
   uint64_t time = channel->waits.refused_time;
   channel->waits.refused_time = 0;
-  return (double)time;
+  return to == channel->waits.refused_to ? (double)time : 0;
 }

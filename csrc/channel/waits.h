@@ -6,12 +6,14 @@
  * whether or not the stack has seen its message, and includes the time in any queue of the API.
  *
  * An attempt that flow control refuses with "would block" has no result. The time from there until
- * the application is told to retry becomes a part of the wait of its next attempt.
+ * the application is told to retry becomes a part of the wait of its next attempt, if that has the
+ * same destination.
+ *
+ * A call is *declined* if its service returns a code, such as "not found". That is no failure.
  *
  * The failures in one record form runs, which go to the log and the timeline:
  *
- *   - A failure starts a run, or continues it. NEAP_CLOSED does neither. A code that the service
- *     itself has returned, such as "not found", is an answer, and counts like a success here.
+ *   - A failure starts a run, or continues it. NEAP_CLOSED does neither.
  *   - A run ends once a wait has succeeded and none has failed for NEAP_WARNING_INTERVAL_SECONDS.
  *   - It is logged at its second failure, again when its failures have doubled, but at most once in
  *     that interval, and at its end.
@@ -50,7 +52,7 @@ struct neap_failure_run {
   uint64_t logged;            /* The failures in its latest log record. */
   uint64_t first_at, last_at; /* The times of the first and the latest failure. */
   uint64_t first, last;       /* Their positions among all waits of the record, from 1. */
-  uint64_t answers;           /* Those of the record before the latest failure. */
+  uint64_t answers;           /* Successful and declined waits before the latest failure. */
   struct neap_rate_limit log_limit;
   int code;                    /* Of the latest failure. */
   char member[NEAP_ADDR_TEXT]; /* At which that has failed; empty if unknown. */
@@ -59,7 +61,7 @@ struct neap_failure_run {
 struct neap_wait_record {
   char service[NEAP_CALL_NAME_MAX + 1]; /* Empty for sends, and for calls without a name. */
   uint64_t results[NEAP_WAITS_RESULTS]; /* By the negated code. */
-  uint64_t answers;                     /* Successes, and codes that the service has returned. */
+  uint64_t declined; /* Calls for which the service has returned a code; not in `results`. */
   struct neap_failure_run run;
   struct neap_histogram histogram; /* Of all waits, including the failed ones. */
 };
@@ -72,6 +74,7 @@ struct neap_waits {
   /* What the next attempt inherits from refused ones: `refused_time`, and with `is_refused` also
    * the time since `refused_at`. */
   uint64_t refused_time, refused_at;
+  const void *refused_to; /* Only compared; see neap_waits_on_refused. */
   bool is_refused;
 };
 
@@ -94,14 +97,16 @@ NEAP_EXPORT void neap_waits_add(
 /* Like neap_waits_add, for a call that has started, and whose caller gets `code`. */
 NEAP_EXPORT void neap_waits_add_call(const struct neap_call *call, int code);
 
-/* Notes that the application gets "would block" for an attempt that had inherited `waited` ns. */
-NEAP_EXPORT void neap_waits_on_refused(struct neap_channel *channel, uint64_t waited);
+/* Notes that the application gets "would block" for an attempt that had inherited `waited` ns.
+ * `to` is the destination's peer, NULL for a multicast, or the channel for a call. */
+NEAP_EXPORT void neap_waits_on_refused(
+  struct neap_channel *channel, const void *to, uint64_t waited);
 
 /* Notes that the application is told to retry. */
 NEAP_EXPORT void neap_waits_on_writable(struct neap_channel *channel);
 
 /* Returns the ns that a new attempt inherits from refused ones, and resets that time. */
-NEAP_EXPORT double neap_waits_take_refused(struct neap_channel *channel);
+NEAP_EXPORT double neap_waits_take_refused(struct neap_channel *channel, const void *to);
 
 /* Logs the runs that have grown or ended. Call it periodically. */
 void neap_waits_review(struct neap_channel *channel);

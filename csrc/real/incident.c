@@ -1,7 +1,7 @@
 /* Saves incident files (lua/neap/debug/timeline/incident.lua), each as a job (job.c).
  *
  * A file gets its name only when it is complete. An incident often precedes the end of the process,
- * so freeing the world and exit() both wait for the files that are being saved. */
+ * so freeing the world and exit() each wait a while for the files that are being saved. */
 
 #include "base/alloc.h"
 #include "real/private.h"
@@ -11,6 +11,7 @@
 #include <fcntl.h>
 #include <fnmatch.h>
 #include <limits.h>
+#include <poll.h>
 #include <semaphore.h>
 #include <stdio.h>
 #include <sys/stat.h>
@@ -31,9 +32,19 @@ struct incident {
   char bytes[];
 };
 
-static atomic_uint unsaved; /* In all worlds of the process `saving_pid`. */
-static _Atomic pid_t saving_pid;
-static sem_t saved; /* Posted after each decrease of `unsaved`. */
+static atomic_uint unsaved; /* In all worlds of this process. */
+static sem_t saved;         /* Posted after each decrease of `unsaved`. */
+
+static void forget_parent(void)
+{
+  unsaved = 0;
+}
+
+[[gnu::constructor]] static void init_counts(void)
+{
+  sem_init(&saved, 0, 0);
+  pthread_atfork(nullptr, nullptr, forget_parent);
+}
 
 static int is_incident(const struct dirent *entry)
 {
@@ -84,8 +95,22 @@ static void log_result(struct real_job *job)
 [[gnu::destructor]] static void wait_at_exit(void)
 {
   struct timespec deadline = {.tv_sec = time(nullptr) + EXIT_WAIT_SECONDS};
-  while (saving_pid == getpid() && unsaved)
+  while (unsaved)
     if (sem_timedwait(&saved, &deadline) && errno != EINTR) return;
+}
+
+void neap_real_close_incidents(struct real *real)
+{
+  struct pollfd events = {.fd = uv_backend_fd(&real->loop), .events = POLLIN};
+  uint64_t deadline = neap_real_clock() + NEAP_S(EXIT_WAIT_SECONDS);
+  while (real->unsaved_incidents) {
+    uv_run(&real->loop, UV_RUN_NOWAIT);
+    uint64_t now = neap_real_clock();
+    if (!real->unsaved_incidents || now >= deadline) break;
+    poll(&events, 1, (int)((deadline - now) / NEAP_MS(1)) + 1);
+  }
+  neap_list_each (struct real_job, job, &real->jobs)
+    if (job->done == log_result) job->done = nullptr;
 }
 
 void neap_real_save_incident(struct neap_world *world, const char *member, const char *group,
@@ -98,10 +123,6 @@ void neap_real_save_incident(struct neap_world *world, const char *member, const
   snprintf(file->directory, sizeof file->directory, "%s", directory);
   snprintf(file->name, sizeof file->name, "%s", name);
   memcpy(file->bytes, bytes, len);
-  if (atomic_exchange(&saving_pid, getpid()) != getpid()) { /* The first, also after a fork. */
-    unsaved = 0;
-    sem_init(&saved, 0, 0);
-  }
   unsaved++;
   file->real->unsaved_incidents++;
   int error = neap_real_job_start(file->real, &file->job);

@@ -399,8 +399,8 @@ static void real_free(struct neap_world *world)
     neap_real_unwatch(NEAP_CONTAINER_OF(real->watches.next, struct neap_watch, link));
   neap_real_close_metrics_servers(real);
   NEAP_ASSERT(neap_list_empty(&real->ports)); /* Closing the stacks closed their ports. */
-  while (!neap_list_empty(&real->file_jobs) || real->unsaved_incidents)
-    uv_run(&real->loop, UV_RUN_ONCE);
+  while (!neap_list_empty(&real->file_jobs)) uv_run(&real->loop, UV_RUN_ONCE);
+  neap_real_close_incidents(real);
   neap_real_close_jobs(real);
   neap_real_close_stores(real);
   neap_real_close_lingering(real);

@@ -209,6 +209,9 @@ struct real_job {
   atomic_bool is_released; /* The thread or the world has let go, so the other frees the job. */
 };
 
+/* Waits a limited time for the incident files that are being saved (incident.c). */
+void neap_real_close_incidents(struct real *real);
+
 /* Like pthread_create(), for a thread that does not receive the application's signals. */
 int neap_real_thread_start(pthread_t *thread, void *(*run)(void *context), void *context);
 /* Starts `job`, takes ownership of it and returns 0. Otherwise returns an errno value. */

@@ -16,7 +16,7 @@ for index = 0, C.NEAP_WAITS_RESULTS - 1 do CODES[errors.code_name(-index)] = -in
 ---@field results table<string, integer> by code; has "ok", and the other codes that have occurred
 ---@field count integer
 
---- Returns the number of a result for C. A code that a service has made up counts as "error".
+--- Returns the number of a result for C. A code that Neap does not know counts as "error".
 ---@param code? string nil for a success
 ---@return integer
 function waits.code_number(code)
@@ -42,6 +42,7 @@ local function read_record(record)
     local count = tonumber(record.results[index])
     if count > 0 or index == 0 then results[errors.code_name(-index)] = count end
   end
+  if record.declined > 0 then results.declined = tonumber(record.declined) end
   local count = tonumber(record.histogram.count) --[[@as integer]]
   return { histogram = ffi.cast("struct neap_histogram *", record.histogram), results = results,
     count = count }

@@ -13,6 +13,8 @@ local tune = {}
 local CODE = "local trial, code, detail = tune(%s{ %s }); "
   .. "if not trial then error(code .. ': ' .. tostring(detail), 0) end; print(tostring(trial)); "
   .. "if not trial.best then error('the trial has no verdict', 0) end"
+-- Leaves the group of a member chosen, if the process has several, so that the client learns it.
+local USE_GROUP = "; local _ = use %q; use()"
 
 -- Returns the Lua source of the axis for an argument, or nil if it is no setting.
 ---@param word string such as "nakack.retransmission" or "stable.interval=20s,200ms"
@@ -49,17 +51,18 @@ function tune.main(args)
   -- A word such as db.east is a setting only if no listening member has that name.
   local first_axis = first and to_axis(first)
   local target = { name = first, is_optional = first_axis ~= nil, group = args.group }
-  local status, problem = client.execute(target, true, function(member)
+  local status, problem, group = client.execute(target, true, function(member)
     if first_axis and not member then
       table.insert(fields, 1, first_axis)
       target.name = nil
     end
     return CODE:format(member and ("%q, "):format(member) or "", table.concat(fields, ", "))
+      .. (member and USE_GROUP:format(member) or "")
   end, { args.csv or args.html, args.html })
   if status == 0 then
     io.write("To keep row N: echo 'keep(N)' | neap repl --write --attach",
       target.name and " " .. format.shell_word(target.name) or "",
-      target.group and " --group " .. format.shell_word(target.group) or "", "\n")
+      group and " --group " .. format.shell_word(group) or "", "\n")
   end
   return status, problem
 end

@@ -62,7 +62,7 @@ local CANNOT_ASK = "cannot be asked without views; run `neap status` on its host
 ---@class neap.StatusWaits
 ---@field service? string nil for synchronous sends
 ---@field count integer
----@field failures table<string, integer> by error code
+---@field failures table<string, integer> By error code. A service's own codes are "declined".
 ---@field p50_seconds number The median time from the call to its result.
 ---@field p99_seconds number
 
@@ -210,8 +210,8 @@ local function wait_cells(row, item)
   for index, code in ipairs(keys.sorted(item.failures)) do
     failures[index] = ("%d %s"):format(item.failures[code], code)
   end
-  return { format.printable(row.name),
-    format.printable(item.service and "call " .. item.service or "synchronous send"),
+  local subject = item.service and "calls of " .. item.service or "synchronous sends"
+  return { format.printable(row.name .. ": " .. subject),
     ("%d"):format(item.count), time_cell(item.p50_seconds), time_cell(item.p99_seconds),
     failures[1] and table.concat(failures, ", ") or "0" }
 end
@@ -240,7 +240,7 @@ Status.__index = Status
 local function format_group(self, width)
   local rows = { { "name", "view", "out/s", "in/s", "xmit/s", "queue", "handlers", "errors",
     "lag", "heap" } }
-  local wait_rows = { { "name", "waits since joining", "count", "p50", "p99", "failed" } }
+  local wait_rows = { { "waits since joining", "count", "p50", "p99", "not ok" } }
   local notes = {}
   for _, row in ipairs(self) do
     table.insert(rows, cells(row))

@@ -150,7 +150,7 @@ local function format_processes(conns)
   return table.concat(lines, "\n")
 end
 
-local NOT_RESPONDING = "process %s is not responding: it is blocked or has too many REPLs attached"
+local NOT_RESPONDING = "process %s is not responding: it is blocked or stopped, or has too many REPLs"
 
 -- Connects to the socket at `path`. Returns the connection, or nil and an error message.
 local function open_path(path, mode)
@@ -340,7 +340,7 @@ end
 ---@field is_optional? boolean `name` may also be no target at all, but another argument
 ---@field group? string one of the groups of that process
 
--- Connects to a target, and chooses its group. Returns the connection, or nil and perhaps an error.
+-- Connects to a target, and chooses its group. Returns the connection, or nil and an error.
 local function open(target, mode)
   local name = target.name
   -- A member's name may have a slash too, so a relative path must start with a dot or name a file.
@@ -348,7 +348,8 @@ local function open(target, mode)
     and (name:find "^%.*/" or (fs.type(name) or "directory") ~= "directory")
   local conn, err = (is_path and open_path or find)(name, mode, target.is_optional)
   if not (conn and target.group) then return conn, err end
-  return run(conn, ("local _ = use { group = %q }"):format(target.group)) == "done" and conn or nil
+  if run(conn, ("local _ = use { group = %q }"):format(target.group)) == "done" then return conn end
+  return nil, "cannot choose that group; a process of release 0.4 cannot choose any"
 end
 
 --- Runs one line of Lua in a process, and prints its output.
@@ -358,12 +359,14 @@ end
 ---@param files? string[] the paths that the process may have this client write
 ---@return integer status
 ---@return string? error
+---@return string? used what the command `use` has chosen in the end
 function client.execute(target, write, make_line, files)
   local conn, err = open(target, (write and "write" or "read") .. " piped" .. redraw_mode())
   if not conn then return 1, err end
   local is_member = target.name and has_member(conn, target.name)
   local result = run(conn, make_line(is_member and target.name or nil), files)
-  return result == "done" and not (conn.has_failed or conn.is_interrupted) and 0 or 1
+  return result == "done" and not (conn.has_failed or conn.is_interrupted) and 0 or 1, nil,
+    conn.used
 end
 
 --- Attaches to a process and runs a REPL on standard input until the user quits.

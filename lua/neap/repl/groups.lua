@@ -39,9 +39,9 @@ end
 ---@param group string|nil nil for no change
 ---@param f function
 function groups.within(session, group, f, ...)
-  local has_no_effect = not group or group == members.group_in_effect(session)
-    or not session.groups()[2]
-  if has_no_effect then return f(...) end
+  if not group or group == members.group_in_effect(session) or not session.groups()[2] then
+    return f(...)
+  end
   local results = call_in(session, { group = group }, f, ...)
   if not results[1] then error(results[2], 0) end
   return unpack(results, 2, results.n)
@@ -50,14 +50,15 @@ end
 --- Lists the groups that a command concerns. The list is empty if no choice is to be made.
 ---@param session ReplSession
 ---@param subject any The first argument of the command. It may be a member, its name, a send
----  handle, or options with a `member`.
+---  handle, or options with a `member`, `to` or `from`.
 ---@return string[] groups
 ---@return string? member the name that has narrowed them
 function groups.of(session, subject)
   local all = session.groups()
   if not all[2] then return {} end
   if type(subject) == "table" and not introspect.is_channel(subject) then
-    subject = public.is_plain(subject) and introspect.name_of(subject.member)
+    subject = public.is_plain(subject)
+      and introspect.name_of(subject.member or subject.to or subject.from)
       or rawget(subject, "channel")
   end
   if introspect.is_channel(subject) then return { subject.group } end
@@ -87,7 +88,7 @@ end
 ---@param value any
 ---@return GroupPart[]|nil
 function groups.parts(value)
-  local meta = type(value) == "table" and debug.getmetatable(value)
+  local meta = debug.getmetatable(value)
   return meta and rawget(meta, "group_parts") or nil
 end
 
@@ -110,33 +111,37 @@ local function format_parts(parts, width)
   return table.concat(sections, "\n\n")
 end
 
--- Returns a value that prints each part under a heading. Indexing or calling it does so to each
--- part that has a value.
+-- Returns a value that prints each part under a heading. Indexing it, calling it or taking its
+-- length does so to each part that has a value. It is no table, which ipairs would take for empty.
 ---@param session ReplSession
 ---@param parts GroupPart[]
 local function combine(session, parts)
-  local combined, list = {}, {}
+  local combined, list = newproxy(true), {}
   for _, part in ipairs(parts) do list[#list + 1] = part[1] ~= nil and part.group or nil end
-  return setmetatable(combined, {
-    group_parts = parts,
-    __tostring = function() return format_parts(parts) end,
-    __wrap = function(_, width) return format_parts(parts, width) end,
-    __index = function(_, key)
-      if type(key) ~= "string" and type(key) ~= "number" then return nil end
-      return groups.read(session, list, function(group)
-        return select_part(combined, group)[key]
-      end)
-    end,
-    __call = function(_, ...)
-      local arguments = pack(...)
-      return groups.read(session, list, function(group)
-        local own = {}
-        for index = 1, arguments.n do own[index] = select_part(arguments[index], group) end
-        return select_part(combined, group)(unpack(own, 1, arguments.n))
-      end)
-    end,
-    __newindex = function() errors.raise("%s", members.describe_choice(list)) end,
-  })
+  local function map(f)
+    return groups.read(session, list, function(group)
+      return f(select_part(combined, group), group)
+    end)
+  end
+  local meta = getmetatable(combined)
+  meta.group_parts, meta.methods = parts, {}
+  function meta.__tostring() return format_parts(parts) end
+  function meta.__wrap(_, width) return format_parts(parts, width) end
+  function meta.__len() return map(function(value) return #value end) end
+  function meta.__newindex() errors.raise("%s", members.describe_choice(list)) end
+  function meta.__index(_, key)
+    if type(key) ~= "string" and type(key) ~= "number" then return nil end
+    return meta.methods[key] or map(function(value) return value[key] end)
+  end
+  function meta.__call(_, ...)
+    local arguments = pack(...)
+    return map(function(value, group)
+      local own = {}
+      for index = 1, arguments.n do own[index] = select_part(arguments[index], group) end
+      return value(unpack(own, 1, arguments.n))
+    end)
+  end
+  return combined
 end
 
 --- Calls f(group) with each group in effect, one after the other. A group for which `f` returns

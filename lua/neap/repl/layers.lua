@@ -330,6 +330,8 @@ function layers.member(session, name)
     if list[2] then return readonly.wrap(channel, members.describe_choice(list, name)) end
     return session.wrap(channel)
   end)
+  -- Options such as `to` take any table with a name.
+  if list[2] then variable = setmetatable({}, getmetatable(variable)) end
   if list[2] or session.is_remote(name) then proxy_names[variable] = name end
   return variable
 end

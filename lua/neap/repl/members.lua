@@ -20,7 +20,14 @@ local suggest = require "neap.base.suggest"
 ---@field group? string the group that `use` has chosen
 ---@field used? string the member that `use` has chosen, which may be in another process
 ---@field used_names string[] the names that it exposed then
----@field scopes table<thread, GroupScope> by coroutine
+---@field scopes table<thread|ReplSession, GroupScope> by coroutine
+---@field names fun(): string[] lists the local members, including closed ones
+---@field view_members fun(): string[] lists the members of their live groups, perhaps twice
+---@field groups fun(): string[] see members.groups
+---@field member fun(value: any): neap.Channel takes a channel, a name or nil, or raises an error
+---@field is_remote fun(name: any): any
+---@field is_member fun(name: any): any
+---@field prompt_name fun(): string? returns what `use` has chosen, if anything
 
 --- The group for which a coroutine is running a command.
 ---@class GroupScope
@@ -150,6 +157,9 @@ local function resolve(session, member)
   local names = session.names()
   local groups = not members.group_in_effect(session) and members.groups(session, member) or {}
   if groups[2] then errors.raise("%s", members.describe_choice(groups, member)) end
+  if session.group and not keys.set(members.groups(session))[session.group] and member == nil then
+    errors.raise("group '%s' has no open channel here; use() goes back", session.group)
+  end
   if member == nil then return default_member(session, names) end
   members.check_has_joined(session, member)
   if session.members[member] then return session.members[member] end
@@ -166,14 +176,7 @@ local function resolve(session, member)
   errors.raise("unknown member '%s'%s", member, suggest.nearest(member, names))
 end
 
---- Gives a new session the fields above, and these functions:
----
----     names()           lists the local members, including closed ones
----     view_members()    lists the members of their live groups, perhaps with duplicates
----     groups()          see members.groups
----     member(value)     returns the channel for a channel, a name or nil, or raises an error
----     is_member(name), is_remote(name)
----     prompt_name()     returns what `use` has chosen, if anything
+--- Gives a new session the fields above.
 ---@param session ReplSession
 function members.attach(session)
   session.channels, session.members, session.order, session.used_names = {}, {}, {}, {}

@@ -39,6 +39,10 @@ local function add_loaders(lib, env)
   end
   function lib.load(code, name, _, e) return without_jit(load(code, name, "t", own(e))) end
   lib.loadstring = lib.load
+  function lib.setfenv(f, e)
+    local is_level = type(f) == "number" and f > 0
+    return (setfenv(is_level and f + 1 or f, f == 0 and e or own(e)))
+  end
   function lib.loadfile(path, _, e) return without_jit(loadfile(path, "t", own(e))) end
   function lib.dofile(path) return assert(lib.loadfile(path))() end
 end
@@ -138,7 +142,7 @@ return function(session)
   add_loaders(lib, function() return session.env end)
   if session.readonly then
     lib.os = { clock = os.clock, date = os.date, time = os.time }
-    lib.dofile, lib.loadfile = nil, nil
+    lib.dofile, lib.loadfile, lib.setfenv = nil, nil, nil
     lib.neap = setmetatable({ now = api.now, sleep = api.sleep }, { __index = function(_, name)
       readonly.refuse("neap." .. tostring(name))
     end })

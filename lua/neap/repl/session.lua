@@ -48,6 +48,8 @@ local suggest = require "neap.base.suggest"
 local user_input = require "neap.base.input"
 
 ---@class (partial) ReplSession
+---@field world World
+---@field sim? neap.Sim|table
 ---@field env table the environment of chunks
 ---@field globals table REPL commands and the user's global variables
 ---@field builtins table the sandboxed standard library
@@ -495,6 +497,7 @@ end
 
 local STOPPED = {
   interrupted = "interrupted",
+  memory = "aborted: not enough memory; one input may allocate 256 MB",
   timeout = "aborted: blocked the event loop for %s s; call neap.sleep in long-running code",
 }
 

@@ -196,13 +196,17 @@ end
 
 -- ---- Interface ----------------------------------------------------------------------------------
 
+local function is_object(value)
+  return (type(value) == "table" or type(value) == "userdata") and is_scalar(value)
+end
+
 local function value_text(value, limits)
   if type(value) == "string" then
     if value:sub(-1) == "\n" then value = value:sub(1, -2) end
     return truncate(value, limits.text)
   end
   if not is_scalar(value) and is_records(value) then return columns(value, limits) end
-  if type(value) == "table" and is_scalar(value) and not quantity.is(value) then
+  if is_object(value) and not quantity.is(value) then
     return truncate(text_or_raise(value), limits.text)
   end
   return render(value, 0, { seen = {}, limits = limits, budget = limits.values })
@@ -300,8 +304,8 @@ end
 ---  metamethod __wrap if it has one.
 ---@return string
 function show.results(list, width)
-  local meta = width and list.n == 1 and type(list[1]) == "table" and meta_of(list[1])
-  if meta and meta ~= Full and is_scalar(list[1]) then
+  local meta = width and list.n == 1 and is_object(list[1]) and meta_of(list[1])
+  if meta and meta ~= Full then
     local wrap = rawget(meta, "__wrap")
     if wrap then return show.value(wrap(list[1], width)) end
     return format.wrap(show.value(list[1]), width, "    ")

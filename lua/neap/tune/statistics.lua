@@ -9,7 +9,7 @@
 -- 1961): the caller divides one risk of an error among all pairs of rows that it compares, in all
 -- measures. Student's t assumes continuous values. Counts, and waits that are either short or long,
 -- can instead differ equally in each of a few rounds by chance, which looks like no noise at all.
--- Three rules allow for that: see `step`, MIN_PAIRED_ROUNDS and MIN_ROWS_FOR_TWO_ROUNDS.
+-- Three rules allow for that: see `step`, MIN_PAIRED_ROUNDS and MIN_ROUNDS.
 
 local statistics = {}
 
@@ -17,10 +17,10 @@ local statistics = {}
 -- 2 / 4^n. From this number on, that is below the risk of one pair among 16 rows. With fewer
 -- rounds, the noise is estimated from all rows.
 local MIN_PAIRED_ROUNDS = 8
--- Likewise, two rounds show the same differences among 2 rows with a chance of 12 %, and among 8
--- with one of 0.4 %. With fewer rows than this, two rounds make no difference clear. Three rounds
--- of two rows leave 3 % for each such measure, so several of them can exceed the risk.
-local MIN_ROWS_FOR_TWO_ROUNDS = 8
+-- That chance is still 12 % in two rounds and 3 % in three, which several measures add up to more
+-- than the risk of a trial. Among 8 rows, all differ alike in two rounds with a chance of 0.4 %. A
+-- trial needs one of these numbers to make any difference clear.
+local MIN_ROUNDS, MIN_ROWS = 4, 8
 local POWER_QUANTILE = 0.8416 -- A normal value is below this four times in five.
 local ROUNDING = 1e-9 -- A smaller relative difference is an artefact of floating point.
 
@@ -161,7 +161,7 @@ function statistics.analyse(rows, risk)
   ---@param a ScaledRow
   ---@param b ScaledRow
   local function find_margin(a, b)
-    if rounds == 2 and #rows < MIN_ROWS_FOR_TWO_ROUNDS then return math.huge, math.huge end
+    if rounds < MIN_ROUNDS and #rows < MIN_ROWS then return math.huge, math.huge end
     local variance, rounding = paired_variance(a, b), a.rounding + b.rounding
     local paired_error = math.sqrt(variance + rounding)
     -- Two noisy rows must not seem to differ only because the others are quiet.

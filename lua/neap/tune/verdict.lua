@@ -21,6 +21,11 @@ local GUARDS = {
 }
 local IS_GUARD = keys.set(keys.pluck(GUARDS, 1))
 
+-- A row that completes more work also has more failures per second, so their share must be higher
+-- too. A second condition adds no risk.
+local SHARES = { [measures.LIVE.failed_sends] = { total = "failed_sends", per = "rsvps" },
+  [measures.LIVE.failed_calls] = { total = "failed_calls", per = "calls" } }
+
 -- The chance of any false difference in a trial is at most the sum of these, 5 %. Each is divided
 -- equally among the pairs of rows that are compared in measures of its kind.
 local RISKS = { goal = 0.02, guard = 0.02, cost = 0.01 }
@@ -78,6 +83,8 @@ function verdict.analyse(run, list)
   for _, measure in ipairs(list) do
     local risk = RISKS[kinds[measure]] / math.max(pair_counts[kinds[measure]], 1)
     analyses[measure] = values[measure] and statistics.analyse(values[measure], risk)
+    local shares = SHARES[measure] and collect(run, SHARES[measure] --[[@as Measure]])
+    if shares then analyses[SHARES[measure]] = statistics.analyse(shares, risk) end
   end
   return analyses
 end
@@ -103,6 +110,8 @@ local function say(v, ...) table.insert(v.lines, string.format(...)) end
 ---@param number integer
 local function is_worse(v, measure, number)
   local analysis = measure ~= v.run.goal and v.analyses[measure]
+  local share = v.analyses[SHARES[measure]]
+  if share and share.compare(number, 1) ~= 1 then return false end
   return analysis and analysis.compare(number, 1) == (measure.maximize and -1 or 1)
 end
 
@@ -147,6 +156,9 @@ local function find_best(v, candidates)
     if place == 2 or place > 2 and not is_beaten then
       resolution = math.max(resolution, (select(2, compare(number, candidates[1]))))
     end
+  end
+  for number = 2, candidates[2] and 0 or #v.run.rows do -- Guards have excluded all other rows.
+    resolution = math.max(resolution, (select(2, compare(number, 1))))
   end
   v.resolution = resolution
 end

@@ -42,6 +42,18 @@ describe("a REPL with several groups", function()
     assert.equal("Group chat\n20s\n\nGroup presence\n7s", t:eval "bob.stable.interval")
   end)
 
+  it("never takes the values of several groups for an empty list", function()
+    assert.equal("Group chat\n2\n\nGroup presence\n3", t:eval "#view().members")
+    has(t:eval "for _ in ipairs(view().members) do end", "table expected")
+    assert.is_true(t:failed())
+  end)
+
+  it("says that the chosen group has closed", function()
+    t:eval "use 'presence'"
+    for _, channel in pairs(presence) do channel:close() end
+    has(t:eval "why()", "group 'presence' has no open channel here")
+  end)
+
   it("shows the error of one group beside the result of the other", function()
     has(t:eval "ann.stack.state_transfer", "Group chat\n", "no layer", "Group presence\nstate_tr")
     has(t:eval "ann.nakack.sentt", "did you mean 'sent'")

@@ -153,7 +153,24 @@ describe("a service with an attached REPL #real", function()
     fails("transfer(0.2); while true do end", "aborted")
     fails("while true do pcall(transfer, 0.03) end", "aborted")
     fails("load('while true do end', 'x', 't', {})()", "aborted")
+    fails("setfenv(function() while true do end end, {})()", "aborted")
     has(attach "debited > 1, debited - credited", "true\t0")
+  end)
+
+  it("lets a function of the program exceed the limit on memory #slow", function()
+    attach "package.loaded._G.fill = loadstring('local t = {} for n = 1, 300 do ' .. \z
+      't[n] = n .. (\"x\"):rep(1e6) end is_filled = true')"
+    attach "package.loaded._G.setfenv(fill, package.loaded._G)"
+    fails("fill(); while true do end", "aborted: not enough memory")
+    has(attach "is_filled", "true")
+  end)
+
+  it("lists and clears only the rules of the chosen group #slow", function()
+    attach "neap.join('second', { stack = 'bare', name = 'ann' })\nuse 'second'\ndrop { to = 'x' }"
+    fails("clear()", "choose one")
+    local first = ("use %q\n"):format(home:match "%w+$")
+    has(attach(first .. "rules()"), "no rules")
+    has(attach(first .. "clear()\nuse()\nrules()"), "Group second\n", 'to = "x"')
   end)
 
   it("traces only the chosen group, and else names the group of each line #slow", function()

@@ -247,7 +247,7 @@ describe("neap.metrics.text", function()
     -- Only a real process has these; see spec/system/status_spec.lua.
     local real_only = { neap_channel_loop_lag_seconds = true, neap_channel_lua_heap_bytes = true }
     for name in guide:match("\n## Exporting metrics\n(.*)"):gmatch "neap_%l[%l_]+" do
-      assert(types[name] or real_only[name], name)
+      assert(types[name:gsub("_sum$", "")] or types[name] or real_only[name], name)
     end
   end)
 

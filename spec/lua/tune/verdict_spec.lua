@@ -49,6 +49,11 @@ describe("the verdict of a trial", function()
     assert.matches("\n  row [^\n]* blocked", tostring(trial))
   end)
 
+  it("does not exclude a faster row in which the same share of the calls fails", function()
+    assert.same({ 2 }, evaluate({ failed_calls = 20 },
+      { packets = 2000, calls = 150, failed_calls = 30 }).best)
+  end)
+
   it("puts row 1 first if it ties", function()
     local trial = evaluate({}, { packets = 8000 }, { packets = { 3000, 4900 } })
     assert.same({ 1, 3 }, trial.best)
@@ -83,7 +88,7 @@ describe("the verdict of a trial", function()
       local tags = (rows == 2 or load == "two_valued") and "#slow" or "#slow #heavy"
       it(("rarely finds any difference among %d equal rows of a %s load #once %s")
         :format(rows, load, tags), function()
-        for _, rounds in ipairs { 2, 4, 12 } do
+        for _, rounds in ipairs { 2, 3, 4, 12 } do
           local found = { counted = 0, mean = 0, percentile = 0 }
           for seed = 1, TRIALS do
             local slots = synthetic.draw(seed, { rows = rows, rounds = rounds, load = load })

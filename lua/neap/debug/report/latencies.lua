@@ -33,7 +33,8 @@ end
 --- Notes the message that the stack of `member` has just accepted.
 ---@param member table
 function Latencies:on_send(member)
-  local id = bit.rshift(self.world.pointer.send_ids.last_id, 1) -- Bit 0 is a flag.
+  local world = self.world.pointer --[[@as table]]
+  local id = bit.rshift(world.send_ids.last_id, 1) -- Bit 0 is a flag.
   local send = self.sends[id % MAX_SENDS]
   send.time, send.id, send.member = self.world:now(), id, member.index
 end

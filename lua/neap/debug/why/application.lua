@@ -184,6 +184,7 @@ function application.exclusions(snapshot, channel, max_age)
         table.insert(list, by_pair[key])
       end
       by_pair[key].count = by_pair[key].count + 1
+      is_back[record.peer] = true -- It had returned from any earlier exclusion.
     end
   end
   for _, exclusion in ipairs(list) do

@@ -228,7 +228,8 @@ function group.explain_member(snapshot, channel, survey)
   answer:add_findings(member.injected_faults(snapshot, channel))
   answer:add_findings(application.last_hour(snapshot, channel))
   answer:include(departed.compare(reports, channel.address))
-  return add_failures(answer, snapshot, survey):lead_with_newest(stall_age)
+  local own_group = Snapshot.of_group(snapshot.world, channel.group)
+  return add_failures(answer, own_group, survey):lead_with_newest(stall_age)
 end
 
 -- Returns the answer for a group without problems. It says that nothing is stuck only if all

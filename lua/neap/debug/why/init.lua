@@ -134,7 +134,8 @@ function why.group(channel, options)
   local snapshot = take_snapshot("why.group", channel)
   options = Options.check("why.group", options, { only_this_member = "boolean" })
   snapshot.world:check_can_wait "why.group"
-  local survey = Survey.take(snapshot)
+  local survey = Survey.take(options.only_this_member
+    and Snapshot.of_group(snapshot.world, channel.group) or snapshot)
   return Snapshot.with_survey(survey, function()
     if options.only_this_member then
       return query("why.group", group.explain_member, channel, survey)

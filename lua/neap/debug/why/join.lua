@@ -70,7 +70,7 @@ end
 -- Reports the groups of other processes whose packets arrive.
 local function add_heard_groups(answer, snapshot, channel)
   local is_local = {}
-  for _, other in ipairs(snapshot.channels) do is_local[other.group] = true end
+  for _, other in ipairs(snapshot.world.open_channels) do is_local[other.group] = true end
   for _, group in ipairs(snapshot:transport_status(channel).other_clusters or {}) do
     if not is_local[group] then
       answer:add("%s hears another group, %q", channel.name, group)

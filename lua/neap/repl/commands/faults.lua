@@ -7,6 +7,7 @@ local argument = require "neap.base.argument"
 local changes = require "neap.repl.changes"
 local errors = require "neap.base.errors"
 local fault_rule = require "neap.runtime.fault_rule"
+local group_in_effect = require("neap.repl.members").group_in_effect
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local live_rules = require "neap.repl.live_rules"
@@ -67,9 +68,10 @@ local function rules_of(session)
 end
 
 local function each_rule(session, f)
-  local all = rules_of(session)
+  local all, group = rules_of(session), not session.sim and group_in_effect(session)
   for _, id in ipairs(keys.sorted(all)) do
-    if not all[id].cleared then f(all[id], id) end
+    local rule = all[id]
+    if not rule.cleared and (not group or rule.sites[1].member.group == group) then f(rule, id) end
   end
 end
 

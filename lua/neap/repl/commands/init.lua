@@ -70,11 +70,11 @@ local GENERAL = {
 -- The commands that concern the session or the process ("none"), that list the groups themselves
 -- ("none" too), that give the same result in "any" group, or that write a file about "one".
 local GROUP_RULES = { help = "none", full = "none", mute = "none", quit = "none", use = "none",
-  watch = "none", locals = "none", reload = "none", rules = "none", hits = "none", clear = "none",
-  status = "none", timeline = "none", tasks = "any", profile = "any", report = "one" }
+  watch = "none", locals = "none", reload = "none", hits = "none", status = "none",
+  timeline = "none", tasks = "any", profile = "any", report = "one" }
 -- In a simulation, these concern the whole network.
 local NETWORK_COMMANDS = keys.set { "trace", "ladder", "follow", "packet_buffer", "report", "drop",
-  "delay", "duplicate" }
+  "delay", "duplicate", "rules", "clear" }
 
 local INTRODUCTION = [[
 Type Lua expressions or statements. Each member is a variable that holds its
@@ -238,6 +238,7 @@ local function for_groups(session, name, f)
   if rule == "none" or is_simulated or session.sim and NETWORK_COMMANDS[name] then return f end
   return function(...)
     local subject, count, arguments = ..., select("#", ...), { ... }
+    if name == "clear" and subject ~= nil then return f(...) end -- An id is unambiguous.
     if rule == "one" or name == "packet_buffer" and subject ~= nil then
       return groups.within(session, groups.only(session, name, subject), f, ...)
     end

@@ -46,7 +46,8 @@ function group.register(session, define)
       return read(session, member, options)
     end)
     local parts = groups.parts(result)
-    return parts and rawset(result, "json", function() return encode_parts(parts) end) or result
+    if parts then getmetatable(result).methods.json = function() return encode_parts(parts) end end
+    return result
   end)
 end
 

@@ -74,7 +74,7 @@ local function keep(session, n)
     local latest, number = participant.latest(member)
     if number > newest then trial, newest = latest, number end
   end
-  if not trial then errors.raise "keep: there is no finished trial; see help \"tune\"" end
+  if not trial then return errors.raise "keep: there is no finished trial; see help \"tune\"" end
   local values, channel = Trial.values_of(trial, n)
   return changes.make(session, channel, "set", values, { all = true })
 end
