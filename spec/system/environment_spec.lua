@@ -68,6 +68,7 @@ local PROBES = {
   NO_COLOR = { "1", "export TERM=xterm; " .. COLOUR },
   TERM = { "dumb", "unset NO_COLOR; " .. COLOUR },
   XTERM_VERSION = { "1", ("echo 1 + 1 | %s repl bare"):format(NEAP), is_hidden = true },
+  PAGER = { "true", ("echo stack\\(\\) | %s repl bare"):format(NEAP), is_hidden = true }, -- A pipe.
 }
 
 local function list_documented()

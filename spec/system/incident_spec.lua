@@ -237,7 +237,7 @@ it("`neap timeline` and why() show the past of another process #real #slow #seri
   members[2]:expect "ready"
   local command = ("%s timeline %d --member bob --kind loop --since 1h"):format(build.neap,
     members[1].pid)
-  assert.matches("%d%d:%d%d:%d%d%.%d  bob  event loop blocked for %S+, outside any handler",
+  assert.matches("%d%d:%d%d:%d%d%.%d  bob  event loop blocked for %S+, by no single handler",
     (build.run(command)))
   assert.equal("loop", json.decode(build.run(command .. " --json")).entries[1].kind)
   local function attach(member, input)

@@ -42,7 +42,7 @@ for name in ([[
   restart resume rules run run_until save schedule set settle show sim stack status step stop tasks
   timeline trace tune undo use view watch why wipe
   after before encrypted extend insert over_tcp remove replace
-  _G _VERSION assert bit coroutine debug dofile error getmetatable io ipairs load loadfile
+  _G _VERSION assert bit coroutine debug dofile error getmetatable io ipairs load loadfile setfenv
   loadstring math neap newproxy next os pairs pcall print rawequal rawget rawset require select
   setmetatable string table tonumber tostring type unpack xpcall]]):gmatch "%S+" do
   REPL_NAMES[name] = true

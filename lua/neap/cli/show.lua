@@ -24,7 +24,7 @@ local function print_layer(layer)
   end
   io.write(escape.format("\n%s (%s)\n", layer.name,
     layer.variant and classes.describe_code(layer.variant) or layer.described.at))
-  if #rows > 0 then io.write(format.columns(rows), "\n") end
+  if #rows > 0 then io.write(format.columns(rows, math.huge), "\n") end
 end
 
 --- Runs `neap show`, which prints the parameters of a stack, or its errors if it is invalid.

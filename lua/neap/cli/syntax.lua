@@ -104,10 +104,10 @@ By default the members are simulated, and time advances only on commands such as
 Piped input is executed line by line; the exit status is 1 if any line fails.
 
 Only the owner of a process and root can attach to it. A service of another user needs the path
-of its socket, which it logs with NEAP_LOG=info. With --write, the session reads the program's global
-variables, and changes one as package.loaded._G.NAME. Input runs on the program's event loop.
-If it does not yield for two seconds, it is aborted, but a function of the program runs to its end,
-even if the input has called it. Errors of the input do not stop the program.
+of its socket, which it logs with NEAP_LOG=info. With --write, the session reads the program's
+global variables, and changes one as package.loaded._G.NAME. Input runs on the program's event loop.
+If it allocates 256 MB or does not yield for two seconds, it is aborted, but a function of the
+program runs to its end, even if the input has called it. Its errors do not stop the program.
 
 In a process with several groups, a command that reads covers them all. One that changes something
 needs --group, the command `use "GROUP"`, or a member that is in only one of them.

@@ -150,7 +150,7 @@ local function format_processes(conns)
   return table.concat(lines, "\n")
 end
 
-local NOT_RESPONDING = "process %s is not responding: it is blocked or stopped, or has too many REPLs"
+local NOT_RESPONDING = "process %s is not responding: it is blocked, stopped or has too many REPLs"
 
 -- Connects to the socket at `path`. Returns the connection, or nil and an error message.
 local function open_path(path, mode)

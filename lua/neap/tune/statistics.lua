@@ -9,7 +9,7 @@
 -- 1961): the caller divides one risk of an error among all pairs of rows that it compares, in all
 -- measures. Student's t assumes continuous values. Counts, and waits that are either short or long,
 -- can instead differ equally in each of a few rounds by chance, which looks like no noise at all.
--- Three rules allow for that: see `step`, MIN_PAIRED_ROUNDS and MIN_ROUNDS.
+-- Three rules allow for that: see `step`, MIN_PAIRED_ROUNDS and MIN_ROWS.
 
 local statistics = {}
 
@@ -17,10 +17,10 @@ local statistics = {}
 -- 2 / 4^n. From this number on, that is below the risk of one pair among 16 rows. With fewer
 -- rounds, the noise is estimated from all rows.
 local MIN_PAIRED_ROUNDS = 8
--- That chance is still 12 % in two rounds and 3 % in three, which several measures add up to more
--- than the risk of a trial. Among 8 rows, all differ alike in two rounds with a chance of 0.4 %. A
--- trial needs one of these numbers to make any difference clear.
-local MIN_ROUNDS, MIN_ROWS = 4, 8
+-- That chance is still 12 % in two rounds and 3 % in three, for each measure. Among 8 rows, all
+-- differ alike in two rounds with a chance of 0.4 %. With fewer rows, no difference is clear below
+-- the caller's minimum of rounds.
+local MIN_ROWS = 8
 local POWER_QUANTILE = 0.8416 -- A normal value is below this four times in five.
 local ROUNDING = 1e-9 -- A smaller relative difference is an artefact of floating point.
 
@@ -146,8 +146,9 @@ end
 --- Analyses one measure.
 ---@param rows TrialValue[][] by row and round, with at least two of each
 ---@param risk number the chance that one pair of equal rows is said to differ
+---@param min_rounds? integer see MIN_ROWS; the default, 3, suits only few measures of a trial
 ---@return TrialAnalysis
-function statistics.analyse(rows, risk)
+function statistics.analyse(rows, risk, min_rounds)
   local scaled, is_logarithmic = to_scale(rows)
   local unscale = is_logarithmic and math.exp or function(value) return value end
   local rounds, pooled = #rows[1], pooled_variance(scaled)
@@ -161,7 +162,7 @@ function statistics.analyse(rows, risk)
   ---@param a ScaledRow
   ---@param b ScaledRow
   local function find_margin(a, b)
-    if rounds < MIN_ROUNDS and #rows < MIN_ROWS then return math.huge, math.huge end
+    if rounds < (min_rounds or 3) and #rows < MIN_ROWS then return math.huge, math.huge end
     local variance, rounding = paired_variance(a, b), a.rounding + b.rounding
     local paired_error = math.sqrt(variance + rounding)
     -- Two noisy rows must not seem to differ only because the others are quiet.

@@ -82,7 +82,8 @@ function verdict.analyse(run, list)
   local analyses = {}
   for _, measure in ipairs(list) do
     local risk = RISKS[kinds[measure]] / math.max(pair_counts[kinds[measure]], 1)
-    analyses[measure] = values[measure] and statistics.analyse(values[measure], risk)
+    local min_rounds = kinds[measure] == "cost" and 4 or nil -- There are many of these.
+    analyses[measure] = values[measure] and statistics.analyse(values[measure], risk, min_rounds)
     local shares = SHARES[measure] and collect(run, SHARES[measure] --[[@as Measure]])
     if shares then analyses[SHARES[measure]] = statistics.analyse(shares, risk) end
   end

@@ -203,6 +203,22 @@ describe("the status of a simulated group", function()
     assert.matches("bob excluded cho [^\n]*; it has returned", tostring(why(nil, ann)))
   end)
 
+  it("takes an exclusion for healed if the member has been excluded again", function()
+    join "cho"
+    sim:run "3s"
+    sim:kill "cho"
+    sim:run "30s"
+    join "cho"
+    sim:run "3s"
+    sim:spawn(function() bob:leave() end)
+    sim:run "3s"
+    sim:kill "cho"
+    sim:run "30s"
+    local text = tostring(why(nil, ann))
+    assert.matches("^ann excluded cho [^\n]*; it has not returned", text)
+    assert.matches("bob excluded cho [^\n]*; it has returned", text)
+  end)
+
   it("says that a JGroups member cannot be asked", function()
     local fay = jgroups_member.new(sim, "fay", "g")
     fay:join((ann:view().addresses[1]))

@@ -58,7 +58,7 @@ end)
 describe("channel:expose", function()
   it("refuses every name that something else would hide #slow", function()
     start { is_local = true }
-    local names = { "nakack", "discard", "send", "name", "packets", "timeline", "sim", "a b" }
+    local names = { "nakack", "discard", "send", "name", "timeline", "sim", "a b" }
     for _, variables in ipairs { repl.globals, repl.builtins } do
       for _, name in ipairs(keys.sorted(variables)) do table.insert(names, name) end
     end

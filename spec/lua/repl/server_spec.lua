@@ -170,7 +170,7 @@ describe("a service with an attached REPL #real", function()
     fails("clear()", "choose one")
     local first = ("use %q\n"):format(home:match "%w+$")
     has(attach(first .. "rules()"), "no rules")
-    has(attach(first .. "clear()\nuse()\nrules()"), "Group second\n", 'to = "x"')
+    has(attach(first .. "clear()\nuse()\nrules()"), "Group second\n", 'to="x"')
   end)
 
   it("traces only the chosen group, and else names the group of each line #slow", function()

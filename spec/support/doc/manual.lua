@@ -55,6 +55,7 @@ local ENVIRONMENT = {
   { "NEAP_SEED", "The only seed with which scenarios run, and the default seed of neap.sim." },
   { "NEAP_VOTERS", "The voters of the stack raft, separated by commas. A new member "
     .. "needs it." },
+  { "PAGER", "Shows long results of the REPL. The default is less." },
   { "NO_COLOR, TERM, XTERM_VERSION", "Control colours and line editing." },
   { "TMPDIR", "The directory of temporary files." },
   { "XDG_RUNTIME_DIR", "Its subdirectory neap holds the sockets for `neap repl --attach`." },

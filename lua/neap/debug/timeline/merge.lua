@@ -90,7 +90,7 @@ function describe.unsuspect(record) return suspicion_line(record, "no longer sus
 function describe.loop_blocked(record)
   local length = tonumber(record.length)
   if not (length and length >= 1 and length < 2 ^ 53) then return nil end
-  local cause = record.handler and "by " .. record.handler or "outside any handler"
+  local cause = record.handler and "by " .. record.handler or "by no single handler"
   local time = quantity.short(quantity.time(length), 3)
   return { text = ("event loop blocked for %s, %s"):format(time, cause),
     topic = ("%s %d"):format(cause, select(2, math.frexp(length))) }

@@ -7,7 +7,8 @@ local member = require "neap.debug.why.member"
 
 local links = {}
 
-local PROBABLY = "packets from %s probably do not reach %s: %s"
+local NO_ANSWER = "packets from %s do not reach %s, or it is overloaded: it does not answer, but "
+  .. "its own packets arrive; why() in its process tells which"
 
 --- An answer of delivery.compare.
 ---@class StreamStall: neap.Answer
@@ -57,9 +58,12 @@ local function find(snapshot, survey, reports, stalls)
       and snapshot:last_heard(failure.channel, failure.address)
     if heard and member.is_stalled(heard.age.ns) then
       local witness = find_witness(survey, failure)
-      if witness then add(other, own, PROBABLY:format(other, own, "they do reach " .. witness)) end
+      if witness then
+        add(other, own, ("packets from %s probably do not reach %s: they do reach %s")
+          :format(other, own, witness))
+      end
     elseif heard and not is_listed[other .. "\0" .. own] then
-      add(own, other, PROBABLY:format(own, other, "it does not answer, but its own packets arrive"))
+      add(own, other, NO_ANSWER:format(own, other))
     end
   end
   return list
