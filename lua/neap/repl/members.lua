@@ -184,7 +184,7 @@ function members.attach(session)
   function session.names() return list_names(session) end
   function session.view_members() return view_members(session) end
   function session.groups() return members.groups(session) end
-  function session.member(value) return resolve(session, value) end
+  function session.member(value) return resolve(session, value) --[[@as neap.Channel]] end
   function session.is_remote(name) return is_remote(session, name) end
   function session.is_member(name) return is_remote(session, name) or session.members[name] end
   function session.prompt_name()

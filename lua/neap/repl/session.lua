@@ -399,6 +399,9 @@ local function format_error(self, text, err)
   if trace and not trace:find "^\nstack traceback:\n\tprompt:" then return err end -- In a file.
   local name = (first_part or err):match "attempt to [%a ]+ '([%w_]+)' %(a nil value%)$"
   first_part = (first_part or err) .. (name and hint_for(self, name) or "")
+  if first_part:find "table expected, got userdata" and self.groups()[2] then -- See groups.lua.
+    first_part = first_part .. "; " .. members.describe_choice(self.groups())
+  end
   if may_hold_secret(self) then first_part = redact.runtime_error(first_part) end
   return first_part .. (trace or "")
 end

@@ -44,8 +44,7 @@ describe("a REPL with several groups", function()
 
   it("never takes the values of several groups for an empty list", function()
     assert.equal("Group chat\n2\n\nGroup presence\n3", t:eval "#view().members")
-    has(t:eval "for _ in ipairs(view().members) do end", "table expected")
-    assert.is_true(t:failed())
+    refused "for _ in ipairs(view().members) do end"
   end)
 
   it("says that the chosen group has closed", function()
