@@ -61,7 +61,7 @@ static void describe_failure(struct neap_call *call, int code)
     const struct neap_call_result *result = &call->results[i];
     if (result->status == NEAP_CALL_NOT_RUN) not_run++;
     if (!result->code || result->code == NEAP_NO_ANSWER) continue;
-    neap_text_add(&text, "%s%s (%s", text.len ? ", " : "no result from ", result->name,
+    neap_text_add(&text, "%s%s (%s", text.len ? ", " : "no answer from ", result->name,
       neap_code_text(result->code));
     if ((result->code == NEAP_RAISED || result->code == NEAP_REFUSED) && result->len &&
         !has_quote) {

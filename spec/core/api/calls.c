@@ -85,7 +85,7 @@ CASE(reports_the_answer_or_the_error_of_each_called_member)
   SAME_TEXT(await_call(neap_call(ann.member, NULL, 0, NULL)),
     "ann=refused: ann has no handler for requests bob=null");
   EQUAL(ended_code, NEAP_E_REFUSED);
-  SAME_TEXT(ended_detail, "no result from ann (refused: ann has no handler for requests)");
+  SAME_TEXT(ended_detail, "no answer from ann (refused: ann has no handler for requests)");
   SAME_TEXT(CALL("tea", .no_loopback = 1), "bob=tea");
   EQUAL(ended_code, 0);
   SAME_TEXT(CALL("error", .to = only_bob), "bob=error: no tea");

@@ -79,7 +79,7 @@ describe("channel:call", function()
       ended = sim:now()
       return result, code, text
     end)
-    assert.same({ "timeout", "no result from bob (timeout)" }, { failure, detail })
+    assert.same({ "timeout", "no answer from bob (timeout)" }, { failure, detail })
     assert.equal("ann=ann bob=timeout cho=cho", summarize(responses))
     assert.equal(300e6, ended - started)
     assert.equal("bob did not answer within 300ms", responses.bob.detail)
@@ -277,11 +277,11 @@ describe("channel:call", function()
     assert.same({ "ann=ann cho=cho zed=not a member" }, majority { "zed", m.cho, "ann", "cho" })
     m.cho:serve("slow", nil)
     assert.same({ "bob=no answer cho=refused", "refused",
-      "no result from cho (refused: cho does not serve 'slow'); 1 of 2 may have run it" },
+      "no answer from cho (refused: cho does not serve 'slow'); 1 of 2 may have run it" },
       majority { "bob", "cho" })
     assert.same({ "", "no answer", "there is no member to call" }, majority {})
     m.cho:serve("slow", function() error("not found", 0) end)
-    assert.equal("no result from cho (error: not found)", majority({ "bob", "cho" })[3])
+    assert.equal("no answer from cho (error: not found)", majority({ "bob", "cho" })[3])
   end)
 
   it("says whether the service has run", function()
@@ -314,7 +314,7 @@ describe("channel:call", function()
     assert.same({ nil, "overdrawn", "by 3" }, failure("bob", nil, "overdrawn", "by 3"))
     assert.same({ nil, "error", "skipped: why" }, failure("bob", "pay", "skipped", "why"))
     assert.same({ nil, "error", "404" }, failure("bob", "pay", 404))
-    assert.same({ nil, "overdrawn", "no result from bob (error: overdrawn)" },
+    assert.same({ nil, "overdrawn", "no answer from bob (error: overdrawn)" },
       failure({ "bob" }, "pay", "overdrawn"))
     for _, code in ipairs { "long", ("c"):rep(200) } do
       assert.same({ nil, code, ("x"):rep(500) .. "..." },
