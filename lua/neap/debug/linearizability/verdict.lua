@@ -131,7 +131,7 @@ local function explain(result, operations, notes, stuck, origin)
     end
   end
   result.text = result.text .. ": no order of the operations explains these results\n"
-    .. format.columns(rows)
+    .. format.columns(rows, math.huge)
 end
 
 local function split_by_key(operations)
