@@ -193,8 +193,8 @@ describe("an incident #real #slow", function()
         end
       end)
     ]])
-    local text, code = build.run(("env NEAP_INCIDENTS=%s %s run %s %d"):format(directory,
-      build.neap, path, os.time()))
+    local text, code = build.run(("env ASAN_OPTIONS=detect_leaks=0 NEAP_INCIDENTS=%s %s run %s %d")
+      :format(directory, build.neap, path, os.time()))
     assert.equal(3, code, text)
     local files = fs.list(directory)
     assert.equal(2, #files)

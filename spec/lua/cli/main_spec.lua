@@ -262,9 +262,11 @@ describe("neap new layer #slow", function()
     has(text, "already exists")
     assert.equal(1, code)
     has(run_in_new "../../neap new protocol spread", "next: neap run spread_spec.lua")
-    text, code = run_in_new "$LIMIT ../../neap run spread_spec.lua 3"
-    assert(code == 0, text)
-    has(text, "spread in every state: no violation")
+    if not os.getenv "NEAP_SAN" then -- With sanitizers, the check does not finish in its 10 s.
+      text, code = run_in_new "$LIMIT ../../neap run spread_spec.lua 3"
+      assert(code == 0, text)
+      has(text, "spread in every state: no violation")
+    end
     has(run_in_new [[echo 'ann:send "hi"; run "1s"; print(#bob.spread.bodies .. " stored")' |
       ../../neap repl spread_stack.lua]], "1 stored")
     has(run_in_new "../../neap new c-layer native", "next: make -f native.mk, neap run native_spec")

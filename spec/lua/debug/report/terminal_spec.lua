@@ -67,9 +67,9 @@ end)
 describe("a page says what the terminal says #real #slow #serial", function()
   local page, directory
   local missing = chromium.missing()
+  if missing then return it("in a browser", function() pending(missing) end) end
 
   setup(function() directory = fs.absolute(build.temp_dir()) end)
-  before_each(function() if missing then pending(missing) end end)
   after_each(function() if page then assert.same({}, page:errors()) end end)
   teardown(function()
     if page then page:close() end
