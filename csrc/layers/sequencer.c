@@ -19,6 +19,9 @@
  * ones sorted by sender. A member that crashed or was cut off may have seen a different ending;
  * this is called agreed delivery, as opposed to safe delivery.
  *
+ * A member that leaves takes no part in the next flush, which could miss its last ORDER messages.
+ * It therefore stops ordering, and holds the disconnect back until the others have acked those.
+ *
  * Waiting multicasts count against their senders' windows and credits, which bounds the queues.
  *
  * Two kinds of multicast are exempt from the order, and no run counts them. An unreliable one is
@@ -32,6 +35,7 @@
 
 #include "base/alloc.h"
 #include "base/minmax.h"
+#include "base/seqno.h"
 #include "core/layer.h"
 #include "schema/protocols.h"
 
@@ -41,6 +45,11 @@ enum {
   MAX_RUNS = 256,
   EXEMPT_FLAGS = NEAP_NO_RELIABILITY | NEAP_FROM_OPTIONAL,
 };
+
+/* A leaving sequencer asks for acks at doubling intervals. A member that takes longer than the
+ * limit counts as cut off. Both times are guesses. */
+#define FIRST_LEAVE_POLL NEAP_MS(1)
+#define LEAVE_LIMIT NEAP_S(1)
 
 NEAP_HEADER_ACCESSORS(neap_sequencer_ext_hdr, 0);
 
@@ -71,6 +80,12 @@ struct sequencer {
   bool is_cut;                   /* This member departs, and has acked nothing that arrives now. */
   struct run new_runs[MAX_RUNS]; /* At the sequencer: the content of its next ORDER message. */
   unsigned new_run_count;
+  uint64_t orders_under_way; /* Its ORDER messages that have not come back to it. */
+  uint64_t order_seqno;      /* The seqno of the last one that has. */
+
+  bool is_leaving;
+  uint64_t left_at;
+  struct neap_timer leave_timer; /* Runs while the disconnect is held back. */
 };
 
 #define AT(member) offsetof(struct sequencer, member)
@@ -92,7 +107,7 @@ static const struct neap_attr sequencer_attrs[] = {
 
 static bool is_ordering(const struct sequencer *q)
 {
-  return !q->is_blocked && q->view && q->view->members[0]->self;
+  return !q->is_blocked && !q->is_leaving && q->view && q->view->members[0]->self;
 }
 
 static void send_order(struct sequencer *q)
@@ -112,6 +127,7 @@ static void send_order(struct sequencer *q)
     (struct neap_sequencer_ext_hdr){.type = NEAP_SEQUENCER_ORDER};
   neap_pass_down_msg(&q->layer, m);
   q->orders_sent++;
+  q->orders_under_way++;
 }
 
 /* Appends the new multicasts of a sender to the next ORDER message. */
@@ -240,6 +256,52 @@ static void end_view(struct sequencer *q)
   close_view(q);
 }
 
+/* ---- Leaving ---- */
+
+/* Tests whether another member may lack an ORDER message of this member. */
+static bool awaits_acks(struct sequencer *q)
+{
+  struct neap_event query = NEAP_EVENT(get_send_status);
+  neap_ask_down(&q->layer, &query);
+  const struct neap_member_list *laggards = query.get_send_status.laggards;
+  bool is_awaited = q->orders_under_way;
+  for (uint32_t i = 0; laggards && i < laggards->count; i++) {
+    const struct neap_member_info *laggard = &laggards->entries[i];
+    if (!laggard->peer->self && neap_seqno_after(q->order_seqno, laggard->seqno)) is_awaited = true;
+  }
+  neap_event_release(&query);
+  return is_awaited;
+}
+
+static void release_disconnect(struct sequencer *q)
+{
+  neap_timer_stop(&q->leave_timer);
+  neap_event_down(&q->layer, &NEAP_EVENT(disconnect));
+}
+
+static void on_leave_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct sequencer *q = (struct sequencer *)layer;
+  uint64_t waited = neap_now(layer) - q->left_at;
+  if (waited >= LEAVE_LIMIT || !awaits_acks(q)) {
+    release_disconnect(q);
+    return;
+  }
+  neap_event_down(layer, &NEAP_EVENT(request_acks));
+  neap_timer_start(
+    layer, timer, neap_min(neap_max(waited, FIRST_LEAVE_POLL), LEAVE_LIMIT - waited));
+}
+
+static enum neap_verdict on_disconnect(struct sequencer *q)
+{
+  send_order(q);
+  q->is_leaving = true;
+  q->left_at = neap_now(&q->layer);
+  if (!q->view || !q->view->members[0]->self || !awaits_acks(q)) return NEAP_PASS;
+  neap_timer_start(&q->layer, &q->leave_timer, 0);
+  return NEAP_STOP;
+}
+
 /* ---- Handlers ---- */
 
 static bool is_valid_order(const struct sequencer *q, const struct neap_msg *m)
@@ -289,6 +351,10 @@ static void sequencer_up(struct neap_layer *layer, struct neap_batch *batch)
     } else if (is_order(q, m)) {
       neap_batch_push(&q->senders[0].queue, m);
       q->order_count++;
+      if (m->from->self) {
+        q->orders_under_way--;
+        q->order_seqno = m->seqno;
+      }
     } else {
       neap_batch_push(&q->senders[rank].queue, m);
       q->senders[rank].arrived++;
@@ -351,13 +417,15 @@ static enum neap_verdict sequencer_event(
     event->get_awaited.progress_at = neap_max(event->get_awaited.progress_at, order_progress_at(q));
     event->get_awaited.held += count_held(q);
   }
-  if (!up) return NEAP_PASS;
+  if (!up) return event->kind == NEAP_EVENT_DISCONNECT ? on_disconnect(q) : NEAP_PASS;
   if (event->kind == NEAP_EVENT_BLOCK) {
     /* This is the last chance to multicast in the view that the runs refer to. */
     send_order(q);
     q->is_blocked = true;
   } else if (event->kind == NEAP_EVENT_END_OF_VIEW) {
     end_view(q);
+    /* The flush has distributed the ORDER messages, and may be about to remove this layer. */
+    if (q->leave_timer.armed) release_disconnect(q);
   } else if (event->kind == NEAP_EVENT_VIEW) {
     end_view(q);
     q->is_cut = false; /* The flush now passes up what it has stored for this view. */
@@ -371,7 +439,9 @@ static enum neap_verdict sequencer_event(
 
 static int sequencer_open(struct neap_layer *layer, struct neap_error *err)
 {
-  ((struct sequencer *)layer)->is_blocked = true;
+  struct sequencer *q = (struct sequencer *)layer;
+  q->is_blocked = true;
+  neap_timer_init(layer, &q->leave_timer, on_leave_timer);
   return 0;
 }
 

@@ -63,9 +63,12 @@ end
 
 function READERS:state() self.labels, self.has_fetched_state = {}, true end
 
-function READERS:complete(time) self.complete_at = tonumber(time) end
+function READERS:complete(time)
+  self.complete_at, self.count_when_complete = tonumber(time), #self.labels
+end
 
 function READERS:left(time)
+  self.has_left = true
   for _, label in ipairs(self.accepted) do
     self.confirmed_at[label] = self.confirmed_at[label] or tonumber(time)
   end
@@ -115,7 +118,9 @@ local function check_confirmed(history, histories)
 end
 
 local function check_same_order(a, b)
-  for i = 1, math.min(#a.labels, #b.labels) do
+  -- A sequencer of 0.4 goes on ordering while it leaves, and the others may never learn that order.
+  local count = a.id:find "%.old$" and a.has_left and a.count_when_complete or #a.labels
+  for i = 1, math.min(count, #b.labels) do
     if a.labels[i] ~= b.labels[i] then
       fail("delivery %d is %s at %s, but %s at %s", i, a.labels[i], a.id, b.labels[i], b.id)
     end

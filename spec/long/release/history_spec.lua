@@ -40,6 +40,13 @@ describe("the oracle of a rolling replacement #once", function()
       check { { "bob", "ready 1 total;deliver bob/1;deliver ann/1" }, ANN })
   end)
 
+  it("accepts another order during a leave only at a member of 0.4", function()
+    local log = "ready 1 total;complete 2;deliver bob/1;left 3"
+    assert.equal("ok", check { { "bob.1.old", log }, ANN })
+    assert.matches("delivery 1 is bob/1", check { { "bob.1.new", log }, ANN })
+    assert.matches("delivery 1 is cho/1", check { { "bob.1.old", "deliver cho/1;" .. log }, ANN })
+  end)
+
   it("rejects an error, and a member that had nothing to deliver", function()
     assert.matches("bob: it failed", with_bob "ready 1;error it failed")
     assert.matches("nothing was confirmed", with_bob "ready 8 reliable;complete 9")

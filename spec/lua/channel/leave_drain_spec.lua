@@ -234,6 +234,52 @@ describe("a leave handles a multicast whose arrival it has acked", function()
   end
 end)
 
+describe("a sequencer that leaves", function()
+  -- Four members multicast, while the named ones leave.
+  local function check(seed, loss, leavers)
+    local names = { "ann", "bob", "cho", "dee" }
+    local g = group.new { seed = seed, stack = "total", names = names, loss = loss, jitter = "1ms" }
+    local logs = {}
+    for _, name in ipairs(names) do
+      logs[name] = ""
+      g[name]:on("message", function(msg) logs[name] = logs[name] .. msg.body .. " " end)
+      g.sim:spawn(function()
+        for n = 1, 60 do
+          if not g[name]:send(name .. n) then break end
+          neap.sleep "700us"
+        end
+      end)
+    end
+    g:run "10ms"
+    for _, name in ipairs(leavers) do g:leave(name) end
+    g:run "30s"
+    for _, name in ipairs(leavers) do
+      assert.is_true(g.left[name].ok)
+      assert.equal(logs.dee:sub(1, #logs[name]), logs[name], ("%s in seed %d"):format(name, seed))
+    end
+    g:close()
+  end
+
+  it("has delivered in the order of the members that stay", function()
+    for seed = 1, 4 do check(seed, 0, { "ann" }) end
+  end)
+
+  it("has done so under loss, and if its successor leaves too #slow", function()
+    for seed = 1, 20 do
+      check(seed, 0.05, { "ann" })
+      check(seed, 0.05, { "ann", "bob" })
+    end
+  end)
+
+  it("does not wait long for a silent member that lacks only an order", function()
+    local g = group.new { stack = "total" }
+    g.sim:pause "cho"
+    g:send("bob", 1, 3):run "10ms":leave "ann":run "2500ms"
+    assert.same({ true, "1 2 3" }, { g.left.ann.ok, g:received "ann" })
+    g:close()
+  end)
+end)
+
 describe("a provider that leaves", function()
   for _, stack in ipairs { "state", "vsync" } do
     it("repeats the lost end of its state on " .. stack, function()
