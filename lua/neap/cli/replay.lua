@@ -64,7 +64,7 @@ local function recorded_failure(player)
 end
 
 local function write_report(sim, options)
-  local ok, omission, detail = sim:report(options.report,
+  local ok, omission, detail = report.write(sim, options.report,
     { title = options.file:match "[^/]*$", events = options.events })
   print(ok and "wrote " .. options.report or detail)
   if ok and omission then print(format.wrap(omission, 80, "")) end

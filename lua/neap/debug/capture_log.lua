@@ -21,9 +21,6 @@ local COPY_WINDOW = 0.005
 local UNNAMED_COPY_WINDOW = 50e-6
 local ENCRYPTED = "(encrypted)" -- Stands for the name of a group that seals its packets.
 local MAX_GROUPS_LISTED = 8
--- The heap's growth between collections while a file is read, in percent. Decoding makes much
--- garbage, and the merge needs about four times the memory of the records in any case.
-local GC_PAUSE = 400
 
 local function group_of(item)
   if item.sealed then return ENCRYPTED end
@@ -195,9 +192,7 @@ function capture_log.read(paths, options)
     unsupported = {}, summaries = {}, names = {} }
   local files, inputs = {}, {}
   for index, path in ipairs(paths) do
-    local pause = collectgarbage("setpause", GC_PAUSE)
     local file, problem = read_file(state, path)
-    collectgarbage("setpause", pause)
     if not file then return nil, problem end
     files[index] = file
   end

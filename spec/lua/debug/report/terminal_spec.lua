@@ -184,7 +184,7 @@ describe("a page says what the terminal says #real #slow #serial", function()
     send(150)
     sim:heal()
     send(4000)
-    local _, omission = assert(sim:report(directory .. "/long.html"))
+    local _, omission = assert(require("neap.debug.report").write(sim, directory .. "/long.html"))
     expect.fails("option 'events' is 200000, but the packet log holds only 2000", sim.report, sim,
       directory .. "/more.html", { events = 200000 })
     sim:close()
