@@ -1,7 +1,5 @@
--- Works around the compiler bugs of LuaJIT builds from before mid-2022, such as Debian 12's package
--- luajit. Loading this module does nothing on a later build, such as Debian 12's luajit2.
---
--- These builds generate wrong code for two constructs (the LuaJIT commits are those of the fixes):
+-- Works around compiler bugs of LuaJIT. Builds from before mid-2022, such as Debian 12's package
+-- luajit, generate wrong code for two constructs (the LuaJIT commits are those of the fixes):
 --
 --   - A table traversal with `next` or `pairs` can crash or yield wrong values, depending on the
 --     register allocation: 5e3c45c4 (issue 829), 1cdff194, 32984282, e1339aed and dad04f17.
@@ -39,6 +37,11 @@ luajit.ADVICE = "install a LuaJIT from 2025 or later, such as Debian 13's luajit
 function luajit.raise_limits()
   jit.opt.start("maxmcode=16384", "maxtrace=8000", "sizemcode=1024", "maxirconst=2000")
 end
+
+-- LuaJIT crashes if a trace exceeds `maxsnap` at the call of a C function that returns bool: it has
+-- then switched to the caller's frame, and the abort does not switch back. A trace has fewer
+-- instructions than this, and so fewer snapshots. The assembler rejects a long one safely.
+jit.opt.start "maxsnap=32768"
 
 local ITERN, VARG = 70, 71 -- Opcodes of a faulty build.
 

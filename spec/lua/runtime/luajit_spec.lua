@@ -69,6 +69,21 @@ describe("once Neap is loaded, compiled code #once", function()
     ]]))
   end)
 
+  it("survives a trace with many calls of a C function that returns bool", function()
+    assert.equal("30000\n30000\n", (run [[
+      require "neap"
+      local ffi, ones, calls = require "ffi", {}, {}
+      ffi.cdef 'bool is_nonzero(int) __asm__("abs");'
+      for i = 1, 300 do ones[i], calls[i] = 1, ("if f(ones[%d]) then n = n + 1 end"):format(i) end
+      -- Each call takes two snapshots, and the second start takes an odd number.
+      for _, start in ipairs { "", "ones[1] = 1 if n < 0 then break end" } do
+        local loop = ("local f, ones = ... local n = 0 for _ = 1, 100 do %s %s end return n")
+          :format(start, table.concat(calls, " "))
+        print(loadstring(loop)(ffi.C.is_nonzero, ones))
+      end
+    ]]))
+  end)
+
   it("traverses a table only if the build can do so safely", function()
     assert.equal(tostring(not luajit.is_faulty) .. "\n", (run [[
       local util, vmdef = require "jit.util", require "jit.vmdef"
