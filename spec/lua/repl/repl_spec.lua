@@ -111,7 +111,7 @@ describe("the REPL at a terminal #real", function()
       "loadstring 'while true do end' ()", "coroutine.wrap(function() while true do end end)()",
       "setmetatable({}, { __tostring = function() while true do end end })", "run '2000h'",
       "sim:run_until(function() while true do end end)",
-      "sim:stop_when(function() while true do end end); run '1s'",
+      "sim:stop_when(function() while true do end end); run '1h'",
     } do
       t:type(line .. "\r")
       t:expect "\n"
