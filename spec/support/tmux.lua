@@ -10,6 +10,8 @@ Window.__index = Window
 
 local POLLS = 400 -- 50 ms apart
 
+local servers_started = 0
+
 --- Like busted's `it`, or `pending` if tmux is not installed.
 function tmux.case(it, pending)
   if select(2, build.run "command -v tmux") == 0 then return it end
@@ -26,7 +28,10 @@ end
 --- Starts a shell command in a window of its own server. The caller must close the result.
 ---@param home string a directory for the sockets and the history
 function tmux.start(home, command, columns, rows)
-  local self = setmetatable({ socket = home .. "/tmux" }, Window)
+  -- kill-server returns while the server still listens, and a command that reaches it then is lost.
+  -- So no socket is used twice.
+  servers_started = servers_started + 1
+  local self = setmetatable({ socket = home .. "/tmux" .. servers_started }, Window)
   self:command(("new -d -x %d -y %d %s"):format(columns, rows, quote(
     ("HOME=%s XDG_STATE_HOME= XDG_RUNTIME_DIR=%s LC_ALL=C.UTF-8 PAGER=cat %s")
       :format(home, home, command))))
