@@ -217,7 +217,11 @@ void neap_channel_log_event(struct neap_channel *channel, const struct neap_even
     neap_channel_log(channel, NEAP_LEVEL_ERROR, "join_failed", event->connect_failed.reason, NULL);
     break;
   case NEAP_EVENT_REJOIN:
-    neap_channel_log(channel, NEAP_LEVEL_WARNING, "rejoin", event->rejoin.reason, NULL);
+    /* A joiner that turns to another coordinator has lost nothing. gms warns if that goes on. */
+    if (channel->owner.join.attempts)
+      neap_channel_log(channel, NEAP_LEVEL_INFO, "join_retry", event->rejoin.reason, NULL);
+    else
+      neap_channel_log(channel, NEAP_LEVEL_WARNING, "rejoin", event->rejoin.reason, NULL);
     break;
   case NEAP_EVENT_DISCONNECTED:
     neap_channel_log(channel, NEAP_LEVEL_INFO, "leave", "left the group", NULL);

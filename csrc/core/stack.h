@@ -155,6 +155,7 @@ struct neap_stack_owner {
   /* What the membership layer keeps of an unfinished join when it takes a new address. */
   struct {
     uint64_t attempts;                   /* 0 if the next join is a new one. */
+    uint64_t unanswered;                 /* Those of them that a group did not answer. */
     struct neap_addr silent_coordinator; /* It has not answered the last request. */
     struct neap_join_refusals refusals;
   } join;

@@ -14,7 +14,7 @@ enum { MALLOC_OVERHEAD = 24 }; /* The most that glibc adds to an allocation. */
 static const struct {
   const char *name, *events;
 } kinds[NEAP_TIMELINE_KINDS] = {
-  [NEAP_TIMELINE_VIEW] = {"view", " join arrival departure leave rejoin join_failed "},
+  [NEAP_TIMELINE_VIEW] = {"view", " join arrival departure leave rejoin join_retry join_failed "},
   [NEAP_TIMELINE_SUSPICION] = {"suspicion", " suspect unsuspect decision "},
   [NEAP_TIMELINE_MERGE] = {"merge", " merge "},
   [NEAP_TIMELINE_STATE] = {"state",

@@ -47,6 +47,33 @@ neap.run(function()
 end)
 ]]
 
+-- ann leaves instead of answering cho's join request.
+local HANDOVER = [[
+local neap = require "neap"
+local members, is_asked = {}, false
+local function join(name)
+  members[name] = neap.assert(neap.join(arg[1], { stack = "lan", name = name,
+    with = { gms = { join_timeout = "200ms" } } }))
+end
+neap.layer "deaf" { doc = "Drops what a joiner sends.", each_up = function(self, m)
+  if members[m.from.name] then return self:pass_up(m) end
+  is_asked = true
+end }
+neap.run(function()
+  join "ann"
+  join "bob"
+  members.ann.stack:insert({ "deaf" }, { below = "gms" })
+  neap.spawn(function()
+    repeat neap.sleep "10ms" until is_asked
+    members.ann:leave()
+  end)
+  join "cho"
+  print(members.cho:timeline())
+  members.cho:leave()
+  members.bob:leave()
+end)
+]]
+
 -- Returns the contents of a file whose member's clock is `skew` seconds ahead.
 local function file_of(member, skew, records)
   for number, record in ipairs(records) do record.number = number end
@@ -97,6 +124,14 @@ describe("an incident #real #slow", function()
     has(report(unpack(files)), "wrote page.html from 2 incident files")
     local page = build.read(directory .. "/page.html")
     assert.equal(1, select(2, page:gsub("excluded bob: requested by gms:suspect", "")))
+  end)
+
+  it("is not a join that turns to the successor of a leaving coordinator", function()
+    local text, code = build.run(("env NEAP_INCIDENTS=%s %s run %s handover-%d"):format(directory,
+      build.neap, build.write("handover.lua", HANDOVER), os.time()))
+    assert.equal(0, code, text)
+    has(text, "lost the coordinator ann before the join completed")
+    assert.same({}, fs.list(directory))
   end)
 
   it("needs a directory that can be written", function()

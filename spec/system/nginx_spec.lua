@@ -226,7 +226,7 @@ describe("neap.nginx #real #slow #once", function()
       neap.on_shutdown(function(reason) neap.log.info("hook " .. reason) end)]], routes = [[
       function routes.slow()
         neap.log.info "request began"
-        while not ngx.worker.exiting() do ngx.sleep(0.01) end
+        repeat ngx.sleep(0.01) until ngx.worker.exiting() and #member:view().members > 2
         ngx.sleep(1) -- Several times the interval at which an idle worker would leave.
         return (member:send("x", { rsvp = true }))
       end]] }

@@ -66,9 +66,11 @@ void gms_connect(struct gms *g)
 {
   if (g->state != GMS_IDLE) return;
   struct neap_stack_owner *owner = g->layer.stack->owner;
-  if (owner->join.attempts)
+  if (owner->join.attempts) {
     g->join.target =
       neap_peer_ref(neap_peer_intern(g->layer.stack, &owner->join.silent_coordinator));
+    g->join.unanswered = owner->join.unanswered;
+  }
   g->join.attempts = neap_max(owner->join.attempts, 1);
   owner->join.attempts = 0;
   mark_refused_coordinators(g, true);
@@ -232,6 +234,7 @@ static void change_coordinator(struct gms *g, struct neap_peer *next)
 {
   struct neap_stack_owner *owner = g->layer.stack->owner;
   owner->join.attempts = g->join.attempts;
+  owner->join.unanswered = g->join.unanswered;
   owner->join.silent_coordinator = g->join.asked->addr;
   gms_send_leave_req(g, g->join.asked, gms_self(g));
   gms_send_leave_req(g, next, gms_self(g));

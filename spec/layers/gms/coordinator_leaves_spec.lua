@@ -5,6 +5,7 @@
 -- converge and admit a new member long before failure detection would notice that ann is gone.
 
 local group = require "support.group"
+local neap = require "neap"
 
 local LOST = {
   { "ann's leave request", { type = "leave_req", from = "ann", to = "bob" }, permanent = true },
@@ -50,4 +51,26 @@ describe("a leave with lost messages", function()
       g:leave("cho"):join("dee"):wait({ "ann", "bob", "dee" }, 600e6)
     end)
   end)
+end)
+
+describe("a joiner whose coordinator leaves", function()
+  after_each(function() neap.log.configure { level = false, sink = false } end)
+
+  for _, stack in ipairs { "lan", "state", "tcp", "vsync", "total" } do
+    it(("joins the successor without a warning, on %s #slow"):format(stack), function()
+      local retries = 0
+      for delay = 0, 12e6, 5e5 do
+        local warnings = {}
+        neap.log.configure { level = "info", sink = function(line, record)
+          if record.event == "join_retry" then retries = retries + 1 end
+          if record.level ~= "info" then table.insert(warnings, line) end
+        end }
+        local g = group.empty { stack = stack, latency = "1ms" }:form { "ann", "bob" }
+        g:join "cho":run(delay .. "ns"):leave "ann":wait({ "bob", "cho" }, 5e9)
+        assert.same({}, warnings, ("a leave after %d ns"):format(delay))
+        g:close()
+      end
+      assert.is_true(retries > 0)
+    end)
+  end
 end)

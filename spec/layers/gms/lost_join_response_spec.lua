@@ -85,4 +85,15 @@ describe("gms lost join response", function()
     assert.same({ "cho" }, g.cho:view().members)
     g:close()
   end)
+
+  it("warns once about a joiner that alternates between coordinators without a limit", function()
+    local g = group.empty { with = { gms = { max_join_attempts = 0 } } }
+    g.sim:partition({ "ann" }, { "bob" })
+    g:join "ann":join "bob":run "3s"
+    g.sim:drop { layer = "gms", type = "join_req" }
+    g:join "cho":run "60s"
+    assert.equal(1, #g.warnings)
+    assert.matches("does not respond; still trying", g.warnings[1])
+    g:close()
+  end)
 end)
