@@ -28,12 +28,14 @@ describe("an error in a Lua layer, on real sockets #real", function()
       local bob = assert(neap.join("bomb", { stack = failing, name = "bob", on = {
         error = function(text) errors[#errors + 1] = text end,
       } }))
-      for _, body in ipairs { "before", "boom", "after" } do
-        ann:send(body)
-        neap.sleep "10ms"
+      local deadline = neap.now() + 10e9
+      local function await(condition)
+        while not condition() and neap.now() < deadline do neap.sleep "1ms" end
       end
+      for _, body in ipairs { "before", "boom", "after" } do ann:send(body) end
+      await(function() return errors[1] end)
       for i = 1, 1000 do ann:send(tostring(i)) end -- bob's stopped stack discards these.
-      neap.sleep "20ms"
+      await(function() return #received > 900 end)
       code = select(2, bob:send "x")
       assert(bob:leave())
       ann:close()

@@ -18,16 +18,19 @@ local FIXED_PORT = { [TRANSPORT] = { bind_port = PORT, port_range = 0 } }
 local ffi, F_GETFD = require "ffi", 1
 ffi.cdef "int fcntl(int fd, int command, ...);"
 
-local function descriptors(bob)
-  local count, deadline = 0, neap.now() + 5e9 -- bob closes its connections to ann asynchronously.
-  while neap.now() < deadline and
-    bob.fd_sock.open_connections + (TRANSPORT == "tcp" and bob.tcp.open_connections or 0) > 0 do
-    neap.sleep "1ms"
-  end
+local function descriptors()
+  local count = 0
   for fd = 0, 1023 do
     if ffi.C.fcntl(fd, F_GETFD) >= 0 then count = count + 1 end
   end
   return count
+end
+
+-- Connections close asynchronously, so an earlier count can include some that are not needed.
+local function count_leaks(before)
+  local deadline = neap.now() + 5e9
+  while descriptors() > before and neap.now() < deadline do neap.sleep "1ms" end
+  return math.max(descriptors() - before, 0)
 end
 
 neap.run(function()
@@ -64,10 +67,10 @@ neap.run(function()
     neap.spawn(function() ann:leave() end)
     ann:leave()
     ann:close()
-    if round == 10 then before = descriptors(bob) end
+    if round == 10 then before = descriptors() end
   end
-  print(("doubled=%d failures=%d held=%d descriptors=%d %s"):format(doubled, #failures, held,
-    descriptors(bob) - before, failures[1] or ""))
+  print(("doubled=%d failures=%d held=%d leaks=%d %s"):format(doubled, #failures, held,
+    count_leaks(before), failures[1] or ""))
   bob:leave()
 end)
 ]]
@@ -75,7 +78,7 @@ end)
 local function restart(rounds, transport)
   local text = build.run(("timeout 120 %s run %s %d %d %s"):format(build.neap,
     build.write("h48.lua", SCRIPT), rounds, 20000 + os.time() % 10000, transport))
-  assert(text:find(("doubled=0 failures=0 held=%d descriptors=0"):format(rounds / 10), 1, true),
+  assert(text:find(("doubled=0 failures=0 held=%d leaks=0"):format(rounds / 10), 1, true),
     text)
 end
 

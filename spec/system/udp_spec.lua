@@ -239,7 +239,11 @@ describe("udp receiving untrusted packets #real", function()
       for _, packet in ipairs(packets) do
         ffi.C.sendto(fd, packet, #packet, 0, to, ffi.sizeof(to))
       end
-      neap.sleep "50ms"
+      local deadline = neap.now() + 5e9
+      repeat
+        neap.sleep "1ms"
+      until channel.udp.packets_received - before.packets_received >= #packets
+        or neap.now() > deadline
       ffi.C.close(fd)
       local after = channel.stack:metrics().udp
       for _, reason in ipairs { "short", "length", "value", "version", "cluster", "header", "type",

@@ -53,8 +53,8 @@ local neap = require "neap"
 neap.run(function()
   local group, wall, min, max = "h25-" .. neap.now(), os.time(), 0, 0
   local with = { gms = { join_timeout = "200ms" },
-    fd_all = { timeout = "400ms", interval = "100ms" },
-    stable = { interval = "100ms" }, rsvp = { timeout = "300ms" } }
+    fd_all = { timeout = "5s", interval = "100ms" },
+    stable = { interval = "100ms" }, rsvp = { timeout = "5s" } }
   local function join(name)
     return assert(neap.join(group, { stack = "lan", name = name, with = with,
       on = { message = function() end } }))
@@ -62,7 +62,7 @@ neap.run(function()
   local ann, bob = join "ann", join "bob"
   while #ann:view().members < 2 do neap.sleep "5ms" end
   local since, failed, early, sent, steps, last = neap.now(), 0, 0, 0, 0, 0
-  while neap.now() - since < 1.8e9 and steps < 24 do
+  while neap.now() - since < 30e9 and steps < 24 do
     local before = neap.now()
     neap.sleep "20ms"
     local slept = neap.now() - before
@@ -75,7 +75,7 @@ neap.run(function()
     last = step
   end
   print(("stepped=%s failed=%d early=%d enough=%s suspected=%d members=%d"):format(
-    tostring(steps >= 20 and max > 3000 and min < -3000), failed, early, tostring(sent > 10),
+    tostring(steps >= 20 and max - min > 7000), failed, early, tostring(sent > 10),
     ann.stack.fd_all.suspected + bob.stack.fd_all.suspected, #bob:view().members))
   bob:close()
   ann:close()

@@ -104,7 +104,8 @@ describe("groups that share a port", function()
             for n = 1, 100 do assert(members[2 * side]:send(side .. ":" .. n)) end
             assert(members[2 * side]:flush_sent { timeout = "2s" })
           end
-          neap.sleep "20ms"
+          local deadline = neap.now() + 5e9
+          while #received[1] + #received[2] < 400 and neap.now() < deadline do neap.sleep "1ms" end
           for n, member in ipairs(members) do
             wrong_cluster[n] = member.stack.udp.bad_cluster
             assert.equal(2, #member:view().members)

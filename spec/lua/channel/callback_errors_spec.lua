@@ -167,9 +167,13 @@ describe("a channel with a failing callback", function()
       local neap = require "neap"
       neap.run(function()
         local ann = assert(neap.join("h37", { stack = "bare", name = "ann" }))
-        ann:on("message", function() error "unhandled" end)
+        local is_called, deadline = false, neap.now() + 5e9
+        ann:on("message", function()
+          is_called = true
+          error "unhandled"
+        end)
         ann:send "x"
-        neap.sleep "50ms"
+        while not is_called and neap.now() < deadline do neap.sleep "1ms" end
         ann:close()
       end)
     ]])
